@@ -45,6 +45,11 @@ impl SecurityArguments {
     /// set.
     pub(crate) fn apply(&self, options: &mut Options) -> Result<(), Failure> {
         options.credentials = self.credentials(|| password::from_terminal("Password: "))?;
+        self.apply_tls(options)
+    }
+
+    /// Like [`SecurityArguments::apply`], without the credentials.
+    pub(crate) fn apply_tls(&self, options: &mut Options) -> Result<(), Failure> {
         let key_files = match (&self.cert, &self.key) {
             (Some(certificates), Some(key)) => {
                 Some(KeyFiles { certificates: certificates.clone(), key: key.clone() })
@@ -85,8 +90,13 @@ impl SecurityArguments {
 /// Enables TLS with the system's CAs if an endpoint is https or unixs and no TLS flag was given.
 pub(crate) fn enable_tls_for_https(options: &mut Options) -> Result<(), Failure> {
     let is_secure = |url: &str| url.starts_with("https://") || url.starts_with("unixs:");
-    let uses_tls = options.endpoints.iter().any(|endpoint| is_secure(endpoint));
-    if uses_tls && options.tls.is_none() {
+    let uses_tls = options.endpoints.iter().any(|endpoint| is_secure(&endpoint.to_lowercase()));
+    if uses_tls { enable_tls(options) } else { Ok(()) }
+}
+
+/// Enables TLS with the system's CAs, unless a TLS flag was given.
+pub(crate) fn enable_tls(options: &mut Options) -> Result<(), Failure> {
+    if options.tls.is_none() {
         options.tls = Some(client_config(None, None, false).map_err(unusable)?);
     }
     Ok(())

@@ -6,24 +6,41 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::error::ErrorKind;
-use clap::{Arg, ArgAction, Args, Command, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgAction, Args, Parser, Subcommand};
 use corestone_client::Cursor;
+use member::config::parse_size;
 
 use super::admin::AdminCommand;
 use super::concurrency::elect::ElectArguments;
 use super::concurrency::lock::LockArguments;
 use super::keyspace::KeyspaceCommand;
+use super::local::LocalCommand;
+use super::program::Program;
 use crate::common::security::SecurityArguments;
 
 /// A command-line client with etcdctl's commands, flags and output.
+///
+/// Each global flag except --keyspace can also be set as a variable, such as ETCDCTL_ENDPOINTS.
 #[derive(Debug, Parser)]
 #[command(name = "corestone ctl", subcommand_required = true, arg_required_else_help = true)]
 #[command(max_term_width = 100, args_override_self = true, next_help_heading = "Global options")]
+#[command(infer_subcommands = true)]
 pub struct CtlArguments {
-    /// Comma-separated addresses of the members' binary ports (not their etcd client ports)
-    #[arg(long, global = true, value_delimiter = ',', default_value = "127.0.0.1:2378")]
+    /// The members' client URLs or binary URLs, separated by commas [default: 127.0.0.1, at port 2379 or
+    /// 2378]
+    #[arg(long, global = true, value_delimiter = ',')]
     pub(super) endpoints: Vec<String>,
+    /// Take the endpoints from this domain's DNS SRV records
+    #[arg(long, short = 'd', global = true, value_name = "DOMAIN")]
+    #[arg(default_value = "", hide_default_value = true)]
+    pub(super) discovery_srv: String,
+    /// The suffix of the service's name in those records
+    #[arg(long, global = true, value_name = "NAME", default_value = "", hide_default_value = true)]
+    pub(super) discovery_srv_name: String,
+    /// Whether to use discovered endpoints that have no TLS
+    #[arg(long, global = true, value_name = "BOOL", action = ArgAction::Set, value_parser = go_bool)]
+    #[arg(num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true")]
+    pub(super) insecure_discovery: bool,
     /// The keyspace to use, or NAME/SHARD for one of its shards [default: $CORESTONE_KEYSPACE, or
     /// else the keyspace of the port]
     #[arg(long, global = true, value_name = "NAME")]
@@ -49,36 +66,35 @@ pub struct CtlArguments {
     pub(super) keepalive_timeout: Duration,
     #[command(flatten)]
     pub(super) security: SecurityArguments,
+    /// If false, endpoints without a scheme use TLS even without another TLS flag
+    #[arg(long, global = true, value_name = "BOOL", action = ArgAction::Set, value_parser = go_bool)]
+    #[arg(num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true")]
+    pub(super) insecure_transport: bool,
+    /// Send this token instead of logging in
+    #[arg(
+        long,
+        global = true,
+        value_name = "TOKEN",
+        default_value = "",
+        hide_default_value = true
+    )]
+    pub(super) auth_jwt_token: String,
+    /// Refuse to send a larger request, such as 1MiB; 0 leaves the limit to the server
+    #[arg(long, global = true, value_name = "SIZE", default_value = "0", value_parser = parse_size)]
+    pub(super) max_request_bytes: i64,
+    /// Refuse a larger response, such as 100MB; 0 sets no limit
+    #[arg(long, global = true, value_name = "SIZE", default_value = "0", value_parser = parse_size)]
+    pub(super) max_recv_bytes: i64,
+    /// Print the chosen endpoints, user and variables on standard error
+    #[arg(long, global = true)]
+    pub(super) debug: bool,
     #[command(subcommand)]
     pub(super) command: CtlCommand,
-}
-
-impl CtlArguments {
-    /// Parses a command line. As in Go programs, a switch may have a value: `--prefix=true`.
-    pub(super) fn parse_like_go(words: &[OsString]) -> Result<CtlArguments, clap::Error> {
-        match CtlArguments::try_parse_from(words) {
-            // The values are allowed only when one is given, which keeps them out of the help.
-            Err(error) if error.kind() == ErrorKind::TooManyValues => {
-                let command = allow_switch_values(CtlArguments::command());
-                CtlArguments::from_arg_matches(&command.try_get_matches_from(words)?)
-            }
-            parsed => parsed,
-        }
-    }
-}
-
-fn allow_switch_values(command: Command) -> Command {
-    let allow_value = |flag: Arg| match flag.get_action() {
-        ArgAction::SetTrue => flag
-            .action(ArgAction::Set)
-            .value_parser(go_bool)
-            .num_args(0..=1)
-            .require_equals(true)
-            .default_value("false")
-            .default_missing_value("true"),
-        _ => flag,
-    };
-    command.mut_args(allow_value).mut_subcommands(allow_switch_values)
+    #[arg(skip)]
+    pub(super) program: Program,
+    /// The names of the variables that have set a flag.
+    #[arg(skip)]
+    pub(super) variables: Vec<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -105,7 +121,7 @@ pub(super) enum CtlCommand {
     Compaction(CompactionArguments),
     /// Print the status of each endpoint (short for `endpoint status`)
     Status,
-    /// Check the status or health of individual members
+    /// Check the status, health or hash of individual members
     Endpoint(EndpointArguments),
     /// List and change the members of the cluster
     #[command(subcommand)]
@@ -128,6 +144,8 @@ pub(super) enum CtlCommand {
     Lock(LockArguments),
     /// Campaign in a named election and lead until this command is stopped, or observe it
     Elect(ElectArguments),
+    #[command(flatten)]
+    Local(LocalCommand),
 }
 
 #[derive(Debug, Subcommand)]
@@ -210,6 +228,9 @@ pub(super) struct GetArguments {
     /// Skip keys last modified after this revision; 0 means no limit
     #[arg(long, default_value_t = 0)]
     pub(super) max_mod_rev: i64,
+    /// Has no effect, because a member always sends a long response in pieces
+    #[arg(long)]
+    stream: bool,
 }
 
 #[derive(Debug, Args)]
@@ -243,6 +264,9 @@ pub(super) struct WatchArguments {
     /// The key, or the first key and the exclusive end of a range
     #[arg(num_args = 0.., value_name = "KEY RANGE_END")]
     pub(super) words: Vec<OsString>,
+    /// Read lines from standard input: `watch` with its arguments, or `progress`
+    #[arg(long, short = 'i')]
+    pub(super) interactive: bool,
     /// Watch all keys that begin with KEY
     #[arg(long)]
     pub(super) prefix: bool,
@@ -323,8 +347,14 @@ pub(super) struct EndpointArguments {
 pub(super) enum EndpointCommand {
     /// Print each endpoint's version, store size and Raft state
     Status,
-    /// Check that each endpoint can serve a linearizable read
+    /// Check that each endpoint can serve a linearizable read, and has no alarm
     Health,
+    /// Print a hash of each endpoint's keys and their history
+    Hashkv {
+        /// The last revision to include; 0 means the newest
+        #[arg(long, default_value_t = 0)]
+        rev: i64,
+    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -455,20 +485,7 @@ mod tests {
         let arguments = CtlArguments::try_parse_from(words).unwrap();
         let CtlCommand::Watch(watch) = arguments.command else { panic!("a watch") };
         assert_eq!((watch.words.len(), watch.rev, watch.exec.len()), (2, 3, 3));
-        assert_eq!(arguments.endpoints, ["127.0.0.1:2378"]);
+        assert!(arguments.endpoints.is_empty());
         assert_eq!(arguments.command_timeout, None);
-    }
-
-    #[test]
-    fn switches_take_go_values_and_the_last_flag_counts() {
-        let parse = |line: &str| {
-            CtlArguments::parse_like_go(&line.split(' ').map(OsString::from).collect::<Vec<_>>())
-        };
-        let line = "ctl get --prefix=true --keys-only k --from-key=F --hex=1 --limit=1 --limit=2";
-        let arguments = parse(line).unwrap();
-        let CtlCommand::Get(get) = arguments.command else { panic!("a get") };
-        assert!(arguments.hex && get.prefix && get.keys_only && !get.from_key && !get.count_only);
-        assert!(get.words == ["k"] && get.limit == 2);
-        assert_eq!(parse("ctl get k --prefix=no").unwrap_err().kind(), ErrorKind::ValueValidation);
     }
 }

@@ -2,40 +2,91 @@
 //!
 //! Each command validates its arguments, sends a request and prints the response.
 
-use std::io::{self, Write};
-use std::time::Duration;
+use std::io::{self, BufRead, Read, Write};
 
-use corestone_client::{Cursor, InvalidCursor, Options, ScopedOptions, Txn};
+use api::status::AUTH_FAILED;
+use corestone_client::{Cursor, InvalidCursor, ScopedOptions, Txn};
 
+use super::admin::others::note;
 use super::arguments::{
-    ClusterCommand, CompactionArguments, CtlArguments, CtlCommand, GetArguments, MemberCommand,
-    TxnArguments,
+    ClusterCommand, CompactionArguments, CtlArguments, CtlCommand, GetArguments, LeaseCommand,
+    MemberCommand, TxnArguments,
 };
 use super::concurrency::{elect, lock};
 use super::connection::{connect, without_keyspace};
 use super::keyspace::{self, KeyspaceCommand};
 use super::printable::Printable;
 use super::printer::{Format, Printer};
-use super::requests::{OwnedDelete, OwnedPut, OwnedRange};
+use super::program::Program;
+use super::requests::{OwnedDelete, OwnedPut, OwnedRange, check_like_etcdctl};
 use super::store::Store;
 use super::txn_text::TxnText;
-use super::{admin, lease, membership, status, watch};
-use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, EXIT_ERROR, Failure};
+use super::{admin, lease, local, membership, options, quorum, status, watch};
+use crate::common::failure::{
+    EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_BAD_FEATURE, EXIT_ERROR, Failure,
+};
 
 /// Runs a command to completion and writes its output to `out`.
-pub(super) async fn run<W: Write>(arguments: CtlArguments, out: W) -> Result<(), Failure> {
-    let format = Format::parse(&arguments.write_out)?;
+pub(super) async fn run<W: Write>(arguments: CtlArguments, mut out: W) -> Result<(), Failure> {
+    if let Some(text) = local::run(&arguments.command, arguments.program)? {
+        return Ok(out.write_all(&text)?);
+    }
+    let (program, variables) = (arguments.program, arguments.variables.join(", "));
+    let outcome = run_remote(arguments, out).await;
+    // A script that is older than the support for these variables may not know that they are set.
+    if outcome.is_err() && program == Program::Ctl && !variables.is_empty() {
+        note(&format!("this command used {variables}"));
+    }
+    outcome
+}
+
+async fn run_remote<W: Write>(arguments: CtlArguments, out: W) -> Result<(), Failure> {
+    use LeaseCommand::{KeepAlive, List, Timetolive};
+    let (format, program) = (Format::parse(&arguments.write_out)?, arguments.program);
     check_format(format, &arguments.command)?;
-    let mut printer = Printer::new(format, arguments.hex, out);
-    let options = options(&arguments)?;
+    let printer = Printer::new(format, arguments.hex, out).of_program(program);
+    let options = options::prepare(&arguments).await?;
+    let is_about_lease =
+        matches!(arguments.command, CtlCommand::Lease(List | Timetolive { .. } | KeepAlive { .. }));
+    let Err(Failure { mut code, mut message }) =
+        dispatch(arguments, options.clone(), printer).await
+    else {
+        return Ok(());
+    };
+    let has_no_login = options.credentials.is_some()
+        && (message.contains("no endpoint can be reached")
+            || message.contains(&*AUTH_FAILED.message));
+    if program == Program::Etcdctl && code == EXIT_ERROR && (is_about_lease || has_no_login) {
+        code = EXIT_BAD_CONNECTION;
+    }
+    if let Some(cause) = quorum::cause_of(&message, &options).await {
+        message = format!("{message}; {cause}");
+    }
+    Err(Failure { code, message })
+}
+
+async fn dispatch<W: Write>(
+    arguments: CtlArguments,
+    options: ScopedOptions,
+    mut printer: Printer<W>,
+) -> Result<(), Failure> {
+    let is_etcdctl = arguments.program == Program::Etcdctl;
     match arguments.command {
+        CtlCommand::Local(_) => unreachable!("a local command has no options"),
         CtlCommand::Put(put) => {
-            let put = OwnedPut::from_arguments(put, Some(&mut io::stdin()))?;
+            let mut input = io::BufReader::new(io::stdin());
+            // For etcdctl, empty input is a missing value.
+            let reads_value = put.words.len() == 1 && !put.ignore_value;
+            let has_input = !(is_etcdctl && reads_value && input.fill_buf()?.is_empty());
+            let put =
+                OwnedPut::from_arguments(put, has_input.then_some(&mut input as &mut dyn Read))?;
             let response = Store::connect(options).await?.put(put.request()).await?;
             printer.show(&response.header, &Printable::Put(&response.body))?;
         }
         CtlCommand::Get(get) => run_get(get, options, &mut printer).await?,
-        CtlCommand::Del(del) => {
+        CtlCommand::Del(mut del) => {
+            // etcdctl allows the flag without a range.
+            del.range &= !is_etcdctl;
             let del = OwnedDelete::from_arguments(del)?;
             let store = Store::connect(options).await?;
             let (response, cursor) = store.delete_range(del.request()).await?;
@@ -84,7 +135,12 @@ fn check_format(format: Format, command: &CtlCommand) -> Result<(), Failure> {
         (_, CtlCommand::Keyspace(_)) => false,
         (format, CtlCommand::Cluster(ClusterCommand::Check(_))) => format == Format::Table,
         (_, CtlCommand::Lock(lock)) if lock.has_program() => true,
-        (Format::Protobuf, _) => false,
+        (_, CtlCommand::Compaction(_)) => true,
+        (
+            Format::Protobuf,
+            CtlCommand::Lease(LeaseCommand::Revoke { .. }) | CtlCommand::Cluster(_),
+        ) => false,
+        (Format::Protobuf, _) => !matches!(command, CtlCommand::Endpoint(_) | CtlCommand::Status),
         (_, CtlCommand::Member(MemberCommand::List { .. })) => true,
         (_, CtlCommand::Endpoint(_) | CtlCommand::Status) => true,
         (_, CtlCommand::Member(_)) => false,
@@ -97,37 +153,14 @@ fn check_format(format: Format, command: &CtlCommand) -> Result<(), Failure> {
     Err(Failure::new(EXIT_BAD_FEATURE, message))
 }
 
-fn options(arguments: &CtlArguments) -> Result<ScopedOptions, Failure> {
-    let keyspace = selected_keyspace(arguments)?;
-    let mut options = Options {
-        endpoints: arguments.endpoints.clone(),
-        request_timeout: arguments.command_timeout.unwrap_or(COMMAND_TIMEOUT_DEFAULT),
-        connect_timeout: arguments.dial_timeout,
-        keep_alive_interval: arguments.keepalive_time.max(KEEP_ALIVE_MIN),
-        keep_alive_timeout: arguments.keepalive_timeout.max(KEEP_ALIVE_MIN),
-        client_name: concat!("corestone-ctl/", env!("CARGO_PKG_VERSION")).to_owned(),
-        ..Options::default()
-    };
-    arguments.security.apply(&mut options)?;
-    Ok(ScopedOptions { base: options, keyspace })
-}
-
-/// The keyspace that the flag names, or else the environment. An empty name selects none.
-fn selected_keyspace(arguments: &CtlArguments) -> Result<Option<String>, Failure> {
-    let inherited = || Some(std::env::var_os(KEYSPACE_VARIABLE)?.to_string_lossy().into_owned());
-    match arguments.keyspace.clone().or_else(inherited).filter(|name| !name.is_empty()) {
-        Some(name) if !name.bytes().all(|byte| byte.is_ascii_graphic()) => {
-            Err(Failure::new(EXIT_BAD_ARGUMENTS, format!("invalid keyspace {name:?}")))
-        }
-        name => Ok(name),
-    }
-}
-
 async fn run_get<W: Write>(
     mut get: GetArguments,
     options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
+    if printer.program() == Program::Etcdctl {
+        check_like_etcdctl(&get)?;
+    }
     if get.count_only && printer.format() != Format::Fields {
         let message = "--count-only is only for `--write-out=fields`";
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, message));
@@ -190,9 +223,3 @@ async fn run_compaction<W: Write>(
     }
     Ok(printer.show_line(&format!("compacted revision {revision}"))?)
 }
-
-const KEYSPACE_VARIABLE: &str = "CORESTONE_KEYSPACE";
-const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
-/// The lower bound for the keep-alive interval and timeout; shorter ones would fail on healthy
-/// connections.
-const KEEP_ALIVE_MIN: Duration = Duration::from_millis(100);

@@ -133,20 +133,28 @@ async fn member_commands_change_the_membership() {
     assert!(status.starts_with(&format!("{endpoint}, 5, 9.9.9")), "{status}");
     let health = run(&server, &["endpoint", "--cluster", "health", "-w", "table"]).await.unwrap();
     assert!(health.contains(&endpoint) && health.contains("true"), "{health}");
-    // A started member without a binary URL is an error; it is not silently skipped.
+    // A started member without any URL is an error; it is not silently skipped.
     server.change(|state| {
         state.members.push(ClusterMember {
             id: 6,
             name: "m3".to_owned(),
-            client_urls: vec![endpoint.clone()],
             ..ClusterMember::default()
         });
     });
-    let why = "these members advertise no binary protocol URL and were skipped: m3; set \
-               --listen-binary-urls or --advertise-binary-urls on them";
+    let why = "these members advertise no URL for this keyspace and were skipped: m3; name them in \
+               --endpoints";
     for command in ["status", "health"] {
         fails(&server, &["endpoint", "--cluster", command], EXIT_ERROR, why).await;
     }
+    // A binary URL that two members advertise leads to only one of them.
+    server.change(|state| {
+        for member in &mut state.members {
+            member.binary_urls = vec![endpoint.clone()];
+            member.client_urls = vec![format!("{endpoint}/{}", member.name)];
+        }
+    });
+    let status = run(&server, &["endpoint", "status", "--cluster"]).await.unwrap();
+    assert!(status.contains("/m1, ") && status.contains("/m3, "), "{status}");
 }
 
 #[tokio::test]

@@ -5,11 +5,12 @@ use std::fmt::Display;
 use std::io::{self, Write};
 
 use corestone_client::{
-    ClusterMember, EventType, Granted, KeyValue, LeaseTimeToLive, MemberStatus, ResponseHeader,
-    ResponseOp, TxnResponse,
+    ClusterMember, EventType, Granted, KeyValue, LeaseTimeToLive, ResponseHeader, ResponseOp,
+    TxnResponse,
 };
 
-use super::printable::{EndpointHealth, Printable, Style};
+use super::printable::{EndpointHealth, EndpointStatus, Printable, Style};
+use super::program::Program;
 use super::quoted::quote;
 
 pub(super) fn show(
@@ -24,7 +25,7 @@ pub(super) fn show(
             fields.header(&ResponseHeader { revision: message.revision, ..*header })?;
         }
         // A status has one header per endpoint, and a health check has none.
-        Printable::Statuses(_) | Printable::Healths(_) => {}
+        Printable::Statuses(_) | Printable::Hashes(_) | Printable::Healths(_) => {}
         Printable::Members(_) | Printable::Upgraded(_) => fields.header_of_cluster(header)?,
         _ => fields.header(header)?,
     }
@@ -57,9 +58,17 @@ pub(super) fn show(
         Printable::Leases(ids) => ids.iter().try_for_each(|id| fields.lease_id("ID", *id)),
         Printable::Statuses(statuses) => statuses.iter().try_for_each(|one| {
             fields.header(&one.header)?;
-            fields.status(&one.header, &one.endpoint, &one.status)?;
+            fields.status(one)?;
             one.shard.iter().try_for_each(|shard| fields.field("Shard", shard))?;
-            fields.versions(&one.versions)?;
+            one.versions.iter().try_for_each(|versions| fields.versions(versions))?;
+            writeln!(fields.out)
+        }),
+        Printable::Hashes(hashes) => hashes.iter().try_for_each(|one| {
+            fields.header(&one.header)?;
+            fields.field("Endpoint", quote(one.endpoint.as_bytes()))?;
+            fields.field("Hash", one.hash)?;
+            fields.field("HashRevision", one.hash_revision)?;
+            one.shard.iter().try_for_each(|shard| fields.field("Shard", shard))?;
             writeln!(fields.out)
         }),
         Printable::Upgraded(versions) => fields.versions(versions),
@@ -174,26 +183,26 @@ impl Fields<'_> {
         lease.keys.iter().try_for_each(|key| self.field("Key", quote(key)))
     }
 
-    fn status(
-        &mut self,
-        header: &ResponseHeader,
-        endpoint: &str,
-        status: &MemberStatus,
-    ) -> io::Result<()> {
+    fn status(&mut self, one: &EndpointStatus) -> io::Result<()> {
+        let EndpointStatus { header, endpoint, status, .. } = one;
+        let downgrade = one.downgrade.clone().unwrap_or_default();
         self.field("Version", quote(status.version.as_bytes()))?;
         self.field("StorageVersion", quote(status.storage_version.as_bytes()))?;
         self.field("DBSize", status.db_size_bytes)?;
         self.field("DBSizeInUse", status.db_size_in_use_bytes)?;
         self.field("DBSizeQuota", status.db_size_quota_bytes)?;
-        self.id("Leader", status.leader)?;
+        match self.style.program {
+            Program::Ctl => self.id("Leader", status.leader)?,
+            Program::Etcdctl => self.field("Leader", status.leader)?,
+        }
         self.field("IsLearner", status.is_learner)?;
         self.field("RaftIndex", status.raft_index)?;
         self.field("RaftTerm", header.raft_term)?;
         self.field("RaftAppliedIndex", status.raft_applied_index)?;
         self.field("Errors", format_args!("[{}]", status.errors.join(" ")))?;
         self.field("Endpoint", quote(endpoint.as_bytes()))?;
-        self.field("DowngradeTargetVersion", quote(b""))?;
-        self.field("DowngradeEnabled", false)
+        self.field("DowngradeTargetVersion", quote(downgrade.target_version.as_bytes()))?;
+        self.field("DowngradeEnabled", downgrade.enabled)
     }
 
     fn versions(&mut self, versions: &corestone_client::Versions) -> io::Result<()> {

@@ -7,12 +7,13 @@ use std::io;
 
 use base64::Engine as _;
 use corestone_client::{
-    ClusterMember, DeleteRangeResponse, EventType, KeyValue, KvList, MemberStatus, PutResponse,
-    RangeResponse, ResponseHeader, ResponseOp, TxnResponse, WatchMessage,
+    ClusterMember, DeleteRangeResponse, EventType, KeyValue, KvList, PutResponse, RangeResponse,
+    ResponseHeader, ResponseOp, TxnResponse, WatchMessage,
 };
 use serde::{Serialize, Serializer};
 
-use super::printable::{EndpointHealth, EndpointStatus, Printable, Style};
+use super::printable::{EndpointHash, EndpointHealth, EndpointStatus, Printable, Style};
+use super::program::Program;
 
 pub(super) fn show(
     out: &mut Vec<u8>,
@@ -21,6 +22,8 @@ pub(super) fn show(
     style: Style,
 ) -> io::Result<()> {
     let header = Header::of(header);
+    let changed_id =
+        if style.hex && style.program == Program::Etcdctl { Id::Hex } else { Id::Decimal };
     match item {
         Printable::Put(put) => line(out, &Put::of(header, put)),
         Printable::Get(range) => line(out, &Range::of(header, range)),
@@ -53,6 +56,10 @@ pub(super) fn show(
             // etcdctl prints an empty list as `null`.
             line(out, &(!endpoints.is_empty()).then_some(endpoints))
         }
+        Printable::Hashes(hashes) => {
+            let endpoints: Vec<_> = hashes.iter().map(HashedEndpoint::of).collect();
+            line(out, &(!endpoints.is_empty()).then_some(endpoints))
+        }
         Printable::Healths(healths) => {
             line(out, &healths.iter().map(Health::of).collect::<Vec<Health<'_>>>())
         }
@@ -61,10 +68,10 @@ pub(super) fn show(
         }
         Printable::Members(list) => line(out, &Members::of(header, None, list, Id::Decimal)),
         Printable::MemberAdd { added, .. } => {
-            line(out, &Members::of(header, Some(added.id), &added.members, Id::Decimal))
+            line(out, &Members::of(header, Some(added.id), &added.members, changed_id))
         }
         Printable::MemberChange { members, .. } => {
-            line(out, &Members::of(header, None, members, Id::Decimal))
+            line(out, &Members::of(header, None, members, changed_id))
         }
     }
 }
@@ -416,12 +423,12 @@ impl<'a> Health<'a> {
 
 impl<'a> Endpoint<'a> {
     fn of(one: &'a EndpointStatus) -> Endpoint<'a> {
-        let status = Status::of(Header::of(&one.header), &one.status);
+        let status = Status::of(one);
         Endpoint {
             endpoint: &one.endpoint,
             shard: one.shard,
             status,
-            corestone: Versions::of(&one.versions),
+            corestone: one.versions.as_ref().map(Versions::of),
         }
     }
 }
@@ -434,7 +441,42 @@ struct Endpoint<'a> {
     shard: Option<u16>,
     #[serde(rename = "Status")]
     status: Status<'a>,
-    corestone: Versions<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    corestone: Option<Versions<'a>>,
+}
+
+#[derive(Serialize)]
+struct HashedEndpoint<'a> {
+    #[serde(rename = "Endpoint")]
+    endpoint: &'a str,
+    #[serde(rename = "Shard", skip_serializing_if = "Option::is_none")]
+    shard: Option<u16>,
+    #[serde(rename = "HashKV")]
+    hash: Hash,
+}
+
+#[derive(Serialize)]
+struct Hash {
+    header: Header,
+    #[serde(skip_serializing_if = "is_zero")]
+    hash: i64,
+    #[serde(skip_serializing_if = "is_zero")]
+    compact_revision: i64,
+    #[serde(skip_serializing_if = "is_zero")]
+    hash_revision: i64,
+}
+
+impl HashedEndpoint<'_> {
+    fn of(one: &EndpointHash) -> HashedEndpoint<'_> {
+        let EndpointHash { shard, header, hash, compact_revision, hash_revision, .. } = *one;
+        let hash = Hash {
+            header: Header::of(&header),
+            hash: hash.into(),
+            compact_revision,
+            hash_revision,
+        };
+        HashedEndpoint { endpoint: &one.endpoint, shard, hash }
+    }
 }
 
 #[derive(Serialize)]
@@ -487,15 +529,22 @@ struct Status<'a> {
     storage_version: &'a str,
     #[serde(skip_serializing_if = "is_zero")]
     db_size_quota: i64,
-    downgrade_info: DowngradeInfo,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    downgrade_info: Option<DowngradeInfo<'a>>,
 }
 
-/// Always empty, because corestone has no downgrades. etcdctl prints the empty object too.
 #[derive(Serialize)]
-struct DowngradeInfo {}
+#[serde(rename_all = "camelCase")]
+struct DowngradeInfo<'a> {
+    #[serde(skip_serializing_if = "is_false")]
+    enabled: bool,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    target_version: &'a str,
+}
 
 impl<'a> Status<'a> {
-    fn of(header: Header, status: &'a MemberStatus) -> Status<'a> {
+    fn of(EndpointStatus { header, status, downgrade, .. }: &'a EndpointStatus) -> Status<'a> {
+        let header = Header::of(header);
         Status {
             header,
             version: &status.version,
@@ -509,7 +558,10 @@ impl<'a> Status<'a> {
             is_learner: status.is_learner,
             storage_version: &status.storage_version,
             db_size_quota: status.db_size_quota_bytes,
-            downgrade_info: DowngradeInfo {},
+            downgrade_info: downgrade.as_ref().map(|it| DowngradeInfo {
+                enabled: it.enabled,
+                target_version: &it.target_version,
+            }),
         }
     }
 }

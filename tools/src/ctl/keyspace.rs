@@ -10,13 +10,13 @@ use clap::{Args, Subcommand, ValueEnum};
 use corestone_client::{
     KeyspaceInfo, KeyspaceKind, KeyspaceOptions, ResponseHeader, Retention, ScopedOptions,
 };
-use member::config::duration;
+use member::config::{duration, parse_size};
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::{ConfigureRequest, Creation, UpdateRequest, update_request};
 use serde::Serialize;
 
 use super::admin::client::AdminClient;
-use super::admin::others::{Others, note, warn_of_trouble};
+use super::admin::others::{Others, note, warn, warn_of_trouble};
 use super::connection::{connect, without_keyspace};
 use super::policy::PolicyArguments;
 use super::printer::{Format, Printer};
@@ -25,6 +25,10 @@ use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 use crate::common::root_password::RootArguments;
 use crate::common::size::human_size;
 use crate::common::table::draw_table;
+
+/// A quota outside these bounds probably has a missing or wrong unit.
+const QUOTA_BYTES_LOW: i64 = 100_000;
+const QUOTA_BYTES_HIGH: i64 = 1_000_000_000_000_000;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum KeyspaceCommand {
@@ -97,8 +101,9 @@ pub(super) struct Settings {
 /// The settings that can be changed later. A new keyspace has the members' unless it is given its own.
 #[derive(Debug, Args)]
 pub(super) struct Limits {
-    /// Storage quota of each shard; 0 means the members' setting, and a negative value none
-    #[arg(long, allow_negative_numbers = true, value_name = "BYTES")]
+    /// Storage quota of each shard, such as 8GiB; 0 means the members' setting, and a negative value
+    /// none
+    #[arg(long, allow_negative_numbers = true, value_name = "SIZE", value_parser = parse_size)]
     quota_backend_bytes: Option<i64>,
     /// Whether the retention is a time or a number of revisions [default: periodic]
     #[arg(long, requires = "auto_compaction_retention", value_name = "MODE")]
@@ -160,6 +165,21 @@ impl Settings {
 }
 
 impl Limits {
+    fn warn_of_absurd_quota(&self) {
+        match self.quota_backend_bytes {
+            Some(bytes @ 1..QUOTA_BYTES_LOW) => warn(&format!(
+                "--quota-backend-bytes is only {bytes} bytes, so the keyspace will soon refuse writes; \
+                 give a size with a unit, such as 8GiB"
+            )),
+            Some(bytes @ QUOTA_BYTES_HIGH..) => warn(&format!(
+                "--quota-backend-bytes is {}, so the disk will fill first; check the unit, or give -1 \
+                 for no quota",
+                human_size(bytes)
+            )),
+            _ => {}
+        }
+    }
+
     fn update_of(&self, name: &str) -> Result<UpdateRequest, Failure> {
         use update_request::Retention as Mode;
         let (mode, retention_amount) = match self.retention()? {
@@ -210,6 +230,12 @@ pub(super) async fn run<W: Write>(
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
     let options = without_keyspace(options);
+    if let KeyspaceCommand::Create { settings: Settings { limits, .. }, .. }
+    | KeyspaceCommand::Restore { settings: Settings { limits, .. }, .. }
+    | KeyspaceCommand::Update { limits, .. } = &command
+    {
+        limits.warn_of_absurd_quota();
+    }
     match command {
         KeyspaceCommand::Create { name, settings } => {
             capacity::check(&name, settings.shards, &options).await?;

@@ -8,10 +8,10 @@ use tokio::time::sleep;
 
 use super::arguments::LeaseCommand;
 use super::printable::Printable;
-use super::printer::Printer;
+use super::printer::{Format, Printer};
 use super::requests::parse_lease_id;
 use super::store::Store;
-use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
+use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
 
 pub(super) async fn run<W: Write>(
     command: LeaseCommand,
@@ -25,7 +25,10 @@ pub(super) async fn run<W: Write>(
                 let message = format!("bad TTL (parsing {ttl:?}: invalid syntax)");
                 Failure::new(EXIT_BAD_ARGUMENTS, message)
             })?;
-            let granted = Store::connect(options).await?.lease_grant(ttl_s).await?;
+            let granted =
+                Store::connect(options).await?.lease_grant(ttl_s).await.map_err(|error| {
+                    Failure::new(EXIT_ERROR, format!("failed to grant lease ({error})"))
+                })?;
             printer.show(&granted.header, &Printable::LeaseGrant(granted.body))?;
         }
         LeaseCommand::Revoke { words } => {
@@ -33,7 +36,7 @@ pub(super) async fn run<W: Write>(
             let revoked =
                 Store::connect(options).await?.lease_revoke(id).await.map_err(|error| {
                     let message = format!("failed to revoke lease ({error})");
-                    Failure::new(crate::common::failure::EXIT_ERROR, message)
+                    Failure::new(EXIT_ERROR, message)
                 })?;
             printer.show(&revoked.header, &Printable::LeaseRevoke { id })?;
         }
@@ -78,7 +81,9 @@ async fn keep_alive<W: Write>(
                 let message = "etcdserver: requested lease not found";
                 return Err(Failure::new(EXIT_BAD_CONNECTION, message));
             }
-            printer.show_line(&format!("lease {id:016x} expired or revoked."))?;
+            if printer.format() == Format::Simple {
+                printer.show_line(&format!("lease {id:016x} expired or revoked."))?;
+            }
             return Ok(());
         }
         printer.show(&renewed.header, &Printable::LeaseKeepAlive(renewed.body))?;

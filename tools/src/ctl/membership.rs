@@ -3,13 +3,14 @@
 use std::io::Write;
 
 use corestone_client::{MemberAdded, ScopedOptions};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 
 use super::arguments::MemberCommand;
 use super::connection::{connect, connect_to_first_shard, with_endpoint, without_keyspace};
 use super::printable::{MemberChange, Printable};
 use super::printer::{Format, Printer};
 use super::quoted::quote;
-use super::status::fetch_statuses;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, Failure};
 
 pub(super) async fn run<W: Write>(
@@ -111,16 +112,29 @@ pub(super) async fn move_leader<W: Write>(
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, message));
     };
     let target_id = parse_id(word).map_err(|message| Failure::new(EXIT_BAD_ARGUMENTS, message))?;
-    for (endpoint, response) in fetch_statuses(&options).await? {
-        let status = response.map_err(Failure::from)?;
-        let leader_id = status.header.member_id;
-        if status.leader != leader_id {
-            continue;
+    let ask = async |endpoint: &String| {
+        let client = connect(with_endpoint(&options, endpoint))?;
+        Ok::<_, Failure>((client.status().await?, client))
+    };
+    let mut responses: FuturesUnordered<_> = options.endpoints.iter().map(ask).collect();
+    let mut outcome = Ok(());
+    while let Some(response) = responses.next().await {
+        match response {
+            Ok((status, client)) if status.leader == status.header.member_id => {
+                client.move_leader(target_id).await?;
+                let line =
+                    format!("Leadership transferred from {:x} to {target_id:x}", status.leader);
+                // etcd's response is an empty message.
+                return Ok(match printer.format() {
+                    Format::Json => printer.show_line("{}"),
+                    Format::Protobuf => Ok(()),
+                    _ => printer.show_line(&line),
+                }?);
+            }
+            response => outcome = outcome.and(response.map(drop)),
         }
-        connect(with_endpoint(&options, &endpoint))?.move_leader(target_id).await?;
-        let line = format!("Leadership transferred from {leader_id:x} to {target_id:x}");
-        return Ok(printer.show_line(&line)?);
     }
+    outcome?;
     let endpoints = options.endpoints.join(" ");
     let message = format!("no leader endpoint given at [{endpoints}]");
     Err(Failure::new(EXIT_BAD_ARGUMENTS, message))

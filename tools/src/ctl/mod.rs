@@ -1,9 +1,10 @@
 //! `corestone ctl`, a command-line client.
 //!
-//! Its commands, flags, output and exit codes follow etcdctl 3.7.1, so that existing scripts keep
-//! working. Its endpoints are the members' binary ports. Most commands use corestone's own binary
-//! protocol there, and those in `admin` use gRPC.
+//! Its commands, flags, variables, output and exit codes follow etcdctl 3.7.1, so that existing scripts
+//! keep working. The commands in `admin` use gRPC. The others use the binary protocol, which `adapter`
+//! translates for a server that has only gRPC.
 
+mod adapter;
 mod admin;
 mod arguments;
 mod capacity;
@@ -11,14 +12,22 @@ mod commands;
 mod concurrency;
 mod connection;
 mod fields;
+mod grpc;
+mod interactive_watch;
 mod json;
 mod keyspace;
 mod keyspace_status;
 mod lease;
+mod local;
 mod membership;
+mod options;
+mod parsing;
 mod policy;
 mod printable;
 mod printer;
+mod program;
+mod protobuf;
+mod quorum;
 mod quoted;
 mod requests;
 mod restore;
@@ -27,6 +36,7 @@ mod simple;
 mod status;
 mod store;
 mod table;
+mod target;
 mod txn_text;
 mod watch;
 
@@ -37,6 +47,7 @@ use std::process::ExitCode;
 pub use arguments::CtlArguments;
 use clap::CommandFactory;
 use clap::error::ErrorKind;
+use program::Program;
 
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 
@@ -51,7 +62,10 @@ pub fn run(arguments: CtlArguments) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return report_failure(&Failure::from(error)),
     };
-    match runtime.block_on(commands::run(arguments, io::stdout())) {
+    let outcome = runtime.block_on(commands::run(arguments, io::stdout()));
+    // The lookup of an endpoint that was passed over must not delay the exit.
+    runtime.shutdown_background();
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => report_failure(&failure),
     }
@@ -60,8 +74,16 @@ pub fn run(arguments: CtlArguments) -> ExitCode {
 /// Parses the arguments after `corestone ctl` and runs the command. Usage errors get etcdctl's exit
 /// codes.
 pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let name = OsString::from("corestone ctl");
-    match CtlArguments::parse_like_go(&std::iter::once(name).chain(words).collect::<Vec<_>>()) {
+    run_as(Program::Ctl, words.into_iter().collect())
+}
+
+/// Runs the arguments that this program was given under the name `etcdctl`.
+pub fn run_as_etcdctl(words: impl IntoIterator<Item = OsString>) -> ExitCode {
+    run_as(Program::Etcdctl, words.into_iter().collect())
+}
+
+fn run_as(program: Program, words: Vec<OsString>) -> ExitCode {
+    match parsing::parse(program, words, std::env::vars_os()) {
         Ok(arguments) => run(arguments),
         Err(error) => {
             // If the message cannot be written, the exit code still reports the failure.

@@ -6,6 +6,9 @@ use corestone_client::{
     ClusterMember, DeleteRangeResponse, Granted, LeaseTimeToLive, MemberAdded, MemberStatus,
     PutResponse, RangeResponse, ResponseHeader, TxnResponse, Versions, WatchMessage,
 };
+use net::etcd::proto::etcdserverpb::DowngradeInfo;
+
+use super::program::Program;
 
 /// The status that one endpoint reported.
 #[derive(Debug)]
@@ -15,7 +18,22 @@ pub(super) struct EndpointStatus {
     pub(super) shard: Option<u16>,
     pub(super) header: ResponseHeader,
     pub(super) status: MemberStatus,
-    pub(super) versions: Versions,
+    /// `None` from an etcd that is too old to report it.
+    pub(super) downgrade: Option<DowngradeInfo>,
+    /// `None` if only etcdctl's fields are printed.
+    pub(super) versions: Option<Versions>,
+}
+
+/// The hash of one endpoint's keys and history.
+#[derive(Debug)]
+pub(super) struct EndpointHash {
+    pub(super) endpoint: String,
+    /// Set if the keyspace is sharded.
+    pub(super) shard: Option<u16>,
+    pub(super) header: ResponseHeader,
+    pub(super) hash: u32,
+    pub(super) compact_revision: i64,
+    pub(super) hash_revision: i64,
 }
 
 /// The result of one endpoint's health check.
@@ -55,6 +73,7 @@ pub(super) enum Printable<'a> {
     Leases(&'a [i64]),
     Statuses(&'a [EndpointStatus]),
     Healths(&'a [EndpointHealth]),
+    Hashes(&'a [EndpointHash]),
     Upgraded(&'a Versions),
     Members(&'a [ClusterMember]),
     MemberAdd { added: &'a MemberAdded, is_learner: bool },
@@ -66,4 +85,5 @@ pub(super) enum Printable<'a> {
 pub(super) struct Style {
     pub(super) hex: bool,
     pub(super) values_only: bool,
+    pub(super) program: Program,
 }

@@ -6,7 +6,8 @@ use corestone_client::{Cursor, ResponseHeader};
 use serde::Serialize;
 
 use super::printable::{Printable, Style};
-use super::{fields, json, simple, table};
+use super::program::Program;
+use super::{fields, json, protobuf, simple, table};
 use crate::common::failure::{EXIT_BAD_FEATURE, Failure};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +50,16 @@ pub(super) struct Printer<W: Write> {
 
 impl<W: Write> Printer<W> {
     pub(super) fn new(format: Format, hex: bool, out: W) -> Printer<W> {
-        Printer { format, style: Style { hex, values_only: false }, out }
+        Printer { format, style: Style { hex, ..Style::default() }, out }
+    }
+
+    pub(super) fn of_program(mut self, program: Program) -> Printer<W> {
+        self.style.program = program;
+        self
+    }
+
+    pub(super) fn program(&self) -> Program {
+        self.style.program
     }
 
     pub(super) fn format(&self) -> Format {
@@ -85,9 +95,9 @@ impl<W: Write> Printer<W> {
         match self.format {
             Format::Simple => simple::show(&mut text, header, printable, self.style)?,
             Format::Json => json::show(&mut text, header, printable, self.style)?,
-            Format::Table => table::show(&mut text, printable)?,
+            Format::Table => table::show(&mut text, printable, self.style.program)?,
             Format::Fields => fields::show(&mut text, header, printable, self.style)?,
-            Format::Protobuf => unreachable!("check_format refuses this format for the command"),
+            Format::Protobuf => protobuf::show(&mut text, header, printable),
         }
         match (self.format, cursor) {
             (Format::Json, Some(cursor)) => {

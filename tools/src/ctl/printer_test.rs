@@ -212,7 +212,8 @@ fn status() -> EndpointStatus {
             is_learner: false,
             errors: Vec::new(),
         },
-        versions: corestone_client::Versions::new("0.2.0", 1, 2),
+        downgrade: Some(Default::default()),
+        versions: Some(corestone_client::Versions::new("0.2.0", 1, 2)),
     }
 }
 

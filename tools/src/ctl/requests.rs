@@ -134,6 +134,24 @@ impl OwnedRange {
     }
 }
 
+/// Refuses the contradictory flags that etcdctl refuses, and that `corestone ctl` has always accepted.
+pub(super) fn check_like_etcdctl(get: &GetArguments) -> Result<(), Failure> {
+    if get.keys_only && get.count_only {
+        let message = "`--keys-only` and `--count-only` cannot be set at the same time, choose one";
+        return Err(Failure::new(EXIT_BAD_ARGUMENTS, message));
+    }
+    for (kind, min, max) in [
+        ("Create", get.min_create_rev, get.max_create_rev),
+        ("Mod", get.min_mod_rev, get.max_mod_rev),
+    ] {
+        if 0 < max && max < min {
+            let message = format!("getMin{kind}Rev(={min}) > getMax{kind}Rev(={max})");
+            return Err(Failure::new(EXIT_BAD_FEATURE, message));
+        }
+    }
+    Ok(())
+}
+
 /// A delete request that owns its keys.
 #[derive(Debug)]
 pub(super) struct OwnedDelete {

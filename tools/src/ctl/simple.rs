@@ -8,7 +8,7 @@ use corestone_client::{
 };
 
 use super::printable::{MemberChange, Printable, Style};
-use super::table::{member_row, status_row};
+use super::table::{hash_row, member_row, status_row};
 
 pub(super) fn show(
     out: &mut Vec<u8>,
@@ -55,6 +55,9 @@ pub(super) fn show(
         }
         Printable::Statuses(statuses) => {
             statuses.iter().try_for_each(|one| writeln!(out, "{}", status_row(one).join(", ")))
+        }
+        Printable::Hashes(hashes) => {
+            hashes.iter().try_for_each(|one| writeln!(out, "{}", hash_row(one).join(", ")))
         }
         Printable::Upgraded(versions) => {
             let (cluster_id, version) = (header.cluster_id, versions.cluster_version);

@@ -1,19 +1,28 @@
-//! The `corestone ctl endpoint` commands, which query the status or health of each endpoint over a
-//! separate connection.
+//! The `corestone ctl endpoint` commands, which query the status, health or hash of all endpoints at
+//! once, each over its own connection.
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::time::Instant;
 
+use api::status::{AUTH_FAILED, Code};
 use corestone_client::{
-    Client, Error, MemberStatus, RangeRequest, Response, ResponseHeader, ScopedOptions, Versions,
+    Client, ClusterMember, Error, RangeRequest, Response, ResponseHeader, ScopedOptions, Versions,
+};
+use futures_util::future::join_all;
+use net::etcd::method::Method;
+use net::etcd::proto::etcdserverpb::{
+    self as pb, AlarmResponse, HashKvRequest, HashKvResponse, StatusResponse,
 };
 
-use super::admin::others::warn_of_trouble;
+use super::admin::client::AdminClient;
+use super::admin::others::{note, say, warn_of_trouble_at};
 use super::arguments::{EndpointArguments, EndpointCommand};
 use super::connection::{connect, connect_to_first_shard, shards_of, with_endpoint, with_shard};
-use super::printable::{EndpointHealth, EndpointStatus, Printable};
+use super::printable::{EndpointHash, EndpointHealth, EndpointStatus, Printable};
 use super::printer::{Format, Printer};
-use crate::common::failure::{EXIT_ERROR, Failure};
+use super::program::Program;
+use super::quorum;
+use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 use crate::common::security::enable_tls_for_https;
 
 pub(super) async fn run<W: Write>(
@@ -23,28 +32,35 @@ pub(super) async fn run<W: Write>(
 ) -> Result<(), Failure> {
     let mut without_url = Vec::new();
     if arguments.cluster {
-        (options.endpoints, without_url) = endpoints_of_cluster(&options).await?;
+        (options.endpoints, without_url) =
+            endpoints_of_cluster(&options, printer.program()).await?;
         enable_tls_for_https(&mut options)?;
     }
     match arguments.command {
         EndpointCommand::Status => run_status(options, printer).await?,
         EndpointCommand::Health => run_health(options, printer).await?,
+        EndpointCommand::Hashkv { rev } => {
+            let ask = async |options, shard| hash_of(options, shard, rev).await;
+            let (hashes, failure) = gather(&options, "hash", printer.program(), ask).await?;
+            printer.show(&ResponseHeader::default(), &Printable::Hashes(&hashes))?;
+            failure.map_or(Ok(()), Err)?;
+        }
     }
     if without_url.is_empty() {
         return Ok(());
     }
     let names = without_url.join(", ");
     let message = format!(
-        "these members advertise no binary protocol URL and were skipped: {names}; set \
-         --listen-binary-urls or --advertise-binary-urls on them"
+        "these members advertise no URL for this keyspace and were skipped: {names}; name them in \
+         --endpoints"
     );
     Err(Failure::new(EXIT_ERROR, message))
 }
 
-/// Fetches the member list. Returns all binary URLs, and the names of started members that have
-/// none. Client URLs cannot be used instead, because they serve only the etcd API.
+/// Returns the members' URLs, and the names of started members that have none.
 async fn endpoints_of_cluster(
     options: &ScopedOptions,
+    program: Program,
 ) -> Result<(Vec<String>, Vec<String>), Failure> {
     let client = connect_to_first_shard(options).await?;
     let members = client.member_list().await.map_err(|error| {
@@ -52,116 +68,156 @@ async fn endpoints_of_cluster(
         Failure::new(EXIT_ERROR, message)
     })?;
     let (mut urls, mut without_url) = (Vec::new(), Vec::new());
-    for member in members.body {
-        if !member.name.is_empty() && member.binary_urls.is_empty() {
-            without_url.push(member.name);
+    for ClusterMember { name, client_urls, binary_urls, .. } in &members.body {
+        // By default, every member advertises the same loopback address as its binary URL.
+        let is_own = members.iter().filter(|it| it.binary_urls == *binary_urls).count() == 1;
+        let is_usable = is_own && !binary_urls.is_empty() && program == Program::Ctl;
+        let own = if is_usable { binary_urls } else { client_urls };
+        if !name.is_empty() && own.is_empty() {
+            without_url.push(name.clone());
         }
-        urls.extend(member.binary_urls);
+        urls.extend_from_slice(own);
     }
     Ok((urls, without_url))
-}
-
-/// Requests the status of each endpoint.
-pub(super) async fn fetch_statuses(
-    options: &ScopedOptions,
-) -> Result<Vec<(String, Result<Response<MemberStatus>, Error>)>, Failure> {
-    let mut responses = Vec::with_capacity(options.endpoints.len());
-    for endpoint in &options.endpoints {
-        responses
-            .push((endpoint.clone(), connect(with_endpoint(options, endpoint))?.status().await));
-    }
-    Ok(responses)
 }
 
 pub(super) async fn run_status<W: Write>(
     options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
-    let mut failed = 0;
-    let mut statuses = Vec::new();
-    for endpoint in &options.endpoints {
-        let ask = async |shard, client: Client| {
-            status_of(endpoint, shard, &client).await.map(|status| statuses.push(status))
-        };
-        match for_each_shard(&with_endpoint(&options, endpoint), ask).await? {
-            Ok(()) => warn_of_trouble(&with_endpoint(&options, endpoint)).await,
-            Err(error) => {
-                failed += 1;
-                let line = format!("Failed to get the status of endpoint {endpoint} ({error})");
-                // If the message cannot be written, the exit code still reports the failure.
-                let _ = writeln!(io::stderr(), "{line}");
-            }
-        }
-    }
+    let program = printer.program();
+    let ask = async |options, shard| status_of(options, shard, program).await;
+    let (statuses, failure) = gather(&options, "status", program, ask).await?;
     printer.show(&ResponseHeader::default(), &Printable::Statuses(&statuses))?;
-    match failed {
-        0 => Ok(()),
-        _ => Err(Failure::new(EXIT_ERROR, "failed to get the status of some endpoints")),
+    match failure {
+        None => Ok(()),
+        Some(_) => Err(Failure::new(EXIT_ERROR, "failed to get the status of some endpoints")),
     }
 }
 
-/// Passes `check` a client of each shard, or of the keyspace if it is not sharded. The inner result
-/// describes the first error.
-async fn for_each_shard(
+/// Asks every endpoint and reports those that fail. Returns the responses and the last failure.
+async fn gather<T>(
     options: &ScopedOptions,
-    mut check: impl AsyncFnMut(Option<u16>, Client) -> Result<(), Error>,
-) -> Result<Result<(), String>, Failure> {
-    let shards = match shards_of(options).await {
-        Ok(shards) => shards,
-        Err(error) => return Ok(Err(error.to_string())),
-    };
-    for shard in shards {
-        if let Err(error) = check(shard, connect(with_shard(options, shard))?).await {
-            let place = shard.map(|shard| format!("shard {shard}: ")).unwrap_or_default();
-            return Ok(Err(format!("{place}{error}")));
+    what: &str,
+    program: Program,
+    ask: impl AsyncFn(ScopedOptions, Option<u16>) -> Result<T, Failure>,
+) -> Result<(Vec<T>, Option<Failure>), Failure> {
+    let outcomes = options.endpoints.iter().map(async |endpoint| {
+        let (options, mut responses) = (with_endpoint(options, endpoint), Vec::new());
+        let failure = ask_each_shard(&options, &ask, &mut responses).await.err();
+        let cause = quorum::cause_of(failure.as_ref().map_or("", |it| &it.message), &options).await;
+        cause.iter().for_each(|cause| note(cause));
+        (endpoint, responses, failure)
+    });
+    let (mut all, mut last) = (Vec::new(), None);
+    for (endpoint, responses, failure) in join_all(outcomes).await {
+        all.extend(responses);
+        let Some(Failure { code, message }) = failure else { continue };
+        if code == EXIT_BAD_ARGUMENTS
+            || program == Program::Etcdctl && message == AUTH_FAILED.message
+        {
+            return Err(Failure { code, message });
         }
+        say(&format!("Failed to get the {what} of endpoint {endpoint} ({message})"));
+        last = Some(Failure::new(EXIT_ERROR, message));
     }
-    Ok(Ok(()))
+    Ok((all, last))
+}
+
+/// Asks each shard, or the keyspace if it is not sharded, until one fails.
+async fn ask_each_shard<T>(
+    options: &ScopedOptions,
+    ask: &impl AsyncFn(ScopedOptions, Option<u16>) -> Result<T, Failure>,
+    responses: &mut Vec<T>,
+) -> Result<(), Failure> {
+    for shard in shards_of(options).await? {
+        let place = shard.map(|shard| format!("shard {shard}: ")).unwrap_or_default();
+        let response = ask(with_shard(options, shard), shard).await;
+        responses.push(response.map_err(|it| Failure::new(it.code, place + &it.message))?);
+    }
+    Ok(())
 }
 
 async fn status_of(
-    endpoint: &str,
+    options: ScopedOptions,
     shard: Option<u16>,
-    client: &Client,
-) -> Result<EndpointStatus, Error> {
-    let Response { header, body: status } = client.status().await?;
-    let versions = match client.versions().await {
-        Ok(response) => response.body,
-        // Only release 0.1.0 lacks this call.
-        Err(Error::Status { code: UNIMPLEMENTED, .. }) => Versions::new("0.1.0", 1, 1),
-        Err(error) => return Err(error),
+    program: Program,
+) -> Result<EndpointStatus, Failure> {
+    let client = connect(options.clone())?;
+    let Response { header, body: mut status } = client.status().await?;
+    let (versions, mut downgrade) =
+        (versions_of(&client).await?, Some(pb::DowngradeInfo::default()));
+    let mut complete = async || {
+        // The binary protocol's status lacks the alarms and the downgrade.
+        let mut client = AdminClient::connect(&options).await?;
+        let full: StatusResponse = client.call(Method::Status, ()).await?;
+        (status.errors, downgrade) = (full.errors, full.downgrade_info);
+        if program == Program::Ctl {
+            warn_of_trouble_at(&mut client, &options).await;
+        }
+        Ok(())
     };
-    Ok(EndpointStatus { endpoint: endpoint.to_owned(), shard, header, status, versions })
+    // A learner, for one, takes a login only in the binary protocol.
+    if has_grpc(versions.as_ref())
+        && let Err(Failure { message, .. }) = complete().await
+    {
+        note(&format!("the alarms at {} are not shown ({message})", options.endpoints[0]));
+    }
+    let versions = versions.filter(|_| program == Program::Ctl);
+    let endpoint = options.endpoints[0].clone();
+    Ok(EndpointStatus { endpoint, shard, header, status, downgrade, versions })
 }
 
-/// Checks each endpoint with a linearizable read of each shard. The key does not have to exist.
+/// `None` from an endpoint that has only gRPC.
+async fn versions_of(client: &Client) -> Result<Option<Versions>, Error> {
+    match client.versions().await {
+        Err(Error::Status { code: UNIMPLEMENTED, .. }) => {
+            Ok(Some(Versions::new(FIRST_RELEASE, 1, 1)))
+        }
+        response => Ok(Some(response?.body).filter(|it| !it.release.is_empty())),
+    }
+}
+
+fn has_grpc(versions: Option<&Versions>) -> bool {
+    versions.is_none_or(|it| it.release != FIRST_RELEASE)
+}
+
+async fn hash_of(
+    options: ScopedOptions,
+    shard: Option<u16>,
+    revision: i64,
+) -> Result<EndpointHash, Failure> {
+    let mut client = AdminClient::connect(&options).await?;
+    let HashKvResponse { header, hash, compact_revision, hash_revision } =
+        client.call(Method::HashKv, HashKvRequest { revision }).await?;
+    let pb::ResponseHeader { cluster_id, member_id, revision, raft_term } =
+        header.unwrap_or_default();
+    let header = ResponseHeader { cluster_id, member_id, revision, raft_term };
+    let endpoint = options.endpoints[0].clone();
+    Ok(EndpointHash { endpoint, shard, header, hash, compact_revision, hash_revision })
+}
+
 async fn run_health<W: Write>(
     options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
-    // A shard refuses a single key that belongs to another, but not a range.
-    let range_end: &[u8] = if options.keyspace.is_some() { b"health\x01" } else { b"" };
-    let range = RangeRequest { key: b"health", range_end, ..RangeRequest::default() };
-    let read = async |_shard, client: Client| match client.range(range).await {
-        Ok(_) | Err(Error::Status { code: PERMISSION_DENIED, .. }) => Ok(()),
-        Err(error) => Err(error),
-    };
-    let mut healths = Vec::new();
-    for endpoint in &options.endpoints {
-        let started_at = Instant::now();
-        let response = for_each_shard(&with_endpoint(&options, endpoint), read).await?;
+    let (program, format) = (printer.program(), printer.format());
+    let checks = options.endpoints.iter().map(async |endpoint| {
+        let (options, started_at) = (with_endpoint(&options, endpoint), Instant::now());
+        let ask = async |options, _shard| check_health(options, program).await;
+        let error = match ask_each_shard(&options, &ask, &mut Vec::new()).await {
+            Ok(()) => String::new(),
+            Err(failure) if failure.code == EXIT_BAD_ARGUMENTS => return Err(failure),
+            Err(failure) => failure.message,
+        };
         let took = started_at.elapsed();
-        let error = response.err().unwrap_or_default();
-        if !error.is_empty() && printer.format() == Format::Simple {
-            let line = format!("{endpoint} is unhealthy: failed to commit proposal: {error}");
-            // If the message cannot be written, the exit code still reports the failure.
-            let _ = writeln!(io::stderr(), "{line}");
+        if !error.is_empty() && format == Format::Simple {
+            say(&format!("{endpoint} is unhealthy: failed to commit proposal: {error}"));
         }
-        if error.is_empty() {
-            warn_of_trouble(&with_endpoint(&options, endpoint)).await;
-        }
-        healths.push(EndpointHealth { endpoint: endpoint.clone(), took, error });
-    }
+        quorum::cause_of(&error, &options).await.iter().for_each(|cause| note(cause));
+        Ok(EndpointHealth { endpoint: endpoint.clone(), took, error })
+    });
+    let healths: Vec<_> = join_all(checks).await.into_iter().collect::<Result<_, _>>()?;
     printer.show(&ResponseHeader::default(), &Printable::Healths(&healths))?;
     match healths.iter().all(EndpointHealth::is_healthy) {
         true => Ok(()),
@@ -169,7 +225,32 @@ async fn run_health<W: Write>(
     }
 }
 
-/// The gRPC status code for a denied request. An endpoint that returns it is healthy.
-const PERMISSION_DENIED: u32 = 7;
-/// The gRPC status code for a call that the server does not implement.
-const UNIMPLEMENTED: u32 = 12;
+/// A healthy shard serves or denies a linearizable read, and has no alarm.
+async fn check_health(options: ScopedOptions, program: Program) -> Result<(), Failure> {
+    // A shard refuses a single key that belongs to another, but not a range.
+    let range_end: &[u8] = if options.keyspace.is_some() { b"health\x01" } else { b"" };
+    let client = connect(options.clone())?;
+    match client.range(RangeRequest { key: b"health", range_end, ..Default::default() }).await {
+        Ok(_) | Err(Error::Status { code: PERMISSION_DENIED, .. }) => {}
+        Err(error) => return Err(error.into()),
+    }
+    if !has_grpc(versions_of(&client).await?.as_ref()) {
+        note("the binary port of this older release does not report alarms; use its client URL");
+        return Ok(());
+    }
+    let mut client = AdminClient::connect(&options).await?;
+    let AlarmResponse { alarms, .. } = client.call(Method::Alarm, ()).await?;
+    if program == Program::Ctl {
+        warn_of_trouble_at(&mut client, &options).await;
+    }
+    let names: Vec<_> = alarms.iter().map(|it| it.alarm().as_str_name()).collect();
+    match names[..] {
+        [] => Ok(()),
+        _ => Err(Failure::new(EXIT_ERROR, format!("Active Alarm(s): {} ", names.join(" ")))),
+    }
+}
+
+/// Its binary port has neither gRPC nor the call for versions.
+const FIRST_RELEASE: &str = "0.1.0";
+const PERMISSION_DENIED: u32 = Code::PermissionDenied as u32;
+const UNIMPLEMENTED: u32 = Code::Unimplemented as u32;

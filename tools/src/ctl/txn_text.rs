@@ -19,10 +19,11 @@ use std::ffi::OsString;
 use std::io::{BufRead, Write};
 use std::os::unix::ffi::OsStringExt;
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 use corestone_client::{CompareResult, CompareTarget, Guard, Operand, RequestOp, TxnRequest};
 
 use super::arguments::{TxnLine, TxnOp};
+use super::parsing::matches_like_go;
 use super::quoted::{unquote, words};
 use super::requests::{OwnedDelete, OwnedPut, OwnedRange};
 use crate::common::failure::{EXIT_INVALID_INPUT, Failure};
@@ -178,7 +179,8 @@ fn compare(line: &str) -> Result<OwnedCompare, Failure> {
 
 fn op(line: &str) -> Result<OwnedOp, Failure> {
     let words = words(line)?.into_iter().map(OsString::from_vec);
-    let parsed = TxnLine::try_parse_from(words).map_err(|_unknown| {
+    let matches = matches_like_go(&TxnLine::command(), &words.collect::<Vec<_>>());
+    let parsed = matches.and_then(|it| TxnLine::from_arg_matches(&it)).map_err(|_unknown| {
         Failure::new(EXIT_INVALID_INPUT, format!("invalid txn request: {line}"))
     })?;
     Ok(match parsed.op {

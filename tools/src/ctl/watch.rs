@@ -6,14 +6,18 @@ use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::process::Command;
 
+use api::status::NO_LEADER;
+use corestone_client::identity::identify;
 use corestone_client::{
-    Client, Cursor, Error, Event, EventType, ResponseHeader, ScopedOptions, ShardedWatch,
-    WatchMessage, WatchRequest,
+    Cursor, Error, Event, EventType, ResponseHeader, ScopedOptions, ShardedWatch, WatchMessage,
+    WatchRequest, WatchStream,
 };
 
 use super::arguments::WatchArguments;
+use super::interactive_watch;
 use super::printable::Printable;
 use super::printer::{Format, Printer};
+use super::program::Program;
 use super::quoted::quote;
 use super::requests::key_range;
 use super::store::{Store, cursor_needs_shards};
@@ -24,60 +28,114 @@ pub(super) async fn run<W: Write>(
     options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
-    let needs = "bad number of arguments";
-    let (key, range_end) = key_range(arguments.words, arguments.prefix, false, needs)?;
-    let request = WatchRequest {
+    if arguments.interactive {
+        return interactive_watch::run(&Store::connect(options).await?, printer).await;
+    }
+    let request = request_of(&arguments)?;
+    if printer.program() == Program::Etcdctl
+        && Box::pin(identify(&options)).await.is_ok_and(|member| member.lacks_leader)
+    {
+        return Err(failure_of(Error::WatchCanceled { reason: NO_LEADER.message.into_owned() }));
+    }
+    let store = Store::connect(options).await?;
+    let mut watch = Watch::start(&store, request, arguments, printer.program()).await?;
+    loop {
+        let message = watch.next().await;
+        watch.show(message, printer)?;
+    }
+}
+
+/// Builds the request. Without a key in the arguments, the range comes from the environment.
+pub(super) fn request_of(arguments: &WatchArguments) -> Result<WatchRequest, Failure> {
+    let mut words = arguments.words.clone();
+    if words.is_empty() {
+        let value = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+        words.extend(["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"].into_iter().map_while(value));
+    }
+    let (key, range_end) = key_range(words, arguments.prefix, false, "bad number of arguments")?;
+    Ok(WatchRequest {
         key,
         range_end,
         start_revision: arguments.rev,
         progress_notify: arguments.progress_notify,
         prev_kv: arguments.prev_kv,
         ..WatchRequest::default()
-    };
-    let watch = match (Store::connect(options).await?, &arguments.cursor) {
-        (Store::Unsharded(client), None) => {
-            return follow(&client, request, &arguments.exec, printer).await;
-        }
-        (Store::Unsharded(_), Some(_)) => return Err(cursor_needs_shards()),
-        (Store::Sharded(client), None) => client.watch(request).await,
-        (Store::Sharded(client), Some(cursor)) => client.watch_after(request, cursor).await,
-    };
-    follow_shards(watch.map_err(failure_of)?, &arguments.exec, printer).await
+    })
 }
 
-async fn follow<W: Write>(
-    client: &Client,
-    request: WatchRequest,
-    exec: &[OsString],
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
-    let mut watch = client.watch(request).await.map_err(failure_of)?;
-    let header = watch.header();
-    while let Some(message) = watch.next().await {
-        let message = message.map_err(failure_of)?;
+/// A watch, with the program to run for each event.
+pub(super) struct Watch {
+    source: Source,
+    exec: Vec<OsString>,
+}
+
+enum Source {
+    Unsharded(WatchStream),
+    Sharded(ShardedWatch),
+}
+
+/// A message with its shard, or the error that ends the watch.
+type Received = Result<(u16, WatchMessage), Error>;
+
+impl Watch {
+    pub(super) async fn start(
+        store: &Store,
+        request: WatchRequest,
+        WatchArguments { cursor, exec, .. }: WatchArguments,
+        program: Program,
+    ) -> Result<Watch, Failure> {
+        let source = match (store, &cursor) {
+            (Store::Unsharded(client), None) => client.watch(request).await.map(Source::Unsharded),
+            (Store::Unsharded(_), Some(_)) => return Err(cursor_needs_shards()),
+            (Store::Sharded(client), None) => client.watch(request).await.map(Source::Sharded),
+            (Store::Sharded(client), Some(cursor)) => {
+                client.watch_after(request, cursor).await.map(Source::Sharded)
+            }
+        };
+        let source = source.map_err(failure_of)?;
+        match (&source, program) {
+            (Source::Unsharded(watch), Program::Etcdctl) => watch.require_leader(),
+            (Source::Sharded(watch), Program::Etcdctl) => watch.require_leader(),
+            (_, Program::Ctl) => {}
+        }
+        Ok(Watch { source, exec })
+    }
+
+    /// This method is cancel safe.
+    pub(super) async fn next(&mut self) -> Received {
+        match &mut self.source {
+            Source::Unsharded(watch) => Ok((0, watch.next().await.ok_or(Error::Closed)??)),
+            Source::Sharded(watch) => watch.next().await.ok_or(Error::Closed)?,
+        }
+    }
+
+    pub(super) fn request_progress(&self) {
+        match &self.source {
+            Source::Unsharded(watch) => watch.request_progress(),
+            Source::Sharded(watch) => watch.request_progress(),
+        }
+    }
+
+    /// Prints what [`Watch::next`] has returned, and runs the program.
+    pub(super) fn show<W: Write>(
+        &self,
+        received: Received,
+        printer: &mut Printer<W>,
+    ) -> Result<(), Failure> {
+        let (shard, message) = received.map_err(failure_of)?;
+        let (header, cursor) = match &self.source {
+            Source::Unsharded(watch) => (watch.header(), None),
+            Source::Sharded(watch) => (watch.header(), Some(watch.cursor())),
+        };
         let header = ResponseHeader { revision: message.revision, ..header };
-        printer.show(&header, &Printable::Watch(&message))?;
-        run_for_each(exec, &message, None)?;
-    }
-    Ok(())
-}
-
-async fn follow_shards<W: Write>(
-    mut watch: ShardedWatch,
-    exec: &[OsString],
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
-    while let Some(message) = watch.next().await {
-        let (shard, message) = message.map_err(failure_of)?;
-        let header = ResponseHeader { revision: message.revision, ..watch.header() };
-        if message.is_progress() && printer.format() == Format::Simple {
-            printer.show_line(&format!("progress notify: {}", watch.cursor()))?;
-        } else {
-            printer.show_at(&header, &Printable::Watch(&message), Some(watch.cursor()))?;
+        match cursor {
+            Some(cursor) if message.is_progress() && printer.format() == Format::Simple => {
+                printer.show_line(&format!("progress notify: {cursor}"))?;
+            }
+            _ => printer.show_at(&header, &Printable::Watch(&message), cursor)?,
         }
-        run_for_each(exec, &message, Some((shard, watch.cursor().clone())))?;
+        run_for_each(&self.exec, &message, cursor.map(|cursor| (shard, cursor.clone())))
     }
-    Ok(())
 }
 
 /// Converts a watch error. Like etcdctl, first prints the reason if the server cancelled the watch.
@@ -85,6 +143,7 @@ fn failure_of(error: Error) -> Failure {
     let reason = match &error {
         Error::Compacted { .. } => "etcdserver: mvcc: required revision has been compacted",
         Error::WatchCanceled { reason } => reason,
+        Error::Status { message, .. } if *message == NO_LEADER.message => message,
         _ => return Failure::from(error),
     };
     // If the message cannot be written, the exit code still reports the failure.

@@ -67,28 +67,30 @@ fn a_command_waits_for_a_member_that_is_starting() {
 #[test]
 fn the_wrong_port_or_scheme_is_named() {
     let member = member(&[]);
-    let ctl = Tool::ctl_at(&member.client_url());
-    ctl.ok("user list");
-    ctl.fails("put a 1", 1, "binary");
+    Tool::ctl_at(&member.peer_url()).fails("put a 1", 1, "--listen-client-urls");
     let with_tls = Tool::ctl(&member).with("--insecure-skip-tls-verify");
     for command in COMMANDS {
+        Tool::ctl_at(&member.client_url()).ok(command);
         with_tls.fails(command, 1, "does not use TLS");
     }
 }
 
-/// Stands in for the binary port of a release without gRPC there: it relays the binary protocol to
-/// `member`, and refuses HTTP/2 as a malformed frame.
-fn older_binary_port(member: &Member) -> String {
+/// Stands in for a port of an older release, which lacks either gRPC or the binary protocol.
+fn older_port(member: &Member, has_grpc: bool) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (endpoint, target) = (listener.local_addr().unwrap().to_string(), binary_endpoint(member));
+    let (endpoint, both) = (listener.local_addr().unwrap().to_string(), binary_endpoint(member));
+    // The peer port refuses the binary protocol as an older client port does.
+    let refusing = member.peer_url().replace("http://", "");
     std::thread::spawn(move || {
         for mut client in listener.incoming().map(Result::unwrap) {
             let mut header = [0; 32];
             client.read_exact(&mut header).unwrap();
-            if header.starts_with(b"PRI * HTTP/2.0") {
+            let is_grpc = header.starts_with(b"PRI * HTTP/2.0");
+            let target = if has_grpc && !is_grpc { &refusing } else { &both };
+            if is_grpc && !has_grpc {
                 header.fill(0);
             }
-            let mut server = TcpStream::connect(&target).unwrap();
+            let mut server = TcpStream::connect(target).unwrap();
             server.write_all(&header).unwrap();
             let pairs = [(&client, &server), (&server, &client)];
             for [mut from, mut to] in pairs.map(|(a, b)| [a, b].map(|it| it.try_clone().unwrap())) {
@@ -105,10 +107,26 @@ fn older_binary_port(member: &Member) -> String {
 #[test]
 fn an_older_member_is_named_and_serves_the_other_commands() {
     let member = member(&[]);
-    let older = older_binary_port(&member);
+    let older = older_port(&member, false);
     let ctl = Tool::ctl_at(&older);
     ctl.fails("alarm list", 1, &format!("the member at {older} runs an older release"));
     ctl.ok("put a 1");
     ctl.ok("lock a true");
     Tool::ctl_at(&format!("{older},{}", binary_endpoint(&member))).ok("alarm list");
+}
+
+#[test]
+fn an_older_client_url_serves_the_commands_of_etcdctl() {
+    let member = member(&[]);
+    Tool::ctl(&member).ok("keyspace create jobs");
+    Tool::ctl(&member).ok("keyspace create wide --shards=2");
+    let ctl = Tool::ctl_at(&older_port(&member, true));
+    for line in COMMANDS.into_iter().chain(["put a 2 --keyspace=jobs", "endpoint health", "status"])
+    {
+        ctl.ok(line);
+    }
+    assert_eq!(ctl.ok("get a") + &ctl.ok("get a --keyspace=jobs"), "a\n1\na\n2\n");
+    ctl.fails("del a z --keyspace=wide", 1, "shard");
+    ctl.fails("del a --keyspace=absent", 1, "keyspace");
+    ctl.fails("keyspace list", 1, "--listen-binary-urls");
 }

@@ -4,7 +4,10 @@
 mod accounts;
 mod concurrency;
 mod connections;
+mod differential;
 mod maintenance;
 mod snapshot;
+mod target;
 mod terminal;
 pub mod tool;
+mod trouble;

@@ -2,13 +2,14 @@
 
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ::tests::process::{IoDriver, LogCapture, Member, Program, corestone_binary, etcdctl_binary};
 use regex::Regex;
 use rustix::process::{Pid, Signal, kill_process};
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub const CORESTONE: Program = Program::Corestone(IoDriver::Portable);
 
 /// Starts a member that hashes passwords quickly.
@@ -87,6 +88,19 @@ impl Tool {
     pub fn fails(&self, line: &str, code: i32, text: &str) {
         let outcome = self.run(line);
         assert!(outcome.code == code && outcome.stderr.contains(text), "{line}: {outcome:?}");
+    }
+
+    /// Repeats a command until its output or its error contains `text`.
+    pub fn wait_for(&self, line: &str, text: &str) {
+        let started_at = Instant::now();
+        loop {
+            let outcome = self.run(line);
+            if outcome.stdout.contains(text) || outcome.stderr.contains(text) {
+                return;
+            }
+            assert!(started_at.elapsed() < TIMEOUT, "{line}: {outcome:?}");
+            std::thread::sleep(POLL_INTERVAL);
+        }
     }
 
     pub fn start(&self, line: &str) -> Running {
@@ -186,4 +200,12 @@ impl Drop for Running {
 
 pub fn spawn(command: &mut Command) -> Child {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+}
+
+/// Runs `task` for all items at once.
+pub fn in_parallel<T: Sync, R: Send>(items: &[T], task: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = items.iter().map(|item| scope.spawn(|| task(item))).collect();
+        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+    })
 }

@@ -4,7 +4,7 @@ mod directories;
 mod discovery_service;
 mod dns;
 mod joining;
-mod private_dns;
+pub mod private_dns;
 
 use std::time::Duration;
 

@@ -20,6 +20,7 @@ use super::shards::{Shards, in_shard};
 use crate::common::failure::{EXIT_ERROR, Failure};
 use crate::ctl::json::is_zero_unsigned;
 use crate::ctl::printer::Printer;
+use crate::ctl::program::Program;
 
 #[derive(Debug, Subcommand)]
 pub(in crate::ctl) enum AlarmCommand {
@@ -60,7 +61,7 @@ pub(super) async fn run<W: Write>(
         places.resize(all.alarms.len(), Place { keyspace: None, shard: shard.map(u32::from) });
     }
     let mut outcome = Ok(());
-    if options.keyspace.is_none() {
+    if options.keyspace.is_none() && printer.program() == Program::Ctl {
         let add = |alarm, place| {
             all.alarms.push(alarm);
             places.push(place);

@@ -8,10 +8,12 @@
 use std::time::Duration;
 
 use api::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN};
+use api::wire::Condition;
 use corestone_client::{Credentials, Error, Options, ScopedOptions};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use member::remote::grpc_client::{self, Connection, Endpoint, Ticket};
 use net::etcd::method::Method;
-use net::etcd::proto::etcdserverpb::{AuthStatusRequest, AuthStatusResponse};
 use net::etcd::proto::health::{HealthCheckRequest, HealthCheckResponse};
 use prost::Message;
 use tokio::time::{Instant, timeout};
@@ -20,6 +22,7 @@ use tonic::{Code, Status, Streaming};
 use super::others::note;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
 use crate::ctl::connection::{connect, with_endpoint};
+use crate::ctl::grpc;
 
 /// A connection to one member, logged in if there are credentials.
 pub(in crate::ctl) struct AdminClient {
@@ -82,7 +85,7 @@ impl AdminClient {
     ) -> Result<AdminClient, Failure> {
         connection.select_keyspace(options.keyspace.as_deref())?;
         let mut client = AdminClient {
-            connection,
+            connection: grpc::with_settings(&connection)?,
             credentials: options.credentials.clone(),
             request_timeout: options.request_timeout,
         };
@@ -178,53 +181,41 @@ async fn find_member(options: &ScopedOptions) -> Result<Connection, Failure> {
 /// timed out.
 async fn open_any(endpoints: &[Endpoint], options: &ScopedOptions) -> Result<Connection, Status> {
     let mut error = Status::unavailable("no endpoint was given");
-    let mut fallback = None;
-    for endpoint in endpoints {
-        // The search for a better member must leave time for the command.
-        let limit = match fallback {
-            None => options.connect_timeout,
-            Some(_) => {
-                options.connect_timeout.min(options.request_timeout / 2 / endpoints.len() as u32)
+    // Silent endpoints must leave time for the last one, and for the command.
+    let share = options.request_timeout / 2 / endpoints.len().max(1) as u32;
+    let (mut waiting, mut running) = (endpoints.iter(), FuturesUnordered::new());
+    let mut fallback: Option<(Connection, Condition)> = None;
+    loop {
+        running.extend(waiting.next().map(|endpoint| async move {
+            let examined = async {
+                let connection = open(endpoint, options).await?;
+                let condition = match endpoints {
+                    [_] => Condition::Serving,
+                    _ => grpc::condition(&connection, Method::AuthStatus).await?,
+                };
+                Ok::<_, Status>((connection, condition))
+            };
+            (endpoint, within(options.connect_timeout, examined).await)
+        }));
+        let patience = if waiting.len() == 0 { share } else { share.min(PATIENCE) };
+        match timeout(patience, running.next()).await {
+            Ok(Some((_, Ok((connection, Condition::Serving))))) => return Ok(connection),
+            Ok(Some((_, Ok(found)))) => {
+                fallback = fallback.filter(|it| it.1 != Condition::Learner).or(Some(found));
             }
-        };
-        match within(limit, open(endpoint, options)).await {
-            Ok(connection) if endpoints.len() == 1 || can_serve(&connection, limit).await => {
-                return Ok(connection);
-            }
-            Ok(connection) => fallback = fallback.or(Some(connection)),
-            Err(_) if error.code() == Code::DeadlineExceeded => {}
-            Err(status) => {
+            Ok(Some((_, Err(_)))) if error.code() == Code::DeadlineExceeded => {}
+            Ok(Some((endpoint, Err(status)))) => {
                 error = Status::new(status.code(), format!("{endpoint}: {}", status.message()));
             }
+            Err(_elapsed) if 0 < waiting.len() || fallback.is_none() => {}
+            Ok(None) | Err(_) => return fallback.map(|it| it.0).ok_or(error),
         }
     }
-    fallback.ok_or(error)
-}
-
-/// Asks with a call that needs no login, and that a learner refuses.
-async fn can_serve(connection: &Connection, limit: Duration) -> bool {
-    let connection = connection.requiring_leader();
-    within(
-        limit,
-        connection.unary::<_, AuthStatusResponse>(Method::AuthStatus, AuthStatusRequest {}),
-    )
-    .await
-    .is_ok()
 }
 
 /// Connects, and checks that the endpoint responds in gRPC.
 async fn open(endpoint: &Endpoint, options: &ScopedOptions) -> Result<Connection, Status> {
-    let grpc_options = grpc_client::Options {
-        tls: options.tls.clone(),
-        server_name: None,
-        // The caller's shorter limit must end first, so that it sees a timeout as one.
-        dial_timeout: options.connect_timeout.saturating_mul(2),
-        keepalive_time: options.keep_alive_interval,
-        keepalive_timeout: options.keep_alive_timeout,
-        response_bytes_max: RESPONSE_BYTES_MAX,
-        reconnects: true,
-    };
-    let connection = Connection::open(endpoint, &grpc_options).await?;
+    let connection = grpc::open(endpoint, options, true).await?;
     let check = HealthCheckRequest::default();
     match connection.unary::<_, HealthCheckResponse>(Method::HealthCheck, check).await {
         Err(status) if status.code() == Code::Unavailable => Err(status),
@@ -256,11 +247,11 @@ fn is_token_outdated(status: &Status) -> bool {
         .any(|refusal| refusal.message == status.message())
 }
 
-pub(super) const LACKS_COMMAND: &str = "the endpoint is etcd or an older release of corestone, which \
+pub(in crate::ctl) const LACKS_COMMAND: &str = "the endpoint is etcd or an older release of corestone, which \
                                         lacks this command; check --endpoints";
 const PORT_DEFAULT: u16 = 2378;
-/// etcdctl's limit.
-const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
+/// How long one endpoint may take before the next is tried too.
+const PATIENCE: Duration = Duration::from_millis(500);
 
 #[cfg(test)]
 mod tests {

@@ -14,7 +14,7 @@ use super::report::Done;
 use super::shards::Shards;
 use crate::common::failure::{EXIT_ERROR, Failure};
 use crate::common::security::enable_tls_for_https;
-use crate::ctl::connection::{with_endpoint, with_shard};
+use crate::ctl::connection::{shards_of, with_endpoint, with_shard};
 use crate::ctl::printer::Printer;
 
 #[derive(Debug, Args)]
@@ -29,7 +29,7 @@ pub(super) async fn run<W: Write>(
     mut options: ScopedOptions,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
-    let shards = Shards::list(&options).await?;
+    let shards = shards_of(&options).await?;
     if arguments.cluster {
         options.endpoints = client_urls(&with_shard(&options, shards[0])).await.map_err(
             |Failure { message, .. }| {

@@ -1,5 +1,5 @@
 //! The `corestone ctl` commands that the binary protocol has no calls for: `alarm`, `cluster check`,
-//! `defrag`, `follow`, `snapshot`, `usage`, `top`, `auth`, `user` and `role`.
+//! `defrag`, `downgrade`, `follow`, `snapshot`, `usage`, `top`, `auth`, `user` and `role`.
 //!
 //! They use etcd's gRPC API, which a member serves on its binary port as well as on its client
 //! port. They therefore work with the same endpoints and flags as the other commands.
@@ -10,12 +10,13 @@ pub(super) mod check;
 pub(super) mod client;
 mod columns;
 mod defrag;
+mod downgrade;
 mod follow;
 pub(super) mod others;
 mod report;
 mod role;
 mod shards;
-mod snapshot;
+pub(super) mod snapshot;
 mod top;
 mod usage;
 mod user;
@@ -50,6 +51,9 @@ pub(super) enum AdminCommand {
     /// Show the state of a standby, or promote it
     #[command(subcommand)]
     Follow(follow::FollowCommand),
+    /// Prepare an etcd cluster for an older release of etcd
+    #[command(subcommand)]
+    Downgrade(downgrade::DowngradeCommand),
     /// Turn authentication on or off
     #[command(subcommand)]
     Auth(auth::AuthCommand),
@@ -71,7 +75,9 @@ impl AdminCommand {
             Self::Snapshot(_) | Self::Defrag(_) | Self::Auth(Enable { .. } | Disable { .. }) => {
                 true
             }
-            Self::Auth(Status { .. }) | Self::User(List { .. } | Get { detail: false, .. }) => {
+            Self::Downgrade(_)
+            | Self::Auth(Status { .. })
+            | Self::User(List { .. } | Get { detail: false, .. }) => {
                 !matches!(format, Format::Table | Format::Fields)
             }
             Self::Follow(_) | Self::Usage(_) | Self::Top(_) => {
@@ -111,6 +117,7 @@ pub(super) async fn run<W: Write>(
             others::note_left_out(&options, "only the default keyspace's load is shown").await;
             top::run(arguments, options, printer).await
         }
+        AdminCommand::Downgrade(command) => downgrade::run(command, &options, printer).await,
         AdminCommand::Auth(command) => auth::run(command, &options, printer).await,
         AdminCommand::User(command) => user::run(command, &options, printer).await,
         AdminCommand::Role(command) => role::run(command, &options, printer).await,

@@ -105,16 +105,22 @@ pub(in crate::ctl) async fn note_left_out(options: &ScopedOptions, what: &str) {
 
 /// Warns of the other keyspaces that are not well at an endpoint, unless the user chose a keyspace.
 pub(in crate::ctl) async fn warn_of_trouble(options: &ScopedOptions) {
+    if let Ok(mut client) = AdminClient::try_connect(options).await {
+        warn_of_trouble_at(&mut client, options).await;
+    }
+}
+
+/// Like [`warn_of_trouble`], on a connection that is open.
+pub(in crate::ctl) async fn warn_of_trouble_at(client: &mut AdminClient, options: &ScopedOptions) {
     if options.keyspace.is_some() {
         return;
     }
-    let Ok(mut client) = AdminClient::try_connect(options).await else { return };
-    let groups = Others::fetch(&mut client).await.visible();
+    let groups = Others::fetch(client).await.visible();
     let troubled =
         groups.iter().filter_map(|it| Some(format!("{} ({})", name_of(it), trouble_of(it)?)));
     if let Some(list) = listed(troubled) {
         let at = options.endpoints.join(" or ");
-        say(&format!("Warning: keyspaces at {at}: {list}; see `corestone ctl cluster check`"));
+        warn(&format!("keyspaces at {at}: {list}; see `corestone ctl cluster check`"));
     }
 }
 
@@ -131,7 +137,11 @@ pub(in crate::ctl) fn note(text: &str) {
     say(&format!("Note: {text}"));
 }
 
-fn say(line: &str) {
+pub(in crate::ctl) fn warn(text: &str) {
+    say(&format!("Warning: {text}"));
+}
+
+pub(in crate::ctl) fn say(line: &str) {
     // The command's result stands even if this cannot be written.
     let _ = writeln!(io::stderr(), "{}", redact(line));
 }

@@ -9,7 +9,7 @@ use api::status::{
     PERMISSION_NOT_GRANTED, ROLE_EXISTS, ROLE_NOT_FOUND, ROLE_NOT_GRANTED, USER_EXISTS,
     USER_NOT_FOUND,
 };
-use corestone_client::{Error, ScopedOptions};
+use corestone_client::ScopedOptions;
 use net::etcd::method::Method;
 use prost::Message;
 
@@ -25,16 +25,7 @@ pub(super) struct Shards {
 
 impl Shards {
     pub(super) async fn connect(options: &ScopedOptions) -> Result<Shards, Failure> {
-        Shards::connect_to(options, &Shards::list(options).await?).await
-    }
-
-    /// Lists the shards. Only a binary port has the map, so behind a client URL the keyspace counts as
-    /// unsharded. The member refuses the command if it is not.
-    pub(super) async fn list(options: &ScopedOptions) -> Result<Vec<Option<u16>>, Failure> {
-        match shards_of(options).await {
-            Err(Error::Unreachable { .. }) => Ok(vec![None]),
-            shards => Ok(shards?),
-        }
+        Shards::connect_to(options, &shards_of(options).await?).await
     }
 
     pub(super) async fn connect_to(

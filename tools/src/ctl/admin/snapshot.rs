@@ -25,6 +25,7 @@ use crate::common::part_file::PartFile;
 use crate::common::shards::PartDirectory;
 use crate::common::signals::StopSignals;
 use crate::ctl::connection::{shards_of, with_shard};
+use crate::ctl::local::Replaced;
 use crate::ctl::printer::Printer;
 
 #[derive(Debug, Subcommand)]
@@ -40,14 +41,19 @@ pub(in crate::ctl) enum SnapshotCommand {
         #[arg(value_name = "FILE")]
         words: Vec<PathBuf>,
     },
+    #[command(hide = true)]
+    Status(Replaced),
+    #[command(hide = true)]
+    Restore(Replaced),
 }
 
 pub(super) async fn run<W: Write>(
-    SnapshotCommand::Save { words }: SnapshotCommand,
+    command: SnapshotCommand,
     options: &ScopedOptions,
     time_limit: Option<Duration>,
     printer: &mut Printer<W>,
 ) -> Result<(), Failure> {
+    let SnapshotCommand::Save { words } = command else { unreachable!("the others are local") };
     let [path] = exactly(words, "snapshot save expects one argument <filename>")?;
     if options.endpoints.len() != 1 {
         return Err(failure(format!(

@@ -89,7 +89,8 @@ impl Participant {
 
 /// etcdctl prints a count of 1 with its own key, and of 0 with an observed one.
 fn show<W: Write>(holder: &Holder, count: i64, printer: &mut Printer<W>) -> io::Result<()> {
-    let mut range = RangeResponse { count, ..RangeResponse::default() };
+    let revision = holder.header().revision;
+    let mut range = RangeResponse { revision, count, ..RangeResponse::default() };
     range.kvs.push(holder.kv());
     printer.show(&holder.header(), &Printable::Get(&range))
 }

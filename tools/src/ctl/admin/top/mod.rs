@@ -29,7 +29,7 @@ use super::shards::Shards;
 use crate::common::failure::Failure;
 use crate::common::security::enable_tls_for_https;
 use crate::ctl::arguments::go_duration;
-use crate::ctl::connection::{with_endpoint, with_shard};
+use crate::ctl::connection::{shards_of, with_endpoint, with_shard};
 use crate::ctl::printer::{Format, Printer};
 
 /// The most rows that a member lists. All are requested, because a row that is large in sum may be small
@@ -99,7 +99,7 @@ pub(super) async fn run<W: Write>(
         seconds: arguments.seconds,
         order: order.into(),
     };
-    let shards = Shards::list(&options).await?;
+    let shards = shards_of(&options).await?;
     if arguments.cluster {
         options.endpoints = one_url_per_member(&with_shard(&options, shards[0])).await?;
         enable_tls_for_https(&mut options)?;

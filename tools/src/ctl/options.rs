@@ -1,0 +1,90 @@
+//! Turns the global flags of `corestone ctl` into the options of its connections.
+
+use std::time::Duration;
+
+use corestone_client::adapter::ADAPTER;
+use corestone_client::{Options, ScopedOptions};
+
+use super::adapter::GrpcAdapter;
+use super::admin::others::{note, warn};
+use super::arguments::{CtlArguments, CtlCommand};
+use super::program::Program;
+use super::{grpc, target};
+use crate::common::failure::{EXIT_BAD_ARGUMENTS, Failure};
+use crate::common::security::enable_tls;
+
+pub(super) async fn prepare(arguments: &CtlArguments) -> Result<ScopedOptions, Failure> {
+    ADAPTER.get_or_init(|| &GrpcAdapter);
+    let (keyspace, defaults) = (selected_keyspace(arguments)?, Options::default());
+    let request_timeout = arguments.command_timeout.unwrap_or(COMMAND_TIMEOUT_DEFAULT);
+    // For etcdctl, zero turns these limits off.
+    let or = |given: Duration, other| if given.is_zero() { other } else { given };
+    let mut options = Options {
+        endpoints: target::of_etcdctl(arguments, request_timeout).await?,
+        request_timeout,
+        connect_timeout: or(arguments.dial_timeout, request_timeout),
+        keep_alive_interval: or(arguments.keepalive_time, defaults.keep_alive_interval)
+            .max(KEEP_ALIVE_MIN),
+        keep_alive_timeout: or(arguments.keepalive_timeout, defaults.keep_alive_timeout)
+            .max(KEEP_ALIVE_MIN),
+        client_name: concat!("corestone-ctl/", env!("CARGO_PKG_VERSION")).to_owned(),
+        ..defaults
+    };
+    match arguments.auth_jwt_token.is_empty() {
+        true => arguments.security.apply(&mut options)?,
+        false => arguments.security.apply_tls(&mut options)?,
+    }
+    options
+        .credentials
+        .take_if(|it| it.password.is_empty() && arguments.program == Program::Etcdctl);
+    if !arguments.insecure_transport {
+        enable_tls(&mut options)?;
+    }
+    target::reconcile(arguments, &mut options).await?;
+    let options = ScopedOptions { base: options, keyspace };
+    grpc::SETTINGS.set(grpc_settings(arguments, &options));
+    if arguments.debug {
+        note(&format!(
+            "endpoints {:?}, keyspace {:?}, user {:?}, TLS configured: {}, variables {:?}",
+            options.endpoints,
+            options.keyspace.as_deref().unwrap_or_default(),
+            options.credentials.as_ref().map_or("", |it| &it.name),
+            options.tls.is_some(),
+            arguments.variables,
+        ));
+    }
+    Ok(options)
+}
+
+fn grpc_settings(arguments: &CtlArguments, options: &ScopedOptions) -> grpc::Settings {
+    use CtlCommand::{Del, Get, Lease, Put, Txn, Watch};
+    let [request_bytes_max, response_bytes_max] =
+        [arguments.max_request_bytes, arguments.max_recv_bytes]
+            .map(|bytes| usize::try_from(bytes).ok().filter(|bytes| 0 < *bytes));
+    let token = Some(arguments.auth_jwt_token.clone()).filter(|token| !token.is_empty());
+    let is_limited = request_bytes_max.or(response_bytes_max).is_some()
+        && matches!(arguments.command, Put(_) | Get(_) | Del(_) | Txn(_) | Watch(_) | Lease(_));
+    // A named keyspace may be sharded, which needs the binary protocol.
+    let is_required = token.is_some() || is_limited && options.keyspace.is_none();
+    if is_limited && !is_required {
+        warn("--max-request-bytes and --max-recv-bytes do not apply to a named keyspace");
+    }
+    grpc::Settings { token, request_bytes_max, response_bytes_max, is_required }
+}
+
+/// The keyspace that the flag names, or else the environment. An empty name selects none.
+fn selected_keyspace(arguments: &CtlArguments) -> Result<Option<String>, Failure> {
+    let inherited = || Some(std::env::var_os(KEYSPACE_VARIABLE)?.to_string_lossy().into_owned());
+    match arguments.keyspace.clone().or_else(inherited).filter(|name| !name.is_empty()) {
+        Some(name) if !name.bytes().all(|byte| byte.is_ascii_graphic()) => {
+            Err(Failure::new(EXIT_BAD_ARGUMENTS, format!("invalid keyspace {name:?}")))
+        }
+        name => Ok(name),
+    }
+}
+
+const KEYSPACE_VARIABLE: &str = "CORESTONE_KEYSPACE";
+const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+/// The lower bound for the keep-alive interval and timeout; shorter ones would fail on healthy
+/// connections.
+const KEEP_ALIVE_MIN: Duration = Duration::from_millis(100);

@@ -1,0 +1,25 @@
+//! Finds out whether a command that ran out of time failed for lack of a quorum.
+
+use std::time::Duration;
+
+use corestone_client::ScopedOptions;
+use corestone_client::identity::identify;
+use tokio::time::timeout;
+
+const SYMPTOMS: [&str; 3] = ["deadline exceeded", "timed out", "no leader"];
+/// The most time that the question adds to a command that has failed.
+const LIMIT: Duration = Duration::from_secs(2);
+
+/// Returns the cause of the failure with this message, if no endpoint that responds has a leader.
+pub(super) async fn cause_of(message: &str, options: &ScopedOptions) -> Option<String> {
+    SYMPTOMS.iter().find(|symptom| message.contains(*symptom))?;
+    let limit = LIMIT.min(options.connect_timeout);
+    let member = timeout(limit, Box::pin(identify(options))).await.ok()?.ok()?;
+    member.lacks_leader.then(|| {
+        format!(
+            "no quorum: the member at {} has no leader; check that a majority of the members run and \
+             can reach each other",
+            member.address
+        )
+    })
+}
