@@ -1,5 +1,5 @@
 //! The `corestone` binary: runs a member, or one of the subcommands `backup`, `ctl`, `doctor`,
-//! `generate`, `inspect` and `snapshot`. Under the name `etcdctl`, it is the client.
+//! `generate`, `inspect`, `pod` and `snapshot`. Under the name `etcdctl`, it is the client.
 
 #[cfg(target_env = "gnu")]
 mod static_resolver;
@@ -16,7 +16,7 @@ use member::base::error::StartError;
 use member::base::log::{LogLevel, Logger};
 use member::config::{self, Invocation, Settings};
 use serde_json::json;
-use tools::{archive, ctl, doctor, generate, inspect, snapshot};
+use tools::{archive, ctl, doctor, generate, inspect, pod, snapshot};
 
 fn main() -> ExitCode {
     abort_on_panic();
@@ -35,6 +35,7 @@ fn main() -> ExitCode {
         Some(word) if word == "etcdctl" => return ctl::run_as_etcdctl(words),
         Some(word) if word == "generate" => return generate::run_from(words),
         Some(word) if word == "inspect" => return inspect::run_from(words),
+        Some(word) if word == "pod" => return pod::run_from(words),
         Some(word) if word == "snapshot" => return snapshot::run_from(words),
         _ => {}
     }

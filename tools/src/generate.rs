@@ -11,7 +11,7 @@ use clap_complete::Shell;
 use clap_mangen::Man;
 use member::config;
 
-use crate::{archive, ctl, doctor, inspect, snapshot};
+use crate::{archive, ctl, doctor, inspect, pod, snapshot};
 
 /// Write shell completions and man pages
 #[derive(Debug, Parser)]
@@ -56,6 +56,7 @@ fn program() -> Command {
         ("backup", archive::command()),
         ("inspect", inspect::command()),
         ("doctor", doctor::command()),
+        ("pod", pod::command()),
         ("generate", Arguments::command()),
     ];
     config::command()

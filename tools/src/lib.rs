@@ -4,6 +4,7 @@
 //! - `inspect` examines a member's files, and `doctor` checks whether a host suits a member.
 //! - `snapshot` restores a member from a backup, or salvages a backup from a member's files.
 //! - `archive` is `corestone backup`, the continuous backup.
+//! - `pod` has the steps of the Helm chart.
 //! - `generate` writes man pages and shell completions.
 
 pub mod archive;
@@ -12,4 +13,5 @@ pub mod ctl;
 pub mod doctor;
 pub mod generate;
 pub mod inspect;
+pub mod pod;
 pub mod snapshot;

@@ -1,0 +1,128 @@
+//! The names, ports and credentials of a release's pods, which are identified by their ordinals. The
+//! chart's templates set the variables and mount the files.
+//!
+//! Invariant: files are read at each use, because the kubelet replaces them while a pod runs.
+
+use std::env;
+use std::path::Path;
+use std::time::Duration;
+
+use member::remote::grpc_client::Options;
+use member::tls::{KeyFiles, client_config};
+
+use super::retry::Result;
+use crate::common::password;
+
+/// The largest `replicas` that the chart's schema allows.
+pub(super) const PODS_MAX: u8 = 7;
+/// Not a variable, because a change of the pods' template would restart them.
+const REPLICAS_FILE: &str = "/etc/corestone/scale/replicas";
+
+pub(super) struct Pods {
+    /// The name of the `StatefulSet`.
+    set: String,
+    /// The DNS name of its headless service.
+    domain: String,
+    tls_directory: Option<String>,
+    peer_tls_directory: Option<String>,
+    pub password_file: Option<String>,
+}
+
+impl Pods {
+    pub(super) fn from_environment() -> Result<Pods> {
+        Ok(Pods {
+            set: required("CORESTONE_POD_SET")?,
+            domain: required("CORESTONE_POD_DOMAIN")?,
+            tls_directory: env::var("CORESTONE_POD_TLS").ok(),
+            peer_tls_directory: env::var("CORESTONE_POD_PEER_TLS").ok(),
+            password_file: env::var("CORESTONE_POD_PASSWORD_FILE").ok(),
+        })
+    }
+
+    /// The pod in which this process runs.
+    pub(super) fn own(&self) -> Result<u8> {
+        let (name, set) = (required("CORESTONE_POD_NAME")?, &self.set);
+        let own = (0..PODS_MAX).find(|pod| self.name(*pod) == name);
+        Ok(own.ok_or(format!("{name} is not among the first {PODS_MAX} pods of {set}"))?)
+    }
+
+    pub(super) fn name(&self, pod: u8) -> String {
+        format!("{}-{pod}", self.set)
+    }
+
+    pub(super) fn host(&self, pod: u8) -> String {
+        format!("{}.{}", self.name(pod), self.domain)
+    }
+
+    pub(super) fn client_url(&self, pod: u8) -> String {
+        format!("{}://{}:2379", self.scheme(), self.host(pod))
+    }
+
+    pub(super) fn peer_url(&self, pod: u8) -> String {
+        format!("{}://{}:2380", self.scheme(), self.host(pod))
+    }
+
+    fn scheme(&self) -> &str {
+        if self.tls_directory.is_some() { "https" } else { "http" }
+    }
+
+    /// The pod of the member that has these URLs. A member outside the release has none.
+    pub(super) fn at(&self, peer_urls: &[String]) -> Option<u8> {
+        (0..PODS_MAX).find(|pod| peer_urls.contains(&self.peer_url(*pod)))
+    }
+
+    pub(super) fn client_options(&self) -> Result<Options> {
+        options(self.tls_directory.as_deref())
+    }
+
+    pub(super) fn peer_options(&self) -> Result<Options> {
+        options(self.peer_tls_directory.as_deref())
+    }
+
+    /// Root's password, if the release has authentication.
+    pub(super) fn password(&self) -> Result<Option<String>> {
+        let Some(path) = &self.password_file else { return Ok(None) };
+        let password = password::from_file(Path::new(path));
+        Ok(Some(password.map_err(|error| format!("cannot read {path}: {error}"))?))
+    }
+
+    /// The flags of `ctl` and `backup run`. They hold the password, so no other process may get them.
+    pub(super) fn credential_flags(&self) -> Result<Vec<String>> {
+        let mut flags = Vec::from_iter(self.password()?.map(|it| format!("--user=root:{it}")));
+        if let Some(directory) = &self.tls_directory {
+            let files = [("cacert", "ca.crt"), ("cert", "tls.crt"), ("key", "tls.key")];
+            flags.extend(files.map(|(flag, file)| format!("--{flag}={directory}/{file}")));
+        }
+        Ok(flags)
+    }
+}
+
+/// The chart's value `replicas`, which `kubectl scale` does not change.
+pub(super) fn replicas() -> Result<u8> {
+    let text = std::fs::read_to_string(REPLICAS_FILE)
+        .map_err(|error| format!("cannot read {REPLICAS_FILE}: {error}"))?;
+    let count = text.trim().parse().ok().filter(|count| (1..=PODS_MAX).contains(count));
+    Ok(count.ok_or(format!("{REPLICAS_FILE} must hold a number from 1 to {PODS_MAX}"))?)
+}
+
+fn required(name: &str) -> Result<String> {
+    let unset = |_| format!("{name} is not set; run this command in a pod of the Helm chart");
+    Ok(env::var(name).map_err(unset)?)
+}
+
+fn options(tls_directory: Option<&str>) -> Result<Options> {
+    let tls = tls_directory.map(Path::new).map(|directory| {
+        let own =
+            KeyFiles { certificates: directory.join("tls.crt"), key: directory.join("tls.key") };
+        client_config(Some(&directory.join("ca.crt")), Some(&own), false)
+    });
+    Ok(Options {
+        tls: tls.transpose()?,
+        server_name: None,
+        dial_timeout: Duration::from_secs(3),
+        keepalive_time: Duration::ZERO,
+        keepalive_timeout: Duration::ZERO,
+        response_bytes_max: 64 << 20,
+        reconnects: false,
+    })
+}
