@@ -13,7 +13,7 @@ use super::arguments::{
     MemberCommand, TxnArguments,
 };
 use super::concurrency::{elect, lock};
-use super::connection::{connect, without_keyspace};
+use super::connection::{UNREACHABLE, connect, without_keyspace};
 use super::keyspace::{self, KeyspaceCommand};
 use super::printable::Printable;
 use super::printer::{Format, Printer};
@@ -54,8 +54,7 @@ async fn run_remote<W: Write>(arguments: CtlArguments, out: W) -> Result<(), Fai
         return Ok(());
     };
     let has_no_login = options.credentials.is_some()
-        && (message.contains("no endpoint can be reached")
-            || message.contains(&*AUTH_FAILED.message));
+        && (message.contains(UNREACHABLE) || message.contains(&*AUTH_FAILED.message));
     if program == Program::Etcdctl && code == EXIT_ERROR && (is_about_lease || has_no_login) {
         code = EXIT_BAD_CONNECTION;
     }

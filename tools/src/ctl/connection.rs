@@ -4,6 +4,9 @@ use corestone_client::{Client, Error, ScopedOptions, shard_count};
 
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, Failure};
 
+/// The start of the message of [`Error::Unreachable`].
+pub(super) const UNREACHABLE: &str = "no endpoint can be reached";
+
 /// Creates a client that connects on its first request, within the command timeout.
 pub(super) fn connect(options: ScopedOptions) -> Result<Client, Failure> {
     Client::lazy_scoped(options)

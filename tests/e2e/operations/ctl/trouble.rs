@@ -28,7 +28,7 @@ fn passes_over_members_and_names_a_lost_quorum(program: &Program) {
     cluster.member(1).kill();
     voter.wait_for("endpoint status", "no leader");
     in_parallel(&["get a", "put a 2 --user=root:top", "role add r", "endpoint health"], |line| {
-        voter.fails(&format!("{line} --command-timeout=1s"), 1, "no quorum");
+        voter.fails(&format!("{line} --command-timeout=3s"), 1, "no quorum");
     });
 }
 

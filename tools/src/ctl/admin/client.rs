@@ -150,9 +150,11 @@ async fn find_member(options: &ScopedOptions) -> Result<Connection, Failure> {
     let endpoints: Vec<_> = options.endpoints.iter().map(parse).collect::<Result<_, _>>()?;
     let started_at = Instant::now();
     let time_left = || options.request_timeout.saturating_sub(started_at.elapsed());
+    let unreachable =
+        |status: Status| Failure::from(Error::Unreachable { reason: status.message().to_owned() });
     let first_error = match within(time_left(), open_any(&endpoints, options)).await {
         Ok(connection) => return Ok(connection),
-        Err(status) if time_left().is_zero() => return Err(status.into()),
+        Err(status) if time_left().is_zero() => return Err(unreachable(status)),
         Err(status) => status,
     };
     let anonymous =
@@ -172,7 +174,7 @@ async fn find_member(options: &ScopedOptions) -> Result<Connection, Failure> {
             );
             Failure::new(EXIT_ERROR, message)
         }
-        Ok(_) | Err(Error::Status { .. }) => status.into(),
+        Ok(_) | Err(Error::Status { .. } | Error::Timeout) => unreachable(status),
         Err(error) => error.into(),
     })
 }

@@ -98,6 +98,11 @@ impl Site {
             ALARM.replace_all(&VARYING.replace_all(&text, "X"), " alarm:$1").into_owned()
         };
         let mut stdout = clean(&stdout);
+        if line.has("status") {
+            // The size of the store changes in the background.
+            let sizes = regex(r#"[\d.]+ kB|\d+%|Size(InUse)?" ?: ?\d+"#);
+            stdout = sizes.replace_all(&stdout, "SIZE").into_owned();
+        }
         if line.has("unordered") {
             let mut parts: Vec<_> = stdout.split([',', '"']).collect();
             parts.sort_unstable();
