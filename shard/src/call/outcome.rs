@@ -306,6 +306,21 @@ pub struct Status {
     pub copied: Option<HistoryPoint>,
 }
 
+impl Status {
+    /// A missing leader and the alarms, in etcd's words.
+    pub(crate) fn errors(&self) -> Vec<String> {
+        let no_leader = (self.leader == 0).then(|| api::status::NO_LEADER.message.to_string());
+        let alarms = self.alarms.iter().map(|(member_id, alarm)| {
+            let name = match alarm {
+                AlarmType::NoSpace => "NOSPACE",
+                AlarmType::Corrupt => "CORRUPT",
+            };
+            format!("memberID:{member_id} alarm:{name}")
+        });
+        no_leader.into_iter().chain(alarms).collect()
+    }
+}
+
 /// The hash of the key-value history, as in etcd's `HashKV` response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]

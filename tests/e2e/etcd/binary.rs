@@ -94,6 +94,20 @@ fn a_client_is_sent_to_the_kind_of_port_that_it_uses() {
     }
 }
 
+#[test]
+fn the_status_lists_alarms() {
+    let member = Member::start(&Program::Corestone(IoDriver::Auto), &[]);
+    block_on(async {
+        let by_grpc = Client::connect(&member.client_url()).await;
+        by_grpc
+            .rpc("Maintenance.Alarm", "action: ACTIVATE memberID: 7 alarm: NOSPACE")
+            .await
+            .unwrap();
+        let client = corestone_client::Client::connect([member.client_url()]).await.unwrap();
+        assert_eq!(client.status().await.unwrap().body.errors, ["memberID:7 alarm:NOSPACE"]);
+    });
+}
+
 /// The binary port refuses clients without a trusted certificate, and takes the user from the
 /// certificate's common name.
 pub fn check_certificates() {

@@ -130,10 +130,6 @@ pub(super) fn versions(in_effect: ClusterVersion) -> Versions {
 }
 
 fn member_status(status: &crate::call::Status, context: &Context) -> MemberStatus {
-    let mut errors = Vec::new();
-    if status.leader == 0 {
-        errors.push(status::NO_LEADER.message.to_string());
-    }
     MemberStatus {
         version: context.config.server_version.clone(),
         storage_version: crate::metrics::cluster_version(&context.config.server_version),
@@ -144,6 +140,6 @@ fn member_status(status: &crate::call::Status, context: &Context) -> MemberStatu
         raft_index: status.raft_index,
         raft_applied_index: status.raft_applied_index,
         is_learner: status.is_learner,
-        errors,
+        errors: status.errors(),
     }
 }

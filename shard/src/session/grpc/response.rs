@@ -206,17 +206,6 @@ fn encode_status(
     status: &crate::call::Status,
     context: &Context,
 ) {
-    let mut errors = Vec::new();
-    if status.leader == 0 {
-        errors.push(status::NO_LEADER.message.to_string());
-    }
-    for (member_id, alarm) in &status.alarms {
-        let name = match alarm {
-            api::AlarmType::NoSpace => "NOSPACE",
-            api::AlarmType::Corrupt => "CORRUPT",
-        };
-        errors.push(format!("memberID:{member_id} alarm:{name}"));
-    }
     let storage_version = crate::metrics::cluster_version(&context.config.server_version);
     let message = etcdserverpb::StatusResponse {
         header: Some(responder.at(status.revision).into()),
@@ -226,7 +215,7 @@ fn encode_status(
         raft_index: status.raft_index,
         raft_term: responder.raft_term,
         raft_applied_index: status.raft_applied_index,
-        errors,
+        errors: status.errors(),
         db_size_in_use: status.db_size_in_use_bytes,
         is_learner: status.is_learner,
         storage_version,
