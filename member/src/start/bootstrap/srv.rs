@@ -11,8 +11,6 @@
 
 use std::net::SocketAddr;
 
-use hickory_resolver::TokioResolver;
-use hickory_resolver::proto::rr::{Name, RData};
 use serde_json::json;
 
 use super::block_on;
@@ -21,6 +19,7 @@ use crate::base::error::StartError;
 use crate::base::log::Logger;
 use crate::config::Settings;
 use crate::config::initial_cluster::{InitialCluster, Unresolved, addresses_of};
+use crate::remote::grpc_client::srv_targets;
 
 /// A record whose target has resolved.
 #[derive(Debug)]
@@ -87,7 +86,8 @@ impl Found {
             }
         }
         for (slot, (service, scheme)) in services.iter().zip(["https", "http"]).enumerate() {
-            let targets = block_on(targets_of(service))??.unwrap_or_else(|error| {
+            let lookup = block_on(srv_targets(service))?.map_err(StartError::Bootstrap)?;
+            let targets = lookup.unwrap_or_else(|error| {
                 found.errors.push(format!("error querying DNS SRV records for {service}: {error}"));
                 Vec::new()
             });
@@ -168,35 +168,6 @@ impl Found {
             details.join("; ")
         )
     }
-}
-
-/// Returns the sorted targets and ports of a service. The inner error is worth a retry.
-async fn targets_of(service: &str) -> Result<Result<Vec<(String, u16)>, String>, StartError> {
-    let name = Name::from_str_relaxed(service).map_err(|error| {
-        let text = format!("{service:?} is not a DNS name ({error}); check --discovery-srv");
-        StartError::Bootstrap(text)
-    })?;
-    // A new resolver has not cached that the records were missing.
-    let resolver = TokioResolver::builder_tokio().and_then(|builder| builder.build());
-    let resolver = resolver.map_err(|error| {
-        StartError::Bootstrap(format!("cannot use /etc/resolv.conf for --discovery-srv: {error}"))
-    })?;
-    let lookup = match resolver.srv_lookup(name).await {
-        Ok(lookup) => lookup,
-        Err(error) if error.is_no_records_found() => return Ok(Err("no such records".to_owned())),
-        Err(error) => return Ok(Err(error.to_string())),
-    };
-    let targets = lookup.answers().iter().filter_map(|record| match &record.data {
-        // The target "." means that the service is not available.
-        RData::SRV(srv) if !srv.target.is_root() => {
-            Some((srv.target.to_ascii().trim_end_matches('.').to_owned(), srv.port))
-        }
-        _ => None,
-    });
-    let mut targets: Vec<_> = targets.collect();
-    targets.sort();
-    targets.dedup();
-    Ok(Ok(targets))
 }
 
 #[cfg(test)]
