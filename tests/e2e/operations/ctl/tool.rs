@@ -2,6 +2,7 @@
 
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use ::tests::process::{IoDriver, LogCapture, Member, Program, corestone_binary, etcdctl_binary};
@@ -10,6 +11,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// More processes that start at once would starve the other tests.
+const PARALLEL_MAX: usize = 16;
 pub const CORESTONE: Program = Program::Corestone(IoDriver::Portable);
 
 /// Starts a member that hashes passwords quickly.
@@ -202,10 +205,19 @@ pub fn spawn(command: &mut Command) -> Child {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-/// Runs `task` for all items at once.
-pub fn in_parallel<T: Sync, R: Send>(items: &[T], task: impl Fn(&T) -> R + Sync) -> Vec<R> {
+/// Runs `task` for up to [`PARALLEL_MAX`] items at a time, and returns the results in their order.
+pub fn in_parallel<T: Sync, R: Send + Sync>(items: &[T], task: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let results: Vec<_> = items.iter().map(|_| OnceLock::new()).collect();
+    let waiting = Mutex::new(items.iter().zip(&results));
+    let take = || waiting.lock().unwrap().next();
     std::thread::scope(|scope| {
-        let threads: Vec<_> = items.iter().map(|item| scope.spawn(|| task(item))).collect();
-        threads.into_iter().map(|thread| thread.join().unwrap()).collect()
-    })
+        for _ in 0..PARALLEL_MAX.min(items.len()) {
+            scope.spawn(|| {
+                while let Some((item, result)) = take() {
+                    result.get_or_init(|| task(item));
+                }
+            });
+        }
+    });
+    results.into_iter().map(|result| result.into_inner().unwrap()).collect()
 }
