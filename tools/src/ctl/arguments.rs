@@ -37,7 +37,7 @@ pub struct CtlArguments {
     /// The suffix of the service's name in those records
     #[arg(long, global = true, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub(super) discovery_srv_name: String,
-    /// Whether to use discovered endpoints that have no TLS
+    /// Whether to use discovered endpoints that have no TLS, or are outside the domain
     #[arg(long, global = true, value_name = "BOOL", action = ArgAction::Set, value_parser = go_bool)]
     #[arg(num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true")]
     pub(super) insecure_discovery: bool,

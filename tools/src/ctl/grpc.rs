@@ -69,11 +69,24 @@ pub(super) async fn condition(member: &Connection, method: Method) -> Result<Con
     }
 }
 
+/// Whether the server is etcd, or a release of corestone that ignores a keyspace's name as etcd does.
+pub(super) async fn is_etcd(server: &Connection) -> Result<bool, Status> {
+    // corestone refuses this name at once, so the call reaches no store and no audit log.
+    let mut server = server.clone();
+    server.select_keyspace(Some("-"))?;
+    match server.unary::<(), ()>(Method::Overview, ()).await {
+        Err(status) if is_connection_lost(&status) => Err(status),
+        outcome => Ok(outcome.is_err_and(|status| status.code() == Code::Unimplemented)),
+    }
+}
+
 /// Whether a call failed in the transport, and not in the server.
 pub(super) fn is_connection_lost(status: &Status) -> bool {
     let is_from = |server| status.message().starts_with(server);
     status.code() == Code::Unavailable && !is_from("etcdserver: ") && !is_from("corestone: ")
 }
 
+pub(super) const NO_KEYSPACES: &str = "the endpoint is etcd or an older release of corestone, which \
+    cannot select a keyspace; check --endpoints, --keyspace and CORESTONE_KEYSPACE";
 /// etcdctl's limit for a response.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;

@@ -48,6 +48,7 @@ pub use arguments::CtlArguments;
 use clap::CommandFactory;
 use clap::error::ErrorKind;
 use program::Program;
+pub(crate) use target::backup_endpoints;
 
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 

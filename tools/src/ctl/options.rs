@@ -48,7 +48,8 @@ pub(super) async fn prepare(arguments: &CtlArguments) -> Result<ScopedOptions, F
             "endpoints {:?}, keyspace {:?}, user {:?}, TLS configured: {}, variables {:?}",
             options.endpoints,
             options.keyspace.as_deref().unwrap_or_default(),
-            options.credentials.as_ref().map_or("", |it| &it.name),
+            // With --password, all of NAME:PASSWORD counts as the name.
+            options.credentials.as_ref().and_then(|it| it.name.split(':').next()).unwrap_or(""),
             options.tls.is_some(),
             arguments.variables,
         ));

@@ -12,19 +12,23 @@
 use std::time::Duration;
 
 use corestone_client::Options;
+use corestone_client::adapter::ADAPTER;
 use corestone_client::identity::{Identity, Unidentified, identify};
 use member::remote::grpc_client::{Endpoint, srv_targets};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::adapter::{ETCD_IDENTITY, UNKNOWN_KEYSPACE};
+use super::adapter::{ETCD_IDENTITY, GrpcAdapter, UNKNOWN_KEYSPACE};
 use super::admin::others::warn;
 use super::arguments::{ClusterCommand, CtlArguments, CtlCommand};
 use super::program::Program;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
+use crate::common::security::SecurityArguments;
 
 const BINARY_DEFAULT: &str = "127.0.0.1:2378";
 const CLIENT_DEFAULT: &str = "127.0.0.1:2379";
+const ENDPOINTS_VARIABLE: &str = "ETCDCTL_ENDPOINTS";
+const DISCOVERY_VARIABLE: &str = "ETCDCTL_DISCOVERY_SRV";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The endpoints that etcdctl would use.
@@ -47,17 +51,23 @@ pub(super) async fn of_etcdctl(
     if arguments.endpoints.is_empty() {
         return Ok(vec![CLIENT_DEFAULT.to_owned()]);
     }
+    let is_for_etcdctl = arguments.program == Program::Etcdctl
+        || arguments.variables.iter().any(|used| used == ENDPOINTS_VARIABLE);
+    normalize(arguments.endpoints.iter().map(String::as_str), is_for_etcdctl)
+}
+
+/// Drops blanks. In a list that was written for etcdctl, a missing port is 2379.
+fn normalize<'a>(
+    list: impl Iterator<Item = &'a str>,
+    is_for_etcdctl: bool,
+) -> Result<Vec<String>, Failure> {
     let complete = |endpoint: &str| {
         let with_port = format!("{}:2379", endpoint.trim_end_matches('/'));
         let lacks_port =
             endpoint.parse::<Endpoint>().is_err() && with_port.parse::<Endpoint>().is_ok();
-        if lacks_port && arguments.program == Program::Etcdctl {
-            with_port
-        } else {
-            endpoint.to_owned()
-        }
+        if lacks_port && is_for_etcdctl { with_port } else { endpoint.to_owned() }
     };
-    let named = arguments.endpoints.iter().map(|it| it.trim()).filter(|it| !it.is_empty());
+    let named = list.map(str::trim).filter(|it| !it.is_empty());
     let endpoints: Vec<_> = named.map(complete).collect();
     if endpoints.is_empty() {
         let message = "the list of endpoints is empty; give at least one";
@@ -77,12 +87,49 @@ async fn discover(arguments: &CtlArguments) -> Result<Vec<String>, String> {
                 warn(&format!("{service} is ignored, because its endpoints have no TLS"));
             }
             Ok(found) => {
-                urls.extend(found.iter().map(|(host, port)| format!("{scheme}://{host}:{port}")))
+                for (host, port) in found {
+                    // A forged record could name any host that has a certificate of its own.
+                    if arguments.insecure_discovery || is_in_domain(&host, domain) {
+                        urls.push(format!("{scheme}://{host}:{port}"));
+                    } else {
+                        warn(&format!("{host} is ignored, because it is outside {domain:?}"));
+                    }
+                }
             }
             Err(error) => errors.push(format!("{service}: {error}")),
         }
     }
     if urls.is_empty() { Err(errors.join("; ")) } else { Ok(urls) }
+}
+
+fn is_in_domain(host: &str, domain: &str) -> bool {
+    let dotted = |name: &str| format!(".{}", name.trim_end_matches('.').to_ascii_lowercase());
+    dotted(host).ends_with(&dotted(domain))
+}
+
+/// The endpoints of `corestone backup run` without `--endpoints`.
+pub(crate) async fn backup_endpoints(security: &SecurityArguments) -> Result<Vec<String>, Failure> {
+    let value = |name| std::env::var_os(name).filter(|value| !value.is_empty());
+    let refuse =
+        |why| Failure::new(EXIT_ERROR, format!("{why}; name the cluster with --endpoints"));
+    let default = vec![BINARY_DEFAULT.to_owned()];
+    if value(DISCOVERY_VARIABLE).is_some() {
+        return Err(refuse(format!("this command cannot use {DISCOVERY_VARIABLE}")));
+    }
+    let Some(list) = value(ENDPOINTS_VARIABLE) else { return Ok(default) };
+    let endpoints = normalize(list.to_string_lossy().split(','), true)?;
+    if endpoints == default {
+        return Ok(default);
+    }
+    let mut options = Options { endpoints, ..Options::default() };
+    security.apply_tls(&mut options)?;
+    ADAPTER.get_or_init(|| &GrpcAdapter);
+    check_variable(ENDPOINTS_VARIABLE, &options).await?;
+    // The backup would wait for ever for a cluster that needs etcdctl's TLS variables.
+    match examine(&options.endpoints, &options).await {
+        Ok(_) => Ok(options.endpoints),
+        Err(failure) => Err(refuse(format!("cannot use {ENDPOINTS_VARIABLE} ({})", failure.error))),
+    }
 }
 
 /// Decides between etcdctl's choice, which `options` hold, and port 2378.
@@ -91,7 +138,7 @@ pub(super) async fn reconcile(
     options: &mut Options,
 ) -> Result<(), Failure> {
     let is_used = |name: &&str| arguments.variables.iter().any(|used| used == name);
-    let variable = ["ETCDCTL_DISCOVERY_SRV", "ETCDCTL_ENDPOINTS"].into_iter().find(is_used);
+    let variable = [DISCOVERY_VARIABLE, ENDPOINTS_VARIABLE].into_iter().find(is_used);
     let is_default = arguments.endpoints.is_empty() && arguments.discovery_srv.is_empty();
     match (arguments.program, variable) {
         (Program::Ctl, Some(variable)) => check_variable(variable, options).await,
@@ -107,11 +154,7 @@ async fn check_variable(variable: &str, options: &Options) -> Result<(), Failure
     if options.endpoints == [BINARY_DEFAULT] || !listens(BINARY_DEFAULT).await {
         return Ok(());
     }
-    let mut old = examine(&[BINARY_DEFAULT.to_owned()], options).await;
-    // A script for port 2378 does not count on the TLS that the variables turn on.
-    if old.as_ref().is_err_and(|it| it.is_mismatch) && options.tls.is_some() {
-        old = examine(&[format!("http://{BINARY_DEFAULT}")], options).await;
-    }
+    let (old, _) = examine_binary_default(options).await;
     if old.as_ref().is_err_and(|it| it.is_mismatch) {
         return Ok(());
     }
@@ -141,12 +184,14 @@ async fn choose_default(
             }
         }
     }
-    let binary = [BINARY_DEFAULT.to_owned()];
+    let ((old, lacks_tls), new) =
+        tokio::join!(examine_binary_default(options), examine(&options.endpoints, options));
+    let usable = if lacks_tls { CLIENT_DEFAULT } else { BINARY_DEFAULT };
     // A port that needs other TLS settings cannot be what this command line means.
-    match tokio::join!(examine(&binary, options), examine(&options.endpoints, options)) {
+    match (old, new) {
         (_, Err(Unidentified { is_mismatch: true, .. })) => Ok(BINARY_DEFAULT),
         (Err(Unidentified { is_mismatch: true, .. }), _) => Ok(CLIENT_DEFAULT),
-        (old, new) => require_same(&old, &new, CLIENT_DEFAULT).map(|()| BINARY_DEFAULT),
+        (old, new) => require_same(&old, &new, CLIENT_DEFAULT).map(|()| usable),
     }
 }
 
@@ -156,6 +201,17 @@ async fn listens(address: &str) -> bool {
 }
 
 type Finding = Result<Identity, Unidentified>;
+
+/// Also tries without TLS, because a script for port 2378 does not count on the TLS that variables turn
+/// on. Returns whether that was necessary.
+async fn examine_binary_default(options: &Options) -> (Finding, bool) {
+    match examine(&[BINARY_DEFAULT.to_owned()], options).await {
+        Err(Unidentified { is_mismatch: true, .. }) if options.tls.is_some() => {
+            (examine(&[format!("http://{BINARY_DEFAULT}")], options).await, true)
+        }
+        finding => (finding, false),
+    }
+}
 
 async fn examine(endpoints: &[String], options: &Options) -> Finding {
     // A member that is starting accepts connections before it responds.

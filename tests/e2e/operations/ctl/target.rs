@@ -6,7 +6,7 @@ use std::process::Command;
 
 use ::tests::process::{Member, corestone_binary, etcd};
 
-use super::tool::{CORESTONE, Outcome, Tool, member};
+use super::tool::{CORESTONE, Outcome, Running, TIMEOUT, Tool, member};
 use crate::launchers::private_dns::with_private_dns;
 
 const ON_2378: &str = "--listen-binary-urls=http://127.0.0.1:2378";
@@ -46,6 +46,7 @@ fn either_default_port_serves_alone_but_two_clusters_are_refused() {
         for line in ["del name", "role add a"] {
             ctl("").fails(line, 1, "127.0.0.1:2378 and 127.0.0.1:2379 are different clusters");
         }
+        ctl("ETCDCTL_ENDPOINTS=127.0.0.1").fails("del name", 1, "127.0.0.1:2379 (from");
         let mut etcdctl = Command::new(corestone_binary());
         etcdctl.arg0("etcdctl").args(["get", "name", "--command-timeout=40s"]);
         assert_eq!(Outcome::of(&mut etcdctl, "").stdout, "name\nnew\n");
@@ -94,6 +95,64 @@ fn a_variable_is_neither_ignored_nor_allowed_to_divert_a_script() {
         drop(local);
         assert_eq!(reached(&diverted), "other");
     });
+}
+
+#[test]
+fn a_tls_variable_does_not_divert_a_script_to_port_2379() {
+    with_private_dns(|_| {
+        let secure = ["--listen-client-urls=https://127.0.0.1:2379", "--auto-tls"];
+        let with_tls = ctl("ETCDCTL_INSECURE_SKIP_TLS_VERIFY=true");
+        let two = (named("old", &[ON_2378]), member(&secure));
+        with_tls.fails("del name", 1, "are different clusters");
+        drop(two);
+        let _both = member(&[secure[0], secure[1], ON_2378]);
+        assert!(with_tls.ok("endpoint health").starts_with("127.0.0.1:2379 is healthy"));
+    });
+}
+
+#[test]
+fn secure_discovery_stays_in_its_domain() {
+    with_private_dns(|zone| {
+        let _member = member(&["--listen-client-urls=https://127.0.0.1:2379", "--auto-tls"]);
+        zone.add_host("a.unknown.test");
+        for domain in ["unknown.test", "known.test"] {
+            let service = format!("_etcd-client-ssl._tcp.{domain}");
+            zone.add_service(&service, &[("a.unknown.test".to_owned(), 2379)]);
+        }
+        let ctl = ctl("").with("--insecure-skip-tls-verify");
+        ctl.ok("get a -d known.test");
+        ctl.ok("get a -d unknown.test --insecure-discovery=false");
+        ctl.fails("get a -d known.test --insecure-discovery=false", 1, "is outside");
+    });
+}
+
+#[test]
+fn a_continuous_backup_does_not_ignore_the_variable() {
+    with_private_dns(|_| {
+        let (local, other) = (named("local", &[ON_2378]), named("other", &[ON_2379]));
+        let folder = tempfile::tempdir().unwrap();
+        let backup = |archive: &str, variable: &str, value: &str| {
+            let mut command = Command::new(corestone_binary());
+            command.args(["backup", "run", "--to"]).arg(folder.path().join(archive));
+            Running::start(command.env(format!("ETCDCTL_{variable}"), value))
+        };
+        let followed =
+            |backup: Running| backup.stderr.wait_for("following the keyspace", TIMEOUT).unwrap();
+        assert!(followed(backup("a", "ENDPOINTS", "")).contains("127.0.0.1:2378"));
+        backup("b", "ENDPOINTS", "127.0.0.1:2379").ends_with(1, "are different clusters");
+        backup("b", "DISCOVERY_SRV", "a.test").ends_with(1, "ETCDCTL_DISCOVERY_SRV");
+        drop(local);
+        assert!(followed(backup("b", "ENDPOINTS", "127.0.0.1:2379")).contains("127.0.0.1:2379"));
+        drop(other);
+        backup("b", "ENDPOINTS", "127.0.0.1:2379").ends_with(1, "cannot use ETCDCTL_ENDPOINTS");
+    });
+}
+
+#[test]
+fn debug_output_has_no_password() {
+    let ctl = ctl("ETCDCTL_USER=ann:secret ETCDCTL_PASSWORD=secret");
+    let log = ctl.run("get a --debug --endpoints=unix:absent --command-timeout=1ms").stderr;
+    assert!(log.contains(r#"user "ann""#) && !log.contains("secret"), "{log}");
 }
 
 #[test]

@@ -59,8 +59,10 @@ fn a_watch_of_etcd_outlasts_its_window_and_a_restart() {
     let output = watch.stdout.tail(99);
     let keys: String = output.lines().filter(|line| line.starts_with('k')).collect();
     assert_eq!(keys, "k0k1k2k3k4k5k6");
-    for line in ["del k0", "role add r", "defrag"] {
-        ctl.fails(&format!("{line} --keyspace=jobs"), 1, "cannot select a keyspace");
+    for line in ["del k0", "role add r", "auth disable", "defrag", "endpoint hashkv"] {
+        for keyspace in ["jobs", "jobs/0"] {
+            ctl.fails(&format!("{line} --keyspace={keyspace}"), 1, "cannot select a keyspace");
+        }
     }
     ctl.fails("keyspace list", 1, "the endpoint is etcd");
 }

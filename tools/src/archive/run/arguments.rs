@@ -18,8 +18,9 @@ pub(in crate::archive) struct RunArguments {
     /// The archive: a directory, or s3://BUCKET/PREFIX with credentials in the AWS_* variables
     #[arg(long, value_name = "ARCHIVE")]
     pub(super) to: String,
-    /// Comma-separated client URLs or binary ports of the members
-    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2378")]
+    /// Comma-separated client URLs or binary ports of the members [default: $ETCDCTL_ENDPOINTS, or else
+    /// 127.0.0.1:2378]
+    #[arg(long, value_delimiter = ',')]
     pub(super) endpoints: Vec<Endpoint>,
     #[command(flatten)]
     pub(super) security: SecurityArguments,
@@ -50,6 +51,20 @@ pub(in crate::archive) struct RunArguments {
     /// The format of the log, which goes to standard error
     #[arg(long, default_value = "json", value_parser = ["json", "console"])]
     pub(super) log_format: String,
+}
+
+impl RunArguments {
+    /// Chooses the endpoints if no flag names them.
+    pub(super) async fn choose_endpoints(&mut self) -> Result<(), ArchiveError> {
+        if self.endpoints.is_empty() {
+            let chosen = crate::ctl::backup_endpoints(&self.security).await;
+            for url in chosen.map_err(|failure| ArchiveError::Refused(failure.message))? {
+                let invalid = |error| failed("cannot use ETCDCTL_ENDPOINTS", error);
+                self.endpoints.push(url.parse::<Endpoint>().map_err(invalid)?);
+            }
+        }
+        Ok(())
+    }
 }
 
 fn period(text: &str) -> Result<Duration, String> {

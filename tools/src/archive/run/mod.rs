@@ -63,9 +63,10 @@ const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(
-    arguments: RunArguments,
+    mut arguments: RunArguments,
     scratch: Scratch,
 ) -> Result<ExitCode, ArchiveError> {
+    arguments.choose_endpoints().await?;
     // The archive holds every value and password hash.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     member::base::machine::raise_file_limit();

@@ -184,7 +184,10 @@ impl WireApplication for Calls {
         };
         let (name, mut server) = (Some(name).filter(|name| !name.is_empty()), self.link.server());
         if self.link.is_etcd && name.is_some() || server.select_keyspace(name).is_err() {
-            outbox.error(id, &NO_KEYSPACES);
+            outbox.error(
+                id,
+                &api::status::Status::fixed(Code::FailedPrecondition, grpc::NO_KEYSPACES),
+            );
             return Flow::Continue;
         }
         self.link.set_server(server);
@@ -223,9 +226,3 @@ pub(super) async fn current_header(server: &Connection) -> Result<pb::ResponseHe
     };
     Ok(header.unwrap_or_default())
 }
-
-const NO_KEYSPACES: api::status::Status = api::status::Status::fixed(
-    Code::FailedPrecondition,
-    "the endpoint is etcd or an older release of corestone, which cannot select a keyspace; check \
-     --endpoints, --keyspace and CORESTONE_KEYSPACE",
-);

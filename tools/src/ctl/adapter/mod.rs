@@ -22,9 +22,8 @@ use corestone_client::Options;
 use corestone_client::adapter::Adapter;
 use futures_util::future::BoxFuture;
 use member::remote::grpc_client::InvalidEndpoint;
-use net::etcd::method::Method;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::grpc;
 use calls::Calls;
@@ -65,10 +64,7 @@ impl Adapter for GrpcAdapter {
 async fn connect(url: &str, options: &Options) -> Result<Link, Status> {
     let invalid = |error: InvalidEndpoint| Status::invalid_argument(error.to_string());
     let server = grpc::open(&url.parse().map_err(invalid)?, options, false).await?;
-    let is_etcd = match server.unary::<(), ()>(Method::Overview, ()).await {
-        Err(status) if grpc::is_connection_lost(&status) => return Err(status),
-        outcome => outcome.is_err_and(|status| status.code() == Code::Unimplemented),
-    };
+    let is_etcd = grpc::is_etcd(&server).await?;
     let header = calls::current_header(&server).await?;
     let (cluster_id, member_id) = (header.cluster_id, header.member_id);
     let identity = ServerIdentity { cluster_id, member_id, server_version: String::new() };

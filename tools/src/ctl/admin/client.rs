@@ -215,12 +215,15 @@ async fn open_any(endpoints: &[Endpoint], options: &ScopedOptions) -> Result<Con
     }
 }
 
-/// Connects, and checks that the endpoint responds in gRPC.
+/// Connects, and checks that the endpoint responds in gRPC and will not ignore the keyspace.
 async fn open(endpoint: &Endpoint, options: &ScopedOptions) -> Result<Connection, Status> {
     let connection = grpc::open(endpoint, options, true).await?;
     let check = HealthCheckRequest::default();
     match connection.unary::<_, HealthCheckResponse>(Method::HealthCheck, check).await {
         Err(status) if status.code() == Code::Unavailable => Err(status),
+        _ if options.keyspace.is_some() && grpc::is_etcd(&connection).await? => {
+            Err(Status::failed_precondition(grpc::NO_KEYSPACES))
+        }
         _ => Ok(connection),
     }
 }
