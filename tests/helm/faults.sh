@@ -1,0 +1,126 @@
+#!/usr/bin/env bash
+# Checks that lost volumes, missing pods and mistakes neither lose data nor create a second cluster.
+set -euo pipefail
+# shellcheck source=tests/helm/node.sh
+source "$(dirname "$0")/node.sh"
+
+# refused_by_hook TEXT VALUES
+refused_by_hook() {
+    rm -f logs/db-hook-*
+    refused "pre-upgrade hooks failed" upgrade --set "hookTimeoutSeconds=20,$2"
+    quietly grep "Error: .*$1" logs/db-hook-*
+}
+
+is_empty() {
+    [ ! -e "$(volume_of "data-$1")/data/corestone.json" ] || fail "$1 has created a member"
+}
+
+step "the hook passes before an installation, without its secrets"
+helm template db "$chart" --set tls.issuerRef.name=ca -s templates/hook.yaml 2>/dev/null | quietly kubectl create -f -
+quietly kubectl wait jobs --all --for condition=complete --timeout 4m
+
+step "no bootstrap while it is forbidden, or while a pod is missing"
+install_release --set allowBootstrap=false
+await_log db-0.prepare "allowBootstrap"
+uninstall_release
+touch hold/db-2
+install_release
+await_log db-0.prepare "db-2 may hold data"
+is_empty db-0
+start_pods db-2
+await_members 3
+quietly ctl keyspace create orders --shards 2
+start_writer default orders
+check_writes
+
+step "kubectl scale adds no member"
+quietly kubectl scale statefulset db --replicas 4
+await_log db-3.prepare "scale it with Helm"
+refused "cannot start" inside db-3.corestone --data-dir /var/lib/corestone/data --initial-cluster-state=existing
+is_empty db-3
+quietly kubectl scale statefulset db --replicas 3
+await_members 3
+
+step "no eviction, update or scale-down while a member is down"
+stop_pods db-0
+refused_by_hook "would lose its quorum if db-2 restarted" image.tag=next
+refused_by_hook "needs db-0 before it can shrink" replicas=1
+same "the ready pods and the allowed disruptions" "2 0" \
+    "$(kubectl get pdb db -o "jsonpath={.status['currentHealthy','disruptionsAllowed']}")"
+
+step "a join that was interrupted after it had added the learner, under a NOSPACE alarm"
+quietly curl --fail --max-time 60 "http://$endpoint/v3/maintenance/alarm" \
+    -d '{"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": 1}'
+refused "space exceeded" client put key value
+quietly client member remove "$(client member list | awk -F ', ' '$3 == "db-0" {print $1}')"
+await client member add db-0 --learner --peer-urls http://db-0.db-peers.test.svc.cluster.local:2380
+volume=$(volume_of data-db-0)
+install -d -o 65532 "$volume/pod-scratch"
+mv "$volume/data" "$volume/pod-scratch"
+start_pods db-0
+await_log db-0.prepare "removed member"
+await is_rolled_out 3
+quietly ctl alarm disarm
+await_members 3
+check_writes
+stop_writer
+quietly ctl cluster check --wait 2m
+
+step "two volumes are lost while the third pod is cut off"
+refused "only 0 of 3 voters" inside db-2.corestone pod force-new-cluster
+before=$(grep -c 'db-2.*exited' logs/kubelet)
+ip link set db-2 down
+lose_volumes db-0 db-1
+await_log db-0.prepare "db-2 may hold data: no member responds"
+ip link set db-2 up
+await_log db-0.prepare "db-2: etcdserver: no leader"
+await_log db-1.prepare "db-2: etcdserver: no leader"
+# A release without a quorum can still be changed.
+quietly upgrade --set networkPolicy.enabled=false
+is_empty db-0
+is_empty db-1
+liveness=$(kubectl get pod db-2 -o 'jsonpath={.spec.containers[0].livenessProbe.httpGet.path}')
+quietly curl --fail --max-time 60 "http://db-2.db-peers.test.svc.cluster.local:2381$liveness"
+same "the survivor's restarts" "$before" "$(grep -c 'db-2.*exited' logs/kubelet)"
+
+step "force a new cluster from the survivor"
+quietly inside db-2.corestone pod force-new-cluster
+quietly kubectl delete pod db-2
+await_members 3
+start_writer default orders
+check_writes
+
+step "scale to 1, and install 3 over the removed members' volumes"
+# `kubectl scale` has become the owner of that field.
+quietly upgrade --set replicas=1 --force-conflicts
+await_members 1
+uninstall_release
+install_release
+await_members 3
+check_writes
+stop_writer
+
+step "start from a backup file, beside the old cluster's volumes"
+mkdir "$(volume_of backups)"
+quietly client snapshot save saved.db
+install -m 644 saved.db "$(volume_of backups)"
+uninstall_release
+quietly kubectl delete pvc data-db-0
+install_release -f "$here/values/single.yaml"
+await_members 1
+quietly upgrade --set replicas=3
+await_log db-1.prepare "this volume belongs to cluster"
+await_log db-2.prepare "this volume belongs to cluster"
+lose_volumes db-1 db-2
+await_members 3
+keyspaces=(default)
+check_writes
+
+step "turn authentication on later"
+quietly upgrade --set auth.secret=root
+await_log db-2.promote "authentication is off"
+quietly ctl user add root --interactive=false <<<"$password"
+quietly ctl user grant-role root root
+quietly ctl auth enable
+await_members 3
+check_writes

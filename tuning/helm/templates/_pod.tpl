@@ -1,0 +1,105 @@
+{{/* What all pods share. `corestone pod` reads these variables and files. */}}
+
+{{/* Takes (list $ COMPONENT). */}}
+{{- define "corestone.podLabels" -}}
+{{- $own := include "corestone.selector" (first .) | fromYaml -}}
+{{- merge $own (dict "app.kubernetes.io/component" (last .)) ((first .).Values.podLabels | default dict) | toYaml -}}
+{{- end }}
+
+{{- define "corestone.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- range $field, $value := pick .Values "nodeSelector" "tolerations" "priorityClassName" }}
+{{- with $value }}
+{{ $field }}: {{ toJson . }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Ends with the list of mounts, which the caller may continue. */}}
+{{- define "corestone.container" -}}
+{{- $tls := include "corestone.tlsSecret" . -}}
+image: {{ print .Values.image.repository ":" (.Values.image.tag | default .Chart.AppVersion) | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+command: [corestone]
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+env:
+  - name: CORESTONE_POD_NAME
+    valueFrom:
+      fieldRef: {fieldPath: metadata.name}
+  - {name: CORESTONE_POD_SET, value: {{ include "corestone.name" . | quote }}}
+  - {name: CORESTONE_POD_DOMAIN, value: {{ include "corestone.domain" . }}}
+  {{- if $tls }}
+  - {name: CORESTONE_POD_TLS, value: /etc/corestone/tls}
+  - {name: CORESTONE_POD_PEER_TLS, value: /etc/corestone/peer-tls}
+  {{- end }}
+  {{- if .Values.auth.secret }}
+  - {name: CORESTONE_POD_PASSWORD_FILE, value: /etc/corestone/auth/password}
+  {{- end }}
+volumeMounts:
+  - {name: tmp, mountPath: /tmp}
+  {{- if $tls }}
+  - {name: tls, mountPath: /etc/corestone/tls, readOnly: true}
+  {{- end }}
+  {{- if .Values.auth.secret }}
+  - {name: auth, mountPath: /etc/corestone/auth, readOnly: true}
+  {{- end }}
+{{- end }}
+
+{{/* The same, for a container that uses the peer port. */}}
+{{- define "corestone.peerContainer" -}}
+{{ include "corestone.container" . }}
+  {{- if include "corestone.tlsSecret" . }}
+  - {name: peer-tls, mountPath: /etc/corestone/peer-tls, readOnly: true}
+  {{- end }}
+{{- end }}
+
+{{/* The same, for the two containers that may read the backup of `restore`. */}}
+{{- define "corestone.helperContainer" -}}
+{{ include "corestone.peerContainer" . }}
+  - {name: data, mountPath: /var/lib/corestone}
+  - {name: scale, mountPath: /etc/corestone/scale, readOnly: true}
+  {{- if .Values.restore.claim }}
+  - {name: restore, mountPath: /restore, readOnly: true}
+  {{- end }}
+{{- with .Values.restore.envSecret }}
+envFrom:
+  - secretRef: {name: {{ quote . }}}
+{{- end }}
+{{- end }}
+
+{{/* Takes (list $ COMPONENT). The hook may run before the release's secrets exist. */}}
+{{- define "corestone.volumes" -}}
+{{- $component := last . -}}
+{{- $optional := eq $component "hook" -}}
+{{- $ := first . -}}
+- {name: tmp, emptyDir: {}}
+{{- with include "corestone.tlsSecret" $ }}
+- name: tls
+  secret: {secretName: {{ quote . }}, optional: {{ $optional }}}
+{{- if ne $component "backup" }}
+- name: peer-tls
+  secret: {secretName: {{ $.Values.tls.peerSecret | default . | quote }}, optional: {{ $optional }}}
+{{- end }}
+{{- end }}
+{{- with $.Values.auth.secret }}
+- name: auth
+  secret:
+    secretName: {{ quote . }}
+    optional: {{ $optional }}
+    items:
+      - {key: {{ quote $.Values.auth.key }}, path: password}
+{{- end }}
+{{- end }}

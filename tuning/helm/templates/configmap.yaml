@@ -1,0 +1,5 @@
+apiVersion: v1
+kind: ConfigMap
+{{ include "corestone.metadata" (list . "-scale") }}
+data:
+  replicas: {{ quote .Values.replicas }}

@@ -1,0 +1,117 @@
+{{- include "corestone.checks" . -}}
+{{- $name := include "corestone.name" . -}}
+apiVersion: apps/v1
+kind: StatefulSet
+{{ include "corestone.metadata" (list . "") }}
+spec:
+  serviceName: {{ $name }}-peers
+  replicas: {{ .Values.replicas }}
+  # No pod becomes ready alone. Updates still replace one pod at a time.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{- include "corestone.members" . | nindent 6 }}
+  # Nothing here depends on the number of replicas, so that scaling restarts no pod.
+  template:
+    metadata:
+      labels: {{- include "corestone.podLabels" (list . "member") | nindent 8 }}
+      annotations:
+        kubectl.kubernetes.io/default-container: corestone
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+    spec:
+      {{- include "corestone.pod" . | nindent 6 }}
+      serviceAccountName: {{ quote $name }}
+      {{- with .Values.affinity }}
+      affinity: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.topologySpread }}
+      topologySpreadConstraints:
+        {{- range $key, $otherwise := . }}
+        {{- if $otherwise }}
+        - topologyKey: {{ quote $key }}
+          maxSkew: 1
+          whenUnsatisfiable: {{ $otherwise }}
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {{- include "corestone.members" $ | nindent 14 }}
+        {{- end }}
+        {{- end }}
+      {{- end }}
+      initContainers:
+        - name: prepare
+          args: {{- include "corestone.prepareArguments" . | nindent 12 }}
+          {{- include "corestone.helperContainer" . | nindent 10 }}
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+      containers:
+        - name: corestone
+          args: {{- include "corestone.memberArguments" . | nindent 12 }}
+          {{- include "corestone.peerContainer" . | nindent 10 }}
+            - {name: data, mountPath: /var/lib/corestone}
+            {{- if .Values.standby.tlsSecret }}
+            - {name: source, mountPath: /etc/corestone/source, readOnly: true}
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
+          startupProbe:
+            httpGet: {port: metrics, path: /livez}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 900
+          livenessProbe:
+            httpGet: {port: metrics, path: /livez}
+            timeoutSeconds: 15
+            failureThreshold: 8
+          # The threshold outlasts an election, so a lost leader leaves the others ready.
+          readinessProbe:
+            httpGet: {port: metrics, path: /readyz}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 5
+        - name: promote
+          args: [pod, promote]
+          {{- include "corestone.helperContainer" . | nindent 10 }}
+          resources: {{- toYaml .Values.helperResources | nindent 12 }}
+          ports:
+            - {name: state, containerPort: 2382}
+          readinessProbe:
+            tcpSocket: {port: state}
+            periodSeconds: 2
+            timeoutSeconds: 5
+      volumes:
+        {{- include "corestone.volumes" (list . "member") | nindent 8 }}
+        - name: scale
+          configMap: {name: {{ $name }}-scale}
+        {{- with .Values.restore.claim }}
+        - name: restore
+          persistentVolumeClaim: {claimName: {{ quote . }}, readOnly: true}
+        {{- end }}
+        {{- with .Values.standby.tlsSecret }}
+        - name: source
+          secret: {secretName: {{ quote . }}}
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+        annotations:
+          # The members store these URLs. This field is immutable, so Kubernetes refuses a change.
+          corestone/peer-urls: {{ include "corestone.scheme" . }}://*.{{ include "corestone.domain" . }}:2380
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.storage.size }}
