@@ -111,6 +111,12 @@ build_etcd() {
     )
 }
 
+prepare_etcd() {
+    has go || return 0
+    build_etcd v3.7.1
+    export CORESTONE_TEST_ETCD="$tools/etcd-v3.7.1/etcd" CORESTONE_TEST_ETCDCTL="$tools/etcd-v3.7.1/etcdctl"
+}
+
 # Builds a commit's server as $tools/corestone-COMMIT. It is built in the same target directory, and only
 # its binary gets panic=abort, so that all releases share their dependencies. The wrapper does nothing, but
 # gives the commit's own crates other file names; without it, cargo would take them for this tree's.
@@ -149,10 +155,7 @@ prepare_suites() {
     if ! has promtool && unpack_debian prometheus; then
         export CORESTONE_TEST_PROMTOOL="$tools/prometheus/usr/bin/promtool"
     fi
-    if has go; then
-        build_etcd v3.7.1
-        export CORESTONE_TEST_ETCD="$tools/etcd-v3.7.1/etcd" CORESTONE_TEST_ETCDCTL="$tools/etcd-v3.7.1/etcdctl"
-    fi
+    once prepare_etcd
     if git cat-file -e "$previous^{commit}" 2>/dev/null; then
         build_commit "$previous"
         export CORESTONE_TEST_PREVIOUS="$tools/corestone-$previous"
