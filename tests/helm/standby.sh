@@ -9,16 +9,21 @@ need "$etcd"
 "$etcd" --listen-client-urls https://10.0.0.1:3379 --advertise-client-urls https://10.0.0.1:3379 \
     --listen-peer-urls http://127.0.0.1:3380 --cert-file client/tls.crt --key-file client/tls.key \
     --trusted-ca-file ca.crt --client-cert-auth 2>logs/etcd &
+source_pid=$!
 client_flags=(--cacert ca.crt --cert client/tls.crt --key client/tls.key)
 service=$endpoint endpoint=10.0.0.1:3379
 await client endpoint health
 quietly client user add root --interactive=false <<<"$password"
 quietly client user grant-role root root
 quietly client auth enable
-start_writer default
 
-step "start"
+step "the other pods join once the first has its source's users"
+kill -STOP "$source_pid"
 install_release -f "$here/values/standby.yaml"
+await_log db-1.prepare "cannot add a learner: corestone: this standby is still loading"
+await_log db-2.prepare "cannot add a learner: corestone: this standby is still loading"
+kill -CONT "$source_pid"
+start_writer default
 await_members 3
 refused "read-only standby" ctl put key value
 check_writes

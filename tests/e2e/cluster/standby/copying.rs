@@ -130,6 +130,8 @@ fn nothing_is_served_before_the_first_snapshot_is_complete() {
             ("Lease.LeaseLeases", ""),
             ("Maintenance.HashKV", ""),
             ("Maintenance.Snapshot", ""),
+            ("Cluster.MemberAdd", r#"peerURLs: "unix://absent:1" isLearner: true"#),
+            ("Cluster.MemberUpdate", r#"ID: 1 peerURLs: "unix://absent:1""#),
         ] {
             assert_refused(rpc(&standby.client_url(0), name, request), LOADING);
         }
@@ -145,6 +147,7 @@ fn nothing_is_served_before_the_first_snapshot_is_complete() {
         compact(&url, put(&url, "later", ""));
         standby.member(0).restart();
         assert_same(&source, &standby);
+        ctl(&standby.members()[0], "member add new --learner --peer-urls=unix://absent:1").unwrap();
     });
 }
 
