@@ -20,6 +20,8 @@ helm template db "$chart" --set tls.issuerRef.name=ca -s templates/hook.yaml 2>/
 quietly kubectl wait jobs --all --for condition=complete --timeout 4m
 
 step "no bootstrap while it is forbidden, or while a pod is missing"
+# This gives the absent pods an address, which must not prevent the bootstrap.
+echo "search wildcard" >>image/etc/resolv.conf
 install_release --set allowBootstrap=false
 await_log db-0.prepare "allowBootstrap"
 uninstall_release
@@ -29,6 +31,7 @@ await_log db-0.prepare "db-2 may hold data"
 is_empty db-0
 start_pods db-2
 await_members 3
+cp resolv.conf image/etc
 quietly ctl keyspace create orders --shards 2
 start_writer default orders
 check_writes
@@ -83,11 +86,31 @@ liveness=$(kubectl get pod db-2 -o 'jsonpath={.spec.containers[0].livenessProbe.
 quietly curl --fail --max-time 60 "http://db-2.db-peers.test.svc.cluster.local:2381$liveness"
 same "the survivor's restarts" "$before" "$(grep -c 'db-2.*exited' logs/kubelet)"
 
-step "force a new cluster from the survivor"
+step "no scale-down to an empty pod while the data's pod is pending"
 quietly inside db-2.corestone pod force-new-cluster
-quietly kubectl delete pod db-2
+request=$(volume_of data-db-2)/data/force-new-cluster
+cp -p "$request" request
+stop_pods db-1 db-2
+refused_by_hook "cannot reach a quorum" replicas=1
+is_empty db-0
+
+step "force a new cluster from the survivor, although an empty pod reports late"
+start_pods db-2
+await_log db-2.prepare "waiting: only 1 of 3 voters"
+start_pods db-1
 await_members 3
 start_writer default orders
+check_writes
+
+step "a request that was left behind does not split the cluster"
+cp -p request "$request"
+stop_pods db-2
+lose_volumes db-0
+await_log db-0.prepare "cannot reach a quorum"
+start_pods db-2
+await_log db-2.prepare "not forcing a new cluster: only 1 of 3 voters"
+await_members 3
+[ ! -e "$request" ] || fail "the request was kept"
 check_writes
 
 step "scale to 1, and install 3 over the removed members' volumes"
@@ -95,7 +118,10 @@ step "scale to 1, and install 3 over the removed members' volumes"
 quietly upgrade --set replicas=1 --force-conflicts
 await_members 1
 uninstall_release
+touch -d '2 hours ago' request
+cp -p request "$request"
 install_release
+await_log db-2.prepare "the request has expired"
 await_members 3
 check_writes
 stop_writer
@@ -116,11 +142,38 @@ await_members 3
 keyspaces=(default)
 check_writes
 
-step "turn authentication on later"
-quietly upgrade --set auth.secret=root
+step "turn authentication on later, and clear the values of the restore"
+quietly upgrade --set auth.secret=root \
+    --set-json 'restore={"file":"","archive":"","moment":"--latest","claim":"","envSecret":""}'
 await_log db-2.promote "authentication is off"
 quietly ctl user add root --interactive=false <<<"$password"
 quietly ctl user grant-role root root
 quietly ctl auth enable
 await_members 3
 check_writes
+! grep -q restore <(kubectl get pod db-0 -o yaml) || fail "the pod still names the backup"
+
+step "a refused login is not an outage"
+quietly kubectl create secret generic wrong --from-literal password=wrong
+refused_by_hook "authentication failed" auth.secret=wrong
+refused_by_hook "cannot read" auth.secret=missing
+
+step "a refused certificate is not an outage, and a bundle lets the CA change"
+uninstall_release
+delete_volumes
+mkdir next
+(
+    cd next
+    quietly "${new_certificate[@]}" -subj /CN=next -keyout ca.key -out ca.crt
+    certify members db-peers 'DNS:*.db-peers.test.svc.cluster.local'
+)
+quietly kubectl create secret generic next --from-file next/members
+quietly kubectl create configmap both --from-literal "ca.crt=$(cat ca.crt next/ca.crt)"
+install_release --set tls.secret=members,tls.clientCertAuth=true
+await_members 3
+refused_by_hook "invalid peer certificate" tls.secret=next
+refused_by_hook "Check the secrets" tls.secret=next,tls.caBundle=both
+for setting in tls.caBundle=both tls.secret=next; do
+    quietly upgrade --set "$setting"
+    await_members 3
+done

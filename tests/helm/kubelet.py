@@ -2,6 +2,7 @@
 
 It runs every pod of the namespace `test`, unless the file hold/POD exists. A service's name
 resolves to its ready pods. Resources, seccomp profiles and network policies have no effect.
+Every name in the domain `wildcard` resolves to the node.
 """
 
 import itertools
@@ -39,7 +40,7 @@ def serve_dns(look_up):
         while size := query[at]:
             labels.append(query[at + 1 : at + 1 + size].decode())
             at += 1 + size
-        known = look_up(".".join(labels))
+        known = ["10.0.0.1"] if labels[-1] == "wildcard" else look_up(".".join(labels))
         addresses = known if query[at + 1 : at + 3] == b"\0\1" else []
         flags = 0x8580 if known else 0x8583  # The second means "no such name".
         response = query[:2] + struct.pack("!5H", flags, 1, len(addresses), 0, 0)

@@ -27,6 +27,8 @@ storage.size=8 size
 fullnameOverride=a.b set fullnameOverride
 tls.secret=a,tls.issuerRef.name=b only one of tls.secret
 tls.clientCertAuth=true need tls.secret
+tls.caBundle=a need tls.secret
+tls.secret=a,tls.peerCaBundle=b needs tls.peerSecret
 tls.extraDnsNames={a} needs tls.issuerRef
 restore.archive=s3://a,standby.endpoints={http://a:1} only one of restore.file
 restore.file=/restore/a restore.claim
@@ -45,9 +47,13 @@ END
 
 full=$(render -f "$here/values/full.yaml")
 same "an upgrade's objects" "$full" "$(render -f "$here/values/full.yaml" --is-upgrade)"
-same "the alerts" "$(grep -o 'alert: .*' "$repository/tuning/monitoring/alerts.yml")" "$(grep -o 'alert: .*' <<<"$full")"
+alerts=$(grep -o 'alert: .*' "$repository/tuning/monitoring/alerts.yml")
+same "the alerts" "$alerts"$'\nalert: CorestoneBackupAbsent' "$(grep -o 'alert: .*' <<<"$full")"
+same "the alerts without a backup" "$alerts" "$(render --set monitoring.podMonitor=true,monitoring.alerts=true | grep -o 'alert: .*')"
 cmp "$chart/files/alerts.yml" "$repository/tuning/monitoring/alerts.yml"
 same "the network policy's rules without clients" 1 "$(grep -c ' from:' <<<"$full")"
+same "the extra volumes and mounts" "2 4" "$(grep -c 'secretName: jwt' <<<"$full") $(grep -c 'mountPath: /jwt' <<<"$full")"
+same "the pods with each bundle" "3 2" "$(grep -c client-cas <<<"$full") $(grep -c peer-cas <<<"$full")"
 
 pods_for() {
     render -f "$here/values/full.yaml" --set "replicas=$1" -s templates/statefulset.yaml -s templates/backup.yaml \

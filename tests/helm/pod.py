@@ -4,6 +4,7 @@ The pod's end of the bridge has the pod's name. Each pod gets a new address.
 """
 
 import base64
+import collections
 import json
 import os
 import ssl
@@ -44,15 +45,17 @@ def ip(words):
 
 def files_of(volume):
     """Returns None while the volume's source is missing."""
-    if "configMap" in volume:
-        found = api(f"configmaps/{volume['configMap']['name']}")
-        return found and {key: text.encode() for key, text in found["data"].items()}
-    if secret := volume.get("secret"):
-        if not (found := api(f"secrets/{secret['secretName']}")):
-            return {} if secret.get("optional") else None
-        data = found["data"]
-        items = secret.get("items", [{"key": key, "path": key} for key in data])
-        return {it["path"]: base64.b64decode(data[it["key"]]) for it in items}
+    if "projected" in volume:
+        parts = [files_of(it) for it in volume["projected"]["sources"]]
+        return None if None in parts else dict(collections.ChainMap(*parts))
+    for kind, decode in ("configMap", str.encode), ("secret", base64.b64decode):
+        if source := volume.get(kind):
+            name = source.get("name") or source["secretName"]
+            if not (found := api(f"{kind.lower()}s/{name}")):
+                return {} if source.get("optional") else None
+            data = found["data"]
+            items = source.get("items", [{"key": key, "path": key} for key in data])
+            return {it["path"]: decode(data[it["key"]]) for it in items}
     return {}
 
 

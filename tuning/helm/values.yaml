@@ -23,8 +23,9 @@ storage:
 
 # How much history to keep. "0" leaves compaction to the clients, as for a Kubernetes API server.
 autoCompactionRetention: 1h
-# Further flags of the members, each as --NAME or --NAME=VALUE, and the files that they name.
+# Further flags of the members, each as --NAME or --NAME=VALUE.
 extraArgs: []
+# Further files for all containers but the hook's, such as a key that a flag names, or the CA of S3.
 extraVolumes: []
 extraVolumeMounts: []
 
@@ -34,6 +35,10 @@ tls:
   secret: ""
   # Another such secret for the peer port, if that is to have its own CA.
   peerSecret: ""
+  # A config map whose ca.crt replaces the one from `secret` or `issuerRef`. It may hold several CAs.
+  caBundle: ""
+  # The same for `peerSecret`.
+  peerCaBundle: ""
   # A cert-manager issuer that provides ca.crt, as {name: NAME, kind: Issuer}.
   issuerRef: {}
   # Further names for the certificate that it issues.

@@ -11,6 +11,8 @@ extraVolumeMounts: [{name: jwt, mountPath: /jwt}]
 tls:
   issuerRef: {name: internal, kind: ClusterIssuer}
   peerSecret: peers
+  caBundle: client-cas
+  peerCaBundle: peer-cas
   extraDnsNames: ["*.keyspace.db.example"]
 auth: {secret: root, key: other}
 restore: {archive: "s3://backups/old", moment: "--to-time=2030-01-31T14:05:00Z", envSecret: s3, extraArgs: [--timeline=2]}

@@ -55,7 +55,9 @@ pub(super) fn take(pods: &Pods) -> Vec<State> {
 
 fn ask(pods: &Pods, pod: u8) -> State {
     let host = pods.host(pod);
-    let mut addresses = match (&*host, STATE_PORT).to_socket_addrs().map_err(|it| it.to_string()) {
+    // Without the final dot, a search domain with a wildcard would give an absent pod an address.
+    let resolved = (format!("{host}."), STATE_PORT).to_socket_addrs();
+    let mut addresses = match resolved.map_err(|it| it.to_string()) {
         Ok(addresses) => addresses,
         Err(error) if NO_SUCH_NAME.iter().any(|text| error.contains(text)) => return State::Absent,
         Err(error) => return State::Unknown(error),

@@ -105,6 +105,11 @@ pub(super) fn replicas() -> Result<u8> {
     Ok(count.ok_or(format!("{REPLICAS_FILE} must hold a number from 1 to {PODS_MAX}"))?)
 }
 
+/// In the hook, the value before the upgrade. There is none before the installation.
+pub(super) fn former_replicas() -> Result<Option<u8>> {
+    Path::new(REPLICAS_FILE).try_exists()?.then(replicas).transpose()
+}
+
 fn required(name: &str) -> Result<String> {
     let unset = |_| format!("{name} is not set; run this command in a pod of the Helm chart");
     Ok(env::var(name).map_err(unset)?)

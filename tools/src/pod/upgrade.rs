@@ -5,11 +5,14 @@
 //! - A scale-down succeeds only once every keyspace has finished the removals, which may need the votes
 //!   of the pods that go.
 //! - A release without a quorum can be changed in any other way, because that may be its repair.
+//!   Credentials that are missing or refused do not show that it has none.
 
 use std::time::Duration;
 
+use api::status::{AUTH_FAILED, PERMISSION_DENIED, USER_EMPTY};
+
 use super::census::{self, State};
-use super::pods::Pods;
+use super::pods::{Pods, former_replicas};
 use super::quorum::{Quorum, Survey};
 use super::retry::{Result, repeat, report};
 
@@ -17,15 +20,23 @@ use super::retry::{Result, repeat, report};
 const OUTAGE_MIN: Duration = Duration::from_secs(15);
 
 pub(super) fn run(pods: &Pods, replicas: u8, timeout: Duration) -> Result {
-    let mut last_seen = Duration::ZERO;
+    // Pods that are pending may hold the only data, and no census shows them.
+    let has_fewer_pods = Some(replicas) < former_replicas()?;
+    let (mut last_seen, mut was_refused) = (Duration::ZERO, false);
     repeat(timeout, |waited| {
         let states = census::take(pods);
         // Some deployment tools run the hook before the first installation too.
-        if !states.iter().any(State::may_be_member) {
+        if !has_fewer_pods && !states.iter().any(State::may_be_member) {
             return Ok(());
         }
-        let is_shrinking = is_shrinking(pods, replicas, &states);
+        pods.password().and(pods.client_options()).and(pods.peer_options())?;
+        let is_shrinking = has_fewer_pods || is_shrinking(pods, replicas, &states);
         let quorum = match Quorum::find(pods, &states) {
+            // A refused handshake sometimes looks like a closed connection, so one refusal decides.
+            Err(reason) if was_refused || is_refusal(&reason.to_string()) => {
+                was_refused = true;
+                return Err(format!("{reason}. Check the secrets in `auth` and `tls`").into());
+            }
             Err(reason) if !is_shrinking && last_seen + OUTAGE_MIN <= waited => {
                 report(&format!("Warning: the upgrade goes ahead unchecked: {reason}"));
                 return Ok(());
@@ -41,6 +52,13 @@ pub(super) fn run(pods: &Pods, replicas: u8, timeout: Duration) -> Result {
         }
         check_first_restart(pods, replicas, &quorum, &survey)
     })
+}
+
+/// Whether a member has refused the login, or either side the other's certificate.
+fn is_refusal(reason: &str) -> bool {
+    let of_rustls = ["invalid peer certificate", "received fatal alert"];
+    [AUTH_FAILED, USER_EMPTY, PERMISSION_DENIED].iter().any(|it| reason.contains(&*it.message))
+        || of_rustls.iter().any(|text| reason.contains(text))
 }
 
 /// Whether a pod that will go may be a member.

@@ -7,8 +7,11 @@
 {{- if and .tls.secret .tls.issuerRef }}
   {{- fail "set only one of tls.secret and tls.issuerRef" }}
 {{- end }}
-{{- if and (or .tls.clientCertAuth .tls.peerSecret) (not (include "corestone.tlsSecret" $)) }}
-  {{- fail "tls.clientCertAuth and tls.peerSecret need tls.secret or tls.issuerRef" }}
+{{- if and (or .tls.clientCertAuth .tls.caBundle .tls.peerSecret) (not (include "corestone.tlsSecret" $)) }}
+  {{- fail "tls.clientCertAuth, tls.caBundle and tls.peerSecret need tls.secret or tls.issuerRef" }}
+{{- end }}
+{{- if and .tls.peerCaBundle (not .tls.peerSecret) }}
+  {{- fail "tls.peerCaBundle needs tls.peerSecret" }}
 {{- end }}
 {{- if and .tls.extraDnsNames (not .tls.issuerRef) }}
   {{- fail "tls.extraDnsNames needs tls.issuerRef" }}

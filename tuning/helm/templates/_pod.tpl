@@ -74,24 +74,56 @@ volumeMounts:
   {{- if .Values.restore.claim }}
   - {name: restore, mountPath: /restore, readOnly: true}
   {{- end }}
+  {{- with .Values.extraVolumeMounts }}
+  {{- toYaml . | nindent 2 }}
+  {{- end }}
 {{- with .Values.restore.envSecret }}
 envFrom:
   - secretRef: {name: {{ quote . }}}
 {{- end }}
 {{- end }}
 
-{{/* Takes (list $ COMPONENT). The hook may run before the release's secrets exist. */}}
+{{/* The source of a volume with tls.crt, tls.key and ca.crt. Takes (list SECRET BUNDLE OPTIONAL). */}}
+{{- define "corestone.tlsFiles" -}}
+{{- if index . 1 -}}
+projected:
+  sources:
+    - secret:
+        name: {{ first . | quote }}
+        optional: {{ last . }}
+        items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
+    - configMap:
+        name: {{ index . 1 | quote }}
+        optional: {{ last . }}
+        items: [{key: ca.crt, path: ca.crt}]
+{{- else -}}
+secret: {secretName: {{ first . | quote }}, optional: {{ last . }}}
+{{- end }}
+{{- end }}
+
+{{/* Takes (list $ COMPONENT). The hook may run before the release's other objects exist. */}}
 {{- define "corestone.volumes" -}}
 {{- $component := last . -}}
 {{- $optional := eq $component "hook" -}}
 {{- $ := first . -}}
 - {name: tmp, emptyDir: {}}
-{{- with include "corestone.tlsSecret" $ }}
-- name: tls
-  secret: {secretName: {{ quote . }}, optional: {{ $optional }}}
 {{- if ne $component "backup" }}
+- name: scale
+  configMap: {name: {{ include "corestone.name" $ }}-scale, optional: {{ $optional }}}
+{{- end }}
+{{- if and $.Values.extraVolumes (ne $component "hook") }}
+{{ toYaml $.Values.extraVolumes }}
+{{- end }}
+{{- with include "corestone.tlsSecret" $ }}
+{{- $files := list . $.Values.tls.caBundle $optional }}
+- name: tls
+  {{- include "corestone.tlsFiles" $files | nindent 2 }}
+{{- if ne $component "backup" }}
+{{- with $.Values.tls.peerSecret }}
+{{- $files = list . $.Values.tls.peerCaBundle $optional }}
+{{- end }}
 - name: peer-tls
-  secret: {secretName: {{ $.Values.tls.peerSecret | default . | quote }}, optional: {{ $optional }}}
+  {{- include "corestone.tlsFiles" $files | nindent 2 }}
 {{- end }}
 {{- end }}
 {{- with $.Values.auth.secret }}

@@ -32,6 +32,9 @@ spec:
             {{- if .Values.backup.claim }}
             - {name: backup, mountPath: /backup}
             {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           {{- with .Values.backup.envSecret }}
           envFrom:
             - secretRef: {name: {{ quote . }}}

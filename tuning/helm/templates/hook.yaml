@@ -22,5 +22,6 @@ spec:
         - name: hook
           args: [pod, pre-upgrade, --replicas={{ .Values.replicas }}, --timeout={{ .Values.hookTimeoutSeconds }}s]
           {{- include "corestone.peerContainer" . | nindent 10 }}
+            - {name: scale, mountPath: /etc/corestone/scale, readOnly: true}
           resources: {{- toYaml .Values.helperResources | nindent 12 }}
       volumes: {{- include "corestone.volumes" (list . "hook") | nindent 8 }}

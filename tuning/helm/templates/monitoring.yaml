@@ -41,4 +41,14 @@ kind: PrometheusRule
     {{- end }}
 spec:
   groups: {{- toYaml $groups | nindent 4 }}
+    {{- if .Values.backup.to }}
+    - name: corestone-chart
+      rules:
+        - alert: CorestoneBackupAbsent
+          expr: absent(corestone_backup_keyspace_list_age_seconds{job="{{ $job }}/backup"})
+          for: 15m
+          labels: {severity: critical}
+          annotations:
+            summary: The continuous backup of {{ $job }} does not run. Read its pod's events and log.
+    {{- end }}
 {{- end }}

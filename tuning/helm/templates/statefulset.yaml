@@ -86,8 +86,6 @@ spec:
             timeoutSeconds: 5
       volumes:
         {{- include "corestone.volumes" (list . "member") | nindent 8 }}
-        - name: scale
-          configMap: {name: {{ $name }}-scale}
         {{- with .Values.restore.claim }}
         - name: restore
           persistentVolumeClaim: {claimName: {{ quote . }}, readOnly: true}
@@ -95,9 +93,6 @@ spec:
         {{- with .Values.standby.tlsSecret }}
         - name: source
           secret: {secretName: {{ quote . }}}
-        {{- end }}
-        {{- with .Values.extraVolumes }}
-        {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     - apiVersion: v1
