@@ -15,6 +15,7 @@ pub mod error;
 pub mod floor;
 pub mod host;
 pub mod interrupt;
+pub mod kubernetes;
 pub mod limited;
 pub mod load;
 pub mod programs;

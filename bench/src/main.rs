@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use bench::error::{BenchError, io_error};
-use bench::{compare, interrupt, limited, programs};
+use bench::{compare, interrupt, kubernetes, limited, programs};
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
 use clap_mangen::Man;
@@ -22,6 +22,7 @@ Examples:
   corestone-bench compare --etcd /usr/local/bin/etcd --out results
   corestone-bench compare --etcd /usr/local/bin/etcd --out results --quick
   corestone-bench compare --target staging=http://10.0.0.1:2379 --out results
+  corestone-bench kubernetes --etcd /usr/local/bin/etcd --directory /mnt/nvme --scaled
   corestone-bench memory --etcd /usr/local/bin/etcd --directory /mnt/nvme
   corestone-bench load --operation put --clients 256
 
@@ -37,6 +38,7 @@ enum Command {
         /// The directory that `compare --out` wrote
         directory: PathBuf,
     },
+    Kubernetes(Box<kubernetes::Arguments>),
     Memory(Box<limited::memory::Arguments>),
     Large(Box<limited::large::Arguments>),
     Keyspaces(programs::keyspaces::Arguments),
@@ -79,6 +81,7 @@ fn run(command: Command) -> Result<(), BenchError> {
     match command {
         Command::Compare(arguments) => compare::run(&arguments),
         Command::Report { directory } => compare::redraw(&directory),
+        Command::Kubernetes(arguments) => kubernetes::run(&arguments),
         Command::Memory(arguments) => limited::memory::run(&arguments),
         Command::Large(arguments) => limited::large::run(&arguments),
         Command::Keyspaces(arguments) => programs::keyspaces::run(&arguments),

@@ -154,6 +154,30 @@ impl Connection {
         call!(self, Request::List(list), Page).map(|page| *page)
     }
 
+    /// Reads a range by RangeStream, and holds one chunk at a time. Needs gRPC.
+    pub async fn list_stream(&self, list: &List<'_>) -> Result<Page, CallError> {
+        call!(self, Request::ListStream(list), Page).map(|page| *page)
+    }
+
+    /// Reads a whole range at one revision, in pages of `list.limit` keys, and returns their sum.
+    pub async fn list_pages(&self, list: &List<'_>) -> Result<Page, CallError> {
+        let mut all = self.list(list).await?;
+        let revision = if list.revision == 0 { all.revision } else { list.revision };
+        while all.more {
+            all.last_key.push(0);
+            let page = self.list(&List { key: &all.last_key, revision, ..*list }).await?;
+            let (keys, bytes) = (all.keys + page.keys, all.bytes + page.bytes);
+            all = Page { revision: all.revision, count: all.count, keys, bytes, ..page };
+        }
+        Ok(all)
+    }
+
+    /// Writes a key unless it exists. An existing key is not read, so its mod revision is reported
+    /// as 0.
+    pub async fn create(&self, key: &[u8], value: &[u8], lease: i64) -> Result<Swapped, CallError> {
+        call!(self, Request::Create { key, value, lease }, Swapped)
+    }
+
     /// Writes a key if its mod revision is `expected`, and otherwise reads it, as Kubernetes does.
     /// An `expected` of 0 creates the key.
     pub async fn swap(
@@ -369,6 +393,11 @@ impl Watch {
     /// The store's revision when the watch was created.
     pub fn created_revision(&self) -> i64 {
         self.created_revision
+    }
+
+    /// Asks a gRPC server for a progress notification on the watch's stream. It is discarded.
+    pub fn request_progress(&self) {
+        self.connection.0.link.request_progress(self.id);
     }
 
     /// Why the watch has ended, if it has.

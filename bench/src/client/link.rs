@@ -154,6 +154,12 @@ impl Link {
         state.session.watch(options, watcher)
     }
 
+    pub fn request_progress(&self, watch: WatchId) {
+        let mut state = self.state.borrow_mut();
+        state.session.request_progress(watch);
+        state.wake_driver();
+    }
+
     pub fn unwatch(&self, watch: WatchId) {
         let mut state = self.state.borrow_mut();
         state.session.unwatch(watch);

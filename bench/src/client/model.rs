@@ -136,6 +136,8 @@ pub struct WatchOptions<'a> {
     pub start_revision: i64,
     /// Whether events include the previous value.
     pub prev_kv: bool,
+    /// Whether the server reports its revision from time to time while the watch is idle.
+    pub progress_notify: bool,
     /// Whether the watch gets a gRPC stream of its own instead of the connection's shared one.
     pub own_stream: bool,
 }
@@ -171,6 +173,8 @@ pub(super) enum Request<'a> {
     Put { key: &'a [u8], value: &'a [u8], lease: i64 },
     Get { key: &'a [u8], consistency: Consistency },
     List(&'a List<'a>),
+    ListStream(&'a List<'a>),
+    Create { key: &'a [u8], value: &'a [u8], lease: i64 },
     Swap { key: &'a [u8], expected: i64, value: &'a [u8], lease: i64 },
     DeleteIf { key: &'a [u8], expected: i64 },
     Delete { key: &'a [u8], range_end: &'a [u8] },
@@ -215,8 +219,8 @@ impl Request<'_> {
             | Request::Unlock { .. }
             | Request::Compact { .. } => Wanted::Revision,
             Request::Get { .. } => Wanted::Got,
-            Request::List(_) => Wanted::Page,
-            Request::Swap { .. } => Wanted::Swapped,
+            Request::List(_) | Request::ListStream(_) => Wanted::Page,
+            Request::Create { .. } | Request::Swap { .. } => Wanted::Swapped,
             Request::DeleteIf { .. } => Wanted::DeletedIf,
             Request::Delete { .. } => Wanted::Deleted,
             Request::LeaseGrant { .. } => Wanted::LeaseId,

@@ -40,6 +40,9 @@ pub(super) trait Session {
         watcher: Rc<Watcher>,
     ) -> Result<WatchId, CallError>;
 
+    /// Asks for a progress notification on a watch's stream, if the protocol has streams.
+    fn request_progress(&mut self, _watch: WatchId) {}
+
     /// Cancels a watch. Its watcher gets no further events.
     fn unwatch(&mut self, watch: WatchId);
 

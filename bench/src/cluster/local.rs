@@ -14,7 +14,7 @@ use net::etcd::proto::etcdserverpb::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::member::{Member, MemberOptions, QUOTA_BYTES, Transport, wait_for_cluster};
+use super::member::{Member, MemberOptions, Placement, QUOTA_BYTES, Transport, wait_for_cluster};
 use super::resources::{check_directory, full_disk, raise_file_limit};
 use super::scratch::Scratch;
 use super::{Access, Certificates, Description, Kind, Program, Reach, Usage, random_hex};
@@ -63,7 +63,10 @@ pub(super) struct Local {
 }
 
 impl Local {
-    pub(super) fn start(options: &LocalOptions) -> Result<(Local, Reach), BenchError> {
+    pub(super) fn start(
+        options: &LocalOptions,
+        placements: &[Placement],
+    ) -> Result<(Local, Reach), BenchError> {
         let LocalOptions { program, members, cores, directory, protection, flags } = options;
         if *members == 0 {
             return Err(BenchError::Usage("a cluster needs at least one member".to_owned()));
@@ -91,7 +94,8 @@ impl Local {
             directory: directory.clone(),
             flags: [&own_flags[..], flags].concat(),
         };
-        let mut members = Member::launch_cluster(&member_options, *members, &transport)?;
+        let mut members =
+            Member::launch_cluster(&member_options, *members, &transport, placements)?;
         wait_for_cluster(&mut members)?;
 
         let port = |port: usize| -> Result<Vec<Endpoint>, BenchError> {
@@ -193,6 +197,14 @@ pub(crate) fn go_settings() -> Vec<String> {
         Some(format!("etcd inherited {name}={value} from the environment."))
     };
     ["GOMAXPROCS", "GOGC", "GOMEMLIMIT", "GODEBUG"].iter().filter_map(note).collect()
+}
+
+/// The variable that keeps etcd's heap within a memory limit, unless the user has set it. Go does
+/// not know a cgroup's limit, and lets the heap grow to twice its live size, for which the kernel
+/// would kill etcd. A fifth of the limit is left for the page cache.
+pub(crate) fn go_heap_limit(limit_bytes: u64) -> Option<(String, String)> {
+    let (name, value) = ("GOMEMLIMIT", format!("{}MiB", (limit_bytes >> 20) * 4 / 5));
+    std::env::var_os(name).is_none().then(|| (name.to_owned(), value))
 }
 
 /// The keys that the load's user may read and write.

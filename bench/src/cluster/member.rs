@@ -269,7 +269,7 @@ impl Member {
     /// # Errors
     /// If a member is not ready within [`TIMEOUT`].
     pub fn start_cluster(options: &MemberOptions, size: usize) -> Result<Vec<Member>, BenchError> {
-        let mut members = Member::launch_cluster(options, size, &Transport::default())?;
+        let mut members = Member::launch_cluster(options, size, &Transport::default(), &[])?;
         wait_for_cluster(&mut members)?;
         Ok(members)
     }
@@ -278,8 +278,11 @@ impl Member {
         options: &MemberOptions,
         size: usize,
         transport: &Transport,
+        placements: &[Placement],
     ) -> Result<Vec<Member>, BenchError> {
-        let launch = |identity| Member::launch_as(options, identity, Placement::default());
+        let mut placements = placements.iter().cloned();
+        let launch =
+            |identity| Member::launch_as(options, identity, placements.next().unwrap_or_default());
         Identity::of_cluster(size, transport)?.into_iter().map(launch).collect()
     }
 
@@ -374,7 +377,7 @@ impl Member {
         drop_from_cache(self.directory())
     }
 
-    fn directory(&self) -> &Path {
+    pub(crate) fn directory(&self) -> &Path {
         self.placement.directory(&self.scratch)
     }
 

@@ -36,8 +36,8 @@ use self::flush::Observation;
 pub use self::flush::{FlushEvidence, Verdict};
 use self::local::Local;
 pub use self::local::{LocalOptions, Protection};
-pub(crate) use self::local::{PREFIX, enable_auth, go_settings};
-use self::member::Member;
+pub(crate) use self::local::{PREFIX, enable_auth, go_heap_limit, go_settings};
+use self::member::{Member, Placement};
 pub use self::program::{Kind, Program};
 use self::remote::Remote;
 pub use self::remote::{RemoteOptions, Target};
@@ -103,7 +103,15 @@ impl Cluster {
     /// # Errors
     /// If the program or the directory is unusable, or a member does not start.
     pub fn start(options: &LocalOptions) -> Result<Cluster, BenchError> {
-        let (local, reach) = Local::start(options)?;
+        Cluster::start_at(options, &[])
+    }
+
+    /// Like [`Cluster::start`], with placements for the first members.
+    pub(crate) fn start_at(
+        options: &LocalOptions,
+        placements: &[Placement],
+    ) -> Result<Cluster, BenchError> {
+        let (local, reach) = Local::start(options, placements)?;
         Cluster::new(reach, Site::Local(local))
     }
 
@@ -133,6 +141,11 @@ impl Cluster {
     /// Whether this process started it.
     pub fn is_local(&self) -> bool {
         self.local().is_some()
+    }
+
+    /// The members that this process started.
+    pub fn members(&self) -> &[Member] {
+        self.local().map_or(&[], |local| &local.members)
     }
 
     /// The prefix of every key that the benchmark may write. It ends in a slash.

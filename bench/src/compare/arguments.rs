@@ -161,7 +161,7 @@ pub(crate) fn count(min: u64, max: u64) -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(min..=max)
 }
 
-fn members(text: &str) -> Result<usize, &'static str> {
+pub(crate) fn members(text: &str) -> Result<usize, &'static str> {
     text.parse().ok().filter(|size| [1, 3].contains(size)).ok_or("expected 1 or 3")
 }
 

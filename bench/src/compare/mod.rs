@@ -29,7 +29,7 @@ use std::path::Path;
 use std::time::Instant;
 
 pub use arguments::Arguments;
-pub(crate) use arguments::{count, seconds};
+pub(crate) use arguments::{count, members, seconds};
 pub(crate) use facts::host;
 pub(crate) use window::latency;
 

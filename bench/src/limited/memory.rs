@@ -10,7 +10,7 @@ use super::results::{self, Ratios, Results, Usage};
 use super::run::Run;
 use super::server::Server;
 use crate::cluster::member::Member;
-use crate::cluster::{Kind, Program, go_settings};
+use crate::cluster::{Kind, Program, go_heap_limit, go_settings};
 use crate::compare::{count, print};
 use crate::error::BenchError;
 use crate::load::{DataSet, Distribution, Operation, Plan};
@@ -89,14 +89,11 @@ fn measure<'a>(
     run.phase("puts", server, |server| phases::puts(server))
 }
 
-/// Sets `GOMEMLIMIT` for etcd, unless the user has. Go does not know the cgroup's limit, and lets
-/// the heap grow to twice its live size, for which the kernel would kill etcd.
 fn limit_heap(run: &mut Run<'_>, server: &mut Server<'_>) {
-    if std::env::var_os(HEAP_LIMIT).is_none() {
-        let value = format!("{}MiB", (run.results.limit_bytes >> 20) * HEAP_PERCENT / 100);
-        print(&format!("etcd starts with {HEAP_LIMIT}={value}.\n"));
-        run.server().variables.insert(HEAP_LIMIT.to_owned(), value.clone());
-        server.member.placement.variables.push((HEAP_LIMIT.to_owned(), value));
+    if let Some((name, value)) = go_heap_limit(run.results.limit_bytes) {
+        print(&format!("etcd starts with {name}={value}.\n"));
+        run.server().variables.insert(name.clone(), value.clone());
+        server.member.placement.variables.push((name, value));
     }
 }
 
@@ -172,7 +169,3 @@ fn all(server: &results::Server, field: fn(&Usage) -> Option<u64>) -> impl Itera
     let usages = server.phases.iter().flat_map(|phase| &phase.members);
     usages.filter_map(field).map(|value| value as f64)
 }
-
-const HEAP_LIMIT: &str = "GOMEMLIMIT";
-/// The share of the memory limit that etcd's heap may take. The rest is for its page cache.
-const HEAP_PERCENT: u64 = 80;

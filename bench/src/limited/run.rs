@@ -181,12 +181,7 @@ impl<'a> Run<'a> {
     }
 
     fn save(&self) -> Result<(), BenchError> {
-        let Some(path) = &self.options.json else { return Ok(()) };
-        let json = serde_json::to_string_pretty(&self.results).expect("every key is a string");
-        std::fs::write(path, json + "\n").map_err(|error| {
-            let path = printable(&path.to_string_lossy());
-            BenchError::Usage(format!("cannot write {path}: {error}; choose another --json"))
-        })
+        report::write_json(&self.results, self.options.json.as_deref())
     }
 }
 

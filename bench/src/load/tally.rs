@@ -102,7 +102,7 @@ impl Tally {
         self.send_delays_ns.add(&other.send_delays_ns).expect("the bounds are the same");
     }
 
-    pub(super) fn record_latency(&mut self, latency: Duration, count: u64) {
+    pub(crate) fn record_latency(&mut self, latency: Duration, count: u64) {
         self.latencies_ns.saturating_record_n(nanoseconds(latency), count);
     }
 

@@ -38,6 +38,8 @@ use document::Document;
 pub(crate) use terminal::align;
 pub use terminal::terminal_summary;
 
+use crate::client::printable;
+use crate::error::BenchError;
 use crate::results::Results;
 
 /// Writes `report.json`, `report.html`, the Markdown summary and `charts/*.svg` into `directory`,
@@ -66,6 +68,19 @@ pub fn write(results: &Results, directory: &Path) -> io::Result<()> {
         save(&charts.join(name + ".svg"), &chart.svg(chart::WIDE, &footer)?)?;
     }
     Ok(())
+}
+
+/// Writes the results of a command to the file that its `--json` names, if any.
+pub(crate) fn write_json(
+    results: &impl serde::Serialize,
+    path: Option<&Path>,
+) -> Result<(), BenchError> {
+    let Some(path) = path else { return Ok(()) };
+    let json = serde_json::to_string_pretty(results).expect("every key is a string");
+    fs::write(path, json + "\n").map_err(|error| {
+        let path = printable(&path.to_string_lossy());
+        BenchError::Usage(format!("cannot write {path}: {error}; choose another --json"))
+    })
 }
 
 fn document(results: &Results) -> Document {

@@ -107,6 +107,10 @@ async fn keys(connection: &Connection) {
         assert_eq!((page.keys, page.count, page.bytes, page.more), wanted);
         assert_eq!((page.revision, &page.last_key[..]), (302, last_key.as_bytes()));
     }
+    for whole in [all, List { revision: 301, ..all }] {
+        let pages = connection.list_pages(&List { limit: 70, ..whole }).await.unwrap();
+        assert_eq!(Ok(pages), connection.list(&whole).await);
+    }
     let refused = connection.put(b"", b"", 0).await.unwrap_err();
     assert_eq!(refused.to_string(), "etcdserver: key is not provided (InvalidArgument)");
 }
@@ -125,6 +129,8 @@ async fn guards(connection: &Connection) {
     assert_eq!(connection.delete_if(b"g", revision + 1).await, Ok(deleted));
     let missing = Swapped { succeeded: false, ..deleted };
     assert_eq!(connection.swap(b"g", revision + 1, b"3", 0).await, Ok(missing));
+    assert_eq!(connection.create(b"g", b"4", 0).await.unwrap().mod_revision, revision + 3);
+    assert!(!connection.create(b"g", b"5", 0).await.unwrap().succeeded);
 }
 
 async fn leases(connection: &Connection) {
@@ -168,6 +174,7 @@ async fn watches(connection: &Connection) {
     assert!(refused.to_string().contains("range is empty"), "{refused}");
     assert_eq!(plain.created_revision(), first);
     drop(dropped);
+    plain.request_progress();
 
     connection.put(b"w/a", b"2", 0).await.unwrap();
     connection.delete(b"w/a", b"").await.unwrap();

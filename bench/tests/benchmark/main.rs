@@ -10,6 +10,7 @@ mod clusters;
 mod command;
 mod follow;
 mod keyspaces;
+mod kubernetes;
 mod limited;
 mod page;
 mod quick;

@@ -25,10 +25,10 @@ pub(super) fn request(request: &Request<'_>, wire: &mut ClientSession) -> Result
         Request::Get { key, consistency } => range(&List { key, consistency, ..List::default() }),
         Request::List(list) => range(list),
         Request::Swap { key, expected, value, lease } => {
-            guarded(key, expected, RequestOp::Put(put(key, value, lease)))
+            wire::Request::Txn(guarded(key, expected, RequestOp::Put(put(key, value, lease))))
         }
         Request::DeleteIf { key, expected } => {
-            guarded(key, expected, RequestOp::DeleteRange(delete(key, &[])))
+            wire::Request::Txn(guarded(key, expected, RequestOp::DeleteRange(delete(key, &[]))))
         }
         Request::Delete { key, range_end } => wire::Request::DeleteRange(delete(key, range_end)),
         Request::LeaseGrant { id, ttl_s } => wire::Request::LeaseGrant { id, ttl_s },
@@ -46,6 +46,11 @@ pub(super) fn request(request: &Request<'_>, wire: &mut ClientSession) -> Result
         Request::Lock { .. } | Request::Unlock { .. } => {
             return Err(CallError::Unsupported("locks"));
         }
+        Request::ListStream(_) => return Err(CallError::Unsupported("RangeStream")),
+        Request::Create { key, value, lease } => wire::Request::Txn(TxnRequest {
+            failure: Vec::new(),
+            ..guarded(key, 0, RequestOp::Put(put(key, value, lease)))
+        }),
         Request::Snapshot { .. } => return Err(CallError::Unsupported("backups")),
         Request::Encoded { .. } => return Err(CallError::Unsupported("protobuf calls")),
     };
@@ -65,11 +70,11 @@ fn range<'a>(list: &List<'a>) -> wire::Request<'a> {
     })
 }
 
-fn guarded<'a>(key: &'a [u8], expected: i64, operation: RequestOp<'a>) -> wire::Request<'a> {
+fn guarded<'a>(key: &'a [u8], expected: i64, operation: RequestOp<'a>) -> TxnRequest<'a> {
     let (target, operand) = (CompareTarget::Mod, Operand::ModRevision(expected));
-    wire::Request::Txn(TxnRequest {
+    TxnRequest {
         compare: vec![Compare { target, key, operand, ..Compare::default() }],
         success: vec![operation],
         failure: vec![RequestOp::Range(RangeRequest { key, ..RangeRequest::default() })],
-    })
+    }
 }

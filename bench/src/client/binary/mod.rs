@@ -226,6 +226,7 @@ impl Session for BinarySession {
             start_revision: options.start_revision,
             credit_bytes: WATCH_CREDIT_BYTES,
             prev_kv: options.prev_kv,
+            progress_notify: options.progress_notify,
             ..WatchCreateRequest::default()
         }))?;
         self.watches.insert(id, Watching { watcher, spent_bytes: 0, pieces: Pieces::default() });

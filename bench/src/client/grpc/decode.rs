@@ -139,16 +139,7 @@ impl PageScanner {
         let (prefix, bytes) =
             bytes.split_at(bytes.len().min(PREFIX_SIZE_BYTES - self.prefix.len()));
         self.prefix.extend_from_slice(prefix);
-        self.fields.feed(bytes, field_size, |field| {
-            match Fields::new(field).next_field()? {
-                Some((1, header)) => self.page.revision = number(header.bytes()?, 3)?,
-                Some((2, kv)) => self.page.add(key_value(kv.bytes()?)?),
-                Some((3, more)) => self.page.more = more.boolean()?,
-                Some((4, count)) => self.page.count = count.int64()?,
-                _ => {}
-            }
-            Ok(())
-        })
+        self.fields.feed(bytes, field_size, |field| scan_range(field, &mut self.page))
     }
 
     pub fn finish(self) -> Result<Reply, CallError> {
@@ -157,6 +148,21 @@ impl PageScanner {
         }
         Ok(Reply::Page(Box::new(self.page)))
     }
+}
+
+/// Adds whole fields of a `RangeResponse` to `page`.
+pub(super) fn scan_range(fields: &[u8], page: &mut Page) -> Result<(), CallError> {
+    let mut fields = Fields::new(fields);
+    while let Some((field, value)) = fields.next_field()? {
+        match field {
+            1 => page.revision = number(value.bytes()?, 3)?,
+            2 => page.add(key_value(value.bytes()?)?),
+            3 => page.more = value.boolean()?,
+            4 => page.count = value.int64()?,
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// The size of the protobuf field that begins with `start`.

@@ -17,7 +17,10 @@ pub(super) fn path<'a>(request: &Request<'a>) -> &'a str {
     match request {
         Request::Put { .. } => "/etcdserverpb.KV/Put",
         Request::Get { .. } | Request::List(_) => "/etcdserverpb.KV/Range",
-        Request::Swap { .. } | Request::DeleteIf { .. } => "/etcdserverpb.KV/Txn",
+        Request::ListStream(_) => "/etcdserverpb.KV/RangeStream",
+        Request::Create { .. } | Request::Swap { .. } | Request::DeleteIf { .. } => {
+            "/etcdserverpb.KV/Txn"
+        }
         Request::Delete { .. } => "/etcdserverpb.KV/DeleteRange",
         Request::LeaseGrant { .. } => "/etcdserverpb.Lease/LeaseGrant",
         Request::LeaseKeepAlive { .. } => "/etcdserverpb.Lease/LeaseKeepAlive",
@@ -48,16 +51,18 @@ pub(super) fn request(request: &Request<'_>, out: &mut Vec<u8>) {
         Request::Get { key, consistency } => {
             range(&List { key, consistency, ..List::default() }, out);
         }
-        Request::List(list) => range(list, out),
+        Request::List(list) | Request::ListStream(list) => range(list, out),
+        Request::Create { key, value, lease } => guarded_put(key, 0, value, lease, out),
         Request::Swap { key, expected, value, lease } => {
-            let size = key.len() + value.len();
-            guarded(key, expected, size, out, |out| {
-                message(out, 2, size, |out| put(key, value, lease, out));
-            });
+            guarded_put(key, expected, value, lease, out);
+            otherwise_get(key, out);
         }
-        Request::DeleteIf { key, expected } => guarded(key, expected, key.len(), out, |out| {
-            message(out, 3, key.len(), |out| bytes(out, 1, key));
-        }),
+        Request::DeleteIf { key, expected } => {
+            guarded(key, expected, key.len(), out, |out| {
+                message(out, 3, key.len(), |out| bytes(out, 1, key));
+            });
+            otherwise_get(key, out);
+        }
         Request::Delete { key, range_end } => {
             bytes(out, 1, key);
             bytes(out, 2, range_end);
@@ -104,7 +109,7 @@ fn range(list: &List<'_>, out: &mut Vec<u8>) {
 }
 
 /// A transaction that runs one operation of about `size_bytes` if the key's mod revision is
-/// `expected`, and otherwise reads the key.
+/// `expected`.
 fn guarded(
     key: &[u8],
     expected: i64,
@@ -120,6 +125,17 @@ fn guarded(
         varint(out, expected.cast_unsigned());
     });
     message(out, 2, size_bytes, write_operation);
+}
+
+fn guarded_put(key: &[u8], expected: i64, value: &[u8], lease: i64, out: &mut Vec<u8>) {
+    let size = key.len() + value.len();
+    guarded(key, expected, size, out, |out| {
+        message(out, 2, size, |out| put(key, value, lease, out))
+    });
+}
+
+/// The branch of a transaction for when its comparison fails.
+fn otherwise_get(key: &[u8], out: &mut Vec<u8>) {
     message(out, 3, key.len(), |out| message(out, 1, key.len(), |out| bytes(out, 1, key)));
 }
 
@@ -129,10 +145,15 @@ pub(super) fn watch_create(options: &WatchOptions<'_>, id: u64, out: &mut Vec<u8
             bytes(out, 1, options.key);
             bytes(out, 2, options.range_end);
             int64(out, 3, options.start_revision);
+            boolean(out, 4, options.progress_notify);
             boolean(out, 6, options.prev_kv);
             uint64(out, 7, id);
         });
     });
+}
+
+pub(super) fn watch_progress(out: &mut Vec<u8>) {
+    framed(out, |out| message(out, 3, 0, |_| {}));
 }
 
 pub(super) fn watch_cancel(id: u64, out: &mut Vec<u8>) {

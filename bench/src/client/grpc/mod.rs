@@ -27,7 +27,7 @@ use self::http2::{Http2, Receiver};
 use super::calls::{CallId, Calls, IdMap};
 use super::endpoint::Endpoint;
 use super::error::CallError;
-use super::model::{Reply, Request, Wanted, WatchOptions};
+use super::model::{Page, Reply, Request, Wanted, WatchOptions};
 use super::records::Records;
 use super::session::{Session, WatchId};
 use super::watcher::Watcher;
@@ -56,6 +56,10 @@ enum Purpose {
     List {
         call: CallId,
         scanner: Box<PageScanner>,
+    },
+    ListStream {
+        call: CallId,
+        page: Box<Page>,
     },
     Snapshot {
         call: CallId,
@@ -123,6 +127,7 @@ impl Session for GrpcSession {
                 return Ok(NO_STREAM);
             }
             Request::List(_) => Purpose::List { call, scanner: Box::default() },
+            Request::ListStream(_) => Purpose::ListStream { call, page: Box::default() },
             Request::Snapshot { is_verified } => {
                 Purpose::Snapshot { call, download: Box::new(backup::Download::new(is_verified)) }
             }
@@ -160,6 +165,12 @@ impl Session for GrpcSession {
         watches.creating.push_back(id);
         self.http2.send(stream, false, |out| encode::watch_create(options, id, out));
         Ok(WatchId { stream, id })
+    }
+
+    fn request_progress(&mut self, watch: WatchId) {
+        if self.purpose(watch.stream).is_some() {
+            self.http2.send(watch.stream, false, encode::watch_progress);
+        }
     }
 
     fn unwatch(&mut self, WatchId { stream, id }: WatchId) {
@@ -226,6 +237,9 @@ impl Delivery<'_> {
     fn on_message(&mut self, purpose: &mut Purpose, message: &[u8]) -> Result<(), CallError> {
         match purpose {
             Purpose::Unary { wanted, reply, .. } => *reply = Some(decode::reply(*wanted, message)?),
+            Purpose::ListStream { page, .. } => {
+                decode::scan_range(decode::bytes(message, 1)?, page)?
+            }
             Purpose::Snapshot { download, .. } => download.add(decode::bytes(message, 3)?),
             Purpose::Renewals(waiting) => {
                 let (id, ttl_s) = (decode::number(message, 2)?, decode::number(message, 3)?);
@@ -257,6 +271,11 @@ impl Stream {
             }
             Purpose::List { call, scanner } => {
                 calls.finish(call, outcome.and_then(|()| scanner.finish()));
+            }
+            Purpose::ListStream { call, page } => {
+                // Only the last chunk has a header.
+                let reply = (page.revision != 0).then_some(Reply::Page(page));
+                calls.finish(call, outcome.and(reply.ok_or(CallError::Malformed(INCOMPLETE))));
             }
             Purpose::Snapshot { call, download } => {
                 calls.finish(call, outcome.and_then(|()| download.finish()).map(Reply::Number));

@@ -60,6 +60,7 @@ impl Subscription {
             range_end: &prefix_end(&self.prefix),
             start_revision: resume_at.get(),
             prev_kv: self.is_kubernetes,
+            progress_notify: false,
             own_stream: self.is_kubernetes,
         };
         let (on_event, next) = (on_event.clone(), resume_at.clone());
