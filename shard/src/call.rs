@@ -21,6 +21,7 @@ mod observed;
 mod operator;
 mod outcome;
 mod properties;
+mod range_stream;
 mod size;
 mod standby;
 mod watch;
@@ -44,6 +45,7 @@ pub use outcome::{
     PutAck, Status, Unavailable,
 };
 pub(crate) use properties::{Consistency, Credentials, Need};
+pub use range_stream::{RangeChunk, RangeCursor};
 pub use standby::{
     KeySummary, SOURCE_THREAD, StandbyCall, StandbyHealth, StandbyResponse, StandbyState,
 };
@@ -191,6 +193,8 @@ pub enum Call {
     },
     /// Read a range of keys.
     Range(OwnedRange),
+    /// Continue a streamed range.
+    NextChunk(Box<RangeCursor>),
     /// Run a read-only transaction.
     ReadTxn {
         /// A `Txn` command in `engine::command` encoding.
@@ -391,7 +395,7 @@ pub struct OwnedRange {
     options: RangeOptions,
 }
 
-/// The fields of [`api::RangeRequest`] other than its keys.
+/// The fields of [`api::RangeRequest`] other than its keys, and how the response is sent.
 #[derive(Clone, Copy, Debug, Default)]
 struct RangeOptions {
     limit: i64,
@@ -401,6 +405,7 @@ struct RangeOptions {
     serializable: bool,
     keys_only: bool,
     count_only: bool,
+    is_streamed: bool,
     min_mod_revision: i64,
     max_mod_revision: i64,
     min_create_revision: i64,
@@ -421,12 +426,24 @@ impl OwnedRange {
             serializable: request.serializable,
             keys_only: request.keys_only,
             count_only: request.count_only,
+            is_streamed: false,
             min_mod_revision: request.min_mod_revision,
             max_mod_revision: request.max_mod_revision,
             min_create_revision: request.min_create_revision,
             max_create_revision: request.max_create_revision,
         };
         OwnedRange { keys, key_size_bytes: request.key.len(), options }
+    }
+
+    /// Like [`OwnedRange::new`], for a caller that accepts [`Outcome::RangeChunk`].
+    pub(crate) fn streamed(request: &api::RangeRequest<'_>) -> OwnedRange {
+        let mut range = OwnedRange::new(request);
+        range.options.is_streamed = true;
+        range
+    }
+
+    pub(crate) fn is_streamed(&self) -> bool {
+        self.options.is_streamed
     }
 
     /// Borrows the request.

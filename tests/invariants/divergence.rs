@@ -29,7 +29,7 @@ fn without_one() -> (Group, usize) {
 }
 
 /// A copy of the store with one more key, at the same applied index and with valid checksums.
-fn with_another_key(storage: &Storage) -> Storage {
+pub fn with_another_key(storage: &Storage) -> Storage {
     let mut storage = storage.clone();
     let [first, second] = storage.pages.meta_slots();
     let meta = choose_meta(&first, &second).unwrap().unwrap();

@@ -13,7 +13,7 @@ use super::group::Group;
 const TOO_MANY: &str = "etcdserver: too many requests";
 
 /// Sets a limit of the default keyspace, as a client that has hung up.
-fn set(group: &mut Group, user: &str, limit: Limit, max: i64) {
+pub fn set(group: &mut Group, user: &str, limit: Limit, max: i64) {
     let mut policy = PolicyChange { user: user.to_owned(), ..PolicyChange::default() };
     policy.limits[limit as usize] = Some(max);
     let (name, record) = ("default".to_owned(), RecordChange::Update(Default::default()));

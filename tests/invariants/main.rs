@@ -38,6 +38,7 @@ mod page_repair;
 mod pins;
 mod proposals;
 mod quota;
+mod range_stream;
 mod reads;
 mod reconfiguration;
 mod relocation;

@@ -442,3 +442,31 @@ fn a_shard_admits_only_its_own_keys() {
         assert_eq!(result.map(drop), expected, "{name}");
     }
 }
+
+#[test]
+fn a_range_stream_crosses_cores_and_ends_with_its_keyspace() {
+    let member = &mut member();
+    let mut grpc = Grpc::connect(member, 2, &[]);
+    // The first call keeps the connection on its core.
+    grpc.keys(member, "wide/1");
+    let keys: Vec<_> = ('a'..='t').map(String::from).collect();
+    for key in &keys {
+        grpc.call::<pb::PutResponse>(member, ("a", Method::Put), &put(key, 100_000)).unwrap();
+    }
+    let all = pb::RangeRequest { key: "a".into(), range_end: "z".into(), ..Default::default() };
+    let whole = grpc.begin("a", Method::RangeStream, &all);
+    grpc.exchange(member);
+    assert_eq!((grpc.end(whole), member.core_of(grpc.connection)), (Some(Ok(())), 2));
+    let chunks = grpc.messages::<pb::RangeStreamResponse>(whole).into_iter();
+    let rows = chunks.flat_map(|chunk| chunk.range_response.unwrap().kvs);
+    assert_eq!(rows.map(|kv| kv.key).collect::<Vec<_>>(), keys);
+
+    let unread = grpc.begin("a", Method::RangeStream, &all);
+    grpc.poll(member);
+    member.run_for(10_000);
+    member.drop_keyspace("a");
+    member.publish(&[1, 2]);
+    grpc.exchange(member);
+    assert!(!grpc.messages::<pb::RangeStreamResponse>(unread).is_empty());
+    assert_eq!(grpc.end(unread), Some(Err(KEYSPACE_NOT_FOUND)));
+}

@@ -18,9 +18,13 @@ pub struct SlowReader<R> {
 impl<R: Message + Default> SlowReader<R> {
     /// Sends the first request, and reads the first window.
     pub fn open(group: &mut Group, slot: usize, method: Method, request: &impl Message) -> Self {
+        SlowReader::begin(group, slot, SlowCall::new(method), request)
+    }
+
+    /// Like `open`, for a call that the test has made.
+    pub fn begin(group: &mut Group, slot: usize, call: SlowCall, request: &impl Message) -> Self {
         let connection = group.member(slot).connect(ListenerKind::Client);
-        let mut reader =
-            SlowReader { call: SlowCall::new(method), responses: Vec::new(), connection, slot };
+        let mut reader = SlowReader { call, responses: Vec::new(), connection, slot };
         reader.call.send(request);
         reader.read(group);
         reader

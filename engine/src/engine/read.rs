@@ -80,11 +80,17 @@ impl<M: PageMap> Engine<M> {
     /// If compaction passes its revision, a read at the newest revision restarts unless it has
     /// already returned a chunk; any other read is rejected. The response's revision is the store's
     /// revision when the read began.
+    ///
+    /// After [`RangeRead::take_full_chunk`], a read is rejected only once its revision is no longer
+    /// intact.
     pub fn range_step(
         &self,
         read: &mut RangeRead,
         budget: &mut WorkBudget,
     ) -> Result<Result<Step<RangeResponse>, Reject>, PageError> {
+        if read.is_streaming() && !self.is_intact(read.revision())? {
+            return Ok(Err(Reject::Compacted));
+        }
         read.step(&self.trees, self.revision, budget)
     }
 

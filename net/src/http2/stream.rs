@@ -99,6 +99,8 @@ pub struct Stream {
     pub queued: bool,
     /// The stream is in `Transmit::blocked`.
     pub blocked: bool,
+    /// The stream is congested while it has any pending bytes.
+    pub is_paced: bool,
 }
 
 impl Stream {
@@ -155,6 +157,7 @@ impl Stream {
             headers_sent,
             queued,
             blocked,
+            is_paced,
         } = self;
         message.clear();
         if pending.frees_buffers || RECYCLED_BUFFER_BYTES_MAX < message.capacity() {
@@ -168,7 +171,7 @@ impl Stream {
         (*exchange, *app_state, *encoding) = Default::default();
         (*lingers, *peer_closed, *local_closed) = Default::default();
         (*wants_grant, *held_back, *headers_sent) = Default::default();
-        (*queued, *blocked) = Default::default();
+        (*queued, *blocked, *is_paced) = Default::default();
     }
 }
 

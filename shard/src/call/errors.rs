@@ -111,6 +111,7 @@ pub fn error_status(outcome: &Outcome) -> Option<Status> {
             | Response::Authenticated { .. },
         )
         | Outcome::Range(Ok(_))
+        | Outcome::RangeChunk(_)
         | Outcome::ReadTxn(Ok(_))
         | Outcome::HashKv(Ok(_))
         | Outcome::Backup(Ok(_))

@@ -6,7 +6,8 @@ use engine::history_ids::HistoryIds;
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
 use super::{
-    AuthResponse, InsightResponse, KeyspaceResponse, MemberChangeKind, Origin, StandbyResponse,
+    AuthResponse, InsightResponse, KeyspaceResponse, MemberChangeKind, Origin, RangeChunk,
+    StandbyResponse,
 };
 
 /// The response to a call.
@@ -51,6 +52,8 @@ pub enum Outcome {
     Applied(api::Response),
     /// The result of a range read.
     Range(Result<api::RangeResponse, api::Reject>),
+    /// A part of a streamed range, other than its last.
+    RangeChunk(Box<RangeChunk>),
     /// The result of a read-only transaction.
     ReadTxn(Result<api::TxnResponse, api::Reject>),
     /// The result of a lease renewal.
@@ -127,6 +130,7 @@ impl Outcome {
     pub fn size(&self) -> ResponseSize {
         match self {
             Outcome::Range(Ok(range)) => range.kvs.size(),
+            Outcome::RangeChunk(chunk) => chunk.kvs.size(),
             Outcome::ReadTxn(Ok(txn)) => txn.size(),
             Outcome::Applied(response) => response.size(),
             Outcome::LeaseTimeToLive(lease) => {

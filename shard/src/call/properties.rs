@@ -109,6 +109,8 @@ impl Call {
                 LINEARIZABLE
             }
             Call::LeaseLeases | Call::Hash | Call::HashKv { .. } => SERIALIZABLE,
+            // The cursor has the revision and the authenticated caller.
+            Call::NextChunk(_) => SERIALIZABLE.on_learners(true).with(Credentials::Ignored),
             Call::Backup => SERIALIZABLE.on_learners(true),
             Call::Auth(call) => match call {
                 AuthCall::Status => SERIALIZABLE.with(Credentials::CheckedIfSent),

@@ -42,6 +42,8 @@ impl Call {
         match self {
             Call::Propose { command, .. } => command.capacity(),
             Call::Range(range) => allocated_bytes(range.keys.capacity()),
+            // The cursor has its own charge.
+            Call::NextChunk(_) => 0,
             Call::ReadTxn { command, .. } => allocated_bytes(command.capacity()),
             Call::WatchCreate(watch) => {
                 allocated_bytes(watch.key.capacity()) + allocated_bytes(watch.range_end.capacity())

@@ -207,6 +207,7 @@ impl<M: PageMap> Replica<M> {
                 self.event_log.backups.on_connection_closed(origin);
             }
             Call::Range(_)
+            | Call::NextChunk(_)
             | Call::ReadTxn { .. }
             | Call::LeaseKeepAlive { .. }
             | Call::LeaseTimeToLive { .. }

@@ -1,5 +1,6 @@
 //! Tracks the revisions that exports are reading, on this member and on the others. Such a revision
 //! is *pinned*: the leader withholds the steps that would remove it after a compaction.
+//! A streamed range pins its revision as an export does, within tighter bounds.
 //!
 //! Each member announces its oldest pin to all others, so a new leader knows the pins already.
 //!
@@ -26,6 +27,10 @@ use crate::peers::GroupPeers;
 const AGE_US_MAX: u64 = 6 * 3_600_000_000;
 /// A pin does not count while its export has not advanced for this long.
 const STALL_US_MAX: u64 = 600_000_000;
+/// The life of a streamed range's pin. It is short, because any reader can get one.
+const STREAM_AGE_US_MAX: u64 = 600_000_000;
+/// A streamed range gets no pin while there are this many. Every step reviews them all.
+const STREAM_PINS_MAX: usize = 64;
 /// During an export, the store may double or grow by this much, whichever is more.
 const GROWTH_BYTES_MIN: u64 = 1 << 30;
 /// How often a member repeats its notice.
@@ -44,6 +49,8 @@ struct OwnPin {
     revision: i64,
     started_us: u64,
     advanced_us: u64,
+    /// When the pin is forgotten, even if it is still held.
+    until_us: u64,
     /// The store's size when the export began.
     size_bytes: u64,
     /// The last reason why the pin did not count, while its revision was intact.
@@ -53,7 +60,7 @@ struct OwnPin {
 /// The pins of one Raft group, as this member knows them.
 #[derive(Debug, Default)]
 pub(crate) struct Pins {
-    /// At most one per backup in progress.
+    /// At most one per backup or streamed range in progress.
     own: Vec<OwnPin>,
     /// The last notice of each other member, and when it is forgotten.
     notices: BTreeMap<u64, (PinNotice, u64)>,
@@ -90,10 +97,20 @@ impl Pins {
             revision,
             started_us: now_us,
             advanced_us: now_us,
+            until_us: u64::MAX,
             size_bytes,
             loss: PinLoss::UnknownToLeader,
         });
         pin
+    }
+
+    /// Pins the revision of a streamed range, unless there are too many pins.
+    pub fn add_for_stream(&mut self, revision: i64, size_bytes: u64, now_us: u64) -> Option<Pin> {
+        (self.own.len() < STREAM_PINS_MAX).then(|| {
+            let pin = self.add(revision, size_bytes, now_us);
+            self.own.last_mut().expect("just added").until_us = now_us + STREAM_AGE_US_MAX;
+            pin
+        })
     }
 
     /// The export that holds `pin` has done some work.
@@ -147,7 +164,7 @@ impl Pins {
     #[cold]
     #[inline(never)]
     fn review<M: PageMap>(&mut self, cx: &mut Context<M>, peers: &mut GroupPeers<'_>) {
-        self.own.retain(|own| 0 < own.holder.strong_count());
+        self.own.retain(|own| 0 < own.holder.strong_count() && cx.step.now_us() < own.until_us);
         self.notices
             .retain(|_, (it, until_us)| *it != PinNotice::Released && cx.step.now_us() < *until_us);
         let is_short = quota::is_space_short(&cx.config, &cx.engine);

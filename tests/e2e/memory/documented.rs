@@ -136,6 +136,10 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("QUEUE_BYTES_MAX", Bytes, "[Audit lines](audit-log.md#dropped-lines) that wait for the file"),
     ]),
     ("shard/src/observer/audit/describe.rs", &[("KEYS_MAX", Count, "Keys in an audit line")]),
+    ("shard/src/replica/pins.rs", &[
+        ("STREAM_AGE_US_MAX", Microseconds, "Life of a stream's pin"),
+        ("STREAM_PINS_MAX", Count, "Pins per shard and member"),
+    ]),
     ("shard/src/replica/read/backup.rs", &[("BACKUPS_MAX", Count, "Backups in progress")]),
     ("shard/src/replica/write/forward.rs", &[
         ("REQUESTS_MAX", Count, "Lease requests forwarded to the leader"),

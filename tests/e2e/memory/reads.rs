@@ -42,6 +42,34 @@ fn lists_beyond_the_budget_are_refused_and_their_pages_are_served() {
 }
 
 #[test]
+fn streamed_lists_may_exceed_the_budget() {
+    block_on(async {
+        let mut capped = Capped::start(&["--cores=2"]).await;
+        capped.fill(160).await;
+        capped.cap();
+        let request =
+            pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+        let mut calls = Vec::new();
+        for _ in 0..3 {
+            let grpc = Grpc::connect(&capped.address()).await;
+            calls.push(grpc.send("KV/RangeStream", &request).await);
+        }
+        // Each value fills a chunk.
+        for number in 0..160 {
+            for call in &mut calls {
+                let message: pb::RangeStreamResponse = call.next().await.unwrap();
+                let pb::RangeResponse { kvs, count, .. } = message.range_response.unwrap();
+                assert!(
+                    kvs[0].key == key(number) && kvs[0].value == vec![number as u8; VALUE_BYTES]
+                );
+                assert_eq!((kvs.len(), count), (1, if number == 159 { 160 } else { 0 }));
+            }
+        }
+        capped.assert_grew_at_most(GROWTH_BYTES_MAX).await;
+    });
+}
+
+#[test]
 fn many_lists_at_once_share_the_budget() {
     block_on(async {
         let mut capped = Capped::start(&["--cores=2"]).await;

@@ -11,12 +11,15 @@
 //!
 //! Source: etcd's `server/etcdserver/txn/range.go`.
 
+mod chunks;
+
 use std::mem::take;
 
 use api::{
     KeyValue, KvList, RangeRequest, RangeResponse, Reject, ResponseSize, SortOrder, SortTarget,
     range_contains,
 };
+use chunks::Chunks;
 
 use super::ahead::EventsAhead;
 use super::key_scan::{ENTRIES_PER_UNIT, KeyScan, Next, SliceEnd};
@@ -40,6 +43,8 @@ pub struct RangeRead {
     pinned: bool,
     /// Whether the client has received part of the response.
     has_sent_chunk: bool,
+    /// Set if the response is streamed.
+    chunks: Option<Box<Chunks>>,
     phase: Phase,
     /// Where gathering, and later counting, continues.
     scan: KeyScan,
@@ -64,6 +69,8 @@ pub struct RangeRead {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Gather,
+    /// Gathering continues when the chunk has been taken.
+    ChunkFull,
     /// Choosing how to count the rest: by the later events, or key by key.
     CountChoice,
     CountEvents,
@@ -164,6 +171,7 @@ impl RangeRead {
             scan: KeyScan::default(),
             pinned: 0 < request.revision,
             has_sent_chunk: false,
+            chunks: None,
             request: owned,
             at,
             header_revision: current,
@@ -221,14 +229,15 @@ impl RangeRead {
         self.sorter.as_ref().map_or(0, |sorter| sorter.merged_size_bytes())
     }
 
-    /// Frees what was gathered. The next slice starts over at the same revision.
+    /// Frees what was gathered. The next slice starts over at the same revision, after the last
+    /// full chunk that was taken.
     pub fn restart(&mut self) {
         assert!(!self.has_sent_chunk, "the client would receive rows twice");
         self.start();
     }
 
-    /// Takes the rows gathered so far, for a streamed response. Returns `None` while there is
-    /// nothing to send; a sorted response is available only at the end. After a chunk is taken,
+    /// Takes the rows gathered so far, however few they are. Returns `None` while there is
+    /// nothing to take; a sorted response is available only at the end. After a chunk is taken,
     /// compaction makes the read fail instead of restart.
     pub fn take_chunk(&mut self) -> Option<KvList> {
         if self.kvs.is_empty() || self.phase == Phase::Finished {
@@ -247,6 +256,7 @@ impl RangeRead {
         }
         (self.kept, self.matched, self.more, self.later_delta) = (0, 0, false, 0);
         (self.next_event, self.has_reached_last_event) = (Position::first_of(self.at + 1), false);
+        self.skip_taken_chunks();
     }
 
     /// Reads one slice. `current` is the newest revision, used if the read restarts.
@@ -260,7 +270,7 @@ impl RangeRead {
         budget: &mut WorkBudget,
     ) -> Result<Result<Step<RangeResponse>, Reject>, PageError> {
         assert!(self.phase != Phase::Finished);
-        if self.at < trees.compact_revision {
+        if self.at < trees.compact_revision && !self.is_streaming() {
             if self.pinned {
                 return Ok(Err(Reject::Compacted));
             }
@@ -286,7 +296,7 @@ impl RangeRead {
         let request = &self.request;
         let end = upper_bound(&request.key, &request.range_end);
         match self.phase {
-            Phase::Gather => {
+            Phase::Gather | Phase::ChunkFull => {
                 // One more row shows that there are more. As many entries as were skipped so far
                 // may be skipped again.
                 let skipped = self.scan.passed() - self.kept;
@@ -322,6 +332,7 @@ impl RangeRead {
                     }
                     _ => self.gather(trees, budget)?,
                 },
+                Phase::ChunkFull => return Ok(false),
                 Phase::CountChoice => self.choose_count(trees)?,
                 Phase::CountEvents => {
                     trees.store.pager().scanning(|| self.count_events(trees, budget))?
@@ -359,6 +370,7 @@ impl RangeRead {
         (self.scan, self.request.key, self.request.range_end) = (scan, first, end);
         match ended? {
             SliceEnd::Paused => {}
+            SliceEnd::Stopped if !self.more => self.phase = Phase::ChunkFull,
             SliceEnd::Stopped => self.phase = Phase::CountChoice,
             SliceEnd::EndOfRange => self.phase = self.phase_after_scan(),
         }
@@ -393,7 +405,8 @@ impl RangeRead {
         Ok(())
     }
 
-    /// Keeps a row if it passes the filters. Returns false if the row exceeds the limit.
+    /// Keeps a row if it passes the filters. Returns false if the row exceeds the limit, or belongs
+    /// to the next chunk.
     fn keep<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
@@ -408,6 +421,9 @@ impl RangeRead {
         }
         if request.kept_max.is_some_and(|max| max <= self.kept) {
             self.more = true;
+            return Ok(false);
+        }
+        if self.overflows_chunk(key, content.value) {
             return Ok(false);
         }
         let value = if request.needs_values() { trees.value(content.value)? } else { &[] };

@@ -225,6 +225,14 @@ impl Transmit {
         }
     }
 
+    /// Makes a stream congested while it has any pending bytes, so that a client which stops reading
+    /// leaves at most one message in it.
+    pub fn pace(&mut self, stream: StreamId) {
+        if let Some(slot) = self.open_slot(stream) {
+            self.streams[slot].is_paced = true;
+        }
+    }
+
     /// Whether to stop producing for this stream until `Application::writable`.
     pub fn congested(&mut self, stream: StreamId) -> bool {
         let Some(slot) = self.open_slot(stream) else { return false };
@@ -245,7 +253,7 @@ impl Transmit {
     pub(super) fn has_backlog(&self, slot: usize, size_bytes: usize) -> bool {
         let stream = &self.streams[slot];
         let is_unbuffered = 0 < stream.message_left_bytes && !self.is_contended;
-        let size_bytes = if is_unbuffered { 1 } else { size_bytes };
+        let size_bytes = if is_unbuffered || stream.is_paced { 1 } else { size_bytes };
         size_bytes <= stream.pending.size_bytes()
     }
 

@@ -95,6 +95,7 @@ pub(super) fn line_of(call: &Call) -> Option<AuditLine> {
         )
         | Call::Keyspace(KeyspaceCall::List | KeyspaceCall::Summary | KeyspaceCall::Survey)
         | Call::Range(_)
+        | Call::NextChunk(_)
         | Call::ReadTxn { .. }
         | Call::LeaseKeepAlive { .. }
         | Call::LeaseTimeToLive { .. }

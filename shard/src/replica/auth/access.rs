@@ -145,6 +145,8 @@ pub(crate) fn authorize<M: PageMap>(
         Call::Claimed(_, call) => return authorize(cx, identity, call),
         Call::Observed(_) => unreachable!("the observer has unwrapped the call"),
         Call::Health { .. }
+        // It is checked for the caller that its cursor names.
+        | Call::NextChunk(_)
         | Call::WatchCancel { .. }
         | Call::WatchProgress { .. }
         | Call::WatchCredit { .. }

@@ -81,6 +81,7 @@ pub(super) fn of(call: &Call, is_root: impl Fn() -> bool) -> Demand<'_> {
         | Call::Downgrade(_)
         | Call::Keyspace(_)
         | Call::Standby(_)
+        | Call::NextChunk(_)
         | Call::WatchCancel { .. }
         | Call::WatchProgress { .. }
         | Call::WatchCredit { .. }

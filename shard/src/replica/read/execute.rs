@@ -23,6 +23,7 @@ use engine::page::pager::OnMiss;
 use super::backup::{BACKUPS_MAX, Backup};
 use super::maintenance;
 use super::queue::{Read, ReadQueue};
+use super::range_stream::{self, CHUNK_LIMIT_BYTES};
 use super::usage::Measurement;
 use super::waiting::Wait;
 use super::work::{Running, Work};
@@ -92,6 +93,8 @@ enum Turn {
 /// How a slice ended, unless at a missing page.
 enum Slice {
     Done(Outcome),
+    /// A streamed range has filled a chunk, which needs this much memory.
+    Chunk(ResponseSize),
     More,
     /// The read must begin again.
     Outdated,
@@ -281,12 +284,21 @@ impl<M: PageMap> Executor<'_, M> {
             Call::Range(range) => {
                 metrics.add(Scalar::Ranges, 1);
                 match engine.range_start(&range.request()) {
-                    Ok(started) => Work::Range { read: Box::new(started) },
+                    Ok(started) => {
+                        let mut read = Box::new(started);
+                        if range.is_streamed() {
+                            read.cut_into_chunks(CHUNK_LIMIT_BYTES);
+                        }
+                        Work::Range { read, stream: None }
+                    }
                     Err(reject) => {
                         metrics.observe_work(Series::range(false), 0);
                         return self.finish(origin, Outcome::Range(Err(reject)));
                     }
                 }
+            }
+            Call::NextChunk(cursor) => {
+                return self.continue_stream(origin, *cursor, deadline_us, metrics);
             }
             Call::ReadTxn { command, .. } => {
                 metrics.add(Scalar::Txns, 1);
@@ -435,6 +447,9 @@ impl<M: PageMap> Executor<'_, M> {
         turn: Turn,
         metrics: &mut Metrics,
     ) {
+        if range_stream::lacks_memory(&running, &self.queue.memory) {
+            return self.queue.park(running, range_stream::FULL_CHUNK);
+        }
         let (was_memory_full, before_bytes) =
             (allowance.is_memory_full(), running.charge.size_bytes());
         // These hold no response memory, so finishing them first would free none.
@@ -443,6 +458,7 @@ impl<M: PageMap> Executor<'_, M> {
         let sliced = self.work(&mut running, &mut allowance.work);
         let size = match &sliced {
             Ok(Slice::Done(outcome)) => outcome.size(),
+            Ok(Slice::Chunk(size)) => *size,
             Ok(Slice::Outdated) => return self.begin_again(running),
             Ok(Slice::More) | Err(_) => running.work.gathered_size(),
         };
@@ -454,6 +470,7 @@ impl<M: PageMap> Executor<'_, M> {
         }
         let outcome = match sliced {
             Ok(Slice::Done(outcome)) => outcome,
+            Ok(Slice::Chunk(_)) => return self.send_chunk(running),
             unfinished => {
                 running.charge_work();
 
@@ -504,7 +521,7 @@ impl<M: PageMap> Executor<'_, M> {
     fn authorize_restart(&self, Running { identity, work, .. }: &Running) -> Result<(), Reject> {
         let compacted = self.cx.engine.compact_revision();
         match work {
-            Work::Range { read } if read.revision() < compacted => {
+            Work::Range { read, .. } if read.revision() < compacted => {
                 authorize_range(self.cx, identity, read.key_range())
             }
             Work::Txn { command, read } if read.revision() < compacted => {
@@ -521,7 +538,10 @@ impl<M: PageMap> Executor<'_, M> {
         }
         let (engine, Running { identity, work, deadline_us, .. }) = (&self.cx.engine, running);
         let outcome = match work {
-            Work::Range { read } => match engine.range_step(read, budget)? {
+            Work::Range { read, .. } => match engine.range_step(read, budget)? {
+                Ok(Step::More) if read.has_full_chunk() => {
+                    return Ok(Slice::Chunk(range_stream::chunk_size(read)));
+                }
                 Ok(Step::More) => return Ok(Slice::More),
                 Ok(Step::Done(response)) => Outcome::Range(Ok(response)),
                 Err(reject) => Outcome::Range(Err(reject)),
@@ -636,7 +656,7 @@ impl<M: PageMap> Executor<'_, M> {
         self.finish(running.origin, outcome);
     }
 
-    fn finish(&mut self, origin: Origin, outcome: Outcome) {
+    pub(super) fn finish(&mut self, origin: Origin, outcome: Outcome) {
         self.queue.count -= 1;
         // A compaction may have waited for this read.
         self.cx.step.run_again_if(!self.cx.apply.is_empty());

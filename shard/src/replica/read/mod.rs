@@ -16,6 +16,7 @@ mod cancel;
 pub(super) mod execute;
 pub(super) mod maintenance;
 pub(super) mod queue;
+mod range_stream;
 mod usage;
 mod waiting;
 mod work;
@@ -233,6 +234,7 @@ impl ReadQueue {
             cx.fail(running.origin, Unavailable::TimedOut);
         }
         self.interrupted_backups = self.backups.iter().map(|(origin, _)| *origin).collect();
+        self.store_mark = Default::default();
     }
 }
 
@@ -242,6 +244,10 @@ fn charge_read<M: PageMap>(
     call: &Call,
     identity: &Identity,
 ) -> Option<Charge> {
+    if let Call::NextChunk(_) = call {
+        // Its cursor is charged already.
+        return Some(Charge::default());
+    }
     // A probe acts as the member, but any client can send one.
     let payer = if matches!(call, Call::Health { .. }) { &Identity::Anonymous } else { identity };
     cx.charge_call(payer, size_of::<Read>() + call.heap_bytes(), |_| match call {

@@ -51,6 +51,7 @@ pub(crate) struct ReadQueue {
     pub(super) count: usize,
     /// Backups that began before the last outage, from a store that is gone.
     pub(super) interrupted_backups: Vec<Origin>,
+    pub(super) store_mark: super::range_stream::StoreMark,
     pub(super) usage_permit: super::usage::UsagePermit,
 }
 

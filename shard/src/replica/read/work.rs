@@ -10,6 +10,7 @@ use engine::mvcc::read::range::RangeRead;
 use engine::mvcc::read::txn_read::TxnRead;
 
 use super::backup::Backup;
+use super::range_stream::Stream;
 use super::usage::Measurement;
 use super::waiting::Wait;
 use crate::call::{Call, LeaseTimeToLive, Origin};
@@ -42,6 +43,8 @@ pub(super) enum Work {
     },
     Range {
         read: Box<RangeRead>,
+        /// Set once the client has been sent a chunk.
+        stream: Option<Box<Stream>>,
     },
     Txn {
         command: Vec<u8>,
@@ -106,11 +109,7 @@ impl Running {
     /// Adds the work's own state to the charge of a read that outlasts its first slice.
     pub fn charge_work(&mut self) {
         let work_bytes = match &self.work {
-            // The scan has a copy of its position and its end.
-            Work::Range { read } => {
-                let (key, range_end) = read.key_range();
-                size_of::<RangeRead>() + 2 * (key.len() + range_end.len())
-            }
+            Work::Range { read, .. } => range_state_bytes(read),
             Work::Txn { command, .. } => size_of::<(TxnRead, RangeRead)>() + command.capacity(),
             Work::OpenTxn { .. } => size_of::<OpenTxn>(),
             Work::HashKv { .. } => size_of::<HashRead>(),
@@ -125,7 +124,7 @@ impl Running {
     /// Frees what was gathered, if the read can start over in its next slice.
     pub fn restart(&mut self) {
         match &mut self.work {
-            Work::Range { read } => read.restart(),
+            Work::Range { read, .. } => read.restart(),
             Work::Txn { read, .. } => read.restart(),
             Work::LeaseKeys { read, .. } => read.restart(),
             Work::Deferred { .. } | Work::LeaseLeases => {}
@@ -141,7 +140,7 @@ impl Work {
     /// The part of the response that is held between slices.
     pub fn gathered_size(&self) -> ResponseSize {
         match self {
-            Work::Range { read } => read.gathered_size(),
+            Work::Range { read, .. } => read.gathered_size(),
             Work::OpenTxn { txn } => txn.gathered_size(),
             Work::Txn { read, .. } => read.gathered_size(),
             Work::LeaseKeys { read, .. } => {
@@ -160,7 +159,7 @@ impl Work {
     /// Other memory that is held between slices.
     fn scratch_size_bytes(&self) -> usize {
         match self {
-            Work::Range { read } => read.scratch_size_bytes(),
+            Work::Range { read, .. } => read.scratch_size_bytes(),
             Work::OpenTxn { txn } => txn.scratch_size_bytes(),
             Work::Txn { read, .. } => read.scratch_size_bytes(),
             Work::HashKv { read, .. } => read.scratch_size_bytes(),
@@ -175,7 +174,7 @@ impl Work {
     /// A number that changes when the read advances. Some reads are made in one go, and never do.
     pub fn place(&self) -> u64 {
         match self {
-            Work::Range { read } => read.place(),
+            Work::Range { read, .. } => read.place(),
             Work::OpenTxn { txn } => txn.place(),
             Work::Txn { read, .. } => read.place(),
             Work::HashKv { read, .. } => read.place(),
@@ -185,4 +184,10 @@ impl Work {
             Work::Deferred { .. } | Work::LeaseLeases => 0,
         }
     }
+}
+
+/// The memory of a range read without its rows. The scan has a copy of its position and its end.
+pub(super) fn range_state_bytes(read: &RangeRead) -> usize {
+    let (key, range_end) = read.key_range();
+    size_of::<RangeRead>() + 2 * (key.len() + range_end.len()) + read.chunking_size_bytes()
 }

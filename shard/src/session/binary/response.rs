@@ -117,6 +117,7 @@ pub(super) fn send(
         | Outcome::Hash { .. }
         | Outcome::HashKv(Ok(_))
         | Outcome::Backup(_)
+        | Outcome::RangeChunk(_)
         | Outcome::AlarmList { .. }
         | Outcome::NoDowngrade
         | Outcome::Health(_) => {

@@ -13,7 +13,7 @@ use net::http2::{Application, HttpRequest, InputPurpose, StreamId, Transmit, Wor
 use super::stream::{
     Stream, Streams, credit, end_at_replica, finish, is_keep_alive, respond, send_recipe_output,
 };
-use super::{backup, large_response, request};
+use super::{backup, large_response, range_stream, request};
 use crate::call::errors::OK;
 use crate::call::{Call, Claim};
 use crate::ids::ConnectionId;
@@ -226,6 +226,7 @@ impl Application for Handler<'_> {
             return self.plain.on_writable(transmit, id.0, self.context);
         };
         credit(self.connection, id.0, stream, self.context);
+        range_stream::request_next_chunk((self.connection, id.0), stream, self.context);
         backup::request_next_piece((self.connection, id.0), stream, self.context);
         if stream.large_response.is_some()
             && large_response::resume(transmit, id.0, stream, self.context)

@@ -31,7 +31,7 @@ pub(crate) struct LargeResponse {
 enum Body {
     /// The pieces of a single message.
     Message(ResponsePieces),
-    /// The messages of a `RangeStream`.
+    /// The messages of a `RangeStream` that was read whole to be sorted, or its last large value.
     Messages(RangeMessages),
 }
 
@@ -73,6 +73,7 @@ impl LargeResponse {
                 | Response::Rejected { .. },
             )
             | Outcome::Range(Err(_))
+            | Outcome::RangeChunk(_)
             | Outcome::ReadTxn(Err(_))
             | Outcome::LeaseKeepAlive { .. }
             | Outcome::LeaseTimeToLive(_)
@@ -179,7 +180,7 @@ pub(super) fn begin(
     large: LargeResponse,
     context: &mut Context,
 ) -> bool {
-    stream.record.response_bytes = large.size_bytes();
+    stream.record.response_bytes += large.size_bytes();
     if large.begin(transmit, StreamId(id)) {
         stream.large_response = Some(Box::new(large));
         return resume(transmit, id, stream, context);

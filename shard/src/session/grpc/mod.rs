@@ -14,6 +14,7 @@ pub(crate) mod auth;
 pub(crate) mod backup;
 mod handler;
 pub(crate) mod large_response;
+mod range_stream;
 pub(crate) mod request;
 pub(crate) mod response;
 pub(crate) mod shared_events;
@@ -198,10 +199,8 @@ impl GrpcSession {
 
     /// The bytes of responses that wait here for the client.
     pub fn held_bytes(&self) -> usize {
-        let large_responses =
-            self.streams.iter().filter_map(|(_, stream)| stream.large_response.as_ref());
         self.connection.unsent_bytes()
-            + large_responses.map(|large| large.size_bytes()).sum::<usize>()
+            + self.streams.iter().map(|(_, stream)| stream.held_bytes()).sum::<usize>()
     }
 
     /// The part of `held_bytes` that is encoded in the connection's own buffers.

@@ -107,7 +107,7 @@ fn decode_action(
             record.on_keys(request.key, request.range_end);
             check::check_range_stream(&request)?;
             route.check_key(request.key, request.range_end)?;
-            Call::Range(OwnedRange::new(&request))
+            Call::Range(OwnedRange::streamed(&request))
         }
         Method::Put => {
             let request = decode::decode_put(body)?;

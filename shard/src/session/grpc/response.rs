@@ -17,7 +17,7 @@ use net::http2::{StreamId, Transmit};
 use super::large_response::LargeResponse;
 use super::shared_events::SharedEvents;
 use super::stream::{Stream, finish, respond};
-use super::{auth, backup, large_response};
+use super::{auth, backup, large_response, range_stream};
 use crate::call::errors::{OK, error_status};
 use crate::call::{
     CallResponse, InsightResponse, KeyspaceResponse, MemberChangeKind, Outcome, StandbyResponse,
@@ -37,6 +37,10 @@ pub(super) fn send(
     stream.pending_responses = stream.pending_responses.saturating_sub(1);
     stream.record.on_outcome(&response.outcome);
     let method = stream.method;
+    if let Outcome::RangeChunk(_) = response.outcome {
+        range_stream::send_chunk(transmit, stream, response, context);
+        return false;
+    }
     if let Some(large) = LargeResponse::take_from(method, response, context) {
         return large_response::begin(transmit, id, stream, large, context);
     }
@@ -54,7 +58,7 @@ pub(super) fn send(
     }
     let responder = context.responder(response.raft_term);
     let write = |out: &mut Vec<u8>, context: &Context| match &response.outcome {
-        // A range that is not large fits in one message.
+        // The last chunk, which may be the only one.
         Outcome::Range(Ok(range)) if method == Method::RangeStream => {
             encode::encode_range_stream(out, Some(&responder.at(range.revision)), range);
         }
@@ -161,10 +165,11 @@ pub(crate) fn encode(
         | Outcome::ReadTxn(Err(_))
         | Outcome::HashKv(Err(_))
         | Outcome::Backup(_)
+        | Outcome::RangeChunk(_)
         | Outcome::Failed(_)
         | Outcome::Refused(_)
         | Outcome::Health(_) => {
-            unreachable!("the caller handles errors, backups and health reports")
+            unreachable!("the caller handles errors, chunks, backups and health reports")
         }
     }
 }

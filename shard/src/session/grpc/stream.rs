@@ -14,7 +14,7 @@ use net::http2::{StreamId, StreamMap, Transmit};
 
 use super::large_response::LargeResponse;
 use crate::call::errors::OK;
-use crate::call::{Call, Claim, WatchBatch, WatchDelivery};
+use crate::call::{Call, Claim, RangeCursor, WatchBatch, WatchDelivery};
 use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::Context;
@@ -57,6 +57,8 @@ pub(super) struct Stream {
     pub large_response: Option<Box<LargeResponse>>,
     /// The next piece of a backup is to be requested once the stream is writable.
     pub needs_backup_piece: bool,
+    /// Where a `RangeStream` continues once the stream is writable.
+    pub range_cursor: Option<Box<RangeCursor>>,
     /// The state of a Lock or Election RPC.
     pub recipe: Option<Box<Recipe>>,
 }
@@ -84,6 +86,7 @@ impl Stream {
             watches: 0,
             large_response: None,
             needs_backup_piece: false,
+            range_cursor: None,
             recipe: None,
         }
     }
@@ -91,6 +94,12 @@ impl Stream {
     /// The route of a stream that has made a call.
     pub fn route(&self) -> Route {
         self.destination.route().expect("a stream makes no call before it has a route")
+    }
+
+    /// The memory for responses that the stream holds until its client reads on.
+    pub fn held_bytes(&self) -> usize {
+        self.large_response.as_ref().map_or(0, |large| large.size_bytes())
+            + self.range_cursor.as_ref().map_or(0, |cursor| cursor.charge.size_bytes())
     }
 
     /// Whether the caller's deadline has passed.
@@ -127,7 +136,7 @@ pub(super) fn finish(
     transmit.finish(StreamId(id), status.code, &status.message);
 }
 
-/// Sends a unary RPC's response message, ends the RPC and records its metrics.
+/// Sends an RPC's only or last message, ends the RPC and records its metrics.
 pub(super) fn respond(
     transmit: &mut Transmit,
     id: u32,
@@ -139,7 +148,7 @@ pub(super) fn respond(
     transmit.send_unary(StreamId(id), |out| {
         let begin = out.len();
         encode(out, context);
-        stream.record.response_bytes = out.len() - begin;
+        stream.record.response_bytes += out.len() - begin;
     });
     context.on_call_ended(&stream.record, &stream.claim, &OK);
 }

@@ -44,6 +44,12 @@ pub fn message_of(request: &Request) -> (Method, Vec<u8>) {
     }
 }
 
+/// Whether `RangeStream` accepts the request's message.
+pub fn may_be_streamed(request: &Request) -> bool {
+    let Request::Range(range) = request else { return false };
+    !range.is_descending && range.min_mod_revision == 0 && range.max_create_revision == 0
+}
+
 /// Encodes a request to create a watch with the given ID.
 pub fn watch(spec: &WatchSpec, start_revision: i64, watch_id: i64) -> Vec<u8> {
     let mut filters = Vec::new();

@@ -19,6 +19,11 @@ pub fn response_of(method: Method, message: &[u8]) -> (i64, Response) {
             let decoded: pb::RangeResponse = decode(message);
             (revision(&decoded.header), Response::Range(range(decoded)))
         }
+        Method::RangeStream => {
+            let decoded: pb::RangeStreamResponse = decode(message);
+            let merged = decoded.range_response.expect("a stream has at least one chunk");
+            (revision(&merged.header), Response::Range(range(merged)))
+        }
         Method::Put => {
             let decoded: pb::PutResponse = decode(message);
             (revision(&decoded.header), Response::Put { previous: kvs(&decoded.prev_kv) })

@@ -1,4 +1,5 @@
-//! A simulated client's gRPC connection, which carries unary calls, lease renewals and one watch.
+//! A simulated client's gRPC connection, which carries unary calls, streamed ranges, lease renewals
+//! and one watch.
 //!
 //! Its request and response types come from `model`, the reference model of etcd that the tests
 //! use.
@@ -67,6 +68,11 @@ enum Purpose {
     Call {
         id: u64,
         method: Method,
+    },
+    /// A `RangeStream`, with its messages so far. Protobuf merges messages that are concatenated.
+    Chunks {
+        id: u64,
+        merged: Vec<u8>,
     },
     /// The IDs of the outstanding renewals, oldest first.
     Renewals(VecDeque<u64>),
@@ -147,7 +153,11 @@ impl Session {
         let id = self.next_id;
         self.next_id += 1;
         let (method, message) = request::message_of(request);
-        if method != Method::LeaseKeepAlive {
+        if id.is_multiple_of(2) && request::may_be_streamed(request) {
+            let purpose = Purpose::Chunks { id, merged: Vec::new() };
+            let stream = self.open(Method::RangeStream, purpose, timeout_ms);
+            self.send(stream, &message, true);
+        } else if method != Method::LeaseKeepAlive {
             let stream = self.open(method, Purpose::Call { id, method }, timeout_ms);
             self.send(stream, &message, true);
         } else if self.options.has_stream_per_renewal {
@@ -172,8 +182,10 @@ impl Session {
     /// Cancels a call, which then gets no result. Returns false if the call is a renewal or has
     /// ended.
     pub fn abandon(&mut self, id: u64) -> bool {
-        let is_it =
-            |purpose: &Purpose| matches!(purpose, Purpose::Call { id: of, .. } if *of == id);
+        let is_it = |purpose: &Purpose| match purpose {
+            Purpose::Call { id: of, .. } | Purpose::Chunks { id: of, .. } => *of == id,
+            Purpose::Renewals(_) | Purpose::Watch => false,
+        };
         let mut found = self.streams.iter().filter(|(_, stream)| is_it(&stream.purpose));
         let Some(stream) = found.next().map(|(id, _)| *id) else { return false };
         self.streams.remove(&stream);
@@ -263,6 +275,7 @@ impl Session {
                     let id = ids.pop_front().expect("each response has a renewal");
                     on_incoming(Incoming::Done { id, revision, response });
                 }
+                Purpose::Chunks { merged, .. } => merged.extend(message),
                 Purpose::Watch => self.on_watch(&message, on_incoming),
             }
         }
@@ -343,6 +356,13 @@ impl Session {
                     on_incoming(Incoming::Failed { id, failure });
                 }
             }
+            Purpose::Chunks { id, merged } => on_incoming(match failure {
+                Some(failure) => Incoming::Failed { id, failure },
+                None => {
+                    let (revision, response) = response::response_of(Method::RangeStream, &merged);
+                    Incoming::Done { id, revision, response }
+                }
+            }),
             Purpose::Watch => on_incoming(Incoming::Finished),
         }
     }

@@ -26,6 +26,11 @@ pub struct SlowCall {
 impl SlowCall {
     /// Begins a call.
     pub fn new(method: Method) -> SlowCall {
+        SlowCall::with_metadata(method, &[])
+    }
+
+    /// Begins a call that carries this metadata.
+    pub fn with_metadata(method: Method, metadata: &[(&'static str, String)]) -> SlowCall {
         let mut http2 = Http2::new(Http2Options {
             uses_table: false,
             allows_table: false,
@@ -33,7 +38,7 @@ impl SlowCall {
             connection_window_bytes: WINDOW_BYTES.into(),
             is_slow: true,
         });
-        let (stream, is_watch) = (http2.open(method.path(), &[]), method == Method::Watch);
+        let (stream, is_watch) = (http2.open(method.path(), metadata), method == Method::Watch);
         SlowCall { http2, stream, is_watch, partial: Vec::new(), end: None }
     }
 
@@ -41,6 +46,11 @@ impl SlowCall {
     pub fn send(&mut self, request: &impl Message) {
         let bytes = [&message_prefix(request.encoded_len())[..], &request.encode_to_vec()].concat();
         self.http2.send(self.stream, &bytes, !self.is_watch);
+    }
+
+    /// Cancels the call.
+    pub fn reset(&mut self) {
+        self.http2.reset(self.stream);
     }
 
     /// Opens the window again, and takes the bytes to send.
