@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::time::Instant;
 
-use tokio::sync::Mutex;
+use tokio::sync::Notify;
 
 use super::model::{EVENTS_PER_LEASE_MAX, Model, Resource};
 use crate::client::{CallError, Connection, Protocol};
@@ -15,7 +15,11 @@ use crate::error::BenchError;
 
 pub(super) struct ApiServer {
     clients: Vec<Client>,
-    lease: Mutex<SharedLease>,
+    /// `None` while a new one is being granted.
+    lease: Cell<Option<SharedLease>>,
+    /// Wakes all waiting Events at once. A mutex would pass one per round of the thread's tasks,
+    /// and a busy generator would never clear that queue.
+    granted: Notify,
 }
 
 /// A connection to each member.
@@ -37,7 +41,7 @@ impl ApiServer {
             clients.push(Client::connect(cluster).await?);
         }
         let lease = SharedLease { id: 0, events_left: 0, usable_until: Instant::now() };
-        Ok(ApiServer { clients, lease: Mutex::new(lease) })
+        Ok(ApiServer { clients, lease: Cell::new(Some(lease)), granted: Notify::new() })
     }
 
     pub fn client(&self, resource: Resource) -> &Client {
@@ -48,19 +52,25 @@ impl ApiServer {
         &self.clients[number % CLIENTS]
     }
 
-    /// The lease for a new Event. It is never renewed.
+    /// The lease for a new Event. It is never renewed. An error must end the trial.
     pub async fn event_lease(&self, model: &Model) -> Result<i64, CallError> {
-        let mut lease = self.lease.lock().await;
+        let mut lease = loop {
+            match self.lease.take() {
+                Some(lease) => break lease,
+                None => self.granted.notified().await,
+            }
+        };
         let now = Instant::now();
         if lease.events_left == 0 || lease.usable_until < now {
             let ttl_s = (model.event_lifetime + model.lease_reuse()).as_secs() as i64;
-            *lease = SharedLease {
+            lease = SharedLease {
                 id: self.client(Resource::Event).next().lease_grant(0, ttl_s).await?,
                 events_left: EVENTS_PER_LEASE_MAX,
                 usable_until: now + model.lease_reuse(),
             };
+            self.granted.notify_waiters();
         }
-        lease.events_left -= 1;
+        self.lease.set(Some(SharedLease { events_left: lease.events_left - 1, ..lease }));
         Ok(lease.id)
     }
 }

@@ -114,11 +114,13 @@ impl<'a> Monitor<'a> {
         trial.peak_resident_bytes = self.peak_resident_bytes.get();
         trial.peak_anonymous_bytes = self.peak_anonymous_bytes.get();
         trial.peak_file_bytes = self.peak_file_bytes.get();
-        if trial.phase != Phase::Verification {
+        let is_complete = trial.phase == Phase::Verification;
+        if !is_complete {
             self.read_clocks();
         }
         if let [.., from, to] = &self.readings.borrow()[..] {
-            let cpu = to.members.since(&from.members).cpu.filter(|_| 0 < trial.writes);
+            let cpu =
+                to.members.since(&from.members).cpu.filter(|_| is_complete && 0 < trial.writes);
             trial.cpu_per_write_us = cpu.map(|cpu| cpu.as_secs_f64() * 1e6 / trial.writes as f64);
             trial.generator_cpu_share =
                 (to.generator - from.generator).div_duration_f64(to.at - from.at);

@@ -90,7 +90,7 @@ pub struct Trial {
     pub writes: u64,
     /// The Events that expired, including those of the warm-up.
     pub expired_events: u64,
-    /// All CPU time of all members, divided by the writes.
+    /// All CPU time of all members, divided by the writes. Unknown if the load ended early.
     pub cpu_per_write_us: Option<f64>,
     /// The most resident memory of one member under the load, including mapped files.
     pub peak_resident_bytes: u64,
