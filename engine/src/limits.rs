@@ -60,8 +60,15 @@ pub const ENTRY_EVENTS_SIZE_BYTES_MAX: usize = 4 << 20;
 /// With more ranges, all watchers read history.
 pub const CHANGED_RANGES_MAX: usize = 16;
 
-/// Keys, with their overhead, that a pass of HashKV holds at once.
-pub const HASH_WINDOW_KEYS_SIZE_BYTES_MAX: usize = 16 << 20;
+/// HashKV's window is this fraction of the memory for responses. It scans the store once per window.
+/// With a quarter, one hash would make other long reads wait.
+pub const HASH_WINDOW_SHARE: usize = 6;
+
+/// Smallest window of HashKV.
+pub const HASH_WINDOW_BYTES_MIN: usize = 16 << 20;
+
+/// Largest window of HashKV.
+pub const HASH_WINDOW_BYTES_MAX: usize = 1 << 30;
 
 /// Changes of a key between two anchors of its version chain. A read steps back over fewer than
 /// this one at a time. Part of the log's meaning.

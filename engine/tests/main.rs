@@ -12,6 +12,7 @@ mod common;
 mod compaction;
 mod crash;
 mod device;
+mod hash;
 mod import;
 mod load;
 mod long;

@@ -240,9 +240,14 @@ impl Busy {
     }
 
     fn check_hash(&mut self) {
-        let expected = self.engine().hash_kv(0).unwrap().unwrap().hash;
-        let mut read = self.engine().hash_start(0).unwrap();
-        assert_eq!(self.run(&mut read, |it| it.place(), Store::hash_step).unwrap().hash, expected);
+        for (age, window_bytes) in [(0, 1 << 20), (30, 2_000)] {
+            let revision = self.engine().revision() - age;
+            let expected = self.engine().hash_kv(revision).unwrap().unwrap().hash;
+            let mut read = self.engine().hash_start(revision).unwrap();
+            read.restart_with_window(window_bytes);
+            let hashed = self.run(&mut read, |it| it.place(), Store::hash_step);
+            assert_eq!(hashed.unwrap().hash, expected);
+        }
     }
 
     fn check_versions(&mut self) {
@@ -394,6 +399,11 @@ fn long_reads_keep_the_disk_busy() {
         let old = RangeRequest { revision: engine.revision(), ..ALL };
         write_all(&mut replica, value_size_bytes);
         assert_busy("an old range", range_cost(&mut replica.engine, old), pages + 1_100);
+        let engine = &mut replica.engine;
+        drop_cache(engine);
+        let mut read = engine.hash_start(0).unwrap();
+        let hash_cost = cost(engine, |it, budget| it.hash_step(&mut read, budget));
+        assert_busy("a hash of replaced versions", hash_cost, 2 * pages);
     }
 }
 

@@ -172,7 +172,7 @@ impl<M: PageMap> Engine<M> {
     /// written. The read holds about `window_size_bytes_max` of keys at a time and scans all keys
     /// once per window.
     pub fn versions_start(&self, window_size_bytes_max: usize) -> VersionsRead {
-        VersionsRead::new(self.revision, self.revision, window_size_bytes_max)
+        VersionsRead::new(self.revision, window_size_bytes_max)
     }
 
     /// Continues a versions read until the budget is spent or `sink` is full. The read is rejected
@@ -212,7 +212,7 @@ impl<M: PageMap> Engine<M> {
     /// Begins HashKV at `revision` (0 or less: the newest).
     pub fn hash_start(&self, revision: i64) -> Result<HashRead, Reject> {
         let at = resolve_revision(revision, self.revision, self.compact_revision())?;
-        Ok(HashRead::new(revision, at, self.compact_revision()))
+        Ok(HashRead::new(revision, at, self.compact_revision(), &self.trees.memory))
     }
 
     /// Continues HashKV. The hash restarts automatically if the compact revision moves.

@@ -8,7 +8,7 @@
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Record, ValueRef, Version};
 use crate::page::map::{PageError, PageMap};
-use crate::tree::read_ahead::{ReadAhead, Scan};
+use crate::tree::read_ahead::{ReadAhead, Scan, Visit};
 
 /// After a transaction has missed a page, this many of its further keys are looked up in advance.
 pub(crate) const TXN_KEYS_AHEAD: usize = 32;
@@ -65,23 +65,7 @@ impl EventsAhead {
         to: i64,
         wants: &dyn Fn(&[u8]) -> bool,
     ) {
-        let store = &trees.store;
-        if store.pager().is_complete() || from.main < trees.compact_revision.max(0) {
-            return;
-        }
-        if let Some(tombstone) = trees.range_tombstones.iter().find(|it| it.revision == from.main) {
-            let _: Result<(), PageError> = store.pager().looking_ahead(|| {
-                let mut cursor = tombstone.keys.cursor(store);
-                if cursor.seek_weight(from.sub.into())? {
-                    let scan = Scan { from: cursor.key()?, end: None, entries_max: u64::MAX };
-                    self.tombstone.leaves(store, &tombstone.keys, scan);
-                }
-                Ok(())
-            });
-        }
-        let (from, end) = (from.to_key(), Position::first_of(to.saturating_add(1)).to_key());
-        let scan = Scan { from: &from, end: Some(&end), entries_max: u64::MAX };
-        self.history.entries(store, &trees.history, scan, &mut |at, entry| {
+        self.run_with(trees, from, to, None, &mut |at, entry| {
             let (at, record) = (Position::from_key(at), Record::decode(entry));
             let key = trees.event_key(record.key)?;
             if record.is_deletion || at.main < trees.compact_revision || !wants(key) {
@@ -92,6 +76,57 @@ impl EventsAhead {
                 None => 1 + trees.read_value_ahead(trees.content_of(key, at)?.value),
             })
         });
+    }
+
+    /// Like [`EventsAhead::run`], for a scan that needs the replaced versions that it `wants`.
+    pub(crate) fn run_for_replaced<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        from: Position,
+        to: i64,
+        wants: &dyn Fn(&Version<'_>) -> bool,
+    ) {
+        let value_ahead = |replaced: Option<Version<'_>>| {
+            let content = replaced.filter(wants).and_then(|version| version.content);
+            content.map_or(0, |content| trees.read_value_ahead(content.value))
+        };
+        let mut on_deleted = |_: &[u8], entry: &[u8]| Ok(value_ahead(Some(Version::decode(entry))));
+        self.run_with(trees, from, to, Some(&mut on_deleted), &mut |_, entry| {
+            let record = Record::decode(entry);
+            trees.event_key(record.key)?;
+            Ok(value_ahead(record.undo))
+        });
+    }
+
+    /// Visits the coming entries of history, and those of the range tombstone that the scan is in.
+    fn run_with<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        from: Position,
+        to: i64,
+        on_deleted: Option<&mut Visit<'_>>,
+        on_event: &mut Visit<'_>,
+    ) {
+        let store = &trees.store;
+        if store.pager().is_complete() || from.main < trees.compact_revision.max(0) {
+            return;
+        }
+        if let Some(tombstone) = trees.range_tombstones.iter().find(|it| it.revision == from.main) {
+            let _: Result<(), PageError> = store.pager().looking_ahead(|| {
+                let mut cursor = tombstone.keys.cursor(store);
+                if cursor.seek_weight(from.sub.into())? {
+                    let scan = Scan { from: cursor.key()?, end: None, entries_max: u64::MAX };
+                    match on_deleted {
+                        Some(visit) => self.tombstone.entries(store, &tombstone.keys, scan, visit),
+                        None => self.tombstone.leaves(store, &tombstone.keys, scan),
+                    }
+                }
+                Ok(())
+            });
+        }
+        let (from, end) = (from.to_key(), Position::first_of(to.saturating_add(1)).to_key());
+        let scan = Scan { from: &from, end: Some(&end), entries_max: u64::MAX };
+        self.history.entries(store, &trees.history, scan, on_event);
     }
 }
 

@@ -7,7 +7,7 @@
 //! Invariant: all events of one revision come from the same source.
 
 use crate::mvcc::trees::Trees;
-use crate::mvcc::version::{Content, Position, Record, Version};
+use crate::mvcc::version::{Content, KeyRef, Position, Record, Version};
 use crate::page::map::{PageError, PageMap};
 use crate::tree::cursor::Cursor;
 
@@ -126,6 +126,16 @@ impl<'s, M: PageMap> EventCursor<'s, M> {
             Some((cursor, _)) => Some(Version::decode(cursor.value())),
             None => Record::decode(self.history.value()).undo,
         }
+    }
+
+    /// The event as a record of history. Unlike [`EventCursor::event`], this looks nothing up.
+    #[inline]
+    pub(crate) fn record(&self) -> Result<Record<'s>, PageError> {
+        let Some((cursor, _)) = &self.tombstone else {
+            return Ok(Record::decode(self.history.value()));
+        };
+        let (key, undo) = (KeyRef::Inline(cursor.key()?), self.replaced());
+        Ok(Record { key, depth: 0, jump: None, is_deletion: true, content: None, undo })
     }
 
     /// The event.

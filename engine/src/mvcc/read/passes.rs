@@ -17,14 +17,11 @@ use crate::page::map::{PageError, PageMap};
 pub(super) struct Passes {
     /// The revision whose live versions are supplied.
     at: i64,
-    /// Versions written after this revision are skipped.
-    written_until: i64,
     /// Earlier passes have supplied the versions before this position.
     from: Position,
     /// `None` between passes.
     scan: Option<KeyScan>,
     window: Window,
-    has_live_key: bool,
 }
 
 /// The state of the window after a slice.
@@ -38,15 +35,12 @@ pub(super) enum Supply {
 }
 
 impl Passes {
-    pub(super) fn new(at: i64, written_until: i64, window_size_bytes_max: usize) -> Passes {
-        assert!(written_until <= at);
+    pub(super) fn new(at: i64, window_size_bytes_max: usize) -> Passes {
         Passes {
             at,
-            written_until,
             from: Position::default(),
             scan: Some(KeyScan::default()),
             window: Window::new(window_size_bytes_max),
-            has_live_key: false,
         }
     }
 
@@ -56,11 +50,6 @@ impl Passes {
 
     pub(super) fn window_size_bytes(&self) -> usize {
         self.window.size_bytes()
-    }
-
-    /// Whether any key was live at the revision. Valid after the first pass.
-    pub(super) fn has_live_key(&self) -> bool {
-        self.has_live_key
     }
 
     /// A number that changes when a pass advances.
@@ -93,8 +82,7 @@ impl Passes {
         }
         let (scan, mut payload) = (self.scan.get_or_insert_default(), Vec::new());
         let visit = |key: &[u8], version: &Version<'_>, budget: &mut WorkBudget| {
-            self.has_live_key = true;
-            if self.from <= version.at && version.at.main <= self.written_until {
+            if self.from <= version.at {
                 payload.clear();
                 as_payload(key, version, &mut payload);
                 self.window.offer(version.at, &payload, budget);

@@ -1,5 +1,5 @@
 //! Reads the key versions that are live at a revision, ordered by when they were written. Backups
-//! and HashKV use it.
+//! use it.
 //!
 //! `passes.rs` supplies the keys in that order. Their values are scattered over the store, so the
 //! read looks up coming keys in advance, to have many pages fetched at once.
@@ -57,11 +57,11 @@ struct LookedUp {
 }
 
 impl VersionsRead {
-    /// Creates a read of the versions live at `at` and written up to `written_until`. It holds
-    /// about `window_size_bytes_max` of keys at a time.
-    pub(crate) fn new(at: i64, written_until: i64, window_size_bytes_max: usize) -> VersionsRead {
+    /// Creates a read of the versions live at `at`. It holds about `window_size_bytes_max` of keys at a
+    /// time.
+    pub(crate) fn new(at: i64, window_size_bytes_max: usize) -> VersionsRead {
         VersionsRead {
-            passes: Passes::new(at, written_until, window_size_bytes_max),
+            passes: Passes::new(at, window_size_bytes_max),
             coming: VecDeque::new(),
             looked_up: Default::default(),
             second_lookups_left: 0,
@@ -82,12 +82,6 @@ impl VersionsRead {
     /// A number that changes when the read advances.
     pub fn place(&self) -> u64 {
         self.passes.place() ^ self.emitted
-    }
-
-    /// Whether any key was live at the revision, even one written after `written_until`. Valid once
-    /// the read is done.
-    pub(crate) fn has_live_key(&self) -> bool {
-        self.passes.has_live_key()
     }
 
     /// Reads one slice and returns true at the end. The revision must be intact.
@@ -193,7 +187,7 @@ pub struct SizesRead {
 
 impl SizesRead {
     pub(crate) fn new(at: i64, window_size_bytes_max: usize, size_of: SizeOf) -> SizesRead {
-        SizesRead { passes: Passes::new(at, at, window_size_bytes_max), size_of }
+        SizesRead { passes: Passes::new(at, window_size_bytes_max), size_of }
     }
 
     /// The revision whose versions are measured.

@@ -2,7 +2,7 @@
 //! returns them in the order of their positions.
 //!
 //! The versions are packed into *chunks*, each for a range of positions. A chunk is sorted only when
-//! it is split or taken, so no call takes long. When the window is full, it drops its last chunk.
+//! it is taken, so no call takes long. When the window is full, it drops its last chunk.
 //!
 //! Invariant: the window holds every version offered to it that lies before its *cut*.
 
@@ -89,9 +89,16 @@ impl Window {
     ) -> bool {
         let Some((_, chunk)) = self.chunks.pop_first() else { return false };
         self.size_bytes -= chunk.capacity();
-        sorted(&chunk, budget).into_iter().for_each(|(at, payload)| sink(at, payload));
+        let mut versions = unpack(&chunk, budget);
+        versions.sort_unstable_by_key(sort_key);
+        versions.into_iter().for_each(|(at, payload)| sink(at, payload));
         true
     }
+}
+
+/// A version's position as one number, which is faster to compare.
+fn sort_key((at, _): &(Position, &[u8])) -> i128 {
+    i128::from(at.main) << 64 | i128::from(at.sub)
 }
 
 fn pack(chunk: &mut Vec<u8>, at: Position, payload: &[u8]) {
@@ -104,7 +111,8 @@ fn pack(chunk: &mut Vec<u8>, at: Position, payload: &[u8]) {
     chunk.extend_from_slice(payload);
 }
 
-fn sorted<'c>(mut chunk: &'c [u8], budget: &mut WorkBudget) -> Vec<(Position, &'c [u8])> {
+/// Lists a chunk's versions, and spends the work of ordering them.
+fn unpack<'c>(mut chunk: &'c [u8], budget: &mut WorkBudget) -> Vec<(Position, &'c [u8])> {
     let mut versions = Vec::new();
     while let Some(([at @ .., short_size], mut rest)) = chunk.split_first_chunk::<HEAD_BYTES>() {
         let mut size = usize::from(*short_size);
@@ -115,7 +123,6 @@ fn sorted<'c>(mut chunk: &'c [u8], budget: &mut WorkBudget) -> Vec<(Position, &'
         versions.push((Position::from_key(at), &rest[..size]));
         chunk = &rest[size..];
     }
-    versions.sort_unstable_by_key(|(at, _)| *at);
     budget.spend((versions.len() / SORTED_PER_UNIT) as u32);
     versions
 }
@@ -124,8 +131,10 @@ fn sorted<'c>(mut chunk: &'c [u8], budget: &mut WorkBudget) -> Vec<(Position, &'
 /// position.
 fn split(chunk: &mut Vec<u8>, budget: &mut WorkBudget) -> (Position, Vec<u8>) {
     let whole = std::mem::take(chunk);
-    let versions = sorted(&whole, budget);
-    let (earlier, later) = versions.split_at(versions.len() / 2);
+    let mut versions = unpack(&whole, budget);
+    let middle = versions.len() / 2;
+    versions.select_nth_unstable_by_key(middle, sort_key);
+    let (earlier, later) = versions.split_at(middle);
     let packed = |versions: &[(Position, &[u8])]| {
         let mut half = Vec::with_capacity(whole.len());
         versions.iter().for_each(|(at, payload)| pack(&mut half, *at, payload));
