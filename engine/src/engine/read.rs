@@ -80,11 +80,17 @@ impl<M: PageMap> Engine<M> {
     /// If compaction passes its revision, a read at the newest revision restarts unless it has
     /// already returned a chunk; any other read is rejected. The response's revision is the store's
     /// revision when the read began.
+    ///
+    /// After [`RangeRead::take_full_chunk`], a read is rejected only once its revision is no longer
+    /// intact.
     pub fn range_step(
         &self,
         read: &mut RangeRead,
         budget: &mut WorkBudget,
     ) -> Result<Result<Step<RangeResponse>, Reject>, PageError> {
+        if read.is_streaming() && !self.is_intact(read.revision())? {
+            return Ok(Err(Reject::Compacted));
+        }
         read.step(&self.trees, self.revision, budget)
     }
 
@@ -166,7 +172,7 @@ impl<M: PageMap> Engine<M> {
     /// written. The read holds about `window_size_bytes_max` of keys at a time and scans all keys
     /// once per window.
     pub fn versions_start(&self, window_size_bytes_max: usize) -> VersionsRead {
-        VersionsRead::new(self.revision, self.revision, window_size_bytes_max)
+        VersionsRead::new(self.revision, window_size_bytes_max)
     }
 
     /// Continues a versions read until the budget is spent or `sink` is full. The read is rejected
@@ -206,7 +212,7 @@ impl<M: PageMap> Engine<M> {
     /// Begins HashKV at `revision` (0 or less: the newest).
     pub fn hash_start(&self, revision: i64) -> Result<HashRead, Reject> {
         let at = resolve_revision(revision, self.revision, self.compact_revision())?;
-        Ok(HashRead::new(revision, at, self.compact_revision()))
+        Ok(HashRead::new(revision, at, self.compact_revision(), &self.trees.memory))
     }
 
     /// Continues HashKV. The hash restarts automatically if the compact revision moves.
