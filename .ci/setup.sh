@@ -103,6 +103,7 @@ build_etcd() {
     mkdir "$tools/etcd-$1"
     (
         cd "$tools/etcd-$1"
+        export GOFLAGS="${GOFLAGS:-} -gcflags=all=-dwarf=false -ldflags=-w"
         go mod init etcd-tools 2>/dev/null
         go get go.etcd.io/etcd/{server,etcdctl,etcdutl}/v3@"$1" 2>get.log || fail "$(tail get.log)"
         go build -o etcd go.etcd.io/etcd/server/v3

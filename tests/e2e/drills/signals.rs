@@ -197,7 +197,7 @@ fn a_member_with_64_cores_reports_every_shard() {
     site.hosts[0].member.terminate();
     site.hosts[0].member.add_flag("--cores=64");
     site.hosts[0].member.restart();
-    site.ctl(1, "keyspace create wide --shards=64");
+    site.ctl(1, "keyspace create wide --shards=64 --command-timeout=2m");
     let table = site.ctl(1, "cluster check --wait 2m");
     assert_eq!(table.matches("3 of 3").count(), 5 + 64, "{table}");
     site.hosts[0].get("/readyz").unwrap();

@@ -1,0 +1,13 @@
+#!/usr/bin/env bash
+# A runner for cargo. It runs a test program, unless that is one of the large simulated suites. Those
+# read no clock, so it appends their commands to the script $1, which .ci/run runs in idle time.
+set -euo pipefail
+script=$1
+shift
+case ${1##*/} in
+    invariants-* | sim-* | storage-*)
+        echo "cd ${PWD@Q}; ${*@Q}" >>"$script"
+        echo "deferred: the result is at the end of this run"
+        ;;
+    *) exec "$@" ;;
+esac
