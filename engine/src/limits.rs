@@ -61,8 +61,8 @@ pub const ENTRY_EVENTS_SIZE_BYTES_MAX: usize = 4 << 20;
 pub const CHANGED_RANGES_MAX: usize = 16;
 
 /// HashKV's window is this fraction of the memory for responses. It scans the store once per window.
-/// With a quarter, one hash would make other long reads wait.
-pub const HASH_WINDOW_SHARE: usize = 6;
+/// Two windows stay below the quarter at which the other long reads have to wait.
+pub const HASH_WINDOW_SHARE: usize = 10;
 
 /// Smallest window of HashKV.
 pub const HASH_WINDOW_BYTES_MIN: usize = 16 << 20;

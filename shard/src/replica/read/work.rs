@@ -127,10 +127,9 @@ impl Running {
             Work::Range { read, .. } => read.restart(),
             Work::Txn { read, .. } => read.restart(),
             Work::LeaseKeys { read, .. } => read.restart(),
+            Work::HashKv { read, .. } => read.restart(),
             Work::Deferred { .. } | Work::LeaseLeases => {}
-            Work::OpenTxn { .. } | Work::HashKv { .. } | Work::Backup { .. } | Work::Usage(_) => {
-                return;
-            }
+            Work::OpenTxn { .. } | Work::Backup { .. } | Work::Usage(_) => return,
         }
         self.charge = Charge::default();
     }
