@@ -39,7 +39,8 @@ fn probes_are_served_however_their_bytes_are_split() {
     }
     let response = send_in_pieces(&mut member, "GET /nothing HTTP/1.1\r\nHost: sim\r\n\r\n", 1000);
     assert!(response.starts_with("HTTP/1.1 404 "), "{response}");
-    let response = send_in_pieces(&mut member, "\u{16}\u{3}\u{1}garbage, as long as a frame header", 1000);
+    let response =
+        send_in_pieces(&mut member, "\u{16}\u{3}\u{1}garbage, as long as a frame header", 1000);
     assert!(response.starts_with("HTTP/1.1 400 "), "{response}");
 }
 
