@@ -1,5 +1,5 @@
 //! Tests one simulated member's HTTP/1 endpoints (health probes, version and metrics), and its
-//! timeout for connections that send nothing.
+//! timeout for connections that send too little.
 
 use shard::input::ListenerKind;
 use tests::sim::member::{SimMember, Storage, config};
@@ -45,11 +45,13 @@ fn probes_are_served_however_their_bytes_are_split() {
 }
 
 #[test]
-fn a_silent_connection_is_closed() {
+fn a_connection_that_sends_too_little_to_show_its_protocol_is_closed() {
     let mut member =
         SimMember::start(config(), Storage::default(), 1_000_000).expect("the member starts");
     for listener in [ListenerKind::Client, ListenerKind::Binary] {
-        let silent = member.connect(listener);
+        let (silent, short) = (member.connect(listener), member.connect(listener));
+        member.settle();
+        member.receive(short, b"SSH-2.0-x\r\n".to_vec());
         member.settle();
         member.advance(19_000_000);
         assert!(member.is_connected(silent));
@@ -57,5 +59,6 @@ fn a_silent_connection_is_closed() {
             member.advance(100_000);
         }
         assert!(!member.is_connected(silent), "{listener:?}");
+        assert!(!member.is_connected(short), "{listener:?}");
     }
 }

@@ -95,7 +95,8 @@ fn check_unchanged(
     let database = found.as_ref().map(Location::database).or(receipt.outside.clone());
     let Some(database) = database.filter(|database| database.exists()) else { return Ok(()) };
     let now = Receipt::of(&database, data)?;
-    // A plain copy, as in kubeadm's rollback, changes the time too.
+    // Only the time distinguishes two restores of one backup. For other data it is ignored, because a
+    // plain copy, as in kubeadm's rollback, changes it too.
     let is_restored = !receipt.has_time_of(&now) && found.is_none_or(|it| it.is_fresh_restore());
     if is_restored || !receipt.has_contents_of(&now) {
         return changed(&database);

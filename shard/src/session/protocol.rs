@@ -59,6 +59,7 @@ pub(super) fn detect(port: ListenerKind, bytes: &[u8]) -> Option<Protocol> {
         }
         (Some(1..), _) if protocol == Protocol::Http => Some(protocol),
         (Some(_), ListenerKind::Binary) => Some(Protocol::Binary),
+        // This may be a hello whose magic number has not arrived yet.
         (Some(0), ListenerKind::Client) if body.len() < size_of_val(&wire::MAGIC) => None,
         (Some(_), ListenerKind::Client) => Some(protocol),
     }

@@ -60,8 +60,8 @@ const LISTENERS: &[Flag] = &[
          is off."),
     urls("advertise-client-urls", DEFAULT_CLIENT, "The client URLs to publish in the member list."),
     text("listen-binary-urls", DEFAULT_BINARY,
-        "URLs on which to serve the binary protocol, which `corestone ctl` and the Rust client \
-         use. An empty value on the command line turns it off. The default address requires TLS \
+        "More URLs for the binary protocol, which every client URL serves too. An empty \
+         value on the command line means none. The default address requires TLS \
          if all client URLs do."),
     text("advertise-binary-urls", "", "The binary protocol's URLs to publish in the member list.")
         .defaults_to("derived from the listen URLs"),
