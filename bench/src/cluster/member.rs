@@ -87,6 +87,28 @@ pub struct Member {
     pub ready_after: Duration,
 }
 
+/// A member that is yet to be added to a running cluster.
+#[derive(Debug)]
+pub struct Joiner {
+    options: MemberOptions,
+    identity: Identity,
+}
+
+impl Joiner {
+    /// The URL with which to add it.
+    pub fn peer_url(&self) -> String {
+        self.identity.urls()[1].clone()
+    }
+
+    /// Starts it once it has been added, without waiting for it.
+    ///
+    /// # Errors
+    /// If the directory or the process cannot be created.
+    pub fn launch(self, placement: Placement) -> Result<Member, BenchError> {
+        Member::launch_as(&self.options, self.identity, placement)
+    }
+}
+
 /// A member's name, ports and initial cluster.
 #[derive(Clone, Debug)]
 struct Identity {
@@ -233,24 +255,17 @@ impl Member {
         Member::launch_as(options, identity, placement)
     }
 
-    /// Starts a second member for this member's cluster, without waiting for it. `add` gets the new
-    /// member's peer URL, and must add it to the cluster.
+    /// Chooses the name and the ports of one more member for this member's cluster.
     ///
     /// # Errors
-    /// If `add` fails, or the directory or the process cannot be created.
-    pub fn launch_second(
-        &self,
-        placement: Placement,
-        add: impl FnOnce(String) -> Result<(), BenchError>,
-    ) -> Result<Member, BenchError> {
+    /// If no port is free.
+    pub fn joiner(&self) -> Result<Joiner, BenchError> {
         let ports = free_ports(1)?[0];
-        let mut identity = Identity { name: "m1".to_owned(), ports, ..self.identity.clone() };
-        let [_, peer_url, _] = identity.urls();
-        identity.initial_cluster += &format!(",{}={peer_url}", identity.name);
-        add(peer_url)?;
+        let mut identity = Identity { name: "new".to_owned(), ports, ..self.identity.clone() };
+        identity.initial_cluster += &format!(",{}={}", identity.name, identity.urls()[1]);
         let mut options = self.options.clone();
         options.flags.push("--initial-cluster-state=existing".to_owned());
-        Member::launch_as(&options, identity, placement)
+        Ok(Joiner { options, identity })
     }
 
     fn launch_as(

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::model::Model;
+use super::results::Operation;
 use crate::cluster::{Kind, LocalOptions, Program, Protection};
 use crate::compare::{count, members, seconds};
 
@@ -52,6 +53,9 @@ pub struct Arguments {
     /// thirds [default: 900; scaled: 180]
     #[arg(long, value_name = "S", value_parser = seconds)]
     pub(super) seconds: Option<Duration>,
+    /// Also do this under the load of each trial
+    #[arg(long, value_name = "OPERATION")]
+    with: Option<Operation>,
     /// More flags for corestone, after `--`
     #[arg(last = true, value_name = "FLAG")]
     flags: Vec<String>,
@@ -67,11 +71,20 @@ impl Arguments {
 
     pub(super) fn model(&self, nodes: u32) -> Model {
         let model = if self.scaled { Model::scaled(nodes) } else { Model::full(nodes) };
-        Model { measurement: self.seconds.unwrap_or(model.measurement), ..model }
+        Model {
+            measurement: self.seconds.unwrap_or(model.measurement),
+            operation: self.with,
+            ..model
+        }
     }
 
     pub(super) fn members(&self) -> usize {
         self.members.unwrap_or(if self.scaled { 1 } else { 3 })
+    }
+
+    /// The members, including one that is added.
+    pub(super) fn processes(&self) -> u64 {
+        self.members() as u64 + u64::from(self.with == Some(Operation::NewMember))
     }
 
     pub(super) fn server_cores(&self, host_cpus: usize) -> usize {
@@ -80,7 +93,7 @@ impl Arguments {
     }
 
     pub(super) fn limit_bytes(&self, host_bytes: u64) -> Option<u64> {
-        let default = if self.scaled { (16 << 30) / self.members() as u64 } else { host_bytes / 4 };
+        let default = if self.scaled { (16 << 30) / self.processes() } else { host_bytes / 4 };
         let mib = self.limit_mib.map_or(default >> 20, |mib| mib as u64);
         (0 < mib).then_some(mib << 20)
     }

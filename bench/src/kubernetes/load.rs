@@ -133,11 +133,15 @@ impl Load {
     async fn list(&self, connection: &Connection) {
         let due = self.model.warm_up() + self.model.measurement / 2;
         self.recorder.sleep_until(due).await;
-        match patiently("the list of Pods", list_pods(connection, self.recorder.instant(due))).await
-        {
-            Ok(list) => self.recorder.list.set(Some(list)),
-            Err(failure) => self.recorder.fail(Criterion::List.failure(failure.message)),
-        }
+        let start = self.recorder.instant(due);
+        // A slow list has missed its objective by then, but its time is still a result.
+        let wait = PATIENCE.max(self.model.measurement / 2);
+        let cause = match timeout_at((start + wait).into(), list_pods(connection, start)).await {
+            Ok(Ok(list)) => return self.recorder.list.set(Some(list)),
+            Ok(Err(cause)) => cause.to_string(),
+            Err(_) => format!("no complete response in {} s", wait.as_secs()),
+        };
+        self.recorder.fail(Criterion::List.failure(format!("the list of Pods failed: {cause}")));
     }
 
     /// Waits until a watch has ended.

@@ -18,6 +18,7 @@ mod fill;
 mod load;
 mod model;
 mod monitor;
+mod operation;
 mod reads;
 mod recorder;
 pub mod results;
@@ -116,7 +117,8 @@ impl Run<'_> {
         // They are declared first, so that they are removed after the members have ended.
         let mut cgroups = Vec::new();
         if let Some((parent, limit_bytes)) = self.cgroups.as_ref().zip(self.results.limit_bytes) {
-            for _ in 0..options.members {
+            // The last one is for a new member.
+            for _ in 0..=options.members {
                 cgroups.push(parent.create(limit_bytes)?);
             }
         }
@@ -124,13 +126,16 @@ impl Run<'_> {
             variables: server.variables.clone().into_iter().collect(),
             ..Placement::within(cgroup)
         };
-        let cluster = Cluster::start_at(&options, &cgroups.iter().map(place).collect::<Vec<_>>())?;
+        let mut placements: Vec<_> = cgroups.iter().map(place).collect();
+        let spare = placements.pop().unwrap_or_default();
+        let cluster = Cluster::start_at(&options, &placements)?;
         server.flags.clone_from(&cluster.description().flags);
         let title = format!("{}, {}", server.name, counted(nodes.into(), "node"));
         let on_phase = |phase: Phase| interrupt::print(&format!("[{title}] {}", phase.name()));
         on_phase(Phase::Fill);
         let model = self.arguments.model(nodes);
-        let trial = trial::run(&cluster, model, self.arguments.file_bytes_max(), &on_phase)?;
+        let trial =
+            trial::run(&cluster, &spare, model, self.arguments.file_bytes_max(), &on_phase)?;
         cluster.finish()?;
         print(&text::trial(&server.name, &trial));
         server.trials.push(trial.clone());
@@ -150,7 +155,7 @@ fn warnings(
     storage: &Storage,
     cores: &Cores,
 ) -> Vec<String> {
-    let limits_bytes = results.limit_bytes.unwrap_or(0) * results.members as u64;
+    let limits_bytes = results.limit_bytes.unwrap_or(0) * arguments.processes();
     let shares_core = results.server_cpus.contains(&results.generator_cpus[0])
         || cores.load_has_sibling_of_member(results.server_cpus.len());
     let all = [

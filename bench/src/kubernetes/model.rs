@@ -7,6 +7,8 @@ use std::time::Duration;
 use api::random::Random;
 use bytes::Bytes;
 
+use super::results::Operation;
+
 /// The cluster that a trial simulates, and for how long.
 #[derive(Clone, Copy, Debug)]
 pub struct Model {
@@ -16,19 +18,21 @@ pub struct Model {
     pub event_lifetime: Duration,
     /// The length of the measurement, which is three compaction intervals.
     pub measurement: Duration,
+    /// What an operator does in that time.
+    pub operation: Option<Operation>,
 }
 
 impl Model {
     /// Kubernetes' default intervals.
     pub fn full(nodes: u32) -> Model {
         let [event_lifetime, measurement] = [3600, 900].map(Duration::from_secs);
-        Model { nodes, event_lifetime, measurement }
+        Model { nodes, event_lifetime, measurement, operation: None }
     }
 
     /// The same rates, with less history and fewer Events.
     pub fn scaled(nodes: u32) -> Model {
         let [event_lifetime, measurement] = [300, 180].map(Duration::from_secs);
-        Model { nodes, event_lifetime, measurement }
+        Model { nodes, event_lifetime, measurement, operation: None }
     }
 
     pub(super) fn compaction_interval(&self) -> Duration {

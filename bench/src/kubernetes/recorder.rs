@@ -6,7 +6,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::results::{Failure, PodList, Request, Trial};
+use super::results::{Completed, Failure, PodList, Request, Trial};
 use crate::compare::latency;
 use crate::load::Tally;
 
@@ -22,6 +22,9 @@ pub(super) struct Recorder {
     writes: Cell<u64>,
     pub expired_events: Cell<u64>,
     pub list: Cell<Option<PodList>>,
+    /// The start and the end of the operation.
+    pub operating: Cell<(Duration, Duration)>,
+    pub operation: Cell<Option<Completed>>,
     failures: RefCell<Vec<Failure>>,
     is_aborted: Cell<bool>,
 }
@@ -53,6 +56,10 @@ impl Recorder {
 
     pub fn on_write(&self, due: Duration) {
         self.writes.set(self.writes.get() + u64::from(self.warm_up <= due));
+        let (start, end) = self.operating.get();
+        if (start..end).contains(&due) {
+            self.on_response(Request::WriteDuringOperation, due);
+        }
     }
 
     pub fn on_delivery(&self, due: Duration, received: Instant) {
@@ -91,6 +98,7 @@ impl Recorder {
                 .collect(),
             watch_delivery: latency(&self.deliveries.borrow()),
             list: self.list.get(),
+            operation: self.operation.get(),
             writes: self.writes.get(),
             expired_events: self.expired_events.get(),
             generator_delay_us: delay_us.unwrap_or(0.0),

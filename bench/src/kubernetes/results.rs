@@ -86,6 +86,8 @@ pub struct Trial {
     pub watch_delivery: Latency,
     /// The list of all Pods, if it completed.
     pub list: Option<PodList>,
+    /// The operation of `--with`, if it completed.
+    pub operation: Option<Completed>,
     /// The acknowledged creates, updates and deletes of objects.
     pub writes: u64,
     /// The Events that expired, including those of the warm-up.
@@ -145,6 +147,29 @@ pub enum Request {
     Count,
     /// The call that starts a compaction.
     Compaction,
+    /// Any write that was due during the operation of `--with`. It also counts under its own kind.
+    WriteDuringOperation,
+}
+
+/// What an operator does under the load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "snake_case")]
+pub enum Operation {
+    /// Download a backup and verify its checksum, without storing it
+    Backup,
+    /// Add a learner on the members' CPUs, and wait until it has caught up
+    NewMember,
+}
+
+/// An operation that ended in time.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Completed {
+    /// Which one.
+    pub operation: Operation,
+    /// How long it took.
+    pub duration_s: f64,
+    /// The size of the backup, or of the new member's store.
+    pub size_bytes: u64,
 }
 
 /// A list of all Pods.
@@ -195,4 +220,6 @@ pub enum Criterion {
     WatchLatency,
     /// The list of all Pods failed, was incomplete or was too slow.
     List,
+    /// The operation of `--with` failed, or outlasted the load.
+    Operation,
 }

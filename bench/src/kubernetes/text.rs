@@ -1,6 +1,6 @@
 //! Formats trials and the result of a search for a terminal.
 
-use super::results::{Capacity, Phase, Request, Results, Server, Trial};
+use super::results::{Capacity, Operation, Phase, Request, Results, Server, Trial};
 use crate::client::printable;
 use crate::report::align;
 use crate::report::units::{bytes, count, counted, duration, number, or_unknown, percent, seconds};
@@ -18,6 +18,16 @@ impl Request {
             Request::ConsistentRead => "consistent read",
             Request::Count => "count",
             Request::Compaction => "compaction",
+            Request::WriteDuringOperation => "write during the operation",
+        }
+    }
+}
+
+impl Operation {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Operation::Backup => "backup",
+            Operation::NewMember => "new member's catch-up",
         }
     }
 }
@@ -110,6 +120,9 @@ fn measurements(trial: &Trial) -> String {
         let method = if it.paged { "in pages" } else { "by RangeStream" };
         let (pods, time) = (count(it.pods), seconds(it.duration_s));
         format!("list: {pods} Pods, {} {method}, {time}", size(it.size_bytes))
+    }));
+    lines.extend(trial.operation.map(|it| {
+        format!("{}: {}, {}", it.operation.name(), size(it.size_bytes), seconds(it.duration_s))
     }));
     lines.push(format!(
         "server: CPU per write {}, peak memory {} ({} anonymous), files {}",

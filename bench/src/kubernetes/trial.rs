@@ -12,23 +12,26 @@ use super::criteria::{error, judge, patiently};
 use super::load::Load;
 use super::model::{API_SERVERS, Model, Resource};
 use super::monitor::Monitor;
+use super::operation::Operator;
 use super::recorder::Recorder;
 use super::results::{Criterion, Failure, Phase, Trial};
 use super::schedule::Schedule;
 use super::watches::Watches;
 use super::{fill, reads};
 use crate::client::block_on;
+use crate::cluster::member::{Member, Placement};
 use crate::cluster::{Cluster, poll};
 use crate::error::BenchError;
 use crate::interrupt;
 
 /// Runs `model` on an empty local cluster, whose files may grow to `file_bytes_max`. `on_phase` is
-/// called when a phase after the fill begins.
+/// called when a phase after the fill begins. A new member runs at `spare`.
 ///
 /// # Errors
 /// If the cluster has no leader at the start, or the run is interrupted.
 pub fn run(
     cluster: &Cluster,
+    spare: &Placement,
     model: Model,
     file_bytes_max: u64,
     on_phase: &dyn Fn(Phase),
@@ -37,7 +40,8 @@ pub fn run(
     let (start, leader) = (Instant::now(), cluster.leader()?.unwrap_or(0));
     let (monitor, recorder) =
         (Monitor::new(cluster, file_bytes_max), Rc::new(Recorder::new(model.warm_up())));
-    let run = Run { cluster, model, leader, monitor: &monitor, recorder: &recorder, on_phase };
+    let run =
+        Run { cluster, spare, model, leader, monitor: &monitor, recorder: &recorder, on_phase };
     let mut trial = block_on(async {
         let outcome = tokio::select! {
             outcome = run.phases() => outcome,
@@ -68,6 +72,7 @@ fn has_error(trial: &Trial) -> bool {
 
 struct Run<'a> {
     cluster: &'a Cluster,
+    spare: &'a Placement,
     model: Model,
     leader: usize,
     monitor: &'a Monitor<'a>,
@@ -87,6 +92,8 @@ impl Run<'_> {
         let own = Client::connect(cluster).await.map_err(unreachable)?;
         // The list is that of an API server that starts, so it shares no connection.
         let lister = Client::connect(cluster).await.map_err(unreachable)?;
+        let admin = Client::connect(cluster).await.map_err(unreachable)?;
+        let operator = Operator { cluster, leader: admin.to(self.leader), placement: self.spare };
         let (connection, schedule) = (own.to(self.leader), Schedule::new(model.nodes));
 
         let revisions = fill::run(&model, connection).await?;
@@ -107,16 +114,18 @@ impl Run<'_> {
         let measurement = async {
             recorder.sleep_until(model.warm_up()).await;
             self.begin(Phase::Measurement);
-            Ok(())
+            Ok(operator.run(&model, recorder).await)
         };
         let rounds = load.compact_and_list(connection, lister.to(self.leader), counts[0].revision);
         let all = async { tokio::try_join!(biased; measurement, load.dispatch(schedule), rounds) };
-        tokio::select! {
+        let (new_member, ..) = tokio::select! {
             ended = all => ended?,
             failure = load.watch_failure() => return Err(failure),
         };
 
         self.begin(Phase::Verification);
+        let is_running = new_member.as_ref().map_or(Ok(()), Member::check);
+        is_running.map_err(|exit| Criterion::Crash.failure(exit.to_string()))?;
         load.check(connection).await
     }
 

@@ -55,11 +55,10 @@ fn add_member<'a>(run: &Run<'a>, first: &Server<'a>) -> Result<Server<'a>, Bench
 
     let cgroup = run.cgroup()?;
 
-    let member = first.member.launch_second(Placement::within(&cgroup), |peer_url| {
-        let add = MemberAddRequest { peer_urls: vec![peer_url], is_learner: true };
-        let path = "/etcdserverpb.Cluster/MemberAdd";
-        first.client()?.call::<_, MemberAddResponse>(path, &add).map(drop)
-    })?;
+    let joiner = first.member.joiner()?;
+    let add = MemberAddRequest { peer_urls: vec![joiner.peer_url()], is_learner: true };
+    first.client()?.call::<_, MemberAddResponse>("/etcdserverpb.Cluster/MemberAdd", &add)?;
+    let member = joiner.launch(Placement::within(&cgroup))?;
     Ok(Server::new(member, cgroup, first.options, first.data.clone()))
 }
 

@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use bench::client::{BlockingClient, Protocol};
+use bench::cluster::member::Placement;
 use bench::cluster::{Cluster, LocalOptions, Program, Protection};
-use bench::kubernetes::results::{Criterion, Phase, Request, Results, Trial};
+use bench::kubernetes::results::{Criterion, Operation, Phase, Request, Results, Trial};
 use bench::kubernetes::{Model, trial};
 use net::etcd::proto::etcdserverpb::MoveLeaderRequest;
 use rustix::process::{Pid, Signal, kill_process};
@@ -52,7 +53,7 @@ fn disturbed(
         };
         let model =
             Model { measurement: Duration::from_millis(measurement_ms), ..Model::scaled(200) };
-        trial::run(cluster, model, u64::MAX, &on_phase).unwrap()
+        trial::run(cluster, &Placement::default(), model, u64::MAX, &on_phase).unwrap()
     })
 }
 
@@ -153,9 +154,38 @@ fn a_stall_counts_from_the_due_time_and_expired_events_are_no_fault() {
     assert_eq!(faults(&trial), [], "{trial:?}");
 }
 
+fn operated(operation: Operation, measurement: Duration) -> Trial {
+    let model = Model { measurement, operation: Some(operation), ..Model::scaled(100) };
+    with_cluster(1, |it| trial::run(it, &Placement::default(), model, u64::MAX, &|_| {}).unwrap())
+}
+
+#[test]
+fn an_operation_completes_under_the_load() {
+    for operation in [Operation::Backup, Operation::NewMember] {
+        let trial = operated(operation, Duration::from_secs(15));
+        assert_eq!(faults(&trial), [], "{trial:?}");
+        assert!(4_000_000 < trial.operation.unwrap().size_bytes, "{trial:?}");
+        if operation == Operation::NewMember {
+            let during = trial.requests[&Request::WriteDuringOperation].samples;
+            assert!(during < trial.writes, "{trial:?}");
+        }
+    }
+}
+
+#[test]
+fn an_operation_that_outlasts_the_load_fails() {
+    let trial = operated(Operation::NewMember, Duration::from_millis(300));
+    assert!(
+        faults(&trial).contains(&Criterion::Operation) && trial.operation.is_none(),
+        "{trial:?}"
+    );
+}
+
 #[test]
 fn files_above_the_limit_end_the_trial() {
-    let trial = with_cluster(1, |it| trial::run(it, Model::scaled(200), 1, &|_| {}).unwrap());
+    let trial = with_cluster(1, |it| {
+        trial::run(it, &Placement::default(), Model::scaled(200), 1, &|_| {}).unwrap()
+    });
     assert_eq!(faults(&trial), [Criterion::DiskSpace]);
 }
 
