@@ -30,11 +30,13 @@ pub enum ClusterVersion {
     /// Adds keyspaces' policies and root resets, and keeps the cluster's password hash out of new
     /// keyspaces.
     V7 = 7,
+    /// Packs values of medium size, and stores the CRC of each value that is not inline.
+    V8 = 8,
 }
 
 impl ClusterVersion {
     /// The highest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V7;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V8;
 
     /// The version with this number, if this release supports it.
     pub fn from_number(number: u16) -> Option<ClusterVersion> {
@@ -51,7 +53,8 @@ impl ClusterVersion {
             ClusterVersion::V4 => Some(ClusterVersion::V5),
             ClusterVersion::V5 => Some(ClusterVersion::V6),
             ClusterVersion::V6 => Some(ClusterVersion::V7),
-            ClusterVersion::V7 => None,
+            ClusterVersion::V7 => Some(ClusterVersion::V8),
+            ClusterVersion::V8 => None,
         }
     }
 
@@ -95,6 +98,7 @@ impl Command<'_> {
             Command::KeyspaceCreate { .. } | Command::KeyspaceDrop { .. } => ClusterVersion::V3,
             Command::KeyspaceUpdate { .. } => ClusterVersion::V6,
             Command::KeyspaceConfigure(_) | Command::RootReset(_) => ClusterVersion::V7,
+            Command::RepackStep { .. } => ClusterVersion::V8,
         }
     }
 }

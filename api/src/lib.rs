@@ -420,6 +420,11 @@ pub enum Command<'a> {
     KeyspaceConfigure(Box<policy::Configuration>),
     /// Gives root new credentials, and turns authentication on. Since cluster version 7.
     RootReset(Box<policy::Root>),
+    /// Packs the values of some keys that were written before cluster version 8. Since that version.
+    RepackStep {
+        /// The first key to examine. No key before it has such a value.
+        from: &'a [u8],
+    },
     /// Ends the checkpoint interval after this entry. A member proposes it when it needs a
     /// checkpoint.
     Checkpoint,

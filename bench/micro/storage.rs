@@ -90,7 +90,9 @@ impl Store {
 
     fn get(&mut self) -> i64 {
         self.data.next_key(&mut self.key);
-        let found = self.engine.get(&self.key, 0).expect("heap pages are never corrupt");
+        let mut buffer = Vec::new();
+        let found =
+            self.engine.get(&self.key, 0, &mut buffer).expect("heap pages are never corrupt");
         let kv = found.expect("the newest revision is never compacted");
         kv.expect("every key was put").mod_revision
     }

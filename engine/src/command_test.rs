@@ -97,6 +97,7 @@ fn samples() -> Vec<Command<'static>> {
         Command::ImportBegin,
         Command::Import { batch: b"opaque" },
         Command::Standby { step: b"opaque" },
+        Command::RepackStep { from: b"key" },
         Command::ClusterUpgrade(api::ClusterVersion::V2),
         Command::LeaseTick { elapsed_ms: 1_001 },
         Command::LeaseRenew { ids: vec![8, -1] },

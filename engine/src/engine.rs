@@ -19,6 +19,7 @@ mod error;
 mod import;
 mod load;
 mod outcome;
+mod packing;
 mod preflight;
 mod preload;
 mod read;
@@ -81,7 +82,7 @@ pub struct Engine<M> {
 }
 
 /// The position up to which compaction has removed old versions. The next `CompactStep` must name
-/// it.
+/// it. During a sweep of the values tree, `main` is -1 and `sub` is an address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
 pub struct CompactMark {
@@ -89,10 +90,17 @@ pub struct CompactMark {
     pub sub: i64,
 }
 
+impl CompactMark {
+    /// Whether the step sweeps the values tree, and removes no history.
+    pub fn is_sweep(&self) -> bool {
+        self.main < 0
+    }
+}
+
 impl<M: PageMap> Engine<M> {
     /// Creates an empty store for `group`. Its first entry must be `Genesis`.
     pub fn create(map: M, group: u64) -> Engine<M> {
-        let trees = Trees::new(Store::create(map, group), [Tree::EMPTY; 3], -1);
+        let trees = Trees::new(Store::create(map, group), Default::default(), -1);
         Engine::new(trees, GroupState::fresh(), 0, Vec::new())
     }
 
@@ -139,11 +147,7 @@ impl<M: PageMap> Engine<M> {
         let trees = &mut self.trees;
         trees.store.reopen(meta)?;
         trees.restore(meta.trees, range_tombstones);
-        trees.compact_revision = state.compact_revision;
-        trees.compact_mark = state.compact_mark;
-        if let Some(genesis) = state.genesis {
-            trees.configure(&genesis);
-        }
+        trees.adopt_state(&state);
         self.alarms = system::alarms(&trees.store, &trees.system)?;
         self.auth = Auth::load(&trees.store, &trees.system)?;
         self.revision = state.revision;
@@ -175,10 +179,7 @@ impl<M: PageMap> Engine<M> {
         applied_index: u64,
         alarms: Vec<(u64, AlarmType)>,
     ) -> Engine<M> {
-        if let Some(genesis) = state.genesis {
-            trees.configure(&genesis);
-        }
-        trees.compact_mark = state.compact_mark;
+        trees.adopt_state(&state);
         Engine {
             trees,
             revision: state.revision,
@@ -230,6 +231,9 @@ impl<M: PageMap> Engine<M> {
 
     /// The mark that the next `CompactStep` must name, or `None` if nothing is left to remove.
     pub fn compact_pending(&self) -> Option<CompactMark> {
+        if let Some(address) = self.trees.packing.sweep_from {
+            return Some(CompactMark { main: -1, sub: address as i64 });
+        }
         let Position { main, sub } = self.trees.compact_mark;
         (self.trees.compact_mark < compaction::end(&self.trees))
             .then_some(CompactMark { main, sub: i64::from(sub) })
@@ -375,6 +379,7 @@ impl<M: PageMap> Engine<M> {
             cluster_version: self.cluster_version,
             lease_clock_ms: self.lease_clock_ms,
             history_ids: self.history_ids.clone(),
+            packing: self.trees.packing,
             range_tombstones: self
                 .trees
                 .range_tombstones

@@ -19,6 +19,39 @@ pub const TXN_DEPTH_MAX: usize = 128;
 /// a page does.
 pub const VALUE_INLINE_BYTES_MAX: usize = 1_024;
 
+/// From cluster version 8 on, a value of this size is no longer inline. Part of the log's meaning.
+pub const PACKED_BYTES_MIN: usize = 512;
+
+/// A value gets an overflow run if the run's padding is at most this fraction of the value, and is
+/// packed otherwise. Part of the log's meaning.
+pub const RUN_PADDING_SHARE: usize = 6;
+
+/// A sweep begins when the new garbage exceeds this fraction of the packed values. This and the other
+/// limits of sweeps and of repacking are part of the log's meaning.
+pub const SWEEP_UNSWEPT_SHARE: u64 = 128;
+
+/// A sweep rewrites a window in which garbage weighs this fraction. It trades space for writes.
+pub const SWEEP_GARBAGE_SHARE: usize = 7;
+
+/// What a span of garbage weighs besides its bytes. Short values lose more space to their keys, so they
+/// can afford less garbage.
+pub const SWEEP_SPAN_WEIGHT_BYTES: usize = 600;
+
+/// A step of a sweep ends when it has examined this many windows.
+pub const SWEEP_STEP_WINDOWS_MAX: usize = 16;
+
+/// It also ends after the window in which it has examined this many spans of garbage.
+pub const SWEEP_STEP_SPANS_MAX: usize = 1_024;
+
+/// It also ends after the window in which it has rewritten or freed this many leaves.
+pub const SWEEP_STEP_LEAVES_MAX: usize = 384;
+
+/// The keys that a step of repacking examines.
+pub const REPACK_STEP_KEYS_MAX: usize = 256;
+
+/// A step of repacking ends when those keys and the values that it moves reach this size.
+pub const REPACK_STEP_BYTES_MAX: usize = 128 << 10;
+
 /// The inline limit in groups with full (not bare) events, where a history record holds two values.
 pub const FULL_EVENT_VALUE_INLINE_BYTES_MAX: usize = 640;
 

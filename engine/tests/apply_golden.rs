@@ -26,7 +26,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::common::naive::Naive;
 use crate::common::random::Pool;
-use crate::common::{Random, Replica, genesis_with_range_tombstones, with_layout};
+use crate::common::{
+    PACK, Random, Replica, genesis_with_range_tombstones, next_repack_step, with_layout,
+};
 
 /// The logs, each with the checksum of the pages that it produces.
 const RECORDED: [(&[u8], u64); 9] = [
@@ -82,13 +84,47 @@ fn a_log_can_be_recorded() {
     let logs = logs.chain([ClusterVersion::V4, ClusterVersion::V5].map(record_standby));
     let genesis = with_layout(genesis_with_range_tombstones(3), VersionLayout::NEWEST);
     let later = [ClusterVersion::V6, ClusterVersion::V7].map(|it| record(&genesis, it, it as u64));
-    for (number, log) in logs.chain(later).enumerate() {
+    for (number, log) in logs.chain(later).chain([record_packing(&genesis)]).enumerate() {
         assert!(1_000 < decode(&log).len());
         if let Some(directory) = std::env::var_os("RECORD_LOGS") {
             let name = format!("apply-{}.log", number + 1);
             std::fs::write(Path::new(&directory).join(name), log).unwrap();
         }
     }
+}
+
+/// Records the switch to packed values, their repacking, and sweeps with and without NOSPACE.
+fn record_packing(genesis: &Command<'_>) -> Vec<u8> {
+    const SIZES: [usize; 12] =
+        [30, 511, 512, 600, 700, 1_024, 1_100, 2_200, 3_510, 3_511, 4_300, 9_000];
+    let mut random = Random::new(8);
+    let mut replica = Replica { verifies: false, ..Replica::with_genesis(genesis, 100) };
+    let mut revisions = vec![replica.engine.revision()];
+    let alarm = |action| Command::Alarm { action, member_id: 1, alarm: api::AlarmType::NoSpace };
+    for step in 0..4_000 {
+        let (engine, number) = (&replica.engine, random.below(1_500));
+        let [key, range_end] = &[number, number + random.below(8)].map(u64::to_be_bytes);
+        let value = &vec![step as u8; *random.pick(&SIZES)];
+        let from = next_repack_step(engine).filter(|_| random.chance(10));
+        replica.apply(&match (step, engine.compact_pending(), &from) {
+            (800, ..) => PACK,
+            (3_799, ..) => alarm(AlarmAction::Activate),
+            (3_830, ..) => alarm(AlarmAction::Deactivate),
+            (2_600.., ..) if step % 100 == 0 => Command::Compact { revision: engine.revision() },
+            (_, Some(mark), _) if random.chance(50) => {
+                Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub }
+            }
+            (.., Some(from)) => Command::RepackStep { from },
+            _ if random.chance(3) => {
+                Command::DeleteRange(api::DeleteRangeRequest { key, range_end, prev_kv: false })
+            }
+            _ => Command::Put(PutRequest { key, value, ..PutRequest::default() }),
+        });
+        revisions.push(replica.engine.revision());
+    }
+    replica.engine.verify().unwrap();
+    assert!(!replica.engine.needs_repack());
+    encode(&replica.log, &revisions)
 }
 
 /// Records random commands of all kinds, from callers with varying permissions, each with its

@@ -12,7 +12,9 @@ use engine::page::pager::OnMiss;
 
 use crate::common::naive::Naive;
 use crate::common::random::Pool;
-use crate::common::{GENESIS, Random, Replica, genesis_with_range_tombstones, with_layout};
+use crate::common::{
+    GENESIS, PACK, Random, Replica, genesis_with_range_tombstones, next_repack_step, with_layout,
+};
 
 /// An engine that applies without blocking, and whose fetches complete whenever it waits.
 struct Cold {
@@ -231,7 +233,13 @@ fn run_random_log(seed: u64) {
     let cold = Cold::new(Engine::create(HeapPages::new(), 7), *random.pick(&[0, 0, 12]));
     let mut pair = Pair { warm: Replica { verifies: false, ..Replica::empty(512) }, cold };
     pair.apply(&genesis);
-    for _ in 0..200 {
+    for step in 0..200 {
+        if step == 80 {
+            pair.apply(&PACK);
+        }
+        if let Some(from) = next_repack_step(&pair.warm.engine) {
+            pair.apply(&Command::RepackStep { from: &from });
+        }
         pair.cold.slice_units = *random.pick(&[1, 20, 1_000]);
         let engine = &pair.warm.engine;
         (naive.revision, naive.compacted) = (engine.revision(), engine.compact_revision());
@@ -271,6 +279,32 @@ fn run_random_log(seed: u64) {
 #[test]
 fn a_random_log_gives_the_same_results_whichever_pages_are_in_memory() {
     (0..4).for_each(run_random_log);
+}
+
+#[test]
+fn a_sweep_over_many_branches_waits_seldom_and_never_blocks() {
+    let mut random = Random::new(1);
+    let mut warm = Replica { verifies: false, ..Replica::new(512) };
+    warm.apply(&PACK);
+    // The older a value, the likelier it is garbage.
+    for _ in 0..8_000 {
+        let value = vec![7; 512 + random.below(2_500) as usize];
+        warm.apply(&Command::Put(put(&random.below(2_000).to_be_bytes(), &value)));
+    }
+    let mut pair = Pair { cold: Cold::copy_of(&mut warm, 2_000), warm };
+    pair.apply(&Command::Compact { revision: pair.warm.engine.revision() });
+    let mut sweep_steps = 0;
+    while let Some(mark) = pair.warm.engine.compact_pending() {
+        pair.apply(&Command::Checkpoint);
+        pair.cold.drop_cache();
+        pair.cold.waits = 0;
+        pair.apply(&Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub });
+        assert!(!mark.is_sweep() || pair.cold.waits < 25, "{} waits", pair.cold.waits);
+        sweep_steps += u32::from(mark.is_sweep());
+    }
+    assert!(5 < sweep_steps);
+    assert_eq!(pair.warm.engine.end_interval().meta, pair.cold.engine.end_interval().meta);
+    pair.warm.engine.verify().unwrap();
 }
 
 #[test]

@@ -14,7 +14,7 @@ use engine::page::meta::choose_meta;
 
 use crate::common::naive::Naive;
 use crate::common::random::Pool;
-use crate::common::{Random, Replica, genesis_with_range_tombstones, with_layout};
+use crate::common::{PACK, Random, Replica, genesis_with_range_tombstones, with_layout};
 
 #[test]
 fn any_window_gives_the_naive_hash_while_the_store_changes() {
@@ -25,7 +25,10 @@ fn any_window_gives_the_naive_hash_while_the_store_changes() {
         let (mut replica, mut naive) = (Replica::with_genesis(&genesis, 1), Naive::new());
         replica.verifies = false;
         let (random, mut reads) = (&mut Random::new(seed), Vec::new());
-        for _ in 0..200 {
+        for step in 0..200 {
+            if step == seed * 8 {
+                replica.apply(&PACK);
+            }
             let lowest = naive.compacted.max(1);
             let revision = lowest + random.below((naive.revision - lowest + 1) as u64) as i64;
             let requested = *random.pick(&[0, revision]);

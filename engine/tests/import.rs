@@ -10,7 +10,7 @@ use engine::engine::Imported;
 use engine::lease::Lease;
 use engine::mvcc::version::Position;
 
-use crate::common::{Random, Replica};
+use crate::common::{Random, Replica, buffer};
 
 const ID: u64 = 0x1d;
 const PUT: Command<'static> = Command::Put(PutRequest {
@@ -109,9 +109,9 @@ fn keys_keep_their_revisions_versions_and_leases() {
     engine.verify().unwrap();
     assert_eq!((engine.revision(), engine.compact_revision(), engine.keys_count()), (20, 9, 2));
     let Record::Put { kv, .. } = first[1] else { unreachable!() };
-    assert_eq!(engine.get(b"a", 0).unwrap(), Ok(Some(kv)));
-    assert!(engine.get(b"b", 10).unwrap().unwrap().is_some());
-    assert_eq!(engine.get(b"b", 11).unwrap(), Ok(None));
+    assert_eq!(engine.get(b"a", 0, buffer()).unwrap(), Ok(Some(kv)));
+    assert!(engine.get(b"b", 10, buffer()).unwrap().unwrap().is_some());
+    assert_eq!(engine.get(b"b", 11, buffer()).unwrap(), Ok(None));
     assert_eq!(engine.lease(7).unwrap(), Some(lease));
     replica.apply(&Command::LeaseRevoke { id: 7, cause: api::RevokeCause::Client });
     assert_eq!((replica.engine.revision(), replica.engine.keys_count()), (21, 1));

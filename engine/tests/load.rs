@@ -8,7 +8,7 @@ use engine::mvcc::read::history::SinkState;
 use engine::mvcc::version::Position;
 use engine::page::heap::HeapPages;
 
-use crate::common::Replica;
+use crate::common::{Replica, buffer};
 
 /// All key-values in the order in which they were written, read with a small window and budget.
 fn versions(engine: &Engine<HeapPages>, units: u32) -> Vec<(Position, Vec<u8>, Vec<u8>)> {
@@ -60,7 +60,7 @@ fn what_is_read_from_one_store_fills_another() {
     copy.engine.verify().unwrap();
     assert_eq!(copy.engine.range(&list).unwrap().unwrap().kvs, listed.kvs);
     put(&mut copy, b"new", b"");
-    assert_eq!(copy.engine.get(b"new", 0).unwrap().unwrap().unwrap().mod_revision, 501);
+    assert_eq!(copy.engine.get(b"new", 0, buffer()).unwrap().unwrap().unwrap().mod_revision, 501);
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn a_history_with_deletions_is_loaded_as_it_was() {
     engine.load(at(7), kv(7, 0, 0), true).unwrap();
     engine.load(at(9), kv(9, 9, 1), false).unwrap();
     let version = |revision| {
-        let found = engine.get(b"k", revision).unwrap().unwrap();
+        let found = engine.get(b"k", revision, buffer()).unwrap().unwrap();
         found.map(|kv| (kv.create_revision, kv.version))
     };
     assert_eq!([4, 5, 6, 8, 9].map(version), [None, Some((3, 2)), None, None, Some((9, 1))]);

@@ -12,7 +12,7 @@ use engine::page::heap::HeapPages;
 use engine::page::map::{Checksum, PageError, PageMap, PageNumber};
 use engine::page::meta::choose_meta;
 
-use crate::common::{GENESIS, Replica};
+use crate::common::{GENESIS, Replica, buffer};
 
 /// A replica for many entries: checked by its test, not at each checkpoint.
 fn large() -> Replica {
@@ -50,7 +50,7 @@ fn fifty_thousand_keys_are_deleted_in_slices_while_others_read() {
             assert_eq!(engine.range(&counted).unwrap().unwrap().count, i64::from(KEYS));
         }
         for key in [b"key/00000000".as_slice(), b"key/00020000", b"key/00049999"] {
-            let kv = engine.get(key, 0).unwrap().unwrap().unwrap();
+            let kv = engine.get(key, 0, buffer()).unwrap().unwrap().unwrap();
             assert_eq!((kv.value, kv.version), (&value[..], 1));
         }
         let page = RangeRequest { limit: 3, ..all() };
@@ -208,7 +208,7 @@ fn a_lease_with_many_keys_ends_in_slices() {
     let revoke = Command::LeaseRevoke { id: 5, cause: RevokeCause::Expired };
     let outcome = replica.apply_with(&revoke, |engine| {
         assert_eq!(engine.revision(), revision);
-        assert!(engine.get(b"k000000", 0).unwrap().unwrap().is_some());
+        assert!(engine.get(b"k000000", 0, buffer()).unwrap().unwrap().is_some());
         assert!(engine.lease(5).unwrap().is_some());
     });
     assert!(KEYS * 3 / 512 <= replica.slices);
@@ -291,7 +291,7 @@ fn an_old_read_of_a_hot_key_is_cheap() {
     let mut most = 0;
     for revision in (2..CHANGES).step_by(37) {
         let pages = reads(&mut || {
-            let kv = engine.get(b"hot", revision).unwrap().unwrap().unwrap();
+            let kv = engine.get(b"hot", revision, buffer()).unwrap().unwrap().unwrap();
             assert_eq!((kv.value, kv.version), (&(revision - 2).to_le_bytes()[..], revision - 1));
         });
         most = most.max(pages);

@@ -17,6 +17,7 @@ mod import;
 mod load;
 mod long;
 mod model;
+mod packing;
 mod page_golden;
 mod page_store;
 mod paged_reads;

@@ -12,7 +12,9 @@ use engine::page::heap::HeapPages;
 
 use crate::common::naive::{Naive, NaiveEvent, as_kv};
 use crate::common::random::Pool;
-use crate::common::{Random, Replica, genesis_with_range_tombstones, with_layout};
+use crate::common::{
+    PACK, Random, Replica, buffer, genesis_with_range_tombstones, next_repack_step, with_layout,
+};
 
 type Store = Engine<HeapPages>;
 
@@ -119,7 +121,7 @@ fn check_reads(engine: &Store, naive: &Naive, pool: &Pool, random: &mut Random) 
         assert_eq!(range_in_slices(engine, &request, units), naive.range(&request));
         for key in &pool.keys {
             let want = naive.states[revision as usize].get(key).map(|kv| as_kv(key, kv));
-            assert_eq!(engine.get(key, revision).unwrap(), Ok(want));
+            assert_eq!(engine.get(key, revision, buffer()).unwrap(), Ok(want));
         }
         let counted = RangeRequest { count_only: true, ..request };
         assert_eq!(engine.range(&counted).unwrap(), naive.range(&counted));
@@ -184,6 +186,13 @@ fn run(seed: u64, commands: u64) -> Replica {
     );
     let mut replica = Replica::with_genesis(&genesis, *random.pick(&slices));
     for step in 0..commands {
+        // A third of the stores pack their values from the start, and a third from the middle.
+        if step == seed % 3 * commands / 2 {
+            replica.apply(&PACK);
+        }
+        if let Some(from) = next_repack_step(&replica.engine).filter(|_| random.chance(30)) {
+            replica.apply(&Command::RepackStep { from: &from });
+        }
         let command = pool.command(&mut random, &naive);
         let published = naive.revision;
         let events_before = naive.events.len();
@@ -194,7 +203,7 @@ fn run(seed: u64, commands: u64) -> Replica {
             let state = &naive.states[published as usize];
             for key in &pool.keys {
                 let want = state.get(key).map(|kv| as_kv(key, kv));
-                assert_eq!(engine.get(key, 0).unwrap(), Ok(want));
+                assert_eq!(engine.get(key, 0, buffer()).unwrap(), Ok(want));
             }
             let all = range_in_slices(engine, &EVERYTHING, 5).unwrap();
             assert_eq!((all.count, all.kvs.len()), (state.len() as i64, state.len()));

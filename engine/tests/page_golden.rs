@@ -98,7 +98,7 @@ fn the_golden_file_is_readable() {
         }
     });
     assert_eq!(entries.unwrap(), 12 + 4 + 1);
-    let [keys, long_keys, runs] = newest.trees;
+    let [keys, long_keys, runs, ..] = newest.trees;
     assert_eq!(keys.get(&store, b"prefixb\x03").unwrap().unwrap(), [3; 12]);
     assert_eq!((keys.weight, long_keys.height, runs.visit), (4, 2, true));
     let run = RunRef::decode(runs.get(&store, &[3]).unwrap().unwrap()).unwrap();

@@ -12,7 +12,7 @@ use engine::page::heap::HeapPages;
 use engine::page::holds::Hold;
 use engine::page::map::{Cause, PageError};
 
-use crate::common::{Random, Replica, genesis_with_range_tombstones, with_layout};
+use crate::common::{PACK, Random, Replica, genesis_with_range_tombstones, with_layout};
 
 type Store = Engine<HeapPages>;
 type Sliced<T> = Result<Result<Step<T>, Reject>, PageError>;
@@ -102,7 +102,9 @@ impl Busy {
         }
         let mut busy =
             Busy { replica, random: Random::new(seed), disk: Disk::default(), misses: 0 };
-        (0..2 * KEYS).for_each(|_| busy.write());
+        (0..KEYS).for_each(|_| busy.write());
+        busy.replica.apply(&PACK);
+        (0..KEYS).for_each(|_| busy.write());
         busy
     }
 
@@ -368,6 +370,23 @@ fn a_get_and_a_small_range_fetch_only_what_they_need() {
         let [pages, turns] = range_cost(engine, request);
         assert!(pages <= most[0] && turns <= most[1], "{pages} pages in {turns} turns");
     }
+}
+
+#[test]
+fn packed_values_are_read_ahead_of_a_list_and_not_at_all_for_a_hash() {
+    let mut replica = cold_store(0, 10_000);
+    replica.apply(&PACK);
+    write_all(&mut replica, 4_300);
+    let engine = &mut replica.engine;
+    let [_, turns] = range_cost(engine, RangeRequest { key: b"1500", range_end: b"", ..ALL });
+    assert!(turns <= 6, "one turn for each level of two trees, not {turns}");
+    drop_cache(engine);
+    let [pages, turns] = range_cost(engine, ALL);
+    assert!(pages < 3_600 && turns <= 12 + pages / PAGES_PER_TURN * 5 / 4, "{pages} in {turns}");
+    drop_cache(engine);
+    let mut read = engine.hash_start(0).unwrap();
+    let [pages, _] = cost(engine, |it, budget| it.hash_step(&mut read, budget));
+    assert!(pages < 200, "{pages} pages");
 }
 
 #[test]

@@ -12,14 +12,14 @@ const KEYS: u32 = 2_000;
 
 struct Fixture {
     store: Store<HeapPages>,
-    trees: [Tree; 3],
+    trees: [Tree; 5],
 }
 
 impl Fixture {
     /// A durable tree of about 500 pages.
     fn new() -> Fixture {
         let store = Store::create(HeapPages::new(), 1);
-        let mut fixture = Fixture { store, trees: [Tree::EMPTY; 3] };
+        let mut fixture = Fixture { store, trees: [Tree::EMPTY; 5] };
         fixture.write_all();
         fixture
     }

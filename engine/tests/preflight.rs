@@ -11,7 +11,7 @@ use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 use engine::page::meta::{Meta, choose_meta};
 
 use crate::common::watched::WatchedPages;
-use crate::common::{GENESIS, Random, Replica};
+use crate::common::{GENESIS, PACK, Random, Replica};
 
 const LEASE: i64 = 77;
 
@@ -20,6 +20,9 @@ fn store() -> (HeapPages, Meta) {
     let mut replica = Replica { verifies: false, ..Replica::new(512) };
     replica.apply(&Command::LeaseGrant { id: LEASE, ttl_s: 100 });
     for key in 0..900_u32 {
+        if key == 300 {
+            replica.apply(&PACK);
+        }
         let (name, lease) = (format!("{key:05}"), if key % 9 == 0 { LEASE } else { 0 });
         let value = vec![6; if key % 50 == 0 { 9_000 } else { 200 }];
         let put = PutRequest { key: name.as_bytes(), value: &value, lease, ..Default::default() };
@@ -66,6 +69,8 @@ fn commands(mark: CompactMark) -> Vec<Vec<u8>> {
         Command::DeleteRange(delete(b"00020", b"")),
         Command::LeaseRevoke { id: LEASE, cause: RevokeCause::Client },
         Command::Txn(txn),
+        Command::RepackStep { from: b"" },
+        Command::Put(PutRequest { key: b"00450", value: &[1; 5_000], ..Default::default() }),
         Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub },
     ];
     let encoded = commands.iter().map(|command| {

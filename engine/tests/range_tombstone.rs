@@ -14,7 +14,7 @@ use engine::watch::catch_up::{CatchUp, CatchUpState};
 use engine::watch::registry::Registry;
 use engine::watch::watcher::{Credit, PrevKv, WatcherSpec};
 
-use crate::common::{Replica, genesis_with_range_tombstones};
+use crate::common::{Replica, buffer, genesis_with_range_tombstones};
 
 const KEYS: u32 = 30_000;
 
@@ -66,9 +66,9 @@ fn a_large_deletion_takes_one_slice_and_compaction_frees_it_in_steps() {
     // A key that is put again starts at version 1.
     replica.apply(&put(&name(5_000), 0));
     let back = name(5_000);
-    let kv = replica.engine.get(&back, 0).unwrap().unwrap().unwrap();
+    let kv = replica.engine.get(&back, 0, buffer()).unwrap().unwrap().unwrap();
     assert_eq!((kv.version, kv.create_revision), (1, before + 2));
-    let kv = replica.engine.get(&back, before).unwrap().unwrap().unwrap();
+    let kv = replica.engine.get(&back, before, buffer()).unwrap().unwrap().unwrap();
     assert_eq!((kv.version, kv.create_revision), (1, 5_002));
 
     // A late watch receives every deletion, however the scan is sliced.
@@ -94,7 +94,7 @@ fn a_large_deletion_takes_one_slice_and_compaction_frees_it_in_steps() {
     // in bounded steps.
     let mut replica = replica.restarted(512);
     replica.compact(before + 1);
-    assert_eq!(replica.engine.get(&back, before + 1), Ok(Ok(None)));
+    assert_eq!(replica.engine.get(&back, before + 1, buffer()), Ok(Ok(None)));
     replica.engine.verify().unwrap();
     assert!(10 < replica.compact(before + 2));
     replica.engine.verify().unwrap();
@@ -212,7 +212,8 @@ fn a_lease_no_longer_holds_keys_under_a_range_tombstone() {
         let revoke = Command::LeaseRevoke { id: 7, cause: RevokeCause::Client };
         let outcome = replica.apply(&revoke);
         assert_eq!(outcome.response, Response::LeaseRevoke { revision: revision + 1 });
-        let is_live = |number| replica.engine.get(&name(number), 0).unwrap().unwrap().is_some();
+        let is_live =
+            |number| replica.engine.get(&name(number), 0, buffer()).unwrap().unwrap().is_some();
         assert_eq!([1, 2, 3].map(is_live), [false, true, true]);
         replica.engine.verify().unwrap();
     }
@@ -231,7 +232,7 @@ fn at_the_range_tombstone_limit_a_deletion_goes_leaf_by_leaf() {
         assert!(matches!(outcome.response, Response::DeleteRange(done) if done.deleted == 3));
     }
     replica.engine.verify().unwrap();
-    let first = replica.engine.get(b"b", 4).unwrap().unwrap().unwrap();
+    let first = replica.engine.get(b"b", 4, buffer()).unwrap().unwrap().unwrap();
     assert_eq!((first.create_revision, first.version), (3, 1));
     let revision = replica.engine.revision();
     replica.compact(revision);

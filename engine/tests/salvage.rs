@@ -17,7 +17,7 @@ use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use engine::page::meta::{Meta, choose_meta};
 use engine::salvage::{Gap, Losses, REGRANTED_TTL_S, Rebuild, RecordKind};
 
-use crate::common::Replica;
+use crate::common::{PACK, Replica, buffer};
 
 const LEASES: i64 = 200;
 const HASH: &str = "$2a$04$0123456789012345678901234567890123456789012345678901234";
@@ -34,6 +34,9 @@ fn filled() -> Replica {
         replica.apply(&Command::LeaseGrant { id, ttl_s: 60 });
     }
     for number in 0..400_i64 {
+        if number == 200 {
+            replica.apply(&PACK);
+        }
         // Long keys with a long common prefix make separators that need runs too.
         let padding = if (300..330).contains(&number) { 600 } else { 0 };
         let key = format!("k{}{number:04}", "3".repeat(padding));
@@ -106,7 +109,7 @@ fn everything_is_either_copied_unchanged_or_reported() {
         assert_eq!((engine.revision(), engine.applied_index()), position);
         let mut missing = 0;
         for kv in listed.kvs.iter() {
-            let Some(found) = engine.get(kv.key, 0).unwrap().unwrap() else {
+            let Some(found) = engine.get(kv.key, 0, buffer()).unwrap().unwrap() else {
                 assert!(losses.keys.iter().any(|gap| contains(gap, kv.key)));
                 missing += 1;
                 continue;

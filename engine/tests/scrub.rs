@@ -15,7 +15,7 @@ use engine::page::heap::HeapPages;
 use engine::page::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
 use engine::page::meta::{Meta, choose_meta};
 
-use crate::common::{Random, Replica, genesis_with_range_tombstones};
+use crate::common::{PACK, Random, Replica, genesis_with_range_tombstones};
 
 const LEASE: i64 = 77;
 const KEYS: u64 = 1_500;
@@ -60,6 +60,9 @@ fn store() -> (HeapPages, Meta) {
     replica.apply(&Command::LeaseGrant { id: LEASE, ttl_s: 100 });
     let mut random = Random::new(5);
     for round in 0..6_000 {
+        if round == 3_000 {
+            replica.apply(&PACK);
+        }
         let (key, value, lease) = put(&mut random);
         let put = PutRequest { key: &key, value: &value, lease, ..Default::default() };
         replica.apply(&Command::Put(put));

@@ -9,7 +9,7 @@ use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::{HistoryProgress, SinkState};
 use engine::mvcc::version::Position;
 
-use crate::common::{GENESIS, Replica};
+use crate::common::{GENESIS, Replica, buffer};
 
 fn put<'a>(key: &'a [u8], value: &'a [u8]) -> PutRequest<'a> {
     PutRequest { key, value, ..PutRequest::default() }
@@ -49,7 +49,7 @@ impl Replica {
     }
 
     fn kv(&self, key: &[u8]) -> Option<(Vec<u8>, i64, i64, i64, i64)> {
-        let kv = self.engine.get(key, 0).unwrap().unwrap()?;
+        let kv = self.engine.get(key, 0, buffer()).unwrap().unwrap()?;
         let numbers = (kv.create_revision, kv.mod_revision, kv.version, kv.lease);
         Some((kv.value.to_vec(), numbers.0, numbers.1, numbers.2, numbers.3))
     }
@@ -126,7 +126,7 @@ fn a_key_may_be_put_and_deleted_in_one_revision() {
         ..Default::default()
     });
     assert_eq!((replica.engine.revision(), replica.kv(b"k")), (3, None));
-    let old = replica.engine.get(b"k", 2).unwrap().unwrap().unwrap();
+    let old = replica.engine.get(b"k", 2, buffer()).unwrap().unwrap().unwrap();
     assert_eq!((old.value, old.version), (&b"old"[..], 1));
     // Both events have the state before the revision, not before the operation.
     let events: Vec<_> = replica.events.iter().collect();
@@ -156,7 +156,7 @@ fn a_key_may_be_deleted_and_put_in_one_revision() {
         ],
         ..Default::default()
     });
-    let new = replica.engine.get(b"k", 3).unwrap().unwrap().unwrap();
+    let new = replica.engine.get(b"k", 3, buffer()).unwrap().unwrap().unwrap();
     assert_eq!((new.value, new.create_revision, new.version), (&b"new"[..], 3, 1));
     // The second event creates the key: nothing was there before it.
     let events: Vec<_> = replica.events.iter().collect();

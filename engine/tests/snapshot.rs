@@ -327,7 +327,7 @@ fn an_invalid_checkpoint_is_refused() {
     assert_eq!(sink.set_target(&torn, GROUP, 0), Err(SinkError::Meta));
     // A valid meta page with the wrong page as a root.
     let mut meta = newest_meta(map).unwrap();
-    let [keys, history, _] = meta.trees;
+    let [keys, history, ..] = meta.trees;
     meta.trees[0].root = history.root;
     meta.trees[0].checksum = history.checksum;
     meta.trees[0].height = keys.height + 1;

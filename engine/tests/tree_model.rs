@@ -156,7 +156,7 @@ impl Pair {
 
     fn insert(&mut self) {
         let key = random_key(&mut self.random, self.shape);
-        let slot = self.random.below(TREES as u64) as usize;
+        let slot = self.random.below(3) as usize;
         let size = match self.random.below(10) {
             0 => 0,
             1 => VALUE_INLINE_BYTES_MAX,
@@ -197,7 +197,7 @@ impl Pair {
     }
 
     fn remove(&mut self) {
-        let slot = self.random.below(TREES as u64) as usize;
+        let slot = self.random.below(3) as usize;
         let mut key = random_key(&mut self.random, self.shape);
         if self.random.below(4) != 0
             && let Some((near, _)) = self.models[slot].range(key.clone()..).next()
@@ -215,7 +215,7 @@ impl Pair {
     }
 
     fn trim(&mut self) {
-        let slot = self.random.below(TREES as u64) as usize;
+        let slot = self.random.below(3) as usize;
         let key = random_key(&mut self.random, self.shape);
         let pages_max = 1 + self.random.below(40) as usize;
         let kept = self.models[slot].split_off(&key);
@@ -245,7 +245,7 @@ impl Pair {
     }
 
     fn check_reads(&mut self) {
-        let slot = self.random.below(TREES as u64) as usize;
+        let slot = self.random.below(3) as usize;
         let model = &self.models[slot];
         let start = random_key(&mut self.random, self.shape);
         let end = random_key(&mut self.random, self.shape);
@@ -502,7 +502,7 @@ fn appending_makes_the_tree_that_inserting_makes() {
         let ends = random.below(4_000) == 0;
         let trims = random.below(3_000) == 0;
         for (appends, replica) in replicas.iter_mut().enumerate() {
-            let Replica { store, trees: [_, history, _], .. } = replica;
+            let Replica { store, trees: [_, history, ..], .. } = replica;
             let key = main.to_be_bytes();
             if appends == 1 {
                 append::append(history, store, &key, &value, flags).unwrap();
@@ -525,7 +525,7 @@ fn appending_makes_the_tree_that_inserting_makes() {
         }
         if ends || main == 59_999 {
             let shapes = replicas.each_ref().map(|replica| {
-                let [_, history, _] = replica.trees;
+                let [_, history, ..] = replica.trees;
                 let Tree { height, visit, entries, weight, .. } = history;
                 (height, visit, entries, weight, replica.store.counters().pages)
             });

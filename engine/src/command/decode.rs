@@ -92,6 +92,7 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
             peer_urls: reader.texts("peer_urls")?,
         },
         KIND_IMPORT_BEGIN => Command::ImportBegin,
+        KIND_REPACK_STEP => Command::RepackStep { from: reader.bytes()? },
         KIND_STANDBY => Command::Standby { step: reader.bytes()? },
         KIND_IMPORT => Command::Import { batch: reader.bytes()? },
         KIND_CHECKPOINT => Command::Checkpoint,

@@ -78,9 +78,9 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
             initial_members.iter().for_each(|member| put_bootstrap_member(member, out));
         }
         Command::ImportBegin => {}
-        Command::Import { batch: bytes } | Command::Standby { step: bytes } => {
-            put_bytes(bytes, out)
-        }
+        Command::Import { batch: bytes }
+        | Command::Standby { step: bytes }
+        | Command::RepackStep { from: bytes } => put_bytes(bytes, out),
         Command::MembersReset(member) => put_bootstrap_member(member, out),
         Command::ClusterUpgrade(version) => out.extend_from_slice(&version.number().to_le_bytes()),
         Command::LeaseTick { elapsed_ms } => out.extend_from_slice(&elapsed_ms.to_le_bytes()),
@@ -216,6 +216,7 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::KeyspaceDrop { .. } => KIND_KEYSPACE_DROP,
         Command::KeyspaceConfigure(_) => KIND_KEYSPACE_CONFIGURE,
         Command::RootReset(_) => KIND_ROOT_RESET,
+        Command::RepackStep { .. } => KIND_REPACK_STEP,
         Command::Auth(_) => KIND_AUTH,
         Command::AsUser { .. } => KIND_AS_USER,
     }

@@ -60,6 +60,9 @@ pub(super) const KIND_KEYSPACE_UPDATE: u8 = 33;
 pub(super) const KIND_KEYSPACE_CONFIGURE: u8 = 34;
 pub(super) const KIND_ROOT_RESET: u8 = 35;
 
+// Cluster version 8.
+pub(super) const KIND_REPACK_STEP: u8 = 36;
+
 pub(super) const OP_RANGE: u8 = 1;
 pub(super) const OP_PUT: u8 = 2;
 pub(super) const OP_DELETE_RANGE: u8 = 3;

@@ -71,6 +71,7 @@ pub(crate) fn properties<'c>(command: &'c Command<'c>) -> Properties<'c> {
         Command::Genesis { .. }
         | Command::ImportBegin
         | Command::CompactStep { .. }
+        | Command::RepackStep { .. }
         | Command::MembersBootstrap { .. }
         | Command::MemberPublish { .. }
         | Command::MemberAdd { .. }

@@ -21,6 +21,7 @@ use super::{Applied, ApplyError, Engine, EventsState, Outcome};
 use crate::command;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::compaction::StepInProgress;
+use crate::mvcc::repack::RepackStep;
 use crate::mvcc::write::check::WriteError;
 use crate::mvcc::write::look_ahead::LookAhead;
 use crate::mvcc::write::prefetch;
@@ -53,6 +54,8 @@ enum Stage {
     Revoke { executor: OpExecutor },
     /// Cleaning up after a compaction step.
     Compact(StepInProgress),
+    /// Moving values into the values tree.
+    Repack(RepackStep),
 }
 
 /// Splits a command into its caller, if it names one, and the command proper.

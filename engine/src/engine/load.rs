@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use api::KeyValue;
 
-use super::{Engine, Genesis};
+use super::Engine;
 use crate::auth::Auth;
 use crate::lease::{self, Lease};
 use crate::mvcc::system::{self, GroupState};
@@ -52,11 +52,12 @@ impl<M: PageMap> Engine<M> {
         self.revision = self.revision.max(revision);
     }
 
-    /// Gives an empty store the genesis of the one that it is rebuilt from.
-    pub(crate) fn load_genesis(&mut self, genesis: Option<Genesis>) {
+    /// Gives an empty store the format of the one that it is rebuilt from.
+    pub(crate) fn load_format(&mut self, state: &GroupState) {
         assert!(self.applied_index == 0);
-        genesis.iter().for_each(|genesis| self.trees.configure(genesis));
-        self.genesis = genesis;
+        state.genesis.iter().for_each(|genesis| self.trees.configure(genesis));
+        self.genesis = state.genesis;
+        self.upgrade(state.cluster_version);
     }
 
     /// After a checkpoint's keys were loaded: adds its system `records` and takes over its state, so
@@ -76,7 +77,7 @@ impl<M: PageMap> Engine<M> {
         self.load_revision(state.revision);
         self.trees.compact_revision = state.compact_revision;
         (self.applied_index, self.applied_term) = (applied_index, state.applied_term);
-        (self.cluster_version, self.lease_clock_ms) = (state.cluster_version, state.lease_clock_ms);
+        self.lease_clock_ms = state.lease_clock_ms;
         self.load_import()?;
         self.load_standby()?;
         Ok(())

@@ -49,6 +49,9 @@ impl<M: PageMap> Engine<M> {
             compaction::preflight(&self.trees, self.trees.compact_mark, true, budget)?;
             return Ok(true);
         }
+        if let Command::RepackStep { from } = command {
+            return self.preflight_repack(from).map(|()| true);
+        }
         if let Command::Import { batch } = command {
             return self.check_import(batch).map(|()| true);
         }
@@ -86,6 +89,7 @@ impl<M: PageMap> Engine<M> {
             _ if self.is_next_compact_step(command) => {
                 compaction::preflight(&self.trees, self.trees.compact_mark, false, budget)?;
             }
+            Command::RepackStep { from } => self.preflight_repack(from)?,
             // What an auth change edits depends on the entries before it.
             Command::Auth(_) | Command::RootReset(_) => {}
             _ => self.check_command(command, Outputs { previous: false, event: false })?,
@@ -129,6 +133,11 @@ impl<M: PageMap> Engine<M> {
             Command::CompactStep { .. } => {
                 if self.is_next_compact_step(command) {
                     compaction::plan(trees, self.trees.compact_mark)?;
+                }
+            }
+            Command::RepackStep { from } => {
+                if self.needs_repack() {
+                    self.plan_repack(from)?;
                 }
             }
             Command::ImportBegin => self.check_import(&[])?,

@@ -52,7 +52,7 @@ fn request_all(map: &impl PageMap, meta: &Meta) -> Result<(), PageError> {
     for tree in meta.roots().filter(|tree| 0 < tree.height) {
         read(tree.root, tree.checksum);
     }
-    let [_, _, system] = meta.trees;
+    let [_, _, system, ..] = meta.trees;
     if 0 < system.height {
         request_records(system.root, system.checksum, [None, None], &mut read);
     }

@@ -41,19 +41,20 @@ use crate::page::map::{PageError, PageMap};
 use crate::page::meta::Meta;
 
 impl<M: PageMap> Engine<M> {
-    /// Reads one key at `revision` (0 or less means the newest) without copying it. This is the hot
-    /// read path.
+    /// Reads one key at `revision` (0 or less means the newest) in one call. Only a packed value may be
+    /// copied, into `buffer`.
     pub fn get<'s>(
         &'s self,
         key: &'s [u8],
         revision: i64,
+        buffer: &'s mut Vec<u8>,
     ) -> Result<Result<Option<KeyValue<'s>>, Reject>, PageError> {
         let at = match resolve_revision(revision, self.revision, self.compact_revision()) {
             Ok(at) => at,
             Err(reject) => return Ok(Err(reject)),
         };
         Ok(Ok(match self.trees.get_at(key, at)? {
-            Some(version) => Some(self.trees.key_value(key, &version)?),
+            Some(version) => Some(self.trees.key_value(key, &version, buffer)?),
             None => None,
         }))
     }

@@ -142,7 +142,9 @@ impl<M: PageMap> Engine<M> {
         while on_entry {
             let version = Version::decode(cursor.value());
             let key = cursor.key()?;
-            let live = (!version.is_tombstone()).then(|| self.trees.key_value(key, &version));
+            let buffer = &mut Vec::new();
+            let live =
+                (!version.is_tombstone()).then(|| self.trees.key_value(key, &version, buffer));
             if !sink(key, live.transpose()?) {
                 return Ok(false);
             }

@@ -29,7 +29,7 @@ const DENSE_AND_SPARSE: [VersionLayout; 2] =
 fn empty(version_layout: VersionLayout) -> Trees<CountingPages> {
     let map = CountingPages { pages: HeapPages::new(), reads: Cell::new(0) };
     let store = Store::create(map, 1).without_verified_copies();
-    Trees { version_layout, ..Trees::new(store, [Tree::EMPTY; 3], 0) }
+    Trees { version_layout, ..Trees::new(store, [Tree::EMPTY; 5], 0) }
 }
 
 fn put(trees: &mut Trees<CountingPages>, main: i64) {
@@ -61,7 +61,7 @@ fn read_at(trees: &Trees<CountingPages>, revision: i64) -> u64 {
         let version = trees.version_at(newest, revision).unwrap().unwrap();
         let content = version.content.unwrap();
         assert_eq!((version.at.main, content.version), (revision, revision));
-        assert_eq!(trees.value(content.value).unwrap(), revision.to_le_bytes());
+        assert_eq!(trees.value(content.value, &mut Vec::new()).unwrap(), revision.to_le_bytes());
     })
 }
 

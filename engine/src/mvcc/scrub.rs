@@ -14,7 +14,7 @@
 //! Source: `docs/design/repair.md`.
 
 use super::trees::Trees;
-use super::verify::{HISTORY, KEYS, SYSTEM, owned_run};
+use super::verify::{GARBAGE, HISTORY, KEYS, SYSTEM, VALUES, owned_run};
 use super::version::Position;
 use crate::page::fetches::Fetch;
 use crate::page::map::{PageError, PageMap, PageNumber};
@@ -54,6 +54,9 @@ enum Phase {
     /// keys.
     History(i64),
     System,
+    /// The values tree below this address. Later values are in pages that are new.
+    Values(u64),
+    Garbage,
     /// The oldest range tombstone at or after this revision.
     RangeTombstone(i64),
     Freelist(FreelistWalk),
@@ -92,7 +95,7 @@ impl Scrub {
         if let Some((tree, kind, next_phase)) = self.tree(trees, revision) {
             let owned_run = |key: &[u8], value: &[u8]| owned_run(kind, key, value);
             let is_done = walk(&tree, &trees.store, &owned_run, &mut self.from, &mut self.copies);
-            if is_done || self.is_past_history_end() {
+            if is_done || self.is_past_end() {
                 self.phase = next_phase;
                 self.from.clear();
             }
@@ -107,10 +110,13 @@ impl Scrub {
         }
     }
 
-    /// Whether the scrub is past all events that may own unverified runs.
-    fn is_past_history_end(&self) -> bool {
-        let Phase::History(end) = self.phase else { return false };
-        Position::last_of(end).to_key().as_slice() < self.from.as_slice()
+    /// Whether the scrub is past all that may be unverified in a tree that grows at its end.
+    fn is_past_end(&self) -> bool {
+        match self.phase {
+            Phase::History(end) => Position::last_of(end).to_key()[..] < self.from[..],
+            Phase::Values(end) => end.to_be_bytes()[..] < self.from[..],
+            _ => false,
+        }
     }
 
     /// The tree to scrub, its kind (which decides how its values own runs) and the next phase.
@@ -124,7 +130,9 @@ impl Scrub {
             // An entry of the next revision may be half applied.
             Phase::Keys => (trees.keys, KEYS, Phase::History(revision + 1)),
             Phase::History(_) => (trees.history, HISTORY, Phase::System),
-            Phase::System => (trees.system, SYSTEM, Phase::RangeTombstone(0)),
+            Phase::System => (trees.system, SYSTEM, Phase::Values(trees.packing.next_address)),
+            Phase::Values(_) => (trees.values, VALUES, Phase::Garbage),
+            Phase::Garbage => (trees.garbage, GARBAGE, Phase::RangeTombstone(0)),
             Phase::RangeTombstone(revision) => {
                 let mut tombstones = trees.range_tombstones.iter();
                 let Some(tombstone) = tombstones.find(|it| revision <= it.revision) else {

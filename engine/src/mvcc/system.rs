@@ -10,6 +10,7 @@
 
 use api::{AlarmType, ClusterVersion, VersionLayout};
 
+use super::values::Packing;
 use super::version::Position;
 use crate::history_ids::HistoryIds;
 use crate::page::map::{PageError, PageMap};
@@ -101,6 +102,7 @@ pub(crate) struct GroupState {
     /// The lease clock; 0 in cluster version 1.
     pub(crate) lease_clock_ms: u64,
     pub(crate) history_ids: HistoryIds,
+    pub(crate) packing: Packing,
 }
 
 impl GroupState {
@@ -116,6 +118,7 @@ impl GroupState {
             cluster_version: ClusterVersion::V1,
             lease_clock_ms: 0,
             history_ids: HistoryIds::default(),
+            packing: Packing::default(),
         }
     }
 
@@ -164,6 +167,9 @@ impl GroupState {
         if ClusterVersion::V5 <= self.cluster_version {
             self.history_ids.encode(&mut out);
         }
+        if ClusterVersion::V8 <= self.cluster_version {
+            self.packing.encode(&mut out);
+        }
         out
     }
 
@@ -210,6 +216,7 @@ impl GroupState {
             cluster_version,
             lease_clock_ms: 0,
             history_ids: HistoryIds::default(),
+            packing: Packing::default(),
         };
         if RANGE_TOMBSTONES <= features {
             let [count] = take(&mut rest)?;
@@ -222,6 +229,9 @@ impl GroupState {
         }
         if ClusterVersion::V5 <= cluster_version {
             state.history_ids = HistoryIds::decode(&mut rest)?;
+        }
+        if ClusterVersion::V8 <= cluster_version {
+            state.packing = Packing::decode(take(&mut rest)?)?;
         }
         let is_valid = rest.is_empty()
             && 1 <= state.revision
@@ -296,7 +306,15 @@ mod tests {
         let spans = vec![Span { id: 8, after_revision: 3 }; SPANS_MAX];
         let largest = GroupState {
             revision: 99,
-            cluster_version: ClusterVersion::V5,
+            cluster_version: ClusterVersion::NEWEST,
+            packing: Packing {
+                next_address: 9,
+                live_bytes: 5,
+                unswept_bytes: 2,
+                sweep_from: Some(0),
+                is_sweep_thorough: false,
+                needs_repack: true,
+            },
             range_tombstones: (1..=RANGE_TOMBSTONES_MAX as i64).collect(),
             history_ids: HistoryIds { identity: 7, term: 4, spans },
             ..upgraded.clone()

@@ -1,4 +1,4 @@
-//! The three B+trees of one store, with the basic operations on them: reading one key and writing
+//! The B+trees of one store, with the basic operations on them: reading one key and writing
 //! one new version.
 //!
 //! - `keys` holds the newest version of each key. A large deletion may cut its range out of `keys`,
@@ -6,6 +6,7 @@
 //! - `history` holds one event per change. The event includes an *undo record*: the version that
 //!   the change replaced.
 //! - `system` holds metadata such as leases.
+//! - `values` and `garbage` hold the packed values; see `values.rs`.
 //!
 //! Invariants:
 //! - Every key that has an event in `history` has an entry in `keys` or in a range tombstone.
@@ -18,9 +19,10 @@
 //! Source: `docs/format/versions.md`.
 
 use crate::tree::prefetch::locate_by_hint;
-use api::{KeyValue, MemoryBudget, VersionLayout};
+use api::{ClusterVersion, KeyValue, MemoryBudget, VersionLayout};
 
-use super::system::Genesis;
+use super::system::{Genesis, GroupState};
+use super::values::Packing;
 use super::version::{Content, KeyRef, Position, Record, ValueRef, Version};
 use super::write::check::Checks;
 use super::write::prefetch::{HintCache, HintQueue};
@@ -28,6 +30,7 @@ use super::write::range_tombstone::RangeTombstone;
 use crate::lease;
 use crate::limits::{KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
 use crate::page::cells::CellList;
+use crate::page::limits::TREES;
 use crate::page::map::{PageError, PageMap};
 use crate::page::store::Store;
 use crate::tree::{Edge, EntryFlags, Location, PathHint, Tree};
@@ -44,13 +47,20 @@ pub(crate) struct Trees<M> {
     pub(super) edge: Edge,
     /// Leases, attachments, alarms, members.
     pub(crate) system: Tree,
+    /// The bytes of packed values, by address.
+    pub(crate) values: Tree,
+    /// The addresses in `values` that no version refers to.
+    pub(crate) garbage: Tree,
+    pub(crate) packing: Packing,
+    /// Whether new values are packed.
+    pub(crate) is_packing: bool,
     /// The range tombstones, oldest first.
     pub(crate) range_tombstones: Vec<RangeTombstone>,
     /// Events before this main revision may be gone, so no read begins below it.
     pub(crate) compact_revision: i64,
     /// The position up to which compaction has removed old versions.
     pub(crate) compact_mark: Position,
-    /// Longest value kept inline, from the group's first entry.
+    /// Longest new value that is kept inline.
     pub(crate) value_inline_bytes_max: usize,
     /// The version layout, from the group's first entry.
     pub(crate) version_layout: VersionLayout,
@@ -123,14 +133,18 @@ impl ChangeSink for NullSink {
 }
 
 impl<M: PageMap> Trees<M> {
-    pub(crate) fn new(store: Store<M>, trees: [Tree; 3], compact_revision: i64) -> Trees<M> {
-        let [keys, history, system] = trees;
+    pub(crate) fn new(store: Store<M>, trees: [Tree; TREES], compact_revision: i64) -> Trees<M> {
+        let [keys, history, system, values, garbage] = trees;
         Trees {
             store,
             keys,
             history,
             edge: Edge::default(),
             system,
+            values,
+            garbage,
+            packing: Packing::default(),
+            is_packing: false,
             range_tombstones: Vec::new(),
             compact_revision,
             compact_mark: Position::default(),
@@ -153,10 +167,20 @@ impl<M: PageMap> Trees<M> {
         self.version_layout = genesis.version_layout;
     }
 
+    /// Adopts the format and the progress of compaction that a checkpoint records.
+    pub(crate) fn adopt_state(&mut self, state: &GroupState) {
+        (self.compact_revision, self.compact_mark) = (state.compact_revision, state.compact_mark);
+        (self.packing, self.is_packing) = (state.packing, false);
+        state.genesis.inspect(|genesis| self.configure(genesis));
+        if ClusterVersion::V8 <= state.cluster_version {
+            self.enable_packing();
+        }
+    }
+
     /// All trees, in the order of the meta page.
     pub(crate) fn roots(&self) -> Vec<Tree> {
         let range_tombstones = self.range_tombstones.iter().map(|tombstone| tombstone.keys);
-        [self.keys, self.settled_history(), self.system]
+        [self.keys, self.settled_history(), self.system, self.values, self.garbage]
             .into_iter()
             .chain(range_tombstones)
             .collect()
@@ -175,8 +199,8 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// Replaces the trees with those of a checkpoint.
-    pub(crate) fn restore(&mut self, trees: [Tree; 3], range_tombstones: Vec<RangeTombstone>) {
-        [self.keys, self.history, self.system] = trees;
+    pub(crate) fn restore(&mut self, trees: [Tree; TREES], range_tombstones: Vec<RangeTombstone>) {
+        [self.keys, self.history, self.system, self.values, self.garbage] = trees;
         self.edge = Edge::default();
         self.checks = Checks::default();
         self.range_tombstones = range_tombstones;
@@ -188,6 +212,7 @@ impl<M: PageMap> Trees<M> {
             self.range_tombstones.iter_mut().map(|tombstone| &mut tombstone.keys);
         let trees = [&mut self.keys, &mut self.history, &mut self.system]
             .into_iter()
+            .chain([&mut self.values, &mut self.garbage])
             .chain(range_tombstones);
         for (tree, root) in trees.zip(roots) {
             assert!(tree.root == root.root);
@@ -266,14 +291,6 @@ impl<M: PageMap> Trees<M> {
         Ok(Record::decode(bytes.expect("an event of an intact revision is in history")))
     }
 
-    /// The bytes of a value.
-    pub(crate) fn value<'s>(&'s self, value: ValueRef<'s>) -> Result<&'s [u8], PageError> {
-        match value {
-            ValueRef::Inline(bytes) => Ok(bytes),
-            ValueRef::Run(run) => self.store.read_run(&run),
-        }
-    }
-
     /// The bytes of an event's key.
     pub(crate) fn event_key<'s>(&'s self, key: KeyRef<'s>) -> Result<&'s [u8], PageError> {
         match key {
@@ -282,16 +299,17 @@ impl<M: PageMap> Trees<M> {
         }
     }
 
-    /// A live version as clients see it.
+    /// A live version as clients see it. `buffer` is as for [`Trees::value`].
     pub(crate) fn key_value<'s>(
         &'s self,
         key: &'s [u8],
         version: &Version<'s>,
+        buffer: &'s mut Vec<u8>,
     ) -> Result<KeyValue<'s>, PageError> {
         let content = version.content.expect("a returned version is live");
         Ok(KeyValue {
             key,
-            value: self.value(content.value)?,
+            value: self.value(content.value, buffer)?,
             create_revision: content.create,
             mod_revision: version.at.main,
             version: content.version,
@@ -327,6 +345,7 @@ impl<M: PageMap> Trees<M> {
         if !edge.is_open() {
             history.preflight_append(store)?;
         }
+        self.values.preflight_append(store)?;
         if lease != 0 {
             lease::preflight(store, system, lease, key)?;
         }
@@ -346,8 +365,8 @@ impl<M: PageMap> Trees<M> {
     ) -> Result<u32, PageError> {
         let mut units = self.preflight_chain(version)?;
         let Some(content) = version.content else { return Ok(units) };
-        let value = self.value(content.value)?;
-        units += (value.len() / WORK_UNIT_SIZE_BYTES) as u32;
+        self.preflight_value(content.value)?;
+        units += (content.value.size_bytes() / WORK_UNIT_SIZE_BYTES) as u32;
         if content.lease != 0 {
             lease::preflight(&self.store, &self.system, content.lease, key)?;
             units += 1;
@@ -402,14 +421,14 @@ impl<M: PageMap> Trees<M> {
         assert!(replaced.is_none_or(|version| version.at < at));
         let before = replaced.filter(|version| !version.is_tombstone());
         let kept_value;
-        let (content, new_value) = match change {
+        let (mut content, new_value) = match change {
             Change::Delete if before.is_none() => return Ok(false),
             Change::Delete | Change::LoadedDeletion => (None, None),
             Change::Put { value, lease } => {
                 let old = before.and_then(|version| version.content.as_ref());
-                // A kept value is copied, because an overflow run has a single owner.
+                // A kept value is copied, because a long value has a single owner.
                 kept_value = match (value, old) {
-                    (None, Some(old)) => self.value(old.value)?.to_vec(),
+                    (None, Some(old)) => self.value(old.value, &mut Vec::new())?.to_vec(),
                     _ => Vec::new(),
                 };
                 let new_value = value.unwrap_or(&kept_value);
@@ -431,10 +450,13 @@ impl<M: PageMap> Trees<M> {
         self.notify_sink(at, key, content.as_ref(), replaced, sink)?;
 
         let chain = self.chain_after(replaced)?;
-        let content = content.map(|content| Content {
-            value: self.store_value(new_value.expect("a put has a value")),
-            ..content
-        });
+        let mut is_full_event = self.version_layout == VersionLayout::FullEvents;
+        if let (Some(content), Some(value)) = (&mut content, new_value)
+            && self.value_inline_bytes_max < value.len()
+        {
+            content.value = self.store_long_value(value)?;
+            is_full_event &= !self.is_packing;
+        }
         Version { at, chain, content }.encode(version_bytes);
         let flags = EntryFlags { has_weight: content.is_some(), visit: false };
         self.keys.insert_at(&mut self.store, location, key, version_bytes, flags)?;
@@ -443,7 +465,7 @@ impl<M: PageMap> Trees<M> {
             depth: chain.depth,
             jump: self.jump_of_event(&chain),
             is_deletion: content.is_none(),
-            content: content.filter(|_| self.version_layout == VersionLayout::FullEvents),
+            content: content.filter(|_| is_full_event),
             undo: None,
         };
         record.encode_before(undo, event);
@@ -472,20 +494,24 @@ impl<M: PageMap> Trees<M> {
     ) -> Result<(), PageError> {
         let before = replaced.filter(|version| !version.is_tombstone());
         if let Some(version) = before.filter(|_| sink.wants_previous()) {
-            sink.on_previous(self.key_value(key, version)?);
+            sink.on_previous(self.key_value(key, version, &mut Vec::new())?);
         }
         if !sink.wants_event() {
             return Ok(());
         }
         let earlier = self.before_event(content, replaced.copied(), at.main)?;
+        let mut buffer = Vec::new();
         let prev_kv = match &earlier {
-            Some(version) => Some(self.key_value(key, version)?),
+            Some(version) => Some(self.key_value(key, version, &mut buffer)?),
             None => None,
         };
         let kv = match content {
             Some(content) => KeyValue {
                 key,
-                value: self.value(content.value)?,
+                value: match content.value {
+                    ValueRef::Inline(value) => value,
+                    _ => panic!("the new value is not stored yet"),
+                },
                 create_revision: content.create,
                 mod_revision: at.main,
                 version: content.version,
@@ -495,14 +521,6 @@ impl<M: PageMap> Trees<M> {
         };
         sink.on_event(kv, prev_kv, content.is_none());
         Ok(())
-    }
-
-    fn store_value<'v>(&mut self, value: &'v [u8]) -> ValueRef<'v> {
-        if value.len() <= self.value_inline_bytes_max {
-            ValueRef::Inline(value)
-        } else {
-            ValueRef::Run(self.store.write_run(value))
-        }
     }
 
     /// The reference by which a history record names a key. The key must be in the keys tree.

@@ -17,7 +17,7 @@ fn put(trees: &mut Trees<HeapPages>, key: &[u8], main: i64) {
 #[test]
 fn no_range_tombstone_is_cut_from_a_tree_at_the_height_limit() {
     let store = Store::create(HeapPages::new(), 1);
-    let mut trees = Trees::new(store, [Tree::EMPTY; 3], 0);
+    let mut trees = Trees::new(store, [Tree::EMPTY; 5], 0);
     (1..=20).for_each(|main| put(&mut trees, &[main as u8], main));
     let delete = DeleteRangeRequest { key: &[1], range_end: &[9], prev_kv: false };
     assert!(trees.uses_range_tombstone(&delete, 8).unwrap());

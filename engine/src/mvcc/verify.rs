@@ -4,6 +4,8 @@
 //! events in the *history tree*. The check verifies that:
 //! - every page is reached exactly once from the tree roots;
 //! - each overflow run is owned by exactly one tree entry;
+//! - each byte of the values tree belongs to exactly one version or is listed as garbage, and each
+//!   stored CRC matches its value;
 //! - the history tree refers only to overflow runs that have an owner;
 //! - the stored key versions agree with the history tree, with each lease's list of keys, and with
 //!   the flags of the tree entries.
@@ -12,6 +14,7 @@ use std::collections::BTreeMap;
 
 use api::VersionLayout;
 
+use super::compaction::sweep::garbage_span;
 use super::members;
 use super::trees::Trees;
 use super::version::{
@@ -21,6 +24,7 @@ use crate::lease;
 use crate::page::check::Malformed;
 use crate::page::layout::RunRef;
 use crate::page::map::{PageError, PageMap};
+use crate::tree::extents::{self, address_of};
 use crate::tree::{Tree, verify};
 
 /// Runs by their first page.
@@ -31,6 +35,8 @@ type Runs = BTreeMap<u64, RunRef>;
 pub(crate) const KEYS: usize = 0;
 pub(crate) const HISTORY: usize = 1;
 pub(crate) const SYSTEM: usize = 2;
+pub(crate) const VALUES: usize = 3;
+pub(crate) const GARBAGE: usize = 4;
 
 /// Panics if an invariant is violated.
 pub(crate) fn verify<M: PageMap>(trees: &Trees<M>) -> Result<(), PageError> {
@@ -58,12 +64,13 @@ pub(crate) fn verify<M: PageMap>(trees: &Trees<M>) -> Result<(), PageError> {
     }
     verify_keys(trees, &trees.keys, None, &mut long_keys, &mut newest)?;
     verify_attachments(trees)?;
+    verify_values(trees)?;
     verify_history(trees, &owned, &long_keys, &newest)
 }
 
 /// Whether the tree at this root index is the keys tree or a range tombstone.
 fn holds_versions(tree: usize) -> bool {
-    tree != HISTORY && tree != SYSTEM
+    tree == KEYS || GARBAGE < tree
 }
 
 /// The overflow run that an entry's value owns. A prefix of the key is enough.
@@ -71,6 +78,7 @@ pub(crate) fn owned_run(tree: usize, key: &[u8], value: &[u8]) -> Option<RunRef>
     match tree {
         HISTORY => Record::decode(value).undo.and_then(|version| version.run()),
         SYSTEM => members::owned_run(key, value),
+        VALUES | GARBAGE => None,
         _ => Version::decode(value).run(),
     }
 }
@@ -87,6 +95,8 @@ pub(crate) fn check_owned_run(
     let is_valid = match tree {
         HISTORY => check_record(value),
         SYSTEM => members::check_owned_run(key, value),
+        VALUES => key.len() == size_of::<u64>(),
+        GARBAGE => key.len() == size_of::<u64>() && value.len() == key.len() && value < key,
         _ => check_version(value),
     };
     if is_valid { Ok(owned_run(tree, key, value)) } else { Err(Malformed) }
@@ -131,6 +141,44 @@ fn verify_keys<M: PageMap>(
         }
         on_entry = cursor.next()?;
     }
+    Ok(())
+}
+
+/// Checks that no byte of a packed value is missing, leaked or shared, and the CRCs of all values.
+fn verify_values<M: PageMap>(trees: &Trees<M>) -> Result<(), PageError> {
+    let (mut stored, mut owned, mut live_bytes) = (Vec::new(), Vec::new(), 0);
+    for (index, tree) in trees.roots().iter().enumerate().filter(|(index, _)| *index != SYSTEM) {
+        let mut cursor = tree.cursor(&trees.store);
+        let mut on_entry = cursor.seek_first()?;
+        while on_entry {
+            let (entry, mut version) = (cursor.value(), None);
+            match index {
+                VALUES => {
+                    let start = address_of(cursor.key()?);
+                    stored.push(start..start + entry.len() as u64);
+                }
+                GARBAGE => owned.push(garbage_span(cursor.key()?, entry)),
+                HISTORY => version = Record::decode(entry).undo,
+                _ => version = Some(Version::decode(entry)),
+            }
+            if let Some(Content { value, .. }) = version.and_then(|version| version.content)
+                && let Some(crc) = value.crc()
+            {
+                let found = crc32c::crc32c(trees.value(value, &mut Vec::new())?);
+                assert!(found == crc, "a value differs from its CRC");
+                if let ValueRef::Packed(packed) = value {
+                    owned.push(packed.span());
+                    live_bytes += u64::from(packed.size_bytes);
+                }
+            }
+            on_entry = cursor.next()?;
+        }
+    }
+    extents::join(&mut stored);
+    extents::join(&mut owned);
+    assert!(stored == owned, "the values tree has other bytes than the values and the garbage");
+    assert!(stored.last().is_none_or(|last| last.end <= trees.packing.next_address));
+    assert!(live_bytes == trees.packing.live_bytes);
     Ok(())
 }
 
@@ -190,10 +238,11 @@ fn verify_history<M: PageMap>(
         }
         assert!(record.undo.is_none_or(|undo| undo.at < at));
         let key = trees.event_key(record.key)?;
-        assert!(
-            record.is_deletion
-                || record.content.is_some() == (trees.version_layout == VersionLayout::FullEvents)
-        );
+        assert!(match trees.version_layout {
+            VersionLayout::FullEvents =>
+                record.content.is_some() || record.is_deletion || trees.is_packing,
+            _ => record.content.is_none(),
+        });
         if !record.is_deletion && trees.compact_revision <= at.main {
             let content = trees.content_of(key, at)?;
             assert!(record.content.is_none_or(|repeated| repeated == content));

@@ -7,10 +7,15 @@
 //! Invariants:
 //! - A value is stored in the keys entry, and moves to an undo record when the key next changes.
 //! - A long key or value is stored outside the tree, in consecutive pages called an *overflow run*.
-//! - A value's overflow run is owned by its keys entry or undo record, never by an event.
+//!   A value may be packed into the values tree instead.
+//! - Such a value is owned by its keys entry or undo record, never by an event.
 //! - The largest possible history record fits in a leaf.
 //!
 //! Source: `docs/format/versions.md`.
+
+mod value_ref;
+
+pub use value_ref::{PackedRef, ValueRef};
 
 use crate::limits::{
     FULL_EVENT_VALUE_INLINE_BYTES_MAX, KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX,
@@ -99,15 +104,6 @@ impl Chain {
     }
 }
 
-/// A value's bytes, or a reference to them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ValueRef<'a> {
-    /// Stored inline.
-    Inline(&'a [u8]),
-    /// In an overflow run.
-    Run(RunRef),
-}
-
 /// What a put wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Content<'a> {
@@ -160,7 +156,7 @@ pub struct Record<'a> {
 }
 
 const TOMBSTONE: u8 = 1;
-const VALUE_RUN: u8 = 2;
+const VALUE_REF: u8 = 2;
 const LEASED: u8 = 4;
 const JUMP: u8 = 8;
 const NEXT_JUMP: u8 = 16;
@@ -190,7 +186,7 @@ impl<'a> Version<'a> {
             put_content(content, out);
             match content.value {
                 ValueRef::Inline(value) => out.extend_from_slice(value),
-                ValueRef::Run(run) => out.extend_from_slice(&run.encode()),
+                reference => reference.encode(out),
             }
         }
         assert!(out.len() <= VERSION_SIZE_BYTES_MAX);
@@ -206,9 +202,9 @@ impl<'a> Version<'a> {
         let next_jump = (flags & NEXT_JUMP != 0).then(|| fields.link());
         let content = (flags & TOMBSTONE == 0).then(|| {
             let (create, version, lease) = fields.content(flags);
-            let value = match flags & VALUE_RUN {
+            let value = match flags & VALUE_REF {
                 0 => ValueRef::Inline(fields.rest()),
-                _ => ValueRef::Run(fields.run()),
+                _ => ValueRef::decode(fields.rest()).expect("a stored reference is valid"),
             };
             Content { create, version, lease, value }
         });
@@ -230,9 +226,9 @@ impl<'a> Version<'a> {
 
     /// The overflow run of the value, owned by the entry that stores this version.
     pub fn run(&self) -> Option<RunRef> {
-        match self.content {
-            Some(Content { value: ValueRef::Run(run), .. }) => Some(run),
-            _ => None,
+        match self.content?.value {
+            ValueRef::Run(run) | ValueRef::RunWithCrc(run, _) => Some(run),
+            ValueRef::Inline(_) | ValueRef::Packed(_) => None,
         }
     }
 }
@@ -270,6 +266,7 @@ impl<'a> Record<'a> {
             match content.value {
                 ValueRef::Inline(value) => put_short(value, FULL_EVENT_VALUE_INLINE_BYTES_MAX, out),
                 ValueRef::Run(run) => out.extend_from_slice(&run.encode()),
+                _ => panic!("from cluster version 8 on, the event of a long value is bare"),
             }
         }
         assert!(out.len() + undo.len() <= page_limits::VALUE_INLINE_BYTES_MAX);
@@ -288,7 +285,7 @@ impl<'a> Record<'a> {
         let jump = (flags & JUMP != 0).then(|| fields.link());
         let content = (flags & (TOMBSTONE | BARE) == 0).then(|| {
             let (create, version, lease) = fields.content(flags);
-            let value = match flags & VALUE_RUN {
+            let value = match flags & VALUE_REF {
                 0 => ValueRef::Inline(fields.short()),
                 _ => ValueRef::Run(fields.run()),
             };
@@ -300,9 +297,10 @@ impl<'a> Record<'a> {
     }
 
     /// Whether compaction must read this event instead of freeing its leaf unread: it may remove a
-    /// key's entry, or its undo record owns a run.
+    /// key's entry, or its undo record owns a value that is not inline.
     pub fn needs_visit(tombstone: bool, replaced: Option<&Version<'_>>) -> bool {
-        tombstone || replaced.is_some_and(|version| version.run().is_some())
+        let content = replaced.and_then(|version| version.content.as_ref());
+        tombstone || content.is_some_and(|content| !matches!(content.value, ValueRef::Inline(_)))
     }
 }
 
@@ -310,8 +308,8 @@ fn content_flags(content: &Option<Content<'_>>) -> u8 {
     match content {
         None => TOMBSTONE,
         Some(content) => {
-            let run = if matches!(content.value, ValueRef::Run(_)) { VALUE_RUN } else { 0 };
-            run | if content.lease != 0 { LEASED } else { 0 }
+            let place = if matches!(content.value, ValueRef::Inline(_)) { 0 } else { VALUE_REF };
+            place | if content.lease != 0 { LEASED } else { 0 }
         }
     }
 }
@@ -376,9 +374,9 @@ impl Validator<'_> {
         }
         if flags & TOMBSTONE == 0 {
             self.skip(CONTENT_SIZE_BYTES - if flags & LEASED == 0 { 8 } else { 0 })?;
-            match flags & VALUE_RUN {
-                0 => self.rest = &[],
-                _ => self.run()?,
+            let value = std::mem::take(&mut self.rest);
+            if flags & VALUE_REF != 0 {
+                ValueRef::decode(value)?;
             }
         }
         (flags & (KEY_RUN | UNDO | BARE) == 0).then_some(())
@@ -395,7 +393,7 @@ impl Validator<'_> {
         self.skip(if flags & JUMP != 0 { LINK_SIZE_BYTES } else { 0 })?;
         if flags & (TOMBSTONE | BARE) == 0 {
             self.skip(CONTENT_SIZE_BYTES - if flags & LEASED == 0 { 8 } else { 0 })?;
-            if flags & VALUE_RUN == 0 { self.short()? } else { self.run()? }
+            if flags & VALUE_REF == 0 { self.short()? } else { self.run()? }
         }
         if flags & UNDO != 0 {
             self.version()?;

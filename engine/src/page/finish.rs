@@ -163,7 +163,7 @@ pub(super) fn end_interval<M: PageMap>(
     for (slot, index) in store.freelist.indexes.iter().enumerate() {
         indexes[slot] = index.reference;
     }
-    let (first, range_tombstones) = trees.split_first_chunk().expect("a group has its three trees");
+    let (first, range_tombstones) = trees.split_first_chunk().expect("a group has all its trees");
     let meta = Meta {
         group: store.group,
         interval: store.interval,

@@ -11,8 +11,8 @@ use super::map::PAGE_SIZE_BYTES;
 /// Version of the page format written by this program.
 pub const PAGE_FORMAT_VERSION: u32 = 1;
 
-/// Trees of a group: keys, history, system.
-pub const TREES: usize = 3;
+/// Trees of a group: keys, history, system, values, garbage.
+pub const TREES: usize = 5;
 
 /// The most range tombstones in a meta page. At this limit, a large deletion goes leaf by leaf.
 pub const RANGE_TOMBSTONES_MAX: usize = 32;
@@ -55,7 +55,7 @@ pub const RUN_SIZE_BYTES_MAX: usize = VALUE_SIZE_BYTES_MAX + PAGE_SIZE_BYTES;
 pub const RUN_PAGES_MAX: u32 = (RUN_SIZE_BYTES_MAX / PAGE_SIZE_BYTES) as u32;
 
 /// The size limit of the caller's state in a meta page.
-pub const META_STATE_BYTES_MAX: usize = 1_024;
+pub const META_STATE_BYTES_MAX: usize = 944;
 
 /// The shortest free run for which a hole is punched in the file: 64 KiB.
 pub const PUNCH_PAGES_MIN: u32 = 16;

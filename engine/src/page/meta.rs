@@ -47,7 +47,7 @@ pub struct Meta {
     pub applied_index: u64,
     /// Pages of the file, the two meta pages and free ones included.
     pub page_count: u64,
-    /// The trees: keys, history, system.
+    /// The trees: keys, history, system, values, garbage.
     pub trees: [Tree; TREES],
     /// The trees of the range tombstones, oldest first. There are at most `RANGE_TOMBSTONES_MAX`,
     /// and none is empty.
@@ -120,12 +120,13 @@ pub fn check_meta(slot: &[u8], slot_number: u64) -> Option<Meta> {
         return None;
     }
     let state_size_bytes = page.state_size_bytes.get() as usize;
+    let ([keys, history, system], [values, garbage]) = (page.trees, page.value_trees);
     Some(Meta {
         group: page.group.get(),
         interval: page.interval.get(),
         applied_index: page.applied_index.get(),
         page_count: page.page_count.get(),
-        trees: page.trees.map(|root| root.tree()),
+        trees: [keys, history, system, values, garbage].map(|root| root.tree()),
         range_tombstones: page
             .range_tombstones
             .iter()
@@ -144,7 +145,7 @@ impl Meta {
         self.interval % 2
     }
 
-    /// All trees: keys, history, system, then the range tombstones.
+    /// All trees: those of [`Meta::trees`], then the range tombstones.
     pub fn roots(&self) -> impl Iterator<Item = &Tree> {
         self.trees.iter().chain(&self.range_tombstones)
     }
@@ -166,7 +167,8 @@ impl Meta {
         page.interval = U64::new(self.interval);
         page.applied_index = U64::new(self.applied_index);
         page.page_count = U64::new(self.page_count);
-        page.trees = self.trees.map(|tree| TreeRoot::of(&tree));
+        let [first @ .., values, garbage] = self.trees.map(|tree| TreeRoot::of(&tree));
+        (page.trees, page.value_trees) = (first, [values, garbage]);
         for (root, tree) in page.range_tombstones.iter_mut().zip(&self.range_tombstones) {
             *root = TreeRoot::of(tree);
         }
@@ -230,11 +232,14 @@ struct MetaPage {
     interval: U64,
     applied_index: U64,
     page_count: U64,
-    trees: [TreeRoot; TREES],
+    trees: [TreeRoot; TREES - 2],
     pending: PageRef,
     indexes: [PageRef; META_INDEXES_MAX],
     state_size_bytes: U16,
     state: [u8; META_STATE_BYTES_MAX],
+    /// Earlier releases ignore these bytes, and then refuse the state's cluster version. In `reserved`,
+    /// they would take the roots for corruption.
+    value_trees: [TreeRoot; 2],
     range_tombstones: [TreeRoot; RANGE_TOMBSTONES_MAX],
     reserved: [u8; META_RESERVED_BYTES],
 }

@@ -215,19 +215,7 @@ impl<M: PageMap> Store<M> {
             }
             None => Box::from(self.page(page, checksum)?),
         };
-        if self.arena.image(page).is_none() {
-            // The copy will get a fresh checksum, so a mapped page that changed while it was being
-            // copied would pass for intact from then on.
-            let found = super::map::checksum(&image);
-            if found != checksum {
-                return Err(PageError {
-                    page,
-                    count: 1,
-                    expected: checksum,
-                    cause: Cause::Mismatch(found),
-                });
-            }
-        }
+        self.verify_copy(page, checksum, &image)?;
         let copy = self.freelist.take_one();
         self.insert(copy, image, None);
         self.dirty_tree_pages += 1;
@@ -240,6 +228,31 @@ impl<M: PageMap> Store<M> {
         assert!((kind, level) == (super::layout::header(bytes).kind, level));
         self.free_later(page, 1);
         Ok(copy)
+    }
+
+    /// A verified copy of a page whose contents move to other pages.
+    pub(crate) fn copy_page(
+        &self,
+        page: PageNumber,
+        checksum: Checksum,
+    ) -> Result<Box<[u8]>, PageError> {
+        let copy = Box::from(self.page(page, checksum)?);
+        self.verify_copy(page, checksum, &copy).map(|()| copy)
+    }
+
+    /// A copy will get a fresh checksum, so a mapped page that changed while it was being copied would
+    /// pass for intact from then on.
+    #[inline]
+    fn verify_copy(
+        &self,
+        page: PageNumber,
+        expected: Checksum,
+        copy: &[u8],
+    ) -> Result<(), PageError> {
+        match self.arena.image(page).map_or_else(|| checksum(copy), |_| expected) {
+            found if found == expected => Ok(()),
+            found => Err(PageError { page, count: 1, expected, cause: Cause::Mismatch(found) }),
+        }
     }
 
     /// The mutable image of a dirty tree page. This invalidates its checksum, if it has one.
@@ -585,7 +598,7 @@ mod tests {
     #[test]
     fn a_page_that_changes_while_it_is_copied_gets_no_fresh_checksum() {
         let mut store = Store::create(ChangingPages(HeapPages::new()), 1);
-        let mut trees = [Tree::EMPTY; 3];
+        let mut trees = [Tree::EMPTY; crate::page::limits::TREES];
         trees[0].insert(&mut store, b"key", b"value", Default::default()).unwrap();
         let plan = store.end_interval(&mut trees, 1, &[]);
         store.map_mut().0.write_plan(&plan);

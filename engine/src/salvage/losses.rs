@@ -130,6 +130,7 @@ impl Losses {
             Command::Genesis { .. }
             | Command::ImportBegin
             | Command::CompactStep { .. }
+            | Command::RepackStep { .. }
             | Command::Alarm { .. }
             | Command::MembersBootstrap { .. }
             | Command::MembersReset(_)

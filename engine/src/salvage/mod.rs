@@ -24,10 +24,12 @@ use walk::{CellLocation, read_run, walk};
 use crate::catalog::{KEYSPACE_PREFIX, POLICY_PREFIX};
 use crate::engine::{Engine, OpenError};
 use crate::mvcc::system::GroupState;
+use crate::mvcc::verify::VALUES;
 use crate::mvcc::version::{Position, ValueRef, Version};
 use crate::page::map::{PageError, PageMap};
 use crate::page::meta::Meta;
 use crate::page::node::Node;
+use crate::tree::{Tree, extents};
 
 /// TTL of a lease that is granted again because its record is lost and keys still name it: long
 /// enough for its holder to return, and finite, so that a dead holder does not keep a lock.
@@ -58,7 +60,7 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
         target: &mut Engine<M>,
     ) -> Result<Rebuild<'a, S>, OpenError> {
         let state = GroupState::decode(&meta.state).ok_or(OpenError::State)?;
-        let [keys_tree, _, _] = &meta.trees;
+        let [keys_tree, ..] = &meta.trees;
         let mut keys = Vec::new();
         let lost_keys = walk(source, keys_tree, |sums| sums.weight, &mut |key, value, location| {
             let version = Version::decode(value);
@@ -67,7 +69,7 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
             }
         });
         keys.sort_unstable_by_key(|(at, ..)| std::cmp::Reverse(*at));
-        target.load_genesis(state.genesis);
+        target.load_format(&state);
         Ok(Rebuild { source, meta, state, keys, leases: BTreeSet::new(), lost_keys })
     }
 
@@ -78,7 +80,7 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
     pub fn step<M: PageMap>(&mut self, target: &mut Engine<M>) -> Result<bool, PageError> {
         let Some((at, key, location)) = self.keys.pop() else { return Ok(false) };
         let mut value = Vec::new();
-        match read_version(self.source, &key, location, &mut value) {
+        match read_version(self.source, &self.meta.trees[VALUES], &key, location, &mut value) {
             Ok(kv) => {
                 self.leases.extend((kv.lease != 0).then_some(kv.lease));
                 target.load(at, kv, false)?;
@@ -94,7 +96,7 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
     /// A page of `target` is corrupt.
     pub fn finish<M: PageMap>(self, target: &mut Engine<M>) -> Result<Losses, PageError> {
         assert!(self.keys.is_empty());
-        let [_, _, system_tree] = &self.meta.trees;
+        let [_, _, system_tree, ..] = &self.meta.trees;
         let mut losses = Losses::of_keys(self.lost_keys);
         let mut records = BTreeMap::new();
         let gaps = walk(self.source, system_tree, |sums| sums.entries, &mut |key, value, _| {
@@ -128,6 +130,7 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
 /// Reads a live key's version, with its value in `value`.
 fn read_version<'v, S: PageMap>(
     source: &S,
+    values: &Tree,
     key: &'v [u8],
     location: CellLocation,
     value: &'v mut Vec<u8>,
@@ -137,7 +140,8 @@ fn read_version<'v, S: PageMap>(
     let content = version.content.expect("only live keys are listed");
     *value = match content.value {
         ValueRef::Inline(bytes) => bytes.to_vec(),
-        ValueRef::Run(run) => read_run(source, &run)?,
+        ValueRef::Run(run) | ValueRef::RunWithCrc(run, _) => read_run(source, &run)?,
+        ValueRef::Packed(packed) => extents::read_copy(values, source, packed.span())?,
     };
     Ok(KeyValue {
         key,

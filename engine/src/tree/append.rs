@@ -186,7 +186,8 @@ mod tests {
 
     /// Ends the interval of a store with one tree.
     fn end_interval(store: &mut Store<HeapPages>, tree: &mut Tree) {
-        let mut trees = [Tree::EMPTY, *tree, Tree::EMPTY];
+        let mut trees = [Tree::EMPTY; crate::page::limits::TREES];
+        trees[1] = *tree;
         let plan = store.end_interval(&mut trees, 1, &[]);
         *tree = trees[1];
         store.map_mut().write_plan(&plan);

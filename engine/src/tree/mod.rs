@@ -20,6 +20,7 @@ pub mod append;
 mod change;
 pub mod cursor;
 pub mod cut;
+pub(crate) mod extents;
 pub(crate) mod prefetch;
 mod preflight;
 pub mod read_ahead;

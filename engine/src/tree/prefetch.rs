@@ -312,7 +312,7 @@ mod tests {
     #[test]
     fn a_corrupt_page_stops_only_the_keys_below_it() {
         let mut store = Store::create(HeapPages::new(), 1);
-        let mut trees = [Tree::EMPTY; 3];
+        let mut trees = [Tree::EMPTY; crate::page::limits::TREES];
         for number in 0..2_000 {
             let flags = EntryFlags { has_weight: true, visit: false };
             trees[0].insert(&mut store, &key_of(14 * number + 1), &[7; 100], flags).unwrap();

@@ -153,11 +153,11 @@ impl Lanes {
                 pages: 0,
                 visit,
                 has_missed: &mut self.has_missed,
-                adjacent: (PageNumber(0), 0),
+                adjacent: AdjacentLeaves::default(),
             };
             walk.page(tree.root, tree.checksum, 0);
             walk.end_part();
-            walk.request_adjacent();
+            walk.adjacent.request(store);
         }
     }
 }
@@ -203,8 +203,7 @@ struct Walk<'a, 'v, M> {
     /// `None` in the lane of leaves.
     visit: Option<&'a mut Visit<'v>>,
     has_missed: &'a mut bool,
-    /// Adjacent leaves that are not requested yet: the first, and their number.
-    adjacent: (PageNumber, u32),
+    adjacent: AdjacentLeaves,
 }
 
 impl<M: PageMap> Walk<'_, '_, M> {
@@ -220,7 +219,7 @@ impl<M: PageMap> Walk<'_, '_, M> {
             if self.next < after {
                 self.may_enter(cell.key)?;
                 if self.visit.is_none() && node.level() == 1 {
-                    self.request_leaf(cell.child);
+                    self.adjacent.add(self.store, cell.child);
                     self.cover(after, 1);
                 } else {
                     if self.visit.is_none() && node.level() == 2 {
@@ -270,25 +269,6 @@ impl<M: PageMap> Walk<'_, '_, M> {
         }
     }
 
-    fn request_leaf(&mut self, leaf: PageNumber) {
-        if !self.store.needs_fetch(leaf) {
-            return;
-        }
-        let (first, count) = self.adjacent;
-        if first.0 + u64::from(count) != leaf.0 || FETCH_PAGES_MAX <= count {
-            self.request_adjacent();
-            self.adjacent.0 = leaf;
-        }
-        self.adjacent.1 += 1;
-    }
-
-    fn request_adjacent(&mut self) {
-        let count = std::mem::take(&mut self.adjacent.1);
-        if 0 < count {
-            self.store.read_ahead(self.adjacent.0, count);
-        }
-    }
-
     /// Records that the entries before `rank` are covered, with `pages` more pages.
     fn cover(&mut self, rank: u64, pages: u32) {
         self.next = rank;
@@ -304,6 +284,34 @@ impl<M: PageMap> Walk<'_, '_, M> {
         match self.lane.parts.back_mut() {
             Some((end, _)) if pages == 0 => *end = self.next,
             _ => self.lane.parts.push_back((self.next, pages)),
+        }
+    }
+}
+
+/// Leaves that are adjacent in the file and not requested yet. They share one fetch.
+#[derive(Debug, Default)]
+pub(super) struct AdjacentLeaves {
+    first: PageNumber,
+    count: u32,
+}
+
+impl AdjacentLeaves {
+    /// Adds a leaf if it is missing. Requests the others first unless it can join them.
+    pub(super) fn add<M: PageMap>(&mut self, store: &Store<M>, leaf: PageNumber) {
+        if !store.needs_fetch(leaf) {
+            return;
+        }
+        if self.first.0 + u64::from(self.count) != leaf.0 || FETCH_PAGES_MAX <= self.count {
+            self.request(store);
+            self.first = leaf;
+        }
+        self.count += 1;
+    }
+
+    pub(super) fn request<M: PageMap>(&mut self, store: &Store<M>) {
+        let count = std::mem::take(&mut self.count);
+        if 0 < count {
+            store.read_ahead(self.first, count);
         }
     }
 }

@@ -224,6 +224,23 @@ impl Replica {
     }
 }
 
+/// The switch to packed values.
+pub const PACK: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::V8);
+
+/// The key of the repack step that a new leader would propose.
+pub fn next_repack_step(engine: &Engine<HeapPages>) -> Option<Vec<u8>> {
+    let mut from = engine.needs_repack().then(Vec::new)?;
+    while let Some(next) = engine.plan_repack(&from).unwrap().skip_to() {
+        from = next.to_vec();
+    }
+    Some(from)
+}
+
+/// A buffer for `Engine::get` that outlives the result.
+pub fn buffer() -> &'static mut Vec<u8> {
+    Box::leak(Box::default())
+}
+
 /// The seeded generator, with helpers for choosing test inputs.
 pub struct Random(api::random::Random);
 

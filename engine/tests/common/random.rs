@@ -22,7 +22,8 @@ impl Pool {
         keys.push([vec![b'e'; 699], vec![b'f']].concat());
         let ends = vec![vec![], vec![0], b"d".to_vec(), b"ez".to_vec(), b"zz".to_vec()];
         let sizes = [0, 1, 5, 30, 30, 640, 641, 1024, 1025, 5000, 20_000];
-        let values = sizes.iter().enumerate().map(|(slot, size)| vec![slot as u8; *size]).collect();
+        let value = |(slot, size)| (0..size).map(|at: usize| (slot + at % 241) as u8).collect();
+        let values = sizes.into_iter().enumerate().map(value).collect();
         Pool { keys, ends, values }
     }
 

@@ -25,6 +25,7 @@ use super::paging::parked::Parked;
 use super::repair::pages::Need;
 use super::write::preflight::{self, PageCheck};
 use super::write::propose::{Proposals, encoded};
+use super::write::quota::has_any_alarm;
 use crate::call::{Origin, Outcome, Unavailable};
 use crate::config::{AutoCompaction, Config};
 use crate::effect::Effects;
@@ -47,6 +48,9 @@ const REMOVAL_INTERVAL_US: u64 = 2_000;
 const REMOVAL_RETRY_US: u64 = 50_000;
 /// The delay if the page cannot be repaired.
 const REMOVAL_CORRUPT_US: u64 = 10_000_000;
+/// While NOSPACE is raised, a sweep waits for a checkpoint after this many modified pages (2 MiB). It
+/// then reuses the pages that it frees, and takes little of a full disk's reserve.
+const FULL_SWEEP_PAGES_MAX: u64 = 512;
 
 #[derive(Debug, Default)]
 pub(super) struct Compaction {
@@ -196,6 +200,15 @@ impl Compaction {
         fx: &mut Effects,
     ) {
         if proposals.is_task_pending() || cx.step.now_us() < self.next_removal_us {
+            return;
+        }
+        if mark.is_sweep()
+            && has_any_alarm(&cx.engine)
+            && FULL_SWEEP_PAGES_MAX <= cx.engine.store().dirty_pages()
+        {
+            if cx.engine.may_end_interval() && !cx.engine.interval_is_full() {
+                proposals.propose_task(cx, &Command::Checkpoint);
+            }
             return;
         }
         // A small compaction takes two steps, and its client should not wait between them.

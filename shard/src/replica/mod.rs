@@ -52,6 +52,7 @@ mod paging;
 mod pins;
 mod queries;
 mod read;
+mod repacking;
 mod repair;
 mod snapshot;
 mod standby;
@@ -86,6 +87,7 @@ use pins::Pins;
 use raft::Ready;
 use read::execute::Executor;
 use read::queue::ReadQueue;
+use repacking::Repacking;
 use repair::entry_server::EntryServer;
 use repair::rollback::Rollback;
 use snapshot::receive::Receiver;
@@ -121,6 +123,7 @@ pub(crate) struct Replica<M> {
     leases: Leases,
     watches: Watches,
     compaction: Compaction,
+    repacking: Repacking,
     pins: Pins,
     membership: Membership,
     oversight: Oversight,
@@ -189,6 +192,7 @@ impl<M: PageMap> Replica<M> {
             leases: Leases::default(),
             watches,
             compaction: Compaction::default(),
+            repacking: Repacking::default(),
             pins: Pins::default(),
             membership: Membership::new(config),
             oversight: Oversight::default(),
@@ -317,10 +321,13 @@ impl<M: PageMap> Replica<M> {
         } else {
             self.writes.quota.raise_alarm_if_due(cx, proposals);
             self.compaction.sample_revision(&cx.config, &cx.engine, cx.step.now_us());
+            // These take turns with one pending proposal. A checkpoint goes first, because it bounds
+            // the pages that the others modify.
+            self.schedule.run(cx, &mut self.checkpoints, proposals, wal);
             if cx.is_settled_leader() {
                 self.compaction.run(cx, proposals, self.pins.oldest(), fx);
+                self.repacking.run(cx, proposals, fx);
             }
-            self.schedule.run(cx, &mut self.checkpoints, proposals, wal);
         }
         repair::scrub::run(&mut self.cx, metrics, fx);
     }

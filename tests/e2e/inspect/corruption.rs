@@ -35,13 +35,13 @@ fn a_flipped_byte_in_any_kind_of_page_is_reported() {
     assert_eq!(intact.status, 0, "{intact:?}");
     let lines: Vec<&str> = intact.text.lines().collect();
     assert!(lines[0].starts_with("checkpoint: interval "), "{intact:?}");
-    for (line, name) in lines[1..6].iter().zip(["keys", "history", "system", "buried", "freelist"])
-    {
+    let names = ["keys", "history", "system", "values", "garbage", "buried", "freelist"];
+    for (line, name) in lines[1..8].iter().zip(names) {
         assert!(line.starts_with(&format!("{name}: ")), "{intact:?}");
     }
-    assert!(lines[6].starts_with("store: revision "), "{intact:?}");
+    assert!(lines[8].starts_with("store: revision "), "{intact:?}");
     assert_eq!(
-        lines[7], "every page is intact and referenced once, and the keys are in order",
+        lines[9], "every page is intact and referenced once, and the keys are in order",
         "{intact:?}"
     );
     let meta = inspect(&["meta"], &directory);

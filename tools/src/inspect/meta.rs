@@ -71,4 +71,5 @@ fn show(number: usize, meta: &Meta, out: &mut impl Write) -> io::Result<()> {
 
 /// The printed name of each tree, in the order of the roots. Range tombstones all use the last
 /// name.
-pub(super) const TREE_NAMES: [&str; TREES + 1] = ["keys", "history", "system", "buried"];
+pub(super) const TREE_NAMES: [&str; TREES + 1] =
+    ["keys", "history", "system", "values", "garbage", "buried"];

@@ -49,7 +49,7 @@ pub(super) struct TreeCount {
 /// The counts and faults that a walk found.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct WalkResult {
-    /// Counts for the keys, history and system trees, then for all range tombstones together.
+    /// Counts for each of the five trees, then for all range tombstones together.
     pub(super) trees: [TreeCount; TREES + 1],
     pub(super) freelist_pages: u64,
     /// The first [`FAULTS_KEPT_MAX`] faults.

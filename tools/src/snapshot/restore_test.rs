@@ -287,8 +287,11 @@ fn the_largest_key_and_value_and_odd_leases_are_restored() {
     let backup = backup.version(&at(2), KeyValue { value: &value, lease: -5, ..created(&key, 2) });
     let backup = backup.version(&at(3), KeyValue { lease: 99, ..created(b"no such lease", 3) });
     let (store, _) = backup.restore().unwrap();
-    assert!(store.engine.get(&key, 0).unwrap().unwrap().unwrap().value == value);
-    assert_eq!(store.engine.get(b"no such lease", 0).unwrap().unwrap().unwrap().lease, 99);
+    assert!(store.engine.get(&key, 0, &mut Vec::new()).unwrap().unwrap().unwrap().value == value);
+    assert_eq!(
+        store.engine.get(b"no such lease", 0, &mut Vec::new()).unwrap().unwrap().unwrap().lease,
+        99
+    );
     let leases = store.engine.leases().unwrap();
     assert_eq!(Vec::from_iter(leases.iter().map(|it| (it.id, it.ttl_s))), [(6, 1), (-5, 1)]);
 }

@@ -16,7 +16,7 @@ use crate::limits::{
     FULL_EVENT_VALUE_INLINE_BYTES_MAX, LEASE_TICK_MS_MAX, LEASE_TTL_S_MAX, VALUE_INLINE_BYTES_MAX,
 };
 use crate::mvcc::budget::WorkBudget;
-use crate::mvcc::compaction::StepInProgress;
+use crate::mvcc::compaction::{StepInProgress, sweep};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
 use crate::mvcc::write::metered::ResponseMeter;
@@ -89,7 +89,10 @@ impl<M: PageMap> Engine<M> {
                 let step = StepInProgress::begin(&mut self.trees, budget)?;
                 return Ok(Some(Box::new(Stage::Compact(step))));
             }
-            Command::CompactStep { .. } => self.done(),
+            Command::RepackStep { from } if self.needs_repack() => {
+                return Ok(Some(Box::new(Stage::Repack(self.plan_repack(from)?))));
+            }
+            Command::CompactStep { .. } | Command::RepackStep { .. } => self.done(),
             Command::LeaseGrant { id, ttl_s } => {
                 self.apply_lease_grant(Lease { id: *id, ttl_s: *ttl_s }, outcome)?
             }
@@ -115,7 +118,7 @@ impl<M: PageMap> Engine<M> {
                 Err(reject) => self.rejected(reject),
             },
             Command::ClusterUpgrade(version) => {
-                self.cluster_version = self.cluster_version.max(*version);
+                self.upgrade(*version);
                 self.done()
             }
             Command::LeaseTick { elapsed_ms } => {
@@ -225,6 +228,8 @@ impl<M: PageMap> Engine<M> {
         self.trees.compact_mark =
             self.trees.compact_mark.min(Position::first_of(self.compact_revision().max(0)));
         self.trees.compact_revision = revision;
+        // Pins or frequent compactions may keep the removal from ever reaching its own sweep.
+        sweep::begin_if_due(&mut self.trees, false);
         Response::Compact { revision: self.revision }
     }
 

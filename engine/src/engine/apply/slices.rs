@@ -2,7 +2,7 @@
 //!
 //! Invariant: the command's revision is published only with its last slice.
 
-use api::{Command, Reject, RequestOp, Response, ResponseOp, TxnResponse};
+use api::{AlarmType, Command, Reject, RequestOp, Response, ResponseOp, TxnResponse};
 
 use super::Stage;
 use crate::engine::changed_ranges::changed_ranges;
@@ -28,9 +28,10 @@ impl<M: PageMap> Engine<M> {
     ) -> Result<bool, WriteError> {
         let context = self.context(outcome.proposal);
         if let Stage::Compact(step) = stage {
-            let mark = step.finish(&mut self.trees)?;
-            assert!(self.trees.compact_mark <= mark);
-            self.trees.compact_mark = mark;
+            let is_full = self.alarms.iter().any(|(_, alarm)| *alarm == AlarmType::NoSpace);
+            step.finish(&mut self.trees, is_full)?;
+        } else if let Stage::Repack(step) = stage {
+            return step.advance(&mut self.trees, budget);
         } else if let Stage::Revoke { executor } = stage {
             let Command::LeaseRevoke { id, .. } = command else {
                 panic!("a revoke is in progress");

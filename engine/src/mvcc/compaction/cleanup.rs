@@ -5,17 +5,29 @@
 
 use crate::lease;
 use crate::mvcc::trees::Trees;
-use crate::mvcc::version::{KeyRef, Position, Record, Version};
+use crate::mvcc::version::{KeyRef, Position, Record, ValueRef, Version};
 use crate::page::layout::RunRef;
 use crate::page::map::{PageError, PageMap};
 use crate::page::store::Store;
+use crate::tree::extents::{self, Span};
 use crate::tree::{EntryFlags, Tree};
 
 /// One edit of a compaction step.
 #[derive(Debug)]
 pub(crate) enum Cleanup {
-    /// Frees a value.
+    /// Frees a value's overflow run.
     Run(RunRef),
+    /// Turns packed values into garbage.
+    Packed(Span),
+    /// Rewrites a window of the values tree without its garbage.
+    Sweep {
+        window: Span,
+        garbage: Vec<Span>,
+    },
+    /// Removes the span with this end from the garbage tree.
+    Unlist(u64),
+    /// Lists again what a sweep has left of a span.
+    List(Span),
     /// Drops a key whose newest version is the tombstone at this position.
     Tombstone(Position, Vec<u8>),
     TombstoneOfLongKey(Position, RunRef),
@@ -31,21 +43,42 @@ pub(crate) enum Cleanup {
 }
 
 impl Cleanup {
+    /// Frees the value of a dropped version, unless it is inline.
+    pub(super) fn of_value(version: &Version<'_>) -> Option<Cleanup> {
+        match version.content?.value {
+            ValueRef::Packed(packed) => Some(Cleanup::Packed(packed.span())),
+            _ => version.run().map(Cleanup::Run),
+        }
+    }
+
     /// The cleanups of a removed event.
     pub(super) fn of_event(at: Position, event: &[u8]) -> impl Iterator<Item = Cleanup> + use<> {
         let record = Record::decode(event);
-        let run = record.undo.and_then(|version| version.run()).map(Cleanup::Run);
+        let value = record.undo.as_ref().and_then(Cleanup::of_value);
         let tombstone = record.is_deletion.then(|| match record.key {
             KeyRef::Inline(key) => Cleanup::Tombstone(at, key.to_vec()),
             KeyRef::Run(run) => Cleanup::TombstoneOfLongKey(at, run),
         });
-        run.into_iter().chain(tombstone)
+        value.into_iter().chain(tombstone)
     }
 
     /// Makes the edit.
     pub(super) fn apply<M: PageMap>(&self, trees: &mut Trees<M>) -> Result<(), PageError> {
         match self {
             Cleanup::Run(run) => trees.store.free_run(run),
+            Cleanup::Packed(span) => {
+                trees.packing.live_bytes -= span.end - span.start;
+                trees.packing.unswept_bytes += span.end - span.start;
+                list_garbage(trees, span)?;
+            }
+            Cleanup::Sweep { window, garbage } => {
+                extents::rewrite(&mut trees.values, &mut trees.store, window.clone(), garbage)?;
+            }
+            Cleanup::Unlist(end) => {
+                let was_there = trees.garbage.remove(&mut trees.store, &end.to_be_bytes())?;
+                assert!(was_there, "the swept span is listed");
+            }
+            Cleanup::List(span) => list_garbage(trees, span)?,
             Cleanup::Tombstone(at, key) => super::drop_key(trees, *at, key)?,
             Cleanup::TombstoneOfLongKey(at, run) => {
                 // The keys entry owns the run and stays until its newest tombstone is removed.
@@ -79,8 +112,19 @@ impl Cleanup {
             true => tree.preflight(store, key).map(drop),
             false => tree.preflight_remove(store, key),
         };
+        let insertion = |tree: &Tree, key: &[u8], value_size: usize| match is_thorough {
+            true => tree.preflight(store, key).map(drop),
+            false => tree.preflight_insert(store, key, |_| Ok(value_size)),
+        };
         match self {
             Cleanup::Run(_) => Ok(()),
+            Cleanup::Packed(span) | Cleanup::List(span) => {
+                insertion(&trees.garbage, &span.end.to_be_bytes(), size_of::<u64>())
+            }
+            Cleanup::Sweep { window, garbage } => {
+                extents::preflight_rewrite(&trees.values, store, window.clone(), garbage)
+            }
+            Cleanup::Unlist(end) => removal(&trees.garbage, store, &end.to_be_bytes()),
             Cleanup::Tombstone(_, key) => removal(keys, store, key),
             Cleanup::TombstoneOfLongKey(_, run) => removal(keys, store, store.read_run(run)?),
             Cleanup::Attachment(id, key) => {
@@ -89,31 +133,48 @@ impl Cleanup {
             }
             Cleanup::Rewrite { is_event, key, value, .. } => {
                 let tree = if *is_event { history } else { &range_tombstones[0].keys };
-                match is_thorough {
-                    true => tree.preflight(store, key).map(drop),
-                    false => tree.preflight_insert(store, key, |_| Ok(value.len())),
-                }
+                insertion(tree, key, value.len())
             }
         }
     }
 }
 
+fn list_garbage<M: PageMap>(trees: &mut Trees<M>, span: &Span) -> Result<(), PageError> {
+    let (key, value) = (span.end.to_be_bytes(), span.start.to_be_bytes());
+    let was_there = trees.garbage.insert(&mut trees.store, &key, &value, EntryFlags::default())?;
+    assert!(!was_there, "a value is dropped once");
+    Ok(())
+}
+
+/// Moves the cleanups of packed values to the end, in the order of addresses, and joins adjacent ones.
+pub(super) fn join_packed(mut cleanups: Vec<Cleanup>) -> Vec<Cleanup> {
+    let mut spans = Vec::new();
+    cleanups.retain(|cleanup| {
+        let Cleanup::Packed(span) = cleanup else { return true };
+        spans.push(span.clone());
+        false
+    });
+    extents::join(&mut spans);
+    cleanups.extend(spans.into_iter().map(Cleanup::Packed));
+    cleanups
+}
+
 /// Collects the cleanups of keys that leave a range tombstone. The order decides page numbers.
 #[derive(Debug, Default)]
 pub(super) struct DroppedVersions {
-    runs: Vec<Cleanup>,
+    values: Vec<Cleanup>,
     attachments: Vec<Cleanup>,
 }
 
 impl DroppedVersions {
     pub(super) fn add(&mut self, key: &[u8], version: &Version<'_>) {
-        self.runs.extend(version.run().map(Cleanup::Run));
+        self.values.extend(Cleanup::of_value(version));
         if let Some(content) = version.content.filter(|content| content.lease != 0) {
             self.attachments.push(Cleanup::Attachment(content.lease, key.to_vec()));
         }
     }
 
     pub(super) fn into_cleanups(self) -> impl Iterator<Item = Cleanup> {
-        self.runs.into_iter().chain(self.attachments)
+        self.values.into_iter().chain(self.attachments)
     }
 }

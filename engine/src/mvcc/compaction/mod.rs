@@ -4,6 +4,7 @@
 //! oldest first, in the *history tree*. Compaction removes events from the left edge of the history
 //! tree. It also removes a deleted key from the keys tree, unless the key has been written again.
 //! The cost is proportional to the writes since the last compaction, not to the size of the store.
+//! Its last steps remove the bytes of packed values (see `sweep`).
 //!
 //! Invariants:
 //! - Events at the compact revision stay, so that a watch can start there. The old values that
@@ -16,15 +17,16 @@
 
 mod cleanup;
 mod replaced;
+pub(crate) mod sweep;
 
 use api::VersionLayout;
-use cleanup::{Cleanup, DroppedVersions};
+use cleanup::{Cleanup, DroppedVersions, join_packed};
 
 use super::budget::WorkBudget;
 use super::trees::Trees;
 use super::version::{Position, Version};
 use super::write::check::{LOOK_AHEAD_CHANGES, LookAheadPace, WriteError};
-use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX};
+use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX, SWEEP_STEP_LEAVES_MAX};
 use crate::page::map::{PageError, PageMap};
 use crate::tree::{Misses, Trimmed, trim};
 
@@ -47,6 +49,8 @@ enum Ending {
     /// The oldest range tombstone is empty. It stays listed until the end of the step, because
     /// readers look for stale lease attachments only while there is one.
     AfterRangeTombstone,
+    /// The mark stays. The sweep continues at this address, or is complete.
+    Sweep(Option<u64>),
 }
 
 /// What the step at a given mark removes.
@@ -58,10 +62,15 @@ enum Phase {
     RangeTombstone,
     /// The versions replaced by events at the compact revision.
     Replaced,
+    /// Garbage in the values tree, from this address on.
+    Sweep(u64),
 }
 
 impl Phase {
     fn of<M: PageMap>(trees: &Trees<M>, mark: Position) -> Phase {
+        if let Some(address) = trees.packing.sweep_from {
+            return Phase::Sweep(address);
+        }
         if Position::first_of(trees.compact_revision) <= mark {
             assert!(VersionLayout::CompactsReplaced <= trees.version_layout);
             return Phase::Replaced;
@@ -89,6 +98,10 @@ pub(crate) fn next_step_spares<M: PageMap>(
     trees: &Trees<M>,
     revision: i64,
 ) -> Result<bool, PageError> {
+    // The entry of a sweep's step names an address, so it never removes history.
+    if trees.packing.sweep_from.is_some() {
+        return Ok(true);
+    }
     // No step goes beyond the oldest range tombstone.
     if trees.range_tombstones.first().is_some_and(|oldest| oldest.revision < revision) {
         return Ok(true);
@@ -120,6 +133,7 @@ pub(crate) fn plan<M: PageMap>(
             Ok(dropped.into_cleanups().collect())
         }
         Phase::Replaced => Ok(replaced::plan(trees, mark)?.0),
+        Phase::Sweep(from) => Ok(sweep::plan(trees, from)?.0),
     }
 }
 
@@ -130,7 +144,7 @@ pub(crate) fn preflight<M: PageMap>(
     is_thorough: bool,
     budget: &mut WorkBudget,
 ) -> Result<(), PageError> {
-    let cleanups = plan(trees, mark)?;
+    let cleanups = join_packed(plan(trees, mark)?);
     budget.spend((COMPACT_STEP_PAGES_MAX + cleanups.len()) as u32);
     preflight_cleanups(trees, &cleanups, is_thorough)
 }
@@ -155,7 +169,7 @@ impl StepInProgress {
         budget: &mut WorkBudget,
     ) -> Result<StepInProgress, PageError> {
         let mark = trees.compact_mark;
-        assert!(mark < end(trees));
+        assert!(mark < end(trees) || trees.packing.sweep_from.is_some());
         let (cleanups, ending) = match Phase::of(trees, mark) {
             Phase::History(bound) => {
                 let (cleanups, ending) = trim_history(trees, mark, bound)?;
@@ -172,15 +186,23 @@ impl StepInProgress {
                 let (cleanups, next) = replaced::plan(trees, mark)?;
                 (cleanups, Ending::At(next))
             }
+            Phase::Sweep(from) => {
+                let (cleanups, next) = sweep::plan(trees, from)?;
+                budget.spend((SWEEP_STEP_LEAVES_MAX + cleanups.len()) as u32);
+                (cleanups, Ending::Sweep(next))
+            }
         };
+        let cleanups = join_packed(cleanups);
         Ok(StepInProgress { cleanups, done: 0, ending, pace: LookAheadPace::default() })
     }
 
-    /// Completes the step and returns the new mark. Call it again after [`WriteError::Waiting`].
+    /// Completes the step and advances the mark. Call it again after [`WriteError::Waiting`].
+    /// The store `is_full` while NOSPACE is raised.
     pub(crate) fn finish<M: PageMap>(
         &mut self,
         trees: &mut Trees<M>,
-    ) -> Result<Position, WriteError> {
+        is_full: bool,
+    ) -> Result<(), WriteError> {
         while let Some(cleanup) = self.cleanups.get(self.done) {
             let checked = trees.check(|| cleanup.preflight(trees, false));
             if checked.is_err() && self.pace.is_due(self.done) {
@@ -197,13 +219,21 @@ impl StepInProgress {
         if let Ending::AfterRangeTombstone = self.ending {
             trees.range_tombstones.remove(0);
         }
-        Ok(mark)
+        assert!(trees.compact_mark <= mark);
+        trees.compact_mark = mark;
+        if let Ending::Sweep(next) = self.ending {
+            trees.packing.sweep_from = next;
+        } else if end(trees) <= mark {
+            sweep::begin_if_due(trees, is_full);
+        }
+        Ok(())
     }
 
     /// The mark after this step.
     pub(crate) fn next_mark<M: PageMap>(&self, trees: &Trees<M>) -> Result<Position, PageError> {
         match self.ending {
             Ending::At(mark) => Ok(mark),
+            Ending::Sweep(_) => Ok(trees.compact_mark),
             Ending::AtFirstEvent(bound) => first_event_up_to(trees, bound),
             Ending::AfterRangeTombstone => {
                 Ok(Position::first_of(trees.range_tombstones[0].revision + 1))

@@ -106,7 +106,7 @@ fn plan_range_tombstone<M: PageMap>(
 /// A previous version stays if it was itself written at the compact revision, because the event
 /// that wrote it may have no other copy of the value.
 fn plan_events<M: PageMap>(trees: &Trees<M>, mark: Position) -> Result<StepPlan, PageError> {
-    let (mut plan, mut runs) = (StepPlan::default(), Vec::new());
+    let (mut plan, mut values) = (StepPlan::default(), Vec::new());
     let mut cursor = trees.history.cursor(&trees.store);
     let mut on_entry = cursor.seek_at_or_after(&mark.to_key())?;
     while on_entry && plan.count < REPLACED_PER_STEP_MAX {
@@ -117,7 +117,7 @@ fn plan_events<M: PageMap>(trees: &Trees<M>, mark: Position) -> Result<StepPlan,
         plan.count += 1;
         let record = Record::decode(cursor.value());
         if let Some(replaced) = record.undo.filter(|replaced| replaced.at.main < mark.main) {
-            runs.extend(replaced.run().map(Cleanup::Run));
+            values.extend(Cleanup::of_value(&replaced));
             let mut value = Vec::new();
             Record { undo: None, ..record }.encode(&[], &mut value);
             let visit = Record::needs_visit(record.is_deletion, None);
@@ -131,6 +131,6 @@ fn plan_events<M: PageMap>(trees: &Trees<M>, mark: Position) -> Result<StepPlan,
         }
         on_entry = cursor.next().inspect_err(|_| plan.read_ahead(trees, &trees.history, key))?;
     }
-    plan.cleanups.append(&mut runs);
+    plan.cleanups.append(&mut values);
     Ok(plan)
 }

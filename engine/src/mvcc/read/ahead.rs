@@ -1,12 +1,12 @@
 //! Reads ahead of scans over keys and over events: their leaves, the history that old versions are
-//! in, and the overflow pages of the values that the scan will return.
+//! in, and the pages of the values that the scan will return.
 //!
 //! A scan calls these at the end of each slice that leaves it unfinished.
 //!
 //! Invariant: reading ahead affects only when pages arrive, never what a scan returns.
 
 use crate::mvcc::trees::Trees;
-use crate::mvcc::version::{Position, Record, ValueRef, Version};
+use crate::mvcc::version::{Position, Record, Version};
 use crate::page::map::{PageError, PageMap};
 use crate::tree::read_ahead::{ReadAhead, Scan, Visit};
 
@@ -36,7 +36,8 @@ impl KeysAhead {
             let newest = Version::decode(entry);
             let version = trees.version_at(newest, revision)?.filter(needs_value);
             let content = version.and_then(|version| version.content);
-            let value_pages = content.map_or(0, |content| trees.read_value_ahead(content.value));
+            let value_pages =
+                content.map_or(Ok(0), |content| trees.request_value(content.value))?;
             Ok(u32::from(revision < newest.at.main) + value_pages)
         };
         let tombstones = trees.range_tombstones.iter().filter(|it| revision < it.revision);
@@ -73,7 +74,7 @@ impl EventsAhead {
             }
             Ok(match record.content {
                 Some(content) => trees.read_value_ahead(content.value),
-                None => 1 + trees.read_value_ahead(trees.content_of(key, at)?.value),
+                None => 1 + trees.request_value(trees.content_of(key, at)?.value)?,
             })
         });
     }
@@ -141,13 +142,6 @@ impl<M: PageMap> Trees<M> {
     ) -> Result<u32, PageError> {
         let version = self.store.pager().looking_ahead(|| self.get_at(key, revision))?;
         let content = version.filter(|_| needs_value).and_then(|version| version.content);
-        Ok(content.map_or(0, |content| self.read_value_ahead(content.value)))
-    }
-
-    /// Requests the overflow pages of a value, and returns their number.
-    pub(crate) fn read_value_ahead(&self, value: ValueRef<'_>) -> u32 {
-        let ValueRef::Run(run) = value else { return 0 };
-        self.store.read_ahead(run.first(), run.pages());
-        run.pages()
+        content.map_or(Ok(0), |content| self.request_value(content.value))
     }
 }

@@ -88,6 +88,7 @@ fn scan_from<M: PageMap>(
     budget.spend(1);
     let mut state = SinkState::Ready;
     let mut is_first = true;
+    let (mut buffer, mut previous_buffer) = (Vec::new(), Vec::new());
     while on_event {
         let at = cursor.position()?;
         if to < at.main {
@@ -119,12 +120,13 @@ fn scan_from<M: PageMap>(
         let prev_kv = match &before {
             Some(version) => Some(
                 trees
-                    .key_value(stored.key, version)
+                    .key_value(stored.key, version, &mut previous_buffer)
                     .inspect_err(|_| read_previous_ahead(trees, &mut cursor, to, sink))?,
             ),
             None => None,
         };
-        let event = Event { event_type: event_type(&stored), kv: kv(trees, &stored)?, prev_kv };
+        let kv = kv(trees, &stored, &mut buffer)?;
+        let event = Event { event_type: event_type(&stored), kv, prev_kv };
         let size_bytes = event.kv.value.len() + prev_kv.map_or(0, |kv| kv.value.len());
         budget.spend(EVENT_UNITS + (size_bytes / WORK_UNIT_SIZE_BYTES) as u32);
         state = sink.on_event(event);
@@ -134,7 +136,7 @@ fn scan_from<M: PageMap>(
     Ok(HistoryProgress::Done)
 }
 
-/// Requests the overflow pages of the previous values of the events after `cursor`, which would
+/// Requests the pages of the previous values of the events after `cursor`, which would
 /// otherwise be fetched one at a time.
 #[cold]
 fn read_previous_ahead<M: PageMap>(
@@ -172,13 +174,14 @@ fn event_type(event: &StoredEvent<'_>) -> EventType {
 fn kv<'s, M: PageMap>(
     trees: &'s Trees<M>,
     event: &StoredEvent<'s>,
+    buffer: &'s mut Vec<u8>,
 ) -> Result<KeyValue<'s>, PageError> {
     let (key, at) = (event.key, event.at);
     Ok(match event.content {
         None => KeyValue { key, mod_revision: at.main, ..KeyValue::default() },
         Some(content) => KeyValue {
             key,
-            value: trees.value(content.value)?,
+            value: trees.value(content.value, buffer)?,
             create_revision: content.create,
             mod_revision: at.main,
             version: content.version,

@@ -28,6 +28,7 @@ use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Record, Version};
 use crate::page::map::{PageError, PageMap};
+use crate::tree::extents::LastLeaf;
 
 /// A range read in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -359,8 +360,9 @@ impl RangeRead {
         let (mut scan, end) = (take(&mut self.scan), take(&mut self.request.range_end));
         let first = take(&mut self.request.key);
         let is_in_range = |key: &[u8]| range_contains(&first, &end, key);
+        let mut reader = Default::default();
         let ended = scan.slice(trees, self.at, budget, is_in_range, |key, version, budget| {
-            if !self.keep(trees, key, version, budget)? {
+            if !self.keep(trees, key, version, &mut reader, budget)? {
                 return Ok(Next::Stop);
             }
             self.matched += 1;
@@ -398,7 +400,7 @@ impl RangeRead {
         budget: &mut WorkBudget,
     ) -> Result<(), PageError> {
         if let Some(version) = trees.get_at(key, self.at)? {
-            let kept = self.keep(trees, key, &version, budget)?;
+            let kept = self.keep(trees, key, &version, &mut Default::default(), budget)?;
             assert!(kept);
             self.matched = 1;
         }
@@ -407,11 +409,12 @@ impl RangeRead {
 
     /// Keeps a row if it passes the filters. Returns false if the row exceeds the limit, or belongs
     /// to the next chunk.
-    fn keep<M: PageMap>(
+    fn keep<'s, M: PageMap>(
         &mut self,
-        trees: &Trees<M>,
+        trees: &'s Trees<M>,
         key: &[u8],
         version: &Version<'_>,
+        (last_leaf, buffer): &mut (LastLeaf<'s>, Vec<u8>),
         budget: &mut WorkBudget,
     ) -> Result<bool, PageError> {
         let content = version.content.expect("a returned version is live");
@@ -426,7 +429,11 @@ impl RangeRead {
         if self.overflows_chunk(key, content.value) {
             return Ok(false);
         }
-        let value = if request.needs_values() { trees.value(content.value)? } else { &[] };
+        let value = if request.needs_values() {
+            trees.next_value(content.value, last_leaf, buffer)?
+        } else {
+            &[]
+        };
         self.uncharged_size_bytes += key.len() + value.len();
         budget.spend((self.uncharged_size_bytes / KEPT_PER_UNIT_BYTES) as u32);
         self.uncharged_size_bytes %= KEPT_PER_UNIT_BYTES;

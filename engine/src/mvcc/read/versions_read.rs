@@ -17,7 +17,7 @@ use super::passes::{Passes, Supply};
 use crate::limits::WORK_UNIT_SIZE_BYTES;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
-use crate::mvcc::version::{Position, ValueRef, Version};
+use crate::mvcc::version::{Position, Version};
 use crate::page::map::{PageError, PageMap, PageNumber};
 use crate::tree::read_ahead::window_pages_max;
 
@@ -122,7 +122,8 @@ impl VersionsRead {
             };
             let version = trees.get_at(key, self.revision())?.expect("it was live there before");
             assert!(version.at == *at);
-            let kv = trees.key_value(key, &version)?;
+            let mut buffer = Vec::new();
+            let kv = trees.key_value(key, &version, &mut buffer)?;
             budget.spend(1 + (kv.value.len() / WORK_UNIT_SIZE_BYTES) as u32);
             let state = sink(*at, kv);
             for (looked_up, pages) in self.looked_up.iter_mut().zip(pages) {
@@ -223,10 +224,7 @@ impl SizesRead {
                 version: content.version,
                 lease: content.lease,
             };
-            let value_size_bytes = match content.value {
-                ValueRef::Inline(value) => value.len(),
-                ValueRef::Run(run) => run.size_bytes(),
-            };
+            let value_size_bytes = content.value.size_bytes();
             payload.extend_from_slice(&size_of(&kv, value_size_bytes).to_le_bytes());
         };
         loop {

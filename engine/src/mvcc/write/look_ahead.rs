@@ -96,7 +96,7 @@ impl<'t, M: PageMap> LookAhead<'t, M> {
         }
         let content = self.misses.note(self.trees.live(key)).flatten().and_then(|it| it.content);
         if let Some(content) = content.filter(|_| is_value_read && range_end.is_empty()) {
-            self.misses.note(self.trees.value(content.value));
+            self.misses.note(self.trees.preflight_value(content.value));
         }
     }
 

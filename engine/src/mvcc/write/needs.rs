@@ -8,8 +8,7 @@ use api::{KeyValue, PutRequest};
 use crate::lease;
 use crate::mvcc::trees::{ChangeSink, Trees};
 use crate::mvcc::version::{Content, Position, ValueRef, Version};
-use crate::page::layout::RunRef;
-use crate::page::map::{Checksum, PageError, PageMap, PageNumber};
+use crate::page::map::{PageError, PageMap};
 use crate::page::node::Node;
 use crate::tree::{Location, Misses};
 
@@ -47,8 +46,9 @@ pub(crate) fn put<M: PageMap>(
     let inserted = trees.keys.preflight_insert(&trees.store, put.key, |replaced| {
         let replaced = replaced.map(Version::decode);
         let old = replaced.and_then(|version| version.content);
+        let mut buffer = Vec::new();
         let value = match old {
-            Some(old) if put.ignore_value => trees.value(old.value)?,
+            Some(old) if put.ignore_value => trees.value(old.value, &mut buffer)?,
             _ => put.value,
         };
         let old_lease = old.map_or(0, |old| old.lease);
@@ -172,15 +172,11 @@ fn version_size<M: PageMap>(
     let notified = trees.notify_sink(at, key, content.as_ref(), replaced, &mut outputs);
     let chain = trees.chain_after(replaced)?;
     notified?;
-    // An inline value is counted and not copied. A reference to a run has a fixed size.
-    let (value, inline_size) = match content.map(|content| content.value) {
-        Some(ValueRef::Inline(value)) if value.len() <= trees.value_inline_bytes_max => {
-            (ValueRef::Inline(&[]), value.len())
-        }
-        _ => (ValueRef::Run(RunRef::new(PageNumber(2), 1, Checksum(0))), 0),
-    };
+    // The value or its reference is counted and not copied.
+    let value_size = trees.preflight_store(content.map_or(0, |it| it.value.size_bytes()))?;
+    let value = ValueRef::Inline(&[]);
     let mut bytes = Vec::with_capacity(128);
     Version { at, chain, content: content.map(|content| Content { value, ..content }) }
         .encode(&mut bytes);
-    Ok(bytes.len() + inline_size)
+    Ok(bytes.len() + value_size)
 }

@@ -67,8 +67,9 @@ impl Preflight {
             }
             Command::Txn(txn) => walk.txn(txn),
             Command::LeaseRevoke { id, .. } => walk.lease(*id),
-            // A compaction step and an import batch have preflights of their own.
+            // Background steps and import batches have preflights of their own.
             Command::CompactStep { .. }
+            | Command::RepackStep { .. }
             | Command::Import { .. }
             | Command::Standby { .. }
             | Command::ImportBegin

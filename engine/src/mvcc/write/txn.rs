@@ -227,8 +227,9 @@ fn holds_for<M: PageMap>(
     version: &Version<'_>,
 ) -> Result<bool, PageError> {
     let content = version.content.expect("a guard looks at live versions");
+    let mut buffer = Vec::new();
     let value = match compare.target {
-        CompareTarget::Value => trees.value(content.value)?,
+        CompareTarget::Value => trees.value(content.value, &mut buffer)?,
         _ => &[],
     };
     let kv = KeyValue {

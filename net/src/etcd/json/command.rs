@@ -50,6 +50,7 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
         | Command::Standby { .. }
         | Command::Import { .. }
         | Command::CompactStep { .. }
+        | Command::RepackStep { .. }
         | Command::Alarm { .. }
         | Command::MembersBootstrap { .. }
         | Command::MemberPublish { .. }

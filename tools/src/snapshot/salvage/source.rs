@@ -109,6 +109,9 @@ mod tests {
         let checkpoints = read(Some(directory.install()));
         let (reader, meta) = checkpoints.newest_first().next().unwrap();
         let engine = Engine::open(CopiedPages::new(reader, meta), meta).unwrap();
-        assert_eq!(engine.get(b"k", 0).unwrap().unwrap().unwrap().value, put.value);
+        assert_eq!(
+            engine.get(b"k", 0, &mut Vec::new()).unwrap().unwrap().unwrap().value,
+            put.value
+        );
     }
 }

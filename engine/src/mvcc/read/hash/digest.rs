@@ -21,6 +21,12 @@ impl Digest {
         for part in parts.iter().filter(|part| !part.is_empty()) {
             (crc, length) = (crc32c::crc32c_append(crc, part), length + part.len());
         }
+        Digest::with_crc(crc, length)
+    }
+
+    /// The digest of a string whose CRC is known.
+    #[inline]
+    pub(super) fn with_crc(crc: u32, mut length: usize) -> Digest {
         let mut shift = SHIFTS[0][length % 256];
         for shifts in &SHIFTS[1..] {
             length /= 256;

@@ -19,18 +19,22 @@ impl Encoder {
         version: &Version<'_>,
         budget: &mut WorkBudget,
     ) -> Result<Digest, PageError> {
-        let kv = trees.key_value(key, version)?;
-        budget.spend(1 + ((key.len() + kv.value.len()) / WORK_UNIT_SIZE_BYTES) as u32);
+        let content = version.content.expect("a digested put is live");
+        let (crc, size_bytes, mut buffer) =
+            (content.value.crc(), content.value.size_bytes(), Vec::new());
+        let value = if crc.is_none() { trees.value(content.value, &mut buffer)? } else { &[] };
+        budget.spend(1 + ((key.len() + value.len()) / WORK_UNIT_SIZE_BYTES) as u32);
         self.begin(version.at);
         self.key(key);
-        self.field(CREATE_REVISION, kv.create_revision as u64);
-        self.field(MOD_REVISION, kv.mod_revision as u64);
-        self.field(VERSION, kv.version as u64);
-        self.field(VALUE, kv.value.len() as u64);
+        self.field(CREATE_REVISION, content.create as u64);
+        self.field(MOD_REVISION, version.at.main as u64);
+        self.field(VERSION, content.version as u64);
+        self.field(VALUE, size_bytes as u64);
         let value_offset = self.0.len();
-        self.field(LEASE, kv.lease as u64);
+        self.field(LEASE, content.lease as u64);
         let (before, after) = self.0.split_at(value_offset);
-        Ok(Digest::of(&[before, kv.value, after]))
+        let Some(crc) = crc else { return Ok(Digest::of(&[before, value, after])) };
+        Ok(Digest::of(&[before]).then(Digest::with_crc(crc, size_bytes)).then(Digest::of(&[after])))
     }
 
     pub(super) fn deletion(&mut self, key: &[u8], at: Position, budget: &mut WorkBudget) -> Digest {

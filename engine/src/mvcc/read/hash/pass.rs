@@ -153,7 +153,7 @@ impl EventScan {
         let is_done = trees.store.pager().scanning(|| self.advance(trees, last, versions, budget));
         if is_done != Ok(true) && trees.store.pager().may_miss() {
             let last = last.unwrap_or(versions.live_at);
-            self.ahead.run_for_replaced(trees, self.next, last, &|it| versions.wants(it));
+            self.ahead.run_for_replaced(trees, self.next, last, &|it| versions.needs_value(it));
         }
         is_done
     }
@@ -232,7 +232,7 @@ impl Versions {
         let end = pager.scanning(|| scan.slice(trees, revision, budget, |_| true, visit));
         let is_done = end.map(|end| end != SliceEnd::Paused);
         if is_done != Ok(true) {
-            scan.read_ahead(trees, revision, None, u64::MAX, &|version| self.wants(version));
+            scan.read_ahead(trees, revision, None, u64::MAX, &|it| self.needs_value(it));
         }
         is_done
     }
@@ -249,6 +249,10 @@ impl Versions {
         let at = &version.at;
         !version.is_tombstone()
             && (self.recent.range().contains(at) || self.old.range().contains(at))
+    }
+
+    fn needs_value(&self, version: &Version<'_>) -> bool {
+        self.wants(version) && version.content.is_some_and(|content| content.value.crc().is_none())
     }
 
     fn add(&mut self, at: Position, digest: Digest, frees_memory: bool, budget: &mut WorkBudget) {

@@ -72,11 +72,7 @@ impl RangeRead {
     #[inline]
     pub(super) fn overflows_chunk(&self, key: &[u8], value: ValueRef<'_>) -> bool {
         let Some(chunks) = &self.chunks else { return false };
-        let value_bytes = match value {
-            _ if self.request.keys_only => 0,
-            ValueRef::Inline(bytes) => bytes.len(),
-            ValueRef::Run(run) => run.size_bytes(),
-        };
+        let value_bytes = if self.request.keys_only { 0 } else { value.size_bytes() };
         let row_bytes = KeyValue { key, ..KeyValue::default() }.packed_size_bytes() + value_bytes;
         !self.kvs.is_empty() && chunks.limit_bytes <= self.kvs.size_bytes() + row_bytes
     }

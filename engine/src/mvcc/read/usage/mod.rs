@@ -205,10 +205,7 @@ impl KeyWalk {
     /// Counts a version that was replaced at revision `replaced_at`, which is not compacted.
     fn count(&mut self, version: &Version<'_>, replaced_at: i64) {
         let is_in_history = self.compact_revision < version.at.main;
-        let size_bytes = |value| match value {
-            ValueRef::Inline(bytes) => self.key_bytes + bytes.len() as u64,
-            ValueRef::Run(run) => self.key_bytes + run.size_bytes() as u64,
-        };
+        let size_bytes = |value: ValueRef<'_>| self.key_bytes + value.size_bytes() as u64;
         match version.content {
             _ if self.revision < version.at.main => {}
             Some(content) if self.revision < replaced_at => {

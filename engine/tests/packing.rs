@@ -1,0 +1,197 @@
+//! Tests packed values: the space that they take, the sweep that removes them, and repacking.
+//!
+//! `PACKING_STORE_MIB=16 cargo test -p corestone-engine --test storage space_per_byte -- --nocapture`
+//! measures more sizes on a larger store, and prints the table of `docs/sizing.md`.
+
+use api::*;
+use engine::page::map::PAGE_SIZE_BYTES;
+
+use crate::common::{GENESIS, Random, Replica, next_repack_step};
+
+const KEY_BYTES: usize = 32;
+
+/// A store with numbered keys, and what each should hold.
+struct Filled {
+    replica: Replica,
+    random: Random,
+    noise: Vec<u8>,
+    /// The part of `noise` that each key has. It is empty for a deleted key.
+    values: Vec<std::ops::Range<usize>>,
+}
+
+fn key_of(number: usize) -> Vec<u8> {
+    format!("{number:0KEY_BYTES$}").into_bytes()
+}
+
+impl Filled {
+    /// Writes the keys in a random order.
+    fn new(version: ClusterVersion, keys: usize, size_bytes: usize) -> Filled {
+        let mut replica = Replica { verifies: false, ..Replica::with_genesis(&GENESIS, 1_000) };
+        replica.apply(&Command::ClusterUpgrade(version));
+        let mut random = Random::new(size_bytes as u64);
+        let noise = (0..size_bytes + 30_000).map(|_| random.below(256) as u8).collect();
+        let mut order: Vec<usize> = (0..keys).collect();
+        order.sort_by_cached_key(|_| random.below(u64::MAX));
+        let mut filled = Filled { replica, random, noise, values: vec![0..0; keys] };
+        order.into_iter().for_each(|number| filled.write(number, size_bytes));
+        filled.compact();
+        filled
+    }
+
+    /// Puts a value, or deletes the key if the size is 0.
+    fn write(&mut self, number: usize, size_bytes: usize) {
+        let start = self.random.below(5_000) as usize;
+        self.values[number] = start..start + size_bytes;
+        let (key, value) = (&key_of(number)[..], &self.noise[start..start + size_bytes]);
+        self.replica.apply(&match size_bytes {
+            0 => Command::DeleteRange(DeleteRangeRequest { key, ..Default::default() }),
+            _ => Command::Put(PutRequest { key, value, ..Default::default() }),
+        });
+        self.replica.log.clear();
+    }
+
+    fn write_some(&mut self, percent: u64, size_bytes: usize) {
+        for number in 0..self.values.len() {
+            if self.random.chance(percent) {
+                self.write(number, size_bytes);
+            }
+        }
+    }
+
+    fn compact(&mut self) -> u32 {
+        self.replica.compact(self.replica.engine.revision())
+    }
+
+    fn live_bytes(&self) -> f64 {
+        let live = self.values.iter().filter(|value| !value.is_empty());
+        live.map(|value| (KEY_BYTES + value.len()) as f64).sum()
+    }
+
+    /// The space in use per byte of the live keys and values, beyond what any store needs: the meta
+    /// pages, the freelist and the roots.
+    fn space_per_byte(&self) -> f64 {
+        let fixed_bytes = 10 * PAGE_SIZE_BYTES as u64;
+        (self.replica.engine.in_use_size_bytes() - fixed_bytes) as f64 / self.live_bytes()
+    }
+
+    fn check(&self) {
+        let engine = &self.replica.engine;
+        engine.verify().unwrap();
+        let all = RangeRequest { key: b"\0", range_end: b"\0", ..Default::default() };
+        let listed = engine.range(&all).unwrap().unwrap().kvs;
+        let live = self.values.iter().filter(|value| !value.is_empty());
+        assert!(listed.iter().map(|kv| kv.value).eq(live.map(|value| &self.noise[value.clone()])));
+    }
+}
+
+#[test]
+fn the_space_per_byte_stays_low_through_288_rounds_of_updates_and_compaction() {
+    let store_mib = std::env::var_os("PACKING_STORE_MIB");
+    let store_mib = store_mib.map(|text| text.to_str().unwrap().parse().unwrap());
+    let mut sizes = vec![512, 1_100, 3_511, 4_300];
+    if store_mib.is_some() {
+        sizes.extend([600, 1_024, 2_200, 4_096, 9_000, 21_065, 21_066, 100_000, 1_000_000]);
+    }
+    for size in sizes {
+        let keys = (store_mib.unwrap_or(1_usize) << 20) / size;
+        let mut filled = Filled::new(ClusterVersion::V8, keys, size);
+        let (fresh, mut worst) = (filled.space_per_byte(), 0.0_f64);
+        for round in 0..288 {
+            filled.write_some(if round == 100 { 100 } else { [1, 3, 10][round / 8 % 3] }, size);
+            filled.compact();
+            worst = worst.max(filled.space_per_byte());
+        }
+        filled.check();
+        let (last, file) = (filled.space_per_byte(), filled.replica.engine.db_size_bytes() as f64);
+        let file = file / filled.live_bytes();
+        println!("{size}: fresh {fresh:.3}, last {last:.3}, worst {worst:.3}, length {file:.2}");
+        assert!(fresh.max(worst) <= 1.3, "values of {size} bytes");
+        // The full rewrite needs room for two copies. The other rounds must reuse that.
+        assert!(file < 3.0 + 1.0 / store_mib.unwrap_or(1) as f64, "values of {size} bytes");
+    }
+}
+
+#[test]
+fn values_of_every_size_are_stored_tightly() {
+    let next = |size: &usize| Some(size + size / 9).filter(|size| *size <= 1_100_000);
+    for size in std::iter::successors(Some(512), next) {
+        let filled = Filled::new(ClusterVersion::V8, 1 + 400_000 / size, size);
+        filled.check();
+        assert!(filled.space_per_byte() <= 1.25, "{size}: {}", filled.space_per_byte());
+    }
+}
+
+#[test]
+fn the_few_survivors_of_many_branches_share_their_leaves() {
+    // The values tree has four levels.
+    let mut filled = Filled::new(ClusterVersion::V8, 5_000, 9_000);
+    for number in (0..5_000).step_by(50) {
+        filled.write(number, 600);
+        (1..50).for_each(|offset| filled.write(number + offset, 9_000));
+    }
+    (0..5_000).filter(|number| number % 50 != 0).for_each(|number| filled.write(number, 0));
+    filled.compact();
+    filled.check();
+    assert!(filled.space_per_byte() < 1.6, "{}", filled.space_per_byte());
+    filled.write_some(100, 0);
+    filled.compact();
+    assert!(filled.replica.engine.store().pages_in_use() <= 10);
+    filled.write(0, 600);
+    filled.check();
+}
+
+#[test]
+fn a_little_garbage_is_swept_only_in_a_full_store() {
+    let mut filled = Filled::new(ClusterVersion::V8, 2_000, 2_000);
+    filled.write(0, 0);
+    assert!(filled.compact() <= 2, "one value is not worth a sweep");
+    filled.write_some(4, 0);
+    filled.compact();
+    let before = filled.space_per_byte();
+    let (action, alarm) = (AlarmAction::Activate, AlarmType::NoSpace);
+    filled.replica.apply(&Command::Alarm { action, member_id: 1, alarm });
+    filled.write(1, 0);
+    filled.compact();
+    filled.check();
+    assert!(filled.space_per_byte() + 0.025 < before, "{before}, {}", filled.space_per_byte());
+}
+
+#[test]
+fn garbage_is_swept_although_the_removal_of_history_never_catches_up() {
+    let mut filled = Filled::new(ClusterVersion::V8, 200, 2_000);
+    for _ in 0..20 {
+        filled.write_some(100, 2_000);
+        let replica = &mut filled.replica;
+        let revision = replica.engine.revision();
+        replica.apply(&Command::Compact { revision });
+        while let Some(mark) = replica.engine.compact_pending().filter(|it| it.main < revision) {
+            assert!(!mark.is_sweep() || replica.engine.next_step_spares(1).unwrap());
+            replica.apply(&Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub });
+        }
+    }
+    assert!(filled.space_per_byte() < 2.5, "{}", filled.space_per_byte());
+}
+
+#[test]
+fn repacking_frees_space_in_small_steps_and_changes_no_read() {
+    for size in [600, 1_024, 1_100, 4_300] {
+        let mut filled = Filled::new(ClusterVersion::V7, 1_500, size);
+        let before = filled.space_per_byte();
+        filled.write_some(5, size);
+        let revision = filled.replica.engine.revision();
+        let hash = filled.replica.engine.hash_kv(revision).unwrap().unwrap().hash;
+        filled.replica.apply(&Command::ClusterUpgrade(ClusterVersion::V8));
+        let mut steps = 0;
+        while let Some(from) = next_repack_step(&filled.replica.engine) {
+            filled.replica.apply(&Command::RepackStep { from: &from });
+            filled.write(steps * 37 % 1_500, size);
+            steps += 1;
+        }
+        assert!(1_500 * size / 150_000 <= steps);
+        assert_eq!(filled.replica.engine.hash_kv(revision).unwrap().unwrap().hash, hash);
+        filled.compact();
+        filled.check();
+        let after = filled.space_per_byte();
+        assert!(after <= 1.3 && 1.4 < before, "{size} bytes: from {before} to {after}");
+    }
+}

@@ -1,0 +1,122 @@
+//! Drives *repacking* on the leader. After the switch to cluster version 8, it goes through the keys
+//! once, and proposes the log entries that pack their older values.
+//!
+//! Invariants:
+//! - The leader passes a key only when its own store shows that the key needs no step. A proposal that
+//!   is lost is therefore made again, and a new leader can begin at the first key.
+//! - No step is proposed during an alarm, which a full disk raises too. Near the quota, a step must
+//!   free space.
+//!
+//! Source: `docs/design/storage.md`.
+
+use api::Command;
+use engine::mvcc::budget::WorkBudget;
+use engine::page::map::{PageError, PageMap};
+use serde_json::json;
+
+use super::context::Context;
+use super::repair::pages::Need;
+use super::write::preflight::{self, PageCheck};
+use super::write::propose::{Proposals, encoded};
+use super::write::quota;
+use crate::effect::Effects;
+
+/// The interval between steps, which leaves most of the core and the disk to clients.
+const STEP_INTERVAL_US: u64 = 10_000;
+/// The delay after keys that need no step, or after a page that is not in memory.
+const SCAN_INTERVAL_US: u64 = 1_000;
+/// The delay while space is short, or a page cannot be repaired.
+const PAUSE_US: u64 = 10_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Repacking {
+    /// No key before this one needs a step.
+    from: Vec<u8>,
+    next_us: u64,
+    check: PageCheck,
+    /// The last message that was logged.
+    logged: Option<&'static str>,
+}
+
+impl Repacking {
+    /// Proposes a step if one is due. Only the settled leader calls this.
+    #[inline]
+    pub fn run<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        proposals: &mut Proposals,
+        fx: &mut Effects,
+    ) {
+        if cx.engine.needs_repack() || self.logged.is_some() {
+            self.advance(cx, proposals, fx);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn advance<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        proposals: &mut Proposals,
+        fx: &mut Effects,
+    ) {
+        if proposals.is_task_pending() {
+            return;
+        }
+        if !cx.engine.needs_repack() {
+            self.log(cx, "finished repacking values", fx);
+            *self = Repacking::default();
+            return;
+        }
+        if self.next_us <= cx.step.now_us() {
+            let delay_us = match self.try_step(cx, proposals, fx) {
+                Ok(delay_us) => delay_us,
+                Err(error) if !cx.await_page(&error, Need::Read) => {
+                    let message = "repacking is paused by a corrupt page; see docs/corruption.md";
+                    fx.warn(message, vec![("error", json!(error.to_string()))]);
+                    PAUSE_US
+                }
+                Err(_) => SCAN_INTERVAL_US,
+            };
+            self.next_us = cx.step.now_us() + delay_us;
+        }
+        fx.wake_at(self.next_us);
+    }
+
+    /// Examines the next keys, and proposes their step if they need one. Returns the time to wait.
+    fn try_step<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        proposals: &mut Proposals,
+        fx: &mut Effects,
+    ) -> Result<u64, PageError> {
+        let engine = &cx.engine;
+        let plan = engine.store().pager().without_blocking(|| engine.plan_repack(&self.from))?;
+        if let Some(next_key) = plan.skip_to() {
+            next_key.clone_into(&mut self.from);
+            return Ok(SCAN_INTERVAL_US);
+        }
+        if !engine.alarms().is_empty()
+            || proposals.is_alarm_pending()
+            || (plan.may_take_space() && quota::is_space_short(&cx.config, engine))
+        {
+            self.log(cx, "repacking waits until no alarm is raised and the quota has room", fx);
+            return Ok(PAUSE_US);
+        }
+        self.log(cx, "repacking values in the background", fx);
+        let step = Command::RepackStep { from: &self.from };
+        if preflight::is_needed(engine, &cx.repair) {
+            self.check.step(cx, &encoded(&step), &mut WorkBudget::unlimited())?;
+        }
+        self.check = PageCheck::default();
+        proposals.propose_task(cx, &step);
+        Ok(STEP_INTERVAL_US)
+    }
+
+    fn log<M: PageMap>(&mut self, cx: &Context<M>, message: &'static str, fx: &mut Effects) {
+        if self.logged.replace(message) != Some(message) {
+            let in_use = json!(cx.engine.in_use_size_bytes());
+            fx.info(message, vec![("current-db-size-in-use-bytes", in_use)]);
+        }
+    }
+}
