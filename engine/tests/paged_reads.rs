@@ -427,6 +427,18 @@ fn long_reads_keep_the_disk_busy() {
 }
 
 #[test]
+fn a_list_reads_ahead_of_resident_pages_that_the_kernel_has_dropped() {
+    for value_size_bytes in [1_000, 2_000] {
+        let engine = &mut cold_store(value_size_bytes, 10_000).engine;
+        let [_, cold_turns] = range_cost(engine, ALL);
+        engine.store_mut().map_mut().evict_all();
+        engine.store_mut().pager_mut().distrust();
+        let [_, turns] = range_cost(engine, ALL);
+        assert!(turns <= cold_turns * 5 / 4, "{turns} turns, and {cold_turns} from a cold start");
+    }
+}
+
+#[test]
 fn a_range_without_values_fetches_no_overflow_page() {
     let engine = &mut cold_store(2_000, 10_000).engine;
     let [pages, _] = range_cost(engine, RangeRequest { keys_only: true, ..ALL });

@@ -288,10 +288,26 @@ impl<M: PageMap> Pager<M> {
 
     /// Queues a fetch of a run that a reader will need soon, unless the run is resident.
     pub(super) fn read_ahead(&self, first: PageNumber, count: u32) {
-        let (run, residency) = (Fetch { first, count }, self.residency.borrow());
-        if is_valid(run) && !run.pages().all(|page| residency.is_resident(PageNumber(page))) {
+        let run = Fetch { first, count };
+        if is_valid(run) && !self.confirm(run) {
             self.request(run, Priority::ReadAhead);
         }
+    }
+
+    /// Whether a run is resident. Unconfirmed pages are probed now instead of at their use: if the kernel
+    /// has dropped many, a scan would otherwise wait for each in turn.
+    fn confirm(&self, run: Fetch) -> bool {
+        let all = |holds: fn(&Residency, PageNumber) -> bool| {
+            run.pages().all(|page| holds(&self.residency.borrow(), PageNumber(page)))
+        };
+        if all(Residency::is_confirmed) {
+            return true;
+        }
+        let is_cached = all(Residency::is_resident) && self.probe(run);
+        if is_cached {
+            run.pages().for_each(|page| self.residency.borrow_mut().admit(PageNumber(page), true));
+        }
+        is_cached
     }
 
     pub(super) fn is_resident(&self, page: PageNumber) -> bool {
@@ -300,8 +316,8 @@ impl<M: PageMap> Pager<M> {
 
     /// Whether a page is neither resident nor requested.
     pub(super) fn needs_fetch(&self, page: PageNumber) -> bool {
-        !self.residency.borrow().is_resident(page)
-            && !self.fetches.borrow().has(Fetch { first: page, count: 1 })
+        let run = Fetch { first: page, count: 1 };
+        !(is_valid(run) && self.confirm(run) || self.fetches.borrow().has(run))
     }
 
     /// Keeps a run from being evicted, once it is resident, until `hold` is dropped.
