@@ -77,6 +77,15 @@ pub fn evict(mapped: &MappedFile, pages: Range<u64>, may_be_dirty: bool) {
     advise(mapped, pages, libc::MADV_DONTNEED);
 }
 
+/// Maps pages that are in the page cache, as far as the map reaches. A failure only costs page faults.
+pub fn map(mapped: &MappedFile, pages: Range<u64>) {
+    let start = pages.start - pages.start % pages_per_system_page();
+    let end = pages.end.min((mapped.map.len() / PAGE_SIZE_BYTES) as u64);
+    if start < end {
+        advise(mapped, start..end, libc::MADV_POPULATE_READ);
+    }
+}
+
 /// The runs among `pages` that are in the page cache, or those that are not.
 pub fn runs_where(mapped: &MappedFile, pages: Range<u64>, is_cached: bool) -> Vec<Range<u64>> {
     let mut runs: Vec<Range<u64>> = Vec::new();

@@ -4,7 +4,7 @@
 use engine::page::checkpoint::PageBytes;
 
 use super::*;
-use crate::driver::pages::page_worker::{PageJob, PageReport};
+use crate::driver::pages::page_worker::{LARGE_FILE_PAGES, PageJob, PageReport};
 use crate::driver::workers::thread::Worker;
 
 struct Opened {
@@ -107,6 +107,18 @@ fn reading_beyond_the_file_is_an_error_not_a_signal() {
         let error = file.map.pages(PageNumber(first), count, Checksum(0)).unwrap_err();
         assert_eq!(error.cause, Cause::Unreadable);
     }
+}
+
+#[test]
+fn the_written_pages_of_a_large_file_stay_when_the_idle_cache_is_dropped() {
+    let mut file = opened();
+    let runs = [512, LARGE_FILE_PAGES].map(|first| first..first + 16);
+    let pages = runs.iter().map(|run| (run.start, page(1, 16))).collect();
+    file.worker.work(PageJob::Write { pages }).unwrap();
+    file.worker.work(PageJob::Sync { interval: 1 }).unwrap();
+    let mapped = file.worker.shared().current();
+    page_cache::drop_cached(&mapped.file, 0..runs[1].end);
+    assert_eq!(page_cache::runs_where(&mapped, 512..runs[1].end, true), runs);
 }
 
 #[test]

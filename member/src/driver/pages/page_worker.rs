@@ -10,6 +10,7 @@
 
 use std::fs::File;
 use std::io::IoSlice;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use engine::page::checkpoint::PageBytes;
 use engine::page::map::PAGE_SIZE_BYTES;
 
 use super::mapped_file::{MappedFile, SharedFile, Usage};
+use super::page_cache;
 use super::space_reserve::{SpaceReserve, wait_if_full};
 use super::staging_file::{InstallOutcome, StagedPages, StagingFile};
 use super::write_back::WriteBack;
@@ -138,6 +140,8 @@ pub struct PageWorker {
     reserve: Option<Arc<SpaceReserve>>,
     /// A failed hole punch has already been reported.
     is_punch_failure_reported: bool,
+    /// The pages from before the file became large have been mapped.
+    is_large: bool,
     write_back: WriteBack,
     /// How long the pages of the checkpoint in progress took to sync.
     sync_took: Duration,
@@ -160,6 +164,7 @@ impl PageWorker {
             staging: StagingFile::for_page_file(path).with_reserve(reserve.clone()),
             reserve,
             is_punch_failure_reported: false,
+            is_large: false,
             write_back: WriteBack::default(),
             sync_took: Duration::ZERO,
         }
@@ -281,8 +286,24 @@ impl PageWorker {
         }
         let end = first + (size_bytes / PAGE_SIZE_BYTES) as u64;
         self.shared.length_pages.fetch_max(end, Ordering::Release);
+        self.map_written(first..end);
         let begun = self.write_back.wrote(&self.file, size_bytes);
         begun.map(drop).map_err(|error| Fault::Pages { what: "start write-back", first, error })
+    }
+
+    /// Maps the written pages of a large file, so that they stay when the kernel drops its idle cache.
+    fn map_written(&mut self, pages: Range<u64>) {
+        if self.shared.length_pages.load(Ordering::Acquire) < LARGE_FILE_PAGES {
+            return;
+        }
+        let mapped = self.shared.current();
+        if !std::mem::replace(&mut self.is_large, true) {
+            let end = LARGE_FILE_PAGES.min((mapped.map.len() / PAGE_SIZE_BYTES) as u64);
+            for run in page_cache::runs_where(&mapped, 0..end, true) {
+                page_cache::map(&mapped, run);
+            }
+        }
+        page_cache::map(&mapped, pages);
     }
 
     fn sync(&self, first: u64) -> Result<(), Fault> {
@@ -379,3 +400,5 @@ impl Worker for PageWorker {
 
 /// The most buffers in one vectored write, well below the kernel's `IOV_MAX`.
 const BUFFERS_PER_WRITE_MAX: usize = 256;
+/// 1 GiB. A smaller file is loaded again within seconds, so mapping it is not worth the CPU time.
+pub(super) const LARGE_FILE_PAGES: u64 = 1 << 18;
