@@ -228,9 +228,9 @@ pub(super) struct GetArguments {
     /// Skip keys last modified after this revision; 0 means no limit
     #[arg(long, default_value_t = 0)]
     pub(super) max_mod_rev: i64,
-    /// Has no effect, because a member always sends a long response in pieces
+    /// Read a range of any size in pieces; the simple format prints each as it arrives
     #[arg(long)]
-    stream: bool,
+    pub(super) stream: bool,
 }
 
 #[derive(Debug, Args)]

@@ -13,7 +13,7 @@ use super::arguments::{
     MemberCommand, TxnArguments,
 };
 use super::concurrency::{elect, lock};
-use super::connection::{UNREACHABLE, connect, without_keyspace};
+use super::connection::{UNREACHABLE, connect, shards_of, without_keyspace};
 use super::keyspace::{self, KeyspaceCommand};
 use super::printable::Printable;
 use super::printer::{Format, Printer};
@@ -21,7 +21,7 @@ use super::program::Program;
 use super::requests::{OwnedDelete, OwnedPut, OwnedRange, check_like_etcdctl};
 use super::store::Store;
 use super::txn_text::TxnText;
-use super::{admin, lease, local, membership, options, quorum, status, watch};
+use super::{admin, lease, local, membership, options, quorum, status, streamed_get, watch};
 use crate::common::failure::{
     EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_BAD_FEATURE, EXIT_ERROR, Failure,
 };
@@ -171,8 +171,12 @@ async fn run_get<W: Write>(
         }
         printer.show_values_only();
     }
-    let cursor = get.cursor.take();
+    let (cursor, wants_stream) = (get.cursor.take(), get.stream);
     let range = OwnedRange::from_arguments(get)?;
+    let may_stream = wants_stream && cursor.is_none() && shards_of(&options).await?.len() == 1;
+    if may_stream && streamed_get::run(&range.request(), &options, printer).await? {
+        return Ok(());
+    }
     let store = Store::connect(options).await?;
     let (response, cursor) = store.range(range.request(), cursor.as_ref()).await?;
     Ok(printer.show_at(&response.header, &Printable::Get(&response.body), cursor.as_ref())?)

@@ -35,6 +35,7 @@ mod root;
 mod simple;
 mod status;
 mod store;
+mod streamed_get;
 mod table;
 mod target;
 mod txn_text;

@@ -7,6 +7,7 @@ mod connections;
 mod differential;
 mod maintenance;
 mod snapshot;
+mod streamed_get;
 mod target;
 mod terminal;
 pub mod tool;

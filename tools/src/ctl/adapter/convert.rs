@@ -12,7 +12,7 @@ use pb::request_op::Request;
 use pb::response_op::Response;
 use prost::{DecodeError, Message};
 
-pub(super) fn range_request(range: &api::RangeRequest<'_>) -> pb::RangeRequest {
+pub(in crate::ctl) fn range_request(range: &api::RangeRequest<'_>) -> pb::RangeRequest {
     pb::RangeRequest {
         key: Bytes::copy_from_slice(range.key),
         range_end: Bytes::copy_from_slice(range.range_end),
@@ -142,7 +142,7 @@ pub(super) fn events(response: &pb::WatchResponse) -> EventList {
     events.collect()
 }
 
-fn range(it: pb::RangeResponse) -> api::RangeResponse {
+pub(in crate::ctl) fn range(it: pb::RangeResponse) -> api::RangeResponse {
     let kvs = it.kvs.iter().map(KeyValue::from).collect();
     api::RangeResponse { revision: header(it.header).revision, kvs, more: it.more, count: it.count }
 }

@@ -11,7 +11,7 @@
 //! - A request for a named keyspace never reaches etcd, which would ignore the name.
 
 mod calls;
-mod convert;
+pub(super) mod convert;
 mod link;
 mod watch;
 

@@ -121,12 +121,12 @@ impl AdminClient {
     }
 
     /// Sends a request whose responses are a stream. No time limit applies.
-    pub(super) async fn stream<R: Message + Default + 'static>(
+    pub(in crate::ctl) async fn stream<R: Message + Default + 'static>(
         &self,
         method: Method,
         request: impl Message + 'static,
-    ) -> Result<Streaming<R>, Failure> {
-        Ok(self.connection.stream(method, tokio_stream::once(request)).await?)
+    ) -> Result<Streaming<R>, Status> {
+        self.connection.stream(method, tokio_stream::once(request)).await
     }
 
     async fn log_in(&mut self) -> Result<(), Failure> {
@@ -238,7 +238,7 @@ fn parse(text: impl AsRef<str>) -> Result<Endpoint, Failure> {
 }
 
 /// Gives up on a call after `limit`, with etcdctl's message.
-pub(super) async fn within<T, E: From<Status>>(
+pub(in crate::ctl) async fn within<T, E: From<Status>>(
     limit: Duration,
     call: impl Future<Output = Result<T, E>>,
 ) -> Result<T, E> {
