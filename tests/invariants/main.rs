@@ -21,6 +21,7 @@ mod disk_stalls;
 mod divergence;
 mod durability;
 mod elections;
+mod filled;
 mod fragments;
 mod group;
 mod hosted_cluster;

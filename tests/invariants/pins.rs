@@ -1,51 +1,22 @@
 //! Tests that a backup keeps its revision through compactions, and that it holds up the removal of
 //! old versions only within its bounds.
 
-use api::PutRequest;
 use api::wire::Request;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use shard::metrics::Scalar;
 use tests::check::backups::Backup;
 
+use super::filled::Filled;
 use super::group::Group;
 use super::slow_reader::SlowReader;
 
 type Download = SlowReader<SnapshotResponse>;
+type Fixture = Filled<20>;
 
-/// The keys take 2 MB, which is more than a member sends ahead of its client.
-const KEYS: u8 = 20;
-const VALUE_BYTES: usize = 100_000;
 const SECOND_US: u64 = 1_000_000;
 
-struct Fixture {
-    group: Group,
-    revision: i64,
-}
-
 impl Fixture {
-    fn new(group: Group) -> Fixture {
-        let mut fixture = Fixture { group, revision: 1 };
-        fixture.overwrite();
-        fixture
-    }
-
-    fn call(&mut self, request: &Request<'_>) {
-        let leader = self.group.leader().unwrap();
-        let mut client = self.group.connect(leader);
-        self.group.call(leader, &mut client, request).unwrap();
-    }
-
-    fn put(&mut self, key: &[u8], size_bytes: usize) {
-        self.revision += 1;
-        let value = vec![self.revision as u8; size_bytes];
-        self.call(&Request::Put(PutRequest { key, value: &value, ..PutRequest::default() }));
-    }
-
-    fn overwrite(&mut self) {
-        (0..KEYS).for_each(|key| self.put(&[b'k', key], VALUE_BYTES));
-    }
-
     fn compact(&mut self) {
         self.call(&Request::Compact { revision: self.revision, physical: true });
         self.group.advance(SECOND_US / 4);

@@ -1,9 +1,9 @@
 //! Tests that a `RangeStream` returns one revision in bounded memory, whatever happens while its client
 //! reads.
 
+use api::DeleteRangeRequest;
 use api::policy::Limit;
 use api::wire::Request;
-use api::{DeleteRangeRequest, PutRequest};
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::range_request::SortTarget;
 use net::etcd::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
@@ -13,21 +13,17 @@ use tests::sim::clients::grpc::slow_call::SlowCall;
 use tests::sim::member::{DiskOp, keep_resident};
 
 use super::auth::{call_now, login};
+use super::filled::Filled;
 use super::group::Group;
 use super::slow_reader::SlowReader;
 
+type Fixture = Filled<KEYS>;
 type Reader = SlowReader<RangeStreamResponse>;
 
 /// Five values fill a chunk.
 const KEYS: u8 = 40;
-const VALUE_BYTES: usize = 50_000;
 const SECOND_US: u64 = 1_000_000;
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
-
-struct Fixture {
-    group: Group,
-    revision: i64,
-}
 
 fn all() -> RangeRequest {
     RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() }
@@ -39,28 +35,6 @@ fn little_memory(config: &mut Config) {
 }
 
 impl Fixture {
-    fn new(group: Group) -> Fixture {
-        let mut fixture = Fixture { group, revision: 1 };
-        fixture.overwrite();
-        fixture
-    }
-
-    fn call(&mut self, request: &Request<'_>) {
-        let leader = self.group.leader().unwrap();
-        let mut client = self.group.connect(leader);
-        self.group.call(leader, &mut client, request).unwrap();
-    }
-
-    fn put(&mut self, key: &[u8], size_bytes: usize) {
-        self.revision += 1;
-        let value = vec![self.revision as u8; size_bytes];
-        self.call(&Request::Put(PutRequest { key, value: &value, ..PutRequest::default() }));
-    }
-
-    fn overwrite(&mut self) {
-        (0..KEYS).for_each(|key| self.put(&[b'k', key], VALUE_BYTES));
-    }
-
     /// Makes a revision, and compacts all earlier ones.
     fn compact(&mut self) {
         self.put(b"other", 1);
@@ -107,7 +81,7 @@ impl Fixture {
         let merged = self.finish(reader).unwrap();
         assert_eq!((merged.count, merged.kvs.len()), (KEYS.into(), KEYS.into()));
         for (key, kv) in (0..KEYS).zip(merged.kvs) {
-            assert!(kv.key[..] == [b'k', key] && kv.value[..] == [key + 2; VALUE_BYTES]);
+            assert!(kv.key[..] == [b'k', key] && kv.value[..] == [key + 2; Self::VALUE_BYTES]);
         }
     }
 
@@ -234,6 +208,14 @@ fn stalled_streams_give_way_to_other_calls() {
     assert_eq!(it.range(0, &RangeRequest { limit: 2, ..all() }).kvs.len(), 2);
     it.group.advance(5 * SECOND_US);
     assert!(!it.group.member(0).is_connected(stalled[0].connection));
+    it.assert_completes(reader);
+}
+
+#[test]
+fn a_stream_that_waits_for_response_memory_holds_none() {
+    let mut it = Fixture::new(Group::serving_with(1, little_memory));
+    // Its cursor alone is larger than the budget.
+    let reader = it.open(0, &RangeRequest { range_end: vec![b'l'; 600_000].into(), ..all() });
     it.assert_completes(reader);
 }
 

@@ -6,6 +6,7 @@
 //! - All chunks are of one revision. If that is removed despite its pin, the stream fails.
 //! - The caller is authenticated and counted once, and authorized for every chunk.
 //! - A chunk waits for memory, and a full one leaves the reserve to small responses.
+//! - A stream that waits for response memory holds none: in the replica, its cursor counts as a call.
 
 use std::sync::Arc;
 
@@ -16,6 +17,7 @@ use engine::page::map::PageMap;
 use super::execute::Executor;
 use super::work::{Running, Work, range_state_bytes};
 use crate::call::{Origin, Outcome, RangeChunk, RangeCursor, Unavailable};
+use crate::memory::Pool;
 use crate::metrics::{Metrics, Series};
 use crate::replica::auth::access::{Identity, authorize_range};
 use crate::replica::pins::Pin;
@@ -74,7 +76,7 @@ impl<M: PageMap> Executor<'_, M> {
     pub(super) fn continue_stream(
         &mut self,
         origin: Origin,
-        RangeCursor { state, charge }: RangeCursor,
+        RangeCursor { state, mut charge }: RangeCursor,
         deadline_us: u64,
         metrics: &mut Metrics,
     ) {
@@ -90,6 +92,7 @@ impl<M: PageMap> Executor<'_, M> {
             metrics.observe_work(Series::range(false), spent_us);
             return self.finish(origin, refusal);
         }
+        charge.move_to(self.cx.memory.budget(Pool::Calls));
         let work = Work::Range { read, stream: Some(stream) };
         let started_us = self.cx.step.now_us() - spent_us;
         let running = Running::new((origin, identity, charge), work, started_us, deadline_us);
