@@ -64,6 +64,12 @@ pub enum Message {
     Call(Origin, Call),
     /// The same, with a charge for its memory until it gets there.
     ChargedCall(Box<(Origin, Call, Charge)>),
+    /// The same, for a keyspace with authentication that has not accepted the connection's credentials.
+    UnprovenCall(Box<(Origin, Call, Charge)>),
+    /// Many calls of this connection wait on the sending core, so it must not be read.
+    PauseInput(ConnectionId),
+    /// Those calls have had their turn.
+    ResumeInput(ConnectionId),
     /// The response to a call.
     Response(CallResponse),
     /// The compact response to a put that returns only its revision.

@@ -178,6 +178,8 @@ pub struct ClientOptions {
     pub watch_progress_interval_us: u64,
     /// Memory for responses and watch events, per core. The cores of a keyspace pool theirs.
     pub response_memory_bytes: usize,
+    /// The connections of a created keyspace that its core takes before other cores get any.
+    pub owner_connections_first: u32,
 }
 
 /// The store, its checkpoints and the WAL.

@@ -23,6 +23,7 @@ use api::{MemoryBudget, PoolSize, Pools};
 
 use crate::catalog::Catalog;
 use crate::config::Config;
+use crate::placement::Census;
 
 const MIB: usize = 1 << 20;
 /// More memory for requests that are partly received makes a core no faster.
@@ -147,6 +148,7 @@ pub struct Ledger {
     conditions: Arc<[AtomicU8]>,
     /// Counts the reservations for flow-control windows, which are not allocated.
     pub(crate) windows: MemoryBudget,
+    pub(crate) census: Arc<Census>,
 }
 
 impl Ledger {
@@ -162,6 +164,7 @@ impl Ledger {
             protected: (0..slots).map(|_| AtomicBool::new(false)).collect(),
             conditions: (0..slots).map(|_| AtomicU8::new(Condition::Impaired as u8)).collect(),
             windows: MemoryBudget::new(0, 0),
+            census: Arc::new(Census::new(config.cores, slots)),
         }
     }
 

@@ -4,10 +4,18 @@
 //! to it, which under light load costs two thread wake-ups per request. The owner is therefore
 //! preferred, so that a lone client sees the same latency however many cores there are.
 //!
+//! The rule is the same for every keyspace that is not sharded. [`Placement`] applies it when a
+//! connection is accepted, for the default keyspace. `Census` applies it again if the connection's
+//! first call is for another.
+//!
 //! Invariants:
-//! - A connection goes to the owner while the owner has fewer than `OWNER_CONNECTIONS_FIRST`
-//!   connections. Otherwise it goes to the core with the fewest.
+//! - A connection goes to the owner while the owner has fewer than `OWNER_CONNECTIONS_FIRST` of its
+//!   keyspace. Otherwise it goes to the core with the least load.
 //! - A connection counts towards its core's load as soon as it is placed.
+
+mod census;
+
+pub(crate) use census::{Census, Registration};
 
 use crate::ids::CoreId;
 
@@ -30,14 +38,11 @@ impl Placement {
 
     /// Chooses a core for a new connection and counts it there.
     pub fn place(&mut self) -> CoreId {
-        let chosen = if self.connections[0] < OWNER_CONNECTIONS_FIRST {
-            0
-        } else {
-            let load = |slot: &usize| self.connections[*slot];
-            (0..self.connections.len()).min_by_key(load).expect("there is at least one core")
-        };
-        self.connections[chosen] += 1;
-        CoreId(u16::try_from(chosen).expect("the number of cores fits in a u16"))
+        let cores = (0..).map(CoreId).take(self.connections.len());
+        let load = |core: CoreId| Load { own: self.connections[usize::from(core.0)], others: 0 };
+        let chosen = choose((CoreId(0), OWNER_CONNECTIONS_FIRST), cores, load);
+        self.connections[usize::from(chosen.0)] += 1;
+        chosen
     }
 
     /// Records that a connection on `core` has closed.
@@ -46,6 +51,29 @@ impl Placement {
         assert!(1 <= *load);
         *load -= 1;
     }
+}
+
+/// A core's connections: those of the keyspace that is getting one more, and the rest.
+struct Load {
+    own: u32,
+    others: u32,
+}
+
+/// Away from the owner, other keyspaces' connections count twice. Keyspaces that fill the cores about
+/// evenly thus stay on their own, where trading connections would only add forwarding.
+fn choose(
+    (owner, first): (CoreId, u32),
+    cores: impl IntoIterator<Item = CoreId>,
+    load: impl Fn(CoreId) -> Load,
+) -> CoreId {
+    if load(owner).own < first {
+        return owner;
+    }
+    let cost = |core: &CoreId| {
+        let (Load { own, others }, is_away) = (load(*core), *core != owner);
+        (own + if is_away { 2 * others } else { others }, is_away)
+    };
+    cores.into_iter().min_by_key(cost).expect("there is at least one core")
 }
 
 #[cfg(test)]

@@ -116,6 +116,9 @@ impl<M: PageMap> Shard<M> {
             self.counted.review(&mut self.sessions);
         }
         self.run_peers(fx);
+        if !self.sessions.inbox.is_empty() {
+            self.route_inbox(fx);
+        }
         self.sessions.move_connections(fx);
         self.route_calls(fx);
         let mut is_write_first = self.run_replicas(fx);

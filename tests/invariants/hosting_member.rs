@@ -41,6 +41,7 @@ pub struct HostingMember {
     held_syncs: Option<VecDeque<(CoreId, Input)>>,
     /// The log lines that name a keyspace, each as its message and that name.
     pub log: Vec<String>,
+    pub stopped_cores: Vec<u16>,
 }
 
 struct Socket {
@@ -52,9 +53,14 @@ struct Socket {
 
 impl HostingMember {
     pub fn start() -> HostingMember {
+        HostingMember::start_with(|_| {})
+    }
+
+    pub fn start_with(adjust: impl FnOnce(&mut Config)) -> HostingMember {
         let client_urls = vec![format!("https://{OWN_HOST}:2379")];
         let mut config = Config { cores: CORES, client_urls, ..config() };
         config.clients.slow_call_us = 0;
+        adjust(&mut config);
         let Storage { wal, pages, .. } = Storage::default();
         let (meta_pages, now_us) = (pages.meta_slots().map(Some), 1_000_000);
         let first = Shard::open(config.clone(), &wal, pages, &meta_pages, now_us).unwrap();
@@ -70,6 +76,7 @@ impl HostingMember {
             refuses_moves: false,
             held_syncs: None,
             log: Vec::new(),
+            stopped_cores: Vec::new(),
         };
         member.run_for(2_000_000);
         member
@@ -147,6 +154,10 @@ impl HostingMember {
         let Socket { core, id, .. } = self.sockets.remove(&connection).unwrap();
         self.push(core, Input::Closed { connection: id });
         self.settle();
+    }
+
+    pub fn shut_down(&mut self, core: u16) {
+        self.push(CoreId(core), Input::ShutdownRequested);
     }
 
     /// From now on, only `sync_one` completes a WAL write.
@@ -266,6 +277,7 @@ impl HostingMember {
                 let (_, keyspace) = fields.iter().find(|(name, _)| *name == "keyspace")?;
                 self.log.push(format!("{message}: {}", keyspace.as_str()?));
             }
+            Effect::Stop => self.stopped_cores.push(core.0),
             Effect::Fail { reason } => panic!("{reason}"),
             _ => {}
         }

@@ -51,6 +51,7 @@ mod scrub;
 mod slow_reader;
 mod snapshot_paging;
 mod snapshots;
+mod spreading;
 mod storage;
 mod timing;
 mod turns;

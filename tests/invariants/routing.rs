@@ -22,7 +22,7 @@ use super::hosting_member::{HostingMember, OWN_HOST};
 const LONG_US: u64 = 1_500_000;
 
 /// A member with the keyspaces `a` and `b` on core 1, and `wide` with a shard on cores 1 and 2.
-fn member() -> HostingMember {
+pub fn member() -> HostingMember {
     let mut member = HostingMember::start();
     [("a", 1), ("b", 1), ("wide", 2)]
         .iter()
@@ -82,7 +82,7 @@ impl Grpc {
         stream
     }
 
-    fn messages<M: Message + Default>(&self, stream: u32) -> Vec<M> {
+    pub fn messages<M: Message + Default>(&self, stream: u32) -> Vec<M> {
         let data = self.events.iter().filter_map(|event| match event {
             Event::Data(id, bytes) if *id == stream => Some(&bytes[..]),
             _ => None,
@@ -123,7 +123,12 @@ impl Grpc {
     }
 
     #[track_caller]
-    fn put(&mut self, member: &mut HostingMember, keyspace: &str, key: &str) -> Result<(), Status> {
+    pub fn put(
+        &mut self,
+        member: &mut HostingMember,
+        keyspace: &str,
+        key: &str,
+    ) -> Result<(), Status> {
         self.call::<pb::PutResponse>(member, (keyspace, Method::Put), &put(key, 1)).map(drop)
     }
 

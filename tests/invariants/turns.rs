@@ -5,6 +5,7 @@ use api::keyspace::HostedId;
 use net::etcd::method::Method;
 use net::etcd::proto::authpb::UserAddOptions;
 use net::etcd::proto::etcdserverpb as pb;
+use shard::config::Config;
 use shard::input::CoreId;
 use shard::limits::{CONTENTION_US, STEP_OUTPUT_BYTES_MAX, WAL_SHARE_BYTES};
 use shard::metrics::Scalar;
@@ -14,6 +15,7 @@ use super::hosting_member::HostingMember;
 use super::routing::{Grpc, put, watch};
 
 const CORE: u16 = 1;
+const OTHER_CORE: u16 = 2;
 const CONNECTIONS: usize = 16;
 
 /// A core with a quiet keyspace and a noisy one, both of which are active.
@@ -36,19 +38,26 @@ struct Peak {
 impl Neighbours {
     /// The noisy connections first read from `noisy`. `wide` has every third shard on the core.
     fn start(noisy: &str) -> Neighbours {
-        let mut member = HostingMember::start();
+        Neighbours::start_on(CORE, noisy, |_| {})
+    }
+
+    /// The noisy connections are on `core`.
+    fn start_on(core: u16, noisy: &str, adjust: fn(&mut Config)) -> Neighbours {
+        let mut member = HostingMember::start_with(adjust);
+        member.refuses_moves = true;
         for (name, shards) in [("quiet", 1), ("noisy", 1), ("wide", 3 * CONNECTIONS as u16)] {
             member.create(name, shards);
         }
-        member.publish(&[CORE.into()]);
+        member.publish(&[CORE.into(), core.into()]);
         member.run_for(2_000_000);
-        let mut connect = |keyspace| {
-            let mut grpc = Grpc::connect(&mut member, CORE, &[]);
+        let mut connect = |core, keyspace| {
+            let mut grpc = Grpc::connect(&mut member, core, &[]);
             grpc.begin(keyspace, Method::Range, &list());
             grpc.exchange(&mut member);
             grpc
         };
-        let (quiet, noisy) = (connect("quiet"), (0..CONNECTIONS).map(|_| connect(noisy)).collect());
+        let quiet = connect(CORE, "quiet");
+        let noisy = (0..CONNECTIONS).map(|_| connect(core, noisy)).collect();
         Neighbours { member, quiet, noisy, calls: Vec::new() }
     }
 
@@ -78,6 +87,7 @@ impl Neighbours {
         poll(member);
         member.step(CoreId(CORE));
         member.step(CoreId(0));
+        member.step(CoreId(OTHER_CORE));
         peak.sent_bytes = peak.sent_bytes.max(poll(member));
         calls.retain(|(index, stream)| noisy[*index].end(*stream).transpose().unwrap().is_none());
         peak.responses = peak.responses.max(before.0 - calls.len());
@@ -123,8 +133,46 @@ fn a_flood_of_puts_pauses_only_its_own_connections() {
 }
 
 #[test]
-fn callers_without_credentials_do_not_use_the_turns_of_a_keyspace() {
-    let Neighbours { mut member, mut quiet, .. } = Neighbours::start("noisy");
+fn calls_from_another_core_take_turns_in_order_and_pause_their_connections() {
+    let mut core = Neighbours::start_on(OTHER_CORE, "noisy", |_| {});
+    core.flood(60, "noisy", Method::Put, &put("k", 1_000));
+    let calls = core.calls.clone();
+    core.put_quietly(&mut Peak::default());
+    assert!(core.noisy.iter().all(|grpc| core.member.is_paused(grpc.connection)));
+    let peak = core.finish();
+    assert!(peak.responses <= 64, "{peak:?}");
+    assert!(!core.noisy.iter().any(|grpc| core.member.is_paused(grpc.connection)));
+    assert!(calls.into_iter().is_sorted_by_key(|(index, stream)| {
+        (index, core.noisy[index].messages::<pb::PutResponse>(stream)[0].header.unwrap().revision)
+    }));
+}
+
+#[test]
+fn calls_from_another_core_wait_only_within_their_memory_and_not_for_a_hung_disk() {
+    let mut core = Neighbours::start_on(OTHER_CORE, "noisy", |config| {
+        // This leaves 5 MB for calls.
+        (config.storage.memory_budget_bytes, config.clients.max_request_bytes) = (32 << 20, 8_000);
+    });
+    core.member.hold_wals();
+    core.flood(150, "noisy", Method::Put, &put("k", 3_000));
+    let Neighbours { mut member, mut noisy, calls, .. } = core;
+    // These clients ignore the pause, as input that was read before it does.
+    noisy.iter_mut().for_each(|grpc| grpc.exchange(&mut member));
+    let refused = Some(Err(api::status::TOO_MANY_REQUESTS));
+    assert!(calls.iter().any(|(index, stream)| noisy[*index].end(*stream) == refused));
+    assert!(noisy.iter().any(|grpc| member.is_paused(grpc.connection)));
+    member.run_for(2 * CONTENTION_US);
+    assert!(!noisy.iter().any(|grpc| member.is_paused(grpc.connection)));
+    member.release_wals();
+    noisy.iter_mut().for_each(|grpc| grpc.exchange(&mut member));
+    assert!(calls.iter().all(|(index, stream)| noisy[*index].end(*stream).is_some()));
+}
+
+/// Turns authentication on in a keyspace, and sends puts to it through `core` without credentials.
+/// Returns a connection on that core which the keyspace has accepted, and those of the strangers.
+fn flood_without_credentials(core: u16) -> (HostingMember, Grpc, Vec<Grpc>) {
+    let Neighbours { mut member, mut noisy, .. } = Neighbours::start_on(core, "quiet", |_| {});
+    let mut quiet = noisy.remove(0);
     let options = Some(UserAddOptions { no_password: true });
     let (name, user, role) = ("root".into(), "root".into(), "root".into());
     quiet.begin(
@@ -139,7 +187,7 @@ fn callers_without_credentials_do_not_use_the_turns_of_a_keyspace() {
     assert_eq!(quiet.end(enabling), Some(Ok(())));
     member.run_for(200_000);
     let mut connect = |keyspace| {
-        let mut grpc = Grpc::connect(&mut member, CORE, &[]);
+        let mut grpc = Grpc::connect(&mut member, core, &[]);
         grpc.begin(keyspace, Method::Range, &list());
         grpc.exchange(&mut member);
         grpc
@@ -152,7 +200,26 @@ fn callers_without_credentials_do_not_use_the_turns_of_a_keyspace() {
         }
         grpc.poll(&mut member);
     }
-    member.step(CoreId(CORE));
+    member.step(CoreId(core));
+    (member, quiet, strangers)
+}
+
+#[test]
+fn callers_without_credentials_do_not_use_the_turns_of_a_keyspace_from_another_core() {
+    let (mut member, mut quiet, _) = flood_without_credentials(OTHER_CORE);
+    (0..100).for_each(|_| _ = member.step(CoreId(OTHER_CORE)));
+    let stream = quiet.begin("quiet", Method::Status, &pb::StatusRequest {});
+    for core in [OTHER_CORE, CORE, OTHER_CORE] {
+        quiet.poll(&mut member);
+        member.step(CoreId(core));
+    }
+    quiet.poll(&mut member);
+    assert!(quiet.end(stream).is_some());
+}
+
+#[test]
+fn callers_without_credentials_do_not_use_the_turns_of_a_keyspace() {
+    let (member, quiet, strangers) = flood_without_credentials(CORE);
     assert!(strangers.iter().all(|grpc| member.is_paused(grpc.connection)));
     assert!(!member.is_paused(quiet.connection));
 }
@@ -222,16 +289,19 @@ fn watch_events_count_toward_the_turn_of_their_keyspace() {
 
 #[test]
 fn a_keyspace_cannot_queue_more_than_its_share_in_the_wal() {
-    let mut core = Neighbours::start("noisy");
-    let written = |core: &Neighbours| core.member.metric(Scalar::WalWriteBytes)[usize::from(CORE)];
-    let before = written(&core);
-    core.member.hold_wals();
-    core.flood(10, "noisy", Method::Put, &put("k", 20_000));
-    (0..200).for_each(|_| core.step(&mut Peak::default()));
-    core.member.release_wals();
-    core.put_quietly(&mut Peak::default());
-    assert!(written(&core) - before <= 4 * WAL_SHARE_BYTES as u64);
-    core.finish();
+    for from in [CORE, OTHER_CORE] {
+        let mut core = Neighbours::start_on(from, "noisy", |_| {});
+        let written =
+            |core: &Neighbours| core.member.metric(Scalar::WalWriteBytes)[usize::from(CORE)];
+        let before = written(&core);
+        core.member.hold_wals();
+        core.flood(10, "noisy", Method::Put, &put("k", 20_000));
+        (0..200).for_each(|_| core.step(&mut Peak::default()));
+        core.member.release_wals();
+        core.put_quietly(&mut Peak::default());
+        assert!(written(&core) - before <= 4 * WAL_SHARE_BYTES as u64);
+        core.finish();
+    }
 }
 
 #[test]

@@ -65,6 +65,7 @@ pub(crate) fn shard_config(
             has_gateway: settings.has_gateway,
             console_files: if settings.has_console { crate::driver::console::FILES } else { &[] },
             is_audited: settings.audit_log.is_some(),
+            owner_connections_first: shard::placement::OWNER_CONNECTIONS_FIRST,
             cors_origins: settings.cors_origins.clone(),
             allowed_hosts: settings.allowed_hosts.clone(),
             watch_progress_interval_us: settings.watch_progress_interval_us,

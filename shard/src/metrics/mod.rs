@@ -186,7 +186,7 @@ scalars! {
         "Bytes sent to clients of the binary protocol.";
     Connections, Gauge, "corestone_connections", "Open client connections.";
     MovedConnections, Counter, "corestone_connections_moved_total",
-        "Client connections that moved to the core that runs their keyspace or shard.";
+        "Client connections that moved to another core once they named a keyspace or shard.";
     CrossCoreCalls, Counter, "corestone_cross_core_calls_total",
         "Requests, and messages about watches, that the core of a client's connection forwarded to \
          another core.";

@@ -21,6 +21,7 @@ use crate::ids::ConnectionId;
 use crate::input::ListenerKind;
 use crate::limits::{STEP_OUTPUT_BYTES_MAX, UNSENT_BYTES_MAX, UNSENT_BYTES_MAX_LOW_MEMORY};
 use crate::metrics::Scalar;
+use crate::placement::Registration;
 use crate::turns::KeyspaceId;
 
 /// A closing connection is dropped if its client reads nothing for this long.
@@ -73,6 +74,10 @@ pub(super) struct Session {
     pub is_queued: bool,
     /// A call of the connection has been routed, so it no longer moves to another core unasked.
     pub is_settled: bool,
+    /// Counts it for the group that has decided its core.
+    pub registration: Option<Registration>,
+    /// The number of other cores on which too many of its calls wait.
+    pub pausing_cores: u16,
     pub is_paused: bool,
     pub is_closing: bool,
     pub is_close_sent: bool,
@@ -110,6 +115,8 @@ impl Session {
             is_touched: false,
             is_queued: false,
             is_settled: false,
+            registration: None,
+            pausing_cores: 0,
             is_paused: false,
             is_closing: false,
             is_close_sent: false,
@@ -256,7 +263,7 @@ impl Session {
                 codec => matches!(codec, Codec::Grpc(_)),
             };
         let takes_input = has_capacity && self.codec.wants_input();
-        let wants_input = takes_input && !awaits_turn;
+        let wants_input = takes_input && !awaits_turn && self.pausing_cores == 0;
         if wants_input == self.is_paused {
             self.is_paused = !wants_input;
             fx.push(match wants_input {

@@ -3,6 +3,7 @@
 //! It holds the time, the metrics, the memory limits and what is known about the leader. It also
 //! queues the clients' requests for the replica, which is this member's Raft node and store.
 
+use api::keyspace::GroupKey;
 use api::random::Random;
 use api::status::{Code, Status};
 use net::etcd::encode::{Ids, Responder};
@@ -57,8 +58,8 @@ pub(crate) struct Context {
     pub sampler: Sampler,
     /// The keyspaces that clients may name.
     pub directory: Directory,
-    /// The connections that have asked in this step to move, each with its destination.
-    pub moves: Vec<(ConnectionId, CoreId)>,
+    /// The connections that have asked in this step to move, each with its group.
+    pub moves: Vec<(ConnectionId, GroupKey)>,
     /// The origins that web pages may call from.
     pub cors: Cors,
     /// Whether this member is a learner.
@@ -160,11 +161,11 @@ impl Context {
         }
     }
 
-    /// Asks for a connection to move to the core that runs the group of `route`. It must have no
+    /// Asks for a connection to move to a core that suits the group of `route`. It must have no
     /// call outstanding from an earlier step. It may stay, and its calls are then forwarded.
     pub fn move_to(&mut self, connection: ConnectionId, route: Route) {
         if route != Route::OWN {
-            self.moves.push((connection, self.config.core_of(route.group())));
+            self.moves.push((connection, route.group()));
         }
     }
 

@@ -22,6 +22,7 @@ use super::route::Route;
 use crate::catalog::Catalog;
 use crate::config::Config;
 use crate::keyspace::{DEFAULT_NAME, is_valid_name};
+use crate::turns::KeyspaceId;
 
 /// How long a request waits for a keyspace that this core does not know. It may just have been
 /// created through another member.
@@ -196,6 +197,8 @@ pub(crate) struct Directory {
     catalog: Option<Arc<Catalog>>,
     /// The creation indexes of the catalog's keyspaces, in ascending order.
     created: Vec<u64>,
+    /// By slot. A free slot has the route of the core's own keyspace.
+    routes: Vec<Route>,
 }
 
 impl Directory {
@@ -203,7 +206,7 @@ impl Directory {
         let own = config.keyspaces.iter().find(|keyspace| keyspace.group == config.group);
         let own = own.expect("a core serves one of the member's keyspaces").name.clone();
         let fixed = config.keyspaces.iter().map(|keyspace| keyspace.name.clone()).collect();
-        Directory { own, fixed, catalog: None, created: Vec::new() }
+        Directory { own, fixed, catalog: None, created: Vec::new(), routes: vec![Route::OWN] }
     }
 
     /// The newest catalog, once this core has been sent one.
@@ -214,7 +217,25 @@ impl Directory {
     pub fn on_catalog(&mut self, catalog: Arc<Catalog>) {
         self.created = catalog.keyspaces.iter().map(|record| record.created_index).collect();
         self.created.sort_unstable();
+        self.routes.truncate(1);
+        for (id, record, shard) in catalog.groups() {
+            let slot = usize::from(id.slot());
+            self.routes.resize(self.routes.len().max(slot + 1), Route::OWN);
+            self.routes[slot] = Route::to_shard(Some(record), shard).expect("the shard is listed");
+        }
         self.catalog = Some(catalog);
+    }
+
+    /// The route to a group, if this core knows it.
+    #[inline]
+    pub fn route_to(&self, group: GroupKey) -> Option<Route> {
+        self.routes.get(usize::from(group.slot())).copied().filter(|route| route.group() == group)
+    }
+
+    /// Whose turns the work for a group uses.
+    #[inline]
+    pub fn turn_of(&self, group: GroupKey) -> KeyspaceId {
+        self.route_to(group).map_or(KeyspaceId::UNKNOWN, |route| KeyspaceId::of(route.hosted()))
     }
 
     /// Finds the keyspace of a request that has `named` one, or none. `Ok(None)` means that the

@@ -5,7 +5,7 @@ use super::SessionLayer;
 use crate::call::{Call, Message, Origin, Outcome, Unavailable};
 use crate::effect::{Effect, Effects};
 use crate::ids::CoreId;
-use crate::memory::SMALL_CALL_BYTES_MAX;
+use crate::memory::{Pool, SMALL_CALL_BYTES_MAX};
 
 /// The queue's length bounds the calls below this size, which are not worth an update of one counter
 /// from two cores.
@@ -16,25 +16,25 @@ impl SessionLayer {
     /// or a watch, whose refusal must keep its place in the stream.
     #[inline(never)]
     pub fn forward(&mut self, to: CoreId, origin: Origin, call: Call, fx: &mut Effects) {
-        let size_bytes = call.heap_bytes();
-        if size_bytes < CHARGED_BYTES_MIN {
+        let (size_bytes, memory) = (call.heap_bytes(), &self.context.memory);
+        let session =
+            || self.sessions.get(&origin.connection).filter(|_| origin.core == self.context.core());
+        let is_unproven = memory.is_protected(origin.group)
+            && !session().is_some_and(|it| it.meter.is_client_of(origin.group, memory));
+        if size_bytes < CHARGED_BYTES_MIN && !is_unproven {
             return fx.push(Effect::Forward { to, message: Box::new(Message::Call(origin, call)) });
         }
-        let memory = &self.context.memory;
-        let session =
-            self.sessions.get(&origin.connection).filter(|_| origin.core == self.context.core());
-        let budget = match session {
-            Some(session) => session.meter.calls(origin.group, memory),
-            None => memory.unchecked_calls(origin.group),
-        };
+        let pool = if is_unproven { Pool::AnonymousCalls } else { Pool::Calls };
+        let budget = &memory.of(origin.group)[pool];
         let may_refuse =
-            session.is_some() && SMALL_CALL_BYTES_MAX < size_bytes && call.has_response();
+            SMALL_CALL_BYTES_MAX < size_bytes && call.has_response() && session().is_some();
         if may_refuse && !budget.fits(size_bytes) {
             let refusal = Outcome::Failed(Unavailable::TooManyRequests);
             self.on_message(&mut Message::response(origin, self.context.raft_term, refusal));
             return fx.step_again();
         }
         let charged = Box::new((origin, call, budget.charge(size_bytes)));
-        fx.push(Effect::Forward { to, message: Box::new(Message::ChargedCall(charged)) });
+        let kind = if is_unproven { Message::UnprovenCall } else { Message::ChargedCall };
+        fx.push(Effect::Forward { to, message: Box::new(kind(charged)) });
     }
 }

@@ -136,12 +136,9 @@ impl Meter {
         }
     }
 
-    /// The budget for the connection's calls to `group`, before its replica sees them.
-    pub fn calls<'m>(&self, group: GroupKey, memory: &'m CoreMemory) -> &'m MemoryBudget {
-        match self.payer == (Payer { keyspace: memory.keyspace_of(group), is_anonymous: false }) {
-            true => &memory.of(group)[Pool::Calls],
-            false => memory.unchecked_calls(group),
-        }
+    /// Whether the connection counts as an authenticated client of the keyspace of `group`.
+    pub fn is_client_of(&self, group: GroupKey, memory: &CoreMemory) -> bool {
+        self.payer == Payer { keyspace: memory.keyspace_of(group), is_anonymous: false }
     }
 
     /// Reserves memory for an HTTP/2 connection. Windows and streams leave half of it for messages.

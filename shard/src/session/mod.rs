@@ -26,6 +26,7 @@ mod eviction;
 mod forwarding;
 mod grpc;
 mod http;
+mod inbox;
 mod meter;
 mod method;
 mod moving;
@@ -46,6 +47,7 @@ use connection::{Codec, Session, Touched};
 pub(crate) use context::Context;
 use deferred::Deferred;
 use grpc::shared_events::SharedEvents;
+use inbox::Inbox;
 use pacing::Pacing;
 
 use crate::call::{
@@ -77,6 +79,7 @@ pub(crate) struct SessionLayer {
     touched: Touched,
     deferred: Deferred,
     pacing: Pacing,
+    pub inbox: Inbox,
     /// Whether several keyspaces use this core, through their connections or their replicas.
     pub contention: Contention,
     /// The HTTP connections on the peer port, oldest first. Some may have closed.
@@ -100,6 +103,7 @@ impl SessionLayer {
             touched: Touched::default(),
             deferred: Deferred::default(),
             pacing: Pacing::default(),
+            inbox: Inbox::default(),
             contention: Contention::default(),
             peer_port_sessions: VecDeque::new(),
             peer_port_remotes: VecDeque::new(),
@@ -276,7 +280,10 @@ impl SessionLayer {
                     .for_each(|it| it.meter.move_charges(&self.context.memory));
             }
             Message::Catalog(catalog) => self.on_catalog(Arc::clone(catalog)),
+            Message::PauseInput(connection) => self.count_pause(*connection, 1),
+            Message::ResumeInput(connection) => self.count_pause(*connection, -1),
             Message::Call(..)
+            | Message::UnprovenCall(_)
             | Message::ChargedCall(_)
             | Message::HostReport(..)
             | Message::GroupState(_)
@@ -489,9 +496,11 @@ impl SessionLayer {
         }
     }
 
-    /// The number of open sessions.
-    pub fn session_count(&self) -> usize {
-        self.sessions.len()
+    /// Whether this core has a connection, or one on another core still needs it.
+    pub fn has_clients(&self) -> bool {
+        !self.sessions.is_empty()
+            || !self.inbox.is_empty()
+            || self.context.memory.ledger.census.has_clients_of(self.context.core())
     }
 
     /// Charges the marked sessions, and closes connections if that overdraws a pool.

@@ -1,6 +1,6 @@
-//! Moves a client's connection to the core that runs its keyspace, so that its calls and their
-//! responses do not cross cores. The group of a connection's first call decides, unless the connection
-//! asks for a core itself. The default keyspace's connections stay spread over the cores.
+//! Moves a client's connection to the core that `placement` chooses for its group. That is the group of
+//! its first call, unless it asks for one itself. The default keyspace's connections were placed when
+//! they were accepted.
 //!
 //! Invariants:
 //! - A connection moves only while no replica has a call of it. The calls that it has made in this
@@ -18,7 +18,7 @@ use super::connection::Session;
 use super::deferred::Deferred;
 use crate::call::{Call, Origin};
 use crate::effect::{Effect, Effects, MovedSession};
-use crate::ids::ConnectionId;
+use crate::ids::{ConnectionId, CoreId};
 use crate::metrics::Scalar;
 
 /// What a session counts for on its core.
@@ -48,22 +48,25 @@ pub(super) fn depart(
     context: &mut Context,
     fx: &mut Effects,
 ) {
-    let mut destinations: BTreeMap<_, _> = context.moves.drain(..).collect();
+    let mut groups: BTreeMap<_, _> = context.moves.drain(..).collect();
     for (origin, _) in context.calls.iter().take_while(|_| !unsettled.is_empty()) {
         if let Some(session) = sessions.get_mut(&origin.connection)
             && !std::mem::replace(&mut session.is_settled, true)
-            && origin.group != GroupKey::OWN
         {
-            destinations.entry(origin.connection).or_insert(context.config.core_of(origin.group));
+            groups.entry(origin.connection).or_insert(origin.group);
         }
     }
     let from = context.core();
     let mut leaving = BTreeMap::new();
-    for (connection, to) in destinations {
+    for (connection, group) in groups {
         let Some(session) = sessions.get_mut(&connection) else { continue };
-        session.is_settled = true;
-        let may_leave = to != from && !session.is_closing && !context.is_stopping;
-        let Some(footprint) = session.codec.footprint().filter(|_| may_leave) else { continue };
+        (session.is_settled, session.registration) = (true, None);
+        let may_leave = group != GroupKey::OWN && !session.is_closing && !context.is_stopping;
+        let footprint = may_leave.then(|| session.codec.footprint()).flatten();
+        let to = footprint.map_or(from, |_| destination(group, context));
+        session.registration =
+            Some(context.memory.ledger.census.register(group, to, &context.config));
+        let Some(footprint) = footprint.filter(|_| to != from) else { continue };
         let session = sessions.remove(&connection).expect("the session was found above");
         context.metrics.subtract(Scalar::WatchStreams, footprint.watch_streams);
         context.metrics.subtract(Scalar::Connections, 1);
@@ -87,6 +90,14 @@ pub(super) fn depart(
     }
 }
 
+/// A sharded keyspace uses several cores through its shards, so its connections are not spread.
+fn destination(group: GroupKey, Context { directory, memory, config, .. }: &Context) -> CoreId {
+    match directory.route_to(group) {
+        Some(route) if !route.is_sharded() => memory.ledger.census.core_for(group, config),
+        _ => config.core_of(group),
+    }
+}
+
 impl MovedSession {
     /// Queues the session's calls on its new core, and returns it with its unprocessed input. If the
     /// core lacks the capacity, the session closes and its calls have no effect.
@@ -106,7 +117,8 @@ impl MovedSession {
         if let Some(remote) = remote {
             context.log.on_described(connection, remote);
         }
-        (session.is_touched, session.is_queued) = (false, false);
+        (session.is_touched, session.is_queued, session.pausing_cores) = (false, false, 0);
+        session.registration.iter_mut().for_each(|it| it.move_to(core));
         session.codec.on_moved(connection);
         session.meter.move_charges(&context.memory);
         if is_core_full {

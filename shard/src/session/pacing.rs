@@ -142,8 +142,7 @@ impl SessionLayer {
             decoded += slice.len() - self.feed_session(connection, slice);
             let size_bytes = slice.len() + self.context.inflated_bytes - inflated_bytes;
             let calls = (self.context.calls.len() - calls).max(1);
-            let units = calls * CALL_UNITS + size_bytes / DECODED_PER_UNIT_BYTES;
-            self.pacing.input.spend(keyspace, units as u32);
+            self.pacing.input.spend(keyspace, input_units(calls, size_bytes));
             keyspace = self.keyspace_of(connection);
         }
         decoded
@@ -221,4 +220,9 @@ impl SessionLayer {
         let in_order: BTreeSet<_> = of_keyspace.map(|(connection, _)| *connection).collect();
         in_order.into_iter().for_each(|connection| self.touch(connection));
     }
+}
+
+/// The work that input counts as.
+pub(super) fn input_units(calls: usize, size_bytes: usize) -> u32 {
+    (calls * CALL_UNITS + size_bytes / DECODED_PER_UNIT_BYTES) as u32
 }

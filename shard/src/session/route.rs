@@ -43,6 +43,10 @@ impl Route {
         self.group
     }
 
+    pub fn is_sharded(self) -> bool {
+        1 < self.shards
+    }
+
     /// The group's full ID, unless it is the core's own keyspace.
     pub fn hosted(self) -> Option<HostedId> {
         (self.group != GroupKey::OWN).then(|| HostedId::new(self.created_index, self.group.slot()))

@@ -93,7 +93,10 @@ impl<M: PageMap> Shard<M> {
                     _ => self.sessions.on_transmitted(connection, size_bytes),
                 }
             }
-            Input::Forwarded { message, .. } => self.on_forwarded(*message, fx),
+            Input::Forwarded { from, message } => match self.sessions.needs_turn(from, &message) {
+                true => self.sessions.queue_forwarded(*message, fx),
+                false => self.on_forwarded(*message, fx),
+            },
             other => self.on_rare_input(other, fx),
         }
     }

@@ -27,7 +27,7 @@ impl<M: PageMap> Shard<M> {
     pub(super) fn on_forwarded(&mut self, message: Message, fx: &mut Effects) {
         match (message, &mut self.local) {
             (Message::Call(origin, call), _) => self.route_call(origin, call, fx),
-            (Message::ChargedCall(charged), _) => {
+            (Message::ChargedCall(charged) | Message::UnprovenCall(charged), _) => {
                 let (origin, call, charge) = *charged;
                 drop(charge);
                 self.route_call(origin, call, fx);
@@ -94,6 +94,14 @@ impl<M: PageMap> Shard<M> {
                 self.sessions.on_message(message);
             }
             _ => self.sessions.on_message(message),
+        }
+    }
+
+    /// Routes the calls from other cores that have waited for a turn in this step.
+    #[inline(never)]
+    pub(super) fn route_inbox(&mut self, fx: &mut Effects) {
+        for (origin, call) in self.sessions.take_forwarded(&self.wal, fx) {
+            self.route_call(origin, call, fx);
         }
     }
 

@@ -75,7 +75,7 @@ impl<M: PageMap> Shard<M> {
         let is_quiet = self.local.as_ref().is_none_or(|local| local.replica.is_idle())
             && self.hosted.as_ref().is_none_or(|hosted| hosted.is_idle())
             && self.wal.is_idle();
-        let are_clients_gone = self.sessions.session_count() == 0 && self.forwarding_cores == 0;
+        let are_clients_gone = !self.sessions.has_clients() && self.forwarding_cores == 0;
         if (is_quiet && are_clients_gone) || STOP_US_MAX <= elapsed_us {
             self.is_stopped = true;
             self.observer.audit.review(self.sessions.context.now_us, true, fx);

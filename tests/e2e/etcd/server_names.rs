@@ -1,5 +1,5 @@
 //! Tests that an unchanged etcdctl reaches a keyspace through its TLS server name, and that its
-//! connection moves to the keyspace's core with its TLS state.
+//! connection moves between cores with its TLS state.
 //!
 //! etcdctl takes the server name from the file name of a Unix socket, so links to one socket stand in
 //! for DNS.
@@ -11,6 +11,7 @@ use std::process::{Command, Output, Stdio};
 use ::tests::process::{Member, Program, corestone_binary, etcdctl_binary};
 use rcgen::ExtendedKeyUsagePurpose;
 use serde_json::json;
+use shard::placement::OWNER_CONNECTIONS_FIRST;
 
 use crate::TIMEOUT;
 use crate::ca::CertificateAuthority;
@@ -62,13 +63,20 @@ pub fn check(program: &Program) {
     assert_eq!(metric(&member, "corestone_connections_moved_total"), moved + 2);
     assert_failed(run(wide, &["get", "k"]), "the keyspace is sharded");
 
-    let mut watch = etcdctl(b, &["watch", "k", "--rev=1"]);
-    let mut watch = watch.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut events = BufReader::new(watch.stdout.take().unwrap()).lines();
-    assert_eq!(events.nth(2).unwrap().unwrap(), "in b");
+    // The last of these connections is served by the other core.
+    let watches = [(); 1 + OWNER_CONNECTIONS_FIRST as usize].map(|()| {
+        let mut watch = etcdctl(b, &["watch", "k", "--rev=1"]);
+        let mut watch = watch.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut events = BufReader::new(watch.stdout.take().unwrap()).lines();
+        assert_eq!(events.nth(2).unwrap().unwrap(), "in b");
+        (watch, events)
+    });
+    assert!(crossed < metric(&member, "corestone_cross_core_calls_total"));
     keyspace_command(&member, &["drop", "b", "--yes"]);
     let unknown = &api::status::KEYSPACE_NOT_FOUND.message;
-    assert_failed(watch.wait_with_output().unwrap(), unknown);
+    for (watch, _events) in watches {
+        assert_failed(watch.wait_with_output().unwrap(), unknown);
+    }
     assert_failed(run(b, &["get", "k"]), unknown);
     check_member_urls(&mut member, run);
 }

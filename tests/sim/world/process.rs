@@ -346,6 +346,8 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
         clients: ClientOptions {
             auth_token_ttl_us: 300_000_000,
             has_signed_tokens: false,
+            // A run has few clients.
+            owner_connections_first: (birth_id >> 24) as u32 % 3,
             watch_progress_interval_us: random.between(1_000_000, 600_000_000),
             ..crate::sim::member::config().clients
         },

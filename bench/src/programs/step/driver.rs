@@ -262,6 +262,7 @@ fn config(core: CoreId, cores: u16) -> Config {
             has_gateway: true,
             console_files: &[],
             is_audited: false,
+            owner_connections_first: shard::placement::OWNER_CONNECTIONS_FIRST,
             cors_origins: Vec::new(),
             allowed_hosts: Vec::new(),
             watch_progress_interval_us: 600_000_000,
