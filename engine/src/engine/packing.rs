@@ -1,4 +1,4 @@
-//! Switches a store to packed values, and tells the leader what is left to repack.
+//! Switches a store to packed values, and reports what is left to repack.
 //!
 //! Invariant: a store packs values exactly if its cluster version is 8 or later.
 //!

@@ -100,7 +100,11 @@ impl Repacking {
             || proposals.is_alarm_pending()
             || (plan.may_take_space() && quota::is_space_short(&cx.config, engine))
         {
-            self.log(cx, "repacking waits until no alarm is raised and the quota has room", fx);
+            self.log(
+                cx,
+                "repacking waits until no alarm is raised and more of the quota is free",
+                fx,
+            );
             return Ok(PAUSE_US);
         }
         self.log(cx, "repacking values in the background", fx);

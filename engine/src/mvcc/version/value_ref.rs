@@ -1,4 +1,4 @@
-//! How a version holds its value: inline, or by a reference whose length tells its kind.
+//! How a version holds its value: inline, or by a reference whose length determines its kind.
 //!
 //! Invariant: a value's size is known without reading the value.
 //!

@@ -10,14 +10,16 @@
 
 mod write;
 
+use std::cmp::Ordering;
 use std::ops::{Deref, Range};
 
 pub(crate) use write::{append, preflight_rewrite, rewrite};
 
 use super::read_ahead::AdjacentLeaves;
+use super::search::compare_bytes;
 use super::{Misses, Tree};
 use crate::page::map::{Checksum, PageError, PageMap, PageNumber};
-use crate::page::node::Node;
+use crate::page::node::{Node, head_of};
 use crate::page::store::Store;
 
 /// Consecutive addresses.
@@ -85,15 +87,15 @@ pub(crate) fn address_of(key: &[u8]) -> u64 {
 
 /// The last slot whose key is at or before `address`, or else the first.
 fn slot_of(node: Node<'_>, address: u64) -> usize {
-    let (mut low, mut high, is_leaf) = (0, node.count(), node.level() == 0);
-    while low + 1 < high {
-        let middle = low.midpoint(high);
-        match address_of(node.inline_key(middle, is_leaf).0) <= address {
-            true => low = middle,
-            false => high = middle,
-        }
-    }
-    low
+    let (key, prefix) = (address.to_be_bytes(), node.prefix());
+    // The heads nearly always decide, and lie in far fewer cache lines than the keys.
+    let head = head_of(&key, prefix.len());
+    let candidate = match compare_bytes(&key[..prefix.len()], prefix) {
+        Ordering::Less => 0,
+        Ordering::Equal => node.slots()[1..].partition_point(|slot| Node::head_in(*slot) <= head),
+        Ordering::Greater => node.count() - 1,
+    };
+    (1..candidate + 1).rfind(|slot| address_of(node.key(*slot).inline) <= address).unwrap_or(0)
 }
 
 /// Passes on what a leaf has of the beginning of `rest`, and takes that off `rest`.
