@@ -31,7 +31,7 @@ use crate::common::{
 };
 
 /// The logs, each with the checksum of the pages that it produces.
-const RECORDED: [(&[u8], u64); 9] = [
+const RECORDED: [(&[u8], u64); 10] = [
     // Full events, as in the oldest groups.
     (include_bytes!("../testdata/apply-1.log"), 0xc42c803ce25b28c6),
     // Bare events, and compaction of replaced versions.
@@ -50,6 +50,8 @@ const RECORDED: [(&[u8], u64); 9] = [
     (include_bytes!("../testdata/apply-8.log"), 0xa9543c2dcd22fbe1),
     // The switch to cluster version 7, policies and root resets.
     (include_bytes!("../testdata/apply-9.log"), 0x38553d5bf48bcdc8),
+    // The switch to cluster version 8, repacking and sweeps.
+    (include_bytes!("../testdata/apply-10.log"), 0xe07e78626ff12f4c),
 ];
 
 #[test]

@@ -128,6 +128,12 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
             ctl(&member, &["--keyspace=limited", "--user=root:secret", "user", "get", "app"])
                 .unwrap();
         }
+        if 8 <= format {
+            let numbers: String = (1..1_000).map(|number| format!("{number},")).collect();
+            let row = |key| format!("{key}\n{}{key}\n", &numbers[..3_000]);
+            let all = ["--command-timeout=30s", "--keyspace=packed", "get", "--prefix", ""];
+            assert!(ctl(&member, &all).unwrap() == (1_000..1_040).map(row).collect::<String>());
+        }
         ctl(&member, &["--command-timeout=30s", "keyspace", "create", "added"]).unwrap();
         let status = ctl(&member, &["endpoint", "status"]).unwrap();
         assert!(
