@@ -282,7 +282,7 @@ fn a_random_log_gives_the_same_results_whichever_pages_are_in_memory() {
 }
 
 #[test]
-fn a_sweep_over_many_branches_waits_seldom_and_never_blocks() {
+fn a_sweep_over_many_branches_waits_rarely_and_never_blocks() {
     let mut random = Random::new(1);
     let mut warm = Replica { verifies: false, ..Replica::new(512) };
     warm.apply(&PACK);

@@ -1,6 +1,6 @@
 //! Tests packed values: the space that they take, the sweep that removes them, and repacking.
 //!
-//! `PACKING_STORE_MIB=16 cargo test -p corestone-engine --test storage space_per_byte -- --nocapture`
+//! `PACKING_STORE_MIB=8 cargo test -p corestone-engine --test storage space_per_byte -- --nocapture`
 //! measures more sizes on a larger store, and prints the table of `docs/sizing.md`.
 
 use api::*;
@@ -106,7 +106,7 @@ fn the_space_per_byte_stays_low_through_288_rounds_of_updates_and_compaction() {
         let file = file / filled.live_bytes();
         println!("{size}: fresh {fresh:.3}, last {last:.3}, worst {worst:.3}, length {file:.2}");
         assert!(fresh.max(worst) <= 1.3, "values of {size} bytes");
-        // The full rewrite needs room for two copies. The other rounds must reuse that.
+        // The full rewrite needs space for two copies. The other rounds must reuse that.
         assert!(file < 3.0 + 1.0 / store_mib.unwrap_or(1) as f64, "values of {size} bytes");
     }
 }

@@ -11,12 +11,15 @@ use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageError};
 use engine::page::meta::{Meta, choose_meta};
 
-use crate::common::Replica;
+use crate::common::{PACK, Replica};
 
 /// A checkpoint with small and large values, long keys, old versions and a pending compaction.
 fn store() -> (HeapPages, Meta) {
     let mut replica = Replica { verifies: false, ..Replica::new(512) };
     for round in 0..3_u8 {
+        if round == 2 {
+            replica.apply(&PACK);
+        }
         for key in 0..300_u32 {
             let mut name = format!("{key:05}");
             if key % 25 == 7 {
@@ -55,7 +58,7 @@ fn page_numbers(pages: &HeapPages) -> std::ops::Range<usize> {
 /// Stores that open although one page is corrupt.
 fn corrupt_stores() -> impl Iterator<Item = (usize, Engine<HeapPages>, Meta)> {
     let (pages, meta) = store();
-    page_numbers(&pages).step_by(3).filter_map(move |page| {
+    page_numbers(&pages).skip(1).step_by(3).filter_map(move |page| {
         let mut altered = pages.clone();
         alter(&mut altered, page);
         Some((page, Engine::open(altered, &meta).ok()?, meta.clone()))
@@ -201,7 +204,7 @@ fn entries(engine: &Engine<HeapPages>) -> Vec<Vec<u8>> {
     let put = |key| PutRequest { key, value: b"new", ..PutRequest::default() };
     let delete = |key, range_end| DeleteRangeRequest { key, range_end, prev_kv: false };
     let commands = [
-        Command::Put(put(b"00007")),
+        Command::Put(PutRequest { value: &[1; 5_000], ..put(b"00007") }),
         Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub },
         Command::DeleteRange(delete(b"00030", b"00120")),
         Command::Put(put(b"00077")),

@@ -219,8 +219,8 @@ fn authorization_and_the_start_of_a_backup_wait_for_the_pages_of_leases() {
 #[test]
 fn a_read_that_a_compaction_moves_to_a_newer_revision_is_authorized_again() {
     let (mut group, [root, ann]) = cold_member_with_user();
-    // The key `key-0020` shares its branch with `a`, but not its leaf.
-    call_now(&mut group, 0, &root, "kv/range", r#"{"key":"a2V5LTAwMjA="}"#);
+    // The key `key-0120` shares its branch with `a`, but not its leaf.
+    call_now(&mut group, 0, &root, "kv/range", r#"{"key":"a2V5LTAxMjA="}"#);
     group.member(0).reads.hold_fetches(true);
     let read = send(&mut group, 0, &ann, "kv/range", r#"{"key":"YQ=="}"#);
     let leaf = group.member(0).reads.held_fetches().last().unwrap().first;

@@ -14,7 +14,7 @@ const KEYS: u32 = 2_400;
 const RESIDENT_PAGES: u64 = 640;
 
 fn key(number: u32) -> Vec<u8> {
-    format!("key-{number:04}").into_bytes()
+    format!("key-{number:04}{:500}", "").into_bytes()
 }
 
 fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Request<'a> {
@@ -23,7 +23,7 @@ fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Request<'a> {
 
 fn send_puts(client: &mut SimClient, numbers: impl Iterator<Item = u32>, fill: u8) {
     for number in numbers {
-        client.send(&put(&key(number), &[fill; 1_024]));
+        client.send(&put(&key(number), &[fill; 511]));
     }
 }
 

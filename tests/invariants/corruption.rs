@@ -209,7 +209,7 @@ fn a_read_error_is_reported_as_such_and_other_writes_continue() {
 #[test]
 fn an_entry_that_needs_a_corrupt_page_halts_the_member_at_every_start() {
     let mut single = Single::at_rest();
-    let pages = single.pages(|page| holds(page, "value-0100-"));
+    let pages = single.pages(|page| holds(page, "key-0100"));
     pages.iter().for_each(|page| single.member.alter_page(*page));
     // The page is first read when the entry is applied, so the outcome of the put is unknown.
     let failure = single.put(&key(100), &value(100)).unwrap_err();

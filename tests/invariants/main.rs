@@ -43,6 +43,7 @@ mod range_stream;
 mod reads;
 mod reconfiguration;
 mod relocation;
+mod repacking;
 mod reseed;
 mod routing;
 mod runtime;

@@ -30,7 +30,7 @@ fn key(number: usize) -> Vec<u8> {
 }
 
 fn value(number: usize) -> Vec<u8> {
-    format!("value-{number:04}-").repeat(100).into_bytes()
+    format!("value-{number:04}-").repeat(330).into_bytes()
 }
 
 fn put_all(group: &mut Group, value: impl Fn(usize) -> Vec<u8>) {

@@ -78,6 +78,7 @@ pub enum Counter {
     PageDecayed,
     ScrubbedDisk,
     VersionSwitched,
+    Repacked,
     KeyspaceCreated,
     KeyspaceDropped,
     KeyspaceUpdated,
@@ -164,6 +165,7 @@ const NAMES: &[&str] = &[
     "pages corrupted on the disk only",
     "corrupted disks intact in the end",
     "version switches",
+    "stores repacked",
     "keyspaces created",
     "keyspaces dropped",
     "updated keyspaces seen",
@@ -230,6 +232,7 @@ impl Coverage {
             "fetching a snapshot was interrupted; it will be retried" => {
                 self.add(Counter::SnapshotFetchInterrupted);
             }
+            "finished repacking values" => self.add(Counter::Repacked),
             "installed a snapshot" => self.add(Counter::SnapshotInstalled),
             "repaired a corrupt page from another member; check this disk" => {
                 self.add(Counter::PageRepaired)

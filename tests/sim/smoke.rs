@@ -189,6 +189,23 @@ fn keyspaces_are_created_used_moved_and_dropped() {
 }
 
 #[test]
+fn values_are_repacked_and_swept_through_power_cuts() {
+    let mut plan = Plan::focused(2, 3, Focus::Watches);
+    plan.add_keyspaces();
+    let keyspaces = plan.keyspaces.as_mut().expect("they were added");
+    (keyspaces.first_version, keyspaces.mean_us) = (Some(ClusterVersion::V2), 2_000_000);
+    (plan.keys, plan.value_size_bytes_max, plan.think_us) = (200, 5_000, (10_000, 60_000));
+    (plan.shares.delete, plan.shares.txn, plan.paging.resident_pages) = (0, 0, Paging::FEW_PAGES);
+    (plan.churn, plan.maintenance_us) = (None, Some(500_000));
+    plan.faults = vec![(FaultKind::PowerCut, 2_000_000)];
+    let report = run(plan, Level::Silent, false);
+    assert_eq!(report.violation, None);
+    for counter in [Counter::Repacked, Counter::PowerCut, Counter::Fetch] {
+        assert!(0 < report.coverage.count(counter), "no {counter:?}: {}", report.coverage);
+    }
+}
+
+#[test]
 fn a_fixed_keyspace_serves_through_faults_and_membership_changes() {
     assert!((0..20).any(|seed| Plan::draw(seed, 3).has_fixed_keyspace));
     let mut coverage = Coverage::default();

@@ -12,7 +12,7 @@ use crate::witness::{block_on, connect};
 /// The number of keys. Their fetches fill the queue of a loop device.
 pub const KEYS: usize = 200;
 /// Each value has pages of its own.
-const VALUE_BYTES: usize = 6_000;
+const VALUE_BYTES: usize = 8_000;
 
 pub fn unstarted(program: &Program) -> Member {
     let flags = ["--cores=1", "--space-reserve-bytes=0", "--test-resident-bytes=131072"];

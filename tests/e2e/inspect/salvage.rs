@@ -97,7 +97,7 @@ fn put(member: &Member, key: &[u8], value: &[u8]) {
     block_on(async { connect(member).await.put(key, value).await.unwrap() });
 }
 
-/// Keys on several leaves, a value in an overflow run, and a key with a lease.
+/// Keys on several leaves, a packed value, and a key with a lease.
 fn fill_varied(member: &Member) {
     fill(member, KEYS, 200);
     put(member, b"large\n\x1b[2J", &b"LARGE VALUE ".repeat(500));
@@ -265,9 +265,9 @@ fn what_corrupt_pages_held_is_listed_and_the_rest_is_saved() {
     assert!(salvage(&member, &[]).expect(0, &["is corrupt"]).keys() == keys);
     flip_pages(&member, is_freelist);
 
-    let is_value = |page: &[u8]| page.starts_with(b"LARGE VALUE");
+    let is_value = |page: &[u8]| contains(page, "LARGE VALUE");
     flip_pages(&member, is_value);
-    let salvaged = salvage(&member, &[]).expect(1, &[r#"lost: key "large\n\x1b[2J": one of"#]);
+    let salvaged = salvage(&member, &[]).expect(1, &[r#"lost: key "large\n\x1b[2J": page "#]);
     assert!(salvaged.keys().iter().eq(keys.iter().filter(|(key, _)| !key.starts_with(b"large"))));
     flip_pages(&member, is_value);
 

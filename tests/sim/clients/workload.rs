@@ -105,7 +105,11 @@ impl Workload {
         let mut value = format!("{}-{}", self.client, self.drawn).into_bytes();
         let size = random.slot(self.value_size_bytes_max);
         if value.len() < size {
-            value.resize(size, b'.');
+            value.push(b'.');
+        }
+        // With its name repeated, no part of a value can pass for a part of another.
+        while value.len() < size {
+            value.extend_from_within(..value.len().min(size - value.len()));
         }
         let lease = match self.leases.is_empty() || random.chance(700) {
             true => 0,

@@ -1,0 +1,144 @@
+//! Tests how the leader repacks the values of an upgraded store, and sweeps those of a full one.
+
+use api::wire::{Request, VersionRequest};
+use api::{DeleteRangeRequest, PutRequest};
+use engine::page::map::PAGE_SIZE_BYTES;
+use net::peer::Hello;
+use tests::check::trees;
+use tests::sim::clients::binary::SimClient;
+use tests::sim::member::{SimMember, Storage};
+
+use super::group::initial_config;
+use super::scripted::{Scripted, hello_of, refuse_dials};
+
+const FINISHED: &str = "finished repacking values";
+const WAITS: &str = "repacking waits";
+
+/// A leader with one scripted follower, founded at cluster version 7.
+struct Leader {
+    member: SimMember,
+    peer: Scripted,
+    client: SimClient,
+}
+
+impl Leader {
+    fn new(quota_bytes: i64) -> Leader {
+        let mut config = initial_config(0, 3);
+        config.storage.quota_backend_bytes = quota_bytes;
+        config.storage.interval_pages_max = 24_576;
+        let mut member = SimMember::start(config, Storage::default(), 1_000_000).unwrap();
+        refuse_dials(&mut member);
+        let mut peer = Scripted::join(&mut member, 2);
+        let old = Scripted::dial(&mut member, &Hello { cluster_version_max: 7, ..hello_of(3) });
+        peer.elect(&mut member);
+        member.disconnect(old.connection);
+        Leader { client: SimClient::connect(&mut member), member, peer }
+    }
+
+    fn upgrade(&mut self) {
+        Scripted::dial(&mut self.member, &Hello { incarnation: 2, ..hello_of(3) });
+        self.client.send(&VersionRequest::Upgrade);
+        self.client.exchange(&mut self.member);
+        self.peer.follow(&mut self.member);
+    }
+
+    fn call(&mut self, request: &Request<'_>) {
+        let id = self.client.send(request);
+        self.client.exchange(&mut self.member);
+        self.peer.follow(&mut self.member);
+        self.client.fetch(&mut self.member);
+        self.client.outcome(id).expect("a response came").expect("the request succeeds");
+    }
+
+    /// Writes numbered keys until `size_bytes` are in use, and returns their number.
+    fn fill(&mut self, value_bytes: usize, size_bytes: u64) -> u32 {
+        let (value, mut keys) = (&vec![7; value_bytes], 0_u32);
+        while self.in_use_bytes() < size_bytes {
+            let key = &keys.to_be_bytes();
+            self.call(&Request::Put(PutRequest { key, value, ..PutRequest::default() }));
+            keys += 1;
+        }
+        keys
+    }
+
+    /// Deletes the keys with these numbers, of the `keys` that were written, and compacts.
+    fn delete(&mut self, keys: u32, numbers: impl Iterator<Item = u32>) {
+        let mut revision = 1 + i64::from(keys);
+        for key in numbers.map(u32::to_be_bytes) {
+            self.call(&Request::DeleteRange(DeleteRangeRequest {
+                key: &key,
+                ..Default::default()
+            }));
+            revision += 1;
+        }
+        self.call(&Request::Compact { revision, physical: false });
+    }
+
+    fn in_use_bytes(&self) -> u64 {
+        self.member.store().pages_in_use() * PAGE_SIZE_BYTES as u64
+    }
+
+    fn has_logged(&self, text: &str) -> bool {
+        self.member.log.iter().any(|line| line.contains(text))
+    }
+
+    fn run_for_s(&mut self, seconds: u64) {
+        for _ in 0..100 * seconds {
+            self.member.advance(10_000);
+            self.peer.follow(&mut self.member);
+        }
+    }
+}
+
+#[test]
+fn a_nearly_full_store_is_repacked_if_that_frees_space() {
+    let mut leader = Leader::new(4_000_000);
+    leader.fill(1_100, 3_900_000);
+    leader.run_for_s(2);
+    leader.member.drop_cache();
+    leader.member.take_faults();
+    leader.upgrade();
+    assert!(3_000_000 < leader.in_use_bytes(), "the steps are paced");
+    leader.run_for_s(3);
+    assert!(leader.has_logged(FINISHED) && leader.in_use_bytes() < 1_300_000);
+    assert!(leader.member.take_faults().is_empty(), "no step waits for the disk");
+    assert_eq!(trees::check(1, &leader.member.storage().pages), Ok(true));
+}
+
+#[test]
+fn repacking_that_may_take_space_waits_until_the_quota_has_capacity() {
+    let mut leader = Leader::new(1_000_000);
+    // These values fill their leaves exactly.
+    let keys = leader.fill(960, 980_000);
+    leader.upgrade();
+    leader.run_for_s(1);
+    assert!(leader.has_logged(WAITS) && !leader.has_logged(FINISHED));
+    leader.delete(keys, 100..keys);
+    leader.run_for_s(11);
+    assert!(leader.has_logged(FINISHED));
+}
+
+#[test]
+fn nothing_is_repacked_on_a_full_disk() {
+    let mut leader = Leader::new(0);
+    leader.fill(1_100, 400_000);
+    leader.member.set_disk_full(true);
+    leader.upgrade();
+    leader.run_for_s(11);
+    assert!(leader.has_logged(WAITS) && 400_000 <= leader.in_use_bytes());
+}
+
+#[test]
+fn a_sweep_on_a_full_disk_reuses_the_pages_that_it_frees() {
+    let mut leader = Leader::new(0);
+    leader.upgrade();
+    let keys = leader.fill(17_000, 32 << 20);
+    leader.run_for_s(2);
+    let pages = leader.member.store().pages();
+    leader.member.set_disk_full(true);
+    leader.delete(keys, (0..keys).step_by(10));
+    leader.run_for_s(3);
+    assert!(leader.in_use_bytes() < 29 << 20, "{} bytes in use", leader.in_use_bytes());
+    let grown_pages = leader.member.store().pages() - pages;
+    assert!(grown_pages < 2_500, "the file has grown by {grown_pages} pages");
+}
