@@ -257,8 +257,13 @@ impl Busy {
         let mut expected: Vec<_> = all.iter().collect();
         expected.sort_by_key(|kv| kv.mod_revision);
         let size_of = |kv: &KeyValue<'_>, value_size| (kv.key.len() + value_size) as u32;
-        let mut sizes = self.engine().sizes_start(2_000, size_of);
-        let mut versions = self.engine().versions_start(10_000);
+        let window_bytes = [2_000, 1 << 20][self.engine().revision() as usize % 2];
+        let mut versions = self.engine().versions_start(window_bytes);
+        let mut measured = Vec::new();
+        let step = |engine: &Store, read: &mut _, budget: &mut _| {
+            engine.sizes_step(read, budget, size_of, &mut |_, size| measured.push(size))
+        };
+        self.run(&mut versions, |it| it.place(), step).unwrap();
         let mut rest = expected.iter();
         let step = |engine: &Store, read: &mut _, budget: &mut _| {
             engine.versions_step(read, budget, &mut |_, kv| {
@@ -267,11 +272,6 @@ impl Busy {
             })
         };
         self.run(&mut versions, |it| it.place(), step).unwrap();
-        let mut measured = Vec::new();
-        let step = |engine: &Store, read: &mut _, budget: &mut _| {
-            engine.sizes_step(read, budget, &mut |_, size| measured.push(size))
-        };
-        self.run(&mut sizes, |it| it.place(), step).unwrap();
         assert_eq!(rest.len(), 0);
         assert!(measured.into_iter().eq(expected.iter().map(|kv| size_of(kv, kv.value.len()))));
     }

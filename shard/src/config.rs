@@ -191,6 +191,8 @@ pub struct StorageOptions {
     pub memory_budget_bytes: u64,
     /// Resident pages get at least this much memory, even if that exceeds the budget.
     pub resident_bytes_min: u64,
+    /// The most memory in which one backup sorts keys, however large the budget is.
+    pub backup_window_bytes_max: u64,
     /// The rate of the continuous scrub, for all keyspaces together. 0 turns it off.
     pub scrub_bytes_per_s: u64,
     /// The shortest time between the beginnings of two passes of the continuous scrub.

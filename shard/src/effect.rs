@@ -13,6 +13,7 @@ use std::any::Any;
 use std::panic::Location;
 
 use api::keyspace::HostedId;
+use engine::mvcc::read::spill::SpillJob;
 use engine::page::checkpoint::PageBytes;
 use engine::wal::position::SegmentId;
 use engine::wal::record::Install;
@@ -280,6 +281,19 @@ pub enum Effect {
     },
     /// Delete the staging file, if it exists.
     StagingDiscard,
+    /// Perform a job on a spill file, which must not outlive the process or take space that anything
+    /// else needs. Completed by `SpillDone`. A failure does not end the process.
+    Spill {
+        /// Identifies the file among those of its replica.
+        number: u64,
+        /// The job.
+        job: SpillJob,
+    },
+    /// Delete a spill file, if it exists, after its job in progress.
+    SpillClose {
+        /// The file.
+        number: u64,
+    },
     /// Return the disk space of free pages to the file system.
     PunchHole {
         /// The number of the first page.
@@ -296,7 +310,7 @@ pub enum Effect {
         /// the staging file first.
         install: Option<Install>,
     },
-    /// Durably delete the page file and the staging file of a hosted group, if they exist, after the
+    /// Durably delete the page, staging and spill files of a hosted group, if they exist, after the
     /// group's earlier writes. The shard has dropped its map, and ignores the group's completions.
     /// Completed by `StoreRemoved`.
     StoreRemove {
@@ -398,6 +412,8 @@ impl Effect {
                 | Effect::CheckInstallSpace { .. }
                 | Effect::PagesInstall { .. }
                 | Effect::StagingDiscard
+                | Effect::Spill { .. }
+                | Effect::SpillClose { .. }
                 | Effect::PunchHole { .. }
                 | Effect::Password { .. }
                 | Effect::Token { .. }

@@ -12,6 +12,7 @@
 //!   such input.
 
 use api::keyspace::HostedId;
+use engine::mvcc::read::spill::SpillResult;
 use engine::page::checkpoint::PageBytes;
 use engine::wal::buffer::WalBuffer;
 use engine::wal::position::{SegmentId, WalPosition};
@@ -311,6 +312,13 @@ pub enum Input {
         token: u64,
         /// Prometheus text.
         text: Vec<u8>,
+    },
+    /// A job on a spill file finished.
+    SpillDone {
+        /// The number of the file.
+        number: u64,
+        /// The result.
+        result: SpillResult,
     },
     /// A password job finished.
     PasswordDone {

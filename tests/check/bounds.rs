@@ -4,6 +4,7 @@
 //! to perform, called effects. The simulator can observe these quantities:
 //! - the unsent bytes of each connection;
 //! - the WAL writes, page fetches and direct page reads in flight;
+//! - the open spill files of each group;
 //! - the number of effects of one step;
 //! - the number of steps in a row that ask for another step immediately. A high number reveals a
 //!   busy loop.
@@ -21,6 +22,8 @@ pub const WAL_WRITES_MAX: usize = 1;
 pub const PAGE_FETCHES_MAX: usize = engine::page::fetches::FETCHES_IN_FLIGHT_MAX;
 /// Limit on direct page reads in flight, for the scrub and snapshots together.
 pub const PAGE_READS_MAX: usize = 128;
+/// Limit on the spill files of one group: one for each backup in progress.
+pub const SPILL_FILES_MAX: usize = 4;
 /// Limit on the effects of one step: a bounded number of calls, each with a bounded number of
 /// effects.
 pub const EFFECTS_MAX: usize = 4 * shard::limits::STEP_CALLS_MAX;
@@ -35,6 +38,7 @@ pub enum Bound {
     WalWrites,
     PageFetches,
     PageReads,
+    SpillFiles,
     Effects,
     ConsecutiveSteps,
 }
@@ -49,6 +53,7 @@ pub fn check(member: u64, bound: Bound, value: usize) -> Result<(), Violation> {
         Bound::WalWrites => WAL_WRITES_MAX,
         Bound::PageFetches => PAGE_FETCHES_MAX,
         Bound::PageReads => PAGE_READS_MAX,
+        Bound::SpillFiles => SPILL_FILES_MAX,
         Bound::Effects => EFFECTS_MAX,
         Bound::ConsecutiveSteps => CONSECUTIVE_STEPS_MAX,
     };

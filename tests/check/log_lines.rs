@@ -32,6 +32,7 @@ const EXPECTED: &[(Cause, &str)] = &[
     (Cause::LostState, "the data directory is older than a peer remembers"),
     (Cause::LostState, "recovery waits for every other voter"),
     (Cause::Maintenance, "abandoned a database snapshot before the client had all of it"),
+    (Cause::Maintenance, "a backup cannot use a temporary file"),
     (Cause::Authentication, "authentication is on in the default keyspace but off in this one"),
     (Cause::ForcedCluster, "forced a new cluster with this member alone"),
     (Cause::MembershipChange, "the member has been permanently removed from the cluster"),

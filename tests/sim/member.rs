@@ -159,6 +159,7 @@ pub fn config() -> Config {
         storage: StorageOptions {
             memory_budget_bytes: u64::MAX,
             resident_bytes_min: 0,
+            backup_window_bytes_max: 1 << 30,
             scrub_bytes_per_s: 0,
             scrub_interval_us: 600_000_000,
             quota_backend_bytes: 0,
@@ -657,6 +658,9 @@ impl SimMember {
             Effect::Audit(_) => unreachable!("the audit log is off here"),
             Effect::ReadMetrics { token } => {
                 self.inputs.push(Input::MetricsRead { token, text: b"metrics\n".to_vec() });
+            }
+            Effect::Spill { .. } | Effect::SpillClose { .. } => {
+                unreachable!("a backup fits its window here")
             }
             Effect::Token { .. } => unreachable!("no token is signed here"),
             Effect::Password { number, job } => {

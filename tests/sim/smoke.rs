@@ -119,7 +119,9 @@ fn backups_outlive_compactions() {
         assert_eq!(report.violation, None, "seed {seed}");
         coverage.merge(&report.coverage);
     }
-    assert!(0 < coverage.count(Counter::BackupOutlivedCompaction));
+    for counter in [Counter::BackupOutlivedCompaction, Counter::SpillRead] {
+        assert!(0 < coverage.count(counter), "no {counter:?}: {coverage}");
+    }
 }
 
 #[test]

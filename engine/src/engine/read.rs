@@ -33,7 +33,7 @@ use crate::mvcc::read::open_txn::OpenTxn;
 use crate::mvcc::read::range::{RangeRead, resolve_revision, upper_bound};
 use crate::mvcc::read::txn_read::TxnRead;
 use crate::mvcc::read::usage::{Usage, UsageOptions, UsageRead};
-use crate::mvcc::read::versions_read::{SizeOf, SizesRead, VersionsRead};
+use crate::mvcc::read::versions_read::{SizeOf, VersionsRead};
 use crate::mvcc::scrub::{Scrub, ScrubStep};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
@@ -170,8 +170,7 @@ impl<M: PageMap> Engine<M> {
     }
 
     /// Begins reading all key-values of the newest revision in the order in which they were
-    /// written. The read holds about `window_size_bytes_max` of keys at a time and scans all keys
-    /// once per window.
+    /// written. The read holds about `window_size_bytes_max` of them at a time.
     pub fn versions_start(&self, window_size_bytes_max: usize) -> VersionsRead {
         VersionsRead::new(self.revision, window_size_bytes_max)
     }
@@ -191,22 +190,19 @@ impl<M: PageMap> Engine<M> {
         Ok(Ok(if is_done { Step::Done(()) } else { Step::More }))
     }
 
-    /// Begins reading the sizes of the key-values that [`Engine::versions_start`] would read.
-    pub fn sizes_start(&self, window_size_bytes_max: usize, size_of: SizeOf) -> SizesRead {
-        SizesRead::new(self.revision, window_size_bytes_max, size_of)
-    }
-
-    /// Continues a sizes read. The read is rejected once its revision is no longer intact.
+    /// Reads the sizes of a versions read's key-values, in their order and without their values. It
+    /// must be done before [`Engine::versions_step`] is called, or not be begun.
     pub fn sizes_step(
         &self,
-        read: &mut SizesRead,
+        read: &mut VersionsRead,
         budget: &mut WorkBudget,
+        size_of: SizeOf,
         sink: &mut dyn FnMut(Position, u32),
     ) -> Result<Result<Step<()>, Reject>, PageError> {
         if !self.is_intact(read.revision())? {
             return Ok(Err(Reject::Compacted));
         }
-        let is_done = read.step(&self.trees, budget, sink)?;
+        let is_done = read.sizes_step(&self.trees, budget, size_of, sink)?;
         Ok(Ok(if is_done { Step::Done(()) } else { Step::More }))
     }
 

@@ -58,6 +58,7 @@ impl<M: PageMap> Group<M> {
         match input {
             Input::PasswordDone { number, outcome } => replica.on_password(number, outcome),
             Input::TokenDone { number, outcome } => replica.on_token(number, outcome),
+            Input::SpillDone { number, result } => replica.on_spill(number, result),
             mut input @ (Input::PageFetched { .. } | Input::PageRead { .. }) => {
                 replica.on_read_input(&mut input, now_us, metrics);
             }

@@ -1,7 +1,8 @@
-//! Passes finished WAL syncs and page reads to the components that wait for them.
+//! Passes finished WAL syncs, page reads and jobs on spill files to the components that wait for them.
 
 use std::ops::Range;
 
+use engine::mvcc::read::spill::SpillResult;
 use engine::page::fetches::Fetch;
 use engine::page::map::{PageMap, PageNumber};
 use raft::ReadyNumber;
@@ -59,6 +60,11 @@ impl<M: PageMap> Replica<M> {
             }
             _ => unreachable!("the shard passes on the ends of reads only"),
         }
+    }
+
+    /// A job on a spill file has ended.
+    pub fn on_spill(&mut self, number: u64, result: SpillResult) {
+        self.reads.on_spill(number, result);
     }
 
     /// Resumes the work that waits for one of `pages`, which were fetched or repaired.

@@ -279,6 +279,7 @@ impl<M: PageMap> Replica<M> {
             self.pins.run(&mut self.cx, peers);
         }
         self.run_checkpoints(wal, peers, fx);
+        self.reads.spill_files.run(fx);
         self.report(wal, peers, metrics, fx);
         self.paging.run(&mut self.cx.engine, &self.cx.store, &mut self.cx.step, fx);
         if self.limiter.is_active {

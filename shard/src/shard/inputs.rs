@@ -179,6 +179,10 @@ impl<M: PageMap> Shard<M> {
                 let local = self.local.as_mut().expect("only a replica submits such jobs");
                 local.replica.on_token(number, outcome);
             }
+            Input::SpillDone { number, result } => {
+                let local = self.local.as_mut().expect("only a replica submits such jobs");
+                local.replica.on_spill(number, result);
+            }
             Input::OfGroup { group, input } => {
                 let hosted = self.hosted.as_mut().expect("only a hosting core has such effects");
                 hosted.on_completion(group, *input, &mut self.wal, fx);

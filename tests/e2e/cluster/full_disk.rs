@@ -179,7 +179,7 @@ fn a_request_that_no_small_segment_holds_is_written_while_space_is_short() {
 }
 
 /// Starts the member on a disk of its own, and creates the keyspace `wide`.
-fn start_with_shards(member: &mut Member, disk: &str, shards: u16) -> Option<Mount> {
+pub fn start_with_shards(member: &mut Member, disk: &str, shards: u16) -> Option<Mount> {
     std::fs::create_dir(member.data_directory()).unwrap();
     let mount = Mount::tmpfs(disk, &member.data_directory())?;
     member.restart();
@@ -187,7 +187,7 @@ fn start_with_shards(member: &mut Member, disk: &str, shards: u16) -> Option<Mou
     Some(mount)
 }
 
-fn ctl(member: &Member, words: &str) {
+pub fn ctl(member: &Member, words: &str) {
     let (host, port) = member.binary_address();
     let mut command = Command::new(corestone_binary());
     command.args(["ctl", &format!("--endpoints={host}:{port}"), "--command-timeout=30s"]);
@@ -195,7 +195,7 @@ fn ctl(member: &Member, words: &str) {
     assert!(output.status.success(), "{output:?}\n{}", member.log().tail(20));
 }
 
-async fn connect(member: &Member) -> ShardedClient {
+pub async fn connect(member: &Member) -> ShardedClient {
     let (host, port) = member.binary_address();
     let options = Options { request_timeout: TIMEOUT, ..Options::new([format!("{host}:{port}")]) };
     ShardedClient::connect(options.in_keyspace("wide")).await.unwrap()

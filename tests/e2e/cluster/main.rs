@@ -41,6 +41,7 @@ mod random;
 mod schedule;
 mod sharded;
 mod snapshot;
+mod spill;
 mod standby;
 mod tenants;
 

@@ -1,6 +1,6 @@
 //! Performs the actions that a simulated member requests, such as sending bytes or writing a log
 //! line, in place of the real server's I/O code. These actions are called effects. Those that
-//! concern the disk are passed to `disk_io` and `page_io`.
+//! concern the disk are passed to `disk_io`, `page_io` and `spill_io`.
 
 use crate::sim::standby;
 use shard::call::SOURCE_THREAD;
@@ -12,7 +12,7 @@ use super::group::Group;
 use super::page_io::{self, DirectRead};
 use super::process::{Process, Standing};
 use super::queue::Event;
-use super::{World, cores, disk_io, hosting, lifecycle, links, membership};
+use super::{World, cores, disk_io, hosting, lifecycle, links, membership, spill_io};
 use crate::check::Violation;
 use crate::sim::faults::{disaster, latent, targeted};
 use crate::sim::member::password_outcome;
@@ -116,6 +116,10 @@ fn submit_for(world: &mut World, by: Requester, effect: Effect) {
         }
         Effect::PageRead { id, first, count } => {
             page_io::read_directly(world, slot, group, DirectRead { id, first, count });
+        }
+        Effect::Spill { number, job } => spill_io::submit(world, (slot, group), number, job),
+        Effect::SpillClose { number } => {
+            world.members[slot].process_mut().tally(group).spill_files.remove(&number);
         }
         disk => disk_io::submit(world, by, disk),
     }

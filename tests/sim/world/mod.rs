@@ -30,6 +30,7 @@ pub mod page_io;
 pub mod process;
 pub mod queue;
 pub mod sectors;
+mod spill_io;
 pub mod storage;
 pub mod wal_files;
 

@@ -9,6 +9,7 @@
 //! - A direct read sees each sector as it was at some moment between the read's start and its end.
 //! - No read hangs beyond the fault phase.
 
+use engine::mvcc::read::spill::SpillResult;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use shard::effect::ReadId;
 use shard::input::Input;
@@ -24,7 +25,7 @@ use crate::sim::clients::session::Phase;
 use crate::sim::coverage::Counter;
 use crate::sim::trace::Level;
 
-/// A stage of a read of the page file.
+/// A stage of a read of the page file, or the end of a job on a spill file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum ReadEvent {
@@ -41,6 +42,10 @@ pub enum ReadEvent {
     DirectReadEnds {
         read: DirectRead,
         head: Option<Vec<u8>>,
+    },
+    SpillEnds {
+        number: u64,
+        result: SpillResult,
     },
 }
 
@@ -107,7 +112,7 @@ pub(crate) fn read_directly(world: &mut World, slot: usize, group: Group, read: 
     schedule(world, slot, group, begins_us, ReadEvent::DirectReadBegins { read, ends_us });
 }
 
-fn schedule(world: &mut World, slot: usize, group: Group, at_us: u64, event: ReadEvent) {
+pub(super) fn schedule(world: &mut World, slot: usize, group: Group, at_us: u64, event: ReadEvent) {
     let generation = world.members[slot].generation;
     world
         .queue
@@ -115,7 +120,7 @@ fn schedule(world: &mut World, slot: usize, group: Group, at_us: u64, event: Rea
 }
 
 /// Draws the time at which a read that starts now ends.
-fn draw_end_us(world: &mut World, slot: usize) -> u64 {
+pub(super) fn draw_end_us(world: &mut World, slot: usize) -> u64 {
     let (now_us, (least_us, most_us)) = (world.now_us, world.plan.paging.read_us);
     if world.phase != Phase::Faults {
         return now_us + world.random.between(least_us, most_us + 1).min(CALM_READ_US_MAX);
@@ -156,6 +161,9 @@ pub(crate) fn advance(
                 group,
                 Input::PageFetched { first, count, is_read },
             );
+        }
+        ReadEvent::SpillEnds { number, result } => {
+            cores::deliver_to_group(world, slot, group, Input::SpillDone { number, result });
         }
         ReadEvent::DirectReadBegins { read, ends_us } => {
             let sectors = read.size_bytes() / SECTOR_SIZE_BYTES;

@@ -110,6 +110,8 @@ pub struct Process {
 pub struct Tally {
     /// The reads of the page file in flight.
     pub reads: ReadsInFlight,
+    /// The contents of the spill files, by number.
+    pub spill_files: BTreeMap<u64, Vec<u8>>,
     /// The group has been stepped since its store was opened.
     pub has_run: bool,
 }
@@ -353,6 +355,7 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
         },
         storage: StorageOptions {
             quota_backend_bytes,
+            backup_window_bytes_max: [1 << 10, 4 << 10, 1 << 30][own.id as usize % 3],
             scrub_bytes_per_s: plan.paging.scrub_bytes_per_s,
             scrub_interval_us: plan.paging.scrub_interval_us,
             interval_bytes_max: plan.interval_bytes_max + random.between(0, 4) * 4_096,

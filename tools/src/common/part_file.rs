@@ -6,10 +6,11 @@
 //! - A file that is dropped before it is committed is removed.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use member::base::error::is_disk_full;
 use member::files::data_directory::{random_u64, sync_directory};
 
 /// A temporary file that can replace its destination atomically.
@@ -43,6 +44,22 @@ impl PartFile {
 
     pub(crate) fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes)
+    }
+
+    /// Like [`PartFile::write_all`], but tries again on a full disk if `make_space` returns true.
+    pub(crate) fn write_all_or(
+        &mut self,
+        bytes: &[u8],
+        make_space: impl FnOnce() -> bool,
+    ) -> io::Result<()> {
+        let offset_bytes = self.file.stream_position()?;
+        match self.write_all(bytes) {
+            Err(error) if is_disk_full(&error) && make_space() => {
+                self.file.seek(SeekFrom::Start(offset_bytes))?;
+                self.write_all(bytes)
+            }
+            written => written,
+        }
     }
 
     /// Makes the file durable under its final name.

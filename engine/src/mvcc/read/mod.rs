@@ -7,6 +7,7 @@
 //! read continues from there once the page is fetched or repaired.
 
 pub mod ahead;
+mod by_revision;
 pub(crate) mod event_cursor;
 pub mod hash;
 pub mod history;
@@ -16,7 +17,9 @@ pub mod lease_keys;
 pub mod open_txn;
 mod passes;
 pub mod range;
+mod repacked;
 pub(crate) mod sort;
+pub mod spill;
 pub mod txn_read;
 pub mod usage;
 pub mod versions_read;

@@ -1,7 +1,6 @@
-//! Supplies the key versions that are live at a revision, ordered by when they were written.
+//! Orders the key versions that are live at a revision in bounded memory, without a spill file.
 //!
-//! The store keeps these versions in key order, and sorting them all at once would need unbounded
-//! memory. This module therefore makes repeated *passes* over the keys. Each pass fills a
+//! The store keeps them in key order, so this module makes repeated *passes* over the keys. Each fills a
 //! [`Window`] with the earliest versions that were not supplied yet.
 //!
 //! Invariant: every version is supplied once, in order of revision and sub-revision.
@@ -24,28 +23,25 @@ pub(super) struct Passes {
     window: Window,
 }
 
-/// The state of the window after a slice.
+/// The state of a source of versions after a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Supply {
-    /// The pass needs another slice.
+    /// The slice must end.
     Pending,
+    /// It can be called again.
     Ready,
     /// All versions were taken.
     Exhausted,
 }
 
 impl Passes {
-    pub(super) fn new(at: i64, window_size_bytes_max: usize) -> Passes {
+    pub(super) fn new(at: i64, from: Position, window_size_bytes_max: usize) -> Passes {
         Passes {
             at,
-            from: Position::default(),
+            from,
             scan: Some(KeyScan::default()),
             window: Window::new(window_size_bytes_max),
         }
-    }
-
-    pub(super) fn revision(&self) -> i64 {
-        self.at
     }
 
     pub(super) fn window_size_bytes(&self) -> usize {
@@ -57,45 +53,69 @@ impl Passes {
         self.scan.as_ref().map_or(0, KeyScan::place) ^ self.from.main as u64
     }
 
-    /// Passes the next versions and their payloads to `sink`. Returns false if the window must be
-    /// refilled first.
-    pub(super) fn take_chunk(
-        &mut self,
-        budget: &mut WorkBudget,
-        sink: impl FnMut(Position, &[u8]),
-    ) -> bool {
-        self.scan.is_none() && self.window.take_chunk(budget, sink)
+    pub(super) fn needs_scan(&self) -> bool {
+        self.scan.is_some()
     }
 
-    /// One slice of filling the window, which must have no chunk to take. `as_payload` writes what is
-    /// kept of a version. The revision must be intact.
-    pub(super) fn refill<M: PageMap>(
+    /// Passes the next versions and their payloads to `sink`, or does one slice of filling the window.
+    /// `as_payload` writes what is kept of a version.
+    pub(super) fn take<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
         budget: &mut WorkBudget,
         as_payload: impl Fn(&[u8], &Version<'_>, &mut Vec<u8>),
+        mut sink: impl FnMut(Position, &[u8]),
     ) -> Result<Supply, PageError> {
-        assert!(trees.is_intact(self.at));
-        if self.scan.is_none() {
-            let Some(cut) = self.window.cut() else { return Ok(Supply::Exhausted) };
-            (self.from, self.window) = (cut, Window::new(self.window.size_bytes_max()));
-        }
-        let (scan, mut payload) = (self.scan.get_or_insert_default(), Vec::new());
-        let visit = |key: &[u8], version: &Version<'_>, budget: &mut WorkBudget| {
-            if self.from <= version.at {
-                payload.clear();
-                as_payload(key, version, &mut payload);
-                self.window.offer(version.at, &payload, budget);
-            }
-            Ok(Next::Continue)
+        let mut count = 0;
+        let sink = |at, payload: &[u8]| {
+            count += 1;
+            sink(at, payload);
         };
-        let pager = trees.store.pager();
-        let end = pager.scanning(|| scan.slice(trees, self.at, budget, |_| true, visit));
-        if end == Ok(SliceEnd::EndOfRange) {
-            self.scan = None;
-            return Ok(Supply::Ready);
+        if self.needs_scan() {
+            let mut payload = Vec::new();
+            scan_slice(
+                &mut self.scan,
+                trees,
+                self.at,
+                budget,
+                &|_| false,
+                |key, version, budget| {
+                    if self.from <= version.at {
+                        payload.clear();
+                        as_payload(key, version, &mut payload);
+                        self.window.offer(version.at, &payload, budget);
+                    }
+                    Ok(Next::Continue)
+                },
+            )?;
+        } else if !self.window.take_chunk(budget, sink) {
+            let Some(cut) = self.window.cut() else { return Ok(Supply::Exhausted) };
+            *self = Passes::new(self.at, cut, self.window.size_bytes_max());
         }
-        scan.read_ahead(trees, self.at, None, u64::MAX, &|_| false);
-        end.map(|_| Supply::Pending)
+        budget.spend(count / TAKEN_PER_UNIT);
+        Ok(Supply::Ready)
     }
 }
+
+/// One slice of a scan of all keys at an intact revision. The last slice leaves
+/// `None` in place of the scan.
+pub(super) fn scan_slice<M: PageMap>(
+    place: &mut Option<KeyScan>,
+    trees: &Trees<M>,
+    revision: i64,
+    budget: &mut WorkBudget,
+    needs_value: &dyn Fn(&Version<'_>) -> bool,
+    visit: impl FnMut(&[u8], &Version<'_>, &mut WorkBudget) -> Result<Next, PageError>,
+) -> Result<(), PageError> {
+    assert!(trees.is_intact(revision));
+    let scan = place.as_mut().expect("the scan has not ended");
+    let end = trees.store.pager().scanning(|| scan.slice(trees, revision, budget, |_| true, visit));
+    match end {
+        Ok(SliceEnd::EndOfRange) => *place = None,
+        _ => scan.read_ahead(trees, revision, None, u64::MAX, needs_value),
+    }
+    end.map(drop)
+}
+
+/// Versions that are passed on for one work unit.
+const TAKEN_PER_UNIT: u32 = 4;

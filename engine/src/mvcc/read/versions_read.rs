@@ -1,19 +1,24 @@
 //! Reads the key versions that are live at a revision, ordered by when they were written. Backups
 //! use it.
 //!
-//! `passes.rs` supplies the keys in that order. Their values are scattered over the store, so the
-//! read looks up coming keys in advance, to have many pages fetched at once.
+//! `by_revision.rs` supplies copies of the versions in that order. The values that they refer to are
+//! elsewhere in the store, so the read looks them up in advance, to have many pages fetched at once.
 //!
 //! Invariants:
 //! - Every version is emitted once, in order of revision and sub-revision.
 //! - After a page could not be read, the read resumes where it stopped.
+//! - A copy's reference to an overflow run is never followed, because repacking may have freed the run
+//!   since the scan. The key is looked up again instead. A packed value keeps its address.
 
 use std::collections::VecDeque;
 
 use api::KeyValue;
 
+use super::by_revision::ByRevision;
+pub use super::by_revision::SizeOf;
 use super::history::SinkState;
-use super::passes::{Passes, Supply};
+use super::passes::Supply;
+use super::spill::SpillPort;
 use crate::limits::WORK_UNIT_SIZE_BYTES;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
@@ -21,17 +26,20 @@ use crate::mvcc::version::{Position, Version};
 use crate::page::map::{PageError, PageMap, PageNumber};
 use crate::tree::read_ahead::window_pages_max;
 
-/// The keys that are taken from the window before their turn, at least.
-const COMING_KEYS_MIN: usize = 512;
+/// This many keys are taken before their turn, unless they exceed this fraction of the window.
+const COMING_KEYS: usize = 512;
+const COMING_SHARE: usize = 2;
 /// Second lookups end after this many that were not needed.
 const NEEDLESS_LOOKUPS_MAX: u32 = 4_096;
 
 /// A versions read in progress.
 #[derive(Clone, Debug)]
 pub struct VersionsRead {
-    passes: Passes,
+    source: ByRevision,
     /// The next versions to emit.
     coming: VecDeque<Coming>,
+    coming_bytes: usize,
+    coming_bytes_max: usize,
     /// A coming key is looked up in advance once or twice: for its leaf, and for what that leaf
     /// refers to. These are the keys that have had each lookup.
     looked_up: [LookedUp; 2],
@@ -43,7 +51,9 @@ pub struct VersionsRead {
 #[derive(Clone, Debug)]
 struct Coming {
     at: Position,
-    key: Vec<u8>,
+    /// The key, and then the encoded version unless that must be looked up.
+    bytes: Vec<u8>,
+    key_size_bytes: usize,
     /// The pages that each lookup counted.
     pages: [u32; 2],
     /// The page that the first lookup requested.
@@ -56,13 +66,46 @@ struct LookedUp {
     pages: u32,
 }
 
+impl Coming {
+    fn new(at: Position, key: &[u8], copy: Option<&[u8]>) -> Coming {
+        let copy = copy.filter(|copy| Version::decode(copy).run().is_none());
+        let bytes = [key, copy.unwrap_or_default()].concat();
+        Coming { at, bytes, key_size_bytes: key.len(), pages: [0; 2], requested: None }
+    }
+
+    fn key(&self) -> &[u8] {
+        &self.bytes[..self.key_size_bytes]
+    }
+
+    fn version<'s, M: PageMap>(
+        &'s self,
+        trees: &'s Trees<M>,
+        revision: i64,
+    ) -> Result<Version<'s>, PageError> {
+        let version = match &self.bytes[self.key_size_bytes..] {
+            [] => trees.get_at(self.key(), revision)?.expect("it was live there before"),
+            copy => Version::decode(copy),
+        };
+        assert!(version.at == self.at);
+        Ok(version)
+    }
+
+    /// As [`Trees::look_ahead`].
+    fn look_ahead<M: PageMap>(&self, trees: &Trees<M>, revision: i64) -> Result<u32, PageError> {
+        let version = trees.store.pager().looking_ahead(|| self.version(trees, revision))?;
+        version.content.map_or(Ok(0), |content| trees.request_value(content.value))
+    }
+}
+
 impl VersionsRead {
-    /// Creates a read of the versions live at `at`. It holds about `window_size_bytes_max` of keys at a
+    /// Creates a read of the versions live at `at`. It holds about `window_size_bytes_max` of them at a
     /// time.
     pub(crate) fn new(at: i64, window_size_bytes_max: usize) -> VersionsRead {
         VersionsRead {
-            passes: Passes::new(at, window_size_bytes_max),
+            source: ByRevision::new(at, window_size_bytes_max),
             coming: VecDeque::new(),
+            coming_bytes: 0,
+            coming_bytes_max: window_size_bytes_max / COMING_SHARE,
             looked_up: Default::default(),
             second_lookups_left: 0,
             emitted: 0,
@@ -71,17 +114,40 @@ impl VersionsRead {
 
     /// The revision whose versions are emitted.
     pub fn revision(&self) -> i64 {
-        self.passes.revision()
+        self.source.revision
     }
 
-    /// Bytes of the keys that are held.
+    /// The exchange with the read's spill file. Unless it is opened, a read that outgrows its window
+    /// scans the keys once per window.
+    pub fn spill(&mut self) -> &mut SpillPort {
+        &mut self.source.port
+    }
+
+    /// Bytes of the versions that are held.
     pub fn window_size_bytes(&self) -> usize {
-        self.passes.window_size_bytes()
+        self.source.size_bytes() + self.coming_bytes
     }
 
     /// A number that changes when the read advances.
     pub fn place(&self) -> u64 {
-        self.passes.place() ^ self.emitted
+        self.source.place() ^ self.emitted
+    }
+
+    /// Reads one slice of the sizes of the versions, before any is emitted. Returns true at the end.
+    pub(crate) fn sizes_step<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        budget: &mut WorkBudget,
+        size_of: SizeOf,
+        sink: &mut dyn FnMut(Position, u32),
+    ) -> Result<bool, PageError> {
+        assert!(self.emitted == 0 && self.coming.is_empty());
+        loop {
+            let supply = self.source.take_sizes(trees, budget, size_of, sink)?;
+            if supply != Supply::Ready || budget.is_spent() {
+                return Ok(supply == Supply::Exhausted);
+            }
+        }
     }
 
     /// Reads one slice and returns true at the end. The revision must be intact.
@@ -109,27 +175,21 @@ impl VersionsRead {
         budget: &mut WorkBudget,
         sink: &mut dyn FnMut(Position, KeyValue<'_>) -> SinkState,
     ) -> Result<bool, PageError> {
+        let mut buffer = Vec::new();
         loop {
-            while self.coming.len() < COMING_KEYS_MIN && self.take_chunk(budget) {}
-            let Some(Coming { at, key, pages, .. }) = self.coming.front() else {
-                let as_payload = |key: &[u8], _: &Version<'_>, payload: &mut Vec<u8>| {
-                    payload.extend_from_slice(key)
-                };
-                match self.passes.refill(trees, budget, as_payload)? {
-                    Supply::Ready => continue,
-                    supply => return Ok(supply == Supply::Exhausted),
-                }
+            let supply = self.fill(trees, budget)?;
+            let Some(coming @ Coming { at, pages, .. }) = self.coming.front() else {
+                return Ok(supply == Supply::Exhausted);
             };
-            let version = trees.get_at(key, self.revision())?.expect("it was live there before");
-            assert!(version.at == *at);
-            let mut buffer = Vec::new();
-            let kv = trees.key_value(key, &version, &mut buffer)?;
+            let version = coming.version(trees, self.revision())?;
+            let kv = trees.key_value(coming.key(), &version, &mut buffer)?;
             budget.spend(1 + (kv.value.len() / WORK_UNIT_SIZE_BYTES) as u32);
             let state = sink(*at, kv);
             for (looked_up, pages) in self.looked_up.iter_mut().zip(pages) {
                 looked_up.keys = looked_up.keys.saturating_sub(1);
                 looked_up.pages -= pages;
             }
+            self.coming_bytes -= coming.bytes.len();
             self.coming.pop_front();
             self.emitted += 1;
             if budget.is_spent() || state == SinkState::Full {
@@ -138,10 +198,27 @@ impl VersionsRead {
         }
     }
 
-    fn take_chunk(&mut self, budget: &mut WorkBudget) -> bool {
-        self.passes.take_chunk(budget, |at, key| {
-            self.coming.push_back(Coming { at, key: key.to_vec(), pages: [0; 2], requested: None });
-        })
+    /// Takes versions before their turn. A scan waits until all earlier ones are emitted.
+    fn fill<M: PageMap>(
+        &mut self,
+        trees: &Trees<M>,
+        budget: &mut WorkBudget,
+    ) -> Result<Supply, PageError> {
+        while self.coming.is_empty()
+            || (self.coming.len() < COMING_KEYS
+                && self.coming_bytes < self.coming_bytes_max
+                && !self.source.needs_scan())
+        {
+            let supply = self.source.take_versions(trees, budget, |at, key, copy| {
+                let coming = Coming::new(at, key, copy);
+                self.coming_bytes += coming.bytes.len();
+                self.coming.push_back(coming);
+            })?;
+            if supply != Supply::Ready || budget.is_spent() {
+                return Ok(supply);
+            }
+        }
+        Ok(Supply::Ready)
     }
 
     /// Requests the pages of coming keys. The second lookups go half as far as the first.
@@ -152,7 +229,7 @@ impl VersionsRead {
         while first.pages < pages_max
             && let Some(coming) = self.coming.get_mut(first.keys)
         {
-            let value_pages = trees.look_ahead(&coming.key, revision, true);
+            let value_pages = coming.look_ahead(trees, revision);
             coming.requested = value_pages.err().map(|error| error.page);
             coming.pages[0] = 1 + value_pages.unwrap_or(0);
             *first = LookedUp { keys: first.keys + 1, pages: first.pages + coming.pages[0] };
@@ -162,7 +239,7 @@ impl VersionsRead {
             && second.keys < first_before
         {
             let coming = &mut self.coming[second.keys];
-            let value_pages = trees.look_ahead(&coming.key, revision, true);
+            let value_pages = coming.look_ahead(trees, revision);
             let is_needed = match value_pages {
                 Ok(pages) => 0 < pages,
                 Err(error) => coming.requested != Some(error.page),
@@ -174,78 +251,3 @@ impl VersionsRead {
         }
     }
 }
-
-/// Computes a version's size from its key-value without the value, and the size of the value.
-pub type SizeOf = fn(&KeyValue<'_>, usize) -> u32;
-
-/// Reads the sizes of the versions that a [`VersionsRead`] emits, in the same order. It needs no
-/// lookups and reads no overflow pages of values.
-#[derive(Clone, Debug)]
-pub struct SizesRead {
-    passes: Passes,
-    size_of: SizeOf,
-}
-
-impl SizesRead {
-    pub(crate) fn new(at: i64, window_size_bytes_max: usize, size_of: SizeOf) -> SizesRead {
-        SizesRead { passes: Passes::new(at, window_size_bytes_max), size_of }
-    }
-
-    /// The revision whose versions are measured.
-    pub fn revision(&self) -> i64 {
-        self.passes.revision()
-    }
-
-    /// Bytes of the sizes that are held.
-    pub fn window_size_bytes(&self) -> usize {
-        self.passes.window_size_bytes()
-    }
-
-    /// A number that changes when the read advances.
-    pub fn place(&self) -> u64 {
-        self.passes.place()
-    }
-
-    /// Reads one slice and returns true at the end. The revision must be intact.
-    pub(crate) fn step<M: PageMap>(
-        &mut self,
-        trees: &Trees<M>,
-        budget: &mut WorkBudget,
-        sink: &mut dyn FnMut(Position, u32),
-    ) -> Result<bool, PageError> {
-        let size_of = self.size_of;
-        let as_payload = |key: &[u8], version: &Version<'_>, payload: &mut Vec<u8>| {
-            let content = version.content.expect("a scan visits live versions");
-            let kv = KeyValue {
-                key,
-                value: &[],
-                create_revision: content.create,
-                mod_revision: version.at.main,
-                version: content.version,
-                lease: content.lease,
-            };
-            let value_size_bytes = content.value.size_bytes();
-            payload.extend_from_slice(&size_of(&kv, value_size_bytes).to_le_bytes());
-        };
-        loop {
-            let mut count = 0;
-            let has_chunk = self.passes.take_chunk(budget, |at, size| {
-                count += 1;
-                sink(at, u32::from_le_bytes(size.try_into().expect("a size has four bytes")));
-            });
-            budget.spend(count / SIZES_PER_UNIT);
-            if !has_chunk {
-                match self.passes.refill(trees, budget, as_payload)? {
-                    Supply::Ready => {}
-                    supply => return Ok(supply == Supply::Exhausted),
-                }
-            }
-            if budget.is_spent() {
-                return Ok(false);
-            }
-        }
-    }
-}
-
-/// Sizes that are passed on for one work unit.
-const SIZES_PER_UNIT: u32 = 4;

@@ -7,6 +7,7 @@
 //! Invariant: the window holds every version offered to it that lies before its *cut*.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::version::{POSITION_SIZE_BYTES, Position};
@@ -56,6 +57,16 @@ impl Window {
         if self.cut.is_some_and(|cut| cut <= at) {
             return;
         }
+        self.insert(at, payload, budget);
+        while self.size_bytes_max < self.size_bytes && 1 < self.chunks.len() {
+            let (first, dropped) = self.chunks.pop_last().expect("there are several chunks");
+            self.size_bytes -= dropped.capacity();
+            self.cut = Some(first);
+        }
+    }
+
+    /// Adds a version and drops none, even if the window is full.
+    pub(super) fn insert(&mut self, at: Position, payload: &[u8], budget: &mut WorkBudget) {
         if self.chunks.is_empty() {
             self.chunks.insert(Position::default(), Vec::new());
         }
@@ -73,27 +84,40 @@ impl Window {
             self.size_bytes += later.capacity();
             self.chunks.insert(first, later);
         }
-        while self.size_bytes_max < self.size_bytes && 1 < self.chunks.len() {
-            let (first, dropped) = self.chunks.pop_last().expect("there are several chunks");
-            self.size_bytes -= dropped.capacity();
-            self.cut = Some(first);
-        }
     }
 
     /// Removes the earliest chunk and passes its versions to `sink`, in order. Returns false if the
-    /// window is empty. Nothing may be offered afterwards.
+    /// window is empty. Nothing may be added until it is.
     pub(super) fn take_chunk(
         &mut self,
         budget: &mut WorkBudget,
-        mut sink: impl FnMut(Position, &[u8]),
+        sink: impl FnMut(Position, &[u8]),
     ) -> bool {
         let Some((_, chunk)) = self.chunks.pop_first() else { return false };
         self.size_bytes -= chunk.capacity();
-        let mut versions = unpack(&chunk, budget);
-        versions.sort_unstable_by_key(sort_key);
-        versions.into_iter().for_each(|(at, payload)| sink(at, payload));
+        visit_in_order(&chunk, budget, sink);
         true
     }
+
+    /// Like [`Window::take_chunk`], but keeps the chunk. It is the one after `last`, which it replaces.
+    pub(super) fn read_chunk(
+        &self,
+        last: &mut Option<Position>,
+        budget: &mut WorkBudget,
+        sink: impl FnMut(Position, &[u8]),
+    ) -> bool {
+        let later = (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let Some((first, chunk)) = self.chunks.range(later).next() else { return false };
+        *last = Some(*first);
+        visit_in_order(chunk, budget, sink);
+        true
+    }
+}
+
+fn visit_in_order(chunk: &[u8], budget: &mut WorkBudget, mut sink: impl FnMut(Position, &[u8])) {
+    let mut versions = unpack(chunk, budget);
+    versions.sort_unstable_by_key(sort_key);
+    versions.into_iter().for_each(|(at, payload)| sink(at, payload));
 }
 
 /// A version's position as one number, which is faster to compare.

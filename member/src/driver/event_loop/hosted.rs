@@ -16,6 +16,7 @@ use crate::driver::pages::hosted::{HostedStores, StoreEvent};
 use crate::driver::pages::page_worker::PageJob;
 use crate::driver::pages::reads::read::Purpose;
 use crate::driver::wal::writer::WalWriter;
+use crate::driver::workers::spill::SpillRequest;
 use crate::driver::{Program, of_group};
 
 impl<P: Program, W: WalWriter> Core<P, W> {
@@ -35,6 +36,12 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             }
             (Effect::PageRead { id, first, count }, _) => {
                 self.reads.queue(group, Purpose::Copy(id), first, count);
+            }
+            (Effect::Spill { number, job }, _) => {
+                self.workers.submit_spill_request(SpillRequest::Perform((group, number), job));
+            }
+            (Effect::SpillClose { number }, _) => {
+                self.workers.submit_spill_request(SpillRequest::Close((group, number)));
             }
             (Effect::Password { number, job }, _) => {
                 self.workers.submit_password_job(group, number, job)?;

@@ -15,6 +15,7 @@ use crate::base::error::Fault;
 use crate::driver::Program;
 use crate::driver::wal::files::SegmentJob;
 use crate::driver::wal::writer::WalWriter;
+use crate::driver::workers::spill::SpillRequest;
 
 impl<P: Program, W: WalWriter> Core<P, W> {
     /// Carries out the effects of a step.
@@ -135,12 +136,15 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             | Effect::CheckInstallSpace { .. }
             | Effect::PagesInstall { .. }
             | Effect::StagingDiscard
+            | Effect::Spill { .. }
+            | Effect::SpillClose { .. }
             | Effect::Password { .. }
             | Effect::Token { .. } => self.submit_for_replica(None, effect)?,
             Effect::OfGroup { group, effect } => self.submit_for_replica(Some(group), *effect)?,
             Effect::StoreOpen { group, install } => self.stores().open(group, install),
             Effect::StoreRemove { group } => {
                 self.reads.remove_group(group);
+                self.workers.submit_spill_request(SpillRequest::CloseAll(group));
                 self.stores().remove(group);
             }
             Effect::Log { level, message, fields, caller } => {

@@ -23,6 +23,7 @@ use crate::driver::wal::files::{SegmentJob, SegmentReport, SegmentWorker};
 use crate::driver::wal::writer::WalWriter;
 use crate::driver::workers::password::PasswordWorker;
 use crate::driver::workers::shared::SharedWorker;
+use crate::driver::workers::spill::{SpillRequest, Spills};
 use crate::driver::workers::thread::WorkerThread;
 use crate::driver::workers::token::TokenWorker;
 use crate::driver::{CoreParts, Program, of_group};
@@ -35,6 +36,7 @@ pub(super) struct Workers {
     pages: Option<WorkerThread<PageWorker>>,
     passwords: SharedWorker<PasswordWorker>,
     tokens: SharedWorker<TokenWorker>,
+    spills: Spills,
     /// The page writes of this step that have not been submitted yet.
     page_batch: Vec<(u64, PageBytes)>,
     reserve: ReserveMonitor,
@@ -53,6 +55,7 @@ impl Workers {
             pages,
             passwords: SharedWorker::new(Some(PasswordWorker::new(parts.password_cost))),
             tokens: SharedWorker::new(parts.token_keys.take().map(TokenWorker)),
+            spills: Spills::new(parts.space_reserve.clone(), parts.mesh.client_slots().clone()),
             page_batch: Vec::new(),
             reserve: ReserveMonitor::new(parts.space_reserve.take()),
             waker: waker.clone(),
@@ -108,7 +111,14 @@ impl Workers {
         while let Some((group, (number, outcome))) = self.tokens.report()? {
             inputs.push(of_group(group, Input::TokenDone { number, outcome }));
         }
+        while let Some(input) = self.spills.report()? {
+            inputs.push(input);
+        }
         Ok(())
+    }
+
+    pub fn submit_spill_request(&mut self, request: SpillRequest) {
+        self.spills.submit(request, &self.waker);
     }
 
     pub fn submit_segment_job(&mut self, job: SegmentJob) {

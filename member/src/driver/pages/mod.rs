@@ -2,9 +2,10 @@
 //! pages through a memory map, `reads` loads them from the disk, and a worker thread writes and
 //! syncs them. `hosted` has the page files of the keyspaces that were created at run time.
 //!
-//! This module also manages two related files:
+//! This module also manages related files:
 //! - The *staging file* collects pages received from peers.
 //! - The *space reserve* is a preallocated file whose space is released when the disk is full.
+//! - A *spill file* holds the keys that a backup is sorting.
 
 pub(crate) mod checked_read;
 pub(crate) mod fault_signal;
@@ -16,5 +17,6 @@ pub mod page_file;
 pub mod page_worker;
 pub mod reads;
 pub mod space_reserve;
+pub mod spill_file;
 pub mod staging_file;
 pub mod write_back;

@@ -6,6 +6,7 @@
 //! - Once any space is released, the reserve reports itself as depleted until it is back at its
 //!   full size.
 //! - Work that can wait for space leaves the end of the reserve, so that the member can start again.
+//! - Spill files give up their space before the reserve releases any, or counts as depleted.
 //! - If the file system cannot preallocate, the reserve has size zero and is never depleted.
 //!
 //! Source: docs/design/storage.md.
@@ -18,10 +19,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use engine::wal::limits::SEGMENT_SIZE_BYTES;
 use rustix::fs::{FallocateFlags, StatVfs, fallocate, fstatvfs};
 use shard::input::Input;
 use shard::shared_budget::plan::HEADROOM_BYTES_PER_WAL;
 
+use super::spill_file::SpillSpace;
 use crate::base::error::is_disk_full;
 
 /// The file's name in the data directory.
@@ -48,6 +51,10 @@ const KEPT_SHARE_MAX: u64 = 16;
 const KEPT_PIECE_SIZE_BYTES: u64 = 64 << 10;
 /// The free space that several WALs need besides the reserve never exceeds the disk size divided by this.
 const HEADROOM_SHARE_MAX: u64 = 4;
+/// Optional uses of the disk need this much free space for each WAL: for a large segment, for the pages
+/// that two of them turn into, and one to spare.
+pub(crate) const PLENTY_BYTES_PER_WAL: u64 = 4 * SEGMENT_SIZE_BYTES;
+const _: () = assert!(HEADROOM_BYTES_PER_WAL <= PLENTY_BYTES_PER_WAL);
 /// The pause between the attempts of a write that waits for space.
 const WAIT_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -58,11 +65,12 @@ pub struct SpaceReserve {
     size_bytes: u64,
     /// The file's length, all of which is allocated.
     held_bytes: Mutex<u64>,
-    /// The number of pieces released so far.
+    /// How often space has been released, from the reserve or from spill files.
     released_count: AtomicU64,
     is_depleted: AtomicBool,
     /// The number of WALs in use on this file system.
     wals: AtomicU64,
+    spills: Arc<SpillSpace>,
 }
 
 /// Runs `work`. If there is a reserve, retries on a full disk as [`SpaceReserve::retry_if_full`]
@@ -88,10 +96,12 @@ pub fn wait_if_full<T>(
     reserve: Option<&Arc<SpaceReserve>>,
     mut work: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
-    let Some(reserve) = reserve.filter(|reserve| reserve.is_enabled()) else { return work() };
+    let Some(reserve) = reserve else { return work() };
     loop {
         match reserve.retry_sparingly(&mut work) {
-            Err(error) if is_disk_full(&error) => std::thread::sleep(WAIT_INTERVAL),
+            Err(error) if is_disk_full(&error) && reserve.is_enabled() => {
+                std::thread::sleep(WAIT_INTERVAL)
+            }
             outcome => return outcome,
         }
     }
@@ -121,6 +131,7 @@ impl SpaceReserve {
             released_count: AtomicU64::new(0),
             is_depleted: AtomicBool::new(false),
             wals: AtomicU64::new(0),
+            spills: SpillSpace::new(directory.to_path_buf()),
             file,
         };
         let found = reserve.file.metadata()?;
@@ -166,6 +177,29 @@ impl SpaceReserve {
         self.wals.load(Ordering::Relaxed)
     }
 
+    /// The spill files of the data directory.
+    pub fn spills(&self) -> &Arc<SpillSpace> {
+        &self.spills
+    }
+
+    /// The free space below which spill files get none. It covers a restore of the reserve.
+    pub fn plenty_bytes(&self) -> u64 {
+        let restore_bytes = if self.is_depleted() { 2 * self.size_bytes } else { 0 };
+        self.wals().max(1) * PLENTY_BYTES_PER_WAL + restore_bytes
+    }
+
+    /// Reclaims the spill files if the disk no longer has plenty of space.
+    pub fn review_spills(&self) {
+        if fstatvfs(&self.file).is_ok_and(|it| it.f_bavail * it.f_frsize < self.plenty_bytes()) {
+            self.reclaim_spills();
+        }
+    }
+
+    /// Reclaims the spill files. Returns whether the disk may have more space now.
+    pub fn reclaim_spills(&self) -> bool {
+        self.release_piece(self.released_count.load(Ordering::Acquire), u64::MAX)
+    }
+
     /// Counts the reserve as depleted if the disk lacks the free space that several WALs need
     /// besides it.
     pub fn check_headroom(&self, disk: &StatVfs) {
@@ -195,6 +229,14 @@ impl SpaceReserve {
     /// The error of the last attempt.
     pub fn retry_sparingly<T>(&self, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         self.retry_down_to(self.kept_bytes(), work)
+    }
+
+    /// Like [`SpaceReserve::retry_if_full`], for work that may take the space of spill files only.
+    ///
+    /// # Errors
+    /// The error of the last attempt.
+    pub fn retry_without_spills<T>(&self, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        self.retry_down_to(u64::MAX, work)
     }
 
     fn retry_down_to<T>(
@@ -236,13 +278,17 @@ impl SpaceReserve {
         }
     }
 
-    /// Releases one piece. Returns whether a retry may succeed.
+    /// Reclaims the spill files, or else releases one piece. Returns whether a retry may succeed.
     ///
     /// `released_count` is the value that the caller read before it found the disk full. If another
     /// thread has released a piece since, the caller retries without releasing one more.
     fn release_piece(&self, released_count: u64, floor_bytes: u64) -> bool {
         let mut held_bytes = self.held();
         if self.released_count.load(Ordering::Acquire) != released_count {
+            return true;
+        }
+        if self.spills.reclaim() {
+            self.released_count.fetch_add(1, Ordering::Release);
             return true;
         }
         if *held_bytes <= floor_bytes {

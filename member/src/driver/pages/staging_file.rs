@@ -126,8 +126,12 @@ impl StagingFile {
         }
         let offset = first * PAGE_SIZE_BYTES as u64;
         let write = |staging: &mut StagingFile| {
-            let reserve = staging.reserve.clone().filter(|_| is_urgent);
-            retry_if_full(reserve.as_ref(), || staging.open(true)?.write_all_at(bytes, offset))?;
+            let reserve = staging.reserve.clone();
+            let attempt = || staging.open(true)?.write_all_at(bytes, offset);
+            match reserve {
+                Some(reserve) if !is_urgent => reserve.retry_without_spills(attempt)?,
+                reserve => retry_if_full(reserve.as_ref(), attempt)?,
+            }
             let file = staging.file.as_ref().expect("just written");
             staging.write_back.wrote(file, first, bytes.len())
         };
@@ -172,7 +176,12 @@ impl StagingFile {
         if self.is_out_of_space {
             return Ok(());
         }
-        let plan = self.plan_install(pages, staged);
+        let mut plan = self.plan_install(pages, staged);
+        if plan.as_ref().is_ok_and(|plan| !plan.fits)
+            && self.reserve.as_deref().is_some_and(SpaceReserve::reclaim_spills)
+        {
+            plan = self.plan_install(pages, staged);
+        }
         let plan = plan.map_err(|error| Fault::Pages {
             what: "check the free disk space",
             first: 2,

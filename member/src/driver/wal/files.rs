@@ -31,7 +31,7 @@ use shard::effect::{SegmentNeed, SegmentOrigin};
 use super::open_segments::OpenSegment;
 use crate::base::descriptors::with_descriptor;
 use crate::base::error::{Fault, is_disk_full};
-use crate::driver::pages::space_reserve::{SpaceReserve, retry_if_full};
+use crate::driver::pages::space_reserve::{PLENTY_BYTES_PER_WAL, SpaceReserve, retry_if_full};
 use crate::driver::workers::thread::Worker;
 use crate::files::data_directory::hosted::write_marker;
 use crate::files::data_directory::sync_directory;
@@ -317,6 +317,7 @@ impl SegmentWorker {
         {
             reserve.add_wal();
         }
+        reserve.into_iter().for_each(SpaceReserve::review_spills);
         let disk = statvfs(self.directory.files.directory()).ok();
         let Some(disk) = disk.filter(|disk| 0 < disk.f_blocks) else { return true };
         if let Some(reserve) = reserve {
@@ -325,7 +326,7 @@ impl SegmentWorker {
         let free_bytes = disk.f_bavail * disk.f_frsize;
         match need {
             SegmentNeed::Optional => {
-                reserve.map_or(1, SpaceReserve::wals) * FREE_BYTES_MIN <= free_bytes
+                reserve.map_or(1, SpaceReserve::wals) * PLENTY_BYTES_PER_WAL <= free_bytes
             }
             // The first segment that does not fit uses the reserve, which raises the alarm. The rest
             // of the reserve is for the writes that were already accepted.
@@ -446,9 +447,6 @@ fn allocate(file: &File, start: u64, size_bytes: u64) -> io::Result<()> {
 }
 
 const PREPARING_PREFIX: &str = "preparing-";
-/// An optional segment needs this much free space for each WAL: for a large segment, for the pages that
-/// two of them turn into, and one to spare.
-const FREE_BYTES_MIN: u64 = 4 * SEGMENT_SIZE_BYTES;
 /// The size of each write while filling. A concurrent WAL sync waits behind at most this much.
 const FILL_CHUNK_BYTES: usize = 128 << 10;
 /// Filling a segment is spread over a quarter of the previous segment's lifetime, but at most

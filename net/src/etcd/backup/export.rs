@@ -3,8 +3,8 @@
 //!
 //! The file holds what etcd would hold after a compaction at that revision. The file's first pages
 //! refer to its last page, so its size must be known before it is written. The export therefore
-//! makes two passes over the store: one to measure the file, which needs only the sizes of the
-//! records, and one to write it.
+//! makes two passes over the versions: one to measure the file, which needs only the sizes of the
+//! records, and one to write it. They share one scan of the keys, unless the spill file fails.
 //!
 //! Invariants:
 //! - Both passes see the same key versions.
@@ -19,7 +19,8 @@ use engine::lease::Lease;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::ahead::EventsAhead;
 use engine::mvcc::read::history::{EventSink, HistoryProgress, SinkState};
-use engine::mvcc::read::versions_read::{SizesRead, VersionsRead};
+use engine::mvcc::read::spill::SpillPort;
+use engine::mvcc::read::versions_read::VersionsRead;
 use engine::mvcc::version::Position;
 use engine::page::map::{PageError, PageMap};
 
@@ -42,7 +43,6 @@ pub struct Piece {
 pub struct Export {
     metadata: Metadata,
     /// The older versions, for the first pass and for the second.
-    sizes: SizesRead,
     versions: VersionsRead,
     /// Set once this pass has written the older versions.
     events: Option<EventsRead>,
@@ -94,7 +94,7 @@ impl Export {
     }
 
     /// As [`Export::new`], with this much memory for putting the keys in the order of their
-    /// revisions. Each pass scans all keys once per window.
+    /// revisions.
     pub fn with_window<M: PageMap>(
         engine: &Engine<M>,
         window_size_bytes: usize,
@@ -107,13 +107,18 @@ impl Export {
         };
         Ok(Export {
             metadata,
-            sizes: engine.sizes_start(window_size_bytes, record::key_value_size_bytes),
             versions: engine.versions_start(window_size_bytes),
             events: None,
             output: Some(Output::new(None)),
             checksum: Checksum::default(),
             sent_bytes: 0,
         })
+    }
+
+    /// The exchange with the export's spill file. Unless it is opened, each pass scans the keys once
+    /// per window.
+    pub fn spill(&mut self) -> &mut SpillPort {
+        self.versions.spill()
     }
 
     /// Whether the last piece was returned.
@@ -123,16 +128,16 @@ impl Export {
 
     /// Bytes of the window.
     pub fn window_size_bytes(&self) -> usize {
-        self.sizes.window_size_bytes() + self.versions.window_size_bytes()
+        self.versions.window_size_bytes()
     }
 
     /// A number that changes when the export advances.
     pub fn place(&self) -> u64 {
         let events = self.events.as_ref().map_or(0, |events| events.scanned as u64 + 1);
-        self.sizes.place() ^ self.versions.place() ^ events << 32
+        self.versions.place() ^ events << 32
     }
 
-    /// Works on the next piece; `None` if the budget ends first.
+    /// Works on the next piece; `None` if the budget ends first, or the spill file has a job.
     ///
     /// # Errors
     /// Outer: a page cannot be read yet. Inner: the revision was compacted and removed.
@@ -154,7 +159,7 @@ impl Export {
                 let bytes = std::mem::take(&mut output.bytes);
                 return Ok(Ok(Some(self.piece(plan, bytes))));
             }
-            if budget.is_spent() {
+            if budget.is_spent() || self.spill().is_waiting() {
                 return Ok(Ok(None));
             }
         }
@@ -175,13 +180,14 @@ impl Export {
         let output = self.output.as_mut().expect("a finished export is not stepped");
         let Some(events) = &mut self.events else {
             let key_of = |at: Position| RevisionKey { main: at.main, sub: at.sub.into() }.encode();
+            let (versions, size_of) = (&mut self.versions, record::key_value_size_bytes);
             let step = match output.plan {
-                None => engine.sizes_step(&mut self.sizes, budget, &mut |at, size_bytes| {
+                None => engine.sizes_step(versions, budget, size_of, &mut |at, size_bytes| {
                     if at.main < revision {
                         output.measure(&key_of(at), size_bytes);
                     }
                 })?,
-                Some(_) => engine.versions_step(&mut self.versions, budget, &mut |at, kv| {
+                Some(_) => engine.versions_step(versions, budget, &mut |at, kv| {
                     if at.main < revision {
                         output.put(&key_of(at), &kv);
                     }
@@ -272,20 +278,16 @@ impl Output {
     fn put(&mut self, key: &[u8], kv: &KeyValue<'_>) {
         self.value.clear();
         record::encode_key_value(&mut self.value, kv);
-        self.put_value(key);
-    }
-
-    /// In the first pass, counts a record of this size.
-    fn measure(&mut self, key: &[u8], size_bytes: u32) {
-        self.value.resize(size_bytes as usize, 0);
-        self.put_value(key);
-    }
-
-    fn put_value(&mut self, key: &[u8]) {
         self.writer.put(key, &self.value, &mut self.bytes);
         if self.plan.is_none() {
             self.bytes.clear();
         }
+    }
+
+    /// In the first pass, counts a record of this size.
+    fn measure(&mut self, key: &[u8], size_bytes: u32) {
+        self.writer.measure(key, size_bytes as usize, &mut self.bytes);
+        self.bytes.clear();
     }
 
     fn state(&self) -> SinkState {
@@ -329,6 +331,9 @@ const WINDOW_SIZE_BYTES: usize = 64 << 20;
 /// Usual size of a piece; a large value makes it larger.
 const PIECE_SIZE_BYTES: usize = 256 << 10;
 
+#[cfg(test)]
+#[path = "spill_test.rs"]
+mod spill_tests;
 #[cfg(test)]
 #[path = "export_test.rs"]
 mod tests;

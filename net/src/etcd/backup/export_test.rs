@@ -13,15 +13,14 @@ use super::*;
 
 const KEYS: i64 = 600;
 
-fn apply(engine: &mut Engine<HeapPages>, command: &Command<'_>) {
+pub(super) fn apply(engine: &mut Engine<HeapPages>, command: &Command<'_>) {
     let mut entry = Vec::new();
     engine::command::encode(command, ProposalId::default(), &mut entry);
     let index = engine.applied_index() + 1;
     engine.apply(index, 1, &entry, &mut WorkBudget::unlimited(), None).unwrap();
 }
 
-/// The pages of a store whose last revision deleted all keys but the first.
-fn pages_after_deletion(range_tombstone_keys_min: u32) -> HeapPages {
+pub(super) fn empty_store(range_tombstone_keys_min: u32) -> Engine<HeapPages> {
     let mut engine = Engine::create(HeapPages::new(), 1);
     let genesis = Command::Genesis {
         page_size_bytes: PAGE_SIZE_BYTES as u32,
@@ -32,6 +31,24 @@ fn pages_after_deletion(range_tombstone_keys_min: u32) -> HeapPages {
         version_layout: VersionLayout::NEWEST,
     };
     apply(&mut engine, &genesis);
+    engine
+}
+
+/// Evicts pages and fetches those that were requested. Returns their number.
+pub(super) fn fetch_pages(engine: &mut Engine<HeapPages>) -> u64 {
+    let (store, mut pages) = (engine.store_mut(), 0);
+    while store.pager_mut().evict() {}
+    while let Some((fetch, _)) = store.pager_mut().start_fetch(0) {
+        let is_read = store.map().fetch(fetch.first, fetch.count);
+        store.pager_mut().on_fetched(fetch, is_read);
+        pages += u64::from(fetch.count);
+    }
+    pages
+}
+
+/// The pages of a store whose last revision deleted all keys but the first.
+fn pages_after_deletion(range_tombstone_keys_min: u32) -> HeapPages {
+    let mut engine = empty_store(range_tombstone_keys_min);
     for number in 0..KEYS {
         let key = format!("k{number:04}");
         let put = PutRequest { key: key.as_bytes(), value: &[7; 50], ..PutRequest::default() };
@@ -132,16 +149,12 @@ fn a_cold_store_that_is_written_to_gives_the_same_file_through_a_small_window() 
     engine.store_mut().pager_mut().set_capacity(32);
     let (mut file, mut misses) = (Vec::new(), 0);
     while !paged.is_finished() {
-        while engine.store_mut().pager_mut().evict() {}
-        while let Some((fetch, _)) = engine.store_mut().pager_mut().start_fetch(0) {
-            let is_read = engine.store().map().fetch(fetch.first, fetch.count);
-            engine.store_mut().pager_mut().on_fetched(fetch, is_read);
-        }
+        fetch_pages(&mut engine);
         engine.store().map().take_faults();
         let pager = engine.store().pager();
         let piece = pager.without_blocking(|| paged.step(&engine, &mut WorkBudget::new(50)));
         assert_eq!(engine.store().map().take_faults(), []);
-        assert!(paged.window_size_bytes() <= 2_000);
+        assert!(paged.window_size_bytes() <= 3_500);
         match piece {
             Ok(piece) => file.extend(piece.unwrap().into_iter().flat_map(|piece| piece.bytes)),
             Err(_) => {

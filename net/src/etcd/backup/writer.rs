@@ -55,11 +55,16 @@ struct Elements {
     heads: Vec<(u32, u64)>,
     /// Keys, each with its value.
     bytes: Vec<u8>,
+    /// The size of the values that were only measured, and are not in `bytes`.
+    measured_bytes: usize,
 }
 
 impl Elements {
     fn size_bytes(&self) -> usize {
-        HEADER_SIZE_BYTES + self.heads.len() * ELEMENT_SIZE_BYTES + self.bytes.len()
+        HEADER_SIZE_BYTES
+            + self.heads.len() * ELEMENT_SIZE_BYTES
+            + self.bytes.len()
+            + self.measured_bytes
     }
 
     fn has_space_for(&self, size_bytes: usize) -> bool {
@@ -122,11 +127,16 @@ impl Writer {
 
     /// Adds an entry to the current bucket. Keys must ascend.
     pub fn put(&mut self, key: &[u8], value: &[u8], out: &mut Vec<u8>) {
-        assert!(!key.is_empty());
-        if !self.leaf.heads.is_empty() && !self.leaf.has_space_for(key.len() + value.len()) {
-            self.end_leaf(out);
-        }
+        self.make_space(key, value.len(), out);
         self.leaf.push_value(0, key, value);
+    }
+
+    /// Like [`Writer::put`] in the first pass, which needs only the size of the value.
+    pub fn measure(&mut self, key: &[u8], value_size_bytes: usize, out: &mut Vec<u8>) {
+        assert!(self.plan == Plan::default());
+        self.make_space(key, value_size_bytes, out);
+        self.leaf.push_value(0, key, &[]);
+        self.leaf.measured_bytes += value_size_bytes;
     }
 
     /// Finishes the current bucket, which may be empty, under `name`.
@@ -154,6 +164,13 @@ impl Writer {
         let plan = Plan { root, pages: self.next_page };
         assert!(self.plan == Plan::default() || self.plan == plan, "both passes are equal");
         plan
+    }
+
+    fn make_space(&mut self, key: &[u8], value_size_bytes: usize, out: &mut Vec<u8>) {
+        assert!(!key.is_empty());
+        if !self.leaf.heads.is_empty() && !self.leaf.has_space_for(key.len() + value_size_bytes) {
+            self.end_leaf(out);
+        }
     }
 
     fn end_leaf(&mut self, out: &mut Vec<u8>) {
@@ -201,6 +218,9 @@ impl Writer {
         let pages = elements.size_bytes().div_ceil(PAGE_SIZE_BYTES);
         let number = self.next_page;
         self.next_page += pages as u64;
+        if 0 < elements.measured_bytes {
+            return number;
+        }
         let header = Header {
             number,
             flags: kind as u16,

@@ -11,22 +11,23 @@ use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{PageError, PageMap};
 use net::etcd::backup::{Export, Piece};
 
+use super::spill_files::{SpillFiles, SpillHandle};
 use crate::call::BackupPiece;
 use crate::config::Config;
 use crate::replica::pins::{Pin, Pins};
 
 /// Maximum number of concurrent backups.
 pub(crate) const BACKUPS_MAX: usize = 4;
-/// A backup orders its keys in a window of this fraction of the memory budget, within these bounds.
-/// It scans the store once per window, so a larger one is faster.
+/// A backup orders its keys in a window of this fraction of the memory budget, but at least this size.
+/// What does not fit goes to a spill file.
 const WINDOW_SHARE: u64 = 8;
 const WINDOW_BYTES_MIN: u64 = 16 << 20;
-const WINDOW_BYTES_MAX: u64 = 1 << 30;
 
 /// A backup that a client is downloading. Each piece is a read of its own.
 #[derive(Debug)]
 pub(crate) struct Backup {
     export: Export,
+    file: SpillHandle,
     /// The charge for the window.
     charge: Charge,
     pub started_us: u64,
@@ -45,10 +46,13 @@ impl Backup {
         others: usize,
     ) -> Result<Backup, PageError> {
         let share_bytes = (config.storage.memory_budget_bytes / WINDOW_SHARE) >> others;
-        let window_bytes = share_bytes.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
-        let export = Export::with_window(engine, window_bytes as usize)?;
+        let window_bytes =
+            share_bytes.max(WINDOW_BYTES_MIN).min(config.storage.backup_window_bytes_max);
+        let mut export = Export::with_window(engine, window_bytes as usize)?;
+        export.spill().open();
         let pin = pins.add(engine.revision(), engine.in_use_size_bytes(), now_us);
-        Ok(Backup { export, charge: Charge::default(), started_us: now_us, pin, has_output: false })
+        let (file, charge) = Default::default();
+        Ok(Backup { export, file, charge, started_us: now_us, pin, has_output: false })
     }
 
     /// A number that changes when the backup advances.
@@ -61,19 +65,27 @@ impl Backup {
         self.export.is_finished()
     }
 
-    /// Works on the next piece; `None` if the budget ends first. `windows` counts the window.
+    /// Whether a job on the spill file is in progress.
+    pub(super) fn is_spilling(&mut self) -> bool {
+        self.export.spill().is_waiting()
+    }
+
+    /// Works on the next piece; `None` if it needs another slice. `windows` counts the window.
     pub(crate) fn step<M: PageMap>(
         &mut self,
         engine: &Engine<M>,
         budget: &mut WorkBudget,
         windows: &MemoryBudget,
+        files: &mut SpillFiles,
     ) -> Result<Result<Option<BackupPiece>, Reject>, PageError> {
         let message = |Piece { bytes, remaining_bytes, checksum }| BackupPiece {
             bytes,
             remaining_bytes,
             checksum,
         };
+        files.before_slice(&self.file, self.export.spill());
         let piece = self.export.step(engine, budget);
+        files.after_slice(&mut self.file, self.export.spill());
         windows.resize(&mut self.charge, self.export.window_size_bytes());
         self.has_output |= matches!(piece, Ok(Ok(Some(_))));
         Ok(piece?.map(|piece| piece.map(message)))

@@ -96,6 +96,8 @@ enum Slice {
     /// A streamed range has filled a chunk, which needs this much memory.
     Chunk(ResponseSize),
     More,
+    /// The read waits for a job on its spill file.
+    Spilling,
     /// The read must begin again.
     Outdated,
 }
@@ -460,6 +462,7 @@ impl<M: PageMap> Executor<'_, M> {
             Ok(Slice::Done(outcome)) => outcome.size(),
             Ok(Slice::Chunk(size)) => *size,
             Ok(Slice::Outdated) => return self.begin_again(running),
+            Ok(Slice::Spilling) => return self.queue.waiting.park_spilling(self.cx, running),
             Ok(Slice::More) | Err(_) => running.work.gathered_size(),
         };
         if matches!(turn, Turn::First | Turn::Resumed) {
@@ -597,20 +600,28 @@ impl<M: PageMap> Executor<'_, M> {
                 None => return Ok(Slice::More),
             },
             Work::Deferred { .. } => unreachable!("a deferred read begins again when it resumes"),
-            Work::Backup { backup } => {
-                self.pins.on_advanced(&backup.pin, self.cx.step.now_us());
-                match backup.step(engine, budget, &self.queue.backup_windows)? {
-                    Ok(Some(piece)) => Outcome::Backup(Ok(piece)),
-                    Ok(None) => return Ok(Slice::More),
-                    // The removal was already in the log when the backup began.
-                    Err(_) if !backup.has_output && self.cx.step.now_us() < *deadline_us => {
-                        return Ok(Slice::Outdated);
-                    }
-                    Err(_) => Outcome::Backup(Err(self.pins.loss_of(&backup.pin))),
-                }
-            }
+            Work::Backup { backup } => return self.work_on_backup(backup, *deadline_us, budget),
         };
         Ok(Slice::Done(outcome))
+    }
+
+    fn work_on_backup(
+        &mut self,
+        backup: &mut Backup,
+        deadline_us: u64,
+        budget: &mut WorkBudget,
+    ) -> Result<Slice, PageError> {
+        let (now_us, ReadQueue { backup_windows, spill_files, .. }) =
+            (self.cx.step.now_us(), &mut *self.queue);
+        self.pins.on_advanced(&backup.pin, now_us);
+        Ok(match backup.step(&self.cx.engine, budget, backup_windows, spill_files)? {
+            Ok(Some(piece)) => Slice::Done(Outcome::Backup(Ok(piece))),
+            Ok(None) if backup.is_spilling() => Slice::Spilling,
+            Ok(None) => Slice::More,
+            // The removal was already in the log when the backup began.
+            Err(_) if !backup.has_output && now_us < deadline_us => Slice::Outdated,
+            Err(_) => Slice::Done(Outcome::Backup(Err(self.pins.loss_of(&backup.pin)))),
+        })
     }
 
     /// Fails a read whose response does not fit the budget, or parks it if the client could not have

@@ -17,6 +17,7 @@ pub(super) mod execute;
 pub(super) mod maintenance;
 pub(super) mod queue;
 mod range_stream;
+mod spill_files;
 mod usage;
 mod waiting;
 mod work;

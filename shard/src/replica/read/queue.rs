@@ -8,9 +8,11 @@
 use std::collections::VecDeque;
 
 use api::{Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, ResponseSize};
+use engine::mvcc::read::spill::SpillResult;
 
 use super::backup::Backup;
 use super::cancel::Cancellations;
+use super::spill_files::SpillFiles;
 use super::waiting::Waiting;
 use super::work::{Running, Work};
 use crate::call::{Call, Origin};
@@ -38,6 +40,7 @@ pub(crate) struct ReadQueue {
     pub(super) memory: MemoryBudget,
     /// Counts the windows of backups, and limits nothing.
     pub(super) backup_windows: MemoryBudget,
+    pub spill_files: SpillFiles,
     /// Renewals of expired leases, which wait for the outcome of the revocation, and calls that wait
     /// for a new leader to load the leases.
     pub(super) renewals: Vec<Read>,
@@ -252,6 +255,12 @@ impl ReadQueue {
     pub fn has_open_txn(&self) -> bool {
         0 < self.waiting.totals().open_txns
             || self.running.iter().any(|running| matches!(running.work, Work::OpenTxn { .. }))
+    }
+
+    /// Resumes the read that waits for this job on its spill file.
+    pub fn on_spill(&mut self, number: u64, result: SpillResult) {
+        self.spill_files.on_done(number, result);
+        self.waiting.resume_spilling();
     }
 
     /// Resumes the reads that wait for one of `pages`.

@@ -1,4 +1,4 @@
-//! Holds the reads that wait for a page to be fetched or repaired, until they run again.
+//! Holds the reads that wait for a page to be fetched or repaired, or for their spill file.
 //!
 //! Invariants:
 //! - A read that keeps missing pages at one place holds them in memory, so it advances even if it
@@ -19,6 +19,8 @@ use crate::replica::paging::parked::Parked;
 
 /// A read holds the pages that it misses after this many misses at one place. Most need no more.
 const UNHELD_MISSES_MAX: u32 = 2;
+/// A read that waits for its spill file is parked under this number, which no page has.
+const SPILL_FILE: u64 = u64::MAX - 1;
 
 /// The misses of a read since it last advanced.
 #[derive(Debug, Default)]
@@ -88,10 +90,25 @@ impl Waiting {
             let run = Fetch { first: error.page, count: error.count };
             cx.engine.store().pager().hold(run, &mut wait.hold);
         }
+        self.park_under(error.page.0, cx, running);
+    }
+
+    /// Lets a read wait for the job on its spill file, for one request timeout.
+    pub fn park_spilling<M: PageMap>(&mut self, cx: &Context<M>, running: Running) {
+        self.park_under(SPILL_FILE, cx, running);
+    }
+
+    /// Lets the few reads that wait for spill files see whether their jobs have ended.
+    pub fn resume_spilling(&mut self) {
+        self.resume(SPILL_FILE..SPILL_FILE + 1);
+    }
+
+    fn park_under<M: PageMap>(&mut self, page: u64, cx: &Context<M>, mut running: Running) {
+        let wait = running.wait.get_or_insert_default();
         wait.deadline_us = cx.request_deadline_us();
         self.review_us = self.review_us.min(wait.deadline_us);
         self.totals.change(&running, |sum, part| sum + part);
-        self.parked.park(error.page.0, running);
+        self.parked.park(page, running);
     }
 
     /// Lets the reads that wait for one of `pages` run again.

@@ -1,5 +1,5 @@
-//! Creates the files that `snapshot salvage` writes: the backup, and a scratch store in the same
-//! directory.
+//! Creates the files that `snapshot salvage` writes: the backup, and a scratch store and a spill file
+//! in the same directory.
 //!
 //! Invariants:
 //! - The backup gets its final name only when it is complete and durable.
@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use engine::mvcc::budget::WorkBudget;
 use member::base::progress;
+use member::driver::pages::spill_file::{SpillFile, SpillSpace};
 use net::etcd::backup::Export;
 
 use super::{Failure, NewStore, SnapshotError, WorkingStore};
@@ -17,6 +18,8 @@ use crate::common::shards::PartDirectory;
 
 /// The amount of export work between two chances to release memory.
 const STEP_WORK_UNITS: u32 = 4_096;
+/// The spill file leaves this much of the disk to other programs.
+const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// The destination of the backup.
 #[derive(Debug)]
@@ -68,20 +71,32 @@ impl Output {
     pub(super) fn write(&self, store: &mut impl WorkingStore) -> Result<(), Failure> {
         let mut file = PartFile::create(&self.path).map_err(|error| self.failed(&error))?;
         let mut export = Export::new(store.engine())?;
+        export.spill().open();
+        let space = SpillSpace::new(file.path().with_file_name(""));
+        let mut spill = SpillFile::new(space.clone());
         let (mut measuring, mut bar) = (Some(progress::spinner("Measuring the backup")), None);
         while !export.is_finished() {
             let step = export.step(store.engine(), &mut WorkBudget::new(STEP_WORK_UNITS))?;
             if let Some(piece) = step.expect("the store is not compacted during the export") {
                 let checksum = piece.checksum.as_ref().map_or(&[][..], |checksum| checksum);
-                let written = file.write_all(&piece.bytes).and_then(|()| file.write_all(checksum));
-                written.map_err(|error| self.failed(&error))?;
+                for bytes in [&piece.bytes[..], checksum] {
+                    let written = file.write_all_or(bytes, || space.reclaim());
+                    written.map_err(|error| self.failed(&error))?;
+                }
                 drop(measuring.take());
                 let size_bytes = piece.bytes.len() as u64;
                 let start = || progress::bytes("Saving", size_bytes + piece.remaining_bytes);
                 bar.get_or_insert_with(start).inc(size_bytes);
             }
+            if let Some(job) = export.spill().take_job() {
+                export.spill().on_done(spill.perform(job, FREE_BYTES_MIN));
+            }
+            if export.spill().take_failure().is_some() {
+                space.reclaim();
+            }
             store.release_memory()?;
         }
+        drop(spill);
         Ok(file.commit().map_err(|error| self.failed(&error))?)
     }
 
