@@ -1,8 +1,11 @@
-//! The simulated client of the `step` benchmark: one connection, held in memory. It encodes puts
-//! and gets for gRPC or the binary protocol, and counts the responses.
+//! The simulated client of the `step` benchmark: one connection, held in memory. It encodes calls
+//! for gRPC or the binary protocol, and counts the responses.
 
 use api::wire::{ClientHello, ClientRequest, ClientSession, Message, Request};
-use api::{PutRequest, RangeRequest};
+use api::{
+    Compare, CompareResult, CompareTarget, Operand, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use net::etcd::protobuf::writer::{bytes, message, uint64};
 use net::http2::hpack::encode;
 
 /// The client side of one connection.
@@ -18,7 +21,7 @@ enum Protocol {
     Grpc(Http2),
 }
 
-/// The minimum of HTTP/2 that puts and gets need, framed as tonic does.
+/// The minimum of HTTP/2 that unary calls need, framed as tonic does.
 #[derive(Default)]
 struct Http2 {
     calls: u32,
@@ -68,9 +71,7 @@ impl Client {
                 session.request(&Request::Put(put)).expect("a small request fits");
             }
             Protocol::Grpc(http) => {
-                let sizes = [VALUE_FIELD, value.len() as u8 | 0x80, (value.len() >> 7) as u8];
-                let put = [&[KEY_FIELD, key.len() as u8], key, &sizes, value].concat();
-                http.call(b"/etcdserverpb.KV/Put", &put, &mut self.output);
+                http.call(b"/etcdserverpb.KV/Put", &put_message(key, value), &mut self.output);
             }
         }
     }
@@ -84,8 +85,37 @@ impl Client {
                 session.request(&Request::Range(range)).expect("a small request fits");
             }
             Protocol::Grpc(http) => {
-                let range = [&[KEY_FIELD, key.len() as u8], key].concat();
-                http.call(b"/etcdserverpb.KV/Range", &range, &mut self.output);
+                http.call(b"/etcdserverpb.KV/Range", &range_message(key), &mut self.output);
+            }
+        }
+    }
+
+    /// Queues a transaction of the shape that Kubernetes sends: it compares the key's revision, and
+    /// then puts or gets the key. Any revision above 1 passes, so that the client need not track them.
+    pub fn swap(&mut self, key: &[u8], value: &[u8]) {
+        self.outstanding += 1;
+        match &mut self.protocol {
+            Protocol::Binary(session) => {
+                let (result, target) = (CompareResult::Greater, CompareTarget::Mod);
+                let operand = Operand::ModRevision(1);
+                let txn = TxnRequest {
+                    compare: vec![Compare { result, target, key, range_end: b"", operand }],
+                    success: vec![RequestOp::Put(PutRequest { key, value, ..Default::default() })],
+                    failure: vec![RequestOp::Range(RangeRequest { key, ..Default::default() })],
+                };
+                session.request(&Request::Txn(txn)).expect("a small request fits");
+            }
+            Protocol::Grpc(http) => {
+                let mut txn = Vec::new();
+                message(&mut txn, 1, 0, |compare| {
+                    uint64(compare, 1, RESULT_GREATER);
+                    uint64(compare, 2, TARGET_MOD);
+                    bytes(compare, 3, key);
+                    uint64(compare, 6, 1);
+                });
+                message(&mut txn, 2, 0, |op| bytes(op, 2, &put_message(key, value)));
+                message(&mut txn, 3, 0, |op| bytes(op, 1, &range_message(key)));
+                http.call(b"/etcdserverpb.KV/Txn", &txn, &mut self.output);
             }
         }
     }
@@ -164,6 +194,19 @@ impl Http2 {
     }
 }
 
+fn range_message(key: &[u8]) -> Vec<u8> {
+    let mut range = Vec::new();
+    bytes(&mut range, 1, key);
+    range
+}
+
+fn put_message(key: &[u8], value: &[u8]) -> Vec<u8> {
+    let mut put = Vec::new();
+    bytes(&mut put, 1, key);
+    bytes(&mut put, 2, value);
+    put
+}
+
 fn push_frame(bytes: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     bytes.extend_from_slice(&(payload.len() as u32).to_be_bytes()[1..]);
     bytes.extend_from_slice(&[kind, flags]);
@@ -185,6 +228,6 @@ const END_HEADERS: u8 = 4;
 /// A window increment so large that flow control never delays a response.
 const WINDOW_STEP: [u8; 4] = [0x7f, 0, 0, 0];
 
-/// The protobuf tags of a request's key and of a put's value.
-const KEY_FIELD: u8 = 0x0a;
-const VALUE_FIELD: u8 = 0x12;
+/// Values of the protobuf enumerations in a comparison.
+const RESULT_GREATER: u64 = 1;
+const TARGET_MOD: u64 = 2;

@@ -1,10 +1,10 @@
-//! `step`: measures the CPU cost of a put or a get in the server's deterministic state machine,
+//! `step`: measures the CPU cost of a call in the server's deterministic state machine,
 //! `Shard`. It calls `Shard::step` directly, on heap pages and without I/O, so the disk and the
 //! network do not affect the result.
 //!
 //! `step [binary|grpc] [KEYS] [PUTS] [CONNECTIONS] [CALLS]` prints nanoseconds per put, or with
-//! `--gets` per get. It times only `Shard::step`, not the client or the initial fill. To count
-//! instructions, which a busy machine does not affect, run:
+//! `--gets` or `--swaps` per get or compare-and-swap. It times only `Shard::step`, not the client or
+//! the initial fill. To count instructions, which a busy machine does not affect, run:
 //!
 //! ```text
 //! valgrind --tool=callgrind --collect-atstart=no --toggle-collect='*measured_step*' step grpc
@@ -28,7 +28,7 @@ const CALLS: usize = 256;
 const KEY_SIZE_BYTES: usize = 16;
 const VALUE_SIZE_BYTES: usize = 256;
 
-/// Measures the CPU time of a put or a get in the server's state machine, without disk or network.
+/// Measures the CPU time of a call in the server's state machine, without disk or network.
 #[derive(Debug, Parser)]
 pub struct Arguments {
     /// The protocol of the simulated clients.
@@ -37,7 +37,7 @@ pub struct Arguments {
     /// Number of keys, all written before the measurement.
     #[arg(default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
-    /// Number of measured puts, or gets.
+    /// Number of measured calls.
     #[arg(default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1..))]
     puts: u64,
     /// Number of connections.
@@ -49,6 +49,16 @@ pub struct Arguments {
     /// Measure linearizable gets of durable pages instead of puts.
     #[arg(long)]
     gets: bool,
+    /// Measure successful compare-and-swaps instead of puts.
+    #[arg(long, conflicts_with = "gets")]
+    swaps: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Call {
+    Put,
+    Get,
+    Swap,
 }
 
 /// Runs the measurement and prints its result.
@@ -56,7 +66,7 @@ pub struct Arguments {
 /// # Errors
 /// If there are no connections, or more connections than calls.
 pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
-    let Arguments { protocol, keys, puts, connections, calls, gets } = *arguments;
+    let Arguments { protocol, keys, puts, connections, calls, gets, swaps } = *arguments;
     if !(1..=calls).contains(&connections) {
         return Err(BenchError::Usage("CONNECTIONS must be between 1 and CALLS".to_owned()));
     }
@@ -65,7 +75,9 @@ pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
     load.run(keys)?;
     if gets {
         load.driver.idle();
-        load.is_reading = true;
+        load.call = Call::Get;
+    } else if swaps {
+        load.call = Call::Swap;
     }
     load.calls_each = calls / connections;
     load.data = load.data.ordered(Distribution::Uniform);
@@ -73,7 +85,7 @@ pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
     load.run(puts)?;
     let Driver { steps, wal_writes, checkpoints, spent, .. } = load.driver;
     let nanoseconds = spent.as_nanos() as f64 / puts as f64;
-    let call = if gets { "get" } else { "put" };
+    let call = format!("{:?}", load.call).to_lowercase();
     println!(
         "{puts} {call}s: {nanoseconds:.0} ns a {call}, {steps} steps, {wal_writes} WAL writes"
     );
@@ -89,8 +101,7 @@ struct Load {
     key: Vec<u8>,
     /// The number of requests in flight per connection.
     calls_each: usize,
-    /// Whether the calls are gets.
-    is_reading: bool,
+    call: Call,
 }
 
 impl Load {
@@ -105,7 +116,7 @@ impl Load {
         }
         let sizes = [KEY_SIZE_BYTES, VALUE_SIZE_BYTES];
         let data = DataSet::new("step/", keys, sizes, Distribution::Shuffled);
-        Load { driver, clients, data, key: Vec::new(), calls_each: 1, is_reading: false }
+        Load { driver, clients, data, key: Vec::new(), calls_each: 1, call: Call::Put }
     }
 
     /// Runs `count` calls to completion, keeping every connection's pipeline full.
@@ -116,9 +127,10 @@ impl Load {
             for (number, client) in self.clients.iter_mut().enumerate() {
                 while client.outstanding < self.calls_each && made < count {
                     let value = self.data.next_put(&mut self.key);
-                    match self.is_reading {
-                        true => client.get(&self.key),
-                        false => client.put(&self.key, &value),
+                    match self.call {
+                        Call::Get => client.get(&self.key),
+                        Call::Put => client.put(&self.key, &value),
+                        Call::Swap => client.swap(&self.key, &value),
                     }
                     made += 1;
                 }
@@ -134,9 +146,12 @@ impl Load {
                 received_bytes += bytes.len() as u64;
             }
         }
-        if self.is_reading && received_bytes < count * VALUE_SIZE_BYTES as u64 {
-            return Err(BenchError::Call("the gets did not return their values".to_owned()));
-        }
-        Ok(())
+        let has_values = count * VALUE_SIZE_BYTES as u64 <= received_bytes;
+        let failure = match self.call {
+            Call::Get if !has_values => "the gets did not return their values",
+            Call::Swap if has_values => "the comparisons failed",
+            _ => return Ok(()),
+        };
+        Err(BenchError::Call(failure.to_owned()))
     }
 }
