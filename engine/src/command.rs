@@ -26,6 +26,7 @@ pub mod standby;
 
 use api::ProposalId;
 pub use decode::decode;
+pub(crate) use decode::swap_key;
 use decode::take_header;
 pub use encode::{encode, encode_put, encode_with_caller, put_size_bytes};
 use kind::*;

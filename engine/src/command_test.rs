@@ -354,6 +354,15 @@ proptest! {
 }
 
 #[test]
+fn swap_key_returns_the_key_of_a_single_guard() {
+    for guards in 0..3 {
+        let compare = vec![Compare { key: b"key", ..Compare::default() }; guards];
+        let entry = encoded(&Command::Txn(TxnRequest { compare, ..TxnRequest::default() }));
+        assert_eq!(swap_key(&entry), (guards == 1).then_some(&b"key"[..]));
+    }
+}
+
+#[test]
 fn put_key_returns_the_key_of_puts_only() {
     for command in samples() {
         let entry = encoded(&command);

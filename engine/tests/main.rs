@@ -10,6 +10,8 @@ mod cluster_version;
 mod cold_apply;
 mod common;
 mod compaction;
+#[path = "../../net/tests/counting/mod.rs"]
+mod counting;
 mod crash;
 mod device;
 mod hash;
@@ -31,6 +33,7 @@ mod scrub;
 mod semantics;
 mod snapshot;
 mod standby;
+mod swap;
 mod tree_cut;
 mod tree_model;
 mod tree_reads;

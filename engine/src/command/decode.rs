@@ -36,6 +36,18 @@ pub fn decode(entry: &[u8]) -> Result<(ProposalId, Command<'_>), Malformed> {
     if reader.rest.is_empty() { Ok((proposal, command)) } else { Err(Malformed::TrailingBytes) }
 }
 
+/// Returns the compared key if the entry is a transaction with one guard, without decoding the rest.
+#[inline]
+pub(crate) fn swap_key(entry: &[u8]) -> Option<&[u8]> {
+    let (header, rest) = entry.split_first_chunk::<COMMAND_HEADER_SIZE_BYTES>()?;
+    let mut reader = Reader { rest };
+    if header[..2] != [COMMAND_VERSION, KIND_TXN] || reader.u32() != Ok(1) {
+        return None;
+    }
+    let [_result, _target] = reader.array().ok()?;
+    reader.bytes().ok()
+}
+
 fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Malformed> {
     Ok(match kind {
         KIND_GENESIS | KIND_GENESIS_RANGE_TOMBSTONES => {
@@ -233,7 +245,10 @@ fn take_txn<'a>(reader: &mut Reader<'a>, depth: usize) -> Result<TxnRequest<'a>,
         return Err(Malformed::TooDeep);
     }
     let count = reader.count(COMPARE_SIZE_BYTES_MIN)?;
-    let compare = (0..count).map(|_| take_compare(reader)).collect::<Result<_, _>>()?;
+    let mut compare = Vec::with_capacity(count);
+    for _ in 0..count {
+        compare.push(take_compare(reader)?);
+    }
     let (success, failure) = (take_branch(reader, depth)?, take_branch(reader, depth)?);
     Ok(TxnRequest { compare, success, failure })
 }

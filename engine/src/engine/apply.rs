@@ -11,6 +11,7 @@
 
 mod commands;
 mod slices;
+mod swap;
 
 use api::{
     Caller, Charge, ClusterVersion, Command, EventList, EventListMark, MemoryBudget, ProposalId,
@@ -106,7 +107,7 @@ impl<M: PageMap> Engine<M> {
         let (mut looked_at, mut count) = (0, 0);
         for entry in entries.take(PREFETCH_KEYS_MAX) {
             looked_at += 1;
-            if let Some(key) = command::put_key(entry) {
+            if let Some(key) = command::put_key(entry).or_else(|| command::swap_key(entry)) {
                 keys[count] = key;
                 count += 1;
             }

@@ -73,6 +73,7 @@ impl<M: PageMap> Engine<M> {
                 let stage = Stage::Ops { path: Vec::new(), executor: OpExecutor::default() };
                 return Ok(Some(Box::new(stage)));
             }
+            Command::Txn(_) if self.maybe_swap(command, outcome, feed, budget)? => return Ok(None),
             Command::Txn(_) => return Ok(Some(Box::new(Stage::Path(PathResolver::default())))),
             Command::LeaseRevoke { id, .. } => {
                 if self.lease(*id)?.is_some() {
@@ -185,7 +186,8 @@ impl<M: PageMap> Engine<M> {
         (takes_space && is_up(AlarmType::NoSpace)).then_some(Reject::NoSpace)
     }
 
-    fn apply_put(
+    #[inline(always)]
+    pub(super) fn apply_put(
         &mut self,
         put: &PutRequest<'_>,
         outcome: &mut Outcome,

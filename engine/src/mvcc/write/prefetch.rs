@@ -13,9 +13,9 @@ use std::cell::RefCell;
 use crate::limits::CHAIN_JUMP_DEPTH_MIN;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{POSITION_SIZE_BYTES, Version};
-use crate::page::map::{PageMap, checksum};
-use crate::tree::prefetch::prefetch_paths;
-use crate::tree::{PREFETCH_KEYS_MAX, PathHint};
+use crate::page::map::{PageError, PageMap, checksum};
+use crate::tree::prefetch::{locate_by_hint, prefetch_paths};
+use crate::tree::{Location, PREFETCH_KEYS_MAX, PathHint};
 
 /// Path hints for the keys of the next puts, in the order in which they will be applied.
 #[derive(Debug, Default)]
@@ -31,9 +31,14 @@ impl HintQueue {
     /// Takes the hint for the next change, if its entry was prefetched.
     #[inline]
     pub(crate) fn take(&mut self) -> Option<PathHint> {
-        let hint = self.hints[..self.count].get(self.taken).copied();
+        let hint = self.peek().copied();
         self.taken += 1;
         hint
+    }
+
+    #[inline]
+    fn peek(&self) -> Option<&PathHint> {
+        self.hints[..self.count].get(self.taken)
     }
 
     /// Drops all hints. A stale one may lead to a page that is not in memory.
@@ -118,6 +123,20 @@ pub(crate) fn prefetch_puts<M: PageMap>(trees: &mut Trees<M>, keys: &[&[u8]]) {
     prefetch_paths(&trees.history, &trees.store, &events[..count], &mut hints);
 }
 
+/// Like [`Trees::newest`], but without a search if the hint for the next change leads to `key`.
+#[inline]
+pub(super) fn newest_by_hint<'t, M: PageMap>(
+    trees: &'t Trees<M>,
+    key: &[u8],
+) -> Result<Option<Version<'t>>, PageError> {
+    let follow =
+        |hint| locate_by_hint(&trees.keys, &trees.store, key, hint, &mut Location::default());
+    match trees.hint_queue.peek().and_then(follow) {
+        Some(bytes) => Ok(Some(Version::decode(bytes))),
+        None => trees.newest(key),
+    }
+}
+
 /// A tree with fewer entries stays in the CPU caches without prefetching.
 const ENTRIES_MIN: u64 = 8_192;
 /// The number of cached paths, which usually exceeds the number of puts in flight.
@@ -125,7 +144,10 @@ const CACHE_SLOTS: usize = 2_048;
 
 #[cfg(test)]
 mod tests {
-    use api::{Command, ProposalId, PutRequest, VersionLayout};
+    use api::{
+        Command, Compare, CompareResult, Operand, ProposalId, PutRequest, RequestOp, TxnRequest,
+        VersionLayout,
+    };
 
     use super::*;
     use crate::command;
@@ -177,9 +199,18 @@ mod tests {
         }];
         let filling: Vec<Vec<u8>> = (0..ENTRIES_MIN + 500).map(key_of).collect();
         let changing: Vec<Vec<u8>> = (0..4_000).map(|round| key_of(round * 31 % 97)).collect();
-        let put = |key| Command::Put(PutRequest { key, value: &[7; 60], ..PutRequest::default() });
-        commands.extend(filling.iter().map(|key| put(key)));
-        commands.extend(changing.iter().map(|key| put(key)));
+        let put = |key| PutRequest { key, value: &[7; 60], ..PutRequest::default() };
+        commands.extend(filling.iter().map(|key| Command::Put(put(key))));
+        // Every second change is a swap, and those of a key fail from its 20th version on.
+        commands.extend(changing.iter().enumerate().map(|(number, key)| {
+            let (result, operand) = (CompareResult::Less, Operand::Version(20));
+            let compare = vec![Compare { key, result, operand, ..Compare::default() }];
+            let success = vec![RequestOp::Put(put(key))];
+            match number % 2 {
+                0 => Command::Put(put(key)),
+                _ => Command::Txn(TxnRequest { compare, success, failure: Vec::new() }),
+            }
+        }));
         commands.insert(commands.len() - 1_000, Command::Compact { revision: 9_000 });
         let encoded = commands.iter().map(|command| {
             let mut entry = Vec::new();

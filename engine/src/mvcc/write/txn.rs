@@ -146,6 +146,19 @@ impl PathResolver {
     }
 }
 
+/// Whether a guard on a single key holds between two entries.
+#[inline]
+pub(crate) fn holds_now<M: PageMap>(
+    trees: &Trees<M>,
+    guard: &Compare<'_>,
+) -> Result<bool, PageError> {
+    assert!(guard.range_end.is_empty());
+    match &super::prefetch::newest_by_hint(trees, guard.key)? {
+        Some(version) if !version.is_tombstone() => holds_for(trees, guard, version),
+        _ => Ok(holds_for_absent(guard)),
+    }
+}
+
 /// Requests the first pages of the guards that follow the one that waits.
 #[cold]
 fn look_ahead<M: PageMap>(trees: &Trees<M>, guards: &[Compare<'_>], at: i64) {
