@@ -25,7 +25,10 @@ const SETTLING_ROUNDS: u64 = 3;
 const REPEAT_ROUNDS: u64 = 60;
 /// It does so at once for this much.
 const FREED_BYTES_MIN: u64 = 4 << 20;
-/// A busy one does when the uncounted part has grown by the budget divided by this.
+/// A light load touches the trimmed memory again, and pays for its page faults. The pause between such
+/// trims therefore doubles, up to this many rounds.
+const PAUSE_ROUNDS_MAX: u64 = 8;
+/// A busy member trims when the uncounted part has grown by the budget divided by this.
 const FREED_SHARE_MAX: u64 = 12;
 
 /// Starts the thread, which runs until the process ends.
@@ -68,11 +71,20 @@ struct Trims {
     /// The least excess since the last trim.
     least_bytes: u64,
     quiet_rounds: u64,
+    /// The last pause after a trim of freed memory, and the quiet round in which it ends.
+    pause_rounds: u64,
+    pause_end: u64,
 }
 
 impl Trims {
     fn new(budget_bytes: u64) -> Trims {
-        Trims { busy_bytes_max: budget_bytes / FREED_SHARE_MAX, least_bytes: 0, quiet_rounds: 0 }
+        Trims {
+            busy_bytes_max: budget_bytes / FREED_SHARE_MAX,
+            least_bytes: 0,
+            quiet_rounds: 0,
+            pause_rounds: 0,
+            pause_end: 0,
+        }
     }
 
     /// Whether the budget needs a trim, however busy the member is.
@@ -85,8 +97,14 @@ impl Trims {
     fn is_due(&mut self, excess_bytes: u64, is_quiet: bool) -> bool {
         self.quiet_rounds = if is_quiet { self.quiet_rounds + 1 } else { 0 };
         let has_freed = self.least_bytes + FREED_BYTES_MIN <= excess_bytes;
+        if self.quiet_rounds <= SETTLING_ROUNDS || !has_freed {
+            (self.pause_rounds, self.pause_end) = (0, 0);
+        } else if self.pause_end <= self.quiet_rounds {
+            self.pause_rounds = (2 * self.pause_rounds).clamp(1, PAUSE_ROUNDS_MAX);
+            self.pause_end = self.quiet_rounds + self.pause_rounds;
+            return true;
+        }
         self.quiet_rounds % REPEAT_ROUNDS == SETTLING_ROUNDS
-            || (SETTLING_ROUNDS < self.quiet_rounds && has_freed)
     }
 }
 
@@ -121,5 +139,13 @@ mod tests {
         assert_eq!(busy, [false, false, false, true]);
         let quiet = [0, 0, 0, 3, 4].map(|mib| trims.is_due(mib << 20, true));
         assert_eq!(quiet, [false, false, true, false, true]);
+    }
+
+    #[test]
+    fn memory_that_keeps_coming_back_is_trimmed_less_often() {
+        let mut trims = Trims::new(1200 << 20);
+        let rounds: Vec<_> = (1..=28).filter(|_| trims.is_due(40 << 20, true)).collect();
+        assert_eq!(rounds, [3, 4, 5, 7, 11, 19, 27]);
+        assert_eq!([0, 40].map(|mib| trims.is_due(mib << 20, true)), [false, true]);
     }
 }
