@@ -285,6 +285,32 @@ fn small_unbatched_writes_do_not_fill_the_wal() {
     assert!((16..64).contains(&most), "{most} segments were kept");
 }
 
+/// Filling a new segment writes as many bytes as its records will.
+#[test]
+fn slow_writes_fill_no_segment_early_and_then_recycle_all() {
+    const SEGMENT_PUTS: usize = 64;
+    let sizes = SegmentSizes { first_bytes: 32 << 10, other_bytes: SEGMENT_PUTS as u64 * 4096 };
+    let mut config = config();
+    (config.storage.interval_bytes_max, config.storage.interval_pages_max) = (64 << 20, 24_576);
+    config.storage.wal_segment_sizes = sizes;
+    let mut member = SimMember::start(config, Storage::default(), 1_000_000).expect("it starts");
+    let mut client = SimClient::connect(&mut member);
+    // These reach the second segment, and the idle checkpoints release the first.
+    puts(&mut member, &mut client, 6, 1);
+    member.advance(5_000_000);
+    assert_eq!(member.filled_bytes, sizes.first_bytes + sizes.other_bytes);
+    let mut filled_by_interval = || {
+        member.filled_bytes = 0;
+        for _ in 0..16 * SEGMENT_PUTS {
+            puts(&mut member, &mut client, 1, 1);
+            member.advance(5_000);
+        }
+        member.filled_bytes / sizes.other_bytes
+    };
+    let filled = [(); 5].map(|()| filled_by_interval());
+    assert!(15 <= filled[0] && filled[3] + filled[4] <= 2, "{filled:?} new segments");
+}
+
 /// The other members have no limit, so a follower must propose the checkpoints that it needs.
 #[test]
 fn a_wal_keeps_to_its_share_of_a_small_volume() {

@@ -77,6 +77,8 @@ pub struct SimMember {
     pub handed_over: Vec<(CoreId, Vec<u8>)>,
     /// The disk operations so far, in order.
     pub disk_ops: Vec<DiskOp>,
+    /// The size of all new WAL segment files, which a real driver fills with zeros.
+    pub filled_bytes: u64,
     /// The shard is ready for clients.
     pub is_serving: bool,
     /// The shard has completed a clean stop.
@@ -269,6 +271,7 @@ impl SimMember {
             forwarded: Vec::new(),
             handed_over: Vec::new(),
             disk_ops: Vec::new(),
+            filled_bytes: 0,
             is_serving: false,
             is_stopped: false,
             has_exited: false,
@@ -581,7 +584,10 @@ impl SimMember {
             }
             Effect::WalSegmentPrepare { segment, size_bytes, origin, .. } => {
                 match origin {
-                    SegmentOrigin::Fresh => self.storage.wal.prepare(segment, size_bytes),
+                    SegmentOrigin::Fresh => {
+                        self.filled_bytes += size_bytes;
+                        self.storage.wal.prepare(segment, size_bytes);
+                    }
                     SegmentOrigin::Recycled(old) => self.storage.wal.recycle(old, segment),
                 }
                 self.inputs.push(Input::WalSegmentReady { segment });

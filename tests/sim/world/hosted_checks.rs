@@ -131,7 +131,8 @@ pub fn check_wal_sizes(members: &Members, entry_bytes: u64) -> Result<(), Violat
     for slot in members.present().iter().copied() {
         let (member, sizes) = (&members[slot], members[slot].config.storage.wal_segment_sizes);
         let Some(process) = &member.process else { continue };
-        let segments_max = SEGMENTS_MAX + (2 * entry_bytes).div_ceil(sizes.other_bytes);
+        // Each further segment in use may have a spare one.
+        let segments_max = SEGMENTS_MAX + 2 * (2 * entry_bytes).div_ceil(sizes.other_bytes);
         for core in process.hosted().map(|replica| process.core_of(Group::Hosted(replica.id))) {
             let segments = member.disk.wals[core].segment_sizes().len() as u64;
             require(segments <= segments_max, || {

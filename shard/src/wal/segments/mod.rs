@@ -20,8 +20,12 @@ use share::Share;
 
 use crate::effect::{Effect, Effects, SegmentNeed, SegmentOrigin};
 
-/// The number of released segment files kept for recycling. Further ones are deleted.
-const SPARE_SEGMENTS_MAX: usize = 2;
+/// A checkpoint releases an interval's segments at once, and the next interval needs as many again. A
+/// busy WAL therefore keeps a spare file for each full segment that it needs, within these bounds.
+const SPARE_SEGMENTS_MIN: usize = 2;
+const SPARE_SEGMENTS_MAX: usize = SEGMENTS_MAX / 16;
+/// No new file is filled until a large segment's size, divided by this, is used.
+const FILL_AFTER_SHARE: u64 = 4;
 /// A WAL of this many segments takes a large one whenever it fits. For a replica that cannot
 /// make checkpoints, [`SEGMENTS_MAX`] small segments would soon be too few.
 const SMALL_SEGMENTS_MAX: usize = SEGMENTS_MAX / 4;
@@ -166,6 +170,7 @@ impl Segments {
         }
         if let Some(file) = writer.wants_segment()
             && self.is_next_due(writer)
+            && !self.is_fill_early(writer)
         {
             self.request(self.choose(file, writer), writer, now_us, fx);
         }
@@ -190,6 +195,17 @@ impl Segments {
             || self.is_end_due
             || writer.current_bytes().is_none_or(is_half_used)
             || writer.needs_segment()
+    }
+
+    /// Whether the next segment would be a new file, and can wait. Filling it writes as much as all its
+    /// records will, and a checkpoint may soon release a file that needs no filling.
+    fn is_fill_early(&self, writer: &Writer) -> bool {
+        let has_time = |(size_bytes, used_bytes): (u64, u64)| {
+            self.sizes.first_bytes < size_bytes && used_bytes < size_bytes / FILL_AFTER_SHARE
+        };
+        writer.current_bytes().is_some_and(has_time)
+            && self.spare.iter().all(|file| file.size_bytes != self.size_bytes())
+            && !(self.is_space_short || self.is_end_due || writer.needs_segment())
     }
 
     /// Deletes the files that hold no needed record and that the WAL should not keep.
@@ -226,7 +242,9 @@ impl Segments {
         } else if self.is_space_short {
             usize::from(!has_next && 0 < fitting)
         } else {
-            SPARE_SEGMENTS_MAX.min(fitting.saturating_sub(has_next.into()) as usize)
+            let full = writer.needed_segments().saturating_sub(1);
+            let wanted = full.clamp(SPARE_SEGMENTS_MIN, SPARE_SEGMENTS_MAX);
+            wanted.min(fitting.saturating_sub(has_next.into()) as usize)
         };
         let newest = self.spare.iter().rev().take(count_max);
         let kept = newest.take_while(|file| file.size_bytes <= size_bytes).count();
