@@ -82,7 +82,7 @@ pub struct Engine<M> {
 }
 
 /// The position up to which compaction has removed old versions. The next `CompactStep` must name
-/// it. During a sweep of the values tree, `main` is -1 and `sub` is an address.
+/// it. During a sweep of the values tree, `main` is negative and `sub` is an address.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
 pub struct CompactMark {
@@ -91,6 +91,17 @@ pub struct CompactMark {
 }
 
 impl CompactMark {
+    // Values of `main` that name no revision; see `docs/format/cluster-version.md`.
+    const SWEEP: i64 = -1;
+    const PURGE: i64 = -2;
+    const SKIP: i64 = -3;
+    const BEGIN_PURGE: i64 = -4;
+
+    /// Whether the step belongs to a purge, which means that the last compaction is complete.
+    pub fn is_purge(&self) -> bool {
+        self.main == CompactMark::PURGE
+    }
+
     /// Whether the step sweeps the values tree, and removes no history.
     pub fn is_sweep(&self) -> bool {
         self.main < 0
@@ -231,8 +242,10 @@ impl<M: PageMap> Engine<M> {
 
     /// The mark that the next `CompactStep` must name, or `None` if nothing is left to remove.
     pub fn compact_pending(&self) -> Option<CompactMark> {
-        if let Some(address) = self.trees.packing.sweep_from {
-            return Some(CompactMark { main: -1, sub: address as i64 });
+        if let Some(address) = compaction::sweep::position(&self.trees) {
+            let is_purge = self.trees.packing.sweep_from.is_none();
+            let main = if is_purge { CompactMark::PURGE } else { CompactMark::SWEEP };
+            return Some(CompactMark { main, sub: address as i64 });
         }
         let Position { main, sub } = self.trees.compact_mark;
         (self.trees.compact_mark < compaction::end(&self.trees))

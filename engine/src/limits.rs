@@ -20,7 +20,7 @@ pub const TXN_DEPTH_MAX: usize = 128;
 pub const VALUE_INLINE_BYTES_MAX: usize = 1_024;
 
 /// From cluster version 8 on, a value of this size is no longer inline. Part of the log's meaning.
-pub const PACKED_BYTES_MIN: usize = 512;
+pub const PACKED_BYTES_MIN: usize = 257;
 
 /// A value gets an overflow run if the run's padding is at most this fraction of the value, and is
 /// packed otherwise. Part of the log's meaning.

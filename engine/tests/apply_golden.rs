@@ -51,7 +51,7 @@ const RECORDED: [(&[u8], u64); 10] = [
     // The switch to cluster version 7, policies and root resets.
     (include_bytes!("../testdata/apply-9.log"), 0x38553d5bf48bcdc8),
     // The switch to cluster version 8, repacking and sweeps.
-    (include_bytes!("../testdata/apply-10.log"), 0xe07e78626ff12f4c),
+    (include_bytes!("../testdata/apply-10.log"), 0xddf4f62bbb6a2122),
 ];
 
 #[test]
@@ -95,10 +95,10 @@ fn a_log_can_be_recorded() {
     }
 }
 
-/// Records the switch to packed values, their repacking, and sweeps with and without NOSPACE.
+/// Records the switch to packed values, their repacking, sweeps with and without NOSPACE, and a purge.
 fn record_packing(genesis: &Command<'_>) -> Vec<u8> {
     const SIZES: [usize; 12] =
-        [30, 511, 512, 600, 700, 1_024, 1_100, 2_200, 3_510, 3_511, 4_300, 9_000];
+        [30, 256, 257, 600, 700, 1_024, 1_100, 2_200, 3_510, 3_511, 4_300, 9_000];
     let mut random = Random::new(8);
     let mut replica = Replica { verifies: false, ..Replica::with_genesis(genesis, 100) };
     let mut revisions = vec![replica.engine.revision()];
@@ -110,6 +110,13 @@ fn record_packing(genesis: &Command<'_>) -> Vec<u8> {
         let from = next_repack_step(engine).filter(|_| random.chance(10));
         replica.apply(&match (step, engine.compact_pending(), &from) {
             (800, ..) => PACK,
+            (3_298, ..) => engine.purge_command().unwrap(),
+            (3_299, Some(mark), _) => engine.skip_command(mark).unwrap(),
+            // This ends a thorough sweep, unless it is rejected as a repetition.
+            (3_801..3_815, Some(mark), _) if mark.is_sweep() => {
+                Command::Compact { revision: engine.revision() }
+            }
+            (3_800, ..) => Command::Compact { revision: engine.revision() - 1 },
             (3_799, ..) => alarm(AlarmAction::Activate),
             (3_830, ..) => alarm(AlarmAction::Deactivate),
             (2_600.., ..) if step % 100 == 0 => Command::Compact { revision: engine.revision() },

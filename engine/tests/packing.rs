@@ -4,6 +4,7 @@
 //! measures more sizes on a larger store, and prints the table of `docs/sizing.md`.
 
 use api::*;
+use engine::engine::CompactMark;
 use engine::page::map::PAGE_SIZE_BYTES;
 
 use crate::common::{GENESIS, Random, Replica, next_repack_step};
@@ -62,6 +63,29 @@ impl Filled {
         self.replica.compact(self.replica.engine.revision())
     }
 
+    fn set_alarm(&mut self, action: AlarmAction) {
+        self.replica.apply(&Command::Alarm { action, member_id: 1, alarm: AlarmType::NoSpace });
+    }
+
+    fn mark(&self) -> CompactMark {
+        self.replica.engine.compact_pending().expect("a step is due")
+    }
+
+    fn step(&mut self) {
+        let CompactMark { main, sub } = self.mark();
+        self.replica.apply(&Command::CompactStep { mark_main: main, mark_sub: sub });
+    }
+
+    /// Deletes some keys, and compacts until a sweep is next.
+    fn compact_until_sweep(&mut self, percent: u64) {
+        self.write_some(percent, 0);
+        self.replica.apply(&Command::Compact { revision: self.replica.engine.revision() });
+        assert!(!self.mark().is_sweep(), "history goes first");
+        while !self.mark().is_sweep() {
+            self.step();
+        }
+    }
+
     fn live_bytes(&self) -> f64 {
         let live = self.values.iter().filter(|value| !value.is_empty());
         live.map(|value| (KEY_BYTES + value.len()) as f64).sum()
@@ -90,7 +114,7 @@ fn the_space_per_byte_stays_low_through_288_rounds_of_updates_and_compaction() {
     let store_mib = store_mib.map(|text| text.to_str().unwrap().parse().unwrap());
     let mut sizes = vec![512, 1_100, 3_511, 4_300];
     if store_mib.is_some() {
-        sizes.extend([600, 1_024, 2_200, 4_096, 9_000, 21_065, 21_066, 100_000, 1_000_000]);
+        sizes.extend([257, 600, 1_024, 2_200, 4_096, 9_000, 21_065, 21_066, 100_000, 1_000_000]);
     }
     for size in sizes {
         let keys = (store_mib.unwrap_or(1_usize) << 20) / size;
@@ -105,7 +129,7 @@ fn the_space_per_byte_stays_low_through_288_rounds_of_updates_and_compaction() {
         let (last, file) = (filled.space_per_byte(), filled.replica.engine.db_size_bytes() as f64);
         let file = file / filled.live_bytes();
         println!("{size}: fresh {fresh:.3}, last {last:.3}, worst {worst:.3}, length {file:.2}");
-        assert!(fresh.max(worst) <= 1.3, "values of {size} bytes");
+        assert!(fresh.max(worst) <= if size < 512 { 1.5 } else { 1.3 }, "values of {size} bytes");
         // The full rewrite needs space for two copies. The other rounds must reuse that.
         assert!(file < 3.0 + 1.0 / store_mib.unwrap_or(1) as f64, "values of {size} bytes");
     }
@@ -148,12 +172,43 @@ fn a_little_garbage_is_swept_only_in_a_full_store() {
     filled.write_some(4, 0);
     filled.compact();
     let before = filled.space_per_byte();
-    let (action, alarm) = (AlarmAction::Activate, AlarmType::NoSpace);
-    filled.replica.apply(&Command::Alarm { action, member_id: 1, alarm });
+    filled.set_alarm(AlarmAction::Activate);
     filled.write(1, 0);
     filled.compact();
     filled.check();
     assert!(filled.space_per_byte() + 0.025 < before, "{before}, {}", filled.space_per_byte());
+}
+
+#[test]
+fn a_thorough_sweep_yields_to_a_compaction_and_ends_with_the_alarm() {
+    let mut filled = Filled::new(ClusterVersion::V8, 2_000, 2_000);
+    filled.set_alarm(AlarmAction::Activate);
+    filled.compact_until_sweep(2);
+    filled.compact_until_sweep(2);
+    filled.set_alarm(AlarmAction::Deactivate);
+    let before = filled.space_per_byte();
+    filled.replica.remove_compacted();
+    filled.check();
+    assert!(before < filled.space_per_byte() + 0.015, "{before}, {}", filled.space_per_byte());
+}
+
+#[test]
+fn a_purge_pauses_for_a_compaction_and_continues_where_it_was() {
+    let mut filled = Filled::new(ClusterVersion::V8, 2_000, 2_000);
+    filled.replica.apply(&filled.replica.engine.purge_command().unwrap());
+    filled.compact_until_sweep(3);
+    while !filled.mark().is_purge() {
+        filled.step();
+    }
+    filled.step();
+    let paused = filled.mark();
+    filled.compact_until_sweep(3);
+    while !filled.mark().is_purge() {
+        filled.step();
+    }
+    assert!(0 < paused.sub && filled.mark() == paused);
+    filled.replica.remove_compacted();
+    filled.check();
 }
 
 #[test]

@@ -232,3 +232,31 @@ fn preflight_reads_long_keys_in_a_store_of_one_leaf() {
         end_interval(&mut engine);
     }
 }
+
+#[test]
+fn only_a_put_that_packs_its_value_needs_the_last_leaf_of_the_values() {
+    let mut replica = Replica::new(512);
+    replica.apply(&PACK);
+    let put = |key, value| PutRequest { key, value, ..Default::default() };
+    replica.apply(&Command::Put(put(b"first", &[1; 1_000])));
+    replica.apply(&Command::Put(put(b"last", &[2; 6_000])));
+    replica.apply(&Command::Checkpoint);
+    let mut pages = replica.engine.store().map().clone();
+    let [slot_0, slot_1] = pages.meta_slots();
+    let meta = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
+    let has = |page: &[u8], byte| page.windows(500).any(|part| part == [byte; 500]);
+    let mut all = pages.bytes_mut().chunks_mut(PAGE_SIZE_BYTES);
+    all.find(|page| has(page, 2) && !has(page, 1)).unwrap()[2_000] ^= 1;
+    for (command, passes) in [
+        (Command::Put(put(b"first", &[3; 256])), true),
+        (Command::Put(put(b"first", &[3; 4_096])), true),
+        (Command::DeleteRange(delete(b"first", b"")), true),
+        (Command::Put(put(b"first", &[3; 257])), false),
+        (Command::Put(PutRequest { ignore_value: true, ..put(b"first", b"") }), false),
+    ] {
+        let (mut engine, mut entry) = (Engine::open(pages.clone(), &meta).unwrap(), Vec::new());
+        command::encode(&command, ProposalId::default(), &mut entry);
+        assert_eq!(passes_preflight(&engine, &entry), passes);
+        assert_eq!(apply(&mut engine, &entry).is_ok(), passes);
+    }
+}

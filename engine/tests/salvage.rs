@@ -98,6 +98,25 @@ fn contains(gap: &Gap, key: &[u8]) -> bool {
 }
 
 #[test]
+fn a_key_is_found_among_many_lost_ranges() {
+    let mut replica = Replica { verifies: false, ..Replica::new(1_000) };
+    replica.apply(&PACK);
+    let keys: Vec<_> = (0..200_u32).map(|number| (number * 37 % 200).to_be_bytes()).collect();
+    keys.iter().for_each(|key| drop(replica.apply(&Command::Put(put(key, &[7; 300], 0)))));
+    let mut ranges_max = 0;
+    for_each_corrupt_page(&mut replica, |_, losses| {
+        ranges_max = ranges_max.max(losses.keys.len());
+        for key in &keys {
+            let delete = Command::DeleteRange(DeleteRangeRequest { key, ..Default::default() });
+            let mut entry = Vec::new();
+            engine::command::encode(&delete, ProposalId::default(), &mut entry);
+            assert_eq!(losses.affect(&entry), losses.keys.iter().any(|gap| contains(gap, key)));
+        }
+    });
+    assert_eq!(ranges_max, keys.len());
+}
+
+#[test]
 fn everything_is_either_copied_unchanged_or_reported() {
     let mut replica = filled();
     let all = RangeRequest { key: b"\0", range_end: b"\0", ..RangeRequest::default() };

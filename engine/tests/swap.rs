@@ -9,7 +9,7 @@ use engine::engine::EventsState;
 use engine::limits::ENTRY_EVENTS_SIZE_BYTES_MAX;
 use engine::mvcc::budget::WorkBudget;
 
-use crate::common::Replica;
+use crate::common::{PACK, Replica};
 use crate::counting::allocations;
 
 const KEY: &[u8] = b"key";
@@ -39,7 +39,12 @@ fn apply_both(replicas: &mut [Replica; 2], guard: Compare<'_>, put: PutRequest<'
 
 #[test]
 fn a_swap_has_the_outcome_and_the_pages_of_a_staged_transaction() {
+    [Command::Checkpoint, PACK].iter().for_each(compare_with_stages_after);
+}
+
+fn compare_with_stages_after(first: &Command<'_>) {
     let mut replicas = [1_000; 2].map(Replica::new);
+    replicas.iter_mut().for_each(|replica| drop(replica.apply(first)));
     let [absent, live] = [CompareResult::Equal, CompareResult::Greater].map(guard);
     let by_value =
         Compare { target: CompareTarget::Value, operand: Operand::Value(b"value"), ..absent };
@@ -61,6 +66,10 @@ fn a_swap_has_the_outcome_and_the_pages_of_a_staged_transaction() {
             }
         }
     }
+    let medium = PutRequest { key: b"medium", value: &[8; 5_000], prev_kv: true, ..plain_put() };
+    let is_medium = Compare { key: medium.key, operand: Operand::Value(medium.value), ..by_value };
+    apply_both(&mut replicas, absent, medium);
+    apply_both(&mut replicas, is_medium, PutRequest { value: b"", ignore_value: true, ..medium });
     let value = vec![7; ENTRY_EVENTS_SIZE_BYTES_MAX / 2];
     let large = PutRequest { value: &value, ..plain_put() };
     assert_eq!(apply_both(&mut replicas, absent, large), EventsState::Complete);

@@ -9,8 +9,8 @@ use tests::sim::member::keep_resident;
 
 use super::group::Group;
 
-/// With three keys to a leaf, the store is larger than `RESIDENT_PAGES`.
-const KEYS: u32 = 2_400;
+/// With five keys to a leaf, the store is larger than `RESIDENT_PAGES`.
+const KEYS: u32 = 4_000;
 const RESIDENT_PAGES: u64 = 640;
 
 fn key(number: u32) -> Vec<u8> {
@@ -23,7 +23,7 @@ fn put<'a>(key: &'a [u8], value: &'a [u8]) -> Request<'a> {
 
 fn send_puts(client: &mut SimClient, numbers: impl Iterator<Item = u32>, fill: u8) {
     for number in numbers {
-        client.send(&put(&key(number), &[fill; 511]));
+        client.send(&put(&key(number), &[fill; 256]));
     }
 }
 
@@ -76,7 +76,7 @@ fn fill_of(group: &mut Group, slot: usize, number: u32) -> Option<u8> {
 
 /// Keys in 160 leaves that `cold` has not brought in.
 fn scattered() -> impl Iterator<Item = u32> {
-    (0..160).map(|number| 9 * number + 4)
+    (0..160).map(|number| 10 * number + 7)
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn a_hot_write_passes_cold_ones_but_not_an_earlier_write_of_its_key() {
     let (mut group, leader, mut client) = cold(1);
     group.member(leader).reads.hold_fetches(true);
     send_puts(&mut client, scattered(), 3);
-    let deleted = key(4);
+    let deleted = key(7);
     let delete = DeleteRangeRequest { key: &deleted, range_end: b"", prev_kv: false };
     client.send(&Request::DeleteRange(delete));
     send_puts(&mut client, [0].into_iter(), 4);
@@ -113,7 +113,7 @@ fn a_hot_write_passes_cold_ones_but_not_an_earlier_write_of_its_key() {
     group.member(leader).reads.hold_fetches(false);
     complete(&mut group, leader, &mut client, 161);
     assert_eq!(group.member(leader).take_faults(), [0_u64; 0]);
-    assert_eq!(fill_of(&mut group, leader, 4), None);
+    assert_eq!(fill_of(&mut group, leader, 7), None);
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn an_entry_waits_for_the_repair_of_a_cold_page_without_a_replay() {
     let (mut group, leader, mut client) = cold(3);
     let follower = group.follower();
     group.member(follower).reads.hold_fetches(true);
-    send_puts(&mut client, [4].into_iter(), 3);
+    send_puts(&mut client, [7].into_iter(), 3);
     complete(&mut group, leader, &mut client, 1);
     group.advance(200_000);
     let member = group.member(follower);
@@ -168,6 +168,6 @@ fn an_entry_waits_for_the_repair_of_a_cold_page_without_a_replay() {
         group.member(follower).metric(Scalar::PagesRepaired) == 1
     });
     group.advance(10_000);
-    assert_eq!(fill_of(&mut group, follower, 4), Some(3));
+    assert_eq!(fill_of(&mut group, follower, 7), Some(3));
     assert!(!group.member(follower).log.iter().any(|line| line.contains("replaying")));
 }

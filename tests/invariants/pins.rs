@@ -124,9 +124,9 @@ fn overlapping_backups_let_the_removal_follow_the_oldest() {
     let mut it = Fixture::new(Group::serving(1));
     let mut older = it.begin(0);
     for _ in 0..4 {
-        (0..PUTS).for_each(|_| it.put(&[b'b'; 400], 500));
+        (0..PUTS).for_each(|_| it.put(&[b'b'; 512], 256));
         let newer = it.begin(0);
-        it.put(&[b'b'; 400], 500);
+        it.put(&[b'b'; 512], 256);
         it.compact();
         it.assert_completes(std::mem::replace(&mut older, newer));
         let pinned = older.1.revision;

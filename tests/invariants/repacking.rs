@@ -1,4 +1,4 @@
-//! Tests how the leader repacks the values of an upgraded store, and sweeps those of a full one.
+//! Tests how the leader repacks the values of an upgraded store, and sweeps compacted ones.
 
 use api::wire::{Request, VersionRequest};
 use api::{DeleteRangeRequest, PutRequest};
@@ -8,7 +8,7 @@ use tests::check::trees;
 use tests::sim::clients::binary::SimClient;
 use tests::sim::member::{SimMember, Storage};
 
-use super::group::initial_config;
+use super::group::{Group, initial_config};
 use super::scripted::{Scripted, hello_of, refuse_dials};
 
 const FINISHED: &str = "finished repacking values";
@@ -109,13 +109,29 @@ fn a_nearly_full_store_is_repacked_if_that_frees_space() {
 fn repacking_that_may_take_space_waits_until_the_quota_has_capacity() {
     let mut leader = Leader::new(1_000_000);
     // These values fill their leaves exactly.
-    let keys = leader.fill(960, 980_000);
+    let keys = leader.fill(960, 990_000);
     leader.upgrade();
     leader.run_for_s(1);
     assert!(leader.has_logged(WAITS) && !leader.has_logged(FINISHED));
     leader.delete(keys, 100..keys);
     leader.run_for_s(11);
     assert!(leader.has_logged(FINISHED));
+}
+
+#[test]
+fn repacking_that_takes_space_continues_while_it_fits_in_the_quota() {
+    let mut leader = Leader::new(1_000_000);
+    leader.fill(1_100, 905_000);
+    // The first step finds only this value among its keys.
+    for number in 0..300_u16 {
+        let key = &[&[0; 4][..], &number.to_be_bytes()].concat();
+        let value = &vec![7; if number == 0 { 600 } else { 0 }];
+        leader.call(&Request::Put(PutRequest { key, value, ..PutRequest::default() }));
+    }
+    leader.call(&Request::Put(PutRequest { key: &[0; 4], ..PutRequest::default() }));
+    leader.upgrade();
+    leader.run_for_s(1);
+    assert!(leader.has_logged(FINISHED) && !leader.has_logged(WAITS));
 }
 
 #[test]
@@ -141,4 +157,71 @@ fn a_sweep_on_a_full_disk_reuses_the_pages_that_it_frees() {
     assert!(leader.in_use_bytes() < 29 << 20, "{} bytes in use", leader.in_use_bytes());
     let grown_pages = leader.member.store().pages() - pages;
     assert!(grown_pages < 2_500, "the file has grown by {grown_pages} pages");
+}
+
+const SECRET: [u8; 2_000] = [0xa7; 2_000];
+
+/// An idle group with packed values, of which that of key 1 is `SECRET`.
+fn with_secret(members: usize, keys: u32) -> Group {
+    let mut group = Group::serving(members);
+    let mut client = group.connect(0);
+    for number in 0..keys {
+        let (key, value) = (&number.to_be_bytes(), if number == 1 { &SECRET } else { &[7; 2_000] });
+        let put = PutRequest { key, value, ..PutRequest::default() };
+        group.call(0, &mut client, &Request::Put(put)).expect("put");
+    }
+    group.advance(5_000_000);
+    group
+}
+
+/// A page in use that has a part of the secret. Corruption in a free page goes unnoticed.
+fn page_of_secret(member: &SimMember) -> Option<usize> {
+    let pages = &member.storage().pages;
+    pages.bytes().chunks(PAGE_SIZE_BYTES).enumerate().position(|(number, page)| {
+        page.chunks(64).any(|part| part == &SECRET[..64]) && {
+            let mut altered = pages.clone();
+            altered.bytes_mut()[number * PAGE_SIZE_BYTES + 2_000] ^= 1;
+            trees::check(1, &altered) != Ok(true)
+        }
+    })
+}
+
+fn delete_physically(group: &mut Group, numbers: impl Iterator<Item = u32>) {
+    let (mut client, mut revision) = (group.connect(0), 0);
+    for key in numbers.map(u32::to_be_bytes) {
+        let delete = Request::DeleteRange(DeleteRangeRequest { key: &key, ..Default::default() });
+        revision = group.call(0, &mut client, &delete).expect("deleted").0.revision;
+    }
+    group.call(0, &mut client, &Request::Compact { revision, physical: true }).expect("compacted");
+}
+
+#[test]
+fn a_defragmentation_at_a_follower_removes_a_single_compacted_value() {
+    let mut group = with_secret(3, 200);
+    delete_physically(&mut group, 1..2);
+    group.advance(10_000_000);
+    let follower = group.follower();
+    assert!(page_of_secret(group.member(follower)).is_some());
+    // The first proposal is lost.
+    group.isolate(follower, true);
+    let done = group.http_post(follower, "/v3/maintenance/defragment", "{}");
+    assert!(done.starts_with("HTTP/1.1 200 "), "{done}");
+    group.cut(follower);
+    group.isolate(follower, false);
+    group.advance(30_000_000);
+    assert_eq!(page_of_secret(group.member(follower)), None);
+}
+
+#[test]
+fn a_sweep_skips_a_leaf_that_cannot_be_repaired() {
+    let mut group = with_secret(1, 1_000);
+    let page = page_of_secret(group.member(0)).unwrap();
+    group.member(0).alter_page(page as u64);
+    group.restart_cold(0);
+    group.advance(5_000_000);
+    let before = group.member(0).store().pages_in_use();
+    delete_physically(&mut group, (10..1_000).step_by(2));
+    let member = group.member(0);
+    assert!(member.log.iter().any(|line| line.contains("compaction skips values")));
+    assert!(member.store().pages_in_use() < before * 4 / 5);
 }

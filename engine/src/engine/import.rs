@@ -161,7 +161,10 @@ impl<M: PageMap> Engine<M> {
     pub(super) fn check_record(&self, record: &Record<'_>) -> Result<(), PageError> {
         let trees = &self.trees;
         match record {
-            Record::Put { kv, .. } => trees.preflight_change(kv.key, kv.lease),
+            Record::Put { kv, .. } => {
+                let stored = trees.preflight_store(kv.value.len()).map(drop);
+                trees.preflight_change(kv.key, kv.lease).and(stored)
+            }
             Record::Deletion { key, .. } => trees.preflight_change(key, 0),
             Record::Lease(lease) => {
                 trees.system.preflight_in_batch(&trees.store, &lease::record_key(lease.id))

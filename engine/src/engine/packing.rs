@@ -1,12 +1,13 @@
-//! Switches a store to packed values, and reports what is left to repack.
+//! Switches a store to packed values, reports what is left to repack, and steers sweeps.
 //!
 //! Invariant: a store packs values exactly if its cluster version is 8 or later.
 //!
 //! Source: `docs/format/cluster-version.md`.
 
-use api::{ClusterVersion, VersionLayout};
+use api::{AlarmType, ClusterVersion, Command, VersionLayout};
 
-use super::Engine;
+use super::{CompactMark, Engine};
+use crate::mvcc::compaction::sweep;
 use crate::mvcc::repack::RepackStep;
 use crate::page::map::{PageError, PageMap};
 
@@ -21,6 +22,34 @@ impl<M: PageMap> Engine<M> {
             // A full event borrows the run of its value, which therefore cannot move.
             trees.packing.needs_repack =
                 0 < trees.keys.weight && VersionLayout::BareEvents <= trees.version_layout;
+        }
+    }
+
+    /// Whether NOSPACE is raised.
+    pub(super) fn is_full(&self) -> bool {
+        self.alarms.iter().any(|(_, alarm)| *alarm == AlarmType::NoSpace)
+    }
+
+    /// The command that begins to remove every byte of the compacted values, if the store packs any.
+    pub fn purge_command(&self) -> Option<Command<'static>> {
+        let command = Command::CompactStep { mark_main: CompactMark::BEGIN_PURGE, mark_sub: 0 };
+        self.trees.is_packing.then_some(command)
+    }
+
+    /// The command that takes the sweep at `mark` past its next window. Applying it reads no page.
+    pub fn skip_command(&self, mark: CompactMark) -> Result<Command<'static>, PageError> {
+        assert!(mark.is_sweep());
+        let address = sweep::after_window(&self.trees, mark.sub as u64)?;
+        Ok(Command::CompactStep { mark_main: CompactMark::SKIP, mark_sub: address as i64 })
+    }
+
+    /// Applies a `CompactStep` that does not name the pending mark.
+    #[cold]
+    pub(super) fn steer_sweep(&mut self, mark_main: i64, mark_sub: i64) {
+        match mark_main {
+            CompactMark::SKIP => sweep::advance(&mut self.trees, mark_sub as u64),
+            CompactMark::BEGIN_PURGE => sweep::begin_purge(&mut self.trees),
+            _ => {}
         }
     }
 

@@ -66,9 +66,9 @@ impl RepackStep {
         self.next_key.as_deref().filter(|_| self.keys.is_empty())
     }
 
-    /// Whether the store may have more pages in use after the step.
-    pub fn may_take_space(&self) -> bool {
-        self.saved_bytes < 0
+    /// A high estimate of the space that the step takes, unless it takes none.
+    pub fn growth_bytes(&self) -> Option<u64> {
+        (self.saved_bytes < 0).then_some(self.saved_bytes.unsigned_abs() as u64)
     }
 
     /// Reads what the rest of the step needs.

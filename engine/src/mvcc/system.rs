@@ -312,6 +312,7 @@ mod tests {
                 live_bytes: 5,
                 unswept_bytes: 2,
                 sweep_from: Some(0),
+                purge_from: Some(4),
                 is_sweep_thorough: false,
                 needs_repack: true,
             },

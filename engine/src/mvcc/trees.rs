@@ -337,7 +337,7 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// Reads the pages that a change of `key` and its lease may read, and caches the path to the
-    /// key.
+    /// key. A put also needs [`Trees::preflight_store`].
     pub(crate) fn preflight_change(&self, key: &[u8], lease: i64) -> Result<(), PageError> {
         let Trees { store, keys, history, edge, system, .. } = self;
         let mut hint = PathHint::default();
@@ -345,7 +345,6 @@ impl<M: PageMap> Trees<M> {
         if !edge.is_open() {
             history.preflight_append(store)?;
         }
-        self.values.preflight_append(store)?;
         if lease != 0 {
             lease::preflight(store, system, lease, key)?;
         }

@@ -30,16 +30,18 @@ pub(crate) struct Packing {
     pub(crate) sweep_from: Option<u64>,
     /// Whether that sweep frees every page that it can, whatever it has to rewrite.
     pub(crate) is_sweep_thorough: bool,
+    /// The address at which a purge continues, once compaction has nothing else to do.
+    pub(crate) purge_from: Option<u64>,
     /// Whether live keys may have values from before cluster version 8 that belong in the values tree.
     pub(crate) needs_repack: bool,
 }
 
 impl Packing {
-    pub(crate) const SIZE_BYTES: usize = 33;
+    pub(crate) const SIZE_BYTES: usize = 41;
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        let sweep_from = self.sweep_from.unwrap_or(u64::MAX);
-        let numbers = [self.next_address, self.live_bytes, self.unswept_bytes, sweep_from];
+        let [sweep, purge] = [self.sweep_from, self.purge_from].map(|it| it.unwrap_or(u64::MAX));
+        let numbers = [self.next_address, self.live_bytes, self.unswept_bytes, sweep, purge];
         out.extend(numbers.map(u64::to_le_bytes).as_flattened());
         out.push(u8::from(self.is_sweep_thorough) | u8::from(self.needs_repack) << 1);
     }
@@ -51,6 +53,7 @@ impl Packing {
             live_bytes: number(1),
             unswept_bytes: number(2),
             sweep_from: Some(number(3)).filter(|address| *address != u64::MAX),
+            purge_from: Some(number(4)).filter(|address| *address != u64::MAX),
             is_sweep_thorough: flags & 1 != 0,
             needs_repack: flags & 2 != 0,
         })
@@ -95,7 +98,7 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// Reads what storing a value of this size needs, and returns the space that it takes in its version.
-    pub(super) fn preflight_store(&self, size_bytes: usize) -> Result<usize, PageError> {
+    pub(crate) fn preflight_store(&self, size_bytes: usize) -> Result<usize, PageError> {
         if size_bytes <= self.value_inline_bytes_max {
             Ok(size_bytes)
         } else if self.packs(size_bytes) {

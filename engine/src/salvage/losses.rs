@@ -63,6 +63,8 @@ pub struct Losses {
     /// The revision of a standby that had written a part of what follows it. Without history, that
     /// part cannot be undone, so it is copied too.
     pub partial_after: Option<i64>,
+    /// For each range of `keys`, the index of the one up to it that ends last. Ranges may overlap.
+    furthest: Vec<usize>,
     /// Leases that are known to hold a key in a lost range.
     leases_of_lost_keys: BTreeSet<i64>,
     /// Any lease may hold a lost key.
@@ -72,7 +74,12 @@ pub struct Losses {
 impl Losses {
     pub(super) fn of_keys(mut keys: Vec<Gap>) -> Losses {
         keys.sort_by(|one, other| one.start.cmp(&other.start));
-        Losses { keys, ..Losses::default() }
+        let end_of = |index: &usize| (keys[*index].end.is_none(), &keys[*index].end);
+        let furthest = (0..keys.len()).scan(0, |furthest, index| {
+            *furthest = std::cmp::max_by_key(*furthest, index, end_of);
+            Some(*furthest)
+        });
+        Losses { furthest: furthest.collect(), keys, ..Losses::default() }
     }
 
     /// Takes the key of an attachment without its first byte: a lease's id and the attached key.
@@ -171,7 +178,9 @@ impl Losses {
 
     fn has_keys_in(&self, key: &[u8], range_end: &[u8]) -> bool {
         let end = upper_bound(key, range_end);
-        self.keys.iter().any(|gap| gap.overlaps(key, end.as_deref()))
+        let end = end.as_deref();
+        let begun = self.keys.partition_point(|gap| end.is_none_or(|end| &gap.start[..] < end));
+        self.furthest[..begun].last().is_some_and(|index| self.keys[*index].overlaps(key, end))
     }
 
     fn may_hold_lost_key(&self, lease: i64) -> bool {

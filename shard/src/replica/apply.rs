@@ -442,7 +442,10 @@ impl<M: PageMap> Replica<M> {
             Waiter::Expiry { lease } => self.leases.clock.put_back(lease),
             Waiter::Renewals { batch } => self.leases.on_renewals_lost(cx, &mut self.reads, batch),
             Waiter::Mirror => self.membership.mirror.on_change_ended(&mut cx.step, false),
-            Waiter::Background => self.writes.quota.fail_refused(cx),
+            Waiter::Background => {
+                self.compaction.purge.on_task_lost();
+                self.writes.quota.fail_refused(cx);
+            }
             Waiter::LeaseTick => {}
         }
     }

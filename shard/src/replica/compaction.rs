@@ -22,6 +22,7 @@ use serde_json::json;
 
 use super::context::{Context, Stage};
 use super::paging::parked::Parked;
+use super::purge::PurgeRequest;
 use super::repair::pages::Need;
 use super::write::preflight::{self, PageCheck};
 use super::write::propose::{Proposals, encoded};
@@ -54,6 +55,7 @@ const FULL_SWEEP_PAGES_MAX: u64 = 512;
 
 #[derive(Debug, Default)]
 pub(super) struct Compaction {
+    pub purge: PurgeRequest,
     /// The check of the next removal step, and whether that waits for a page.
     check: PageCheck,
     parked: Parked<()>,
@@ -146,7 +148,7 @@ impl Compaction {
         fx: &mut Effects,
     ) {
         metrics.observe_work(Histogram::CompactionPause.into(), 0);
-        if self.removal.is_some() || engine.compact_pending().is_some() {
+        if self.removal.is_some() || unfinished(engine).is_some() {
             self.track_removal(stage, engine, now_us, metrics, fx);
         }
     }
@@ -170,7 +172,7 @@ impl Compaction {
         let begun = Removal { revision, started_us: now_us, removed_events: 0 };
         let mut removal = self.removal.take().filter(|it| it.revision == revision).unwrap_or(begun);
         removal.removed_events += removed;
-        if engine.compact_pending().is_some() {
+        if unfinished(engine).is_some() {
             self.removal = Some(removal);
             return;
         }
@@ -217,9 +219,9 @@ impl Compaction {
         if may_wait && cx.step.now_us() < self.lone_removal_us {
             return fx.wake_at(self.lone_removal_us);
         }
-        let step = Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub };
+        let mut step = Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub };
         self.parked = Parked::default();
-        let checked = match pinned
+        let mut checked = match pinned
             .map_or(Ok(true), |pinned| self.spares(&cx.raft, &cx.engine, mark, pinned))
         {
             Ok(false) => return,
@@ -228,6 +230,19 @@ impl Compaction {
             }
             spared => spared.map(drop),
         };
+        // The garbage around a lost page stays, so that the rest of the store can be compacted.
+        if let Err(error) = checked
+            && mark.is_sweep()
+            && !cx.await_page(&error, Need::Read)
+        {
+            let skip = cx.engine.store().pager().without_blocking(|| cx.engine.skip_command(mark));
+            checked = skip.map(|skip| step = skip);
+            let mut fields = vec![("error", json!(error.to_string()))];
+            if self.log_limiter.admit(cx.step.now_us(), &mut fields) {
+                let message = "compaction skips values near a corrupt page; see docs/corruption.md";
+                fx.warn(message, fields);
+            }
+        }
         if let Err(error) = checked {
             if cx.await_page(&error, Need::Read) {
                 self.next_removal_us = cx.step.now_us() + REMOVAL_RETRY_US;
@@ -343,7 +358,7 @@ impl Compaction {
     #[inline(never)]
     fn check_removal<M: PageMap>(&mut self, cx: &mut Context<M>, pinned: Option<i64>) {
         let is_withheld = pinned.is_some_and(|pinned| pinned < cx.engine.compact_revision());
-        let mark = cx.engine.compact_pending().filter(|_| !is_withheld);
+        let mark = unfinished(&cx.engine).filter(|_| !is_withheld);
         if self.held_mark != mark {
             (self.held_mark, self.held_deadline_us) = (mark, cx.request_deadline_us());
         }
@@ -362,6 +377,11 @@ impl Compaction {
     pub fn next_wake_us(&self) -> Option<u64> {
         (!self.held.is_empty()).then_some(self.held_deadline_us)
     }
+}
+
+/// The mark of the last compaction, unless that is complete. A purge is no part of it.
+fn unfinished<M: PageMap>(engine: &Engine<M>) -> Option<CompactMark> {
+    engine.compact_pending().filter(|mark| !mark.is_purge())
 }
 
 /// Whether an entry that is in the log, and not yet applied, may raise the compact revision.

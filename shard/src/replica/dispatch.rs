@@ -158,6 +158,7 @@ impl<M: PageMap> Replica<M> {
             }
             Call::Defragment => {
                 self.checkpoints.space.release_all();
+                self.compaction.purge.request();
                 cx.step.run_again();
                 cx.respond(origin, Outcome::Done);
             }

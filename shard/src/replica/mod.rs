@@ -50,6 +50,7 @@ mod messages;
 mod oversight;
 mod paging;
 mod pins;
+mod purge;
 mod queries;
 mod read;
 mod repacking;
@@ -325,6 +326,7 @@ impl<M: PageMap> Replica<M> {
             // These take turns with one pending proposal. A checkpoint goes first, because it bounds
             // the pages that the others modify.
             self.schedule.run(cx, &mut self.checkpoints, proposals, wal);
+            self.compaction.purge.run(cx, proposals);
             if cx.is_settled_leader() {
                 self.compaction.run(cx, proposals, self.pins.oldest(), fx);
                 self.repacking.run(cx, proposals, fx);

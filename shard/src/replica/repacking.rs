@@ -4,8 +4,8 @@
 //! Invariants:
 //! - The leader passes a key only when its own store shows that the key needs no step. A proposal that
 //!   is lost is therefore made again, and a new leader can begin at the first key.
-//! - No step is proposed during an alarm, which a full disk raises too. Near the quota, a step must
-//!   free space.
+//! - No step is proposed during an alarm, which a full disk raises too. Nor is one whose growth would
+//!   reach the quota.
 //!
 //! Source: `docs/design/storage.md`.
 
@@ -98,7 +98,9 @@ impl Repacking {
         }
         if !engine.alarms().is_empty()
             || proposals.is_alarm_pending()
-            || (plan.may_take_space() && quota::is_space_short(&cx.config, engine))
+            || plan
+                .growth_bytes()
+                .is_some_and(|bytes| quota::is_exceeded(&cx.config, engine, bytes))
         {
             self.log(
                 cx,

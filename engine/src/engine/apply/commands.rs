@@ -93,7 +93,11 @@ impl<M: PageMap> Engine<M> {
             Command::RepackStep { from } if self.needs_repack() => {
                 return Ok(Some(Box::new(Stage::Repack(self.plan_repack(from)?))));
             }
-            Command::CompactStep { .. } | Command::RepackStep { .. } => self.done(),
+            Command::CompactStep { mark_main, mark_sub } => {
+                self.steer_sweep(*mark_main, *mark_sub);
+                self.done()
+            }
+            Command::RepackStep { .. } => self.done(),
             Command::LeaseGrant { id, ttl_s } => {
                 self.apply_lease_grant(Lease { id: *id, ttl_s: *ttl_s }, outcome)?
             }
@@ -230,8 +234,7 @@ impl<M: PageMap> Engine<M> {
         self.trees.compact_mark =
             self.trees.compact_mark.min(Position::first_of(self.compact_revision().max(0)));
         self.trees.compact_revision = revision;
-        // Pins or frequent compactions may keep the removal from ever reaching its own sweep.
-        sweep::begin_if_due(&mut self.trees, false);
+        sweep::on_compaction(&mut self.trees);
         Response::Compact { revision: self.revision }
     }
 
@@ -288,6 +291,7 @@ impl<M: PageMap> Engine<M> {
             AlarmAction::Deactivate => system::clear_alarm(store, system, member_id, alarm)?,
         };
         self.alarms = system::alarms(store, system)?;
+        self.trees.packing.is_sweep_thorough &= self.is_full();
         let touched = touched.then_some((member_id, alarm));
         Ok(Response::Alarm { revision: self.revision, touched })
     }

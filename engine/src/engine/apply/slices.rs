@@ -2,7 +2,7 @@
 //!
 //! Invariant: the command's revision is published only with its last slice.
 
-use api::{AlarmType, Command, Reject, RequestOp, Response, ResponseOp, TxnResponse};
+use api::{Command, Reject, RequestOp, Response, ResponseOp, TxnResponse};
 
 use super::Stage;
 use crate::engine::changed_ranges::changed_ranges;
@@ -28,7 +28,7 @@ impl<M: PageMap> Engine<M> {
     ) -> Result<bool, WriteError> {
         let context = self.context(outcome.proposal);
         if let Stage::Compact(step) = stage {
-            let is_full = self.alarms.iter().any(|(_, alarm)| *alarm == AlarmType::NoSpace);
+            let is_full = self.is_full();
             step.finish(&mut self.trees, is_full)?;
         } else if let Stage::Repack(step) = stage {
             return step.advance(&mut self.trees, budget);

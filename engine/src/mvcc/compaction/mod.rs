@@ -49,8 +49,8 @@ enum Ending {
     /// The oldest range tombstone is empty. It stays listed until the end of the step, because
     /// readers look for stale lease attachments only while there is one.
     AfterRangeTombstone,
-    /// The mark stays. The sweep continues at this address, or is complete.
-    Sweep(Option<u64>),
+    /// The mark stays. The sweep advances to this address.
+    Sweep(u64),
 }
 
 /// What the step at a given mark removes.
@@ -68,7 +68,7 @@ enum Phase {
 
 impl Phase {
     fn of<M: PageMap>(trees: &Trees<M>, mark: Position) -> Phase {
-        if let Some(address) = trees.packing.sweep_from {
+        if let Some(address) = sweep::position(trees) {
             return Phase::Sweep(address);
         }
         if Position::first_of(trees.compact_revision) <= mark {
@@ -99,7 +99,7 @@ pub(crate) fn next_step_spares<M: PageMap>(
     revision: i64,
 ) -> Result<bool, PageError> {
     // The entry of a sweep's step names an address, so it never removes history.
-    if trees.packing.sweep_from.is_some() {
+    if sweep::position(trees).is_some() {
         return Ok(true);
     }
     // No step goes beyond the oldest range tombstone.
@@ -169,7 +169,7 @@ impl StepInProgress {
         budget: &mut WorkBudget,
     ) -> Result<StepInProgress, PageError> {
         let mark = trees.compact_mark;
-        assert!(mark < end(trees) || trees.packing.sweep_from.is_some());
+        assert!(mark < end(trees) || sweep::position(trees).is_some());
         let (cleanups, ending) = match Phase::of(trees, mark) {
             Phase::History(bound) => {
                 let (cleanups, ending) = trim_history(trees, mark, bound)?;
@@ -222,7 +222,7 @@ impl StepInProgress {
         assert!(trees.compact_mark <= mark);
         trees.compact_mark = mark;
         if let Ending::Sweep(next) = self.ending {
-            trees.packing.sweep_from = next;
+            sweep::advance(trees, next);
         } else if end(trees) <= mark {
             sweep::begin_if_due(trees, is_full);
         }

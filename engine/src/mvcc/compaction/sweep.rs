@@ -5,9 +5,12 @@
 //! the order of addresses, and judges one *window* at a time: the leaves under one branch. It rewrites
 //! a window that has enough garbage, and leaves the garbage of the others for a later sweep.
 //!
+//! A *purge*, which an operator requests, is a sweep that leaves no garbage. It may rewrite the whole
+//! tree, so it has its own position and pauses for every compaction.
+//!
 //! Invariants:
 //! - A sweep changes nothing that any read can see, so it need not wait for a pin.
-//! - No history is removed during a sweep, so the garbage does not grow and the sweep ends.
+//! - No history is removed during any other sweep, so the garbage does not grow and it ends.
 //!
 //! Source: `docs/design/storage.md`.
 
@@ -32,18 +35,69 @@ pub(crate) fn begin_if_due<M: PageMap>(trees: &mut Trees<M>, is_full: bool) {
     }
 }
 
+/// The compact revision has risen.
+pub(crate) fn on_compaction<M: PageMap>(trees: &mut Trees<M>) {
+    let packing = &mut trees.packing;
+    if std::mem::take(&mut packing.is_sweep_thorough) {
+        // Removing history frees space much faster. Another sweep is due after that.
+        (packing.sweep_from, packing.unswept_bytes) = (None, packing.live_bytes + 1);
+    } else {
+        // Pins or frequent compactions may keep the removal from ever reaching its own sweep.
+        begin_if_due(trees, false);
+    }
+}
+
+/// Begins a purge, or takes the one in progress back to the first address.
+pub(crate) fn begin_purge<M: PageMap>(trees: &mut Trees<M>) {
+    if 0 < trees.values.entries {
+        trees.packing.purge_from = Some(0);
+    }
+}
+
+/// The address of the next step, if that belongs to a sweep or a purge.
+pub(crate) fn position<M: PageMap>(trees: &Trees<M>) -> Option<u64> {
+    let purge_from = trees.packing.purge_from.filter(|_| super::end(trees) <= trees.compact_mark);
+    trees.packing.sweep_from.or(purge_from)
+}
+
+/// Moves the [`position`] forward to `address`. The highest address ends the sweep or the purge.
+pub(crate) fn advance<M: PageMap>(trees: &mut Trees<M>, address: u64) {
+    if position(trees).is_none_or(|from| address <= from) {
+        return;
+    }
+    let (packing, next) = (&mut trees.packing, (address != u64::MAX).then_some(address));
+    match packing.sweep_from {
+        Some(_) => packing.sweep_from = next,
+        None => packing.purge_from = next,
+    }
+    packing.is_sweep_thorough &= next.is_some();
+}
+
+/// The address after the first window of the step at `from`. No corrupt page makes this fail.
+pub(crate) fn after_window<M: PageMap>(trees: &Trees<M>, from: u64) -> Result<u64, PageError> {
+    let address = match garbage_in(trees, from..u64::MAX, 1).as_deref() {
+        Ok([]) => return Ok(u64::MAX),
+        Ok([first, ..]) => first.start.max(from),
+        Err(error) if error.is_corruption() => from,
+        Err(error) => return Err(*error),
+    };
+    extents::end_of_siblings(&trees.values, &trees.store, address)
+}
+
 /// Decodes an entry of the garbage tree, which maps the end of a span to its start.
 pub(crate) fn garbage_span(key: &[u8], value: &[u8]) -> Span {
     address_of(value)..address_of(key)
 }
 
-/// Returns the edits of the step at address `from`, and the address of the next step if there is one.
+/// Returns the edits of the step at address `from`, and the address to [`advance`] to.
 pub(super) fn plan<M: PageMap>(
     trees: &Trees<M>,
     mut from: u64,
-) -> Result<(Vec<Cleanup>, Option<u64>), PageError> {
+) -> Result<(Vec<Cleanup>, u64), PageError> {
     let (mut cleanups, mut windows, mut swept) = (Vec::new(), Vec::new(), Vec::new());
     let (mut rewritten_leaves, mut examined_spans) = (0, 0);
+    let (is_purge, is_thorough) =
+        (trees.packing.sweep_from.is_none(), trees.packing.is_sweep_thorough);
     for _ in 0..SWEEP_STEP_WINDOWS_MAX {
         let Some(first) = garbage_in(trees, from..u64::MAX, 1)?.pop() else {
             from = u64::MAX;
@@ -54,7 +108,7 @@ pub(super) fn plan<M: PageMap>(
         let window = leaves[0].bounds.start..leaves[leaves.len() - 1].bounds.end;
         let garbage = garbage_in(trees, window.clone(), usize::MAX)?;
         (from, examined_spans) = (window.end, examined_spans + garbage.len());
-        if is_worth_rewriting(&window, leaves.len(), &garbage, trees.packing.is_sweep_thorough) {
+        if is_purge || is_worth_rewriting(&window, leaves.len(), &garbage, is_thorough) {
             rewritten_leaves += leaves.len();
             swept.extend_from_slice(&garbage);
             windows.push(window.clone());
@@ -70,7 +124,7 @@ pub(super) fn plan<M: PageMap>(
         cleanups.push(Cleanup::Unlist(span.end));
         cleanups.extend(subtract(span, &windows).map(Cleanup::List));
     }
-    Ok((cleanups, (from != u64::MAX).then_some(from)))
+    Ok((cleanups, from))
 }
 
 fn is_worth_rewriting(window: &Span, leaves: usize, garbage: &[Span], is_thorough: bool) -> bool {

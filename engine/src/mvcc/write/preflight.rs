@@ -13,7 +13,7 @@
 //!
 //! Source: `docs/design/repair.md`.
 
-use api::{Command, RangeRequest, RequestOp, TxnRequest};
+use api::{Command, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
 use super::deletion;
 use crate::lease;
@@ -56,7 +56,7 @@ impl Preflight {
         let PreflightContext { revision, range_tombstone_keys_min } = context;
         let mut walk = Walk { trees, progress: self, revision, budget, part: 0 };
         match command {
-            Command::Put(put) => walk.change(put.key, put.lease),
+            Command::Put(put) => walk.change(put.key, Some(put)),
             Command::DeleteRange(delete) => {
                 if trees.uses_range_tombstone(delete, range_tombstone_keys_min)? {
                     let end = upper_bound(delete.key, delete.range_end);
@@ -131,7 +131,7 @@ impl<'w, M: PageMap> Walk<'w, M> {
         }
         for op in txn.success.iter().chain(&txn.failure) {
             let is_done = match op {
-                RequestOp::Put(put) => self.change(put.key, put.lease)?,
+                RequestOp::Put(put) => self.change(put.key, Some(put))?,
                 RequestOp::DeleteRange(delete) => self.deletion(delete.key, delete.range_end)?,
                 RequestOp::Range(range) => self.range(range)?,
                 RequestOp::Txn(nested) => self.txn(nested)?,
@@ -143,11 +143,16 @@ impl<'w, M: PageMap> Walk<'w, M> {
         Ok(true)
     }
 
-    fn change(&mut self, key: &[u8], lease: i64) -> Result<bool, PageError> {
+    fn change(&mut self, key: &[u8], put: Option<&PutRequest<'_>>) -> Result<bool, PageError> {
         if !self.begin_part() {
             return Ok(true);
         }
-        self.trees.preflight_change(key, lease)?;
+        self.trees.preflight_change(key, put.map_or(0, |put| put.lease))?;
+        if let Some(put) = put {
+            let kept = if put.ignore_value { self.trees.live(key)? } else { None };
+            let kept = kept.and_then(|version| version.content);
+            self.trees.preflight_store(kept.map_or(put.value.len(), |it| it.value.size_bytes()))?;
+        }
         self.budget.spend(CHANGE_UNITS);
         Ok(self.end_part())
     }
@@ -155,7 +160,7 @@ impl<'w, M: PageMap> Walk<'w, M> {
     /// Reads every entry of a range, and what deleting it would read.
     fn deletion(&mut self, key: &[u8], range_end: &[u8]) -> Result<bool, PageError> {
         if range_end.is_empty() {
-            return self.change(key, 0);
+            return self.change(key, None);
         }
         if !self.begin_part() {
             return Ok(true);

@@ -192,6 +192,23 @@ pub(crate) fn siblings<M: PageMap>(
     Ok(vec![subtree])
 }
 
+/// The address after the [`siblings`] of `address`, or after a corrupt branch above them.
+pub(crate) fn end_of_siblings<M: PageMap>(
+    tree: &Tree,
+    store: &Store<M>,
+    address: u64,
+) -> Result<u64, PageError> {
+    let mut subtree = Subtree::root(tree);
+    while 1 < subtree.level {
+        let branch = match subtree.read(store) {
+            Err(error) if error.is_corruption() => break,
+            page => Node::new(page?),
+        };
+        subtree = subtree.child(branch, slot_of(branch, address));
+    }
+    Ok(subtree.bounds.end)
+}
+
 /// The parts of `span` that are in none of `holes`, which ascend and do not overlap.
 pub(crate) fn subtract(span: Span, holes: &[Span]) -> impl Iterator<Item = Span> {
     let Span { mut start, end } = span;

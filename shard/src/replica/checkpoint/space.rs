@@ -70,7 +70,8 @@ impl FreeSpace {
 
     /// Releases all free pages, so that the file takes as much space as the pages in use.
     pub fn release_all(&mut self) {
-        self.is_thorough = true;
+        // The purge that comes with the request frees more pages, even in a store that was idle.
+        (self.is_thorough, self.quiet_checkpoints) = (true, 0);
         self.next_page = Some(PageNumber(0));
         if !self.is_defragmenting() {
             self.defragmentation = Defragmentation::Requested;

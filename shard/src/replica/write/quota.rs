@@ -119,7 +119,7 @@ pub(crate) fn quota_bytes(config: &Config) -> Option<u64> {
 }
 
 /// Whether a write of `cost_bytes` would reach the quota.
-pub(super) fn is_exceeded<M: PageMap>(
+pub(crate) fn is_exceeded<M: PageMap>(
     config: &Config,
     engine: &Engine<M>,
     cost_bytes: u64,
