@@ -56,6 +56,7 @@ use crate::config::Config;
 use crate::ids::{ConnectionId, CoreId};
 use crate::memory::Ledger;
 use crate::metrics::refusals::Refusals;
+use crate::turns::KeyspaceId;
 
 /// A message between a session layer and a replica, or between two cores.
 #[derive(Debug)]
@@ -70,6 +71,10 @@ pub enum Message {
     PauseInput(ConnectionId),
     /// Those calls have had their turn.
     ResumeInput(ConnectionId),
+    /// Many calls of this keyspace wait on the sending core, so none of its connections must be read.
+    PauseKeyspace(KeyspaceId),
+    /// Those calls have had their turn.
+    ResumeKeyspace(KeyspaceId),
     /// The response to a call.
     Response(CallResponse),
     /// The compact response to a put that returns only its revision.

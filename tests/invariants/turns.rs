@@ -61,6 +61,15 @@ impl Neighbours {
         Neighbours { member, quiet, noisy, calls: Vec::new() }
     }
 
+    /// Opens `count` more connections to `noisy` on `core`.
+    fn add_noisy(&mut self, core: u16, count: usize) {
+        for _ in 0..count {
+            let mut grpc = Grpc::connect(&mut self.member, core, &[]);
+            grpc.put(&mut self.member, "noisy", "k").unwrap();
+            self.noisy.push(grpc);
+        }
+    }
+
     /// Queues `count` noisy calls on each connection.
     fn flood(
         &mut self,
@@ -166,6 +175,97 @@ fn calls_from_another_core_wait_only_within_their_memory_and_not_for_a_hung_disk
     member.release_wals();
     noisy.iter_mut().for_each(|grpc| grpc.exchange(&mut member));
     assert!(calls.iter().all(|(index, stream)| noisy[*index].end(*stream).is_some()));
+}
+
+#[test]
+fn many_connections_on_another_core_wait_with_one_large_put_each() {
+    let mut core = Neighbours::start_on(OTHER_CORE, "noisy", |config| {
+        // This leaves 7 MB for calls.
+        (config.storage.memory_budget_bytes, config.clients.max_request_bytes) =
+            (32 << 20, 300_000);
+    });
+    core.add_noisy(OTHER_CORE, 48);
+    core.put_quietly(&mut Peak::default());
+    core.member.hold_wals();
+    for index in 0..core.noisy.len() {
+        let stream = core.noisy[index].begin("noisy", Method::Put, &put("k", 256 << 10));
+        core.calls.push((index, stream));
+        (0..2).for_each(|_| core.step(&mut Peak::default()));
+    }
+    assert!(core.noisy.iter().all(|grpc| core.member.is_paused(grpc.connection)));
+    core.member.release_wals();
+    // The pause stops only reading, so it does not cover puts that are all read in one step.
+    for (index, stream) in core.calls {
+        core.noisy[index].exchange(&mut core.member);
+        assert_eq!(core.noisy[index].end(stream), Some(Ok(())));
+    }
+    assert!(!core.noisy.iter().any(|grpc| core.member.is_paused(grpc.connection)));
+}
+
+#[test]
+fn streams_on_another_core_go_on_while_puts_wait_for_the_wal() {
+    let mut core = Neighbours::start_on(OTHER_CORE, "noisy", |_| {});
+    let mut reader = core.noisy.remove(0);
+    for key in 0..40 {
+        reader.begin("noisy", Method::Put, &put(&key.to_string(), 200_000));
+        reader.exchange(&mut core.member);
+    }
+    let stream = reader.begin("noisy", Method::RangeStream, &list());
+    reader.poll(&mut core.member);
+    (0..5).for_each(|_| core.put_quietly(&mut Peak::default()));
+    core.member.hold_wals();
+    core.flood(2, "noisy", Method::Put, &put("k", 20_000));
+    (0..20).for_each(|_| core.step(&mut Peak::default()));
+    reader.exchange(&mut core.member);
+    assert_eq!(reader.end(stream), Some(Ok(())));
+}
+
+#[test]
+fn an_event_from_another_core_leaves_a_keyspace_its_full_steps() {
+    let (mut core, mut peak) = (Neighbours::start("noisy"), Peak::default());
+    core.quiet.begin("default", Method::Watch, &watch("k"));
+    core.quiet.exchange(&mut core.member);
+    core.member.run_for(CONTENTION_US);
+    Grpc::connect(&mut core.member, 0, &[]).put(&mut core.member, "default", "k").unwrap();
+    assert_eq!(core.member.metric(Scalar::Events)[usize::from(CORE)], 1);
+    core.noisy.truncate(4);
+    core.flood(60, "noisy", Method::Put, &put("k", 1));
+    (0..2).for_each(|_| core.step(&mut peak));
+    assert_eq!(peak.responses, 240);
+}
+
+#[test]
+fn a_keyspace_gets_no_more_puts_per_step_by_using_two_cores() {
+    let [local, spread] = [CORE, OTHER_CORE].map(|second| {
+        let mut core = Neighbours::start_on(second, "noisy", |_| {});
+        core.add_noisy(CORE, CONNECTIONS);
+        core.flood(60, "noisy", Method::Put, &put("k", 1));
+        let calls = core.calls.len();
+        (0..10).for_each(|_| core.put_quietly(&mut Peak::default()));
+        calls - core.calls.len()
+    });
+    assert!(0 < spread && spread <= local * 5 / 4, "{spread} against {local}");
+}
+
+#[test]
+fn waiting_calls_without_credentials_leave_room_for_a_new_connection() {
+    let (mut member, ..) = flood_without_credentials(OTHER_CORE);
+    let mut newcomers: Vec<_> =
+        (0..200).map(|_| Grpc::connect(&mut member, OTHER_CORE, &[])).collect();
+    let mut streams = Vec::new();
+    for batch in newcomers.chunks_mut(20) {
+        for grpc in batch {
+            streams.push(grpc.begin("quiet", Method::Put, &put("k", 50_000)));
+            grpc.poll(&mut member);
+        }
+        while member.step(CoreId(OTHER_CORE)) {}
+        member.step(CoreId(CORE));
+    }
+    // Each call gets as far as the check of its credentials.
+    for (grpc, stream) in newcomers.iter_mut().zip(streams) {
+        grpc.exchange(&mut member);
+        assert_eq!(grpc.end(stream), Some(Err(api::status::USER_EMPTY)));
+    }
 }
 
 /// Turns authentication on in a keyspace, and sends puts to it through `core` without credentials.

@@ -5,16 +5,16 @@
 //! - The calls of a connection keep their order.
 //! - A call that waits is charged. One for which there is no memory goes on to its replica, which
 //!   decides what to refuse.
-//! - Each `Message::PauseInput` is followed by one `Message::ResumeInput`.
+//! - Each message that pauses a connection or a keyspace is followed by one that resumes it.
 //!
 //! Source: docs/design/keyspaces.md.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use api::{Charge, MemoryBudget};
+use api::Charge;
 
 use super::SessionLayer;
-use super::pacing::input_units;
+use super::pacing::{KEYSPACE_DEFERRED_BYTES_MAX, input_units};
 use crate::call::{Call, Message, Origin, SOURCE_THREAD};
 use crate::effect::{Effect, Effects};
 use crate::ids::{ConnectionId, CoreId};
@@ -34,7 +34,9 @@ pub(crate) struct Inbox {
     backlogs: BTreeMap<Sender, Backlog>,
     /// The keys of `backlogs`, each under the keyspace of its oldest call.
     turns: Turns<Sender>,
+    /// Separate from the shares for decoding, which comes first in a step and would leave nothing.
     shares: Shares,
+    totals: BTreeMap<KeyspaceId, Total>,
     /// The calls that go to their replicas in this step.
     due: Vec<(Origin, Call)>,
 }
@@ -47,12 +49,28 @@ struct Backlog {
     is_paused: bool,
 }
 
+/// The waiting calls of one keyspace.
+#[derive(Debug, Default)]
+struct Total {
+    size_bytes: usize,
+    /// The cores that do not read its connections until no call waits.
+    paused_cores: BTreeSet<CoreId>,
+}
+
 #[derive(Debug)]
 struct Waiting {
     call: (Origin, Call),
     turn: KeyspaceId,
     units: u32,
-    _charge: Option<Charge>,
+    charge: Charge,
+}
+
+impl Waiting {
+    fn leave(self, totals: &mut BTreeMap<KeyspaceId, Total>) -> (Origin, Call) {
+        let total = totals.get_mut(&self.turn).expect("a waiting call is counted");
+        total.size_bytes -= self.charge.size_bytes();
+        self.call
+    }
 }
 
 impl Inbox {
@@ -65,7 +83,7 @@ impl Inbox {
         &mut self,
         (origin, call): (Origin, Call),
         turn: KeyspaceId,
-        budget: &MemoryBudget,
+        charge: Option<Charge>,
         fx: &mut Effects,
     ) {
         let (sender, size_bytes) = ((origin.core, origin.connection), call.heap_bytes());
@@ -73,24 +91,31 @@ impl Inbox {
             self.turns.push(turn, sender);
             Backlog::default()
         });
-        let charge = budget.try_charge(2 * size_of::<Waiting>() + size_bytes);
         let (lacks_memory, units) = (charge.is_none(), input_units(1, size_bytes));
         if !backlog.is_paused && (lacks_memory || BACKLOG_UNITS_MAX < backlog.units) {
             backlog.is_paused = true;
             let message = Box::new(Message::PauseInput(origin.connection));
             fx.push(Effect::Forward { to: origin.core, message });
         }
+        let (total, charge) = (self.totals.entry(turn).or_default(), charge.unwrap_or_default());
+        if KEYSPACE_DEFERRED_BYTES_MAX < total.size_bytes && total.paused_cores.insert(origin.core)
+        {
+            let message = Box::new(Message::PauseKeyspace(turn));
+            fx.push(Effect::Forward { to: origin.core, message });
+        }
+        total.size_bytes += charge.size_bytes();
         backlog.units += units;
-        backlog.calls.push_back(Waiting { call: (origin, call), turn, units, _charge: charge });
+        backlog.calls.push_back(Waiting { call: (origin, call), turn, units, charge });
         if lacks_memory {
             self.shares.spend(turn, std::mem::take(&mut backlog.units));
-            self.due.extend(std::mem::take(&mut backlog.calls).into_iter().map(|it| it.call));
+            let calls = std::mem::take(&mut backlog.calls).into_iter();
+            self.due.extend(calls.map(|it| it.leave(&mut self.totals)));
         }
     }
 
     /// Makes calls due for as long as their keyspace `has_turn`.
     fn serve(&mut self, has_turn: impl Fn(&Shares, KeyspaceId) -> bool, fx: &mut Effects) {
-        let Inbox { backlogs, turns, shares, due } = self;
+        let Inbox { backlogs, turns, shares, totals, due } = self;
         shares.begin_step();
         while due.len() < STEP_CALLS_MAX
             && let Some(sender) = turns.pop_if(|turn| has_turn(shares, turn))
@@ -100,7 +125,7 @@ impl Inbox {
                 let next = backlog.calls.pop_front().expect("checked above");
                 shares.spend(next.turn, next.units);
                 backlog.units -= next.units;
-                due.push(next.call);
+                due.push(next.leave(totals));
             }
             if let Some(next) = backlog.calls.front() {
                 turns.push(next.turn, sender);
@@ -109,6 +134,12 @@ impl Inbox {
                 fx.push(Effect::Forward { to: sender.0, message });
             }
         }
+        totals.retain(|turn, total| {
+            for &to in total.paused_cores.iter().filter(|_| total.size_bytes == 0) {
+                fx.push(Effect::Forward { to, message: Box::new(Message::ResumeKeyspace(*turn)) });
+            }
+            0 < total.size_bytes
+        });
     }
 }
 
@@ -117,20 +148,35 @@ impl SessionLayer {
     /// call that must go through [`SessionLayer::queue_forwarded`].
     #[inline]
     pub fn needs_turn(&mut self, from: CoreId, message: &Message) -> bool {
-        let (origin, is_call) = match message {
-            Message::Call(origin, _) => (origin, true),
-            Message::ChargedCall(call) | Message::UnprovenCall(call) => (&call.0, true),
-            Message::Response(response) => (&response.origin, false),
+        let (origin, call) = match message {
+            Message::Call(origin, call) => (origin, Some(call)),
+            Message::ChargedCall(call) | Message::UnprovenCall(call) => (&call.0, Some(&call.1)),
+            Message::Response(response) => (&response.origin, None),
             Message::Events(batch) if !batch.deliveries.is_empty() => {
-                (&batch.deliveries[0].origin, false)
+                (&batch.deliveries[0].origin, None)
             }
             _ => return false,
         };
         if from == SOURCE_THREAD || origin.replica_slot().is_some() {
             return false;
         }
-        self.contention.on_use(self.context.directory.turn_of(origin.group), self.context.now_us);
-        is_call && (self.is_contended() || !self.inbox.is_empty())
+        let keyspace = self.context.directory.turn_of(origin.group);
+        let Some(call) = call else {
+            self.pacing.remote_output.on_use(keyspace, self.context.now_us);
+            return false;
+        };
+        self.contention.on_use(keyspace, self.context.now_us);
+        match call {
+            // These continue or end what has had its turn, so they wait only to keep their order.
+            Call::WatchCredit { .. }
+            | Call::NextChunk(_)
+            | Call::WatchStreamClosed
+            | Call::Abandon
+            | Call::AbandonAll => {
+                self.inbox.backlogs.contains_key(&(origin.core, origin.connection))
+            }
+            _ => self.is_contended() || !self.inbox.is_empty(),
+        }
     }
 
     #[inline(never)]
@@ -146,7 +192,12 @@ impl SessionLayer {
             true => (keyspace.strangers(), Pool::AnonymousCalls),
             false => (keyspace, Pool::Calls),
         };
-        self.inbox.push((origin, call), turn, &self.context.memory.of(origin.group)[pool], fx);
+        let budget = &self.context.memory.of(origin.group)[pool];
+        let size_bytes = 2 * size_of::<Waiting>() + call.heap_bytes();
+        // Calls that may have bad credentials leave room for a new client's first call.
+        let spare_bytes = if is_unproven { budget.limit_bytes() / 2 } else { 0 };
+        let charge = budget.fits(size_bytes + spare_bytes).then(|| budget.charge(size_bytes));
+        self.inbox.push((origin, call), turn, charge, fx);
     }
 
     /// Takes the calls that have their turn in this step, and requests a step for the rest.

@@ -282,6 +282,8 @@ impl SessionLayer {
             Message::Catalog(catalog) => self.on_catalog(Arc::clone(catalog)),
             Message::PauseInput(connection) => self.count_pause(*connection, 1),
             Message::ResumeInput(connection) => self.count_pause(*connection, -1),
+            Message::PauseKeyspace(keyspace) => self.pause_keyspace(*keyspace),
+            Message::ResumeKeyspace(keyspace) => self.resume_keyspace(*keyspace),
             Message::Call(..)
             | Message::UnprovenCall(_)
             | Message::ChargedCall(_)

@@ -13,11 +13,11 @@ use std::collections::BTreeSet;
 use super::SessionLayer;
 use crate::effect::Effects;
 use crate::ids::ConnectionId;
-use crate::turns::{KeyspaceId, Shares, Turns};
+use crate::turns::{Contention, KeyspaceId, Shares, Turns};
 use crate::wal::ShardWal;
 
 /// With more input waiting, a keyspace's connections are not read until all of it is decoded.
-const KEYSPACE_DEFERRED_BYTES_MAX: usize = 512 << 10;
+pub(super) const KEYSPACE_DEFERRED_BYTES_MAX: usize = 512 << 10;
 /// With more input waiting on a core, no client is read.
 const DEFERRED_BYTES_MAX: usize = 8 << 20;
 /// A turn decodes this much at a time.
@@ -39,6 +39,10 @@ pub(super) struct Pacing {
     awaiting_wal: Vec<KeyspaceId>,
     /// The keyspaces whose connections are not read.
     paused: BTreeSet<KeyspaceId>,
+    /// The same, once for each other core on which too many of their calls wait.
+    paused_remotely: Vec<KeyspaceId>,
+    /// The keyspaces whose output comes from other cores. They compete only for sending.
+    pub remote_output: Contention,
     /// The connections that wait for a turn to send, as a queue and as a set.
     senders: Turns<ConnectionId>,
     queued_senders: BTreeSet<ConnectionId>,
@@ -87,7 +91,10 @@ impl SessionLayer {
     /// Hands the output of marked sessions to the driver, up to each connection's limit.
     pub fn flush(&mut self, fx: &mut Effects) {
         self.charge_touched(fx);
-        if self.is_contended() || !self.pacing.senders.is_empty() || !self.pacing.paused.is_empty()
+        if self.is_output_contended()
+            || !self.pacing.paused_remotely.is_empty()
+            || !self.pacing.senders.is_empty()
+            || !self.pacing.paused.is_empty()
         {
             self.flush_in_turns(fx);
         }
@@ -171,9 +178,11 @@ impl SessionLayer {
             self.pacing.paused.remove(&keyspace);
             self.touch_keyspace(keyspace);
         }
-        let is_contended = self.is_contended();
+        let is_contended = self.is_output_contended();
         let SessionLayer { context, sessions, touched, pacing, deferred, .. } = self;
-        let Pacing { output, paused, senders, queued_senders, awaiting_wal, .. } = pacing;
+        let Pacing {
+            output, paused, paused_remotely, senders, queued_senders, awaiting_wal, ..
+        } = pacing;
         for &connection in &touched.all {
             let Some(session) = sessions.get_mut(&connection) else { continue };
             if !session.is_settled {
@@ -203,12 +212,33 @@ impl SessionLayer {
                 true => session.is_paused && queued_senders.contains(&connection),
                 false => deferred.has(connection),
             };
-            session.update_pause(connection, awaits_turn || paused.contains(&session.turn()), fx);
+            let turn = session.turn();
+            let is_paused = paused.contains(&turn) || paused_remotely.contains(&turn);
+            session.update_pause(connection, awaits_turn || is_paused, fx);
         }
         // Input that waits for the WAL gets a step from the sync, or from the sessions' next tick.
         if !senders.is_empty() || deferred.has_any(|it| !awaiting_wal.contains(&it)) {
             fx.step_again();
         }
+    }
+
+    #[inline]
+    fn is_output_contended(&self) -> bool {
+        self.contention.is_contended_with(&self.pacing.remote_output, self.context.now_us)
+    }
+
+    #[cold]
+    pub(super) fn pause_keyspace(&mut self, keyspace: KeyspaceId) {
+        self.pacing.paused_remotely.push(keyspace);
+        self.touch_keyspace(keyspace);
+    }
+
+    #[cold]
+    pub(super) fn resume_keyspace(&mut self, keyspace: KeyspaceId) {
+        let paused = &mut self.pacing.paused_remotely;
+        let index = paused.iter().position(|it| *it == keyspace);
+        paused.swap_remove(index.expect("a core resumes only what it has paused"));
+        self.touch_keyspace(keyspace);
     }
 
     fn keyspace_of(&self, connection: ConnectionId) -> KeyspaceId {

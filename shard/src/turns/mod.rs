@@ -67,6 +67,14 @@ impl Contention {
     pub fn is_contended(&self, now_us: u64) -> bool {
         now_us < self.others_until_us
     }
+
+    /// Whether several keyspaces are active, if the uses of `other` count too.
+    #[inline]
+    pub(crate) fn is_contended_with(&self, other: &Contention, now_us: u64) -> bool {
+        self.is_contended(now_us)
+            || other.is_contended(now_us)
+            || (self.last != other.last && now_us < self.last_until_us.min(other.last_until_us))
+    }
 }
 
 /// The work units that each keyspace has spent on one stage of a step. What exceeds a turn is taken
