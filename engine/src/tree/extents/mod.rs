@@ -35,9 +35,31 @@ pub(crate) struct Subtree {
     pub(crate) bounds: Span,
 }
 
-/// The leaf that a reader used last. The next value often begins in it.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct LastLeaf<'s>(Option<Node<'s>>);
+/// The leaf that a reader used last, and its parent. The next value often begins in the same leaf or
+/// in the next.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LastLeaf<'s> {
+    leaf: Option<(Span, Node<'s>)>,
+    parent: Option<(Subtree, Node<'s>)>,
+}
+
+impl<'s> LastLeaf<'s> {
+    /// Finds the leaf of `address`, without reading it.
+    fn find<M: PageMap>(
+        &mut self,
+        tree: &Tree,
+        store: &'s Store<M>,
+        address: u64,
+    ) -> Result<Subtree, PageError> {
+        if self.parent.as_ref().is_none_or(|(parent, _)| !parent.bounds.contains(&address)) {
+            self.parent = parent_of(tree, store, address)?;
+        }
+        Ok(match &self.parent {
+            Some((parent, branch)) => parent.child(*branch, slot_of(*branch, address)),
+            None => Subtree::root(tree),
+        })
+    }
+}
 
 impl Subtree {
     fn root(tree: &Tree) -> Subtree {
@@ -85,7 +107,7 @@ pub(crate) fn address_of(key: &[u8]) -> u64 {
     u64::from_be_bytes(key.try_into().expect("an address has eight bytes"))
 }
 
-/// The last slot whose key is at or before `address`, or else the first.
+/// The child of a branch in which `address` belongs.
 fn slot_of(node: Node<'_>, address: u64) -> usize {
     let (key, prefix) = (address.to_be_bytes(), node.prefix());
     // The heads nearly always decide, and lie in far fewer cache lines than the keys.
@@ -95,19 +117,26 @@ fn slot_of(node: Node<'_>, address: u64) -> usize {
         Ordering::Equal => node.slots()[1..].partition_point(|slot| Node::head_in(*slot) <= head),
         Ordering::Greater => node.count() - 1,
     };
-    (1..candidate + 1).rfind(|slot| address_of(node.key(*slot).inline) <= address).unwrap_or(0)
+    (1..candidate + 1)
+        .rfind(|slot| address_of(node.branch_key(*slot).inline) <= address)
+        .unwrap_or(0)
 }
 
 /// Passes on what a leaf has of the beginning of `rest`, and takes that off `rest`.
 fn take_from<'p>(leaf: Node<'p>, rest: &mut Span, mut sink: impl FnMut(&'p [u8])) {
-    for cell in (slot_of(leaf, rest.start)..leaf.count()).map(|slot| leaf.leaf_cell(slot)) {
-        let start = address_of(cell.key.inline);
+    // A leaf has few extents, so a binary search would not pay.
+    let (count, start_of) = (leaf.count(), |slot| address_of(leaf.inline_key(slot, true).0));
+    for slot in (1..count).take_while(|slot| start_of(*slot) <= rest.start).count()..count {
+        let (start, cell) = (start_of(slot), leaf.leaf_cell(slot));
         let end = rest.end.min(start + cell.value.len() as u64);
         if !(start..end).contains(&rest.start) {
             return;
         }
         sink(&cell.value[(rest.start - start) as usize..(end - start) as usize]);
         rest.start = end;
+        if end == rest.end {
+            return;
+        }
     }
 }
 
@@ -131,17 +160,20 @@ pub(crate) fn read<'s: 'b, 'b, M: PageMap>(
             buffer.extend_from_slice(part);
         }
     };
-    if let Some(leaf) = last.0 {
-        take_from(leaf, &mut rest, &mut sink);
+    let (mut misses, mut address) = (Misses::default(), rest.start);
+    if let Some((bounds, leaf)) = last.leaf.as_ref().filter(|it| it.0.contains(&address)) {
+        take_from(*leaf, &mut rest, &mut sink);
+        address = bounds.end;
     }
-    if !rest.is_empty() {
-        let mut misses = Misses::default();
-        Subtree::root(tree).visit_leaves(&|it| it.read(store), &rest.clone(), &mut |leaf| {
-            last.0 = misses.note(leaf.read(store)).map(Node::new);
-            last.0.inspect(|leaf| take_from(*leaf, &mut rest, &mut sink));
-        })?;
-        misses.finish()?;
+    while address < rest.end {
+        let found = last.find(tree, store, address)?;
+        address = found.bounds.end;
+        if let Some(leaf) = misses.note(found.read(store)).map(Node::new) {
+            take_from(leaf, &mut rest, &mut sink);
+            last.leaf = Some((found.bounds, leaf));
+        }
     }
+    misses.finish()?;
     assert!(rest.is_empty(), "a packed value is stored in full");
     Ok(whole.unwrap_or(buffer))
 }
@@ -181,15 +213,27 @@ pub(crate) fn siblings<M: PageMap>(
     store: &Store<M>,
     address: u64,
 ) -> Result<Vec<Subtree>, PageError> {
+    Ok(match parent_of(tree, store, address)? {
+        Some((parent, branch)) => (0..branch.count()).map(|at| parent.child(branch, at)).collect(),
+        None => vec![Subtree::root(tree)],
+    })
+}
+
+/// The parent of the leaf of `address`, unless that leaf is the root.
+fn parent_of<'s, M: PageMap>(
+    tree: &Tree,
+    store: &'s Store<M>,
+    address: u64,
+) -> Result<Option<(Subtree, Node<'s>)>, PageError> {
     let mut subtree = Subtree::root(tree);
     while 0 < subtree.level {
         let branch = Node::new(subtree.read(store)?);
         if subtree.level == 1 {
-            return Ok((0..branch.count()).map(|slot| subtree.child(branch, slot)).collect());
+            return Ok(Some((subtree, branch)));
         }
         subtree = subtree.child(branch, slot_of(branch, address));
     }
-    Ok(vec![subtree])
+    Ok(None)
 }
 
 /// The address after the [`siblings`] of `address`, or after a corrupt branch above them.
