@@ -248,7 +248,7 @@ fn a_keyspace_gets_no_more_puts_per_step_by_using_two_cores() {
 }
 
 #[test]
-fn waiting_calls_without_credentials_leave_room_for_a_new_connection() {
+fn waiting_calls_without_credentials_leave_capacity_for_a_new_connection() {
     let (mut member, ..) = flood_without_credentials(OTHER_CORE);
     let mut newcomers: Vec<_> =
         (0..200).map(|_| Grpc::connect(&mut member, OTHER_CORE, &[])).collect();

@@ -194,7 +194,7 @@ impl SessionLayer {
         };
         let budget = &self.context.memory.of(origin.group)[pool];
         let size_bytes = 2 * size_of::<Waiting>() + call.heap_bytes();
-        // Calls that may have bad credentials leave room for a new client's first call.
+        // Calls that may have bad credentials leave capacity for a new client's first call.
         let spare_bytes = if is_unproven { budget.limit_bytes() / 2 } else { 0 };
         let charge = budget.fits(size_bytes + spare_bytes).then(|| budget.charge(size_bytes));
         self.inbox.push((origin, call), turn, charge, fx);
