@@ -101,7 +101,7 @@ mod tests {
             interval: 3,
             applied_index,
             page_count: 9,
-            trees: [Tree::default(); 3],
+            trees: [Tree::default(); 5],
             range_tombstones: Vec::new(),
             state: vec![1, 2],
             pending: PageRef::default(),
