@@ -159,9 +159,8 @@ fn stores_larger_than_memory_are_served_without_blocking() {
     }
 }
 
-#[test]
-fn keyspaces_are_created_used_moved_and_dropped() {
-    let mut plan = Plan::steady(1, 3);
+fn changing_keyspaces(seed: u64) -> Plan {
+    let mut plan = Plan::steady(seed, 3);
     plan.add_keyspaces();
     plan.keyspaces = Some(KeyspacePlan {
         mean_us: 200_000,
@@ -176,18 +175,29 @@ fn keyspaces_are_created_used_moved_and_dropped() {
     (plan.election_timeout_us, plan.heartbeat_interval_us) = (300_000, 30_000);
     (plan.fault_us, plan.calm_us) = (8_000_000, 6_000_000);
     plan.faults = vec![(FaultKind::Kill, 2_000_000), (FaultKind::PowerCut, 3_000_000)];
-    let report = run(plan, Level::Silent, false);
-    assert_eq!(report.violation, None);
-    for counter in [
+    plan
+}
+
+/// Which seed reaches which case changes with the code, so seeds run until all cases are reached.
+#[test]
+fn keyspaces_are_created_used_moved_and_dropped() {
+    let mut unreached = vec![
         Counter::VersionSwitched,
         Counter::HostedCall,
         Counter::GroupRemoved,
         Counter::KeyspaceUpdated,
         Counter::HandOver,
         Counter::WalUpdatedForMove,
-    ] {
-        assert!(0 < report.coverage.count(counter), "no {counter:?}: {}", report.coverage);
+    ];
+    for seed in 1..=16 {
+        let report = run(changing_keyspaces(seed), Level::Silent, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        unreached.retain(|counter| report.coverage.count(*counter) == 0);
+        if unreached.is_empty() {
+            return;
+        }
     }
+    panic!("no seed reached {unreached:?}");
 }
 
 #[test]
