@@ -97,6 +97,11 @@ impl CompactMark {
     const SKIP: i64 = -3;
     const BEGIN_PURGE: i64 = -4;
 
+    /// The command that runs the step at this mark.
+    pub fn step(&self) -> api::Command<'static> {
+        api::Command::CompactStep { mark_main: self.main, mark_sub: self.sub }
+    }
+
     /// Whether the step belongs to a purge, which means that the last compaction is complete.
     pub fn is_purge(&self) -> bool {
         self.main == CompactMark::PURGE

@@ -250,3 +250,25 @@ fn repacking_frees_space_in_small_steps_and_changes_no_read() {
         assert!(after <= 1.3 && 1.4 < before, "{size} bytes: from {before} to {after}");
     }
 }
+
+#[test]
+fn the_marks_of_a_whole_phase_can_be_predicted_before_its_first_step() {
+    for (size_bytes, percent) in [(400, 100), (1_100, 50), (3_000, 90)] {
+        let mut filled = Filled::new(ClusterVersion::V8, 10_000, size_bytes);
+        (0..3).for_each(|_| filled.write_some(percent, size_bytes));
+        filled.replica.apply(&Command::Compact { revision: filled.replica.engine.revision() });
+        // For history, and for the sweep.
+        let mut predicted = [0, 0];
+        while let Some(first) = filled.replica.engine.compact_pending() {
+            let predict = |mark: &CompactMark| filled.replica.engine.predict_step(*mark).unwrap();
+            let marks: Vec<_> = std::iter::successors(Some(first), predict).collect();
+            predicted[usize::from(first.is_sweep())] += marks.len() - 1;
+            for mark in marks {
+                assert_eq!(filled.mark(), mark);
+                filled.step();
+            }
+        }
+        assert!(predicted.iter().all(|count| 5 <= *count), "{predicted:?}");
+        filled.check();
+    }
+}

@@ -171,3 +171,54 @@ fn an_entry_waits_for_the_repair_of_a_cold_page_without_a_replay() {
     assert_eq!(fill_of(&mut group, follower, 7), Some(3));
     assert!(!group.member(follower).log.iter().any(|line| line.contains("replaying")));
 }
+
+/// A single member on which lease 7 has just expired, and whose fetches of its 300 keys are held.
+fn expiring() -> Group {
+    let (mut group, _, mut client) = cold(1);
+    let granted_us = group.now_us;
+    client.send(&Request::LeaseGrant { id: 7, ttl_s: 5 });
+    for number in 1_000..1_300 {
+        client.send(&Request::Put(PutRequest {
+            key: &key(number),
+            lease: 7,
+            ..Default::default()
+        }));
+    }
+    complete(&mut group, 0, &mut client, 301);
+    group.advance(3_000_000);
+    group.member(0).drop_cache();
+    send_puts(&mut client, [0].into_iter(), 3);
+    complete(&mut group, 0, &mut client, 1);
+    group.advance(granted_us + 4_900_000 - group.now_us);
+    group.member(0).reads.hold_fetches(true);
+    group.run_until("the expiry begins", |it| !it.member(0).reads.held_fetches().is_empty());
+    group
+}
+
+fn log_waits(group: &mut Group) -> bool {
+    let status = group.member(0).raft_status();
+    status.applied < status.commit
+}
+
+#[test]
+fn an_expiry_fetches_the_pages_of_its_keys_before_it_enters_the_log() {
+    let (mut group, mut waits) = (expiring(), Vec::new());
+    while group.member(0).metric(Scalar::LeasesExpired) == 0 {
+        assert!(waits.len() < 100, "the lease does not expire");
+        waits.push(log_waits(&mut group));
+        for fetch in group.member(0).reads.held_fetches() {
+            group.member(0).reads.release_fetch(fetch.first);
+        }
+        group.pump();
+    }
+    // A merge may need a neighbouring page as well.
+    assert!(4 * waits.iter().filter(|waits| **waits).count() < waits.len(), "{waits:?}");
+}
+
+#[test]
+fn an_expiry_is_proposed_although_its_fetches_hang() {
+    let mut group = expiring();
+    assert!(!log_waits(&mut group));
+    group.advance(600_000);
+    assert!(log_waits(&mut group));
+}

@@ -14,6 +14,7 @@ mod binary_shards;
 mod catalog;
 mod cold_reads;
 mod cold_writes;
+mod compaction_pace;
 mod connections;
 mod corruption;
 mod disaster;

@@ -67,12 +67,24 @@ impl<M: PageMap> Engine<M> {
     /// reads do not block, this requests all missing pages that it can name, and fails with one of
     /// them. Call it again when that page is there.
     pub fn look_ahead(&self, entry: &[u8], budget: &mut WorkBudget) -> Result<(), PageError> {
+        self.look_ahead_from(entry, None, budget).map(drop)
+    }
+
+    /// Like [`Engine::look_ahead`]. For a revocation with more keys, it returns the `start` from which
+    /// another call covers the next ones.
+    pub fn look_ahead_from(
+        &self,
+        entry: &[u8],
+        start: Option<&[u8]>,
+        budget: &mut WorkBudget,
+    ) -> Result<Option<Vec<u8>>, PageError> {
         budget.spend(1);
-        let Ok((_, command)) = command::decode(entry) else { return Ok(()) };
+        let Ok((_, command)) = command::decode(entry) else { return Ok(None) };
         let (caller, command) = split_caller(&command);
         if self.auth_reject(caller, command)?.is_some() {
-            return Ok(());
+            return Ok(None);
         }
+        let mut next = None;
         let mut ahead = LookAhead::new(&self.trees, Position::first_of(self.revision + 1));
         match command {
             Command::Put(put) => ahead.put(put),
@@ -84,7 +96,7 @@ impl<M: PageMap> Engine<M> {
             }
             Command::LeaseRevoke { id, .. } => {
                 self.lease(*id)?;
-                ahead.revocation(*id, &[0]);
+                next = ahead.revocation(*id, start.unwrap_or(&[0]));
             }
             _ if self.is_next_compact_step(command) => {
                 compaction::preflight(&self.trees, self.trees.compact_mark, false, budget)?;
@@ -94,7 +106,7 @@ impl<M: PageMap> Engine<M> {
             Command::Auth(_) | Command::RootReset(_) => {}
             _ => self.check_command(command, Outputs { previous: false, event: false })?,
         }
-        ahead.finish(budget)
+        ahead.finish(budget).map(|()| next)
     }
 
     /// Reads what [`Engine::apply`] needs for a short command, or to begin a long one.

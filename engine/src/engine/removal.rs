@@ -1,5 +1,5 @@
-//! Reports how far the removal of compacted versions has come, for exports and for the leader that
-//! holds the removal back for them.
+//! Reports how far the removal of compacted versions has come, and where its next steps will end.
+//! Exports need that, and so does the leader that proposes the steps or holds them back.
 //!
 //! A revision is *intact* while the store has its events and the versions that were live at it. A
 //! compaction only forbids new reads, so a revision stays intact until a removal step reaches it.
@@ -8,7 +8,7 @@
 //!
 //! Source: `docs/design/storage.md`.
 
-use super::Engine;
+use super::{CompactMark, Engine};
 use crate::mvcc::compaction;
 use crate::mvcc::version::Position;
 use crate::page::map::{PageError, PageMap};
@@ -26,6 +26,28 @@ impl<M: PageMap> Engine<M> {
             Some(step) => Ok(step.next_mark(&self.trees)? <= Position::first_of(revision)),
             None => Ok(self.trees.is_intact(revision)),
         }
+    }
+
+    /// Whether a removal step has begun and waits for a page.
+    pub fn is_removing(&self) -> bool {
+        self.compact_step().is_some()
+    }
+
+    /// The mark that the step at `mark` will probably leave, where `mark` is the pending one or was
+    /// predicted from it. Returns `None` unless both are in the middle of the history or of a sweep.
+    /// Where reads do not block, it also requests the step's pages, and fails with a missing one.
+    pub fn predict_step(&self, mark: CompactMark) -> Result<Option<CompactMark>, PageError> {
+        assert!(!self.is_removing());
+        Ok(match mark.main {
+            CompactMark::PURGE => None,
+            CompactMark::SWEEP => compaction::predict::sweep_step(&self.trees, mark.sub as u64)?
+                .map(|address| CompactMark { sub: address as i64, ..mark }),
+            main => {
+                let mark = Position { main, sub: mark.sub as u32 };
+                compaction::predict::history_step(&self.trees, mark)?
+                    .map(|Position { main, sub }| CompactMark { main, sub: i64::from(sub) })
+            }
+        })
     }
 
     /// Whether the next removal step is certain to leave `revision` intact, even if writes and

@@ -11,6 +11,7 @@
 //! tree.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use super::change::Delta;
 use super::regroup::{self, Edit};
@@ -64,19 +65,21 @@ pub fn trim_before<M: PageMap>(
     Ok(Trimmed::Done)
 }
 
-/// Reads every page that [`trim_before`] may read, and reports the same entries.
-pub fn preflight_trim_before<M: PageMap>(
+/// Reads every page that [`trim_before`] may read for `keys.end` once the leaves before `keys.start`
+/// are gone, and reports the same entries. If the pages are used up, returns the first key that stays.
+pub fn preflight_trim<M: PageMap>(
     tree: &Tree,
     store: &Store<M>,
-    key: &[u8],
+    keys: Range<&[u8]>,
     pages_max: usize,
     on_flagged: &mut dyn FnMut(&[u8], &[u8]),
-) -> Result<(), PageError> {
+) -> Result<Option<Vec<u8>>, PageError> {
+    let mut preflight =
+        TrimPreflight { store, keys, leaves_left: pages_max, on_flagged, next_key: None };
     if 0 < tree.height {
-        let mut preflight = TrimPreflight { store, key, leaves_left: pages_max, on_flagged };
         preflight.visit(tree.root, tree.checksum, tree.height - 1)?;
     }
-    Ok(())
+    Ok(preflight.next_key)
 }
 
 /// Whether at least `count` leaves lie wholly below `key`. It reads only branches.
@@ -281,10 +284,11 @@ fn trim_leaf<M: PageMap>(
 /// A dry run of a trim, which only reads.
 struct TrimPreflight<'l, M> {
     store: &'l Store<M>,
-    key: &'l [u8],
+    keys: Range<&'l [u8]>,
     /// Leaves that the removal may still free.
     leaves_left: usize,
     on_flagged: &'l mut dyn FnMut(&[u8], &[u8]),
+    next_key: Option<Vec<u8>>,
 }
 
 impl<M: PageMap> TrimPreflight<'_, M> {
@@ -298,22 +302,27 @@ impl<M: PageMap> TrimPreflight<'_, M> {
         let store = self.store;
         let node = Node::new(store.page(page, checksum)?);
         if level == 0 {
-            let (count, _) = search_leaf(store, node, self.key)?;
+            let (count, _) = search_leaf(store, node, self.keys.end)?;
             visit_entries(store, node, count, Visited::Flagged, &mut Vec::new(), self.on_flagged)?;
             return Ok(count == node.count());
         }
-        let last = search_branch(store, node, self.key)?;
+        let last = search_branch(store, node, self.keys.end)?;
+        let first = search_branch(store, node, self.keys.start)?;
         if level == 1 {
-            let leaves = (0..=last).take(self.leaves_left).filter(|slot| node.has_visit(*slot));
+            // The leaves of the next trim are requested too, so that it need not wait for them.
+            let leaves = (first..=last).filter(|slot| node.has_visit(*slot));
             leaves.for_each(|slot| store.read_ahead(node.child(slot).0, 1));
         }
         let mut goes_on = true;
-        for slot in 0..node.count() {
+        for slot in first..node.count() {
             let cell = node.branch_cell(slot);
             if !goes_on || last < slot || (level == 1 && self.leaves_left == 0) {
                 // This page becomes the first one, or the rest of the previous page may merge with
                 // it.
-                store.page(cell.child, cell.checksum)?;
+                let next = Node::new(store.page(cell.child, cell.checksum)?);
+                if level == 1 && slot <= last && 0 < next.count() {
+                    self.next_key = Some(full_key(store, next.leaf_cell(0).key)?.to_vec());
+                }
                 return Ok(false);
             }
             if level == 1 {

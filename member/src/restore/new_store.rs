@@ -72,7 +72,7 @@ impl NewStore {
     /// Removes the history below the compact revision.
     pub(crate) fn finish_compaction(&mut self) -> Result<(), SnapshotError> {
         while let Some(mark) = self.engine.compact_pending() {
-            self.apply(&Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub })?;
+            self.apply(&mark.step())?;
         }
         Ok(())
     }

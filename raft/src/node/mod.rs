@@ -401,6 +401,11 @@ impl RaftNode {
         self.ballot.durable_term()
     }
 
+    /// The index of the newest entry in the log.
+    pub fn last_index(&self) -> Index {
+        self.log.last().index
+    }
+
     /// The commit index.
     pub fn commit(&self) -> Index {
         self.log.commit()

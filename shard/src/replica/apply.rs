@@ -297,6 +297,7 @@ impl<M: PageMap> Replica<M> {
             Some(LeaseChange::Revoked(id)) => {
                 metrics.add(Scalar::LeasesRevoked, 1);
                 self.limiter.on_lease_ended(id);
+                self.writes.on_lease_ended(id);
                 self.leases.clock.forget(id);
                 cx.step.run_again_if(self.reads.release_renewals());
             }
@@ -421,7 +422,7 @@ impl<M: PageMap> Replica<M> {
                 }
                 cx.step.run_again();
             }
-            Waiter::LeaseTick => {}
+            Waiter::Unattended => {}
         }
     }
 
@@ -446,7 +447,7 @@ impl<M: PageMap> Replica<M> {
                 self.compaction.purge.on_task_lost();
                 self.writes.quota.fail_refused(cx);
             }
-            Waiter::LeaseTick => {}
+            Waiter::Unattended => {}
         }
     }
 

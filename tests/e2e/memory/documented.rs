@@ -113,7 +113,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("TOKEN_SIZE_BYTES_MAX", Bytes, "Signed token"),
     ]),
     ("shard/src/replica/auth/tokens.rs", &[("TOKENS_MAX", Count, "Simple tokens")]),
-    ("shard/src/replica/compaction.rs", &[
+    ("shard/src/replica/compaction/mod.rs", &[
         ("HELD_COMPACTIONS_MAX", Count, "Physical compactions that wait"),
     ]),
     ("shard/src/replica/read/usage.rs", &[

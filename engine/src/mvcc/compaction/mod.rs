@@ -16,6 +16,7 @@
 //! Source: `docs/design/storage.md`.
 
 mod cleanup;
+pub(crate) mod predict;
 mod replaced;
 pub(crate) mod sweep;
 
@@ -118,14 +119,7 @@ pub(crate) fn plan<M: PageMap>(
 ) -> Result<Vec<Cleanup>, PageError> {
     let (store, pages_max) = (&trees.store, COMPACT_STEP_PAGES_MAX);
     match Phase::of(trees, mark) {
-        Phase::History(bound) => {
-            let (bound, mut cleanups) = (bound.to_key(), Vec::new());
-            let mut on_flagged = |key: &[u8], event: &[u8]| {
-                cleanups.extend(Cleanup::of_event(Position::from_key(key), event));
-            };
-            trim::preflight_trim_before(&trees.history, store, &bound, pages_max, &mut on_flagged)?;
-            Ok(cleanups)
-        }
+        Phase::History(bound) => Ok(plan_history(trees, &[], bound)?.0),
         Phase::RangeTombstone => {
             let (tree, mut dropped) = (&trees.range_tombstones[0].keys, DroppedVersions::default());
             let mut on_entry = |key: &[u8], value: &[u8]| dropped.add(key, &Version::decode(value));
@@ -135,6 +129,22 @@ pub(crate) fn plan<M: PageMap>(
         Phase::Replaced => Ok(replaced::plan(trees, mark)?.0),
         Phase::Sweep(from) => Ok(sweep::plan(trees, from)?.0),
     }
+}
+
+/// The cleanups of a step that begins at the history leaf of the key `from`. If the step uses up its
+/// pages, also returns the first event that it leaves.
+fn plan_history<M: PageMap>(
+    trees: &Trees<M>,
+    from: &[u8],
+    bound: Position,
+) -> Result<(Vec<Cleanup>, Option<Position>), PageError> {
+    let (Trees { store, history, .. }, mut cleanups) = (trees, Vec::new());
+    let mut on_flagged = |key: &[u8], event: &[u8]| {
+        cleanups.extend(Cleanup::of_event(Position::from_key(key), event));
+    };
+    let (bound, pages_max) = (bound.to_key(), COMPACT_STEP_PAGES_MAX);
+    let next = trim::preflight_trim(history, store, from..&bound, pages_max, &mut on_flagged)?;
+    Ok((cleanups, next.map(|key| Position::from_key(&key))))
 }
 
 /// Reads what the step at `mark` will probably read or, if `is_thorough`, all that it may read.

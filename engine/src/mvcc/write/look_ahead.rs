@@ -101,13 +101,15 @@ impl<'t, M: PageMap> LookAhead<'t, M> {
     }
 
     /// Covers the first keys that are attached to a lease, from `start` on. `start` is not empty.
-    pub(crate) fn revocation(&mut self, id: i64, start: &[u8]) {
+    /// Returns where to continue, if more keys may follow.
+    pub(crate) fn revocation(&mut self, id: i64, start: &[u8]) -> Option<Vec<u8>> {
         let (trees, mut start) = (self.trees, start.to_vec());
         while id != 0 && self.begin_part() {
             let key = lease::key_at_or_after(&trees.store, &trees.system, id, &start);
-            let Some(key) = self.misses.note(key).flatten() else { return };
+            let key = self.misses.note(key).flatten()?;
             self.misses.note(needs::revoked_key(trees, self.at, (id, key), self.outputs(false)));
             start = [key, &[0]].concat();
         }
+        (id != 0).then_some(start)
     }
 }

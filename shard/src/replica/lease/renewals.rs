@@ -193,7 +193,7 @@ impl Leases {
         }
         let elapsed_ms =
             ((cx.step.now_us() - since_us) / 1_000).min(LEASE_TICK_MS_MAX.into()) as u32;
-        if proposals.propose_own(cx, &Command::LeaseTick { elapsed_ms }, Waiter::LeaseTick) {
+        if proposals.propose_own(cx, &Command::LeaseTick { elapsed_ms }, Waiter::Unattended) {
             self.log.ticked = Some((term, cx.step.now_us()));
         }
     }

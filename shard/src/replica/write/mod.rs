@@ -123,6 +123,10 @@ impl Writes {
         }
     }
 
+    pub fn on_lease_ended(&mut self, lease: i64) {
+        self.preflights.cancel_expiry(lease);
+    }
+
     /// Resumes the commands that wait for one of `pages`.
     pub fn resume(&mut self, pages: std::ops::Range<u64>) {
         self.preflights.resume(pages);

@@ -32,8 +32,8 @@ pub(crate) enum Waiter {
     Expiry { lease: i64 },
     /// A batch of lease renewals, by its number.
     Renewals { batch: u64 },
-    /// A tick of the lease clock.
-    LeaseTick,
+    /// Nothing waits for a tick of the lease clock, or for a pipelined step of a compaction.
+    Unattended,
     /// A background task.
     Background,
     /// A membership change copied from the default keyspace.
@@ -46,7 +46,7 @@ impl Waiter {
     pub fn is_bound_to_term(&self) -> bool {
         matches!(
             self,
-            Waiter::Expiry { .. } | Waiter::Renewals { .. } | Waiter::LeaseTick | Waiter::Mirror
+            Waiter::Expiry { .. } | Waiter::Renewals { .. } | Waiter::Unattended | Waiter::Mirror
         )
     }
 }

@@ -10,10 +10,11 @@
 //! - A check never blocks, and a long one is spread over several passes of the event loop.
 //! - The commands that wait are bounded in number and size.
 //! - A command overtakes one that waits only as far as `order.rs` allows.
+//! - An expiry that waits ends with its lease, so it cannot revoke a later one with the same ID.
 //!
 //! Source: docs/design/memory.md and docs/design/repair.md.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use api::Charge;
@@ -42,6 +43,10 @@ const CHECK_WORK_UNITS: u32 = 1_000;
 /// A command is proposed after it has waited for this many fetches in turn. Its pages may not fit
 /// in memory together, and applying fetches what is missing.
 const FETCH_WAITS_MAX: u32 = 16;
+/// The slices of 128 keys that are fetched for a revocation. Kubernetes attaches 1,000 keys to a lease.
+const REVOCATION_SLICES_MAX: u32 = 8;
+/// An expiry waits at most this long merely to fetch pages.
+const EXPIRY_WAIT_US: u64 = 500_000;
 
 /// Whether a command is checked before it is proposed.
 #[inline]
@@ -54,6 +59,9 @@ pub(crate) fn is_needed<M: PageMap>(engine: &Engine<M>, repair: &Repair) -> bool
 pub(crate) struct PageCheck {
     progress: Preflight,
     waits: u32,
+    /// The slices of a revocation that were fetched, and where the next one begins.
+    slices: u32,
+    next_key: Option<Vec<u8>>,
 }
 
 impl PageCheck {
@@ -75,7 +83,11 @@ impl PageCheck {
             if is_thorough {
                 return engine.preflight_step(command, &mut self.progress, budget);
             }
-            match engine.look_ahead(command, budget) {
+            match engine.look_ahead_from(command, self.next_key.as_deref(), budget) {
+                Ok(Some(next_key)) => {
+                    (self.waits, self.slices, self.next_key) = (0, self.slices + 1, Some(next_key));
+                    Ok(REVOCATION_SLICES_MAX <= self.slices)
+                }
                 Err(error) if error.is_corruption() || self.waits < FETCH_WAITS_MAX => {
                     self.waits += 1;
                     Err(error)
@@ -95,6 +107,8 @@ pub(super) struct Preflights {
     /// No parked command times out before this.
     next_deadline_us: u64,
     order: WriteOrder<Check>,
+    /// The leases whose expiry waits here.
+    expiring: BTreeSet<i64>,
     count: usize,
     size_bytes: usize,
 }
@@ -140,7 +154,7 @@ impl Preflights {
     ) -> Result<(), Unavailable> {
         let origin = match waiter {
             Waiter::Call { origin, .. } => Some(origin),
-            // The expiry of a lease is not delayed merely to fetch pages.
+            Waiter::Expiry { .. } => None,
             _ if !cx.repair.is_verifying() => {
                 return proposals.propose_within_capacity(cx, command, waiter, charge);
             }
@@ -174,7 +188,15 @@ impl Preflights {
         }
         (self.count, self.size_bytes) = (self.count + 1, self.size_bytes + command.len());
         ticket.into_iter().for_each(|ticket| self.order.enter(ticket));
-        let (deadline_us, term) = (cx.request_deadline_us(), cx.term());
+        let (mut deadline_us, term) = (cx.request_deadline_us(), cx.term());
+        if let Waiter::Expiry { lease } = waiter {
+            // One from an earlier term may still wait.
+            self.cancel_expiry(lease);
+            self.expiring.insert(lease);
+            if !cx.repair.is_verifying() {
+                deadline_us = cx.step.now_us() + EXPIRY_WAIT_US;
+            }
+        }
         let check =
             Check { command, waiter, charge, pages: Some(pages), ticket, deadline_us, term };
         self.settle(cx, proposals, check, checked)
@@ -217,9 +239,24 @@ impl Preflights {
         Ok(())
     }
 
+    /// Drops the expiry of this lease, if one waits.
+    pub fn cancel_expiry(&mut self, lease: i64) {
+        if !self.expiring.contains(&lease) {
+            return;
+        }
+        let is_obsolete = |check: &Check| check.waiter == Waiter::Expiry { lease };
+        self.running.extend(self.parked.take_if(is_obsolete));
+        let obsolete: VecDeque<Check>;
+        (obsolete, self.running) = self.running.drain(..).partition(is_obsolete);
+        obsolete.iter().for_each(|check| self.end(check));
+    }
+
     /// Forgets a command, and releases those that waited for it.
     fn end(&mut self, check: &Check) {
         (self.count, self.size_bytes) = (self.count - 1, self.size_bytes - check.command.len());
+        if let Waiter::Expiry { lease } = check.waiter {
+            self.expiring.remove(&lease);
+        }
         if let Some(ticket) = check.ticket {
             self.order.leave(ticket, &mut self.running);
         }
@@ -249,13 +286,16 @@ impl Preflights {
                 }
                 continue;
             }
-            let result = if check.deadline_us <= now_us {
+            let is_overdue = check.deadline_us <= now_us;
+            let can_go_unchecked =
+                matches!(waiter, Waiter::Expiry { .. }) && !cx.repair.is_verifying();
+            let result = if is_overdue && !can_go_unchecked {
                 self.end(&check);
                 Err(Unavailable::TimedOut)
             } else {
                 let checked = match &mut check.pages {
-                    Some(pages) => pages.step(cx, &check.command, &mut budget),
-                    None => Ok(true),
+                    Some(pages) if !is_overdue => pages.step(cx, &check.command, &mut budget),
+                    _ => Ok(true),
                 };
                 self.settle(cx, proposals, check, checked)
             };

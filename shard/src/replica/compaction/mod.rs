@@ -4,10 +4,13 @@
 //!
 //! Invariants:
 //! - Versions are removed only through the log, because removing them changes replicated state.
-//! - Each such entry removes one batch of versions, and the entries are proposed one at a time.
+//! - Each such entry removes one batch of versions. They are proposed one at a time, unless the writes
+//!   would outpace them (`pipeline.rs`).
 //! - No step is proposed that could remove a revision which an export has pinned (`pins.rs`).
 //! - A compaction request with etcd's `physical` flag gets its response when the removal is
 //!   complete or has to wait for an export, or an error if the removal stalls.
+
+mod pipeline;
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -17,6 +20,7 @@ use engine::command::{self, Operation};
 use engine::engine::{CompactMark, Engine};
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{PageError, PageMap};
+use pipeline::Pipeline;
 use raft::{Index, LogError, RaftNode};
 use serde_json::json;
 
@@ -59,6 +63,7 @@ pub(super) struct Compaction {
     /// The check of the next removal step, and whether that waits for a page.
     check: PageCheck,
     parked: Parked<()>,
+    pipeline: Pipeline,
     /// The mark and the pinned revision for which a step was last found to go too far.
     too_far: Option<(CompactMark, i64)>,
     /// When a check that waits is retried.
@@ -201,7 +206,17 @@ impl Compaction {
         pinned: Option<i64>,
         fx: &mut Effects,
     ) {
-        if proposals.is_task_pending() || cx.step.now_us() < self.next_removal_us {
+        if cx.step.now_us() < self.next_removal_us {
+            return;
+        }
+        self.parked = Parked::default();
+        if self.pipeline.has_steps(cx) {
+            if let Err(error) = self.pipeline.extend(cx, proposals, pinned) {
+                self.wait_for(&error, cx.step.now_us());
+            }
+            return;
+        }
+        if proposals.is_task_pending() {
             return;
         }
         if mark.is_sweep()
@@ -219,8 +234,7 @@ impl Compaction {
         if may_wait && cx.step.now_us() < self.lone_removal_us {
             return fx.wake_at(self.lone_removal_us);
         }
-        let mut step = Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub };
-        self.parked = Parked::default();
+        let mut step = mark.step();
         let mut checked = match pinned
             .map_or(Ok(true), |pinned| self.spares(&cx.raft, &cx.engine, mark, pinned))
         {
@@ -245,8 +259,7 @@ impl Compaction {
         }
         if let Err(error) = checked {
             if cx.await_page(&error, Need::Read) {
-                self.next_removal_us = cx.step.now_us() + REMOVAL_RETRY_US;
-                return self.parked.park(error.page.0, ());
+                return self.wait_for(&error, cx.step.now_us());
             }
             self.next_removal_us = cx.step.now_us() + REMOVAL_CORRUPT_US;
             let message = "compaction is paused by a corrupt page; see docs/corruption.md";
@@ -254,7 +267,16 @@ impl Compaction {
         }
         self.check = PageCheck::default();
         self.lone_removal_us = cx.step.now_us() + REMOVAL_INTERVAL_US;
+        let last_index = cx.raft.last_index();
         proposals.propose_task(cx, &step);
+        if last_index < cx.raft.last_index() {
+            self.pipeline.begin(cx, mark);
+        }
+    }
+
+    fn wait_for(&mut self, missing: &PageError, now_us: u64) {
+        self.next_removal_us = now_us + REMOVAL_RETRY_US;
+        self.parked.park(missing.page.0, ());
     }
 
     /// Whether the step at `mark`, if it is proposed now, leaves the `pinned` revision intact.

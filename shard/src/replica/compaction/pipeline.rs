@@ -1,0 +1,96 @@
+//! Proposes removal steps while earlier ones are still in the log, so that compaction keeps pace with
+//! the writes however long a commit takes.
+//!
+//! A step must name the mark that the step before it leaves, so the leader predicts that mark.
+//!
+//! Invariants:
+//! - A wrong prediction does no harm, because a step that names another mark changes nothing.
+//! - A step is proposed early only if it is known to end before the compact revision and every pin.
+//!
+//! Source: docs/design/storage.md.
+
+use std::collections::VecDeque;
+
+use engine::engine::CompactMark;
+use engine::page::map::{PageError, PageMap};
+
+use crate::replica::context::Context;
+use crate::replica::write::pending::Waiter;
+use crate::replica::write::propose::Proposals;
+use crate::replica::write::quota::has_any_alarm;
+
+/// A step is due after this many log entries. It removes what about 400 of Kubernetes' writes leave.
+const ENTRIES_PER_STEP: u64 = 256;
+
+#[derive(Debug, Default)]
+pub(super) struct Pipeline {
+    /// The log index and the mark of each step that is not yet applied, oldest first.
+    steps: VecDeque<(u64, CompactMark)>,
+    term: u64,
+    /// The mark that the newest step leaves, once it is predicted.
+    next: Option<CompactMark>,
+    /// Another step is due when the log reaches this index. If `None`, the pipeline must drain first.
+    due_index: Option<u64>,
+}
+
+impl Pipeline {
+    /// The newest entry of the log is the step at `mark`, and no other step is in flight.
+    pub fn begin<M: PageMap>(&mut self, cx: &Context<M>, mark: CompactMark) {
+        let index = cx.raft.last_index().0;
+        self.steps.push_back((index, mark));
+        (self.term, self.next, self.due_index) = (cx.term(), None, Some(index + ENTRIES_PER_STEP));
+    }
+
+    /// Forgets the steps that were applied or lost, and returns whether any is left.
+    pub fn has_steps<M: PageMap>(&mut self, cx: &Context<M>) -> bool {
+        let is_same_term = self.term == cx.term();
+        self.steps.retain(|(index, _)| is_same_term && cx.engine.applied_index() < *index);
+        !self.steps.is_empty()
+    }
+
+    /// Proposes one more step if it is due. Fails with a page that must be fetched first.
+    pub fn extend<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        proposals: &mut Proposals,
+        pinned: Option<i64>,
+    ) -> Result<(), PageError> {
+        let is_due = |index: &u64| *index <= cx.raft.last_index().0 && !cx.engine.is_removing();
+        let Some(due_index) = self.due_index.filter(is_due) else { return Ok(()) };
+        let predicted = cx.engine.store().pager().without_blocking(|| self.predict(cx, pinned));
+        self.due_index = match predicted {
+            Err(error) if !error.is_corruption() => return Err(error),
+            Ok(Some((mark, next)))
+                if proposals.propose_own(cx, &mark.step(), Waiter::Unattended) =>
+            {
+                let index = cx.raft.last_index().0;
+                self.steps.push_back((index, mark));
+                self.next = Some(next);
+                // A wait for pages is made up for.
+                Some(index.max(due_index + ENTRIES_PER_STEP))
+            }
+            _ => None,
+        };
+        Ok(())
+    }
+
+    /// The marks before and after one more step, if that may be proposed early.
+    fn predict<M: PageMap>(
+        &mut self,
+        cx: &Context<M>,
+        pinned: Option<i64>,
+    ) -> Result<Option<(CompactMark, CompactMark)>, PageError> {
+        let (engine, (_, oldest)) = (&cx.engine, self.steps[0]);
+        // With pages that may be corrupt, or little space, each step is judged just before it runs.
+        let needs_care = cx.repair.is_verifying() || has_any_alarm(engine);
+        if needs_care || engine.compact_pending() != Some(oldest) {
+            return Ok(None);
+        }
+        if self.next.is_none() {
+            self.next = engine.predict_step(oldest)?;
+        }
+        let Some(mark) = self.next else { return Ok(None) };
+        let spares = |next: &CompactMark| next.is_sweep() || pinned.is_none_or(|it| next.main < it);
+        Ok(engine.predict_step(mark)?.filter(spares).map(|next| (mark, next)))
+    }
+}
