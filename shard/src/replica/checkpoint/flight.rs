@@ -51,8 +51,8 @@ pub(super) enum FlightStage {
 impl Flight {
     /// Submits the next batch of pages if it is due. Returns true once all pages are submitted.
     ///
-    /// `pace` is in pages per millisecond. It is exceeded when the next checkpoint interval is
-    /// nearly used up.
+    /// `pace` is in pages per millisecond. It is exceeded when the next checkpoint interval fills
+    /// faster.
     pub fn write_pages(
         &mut self,
         now_us: u64,
@@ -66,9 +66,8 @@ impl Flight {
         if 0 < self.writes_done && is_early && !is_pressing {
             return false;
         }
-        // Start slowly, but finish before the next checkpoint is due.
-        let used_permille = used_permille.min(PRESSING_PERMILLE);
-        let due_permille = 1_000 * used_permille.pow(2) / PRESSING_PERMILLE.pow(2);
+        // Keep up with the next interval evenly. A slower start would need a burst at the end.
+        let due_permille = 1_000 * used_permille.min(PRESSING_PERMILLE) / PRESSING_PERMILLE;
         let due = self.plan.writes.len() * due_permille as usize / 1_000;
         let rests = now_us < self.paced_us;
         let allowed = if rests { 0 } else { ((now_us - self.paced_us) * pace / 1_000).max(1) };
@@ -168,6 +167,12 @@ mod tests {
             }
         }
         unreachable!("the loop is endless")
+    }
+
+    #[test]
+    fn a_heavy_load_gets_an_even_rate() {
+        let (largest, _) = write_all(flight(24_000, 1), 1_000_000, 100_000);
+        assert!(largest <= 3_100, "{largest} pages in an eighth of the time");
     }
 
     #[test]
