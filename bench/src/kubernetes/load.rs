@@ -119,12 +119,13 @@ impl Load {
     ) -> Result<Swapped, Failure> {
         let due = round * self.model.compaction_interval();
         self.recorder.sleep_until(due).await;
-        let calls = async {
-            let value = last.revision.to_string().into_bytes();
-            let claim = connection.swap(b"compact_rev_key", last.mod_revision, &value, 0).await?;
-            connection.compact(last.revision, false).await.map(|()| claim)
-        };
-        let claim = patiently("a compaction", calls).await?;
+        let value = last.revision.to_string().into_bytes();
+        let claim = connection.swap(b"compact_rev_key", last.mod_revision, &value, 0);
+        let claim = patiently("a compaction", claim).await?;
+        self.recorder.on_response(Request::Compaction, due);
+        // The objective applies to each of the two requests.
+        let due = due + self.recorder.instant(due).elapsed();
+        patiently("a compaction", connection.compact(last.revision, false)).await?;
         self.recorder.on_response(Request::Compaction, due);
         Ok(claim)
     }

@@ -79,7 +79,7 @@ fn both_servers_get_the_same_load_and_deliver_every_event() {
         assert_eq!((faults(trial), trial.phase), (vec![], Phase::Verification), "{trial:?}");
         let samples = |request| trial.requests.get(&request).map_or(0, |it| it.samples);
         assert_eq!(trial.watch_delivery.samples, 3 * (trial.writes - samples(Request::PodDelete)));
-        assert_eq!(samples(Request::Compaction), 3);
+        assert_eq!(samples(Request::Compaction), 6);
         assert!((15_000_000..17_000_000).contains(&trial.list.unwrap().size_bytes));
         assert!(0.0 < trial.cpu_per_write_us.unwrap() && 0 < trial.peak_anonymous_bytes);
     }
