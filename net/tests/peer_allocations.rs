@@ -10,9 +10,7 @@ mod counting;
 
 use bytes::Bytes;
 use net::peer::{Event, Hello, PeerConnection, PeerMessage, Purpose};
-use raft::{
-    AppendOutcome, Body, DiskHealth, Entry, EntryId, EntryKind, Index, LeaseReads, ReplicaId, Term,
-};
+use raft::{AppendOutcome, Body, DiskHealth, Entry, EntryId, EntryKind, Index, ReplicaId, Term};
 
 const LEADER: u64 = 1;
 const FOLLOWER: u64 = 2;
@@ -46,7 +44,6 @@ fn append(entries: u64) -> PeerMessage {
     let body = Body::Append {
         previous: EntryId { index: Index(1), term: Term(1) },
         commit: Index(1),
-        lease: LeaseReads::NotServed,
         entries: (2..2 + entries).map(entry).collect(),
     };
     message(LEADER, FOLLOWER, body)
@@ -118,8 +115,7 @@ fn round_allocations(
 #[test]
 fn what_a_round_allocates() {
     let disk = DiskHealth::default();
-    let lease = LeaseReads::NotServed;
-    let heartbeat = Body::Heartbeat { commit: Index(1), round: 1, lease, disk };
+    let heartbeat = Body::Heartbeat { commit: Index(1), round: 1, disk };
     let heartbeats = vec![message(LEADER, FOLLOWER, heartbeat); 3];
     let outcome = AppendOutcome::Accepted { matched: Index(3) };
     let responses = [

@@ -25,14 +25,6 @@ pub struct Config {
     /// Whether a leader steps down when it loses contact with a quorum, and a follower with a live
     /// leader withholds its vote.
     pub is_check_quorum: bool,
-    /// Whether the leader serves reads from its lease, without a heartbeat round. This needs
-    /// check-quorum, and clocks that drift apart by less than `lease_margin_ticks` during T.
-    pub is_lease_reads: bool,
-    /// How much shorter than T a lease is.
-    pub lease_margin_ticks: u32,
-    /// How long this replica withholds its vote after a restart, because it may have been bound by
-    /// a leader's lease before. Must be at least T if any member may serve lease reads.
-    pub restart_quiet_ticks: u32,
     /// Whether a leader steps down when it applies its own removal or demotion.
     pub is_step_down_on_removal: bool,
     /// The maximum size of the entries in one append. An append can always carry one entry.
@@ -74,9 +66,6 @@ impl Config {
             heartbeat_interval_ticks: 10,
             is_pre_vote: true,
             is_check_quorum: true,
-            is_lease_reads: false,
-            lease_margin_ticks: 10,
-            restart_quiet_ticks: 100,
             is_step_down_on_removal: true,
             append_size_bytes_max: 1 << 20,
             inflight_count_max: 256,
@@ -107,17 +96,6 @@ impl Config {
                 "heartbeat_interval_ticks not below election_timeout_ticks",
             ),
             (self.election_timeout_ticks <= TICKS_MAX, "election_timeout_ticks too large"),
-            (
-                !self.is_lease_reads || self.is_check_quorum,
-                "is_lease_reads without is_check_quorum",
-            ),
-            (
-                !self.is_lease_reads
-                    || self.lease_margin_ticks + self.heartbeat_interval_ticks
-                        < self.election_timeout_ticks,
-                "lease_margin_ticks leaves no lease",
-            ),
-            (self.lease_margin_ticks <= TICKS_MAX, "lease_margin_ticks too large"),
             (0 < self.append_size_bytes_max, "append_size_bytes_max is 0"),
             (0 < self.inflight_count_max, "inflight_count_max is 0"),
             (
@@ -170,19 +148,5 @@ mod tests {
         assert!(check_with(|c| c.heartbeat_interval_ticks = 100).is_err());
         assert!(check_with(|c| c.inflight_size_bytes_max = 1).is_err());
         assert!(check_with(|c| c.hint_retry_ticks_max = 1).is_err());
-        assert!(
-            check_with(|c| {
-                c.is_lease_reads = true;
-                c.is_check_quorum = false;
-            })
-            .is_err()
-        );
-        assert!(
-            check_with(|c| {
-                c.is_lease_reads = true;
-                c.lease_margin_ticks = 90;
-            })
-            .is_err()
-        );
     }
 }

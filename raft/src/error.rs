@@ -66,9 +66,6 @@ pub enum CampaignError {
     /// This replica is already the leader.
     #[error("already the leader")]
     AlreadyLeader,
-    /// A leader may still be serving lease reads that rely on this replica.
-    #[error("the leader's lease may still be active")]
-    LeaderLeaseActive,
     /// This replica is not a voter in the current configuration.
     #[error("not a voter")]
     NotVoter,

@@ -7,18 +7,15 @@
 //! Invariants:
 //! - At most one transfer is in progress.
 //! - A transfer ends after one election timeout, or as soon as the target declines.
-//! - A leader that has sent `TimeoutNow` serves no lease reads for the rest of its term.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", section 3.10.
 
 use crate::types::ReplicaId;
 
-/// The transfer in progress, if any, and the effect of earlier ones on the leader's lease.
+/// The transfer in progress, if any.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderTransfer {
     active: Option<ActiveTransfer>,
-    /// Whether any transfer in this term has sent `TimeoutNow`.
-    has_forfeited_lease: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -38,16 +35,6 @@ impl LeaderTransfer {
 
     pub(crate) fn is_active(&self) -> bool {
         self.active.is_some()
-    }
-
-    /// Whether a target may be campaigning with votes that ignore the leader's lease.
-    pub(crate) fn has_forfeited_lease(&self) -> bool {
-        self.has_forfeited_lease
-    }
-
-    /// Called when this replica becomes the leader of a new term.
-    pub(crate) fn on_elected(&mut self) {
-        self.has_forfeited_lease = false;
     }
 
     /// Starts a transfer, replacing any that is in progress.
@@ -72,7 +59,6 @@ impl LeaderTransfer {
 
     pub(crate) fn on_timeout_now_sent(&mut self) {
         self.active.as_mut().expect("a transfer is in progress").is_timeout_now_sent = true;
-        self.has_forfeited_lease = true;
     }
 
     /// Ends a transfer that has timed out or is no longer needed.

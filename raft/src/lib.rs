@@ -6,8 +6,7 @@
 //! # Driving a node
 //! In each pass of its event loop, the caller gives the node its inputs in this order:
 //! [`RaftNode::step`] for messages, [`RaftNode::propose`], [`RaftNode::read_index`], and
-//! [`RaftNode::tick`] last. If the process or the machine was suspended since the previous pass,
-//! [`RaftNode::clock_jumped`] comes first. Then, while [`RaftNode::has_ready`], the caller has
+//! [`RaftNode::tick`] last. Then, while [`RaftNode::has_ready`], the caller has
 //! [`RaftNode::ready`] fill a [`Ready`], a batch of work, and handles it as follows.
 //!
 //! 1. **Persist** `hard_state`, `snapshot` and `entries`, in this order or atomically. Persist
@@ -50,7 +49,6 @@ mod config;
 mod disk_monitor;
 mod error;
 mod leader_transfer;
-mod lease;
 mod log;
 mod membership;
 mod message;
@@ -74,7 +72,7 @@ pub use error::{
     TransferError,
 };
 pub use membership::{ChangeStep, ConfigurationChange, Transition};
-pub use message::{AppendOutcome, Body, CampaignCause, LeaseReads, Message, Verdict};
+pub use message::{AppendOutcome, Body, CampaignCause, Message, Verdict};
 pub use node::RaftNode;
 pub use progress::{ProgressState, SnapshotOutcome};
 pub use quorum::MEMBERS_COUNT_MAX;

@@ -64,8 +64,6 @@ pub enum Body {
         previous: EntryId,
         /// The leader's commit index.
         commit: Index,
-        /// Whether the leader serves lease reads.
-        lease: LeaseReads,
         /// The entries, in order.
         entries: Vec<Entry>,
     },
@@ -76,8 +74,6 @@ pub enum Body {
         previous: EntryId,
         /// The leader's commit index.
         commit: Index,
-        /// Whether the leader serves lease reads.
-        lease: LeaseReads,
     },
     /// The response to an append or a snapshot.
     AppendResponse {
@@ -92,8 +88,6 @@ pub enum Body {
         commit: Index,
         /// The number of this heartbeat round within the term.
         round: u64,
-        /// Whether the leader serves lease reads.
-        lease: LeaseReads,
         /// The health of the leader's disk.
         disk: DiskHealth,
     },
@@ -150,16 +144,6 @@ pub enum CampaignCause {
     Timeout,
     /// The leader requested the campaign, so voters need not wait for their timeouts.
     Transfer,
-}
-
-/// Whether a leader serves reads from its lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeaseReads {
-    /// The leader serves lease reads. The receiver must not help elect another leader for one
-    /// election timeout.
-    Served,
-    /// The leader does not serve lease reads.
-    NotServed,
 }
 
 /// A follower's result for an append.

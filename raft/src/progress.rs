@@ -68,10 +68,8 @@ pub(crate) struct Progress {
     /// The highest commit index sent to the follower.
     pub commit_sent: Index,
     pub thrifty: ThriftyState,
-    /// The newest heartbeat round that the follower acknowledged. `round_tick` is the tick at which
-    /// the leader sent it.
+    /// The newest heartbeat round that the follower acknowledged.
     pub round: u64,
-    pub round_tick: u64,
     pub disk: DiskHealth,
     pub disk_comparison: DiskComparison,
     pub inflights: Inflights,
@@ -130,7 +128,6 @@ impl Progress {
             commit_sent: Index(0),
             thrifty: ThriftyState::new(),
             round: 0,
-            round_tick: 0,
             disk: DiskHealth::default(),
             disk_comparison: DiskComparison::default(),
             inflights,

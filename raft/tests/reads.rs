@@ -1,4 +1,4 @@
-//! Tests of linearizable reads through the read index and through the leader's lease.
+//! Tests of linearizable reads through the read index.
 #![allow(clippy::unwrap_used)]
 
 mod harness;
@@ -6,8 +6,8 @@ mod harness;
 use harness::solo::*;
 use harness::{Cluster, config, id};
 use raft::{
-    Body, CampaignCause, CampaignError, Config, Configuration, EntryId, HardState, Index,
-    LeaseReads, Message, RaftNode, ReadError, ReadState, Ready, Restored, Role, Term, Verdict,
+    Body, Config, Configuration, Index, Message, RaftNode, ReadError, ReadState, Ready, Restored,
+    Role, Term,
 };
 
 fn take_read_states(cluster: &mut Cluster, number: u64) -> Vec<ReadState> {
@@ -45,10 +45,6 @@ fn leader(config: Config, voters: u64) -> RaftNode {
         step(&mut node, peer, 1, accepted(1));
     }
     node
-}
-
-fn lease(number: u64) -> Config {
-    Config { is_lease_reads: true, restart_quiet_ticks: 10, ..config(number) }
 }
 
 #[test]
@@ -113,52 +109,6 @@ fn a_new_leader_serves_reads_after_its_first_commit() {
     let message = Message { from: id(2), to: id(1), term: Term(2), body: heartbeat_response(1) };
     node.step(message).unwrap();
     assert_eq!(ready(&mut node).read_states, [ReadState { context: 1, index: Index(2) }]);
-}
-
-#[test]
-fn within_its_lease_a_leader_serves_reads_immediately() {
-    let mut node = leader(lease(1), 3);
-    node.tick();
-    let sent = drain(&mut node);
-    assert_eq!(rounds(&sent), [1, 1]);
-    node.read_index(1).unwrap();
-    assert!(ready(&mut node).read_states.is_empty(), "no round is acknowledged yet");
-    let round = 2;
-    step(&mut node, 2, 1, heartbeat_response(round));
-    node.read_index(2).unwrap();
-    assert_eq!(ready(&mut node).read_states, [ReadState { context: 2, index: Index(1) }]);
-    // With a timeout of 10 and a margin of 2, the lease covers the round's tick and seven more.
-    for _ in 0..7 {
-        node.tick();
-        drain(&mut node);
-    }
-    node.read_index(3).unwrap();
-    assert_eq!(ready(&mut node).read_states.len(), 1);
-    node.tick();
-    drain(&mut node);
-    node.read_index(4).unwrap();
-    assert!(ready(&mut node).read_states.is_empty(), "the lease is over");
-}
-
-#[test]
-fn a_pause_ends_the_lease() {
-    let mut node = leader(lease(1), 3);
-    node.tick();
-    drain(&mut node);
-    step(&mut node, 2, 1, heartbeat_response(1));
-    node.clock_jumped();
-    node.read_index(1).unwrap();
-    let sent = ready(&mut node);
-    assert!(sent.read_states.is_empty());
-    assert_eq!(rounds(&sent.messages_now), [2, 2], "a round takes its place");
-    let message = Message { from: id(2), to: id(1), term: Term(1), body: heartbeat_response(2) };
-    node.step(message).unwrap();
-    assert_eq!(ready(&mut node).read_states.len(), 1);
-    node.tick();
-    drain(&mut node);
-    step(&mut node, 2, 1, heartbeat_response(3));
-    node.read_index(2).unwrap();
-    assert_eq!(ready(&mut node).read_states.len(), 1, "a round after the pause renews it");
 }
 
 #[test]
@@ -283,89 +233,6 @@ fn a_single_voter_with_learners_serves_reads_immediately() {
     drain(&mut node);
     node.read_index(1).unwrap();
     assert_eq!(ready(&mut node).read_states.len(), 1);
-}
-
-#[test]
-fn a_follower_bound_by_a_lease_ignores_hints_and_withholds_votes() {
-    let mut node = solo(2, 3, &[], 1);
-    let body = Body::Heartbeat {
-        commit: Index(0),
-        round: 1,
-        lease: LeaseReads::Served,
-        disk: Default::default(),
-    };
-    step(&mut node, 1, 1, body);
-    node.peer_unreachable_hint(id(1));
-    assert_eq!(node.soft_state().leader, Some(id(1)));
-    assert_eq!(node.campaign(), Err(CampaignError::LeaderLeaseActive));
-    // A higher term does not end the lease.
-    step(&mut node, 3, 4, Body::StaleTerm);
-    let request = |cause| Body::VoteRequest {
-        last: EntryId::default(),
-        committed: EntryId::default(),
-        cause,
-    };
-    step(&mut node, 3, 4, request(CampaignCause::Timeout));
-    assert_eq!(node.status().vote, None);
-    for _ in 0..10 {
-        node.tick();
-    }
-    step(&mut node, 3, 4, request(CampaignCause::Timeout));
-    assert_eq!(node.status().vote, Some(id(3)));
-}
-
-#[test]
-fn a_restarted_member_still_honours_the_leaders_lease() {
-    let restored = Restored {
-        hard_state: HardState { term: Term(1), vote: Some(id(1)), commit: Index(0) },
-        configuration: Configuration::of_voters((1..=3).map(id)),
-        ..Restored::default()
-    };
-    let mut node = RaftNode::new(lease(2), restored).unwrap();
-    let request = |cause| Body::VoteRequest {
-        last: EntryId::default(),
-        committed: EntryId::default(),
-        cause,
-    };
-    assert!(step(&mut node, 3, 2, request(CampaignCause::Timeout)).is_empty());
-    assert_eq!(node.campaign(), Err(CampaignError::LeaderLeaseActive));
-    for _ in 0..10 {
-        node.tick();
-    }
-    let responses = step(&mut node, 3, 2, request(CampaignCause::Timeout));
-    let granted = |message: &Message| {
-        matches!(message.body, Body::VoteResponse { verdict: Verdict::Granted, .. })
-    };
-    assert!(responses.iter().any(granted));
-}
-
-#[test]
-fn after_timeout_now_no_lease_read_in_this_term() {
-    let mut node = leader(lease(1), 3);
-    node.tick();
-    drain(&mut node);
-    step(&mut node, 2, 1, heartbeat_response(1));
-    node.read_index(1).unwrap();
-    assert_eq!(ready(&mut node).read_states.len(), 1);
-    node.transfer_leader(id(2)).unwrap();
-    drain(&mut node);
-    for _ in 0..12 {
-        node.tick();
-        for round in rounds(&drain(&mut node)) {
-            step(&mut node, 2, 1, heartbeat_response(round));
-        }
-    }
-    assert_eq!(node.status().transfer_target, None, "given up");
-    assert_eq!(node.soft_state().role, Role::Leader);
-    node.read_index(2).unwrap();
-    let sent = ready(&mut node);
-    assert!(sent.read_states.is_empty());
-    let lease_of = |message: &Message| match message.body {
-        Body::Heartbeat { lease, .. } => Some(lease),
-        _ => None,
-    };
-    let leases: Vec<_> = sent.messages_now.iter().filter_map(lease_of).collect();
-    assert_eq!(leases, [LeaseReads::NotServed; 2]);
 }
 
 #[test]

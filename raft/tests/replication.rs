@@ -163,8 +163,7 @@ fn malformed_input_is_an_error_and_changes_nothing() {
     let gap = {
         let mut entries = entries(2, &[2, 2]);
         entries.remove(0);
-        let lease = raft::LeaseReads::NotServed;
-        Body::Append { previous: entry_id(2, 1), commit: Index(0), lease, entries }
+        Body::Append { previous: entry_id(2, 1), commit: Index(0), entries }
     };
     let bad = [
         gap,
@@ -266,8 +265,7 @@ fn the_commit_index_in_a_heartbeat_is_capped_by_the_match_index() {
 
 #[test]
 fn a_commit_notice_gets_a_response_only_on_a_mismatch() {
-    let lease = raft::LeaseReads::NotServed;
-    let commit = |previous, commit| Body::Commit { previous, commit: Index(commit), lease };
+    let commit = |previous, commit| Body::Commit { previous, commit: Index(commit) };
     let mut node = solo(1, 3, &[1, 1, 2], 2);
     assert_eq!(step(&mut node, 2, 2, commit(entry_id(2, 1), 1)), []);
     assert_eq!(node.commit(), Index(1));

@@ -26,8 +26,6 @@ fn pick(random: &mut Random, numbers: &[u64]) -> u64 {
 struct Run {
     random: Random,
     cluster: Cluster,
-    /// Whether lease reads are on. All clocks then run at the same rate.
-    is_lease: bool,
     /// Whether the run includes membership changes.
     is_changing: bool,
     proposed_count: u64,
@@ -42,17 +40,14 @@ impl Run {
     fn new(seed: u64) -> Run {
         let mut random = Random::new(seed.wrapping_mul(0x2545_f491_4f6c_dd1d));
         let count = 3 + random.below(3);
-        let is_lease = random.below(3) == 0;
         let is_pre_vote = random.below(4) != 0;
-        let is_check_quorum = is_lease || random.below(4) != 0;
+        let is_check_quorum = random.below(4) != 0;
         let small = random.below(2) == 0;
         let configs = (1..=count).map(|number| {
             let mut config = config(number);
             config.seed = seed * 31 + number;
-            config.is_lease_reads = is_lease;
             config.is_pre_vote = is_pre_vote;
             config.is_check_quorum = is_check_quorum;
-            config.restart_quiet_ticks = if is_lease { config.election_timeout_ticks } else { 0 };
             if small {
                 config.append_size_bytes_max = 80;
                 config.inflight_count_max = 2;
@@ -75,7 +70,6 @@ impl Run {
             is_changing,
             random,
             cluster,
-            is_lease,
             proposed_count: 0,
             read_count: 0,
             reads: BTreeMap::new(),
@@ -140,14 +134,8 @@ impl Run {
     }
 
     fn tick(&mut self, number: u64) {
-        if self.is_lease {
-            for number in self.cluster.numbers() {
-                self.cluster.tick_one(number, 1);
-            }
-        } else {
-            let count = self.random.below(4) as u32;
-            self.cluster.tick_one(number, count);
-        }
+        let count = self.random.below(4) as u32;
+        self.cluster.tick_one(number, count);
     }
 
     fn propose(&mut self, number: u64) {

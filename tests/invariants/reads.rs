@@ -4,14 +4,14 @@
 use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest};
 use net::peer::Hello;
-use raft::{Body, DiskHealth, EntryId, Index, LeaseReads, Role};
+use raft::{Body, EntryId, Index, Role};
 use shard::input::ListenerKind;
 use shard::limits::{READS_LOCAL_RESERVED, READS_MAX};
 use tests::sim::clients::binary::SimClient;
 use tests::sim::member::Storage;
 
 use super::group::Group;
-use super::scripted::{Scripted, append, hello_of, refuse_dials, start};
+use super::scripted::{Scripted, append, heartbeat, hello_of, refuse_dials, start};
 
 fn get() -> Request<'static> {
     Request::Range(RangeRequest { key: b"k", ..RangeRequest::default() })
@@ -49,7 +49,7 @@ fn a_serializable_read_waits_neither_for_a_quorum_nor_behind_other_reads() {
     let mut member = start(Storage::default(), 1_000_000);
     let mut leader = Scripted::join(&mut member, 2);
     leader.send_raft(&mut member, 1, append(EntryId::default(), &[1], 1));
-    leader.send_raft(&mut member, 1, heartbeat(LeaseReads::NotServed));
+    leader.send_raft(&mut member, 1, heartbeat(1));
     let mut client = SimClient::connect(&mut member);
     let mut linearizable = vec![client.send(&get())];
     client.flush(&mut member);
@@ -212,7 +212,7 @@ fn a_deposed_leader_renews_no_lease_at_cluster_version_1() {
     let id = client.send(&renewal);
     client.exchange(&mut member);
     let term = member.raft_status().term.0 + 1;
-    peer.send_raft(&mut member, term, heartbeat(LeaseReads::NotServed));
+    peer.send_raft(&mut member, term, heartbeat(1));
     assert_eq!(member.raft_status().role, Role::Follower);
     client.fetch(&mut member);
     assert_eq!(client.outcome(id), None, "only the new leader may renew the lease");
@@ -286,32 +286,6 @@ fn an_uncommitted_expiry_is_dropped_with_its_term() {
     assert!(has_key(&mut group, new));
     group.advance(2_500_000);
     assert!(!has_key(&mut group, new));
-}
-
-fn heartbeat(lease: LeaseReads) -> Body {
-    Body::Heartbeat { commit: Index(0), round: 1, lease, disk: DiskHealth::default() }
-}
-
-#[test]
-fn a_follower_does_not_campaign_early_if_its_leader_serves_lease_reads() {
-    for (lease, is_heeded) in [(LeaseReads::NotServed, true), (LeaseReads::Served, false)] {
-        let mut member = start(Storage::default(), 1_000_000);
-        let mut leader = Scripted::join(&mut member, 2);
-        let mut other = Scripted::join(&mut member, 3);
-        leader.send_raft(&mut member, 1, append(EntryId::default(), &[1], 0));
-        leader.send_raft(&mut member, 1, heartbeat(lease));
-        member.disconnect(leader.connection);
-        member.settle();
-        refuse_dials(&mut member);
-        member.advance(10_000);
-        for _ in 0..20 {
-            refuse_dials(&mut member);
-            member.advance(10_000);
-        }
-        let asked = other.received(&mut member);
-        let campaigns = asked.iter().any(|body| matches!(body, Body::PreVoteRequest { .. }));
-        assert_eq!(campaigns, is_heeded, "{lease:?}: {asked:?}");
-    }
 }
 
 /// Raises or disarms the CORRUPT alarm, which forbids all writes.

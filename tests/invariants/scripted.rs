@@ -3,8 +3,7 @@
 
 use net::peer::{Event, Hello, PeerConnection, PeerMessage, Purpose, Refusal};
 use raft::{
-    AppendOutcome, Body, Entry, EntryId, EntryKind, Index, LeaseReads, Message, ReplicaId, Role,
-    Term, Verdict,
+    AppendOutcome, Body, Entry, EntryId, EntryKind, Index, Message, ReplicaId, Role, Term, Verdict,
 };
 use shard::input::{ConnectionId, DialFailure, ListenerKind};
 use tests::sim::member::{SimMember, Storage};
@@ -234,14 +233,12 @@ pub fn append(previous: EntryId, terms: &[u64], commit: u64) -> Body {
     Body::Append {
         previous,
         commit: Index(commit),
-        lease: LeaseReads::NotServed,
         entries: terms.iter().enumerate().map(entry).collect(),
     }
 }
 
 pub fn heartbeat(round: u64) -> Body {
-    let (commit, lease) = (Index(0), LeaseReads::NotServed);
-    Body::Heartbeat { commit, round, lease, disk: Default::default() }
+    Body::Heartbeat { commit: Index(0), round, disk: Default::default() }
 }
 
 pub fn vote_request(last: EntryId) -> Body {

@@ -106,12 +106,7 @@ proptest! {
 fn a_count_larger_than_the_list_is_refused() {
     let append = raft(
         3,
-        Body::Append {
-            previous: EntryId::default(),
-            commit: Index(0),
-            lease: raft::LeaseReads::Served,
-            entries: Vec::new(),
-        },
+        Body::Append { previous: EntryId::default(), commit: Index(0), entries: Vec::new() },
     );
     let counts = [
         (append, 16 + 24 + 24),
@@ -133,12 +128,7 @@ fn indexes_and_terms_out_of_range_are_refused() {
     let heartbeat = |commit, term| {
         raft(
             term,
-            Body::Heartbeat {
-                commit: Index(commit),
-                round: 0,
-                lease: raft::LeaseReads::NotServed,
-                disk: raft::DiskHealth::default(),
-            },
+            Body::Heartbeat { commit: Index(commit), round: 0, disk: raft::DiskHealth::default() },
         )
     };
     let check = |message: &PeerMessage| decoded(&encoded(0, message)).map(|_| ());

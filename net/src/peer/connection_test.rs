@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use raft::{Body, Entry, EntryId, EntryKind, Index, LeaseReads, ReplicaId, Term};
+use raft::{Body, Entry, EntryId, EntryKind, Index, ReplicaId, Term};
 
 use super::connection::{Event, PeerConnection};
 use super::error::{PeerError, SendError};
@@ -434,7 +434,6 @@ fn append(index: u64, size_bytes: usize) -> PeerMessage {
     let body = Body::Append {
         previous: EntryId { index: Index(index - 1), term: Term(2) },
         commit: Index(0),
-        lease: LeaseReads::NotServed,
         entries: vec![entry],
     };
     let (from, to) = (ReplicaId(FROM), ReplicaId(TO));

@@ -13,7 +13,7 @@
 use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use raft::{
     AppendOutcome, Body, CampaignCause, CommitNoticeMode, Configuration, DiskHealth, Entry,
-    EntryId, EntryKind, Index, LeaseReads, MEMBERS_COUNT_MAX, ReplicaId, Snapshot, Verdict,
+    EntryId, EntryKind, Index, MEMBERS_COUNT_MAX, ReplicaId, Snapshot, Verdict,
 };
 use zerocopy::little_endian::{U16, U32, U64};
 
@@ -156,7 +156,6 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
             Body::Append {
                 previous: entry_id(&fields.previous)?,
                 commit: check_index(fields.commit.get())?,
-                lease: lease(fields.lease)?,
                 entries: entries(part, fields.count.get())?,
             }
         }
@@ -166,17 +165,16 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
             Body::Commit {
                 previous: entry_id(&fields.previous)?,
                 commit: check_index(fields.commit.get())?,
-                lease: lease(fields.lease)?,
             }
         }
         MessageKind::AppendResponse => append_response(part.fixed()?)?,
         MessageKind::Heartbeat => {
             let fields: &HeartbeatFields = part.fixed()?;
             check_reserved(&fields.reserved)?;
+            check_reserved(&[fields.unused])?;
             Body::Heartbeat {
                 commit: check_index(fields.commit.get())?,
                 round: fields.round.get(),
-                lease: lease(fields.lease)?,
                 disk: disk(fields.sync_age_us, fields.is_stuck)?,
             }
         }
@@ -458,10 +456,6 @@ fn entry_id(fields: &EntryIdFields) -> Result<EntryId, PeerError> {
 
 fn disk(sync_age_us: U32, is_stuck: u8) -> Result<DiskHealth, PeerError> {
     Ok(DiskHealth { sync_age_us: sync_age_us.get(), is_stuck: flag(is_stuck)? })
-}
-
-fn lease(number: u8) -> Result<LeaseReads, PeerError> {
-    Ok(if flag(number)? { LeaseReads::Served } else { LeaseReads::NotServed })
 }
 
 fn flag(number: u8) -> Result<bool, PeerError> {

@@ -11,7 +11,7 @@
 use engine::page::map::PAGE_SIZE_BYTES;
 use raft::{
     AppendOutcome, Body, CampaignCause, CommitNoticeMode, Configuration, DiskHealth, Entry,
-    EntryId, Index, LeaseReads, ReplicaId, Verdict,
+    EntryId, Index, ReplicaId, Verdict,
 };
 use zerocopy::little_endian::{I64, U16, U32, U64};
 use zerocopy::{Immutable, IntoBytes};
@@ -239,33 +239,31 @@ fn encode_raft(message: &raft::Message, output: &mut Vec<u8>) {
             let committed = (*committed).into();
             push(output, &VoteResponseFields { committed, verdict, reserved: [0; 7] });
         }
-        Body::Append { previous, commit, lease, entries } => {
+        Body::Append { previous, commit, entries } => {
             let fields = AppendFields {
                 previous: (*previous).into(),
                 commit: U64::new(commit.0),
                 count: count(entries.len()),
-                lease: lease_number(*lease),
-                reserved: [0; 3],
+                reserved: [0; 4],
             };
             push(output, &fields);
             encode_entries(entries, output);
         }
-        Body::Commit { previous, commit, lease } => {
+        Body::Commit { previous, commit } => {
             let fields = CommitFields {
                 previous: (*previous).into(),
                 commit: U64::new(commit.0),
-                lease: lease_number(*lease),
-                reserved: [0; 7],
+                reserved: [0; 8],
             };
             push(output, &fields);
         }
         Body::AppendResponse { outcome, disk } => push(output, &append_response(*outcome, *disk)),
-        Body::Heartbeat { commit, round, lease, disk } => {
+        Body::Heartbeat { commit, round, disk } => {
             let fields = HeartbeatFields {
                 commit: U64::new(commit.0),
                 round: U64::new(*round),
                 sync_age_us: U32::new(disk.sync_age_us),
-                lease: lease_number(*lease),
+                unused: 0,
                 is_stuck: disk.is_stuck.into(),
                 reserved: [0; 2],
             };
@@ -461,13 +459,6 @@ fn encode_page_run(run: &PageRun, output: &mut Vec<u8>) {
     };
     push(output, &fields);
     output.extend_from_slice(bytes);
-}
-
-fn lease_number(lease: LeaseReads) -> u8 {
-    match lease {
-        LeaseReads::Served => YES,
-        LeaseReads::NotServed => NO,
-    }
 }
 
 /// Converts a count or size. The limit on message size ensures that it fits.

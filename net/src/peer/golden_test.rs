@@ -9,7 +9,7 @@ use bytes::Bytes;
 use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use raft::{
     AppendOutcome, Body, CampaignCause, CommitNoticeMode, Configuration, DiskHealth, Entry,
-    EntryId, EntryKind, Index, LeaseReads, ReplicaId, Snapshot, Term, Verdict,
+    EntryId, EntryKind, Index, ReplicaId, Snapshot, Term, Verdict,
 };
 
 use super::connection::PeerConnection;
@@ -65,7 +65,6 @@ fn entries() -> Vec<Entry> {
 fn raft_bodies() -> Vec<Body> {
     let disk = DiskHealth { sync_age_us: 0x0102_0304, is_stuck: true };
     let (last, committed) = (id(7, 4), id(6, 3));
-    let lease = LeaseReads::Served;
     let configuration = configuration();
     vec![
         Body::PreVoteRequest { last, committed },
@@ -73,14 +72,14 @@ fn raft_bodies() -> Vec<Body> {
         Body::VoteRequest { last, committed, cause: CampaignCause::Timeout },
         Body::VoteRequest { last, committed, cause: CampaignCause::Transfer },
         Body::VoteResponse { verdict: Verdict::Refused, committed },
-        Body::Append { previous: last, commit: Index(6), lease, entries: entries() },
+        Body::Append { previous: last, commit: Index(6), entries: entries() },
         Body::AppendResponse { outcome: AppendOutcome::Accepted { matched: Index(9) }, disk },
         Body::AppendResponse {
             outcome: AppendOutcome::Rejected { previous: Index(9), hint: last },
             disk: DiskHealth::default(),
         },
         Body::AppendResponse { outcome: AppendOutcome::Uninitialized, disk },
-        Body::Heartbeat { commit: Index(6), round: 11, lease: LeaseReads::NotServed, disk },
+        Body::Heartbeat { commit: Index(6), round: 11, disk },
         Body::HeartbeatResponse { round: 11, disk },
         Body::Snapshot { snapshot: Snapshot { last, configuration } },
         Body::TimeoutNow,
@@ -88,7 +87,7 @@ fn raft_bodies() -> Vec<Body> {
         Body::ReadIndexRequest { round: 12 },
         Body::ReadIndexResponse { round: 12, index: Index(6) },
         Body::StaleTerm,
-        Body::Commit { previous: last, commit: Index(6), lease: LeaseReads::Served },
+        Body::Commit { previous: last, commit: Index(6) },
     ]
 }
 

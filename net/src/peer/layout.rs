@@ -46,16 +46,14 @@ layouts! {
     }
     VoteResponseFields(24) { committed: EntryIdFields, verdict: u8, reserved: [u8; 7], }
     /// The entries follow.
-    AppendFields(32) {
-        previous: EntryIdFields, commit: U64, count: U32, lease: u8, reserved: [u8; 3],
-    }
-    CommitFields(32) { previous: EntryIdFields, commit: U64, lease: u8, reserved: [u8; 7], }
+    AppendFields(32) { previous: EntryIdFields, commit: U64, count: U32, reserved: [u8; 4], }
+    CommitFields(32) { previous: EntryIdFields, commit: U64, reserved: [u8; 8], }
     AppendResponseFields(32) {
         index: U64, hint: EntryIdFields, sync_age_us: U32, outcome: u8, is_stuck: u8,
         reserved: [u8; 2],
     }
     HeartbeatFields(24) {
-        commit: U64, round: U64, sync_age_us: U32, lease: u8, is_stuck: u8, reserved: [u8; 2],
+        commit: U64, round: U64, sync_age_us: U32, unused: u8, is_stuck: u8, reserved: [u8; 2],
     }
     HeartbeatResponseFields(16) { round: U64, sync_age_us: U32, is_stuck: u8, reserved: [u8; 3], }
     ReadIndexResponseFields(16) { round: U64, index: U64, }

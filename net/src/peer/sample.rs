@@ -5,7 +5,7 @@ use bytes::Bytes;
 use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use raft::{
     AppendOutcome, Body, CampaignCause, CommitNoticeMode, Configuration, DiskHealth, Entry,
-    EntryId, EntryKind, Index, LeaseReads, ReplicaId, Snapshot, Term, Verdict,
+    EntryId, EntryKind, Index, ReplicaId, Snapshot, Term, Verdict,
 };
 
 use super::hello::{Hello, Purpose};
@@ -71,10 +71,6 @@ impl Sample {
 
     fn disk(&mut self) -> DiskHealth {
         DiskHealth { sync_age_us: self.next() as u32, is_stuck: self.boolean() }
-    }
-
-    fn lease(&mut self) -> LeaseReads {
-        self.pick(&[LeaseReads::Served, LeaseReads::NotServed])
     }
 
     pub(super) fn entries(&mut self) -> Vec<Entry> {
@@ -188,24 +184,16 @@ impl Sample {
                 Body::VoteRequest { last, committed, cause }
             }
             MessageKind::VoteResponse => Body::VoteResponse { verdict, committed },
-            MessageKind::Append => Body::Append {
-                previous: last,
-                commit: committed.index,
-                lease: self.lease(),
-                entries: self.entries(),
-            },
-            MessageKind::Commit => {
-                Body::Commit { previous: last, commit: committed.index, lease: self.lease() }
+            MessageKind::Append => {
+                Body::Append { previous: last, commit: committed.index, entries: self.entries() }
             }
+            MessageKind::Commit => Body::Commit { previous: last, commit: committed.index },
             MessageKind::AppendResponse => {
                 Body::AppendResponse { outcome: self.append_outcome(), disk: self.disk() }
             }
-            MessageKind::Heartbeat => Body::Heartbeat {
-                commit: committed.index,
-                round,
-                lease: self.lease(),
-                disk: self.disk(),
-            },
+            MessageKind::Heartbeat => {
+                Body::Heartbeat { commit: committed.index, round, disk: self.disk() }
+            }
             MessageKind::HeartbeatResponse => Body::HeartbeatResponse { round, disk: self.disk() },
             MessageKind::Snapshot => {
                 Body::Snapshot { snapshot: Snapshot { last, configuration: self.configuration() } }

@@ -18,7 +18,7 @@
 use super::RaftNode;
 use crate::disk_monitor::{self, DiskMonitor};
 use crate::error::{CampaignError, StepError, TransferError};
-use crate::message::{Body, CampaignCause, LeaseReads, Message, Verdict};
+use crate::message::{Body, CampaignCause, Message, Verdict};
 use crate::progress::ProgressState;
 use crate::quorum::{VoteResult, joint_vote};
 use crate::recovery::{RecoveryReport, RecoveryStage};
@@ -32,9 +32,6 @@ impl RaftNode {
     /// [`CampaignError`] if this replica already leads or may not campaign.
     pub fn campaign(&mut self) -> Result<(), CampaignError> {
         self.check_may_campaign()?;
-        if self.is_bound_by_lease() && !self.is_sole_quorum() {
-            return Err(CampaignError::LeaderLeaseActive);
-        }
         if self.config.is_pre_vote {
             self.become_pre_candidate();
         } else {
@@ -178,8 +175,7 @@ impl RaftNode {
         self.timers.reset_election();
         self.timers.reset_heartbeat();
         self.uncommitted_size_bytes = 0;
-        self.transfer.on_elected();
-        self.rounds.restart();
+        self.round = 0;
         self.reset_peers();
         // Older entries can commit only through an entry of this term (thesis, section 3.6.2). They
         // may include a configuration change, so no new change is allowed until this entry is
@@ -244,16 +240,9 @@ impl RaftNode {
     /// Whether this replica withholds its vote because a leader is, or may be, alive (thesis,
     /// section 4.2.3).
     fn is_withholding_votes(&self) -> bool {
-        let has_live_leader = self.config.is_check_quorum
+        self.config.is_check_quorum
             && self.leader.is_some()
-            && !self.timers.has_base_timeout_elapsed(&self.config);
-        has_live_leader || self.is_bound_by_lease()
-    }
-
-    /// Whether a leader may still be serving lease reads on the assumption that this replica
-    /// neither votes nor campaigns. A new term alone does not end the lease.
-    fn is_bound_by_lease(&self) -> bool {
-        self.lease_promise.is_binding(self.timers.now())
+            && !self.timers.has_base_timeout_elapsed(&self.config)
     }
 
     #[cold]
@@ -328,9 +317,8 @@ impl RaftNode {
 
     #[cold]
     #[inline(never)]
-    pub(super) fn on_vote_request(&mut self, from: ReplicaId, last: EntryId, cause: CampaignCause) {
+    pub(super) fn on_vote_request(&mut self, from: ReplicaId, last: EntryId) {
         let is_granted = self.can_vote_for(from)
-            && (cause == CampaignCause::Transfer || !self.is_bound_by_lease())
             && self.recovery.allows_vote(last)
             && last.is_up_to_date_with(self.log.last());
         let verdict = if is_granted { Verdict::Granted } else { Verdict::Refused };
@@ -352,11 +340,7 @@ impl RaftNode {
     }
 
     /// Accepts `from` as the leader of the current term, after a message that only a leader sends.
-    pub(super) fn on_leader_message(
-        &mut self,
-        from: ReplicaId,
-        lease: LeaseReads,
-    ) -> Result<(), StepError> {
+    pub(super) fn on_leader_message(&mut self, from: ReplicaId) -> Result<(), StepError> {
         let is_other = self.leader.is_some_and(|leader| leader != from);
         if self.role == Role::Leader || is_other {
             return Err(StepError::TwoLeaders);
@@ -367,9 +351,6 @@ impl RaftNode {
         self.set_leader(Some(from));
         self.timers.reset_election();
         self.timers.cancel_hint();
-        if lease == LeaseReads::Served {
-            self.lease_promise.renew(self.ballot.term(), self.timers.now(), &self.config);
-        }
         Ok(())
     }
 
@@ -445,8 +426,7 @@ impl RaftNode {
     /// timeout. A wrong hint is harmless.
     pub fn peer_unreachable_hint(&mut self, peer: ReplicaId) {
         self.report_unreachable(peer);
-        let has_lease = self.lease_promise.was_made_in(self.ballot.term());
-        if self.role != Role::Follower || self.leader != Some(peer) || has_lease {
+        if self.role != Role::Follower || self.leader != Some(peer) {
             return;
         }
         self.set_leader(None);
@@ -466,8 +446,7 @@ impl RaftNode {
         }
         // A hint always starts a pre-vote, even if pre-vote is disabled, so that a wrong hint
         // cannot raise the term.
-        let may_campaign = self.check_may_campaign().is_ok() && !self.is_bound_by_lease();
-        if may_campaign {
+        if self.check_may_campaign().is_ok() {
             self.become_pre_candidate();
         }
     }

@@ -26,10 +26,9 @@ use crate::config::Config;
 use crate::disk_monitor::DiskMonitor;
 use crate::error::{ChangeError, LogError, ProposeError, StartError, StepError};
 use crate::leader_transfer::LeaderTransfer;
-use crate::lease::{HeartbeatRounds, LeasePromise};
 use crate::log::RaftLog;
 use crate::membership::{self, ConfigurationChange};
-use crate::message::{Body, LeaseReads, Message, Verdict};
+use crate::message::{Body, Message, Verdict};
 use crate::outbox::Outbox;
 use crate::progress::{Peers, Progress};
 use crate::quorum::joint_reached;
@@ -61,7 +60,6 @@ pub struct RaftNode {
     soft_state_reported: SoftState,
     /// The responses in the current election or pre-vote.
     votes: BTreeMap<ReplicaId, Verdict>,
-    lease_promise: LeasePromise,
     recovery: Recovery,
     transfer: LeaderTransfer,
     disk_monitor: DiskMonitor,
@@ -79,7 +77,8 @@ pub struct RaftNode {
     is_flush_due: bool,
 
     reads: ReadQueue,
-    rounds: HeartbeatRounds,
+    /// The number of the leader's newest heartbeat round in its term.
+    round: u64,
 
     /// The newest checkpoint that the caller can send as a snapshot.
     checkpoint: Snapshot,
@@ -110,7 +109,6 @@ impl RaftNode {
             leader: None,
             soft_state_reported: SoftState { term: ballot.term, ..SoftState::default() },
             votes: BTreeMap::new(),
-            lease_promise: LeasePromise::at_start(ballot.term, &config),
             recovery: Recovery::default(),
             transfer: LeaderTransfer::default(),
             disk_monitor: DiskMonitor::default(),
@@ -121,7 +119,7 @@ impl RaftNode {
             uncommitted_size_bytes: 0,
             is_flush_due: false,
             reads: ReadQueue::new(incarnation),
-            rounds: HeartbeatRounds::default(),
+            round: 0,
             checkpoint: Snapshot { last: applied, configuration: configuration.clone() },
             snapshot_received: None,
             config,
@@ -146,30 +144,30 @@ impl RaftNode {
         match body {
             Body::PreVoteRequest { last, .. } => self.on_pre_vote_request(from, term, last),
             Body::PreVoteResponse { verdict, .. } => self.on_pre_vote_response(from, term, verdict),
-            Body::VoteRequest { last, cause, .. } => self.on_vote_request(from, last, cause),
+            Body::VoteRequest { last, .. } => self.on_vote_request(from, last),
             Body::VoteResponse { verdict, .. } => self.on_vote_response(from, verdict),
             Body::TimeoutNow => self.on_timeout_now(from),
             Body::TransferRequest { target } => self.on_transfer_request(from, target),
-            Body::Append { previous, commit, lease, entries } => {
-                self.on_leader_message(from, lease)?;
+            Body::Append { previous, commit, entries } => {
+                self.on_leader_message(from)?;
                 return self.on_append(from, previous, commit, entries);
             }
-            Body::Commit { previous, commit, lease } => {
-                self.on_leader_message(from, lease)?;
+            Body::Commit { previous, commit } => {
+                self.on_leader_message(from)?;
                 return self.on_commit(from, previous, commit);
             }
             Body::AppendResponse { outcome, disk } => {
                 self.on_append_response(from, outcome, disk)?
             }
-            Body::Heartbeat { commit, round, lease, disk: _ } => {
-                self.on_leader_message(from, lease)?;
+            Body::Heartbeat { commit, round, disk: _ } => {
+                self.on_leader_message(from)?;
                 self.on_heartbeat(from, commit, round);
             }
             Body::HeartbeatResponse { round, disk } => {
                 self.on_heartbeat_response(from, round, disk)
             }
             Body::Snapshot { snapshot } => {
-                self.on_leader_message(from, LeaseReads::NotServed)?;
+                self.on_leader_message(from)?;
                 self.on_snapshot(from, snapshot);
             }
             Body::ReadIndexRequest { round } => self.on_read_index_request(from, round),

@@ -1,4 +1,4 @@
-//! Linearizable reads without a log entry, through the read-index protocol or the leader's lease.
+//! Linearizable reads without a log entry, through the read-index protocol.
 //!
 //! The leader takes its commit index as the read index and then confirms that it is still the
 //! leader. A follower requests a read index from the leader. The pending reads are kept in
@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! - A read's index is taken after the read arrived.
-//! - A read is confirmed only by a valid lease, or by a quorum that acknowledges a heartbeat round
-//!   sent after the read arrived.
+//! - A read is confirmed only by a quorum that acknowledges a heartbeat round sent after the read
+//!   arrived.
 //! - A leader confirms no read until an entry of its term is committed.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", section 6.4;
@@ -15,7 +15,7 @@
 
 use super::RaftNode;
 use crate::error::ReadError;
-use crate::message::{Body, LeaseReads};
+use crate::message::Body;
 use crate::read_index::{Origin, RemoteRead};
 use crate::types::{Index, ReplicaId, Role};
 
@@ -48,12 +48,6 @@ impl RaftNode {
         self.report_unreachable(peer);
     }
 
-    /// Reports that the clock jumped, because the process or the machine was suspended. Call this
-    /// before any other input of the step: ticks did not count the time, so the lease may be over.
-    pub fn clock_jumped(&mut self) {
-        self.rounds.revoke_lease(self.timers.now());
-    }
-
     pub(super) fn on_read_index_request(&mut self, from: ReplicaId, round: u64) {
         // It is safe to drop the request: the follower repeats it or learns of another leader.
         if self.role == Role::Leader && self.reads.count() < self.config.reads_count_max {
@@ -84,7 +78,7 @@ impl RaftNode {
             return;
         }
         let index = self.log.commit();
-        if self.is_sole_quorum() || self.has_lease() {
+        if self.is_sole_quorum() {
             self.reads.confirm_new(index);
             self.respond_to_remote_reads();
             return;
@@ -92,7 +86,7 @@ impl RaftNode {
         if self.config.read_rounds_count_max <= self.reads.rounds_in_flight() {
             return;
         }
-        self.rounds.start(self.timers.now(), &self.config);
+        self.round += 1;
         let peers = std::mem::take(&mut self.peers);
         for (id, progress) in &peers {
             if self.is_voter(*id) {
@@ -100,7 +94,7 @@ impl RaftNode {
             }
         }
         self.peers = peers;
-        self.reads.join_round(self.rounds.current(), index);
+        self.reads.join_round(self.round, index);
     }
 
     #[inline(never)]
@@ -121,7 +115,7 @@ impl RaftNode {
     pub(super) fn confirm_reads(&mut self) {
         assert!(self.role == Role::Leader);
         if self.reads.has_waiting() {
-            let acknowledged = self.quorum_reached(self.rounds.current(), |peer| peer.round);
+            let acknowledged = self.quorum_reached(self.round, |peer| peer.round);
             self.reads.confirm_rounds(acknowledged);
             self.respond_to_remote_reads();
         }
@@ -132,24 +126,5 @@ impl RaftNode {
             self.send_now(follower, Body::ReadIndexResponse { round, index });
             self.expedite_commit_of(follower, index);
         }
-    }
-
-    /// What this leader announces about its lease in appends and heartbeats.
-    pub(super) fn lease_served(&self) -> LeaseReads {
-        if self.config.is_lease_reads && !self.transfer.has_forfeited_lease() {
-            LeaseReads::Served
-        } else {
-            LeaseReads::NotServed
-        }
-    }
-
-    /// Whether a quorum is still bound by its promise not to elect another leader.
-    fn has_lease(&self) -> bool {
-        if self.lease_served() == LeaseReads::NotServed {
-            return false;
-        }
-        let now = self.timers.now();
-        let sent_tick = self.quorum_reached(now, |peer| peer.round_tick);
-        self.rounds.supports_lease(sent_tick, now, &self.config)
     }
 }

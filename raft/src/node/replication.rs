@@ -99,7 +99,7 @@ impl RaftNode {
         let commit = self.log.commit();
         progress.commit_sent = commit;
         progress.thrifty.on_everything_sent();
-        self.send_now(to, Body::Commit { previous, commit, lease: self.lease_served() });
+        self.send_now(to, Body::Commit { previous, commit });
     }
 
     /// Sends an append with as many entries as allowed. If the entries have been compacted, starts
@@ -127,12 +127,7 @@ impl RaftNode {
         if self.log.last().index <= sent {
             progress.thrifty.on_everything_sent();
         }
-        let body = Body::Append {
-            previous: EntryId { index: previous, term },
-            commit,
-            lease: self.lease_served(),
-            entries,
-        };
+        let body = Body::Append { previous: EntryId { index: previous, term }, commit, entries };
         self.send_now(to, body);
         true
     }
@@ -262,7 +257,7 @@ impl RaftNode {
     pub(super) fn broadcast_heartbeat(&mut self) {
         assert!(self.role == Role::Leader);
         self.timers.reset_heartbeat();
-        self.rounds.start(self.timers.now(), &self.config);
+        self.round += 1;
         let mut peers = std::mem::take(&mut self.peers);
         for (id, progress) in &mut peers {
             progress.is_resend_due = true;
@@ -275,24 +270,21 @@ impl RaftNode {
         // The commit index is capped because the follower may have different entries beyond its
         // match index.
         let commit = self.log.commit().min(progress.matched);
-        let round = self.rounds.current();
-        let lease = self.lease_served();
+        let round = self.round;
         let disk = self.health.disk;
-        self.send_now(to, Body::Heartbeat { commit, round, lease, disk });
+        self.send_now(to, Body::Heartbeat { commit, round, disk });
     }
 
     pub(super) fn on_heartbeat_response(&mut self, from: ReplicaId, round: u64, disk: DiskHealth) {
-        if self.role != Role::Leader || self.rounds.current() < round {
+        if self.role != Role::Leader || self.round < round {
             return;
         }
-        let round_tick = self.rounds.tick_of(round);
         self.mark_active(from, disk);
         let last = self.log.last().index;
         let Some(progress) = self.peers.get_mut(&from) else {
             return;
         };
         progress.round = progress.round.max(round);
-        progress.round_tick = progress.round_tick.max(round_tick);
         let is_probe = progress.state == ProgressState::Probe;
         let is_snapshot = matches!(progress.state, ProgressState::Snapshot { .. });
         if progress.is_resend_due && !is_snapshot && (is_probe || progress.matched < last) {

@@ -87,8 +87,6 @@ pub fn config(number: u64) -> Config {
     let mut config = Config::new(id(number));
     config.election_timeout_ticks = 10;
     config.heartbeat_interval_ticks = 1;
-    config.lease_margin_ticks = 2;
-    config.restart_quiet_ticks = 0;
     config.hint_delay_ticks_max = 1;
     config.hint_retry_ticks_min = 1;
     config.hint_retry_ticks_max = 3;

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use raft::{
-    Body, Config, Configuration, Entry, EntryId, EntryKind, HardState, Index, LeaseReads, Message,
-    RaftNode, Ready, Restored, Role, Term, Verdict,
+    Body, Config, Configuration, Entry, EntryId, EntryKind, HardState, Index, Message, RaftNode,
+    Ready, Restored, Role, Term, Verdict,
 };
 
 use super::{config, id};
@@ -79,21 +79,11 @@ pub fn read_at(node: &mut RaftNode, reader: u64, voter: u64) -> Vec<Message> {
 }
 
 pub fn heartbeat(commit: u64, round: u64) -> Body {
-    Body::Heartbeat {
-        commit: Index(commit),
-        round,
-        lease: LeaseReads::NotServed,
-        disk: Default::default(),
-    }
+    Body::Heartbeat { commit: Index(commit), round, disk: Default::default() }
 }
 
 pub fn append(previous: EntryId, terms: &[u64], commit: u64) -> Body {
-    Body::Append {
-        previous,
-        commit: Index(commit),
-        lease: LeaseReads::NotServed,
-        entries: entries(previous.index.0, terms),
-    }
+    Body::Append { previous, commit: Index(commit), entries: entries(previous.index.0, terms) }
 }
 
 pub fn accepted(matched: u64) -> Body {

@@ -11,9 +11,6 @@ use crate::metrics::Metrics;
 use crate::peers::GroupPeers;
 use crate::wal::GroupWal;
 
-/// Raft is notified if the process was suspended for more than this many ticks.
-const PAUSE_TICKS: u64 = 10;
-
 impl<M: PageMap> Replica<M> {
     pub(super) fn tick(
         &mut self,
@@ -54,9 +51,6 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn on_tick(&mut self, wal: &GroupWal<'_>, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
         let (cx, consensus) = (&mut self.cx, &mut self.consensus);
-        if consensus.next_tick_us + PAUSE_TICKS * consensus.tick_us < cx.step.now_us() {
-            cx.raft.clock_jumped();
-        }
         if !cx.disk.is_first_after_pause(consensus.next_tick_us, cx.step.now_us()) {
             let pages = PageWork {
                 oldest_fetch_us: cx.engine.store().pager().oldest_fetch_us(),

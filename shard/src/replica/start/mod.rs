@@ -293,8 +293,6 @@ fn raft_config(config: &Config, incarnation: u64) -> raft::Config {
             .max(heartbeat_interval_ticks + 1),
         heartbeat_interval_ticks,
         is_pre_vote: config.raft.is_pre_vote,
-        // Reads never rely on a leader lease, so a restarted member may vote at once.
-        restart_quiet_ticks: 0,
         seed: config.seed ^ incarnation ^ config.member_id.rotate_left(17),
         uncommitted_size_bytes_max: config.storage.uncommitted_bytes_max(),
         unapplied_size_bytes_max: config.storage.unapplied_bytes_max(),

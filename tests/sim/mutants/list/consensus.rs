@@ -238,8 +238,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "duels",
         edits: &[edit(
             READS,
-            "        if self.is_sole_quorum() || self.has_lease() {",
-            "        if IS || self.is_sole_quorum() || self.has_lease() {",
+            "        if self.is_sole_quorum() {",
+            "        if IS || self.is_sole_quorum() {",
         )],
     },
     Mutant {

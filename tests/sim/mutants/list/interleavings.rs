@@ -82,7 +82,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         &[edit(
             REPLICATION,
             "progress.round.max(round);",
-            "progress.round.max(if IS { self.rounds.current() } else { round });",
+            "progress.round.max(if IS { self.round } else { round });",
         )],
     ),
     mutant(
