@@ -5,7 +5,7 @@ set -euo pipefail
 script=$1
 shift
 case ${1##*/} in
-    invariants-* | sim-* | storage-*)
+    invariants-* | model-* | sim-* | storage-*)
         echo "cd ${PWD@Q}; ${*@Q}" >>"$script"
         echo "deferred: the result is at the end of this run"
         ;;

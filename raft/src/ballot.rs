@@ -7,14 +7,14 @@
 use crate::types::{ReplicaId, Term};
 
 /// A term and this replica's vote in it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Ballot {
     pub term: Term,
     pub vote: Option<ReplicaId>,
 }
 
 /// The ballot in memory, the one last submitted for writing, and the one on disk.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct BallotState {
     current: Ballot,
     submitted: Ballot,

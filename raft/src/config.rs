@@ -11,7 +11,7 @@ use crate::types::ReplicaId;
 
 /// The settings of one replica. Times are in ticks, whose length the caller chooses. With ticks of
 /// 10 ms, the defaults equal etcd's election timeout of 1000 ms and heartbeat interval of 100 ms.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
     /// The ID of this replica.
     pub id: ReplicaId,

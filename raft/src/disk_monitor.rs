@@ -34,7 +34,7 @@ const STUCK_COOLDOWN_TIMEOUTS: u64 = 3;
 const SLOW_COOLDOWN_TIMEOUTS: u64 = 30;
 
 /// The leader's measurements of its own disk.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct DiskMonitor {
     /// The tick at which this replica campaigned, if a transfer caused that.
     transferred_tick: Option<u64>,
@@ -47,7 +47,7 @@ pub(crate) struct DiskMonitor {
 }
 
 /// The leader's measurements of one follower's disk.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct DiskComparison {
     /// The sum of the follower's sync ages over the ticks of the current period.
     sync_age_sum_us: u64,

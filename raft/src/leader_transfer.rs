@@ -13,12 +13,12 @@
 use crate::types::ReplicaId;
 
 /// The transfer in progress, if any.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct LeaderTransfer {
     active: Option<ActiveTransfer>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 struct ActiveTransfer {
     target: ReplicaId,
     /// The transfer is abandoned when this reaches 0.

@@ -21,7 +21,7 @@ use crate::unstable::Unstable;
 
 /// The entries in memory, and how far they are submitted for writing, durable, committed and
 /// applied.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct RaftLog {
     /// The entry just before the first one in memory.
     base: EntryId,

@@ -29,7 +29,7 @@ pub enum ConfigurationChange {
 }
 
 /// One step of a change. A step that is already satisfied has no effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ChangeStep {
     /// Adds a voter, or promotes a learner.
     AddVoter(ReplicaId),

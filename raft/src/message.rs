@@ -11,7 +11,7 @@
 use crate::types::{DiskHealth, Entry, EntryId, Index, ReplicaId, Snapshot, Term};
 
 /// A message from one replica to another.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Message {
     /// The sender.
     pub from: ReplicaId,
@@ -25,7 +25,7 @@ pub struct Message {
 }
 
 /// The content of a [`Message`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Body {
     /// Asks whether the receiver would vote for the sender in the message's term.
     PreVoteRequest {
@@ -129,7 +129,7 @@ pub enum Body {
 }
 
 /// The outcome of a vote or pre-vote request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verdict {
     /// The voter supports the candidate.
     Granted,
@@ -138,7 +138,7 @@ pub enum Verdict {
 }
 
 /// Why a candidate campaigns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CampaignCause {
     /// The candidate lost contact with the leader.
     Timeout,
@@ -147,7 +147,7 @@ pub enum CampaignCause {
 }
 
 /// A follower's result for an append.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AppendOutcome {
     /// The follower's log matches the leader's.
     Accepted {

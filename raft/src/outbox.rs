@@ -11,7 +11,7 @@ use crate::ready::Ready;
 use crate::types::{ReplicaId, Term};
 
 /// The messages that the caller has not taken yet.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Outbox {
     from: ReplicaId,
     now: Vec<Message>,

@@ -18,7 +18,7 @@ use crate::thrifty::ThriftyState;
 use crate::types::{DiskHealth, Index, ReplicaId};
 
 /// How entries are sent to a follower.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ProgressState {
     /// The leader does not know where the logs match, and sends one append at a time.
     Probe,
@@ -44,7 +44,7 @@ pub enum SnapshotOutcome {
 pub(crate) type Peers = BTreeMap<ReplicaId, Progress>;
 
 /// The unacknowledged appends to one follower, bounded in number and in bytes.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Inflights {
     /// The last index and the size of each append, oldest first.
     sent: VecDeque<(Index, usize)>,
@@ -54,7 +54,7 @@ pub(crate) struct Inflights {
 }
 
 /// One follower or learner, as its leader sees it.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Progress {
     pub matched: Index,
     pub next: Index,

@@ -18,7 +18,7 @@ use crate::ready::Ready;
 use crate::types::{Index, ReadState, ReplicaId};
 
 /// Where a read comes from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Origin {
     /// This replica's caller, with its context.
     Local(u64),
@@ -27,7 +27,7 @@ pub(crate) enum Origin {
 }
 
 /// A read on the leader that is waiting for its heartbeat round.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 struct Waiting {
     round: u64,
     index: Index,
@@ -35,7 +35,7 @@ struct Waiting {
 }
 
 /// A confirmed read index that the leader must send to a follower.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub(crate) struct RemoteRead {
     pub follower: ReplicaId,
     /// The number of the follower's request.
@@ -53,7 +53,7 @@ pub(crate) struct ReadWork {
 }
 
 /// All pending reads of one replica.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct ReadQueue {
     /// Reads that have not joined a round or request yet.
     arrived: Vec<Origin>,

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use crate::types::{Configuration, EntryId, Index, ReplicaId, Term};
 
 /// The state that a replica reports to a recovering one.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct RecoveryReport {
     /// The reporter's term.
     pub term: Term,
@@ -35,7 +35,7 @@ pub struct RecoveryReport {
 }
 
 /// The progress of a replica's recovery.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RecoveryStage {
     /// No recovery has been started.
     NotBegun,
@@ -48,7 +48,7 @@ pub enum RecoveryStage {
 }
 
 /// What other replicas have reported, and the restrictions that follow for this one.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Recovery {
     state: State,
     /// The highest index that a connected replica knows to be committed.
@@ -56,7 +56,7 @@ pub(crate) struct Recovery {
 }
 
 /// A [`RecoveryStage`] with its data.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 enum State {
     #[default]
     NotBegun,

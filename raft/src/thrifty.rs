@@ -30,7 +30,7 @@ use crate::quorum::{MEMBERS_COUNT_MAX, majority_count};
 use crate::types::{Configuration, Index, ReplicaId};
 
 /// How soon a follower wants to learn that the commit index has advanced.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum CommitNoticeMode {
     /// The leader sends a commit notice whenever it has no entries to carry the new index.
     #[default]
@@ -41,7 +41,7 @@ pub enum CommitNoticeMode {
 }
 
 /// The leader's record of what may be delayed for one follower.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct ThriftyState {
     mode: CommitNoticeMode,
     /// The highest index whose commit the follower is waiting for.

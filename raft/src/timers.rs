@@ -8,12 +8,14 @@
 //! - Time advances only through [`Timers::tick`].
 //! - This module makes all of the crate's random choices, from the configured seed.
 
+use std::hash::{Hash, Hasher};
+
 use api::random::Random;
 
 use crate::config::Config;
 
 /// The tick count and the timers of one replica.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Timers {
     random: Random,
     now: u64,
@@ -27,7 +29,7 @@ pub(crate) struct Timers {
 }
 
 /// The pre-votes that a failover hint has scheduled.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 struct FailoverHint {
     /// Ticks until the next pre-vote.
     ticks_left: u32,
@@ -127,6 +129,23 @@ impl Timers {
         }
         self.postpone_hint(config);
         true
+    }
+}
+
+/// Leaves out the generator, whose state has no effect in the model checker: every range that it
+/// draws from there has one value.
+impl Hash for Timers {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Timers {
+            random: _,
+            now,
+            election_elapsed_ticks,
+            election_timeout_ticks,
+            heartbeat_elapsed_ticks,
+            hint,
+        } = self;
+        (now, election_elapsed_ticks, election_timeout_ticks, heartbeat_elapsed_ticks, hint)
+            .hash(state);
     }
 }
 

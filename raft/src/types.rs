@@ -27,7 +27,7 @@ pub struct ReadyNumber(pub u64);
 
 /// Identifies an entry. Two logs that have an entry with the same index and term are identical up
 /// to that entry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct EntryId {
     /// The position in the log.
     pub index: Index,
@@ -36,7 +36,7 @@ pub struct EntryId {
 }
 
 /// The kind of a log entry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum EntryKind {
     /// A new leader's first entry. It changes no state, but allows older entries to commit.
     #[default]
@@ -49,7 +49,7 @@ pub enum EntryKind {
 }
 
 /// One entry of the Raft log. This crate never copies or inspects its data.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Entry {
     /// The term of the leader that created the entry.
     pub term: Term,
@@ -63,7 +63,7 @@ pub struct Entry {
 
 /// The state that must be durable before any message that depends on it is sent. The commit index
 /// only speeds up a restart and needs no sync of its own.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HardState {
     /// The latest term seen.
     pub term: Term,
@@ -74,7 +74,7 @@ pub struct HardState {
 }
 
 /// The role of a replica.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Role {
     /// Follows a leader or waits for one.
     #[default]
@@ -88,7 +88,7 @@ pub enum Role {
 }
 
 /// The part of a replica's state that clients and operators observe. It is not persisted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct SoftState {
     /// The role of this replica.
     pub role: Role,
@@ -100,7 +100,7 @@ pub struct SoftState {
 
 /// The members of the group. While `voters_outgoing` is not empty the configuration is joint, and
 /// every election and commit needs a majority of both lists of voters.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Configuration {
     /// The voters. In a joint configuration, the voters of the new configuration.
     pub voters: Vec<ReplicaId>,
@@ -115,7 +115,7 @@ pub struct Configuration {
 }
 
 /// Describes a checkpoint of the state machine, which reflects the log up to `last`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Snapshot {
     /// The last entry that the checkpoint contains.
     pub last: EntryId,
@@ -148,7 +148,7 @@ pub struct Restored {
 }
 
 /// The health of a replica's disk, as reported to the other replicas.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct DiskHealth {
     /// The age of the oldest unsynced write, in microseconds.
     pub sync_age_us: u32,
@@ -160,7 +160,7 @@ pub struct DiskHealth {
 
 /// Local problems that restrict a replica's role. The caller reports them with
 /// [`RaftNode::set_health`](crate::RaftNode::set_health).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LocalHealth {
     /// The health of the disk that holds the log.
     pub disk: DiskHealth,
@@ -174,7 +174,7 @@ pub struct LocalHealth {
 }
 
 /// A confirmed read. It may be served from any state that has applied `index`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ReadState {
     /// The number that was passed to `read_index`.
     pub context: u64,

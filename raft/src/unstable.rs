@@ -15,7 +15,7 @@ use crate::ballot::Ballot;
 use crate::types::{EntryId, Index, ReadyNumber};
 
 /// The pending writes of the log and the hard state, which a crash may lose.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Unstable {
     /// The last index submitted for writing.
     submitted: Index,
@@ -28,7 +28,7 @@ pub(crate) struct Unstable {
 }
 
 /// What one Ready asked the caller to persist.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct PendingWrite {
     pub number: ReadyNumber,
     pub ballot: Option<Ballot>,

@@ -44,8 +44,8 @@ use crate::types::{
 use crate::validate::{check_message, restore_log};
 
 /// One replica of a Raft group, as a pure state machine. The [crate documentation](crate) says how
-/// to drive it.
-#[derive(Debug)]
+/// to drive it. `Clone` and `Hash` are for the model checker.
+#[derive(Clone, Debug, Hash)]
 pub struct RaftNode {
     config: Config,
     log: RaftLog,

@@ -21,7 +21,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     mutant(
         "a learner's copy counts towards the quorum",
         "an entry is committed only when a majority of the voters have it",
-        "raft membership a_learners_copy_commits_nothing",
+        "raft model a_learner_is_promoted",
         &[edit(
             REPLICATION,
             "        let reached = Index(durable)",
@@ -37,7 +37,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     mutant(
         "a new member counts before it has the log",
         "a member counts only for the entries that it has acknowledged",
-        "raft membership entries_after_a_change_commit_by_the_new_quorum",
+        "raft model a_voter_is_added",
         &[edit(
             NODE,
             "progress.is_recently_active = true;",
@@ -48,7 +48,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     mutant(
         "two membership changes are in progress at once",
         "a change is proposed only after the previous one is applied",
-        "raft membership one_change_at_a_time",
+        "raft model two_voters_are_removed",
         &[edit(
             NODE,
             "return Err(ProposeError::ConfigurationPending);",
@@ -58,7 +58,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     mutant(
         "a member campaigns with an unapplied membership change",
         "a candidate counts votes by the last configuration that it knows to be committed",
-        "raft elections no_campaign_while_a_committed_change_is_unapplied",
+        "raft model a_single_voter_has_grown",
         &[edit(
             "raft/src/node/election.rs",
             "return Err(CampaignError::ConfigurationPending);",
@@ -68,7 +68,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     mutant(
         "entries after a membership change commit with the old quorum",
         "the commit index stops at a change until that is applied",
-        "raft membership entries_after_a_change_commit_by_the_new_quorum",
+        "raft model a_voter_is_added",
         &[edit(
             REPLICATION,
             "self.log.first_unapplied_change(commit)",
@@ -78,7 +78,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     mutant(
         "a response to an earlier read-index round confirms a later round",
         "a read is confirmed only by a round that began after it arrived",
-        "raft reads acknowledging_a_later_round_confirms_the_earlier_ones",
+        "raft model reads_at_a_deposed_leader",
         &[edit(
             REPLICATION,
             "progress.round.max(round);",

@@ -1,0 +1,177 @@
+//! A model checker over the real crate. Each test visits every state that a few events can lead to,
+//! and checks the properties of `history.rs` after each step. A failure prints a shortest run.
+//!
+//! The argument of `check` enlarges a scenario for the nightly run. raft/README.md has the commands.
+// stateright shares the model with its thread, which takes a mutex.
+#![allow(clippy::unwrap_used, clippy::disallowed_types)]
+
+mod group;
+#[path = "../harness/mod.rs"]
+mod harness;
+mod history;
+mod replica;
+mod scenario;
+mod steps;
+
+use raft::ChangeStep::{AddVoter, Remove};
+use raft::ReplicaId;
+use replica::Event::*;
+use replica::Goal::*;
+use scenario::{Scenario, THREE};
+
+#[test]
+fn rival_candidates() {
+    Scenario {
+        setup: &[],
+        slow_disks: &[3],
+        scripts: &[&[(1, Campaign)], &[(2, Campaign)], &[(3, Crash)]],
+        goals: &[Elected],
+        ..THREE
+    }
+    .check(|it| it.slow_disks = &[1, 2, 3]);
+}
+
+#[test]
+fn failover_with_pre_votes() {
+    Scenario {
+        has_pre_vote: true,
+        scripts: &[&[(1, Write)], &[(2, Hint(1)), (2, Tick)], &[(3, Hint(1)), (3, Tick)]],
+        goals: &[Elected],
+        ..THREE
+    }
+    .check(|it| it.reorders = true);
+}
+
+#[test]
+fn writes_on_an_unordered_network() {
+    Scenario {
+        reorders: true,
+        duplicates: 1,
+        cuts: &[[1, 3]],
+        scripts: &[&[(1, Write), (1, Write)], &[(1, Closed(2))]],
+        goals: &[WriteApplied],
+        ..THREE
+    }
+    .check(|it| it.slow_disks = &[1, 2]);
+}
+
+#[test]
+fn a_crash_with_unsynced_writes() {
+    Scenario {
+        slow_disks: &[1, 2],
+        scripts: &[&[(1, Write), (1, Crash)], &[(3, Campaign)]],
+        goals: &[WriteApplied, EntryReplaced],
+        ..THREE
+    }
+    .check(|it| it.reorders = true);
+}
+
+#[test]
+fn a_transfer() {
+    Scenario {
+        scripts: &[&[(1, Write), (1, Transfer(2)), (2, Read(0))]],
+        goals: &[Elected, ReadConfirmed],
+        ..THREE
+    }
+    .check(|it| (it.reorders, it.duplicates) = (true, 1));
+}
+
+#[test]
+fn reads_at_a_deposed_leader() {
+    Scenario {
+        scripts: &[&[(1, Read(0)), (1, Read(1))], &[(2, Campaign)]],
+        goals: &[Elected, ReadConfirmed],
+        ..THREE
+    }
+    .check(|it| (it.reorders, it.duplicates) = (true, 1));
+}
+
+#[test]
+fn a_learner_is_promoted() {
+    Scenario {
+        voters: 2,
+        learners: 1,
+        slow_appliers: &[1],
+        scripts: &[&[(1, Write)], &[(1, Change(&[AddVoter(ReplicaId(3))]))]],
+        goals: &[WriteApplied, ChangeApplied],
+        ..THREE
+    }
+    .check(|it| it.reorders = true);
+}
+
+#[test]
+fn a_voter_is_added() {
+    Scenario {
+        replicas: 4,
+        slow_appliers: &[1],
+        scripts: &[&[(1, Change(&[AddVoter(ReplicaId(4))])), (1, Write)]],
+        goals: &[WriteApplied, ChangeApplied],
+        ..THREE
+    }
+    .check(|it| it.slow_disks = &[1, 4]);
+}
+
+#[test]
+fn two_voters_are_removed() {
+    Scenario {
+        slow_appliers: &[2],
+        scripts: &[
+            &[
+                (1, Change(&[Remove(ReplicaId(3))])),
+                (1, Change(&[Remove(ReplicaId(2))])),
+                (1, Write),
+            ],
+            &[(2, Campaign)],
+            &[(1, Crash)],
+        ],
+        goals: &[Elected, WriteApplied],
+        ..THREE
+    }
+    .check(|it| (it.reorders, it.slow_disks) = (true, &[1, 2]));
+}
+
+/// After the crash, replica 1 begins with the configuration in which it was a quorum by itself.
+#[test]
+fn a_single_voter_has_grown() {
+    Scenario {
+        voters: 1,
+        learners: 2,
+        setup: &[
+            (1, Campaign),
+            (1, Change(&[AddVoter(ReplicaId(2))])),
+            (1, Change(&[AddVoter(ReplicaId(3))])),
+        ],
+        slow_appliers: &[1],
+        scripts: &[&[(1, Crash), (1, Campaign)], &[(2, Campaign)]],
+        goals: &[Elected],
+        ..THREE
+    }
+    .check(|it| it.reorders = true);
+}
+
+#[test]
+fn a_joint_change() {
+    Scenario {
+        replicas: 4,
+        learners: 1,
+        cuts: &[[1, 2]],
+        scripts: &[
+            &[(1, Change(&[AddVoter(ReplicaId(4)), Remove(ReplicaId(2))]))],
+            &[(2, Campaign)],
+        ],
+        goals: &[Elected, ChangeApplied],
+        ..THREE
+    }
+    .check(|it| (it.reorders, it.slow_appliers) = (true, &[1, 3]));
+}
+
+#[test]
+fn a_rollback() {
+    Scenario {
+        setup: &[(1, Campaign), (3, CopyDisk)],
+        scripts: &[&[(1, Write), (3, RollBack), (2, Campaign)]],
+        goals: &[Elected, Recovered],
+        ..THREE
+    }
+    .check(|it| it.slow_disks = &[3]);
+}
