@@ -116,6 +116,9 @@ pub enum Body {
     ReadIndexRequest {
         /// The sender's number for this batch of reads.
         round: u64,
+        /// Whether the sender counts towards the quorum that confirms these reads. It has then never
+        /// been in a later term.
+        is_counted: bool,
     },
     /// The response to a read-index request.
     ReadIndexResponse {

@@ -38,6 +38,11 @@ impl Outbox {
         self.after_persist.push(Message { from: self.from, to, term, body });
     }
 
+    /// Drops the read-index responses to `peer`, so that none reaches it on a later connection.
+    pub(crate) fn drop_read_responses(&mut self, peer: ReplicaId) {
+        self.now.retain(|it| it.to != peer || !matches!(it.body, Body::ReadIndexResponse { .. }));
+    }
+
     /// Moves all messages into `ready`, which must have none, and reuses its allocations.
     pub(crate) fn move_into(&mut self, ready: &mut Ready) {
         std::mem::swap(&mut ready.messages_now, &mut self.now);

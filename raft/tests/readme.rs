@@ -4,7 +4,7 @@
 const README: &str = include_str!("../README.md");
 
 /// The name and the source of each test file.
-const FILES: [(&str, &str); 12] = [
+const FILES: [(&str, &str); 13] = [
     ("contract", include_str!("contract.rs")),
     ("elections", include_str!("elections.rs")),
     ("leader_transfer", include_str!("leader_transfer.rs")),
@@ -13,6 +13,7 @@ const FILES: [(&str, &str); 12] = [
     ("reads", include_str!("reads.rs")),
     ("recovery", include_str!("recovery.rs")),
     ("replication", include_str!("replication.rs")),
+    ("round_trips", include_str!("round_trips.rs")),
     ("safety", include_str!("safety.rs")),
     ("single_voter", include_str!("single_voter.rs")),
     ("snapshots", include_str!("snapshots.rs")),

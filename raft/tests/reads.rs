@@ -246,7 +246,7 @@ fn a_response_to_an_earlier_incarnation_completes_no_read() {
     step(&mut node, 1, 1, heartbeat(0, 1));
     node.read_index(5).unwrap();
     let requests = drain(&mut node);
-    let Body::ReadIndexRequest { round } = requests[0].body else { panic!("{requests:?}") };
+    let Body::ReadIndexRequest { round, .. } = requests[0].body else { panic!("{requests:?}") };
     // The leader responds on the new connection to a request from before the restart.
     let response = |round| Message {
         from: id(1),
@@ -267,7 +267,7 @@ fn requests_from_a_closed_connection_are_dropped() {
     let mut leader = solo(1, 3, &[], 0);
     make_leader(&mut leader);
     step(&mut leader, 2, 1, accepted(1));
-    let request = Body::ReadIndexRequest { round: (5 << 32) + 1 };
+    let request = Body::ReadIndexRequest { round: (5 << 32) + 1, is_counted: false };
     let requests = step(&mut leader, 2, 1, request.clone());
     assert_eq!(rounds(&requests).len(), 2, "its round is in flight");
     leader.report_closed(id(2));

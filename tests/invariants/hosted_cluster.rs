@@ -8,7 +8,7 @@ use tests::sim::trace::Level;
 use tests::sim::world::hosting::Loss;
 
 /// A short run with little load and no faults.
-fn quiet_plan(seed: u64) -> Plan {
+pub fn quiet_plan(seed: u64) -> Plan {
     let mut plan = Plan::steady(seed, 3);
     plan.keyspaces = Some(KeyspacePlan {
         mean_us: 50_000,

@@ -46,6 +46,7 @@ mod reconfiguration;
 mod relocation;
 mod repacking;
 mod reseed;
+mod round_trips;
 mod routing;
 mod runtime;
 mod scripted;

@@ -55,7 +55,7 @@ fn a_serializable_read_waits_neither_for_a_quorum_nor_behind_other_reads() {
     client.flush(&mut member);
     leader.exchange(&mut member);
     let round = leader.received(&mut member).into_iter().find_map(|body| match body {
-        Body::ReadIndexRequest { round } => Some(round),
+        Body::ReadIndexRequest { round, .. } => Some(round),
         _ => None,
     });
     let round = round.expect("the member requests a read index");

@@ -7,6 +7,7 @@ use raft::{
 };
 use shard::input::{ConnectionId, DialFailure, ListenerKind};
 use tests::sim::member::{SimMember, Storage};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::group::{initial_config, url_of};
 
@@ -65,6 +66,21 @@ impl Scripted {
     pub fn join(member: &mut SimMember, id: u64) -> Scripted {
         let scripted = Scripted::dial(member, &hello_of(id));
         assert!(scripted.hello.is_some(), "the member lets it in: {:?}", scripted.refusal);
+        scripted
+    }
+
+    /// Dials the member as `id`, with a release whose newest peer protocol is `version`.
+    pub fn join_at(member: &mut SimMember, id: u64, version: u16) -> Scripted {
+        let (hello, connection) = (hello_of(id), member.connect(ListenerKind::Peer));
+        let mut scripted = Scripted::of(connection, PeerConnection::dialer(&hello), &hello);
+        let mut bytes = scripted.peer.take_frame(Vec::new()).unwrap();
+        let (header, body) = bytes[net::peer::MAGIC.len()..].split_at_mut(32);
+        body[2..4].copy_from_slice(&version.to_le_bytes());
+        header[8..16].copy_from_slice(&xxh3_64(body).to_le_bytes());
+        let checksum = xxh3_64(&header[8..]);
+        header[..8].copy_from_slice(&checksum.to_le_bytes());
+        member.receive(connection, bytes);
+        scripted.exchange(member);
         scripted
     }
 

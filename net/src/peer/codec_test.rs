@@ -255,6 +255,7 @@ fn every_kind_uses_the_expected_lane() {
             | MessageKind::TimeoutNow
             | MessageKind::TransferRequest
             | MessageKind::ReadIndexRequest
+            | MessageKind::CountedReadRequest
             | MessageKind::ReadIndexResponse
             | MessageKind::StaleTerm
             | MessageKind::NotAppended

@@ -136,6 +136,7 @@ fn decode_kind(
         | MessageKind::TimeoutNow
         | MessageKind::TransferRequest
         | MessageKind::ReadIndexRequest
+        | MessageKind::CountedReadRequest
         | MessageKind::ReadIndexResponse
         | MessageKind::StaleTerm
         | MessageKind::Commit => PeerMessage::Raft(decode_raft(kind, part)?),
@@ -193,8 +194,9 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
         MessageKind::TransferRequest => {
             Body::TransferRequest { target: ReplicaId(part.fixed::<U64>()?.get()) }
         }
-        MessageKind::ReadIndexRequest => {
-            Body::ReadIndexRequest { round: part.fixed::<U64>()?.get() }
+        MessageKind::ReadIndexRequest | MessageKind::CountedReadRequest => {
+            let is_counted = kind == MessageKind::CountedReadRequest;
+            Body::ReadIndexRequest { round: part.fixed::<U64>()?.get(), is_counted }
         }
         MessageKind::ReadIndexResponse => {
             let fields: &ReadIndexResponseFields = part.fixed()?;

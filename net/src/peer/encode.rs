@@ -284,7 +284,7 @@ fn encode_raft(message: &raft::Message, output: &mut Vec<u8>) {
         }
         Body::TimeoutNow | Body::StaleTerm => {}
         Body::TransferRequest { target } => push(output, &U64::new(target.0)),
-        Body::ReadIndexRequest { round } => push(output, &U64::new(*round)),
+        Body::ReadIndexRequest { round, .. } => push(output, &U64::new(*round)),
         Body::ReadIndexResponse { round, index } => {
             let (round, index) = (U64::new(*round), U64::new(index.0));
             push(output, &ReadIndexResponseFields { round, index });

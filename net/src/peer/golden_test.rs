@@ -24,7 +24,7 @@ use super::{
 };
 
 /// Each line is the name of a message or handshake, followed by its bytes in hex.
-const GOLDEN: [&str; 7] = [
+const GOLDEN: [&str; 8] = [
     include_str!("../../testdata/peer-v1.txt"),
     include_str!("../../testdata/peer-v2.txt"),
     include_str!("../../testdata/peer-v3.txt"),
@@ -32,6 +32,7 @@ const GOLDEN: [&str; 7] = [
     include_str!("../../testdata/peer-v5.txt"),
     include_str!("../../testdata/peer-v6.txt"),
     include_str!("../../testdata/peer-v7.txt"),
+    include_str!("../../testdata/peer-v8.txt"),
 ];
 
 fn id(index: u64, term: u64) -> EntryId {
@@ -84,7 +85,8 @@ fn raft_bodies() -> Vec<Body> {
         Body::Snapshot { snapshot: Snapshot { last, configuration } },
         Body::TimeoutNow,
         Body::TransferRequest { target: ReplicaId(2) },
-        Body::ReadIndexRequest { round: 12 },
+        Body::ReadIndexRequest { round: 12, is_counted: false },
+        Body::ReadIndexRequest { round: 12, is_counted: true },
         Body::ReadIndexResponse { round: 12, index: Index(6) },
         Body::StaleTerm,
         Body::Commit { previous: last, commit: Index(6) },

@@ -72,6 +72,8 @@ kinds! {
     StaleTerm = 0x0e since 1,
     /// Raft: a commit notice, which needs no response.
     Commit = 0x0f since 1,
+    /// Raft: a read index request whose sender counts towards the quorum.
+    CountedReadRequest = 0x10 since 8,
     /// A forwarded proposal.
     Propose = 0x20 since 1,
     /// A forwarded proposal was not appended.
@@ -155,7 +157,8 @@ impl MessageKind {
             Body::Snapshot { .. } => MessageKind::Snapshot,
             Body::TimeoutNow => MessageKind::TimeoutNow,
             Body::TransferRequest { .. } => MessageKind::TransferRequest,
-            Body::ReadIndexRequest { .. } => MessageKind::ReadIndexRequest,
+            Body::ReadIndexRequest { is_counted: false, .. } => MessageKind::ReadIndexRequest,
+            Body::ReadIndexRequest { is_counted: true, .. } => MessageKind::CountedReadRequest,
             Body::ReadIndexResponse { .. } => MessageKind::ReadIndexResponse,
             Body::StaleTerm => MessageKind::StaleTerm,
             Body::Commit { .. } => MessageKind::Commit,

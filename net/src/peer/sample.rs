@@ -202,7 +202,8 @@ impl Sample {
             MessageKind::TransferRequest => {
                 Body::TransferRequest { target: ReplicaId(self.next()) }
             }
-            MessageKind::ReadIndexRequest => Body::ReadIndexRequest { round },
+            MessageKind::ReadIndexRequest => Body::ReadIndexRequest { round, is_counted: false },
+            MessageKind::CountedReadRequest => Body::ReadIndexRequest { round, is_counted: true },
             MessageKind::ReadIndexResponse => Body::ReadIndexResponse { round, index: last.index },
             MessageKind::StaleTerm => Body::StaleTerm,
             _ => return None,
@@ -298,6 +299,7 @@ impl Sample {
             | MessageKind::TimeoutNow
             | MessageKind::TransferRequest
             | MessageKind::ReadIndexRequest
+            | MessageKind::CountedReadRequest
             | MessageKind::ReadIndexResponse
             | MessageKind::StaleTerm
             | MessageKind::Commit => unreachable!("raft_body generates {kind:?}"),

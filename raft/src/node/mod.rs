@@ -170,7 +170,9 @@ impl RaftNode {
                 self.on_leader_message(from)?;
                 self.on_snapshot(from, snapshot);
             }
-            Body::ReadIndexRequest { round } => self.on_read_index_request(from, round),
+            Body::ReadIndexRequest { round, is_counted } => {
+                self.on_read_index_request(from, round, is_counted)
+            }
             Body::ReadIndexResponse { round, index } => {
                 self.on_read_index_response(from, round, index);
             }
@@ -459,6 +461,11 @@ impl RaftNode {
     /// Whether this replica is a quorum on its own.
     fn is_sole_quorum(&self) -> bool {
         0 < joint_reached(&self.configuration, |id| u64::from(id == self.config.id))
+    }
+
+    /// Whether this replica and `peer` are a quorum.
+    fn is_quorum_with(&self, peer: ReplicaId) -> bool {
+        0 < joint_reached(&self.configuration, |id| u64::from(id == self.config.id || id == peer))
     }
 
     /// The highest value that a quorum has reached, given this replica's value and each peer's.

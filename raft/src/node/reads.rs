@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! - A read's index is taken after the read arrived.
-//! - A read is confirmed only by a quorum that acknowledges a heartbeat round sent after the read
-//!   arrived.
+//! - A read is confirmed only by a quorum that was in the leader's term after the read arrived. A
+//!   heartbeat round shows that. So does a follower's request, for that follower and its own reads.
 //! - A leader confirms no read until an entry of its term is committed.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", section 6.4;
@@ -45,12 +45,19 @@ impl RaftNode {
     /// repeats them after reconnecting. This includes [`RaftNode::report_unreachable`].
     pub fn report_closed(&mut self, peer: ReplicaId) {
         self.reads.forget(peer);
+        self.outbox.drop_read_responses(peer);
         self.report_unreachable(peer);
     }
 
-    pub(super) fn on_read_index_request(&mut self, from: ReplicaId, round: u64) {
+    pub(super) fn on_read_index_request(&mut self, from: ReplicaId, round: u64, is_counted: bool) {
         // It is safe to drop the request: the follower repeats it or learns of another leader.
-        if self.role == Role::Leader && self.reads.count() < self.config.reads_count_max {
+        if self.role != Role::Leader {
+            return;
+        }
+        if is_counted && self.is_quorum_with(from) && self.is_term_committed() {
+            let index = self.log.commit();
+            self.respond_to_read(RemoteRead { follower: from, round, index });
+        } else if self.reads.count() < self.config.reads_count_max {
             self.reads.push(Origin::Remote(from, round));
         }
     }
@@ -101,7 +108,8 @@ impl RaftNode {
     fn forward_reads(&mut self) {
         if let Some(leader) = self.leader {
             let round = self.reads.forward();
-            self.send_now(leader, Body::ReadIndexRequest { round });
+            let is_counted = !self.recovery.is_collecting();
+            self.send_now(leader, Body::ReadIndexRequest { round, is_counted });
         }
     }
 
@@ -122,9 +130,13 @@ impl RaftNode {
     }
 
     fn respond_to_remote_reads(&mut self) {
-        while let Some(RemoteRead { follower, round, index }) = self.reads.pop_confirmed_remote() {
-            self.send_now(follower, Body::ReadIndexResponse { round, index });
-            self.expedite_commit_of(follower, index);
+        while let Some(read) = self.reads.pop_confirmed_remote() {
+            self.respond_to_read(read);
         }
+    }
+
+    fn respond_to_read(&mut self, RemoteRead { follower, round, index }: RemoteRead) {
+        self.send_now(follower, Body::ReadIndexResponse { round, index });
+        self.expedite_commit_of(follower, index);
     }
 }

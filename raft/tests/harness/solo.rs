@@ -69,7 +69,7 @@ pub fn step(node: &mut RaftNode, from: u64, term: u64, body: Body) -> Vec<Messag
 /// Sends the leader of term 1 a read-index request from `reader` and has `voter` acknowledge its
 /// heartbeat round. Returns what the leader sends next.
 pub fn read_at(node: &mut RaftNode, reader: u64, voter: u64) -> Vec<Message> {
-    let requests = step(node, reader, 1, Body::ReadIndexRequest { round: 1 });
+    let requests = step(node, reader, 1, Body::ReadIndexRequest { round: 1, is_counted: false });
     let round = requests.iter().find_map(|message| match message.body {
         Body::Heartbeat { round, .. } => Some(round),
         _ => None,

@@ -185,8 +185,7 @@ fn is_obsolete(envelope: &Shared<Envelope>, receiver: &Shared<Replica>, steps: &
     let Input::Raft(message) = &envelope.input else { return false };
     let is_late = message.term < receiver.disk.hard_state.term
         || (matches!(message.body, Body::VoteResponse { .. }) && receiver.leads());
-    let is_term =
-        |it: &Shared<Envelope>| matches!(&it.input, Input::Raft(it) if it.body == Body::StaleTerm);
+    let is_term = |it: &Shared<Envelope>| it.body() == Some(&Body::StaleTerm);
     is_late
         && match steps.of(receiver, envelope) {
             Step::Taken { replica, sent, .. } => replica == receiver && sent.iter().all(is_term),

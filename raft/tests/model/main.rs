@@ -175,3 +175,50 @@ fn a_rollback() {
     }
     .check(|it| it.slow_disks = &[3]);
 }
+
+#[test]
+fn a_follower_reads_during_an_election() {
+    Scenario {
+        scripts: &[&[(1, Write), (2, Campaign)], &[(3, Read(0))]],
+        goals: &[Elected, FastRead],
+        ..THREE
+    }
+    .check(|it| it.reorders = true);
+}
+
+#[test]
+fn a_follower_and_a_deposed_leader_read() {
+    Scenario {
+        cuts: &[[1, 2]],
+        reorders: true,
+        duplicates: 1,
+        scripts: &[&[(3, Read(0)), (3, Read(1))], &[(1, Read(2))], &[(2, Campaign)]],
+        goals: &[Elected, FastRead],
+        ..THREE
+    }
+    .check(|it| it.slow_disks = &[2, 3]);
+}
+
+#[test]
+fn a_learner_reads() {
+    Scenario {
+        replicas: 4,
+        learners: 1,
+        scripts: &[&[(4, Read(0))], &[(2, Campaign)]],
+        goals: &[Elected, ReadConfirmed],
+        ..THREE
+    }
+    .check(|it| (it.reorders, it.duplicates) = (true, 1));
+}
+
+#[test]
+fn a_follower_reads_after_a_rollback() {
+    Scenario {
+        setup: &[(1, Campaign), (3, CopyDisk)],
+        cuts: &[[1, 2]],
+        scripts: &[&[(2, Campaign)], &[(3, RollBack), (1, Tick), (3, Read(0))]],
+        goals: &[Recovered, FastRead],
+        ..THREE
+    }
+    .check(|it| it.cuts = &[]);
+}

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use raft::{
-    ChangeStep, Config, Configuration, Entry, EntryKind, HardState, Message, RaftNode, ReadState,
-    Ready, ReadyNumber, RecoveryReport, RecoveryStage, Restored, Role,
+    Body, ChangeStep, Config, Configuration, Entry, EntryKind, HardState, Message, RaftNode,
+    ReadState, Ready, ReadyNumber, RecoveryReport, RecoveryStage, Restored, Role,
 };
 
 use crate::harness::{change, decode, encode, id};
@@ -57,6 +57,12 @@ pub struct Envelope {
     pub input: Input,
 }
 
+impl Envelope {
+    pub fn body(&self) -> Option<&Body> {
+        if let Input::Raft(message) = &self.input { Some(&message.body) } else { None }
+    }
+}
+
 /// Something that a scenario must reach, to show that it checks what it is meant to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Goal {
@@ -65,6 +71,8 @@ pub enum Goal {
     EntryReplaced,
     ChangeApplied,
     ReadConfirmed,
+    /// The leader responds to a follower without a heartbeat round.
+    FastRead,
     Recovered,
 }
 
@@ -149,6 +157,12 @@ impl Replica {
             Input::RecoveryReport(report) => self.node.on_recovery_report(id(from), report),
         }
         self.settle(&mut out);
+        let is_response = |it: &Envelope| matches!(it.body(), Some(Body::ReadIndexResponse { .. }));
+        if matches!(envelope.body(), Some(Body::ReadIndexRequest { .. }))
+            && out.sent.iter().any(is_response)
+        {
+            out.goals.push(Goal::FastRead);
+        }
         if !led && self.leads() {
             out.goals.push(Goal::Elected);
         }

@@ -35,7 +35,7 @@ use api::ClusterVersion;
 use api::random::Random;
 pub(crate) use event::PeerEvent;
 use link::Link;
-use net::peer::{Event, Hello, Purpose, Watermark};
+use net::peer::{Event, Hello, MessageKind, Purpose, Watermark};
 use peer::{Dialing, Peer, decode_peer_record, encode_peer_record};
 use reachability::{Failure, Observation};
 use shared::HostPair;
@@ -317,6 +317,12 @@ impl Peers {
     pub fn next_sequence(&self, member: u64) -> Option<u64> {
         let link = self.links.get(&self.peers.get(&member)?.link?)?;
         Some(link.peer.next_sequence())
+    }
+
+    /// Whether `member` is connected, and its release knows this kind of message.
+    pub fn supports(&self, member: u64, kind: MessageKind) -> bool {
+        let link = self.peers.get(&member).and_then(|peer| self.links.get(&peer.link?));
+        link.and_then(|link| link.peer.version()).is_some_and(|version| kind.since() <= version)
     }
 
     /// Whether this member dialed the connection.

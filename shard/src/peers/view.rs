@@ -3,7 +3,7 @@
 //!
 //! Invariant: a group reaches only its own replicas on other members.
 
-use net::peer::{PeerMessage, SendError, Watermark};
+use net::peer::{MessageKind, PeerMessage, SendError, Watermark};
 
 use super::Peers;
 use super::shared::{Attachments, SharedPeers};
@@ -52,6 +52,16 @@ impl GroupPeers<'_> {
             GroupPeers::Own(peers) => peers.next_sequence(member),
             GroupPeers::Shared(shared, group) => {
                 shared.peers_of(group.connection_of(member)?)?.next_sequence(member)
+            }
+        }
+    }
+
+    pub fn supports(&self, member: u64, kind: MessageKind) -> bool {
+        match self {
+            GroupPeers::Own(peers) => peers.supports(member, kind),
+            GroupPeers::Shared(shared, group) => {
+                let peers = group.connection_of(member).and_then(|it| shared.peers_of(it));
+                peers.is_some_and(|peers| peers.supports(member, kind))
             }
         }
     }

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use engine::page::map::PageMap;
-use net::peer::{PeerMessage, SendError};
+use net::peer::{MessageKind, PeerMessage, SendError};
 use raft::{Body, Message, RaftNode, ReadyNumber, ReplicaId, StepError};
 use serde_json::json;
 
@@ -70,8 +70,11 @@ pub(super) fn send_all<M: PageMap>(
     sender: &mut Sender,
     peers: &mut GroupPeers<'_>,
 ) {
-    for message in messages.drain(..) {
+    for mut message in messages.drain(..) {
         let to = message.to;
+        if let Body::ReadIndexRequest { is_counted, .. } = &mut message.body {
+            *is_counted &= peers.supports(to.0, MessageKind::CountedReadRequest);
+        }
         if let Body::Snapshot { .. } = message.body {
             sender.offer(&mut cx.raft, cx.step.now_us(), message, peers);
             continue;

@@ -124,7 +124,8 @@ pub struct Clients {
     pub keyspaces: Keyspaces,
     /// A buffer, kept to avoid allocations.
     pub(super) requests: Vec<WorldRequest>,
-    connections: u64,
+    /// The slot of the member that each connection reached, in the order of their numbers.
+    connections: Vec<usize>,
 }
 
 impl Clients {
@@ -144,7 +145,7 @@ impl Clients {
             tenants: vec![Tenant::default()],
             keyspaces,
             requests: Vec::new(),
-            connections: 0,
+            connections: Vec::new(),
         };
         if plan.has_fixed_keyspace {
             clients.add_tenant(
@@ -222,9 +223,14 @@ impl Clients {
     }
 
     /// A connection number that has not been used in this run.
-    pub(super) fn next_connection_number(&mut self) -> u64 {
-        self.connections += 1;
-        self.connections
+    pub(super) fn next_connection_number(&mut self, member: usize) -> u64 {
+        self.connections.push(member);
+        self.connections.len() as u64
+    }
+
+    /// The slot of the member that the connection with this number reached.
+    pub fn member_of(&self, connection: u64) -> usize {
+        self.connections[connection as usize - 1]
     }
 }
 

@@ -18,6 +18,7 @@ mod loss;
 mod members;
 mod paging;
 mod recovery;
+mod round_trips;
 mod semantics;
 mod standby;
 mod storage;
@@ -92,6 +93,7 @@ pub fn all() -> Vec<&'static Mutant> {
         keyspaces::MUTANTS,
         standby::MUTANTS,
         interleavings::MUTANTS,
+        round_trips::MUTANTS,
     ];
     lists.into_iter().flatten().collect()
 }

@@ -41,7 +41,7 @@ pub(crate) fn end_connect(world: &mut World, client: usize, slot: usize, attempt
             program.on_broken(context, requests);
         });
     }
-    let number = world.clients.next_connection_number();
+    let number = world.clients.next_connection_number(slot);
     let theirs = links::accept(world, slot, owner, listener);
     let ours = End { host: Host::Client(client), connection: ConnectionId(number) };
     let link = links::register(world, [ours, theirs]);

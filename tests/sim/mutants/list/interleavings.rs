@@ -8,7 +8,7 @@ const REPLICATION: &str = "raft/src/node/replication.rs";
 const WAL_WRITER: &str = "engine/src/wal/writer.rs";
 const INSTALL: &str = "shard/src/replica/snapshot/install.rs";
 
-const fn mutant(
+pub(super) const fn mutant(
     name: &'static str,
     rule: &'static str,
     test: &'static str,
