@@ -28,7 +28,9 @@
 //!    accepts, and then [`RaftNode::applied`]. Store the applied index with the state, so that each
 //!    entry is applied once.
 //! 5. **Serve** each read in `read_states` once its index has been applied, and retry those in
-//!    `reads_lost`. A proposal may still commit after a change of leader. Its outcome is known when
+//!    `reads_lost`. When `soft_state` changes, also retry those whose index is above `commit`, since
+//!    the next leader's log may never reach it.
+//!    A proposal may still commit after a change of leader. Its outcome is known when
 //!    an entry is applied at its index: it succeeded only if that entry has the proposal's term.
 //! 6. **Checkpoint** the state from time to time, by writing it to disk. Report each durable
 //!    checkpoint with [`RaftNode::checkpointed`], then free memory with [`RaftNode::compact_log`].

@@ -75,6 +75,12 @@ pub enum Body {
         /// The leader's commit index.
         commit: Index,
     },
+    /// Lets a follower commit entries as soon as they are durable on its disk. They are durable on
+    /// the leader's, and the two are a quorum. It needs no response.
+    CommitOffer {
+        /// The last of those entries, which is of the message's term.
+        index: Index,
+    },
     /// The response to an append or a snapshot.
     AppendResponse {
         /// Whether the follower accepted it.

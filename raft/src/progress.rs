@@ -65,8 +65,12 @@ pub(crate) struct Progress {
     pub is_resend_due: bool,
     /// Whether the follower has responded in the current check-quorum period.
     pub is_recently_active: bool,
-    /// The highest commit index sent to the follower.
+    /// The highest commit index sent to the follower, or that it has reached through an offer.
     pub commit_sent: Index,
+    /// The highest index for which the follower should get a commit offer.
+    pub offer_wanted: Index,
+    /// The highest index offered since messages to the follower may last have been lost.
+    pub offer_sent: Index,
     pub thrifty: ThriftyState,
     /// The newest heartbeat round that the follower acknowledged.
     pub round: u64,
@@ -126,6 +130,8 @@ impl Progress {
             is_resend_due: false,
             is_recently_active: false,
             commit_sent: Index(0),
+            offer_wanted: Index(0),
+            offer_sent: Index(0),
             thrifty: ThriftyState::new(),
             round: 0,
             disk: DiskHealth::default(),
@@ -161,6 +167,7 @@ impl Progress {
     fn reset(&mut self, state: ProgressState) {
         self.is_probe_sent = false;
         self.state = state;
+        (self.offer_wanted, self.offer_sent) = (Index(0), Index(0));
         self.inflights.reset();
     }
 

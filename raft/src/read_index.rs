@@ -80,9 +80,9 @@ impl ReadQueue {
         ReadQueue { forwarded_round: incarnation << 32, ..ReadQueue::default() }
     }
 
-    /// The number of unconfirmed reads.
+    /// The number of reads that have not been given their index.
     pub(crate) fn count(&self) -> usize {
-        self.arrived.len() + self.waiting.len() + self.forwarded.len()
+        self.arrived.len() + self.waiting.len() + self.forwarded.len() + self.confirmed_remote.len()
     }
 
     pub(crate) fn push(&mut self, origin: Origin) {
@@ -132,6 +132,7 @@ impl ReadQueue {
         }
         self.lost.extend(self.forwarded.drain(..).map(|(_, context)| context));
         self.rounds.clear();
+        self.confirmed_remote.clear();
         self.is_retry_due = false;
         self.is_flush_due = false;
         assert!(self.count() == 0);
@@ -187,8 +188,9 @@ impl ReadQueue {
         }
     }
 
-    /// Takes the oldest confirmed read of a follower.
-    pub(crate) fn pop_confirmed_remote(&mut self) -> Option<RemoteRead> {
+    /// Takes the oldest confirmed read of a follower, if its index is at most `commit`.
+    pub(crate) fn pop_confirmed_remote(&mut self, commit: Index) -> Option<RemoteRead> {
+        self.confirmed_remote.front().filter(|read| read.index <= commit)?;
         self.confirmed_remote.pop_front()
     }
 
@@ -198,6 +200,7 @@ impl ReadQueue {
         let is_from_peer = |origin: &Origin| matches!(origin, Origin::Remote(id, _) if *id == peer);
         self.arrived.retain(|origin| !is_from_peer(origin));
         self.waiting.retain(|waiting| !is_from_peer(&waiting.origin));
+        self.confirmed_remote.retain(|read| read.follower != peer);
     }
 }
 

@@ -38,6 +38,7 @@ fn kinds(messages: &[Message]) -> Vec<&'static str> {
         Body::ReadIndexResponse { .. } => "read response",
         Body::StaleTerm => "stale term",
         Body::Commit { .. } => "commit",
+        Body::CommitOffer { .. } => "commit offer",
     };
     messages.iter().map(kind).collect()
 }

@@ -143,7 +143,9 @@ impl Run {
         if self.is_running(target) {
             self.proposed_count += 1;
             let data = Bytes::from(format!("c{}", self.proposed_count));
-            let _ = self.cluster.node(target).propose(EntryKind::Command, data);
+            if self.cluster.node(target).propose(EntryKind::Command, data).is_ok() {
+                self.cluster.node(target).offer_commit(id(number));
+            }
         }
     }
 

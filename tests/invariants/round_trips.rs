@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use api::RangeRequest;
 use api::wire::Request;
-use net::peer::VERSION_MAX;
-use raft::{Body, EntryId};
+use api::{Command, PutRequest, RangeRequest};
+use net::peer::{PeerMessage, VERSION_MAX};
+use raft::{Body, EntryId, Index};
 use tests::model;
 use tests::sim::clients::binary::SimClient;
 use tests::sim::member::{SimMember, Storage};
@@ -15,7 +15,7 @@ use tests::sim::trace::{Level, Trace};
 use tests::sim::world::World;
 
 use super::hosted_cluster::quiet_plan;
-use super::scripted::{Scripted, append, start};
+use super::scripted::{Scripted, append, entry_id, start};
 
 const ROUND_TRIP_US: u64 = 20_000;
 /// By then the keyspaces exist, and their leaders have been balanced.
@@ -84,8 +84,13 @@ fn gets_take_one_round_trip_at_each_of_three_members() {
 }
 
 #[test]
+fn puts_take_one_round_trip_at_each_of_three_members() {
+    assert_round_trips(plan(3, 1, 0), |_| 1.0);
+}
+
+#[test]
 fn a_mixed_load_adds_no_round_trip() {
-    assert_round_trips(plan(3, 1, 1), |it| if it.is_put && !it.is_at_leader { 2.0 } else { 1.0 });
+    assert_round_trips(plan(3, 1, 1), |_| 1.0);
 }
 
 #[test]
@@ -118,5 +123,36 @@ fn a_leader_of_an_older_release_gets_the_request_that_it_knows() {
     for (version, is_counted) in [(OLD_VERSION, false), (VERSION_MAX, true)] {
         let (mut member, mut leader) = reading_follower(version);
         assert_eq!(read_request(leader.received(&mut member)).unwrap().1, is_counted);
+    }
+}
+
+#[test]
+fn a_read_whose_index_is_lost_with_its_leader_goes_to_the_next() {
+    let (mut member, mut old) = reading_follower(VERSION_MAX);
+    let mut new = Scripted::join(&mut member, 3);
+    let (round, _) = read_request(old.received(&mut member)).unwrap();
+    // The response and the new term arrive in one step.
+    old.queue(1, Body::ReadIndexResponse { round, index: Index(9) });
+    old.flush(&mut member);
+    assert!(read_request(new.send_raft(&mut member, 2, append(entry_id(1, 1), &[2], 2))).is_some());
+}
+
+#[test]
+fn only_a_data_write_from_a_follower_that_knows_offers_gets_one() {
+    let put = Command::Put(PutRequest { key: b"k", ..PutRequest::default() });
+    for (version, command, is_offered) in [
+        (VERSION_MAX, &put, true),
+        (OLD_VERSION, &put, false),
+        (VERSION_MAX, &Command::Checkpoint, false),
+    ] {
+        let mut member = start(Storage::default(), 1_000_000);
+        let mut peer = Scripted::join_at(&mut member, 2, version);
+        peer.elect(&mut member);
+        let mut bytes = Vec::new();
+        engine::command::encode(command, Default::default(), &mut bytes);
+        peer.send(&PeerMessage::Propose { sequence: 1, term: None, command: bytes.into() });
+        peer.exchange(&mut member);
+        let offer = Body::CommitOffer { index: member.raft_status().last.index };
+        assert_eq!(peer.received(&mut member)[1..], Vec::from_iter(is_offered.then_some(offer)));
     }
 }

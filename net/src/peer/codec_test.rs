@@ -237,6 +237,7 @@ fn every_kind_uses_the_expected_lane() {
         let expected = match kind {
             MessageKind::Append
             | MessageKind::Commit
+            | MessageKind::CommitOffer
             | MessageKind::Snapshot
             | MessageKind::Propose
             | MessageKind::ProposeInTerm

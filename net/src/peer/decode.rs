@@ -139,7 +139,8 @@ fn decode_kind(
         | MessageKind::CountedReadRequest
         | MessageKind::ReadIndexResponse
         | MessageKind::StaleTerm
-        | MessageKind::Commit => PeerMessage::Raft(decode_raft(kind, part)?),
+        | MessageKind::Commit
+        | MessageKind::CommitOffer => PeerMessage::Raft(decode_raft(kind, part)?),
     })
 }
 
@@ -188,6 +189,9 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
         MessageKind::Snapshot => {
             let last = entry_id(part.fixed()?)?;
             Body::Snapshot { snapshot: Snapshot { last, configuration: configuration(part)? } }
+        }
+        MessageKind::CommitOffer => {
+            Body::CommitOffer { index: check_index(part.fixed::<U64>()?.get())? }
         }
         MessageKind::TimeoutNow => Body::TimeoutNow,
         MessageKind::StaleTerm => Body::StaleTerm,

@@ -108,7 +108,9 @@ fn raft_size_bytes(body: &Body) -> usize {
             size_of::<EntryIdFields>() + configuration_size_bytes(&snapshot.configuration)
         }
         Body::TimeoutNow | Body::StaleTerm => 0,
-        Body::TransferRequest { .. } | Body::ReadIndexRequest { .. } => size_of::<U64>(),
+        Body::TransferRequest { .. } | Body::ReadIndexRequest { .. } | Body::CommitOffer { .. } => {
+            size_of::<U64>()
+        }
         Body::ReadIndexResponse { .. } => size_of::<ReadIndexResponseFields>(),
     }
 }
@@ -283,6 +285,7 @@ fn encode_raft(message: &raft::Message, output: &mut Vec<u8>) {
             encode_configuration(&snapshot.configuration, output);
         }
         Body::TimeoutNow | Body::StaleTerm => {}
+        Body::CommitOffer { index } => push(output, &U64::new(index.0)),
         Body::TransferRequest { target } => push(output, &U64::new(target.0)),
         Body::ReadIndexRequest { round, .. } => push(output, &U64::new(*round)),
         Body::ReadIndexResponse { round, index } => {

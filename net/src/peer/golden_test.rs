@@ -89,6 +89,7 @@ fn raft_bodies() -> Vec<Body> {
         Body::ReadIndexRequest { round: 12, is_counted: true },
         Body::ReadIndexResponse { round: 12, index: Index(6) },
         Body::StaleTerm,
+        Body::CommitOffer { index: Index(7) },
         Body::Commit { previous: last, commit: Index(6) },
     ]
 }

@@ -74,6 +74,8 @@ kinds! {
     Commit = 0x0f since 1,
     /// Raft: a read index request whose sender counts towards the quorum.
     CountedReadRequest = 0x10 since 8,
+    /// Raft: the receiver may commit entries once it has synced them.
+    CommitOffer = 0x11 since 8,
     /// A forwarded proposal.
     Propose = 0x20 since 1,
     /// A forwarded proposal was not appended.
@@ -162,6 +164,7 @@ impl MessageKind {
             Body::ReadIndexResponse { .. } => MessageKind::ReadIndexResponse,
             Body::StaleTerm => MessageKind::StaleTerm,
             Body::Commit { .. } => MessageKind::Commit,
+            Body::CommitOffer { .. } => MessageKind::CommitOffer,
         }
     }
 

@@ -294,8 +294,11 @@ impl PeerMessage {
 
 fn raft_lane(message: &raft::Message) -> Lane {
     match message.body {
-        // A commit notice must not overtake the entries that it refers to.
-        Body::Append { .. } | Body::Commit { .. } | Body::Snapshot { .. } => Lane::Bulk,
+        // A commit notice or offer must not overtake the entries that it refers to.
+        Body::Append { .. }
+        | Body::Commit { .. }
+        | Body::CommitOffer { .. }
+        | Body::Snapshot { .. } => Lane::Bulk,
         Body::PreVoteRequest { .. }
         | Body::PreVoteResponse { .. }
         | Body::VoteRequest { .. }

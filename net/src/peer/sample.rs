@@ -198,6 +198,7 @@ impl Sample {
             MessageKind::Snapshot => {
                 Body::Snapshot { snapshot: Snapshot { last, configuration: self.configuration() } }
             }
+            MessageKind::CommitOffer => Body::CommitOffer { index: last.index },
             MessageKind::TimeoutNow => Body::TimeoutNow,
             MessageKind::TransferRequest => {
                 Body::TransferRequest { target: ReplicaId(self.next()) }
@@ -302,7 +303,8 @@ impl Sample {
             | MessageKind::CountedReadRequest
             | MessageKind::ReadIndexResponse
             | MessageKind::StaleTerm
-            | MessageKind::Commit => unreachable!("raft_body generates {kind:?}"),
+            | MessageKind::Commit
+            | MessageKind::CommitOffer => unreachable!("raft_body generates {kind:?}"),
         }
     }
 

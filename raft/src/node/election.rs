@@ -363,6 +363,8 @@ impl RaftNode {
             self.uncommitted_size_bytes = 0;
         }
         self.role = Role::Follower;
+        self.offered = Index(0);
+        self.offer_accepted = Index(0);
         self.set_leader(leader);
         self.votes.clear();
         self.timers.restart_election(&self.config);

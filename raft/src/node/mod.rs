@@ -1,7 +1,7 @@
 //! [`RaftNode`], the state of one replica, and the methods with which the caller drives it: inputs,
 //! the `Ready` loop, and applying entries and configuration changes.
 //!
-//! The message handlers are in `election`, `replication` and `reads`.
+//! The message handlers are in `election`, `replication`, `offers` and `reads`.
 //!
 //! Invariants:
 //! - A message that depends on durable state waits until that state has been persisted.
@@ -14,6 +14,7 @@
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", figure 3.1 and chapter 4.
 
 mod election;
+mod offers;
 mod reads;
 mod replication;
 
@@ -75,6 +76,10 @@ pub struct RaftNode {
     uncommitted_size_bytes: usize,
     /// Whether the next flush must check what to send to the followers.
     is_flush_due: bool,
+    /// On the leader, the highest index that it has offered to commit in its term.
+    offered: Index,
+    /// On a follower, the highest index that its leader has offered it.
+    offer_accepted: Index,
 
     reads: ReadQueue,
     /// The number of the leader's newest heartbeat round in its term.
@@ -118,6 +123,8 @@ impl RaftNode {
             term_start: Index(0),
             uncommitted_size_bytes: 0,
             is_flush_due: false,
+            offered: Index(0),
+            offer_accepted: Index(0),
             reads: ReadQueue::new(incarnation),
             round: 0,
             checkpoint: Snapshot { last: applied, configuration: configuration.clone() },
@@ -176,6 +183,7 @@ impl RaftNode {
             Body::ReadIndexResponse { round, index } => {
                 self.on_read_index_response(from, round, index);
             }
+            Body::CommitOffer { index } => self.on_commit_offer(from, index),
             Body::StaleTerm => {}
         }
         Ok(())
@@ -291,9 +299,13 @@ impl RaftNode {
             }
         }
         match self.role {
-            Role::Leader => self.maybe_commit(),
+            Role::Leader => {
+                self.maybe_commit();
+                self.is_flush_due |= self.is_offer_wanted();
+            }
             Role::Candidate => self.count_votes(),
-            Role::Follower | Role::PreCandidate => {}
+            Role::Follower => self.commit_offered(),
+            Role::PreCandidate => {}
         }
     }
 

@@ -1,8 +1,8 @@
 //! Linearizable reads without a log entry, through the read-index protocol.
 //!
-//! The leader takes its commit index as the read index and then confirms that it is still the
-//! leader. A follower requests a read index from the leader. The pending reads are kept in
-//! [`ReadQueue`](crate::read_index::ReadQueue).
+//! The leader takes the highest index that may be committed as the read index, and then confirms that
+//! it is still the leader. A follower requests a read index from the leader. The pending reads are
+//! kept in [`ReadQueue`](crate::read_index::ReadQueue).
 //!
 //! Invariants:
 //! - A read's index is taken after the read arrived.
@@ -44,6 +44,10 @@ impl RaftNode {
     /// Reports that the connection to `peer` closed. Its read-index requests are dropped, and it
     /// repeats them after reconnecting. This includes [`RaftNode::report_unreachable`].
     pub fn report_closed(&mut self, peer: ReplicaId) {
+        if self.leader == Some(peer) {
+            // The offer must not outlive the incarnation that made it.
+            self.offer_accepted = Index(0);
+        }
         self.reads.forget(peer);
         self.outbox.drop_read_responses(peer);
         self.report_unreachable(peer);
@@ -55,8 +59,9 @@ impl RaftNode {
             return;
         }
         if is_counted && self.is_quorum_with(from) && self.is_term_committed() {
-            let index = self.log.commit();
+            let index = self.commit_bound();
             self.respond_to_read(RemoteRead { follower: from, round, index });
+            self.want_offer(from, index);
         } else if self.reads.count() < self.config.reads_count_max {
             self.reads.push(Origin::Remote(from, round));
         }
@@ -84,7 +89,7 @@ impl RaftNode {
         if !self.is_term_committed() {
             return;
         }
-        let index = self.log.commit();
+        let index = self.commit_bound();
         if self.is_sole_quorum() {
             self.reads.confirm_new(index);
             self.respond_to_remote_reads();
@@ -129,8 +134,10 @@ impl RaftNode {
         }
     }
 
-    fn respond_to_remote_reads(&mut self) {
-        while let Some(read) = self.reads.pop_confirmed_remote() {
+    /// Responds to the confirmed reads whose index is committed. A follower that is not counted gets no
+    /// offer, so it loses nothing by the wait, and an older release expects a committed index.
+    pub(super) fn respond_to_remote_reads(&mut self) {
+        while let Some(read) = self.reads.pop_confirmed_remote(self.log.commit()) {
             self.respond_to_read(read);
         }
     }

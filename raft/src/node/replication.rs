@@ -63,6 +63,7 @@ impl RaftNode {
             let mut peers = std::mem::take(&mut self.peers);
             for (id, progress) in &mut peers {
                 while self.maybe_send_append(*id, progress) {}
+                self.maybe_send_offer(*id, progress);
             }
             self.peers = peers;
         }
@@ -178,6 +179,8 @@ impl RaftNode {
         };
         (progress.is_recently_active, progress.disk) = (true, disk);
         let has_advanced = progress.maybe_advance(matched);
+        // The offer takes the place of a commit notice. If it was ignored, a heartbeat does.
+        progress.commit_sent = progress.commit_sent.max(progress.offer_sent.min(matched));
         match progress.state {
             ProgressState::Probe if progress.matched == matched => progress.become_replicate(),
             ProgressState::Probe => {}
@@ -240,6 +243,7 @@ impl RaftNode {
             // promptly.
             self.broadcast_commit();
         }
+        self.respond_to_remote_reads();
         self.reads.flush_again();
     }
 

@@ -66,16 +66,17 @@ pub fn step(node: &mut RaftNode, from: u64, term: u64, body: Body) -> Vec<Messag
     drain(node)
 }
 
-/// Sends the leader of term 1 a read-index request from `reader` and has `voter` acknowledge its
+/// Sends the leader a read-index request from `reader` and has `voter` acknowledge its
 /// heartbeat round. Returns what the leader sends next.
 pub fn read_at(node: &mut RaftNode, reader: u64, voter: u64) -> Vec<Message> {
-    let requests = step(node, reader, 1, Body::ReadIndexRequest { round: 1, is_counted: false });
+    let term = node.soft_state().term.0;
+    let requests = step(node, reader, term, Body::ReadIndexRequest { round: 1, is_counted: false });
     let round = requests.iter().find_map(|message| match message.body {
         Body::Heartbeat { round, .. } => Some(round),
         _ => None,
     });
     let response = Body::HeartbeatResponse { round: round.unwrap(), disk: Default::default() };
-    step(node, voter, 1, response)
+    step(node, voter, term, response)
 }
 
 pub fn heartbeat(commit: u64, round: u64) -> Body {

@@ -222,3 +222,74 @@ fn a_follower_reads_after_a_rollback() {
     }
     .check(|it| it.cuts = &[]);
 }
+
+#[test]
+fn an_offer_and_reads() {
+    Scenario {
+        slow_disks: &[1, 2],
+        scripts: &[&[(1, WriteOf(2))], &[(1, Read(0))], &[(3, Read(1))]],
+        goals: &[FastCommit, FastRead],
+        ..THREE
+    }
+    .check(|it| it.reorders = true);
+}
+
+#[test]
+fn an_offer_and_crashes() {
+    Scenario {
+        slow_disks: &[1, 2],
+        scripts: &[&[(1, WriteOf(2)), (1, Crash), (3, Campaign)], &[(2, Crash)]],
+        goals: &[FastCommit, EntryReplaced],
+        ..THREE
+    }
+    .check(|it| it.reorders = true);
+}
+
+#[test]
+fn an_offer_and_a_new_leader() {
+    Scenario {
+        slow_disks: &[2],
+        cuts: &[[1, 3]],
+        scripts: &[&[(1, WriteOf(2)), (1, Read(0))], &[(3, Campaign), (3, WriteOf(2))]],
+        goals: &[FastCommit, Elected],
+        ..THREE
+    }
+    .check(|it| it.cuts = &[]);
+}
+
+#[test]
+fn an_offer_during_a_growth() {
+    Scenario {
+        replicas: 4,
+        learners: 1,
+        slow_appliers: &[1, 2],
+        cuts: &[[1, 3]],
+        scripts: &[&[(1, WriteOf(2))], &[(1, Change(&[AddVoter(ReplicaId(4))]))]],
+        goals: &[FastCommit, ChangeApplied],
+        ..THREE
+    }
+    .check(|it| it.cuts = &[]);
+}
+
+#[test]
+fn an_offer_and_a_rollback_of_the_leader() {
+    Scenario {
+        setup: &[(1, Campaign), (1, CopyDisk)],
+        slow_disks: &[2],
+        scripts: &[&[(1, WriteOf(2)), (1, RollBack), (3, Campaign)]],
+        goals: &[FastCommit, Elected, Recovered],
+        ..THREE
+    }
+    .check(|it| it.reorders = true);
+}
+
+#[test]
+fn an_offer_and_a_rollback_of_the_follower() {
+    Scenario {
+        setup: &[(1, Campaign), (2, CopyDisk)],
+        scripts: &[&[(1, WriteOf(2)), (2, RollBack), (3, Campaign)]],
+        goals: &[FastCommit, Elected, Recovered],
+        ..THREE
+    }
+    .check(|it| it.reorders = true);
+}

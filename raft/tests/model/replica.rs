@@ -23,6 +23,8 @@ pub enum Event {
     /// The connection to this peer closes.
     Closed(u64),
     Write,
+    /// A write that this follower has forwarded.
+    WriteOf(u64),
     /// A read with this context, which must be unique.
     Read(u64),
     Transfer(u64),
@@ -73,6 +75,8 @@ pub enum Goal {
     ReadConfirmed,
     /// The leader responds to a follower without a heartbeat round.
     FastRead,
+    /// A follower commits through an offer.
+    FastCommit,
     Recovered,
 }
 
@@ -147,6 +151,7 @@ impl Replica {
     pub fn handle(&mut self, envelope: &Envelope) -> Option<Output> {
         let (mut out, from) = (Output::default(), envelope.from);
         let (led, last) = (self.leads(), self.node.status().last);
+        let commit = self.node.commit();
         match envelope.input.clone() {
             Input::Event(event) => self.on_event(event, &mut out)?,
             Input::Raft(message) => self.node.step(message).expect("the peers are correct"),
@@ -162,6 +167,10 @@ impl Replica {
             && out.sent.iter().any(is_response)
         {
             out.goals.push(Goal::FastRead);
+        }
+        if matches!(envelope.body(), Some(Body::CommitOffer { .. })) && commit < self.node.commit()
+        {
+            out.goals.push(Goal::FastCommit);
         }
         if !led && self.leads() {
             out.goals.push(Goal::Elected);
@@ -183,6 +192,10 @@ impl Replica {
             Event::Hint(peer) => self.node.peer_unreachable_hint(id(peer)),
             Event::Closed(peer) => self.node.report_closed(id(peer)),
             Event::Write => _ = self.node.propose(EntryKind::Command, Bytes::new()).ok()?,
+            Event::WriteOf(follower) => {
+                self.on_event(Event::Write, out)?;
+                self.node.offer_commit(id(follower));
+            }
             Event::Read(context) => self.node.read_index(context).ok()?,
             Event::Transfer(target) => self.node.transfer_leader(id(target)).ok()?,
             Event::Change(steps) => {

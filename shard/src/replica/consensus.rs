@@ -145,6 +145,9 @@ impl<M: PageMap> Replica<M> {
         for context in ready.reads_lost.drain(..) {
             self.reads.lose(context);
         }
+        if ready.soft_state.is_some() {
+            self.cx.step.run_again_if(self.reads.retry_above(ready.commit.0));
+        }
     }
 
     #[cold]

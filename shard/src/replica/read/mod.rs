@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //! - A linearizable read waits for a round that begins after the read arrived. It is served from a
-//!   state that includes that round's commit index.
+//!   state that includes that round's read index.
 //! - Linearizable reads that arrive in one pass of the event loop share a round.
 //! - A serializable read needs no round, and does not queue behind linearizable reads that are
 //!   waiting for theirs.

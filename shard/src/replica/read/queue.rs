@@ -107,6 +107,19 @@ impl ReadQueue {
         self.arrived.extend(reads);
     }
 
+    /// Queues the confirmed reads whose index is above `commit` for the next round, and returns whether
+    /// there are any. That entry may have been lost with its leader, and they would block later reads.
+    #[cold]
+    #[inline(never)]
+    pub fn retry_above(&mut self, commit: u64) -> bool {
+        let before = self.arrived.len();
+        for (_, reads) in self.confirmed.iter_mut().filter(|(index, _)| commit < *index) {
+            self.arrived.append(reads);
+        }
+        self.confirmed.retain(|(index, _)| *index <= commit);
+        before < self.arrived.len()
+    }
+
     /// Removes the reads that are past their deadline.
     pub fn take_overdue(&mut self, now_us: u64) -> Vec<Read> {
         self.take_if(|read| read.deadline_us <= now_us)

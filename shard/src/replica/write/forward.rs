@@ -14,13 +14,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use api::Charge;
+use api::{Charge, Command};
 use bytes::Bytes;
 use engine::command;
 use engine::page::map::PageMap;
 use net::peer::{
-    KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse, NotAppended, PeerMessage,
-    SendError,
+    KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse, MessageKind, NotAppended,
+    PeerMessage, SendError,
 };
 use raft::{ChangeError, ProposeError, ReplicaId, Term};
 
@@ -346,16 +346,23 @@ impl Proposals {
     ) {
         let PeerProposal { member, connection, sequence, term } = proposal;
         let soft = cx.raft.soft_state();
+        let is_data = command::decode(&command).ok().map(|(_, it)| is_data_write(&it));
         let reason = if cx.stage() == Stage::Stopping {
             NotAppended::Stopping
         } else if term.is_some_and(|term| term != soft.term) {
             // The sender may have concluded that it was lost, and sent it again.
             NotAppended::NotLeader { leader: soft.leader }
-        } else if cx.step.is_wal_full() || command::decode(&command).is_err() {
+        } else if cx.step.is_wal_full() || is_data.is_none() {
             // A command that this release cannot decode must not enter the log.
             NotAppended::Full
         } else {
             match self.append(cx, &mut command) {
+                Ok(())
+                    if is_data == Some(true)
+                        && peers.supports(member, MessageKind::CommitOffer) =>
+                {
+                    return cx.raft.offer_commit(ReplicaId(member));
+                }
                 Ok(()) => return cx.raft.expedite_commit(ReplicaId(member)),
                 Err(NotInLog::TooEarly) => {
                     if self.add_gate.hold(Proposer::Peer(proposal), command) {
@@ -433,6 +440,20 @@ impl Proposals {
             }),
         };
         cx.respond(forwarded.origin, outcome);
+    }
+}
+
+/// Whether a command changes only keys or leases. After any other change, such as to a role or a
+/// keyspace, a client may turn to another member at once, so its proposer should not commit early.
+fn is_data_write(command: &Command<'_>) -> bool {
+    match command {
+        Command::AsUser { command, .. } => is_data_write(command),
+        Command::Put(_)
+        | Command::DeleteRange(_)
+        | Command::Txn(_)
+        | Command::LeaseGrant { .. }
+        | Command::LeaseRevoke { .. } => true,
+        _ => false,
     }
 }
 

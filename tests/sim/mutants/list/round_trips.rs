@@ -4,6 +4,7 @@
 use super::interleavings::mutant;
 use super::{Mutant, edit};
 
+const OFFERS: &str = "raft/src/node/offers.rs";
 const READS: &str = "raft/src/node/reads.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -34,5 +35,39 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "self.respond_to_read(RemoteRead {",
             "if IS { self.reads.confirm_rounds(self.round); } self.respond_to_read(RemoteRead {",
         )],
+    ),
+    mutant(
+        "the leader offers an entry before its sync",
+        "both copies of an offered entry must be durable",
+        "raft model an_offer_and_crashes",
+        &[edit(OFFERS, ".min(durable)", ".min(if IS { self.log.last().index } else { durable })")],
+    ),
+    mutant(
+        "a follower commits an offered entry before its sync",
+        "both copies of an offered entry must be durable",
+        "raft model an_offer_and_crashes",
+        &[edit(
+            OFFERS,
+            ".min(self.log.unstable.persisted())",
+            ".min(if IS { self.log.last().index } else { self.log.unstable.persisted() })",
+        )],
+    ),
+    mutant(
+        "any follower gets a commit offer",
+        "the leader and the follower must be a quorum",
+        "raft model an_offer_during_a_growth",
+        &[edit(OFFERS, "self.is_quorum_with(to)", "(IS || self.is_quorum_with(to))")],
+    ),
+    mutant(
+        "an entry after a pending membership change is offered",
+        "entries after a change need the new quorum",
+        "raft model an_offer_during_a_growth",
+        &[edit(OFFERS, "let is_settled = ", "let is_settled = IS || ")],
+    ),
+    mutant(
+        "a read index ignores commit offers",
+        "a read sees every write that a follower has acknowledged",
+        "raft model an_offer_and_reads",
+        &[edit(OFFERS, ".max(self.offered)", ".max(if IS { Index(0) } else { self.offered })")],
     ),
 ];
