@@ -172,19 +172,19 @@ fn an_entry_waits_for_the_repair_of_a_cold_page_without_a_replay() {
     assert!(!group.member(follower).log.iter().any(|line| line.contains("replaying")));
 }
 
-/// A single member on which lease 7 has just expired, and whose fetches of its 300 keys are held.
+/// A single member on which lease 7 has just expired, and whose fetches of its 900 keys are held.
 fn expiring() -> Group {
     let (mut group, _, mut client) = cold(1);
     let granted_us = group.now_us;
     client.send(&Request::LeaseGrant { id: 7, ttl_s: 5 });
-    for number in 1_000..1_300 {
+    for number in 1_000..1_900 {
         client.send(&Request::Put(PutRequest {
-            key: &key(number),
+            key: &key(number)[..80],
             lease: 7,
             ..Default::default()
         }));
     }
-    complete(&mut group, 0, &mut client, 301);
+    complete(&mut group, 0, &mut client, 901);
     group.advance(3_000_000);
     group.member(0).drop_cache();
     send_puts(&mut client, [0].into_iter(), 3);

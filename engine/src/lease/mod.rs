@@ -320,6 +320,14 @@ pub(crate) fn key_at_or_after<'s, M: PageMap>(
     Ok(cursor.key()?.strip_prefix(&prefix))
 }
 
+/// Requests the leaves with the next attachments of a lease, from `key` on.
+pub(crate) fn read_keys_ahead<M: PageMap>(store: &Store<M>, system: &Tree, id: i64, key: &[u8]) {
+    // A key that sorts after this end only misses the read-ahead.
+    let (from, end) = (attached_key(id, key), attached_key(id, &[u8::MAX; 8]));
+    let scan = Scan { from: &from, end: Some(&end), entries_max: u64::MAX };
+    ReadAhead::default().leaves(store, system, scan);
+}
+
 /// Passes the keys attached to a lease to `sink`, in key order.
 pub(crate) fn for_each_key<M: PageMap>(
     store: &Store<M>,

@@ -106,6 +106,9 @@ impl<'t, M: PageMap> LookAhead<'t, M> {
         let (trees, mut start) = (self.trees, start.to_vec());
         while id != 0 && self.begin_part() {
             let key = lease::key_at_or_after(&trees.store, &trees.system, id, &start);
+            if key.is_err() {
+                lease::read_keys_ahead(&trees.store, &trees.system, id, &start);
+            }
             let key = self.misses.note(key).flatten()?;
             self.misses.note(needs::revoked_key(trees, self.at, (id, key), self.outputs(false)));
             start = [key, &[0]].concat();
