@@ -19,6 +19,7 @@ use super::files::{allocated_size_bytes, copy_files, drop_from_cache};
 use super::log::Log;
 use super::metrics::fetch_number;
 pub use super::program::Program;
+use super::relay::Relay;
 use super::resources::full_disk;
 use super::scratch::Scratch;
 pub use super::usage::cpu_time_of;
@@ -115,27 +116,43 @@ struct Identity {
     name: String,
     /// The client port, the peer port, and the port of corestone's binary protocol or etcd's HTTP.
     ports: [u16; 3],
+    /// The port that peers dial instead of the peer port.
+    relay_port: Option<u16>,
     initial_cluster: String,
     transport: Transport,
 }
 
 impl Identity {
     /// Allocates identities for the members of a new cluster.
-    fn of_cluster(size: usize, transport: &Transport) -> Result<Vec<Identity>, BenchError> {
-        let identity = |(number, ports)| Identity {
+    fn of_cluster(
+        size: usize,
+        transport: &Transport,
+        relays: &[Relay],
+    ) -> Result<Vec<Identity>, BenchError> {
+        let identity = |(number, ports): (usize, _)| Identity {
             name: format!("m{number}"),
             ports,
+            relay_port: relays.get(number).map(|relay| relay.port),
             initial_cluster: String::new(),
             transport: transport.clone(),
         };
         let all: Vec<Identity> = free_ports(size)?.into_iter().enumerate().map(identity).collect();
-        let peers: Vec<_> = all.iter().map(|it| format!("{}={}", it.name, it.urls()[1])).collect();
+        let peers: Vec<_> =
+            all.iter().map(|it| format!("{}={}", it.name, it.dialed_url())).collect();
         Ok(all.into_iter().map(|it| Identity { initial_cluster: peers.join(","), ..it }).collect())
     }
 
-    fn urls(&self) -> [String; 3] {
+    fn url(&self, port: u16) -> String {
         let scheme = if self.transport.security.has_tls() { "https" } else { "http" };
-        self.ports.map(|port| format!("{scheme}://127.0.0.1:{port}"))
+        format!("{scheme}://127.0.0.1:{port}")
+    }
+
+    fn urls(&self) -> [String; 3] {
+        self.ports.map(|port| self.url(port))
+    }
+
+    fn dialed_url(&self) -> String {
+        self.url(self.relay_port.unwrap_or(self.ports[1]))
     }
 
     fn flags(&self, options: &MemberOptions, directory: &Path) -> Vec<String> {
@@ -146,7 +163,7 @@ impl Identity {
             format!("--listen-client-urls={client}"),
             format!("--advertise-client-urls={client}"),
             format!("--listen-peer-urls={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
+            format!("--initial-advertise-peer-urls={}", self.dialed_url()),
             format!("--initial-cluster={}", self.initial_cluster),
         ];
         if !options.flags.iter().any(|flag| flag.starts_with("--quota-backend-bytes")) {
@@ -251,7 +268,7 @@ impl Member {
     /// # Errors
     /// As for [`Member::launch`].
     pub fn launch_at(options: &MemberOptions, placement: Placement) -> Result<Member, BenchError> {
-        let identity = Identity::of_cluster(1, &Transport::default())?.remove(0);
+        let identity = Identity::of_cluster(1, &Transport::default(), &[])?.remove(0);
         Member::launch_as(options, identity, placement)
     }
 
@@ -261,7 +278,8 @@ impl Member {
     /// If no port is free.
     pub fn joiner(&self) -> Result<Joiner, BenchError> {
         let ports = free_ports(1)?[0];
-        let mut identity = Identity { name: "new".to_owned(), ports, ..self.identity.clone() };
+        let mut identity =
+            Identity { name: "new".to_owned(), ports, relay_port: None, ..self.identity.clone() };
         identity.initial_cluster += &format!(",{}={}", identity.name, identity.urls()[1]);
         let mut options = self.options.clone();
         options.flags.push("--initial-cluster-state=existing".to_owned());
@@ -289,6 +307,26 @@ impl Member {
         Ok(members)
     }
 
+    /// Like [`Member::start_cluster`], with relays that add `round_trip` between any two members.
+    ///
+    /// # Errors
+    /// If a relay cannot be started, or a member is not ready within [`TIMEOUT`].
+    pub fn start_cluster_apart(
+        options: &MemberOptions,
+        size: usize,
+        round_trip: Duration,
+    ) -> Result<(Vec<Member>, Vec<Relay>), BenchError> {
+        let relays: Result<Vec<_>, _> = (0..size).map(|_| Relay::bind()).collect();
+        let (relays, mut members) = (relays.map_err(io_error("starting a relay"))?, Vec::new());
+        let identities = Identity::of_cluster(size, &Transport::default(), &relays)?;
+        for (identity, relay) in identities.into_iter().zip(&relays) {
+            relay.serve(identity.ports[1], round_trip).map_err(io_error("starting a relay"))?;
+            members.push(Member::launch_as(options, identity, Placement::default())?);
+        }
+        wait_for_cluster(&mut members)?;
+        Ok((members, relays))
+    }
+
     pub(super) fn launch_cluster(
         options: &MemberOptions,
         size: usize,
@@ -298,7 +336,7 @@ impl Member {
         let mut placements = placements.iter().cloned();
         let launch =
             |identity| Member::launch_as(options, identity, placements.next().unwrap_or_default());
-        Identity::of_cluster(size, transport)?.into_iter().map(launch).collect()
+        Identity::of_cluster(size, transport, &[])?.into_iter().map(launch).collect()
     }
 
     /// Whether the member reports itself as leader.

@@ -18,6 +18,7 @@ pub mod member;
 pub mod metrics;
 mod prefix;
 mod program;
+pub mod relay;
 mod remote;
 mod resources;
 mod scratch;

@@ -1,11 +1,12 @@
 //! The single-purpose benchmark programs. Each module holds a program's command line and its `run`
 //! function, which its own binary calls. `corestone-bench` has `load`, `scale`, `step` and `stream`
-//! as subcommands too. `follow`, `keyspaces` and `usage` are only subcommands.
+//! as subcommands too. `follow`, `keyspaces`, `round_trips` and `usage` are only subcommands.
 
 pub mod compare;
 pub mod follow;
 pub mod keyspaces;
 pub mod load;
+pub mod round_trips;
 pub mod scale;
 pub mod step;
 pub mod stream;

@@ -15,5 +15,6 @@ mod limited;
 mod page;
 mod quick;
 mod remote;
+mod round_trips;
 mod usage;
 mod workloads;
