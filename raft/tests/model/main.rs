@@ -293,3 +293,43 @@ fn an_offer_and_a_rollback_of_the_follower() {
     }
     .check(|it| it.reorders = true);
 }
+
+#[test]
+fn an_offer_and_a_lost_connection() {
+    Scenario {
+        has_pre_vote: true,
+        slow_disks: &[2],
+        scripts: &[&[(1, WriteOf(2))], &[(2, Closed(1)), (2, Hint(1)), (2, Tick)], &[(3, Hint(1))]],
+        goals: &[FastCommit, Elected],
+        ..THREE
+    }
+    .check(|it| it.slow_disks = &[1, 2]);
+}
+
+#[test]
+fn a_follower_reads_during_a_growth() {
+    Scenario {
+        replicas: 4,
+        learners: 1,
+        slow_appliers: &[1],
+        cuts: &[[1, 4]],
+        scripts: &[&[(1, Change(&[AddVoter(ReplicaId(4))])), (1, WriteOf(3))], &[(2, Read(0))]],
+        goals: &[FastRead, ChangeApplied, WriteApplied],
+        ..THREE
+    }
+    .check(|it| it.slow_appliers = &[1, 2]);
+}
+
+/// Replicas 3 to 5 can elect a leader without the pair.
+#[test]
+fn a_pair_among_five_voters() {
+    Scenario {
+        replicas: 5,
+        voters: 5,
+        cuts: &[[1, 3], [1, 4], [1, 5], [2, 3], [2, 4], [2, 5]],
+        scripts: &[&[(1, WriteOf(2)), (2, Read(0))], &[(3, Campaign)]],
+        goals: &[Elected],
+        ..THREE
+    }
+    .check(|it| it.reorders = true);
+}
