@@ -18,6 +18,7 @@ const FOLLOWER: u64 = 2;
 fn hello(from_member: u64, to_member: u64) -> Hello {
     Hello {
         cluster_version_max: 2,
+        leader_priority: 0,
         witnessed: net::peer::Watermark::default(),
         cluster_id: 1,
         epoch: 0,

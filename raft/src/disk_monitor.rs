@@ -87,6 +87,10 @@ impl DiskMonitor {
         }
     }
 
+    pub(crate) fn is_after_transfer(&self) -> bool {
+        self.transferred_tick.is_some()
+    }
+
     /// Whether this leader was elected through a transfer too recently to start another.
     pub(crate) fn is_cooling_down(&self, own: DiskHealth, now: u64, config: &Config) -> bool {
         let timeouts = if own.is_stuck { STUCK_COOLDOWN_TIMEOUTS } else { SLOW_COOLDOWN_TIMEOUTS };

@@ -141,6 +141,8 @@ pub struct RaftOptions {
     pub is_strict_reconfig: bool,
     /// Use Raft's PreVote phase (`--pre-vote`).
     pub is_pre_vote: bool,
+    /// Leadership moves to the members with the highest value (`--leader-priority`).
+    pub leader_priority: u16,
     /// Restart the group with this member as its only voter (`--force-new-cluster`).
     pub is_force_new_cluster: bool,
     /// The server has a source thread, and a group that this member bootstraps becomes a standby.

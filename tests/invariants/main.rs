@@ -38,6 +38,7 @@ mod memory_budget;
 mod misdirected_writes;
 mod page_repair;
 mod pins;
+mod priorities;
 mod proposals;
 mod quota;
 mod range_stream;

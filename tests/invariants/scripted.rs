@@ -55,6 +55,7 @@ pub fn hello_of(id: u64) -> Hello {
         purpose: Purpose::Raft,
         cores: 1,
         cluster_version_max: api::ClusterVersion::NEWEST.number(),
+        leader_priority: 0,
         witnessed: net::peer::Watermark::default(),
         name: format!("scripted-{id}"),
         peer_urls: vec![url_of(id as usize - 1)],

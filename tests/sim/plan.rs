@@ -107,6 +107,8 @@ pub(super) const CORRUPTIONS: [FaultKind; 5] = [
 const DRAWN_SEPARATELY: [FaultKind; 3] =
     [FaultKind::MisdirectedWrite, FaultKind::LatentError, FaultKind::LiveRot];
 
+const PRIORITIES: [&[u16]; 8] = [&[0], &[0], &[0], &[0], &[0], &[0, 0, 1], &[1, 1, 0], &[1, 2, 0]];
+
 /// The relative weights of the kinds of request. A `mistake` is a deliberately invalid request.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
@@ -267,6 +269,8 @@ pub struct Plan {
     pub election_timeout_us: u64,
     /// The members' heartbeat interval.
     pub heartbeat_interval_us: u64,
+    /// The members' leader priorities, by their numbers. The list repeats.
+    pub leader_priorities: &'static [u16],
     /// The size limit of a checkpoint interval, in pages.
     pub interval_pages_max: u32,
     /// The size limit of a checkpoint interval, in bytes.
@@ -355,6 +359,7 @@ impl Plan {
             shares: draw_shares(random),
             election_timeout_us,
             heartbeat_interval_us: election_timeout_us / 10,
+            leader_priorities: Random::new(seed ^ 0x7072_696f).pick::<&[u16]>(&PRIORITIES),
             interval_pages_max: *random.pick(&[24, 64, 256, 4_096]),
             interval_bytes_max: *random.pick(&[16 << 10, 64 << 10, 1 << 20]),
             range_tombstone_keys_min: *random.pick(&[0, 1, 3, 20]),
@@ -439,6 +444,7 @@ impl Plan {
             Shares { put: 40, read: 40, delete: 5, txn: 10, lease: 5, compact: 0, mistake: 0 };
         plan.election_timeout_us = 1_000_000;
         plan.heartbeat_interval_us = 100_000;
+        plan.leader_priorities = &[0];
         plan.interval_pages_max = 1_024;
         plan.interval_bytes_max = 1 << 20;
         plan.range_tombstone_keys_min = 4_096;

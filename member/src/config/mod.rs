@@ -153,6 +153,8 @@ pub struct Settings {
     pub is_strict_reconfig: bool,
     /// Whether to run Raft's pre-vote phase before an election.
     pub is_pre_vote: bool,
+    /// Leadership moves to the members with the highest value.
+    pub leader_priority: u16,
     /// Whether to compare the store with the other members' before serving clients.
     pub has_initial_corrupt_check: bool,
     /// Whether to restart as a one-member cluster, dropping all other members.
@@ -348,6 +350,7 @@ impl Settings {
             cluster_token: values.text("initial-cluster-token").to_owned(),
             is_strict_reconfig: switch("strict-reconfig-check")?,
             is_pre_vote: switch("pre-vote")?,
+            leader_priority: number(&values, "leader-priority", 0, u16::MAX.into())? as u16,
             has_initial_corrupt_check,
             is_force_new_cluster: switch("force-new-cluster")?,
             imports_etcd_data: switch("import-etcd-data")?,

@@ -42,6 +42,7 @@ pub fn report(settings: &Settings) -> Vec<(&'static str, Value)> {
         ("heartbeat-interval", ms(settings.heartbeat_interval_ms)),
         ("election-timeout", ms(settings.election_timeout_ms)),
         ("pre-vote", json!(settings.is_pre_vote)),
+        ("leader-priority", json!(settings.leader_priority)),
         ("strict-reconfig-check", json!(settings.is_strict_reconfig)),
         ("max-learners", json!(settings.learners_max)),
         ("force-new-cluster", json!(settings.is_force_new_cluster)),

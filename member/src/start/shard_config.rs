@@ -53,6 +53,7 @@ pub(crate) fn shard_config(
             election_timeout_us: settings.election_timeout_ms * 1000,
             is_strict_reconfig: settings.is_strict_reconfig,
             is_pre_vote: settings.is_pre_vote,
+            leader_priority: settings.leader_priority,
             has_source: settings.follow.is_some(),
             // A new member has no former peers to leave.
             is_force_new_cluster: settings.is_force_new_cluster && !directory.is_new,

@@ -37,6 +37,9 @@ pub const VERSION_MAX: u16 = 8;
 /// The first protocol version whose hello has a cluster version and a watermark.
 const VERSION_WITH_WATERMARKS: u16 = 4;
 
+/// The first protocol version whose hello has a leader priority.
+const VERSION_WITH_PRIORITY: u16 = 8;
+
 /// Whether a newly accepted connection uses the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sniff {
@@ -86,6 +89,8 @@ pub struct Hello {
     pub cluster_version_max: u16,
     /// The last watermark that the sender received from the receiver; all zeros if there is none.
     pub witnessed: Watermark,
+    /// The sender's `--leader-priority`; 0 before protocol version 8.
+    pub leader_priority: u16,
 }
 
 /// Why an acceptor refuses a connection.
@@ -243,6 +248,7 @@ impl Hello {
         }
         output.extend_from_slice(&self.cluster_version_max.to_le_bytes());
         output.extend_from_slice(&self.witnessed.to_bytes());
+        output.extend_from_slice(&self.leader_priority.to_le_bytes());
     }
 
     /// Decodes a hello and returns it with the negotiated protocol version.
@@ -269,6 +275,8 @@ impl Hello {
             true => (reader.fixed::<U16>()?.get(), Watermark::from_bytes(reader.fixed()?)),
             false => (1, Watermark::default()),
         };
+        let leader_priority =
+            if VERSION_WITH_PRIORITY <= version { reader.fixed::<U16>()?.get() } else { 0 };
         let hello = Hello {
             cluster_id: fields.cluster_id.get(),
             epoch: fields.epoch.get(),
@@ -282,6 +290,7 @@ impl Hello {
             peer_urls,
             cluster_version_max,
             witnessed,
+            leader_priority,
         };
         Ok((version, hello))
     }

@@ -373,6 +373,8 @@ impl RaftNode {
     fn set_leader(&mut self, leader: Option<ReplicaId>) {
         if self.leader != leader {
             self.leader = leader;
+            // The end of a former leader's connection would not withdraw its offer.
+            self.offer_accepted = Index(0);
             self.reads.lose_all();
         }
     }
@@ -486,6 +488,11 @@ impl RaftNode {
         self.is_flush_due = true;
         self.maybe_send_timeout_now(target);
         Ok(())
+    }
+
+    /// Whether this replica is the leader because its predecessor handed over to it.
+    pub fn leads_by_transfer(&self) -> bool {
+        self.role == Role::Leader && self.disk_monitor.is_after_transfer()
     }
 
     /// Whether `id` is a voter and, in a joint configuration, remains one.

@@ -10,7 +10,7 @@ use crate::ids::ConnectionId;
 #[derive(Debug)]
 pub(crate) enum PeerEvent {
     /// The Raft connection to a member is open.
-    Opened { member: u64, cluster_version_max: u16, cores: u16 },
+    Opened { member: u64, cluster_version_max: u16, leader_priority: u16, cores: u16 },
     /// A member reports the furthest watermark that it has seen from this one. Precedes its
     /// `Opened`.
     Witnessed { member: u64, watermark: Watermark },

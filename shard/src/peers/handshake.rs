@@ -308,9 +308,10 @@ impl Peers {
         peer.backoff_us = 0;
         peer.reachability.on_connected(&hello.name);
         self.warnings.forget(member);
-        let Hello { witnessed: watermark, cluster_version_max, cores, .. } = *hello;
+        let Hello { witnessed: watermark, cluster_version_max, leader_priority, cores, .. } =
+            *hello;
         self.events.push(PeerEvent::Witnessed { member, watermark });
-        self.events.push(PeerEvent::Opened { member, cluster_version_max, cores });
+        self.events.push(PeerEvent::Opened { member, cluster_version_max, leader_priority, cores });
     }
 
     /// Whether a new connection to `member` replaces the open one. Both sides apply the same rule:

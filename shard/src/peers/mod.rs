@@ -163,6 +163,7 @@ impl Peers {
             name: config.name.clone(),
             peer_urls: config.peer_urls.clone(),
             cluster_version_max: ClusterVersion::NEWEST.number(),
+            leader_priority: config.raft.leader_priority,
             witnessed: Watermark::default(),
         };
         Peers {

@@ -60,6 +60,7 @@ impl<M: PageMap> Replica<M> {
             cx.disk.report(&mut cx.raft, !cx.store.is_open());
         }
         consensus.next_tick_us = cx.step.now_us() + consensus.tick_us;
+        consensus.handover.on_tick(cx, self.hosting.as_deref_mut(), fx);
         let is_running = self.hosting.as_mut().is_none_or(|hosting| {
             // The groups of a core tick together, so that their messages share frames.
             consensus.next_tick_us -= cx.step.now_us() % consensus.tick_us;

@@ -175,7 +175,15 @@ impl<M: PageMap> Context<M> {
         self.stage == Stage::Serving && self.keeps_leases()
     }
 
-    /// The reachable voter with the longest log.
+    /// The `--leader-priority` of a member, or 0 if it has not been connected.
+    pub fn priority_of(&self, member: u64) -> u16 {
+        match member == self.config.member_id {
+            true => self.config.raft.leader_priority,
+            false => self.members.priority_of_peer(member),
+        }
+    }
+
+    /// The reachable voter with the longest log, and among those the one with the highest priority.
     pub fn best_successor(&self) -> Option<ReplicaId> {
         let status = self.raft.status();
         let voters = &status.configuration.voters;
@@ -185,7 +193,9 @@ impl<M: PageMap> Context<M> {
                 && !peer.disk.is_stuck
                 && self.members.is_connected(peer.id.0)
         });
-        peers.max_by_key(|peer| (peer.matched, peer.id)).map(|peer| peer.id)
+        peers
+            .max_by_key(|peer| (peer.matched, self.priority_of(peer.id.0), peer.id))
+            .map(|peer| peer.id)
     }
 
     /// Whether the log is being repaired or the store is not open yet. To the other members, such a

@@ -335,6 +335,9 @@ impl<M: PageMap> Replica<M> {
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
+        if let PeerEvent::Opened { member, leader_priority, .. } = event {
+            self.cx.members.set_priority(member, leader_priority);
+        }
         if let Some(hosting) = &mut self.hosting {
             hosting.on_peer_event(&mut self.cx, &event, self.writes.is_idle());
         }
@@ -356,10 +359,12 @@ impl<M: PageMap> Replica<M> {
                 rollback.on_opened(member);
                 self.pins.on_connected();
                 cx.members.on_connected(member, cx.step.now_us());
+                self.consensus.handover.on_connection(cx, member);
                 self.comparison.on_connected(cx.config.member_id, member, peers);
             }
             PeerEvent::Closed { member } => {
                 cx.members.on_disconnected(member);
+                self.consensus.handover.on_connection(cx, member);
                 self.membership.versions.on_closed(member);
                 rollback.on_closed(member, &mut cx.raft);
                 cx.raft.report_closed(ReplicaId(member));

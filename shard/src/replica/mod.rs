@@ -50,6 +50,7 @@ mod messages;
 mod oversight;
 mod paging;
 mod pins;
+mod priority;
 mod purge;
 mod queries;
 mod read;
@@ -151,6 +152,7 @@ struct Consensus {
     thrifty: Thrifty,
     rollback: Rollback,
     entry_server: EntryServer,
+    handover: priority::Handover,
 }
 
 impl<M: PageMap> Replica<M> {
@@ -184,6 +186,7 @@ impl<M: PageMap> Replica<M> {
                 thrifty: Thrifty::default(),
                 rollback: Rollback::new(config, incarnation, wal),
                 entry_server: EntryServer::new(tick_us),
+                handover: priority::Handover::default(),
             },
             overlap: Overlap::default(),
             auth: Authenticator::default(),

@@ -325,6 +325,7 @@ pub fn host_of(url: &str) -> Option<usize> {
 fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Random) -> Config {
     let name = &own.name;
     let birth_id = random.bits();
+    let number = host_of(&own.peer_urls[0]).unwrap_or(0);
     let quota_backend_bytes = *random.pick(&[0, -1, 1 << 30]);
     let mut config = Config {
         keyspaces: plan.owners().iter().map(|group| group.keyspace()).collect(),
@@ -343,6 +344,7 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
             is_strict_reconfig: plan.is_strict_reconfig,
             heartbeat_interval_us: plan.heartbeat_interval_us,
             election_timeout_us: plan.election_timeout_us,
+            leader_priority: plan.leader_priorities[number % plan.leader_priorities.len()],
             ..crate::sim::member::config().raft
         },
         clients: ClientOptions {

@@ -249,6 +249,7 @@ fn config(core: CoreId, cores: u16) -> Config {
             election_timeout_us: 1_000_000,
             is_strict_reconfig: true,
             is_pre_vote: true,
+            leader_priority: 0,
             is_force_new_cluster: false,
             has_source: false,
         },

@@ -96,6 +96,9 @@ const CLUSTER: &[Flag] = &[
     switch("pre-vote", "true",
         "Check that an election can be won before starting it, so that a reconnecting member does \
          not depose the leader."),
+    integer("leader-priority", "0",
+        "From 0 to 65535. The leaders of all keyspaces move to the available members with the \
+         highest priority."),
     switch("strict-reconfig-check", "true",
         "Refuse membership changes that would leave the cluster without a quorum."),
     integer("max-learners", "1", "The most learners that the cluster may have at once."),

@@ -81,6 +81,7 @@ struct Channel {
 struct Remote {
     hosts: u16,
     cluster_version_max: u16,
+    leader_priority: u16,
     urls: Vec<String>,
 }
 
@@ -138,8 +139,8 @@ impl SharedPeers {
     }
 
     fn opened_event(&self, member: u64) -> PeerEvent {
-        let Remote { hosts, cluster_version_max, .. } = self.remotes[&member];
-        PeerEvent::Opened { member, cluster_version_max, cores: hosts }
+        let Remote { hosts, cluster_version_max, leader_priority, .. } = self.remotes[&member];
+        PeerEvent::Opened { member, cluster_version_max, leader_priority, cores: hosts }
     }
 
     /// Whether there is no connection, and none is wanted.
@@ -149,7 +150,12 @@ impl SharedPeers {
     }
 
     fn remote(&mut self, member: u64) -> &mut Remote {
-        let unknown = Remote { hosts: self.hosts, cluster_version_max: 0, urls: Vec::new() };
+        let unknown = Remote {
+            hosts: self.hosts,
+            cluster_version_max: 0,
+            leader_priority: 0,
+            urls: Vec::new(),
+        };
         self.remotes.entry(member).or_insert(unknown)
     }
 
@@ -393,10 +399,11 @@ impl SharedPeers {
             channel.snapshot_dials.remove(place).map(|(_, group)| group)
         };
         let (member, hosts, change) = match event {
-            PeerEvent::Opened { member, cluster_version_max, cores } => {
+            PeerEvent::Opened { member, cluster_version_max, leader_priority, cores } => {
                 channel.open.insert(member, cores);
                 let remote = self.remote(member);
                 (remote.hosts, remote.cluster_version_max) = (cores, cluster_version_max);
+                remote.leader_priority = leader_priority;
                 self.is_wanted_changed = true;
                 (member, Some(cores), LinkChange::Opened)
             }

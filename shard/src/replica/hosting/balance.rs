@@ -1,6 +1,6 @@
-//! Spreads the leaders of hosted groups over the members. Each group prefers one of its voters, which
-//! campaigns first when the group starts, and is handed the leadership some time after it has come
-//! back or become a voter.
+//! Spreads the leaders of hosted groups over the members. Each group prefers one of its voters of the
+//! highest priority, which campaigns first when the group starts, and is handed the leadership some time
+//! after it has come back or become a voter. A leader of lower priority follows `priority.rs` instead.
 //!
 //! Invariant: leadership is handed over once per such occasion, so a transfer that an operator or a
 //! slow disk has caused is not undone.
@@ -8,13 +8,11 @@
 //! Source: docs/design/keyspaces.md.
 
 use engine::page::map::PageMap;
-use raft::{RaftNode, ReplicaId};
+use raft::ReplicaId;
 
 use crate::config::Config;
 use crate::replica::context::{Context, Stage};
-
-/// The election timeouts that the preferred member must have been attached for.
-const SETTLING_TIMEOUTS: u64 = 5;
+use crate::replica::priority::{SETTLING_TIMEOUTS, outranks};
 
 #[derive(Debug, Default)]
 pub(super) struct Balance {
@@ -28,7 +26,7 @@ impl Balance {
     /// The replica on `member` can be reached.
     #[cold]
     pub fn on_attached<M: PageMap>(&mut self, cx: &mut Context<M>, member: u64) {
-        let preferred = preferred_of(&cx.config, &cx.raft);
+        let preferred = preferred_leader(cx);
         // Without a pre-vote, a campaign would depose a leader that has not reached this member yet.
         let is_harmless = cx.config.raft.is_pre_vote || cx.term() == 0;
         let is_waiting = cx.stage() == Stage::Starting && cx.leader().is_none();
@@ -56,7 +54,7 @@ impl Balance {
         cx: &mut Context<M>,
         is_reachable: impl Fn(u64) -> bool,
     ) -> bool {
-        let preferred = preferred_of(&cx.config, &cx.raft);
+        let preferred = preferred_leader(cx);
         if std::mem::replace(&mut self.preferred, preferred) != preferred {
             self.postpone(&cx.config, cx.step.now_us());
         }
@@ -65,7 +63,8 @@ impl Balance {
             return false;
         }
         self.due_us = None;
-        if !cx.is_settled_leader() || !cx.members.is_connected(preferred) {
+        if !cx.is_settled_leader() || !cx.members.is_connected(preferred) || outranks(cx, preferred)
+        {
             return false;
         }
         // A transfer refuses writes until its target has the whole log.
@@ -82,8 +81,12 @@ impl Balance {
     }
 }
 
-fn preferred_of(config: &Config, raft: &RaftNode) -> Option<u64> {
-    let (hosted, voters) = (config.hosted.as_ref()?, &raft.configuration().voters);
-    let rank = hosted.keyspace.preferred_leader(hosted.shard, voters.len().max(1));
-    voters.get(rank).map(|id| id.0)
+/// The member that should lead this group, if it is a hosted one.
+pub(in crate::replica) fn preferred_leader<M: PageMap>(cx: &Context<M>) -> Option<u64> {
+    let hosted = cx.config.hosted.as_ref()?;
+    let voters = cx.raft.configuration().voters.iter().map(|id| id.0);
+    let is_up = |id: &u64| *id == cx.config.member_id || cx.members.is_connected(*id);
+    let highest = voters.clone().filter(is_up).map(|id| cx.priority_of(id)).max()?;
+    let mut candidates = voters.filter(|id| cx.priority_of(*id) == highest);
+    candidates.nth(hosted.keyspace.preferred_leader(hosted.shard, candidates.clone().count()))
 }

@@ -10,6 +10,7 @@ mod balance;
 mod quiescence;
 
 use balance::Balance;
+pub(super) use balance::preferred_leader;
 use engine::page::map::PageMap;
 use quiescence::Quiescence;
 

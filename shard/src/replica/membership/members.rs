@@ -22,6 +22,8 @@ pub(crate) struct Members {
     removed_ids: Vec<u64>,
     /// Since when each connected peer has been connected without interruption.
     connected_since_us: BTreeMap<u64, u64>,
+    /// The leader priority that each peer last stated, unless it is 0.
+    priorities: BTreeMap<u64, u16>,
     /// In the default keyspace: the members that hold each other keyspace's data, by its core.
     keyspace_holders: BTreeMap<CoreId, Vec<u64>>,
     /// In the default keyspace: the distinct lists of members that hold a hosted group's data, or
@@ -90,6 +92,18 @@ impl Members {
 
     pub fn on_connected(&mut self, id: u64, now_us: u64) {
         self.connected_since_us.insert(id, now_us);
+    }
+
+    pub fn set_priority(&mut self, id: u64, priority: u16) {
+        let is_listed = |id: &u64| self.list.iter().any(|member| member.id == *id);
+        self.priorities.retain(|it, _| {
+            *it != id && (is_listed(it) || self.connected_since_us.contains_key(it))
+        });
+        self.priorities.extend((0 < priority).then_some((id, priority)));
+    }
+
+    pub fn priority_of_peer(&self, id: u64) -> u16 {
+        self.priorities.get(&id).copied().unwrap_or(0)
     }
 
     pub fn on_disconnected(&mut self, id: u64) {

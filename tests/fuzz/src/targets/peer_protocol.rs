@@ -97,6 +97,7 @@ fn hello(from_member: u64) -> Hello {
         name: String::new(),
         peer_urls: Vec::new(),
         cluster_version_max: 1,
+        leader_priority: 0,
         witnessed: Default::default(),
     }
 }
