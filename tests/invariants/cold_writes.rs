@@ -172,9 +172,9 @@ fn an_entry_waits_for_the_repair_of_a_cold_page_without_a_replay() {
     assert!(!group.member(follower).log.iter().any(|line| line.contains("replaying")));
 }
 
-/// A single member on which lease 7 has just expired, and whose fetches of its 900 keys are held.
-fn expiring() -> Group {
-    let (mut group, _, mut client) = cold(1);
+/// A group whose leader finds that lease 7 has just expired, and has its fetches of the 900 keys held.
+fn expiring(count: usize) -> Group {
+    let (mut group, leader, mut client) = cold(count);
     let granted_us = group.now_us;
     client.send(&Request::LeaseGrant { id: 7, ttl_s: 5 });
     for number in 1_000..1_900 {
@@ -184,14 +184,14 @@ fn expiring() -> Group {
             ..Default::default()
         }));
     }
-    complete(&mut group, 0, &mut client, 901);
+    complete(&mut group, leader, &mut client, 901);
     group.advance(3_000_000);
-    group.member(0).drop_cache();
+    group.member(leader).drop_cache();
     send_puts(&mut client, [0].into_iter(), 3);
-    complete(&mut group, 0, &mut client, 1);
+    complete(&mut group, leader, &mut client, 1);
     group.advance(granted_us + 4_900_000 - group.now_us);
-    group.member(0).reads.hold_fetches(true);
-    group.run_until("the expiry begins", |it| !it.member(0).reads.held_fetches().is_empty());
+    group.member(leader).reads.hold_fetches(true);
+    group.run_until("the expiry begins", |it| !it.member(leader).reads.held_fetches().is_empty());
     group
 }
 
@@ -202,7 +202,7 @@ fn log_waits(group: &mut Group) -> bool {
 
 #[test]
 fn an_expiry_fetches_the_pages_of_its_keys_before_it_enters_the_log() {
-    let (mut group, mut waits) = (expiring(), Vec::new());
+    let (mut group, mut waits) = (expiring(1), Vec::new());
     while group.member(0).metric(Scalar::LeasesExpired) == 0 {
         assert!(waits.len() < 100, "the lease does not expire");
         waits.push(log_waits(&mut group));
@@ -217,8 +217,24 @@ fn an_expiry_fetches_the_pages_of_its_keys_before_it_enters_the_log() {
 
 #[test]
 fn an_expiry_is_proposed_although_its_fetches_hang() {
-    let mut group = expiring();
+    let mut group = expiring(1);
     assert!(!log_waits(&mut group));
     group.advance(600_000);
     assert!(log_waits(&mut group));
+}
+
+#[test]
+fn an_expiry_that_has_waited_spares_a_new_lease_with_the_same_id() {
+    for wait_us in [0, 600_000] {
+        let mut group = expiring(3);
+        let (leader, follower) = (group.leader().unwrap(), group.follower());
+        let mut client = group.connect(follower);
+        for request in [Request::LeaseRevoke { id: 7 }, Request::LeaseGrant { id: 7, ttl_s: 60 }] {
+            group.call(follower, &mut client, &request).unwrap();
+        }
+        group.advance(wait_us);
+        group.member(leader).reads.hold_fetches(false);
+        group.advance(1_000_000);
+        assert_eq!(group.member(leader).metric(Scalar::LeasesRevoked), 1);
+    }
 }

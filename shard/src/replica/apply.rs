@@ -457,6 +457,7 @@ impl<M: PageMap> Replica<M> {
         let cx = &mut self.cx;
         let Some((operation, started_us)) = cx.apply.current() else { return };
         if operation == Operation::CompactStep {
+            cx.step.run_again_if(cx.is_leader());
             return self.compaction.on_step_applied(
                 cx.stage(),
                 &mut cx.engine,

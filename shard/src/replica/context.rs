@@ -175,6 +175,16 @@ impl<M: PageMap> Context<M> {
         self.stage == Stage::Serving && self.keeps_leases()
     }
 
+    /// Whether an entry for which `matches` holds may be in the log and not yet applied.
+    pub fn may_apply_soon(&self, matches: impl Fn(&[u8]) -> bool) -> bool {
+        let (first, mut entries) = (raft::Index(self.engine.applied_index() + 1), Vec::new());
+        match self.raft.entries(first, usize::MAX, &mut entries) {
+            Ok(()) => entries.iter().any(|entry| matches(&entry.data)),
+            Err(raft::LogError::Unavailable) => false,
+            Err(raft::LogError::Compacted) => true,
+        }
+    }
+
     /// The `--leader-priority` of a member, or 0 if it has not been connected.
     pub fn priority_of(&self, member: u64) -> u16 {
         match member == self.config.member_id {

@@ -21,7 +21,6 @@ use engine::engine::{CompactMark, Engine};
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{PageError, PageMap};
 use pipeline::Pipeline;
-use raft::{Index, LogError, RaftNode};
 use serde_json::json;
 
 use super::context::{Context, Stage};
@@ -235,9 +234,7 @@ impl Compaction {
             return fx.wake_at(self.lone_removal_us);
         }
         let mut step = mark.step();
-        let mut checked = match pinned
-            .map_or(Ok(true), |pinned| self.spares(&cx.raft, &cx.engine, mark, pinned))
-        {
+        let mut checked = match pinned.map_or(Ok(true), |pinned| self.spares(cx, mark, pinned)) {
             Ok(false) => return,
             Ok(true) if preflight::is_needed(&cx.engine, &cx.repair) => {
                 self.check.step(cx, &encoded(&step), &mut WorkBudget::unlimited()).map(drop)
@@ -283,11 +280,11 @@ impl Compaction {
     #[cold]
     fn spares<M: PageMap>(
         &mut self,
-        raft: &RaftNode,
-        engine: &Engine<M>,
+        cx: &Context<M>,
         mark: CompactMark,
         pinned: i64,
     ) -> Result<bool, PageError> {
+        let engine = &cx.engine;
         if self.too_far != Some((mark, pinned)) {
             let pager = engine.store().pager();
             if pager.without_blocking(|| engine.next_step_spares(pinned))? {
@@ -296,7 +293,7 @@ impl Compaction {
             self.too_far = Some((mark, pinned));
         }
         // A step stops at the compact revision that holds when it is applied.
-        Ok(engine.compact_revision() <= pinned && !may_compact_soon(raft, engine))
+        Ok(engine.compact_revision() <= pinned && !may_compact_soon(cx))
     }
 
     /// Resumes the removal if it waits for one of `pages`.
@@ -407,15 +404,10 @@ fn unfinished<M: PageMap>(engine: &Engine<M>) -> Option<CompactMark> {
 }
 
 /// Whether an entry that is in the log, and not yet applied, may raise the compact revision.
-fn may_compact_soon<M: PageMap>(raft: &RaftNode, engine: &Engine<M>) -> bool {
-    let mut entries = Vec::new();
-    match raft.entries(Index(engine.applied_index() + 1), usize::MAX, &mut entries) {
-        Ok(()) => entries.iter().any(|entry| {
-            engine.is_standby() || command::operation(&entry.data) == Some(Operation::Compaction)
-        }),
-        Err(LogError::Unavailable) => false,
-        Err(LogError::Compacted) => true,
-    }
+fn may_compact_soon<M: PageMap>(cx: &Context<M>) -> bool {
+    cx.may_apply_soon(|entry| {
+        cx.engine.is_standby() || command::operation(entry) == Some(Operation::Compaction)
+    })
 }
 
 /// Logs that an automatic compaction was proposed or, with `took_us`, that it was applied.

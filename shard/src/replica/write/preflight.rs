@@ -10,15 +10,16 @@
 //! - A check never blocks, and a long one is spread over several passes of the event loop.
 //! - The commands that wait are bounded in number and size.
 //! - A command overtakes one that waits only as far as `order.rs` allows.
-//! - An expiry that waits ends with its lease, so it cannot revoke a later one with the same ID.
+//! - An expiry that has waited is not proposed behind another revocation of its lease.
 //!
 //! Source: docs/design/memory.md and docs/design/repair.md.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
-use api::Charge;
+use api::{Charge, Command};
 use bytes::BytesMut;
+use engine::command::{self, Operation};
 use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::write::preflight::Preflight;
@@ -54,6 +55,26 @@ pub(crate) fn is_needed<M: PageMap>(engine: &Engine<M>, repair: &Repair) -> bool
     repair.is_verifying() || !engine.store().pager().is_complete()
 }
 
+/// Whether checks must find every corrupt page; see [`PageCheck::step`].
+fn is_thorough<M: PageMap>(cx: &Context<M>) -> bool {
+    let store = cx.engine.store();
+    cx.repair.is_verifying()
+        && (store.pager().is_complete() || Survey::fits(store) || cx.repair.has_lost_pages())
+}
+
+/// Whether the log may already revoke `lease`. A new lease with its ID could follow.
+fn may_be_revoked_soon<M: PageMap>(cx: &Context<M>, lease: i64) -> bool {
+    let revokes =
+        |command: &Command<'_>| matches!(command, Command::LeaseRevoke { id, .. } if *id == lease);
+    cx.may_apply_soon(|entry| {
+        command::operation(entry) == Some(Operation::LeaseRevoke)
+            && command::decode(entry).is_ok_and(|(_, command)| match &command {
+                Command::AsUser { command, .. } => revokes(command),
+                command => revokes(command),
+            })
+    })
+}
+
 /// The progress of reading one command's pages.
 #[derive(Debug, Default)]
 pub(crate) struct PageCheck {
@@ -77,10 +98,8 @@ impl PageCheck {
         budget: &mut WorkBudget,
     ) -> Result<bool, PageError> {
         let (engine, store) = (&cx.engine, cx.engine.store());
-        let is_thorough = cx.repair.is_verifying()
-            && (store.pager().is_complete() || Survey::fits(store) || cx.repair.has_lost_pages());
         store.pager().without_blocking(|| {
-            if is_thorough {
+            if is_thorough(cx) {
                 return engine.preflight_step(command, &mut self.progress, budget);
             }
             match engine.look_ahead_from(command, self.next_key.as_deref(), budget) {
@@ -173,7 +192,7 @@ impl Preflights {
         let ticket = origin.map(|origin| self.order.ticket(origin, &command));
         let has_capacity = self.has_capacity(command.len());
         let may_propose = match checked {
-            Ok(is_done) => is_done,
+            Ok(is_done) => is_done || !(has_capacity || is_thorough(cx)),
             Err(error) if has_capacity || !error.is_corruption() => {
                 // Beyond the bound, a command waits for its pages in the log instead.
                 !has_capacity && !cx.repair.has_lost_pages()
@@ -193,7 +212,7 @@ impl Preflights {
             // One from an earlier term may still wait.
             self.cancel_expiry(lease);
             self.expiring.insert(lease);
-            if !cx.repair.is_verifying() {
+            if !is_thorough(cx) {
                 deadline_us = cx.step.now_us() + EXPIRY_WAIT_US;
             }
         }
@@ -216,6 +235,11 @@ impl Preflights {
             }
             (Ok(true), _) => {
                 self.end(&check);
+                if matches!(check.waiter, Waiter::Expiry { lease } if may_be_revoked_soon(cx, lease))
+                {
+                    // The lease expires at a later scan if it still exists.
+                    return Err(Unavailable::TimedOut);
+                }
                 return proposals.propose_within_capacity(
                     cx,
                     check.command,
@@ -287,8 +311,7 @@ impl Preflights {
                 continue;
             }
             let is_overdue = check.deadline_us <= now_us;
-            let can_go_unchecked =
-                matches!(waiter, Waiter::Expiry { .. }) && !cx.repair.is_verifying();
+            let can_go_unchecked = matches!(waiter, Waiter::Expiry { .. }) && !is_thorough(cx);
             let result = if is_overdue && !can_go_unchecked {
                 self.end(&check);
                 Err(Unavailable::TimedOut)
