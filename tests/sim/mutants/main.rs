@@ -42,7 +42,7 @@ struct Options {
     /// Number of seeds to run first with no mutant enabled, for each cluster size and focus
     #[arg(long = "control", value_name = "N", default_value_t = 20)]
     control_seeds: u64,
-    /// Run only the mutants whose name contains this text
+    /// Run only the mutants whose name or test contains this text
     #[arg(long, value_name = "WORDS")]
     only: Option<String>,
     /// Number of seeds to run in parallel [default: one per core]
@@ -62,8 +62,8 @@ fn main() -> ExitCode {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ has a parent");
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), PathBuf::from);
     let work_dir = target.join("mutants");
-    match copy_and_mutate(root, &work_dir.join("tree")).and_then(|()| build(&work_dir)) {
-        Ok(simulator) => run_all(&simulator, &work_dir, &options),
+    match copy_and_mutate(root, &work_dir.join("tree")) {
+        Ok(()) => run_all(&work_dir, &options),
         Err(message) => fail(&message),
     }
 }
@@ -196,18 +196,28 @@ fn run_tests(work_dir: &Path, tests: Tests, mutant: Option<usize>) -> Option<Str
     Some(format!("{package} {target} | {}", failed.unwrap_or("the tests do not build")))
 }
 
-fn build(work_dir: &Path) -> Result<PathBuf, String> {
+fn build_simulator(work_dir: &Path) -> Result<(), String> {
     let built = cargo(work_dir, "tests", &["build", "--bin", "sim"]).status();
     match built {
-        Ok(status) if status.success() => Ok(work_dir.join("build/release/sim")),
+        Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("building the mutated sources failed: {status}")),
         Err(error) => Err(format!("cargo: {error}")),
     }
 }
 
-fn run_all(simulator: &Path, work_dir: &Path, options: &Options) -> ExitCode {
+fn run_all(work_dir: &Path, options: &Options) -> ExitCode {
     let only = options.only.as_deref().unwrap_or("");
-    let selected = || all().into_iter().enumerate().filter(|(_, it)| it.name.contains(only));
+    let selected = || {
+        all()
+            .into_iter()
+            .enumerate()
+            .filter(|(_, it)| it.name.contains(only) || it.focus.contains(only))
+    };
+    let runs_seeds = 0 < options.control_seeds || selected().any(|(_, it)| it.tests().is_none());
+    if runs_seeds && let Err(message) = build_simulator(work_dir) {
+        return fail(&message);
+    }
+    let simulator = &work_dir.join("build/release/sim");
     let tests: BTreeSet<Tests> = selected().filter_map(|(_, mutant)| mutant.tests()).collect();
     if let Some(failure) = tests.into_iter().find_map(|tests| run_tests(work_dir, tests, None)) {
         return fail(&format!("failed with no mutant enabled: {failure}"));
