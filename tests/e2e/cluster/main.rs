@@ -38,6 +38,7 @@ mod pins;
 mod query;
 #[path = "../crash/random.rs"]
 mod random;
+mod round_trips;
 mod schedule;
 mod sharded;
 mod snapshot;
