@@ -4,10 +4,14 @@
 
 use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest, RequestOp, ResponseOp, TxnRequest};
+use net::etcd::method::Method;
+use net::etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use shard::config::ClientOptions;
+use shard::input::ListenerKind;
 use shard::io_policy::IoHint;
 use shard::metrics::Scalar;
 use tests::sim::clients::binary::{Outcome, SimClient};
+use tests::sim::clients::grpc::slow_call::SlowCall;
 use tests::sim::member::{DiskOp, SimMember, Storage, config};
 
 /// A member that holds `keys` keys, and a client connected to it.
@@ -121,6 +125,36 @@ fn compaction_steps_share_the_wal_syncs_of_other_writes() {
     let writes = member.disk_ops.iter().filter(|op| **op == DiskOp::WalWrite).count();
     assert!(10 < puts, "it was over after {puts} puts");
     assert!(writes <= puts + puts / 10 + 2, "{writes} writes for {puts} puts");
+}
+
+#[test]
+fn a_backup_yields_to_committed_writes() {
+    let steps_to_first_piece = |txns: usize| {
+        let (mut member, mut client) = filled(config(), 12_000, &[7; 100]);
+        let keys: Vec<_> = (0..100).map(|key| [key]).collect();
+        let put = |key| RequestOp::Put(PutRequest { key, ..PutRequest::default() });
+        let txn =
+            TxnRequest { success: keys.iter().map(|key| put(key)).collect(), ..Default::default() };
+        member.hold_disk(true);
+        for _ in 0..txns {
+            client.send(&Request::Txn(txn.clone()));
+        }
+        client.exchange(&mut member);
+        member.hold_disk(false);
+        let (connection, mut call) =
+            (member.connect(ListenerKind::Client), SlowCall::new(Method::Snapshot));
+        call.send(&SnapshotRequest {});
+        member.receive(connection, call.read_on());
+        let steps = (1..1_000).find(|_| {
+            member.step();
+            let sent = member.take_sent(connection);
+            let pieces: Vec<SnapshotResponse> = Vec::from_iter(call.feed(&sent));
+            !pieces.is_empty() || 4_096 < sent.len()
+        });
+        steps.expect("the backup advances")
+    };
+    let [alone, beside_writes] = [0, 500].map(steps_to_first_piece);
+    assert!(3 * alone < beside_writes, "{alone} and {beside_writes} steps");
 }
 
 #[test]

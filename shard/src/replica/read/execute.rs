@@ -614,7 +614,13 @@ impl<M: PageMap> Executor<'_, M> {
         let (now_us, ReadQueue { backup_windows, spill_files, .. }) =
             (self.cx.step.now_us(), &mut *self.queue);
         self.pins.on_advanced(&backup.pin, now_us);
-        Ok(match backup.step(&self.cx.engine, budget, backup_windows, spill_files)? {
+        // While committed writes wait, a full slice would take most of the core from them.
+        let units_max = if self.cx.apply.is_empty() { u32::MAX } else { TURN_WORK_UNITS };
+        let units = budget.units_left().min(units_max);
+        let mut slice = WorkBudget::new(units);
+        let piece = backup.step(&self.cx.engine, &mut slice, backup_windows, spill_files);
+        budget.spend(units - slice.units_left());
+        Ok(match piece? {
             Ok(Some(piece)) => Slice::Done(Outcome::Backup(Ok(piece))),
             Ok(None) if backup.is_spilling() => Slice::Spilling,
             Ok(None) => Slice::More,
