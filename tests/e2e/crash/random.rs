@@ -28,7 +28,7 @@ pub fn chance(random: &mut Random, percent: u64) -> bool {
     random.below(100) < percent
 }
 
-/// Returns a duration below `end`, with microsecond resolution.
+/// Returns a duration below `end`, with microsecond resolution, or zero if `end` is zero.
 pub fn duration_below(random: &mut Random, end: Duration) -> Duration {
-    Duration::from_micros(random.below(u64::try_from(end.as_micros()).unwrap()))
+    Duration::from_micros(random.below(u64::try_from(end.as_micros()).unwrap().max(1)))
 }
