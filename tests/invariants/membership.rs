@@ -132,6 +132,29 @@ fn a_member_is_added_only_after_a_checkpoint_that_it_can_be_sent() {
 }
 
 #[test]
+fn a_single_member_that_restarts_after_an_addition_can_still_seed_the_new_member() {
+    let mut group = Group::new(2);
+    group.configs[0].origin = MemberOrigin::Initial { members: initial_members(1) };
+    group.configs[1].origin = MemberOrigin::Joined { members: initial_members(1) };
+    group.start(0);
+    group.run_until("it serves", |group| group.member(0).is_serving);
+    let mut client = group.connect(0);
+    // These writes pass the addition while it waits for its checkpoint.
+    group.member(0).hold_page_syncs(true);
+    let addition = group.send(0, &mut client, &add(&url_of(1)));
+    for _ in 0..300 {
+        group.call(0, &mut client, &put(b"a")).unwrap();
+    }
+    group.member(0).hold_page_syncs(false);
+    let added = group.wait(0, &mut client, addition).expect("it is added");
+    let (_, Answer::MemberAdd { id, .. }) = added else { panic!("{added:?}") };
+    group.kill(0);
+    group.configs[1].member_id = id;
+    (0..2).for_each(|slot| group.start(slot));
+    group.run_until("both serve", |group| (0..2).all(|slot| group.member(slot).is_serving));
+}
+
+#[test]
 fn removing_the_last_voter_is_refused_and_blocks_no_write() {
     let mut group = Group::serving(1);
     let mut client = group.connect(0);

@@ -177,6 +177,8 @@ impl RecoveredRaft {
         let last = EntryId { index: Index(group.last_index), term: Term(group.last_term) };
         let log_repair =
             LogRepair::begin(&mut restored, &raft_config, &group.missing, last).map(Box::new);
+        let changes_members =
+            restored.entries.iter().any(|entry| entry.kind == raft::EntryKind::ConfigChange);
         let mut raft = RaftNode::new(raft_config, restored)
             .map_err(|error| StartError::Raft(error.to_string()))?;
         if is_alone && log_repair.is_none() {
@@ -188,7 +190,11 @@ impl RecoveredRaft {
         }
         let last = WalEntryId { index: applied_index, term: engine.applied_term() };
         let older_index = group.older_index.min(applied_index);
-        let durable = Durable::new(last, older_index, meta.map(Meta::encode), configuration);
+        let mut durable = Durable::new(last, older_index, meta.map(Meta::encode), configuration);
+        if changes_members {
+            // A single member may be about to apply an addition again, whose member needs these entries.
+            durable.keep_log();
+        }
         Ok(RecoveredRaft { raft, log_repair, durable })
     }
 }
