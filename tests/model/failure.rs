@@ -38,6 +38,8 @@ impl From<(u32, &str)> for Failure {
     }
 }
 
+/// The request needs a page that is lost.
+pub const CORRUPT: (u32, &str) = (15, "etcdserver: corrupt cluster");
 /// The key is empty.
 pub const EMPTY_KEY: (u32, &str) = (3, "etcdserver: key is not provided");
 /// A put has both a value and `ignore_value`.

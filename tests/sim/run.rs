@@ -14,7 +14,7 @@ use crate::check::compaction::{self, Compactions};
 use crate::check::durable::{self, Replay};
 use crate::check::history::{Call, History, NEVER_US, Outcome};
 use crate::check::{Violation, leases, linearizable, watches};
-use crate::model::failure::LEARNER;
+use crate::model::failure::{CORRUPT, LEARNER};
 use crate::model::{Request, Response};
 
 /// The result of a run.
@@ -124,8 +124,19 @@ fn entry_bytes_max(world: &World) -> u64 {
     values.map(|size_bytes| (ENTRY_OVERHEAD_BYTES + size_bytes) as u64).sum()
 }
 
+/// Drops the calls that a member rightly refused because it had lost a page. They must have no effect.
+fn excuse_lost_pages(world: &mut World, tenant: usize) {
+    let mut calls = std::mem::take(&mut world.clients.tenants[tenant].history.calls);
+    calls.retain(|call| {
+        let is_refused = matches!(&call.outcome, Outcome::Refused(it) if it.is(CORRUPT));
+        !(is_refused && world.checks.lost_pages.contains(&world.clients.member_of(call.connection)))
+    });
+    world.clients.tenants[tenant].history.calls = calls;
+}
+
 /// Checks the calls and the watches of one group's clients.
 fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
+    excuse_lost_pages(world, tenant);
     let Tenant { is_anonymous, history, .. } = &world.clients.tenants[tenant];
     if *is_anonymous {
         let Some(call) = history.calls.iter().find(|call| call.revision().is_some()) else {

@@ -232,6 +232,18 @@ impl Clients {
     pub fn member_of(&self, connection: u64) -> usize {
         self.connections[connection as usize - 1]
     }
+
+    /// The acknowledged revisions that the watches on all keys have yet to receive.
+    pub fn audit_lag(&self) -> i64 {
+        let lag = |tenant: usize| {
+            let first = self.slots.iter().find(|slot| slot.tenant == tenant)?;
+            let Program::Watcher(auditor) = &first.program else { return None };
+            let highest =
+                self.tenants[tenant].history.calls.iter().filter_map(|it| it.revision()).max()?;
+            Some((highest + 1 - auditor.next()).max(0))
+        };
+        (0..self.tenants.len()).filter(|tenant| !self.is_dropped(*tenant)).filter_map(lag).sum()
+    }
 }
 
 fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {

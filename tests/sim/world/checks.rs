@@ -34,6 +34,8 @@ pub struct Checks {
     /// The faults of this run that explain some warnings.
     causes: Vec<Cause>,
     groups: BTreeMap<Group, GroupChecks>,
+    /// The members that have logged that no peer has one of their corrupt pages.
+    pub lost_pages: Vec<usize>,
     /// The checks that apply only to hosted groups.
     pub hosted: HostedChecks,
     /// For each replica that has been idle, whether its resident pages were under their limit once.
@@ -126,6 +128,9 @@ impl Checks {
         message: &str,
         fields: &[(&'static str, serde_json::Value)],
     ) {
+        if message.starts_with("no other member supplied a corrupt page") {
+            self.lost_pages.push(slot);
+        }
         self.report(log_lines::check(slot as u64, level, message, fields, &self.causes));
     }
 

@@ -65,6 +65,8 @@ pub struct World {
     is_over: bool,
     /// A member is to be lost before the final probes.
     is_loss_due: bool,
+    /// How far the watches on all keys were behind when the run was last extended.
+    audit_lag: i64,
     pub(super) random: Random,
     pub(super) queue: Queue,
     pub(super) network: Network,
@@ -99,6 +101,7 @@ impl World {
             now_us: 0,
             phase: Phase::Faults,
             is_over: false,
+            audit_lag: i64::MAX,
             is_loss_due: plan.keyspaces.as_ref().is_some_and(|it| it.ends_with_loss),
             random,
             queue: Queue::default(),
@@ -215,8 +218,10 @@ impl World {
                 false => return self.queue.push(self.now_us + 6 * election_us, Event::Phase),
             },
             Phase::Probing => {
-                self.is_over = true;
-                return;
+                // With large values on a slow link, a watch may still be catching up.
+                let lag = self.clients.audit_lag();
+                self.is_over = lag == 0 || std::mem::replace(&mut self.audit_lag, lag) <= lag;
+                return self.queue.push(self.now_us + PROBING_US, Event::Phase);
             }
         };
         self.phase = next;
