@@ -1,0 +1,121 @@
+// Package corestone is a client for corestone's binary protocol. Keys, revisions, transactions,
+// watches and leases mean the same as in etcd. The manual is docs/go-client.md.
+//
+// A call waits for a member that can serve it until its context ends. The client repeats reads,
+// and requests that it has not sent. It never repeats a write that may have been sent: such a
+// write fails with an error that matches [ErrOutcomeUnknown].
+//
+// Structs may gain fields, so name the fields in their literals.
+package corestone
+
+import (
+	"context"
+	"crypto/tls"
+	"slices"
+	"sync/atomic"
+
+	"corestone.example/corestone/internal/wire"
+)
+
+// Config says where and as whom a client connects.
+type Config struct {
+	// Endpoints are the members' client or binary URLs, each as HOST:PORT or with the scheme
+	// http, https, unix or unixs. List every member, or a name that has all their addresses.
+	Endpoints []string
+	// Keyspace is NAME, or NAME/NUMBER for one shard alone. If it is empty, the port or the TLS
+	// server name decides, and otherwise the default keyspace is used.
+	Keyspace string
+	// TLS applies to all endpoints except those with the scheme http. If it is nil, only https and
+	// unixs use TLS, with the system's certificate authorities.
+	TLS *tls.Config
+	// Username and Password are accepted also while the cluster has authentication disabled.
+	Username, Password string
+}
+
+// A Client uses one keyspace, with any number of shards. It is safe for concurrent use. Share one
+// among all goroutines, because it sends concurrent requests together.
+type Client struct {
+	config Config
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+
+	endpoints atomic.Pointer[[]endpoint]
+	site      atomic.Pointer[site]
+	shards    int
+
+	// home carries the watches, and every call for which the router has no connection.
+	home      *link
+	router    router
+	reserve   reserve
+	histories []*history
+}
+
+// Connect tries each endpoint once, and fails if none leads to the keyspace or if the password is
+// refused. From then on the client reconnects by itself. The context bounds only this call.
+func Connect(ctx context.Context, config Config) (*Client, error) {
+	if !wire.IsText(config.Keyspace) || !wire.IsText(config.Username) || !wire.IsText(config.Password) {
+		return nil, invalid("the keyspace, the user name and the password must be UTF-8 of at most 4096 bytes")
+	}
+	config.TLS = config.TLS.Clone()
+	c := &Client{config: config}
+	c.ctx, c.cancel = context.WithCancelCause(context.Background())
+	c.home = newLink(c.ctx, c)
+	if err := c.start(ctx); err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+func (c *Client) start(ctx context.Context) error {
+	if err := c.SetEndpoints(c.config.Endpoints...); err != nil {
+		return err
+	}
+	c.site.Store(&site{stay: newStay(c.ctx), keyspace: c.config.Keyspace})
+	first, err := c.newSearch(target{}).run(ctx)
+	if err != nil {
+		return err
+	}
+	c.shards = len(first.cores)
+	c.router = router{client: c, routes: make([]route, c.shards), members: map[uint64]*lanes{}}
+	for shard := range c.shards {
+		c.histories = append(c.histories, &history{shard: shard, turn: newTurn()})
+	}
+	c.home.install(first)
+	go c.home.maintain(first.target)
+	if first.trouble() == noTrouble {
+		if _, err := first.logIn(ctx, 0); err != nil && !isTransient(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// Close ends the client's connections, calls, watches and sessions. It does not revoke leases,
+// and always returns nil.
+func (c *Client) Close() error {
+	c.cancel(ErrClosed)
+	return nil
+}
+
+// SetEndpoints replaces the endpoints. The client leaves an endpoint that is no longer listed.
+func (c *Client) SetEndpoints(endpoints ...string) error {
+	if len(endpoints) == 0 {
+		return invalid("no endpoint is given")
+	}
+	var parsed []endpoint
+	for _, text := range endpoints {
+		e, err := parseEndpoint(text, c.config.TLS != nil)
+		if err != nil {
+			return err
+		}
+		if !slices.Contains(parsed, e) {
+			parsed = append(parsed, e)
+		}
+	}
+	c.endpoints.Store(&parsed)
+	if conn := c.home.current(); conn != nil && !slices.Contains(parsed, conn.target.endpoint) {
+		conn.retire()
+	}
+	return nil
+}

@@ -1,0 +1,130 @@
+package corestone
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// Test for these errors with [errors.Is].
+var (
+	// ErrOutcomeUnknown marks a write that may have taken effect, or may still do so. A write
+	// that fails with any other error has changed nothing.
+	ErrOutcomeUnknown = errors.New("the write may still take effect")
+	// ErrClosed says that the client or the watch was closed.
+	ErrClosed = errors.New("corestone: closed")
+	// ErrExpired says that a lease may have expired, or that a lock is no longer held.
+	ErrExpired = errors.New("corestone: the lease or the lock has ended")
+	// ErrLocked is returned by [Session.TryLock].
+	ErrLocked = errors.New("corestone: the lock is taken")
+
+	// ErrCompacted says that a revision is no longer in the history.
+	ErrCompacted error = &Error{codeOutOfRange, "etcdserver: mvcc: required revision has been compacted"}
+	// ErrLeaseNotFound says that a lease has expired, was revoked, or never existed.
+	ErrLeaseNotFound error = &Error{codeNotFound, "etcdserver: requested lease not found"}
+	// ErrNoLeader says that the member has no leader. See [WithRequireLeader].
+	ErrNoLeader error = &Error{codeUnavailable, "etcdserver: no leader"}
+)
+
+var (
+	errTooLarge       = &Error{codeInvalidArgument, "etcdserver: request is too large"}
+	errTooManyOps     = &Error{codeInvalidArgument, "etcdserver: too many operations in txn request"}
+	errSortOption     = &Error{codeInvalidArgument, "etcdserver: invalid sort option"}
+	errLearner        = &Error{codeFailedPrecondition, "etcdserver: rpc not supported for learner"}
+	errAuthNotEnabled = &Error{codeFailedPrecondition, "etcdserver: authentication is not enabled"}
+	errTooMany        = &Error{codeResourceExhausted, "etcdserver: too many requests"}
+
+	// errNotSent says that a connection has ended without executing the request.
+	errNotSent = errors.New("corestone: the connection ended before the request was sent")
+	// errLost says that no response will come to a request that may have been executed.
+	errLost = errors.New("corestone: the connection was lost")
+)
+
+const (
+	codeCanceled           = 1
+	codeUnknown            = 2
+	codeInvalidArgument    = 3
+	codeDeadlineExceeded   = 4
+	codeNotFound           = 5
+	codeResourceExhausted  = 8
+	codeFailedPrecondition = 9
+	codeOutOfRange         = 11
+	codeUnavailable        = 14
+)
+
+// An Error is a refusal by a member, or by the client in its place.
+type Error struct {
+	Code    uint32 // a gRPC status code
+	Message string // etcd's text, if etcd has this error
+}
+
+func (e *Error) Error() string { return e.Message }
+
+// Is reports whether target is an Error with the same message.
+func (e *Error) Is(target error) bool {
+	other, ok := target.(*Error)
+	return ok && other.Message == e.Message
+}
+
+// A CompactedError ends a watch whose history was compacted, or replaced by a restore. Read the
+// keys again, and watch from there. It matches [ErrCompacted].
+type CompactedError struct {
+	Shard    int
+	Revision int64 // a revision from which the shard can be watched
+}
+
+func (e *CompactedError) Error() string { return ErrCompacted.Error() }
+func (e *CompactedError) Unwrap() error { return ErrCompacted }
+
+func invalid(format string, args ...any) error {
+	return &Error{codeInvalidArgument, "corestone: " + fmt.Sprintf(format, args...)}
+}
+
+func outcomeUnknown(err error) error { return fmt.Errorf("%w; %w", err, ErrOutcomeUnknown) }
+
+// gaveUp returns the error of a context that has ended, with the reason for the wait.
+func gaveUp(ctx context.Context, reason error) error {
+	if reason == nil {
+		return ctx.Err()
+	}
+	return fmt.Errorf("%w: %v", ctx.Err(), reason)
+}
+
+// refusalIn returns the Error in err, or one with code 0.
+func refusalIn(err error) Error {
+	refusal := &Error{}
+	errors.As(err, &refusal)
+	return *refusal
+}
+
+// leavesOutcomeOpen reports whether a write that was sent may take effect despite err.
+func leavesOutcomeOpen(err error) bool {
+	switch refusalIn(err).Code {
+	case 0, codeCanceled, codeUnknown, codeDeadlineExceeded, codeUnavailable:
+		return true
+	}
+	return false
+}
+
+// isTransient reports whether the same request may succeed later, or at another member.
+func isTransient(err error) bool {
+	refusal := refusalIn(err)
+	switch refusal.Code {
+	case codeCanceled, codeDeadlineExceeded, codeUnavailable:
+		return true
+	}
+	switch refusal.Message {
+	case errTooMany.Message, errLearner.Message, "etcdserver: server stopped":
+		return true
+	}
+	return errors.Is(err, errLost) || errors.Is(err, errNotSent)
+}
+
+// isLoginExpired reports whether a request was not executed because it needs a new login.
+func isLoginExpired(err error) bool {
+	message := refusalIn(err).Message
+	return strings.HasSuffix(message, "etcdserver: invalid auth token") ||
+		strings.HasSuffix(message, "etcdserver: user name is empty") ||
+		strings.HasSuffix(message, "etcdserver: revision of auth store is old")
+}

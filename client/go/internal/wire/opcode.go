@@ -1,0 +1,48 @@
+package wire
+
+// An Opcode is the kind of a message.
+type Opcode uint8
+
+// The messages that a client sends.
+const (
+	Hello           Opcode = 0x01
+	Authenticate    Opcode = 0x03
+	Conditions      Opcode = 0x04
+	History         Opcode = 0x05
+	Cancel          Opcode = 0x06
+	Range           Opcode = 0x10
+	Put             Opcode = 0x11
+	DeleteRange     Opcode = 0x12
+	Txn             Opcode = 0x13
+	Compact         Opcode = 0x14
+	WatchCreate     Opcode = 0x20
+	WatchCancel     Opcode = 0x21
+	WatchProgress   Opcode = 0x22
+	WatchCredit     Opcode = 0x23
+	LeaseGrant      Opcode = 0x30
+	LeaseRevoke     Opcode = 0x31
+	LeaseKeepAlive  Opcode = 0x32
+	LeaseTimeToLive Opcode = 0x33
+	Leases          Opcode = 0x34
+	Status          Opcode = 0x40
+	MemberList      Opcode = 0x41
+	KeyspaceSelect  Opcode = 0x50
+	KeyspaceLeader  Opcode = 0x51
+	KeyspaceCreate  Opcode = 0x52
+	KeyspaceList    Opcode = 0x53
+	KeyspaceDrop    Opcode = 0x54
+)
+
+// The messages that a member sends, besides the Reply to each request.
+const (
+	WatchCreated    Opcode = 0xa0
+	WatchCanceled   Opcode = 0xa1
+	WatchProgressed Opcode = 0xa2
+	WatchEvents     Opcode = 0xa4
+	Error           Opcode = 0xf0
+	Reconnect       Opcode = 0xf1
+	GoAway          Opcode = 0xf2
+)
+
+// Reply returns the opcode of a request's response.
+func (o Opcode) Reply() Opcode { return o | 0x80 }

@@ -1,0 +1,190 @@
+package corestone
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"time"
+
+	"corestone.example/corestone/internal/wire"
+)
+
+// A LeaseID names a lease. In a sharded keyspace, a lease has the same ID in every shard, and
+// counts as alive while all have it.
+type LeaseID int64
+
+// isLocal recognises the mark of a lease that the Rust client has granted in one shard alone.
+func (id LeaseID) isLocal() bool { return id>>40 == 0x10ca11 }
+
+// A Lease is the result of a grant or a renewal.
+type Lease struct {
+	Header
+	ID  LeaseID
+	TTL time.Duration
+	// Deadline is the earliest moment at which the lease can expire. It counts from when the
+	// request was sent, and allows for the drift of clocks.
+	Deadline time.Time
+}
+
+// A LeaseStatusRequest asks about a lease.
+type LeaseStatusRequest struct {
+	ID   LeaseID
+	Keys bool // list the keys that are attached to it
+}
+
+// A LeaseStatus is the cluster's view of a lease.
+type LeaseStatus struct {
+	Header
+	ID        LeaseID
+	TTL       time.Duration // as granted
+	Remaining time.Duration // negative if the lease does not exist
+	Keys      []string
+}
+
+// A LeasesResponse lists leases.
+type LeasesResponse struct {
+	Header
+	IDs []LeaseID
+}
+
+// Grant creates a lease. Its time to live is rounded up to whole seconds, and to the cluster's minimum.
+func (c *Client) Grant(ctx context.Context, ttl time.Duration) (Lease, error) {
+	grant := func(shard int, id LeaseID) (Lease, error) {
+		return invoke(ctx, c, newCall(wire.LeaseGrant, write, shard, int64(id), wholeSeconds(ttl)), (*decoder).lease)
+	}
+	sentAt := time.Now()
+	first, err := grant(0, 0)
+	if err != nil {
+		return Lease{}, err
+	}
+	parts, errs := inShards(0, c.shards, func(shard int) (Lease, error) {
+		if shard == 0 {
+			return first, nil
+		}
+		return grant(shard, first.ID)
+	})
+	if err := cmp.Or(errs...); err != nil {
+		// A part that cannot be revoked has no keys, and expires by itself.
+		inShards(0, c.shards, func(shard int) (Header, error) {
+			if errs[shard] != nil {
+				return Header{}, nil
+			}
+			return c.revokeIn(ctx, shard, first.ID)
+		})
+		return Lease{}, err
+	}
+	return shortest(parts, sentAt), nil
+}
+
+// Renew gives a lease its whole time to live again, or fails with [ErrLeaseNotFound].
+func (c *Client) Renew(ctx context.Context, id LeaseID) (Lease, error) {
+	return c.renew(ctx, id, patience)
+}
+
+func (c *Client) renew(ctx context.Context, id LeaseID, late time.Duration) (Lease, error) {
+	sentAt := time.Now()
+	parts, err := inShardsOfLease(ctx, c, id, func(ctx context.Context, shard int) (Lease, error) {
+		lease, err := c.renewIn(ctx, shard, id, late)
+		if err == nil && lease.TTL <= 0 {
+			err = ErrLeaseNotFound
+		}
+		return lease, err
+	})
+	if err != nil {
+		return Lease{}, err
+	}
+	return shortest(parts, sentAt), nil
+}
+
+// Revoke ends a lease, and deletes its keys.
+func (c *Client) Revoke(ctx context.Context, id LeaseID) (Header, error) {
+	headers, errs := inShards(0, c.shards, func(shard int) (Header, error) { return c.revokeIn(ctx, shard, id) })
+	return headerOf(headers[0], c.shards), writeError(errs, ErrLeaseNotFound)
+}
+
+func (c *Client) revokeIn(ctx context.Context, shard int, id LeaseID) (Header, error) {
+	return invoke(ctx, c, newCall(wire.LeaseRevoke, write, shard, int64(id)), (*decoder).header)
+}
+
+// LeaseStatus returns how long a lease still lives.
+func (c *Client) LeaseStatus(ctx context.Context, r LeaseStatusRequest) (LeaseStatus, error) {
+	parts, err := inShardsOfLease(ctx, c, r.ID, func(ctx context.Context, shard int) (LeaseStatus, error) {
+		k := newCall(wire.LeaseTimeToLive, read, shard, int64(r.ID), wire.Flags(r.Keys))
+		status, err := invoke(ctx, c, k, (*decoder).leaseStatus)
+		if status.Remaining < 0 {
+			err = ErrLeaseNotFound
+		}
+		return status, err
+	})
+	if len(parts) == 0 {
+		return LeaseStatus{}, err
+	}
+	status := parts[0]
+	for _, part := range parts[1:] {
+		status.Remaining, status.Keys = min(status.Remaining, part.Remaining), append(status.Keys, part.Keys...)
+	}
+	status.Header = headerOf(status.Header, c.shards)
+	slices.Sort(status.Keys)
+	return status, nil
+}
+
+// Leases lists the leases that any shard has.
+func (c *Client) Leases(ctx context.Context) (sum LeasesResponse, err error) {
+	parts, err := all(inShards(0, c.shards, func(shard int) (LeasesResponse, error) {
+		return invoke(ctx, c, newCall(wire.Leases, localRead, shard), (*decoder).leases)
+	}))
+	for _, part := range parts {
+		sum.Header, sum.IDs = headerOf(part.Header, c.shards), append(sum.IDs, part.IDs...)
+	}
+	if c.shards > 1 {
+		slices.Sort(sum.IDs)
+		sum.IDs = slices.Compact(sum.IDs)
+	}
+	return sum, err
+}
+
+// inShardsOfLease asks all shards, but stops at a response that decides alone: from a shard that
+// has lost the lease, or from the one that has a local lease. With ErrLeaseNotFound, it returns
+// the response of a shard that lacks the lease.
+func inShardsOfLease[T any](ctx context.Context, c *Client, id LeaseID, f func(context.Context, int) (T, error)) ([]T, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	decides := func(err error) bool { return id.isLocal() && err == nil || !id.isLocal() && err == ErrLeaseNotFound }
+	parts, errs := inShards(0, c.shards, func(shard int) (T, error) {
+		part, err := f(ctx, shard)
+		if decides(err) {
+			cancel()
+		}
+		return part, err
+	})
+	if i := slices.IndexFunc(errs, decides); i >= 0 {
+		return parts[i : i+1], errs[i]
+	}
+	for _, err := range errs {
+		if err != nil && !errors.Is(err, ErrLeaseNotFound) {
+			return nil, err
+		}
+	}
+	return parts, errs[0]
+}
+
+func shortest(parts []Lease, sentAt time.Time) Lease {
+	lease := slices.MinFunc(parts, func(a, b Lease) int { return cmp.Compare(a.TTL, b.TTL) })
+	// NTP may slew each of two clocks by 0.05 %.
+	lease.Header, lease.Deadline = headerOf(lease.Header, len(parts)), sentAt.Add(lease.TTL-lease.TTL/1000)
+	return lease
+}
+
+func seconds(n int64) time.Duration {
+	const limit = math.MaxInt64 / int64(time.Second)
+	return time.Duration(max(-limit, min(n, limit))) * time.Second
+}
+
+func wholeSeconds(d time.Duration) int64 {
+	if d <= 0 {
+		return 0
+	}
+	return int64((d-1)/time.Second) + 1
+}

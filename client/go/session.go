@@ -1,0 +1,84 @@
+package corestone
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+)
+
+// A Session is a lease that is renewed in the background, under which a program takes locks and
+// joins elections. It is safe for concurrent use. After it has ended, create a new one.
+type Session struct {
+	client *Client
+	id     LeaseID
+	ctx    context.Context
+	end    context.CancelCauseFunc
+
+	mu       sync.Mutex
+	deadline time.Time
+	places   map[string]*place // by the prefix of their queue
+}
+
+// NewSession starts a session, which lasts until it expires or is closed. The context bounds only
+// this call. If the process dies or is cut off, its locks are released after ttl.
+func (c *Client) NewSession(ctx context.Context, ttl time.Duration) (*Session, error) {
+	lease, err := c.Grant(ctx, ttl)
+	if err != nil {
+		return nil, err
+	}
+	s := &Session{client: c, id: lease.ID, deadline: lease.Deadline, places: map[string]*place{}}
+	s.ctx, s.end = context.WithCancelCause(c.ctx)
+	go func() { s.end(c.KeepAlive(s.ctx, lease, s.onRenewed)) }()
+	return s, nil
+}
+
+func (s *Session) onRenewed(lease Lease) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.errLocked() == nil {
+		s.deadline = lease.Deadline
+	}
+}
+
+// Lease returns the session's lease, to which other keys can be attached too.
+func (s *Session) Lease() LeaseID { return s.id }
+
+// Deadline returns the earliest moment at which the lease can expire, or the zero time once the
+// session has ended. It does not foresee a revocation.
+func (s *Session) Deadline() time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.errLocked() != nil {
+		return time.Time{}
+	}
+	return s.deadline
+}
+
+// Done returns a channel that is closed when the session ends.
+func (s *Session) Done() <-chan struct{} { return s.ctx.Done() }
+
+// Err returns nil while the session lasts, and then always [ErrExpired], or [ErrClosed] if the
+// client was closed. It reads the clock, so it is right even just after a pause of the process.
+func (s *Session) Err() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.errLocked()
+}
+
+func (s *Session) errLocked() error {
+	if time.Until(s.deadline) <= 0 {
+		s.end(ErrExpired)
+	}
+	return context.Cause(s.ctx)
+}
+
+// Close ends the session and its locks, and revokes the lease. After an error, the session's keys
+// may stay until the lease expires.
+func (s *Session) Close(ctx context.Context) error {
+	s.end(ErrExpired)
+	if _, err := s.client.Revoke(ctx, s.id); !errors.Is(err, ErrLeaseNotFound) {
+		return err
+	}
+	return nil
+}

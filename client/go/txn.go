@@ -1,0 +1,129 @@
+package corestone
+
+import (
+	"cmp"
+	"context"
+)
+
+const txnDepthMax = 128
+
+// A TxnRequest atomically runs Then if all comparisons are true, and otherwise Else. All its keys
+// and ranges must be in one shard.
+type TxnRequest struct {
+	If         []Compare
+	Then, Else []Op
+}
+
+// An Op is a [RangeRequest], [PutRequest], [DeleteRequest] or [TxnRequest], and not a pointer to one.
+type Op interface {
+	appendOp(b []byte, shard int) []byte
+}
+
+// A Compare compares a field of a key with Number or Value. The numbers of a missing key are 0,
+// and every comparison of its value is false.
+type Compare struct {
+	Key, End string // with an End, it must be true for each key of the range
+	Field    Field
+	Is       Relation
+	Number   int64
+	Value    []byte
+}
+
+// A Field is the part of a key that is compared.
+type Field uint8
+
+// The fields of a [KeyValue] that can be compared.
+const (
+	FieldVersion Field = iota
+	FieldCreateRevision
+	FieldModRevision
+	FieldValue
+	FieldLease
+)
+
+// A Relation is how a key's field must relate to the operand of a comparison.
+type Relation uint8
+
+// The relations. Equal is the default.
+const (
+	Equal Relation = iota
+	Greater
+	Less
+	NotEqual
+)
+
+// A TxnResponse has one response for each operation that ran.
+type TxnResponse struct {
+	Header
+	Succeeded bool // all comparisons were true
+	Responses []OpResponse
+}
+
+// An OpResponse has exactly one field set.
+type OpResponse struct {
+	Range  *RangeResponse
+	Put    *PutResponse
+	Delete *DeleteResponse
+	Txn    *TxnResponse
+}
+
+// Txn runs a transaction. A false comparison is not an error.
+func (c *Client) Txn(ctx context.Context, r TxnRequest) (TxnResponse, error) {
+	plan := txnPlan{client: c, shard: noShard, kind: localRead}
+	if plan.add(r, 1); plan.err != nil {
+		return TxnResponse{}, plan.err
+	}
+	return invoke(ctx, c, txnCall(max(plan.shard, 0), plan.kind, r), (*decoder).txnResponse)
+}
+
+// A txnPlan finds a transaction's shard and kind. It also refuses what a member would take for
+// malformed input, because that would close the connection of all callers.
+type txnPlan struct {
+	client *Client
+	shard  int
+	kind   kind
+	err    error
+}
+
+func (p *txnPlan) add(r TxnRequest, depth int) {
+	if depth > txnDepthMax {
+		p.err = errTooManyOps
+	}
+	for _, compare := range r.If {
+		if p.addRange(compare.Key, compare.End); compare.Field > FieldLease || compare.Is > NotEqual {
+			p.err = invalid("a comparison has an unknown field or relation")
+		}
+	}
+	for _, ops := range [][]Op{r.Then, r.Else} {
+		for i := 0; i < len(ops) && p.err == nil; i++ {
+			switch op := ops[i].(type) {
+			case RangeRequest:
+				p.addRange(op.Key, op.End)
+				p.err = cmp.Or(p.err, p.client.checkRange(op))
+			case PutRequest:
+				p.addRange(op.Key, "")
+				p.kind = write
+			case DeleteRequest:
+				p.addRange(op.Key, op.End)
+				p.kind = write
+			case TxnRequest:
+				p.add(op, depth+1)
+			default:
+				p.err = invalid("an operation of a transaction is %T; pass a request by value", op)
+			}
+		}
+	}
+}
+
+// addRange leaves an empty key for the member to refuse.
+func (p *txnPlan) addRange(key, rangeEnd string) {
+	if key == "" {
+		return
+	}
+	first, end := p.client.shardsOf(key, rangeEnd)
+	if end-first > 1 || p.shard != noShard && p.shard != first {
+		p.err = invalid("a transaction must stay within one shard; give its keys the same tag in braces, as in " +
+			"{user1}/name and {user1}/email, and keep its ranges within a prefix that includes the tag")
+	}
+	p.shard = first
+}

@@ -1,0 +1,201 @@
+package corestone
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"corestone.example/corestone/internal/wire"
+)
+
+// A feed is the part of a watch in one shard. It outlives connections.
+//
+// Invariants:
+//   - It resumes after the last revision that it has queued, and only in the same history.
+//   - The member's credit, the credit that is owed and the unread events add up to the window.
+type feed struct {
+	watch  *Watch
+	shard  int
+	window int64
+	gap    *CompactedError // the latest that does not concern this feed
+
+	// The watch's mutex guards the rest.
+	next         int64 // the first revision that is not queued; 0 until "now" is known
+	isCreated    bool
+	current      *attachment
+	unread, owed int64
+	progress     *delivery // the last unread response, if it has no events
+}
+
+// An attachment is a feed's time on one connection.
+type attachment struct {
+	feed  *feed
+	conn  *conn
+	id    uint64
+	ended chan error
+}
+
+// run returns the error that ends the watch.
+func (f *feed) run() error {
+	w, c := f.watch, f.watch.client
+	f.gap = c.histories[f.shard].join(c.site.Load().stay)
+	defer c.histories[f.shard].leave()
+	ctx, pauses, hasLoggedIn := w.ctx, backoff{}, false
+	for {
+		conn, err := c.home.await(ctx)
+		if err != nil {
+			return err
+		}
+		since := time.Now()
+		err = f.follow(ctx, conn)
+		if time.Since(since) > time.Second {
+			pauses, hasLoggedIn = backoff{}, false
+		}
+		w.mu.Lock()
+		isCreated := f.isCreated
+		w.mu.Unlock()
+		if isCreated && ctx == w.ctx {
+			ctx = withoutRequireLeader(ctx)
+		}
+		switch {
+		case c.config.Username != "" && isLoginExpired(err) && !hasLoggedIn:
+			hasLoggedIn = true
+			conn.retire()
+		case !isTransient(err), errors.Is(err, ErrNoLeader) && requiresLeader(ctx), errors.Is(err, errTooMany) && !isCreated:
+			return err
+		case !sleep(ctx, pauses.next()):
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// follow runs the feed on one connection, until either ends.
+func (f *feed) follow(ctx context.Context, conn *conn) error {
+	if _, err := conn.prepare(ctx, f.shard, localRead); err != nil {
+		return err
+	}
+	gap, err := f.watch.client.histories[f.shard].prove(ctx, conn)
+	if err != nil {
+		return err
+	}
+	a, err := f.attach(conn, gap)
+	if err != nil {
+		return err
+	}
+	select {
+	case err = <-a.ended:
+	case <-conn.active.Done():
+		err = errLost
+	case <-ctx.Done():
+		err = context.Cause(ctx)
+	}
+	f.watch.mu.Lock()
+	defer f.watch.mu.Unlock()
+	f.current = nil
+	conn.sendToWatch(a.id, wire.WatchCancel, nil)
+	return err
+}
+
+func (f *feed) attach(conn *conn, gap *CompactedError) (a *attachment, err error) {
+	f.watch.mu.Lock()
+	defer f.watch.mu.Unlock()
+	if gap != f.gap && f.next != 0 {
+		return nil, gap
+	}
+	credit := f.window - f.unread
+	f.gap, f.owed = gap, min(credit, 0)
+	a = &attachment{feed: f, conn: conn, ended: make(chan error, 1)}
+	if a.id, err = conn.openWatch(a, f.shard, f.watch.request.appendBody(nil, f.next, max(credit, 0))); err == nil {
+		f.current = a
+	}
+	return a, err
+}
+
+// receive runs on the connection's reader, so it never waits for the watch's user.
+func (a *attachment) receive(m wire.Message) {
+	f, w, d := a.feed, a.feed.watch, a.conn.decoder(m.Body)
+	next := &delivery{feed: f}
+	var err error
+	switch m.Opcode {
+	case wire.WatchCreated, wire.WatchProgressed:
+		next.response.Header = d.header()
+	case wire.WatchEvents:
+		// The header and the count of events are free.
+		next.response, next.cost = d.watchEvents(), int64(len(m.Body)-headerSize-4)
+	case wire.WatchCanceled:
+		err = d.watchCanceled(f.shard)
+	case wire.Error:
+		err = d.refusal()
+	default:
+		d.Require(false, "a watch has received another kind of response")
+	}
+	err = cmp.Or(d.Finish(), err)
+
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch {
+	case f.current != a || w.ctx.Err() != nil:
+		return
+	case err != nil:
+	case !w.client.histories[f.shard].observe(a.conn, next.response.Header):
+		err = errLost
+	case m.Opcode == wire.WatchCreated:
+		f.onCreatedLocked(next.response.Header)
+	case m.Opcode == wire.WatchProgressed || len(next.response.Events) > 0:
+		err = f.queueLocked(next)
+	}
+	if err != nil {
+		f.current = nil
+		a.ended <- err
+	}
+	w.changed.raise()
+}
+
+func (f *feed) onCreatedLocked(h Header) {
+	if w := f.watch; !f.isCreated {
+		f.isCreated, f.next = true, cmp.Or(f.next, h.Revision+1)
+		// Revision 1 has no events, and a cursor of 0 would mean "now".
+		w.header, w.cursor[f.shard] = headerOf(h, len(w.feeds)), max(f.next-1, 1)
+		w.pending--
+	}
+}
+
+func (f *feed) queueLocked(d *delivery) error {
+	d.response.Shard = f.shard
+	if events := d.response.Events; len(events) > 0 {
+		d.through = events[len(events)-1].KV.ModRevision
+		if first := events[0].KV.ModRevision; first < f.next || d.through < first {
+			return wire.Malformed("a watch's events are out of order")
+		}
+		f.next, f.unread, f.progress = d.through+1, f.unread+d.cost, nil
+	} else {
+		d.through = max(f.next-1, d.response.Revision)
+		f.next = d.through + 1
+		// Credit does not bound these, so a newer one replaces an unread one.
+		if f.progress != nil {
+			*f.progress = *d
+			return nil
+		}
+		f.progress = d
+	}
+	f.watch.unread = append(f.watch.unread, d)
+	return nil
+}
+
+func (f *feed) onReadLocked(d *delivery) {
+	if f.progress == d {
+		f.progress = nil
+	}
+	f.unread, f.owed = f.unread-d.cost, f.owed+d.cost
+	if a := f.current; a != nil && f.owed >= f.window/4 {
+		a.conn.sendToWatch(a.id, wire.WatchCredit, wire.AppendInts(nil, f.owed))
+		f.owed = 0
+	}
+}
+
+func (f *feed) requestProgressLocked() {
+	if a := f.current; a != nil {
+		a.conn.sendToWatch(a.id, wire.WatchProgress, nil)
+	}
+}
