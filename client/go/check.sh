@@ -1,0 +1,56 @@
+#!/usr/bin/env bash
+# Checks the Go modules, with the server in CORESTONE_TEST_BINARY.
+#
+#   client/go/check.sh [lints] [tests] [nightly]
+#
+# The default is lints and tests. The lints need no server. They and the race detector leave the modules that
+# depend on gRPC to nightly, which also fuzzes, runs the seeds in CORESTONE_TEST_SEEDS, and tries the benchmarks.
+set -euo pipefail
+cd "$(dirname "$0")"
+# shellcheck source=tests/skip.sh
+source ../../tests/skip.sh
+
+# These are the flags with which .ci/setup.sh builds etcd, so that both share their compiled packages.
+export GOFLAGS="${GOFLAGS:-} -gcflags=all=-dwarf=false -ldflags=-w"
+export GOGC=400
+
+lint() (
+    cd "$1"
+    go vet ./...
+    go run honnef.co/go/tools/cmd/staticcheck@v0.8.2 ./...
+)
+
+run_tests() {
+    go test -vet=off -count=1 -timeout=2h "$@"
+}
+
+stage_lints() {
+    [ -z "$(gofmt -l .)" ] || { echo "run gofmt -w client/go" >&2 && exit 1; }
+    lint .
+}
+
+stage_tests() {
+    run_tests -race -parallel=4 . ./internal/wire ./internal/manual
+    (cd etcdadapter && run_tests .)
+}
+
+stage_nightly() {
+    lint etcdadapter
+    lint bench
+    (cd etcdadapter && run_tests -race .)
+    run_tests -race -run=Linearizable -count=3 . -kills=10
+    run_tests -run=NONE -fuzz=FuzzDecoder -fuzztime=60s .
+    run_tests -run=NONE -fuzz=FuzzReader -fuzztime=30s ./internal/wire
+    CORESTONE_TEST_SEEDS=${CORESTONE_TEST_SEEDS:-0..14} run_tests -race ./internal/coordination
+    bench/run.sh clients "$CORESTONE_TEST_BINARY" -rounds=1 -duration=1s
+    if [ -n "${CORESTONE_TEST_ETCD:-}" ]; then
+        RECORDS=512 OPERATIONS=1024 ROUNDS=1 bench/run.sh ycsb "$CORESTONE_TEST_BINARY" "$CORESTONE_TEST_ETCD"
+    else
+        skip "CORESTONE_TEST_ETCD is not set"
+    fi
+}
+
+[ $# -gt 0 ] || set -- lints tests
+for stage; do
+    "stage_$stage"
+done
