@@ -67,7 +67,8 @@ func invoke[T any](ctx context.Context, c *Client, k *call, decode func(*decoder
 // run repeats a call for as long as that is safe and may help.
 func (c *Client) run(ctx context.Context, via *link, k *call) error {
 	var pauses backoff
-	mayLogIn, isRouted := c.config.Username != "", c.shards > 1 && via == c.home
+	// Both a shard's lane and the home connection may have a login that has expired.
+	loginsLeft, isRouted := min(c.shards, 2), c.shards > 1 && via == c.home
 	for {
 		var conn *conn
 		var err error
@@ -93,8 +94,8 @@ func (c *Client) run(ctx context.Context, via *link, k *call) error {
 				k.kind != write && (errors.Is(err, errLost) || refusalIn(err).Code == codeUnavailable)
 		}
 		switch {
-		case mayLogIn && isLoginExpired(err):
-			mayLogIn = false
+		case c.config.Username != "" && loginsLeft > 0 && isLoginExpired(err):
+			loginsLeft--
 			conn.retire()
 		case !mayRepeat, errors.Is(err, ErrNoLeader) && requiresLeader(ctx):
 			return err

@@ -57,7 +57,9 @@ type conn struct {
 	calls   map[uint64]*call // nil for a call that was given up, which the member still counts
 	watches map[uint64]*attachment
 	queued  int // the callers that wait for space
-	retired bool
+	// A retired connection takes only control calls, whose probes keep it open for a slow call.
+	// One that is ending takes none.
+	retired, isEnding bool
 }
 
 func newConn(config *Config, socket net.Conn, t target, s *stay) *conn {
@@ -110,7 +112,7 @@ func (c *conn) submit(ctx context.Context, k *call) (uint64, error) {
 			return 0, err
 		}
 	}
-	if c.retired {
+	if c.isEnding || c.retired && k.kind != control {
 		return 0, errNotSent
 	}
 	id := c.requestLocked(k.opcode, k.shard, k.request)
@@ -216,7 +218,7 @@ func (c *conn) giveUpShards(isAffected func(shard int) bool) {
 	}
 	// Waiting callers would get no space before the member responds.
 	if c.queued > 0 && c.trouble() == silent {
-		c.retireLocked(c.lastID)
+		c.retireLocked()
 	}
 }
 
@@ -224,14 +226,19 @@ func (c *conn) giveUpShards(isAffected func(shard int) bool) {
 func (c *conn) retire() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.retireLocked(c.lastID)
+	c.retireLocked()
 }
 
-// retireLocked also returns the requests after lastExecuted to their callers.
-func (c *conn) retireLocked(lastExecuted uint64) {
+func (c *conn) retireLocked() {
 	c.retired = true
 	c.endActive()
 	c.hasSpace.raise()
+}
+
+// endLocked returns the requests after lastExecuted to their callers, and sends no more.
+func (c *conn) endLocked(lastExecuted uint64) {
+	c.retireLocked()
+	c.isEnding = true
 	for id, k := range c.calls {
 		if id > lastExecuted && k != nil {
 			c.calls[id] = nil
@@ -256,7 +263,7 @@ func (c *conn) close() { c.fail(errLeft) }
 // fail ends the connection and all its calls.
 func (c *conn) fail(cause error) {
 	c.mu.Lock()
-	c.retireLocked(c.takenID)
+	c.endLocked(c.takenID)
 	for id := range c.calls {
 		c.giveUpLocked(id, c.lost(cause))
 	}

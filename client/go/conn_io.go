@@ -96,7 +96,7 @@ func (c *conn) onNotice(m wire.Message) error {
 	case wire.GoAway:
 		if last := d.goAway(); d.Finish() == nil {
 			c.mu.Lock()
-			c.retireLocked(last)
+			c.endLocked(last)
 			c.mu.Unlock()
 		}
 	case wire.Reconnect:

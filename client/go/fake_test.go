@@ -23,6 +23,7 @@ type fake struct {
 	condition atomic.Uint32
 	hellos    atomic.Int32
 	selects   atomic.Int32
+	probes    atomic.Int32
 }
 
 type request struct {
@@ -59,6 +60,7 @@ func (m *fake) serve(socket net.Conn, hello []byte) {
 			m.selects.Add(1)
 			r.send(r.opcode.Reply(), wire.AppendSizes(wire.AppendInts(nil, 0, 0, 1), 1))
 		case wire.Conditions:
+			m.probes.Add(1)
 			r.send(r.opcode.Reply(), []byte{byte(m.condition.Load())})
 		default:
 			m.requests <- r
@@ -101,6 +103,15 @@ func (r request) refuse(err error) {
 
 func (r request) notify(opcode wire.Opcode, body []byte) {
 	request{socket: r.socket}.send(opcode, body)
+}
+
+// listOf returns the body of a range's response, in which every revision is 5.
+func listOf(count int64, keys ...string) []byte {
+	var kvs []byte
+	for _, key := range keys {
+		kvs = append(wire.AppendSizes(wire.AppendInts(kvs, 5, 5, 1, 0), len(key), 0), key...)
+	}
+	return append(wire.AppendInts(nil, 5, 1, count, int64(len(kvs)), wire.Flags(count != int64(len(keys)))), kvs...)
 }
 
 // begin runs a method in the background, and returns a function that waits for its result.

@@ -47,7 +47,7 @@ func (c *Client) extend(ctx context.Context, lease Lease) (Lease, error) {
 	for {
 		select {
 		case <-ctx.Done():
-			return Lease{}, context.Cause(ctx)
+			return Lease{}, causeOf(ctx)
 		case <-deadline:
 			return Lease{}, expired
 		case <-due:
@@ -90,7 +90,11 @@ func (c *Client) renewIn(ctx context.Context, shard int, id LeaseID, late time.D
 		reserved = send(l)
 	} else {
 		usual = send(c.home)
-		if conn := c.home.current(); conn != nil && conn.isCongested() {
+		conn := c.router.routes[shard].lane.Load()
+		if !conn.serves(shard) {
+			conn = c.home.current()
+		}
+		if conn != nil && conn.isCongested() {
 			late = 0
 		}
 	}

@@ -61,7 +61,7 @@ func (c *Client) awaitLeaders(ctx context.Context, keyspace Keyspace) error {
 			return err
 		}
 	}
-	return context.Cause(ctx)
+	return causeOf(ctx)
 }
 
 // Keyspaces lists the keyspaces of the cluster.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
+	"time"
 
 	tc "corestone.example/corestone/internal/testcluster"
 )
@@ -106,7 +107,12 @@ func TestAWatchDeliversEachChangeOnce(t *testing.T) {
 		cluster.Members[0].Start()
 		readUntil(40)
 		cluster.AwaitVoters()
-		w.RequestProgress()
+		// A request for progress is lost while its shard has not resumed.
+		go func(w *Watch) {
+			for sleep(w.ctx, 50*time.Millisecond) {
+				w.RequestProgress()
+			}
+		}(w)
 		tc.Same(t, tc.Must(w.Next())(t).Events, nil)
 		w.Close()
 		tc.Is(t, tc.ErrorOf(w.Next()), ErrClosed)

@@ -3,6 +3,7 @@ package corestone
 import (
 	"cmp"
 	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 )
@@ -17,6 +18,8 @@ type link struct {
 	client *Client
 	ctx    context.Context
 	state  atomic.Pointer[linkState]
+	// redirected is the connection that a member has asked for, whose endpoint need not be listed.
+	redirected *conn
 }
 
 // A linkState is replaced when the connection or its member's health changes.
@@ -107,6 +110,10 @@ func (l *link) tend(conn *conn) {
 		case <-l.ctx.Done():
 			return
 		}
+		// SetEndpoints reaches neither the reserve nor a search that is under way.
+		if conn != l.redirected && !slices.Contains(*l.client.endpoints.Load(), conn.target.endpoint) {
+			conn.retire()
+		}
 		if conn.active.Err() != nil {
 			l.publish(l.current(), nil)
 			return
@@ -133,6 +140,7 @@ func (l *link) follow(old *conn, to string) {
 		s.endpoints = []endpoint{old.target.endpoint}
 	}
 	if found, err := s.run(l.ctx); err == nil {
+		l.redirected = found
 		l.install(found)
 	}
 }

@@ -60,6 +60,9 @@ func TestReconnectKeepsTheCallsInFlight(t *testing.T) {
 	put, sent := begin(ctx, c.Put, PutRequest{Key: "k"}), a.expect(wire.Put)
 	sent.notify(wire.Reconnect, wire.AppendText(nil, b.address()))
 	tc.Until(t, func() bool { return tc.Must(c.home.await(ctx))(t).target.name == b.address() })
+	// Without probes, the old connection would count as dead while a slow call is still running.
+	probes := a.probes.Load()
+	tc.Until(t, func() bool { return a.probes.Load() > probes+1 })
 	sent.reply(2, 1, 0)
 	tc.Must(put())(t)
 }
@@ -198,6 +201,29 @@ func TestALateRenewalGoesToAnotherMemberAndCountsFromItsStart(t *testing.T) {
 	arrivedAt := time.Now()
 	b.expect(wire.LeaseKeepAlive).reply(1, 1, 7, 1000)
 	tc.Same(t, tc.Must(renew())(t).Deadline.Before(arrivedAt.Add(999*time.Second)), true)
+
+	// The connection for renewals also leaves an endpoint that is no longer listed.
+	tc.Check(t, c.SetEndpoints(a.address()))
+	tc.Until(t, func() bool { return tc.Must(c.reserve.open(c).await(ctx))(t).target.name == a.address() })
+}
+
+// An errgroup cancels its context with the error of another call.
+func TestACallersCauseIsNotTakenForAResult(t *testing.T) {
+	ctx, c, m := oneFake(t)
+	starting := begin(ctx, c.NewSession, time.Hour)
+	m.expect(wire.LeaseGrant).reply(1, 1, 7, 3600)
+	s := tc.Must(starting())(t)
+	group, cancel := context.WithCancelCause(ctx)
+	locking := begin(group, s.Lock, "lock")
+	m.expect(wire.Txn).reply(5, 1, 1<<32)
+	m.expect(wire.Range).send(wire.Range.Reply(), listOf(2, "lock/7", "lock/6"))
+	m.expect(wire.WatchCreate)
+	cancel(ErrLeaseNotFound)
+	err := tc.ErrorOf(locking())
+	tc.Check(t, s.Err())
+	tc.Is(t, err, context.Canceled)
+	tc.Is(t, tc.ErrorOf(c.Watch(group, WatchRequest{Key: "k"})), context.Canceled)
+	tc.Is(t, c.KeepAlive(group, Lease{Deadline: s.Deadline()}, nil), context.Canceled)
 }
 
 func TestASessionEndsAtItsDeadline(t *testing.T) {

@@ -1,6 +1,7 @@
 package corestone
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"time"
@@ -65,10 +66,24 @@ func (t turn) tryTake() bool {
 
 func (t turn) release() { <-t }
 
-// within returns a child of ctx that also ends with other, and then has its cause.
+// An ownCause is the client's reason for ending a context.
+type ownCause struct{ error }
+
+// within returns a child of ctx that also ends with other, and then has its cause. See causeOf.
 func within(ctx, other context.Context) (context.Context, context.CancelCauseFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(other, func() { cancel(context.Cause(other)) })
+	end := func(cause error) { cancel(ownCause{cmp.Or(cause, context.Canceled)}) }
+	stop := context.AfterFunc(other, func() { end(context.Cause(other)) })
 	context.AfterFunc(ctx, func() { stop() })
-	return ctx, cancel
+	return ctx, end
+}
+
+// causeOf returns why a context has ended. It ignores a caller's cause, which may be the error of
+// another watch or lease, as it is in an errgroup.
+func causeOf(ctx context.Context) error {
+	err := ctx.Err()
+	if cause, ok := context.Cause(ctx).(ownCause); ok {
+		return cause.error
+	}
+	return err
 }

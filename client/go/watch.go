@@ -97,7 +97,7 @@ func (c *Client) Watch(ctx context.Context, r WatchRequest) (*Watch, error) {
 	}
 	// Programs expect a compaction from Next, whenever it is noticed.
 	if _, isCompacted := w.err.(*CompactedError); w.pending > 0 && !isCompacted {
-		return nil, context.Cause(w.ctx)
+		return nil, causeOf(w.ctx)
 	}
 	return w, nil
 }
@@ -128,7 +128,7 @@ func (w *Watch) Next() (WatchResponse, error) {
 		w.waitLocked()
 	}
 	if len(w.unread) == 0 || w.ctx.Err() != nil && w.err == nil {
-		return WatchResponse{}, context.Cause(w.ctx)
+		return WatchResponse{}, causeOf(w.ctx)
 	}
 	d := w.unread[0]
 	w.unread[0], w.unread = nil, w.unread[1:]

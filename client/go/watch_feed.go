@@ -65,7 +65,7 @@ func (f *feed) run() error {
 		case !isTransient(err), errors.Is(err, ErrNoLeader) && requiresLeader(ctx), errors.Is(err, errTooMany) && !isCreated:
 			return err
 		case !sleep(ctx, pauses.next()):
-			return context.Cause(ctx)
+			return causeOf(ctx)
 		}
 	}
 }
@@ -88,7 +88,7 @@ func (f *feed) follow(ctx context.Context, conn *conn) error {
 	case <-conn.active.Done():
 		err = errLost
 	case <-ctx.Done():
-		err = context.Cause(ctx)
+		err = causeOf(ctx)
 	}
 	f.watch.mu.Lock()
 	defer f.watch.mu.Unlock()

@@ -12,7 +12,6 @@ import (
 	"corestone.example/corestone"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
@@ -21,8 +20,8 @@ import (
 // New returns a client whose KV, Watcher and Lease use the binary protocol. Its Cluster, Auth and
 // Maintenance still use gRPC.
 //
-// With a DialTimeout, New fails unless it connects in that time. Without one, calls wait for the
-// connection. Token and DialOptions are refused, because they would not apply to most calls.
+// Like clientv3.New, it waits for a member only to log in, and calls wait for the connection.
+// Token and DialOptions are refused, because they would not apply to most calls.
 func New(config clientv3.Config) (*clientv3.Client, error) {
 	if config.Token != "" || len(config.DialOptions) > 0 {
 		return nil, errors.New("etcdadapter: Token and DialOptions apply only to gRPC; remove them, or use clientv3.New")
@@ -31,77 +30,13 @@ func New(config clientv3.Config) (*clientv3.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := &backend{etcd: client, ready: make(chan struct{})}
-	go b.run(config)
-	if config.DialTimeout > 0 {
-		if <-b.ready; b.err != nil {
-			client.Close()
-			return nil, clientv3.ContextError(context.Background(), b.err)
-		}
-	}
+	b := newBackend(client, config)
 	client.Watcher.Close()
 	client.Lease.Close()
 	client.KV = clientv3.NewKVFromKVClient(kvService{b}, nil)
 	client.Watcher = newWatcher(b)
 	client.Lease = newLease(b, cmp.Or(config.DialTimeout, 4*time.Second)+time.Second)
 	return client, nil
-}
-
-// A backend is the corestone client behind an etcd client, and ends with it.
-type backend struct {
-	etcd *clientv3.Client
-	// One of client and err is set once ready is closed.
-	ready  chan struct{}
-	client *corestone.Client
-	err    error
-}
-
-func (b *backend) run(config clientv3.Config) {
-	b.client, b.err = b.connect(config)
-	if close(b.ready); b.err != nil {
-		return
-	}
-	defer b.client.Close()
-	// etcd's client has no hook for SetEndpoints, Sync and AutoSyncInterval.
-	for known := []string(nil); sleep(b.etcd.Ctx(), time.Second); {
-		if endpoints := b.etcd.Endpoints(); !slices.Equal(endpoints, known) {
-			known = endpoints
-			if err := b.client.SetEndpoints(endpoints...); err != nil {
-				b.etcd.GetLogger().Warn("keeping the earlier endpoints", zap.Error(err))
-			}
-		}
-	}
-}
-
-func (b *backend) connect(config clientv3.Config) (*corestone.Client, error) {
-	ctx := b.etcd.Ctx()
-	if config.DialTimeout > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, config.DialTimeout)
-		defer cancel()
-	}
-	own := corestone.Config{TLS: config.TLS}
-	// etcd's client ignores a name without a password.
-	if config.Password != "" {
-		own.Username, own.Password = config.Username, config.Password
-	}
-	for pause := 50 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) {
-		own.Endpoints = b.etcd.Endpoints()
-		client, err := corestone.Connect(ctx, own)
-		if err == nil && client.Shards() > 1 {
-			client.Close()
-			return nil, status.Error(codes.FailedPrecondition,
-				"etcdadapter: the keyspace has several shards, each with its own revisions; use corestone.Connect")
-		}
-		// A missing keyspace may still be created.
-		if refusal, ok := errors.AsType[*corestone.Error](err); err == nil || ok && codes.Code(refusal.Code) != codes.NotFound {
-			return client, toStatus(ctx, err)
-		}
-		b.etcd.GetLogger().Warn("cannot connect with corestone's binary protocol; retrying", zap.Error(err))
-		if !sleep(ctx, pause) {
-			return nil, errors.Join(ctx.Err(), err)
-		}
-	}
 }
 
 // call runs one of the corestone client's methods with gRPC's conventions for contexts and errors.
@@ -132,7 +67,7 @@ func (b *backend) prepare(ctx context.Context) (context.Context, error) {
 	if slices.Contains(md[rpctypes.MetadataRequireLeaderKey], rpctypes.MetadataHasLeader) {
 		ctx = corestone.WithRequireLeader(ctx)
 	}
-	if b.etcd.Ctx().Err() != nil {
+	if b.isClosed() {
 		return ctx, toStatus(ctx, corestone.ErrClosed)
 	}
 	return ctx, b.err
@@ -168,7 +103,7 @@ type scope struct {
 }
 
 func newScope(b *backend) scope {
-	ctx, cancel := context.WithCancel(b.etcd.Ctx())
+	ctx, cancel := context.WithCancel(b.ctx)
 	return scope{ctx, cancel}
 }
 

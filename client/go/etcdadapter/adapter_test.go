@@ -22,7 +22,8 @@ import (
 )
 
 func configOf(cluster *tc.Cluster) v3.Config {
-	config := v3.Config{Endpoints: cluster.Endpoints()[:1], TLS: cluster.TLS, Logger: zap.NewNop()}
+	// The DialTimeout also bounds the first renewal of a lease.
+	config := v3.Config{Endpoints: cluster.Endpoints()[:1], TLS: cluster.TLS, DialTimeout: time.Minute, Logger: zap.NewNop()}
 	if cluster.TLS != nil {
 		config.Username, config.Password = "root", tc.Password
 	}
@@ -117,6 +118,10 @@ func (l *transcript) useWatches(ctx context.Context, c *v3.Client) {
 	for response := range c.Watch(ctx, "k", v3.WithRev(2)) {
 		l.add([]any{response.Canceled, response.CompactRevision}, response.Err())
 	}
+	for _, option := range []v3.OpOption{v3.WithRev(-1), v3.WithRange("a")} {
+		response := <-c.Watch(ctx, "k", option)
+		l.add([]any{response.Canceled, rpctypes.ErrorDesc(response.Err())}, nil)
+	}
 	l.add(nil, c.Watcher.Close())
 	for range puts {
 	}
@@ -208,7 +213,6 @@ func TestSettingsThatWouldBeIgnoredAreRefused(t *testing.T) {
 	t.Parallel()
 	cluster := tc.Start(t, tc.Options{})
 	config := configOf(cluster)
-	config.DialTimeout = time.Minute
 	c := tc.Must(New(config))(t)
 	ctx := metadata.AppendToOutgoingContext(tc.Context(t), "corestone-keyspace", "other")
 	tc.Same(t, status.Code(tc.ErrorOf(c.Put(ctx, "k", ""))), codes.InvalidArgument)

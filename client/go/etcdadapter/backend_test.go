@@ -1,0 +1,73 @@
+package etcdadapter
+
+import (
+	"context"
+	"crypto/tls"
+	"io"
+	"net"
+	"testing"
+	"time"
+
+	tc "corestone.example/corestone/internal/testcluster"
+	v3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+)
+
+// besideEtcdsClient shows that a test expects what etcd's own client does.
+func besideEtcdsClient(t *testing.T, test func(*testing.T, func(v3.Config) (*v3.Client, error))) {
+	t.Parallel()
+	t.Run("etcd", func(t *testing.T) { test(t, v3.New) })
+	t.Run("adapter", func(t *testing.T) { test(t, New) })
+}
+
+func TestAClientMayStartBeforeItsCluster(t *testing.T) {
+	besideEtcdsClient(t, func(t *testing.T, newClient func(v3.Config) (*v3.Client, error)) {
+		cluster := tc.Start(t, tc.Options{})
+		config := configOf(cluster)
+		config.DialTimeout = time.Millisecond
+		cluster.Members[0].Kill()
+		c := tc.Must(newClient(config))(t)
+		defer c.Close()
+		cluster.Members[0].Start()
+		cluster.AwaitVoters()
+		tc.Must(c.Get(tc.Context(t), "k"))(t)
+	})
+}
+
+// A program that is shutting down still has to delete its keys and revoke its leases.
+func TestAClientOutlastsTheContextOfItsConfiguration(t *testing.T) {
+	besideEtcdsClient(t, func(t *testing.T, newClient func(v3.Config) (*v3.Client, error)) {
+		ctx, config := tc.Context(t), configOf(tc.Start(t, tc.Options{}))
+		running, stop := context.WithCancel(ctx)
+		config.Context = running
+		c := tc.Must(newClient(config))(t)
+		defer c.Close()
+		watch := c.Watch(ctx, "k")
+		stop()
+		tc.Must(c.Put(ctx, "k", ""))(t)
+		tc.Same(t, len((<-watch).Events), 1)
+		c.Close()
+		if w, ok := c.Watcher.(*watcher); ok {
+			tc.Until(t, func() bool { return tc.ErrorOf(w.b.client.Get(ctx, "k")) != nil })
+		}
+	})
+}
+
+func TestNoLaterEndpointTurnsTLSOff(t *testing.T) {
+	besideEtcdsClient(t, func(t *testing.T, newClient func(v3.Config) (*v3.Client, error)) {
+		for _, test := range []struct {
+			first, later string
+			tls          *tls.Config
+		}{{"https://", "", nil}, {"https://", "http://", nil}, {"", "http://", &tls.Config{}}} {
+			first, later := tc.Must(net.Listen("tcp", "127.0.0.1:0"))(t), tc.Must(net.Listen("tcp", "127.0.0.1:0"))(t)
+			ctx, endpoints := tc.Context(t), []string{test.first + first.Addr().String(), test.later + later.Addr().String()}
+			c := tc.Must(newClient(v3.Config{Endpoints: endpoints, TLS: test.tls, Logger: zap.NewNop()}))(t)
+			context.AfterFunc(ctx, func() { c.Close(); first.Close(); later.Close() })
+			go c.Get(ctx, "k")
+			socket := tc.Must(later.Accept())(t)
+			defer socket.Close()
+			const tlsHandshake = "\x16\x03"
+			tc.Same(t, string(tc.Must(io.ReadAll(io.LimitReader(socket, 2)))(t)), tlsHandshake)
+		}
+	})
+}
