@@ -3,8 +3,8 @@
 #
 #   client/go/check.sh [lints] [tests] [nightly]
 #
-# The default is lints and tests. The lints need no server. They and the race detector leave the modules that
-# depend on gRPC to nightly, which also fuzzes, runs the seeds in CORESTONE_TEST_SEEDS, and tries the benchmarks.
+# The default is lints and tests. The lints need no server. The stage nightly runs the adapter under the race
+# detector, fuzzes, runs the seeds in CORESTONE_TEST_SEEDS, and tries the benchmarks.
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=tests/skip.sh
@@ -27,6 +27,8 @@ run_tests() {
 stage_lints() {
     [ -z "$(gofmt -l .)" ] || { echo "run gofmt -w client/go" >&2 && exit 1; }
     lint .
+    lint etcdadapter
+    lint bench
 }
 
 stage_tests() {
@@ -35,8 +37,6 @@ stage_tests() {
 }
 
 stage_nightly() {
-    lint etcdadapter
-    lint bench
     (cd etcdadapter && run_tests -race .)
     run_tests -race -run=Linearizable -count=3 . -kills=10
     run_tests -run=NONE -fuzz=FuzzDecoder -fuzztime=60s .
