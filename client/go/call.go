@@ -27,6 +27,7 @@ type call struct {
 	buffer   []byte
 	response decoder
 	done     chan error
+	stream   *stream // nil unless the call is part of a scan
 }
 
 var callPool = sync.Pool{New: func() any { return &call{done: make(chan error, 1)} }}
@@ -48,7 +49,7 @@ func finish[T any](k *call, err error, decode func(*decoder) T) (result T, _ err
 			err = outcomeUnknown(err)
 		}
 	}
-	if k.response = (decoder{}); cap(k.request) <= bulkSize {
+	if k.response, k.stream = (decoder{}), nil; cap(k.request) <= bulkSize {
 		callPool.Put(k)
 	}
 	return result, err
@@ -82,12 +83,15 @@ func (c *Client) run(ctx context.Context, via *link, k *call) error {
 		}
 		mayRepeat, err := conn.prepare(ctx, k.shard, k.kind)
 		if err == nil {
+			if k.stream != nil {
+				k.stream.encode(k, conn)
+			}
 			err = conn.exchange(ctx, k)
 			if isRouted {
 				c.router.onOutcome(k, err)
 			}
-			if err == nil {
-				return nil
+			if err == nil || k.stream != nil && k.stream.hasBegun() {
+				return err
 			}
 			// A learner has executed nothing, and the client leaves it once a voter responds.
 			mayRepeat = err == errNotSent || errors.Is(err, errLearner) && len(*c.endpoints.Load()) > 1 ||

@@ -48,6 +48,8 @@ type Client struct {
 	router    router
 	reserve   reserve
 	histories []*history
+	// streams keeps scans within a member's limit, which leaves space for other calls.
+	streams quota
 }
 
 // Connect tries each endpoint once, and fails if none leads to the keyspace or if the password is
@@ -77,6 +79,7 @@ func (c *Client) start(ctx context.Context) error {
 		return err
 	}
 	c.shards = len(first.cores)
+	c.streams = newQuota(max(first.hello.InFlightMax/4, c.shards))
 	c.router = router{client: c, routes: make([]route, c.shards), members: map[uint64]*lanes{}}
 	for shard := range c.shards {
 		c.histories = append(c.histories, &history{shard: shard, turn: newTurn()})

@@ -18,7 +18,7 @@ import (
 // vectors returns the recorded frames by name, followed by their file's suffix.
 func vectors(t testing.TB) map[string][]byte {
 	frames := map[string][]byte{}
-	for _, suffix := range []string{"", "-failover", "-keyspaces", "-versions"} {
+	for _, suffix := range []string{"", "-failover", "-keyspaces", "-streams", "-versions"} {
 		text := tc.Must(os.ReadFile(filepath.Join("../../api/testdata", "wire-v1"+suffix+".txt")))(t)
 		for line := range strings.Lines(string(text)) {
 			fields := strings.Fields(line)
@@ -80,7 +80,12 @@ func TestRequestsMatchTheVectors(t *testing.T) {
 
 	create := createKeyspaceCall("a", KeyspaceOptions{Shards: 3, QuotaBytes: -1, RetainFor: time.Minute}).request
 	create[19] = 1 // The flag "restored" is only for `corestone ctl`.
+	streamed := new(call)
+	(&stream{request: RangeRequest{Key: "a", End: "z"}, window: 10}).encode(streamed, c.home.current())
+	tc.Same(t, []byte{byte(streamed.opcode), byte(wire.RangeCredit)}, []byte{frames["RangeStream-streams"][20], frames["RangeCredit-streams"][20]})
 	for name, body := range map[string][]byte{
+		"RangeStream-streams":      streamed.request,
+		"RangeCredit-streams":      wire.AppendInts(nil, 42),
 		"Hello":                    wire.AppendHello(nil, 512<<10, wire.FeatureReconnect, "c"),
 		"Hello-failover":           wire.AppendHello(nil, 512<<10, wire.FeatureFailover, ""),
 		"WatchCreate":              WatchRequest{Key: "k", End: "l", ProgressNotify: true, Previous: true, NoDeletes: true}.appendBody(nil, 5, 65536),
@@ -100,6 +105,8 @@ var decoders = map[wire.Opcode]func(*decoder) any{
 	wire.Conditions.Reply():      func(d *decoder) any { return d.conditions(4) },
 	wire.History.Reply():         untyped((*decoder).evidence),
 	wire.Range.Reply():           untyped((*decoder).rangeResponse),
+	wire.RangeStream.Reply():     untyped((*decoder).rangeResponse),
+	wire.RangeChunk:              untyped((*decoder).rangeResponse),
 	wire.Put.Reply():             untyped((*decoder).putResponse),
 	wire.DeleteRange.Reply():     untyped((*decoder).deleteResponse),
 	wire.Txn.Reply():             untyped((*decoder).txnResponse),
@@ -144,6 +151,9 @@ func TestResponsesMatchTheVectors(t *testing.T) {
 		}},
 		"CompactReply": h, "WatchCreated": h, "WatchProgressed": h, "LeaseRevokeReply": h, "StatusReply": h,
 		"LeaseGrantReply": lease, "LeaseKeepAliveReply": lease, "KeyspaceDropReply-keyspaces": h,
+
+		"RangeChunk-streams":       RangeResponse{Header: Header{Revision: 7, Term: 3}, KVs: []KeyValue{{Key: "a", Value: []byte("v")}}, More: true},
+		"RangeStreamReply-streams": RangeResponse{Header: Header{Revision: 7, Term: 3}, KVs: []KeyValue{{Key: "b", Value: []byte("v")}}, Count: 2},
 
 		"WatchEvents":                   WatchResponse{h, 0, []Event{{true, KeyValue{Key: "k", ModRevision: 9}, &kv}}},
 		"WatchCanceled":                 &CompactedError{Revision: 4},

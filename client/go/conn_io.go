@@ -53,6 +53,10 @@ func (c *conn) dispatch(m wire.Message) error {
 	if m.ID == 0 {
 		return c.onNotice(m)
 	}
+	if m.Opcode == wire.RangeChunk {
+		c.onChunk(m)
+		return nil
+	}
 	c.mu.Lock()
 	k, a := c.calls[m.ID], c.watches[m.ID]
 	delete(c.calls, m.ID)

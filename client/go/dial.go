@@ -94,7 +94,7 @@ func (c *conn) greet(deadline time.Time) error {
 		stream = tls.Client(stream, config)
 	}
 	c.socket.SetDeadline(deadline)
-	const features = wire.FeatureReconnect | wire.FeatureKeyspaces | wire.FeatureFailover
+	const features = wire.FeatureReconnect | wire.FeatureKeyspaces | wire.FeatureFailover | wire.FeatureStreams
 	hello := wire.AppendHello(nil, wire.FrameSizeMax, features, "corestone-go")
 	if _, err := stream.Write(wire.AppendFrame(nil, wire.Hello, 0, 0, hello)); err != nil {
 		return err

@@ -18,6 +18,8 @@ var (
 	ErrExpired = errors.New("corestone: the lease or the lock has ended")
 	// ErrLocked is returned by [Session.TryLock].
 	ErrLocked = errors.New("corestone: the lock is taken")
+	// ErrInterrupted says that a member has failed in the middle of a [Client.Scan].
+	ErrInterrupted = errors.New("the scan is incomplete, so begin it again")
 
 	// ErrCompacted says that a revision is no longer in the history.
 	ErrCompacted error = &Error{codeOutOfRange, "etcdserver: mvcc: required revision has been compacted"}

@@ -21,6 +21,7 @@ type fake struct {
 	listener  net.Listener
 	requests  chan request
 	condition atomic.Uint32
+	lacks     atomic.Int64 // the features that it does not announce
 	hellos    atomic.Int32
 	selects   atomic.Int32
 	probes    atomic.Int32
@@ -36,18 +37,15 @@ type request struct {
 func newFake(t *testing.T, of cluster) *fake {
 	m := &fake{t: t, ctx: tc.Context(t), listener: tc.Must(net.Listen("tcp", "127.0.0.1:0"))(t), requests: make(chan request, 100)}
 	t.Cleanup(func() { m.listener.Close() })
-	hello := wire.AppendSizes([]byte("corestne"), 1, 2<<20)
-	hello = wire.AppendInts(hello, 15, int64(of.id), int64(m.listener.Addr().(*net.TCPAddr).Port))
-	hello = wire.AppendInts(wire.AppendSizes(hello, 0, 0, fakeInFlightMax, 0, 0), int64(of.identity))
 	go func() {
 		for socket, err := m.listener.Accept(); err == nil; socket, err = m.listener.Accept() {
-			go m.serve(socket, hello)
+			go m.serve(socket, of)
 		}
 	}()
 	return m
 }
 
-func (m *fake) serve(socket net.Conn, hello []byte) {
+func (m *fake) serve(socket net.Conn, of cluster) {
 	defer socket.Close()
 	for header := make([]byte, 32); tc.ErrorOf(io.ReadFull(socket, header)) == nil; {
 		body := make([]byte, binary.LittleEndian.Uint32(header[16:])-32)
@@ -55,7 +53,7 @@ func (m *fake) serve(socket net.Conn, hello []byte) {
 		switch r := (request{socket, wire.Opcode(header[20]), binary.LittleEndian.Uint64(header[24:]), body}); r.opcode {
 		case wire.Hello:
 			m.hellos.Add(1)
-			r.send(r.opcode.Reply(), hello)
+			r.send(r.opcode.Reply(), m.hello(of))
 		case wire.KeyspaceSelect:
 			m.selects.Add(1)
 			r.send(r.opcode.Reply(), wire.AppendSizes(wire.AppendInts(nil, 0, 0, 1), 1))
@@ -66,6 +64,12 @@ func (m *fake) serve(socket net.Conn, hello []byte) {
 			m.requests <- r
 		}
 	}
+}
+
+func (m *fake) hello(of cluster) []byte {
+	b := wire.AppendSizes([]byte("corestne"), 1, 2<<20)
+	b = wire.AppendInts(b, 31&^m.lacks.Load(), int64(of.id), int64(m.listener.Addr().(*net.TCPAddr).Port))
+	return wire.AppendInts(wire.AppendSizes(b, 0, 0, fakeInFlightMax, 0, 0), int64(of.identity))
 }
 
 func (m *fake) address() string { return m.listener.Addr().String() }

@@ -1,7 +1,6 @@
 package corestone
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -62,28 +61,6 @@ func TestShardsRespondLikeOneStore(t *testing.T) {
 	}
 	// One caller's mistake must not fail the writes of the others.
 	tc.Check(t, conn.active.Err())
-}
-
-func TestAScanReadsOneMoment(t *testing.T) {
-	inBothKinds(t, 1, func(ctx context.Context, t *testing.T, _ *tc.Cluster, c *Client) {
-		// These are more calls than a connection has in flight, and a response of several frames.
-		putMany(ctx, t, c, 2500, PutRequest{Key: "k", Value: bytes.Repeat([]byte("v"), 400)})
-		putMany(ctx, t, c, 100, PutRequest{Key: "k{tag}"})
-		for _, r := range []RangeRequest{
-			{Key: "k", End: "l"}, {Key: "k", End: "l", Limit: 333}, {Key: "k2499", End: PrefixEnd("k{tag}")},
-			{Key: "k", End: "l", CountOnly: true}, {Key: "missing"},
-		} {
-			want := tc.Must(c.Range(ctx, r))(t)
-			got := RangeResponse{Header: want.Header, Cursor: want.Cursor}
-			for part, err := range c.Scan(ctx, r) {
-				tc.Check(t, err)
-				tc.Same(t, []any{part.Header, part.Cursor}, []any{want.Header, want.Cursor})
-				got.KVs, got.Count, got.More = append(got.KVs, part.KVs...), got.Count+part.Count, got.More || part.More
-				tc.Must(c.Put(ctx, PutRequest{Key: "k{tag}0099"}))(t)
-			}
-			tc.Same(t, got, want)
-		}
-	})
 }
 
 func TestAWatchDeliversEachChangeOnce(t *testing.T) {

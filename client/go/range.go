@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"iter"
 	"slices"
 	"strings"
 )
@@ -105,42 +104,33 @@ func (c *Client) checkRange(r RangeRequest) error {
 
 // Range reads keys. Each shard is read atomically, at its own moment during the call.
 func (c *Client) Range(ctx context.Context, r RangeRequest) (RangeResponse, error) {
-	response, _, err := c.readShards(ctx, r)
-	response.cut(r.Limit)
-	return response, err
-}
-
-func (r *RangeResponse) cut(limit int64) {
-	if 0 < limit && limit < int64(len(r.KVs)) {
-		clear(r.KVs[limit:])
-		r.KVs, r.More = r.KVs[:limit], true
-	}
-}
-
-// readShards applies the limit to each shard. It returns all their keys in order, and their responses.
-func (c *Client) readShards(ctx context.Context, r RangeRequest) (sum RangeResponse, parts []RangeResponse, err error) {
 	if err := c.checkRange(r); err != nil {
-		return sum, nil, err
+		return RangeResponse{}, err
 	}
 	first, end := c.shardsOf(r.Key, r.End)
 	cursor := make(Cursor, c.shards)
-	parts, err = all(inShards(first, end, func(shard int) (RangeResponse, error) {
-		part := r
-		if end-first > 1 {
-			part.Order, part.KeysOnly = max(r.Order, SortAscend), r.KeysOnly && r.SortBy != SortByValue
-		}
-		response, err := invoke(ctx, c, rangeCall(shard, part), (*decoder).rangeResponse)
-		cursor[shard] = cmp.Or(max(part.revisionIn(shard), 0), response.Revision)
+	parts, err := all(inShards(first, end, func(shard int) (RangeResponse, error) {
+		response, err := invoke(ctx, c, rangeCall(shard, r.forOneOf(end-first)), (*decoder).rangeResponse)
+		cursor[shard] = cmp.Or(max(r.revisionIn(shard), 0), response.Revision)
 		return response, err
 	}))
 	if err != nil {
-		return sum, nil, err
+		return RangeResponse{}, err
 	}
-	if sum = parts[0]; len(parts) > 1 {
-		sum = merge(r, parts)
+	sum := merge(r, parts)
+	if sum.Cursor = cursor; 0 < r.Limit && r.Limit < int64(len(sum.KVs)) {
+		clear(sum.KVs[r.Limit:])
+		sum.KVs, sum.More = sum.KVs[:r.Limit], true
 	}
-	sum.Cursor = cursor
-	return sum, parts, nil
+	return sum, nil
+}
+
+// forOneOf returns the request for each of count shards, whose responses can then be merged.
+func (r RangeRequest) forOneOf(count int) RangeRequest {
+	if count > 1 {
+		r.Order, r.KeysOnly = max(r.Order, SortAscend), r.KeysOnly && r.SortBy != SortByValue
+	}
+	return r
 }
 
 func (r RangeRequest) revisionIn(shard int) int64 {
@@ -151,24 +141,14 @@ func (r RangeRequest) revisionIn(shard int) int64 {
 }
 
 func merge(r RangeRequest, parts []RangeResponse) RangeResponse {
+	if len(parts) == 1 {
+		return parts[0]
+	}
 	sum := RangeResponse{Header: headerOf(parts[0].Header, len(parts))}
 	for _, part := range parts {
 		sum.KVs, sum.Count, sum.More = append(sum.KVs, part.KVs...), sum.Count+part.Count, sum.More || part.More
 	}
-	slices.SortFunc(sum.KVs, func(a, b KeyValue) int {
-		keyOrder := byKey(a, b)
-		order := keyOrder
-		switch r.SortBy {
-		case SortByVersion:
-			order = cmp.Compare(a.Version, b.Version)
-		case SortByValue:
-			order = bytes.Compare(a.Value, b.Value)
-		}
-		if r.Order == SortDescend {
-			order = -order
-		}
-		return cmp.Or(order, keyOrder)
-	})
+	slices.SortFunc(sum.KVs, r.compare)
 	if r.KeysOnly {
 		for i := range sum.KVs {
 			sum.KVs[i].Value = nil
@@ -179,66 +159,18 @@ func merge(r RangeRequest, parts []RangeResponse) RangeResponse {
 
 func byKey(a, b KeyValue) int { return strings.Compare(a.Key, b.Key) }
 
-// Scan reads a range of any size in ascending key order, and yields it in parts whose size the
-// client chooses. All parts have the same Header and Cursor. There is at least one, and only the
-// last has Count and More. An error ends the sequence; it may be [ErrCompacted] if the scan is slow.
-//
-// The request must have no other order, and no revision filter.
-func (c *Client) Scan(ctx context.Context, request RangeRequest) iter.Seq2[RangeResponse, error] {
-	return func(yield func(RangeResponse, error) bool) {
-		if request.Order == SortDescend || request.SortBy != SortByKey || request.hasFilter() {
-			yield(RangeResponse{}, invalid("a scan cannot be sorted or filtered; use Range"))
-			return
-		}
-		r, scanned, header := request, int64(0), Header{}
-		for r.Limit = 16; ; {
-			if request.Limit > 0 {
-				r.Limit = min(r.Limit, request.Limit-scanned)
-			}
-			page, err := c.readPage(ctx, r)
-			if err != nil {
-				yield(page, err)
-				return
-			}
-			page.cut(request.Limit - scanned)
-			header = cmp.Or(header, page.Header)
-			page.Header, page.Count = header, page.Count+scanned
-			if scanned += int64(len(page.KVs)); !page.More || len(page.KVs) == 0 || scanned == request.Limit {
-				yield(page, nil)
-				return
-			}
-			r.Key, r.Limit = page.KVs[len(page.KVs)-1].Key+"\x00", nextLimit(r.Limit, page.KVs)
-			r.Revision, r.At = 0, slices.Clone(page.Cursor)
-			if page.Count, page.More = 0, false; !yield(page, nil) {
-				return
-			}
-		}
+// compare is the order of a range over several shards.
+func (r RangeRequest) compare(a, b KeyValue) int {
+	keyOrder := byKey(a, b)
+	order := keyOrder
+	switch r.SortBy {
+	case SortByVersion:
+		order = cmp.Compare(a.Version, b.Version)
+	case SortByValue:
+		order = bytes.Compare(a.Value, b.Value)
 	}
-}
-
-// readPage returns the keys up to the first one that some shard may have left out.
-func (c *Client) readPage(ctx context.Context, r RangeRequest) (RangeResponse, error) {
-	page, parts, err := c.readShards(ctx, r)
-	for _, part := range parts {
-		if part.More && len(part.KVs) > 0 {
-			last, _ := slices.BinarySearchFunc(page.KVs, part.KVs[len(part.KVs)-1], byKey)
-			page.cut(int64(last + 1))
-		}
+	if r.Order == SortDescend {
+		order = -order
 	}
-	// The rest of a range may lie in fewer shards than its start.
-	for shard := range page.Cursor {
-		if r.At != nil && page.Cursor[shard] == 0 {
-			page.Cursor[shard] = r.At[shard]
-		}
-	}
-	return page, err
-}
-
-// nextLimit aims at pages of 1 MiB.
-func nextLimit(limit int64, kvs []KeyValue) int64 {
-	size := int64(0)
-	for _, kv := range kvs {
-		size += int64(kvHeaderSize + len(kv.Key) + len(kv.Value))
-	}
-	return max(1, min(limit<<20/size, 4*limit, 4096))
+	return cmp.Or(order, keyOrder)
 }

@@ -66,6 +66,31 @@ func (t turn) tryTake() bool {
 
 func (t turn) release() { <-t }
 
+// A quota is a semaphore. Callers take their units in turn, so two cannot each hold half of what they need.
+type quota struct{ queue, units turn }
+
+func newQuota(size int) quota { return quota{newTurn(), make(turn, size)} }
+
+func (q quota) take(ctx context.Context, count int) error {
+	if err := q.queue.take(ctx); err != nil {
+		return err
+	}
+	defer q.queue.release()
+	for taken := range count {
+		if err := q.units.take(ctx); err != nil {
+			q.release(taken)
+			return err
+		}
+	}
+	return nil
+}
+
+func (q quota) release(count int) {
+	for range count {
+		q.units.release()
+	}
+}
+
 // An ownCause is the client's reason for ending a context.
 type ownCause struct{ error }
 

@@ -63,6 +63,7 @@ func (l *transcript) useKeys(ctx context.Context, c *v3.Client) {
 		v3.WithLimit(20), v3.WithLimit(-1), v3.WithRev(5), v3.WithRev(-1), v3.WithRev(999), v3.WithKeysOnly(), v3.WithCountOnly(),
 		v3.WithSerializable(), v3.WithMinModRev(45), v3.WithMaxModRev(15), v3.WithMinCreateRev(38), v3.WithMaxCreateRev(4),
 		v3.WithSort(v3.SortByValue, v3.SortDescend), v3.WithSort(v3.SortByModRevision, v3.SortAscend),
+		v3.WithSort(v3.SortByModRevision, v3.SortNone),
 	} {
 		l.add(c.Get(ctx, "k", v3.WithPrefix(), option))
 		stream, err := c.GetStream(ctx, "k", v3.WithPrefix(), option)
@@ -144,6 +145,26 @@ func TestTheAdapterRespondsLikeEtcdsClient(t *testing.T) {
 			t.Errorf("call %d:\ngot  %s\nwant %s", i, got[i], want[i])
 		}
 	}
+}
+
+func TestGetStreamDeliversChunksAsEtcdsClientDoes(t *testing.T) {
+	besideEtcdsClient(t, func(t *testing.T, newClient func(v3.Config) (*v3.Client, error)) {
+		ctx, c := tc.Context(t), open(t, tc.Start(t, tc.Options{}), newClient)
+		for i := range 4 {
+			tc.Must(c.Put(ctx, fmt.Sprint("k", i), string(make([]byte, 200_000))))(t)
+		}
+		var keys []string
+		var last v3.RangeStreamResponse
+		for chunk := range tc.Must(c.GetStream(ctx, "k", v3.WithPrefix(), v3.WithLimit(3)))(t) {
+			tc.Check(t, chunk.Err())
+			tc.Same(t, last.GetHeader() == nil && !last.GetMore() && len(chunk.Kvs) <= 1, true)
+			for _, kv := range chunk.Kvs {
+				keys = append(keys, string(kv.Key))
+			}
+			last = chunk
+		}
+		tc.Same(t, fmt.Sprint(keys, last.GetHeader().GetRevision(), last.Count, last.More), "[k0 k1 k2] 5 4 true")
+	})
 }
 
 func TestTheConcurrencyPackageRunsOverIt(t *testing.T) {

@@ -65,7 +65,7 @@ type rangeStream struct {
 }
 
 func (s *rangeStream) Recv() (*pb.RangeStreamResponse, error) {
-	if r := s.request; r.SortOrder == pb.RangeRequest_DESCEND || r.SortTarget != pb.RangeRequest_KEY {
+	if r := s.request; r.SortOrder == pb.RangeRequest_DESCEND || r.SortOrder == pb.RangeRequest_ASCEND && r.SortTarget != pb.RangeRequest_KEY {
 		return nil, status.Error(codes.Unimplemented, "RangeStream does not support custom sort orders")
 	} else if r.MinModRevision|r.MaxModRevision|r.MinCreateRevision|r.MaxCreateRevision != 0 {
 		return nil, status.Error(codes.Unimplemented, "RangeStream does not support revision filters")
@@ -80,7 +80,7 @@ func (s *rangeStream) Recv() (*pb.RangeStreamResponse, error) {
 		return nil, toStatus(s.ctx, err)
 	}
 	response := rangeResponse(&part)
-	if isLast := part.Count > 0 || len(part.KVs) == 0; !isLast {
+	if isLast := part.Revision != 0; !isLast {
 		response.Header = nil
 	}
 	return &pb.RangeStreamResponse{RangeResponse: response}, nil

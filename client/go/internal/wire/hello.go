@@ -5,6 +5,7 @@ const (
 	FeatureReconnect = 1 << 0
 	FeatureKeyspaces = 1 << 2
 	FeatureFailover  = 1 << 3
+	FeatureStreams   = 1 << 4
 )
 
 const (

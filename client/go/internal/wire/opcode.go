@@ -15,6 +15,8 @@ const (
 	DeleteRange     Opcode = 0x12
 	Txn             Opcode = 0x13
 	Compact         Opcode = 0x14
+	RangeStream     Opcode = 0x15
+	RangeCredit     Opcode = 0x16
 	WatchCreate     Opcode = 0x20
 	WatchCancel     Opcode = 0x21
 	WatchProgress   Opcode = 0x22
@@ -35,6 +37,7 @@ const (
 
 // The messages that a member sends, besides the Reply to each request.
 const (
+	RangeChunk      Opcode = 0x96
 	WatchCreated    Opcode = 0xa0
 	WatchCanceled   Opcode = 0xa1
 	WatchProgressed Opcode = 0xa2
