@@ -1,4 +1,4 @@
-// Package manual tests the examples of docs/go-client.md.
+// Package manual tests the examples of docs/go-client.md and docs/go-client-reference.md.
 package manual
 
 import (
@@ -12,10 +12,11 @@ import (
 	tc "corestone.example/corestone/internal/testcluster"
 )
 
-// The page's own commands build all its Go code in a new module, and run the first program.
+// The page's own commands build the Go code of both in a new module, and run the first program.
 func TestTheExampleRunsOutsideTheCheckout(t *testing.T) {
 	checkout, outside := tc.Must(filepath.Abs("../../../.."))(t), t.TempDir()
 	page, blocks := tc.Must(os.ReadFile(checkout+"/docs/go-client.md"))(t), map[string]string{}
+	page = append(page, tc.Must(os.ReadFile(checkout+"/docs/go-client-reference.md"))(t)...)
 	for _, match := range regexp.MustCompile("(?s)```(\\w+)\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
 		blocks[match[1]] += match[2]
 	}
