@@ -76,6 +76,21 @@ impl<M: PageMap> Engine<M> {
         Ok(RangeRead::new(request, at, self.revision))
     }
 
+    /// Lets the cache misses of the next reads overlap. It affects no result.
+    pub fn prefetch_keys<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        crate::mvcc::read::point::prefetch(&self.trees, keys);
+    }
+
+    /// Reads one key at once. Returns `None` if the request needs a range read.
+    #[inline]
+    pub fn point_read(
+        &self,
+        request: &RangeRequest<'_>,
+        budget: &mut WorkBudget,
+    ) -> Result<Option<RangeResponse>, PageError> {
+        crate::mvcc::read::point::read(&self.trees, request, self.revision, budget)
+    }
+
     /// Continues a range read.
     ///
     /// If compaction passes its revision, a read at the newest revision restarts unless it has

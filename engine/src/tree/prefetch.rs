@@ -1,4 +1,4 @@
-//! Prefetches the B+tree paths of several keys into the CPU cache, before those keys are written.
+//! Prefetches the B+tree paths of several keys into the CPU cache, before those keys are used.
 //!
 //! A single descent stalls on memory about a dozen times, because each address depends on the
 //! previous read. Here several keys descend together, one level at a time, so that their cache

@@ -598,4 +598,4 @@ pub(crate) fn is_empty_range(start: &[u8], end: Option<&[u8]>) -> bool {
 
 /// Bytes copied into a response per work unit. Most of the cost is the first access to the source
 /// and destination memory.
-const KEPT_PER_UNIT_BYTES: usize = 256;
+pub(super) const KEPT_PER_UNIT_BYTES: usize = 256;

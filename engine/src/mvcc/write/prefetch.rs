@@ -92,11 +92,17 @@ fn slot_and_tag(key: &[u8]) -> (usize, u32) {
     (hash as usize % CACHE_SLOTS, (hash >> 32) as u32)
 }
 
+/// Whether the keys are too many for the CPU cache, and all in memory.
+#[inline]
+pub(crate) fn is_worthwhile<M: PageMap>(trees: &Trees<M>) -> bool {
+    ENTRIES_MIN <= trees.keys.entries && trees.store.pager().is_complete()
+}
+
 /// Prefetches what puts of up to [`PREFETCH_KEYS_MAX`] keys will read: their newest versions,
 /// and the events that their new jumps are computed from.
 pub(crate) fn prefetch_puts<M: PageMap>(trees: &mut Trees<M>, keys: &[&[u8]]) {
     trees.hint_queue.clear();
-    if trees.keys.entries < ENTRIES_MIN || !trees.store.pager().is_complete() {
+    if !is_worthwhile(trees) {
         return;
     }
     for (hint, key) in trees.hint_queue.hints.iter_mut().zip(keys) {

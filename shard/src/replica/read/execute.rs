@@ -13,7 +13,7 @@
 //!   the page arrives. One that hits a corrupt page waits for its repair in the same way, if there is
 //!   a member to repair from.
 
-use api::{LARGE_RESPONSE_BYTES_MIN, OverBudget, Reject, Response, ResponseSize};
+use api::{Charge, LARGE_RESPONSE_BYTES_MIN, OverBudget, Reject, Response, ResponseSize};
 use engine::engine::Step;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::fetches::Priority;
@@ -22,6 +22,7 @@ use engine::page::pager::OnMiss;
 
 use super::backup::{BACKUPS_MAX, Backup};
 use super::maintenance;
+use super::prefetching::Prefetching;
 use super::queue::{Read, ReadQueue};
 use super::range_stream::{self, CHUNK_LIMIT_BYTES};
 use super::usage::Measurement;
@@ -122,14 +123,16 @@ impl<M: PageMap> Executor<'_, M> {
         if self.queue.has_parked() {
             self.resume_parked(&mut allowance, metrics);
         }
-        for read in std::mem::take(&mut self.queue.local) {
+        let mut local = Prefetching::new(std::mem::take(&mut self.queue.local));
+        while let Some(read) = local.next(&self.cx.engine, allowance.takes_new_reads()) {
             self.begin(read, None, &mut allowance, metrics);
         }
         while let Some((index, _)) = self.queue.confirmed.front()
             && *index <= self.cx.engine.applied_index()
         {
             let (_, reads) = self.queue.confirmed.pop_front().expect("checked above");
-            for read in reads {
+            let mut reads = Prefetching::new(reads);
+            while let Some(read) = reads.next(&self.cx.engine, allowance.takes_new_reads()) {
                 self.begin_confirmed(read, None, &mut allowance, metrics);
             }
         }
@@ -282,9 +285,24 @@ impl<M: PageMap> Executor<'_, M> {
         }
         let Read { origin, call, identity, deadline_us, charge } = read;
         let engine = &self.cx.engine;
+        let mut missed = None;
         let work = match call {
             Call::Range(range) => {
                 metrics.add(Scalar::Ranges, 1);
+                match engine.point_read(&range.request(), &mut allowance.work) {
+                    Ok(Some(response)) => {
+                        let (size, mut charge) = (response.kvs.size(), Charge::default());
+                        // Without the memory, it becomes a range read, which can wait.
+                        if self.queue.memory.admit(&mut charge, size).is_ok() {
+                            allowance.new_bytes += size.bytes;
+                            metrics.observe_work(Series::range(true), 0);
+                            let outcome = Outcome::Range(Ok(response));
+                            return self.queue.finish(self.cx, origin, outcome, charge);
+                        }
+                    }
+                    Ok(None) => {}
+                    Err(error) => missed = Some(error),
+                }
                 match engine.range_start(&range.request()) {
                     Ok(started) => {
                         let mut read = Box::new(started);
@@ -398,8 +416,13 @@ impl<M: PageMap> Executor<'_, M> {
             | Call::Abandon
             | Call::AbandonAll => unreachable!("{call:?} is not a read"),
         };
-        let running =
+        let mut running =
             Running::new((origin, identity, charge), work, self.cx.step.now_us(), deadline_us);
+        if let Some(error) = missed {
+            allowance.work.spend(1);
+            running.charge_work();
+            return self.await_page(running, &error, metrics);
+        }
         match running.work {
             // This list is made in one slice, which waits until a step has budget left.
             Work::LeaseLeases => self.queue.running.push_back(running),

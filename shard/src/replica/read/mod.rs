@@ -15,6 +15,7 @@ mod backup;
 mod cancel;
 pub(super) mod execute;
 pub(super) mod maintenance;
+mod prefetching;
 pub(super) mod queue;
 mod range_stream;
 mod spill_files;
