@@ -234,13 +234,33 @@ impl KvQueue {
                 }
                 self.offset += size;
             }
-            self.offset = 0;
-            match &mut self.blocks {
-                Some(blocks) if self.bytes.is_empty() => blocks.pop_front(),
-                _ => self.bytes = Vec::new(),
-            }
+            self.pop_buffer();
         }
         true
+    }
+
+    /// The next packed bytes, as far as they are contiguous.
+    pub(crate) fn next_bytes(&self) -> &[u8] {
+        match &self.blocks {
+            Some(blocks) if self.bytes.is_empty() => &blocks.front().unwrap_or(&[])[self.offset..],
+            _ => &self.bytes[self.offset..],
+        }
+    }
+
+    /// Removes the start of [`KvQueue::next_bytes`]. The rest can then be read only as bytes.
+    pub(crate) fn skip_bytes(&mut self, size_bytes: usize) {
+        self.offset += size_bytes;
+        if self.next_bytes().is_empty() {
+            self.pop_buffer();
+        }
+    }
+
+    fn pop_buffer(&mut self) {
+        self.offset = 0;
+        match &mut self.blocks {
+            Some(blocks) if self.bytes.is_empty() => blocks.pop_front(),
+            _ => self.bytes = Vec::new(),
+        }
     }
 }
 

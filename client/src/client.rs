@@ -16,6 +16,7 @@ use crate::connection::Body;
 use crate::destination::{Destination, Purpose};
 use crate::error::Error;
 use crate::options::{Options, ScopedOptions};
+use crate::range_stream::RangeStream;
 use crate::response::{Granted, MemberAdded, Response, ResponseHeader};
 use crate::sharded::router::Router;
 use crate::shared::{Handle, Shared};
@@ -166,6 +167,15 @@ impl Client {
     /// See [`Client`](Client#errors).
     pub async fn range(&self, range: RangeRequest<'_>) -> Result<Response<RangeResponse>, Error> {
         expect_response!(self.call(Request::Range(range)).await, Answer::Range(range) => range)
+    }
+
+    /// Reads a range of any size at one revision, in parts and as fast as the caller takes them. A sorted
+    /// range, or one from an older release, comes in one part.
+    ///
+    /// # Errors
+    /// See [`Client`](Client#errors). The stream ends with [`Error::Disconnected`] if its connection fails.
+    pub async fn range_stream(&self, range: RangeRequest<'_>) -> Result<RangeStream, Error> {
+        RangeStream::open(Arc::clone(&self.handle), self.shard_number(), range).await
     }
 
     /// Deletes one key. Deleting a key that does not exist succeeds, with `deleted` equal to 0.

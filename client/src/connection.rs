@@ -9,12 +9,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::RangeResponse;
 use api::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, USER_EMPTY};
 use api::wire::{
     Answer, ClientRequest, ClientSession, Condition, FailoverRequest, HistoryReply, KeyspaceReply,
     Malformed, Message, Opcode, Request, Versions, WireResponseHeader,
 };
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 
 use crate::destination::Target;
 use crate::dial::Greeting;
@@ -22,6 +23,7 @@ use crate::error::Error;
 use crate::health::Health;
 use crate::logins::{Login, Logins};
 use crate::options::Credentials;
+use crate::range_stream::Rest;
 use crate::response::ResponseHeader;
 use crate::watch_table::{Opened, WatchTable};
 
@@ -36,6 +38,8 @@ pub(crate) enum Body {
     Versions(Versions),
     Keyspace(KeyspaceReply),
     History(HistoryReply),
+    /// A chunk of a streamed range. The first one has the way to the rest.
+    Chunk(RangeResponse, Option<Box<Rest>>),
 }
 
 impl Body {
@@ -53,8 +57,12 @@ impl Body {
             | Opcode::KeyspaceDropReply
             | Opcode::KeyspaceImportReply => KeyspaceReply::decode(opcode, bytes)
                 .map(|(header, response)| (header, Body::Keyspace(response))),
-            _ => Answer::decode(opcode, bytes)
-                .map(|(header, response)| (header, Body::Common(response))),
+            _ => Answer::decode(opcode, bytes).map(|(header, response)| match response {
+                Answer::Range(range) if opcode == Opcode::RangeChunk => {
+                    (header, Body::Chunk(range, None))
+                }
+                response => (header, Body::Common(response)),
+            }),
         }
     }
 }
@@ -116,6 +124,8 @@ pub(crate) struct Connection {
     pub(crate) retired: bool,
     /// The calls that wait for a response, by request ID.
     waiters: BTreeMap<u64, Waiter>,
+    /// The streamed ranges that have had their first chunk, by request ID.
+    streams: BTreeMap<u64, mpsc::UnboundedSender<Outcome>>,
     pub(crate) watch_keys: BTreeMap<u64, u64>,
     opened_id_last: u64,
     taken_id_last: u64,
@@ -138,6 +148,7 @@ impl Connection {
             health: Health::new(conditions),
             retired: false,
             waiters: BTreeMap::new(),
+            streams: BTreeMap::new(),
             watch_keys: BTreeMap::new(),
             opened_id_last: 0,
             taken_id_last: 0,
@@ -221,7 +232,18 @@ impl Connection {
                 self.session.cancel(*id);
             }
         }
+        self.cancel_dropped_streams();
         self.outgoing.notify_one();
+    }
+
+    pub(crate) fn cancel_dropped_streams(&mut self) {
+        self.streams.retain(|id, sender| {
+            let is_dropped = sender.is_closed();
+            if is_dropped {
+                self.session.cancel(*id);
+            }
+            !is_dropped
+        });
     }
 
     /// Takes the bytes to write. The requests in them count as sent from now on.
@@ -231,7 +253,10 @@ impl Connection {
     }
 
     pub(crate) fn is_done(&self) -> bool {
-        self.retired && self.waiters.is_empty() && self.session.output().is_empty()
+        self.retired
+            && self.waiters.is_empty()
+            && self.streams.is_empty()
+            && self.session.output().is_empty()
     }
 
     /// Processes received bytes. Events that concern the whole connection are added to `notices`.
@@ -253,11 +278,21 @@ impl Connection {
             revision: header.revision,
             raft_term: header.raft_term,
         };
-        let complete = |waiters: &mut BTreeMap<u64, Waiter>, id: u64, outcome: Outcome| {
+        let streams = &mut self.streams;
+        // Sending fails if the caller has stopped waiting.
+        let mut complete = |waiters: &mut BTreeMap<u64, Waiter>, id: u64, mut outcome: Outcome| {
             if let Some(waiter) = waiters.remove(&id) {
                 permits.add_permits(1);
-                // The caller may have stopped waiting.
+                if let Ok((_, Body::Chunk(_, rest))) = &mut outcome {
+                    let (sender, outcomes) = mpsc::unbounded_channel();
+                    streams.insert(id, sender);
+                    *rest = Some(Box::new(Rest { generation, request_id: id, outcomes }));
+                }
                 let _ = waiter.sender.send(outcome);
+            } else if let Some(sender) = streams.remove(&id) {
+                let has_more = matches!(outcome, Ok((_, Body::Chunk(..))));
+                let _ = sender.send(outcome);
+                streams.extend(has_more.then_some((id, sender)));
             }
         };
         self.session.feed(bytes, &mut |message| match message {
@@ -332,6 +367,7 @@ impl Connection {
 
     /// Fails every waiting call after the connection was lost.
     pub(crate) fn fail_waiters(&mut self, permits: &Semaphore) {
+        self.streams.clear();
         let taken_id_last = self.taken_id_last;
         fail_all(std::mem::take(&mut self.waiters), permits, |id| {
             if id <= taken_id_last { Failure::LostSent } else { Failure::LostUnsent }

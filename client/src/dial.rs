@@ -11,9 +11,9 @@ use std::io;
 use api::RangeRequest;
 use api::status::{AUTH_NOT_ENABLED, RESTORING};
 use api::wire::{
-    ClientHello, ClientSession, Condition, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURES,
-    FailoverRequest, KeyspaceReply, KeyspaceRequest, Malformed, Message, Opcode, Password, Request,
-    ShardMap,
+    ClientHello, ClientSession, Condition, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_STREAMS,
+    FEATURES, FailoverRequest, KeyspaceReply, KeyspaceRequest, Malformed, Message, Opcode,
+    Password, Request, ShardMap,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, ToSocketAddrs};
@@ -284,7 +284,7 @@ async fn greet(
     endpoint: &Endpoint,
     options: &Options,
 ) -> Result<(Box<dyn Stream>, ClientSession), DialError> {
-    let features = FEATURES | FEATURE_FAILOVER;
+    let features = FEATURES | FEATURE_FAILOVER | FEATURE_STREAMS;
     let session = exchange_hellos(&mut stream, endpoint, &options.client_name, features).await?;
     Ok((stream, session))
 }

@@ -50,6 +50,8 @@ pub const SHARED_EVENTS_BYTES_MIN: usize = 16 << 10;
 /// The bytes of events that may be outstanding on a watch stream. Beyond this its watches become
 /// unsynced and catch up from history.
 pub const WATCH_CREDIT_BYTES: usize = 1 << 20;
+/// Watch credit is returned in portions of at least this many bytes.
+pub const CREDIT_PORTION_BYTES: usize = 32 << 10;
 /// The maximum number of lease expiries proposed but not yet applied. They share WAL writes and
 /// round trips.
 pub const EXPIRIES_IN_FLIGHT_MAX: usize = 2_048;

@@ -423,7 +423,7 @@ fn credit_cancellation_and_closing_reach_the_right_shard() {
         watch_id: 0,
         slots_start: 0,
         slots_count: 1,
-        size_bytes: 50,
+        size_bytes: 50_000,
         prev_kv: false,
         fragment: false,
         is_shared: false,
@@ -438,7 +438,7 @@ fn credit_cancellation_and_closing_reach_the_right_shard() {
     fixture.notify(first, WatchNoticeKind::Canceled);
     fixture.step(vec![Input::Closed { connection: fixture.connection }]);
     let expected = [
-        (first, Call::WatchCredit { size_bytes: 50 }),
+        (first, Call::WatchCredit { size_bytes: 50_000 }),
         (first, Call::WatchProgress { waits: true }),
         (first, Call::WatchCancel { watch_id: 0 }),
         (first, Call::WatchStreamClosed),

@@ -3,12 +3,14 @@
 
 use api::DeleteRangeRequest;
 use api::policy::Limit;
-use api::wire::Request;
+use api::wire::limits::RANGE_STREAMS_MAX;
+use api::wire::{Answer, RangeStreamRequest, Request};
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::range_request::SortTarget;
 use net::etcd::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use shard::config::Config;
 use shard::metrics::Scalar;
+use tests::sim::clients::binary::SimClient;
 use tests::sim::clients::grpc::slow_call::SlowCall;
 use tests::sim::member::{DiskOp, keep_resident};
 
@@ -321,4 +323,96 @@ fn a_stopping_member_serves_streams_for_a_second() {
     stalled.drain(&mut it.group);
     assert!(!it.group.member(0).is_connected(stalled.connection));
     assert_eq!(stalled.call.end, None);
+}
+
+impl Fixture {
+    /// Starts streams of the binary protocol that have no credit. Their IDs begin at 1.
+    fn open_binary(&mut self, range: api::RangeRequest<'_>, count: usize) -> SimClient {
+        let mut client = SimClient::connect_with(self.group.member(0), u64::MAX);
+        (0..count).for_each(|_| _ = client.send(&RangeStreamRequest { range, credit_bytes: 0 }));
+        client.exchange(self.group.member(0));
+        client
+    }
+}
+
+fn all_binary() -> api::RangeRequest<'static> {
+    api::RangeRequest { key: b"k", range_end: b"l", ..Default::default() }
+}
+
+#[test]
+fn a_binary_stream_equals_the_range_with_any_options() {
+    let mut it = Fixture::new(Group::serving(1));
+    [12, KEYS].into_iter().for_each(|key| it.put(&[b'k', key], 600_000));
+    for (range, parts) in [
+        (all_binary(), 11),
+        (api::RangeRequest { revision: 30, limit: 17, ..all_binary() }, 4),
+        (api::RangeRequest { min_mod_revision: 20, max_mod_revision: 31, ..all_binary() }, 3),
+        (api::RangeRequest { sort_order: api::SortOrder::Descend, ..all_binary() }, 1),
+        (api::RangeRequest { key: b"k\x01", ..Default::default() }, 1),
+    ] {
+        let mut client = it.open_binary(range, 1);
+        let (_, whole) = client.call(it.group.member(0), &Request::Range(range)).unwrap();
+        let mut merged = api::RangeResponse::default();
+        for _ in 0..parts {
+            assert_eq!(client.outcomes.len(), 1, "the next chunk waits for credit");
+            let Some(Ok((_, Answer::Range(part)))) = client.outcome(1) else { panic!("{range:?}") };
+            client.session.range_credit(1, part.kvs.size_bytes() as i64 + 1);
+            client.exchange(it.group.member(0));
+            merged = api::RangeResponse {
+                kvs: merged.kvs.iter().chain(part.kvs.iter()).collect(),
+                ..part
+            };
+        }
+        assert!(Answer::Range(merged) == whole && client.outcomes.is_empty(), "{range:?}");
+    }
+}
+
+#[test]
+fn a_binary_stream_without_credit_holds_only_its_pin_and_every_end_releases_it() {
+    for (end, messages) in [("read", 8), ("cancel", 2), ("disconnect", 1)] {
+        let mut it = Fixture::new(Group::serving_with(1, little_memory));
+        let mut client = it.open_binary(all_binary(), 1);
+        it.compact();
+        assert!(it.is_pinned() && it.metric(Scalar::MemoryResponses) == 0);
+        if end == "disconnect" {
+            it.group.member(0).disconnect(client.connection);
+        } else {
+            (0..2).for_each(|_| client.session.range_credit(1, i64::MAX));
+            if end == "cancel" {
+                client.session.cancel(1);
+            }
+            client.exchange(it.group.member(0));
+        }
+        assert_eq!((it.is_pinned(), client.outcomes.len()), (false, messages), "{end}");
+        assert_eq!([Scalar::MemoryResponses, Scalar::OpenReads].map(|of| it.metric(of)), [0, 0]);
+    }
+}
+
+#[test]
+fn waiting_binary_streams_are_bounded_and_let_other_requests_pass() {
+    let mut it = Fixture::new(Group::serving(1));
+    it.put(b"x1", 1);
+    it.put(b"x2", 300_000);
+    let range = api::RangeRequest { key: b"x", range_end: b"y", ..Default::default() };
+    let mut client = it.open_binary(range, RANGE_STREAMS_MAX + 1);
+    assert_eq!(client.outcome(RANGE_STREAMS_MAX as u64 + 1).unwrap().unwrap_err().code, 8);
+    client.session.cancel(1);
+    let id = client.send(&RangeStreamRequest { range, credit_bytes: 0 });
+    client.call(it.group.member(0), &Request::Status).unwrap();
+    assert!(client.outcome(id).unwrap().is_ok());
+}
+
+#[test]
+fn the_binary_streams_of_a_connection_take_turns() {
+    let mut it = Fixture::new(Group::serving(1));
+    let mut client = it.open_binary(all_binary(), 10);
+    (1..=10).for_each(|id| client.session.range_credit(id, i64::MAX));
+    client.exchange(it.group.member(0));
+    let ids: Vec<_> = client
+        .outcomes
+        .iter()
+        .map(|(id, outcome)| outcome.as_ref().map(|_| *id).unwrap())
+        .collect();
+    assert_eq!(ids.len(), 80);
+    assert!(ids.chunks(20).all(|part| (1..=10).all(|id| part.contains(&id))), "{ids:?}");
 }

@@ -13,7 +13,7 @@ use zerocopy::little_endian::{U32, U64};
 
 use super::cluster::ClusterRequest;
 use super::error::Malformed;
-use super::frame::{Frame, begin_frame, check_frame, end_frame, end_request};
+use super::frame::{Frame, begin_frame, check_frame, end_frame, end_request, push_frame};
 use super::hello::{ClientHello, FEATURE_FAILOVER, ServerHello};
 use super::limits;
 use super::opcode::Opcode;
@@ -29,8 +29,8 @@ use crate::keyspace::SHARDS_MAX;
 pub enum Message<'a> {
     /// The response to the hello. The connection is now open.
     Hello(&'a ServerHello),
-    /// The response to a request. Decode `body` with [`super::Answer::decode`], or for a keyspace
-    /// request with [`super::KeyspaceReply::decode`].
+    /// The response to a request, or an [`Opcode::RangeChunk`] that precedes it. Decode `body` with
+    /// [`super::Answer::decode`], or for a keyspace request with [`super::KeyspaceReply::decode`].
     Response {
         /// The ID of the request.
         request_id: u64,
@@ -259,11 +259,18 @@ impl ClientSession {
 
     /// Allows a watch to send another `credit_bytes` of events.
     pub fn watch_credit(&mut self, watch_id: u64, credit_bytes: i64) {
-        assert!(0 < watch_id && watch_id <= self.request_id_last);
+        self.push_credit(Opcode::WatchCredit, watch_id, credit_bytes);
+    }
+
+    /// Allows a streamed range to send another `credit_bytes` of key-values.
+    pub fn range_credit(&mut self, request_id: u64, credit_bytes: i64) {
+        self.push_credit(Opcode::RangeCredit, request_id, credit_bytes);
+    }
+
+    fn push_credit(&mut self, opcode: Opcode, request_id: u64, credit_bytes: i64) {
+        assert!(0 < request_id && request_id <= self.request_id_last);
         assert!(0 <= credit_bytes);
-        let start = begin_frame(&mut self.output);
-        self.output.extend_from_slice(&credit_bytes.to_le_bytes());
-        end_frame(&mut self.output, start, Opcode::WatchCredit, watch_id);
+        push_frame(&mut self.output, opcode, request_id, &credit_bytes.to_le_bytes());
     }
 
     /// The bytes that are waiting to be sent.
@@ -332,7 +339,9 @@ impl ClientSession {
             self.partial_size_bytes -= cancelled.len();
             return self.on_message(frame, on_message);
         }
-        if !frame.opcode.is_reply() && frame.opcode != Opcode::WatchEvents {
+        if !frame.opcode.is_reply()
+            && !matches!(frame.opcode, Opcode::WatchEvents | Opcode::RangeChunk)
+        {
             return Err(Malformed::Flags);
         }
         let (opcode, mut body) = partial.unwrap_or((frame.opcode, Vec::new()));
@@ -430,7 +439,7 @@ fn decode_message(frame: Frame<'_>) -> Result<Message<'_>, Malformed> {
             let code = reader.fixed::<U32>()?.get();
             Message::GoAway { request_id_last, code, message: reader.text()? }
         }
-        opcode if opcode.is_reply() => {
+        opcode if opcode.is_reply() || opcode == Opcode::RangeChunk => {
             let request_id = frame.request_id;
             return Ok(Message::Response { request_id, opcode, body: frame.body });
         }

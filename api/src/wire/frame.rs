@@ -40,6 +40,13 @@ pub struct FrameHeader {
 
 const _: () = assert!(size_of::<FrameHeader>() == FRAME_HEADER_SIZE_BYTES);
 
+impl FrameHeader {
+    #[inline]
+    fn checksum(&self) -> u64 {
+        xxh3_64(&self.as_bytes()[CHECKSUM_SIZE_BYTES..])
+    }
+}
+
 /// The message continues in the next frame with the same opcode and request ID.
 pub const FLAG_MORE: u8 = 1;
 
@@ -71,7 +78,7 @@ pub fn check_frame(
     let Ok((header, rest)) = FrameHeader::ref_from_prefix(bytes) else {
         return Ok(None);
     };
-    if header.header_checksum.get() != xxh3_64(&header.as_bytes()[CHECKSUM_SIZE_BYTES..]) {
+    if header.header_checksum.get() != header.checksum() {
         return Err(Malformed::HeaderChecksum);
     }
     let size = header.size_bytes.get() as usize;
@@ -166,6 +173,33 @@ pub(super) fn push_frame<const SIZE_BYTES: usize>(
     output.extend_from_slice(body);
 }
 
+/// Appends a frame with a piece of a message.
+pub(super) fn push_piece(
+    output: &mut Vec<u8>,
+    opcode: Opcode,
+    request_id: u64,
+    piece: &[u8],
+    has_more: bool,
+) {
+    let flags = if has_more { FLAG_MORE } else { 0 };
+    output.extend_from_slice(header_of(piece, opcode, (flags, 0), request_id).as_bytes());
+    output.extend_from_slice(piece);
+}
+
+/// Appends a copy of complete frames, under another request ID. Their bodies keep their checksums.
+#[inline]
+pub(super) fn push_copy(output: &mut Vec<u8>, mut frames: &[u8], request_id: u64) {
+    output.reserve(frames.len());
+    while let Ok((mut header, rest)) = FrameHeader::read_from_prefix(frames) {
+        header.request_id = U64::new(request_id);
+        header.header_checksum = U64::new(header.checksum());
+        let body;
+        (body, frames) = rest.split_at(header.size_bytes.get() as usize - FRAME_HEADER_SIZE_BYTES);
+        output.extend_from_slice(header.as_bytes());
+        output.extend_from_slice(body);
+    }
+}
+
 fn write_header(frame: &mut [u8], opcode: Opcode, (flags, shard): (u8, u16), request_id: u64) {
     assert!(FRAME_HEADER_SIZE_BYTES <= frame.len());
     let header = header_of(&frame[FRAME_HEADER_SIZE_BYTES..], opcode, (flags, shard), request_id);
@@ -191,7 +225,7 @@ fn header_of(
         shard: U16::new(shard),
         request_id: U64::new(request_id),
     };
-    header.header_checksum = U64::new(xxh3_64(&header.as_bytes()[CHECKSUM_SIZE_BYTES..]));
+    header.header_checksum = U64::new(header.checksum());
     header
 }
 

@@ -236,7 +236,10 @@ fn respond_to_all(outbox: &mut Outbox) {
     let before = kvs();
     let event_type = EventType::Delete;
     events.push(Event { event_type, kv, prev_kv: before.first() });
-    assert!(matches!(outbox.watch_events(6, header, &events), Delivery::Sent { .. }));
+    assert!(matches!(
+        outbox.watch_events(6, &super::EventsMessage::new(header, &events)),
+        Delivery::Sent { .. }
+    ));
     outbox.watch_progress(6, header);
     outbox.watch_canceled(6, header, WatchCanceled { compact_revision: 4, reason: "why" });
     outbox.respond(7, 2, WireResponse::LeaseGrant { revision: 8, id: 77, ttl_s: 60 });
@@ -344,9 +347,10 @@ fn version_1_matches_the_golden_bytes() {
     let (cluster, versions) = (cluster_lines(), versions_lines());
     let keyspaces = lines(&super::keyspace_test::checked_conversation());
     let failover = lines(&super::failover_test::checked_conversation());
+    let streams = lines(&super::range_stream_test::checked_conversation());
     for opcode in Opcode::ALL {
         let line = format!("{opcode:?} ");
-        let mut found = [&actual, &cluster, &versions, &keyspaces, &failover]
+        let mut found = [&actual, &cluster, &versions, &keyspaces, &failover, &streams]
             .into_iter()
             .flat_map(|it| it.lines());
         assert!(found.any(|found| found.starts_with(&line)), "no golden {line}");
@@ -359,4 +363,6 @@ fn version_1_matches_the_golden_bytes() {
     assert_eq!(keyspaces, golden, "the bytes of the protocol changed; now they are:\n{keyspaces}");
     let golden = include_str!("../../testdata/wire-v1-failover.txt");
     assert_eq!(failover, golden, "the bytes of the protocol changed; now they are:\n{failover}");
+    let golden = include_str!("../../testdata/wire-v1-streams.txt");
+    assert_eq!(streams, golden, "the bytes of the protocol changed; now they are:\n{streams}");
 }

@@ -36,7 +36,11 @@ pub const FEATURE_KEYSPACES: u64 = 4;
 /// [`Cancel`](super::Opcode::Cancel), and its hello ends with the cluster's identity.
 pub const FEATURE_FAILOVER: u64 = 8;
 
-/// The features that a session has by default. [`FEATURE_FAILOVER`] needs its owner's support.
+/// Feature: the server accepts a [`RangeStreamRequest`](super::RangeStreamRequest). It requires
+/// [`FEATURE_FAILOVER`].
+pub const FEATURE_STREAMS: u64 = 16;
+
+/// The features that a session has by default. The others need its owner's support.
 pub const FEATURES: u64 = FEATURE_RECONNECT | FEATURE_VERSIONS | FEATURE_KEYSPACES;
 
 /// The client's first message.

@@ -40,10 +40,14 @@ pub const INPUT_PENDING_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// in the socket.
 pub const REQUESTS_IN_FLIGHT_MAX: usize = 4096;
 
+/// The number of streamed ranges per connection. They leave most requests in flight to others, so
+/// that the session keeps reading their credit.
+pub const RANGE_STREAMS_MAX: usize = REQUESTS_IN_FLIGHT_MAX / 4;
+
 /// The number of watches per connection. Further watches fail with RESOURCE_EXHAUSTED.
 pub const WATCHES_MAX: usize = 65_536;
 
-/// The most credit that one watch can hold. Larger grants are clamped.
+/// The most credit that one watch or streamed range can hold. Larger grants are clamped.
 pub const WATCH_CREDIT_BYTES_MAX: i64 = 64 * 1024 * 1024;
 
 /// The maximum nesting depth of transactions. etcd lowers the operation limit by at least one per

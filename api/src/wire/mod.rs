@@ -26,6 +26,7 @@ pub mod limits;
 mod long_responses;
 mod opcode;
 mod outbox;
+mod range_stream;
 mod reader;
 mod request;
 mod response;
@@ -41,17 +42,19 @@ pub use error::Malformed;
 pub use failover::{Condition, FailoverRequest, HistoryPoint, HistoryReply};
 pub use frame::{FLAG_MORE, Frame, FrameHeader, check_frame};
 pub use hello::{
-    ClientHello, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_RECONNECT, FEATURE_VERSIONS,
-    FEATURES, MAGIC, ServerHello, ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
+    ClientHello, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_RECONNECT, FEATURE_STREAMS,
+    FEATURE_VERSIONS, FEATURES, MAGIC, ServerHello, ServerIdentity, ServerLimits, VERSION_MAX,
+    VERSION_MIN,
 };
 pub use keyspace::{KeyspaceReply, KeyspaceRequest, ShardMap};
 pub use opcode::Opcode;
 pub use outbox::{Delivery, Outbox, events_cost_bytes, refusal};
+pub use range_stream::RangeStreamRequest;
 pub use request::{Password, Request};
 pub use response::{Answer, LeaseTimeToLive, MemberStatus, WireResponse, WireResponseHeader};
 pub use session::{FeedOutcome, Flow, WireApplication, WireSession};
 pub use versions::{VersionRequest, Versions};
-pub use watch::{WatchCanceled, WatchCreateRequest, WatchFilter};
+pub use watch::{EventsMessage, WatchCanceled, WatchCreateRequest, WatchFilter};
 
 #[cfg(test)]
 mod codec_test;
@@ -61,6 +64,8 @@ mod failover_test;
 mod golden_test;
 #[cfg(test)]
 mod keyspace_test;
+#[cfg(test)]
+mod range_stream_test;
 #[cfg(test)]
 mod sample;
 #[cfg(test)]

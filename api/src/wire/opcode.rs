@@ -41,6 +41,10 @@ opcodes! {
     Txn = 0x13,
     /// Client: discards old revisions.
     Compact = 0x14,
+    /// Client: reads a range of keys in chunks.
+    RangeStream = 0x15,
+    /// Client: allows a streamed range to send more bytes.
+    RangeCredit = 0x16,
     /// Client: creates a watch. The request's ID becomes the watch's ID.
     WatchCreate = 0x20,
     /// Client: cancels a watch.
@@ -109,6 +113,10 @@ opcodes! {
     TxnReply = 0x93,
     /// Server: the response to `Compact`.
     CompactReply = 0x94,
+    /// Server: the last key-values of a streamed range.
+    RangeStreamReply = 0x95,
+    /// Server: key-values of a streamed range, after which more follow.
+    RangeChunk = 0x96,
     /// Server: a watch was created.
     WatchCreated = 0xa0,
     /// Server: a watch has ended.
@@ -193,7 +201,11 @@ impl Opcode {
     pub fn opens_request(self) -> bool {
         !matches!(
             self,
-            Opcode::Cancel | Opcode::WatchCancel | Opcode::WatchProgress | Opcode::WatchCredit
+            Opcode::Cancel
+                | Opcode::RangeCredit
+                | Opcode::WatchCancel
+                | Opcode::WatchProgress
+                | Opcode::WatchCredit
         ) && (self as u8) & SERVER_BIT == 0
     }
 

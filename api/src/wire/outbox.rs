@@ -12,16 +12,16 @@
 use std::collections::BTreeMap;
 
 use super::failover::{Condition, HistoryReply};
-use super::frame::{begin_frame, end_frames, push_frame};
+use super::frame::{begin_frame, end_frames, push_copy, push_frame};
 use super::hello::FEATURE_FAILOVER;
 use super::limits;
 use super::long_responses::LongResponses;
 use super::opcode::Opcode;
 use super::reader::push_text;
-use super::response::{WireResponse, WireResponseHeader, plain_put_body};
-use super::watch::{WatchCanceled, encode_events};
+use super::response::{WireResponse, WireResponseHeader, encode_range_fields, plain_put_body};
+use super::watch::{EventsMessage, WatchCanceled};
 use crate::status::{CANCELED, Status, from_reject};
-use crate::{EventList, Response};
+use crate::{EventList, KvList, RangeResponse, Response};
 
 /// The result of [`Outbox::watch_events`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,6 +124,35 @@ impl Outbox {
         }
     }
 
+    /// Sends a range as the response or the chunk that `opcode` names. The key-values of a long
+    /// response are taken out of `range`, and copied only when the connection is ready for them.
+    pub fn send_range(
+        &mut self,
+        (opcode, request_id): (Opcode, u64),
+        raft_term: u64,
+        range: &mut RangeResponse,
+    ) {
+        if opcode != Opcode::RangeChunk {
+            self.finish_request(request_id);
+        }
+        if self.closed {
+            return;
+        }
+        let is_long = self.is_long_response(opcode, range.kvs.size_bytes());
+        self.output.reserve(
+            MESSAGE_SIZE_BYTES_EXPECTED + if is_long { 0 } else { range.kvs.size_bytes() },
+        );
+        let start = begin_frame(&mut self.output);
+        WireResponseHeader { revision: range.revision, raft_term }.encode(&mut self.output);
+        encode_range_fields(range, &mut self.output);
+        if is_long {
+            let kvs = std::mem::take(&mut range.kvs);
+            return self.long_responses.push((opcode, request_id), &mut self.output, start, kvs);
+        }
+        range.kvs.append_packed(&mut self.output);
+        end_frames(&mut self.output, start, opcode, request_id, self.chunk_size_bytes);
+    }
+
     /// Sends the result of an applied command, or an error if the command was rejected.
     pub fn respond_with_applied(&mut self, request_id: u64, raft_term: u64, response: &Response) {
         match response {
@@ -180,15 +209,9 @@ impl Outbox {
         self.send(Opcode::WatchCreated, watch_id, |output| header.encode(output));
     }
 
-    /// Sends all of `events` to a watch, or none. The events of one revision must be passed in one
-    /// call.
-    pub fn watch_events(
-        &mut self,
-        watch_id: u64,
-        header: WireResponseHeader,
-        events: &EventList,
-    ) -> Delivery {
-        assert!(!events.is_empty());
+    /// Sends all of a message's events to a watch, or none.
+    #[inline]
+    pub fn watch_events(&mut self, watch_id: u64, message: &EventsMessage) -> Delivery {
         let Some(watch) = self.watches.get_mut(&watch_id) else {
             return Delivery::NoCredit;
         };
@@ -199,10 +222,11 @@ impl Outbox {
         if limits::OUTPUT_PENDING_BYTES_MAX <= self.output.len() {
             return Delivery::Congested;
         }
-        watch.credit_bytes -= events_cost_bytes(events);
-        let credit_bytes = watch.credit_bytes;
-        self.send(Opcode::WatchEvents, watch_id, |output| encode_events(header, events, output));
-        Delivery::Sent { credit_bytes }
+        watch.credit_bytes -= message.cost_bytes;
+        if !self.closed {
+            push_copy(&mut self.output, &message.frames, watch_id);
+        }
+        Delivery::Sent { credit_bytes: watch.credit_bytes }
     }
 
     /// Notifies a watch that all events up to `header.revision` have been delivered. This costs no
@@ -315,7 +339,7 @@ impl Outbox {
     pub fn take_output(&mut self, empty: Vec<u8>) -> Vec<u8> {
         assert!(empty.is_empty());
         if 0 < self.long_responses.len() {
-            self.long_responses.pop_frame(self.chunk_size_bytes, &mut self.output);
+            self.long_responses.pop_frames(self.chunk_size_bytes, &mut self.output);
         }
         std::mem::replace(&mut self.output, empty)
     }
@@ -408,14 +432,19 @@ impl Outbox {
         self.output.reserve(MESSAGE_SIZE_BYTES_EXPECTED);
         let start = begin_frame(&mut self.output);
         encode(&mut self.output);
+        if self.is_long_response(opcode, self.output.len() - start) {
+            let kvs = KvList::default();
+            return self.long_responses.push((opcode, request_id), &mut self.output, start, kvs);
+        }
         end_frames(&mut self.output, start, opcode, request_id, self.chunk_size_bytes);
-        // Events stay in line, because the later messages of their watch must not pass them.
-        if self.chunk_size_bytes < self.output.len() - start
+    }
+
+    /// Whether other messages may pass this one. Chunks stay in line, before the rest of their stream.
+    #[inline]
+    fn is_long_response(&self, opcode: Opcode, size_bytes: usize) -> bool {
+        self.chunk_size_bytes < size_bytes
             && opcode.is_reply()
             && self.has_feature(FEATURE_FAILOVER)
-        {
-            self.long_responses.push(request_id, &mut self.output, start);
-        }
     }
 
     fn finish_request(&mut self, request_id: u64) {

@@ -171,7 +171,7 @@ impl<'a> Request<'a> {
                 let name = reader.text()?;
                 Request::Authenticate { name, password: Password(reader.text()?) }
             }
-            Opcode::Range => Request::Range(decode_range(&mut reader)?),
+            Opcode::Range => return decode_range_body(body).map(Request::Range),
             Opcode::Put => return decode_put_body(body).map(Request::Put),
             Opcode::DeleteRange => Request::DeleteRange(decode_delete_range(&mut reader)?),
             Opcode::Txn => Request::Txn(txn::decode_request(&mut reader)?),
@@ -327,6 +327,16 @@ pub(super) fn encode_range(range: &RangeRequest<'_>, output: &mut Vec<u8>) {
     output.extend_from_slice(range.range_end);
 }
 
+/// Decodes a body that holds exactly one range.
+#[inline]
+pub(super) fn decode_range_body(body: &[u8]) -> Result<RangeRequest<'_>, Malformed> {
+    let mut reader = Reader::new(body);
+    let range = decode_range(&mut reader)?;
+    reader.finish()?;
+    Ok(range)
+}
+
+#[inline]
 pub(super) fn decode_range<'a>(reader: &mut Reader<'a>) -> Result<RangeRequest<'a>, Malformed> {
     let fields: &RangeFields = reader.fixed()?;
     let known = RANGE_SERIALIZABLE | RANGE_KEYS_ONLY | RANGE_COUNT_ONLY;

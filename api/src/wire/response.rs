@@ -253,7 +253,9 @@ impl Answer {
         let response = match opcode {
             Opcode::PingReply => Answer::Ping,
             Opcode::AuthenticateReply => Answer::Authenticate,
-            Opcode::RangeReply => Answer::Range(decode_range(&mut reader, revision)?),
+            Opcode::RangeReply | Opcode::RangeStreamReply | Opcode::RangeChunk => {
+                Answer::Range(decode_range(&mut reader, revision)?)
+            }
             Opcode::PutReply => Answer::Put(decode_put(&mut reader, revision)?),
             Opcode::DeleteRangeReply => {
                 Answer::DeleteRange(decode_delete_range(&mut reader, revision)?)
@@ -308,6 +310,13 @@ struct RangeResponseFields {
 const _: () = assert!(size_of::<RangeResponseFields>() == 24);
 
 pub(super) fn encode_range(range: &RangeResponse, output: &mut Vec<u8>) {
+    encode_range_fields(range, output);
+    range.kvs.append_packed(output);
+}
+
+/// Appends what precedes the key-values.
+#[inline]
+pub(super) fn encode_range_fields(range: &RangeResponse, output: &mut Vec<u8>) {
     let fields = RangeResponseFields {
         count: I64::new(range.count),
         kvs_size_bytes: U64::new(range.kvs.size_bytes() as u64),
@@ -315,7 +324,6 @@ pub(super) fn encode_range(range: &RangeResponse, output: &mut Vec<u8>) {
         reserved: [0; 7],
     };
     output.extend_from_slice(fields.as_bytes());
-    range.kvs.append_packed(output);
 }
 
 pub(super) fn decode_range(

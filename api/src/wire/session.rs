@@ -15,14 +15,15 @@ use super::error::Malformed;
 use super::failover::FailoverRequest;
 use super::frame::{Frame, check_frame, declared_size_bytes};
 use super::hello::{
-    ClientHello, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURES, ServerHello, ServerIdentity,
-    ServerLimits, VERSION_MAX, VERSION_MIN,
+    ClientHello, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_STREAMS, FEATURES, ServerHello,
+    ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
 };
 use super::keyspace::KeyspaceRequest;
 use super::limits;
 use super::opcode::Opcode;
 use super::outbox::Outbox;
-use super::request::{Request, decode_put_body};
+use super::range_stream::RangeStreamRequest;
+use super::request::{Request, decode_put_body, decode_range_body};
 use super::versions::VersionRequest;
 use super::watch::decode_credit;
 use crate::status::{Code, Status, TOO_MANY_OPS};
@@ -104,6 +105,19 @@ pub trait WireApplication {
         Flow::Continue
     }
 
+    /// Handles a request of a session [with streams](WireSession::with_streams).
+    fn on_range_stream(
+        &mut self,
+        _: &mut Outbox,
+        _request_id: u64,
+        _: RangeStreamRequest<'_>,
+    ) -> Flow {
+        unreachable!("an application that offers streams handles them")
+    }
+
+    /// The client has granted more credit. The ID may be any number.
+    fn on_range_credit(&mut self, _request_id: u64, _granted_bytes: i64) {}
+
     /// The client no longer needs a response. The ID may be that of any earlier request.
     fn on_cancel(&mut self, _outbox: &mut Outbox, _request_id: u64) {}
 
@@ -122,6 +136,8 @@ pub struct WireSession {
     identity: ServerIdentity,
     /// Set if the session offers [`FEATURE_FAILOVER`].
     cluster_identity: Option<u64>,
+    /// The features that are offered together with it.
+    failover_features: u64,
     limits: ServerLimits,
 }
 
@@ -149,6 +165,7 @@ impl WireSession {
             inbound_start: 0,
             identity,
             cluster_identity: None,
+            failover_features: FEATURE_FAILOVER,
             limits,
         }
     }
@@ -157,6 +174,12 @@ impl WireSession {
     #[must_use]
     pub fn with_failover(self, cluster_identity: u64) -> WireSession {
         WireSession { cluster_identity: Some(cluster_identity), ..self }
+    }
+
+    /// Offers [`FEATURE_STREAMS`] to the clients that get failover.
+    #[must_use]
+    pub fn with_streams(self) -> WireSession {
+        WireSession { failover_features: FEATURE_FAILOVER | FEATURE_STREAMS, ..self }
     }
 
     /// Whether both sides support [`FEATURE_FAILOVER`].
@@ -294,6 +317,10 @@ impl WireSession {
                 self.on_watch_frame(frame, app)
             }
             Opcode::Cancel if self.has_failover() => self.on_cancel_frame(frame, app),
+            Opcode::RangeCredit if self.outbox.has_feature(FEATURE_STREAMS) => {
+                app.on_range_credit(frame.request_id, decode_credit(frame.body)?);
+                Ok(Flow::Continue)
+            }
             opcode if opcode.opens_request() => self.on_request_frame(frame, app),
             _ => Err(Malformed::Opcode.into()),
         }
@@ -319,8 +346,8 @@ impl WireSession {
             self.cluster_identity.filter(|_| hello.features & FEATURE_FAILOVER != 0);
         let server_hello = ServerHello {
             version,
-            features: (hello.features & FEATURES)
-                | cluster_identity.map_or(0, |_| FEATURE_FAILOVER),
+            features: hello.features
+                & (FEATURES | cluster_identity.map_or(0, |_| self.failover_features)),
             frame_size_bytes_max: u32::try_from(self.limits.frame_size_bytes_max())
                 .expect("the frame bound is far below 4 GiB"),
             identity: self.identity.clone(),
@@ -397,11 +424,16 @@ impl WireSession {
         }
         self.outbox.request_size_bytes = frame.body.len();
         self.outbox.request_shard = frame.shard;
-        // Fast path for the most common request.
+        // Fast paths for the most common requests.
         if frame.opcode == Opcode::Put {
             let put = decode_put_body(frame.body)?;
             self.outbox.begin_request(request_id);
             return Ok(app.on_request(&mut self.outbox, request_id, Request::Put(put)));
+        }
+        if frame.opcode == Opcode::Range {
+            let range = decode_range_body(frame.body)?;
+            self.outbox.begin_request(request_id);
+            return Ok(app.on_request(&mut self.outbox, request_id, Request::Range(range)));
         }
         if frame.opcode == Opcode::Ping {
             if !frame.body.is_empty() {
@@ -449,6 +481,11 @@ impl WireSession {
         frame: Frame<'_>,
         app: &mut impl WireApplication,
     ) -> Result<Flow, Status> {
+        if frame.opcode == Opcode::RangeStream && self.outbox.has_feature(FEATURE_STREAMS) {
+            let request = RangeStreamRequest::decode(frame.body)?;
+            self.outbox.begin_request(frame.request_id);
+            return Ok(app.on_range_stream(&mut self.outbox, frame.request_id, request));
+        }
         let Some(request) = KeyspaceRequest::decode(frame.opcode, frame.body).transpose()? else {
             let request = FailoverRequest::decode(frame.opcode, frame.body)?;
             self.outbox.begin_request(frame.request_id);

@@ -267,7 +267,9 @@ fn a_watch_sends_only_on_credit() {
     let id = client.request(&watch(cost + 1)).unwrap();
     let app = &mut Recorder { responds: true, ..Recorder::default() };
     assert_eq!(server.feed(&client.take_output(Vec::new()), app), FeedOutcome::Drained);
-    let send = |server: &mut WireSession| server.outbox().watch_events(id, NOW, &event);
+    let send = |server: &mut WireSession| {
+        server.outbox().watch_events(id, &super::EventsMessage::new(NOW, &event))
+    };
     assert_eq!(send(&mut server), Delivery::Sent { credit_bytes: 1 });
     assert_eq!(send(&mut server), Delivery::Sent { credit_bytes: 1 - cost });
     assert_eq!(send(&mut server), Delivery::NoCredit);
@@ -351,11 +353,16 @@ fn unsent_output_stops_requests_and_events() {
     assert_eq!(server.feed(&client.take_output(Vec::new()), app), FeedOutcome::Drained);
     let event = event_of(&[0; 1 << 20]);
     let mut sent = 0;
-    while let Delivery::Sent { .. } = server.outbox().watch_events(id, NOW, &event) {
+    while let Delivery::Sent { .. } =
+        server.outbox().watch_events(id, &super::EventsMessage::new(NOW, &event))
+    {
         sent += 1;
     }
     assert_eq!(sent, limits::OUTPUT_PENDING_BYTES_MAX >> 20);
-    assert_eq!(server.outbox().watch_events(id, NOW, &event), Delivery::Congested);
+    assert_eq!(
+        server.outbox().watch_events(id, &super::EventsMessage::new(NOW, &event)),
+        Delivery::Congested
+    );
     client.request(&put(b"k")).unwrap();
     assert_eq!(server.feed(&client.take_output(Vec::new()), app), FeedOutcome::Paused);
     assert_eq!(app.ids, [id]);

@@ -10,7 +10,10 @@ use zerocopy::little_endian::{I64, U32};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::error::Malformed;
+use super::frame::{begin_frame, end_frames};
 use super::limits;
+use super::opcode::Opcode;
+use super::outbox::events_cost_bytes;
 use super::reader::{Reader, check_flags, check_reserved, flag, push_text, size_field};
 use super::response::WireResponseHeader;
 use crate::{EventList, KvList};
@@ -154,6 +157,28 @@ impl<'a> WatchCanceled<'a> {
         let reason = reader.text()?;
         reader.finish()?;
         Ok((header, WatchCanceled { compact_revision, reason }))
+    }
+}
+
+/// Events that are encoded once for any number of watches.
+#[derive(Debug)]
+pub struct EventsMessage {
+    /// Frames that every client accepts.
+    pub(super) frames: Vec<u8>,
+    pub(super) cost_bytes: i64,
+}
+
+impl EventsMessage {
+    /// The events of one revision must be in one message.
+    pub fn new(header: WireResponseHeader, events: &EventList) -> EventsMessage {
+        assert!(!events.is_empty());
+        let headers = 3 + events.size_bytes() / limits::FRAME_SIZE_BYTES_MIN;
+        let mut frames =
+            Vec::with_capacity(events.size_bytes() + headers * limits::FRAME_HEADER_SIZE_BYTES);
+        let start = begin_frame(&mut frames);
+        encode_events(header, events, &mut frames);
+        end_frames(&mut frames, start, Opcode::WatchEvents, 0, limits::FRAME_SIZE_BYTES_MIN);
+        EventsMessage { frames, cost_bytes: events_cost_bytes(events) }
     }
 }
 

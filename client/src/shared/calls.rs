@@ -10,6 +10,7 @@ use super::{Shared, State};
 use crate::connection::{Body, Failure, Outcome, is_login_expired};
 use crate::error::{Error, request_too_large};
 use crate::logins::Login;
+use crate::range_stream::Rest;
 use crate::response::ResponseHeader;
 
 enum Submitted {
@@ -131,6 +132,22 @@ impl Shared {
         match connection.submit(shard, request, waiter) {
             Some(()) => Submitted::Waiting(receiver, connection.generation),
             None => Submitted::Failed(request_too_large()),
+        }
+    }
+
+    /// Lets a streamed range send as much as its user has just read.
+    pub(crate) fn on_chunk_read(&self, stream: &Rest, size_bytes: i64) {
+        if let Some(connection) = self.lock().connection(stream.generation) {
+            connection.session.range_credit(stream.request_id, size_bytes);
+            connection.outgoing.notify_one();
+        }
+    }
+
+    /// Those of a retired connection are cancelled at its next tick.
+    pub(crate) fn cancel_dropped_streams(&self) {
+        if let Some(connection) = &mut self.lock().current {
+            connection.cancel_dropped_streams();
+            connection.outgoing.notify_one();
         }
     }
 

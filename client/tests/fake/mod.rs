@@ -433,7 +433,8 @@ impl App {
                     let mut events = EventList::default();
                     let kv = KeyValue { key, value, mod_revision, ..KeyValue::default() };
                     events.push(Event { event_type: EventType::Put, kv, prev_kv: None });
-                    let delivery = outbox.watch_events(*id, header, &events);
+                    let delivery =
+                        outbox.watch_events(*id, &api::wire::EventsMessage::new(header, &events));
                     if !matches!(delivery, Delivery::Sent { .. }) {
                         no_credit += 1;
                         break;

@@ -11,6 +11,8 @@ use api::{Charge, KvList};
 /// Rows of a streamed range, after which more follow.
 #[derive(Debug)]
 pub struct RangeChunk {
+    /// The revision that is read.
+    pub(crate) revision: i64,
     pub(crate) kvs: KvList,
     pub(crate) cursor: Box<RangeCursor>,
 }

@@ -374,10 +374,7 @@ impl SessionLayer {
                     }
                 }
                 Codec::Binary(binary) => {
-                    for delivery in deliveries {
-                        let events = shared.packed(batch, delivery);
-                        binary.on_events(batch, delivery, events, &mut self.context);
-                    }
+                    binary.on_events(batch, deliveries, &mut shared, &mut self.context);
                 }
                 Codec::Http(http) => {
                     for delivery in deliveries {

@@ -11,6 +11,7 @@ mod older_release;
 mod protocol;
 mod relay;
 mod settings;
+mod streams;
 mod support;
 #[path = "../operations/ctl/tool.rs"]
 #[allow(dead_code, reason = "shared with the target that uses all of it")]

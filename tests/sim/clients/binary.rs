@@ -36,7 +36,8 @@ pub enum WatchUpdate {
 
 /// One connection and the responses received on it.
 pub struct SimClient {
-    session: ClientSession,
+    /// The state of the protocol.
+    pub session: ClientSession,
     /// The connection's ID at the member.
     pub connection: ConnectionId,
     /// The results received, each with its request ID.
@@ -50,8 +51,14 @@ pub struct SimClient {
 impl SimClient {
     /// Connects and completes the handshake.
     pub fn connect(member: &mut SimMember) -> SimClient {
+        SimClient::connect_with(member, api::wire::FEATURES)
+    }
+
+    /// Like [`SimClient::connect`], with these feature bits.
+    pub fn connect_with(member: &mut SimMember, features: u64) -> SimClient {
         let connection = member.connect(ListenerKind::Binary);
-        let session = ClientSession::new(&ClientHello { client: "sim", ..ClientHello::default() });
+        let session =
+            ClientSession::new(&ClientHello { client: "sim", features, ..ClientHello::default() });
         let (outcomes, watch_updates) = (Vec::new(), Vec::new());
         let mut client =
             SimClient { session, connection, outcomes, watch_updates, versions: Vec::new() };

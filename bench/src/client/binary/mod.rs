@@ -83,7 +83,7 @@ impl BinarySession {
     pub fn new() -> BinarySession {
         let hello = ClientHello {
             // A benchmark stays with the member that it was given, so it takes no reconnect hints.
-            features: 0,
+            features: wire::FEATURE_FAILOVER,
             frame_size_bytes_max: FRAME_SIZE_BYTES_MAX as u32,
             client: CLIENT_NAME,
             ..ClientHello::default()
@@ -212,7 +212,7 @@ impl Session for BinarySession {
         Ok(id)
     }
 
-    /// The protocol cannot cancel a request. Its response is dropped when it arrives.
+    /// An older server cannot cancel a request, so its response is dropped when it arrives.
     fn cancel(&mut self, _request_id: u64, _calls: &mut Calls) {}
 
     fn watch(

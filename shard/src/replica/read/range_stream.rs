@@ -62,12 +62,15 @@ impl<M: PageMap> Executor<'_, M> {
             let pin = self.pins.add_for_stream(read.revision(), store_bytes, now_us);
             Box::new(Stream { _pin: pin, store: self.queue.store_mark.clone() })
         });
-        let kvs = read.take_full_chunk();
+        let (revision, kvs) = (read.revision(), read.take_full_chunk());
         call_charge.move_to(&self.queue.memory);
         charge.resize(kvs.size_bytes());
         let state = Box::new(Paused { read, stream, identity, spent_us: now_us - started_us });
-        let chunk =
-            RangeChunk { kvs, cursor: Box::new(RangeCursor { state, charge: call_charge }) };
+        let chunk = RangeChunk {
+            revision,
+            kvs,
+            cursor: Box::new(RangeCursor { state, charge: call_charge }),
+        };
         self.queue.finish(self.cx, origin, Outcome::RangeChunk(Box::new(chunk)), charge);
     }
 

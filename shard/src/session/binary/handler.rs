@@ -11,20 +11,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::PutRequest;
 use api::status::KEYSPACE_NOT_FOUND;
 use api::status::{self, Status};
 use api::wire::{
     ClusterRequest, Condition, FailoverRequest, Flow, KeyspaceReply, KeyspaceRequest, Outbox,
-    Request, VersionRequest, WatchCreateRequest, WatchFilter, WireApplication, WireResponse,
+    RangeStreamRequest, Request, VersionRequest, WatchCreateRequest, WatchFilter, WireApplication,
+    WireResponse,
 };
+use api::{PutRequest, RangeRequest};
+use net::etcd::check::check_range;
 use net::etcd::method::Method;
 
 use super::in_flight::{self, InFlight, Kind};
+use super::range_streams::RangeStreams;
 use super::response::versions;
 use super::selection::{Bound, Choice, Selection};
 use super::watch::{Watch, WatchState};
-use crate::call::{AuthCall, Call, Claim, KeyspaceCall, MemberChange, WatchCreate};
+use crate::call::{AuthCall, Call, Claim, KeyspaceCall, MemberChange, OwnedRange, WatchCreate};
 use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::call_record::{Api, CallRecord};
@@ -35,6 +38,8 @@ use crate::session::{Context, admission};
 pub(super) struct Calls {
     pub selection: Selection,
     pub in_flight: InFlight,
+    /// The further state of those requests in flight that are streamed ranges.
+    pub streams: RangeStreams,
     pub watches: BTreeMap<u64, Watch>,
     /// Watches that wait for client credit or output capacity.
     pub backlogged: BTreeSet<u64>,
@@ -48,9 +53,11 @@ pub(super) struct Handler<'a> {
 }
 
 impl WireApplication for Handler<'_> {
+    #[inline]
     fn on_request(&mut self, outbox: &mut Outbox, id: u64, request: Request<'_>) -> Flow {
         let called = match request {
             Request::Put(put) => self.put(id, &put, outbox),
+            Request::Range(range) => self.range(id, &range, None, outbox),
             request => self.call(id, request, outbox),
         };
         self.finish(id, called, outbox)
@@ -116,11 +123,26 @@ impl WireApplication for Handler<'_> {
         self.finish(id, called, outbox)
     }
 
+    fn on_range_stream(
+        &mut self,
+        outbox: &mut Outbox,
+        id: u64,
+        request: RangeStreamRequest<'_>,
+    ) -> Flow {
+        let called = self.range(id, &request.range, Some(request.credit_bytes), outbox);
+        self.finish(id, called, outbox)
+    }
+
+    fn on_range_credit(&mut self, id: u64, granted_bytes: i64) {
+        self.calls.streams.on_credit(id, granted_bytes);
+    }
+
     fn on_cancel(&mut self, outbox: &mut Outbox, id: u64) {
-        let Calls { selection, in_flight, .. } = self.calls;
+        let Calls { selection, in_flight, streams, .. } = self.calls;
         if !in_flight.may_cancel(id) {
             return;
         }
+        streams.end(id);
         in_flight.end(id, |pending| {
             let target = selection.in_use(pending.shard);
             outbox.error(id, &status::CANCELED);
@@ -176,7 +198,8 @@ impl Handler<'_> {
     /// Ends all requests and watches, because the groups of a dropped keyspace respond to nothing.
     #[cold]
     fn on_dropped(&mut self, outbox: &mut Outbox) {
-        let Calls { selection, in_flight, watches, backlogged } = self.calls;
+        let Calls { selection, in_flight, streams, watches, backlogged } = self.calls;
+        *streams = RangeStreams::default();
         for (id, pending) in in_flight.take_all() {
             outbox.error(id, &KEYSPACE_NOT_FOUND);
             if let Kind::Logged(record) = &pending.kind {
@@ -244,10 +267,39 @@ impl Handler<'_> {
             return self.call(id, Request::Put(*put), outbox);
         }
         admission::send_put(self.context, target.route, (self.connection, id), put)?;
-        let mut record = self.record(Method::Put, outbox);
+        let (group, record) = (target.route.group(), self.record(Method::Put, outbox));
+        let record = self.calls.in_flight.begin_logged(id, shard, record);
         record.on_put(put);
-        record.group = target.route.group();
-        self.calls.in_flight.begin(id, shard, Kind::Logged(record));
+        record.group = group;
+        Ok(())
+    }
+
+    /// Queues a range, which is streamed if it has credit.
+    fn range(
+        &mut self,
+        id: u64,
+        range: &RangeRequest<'_>,
+        credit_bytes: Option<i64>,
+        outbox: &Outbox,
+    ) -> Result<(), Status> {
+        let shard = self.calls.selection.number_for_data(outbox.request_shard())?;
+        self.check_running()?;
+        let target = self.calls.selection.target(shard)?;
+        target.route.check_key(range.key, range.range_end)?;
+        check_range(range)?;
+        let (method, call) = match credit_bytes {
+            None => (Method::Range, Call::Range(OwnedRange::new(range))),
+            Some(_) => (Method::RangeStream, Call::Range(OwnedRange::streamed(range))),
+        };
+        self.check_learner(&call)?;
+        if let Some(credit_bytes) = credit_bytes {
+            self.calls.streams.begin(id, target.route, credit_bytes)?;
+        }
+        self.context.send_as(target.route, (self.connection, id), &target.caller, call);
+        let (group, record) = (target.route.group(), self.record(method, outbox));
+        let record = self.calls.in_flight.begin_logged(id, shard, record);
+        record.on_keys(range.key, range.range_end);
+        record.group = group;
         Ok(())
     }
 
@@ -353,10 +405,7 @@ impl Handler<'_> {
 /// Validates a request for the shard of `route`.
 fn call_of(request: Request<'_>, route: Route, context: &mut Context) -> Result<Call, Status> {
     match request {
-        Request::Range(range) => {
-            route.check_key(range.key, range.range_end)?;
-            admission::range(&range)
-        }
+        Request::Range(_) => unreachable!("a range has its own path"),
         Request::Put(put) => {
             route.check_key(put.key, b"")?;
             admission::put(context, &put)

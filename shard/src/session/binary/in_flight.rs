@@ -52,6 +52,16 @@ impl InFlight {
         self.requests.push_back((id, Some(Pending { shard, kind })));
     }
 
+    /// Like [`InFlight::begin`]. A record is large, so the caller completes it in its place.
+    #[inline]
+    pub fn begin_logged(&mut self, id: u64, shard: u16, record: CallRecord) -> &mut CallRecord {
+        self.begin(id, shard, Kind::Logged(record));
+        match self.requests.back_mut() {
+            Some((_, Some(Pending { kind: Kind::Logged(record), .. }))) => record,
+            _ => unreachable!("it was just added"),
+        }
+    }
+
     /// Removes a request. Does nothing if it has ended already, and otherwise calls `on_end` first.
     #[inline]
     pub fn end(&mut self, id: u64, on_end: impl FnOnce(&mut Pending)) {
@@ -76,15 +86,19 @@ impl InFlight {
         }
     }
 
+    /// The record of a request that is in progress, if it has one.
+    pub fn record(&mut self, id: u64) -> Option<&mut CallRecord> {
+        let position = self.requests.binary_search_by_key(&id, |(id, _)| *id).ok()?;
+        match &mut self.requests[position].1 {
+            Some(Pending { kind: Kind::Logged(record), .. }) => Some(record),
+            _ => None,
+        }
+    }
+
     /// Whether this is a range or a transaction that is in progress.
-    pub fn may_cancel(&self, id: u64) -> bool {
-        let position = self.requests.binary_search_by_key(&id, |(id, _)| *id);
-        position.is_ok_and(|position| match &self.requests[position].1 {
-            Some(Pending { kind: Kind::Logged(record), .. }) => {
-                matches!(record.method, Method::Range | Method::Txn)
-            }
-            _ => false,
-        })
+    pub fn may_cancel(&mut self, id: u64) -> bool {
+        let method = self.record(id).map(|record| record.method);
+        matches!(method, Some(Method::Range | Method::RangeStream | Method::Txn))
     }
 
     fn remove_gaps(&mut self) {
@@ -147,7 +161,6 @@ pub(super) fn record_of(
     };
     let mut record = CallRecord::new(Api::Binary, connection, method, now_us);
     match request {
-        Request::Range(range) => record.on_keys(range.key, range.range_end),
         Request::Put(put) => record.on_put(put),
         Request::DeleteRange(delete) => record.on_keys(delete.key, delete.range_end),
         Request::Txn(txn) => record.on_txn(txn),

@@ -20,30 +20,34 @@
 mod handler;
 mod history;
 mod in_flight;
+mod range_streams;
 mod response;
 mod selection;
 mod watch;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use api::wire::{FeedOutcome, ServerIdentity, ServerLimits, WireResponseHeader, WireSession};
-use api::{EventList, Reject, status, tree_entry_bytes};
+use api::wire::{
+    FeedOutcome, Opcode, ServerIdentity, ServerLimits, WireResponseHeader, WireSession,
+};
+use api::{RangeResponse, Reject, status, tree_entry_bytes};
 use handler::{Calls, Handler};
-use in_flight::{InFlight, Kind};
+use in_flight::Kind;
 use net::http1::REQUEST_MS_MAX;
 use selection::Selection;
 use watch::{Backlog, Watch};
 
 use super::Context;
 use super::connection::Client;
+use super::grpc::shared_events::SharedEvents;
 use super::meter::Meter;
 use super::moving::Footprint;
 use super::output_buffer::next_output_buffer;
 use crate::call::errors::{OK, error_status};
 use crate::call::{
-    AuthResponse, Call, CallResponse, Claim, Outcome, PutAck, WatchBatch, WatchDelivery,
-    WatchNotice,
+    AuthResponse, Call, CallResponse, Claim, Outcome, PutAck, RangeChunk, WatchBatch,
+    WatchDelivery, WatchNotice,
 };
 use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
@@ -79,10 +83,11 @@ impl BinarySession {
             ..ServerLimits::default()
         };
         let selection = Selection::new(client.keyspace.clone(), client.caller.clone(), context);
-        let mut session = WireSession::new(identity, limits).with_failover(context.identity);
+        let mut session =
+            WireSession::new(identity, limits).with_failover(context.identity).with_streams();
         session.outbox().hold_input(selection.is_waiting());
-        let (in_flight, watches) = (InFlight::default(), BTreeMap::new());
-        let calls = Calls { selection, in_flight, watches, backlogged: BTreeSet::new() };
+        let (in_flight, streams, watches, backlogged) = Default::default();
+        let calls = Calls { selection, in_flight, streams, watches, backlogged };
         BinarySession {
             session,
             calls,
@@ -134,11 +139,12 @@ impl BinarySession {
         if meter.state.budget().is_low() {
             self.tick();
         }
-        let Calls { selection, in_flight, watches, .. } = &self.calls;
+        let Calls { selection, in_flight, streams, watches, .. } = &self.calls;
         size_of::<BinarySession>()
             + self.session.input_capacity_bytes().saturating_sub(reserved_bytes)
             + selection.heap_bytes()
             + in_flight.heap_bytes()
+            + streams.heap_bytes()
             + watches.len() * WATCH_BYTES
     }
 
@@ -159,7 +165,7 @@ impl BinarySession {
         (&mut self.session, Handler { connection, calls: &mut self.calls, context })
     }
 
-    /// Takes the bytes to send, then resumes the watches and input that waited for output capacity.
+    /// Takes the bytes to send, then resumes what has waited for output capacity.
     pub fn take_output(&mut self, connection: ConnectionId, context: &mut Context) -> Vec<u8> {
         let outbox = self.session.outbox();
         let bytes = match outbox.output() {
@@ -175,6 +181,7 @@ impl BinarySession {
         if self.is_input_paused && !self.session.congested() {
             self.feed(connection, &[], context);
         }
+        self.calls.streams.resume(connection, context);
         bytes
     }
 
@@ -279,7 +286,27 @@ impl BinarySession {
         });
     }
 
+    /// Moves a chunk out of `response`, and sends it unless its stream has ended.
+    #[inline(never)]
+    fn on_chunk(&mut self, response: &mut CallResponse) {
+        let (id, outcome) =
+            (response.origin.stream, std::mem::replace(&mut response.outcome, Outcome::Done));
+        let (Outcome::RangeChunk(chunk), Some(record)) = (outcome, self.calls.in_flight.record(id))
+        else {
+            return;
+        };
+        let RangeChunk { revision, kvs, cursor } = *chunk;
+        record.response_bytes += kvs.size_bytes();
+        self.calls.streams.on_chunk(id, kvs.size_bytes(), cursor);
+        let range = &mut RangeResponse { revision, kvs, more: true, count: 0 };
+        self.session.outbox().send_range((Opcode::RangeChunk, id), response.raft_term, range);
+    }
+
     pub fn on_response(&mut self, response: &mut CallResponse, context: &mut Context) {
+        if let Outcome::RangeChunk(_) = response.outcome {
+            return self.on_chunk(response);
+        }
+        self.calls.streams.end(response.origin.stream);
         let (session, Calls { selection, in_flight, .. }) = (&mut self.session, &mut self.calls);
         in_flight.end(response.origin.stream, |pending| {
             match &response.outcome {
@@ -297,7 +324,7 @@ impl BinarySession {
             response::send(response, &pending.kind, session.outbox(), context);
             if let Kind::Logged(record) = &mut pending.kind {
                 record.on_outcome(&response.outcome);
-                record.response_bytes = session.unsent_bytes() - unsent_bytes;
+                record.response_bytes += session.unsent_bytes() - unsent_bytes;
                 let status = error_status(&response.outcome).unwrap_or(OK);
                 context.log_call(record, &selection.in_use(pending.shard).caller, &status);
             }
@@ -307,23 +334,24 @@ impl BinarySession {
     pub fn on_events(
         &mut self,
         batch: &WatchBatch,
-        delivery: &WatchDelivery,
-        events: Arc<EventList>,
+        deliveries: &[WatchDelivery],
+        shared: &mut SharedEvents,
         context: &mut Context,
     ) {
-        let (connection, id) = (delivery.origin.connection, delivery.origin.stream);
-        let Some(watch) = self.calls.watches.get_mut(&id) else { return };
-        watch.backlog.push_back(Backlog::Events {
-            header: WireResponseHeader {
-                revision: batch.header_revision,
-                raft_term: batch.raft_term,
-            },
-            events,
-            credit_bytes: delivery.size_bytes,
-            _charge: context.memory.responses(delivery.origin.group).charge(delivery.size_bytes),
-        });
-        let (session, mut handler) = self.handler(connection, context);
-        handler.drain(id, session.outbox());
+        let outbox = self.session.outbox();
+        for delivery in deliveries {
+            let (id, credit_bytes) = (delivery.origin.stream, delivery.size_bytes);
+            let Some(watch) = self.calls.watches.get_mut(&id) else { continue };
+            let (origin, message) =
+                ((delivery.origin.connection, id), shared.binary(batch, delivery));
+            if watch.backlog.is_empty() && watch::try_send(outbox, id, message) {
+                watch.on_sent(origin, credit_bytes, context);
+                continue;
+            }
+            let _charge = context.memory.responses(delivery.origin.group).charge(credit_bytes);
+            watch.enqueue(Backlog::Events { message: Arc::clone(message), credit_bytes, _charge });
+            self.calls.backlogged.insert(id);
+        }
     }
 
     pub fn on_notice(&mut self, notice: &WatchNotice, context: &mut Context) {

@@ -6,9 +6,11 @@
 //! Source: docs/format/wire.md.
 
 use api::wire::{
-    KeyspaceReply, LeaseTimeToLive, MemberStatus, Outbox, VersionRequest, Versions, WireResponse,
+    KeyspaceReply, LeaseTimeToLive, MemberStatus, Opcode, Outbox, VersionRequest, Versions,
+    WireResponse,
 };
 use api::{ClusterVersion, Response, status};
+use net::etcd::method::Method;
 
 use super::in_flight::Kind;
 use crate::call::errors::status_of;
@@ -32,7 +34,12 @@ pub(super) fn send(
             outbox.respond(id, term, WireResponse::Keyspace { revision: *revision, reply });
         }
         Outcome::Applied(applied) => outbox.respond_with_applied(id, term, applied),
-        Outcome::Range(Ok(range)) => outbox.respond(id, term, WireResponse::Range(range)),
+        Outcome::Range(Ok(range)) => {
+            let is_streamed = matches!(kind, Kind::Logged(it) if it.method == Method::RangeStream);
+            let opcode = if is_streamed { Opcode::RangeStreamReply } else { Opcode::RangeReply };
+            outbox.send_range((opcode, id), term, range);
+        }
+        Outcome::RangeChunk(_) => unreachable!("a chunk does not end its request"),
         Outcome::ReadTxn(Ok(txn)) => outbox.respond(id, term, WireResponse::Txn(txn)),
         Outcome::Range(Err(reject))
         | Outcome::ReadTxn(Err(reject))
@@ -117,7 +124,6 @@ pub(super) fn send(
         | Outcome::Hash { .. }
         | Outcome::HashKv(Ok(_))
         | Outcome::Backup(_)
-        | Outcome::RangeChunk(_)
         | Outcome::AlarmList { .. }
         | Outcome::NoDowngrade
         | Outcome::Health(_) => {

@@ -12,12 +12,13 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use api::wire::{Delivery, Outbox, WatchCanceled, WireResponseHeader};
-use api::{Charge, EventList, status};
+use api::wire::{Delivery, EventsMessage, Outbox, WatchCanceled, WireResponseHeader};
+use api::{Charge, status};
 use net::etcd::cancel_reason;
 
 use crate::call::{Call, WatchNotice, WatchNoticeKind};
 use crate::ids::ConnectionId;
+use crate::limits::CREDIT_PORTION_BYTES;
 use crate::metrics::Scalar;
 use crate::session::Context;
 use crate::session::route::Route;
@@ -27,6 +28,8 @@ pub(super) struct Watch {
     /// The shard that serves the watch.
     pub route: Route,
     pub backlog: VecDeque<Backlog>,
+    /// Sent events whose credit the replica has not got back yet.
+    uncredited_bytes: usize,
 }
 
 /// A watch's state after an attempt to send its backlog.
@@ -41,18 +44,9 @@ pub(super) enum WatchState {
 }
 
 pub(super) enum Backlog {
-    Events {
-        header: WireResponseHeader,
-        events: Arc<EventList>,
-        credit_bytes: usize,
-        _charge: Charge,
-    },
+    Events { message: Arc<EventsMessage>, credit_bytes: usize, _charge: Charge },
     Progress(WireResponseHeader),
-    Canceled {
-        header: WireResponseHeader,
-        compact_revision: i64,
-        reason: Cow<'static, str>,
-    },
+    Canceled { header: WireResponseHeader, compact_revision: i64, reason: Cow<'static, str> },
 }
 
 impl Backlog {
@@ -84,7 +78,17 @@ impl Backlog {
 
 impl Watch {
     pub fn new(route: Route) -> Watch {
-        Watch { route, backlog: VecDeque::with_capacity(1) }
+        Watch { route, backlog: VecDeque::with_capacity(1), uncredited_bytes: 0 }
+    }
+
+    /// Returns the credit for sent events to the replica.
+    #[inline]
+    pub fn on_sent(&mut self, id: (ConnectionId, u64), credit_bytes: usize, context: &mut Context) {
+        self.uncredited_bytes += credit_bytes;
+        if CREDIT_PORTION_BYTES <= self.uncredited_bytes {
+            let size_bytes = std::mem::take(&mut self.uncredited_bytes);
+            context.send(self.route, id, Call::WatchCredit { size_bytes });
+        }
     }
 
     /// The size of the events in the backlog.
@@ -116,18 +120,11 @@ impl Watch {
     ) -> WatchState {
         while let Some(first) = self.backlog.front() {
             match first {
-                Backlog::Events { header, events, credit_bytes, .. } => {
-                    let is_over = outbox.watch_credit_bytes(id).is_none();
-                    let sent = !is_over
-                        && matches!(
-                            outbox.watch_events(id, *header, events),
-                            Delivery::Sent { .. }
-                        );
-                    if !is_over && !sent {
+                Backlog::Events { message, credit_bytes, .. } => {
+                    if !try_send(outbox, id, message) {
                         return WatchState::Backlogged;
                     }
-                    let size_bytes = *credit_bytes;
-                    context.send(self.route, (connection, id), Call::WatchCredit { size_bytes });
+                    self.on_sent((connection, id), *credit_bytes, context);
                 }
                 Backlog::Progress(header) => outbox.watch_progress(id, *header),
                 Backlog::Canceled { header, compact_revision, reason } => {
@@ -146,6 +143,13 @@ impl Watch {
     }
 }
 
+/// Returns false if the events must wait. Those of a watch that has ended are dropped.
+#[inline]
+pub(super) fn try_send(outbox: &mut Outbox, id: u64, message: &EventsMessage) -> bool {
+    matches!(outbox.watch_events(id, message), Delivery::Sent { .. })
+        || outbox.watch_credit_bytes(id).is_none()
+}
+
 const TOO_MANY: &str = "etcdserver: too many requests";
 
 #[cfg(test)]
@@ -158,16 +162,17 @@ mod tests {
         let mut watch = Watch::new(Route::OWN);
         (1..100).for_each(|revision| watch.enqueue(progress(revision)));
         let header = WireResponseHeader { revision: 100, raft_term: 1 };
-        let events = Arc::default();
+        let event =
+            api::Event { event_type: api::EventType::Put, kv: Default::default(), prev_kv: None };
         watch.enqueue(Backlog::Events {
-            header,
-            events,
+            message: Arc::new(EventsMessage::new(header, &[event].into_iter().collect())),
             credit_bytes: 0,
             _charge: Charge::default(),
         });
         (100..200).for_each(|revision| watch.enqueue(progress(revision)));
         let revisions = watch.backlog.iter().map(|item| match item {
-            Backlog::Progress(header) | Backlog::Events { header, .. } => header.revision,
+            Backlog::Progress(header) => header.revision,
+            Backlog::Events { .. } => header.revision,
             Backlog::Canceled { .. } => 0,
         });
         assert_eq!(revisions.collect::<Vec<_>>(), [99, 100, 199]);

@@ -43,11 +43,10 @@ use crate::call::{
     CallResponse, Origin, PutAck, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
 };
 use crate::ids::ConnectionId;
+use crate::limits::CREDIT_PORTION_BYTES;
 
 /// The message size limit is the request size limit plus this, as in etcd.
 pub(super) const MESSAGE_SLACK_BYTES: usize = 512 << 10;
-/// Watch credit is returned in portions of at least this many bytes.
-const CREDIT_PORTION_BYTES: usize = 32 << 10;
 
 /// The state of one HTTP/2 connection.
 pub(super) struct GrpcSession {

@@ -23,7 +23,7 @@ pub(super) fn send_chunk(
     let Outcome::RangeChunk(chunk) = std::mem::replace(&mut response.outcome, Outcome::Done) else {
         unreachable!("the caller has found a chunk")
     };
-    let (RangeChunk { kvs, cursor }, id) = (*chunk, StreamId(response.origin.stream as u32));
+    let (RangeChunk { kvs, cursor, .. }, id) = (*chunk, StreamId(response.origin.stream as u32));
     let message = RangeResponse { kvs, ..RangeResponse::default() };
     context.metrics.grpc_sent(stream.method.id() as usize - 1);
     transmit.pace(id);

@@ -8,7 +8,8 @@
 
 use std::sync::Arc;
 
-use api::{Charge, Event, EventList, MemoryBudget};
+use api::wire::{EventsMessage, WireResponseHeader};
+use api::{Charge, Event, MemoryBudget};
 use bytes::Bytes;
 use net::etcd::encode::{Header, WatchTemplate, encode_events};
 
@@ -35,7 +36,7 @@ pub(crate) struct SharedEvents {
     slots_start: u32,
     template: [Option<WatchTemplate>; 2],
     protobuf: [Option<Bytes>; 2],
-    packed: [Option<Arc<EventList>>; 2],
+    binary: [Option<Arc<EventsMessage>>; 2],
 }
 
 impl SharedEvents {
@@ -70,12 +71,16 @@ impl SharedEvents {
         self.protobuf[usize::from(delivery.prev_kv)].get_or_insert_with(encode).clone()
     }
 
-    /// The events of a delivery as a list, for the binary protocol. Each watch that holds the list is
+    /// The events of a delivery for the binary protocol. Each watch that holds the message is
     /// charged for it, since it will copy all of it at once.
-    pub fn packed(&mut self, batch: &WatchBatch, delivery: &WatchDelivery) -> Arc<EventList> {
+    #[inline]
+    pub fn binary(&mut self, batch: &WatchBatch, delivery: &WatchDelivery) -> &Arc<EventsMessage> {
         self.select(delivery);
-        let copy = || Arc::new(events_of(batch, delivery).collect());
-        Arc::clone(self.packed[usize::from(delivery.prev_kv)].get_or_insert_with(copy))
+        self.binary[usize::from(delivery.prev_kv)].get_or_insert_with(|| {
+            let header =
+                WireResponseHeader { revision: batch.header_revision, raft_term: batch.raft_term };
+            Arc::new(EventsMessage::new(header, &events_of(batch, delivery).collect()))
+        })
     }
 
     fn select(&mut self, delivery: &WatchDelivery) {

@@ -3,8 +3,9 @@
 
 use api::keyspace::KeyspaceOptions;
 use api::wire::{
-    ClientRequest, ClusterRequest, FEATURE_FAILOVER, FEATURES, KeyspaceRequest, MAGIC, Opcode,
-    Password, Request, VERSION_MAX, WatchCreateRequest, WatchFilter,
+    ClientRequest, ClusterRequest, FEATURE_FAILOVER, FEATURE_STREAMS, FEATURES, KeyspaceRequest,
+    MAGIC, Opcode, Password, RangeStreamRequest, Request, VERSION_MAX, WatchCreateRequest,
+    WatchFilter,
 };
 use api::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use xxhash_rust::xxh3::xxh3_64;
@@ -21,7 +22,7 @@ pub fn all() -> impl Iterator<Item = Opcode> {
 /// The number of different requests that [`body`] has for an opcode.
 pub fn variants(opcode: Opcode) -> usize {
     match opcode {
-        Opcode::Range | Opcode::Put | Opcode::Txn | Opcode::WatchCreate => 2,
+        Opcode::Range | Opcode::RangeStream | Opcode::Put | Opcode::Txn | Opcode::WatchCreate => 2,
         _ => 1,
     }
 }
@@ -39,6 +40,12 @@ pub fn body(opcode: Opcode, variant: usize, filling: &Filling, number: usize) ->
         }
         Opcode::Range if variant == 1 => encode(Request::Range(list(0))),
         Opcode::Range => encode(Request::Range(RangeRequest { key, ..RangeRequest::default() })),
+        Opcode::RangeStream if variant == 1 => {
+            encode(RangeStreamRequest { range: list(0), credit_bytes: i64::MAX })
+        }
+        Opcode::RangeStream => {
+            encode(RangeStreamRequest { range: RangeRequest { key, ..list(0) }, credit_bytes: 0 })
+        }
         Opcode::Put if variant == 1 => encode(Request::Put(put)),
         Opcode::Put => encode(Request::Put(PutRequest { key, lease: id, ..PutRequest::default() })),
         Opcode::DeleteRange => {
@@ -56,7 +63,7 @@ pub fn body(opcode: Opcode, variant: usize, filling: &Filling, number: usize) ->
         Opcode::Compact => encode(Request::Compact { revision: 1, physical: true }),
         Opcode::WatchCreate if variant == 1 => watch(key, b"l", 1),
         Opcode::WatchCreate => watch(key, b"", 0),
-        Opcode::WatchCredit => 1000_u64.to_le_bytes().to_vec(),
+        Opcode::WatchCredit | Opcode::RangeCredit => 1000_u64.to_le_bytes().to_vec(),
         Opcode::LeaseGrant => encode(Request::LeaseGrant { id: 0, ttl_s: 3600 }),
         Opcode::LeaseRevoke => encode(Request::LeaseRevoke { id: 999 }),
         Opcode::LeaseKeepAlive => encode(Request::LeaseKeepAlive { id }),
@@ -93,7 +100,8 @@ pub fn body(opcode: Opcode, variant: usize, filling: &Filling, number: usize) ->
 
 pub fn hello() -> Vec<u8> {
     let (version, frame_size) = (VERSION_MAX.to_le_bytes(), (1_u32 << 20).to_le_bytes());
-    let (magic, features) = (MAGIC.to_le_bytes(), (FEATURES | FEATURE_FAILOVER).to_le_bytes());
+    let (magic, features) =
+        (MAGIC.to_le_bytes(), (FEATURES | FEATURE_FAILOVER | FEATURE_STREAMS).to_le_bytes());
     [&magic[..], &version, &version, &frame_size, &features, &[0; 4]].concat()
 }
 

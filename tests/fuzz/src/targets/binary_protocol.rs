@@ -12,8 +12,8 @@
 use api::status::TOO_MANY_OPS;
 use api::wire::{
     Answer, ClientHello, ClientRequest, ClientSession, ClusterRequest, FeedOutcome, Flow,
-    KeyspaceReply, KeyspaceRequest, Message, Outbox, Request, ServerIdentity, ServerLimits,
-    WireApplication, WireSession,
+    KeyspaceReply, KeyspaceRequest, Message, Outbox, RangeStreamRequest, Request, ServerIdentity,
+    ServerLimits, WireApplication, WireSession,
 };
 
 use crate::golden;
@@ -52,7 +52,8 @@ fn frames(mut input: Input<'_>) -> Vec<u8> {
 /// connection is still open.
 fn serve(bytes: &[u8], pattern: u8, checks_round_trip: bool) -> (Vec<String>, bool) {
     let limits = ServerLimits { watches_max: 2, ..ServerLimits::default() };
-    let mut session = WireSession::new(ServerIdentity::default(), limits).with_failover(1);
+    let mut session =
+        WireSession::new(ServerIdentity::default(), limits).with_failover(1).with_streams();
     let mut recorder = Recorder { requests: Vec::new(), checks_round_trip };
     let mut is_open = false;
     for chunk in chunks(bytes, pattern) {
@@ -91,7 +92,8 @@ impl Recorder {
     fn record(&mut self, request: &(impl ClientRequest + std::fmt::Debug)) {
         let description = format!("{request:?}");
         if self.checks_round_trip && request.opcode().opens_request() {
-            let mut client = ClientSession::new(&ClientHello::default());
+            let mut client =
+                ClientSession::new(&ClientHello { features: u64::MAX, ..ClientHello::default() });
             if client.request(request).is_ok() {
                 assert_eq!(serve(client.output(), 0, false).0, [description.as_str()]);
             }
@@ -116,6 +118,12 @@ impl WireApplication for Recorder {
     }
 
     fn on_keyspace_request(&mut self, out: &mut Outbox, id: u64, it: KeyspaceRequest<'_>) -> Flow {
+        self.record(&it);
+        out.error(id, &TOO_MANY_OPS);
+        Flow::Continue
+    }
+
+    fn on_range_stream(&mut self, out: &mut Outbox, id: u64, it: RangeStreamRequest<'_>) -> Flow {
         self.record(&it);
         out.error(id, &TOO_MANY_OPS);
         Flow::Continue

@@ -4,7 +4,9 @@
 
 use std::sync::Arc;
 
-use api::wire::{Delivery, WatchCanceled, WatchCreateRequest, WatchFilter, WireResponseHeader};
+use api::wire::{
+    Delivery, EventsMessage, WatchCanceled, WatchCreateRequest, WatchFilter, WireResponseHeader,
+};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use member::remote::grpc_client::{Connection, with_cause};
@@ -106,7 +108,8 @@ async fn relay(link: &Link, id: u64, requests: Requests) -> Result<(), Status> {
         }
         while !events.is_empty() {
             let changed = link.capacity_changed.notified();
-            match link.send(|outbox| outbox.watch_events(id, header, &events)) {
+            match link.send(|outbox| outbox.watch_events(id, &EventsMessage::new(header, &events)))
+            {
                 Delivery::Sent { .. } => break,
                 Delivery::NoCredit | Delivery::Congested => changed.await,
             }
