@@ -320,7 +320,8 @@ fn troubleshooting_quotes_messages_that_exist() {
     let source: String = sources.map(|file| continuation.replace_all(&file.text, "")).collect();
     let quoted = regex(r#""([^"]+)""#);
     check_lines(|file, line| {
-        let first_cell = line.split('|').nth(1).filter(|_| file.path == "docs/troubleshooting.md");
+        let quotes_messages = file.path.starts_with("docs/troubleshooting");
+        let first_cell = line.split('|').nth(1).filter(|_| quotes_messages);
         let messages = quoted.captures_iter(first_cell.unwrap_or_default());
         let missing = messages.filter(|message| !source.contains(&message[1]));
         missing.map(|message| format!("no source file has {}", &message[0])).collect()
