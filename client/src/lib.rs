@@ -119,3 +119,8 @@ pub use watch_stream::WatchStream;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/rust-client.md")]
 struct Manual;
+
+/// Compiles the examples in the reference.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/rust-client-reference.md")]
+struct Reference;
