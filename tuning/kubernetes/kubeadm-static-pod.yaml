@@ -1,6 +1,6 @@
 # corestone in place of kubeadm's local etcd: save this as /etc/kubernetes/manifests/etcd.yaml.
 # Replace control-plane-1 and 10.0.0.1 with the node's name and address, and set the image.
-# docs/kubernetes.md has the steps, including how to move existing data.
+# docs/operators.md has the steps, and docs/kubernetes.md shows how to move existing data.
 apiVersion: v1
 kind: Pod
 metadata:

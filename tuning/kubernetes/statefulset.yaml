@@ -41,7 +41,7 @@ metadata:
   name: corestone
 spec:
   serviceName: corestone-peers
-  # Changing this number does not change the membership; see docs/cluster.md.
+  # Changing this number does not change the membership; see docs/members.md.
   replicas: 3
   # The first member cannot become ready without a second.
   podManagementPolicy: Parallel

@@ -1,4 +1,4 @@
-//! The faults that an operator learns of from a signal, with the remedies of docs/cluster.md and
+//! The faults that an operator learns of from a signal, with the remedies of docs/disks.md and
 //! docs/corruption.md.
 
 use std::os::unix::fs::FileExt;

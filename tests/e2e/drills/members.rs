@@ -1,4 +1,4 @@
-//! The procedures of docs/cluster.md and docs/upgrading.md that go from member to member.
+//! The procedures of docs/members.md and docs/upgrading.md that go from member to member.
 
 use crate::oracle::eventually;
 use crate::site::{ALL, Site};
