@@ -216,6 +216,10 @@ pub(super) struct GetArguments {
     /// Leave out the keys; requires --write-out=simple
     #[arg(long)]
     pub(super) print_value_only: bool,
+    /// Describe each value instead of printing it: a Kubernetes object's kind, namespace, name, labels
+    /// and owners, or else the value's type
+    #[arg(long)]
+    pub(super) summary: bool,
     /// Skip keys created before this revision
     #[arg(long, default_value_t = 0)]
     pub(super) min_create_rev: i64,

@@ -127,6 +127,7 @@ async fn dispatch<W: Write>(
 fn check_format(format: Format, command: &CtlCommand) -> Result<(), Failure> {
     let is_supported = match (format, command) {
         (Format::Simple | Format::Json, _) => true,
+        (_, CtlCommand::Get(get)) if get.summary => format == Format::Table,
         (_, CtlCommand::Admin(command)) => command.supports(format),
         (Format::Table, CtlCommand::Keyspace(command)) => {
             matches!(**command, KeyspaceCommand::List | KeyspaceCommand::Status { .. })
@@ -159,6 +160,14 @@ async fn run_get<W: Write>(
 ) -> Result<(), Failure> {
     if printer.program() == Program::Etcdctl {
         check_like_etcdctl(&get)?;
+    }
+    if std::mem::take(&mut get.summary) {
+        if get.keys_only || get.count_only || get.print_value_only {
+            let message =
+                "--summary cannot be combined with --keys-only, --count-only or --print-value-only";
+            return Err(Failure::new(EXIT_BAD_ARGUMENTS, message));
+        }
+        printer.show_summaries();
     }
     if get.count_only && printer.format() != Format::Fields {
         let message = "--count-only is only for `--write-out=fields`";

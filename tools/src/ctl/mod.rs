@@ -36,6 +36,7 @@ mod simple;
 mod status;
 mod store;
 mod streamed_get;
+mod summary;
 mod table;
 mod target;
 mod txn_text;

@@ -85,5 +85,6 @@ pub(super) enum Printable<'a> {
 pub(super) struct Style {
     pub(super) hex: bool,
     pub(super) values_only: bool,
+    pub(super) summaries: bool,
     pub(super) program: Program,
 }

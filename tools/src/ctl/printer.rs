@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::printable::{Printable, Style};
 use super::program::Program;
-use super::{fields, json, protobuf, simple, table};
+use super::{fields, json, protobuf, simple, summary, table};
 use crate::common::failure::{EXIT_BAD_FEATURE, Failure};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,6 +74,10 @@ impl<W: Write> Printer<W> {
         self.style.values_only = true;
     }
 
+    pub(super) fn show_summaries(&mut self) {
+        self.style.summaries = true;
+    }
+
     /// Prints a response and flushes it, so that a program reading a watch sees each event at once.
     pub(super) fn show(
         &mut self,
@@ -92,12 +96,17 @@ impl<W: Write> Printer<W> {
         cursor: Option<&Cursor>,
     ) -> io::Result<()> {
         let mut text = Vec::new();
-        match self.format {
-            Format::Simple => simple::show(&mut text, header, printable, self.style)?,
-            Format::Json => json::show(&mut text, header, printable, self.style)?,
-            Format::Table => table::show(&mut text, printable, self.style.program)?,
-            Format::Fields => fields::show(&mut text, header, printable, self.style)?,
-            Format::Protobuf => protobuf::show(&mut text, header, printable),
+        match (self.format, printable) {
+            (format, Printable::Get(range)) if self.style.summaries => match format {
+                Format::Json => summary::range::show_json(&mut text, header, range)?,
+                Format::Table => summary::range::show_table(&mut text, range, self.style)?,
+                _ => summary::range::show_simple(&mut text, range, self.style)?,
+            },
+            (Format::Simple, _) => simple::show(&mut text, header, printable, self.style)?,
+            (Format::Json, _) => json::show(&mut text, header, printable, self.style)?,
+            (Format::Table, _) => table::show(&mut text, printable, self.style.program)?,
+            (Format::Fields, _) => fields::show(&mut text, header, printable, self.style)?,
+            (Format::Protobuf, _) => protobuf::show(&mut text, header, printable),
         }
         match (self.format, cursor) {
             (Format::Json, Some(cursor)) => {

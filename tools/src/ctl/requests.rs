@@ -90,6 +90,9 @@ impl OwnedRange {
         if get.cursor.is_some() {
             return Err(bad_feature("a transaction cannot use --cursor; use --rev".to_owned()));
         }
+        if get.summary {
+            return Err(bad_feature("a transaction cannot use --summary; use get".to_owned()));
+        }
         let words = std::mem::take(&mut get.words);
         let needs = "get command needs one argument as key and an optional argument as range_end";
         let (key, range_end) = key_range(words, get.prefix, get.from_key, needs)?;

@@ -3,6 +3,7 @@
 
 mod audit;
 mod console;
+mod summary;
 mod top;
 mod usage;
 

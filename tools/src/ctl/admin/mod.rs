@@ -19,6 +19,7 @@ mod shards;
 pub(super) mod snapshot;
 mod top;
 mod usage;
+mod usage_summaries;
 mod user;
 
 use std::io::Write;

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 use super::columns::{align, share};
 use super::shards::{Shards, in_shard};
+use super::usage_summaries::Summaries;
 use crate::common::failure::Failure;
 use crate::common::size::human_size;
 use crate::ctl::printer::{Format, Printer};
@@ -44,6 +45,9 @@ pub(in crate::ctl) struct UsageArguments {
     /// Read consistency: l (linearizable) or s (serializable, which needs no leader)
     #[arg(long, default_value = "l", value_parser = ["l", "s"])]
     consistency: String,
+    /// Describe the values of the largest and the most rewritten keys, as `get --summary` does
+    #[arg(long)]
+    summary: bool,
 }
 
 pub(super) async fn run<W: Write>(
@@ -68,11 +72,19 @@ pub(super) async fn run<W: Write>(
         let part = client.call(Method::Usage, request.clone()).await;
         parts.push(part.map_err(|failure| in_shard(*shard, failure))?);
     }
-    let report = Report::of(&request, &parts, arguments.limit as usize);
-    Ok(printer.show_line(&match printer.format() {
+    let mut report = Report::of(&request, &parts, arguments.limit as usize);
+    let mut outcome = Ok(());
+    if arguments.summary {
+        let keys = [&report.largest_keys[..], &report.rewritten_keys].concat();
+        let summaries = report.summaries.insert(Summaries::default());
+        // The measurement may have taken minutes, so it is printed even if this fails.
+        outcome = summaries.read(&mut shards, &request, &parts, &keys).await;
+    }
+    printer.show_line(&match printer.format() {
         Format::Json => ascii_json(&report.json()),
         _ => report.lines().join("\n"),
-    })?)
+    })?;
+    outcome
 }
 
 struct Report<'a> {
@@ -84,6 +96,7 @@ struct Report<'a> {
     omitted_prefixes: i64,
     largest_keys: Vec<&'a KeyUsage>,
     rewritten_keys: Vec<&'a KeyUsage>,
+    summaries: Option<Summaries>,
 }
 
 impl Report<'_> {
@@ -114,7 +127,15 @@ impl Report<'_> {
         let largest_keys = best(|part| &part.largest_keys, |key| (key.live_bytes, 0));
         let rewritten_keys =
             best(|part| &part.rewritten_keys, |key| (key.old_versions, key.version));
-        Report { parts, total, prefixes, omitted_prefixes, largest_keys, rewritten_keys }
+        Report {
+            parts,
+            total,
+            prefixes,
+            omitted_prefixes,
+            largest_keys,
+            rewritten_keys,
+            summaries: None,
+        }
     }
 
     fn is_restricted(&self) -> bool {
@@ -152,7 +173,13 @@ impl Report<'_> {
             if !keys.is_empty() {
                 let headings = ["", "VERSION", "LIVE", "HISTORY", "OLD VERSIONS", title];
                 lines.push(String::new());
-                lines.extend(align(headings, keys.iter().map(key_row).collect()));
+                let mut rows = align(headings, keys.iter().map(key_row).collect());
+                let indent = " ".repeat(rows[0].len() - title.len());
+                for (row, key) in rows[1..].iter_mut().zip(keys) {
+                    let summary = self.summaries.iter().flat_map(|it| it.lines(key));
+                    row.extend(summary.map(|line| format!("\n{indent}  {line}")));
+                }
+                lines.extend(rows);
             }
         }
         lines.push(String::new());
@@ -199,13 +226,16 @@ impl Report<'_> {
             named(numbers, "prefix", &it.prefix)
         };
         let key = |it: &&KeyUsage| {
-            let numbers = json!({
+            let mut numbers = json!({
                 "is_truncated": it.is_truncated,
                 "live_bytes": it.live_bytes,
                 "old_versions": it.old_versions,
                 "history_bytes": it.history_bytes,
                 "version": it.version,
             });
+            if let Some(summaries) = &self.summaries {
+                numbers["summary"] = summaries.json(it);
+            }
             named(numbers, "key", &it.key)
         };
         let shard = |it: &UsageResponse| json!({"revision": it.revision, "compact_revision": it.compact_revision});
