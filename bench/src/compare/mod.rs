@@ -7,7 +7,7 @@
 //! - However a run ends, its clusters are ended or cleaned, and the finished jobs are written.
 //! - A run that measured nothing leaves an earlier report in the same directory alone.
 //!
-//! Source: docs/benchmarking.md.
+//! Source: docs/bench-reference.md.
 
 mod arguments;
 mod catalog;

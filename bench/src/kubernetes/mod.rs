@@ -8,7 +8,7 @@
 //! - Both servers get the same CPUs, memory limit, disk, data and due times.
 //! - A trial is printed and saved when it ends, so a later failure loses nothing.
 //!
-//! Source: docs/benchmarking.md.
+//! Source: docs/bench-reference.md.
 
 mod api_server;
 mod arguments;

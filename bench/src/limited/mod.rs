@@ -10,7 +10,7 @@
 //! - A phase is printed and saved when it ends, so a later failure loses nothing.
 //! - No two loads of a run choose the same sequence of random keys.
 //!
-//! Source: docs/benchmarking.md.
+//! Source: docs/bench-reference.md.
 
 mod catch_up;
 pub mod large;

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a measurement that does not count every key fails the run.
 //!
-//! Source: docs/benchmarking.md.
+//! Source: docs/bench-reference.md.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

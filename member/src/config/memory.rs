@@ -3,7 +3,7 @@
 //!
 //! Invariant: a derived budget never keeps a member from starting.
 //!
-//! Source: docs/memory.md.
+//! Source: docs/memory-reference.md.
 
 use shard::shared_budget::plan::ResourcePlan;
 

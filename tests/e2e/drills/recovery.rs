@@ -1,4 +1,4 @@
-//! The procedures of docs/disaster-recovery.md and docs/backup.md.
+//! The procedures of docs/disaster-recovery.md and docs/restore.md.
 
 use serde_json::Value;
 

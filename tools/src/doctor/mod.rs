@@ -10,7 +10,7 @@
 //! - Only the configured peers are contacted.
 //! - What cannot be determined is neither a pass nor a failure.
 //!
-//! Source: tuning/README.md.
+//! Source: docs/doctor-reference.md.
 
 mod cgroup;
 mod cpu;

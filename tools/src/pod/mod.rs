@@ -6,7 +6,7 @@
 //! Invariant: a step may be killed at any point and run again. It derives its next action from the
 //! volume and from the other pods.
 //!
-//! Source: docs/helm.md.
+//! Source: docs/kubernetes-reference.md.
 
 mod bootstrap;
 mod census;

@@ -4,7 +4,7 @@
 //!
 //! Invariant: a figure that could not be measured never meets its goal.
 //!
-//! Source: docs/benchmarking.md.
+//! Source: docs/bench-reference.md.
 
 mod calls;
 mod idle;

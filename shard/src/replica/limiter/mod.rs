@@ -7,7 +7,7 @@
 //! - The member's own calls and the operator's are never refused.
 //! - Without a policy, a call costs one branch.
 //!
-//! Source: docs/keyspaces.md.
+//! Source: docs/keyspaces-reference.md.
 
 mod demand;
 mod keys;

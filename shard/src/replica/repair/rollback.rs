@@ -14,7 +14,7 @@
 //! - A recovering member sends no watermarks, so its peers keep the watermark that proves the
 //!   rollback.
 //!
-//! Source: docs/disaster-recovery.md.
+//! Source: docs/design/repair.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 
