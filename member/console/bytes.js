@@ -29,6 +29,7 @@ export function fromBase64(base64) {
 
 /** @param {string} text @returns {Bytes} */
 export function fromText(text) {
+  if (!/[^ -~]/.test(text)) return text;
   return Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join("");
 }
 

@@ -3,9 +3,10 @@
 import { fromBase64 } from "./bytes.js";
 import { h, update } from "./dom.js";
 import { clockTime, count, size } from "./format.js";
+import { go } from "./place.js";
 import { successiveSignals, throttled } from "./tasks.js";
 import { watch } from "./watch.js";
-import { badge, button, card, keyText, link, note, table } from "./widgets.js";
+import { badge, button, card, keyText, link, note, placeLink, table } from "./widgets.js";
 
 const CHANGES_MAX = 20;
 
@@ -19,11 +20,11 @@ const STATES = {
 
 /**
  * @param {object} listeners
- * @param {(key: Bytes) => void} listeners.open
+ * @param {(key: Bytes, revision?: Int64) => import("./place.js").Place} listeners.placeOf
  * @param {(keys?: Bytes[]) => void} listeners.onChange Without keys, any key may have changed.
  * @param {AbortSignal} signal
  */
-export function changesPanel({ open, onChange }, signal) {
+export function changesPanel({ placeOf, onChange }, signal) {
   const content = h("div", { class: "stack" });
   const nextSignal = successiveSignals(signal);
   /** @type {{key: Bytes, time: Date, revision?: Int64, bytes?: number}[]} Newest first. A deletion has no bytes. */
@@ -37,9 +38,12 @@ export function changesPanel({ open, onChange }, signal) {
   const draw = () => {
     const rows = changes.map(({ key, time, revision, bytes }) => [
       clockTime(time),
-      link(keyText(key), () => open(key)),
+      link(keyText(key), () => go(placeOf(key))),
       bytes === undefined ? "Deleted" : `Put ${size(bytes)}`,
-      count(revision),
+      // A deletion leads to the value that it removed.
+      placeLink(count(revision), () =>
+        placeOf(key, bytes === undefined ? String(BigInt(revision ?? 0) - 1n) : revision),
+      ),
     ]);
     const toggle = () => {
       isPaused = !isPaused;

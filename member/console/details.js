@@ -1,153 +1,150 @@
-// Shows one key: its value, its lease and its history.
+// Shows one key: its value, its lease, its history, and what changed between two versions.
 
-import { fromBase64 } from "./bytes.js";
+import { comparisonView } from "./comparison.js";
+import { contentIn, contentViewer, secretSwitch } from "./content.js";
 import { h, update } from "./dom.js";
 import { deleteKey, editKey } from "./editor.js";
-import { count, duration, hexId, number, size } from "./format.js";
+import { count, hexId, number, size } from "./format.js";
+import { historyView } from "./history.js";
+import { timeLeft } from "./leases.js";
 import { call } from "./login.js";
-import { currentPlace, go } from "./place.js";
+import { currentPlace, go, onMove } from "./place.js";
 import { throttled } from "./tasks.js";
-import { SHOWN_BYTES, bestView, valueView } from "./value.js";
-import { readVersions } from "./versions.js";
-import { button, choice, facts, failure, keyText, link, note, table } from "./widgets.js";
+import { VERSIONS_MAX, readHistory, versionAt } from "./versions.js";
+import { button, facts, failure, keyText, link, note, placeLink } from "./widgets.js";
 
 const VERSIONS_STEP = 5;
-const VERSIONS_MAX = 100;
 const LEASE_INTERVAL_MS = 2000;
-
-/** @param {Int64} ID @param {AbortSignal} signal */
-async function timeToLive(ID, signal) {
-  try {
-    const { TTL, grantedTTL } = await call("lease/timetolive", { ID }, { signal });
-    return number(TTL) < 0
-      ? "expired"
-      : `${duration(number(TTL))} left of ${duration(number(grantedTTL))}`;
-  } catch {
-    return "time left unknown";
-  }
-}
 
 /**
  * Fills `parent` and moves the focus there. Returns a function that reads the key again.
  * @param {HTMLElement} parent @param {Bytes} key @param {AbortSignal} signal
  */
 export function showDetails(parent, key, signal) {
-  const panel = h("section", { class: "card", "aria-label": "Key details", tabindex: -1 });
-  /** @type {{versions: KeyValue[], isCompacted: boolean} | undefined} */
+  const body = h("div", { class: "stack" });
+  const changes = h("div", { class: "stack", tabindex: -1 });
+  const panel = h(
+    "section",
+    { class: "card", "aria-label": "Key details", tabindex: -1 },
+    body,
+    changes,
+  );
+  const contentView = contentViewer(draw);
+  /** @type {import("./versions.js").History | undefined} */
   let history;
-  /** @type {KeyValue | undefined} An old version that the user chose. */
-  let chosen;
-  /** @type {import("./value.js").View | undefined} */
-  let view;
+  /** @type {KeyValue[]} None or two, the older one first. They stay while the key changes. */
+  let compared = [];
   /** @type {unknown} */
   let problem;
+  let { revision } = currentPlace();
   let lease = { id: "", text: "" };
-  let [wanted, bytesMax] = [VERSIONS_STEP, SHOWN_BYTES];
+  let [wanted, isRevealed] = [VERSIONS_STEP, false];
 
-  /** @param {() => void} change */
-  const redrawAfter = (change) => () => {
-    change();
+  const newestPlace = () => ({ ...currentPlace(), revision: undefined });
+  const showNewest = () => button("Show newest", () => go(newestPlace()));
+
+  function toggleSecret() {
+    isRevealed = !isRevealed;
     draw();
-  };
+    drawChanges();
+  }
 
-  /** @param {KeyValue} newest */
-  function valuePart(newest) {
-    const kv = chosen ?? newest;
-    const value = fromBase64(kv.value);
-    const showMore = redrawAfter(() => (bytesMax *= 4));
+  function showOlder() {
+    wanted = Math.min(wanted * 2, VERSIONS_MAX);
+    refresh();
+  }
+
+  /** Ends the comparison if there is no other version. @param {KeyValue} [other] */
+  function compare(other) {
+    compared = other && history?.shown ? [other, history.shown] : [];
+    compared.sort((a, b) => number(a.mod_revision) - number(b.mod_revision));
+    draw();
+    drawChanges();
+    (other ? changes : panel).focus();
+    changes.scrollIntoView({ block: "nearest" });
+  }
+
+  function drawChanges() {
+    const [before, after] = compared;
+    if (!before) return update(changes);
+    const title = `Changes from version ${count(before.version)} to ${count(after.version)}`;
+    update(
+      changes,
+      h(
+        "div",
+        { class: "title" },
+        h("h3", {}, title),
+        link("Hide", () => compare(), { "aria-label": "Hide changes" }),
+      ),
+      comparisonView(contentIn(before), contentIn(after), isRevealed),
+    );
+  }
+
+  /** @param {KeyValue} kv */
+  function valuePart(kv) {
+    const actions =
+      kv.mod_revision === history?.newest?.mod_revision
+        ? [
+            button("Edit", () => editKey(key, kv, onWritten)),
+            button("Delete", () => deleteKey(key, kv, onWritten), { class: "danger" }),
+          ]
+        : [
+            note(history?.newest ? "This is an old version." : "The key has since been deleted."),
+            showNewest(),
+          ];
+    const hasSecret = [kv, ...compared].some((version) => contentIn(version).isSecret);
     return [
       facts([
-        ["Size", size(value.length)],
+        ["Size", size(contentIn(kv).value.length)],
         ["Version", count(kv.version)],
         ["Create revision", count(kv.create_revision)],
         ["Mod revision", count(kv.mod_revision)],
         [
           "Lease",
-          kv.lease ? [hexId(kv.lease), kv.lease === lease.id && `, ${lease.text}`] : "None",
+          kv.lease
+            ? [
+                link(hexId(kv.lease), () => go({ page: "Leases", lease: kv.lease })),
+                kv.lease === lease.id && `, ${lease.text}`,
+              ]
+            : "None",
         ],
       ]),
-      h(
-        "div",
-        { class: "row spread" },
-        choice("View", ["Text", "JSON", "Hex"], view ?? bestView(value), (next) =>
-          redrawAfter(() => (view = next))(),
-        ),
-        chosen
-          ? h(
-              "div",
-              { class: "row" },
-              note("This is an old version."),
-              button(
-                "Show newest",
-                redrawAfter(() => (chosen = undefined)),
-              ),
-            )
-          : h(
-              "div",
-              { class: "row" },
-              button("Edit", () => editKey(key, kv, refresh)),
-              button("Delete", () => deleteKey(key, kv, refresh), { class: "danger" }),
-            ),
-      ),
-      h("div", {}, valueView("Value", value, { view, bytesMax, showMore })),
-    ];
-  }
-
-  /** @param {NonNullable<typeof history>} history */
-  function historyPart({ versions, isCompacted }) {
-    const rows = versions.map((kv, index) => {
-      const value = fromBase64(kv.value);
-      const isShown = kv.mod_revision === (chosen ?? versions[0])?.mod_revision;
-      const choose = redrawAfter(() => (chosen = index > 0 ? kv : undefined));
-      return [
-        link(`Version ${count(kv.version)}`, choose, { "aria-current": isShown && "true" }),
-        count(kv.mod_revision),
-        size(value.length),
-        keyText(value, 32),
-      ];
-    });
-    const showOlder = () => {
-      wanted = Math.min(wanted * 2, VERSIONS_MAX);
-      refresh();
-    };
-    const hasOlder = versions.at(-1)?.version !== "1";
-    return [
-      h("h3", {}, "History"),
-      table(
-        "History",
-        [["Version"], ["Revision", "number"], ["Size", "number"], ["Value", "wide optional"]],
-        rows,
-      ),
-      hasOlder &&
-        note(
-          isCompacted
-            ? "Older versions were compacted."
-            : versions.length < VERSIONS_MAX
-              ? link("Show older versions", showOlder)
-              : `Only the last ${VERSIONS_MAX} versions are shown.`,
-        ),
+      h("div", {}, hasSecret && secretSwitch(isRevealed, toggleSecret)),
+      contentView(contentIn(kv), isRevealed, h("div", { class: "row" }, actions)),
     ];
   }
 
   function draw() {
-    const newest = history?.versions[0];
     const hadFocus = panel.contains(document.activeElement);
-    const close = () => go({ ...currentPlace(), key: undefined });
+    const close = () => go({ ...newestPlace(), key: undefined });
     update(
-      panel,
-      h("div", { class: "title" }, h("h2", {}, keyText(key, 4096)), button("Close", close)),
+      body,
+      h(
+        "div",
+        { class: "title" },
+        h("h2", {}, placeLink(keyText(key, 4096), newestPlace)),
+        button("Close", close),
+      ),
       problem !== undefined && failure(problem),
-      history &&
-        (newest ? [valuePart(newest), historyPart(history)] : note("This key does not exist now.")),
+      history && [
+        history.shown
+          ? valuePart(history.shown)
+          : h("div", { class: "row spread" }, note(history.absence), revision && showNewest()),
+        history.versions.length > 0 && historyView(history, { compare, showOlder }),
+      ],
     );
     if (hadFocus && !panel.contains(document.activeElement)) panel.focus();
   }
 
   const refreshLease = throttled(
     async () => {
-      const id = history?.versions[0]?.lease;
+      const id = history?.newest?.lease;
       if (!id) return;
-      lease = { id, text: await timeToLive(id, signal) };
+      const text = await call("lease/timetolive", { ID: id }, { signal }).then(
+        timeLeft,
+        () => "time left unknown",
+      );
+      lease = { id, text };
       draw();
       refreshLease();
     },
@@ -157,9 +154,11 @@ export function showDetails(parent, key, signal) {
 
   const refresh = throttled(
     async () => {
+      const query = { key, revision, wanted, known: history?.versions ?? [] };
       try {
-        history = await readVersions(key, wanted, history?.versions ?? [], signal);
-        problem = undefined;
+        const read = await readHistory(query, signal);
+        if (query.revision !== revision) return;
+        [history, problem] = [read, undefined];
       } catch (error) {
         problem = error;
       }
@@ -169,6 +168,20 @@ export function showDetails(parent, key, signal) {
     500,
     signal,
   );
+
+  function onWritten() {
+    if (revision && !signal.aborted) go(newestPlace());
+    refresh();
+  }
+
+  onMove(() => {
+    if (currentPlace().revision === revision) return;
+    ({ revision } = currentPlace());
+    const shown = revision ? versionAt(history?.versions ?? [], revision) : history?.newest;
+    history = history && shown && { ...history, shown };
+    draw();
+    refresh();
+  }, signal);
 
   draw();
   parent.append(panel);

@@ -4,9 +4,11 @@
 // replaces. If the key has changed meanwhile, the user sees the new version and must confirm again.
 
 import { fromBase64, fromEscaped, toEscaped } from "./bytes.js";
+import { contentIn, secretSwitch } from "./content.js";
 import { h, update } from "./dom.js";
 import { draftOf } from "./draft.js";
 import { count, hexId, size } from "./format.js";
+import { contentOf } from "./kubernetes.js";
 import { keyspace } from "./session.js";
 import { bestView, valueView } from "./value.js";
 import { button, failure, field, keyText, note, textInput } from "./widgets.js";
@@ -29,14 +31,19 @@ function openDialog(title) {
   return { body, close: () => dialog.close() };
 }
 
-/** @param {string} label @param {Bytes} value */
-function side(label, value) {
-  return h(
-    "div",
-    { class: "stack" },
-    h("h3", {}, `${label}, ${size(value.length)}`),
-    valueView(label, value, { view: bestView(value) === "Hex" ? "Hex" : "Text" }),
-  );
+/** @param {string} label @param {import("./kubernetes.js").Content} content */
+function side(label, { value, isSecret }) {
+  const element = h("div", { class: "stack" });
+  /** @param {boolean} isShown */
+  const draw = (isShown) =>
+    update(
+      element,
+      h("h3", {}, `${label}, ${size(value.length)}`),
+      isSecret && secretSwitch(isShown, () => draw(!isShown)),
+      isShown && valueView(label, value, { view: bestView(value) === "Hex" ? "Hex" : "Text" }),
+    );
+  draw(!isSecret);
+  return element;
 }
 
 /**
@@ -86,8 +93,8 @@ function confirm(body, change, exits, conflict) {
     h(
       "div",
       { class: "sides" },
-      base && side("Stored value", fromBase64(base.value)),
-      !isDeletion && side("New value", value),
+      base && side("Stored value", contentIn(base)),
+      !isDeletion && side("New value", contentOf(key, value)),
     ),
     note(
       isPossible && `The key is ${isDeletion ? "deleted" : "written"} ${condition}.`,
@@ -139,7 +146,14 @@ function compose(title, key, base, onWritten) {
     );
     (base ? draft.area : name).focus();
   }
-  edit();
+  if (!base || !contentIn(base).isSecret) return edit();
+  const cancel = button("Cancel", close);
+  body.append(
+    h("p", {}, keyText(key, 4096)),
+    secretSwitch(false, edit),
+    h("div", { class: "row end" }, cancel),
+  );
+  cancel.focus();
 }
 
 /** @param {Bytes} prefix @param {(key: Bytes) => void} onWritten */

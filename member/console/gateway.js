@@ -12,6 +12,7 @@ const UNAUTHENTICATED = 16;
  * @property {string} [keyspace] The default is the session's.
  * @property {boolean} [isAnonymous]
  * @property {number} [timeoutMs]
+ * @property {number} [bytesMax] The largest response that is read.
  * @property {AbortSignal} [signal]
  */
 
@@ -22,6 +23,16 @@ export class GatewayError extends Error {
     super(message);
     this.code = code;
   }
+}
+
+/** A response beyond `bytesMax`. */
+export class TooLarge extends Error {
+  message = "The response is too large for the console. Use corestone ctl.";
+}
+
+/** @param {unknown} error @param {string} reason A part of the member's message. */
+export function isRefusal(error, reason) {
+  return error instanceof GatewayError && error.message.includes(reason);
 }
 
 /** Whether a login would cure the error. @param {unknown} error */
@@ -79,5 +90,17 @@ export async function send(path, request, options = {}) {
   const timeout = AbortSignal.timeout(options.timeoutMs ?? TIMEOUT_MS);
   const signal = options.signal ? AbortSignal.any([options.signal, timeout]) : timeout;
   const response = await open(path, JSON.stringify(request), { ...options, signal });
-  return response.json().catch(throwUnreachable);
+  if (!options.bytesMax) return response.json().catch(throwUnreachable);
+  let bytesLeft = options.bytesMax;
+  const limiter = new TransformStream({
+    transform(chunk, output) {
+      bytesLeft -= chunk.length;
+      if (bytesLeft < 0) output.terminate();
+      else output.enqueue(chunk);
+    },
+  });
+  return new Response(response.body?.pipeThrough(limiter)).json().catch((cause) => {
+    if (bytesLeft < 0) throw new TooLarge();
+    throwUnreachable(cause);
+  });
 }

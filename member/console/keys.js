@@ -7,31 +7,48 @@ import { createKey } from "./editor.js";
 import { count, hexId, plural } from "./format.js";
 import { folderOf, prefixEnd, readableWithin } from "./intervals.js";
 import { listPage } from "./listing.js";
-import { currentPlace, go, onMove } from "./place.js";
-import { breadcrumbs, prefixForm } from "./prefix.js";
+import { currentPlace, go, onMove, placeOfKey } from "./place.js";
+import { breadcrumbs, bytesInput, prefixForm } from "./prefix.js";
+import { searchPage } from "./search.js";
 import { successiveSignals, throttled } from "./tasks.js";
-import { button, choice, failure, keyText, link, note, table } from "./widgets.js";
+import {
+  button,
+  choice,
+  failure,
+  field,
+  keyText,
+  link,
+  note,
+  pager,
+  shardNote,
+  table,
+} from "./widgets.js";
 
 /** @import { Listing } from "./listing.js" */
 
-/** @param {Bytes} prefix */
-function openPrefix(prefix) {
-  go({ page: "Keys", prefix, isFlat: currentPlace().isFlat });
+const SEARCH_CHARACTERS_MAX = 512;
+
+/** @param {Bytes} prefix @param {Bytes} [search] */
+function openPrefix(prefix, search) {
+  go({ page: "Keys", prefix, search, isFlat: currentPlace().isFlat });
+}
+
+/** Keeps the list if the key is under its prefix. @param {Bytes} key @param {Int64} [revision] */
+function placeOf(key, revision) {
+  const place = currentPlace();
+  return key.startsWith(place.prefix ?? "")
+    ? { ...place, key, revision }
+    : placeOfKey(key, revision);
 }
 
 /** @param {Bytes} key */
 function openKey(key) {
-  const place = currentPlace();
-  go(
-    key.startsWith(place.prefix ?? "")
-      ? { ...place, key }
-      : { page: "Keys", prefix: folderOf(key), key },
-  );
+  go(placeOf(key));
 }
 
 /** @param {Listing} listing @param {boolean} isRestricted */
 function listView({ entries, next, total }, isRestricted) {
-  const { prefix = "", key: openedKey, starts = [], isFlat } = currentPlace();
+  const { prefix = "", key: openedKey, starts = [], isFlat, search } = currentPlace();
   const hidden = folderOf(prefix).length;
   const rows = entries.map(({ key, isFolder, keys, kv }) => {
     const name = keyText(key.slice(hidden) || key);
@@ -45,44 +62,50 @@ function listView({ entries, next, total }, isRestricted) {
       count(kv.mod_revision),
     ];
   });
-  // A disabled button would lose the focus.
-  /** @param {string} label @param {Bytes[] | false} target */
-  const pager = (label, target) =>
-    button(label, () => target && go({ ...currentPlace(), starts: target }), {
-      "aria-disabled": String(!target),
-    });
+  /** @param {Bytes[]} target */
+  const turnTo = (target) => () => go({ ...currentPlace(), starts: target });
   return [
     h(
       "div",
       { class: "row spread" },
       breadcrumbs(prefix, openPrefix),
-      choice("Layout", ["Folders", "Flat"], isFlat ? "Flat" : "Folders", (layout) =>
-        go({ ...currentPlace(), starts: [], isFlat: layout === "Flat" }),
-      ),
+      search
+        ? button("End search", () => openPrefix(prefix))
+        : choice("Layout", ["Folders", "Flat"], isFlat ? "Flat" : "Folders", (layout) =>
+            go({ ...currentPlace(), starts: [], isFlat: layout === "Flat" }),
+          ),
     ),
     h(
       "div",
       { class: "row spread" },
       note(
+        search && `${plural(entries.length, "match", "matches")} in `,
         `${plural(total, "key")}${isRestricted ? " that you may read" : ""} · page ${count(starts.length + 1)}`,
       ),
       h(
         "div",
         { class: "row" },
-        pager("Previous", starts.length > 0 && starts.slice(0, -1)),
-        pager("Next", next !== undefined && [...starts, next]),
+        pager(
+          starts.length > 0 && turnTo(starts.slice(0, -1)),
+          next !== undefined && turnTo([...starts, next]),
+        ),
       ),
     ),
     table(
       "Keys",
-      [
-        ["Name", "wide"],
-        ["Contents", "number"],
-        ["Revision", "number optional"],
-      ],
-      rows,
-      "No keys here.",
+      search
+        ? [["Name", "wide"]]
+        : [
+            ["Name", "wide"],
+            ["Contents", "number"],
+            ["Revision", "number optional"],
+          ],
+      // A search is not repeated, so its versions would go stale.
+      search ? rows.map(([name]) => [name]) : rows,
+      search ? "None of these keys matches." : "No keys here.",
     ),
+    search && next !== undefined && note("More keys remain. Press Next to search them."),
+    shardNote(),
   ];
 }
 
@@ -94,7 +117,16 @@ export function keysPage(monitor, signal) {
     note("Loading…"),
   );
   const details = h("div", { class: "details" });
-  const toolbar = prefixForm("Browse", openPrefix);
+  const words = bytesInput({ placeholder: "Part of a key", maxlength: SEARCH_CHARACTERS_MAX });
+  /** @param {Bytes} prefix */
+  const submit = (prefix) => {
+    const search = words.read();
+    if (search === undefined) return;
+    // The same search runs again.
+    shown.query = "";
+    openPrefix(prefix, search.replace(/^ +| +$/g, ""));
+  };
+  const toolbar = prefixForm("Find", submit, field("Search", words.element));
   toolbar.element.append(button("New key", () => createKey(currentPlace().prefix ?? "", openKey)));
   const [nextListSignal, nextKeySignal] = [successiveSignals(signal), successiveSignals(signal)];
   /** What is on the screen, so that a move replaces only the parts that it changes. */
@@ -103,25 +135,32 @@ export function keysPage(monitor, signal) {
 
   const changes = changesPanel(
     {
-      open: openKey,
+      placeOf,
       onChange(keys) {
-        refreshList();
+        // A search reads too much to repeat it for each change.
+        if (!currentPlace().search) refreshList();
         if (!keys || keys.includes(shown.key ?? "")) refreshKey();
       },
     },
     signal,
   );
 
-  /** @param {Interval[]} intervals @param {Parameters<typeof listPage>[1]} query */
+  /** @param {Interval[]} intervals @param {Parameters<typeof listPage>[1] & {search: Bytes}} query */
   function showList(intervals, query) {
     const listSignal = nextListSignal();
     const [first] = intervals;
     const isRestricted =
       !first || first.start > (query.prefix || "\0") || first.end !== prefixEnd(query.prefix);
+    const read = query.search ? searchPage : listPage;
+    words.show(query.search);
+    if (query.search) {
+      if (list.contains(document.activeElement)) list.focus();
+      update(list, note("Searching…"));
+    }
     drawList = () => {};
     refreshList = throttled(
       async () => {
-        const view = await listPage(intervals, query, listSignal).then(
+        const view = await read(intervals, query, listSignal).then(
           (listing) => () => listView(listing, isRestricted),
           (error) => () => [failure(error), button("Try again", refreshList)],
         );
@@ -140,10 +179,10 @@ export function keysPage(monitor, signal) {
   }
 
   function follow() {
-    const { page, prefix = "", key, starts, isFlat = false } = currentPlace();
+    const { page, prefix = "", key, starts, isFlat = false, search = "" } = currentPlace();
     if (page !== "Keys") return;
     const intervals = readableWithin(monitor.reading.overview, prefix);
-    const query = { prefix, start: starts?.at(-1) ?? "", isFlat };
+    const query = { prefix, start: starts?.at(-1) ?? "", isFlat, search };
     const wanted = {
       intervals: JSON.stringify([prefix, intervals]),
       query: JSON.stringify([query, intervals]),

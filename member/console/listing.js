@@ -9,7 +9,7 @@ import { number } from "./format.js";
 import { intersect, isEmpty, prefixEnd, toRange } from "./intervals.js";
 import { call } from "./login.js";
 
-const PAGE_ENTRIES = 50;
+export const PAGE_ENTRIES = 50;
 
 /** @typedef {{key: Bytes, isFolder: boolean, keys: number, kv: KeyValue}} Entry */
 /** @typedef {{entries: Entry[], next?: Bytes, total: number, revision?: Int64}} Listing */

@@ -2,6 +2,7 @@
 
 import { h, update } from "./dom.js";
 import { GatewayError, needsLogin, send } from "./gateway.js";
+import { KEYSPACE_PATTERN } from "./links.js";
 import * as session from "./session.js";
 import { failure, field, form, note, textInput } from "./widgets.js";
 
@@ -61,7 +62,7 @@ function logIn() {
   const keyspace = textInput({
     value: session.keyspace,
     placeholder: "default",
-    pattern: "[a-z][a-z0-9\\-]*(/[0-9]+)?",
+    pattern: KEYSPACE_PATTERN,
   });
   const problem = h("div");
   const dialog = h("dialog", { class: "login", "aria-label": "Log in", closedby: "none" });

@@ -4,6 +4,7 @@ import { h, update } from "./dom.js";
 import { send } from "./gateway.js";
 import { judge, memberName } from "./health.js";
 import { keysPage } from "./keys.js";
+import { leasesPage } from "./leases.js";
 import { loadPage } from "./load.js";
 import { call } from "./login.js";
 import { Monitor } from "./monitor.js";
@@ -11,9 +12,17 @@ import { overviewPage } from "./overview.js";
 import { currentPlace, go, onMove } from "./place.js";
 import { credentials, forgetCredentials, keyspace, logOut, openKeyspace } from "./session.js";
 import { spacePage } from "./space.js";
+import { usersPage } from "./users.js";
 import { badge, button, failure, link, nameText } from "./widgets.js";
 
-const PAGES = { Overview: overviewPage, Keys: keysPage, Space: spacePage, Load: loadPage };
+const PAGES = {
+  Overview: overviewPage,
+  Keys: keysPage,
+  Space: spacePage,
+  Load: loadPage,
+  Leases: leasesPage,
+  Users: usersPage,
+};
 const PAGE_NAMES = /** @type {(keyof typeof PAGES)[]} */ (Object.keys(PAGES));
 
 /** @param {Monitor} monitor */

@@ -4,40 +4,50 @@ import { fromEscaped, toEscaped } from "./bytes.js";
 import { h } from "./dom.js";
 import { field, form, keyText, link, textInput } from "./widgets.js";
 
+/** An input for bytes, which are typed with escapes. @param {import("./dom.js").Attributes} attributes */
+export function bytesInput(attributes) {
+  const element = textInput({ class: "key", ...attributes });
+  element.addEventListener("input", () => element.setCustomValidity(""));
+  return {
+    element,
+    /** Reports an invalid escape to the user, and then returns undefined. */
+    read() {
+      try {
+        return fromEscaped(element.value);
+      } catch (error) {
+        element.setCustomValidity(/** @type {Error} */ (error).message);
+        element.reportValidity();
+        return undefined;
+      }
+    },
+    /** @param {Bytes} bytes */
+    show(bytes) {
+      element.value = toEscaped(bytes);
+      element.setCustomValidity("");
+    },
+  };
+}
+
 /**
  * @param {string} action The label of the button.
  * @param {(prefix: Bytes) => void} submit
  * @param {import("./dom.js").Children} controls
  */
 export function prefixForm(action, submit, ...controls) {
-  const input = textInput({ class: "key", placeholder: "All keys" });
-  input.addEventListener("input", () => input.setCustomValidity(""));
-  const parse = () => {
-    try {
-      return fromEscaped(input.value);
-    } catch (error) {
-      input.setCustomValidity(/** @type {Error} */ (error).message);
-      input.reportValidity();
-      return undefined;
-    }
-  };
+  const input = bytesInput({ placeholder: "All keys" });
   const onSubmit = () => {
-    const prefix = parse();
+    const prefix = input.read();
     if (prefix !== undefined) submit(prefix);
   };
   return {
     element: form(
       { class: "toolbar" },
       onSubmit,
-      field("Prefix", input),
+      field("Prefix", input.element),
       controls,
       h("button", {}, action),
     ),
-    /** @param {Bytes} prefix */
-    show(prefix) {
-      input.value = toEscaped(prefix);
-      input.setCustomValidity("");
-    },
+    show: input.show,
   };
 }
 
@@ -52,7 +62,7 @@ export function depthSelect() {
 
 /** A link to each level of a prefix. @param {Bytes} prefix @param {(prefix: Bytes) => void} open */
 export function breadcrumbs(prefix, open) {
-  const levels = Array.from(prefix.matchAll(/[^/]*\/|[^/]+/g), ({ 0: level, index }) =>
+  const levels = Array.from(prefix.matchAll(/^\/[^/]+\/?|[^/]*\/|[^/]+/g), ({ 0: level, index }) =>
     link(keyText(level, 40), () => open(prefix.slice(0, index + level.length))),
   );
   return h(

@@ -3,8 +3,23 @@
 // Invariant: a loaded page belongs to one keyspace and one user. Changing either reloads it, so
 // nothing that one of them read or began to write passes to the next.
 
+import { linkedTarget } from "./links.js";
+
+/** A link names its own keyspace. */
+function wantedKeyspace() {
+  return keyspaceName(linkedTarget()?.keyspace ?? sessionStorage.getItem("keyspace") ?? "");
+}
+
 /** Empty for the default keyspace, or the one that this port or host name serves. */
-export const keyspace = sessionStorage.getItem("keyspace") ?? "";
+export const keyspace = wantedKeyspace();
+if (linkedTarget()) sessionStorage.setItem("keyspace", keyspace);
+
+// This is the first listener, so no page follows a link into another keyspace.
+addEventListener("popstate", (event) => {
+  if (wantedKeyspace() === keyspace) return;
+  event.stopImmediatePropagation();
+  location.reload();
+});
 
 /** @returns {{user: string, token: string} | undefined} */
 export function credentials() {
@@ -25,13 +40,13 @@ export function forgetCredentials(name) {
 /** @param {string} name */
 export function openKeyspace(name) {
   sessionStorage.setItem("keyspace", name);
-  if (name !== keyspace) history.replaceState({ page: history.state?.page }, "");
+  if (name !== keyspace) history.replaceState({ page: history.state?.page }, "", location.pathname);
   location.reload();
 }
 
 export function logOut() {
   sessionStorage.clear();
-  history.replaceState(null, "");
+  history.replaceState(null, "", location.pathname);
   location.reload();
 }
 

@@ -1,13 +1,13 @@
 // The Space page: what fills the store. Measuring reads every key under the prefix, so it runs only
 // when the user asks for it.
 
+import { adviceCard } from "./advice.js";
 import { fromBase64 } from "./bytes.js";
 import { h, update } from "./dom.js";
 import { count, number, percent, plural, size } from "./format.js";
 import { icicle } from "./icicle.js";
-import { folderOf } from "./intervals.js";
 import { call } from "./login.js";
-import { currentPlace, go, onMove } from "./place.js";
+import { currentPlace, go, onMove, placeOfKey } from "./place.js";
 import { breadcrumbs, depthSelect, prefixForm } from "./prefix.js";
 import { successiveSignals } from "./tasks.js";
 import { culpritOf, outlineOf, remainderOf, treeOf } from "./usage.js";
@@ -38,7 +38,7 @@ function openPrefix(prefix) {
 function keyLink({ key: encoded, is_truncated }) {
   const key = fromBase64(encoded);
   return link(keyText(key), () =>
-    go(is_truncated ? { page: "Keys", prefix: key } : { page: "Keys", prefix: folderOf(key), key }),
+    go(is_truncated ? { page: "Keys", prefix: key } : placeOfKey(key)),
   );
 }
 
@@ -83,7 +83,6 @@ function conclusions({ largest_keys = [], rewritten_keys = [], is_restricted }, 
       ],
     [
       `In all, ${plural(root.keys, "key")}${is_restricted ? " that you may read" : ""}: ${size(root.live)} live and ${size(root.history)} of history.`,
-      root.history > root.live && " A compaction would discard the history.",
     ],
   ]);
 }
@@ -172,8 +171,8 @@ function keyLists({ largest_keys: largest = [], rewritten_keys: rewritten = [] }
   );
 }
 
-/** @param {import("./monitor.js").Monitor} _monitor @param {AbortSignal} signal */
-export function spacePage(_monitor, signal) {
+/** @param {import("./monitor.js").Monitor} monitor @param {AbortSignal} signal */
+export function spacePage(monitor, signal) {
   const depthInput = depthSelect();
   const toolbar = prefixForm(
     "Measure",
@@ -195,10 +194,14 @@ export function spacePage(_monitor, signal) {
     try {
       const request = { prefix: btoa(prefix), depth, prefix_limit: 60, serializable: true };
       const response = await call("insight/usage", request, { signal, timeoutMs: TIMEOUT_MS });
+      // The last poll may be from before the command that the user has just run.
+      const status = await call("maintenance/status", {}, { signal }).catch(() => undefined);
+      signal.throwIfAborted();
       const root = { ...treeOf(response), prefix };
       update(
         content,
         levels(),
+        adviceCard({ ...monitor.reading, status }, response, root),
         conclusions(response, root),
         prefixes(response, root),
         keyLists(response),

@@ -162,11 +162,25 @@ interface TopResponse {
   is_restricted?: boolean;
   is_sampled?: boolean;
 }
+interface LeaseResponse {
+  TTL?: Int64;
+  grantedTTL?: Int64;
+  keys?: Base64[];
+}
+interface Permission {
+  permType?: "READ" | "WRITE" | "READWRITE";
+  key?: Base64;
+  range_end?: Base64;
+}
 
 /** The response of each path below /v3/. */
 interface Responses {
   "auth/authenticate": { token: string };
+  "auth/role/get": { perm?: Permission[] };
+  "auth/role/list": { roles?: string[] };
   "auth/status": { enabled?: boolean };
+  "auth/user/get": { roles?: string[] };
+  "auth/user/list": { users?: string[] };
   "cluster/member/list": { members?: Member[] };
   "insight/overview": OverviewResponse;
   "insight/top": TopResponse;
@@ -174,6 +188,7 @@ interface Responses {
   "keyspaces/status": { policy?: PolicyStatus };
   "kv/range": RangeResponse;
   "kv/txn": TxnResponse;
-  "lease/timetolive": { TTL?: Int64; grantedTTL?: Int64 };
+  "lease/leases": { leases?: { ID: Int64 }[] };
+  "lease/timetolive": LeaseResponse;
   "maintenance/status": StatusResponse;
 }

@@ -1,6 +1,7 @@
 // Shows a value as text, JSON or hex.
 
 import { toHex, toText } from "./bytes.js";
+import { parseJson } from "./decoder.js";
 import { h } from "./dom.js";
 import { size } from "./format.js";
 import { link, note, visible } from "./widgets.js";
@@ -16,12 +17,7 @@ const INDENT_LEVELS_MAX = 20;
  * @param {Bytes} value @returns {Bytes | undefined}
  */
 export function indentJson(value) {
-  const text = toText(value) ?? "";
-  try {
-    JSON.parse(text);
-  } catch {
-    return undefined;
-  }
+  if (parseJson(value) === undefined) return undefined;
   let depth = 0;
   const newLine = () => `\n${"  ".repeat(Math.min(depth, INDENT_LEVELS_MAX))}`;
   return value.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
@@ -36,7 +32,7 @@ export function indentJson(value) {
 
 /** @param {Bytes} value @returns {View} */
 export function bestView(value) {
-  if (/^\s*[{[]/.test(value) && indentJson(value) !== undefined) return "JSON";
+  if (/^\s*[{[]/.test(value) && parseJson(value) !== undefined) return "JSON";
   return toText(value) === undefined ? "Hex" : "Text";
 }
 

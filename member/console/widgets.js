@@ -2,8 +2,13 @@
 
 import { fromText, toRuns } from "./bytes.js";
 import { h, svg } from "./dom.js";
+import { count } from "./format.js";
+import { go, urlOf } from "./place.js";
+import { keyspace } from "./session.js";
 
 /** @import { Attributes, Child, Children } from "./dom.js" */
+
+const CHIPS_MAX = 50;
 
 /** Bytes as text, with marked escapes for whatever would not be visible. @param {Bytes} bytes */
 export function visible(bytes, isMultiline = false) {
@@ -32,6 +37,47 @@ export function button(label, onclick, attributes = {}) {
 /** A button that looks like a link. @param {Child} label @param {() => void} onclick @param {Attributes} attributes */
 export function link(label, onclick, attributes = {}) {
   return button(label, onclick, { class: "link", ...attributes });
+}
+
+/**
+ * A link to a key, which can be copied or opened in another tab.
+ * @param {Child} label @param {() => import("./place.js").Place} place
+ */
+export function placeLink(label, place) {
+  const href = urlOf(place());
+  if (!href) return link(label, () => go(place()));
+  /** @param {MouseEvent} click */
+  const onclick = (click) => {
+    if (click.ctrlKey || click.metaKey || click.shiftKey) return;
+    click.preventDefault();
+    go(place());
+  };
+  return h("a", { class: "link", href, onclick }, label);
+}
+
+/** @param {(() => void) | false} previous @param {(() => void) | false} next */
+export function pager(previous, next) {
+  // A disabled button would lose the focus.
+  return Object.entries({ Previous: previous, Next: next }).map(([label, turn]) =>
+    button(label, () => turn && turn(), { "aria-disabled": String(!turn) }),
+  );
+}
+
+/** Short names side by side. @param {string} label @param {string[]} names @param {(name: string) => Child} show */
+export function chips(label, names, show) {
+  if (names.length === 0) return "None";
+  return h(
+    "ul",
+    { class: "chips", "aria-label": label },
+    names.slice(0, CHIPS_MAX).map((name) => h("li", {}, show(name))),
+    names.length > CHIPS_MAX && h("li", {}, `and ${count(names.length - CHIPS_MAX)} more`),
+  );
+}
+
+/** Says so if the console is open on one shard. */
+export function shardNote() {
+  const [name, shard] = keyspace.split("/");
+  return shard && note(`This page covers only shard ${shard} of the keyspace ${name}.`);
 }
 
 /**

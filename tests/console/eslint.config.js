@@ -23,8 +23,8 @@ export default [
       "no-restricted-properties": [
         "error",
         ...MARKUP.map((property) => ({ property, message: "Build elements with dom.js." })),
-        { object: "location", property: "hash", message: "The URL must not steer the page." },
-        { object: "location", property: "search", message: "The URL must not steer the page." },
+        { object: "location", property: "hash", message: "Only links.js reads the URL." },
+        { object: "location", property: "search", message: "Only links.js reads the URL." },
         {
           object: "document",
           property: "cookie",

@@ -5,13 +5,18 @@
 #   CORESTONE_TEST_BINARY       the server; the default is target/debug/corestone
 #   CORESTONE_TEST_CHROMIUM     the browser; the default is `chromium` on the PATH
 #   CORESTONE_TEST_SCREENSHOTS  a directory for screenshots; the default is to take none
+#
+# The tests of Kubernetes' objects need `kube-apiserver` on the PATH.
 set -euo pipefail
 root=$(realpath "$(dirname "$0")/../..")
 
 CORESTONE_TEST_BINARY=$(realpath "${CORESTONE_TEST_BINARY:-$root/target/debug/corestone}")
 CORESTONE_TEST_CHROMIUM=${CORESTONE_TEST_CHROMIUM:-$(command -v chromium)} ||
     { echo "install chromium, or set CORESTONE_TEST_CHROMIUM" >&2 && exit 1; }
-export CORESTONE_TEST_BINARY CORESTONE_TEST_CHROMIUM
+# shellcheck source=tests/skip.sh
+source "$root/tests/skip.sh"
+CORESTONE_TEST_KUBE_APISERVER=$(command -v kube-apiserver) || skip "kube-apiserver is not on the PATH"
+export CORESTONE_TEST_BINARY CORESTONE_TEST_CHROMIUM CORESTONE_TEST_KUBE_APISERVER
 
 (cd "$root/tests/console" && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error)
 PATH="$root/tests/console/node_modules/.bin:$PATH"

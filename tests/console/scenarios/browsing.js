@@ -134,10 +134,6 @@ export function browsing(fixture) {
     ].map(([name, shown]) => [Buffer.concat([Buffer.from("odd/"), Buffer.from(name)]), shown]);
     await cluster.addUser("<b>\u202e", [["READ", "odd/", "odd0"]]);
     const tab = await Tab.open(t, fixture, { user: "<b>\u202e" });
-    const expectOnlyText = async () => {
-      assert.equal(await tab.page.locator("main img, body script, b").count(), 0);
-      assert.doesNotMatch(await tab.page.locator("body").textContent(), /(?!\n)\p{C}|\ufffd/u);
-    };
     await tab.browse("odd/");
     await tab.page.getByText("<b>\\u{202e}").waitFor();
     await tab.region("Live changes").getByText("Live", { exact: true }).waitFor();
@@ -153,16 +149,16 @@ export function browsing(fixture) {
       await tab.button(shown, tab.region("Key list")).click();
       await tab.expectValue(`<script>alert(${index})</script>\\x1b\\u{202e}`);
     }
-    await expectOnlyText();
+    await tab.expectOnlyText();
     await tab.screenshot("odd-keys");
     await tab.enterPrefix("odd/é\\xc3");
     await tab.expectColumn("Keys", 0, ["é\\xc3(\\xff"]);
 
     await tab.goTo("Space");
     await tab.expectText(tab.region("Largest keys"), /odd\/<img src=x/);
-    await expectOnlyText();
+    await tab.expectOnlyText();
     await tab.goTo("Load");
     await tab.expectColumn("Users", 0, ["<b>\\u{202e}"]);
-    await expectOnlyText();
+    await tab.expectOnlyText();
   });
 }

@@ -27,6 +27,8 @@ export function failures(fixture) {
     await alarm("ACTIVATE");
     const tab = await Tab.open(t, fixture);
     await tab.expectText(tab.health, /^Unhealthy Alarm NOSPACE/);
+    await tab.goTo("Space");
+    await tab.expectText(tab.region("What to do"), /refuses writes.*alarm disarm/);
     await alarm("DEACTIVATE");
     await tab.expectText(tab.health, /^Healthy/);
   });

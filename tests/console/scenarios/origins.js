@@ -26,7 +26,7 @@ async function foreignPage(t, browser) {
 export function origins(fixture) {
   const { cluster } = fixture;
 
-  it("opens without a login, and takes no orders from its URL", async (t) => {
+  it("opens without a login, and ignores a URL that is not a link to a key", async (t) => {
     const tab = await Tab.open(t, fixture);
     await tab.page.goto(`${cluster.members[0].url}/ui/?page=Space&keyspace=other#Space`);
     await tab.expectText(tab.health, /^Healthy All 3 members are up/);

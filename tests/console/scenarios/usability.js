@@ -79,18 +79,7 @@ export function usability(fixture) {
       hasTouch: true,
       colorScheme: "dark",
     });
-    const expectFit = async (screenshot) => {
-      await tab.screenshot(`phone-${screenshot}`);
-      const overflowing = await tab.page
-        .locator("html, dialog, .card, .scroll")
-        .evaluateAll((elements) =>
-          elements
-            .filter((element) => element.scrollWidth > element.clientWidth)
-            .map((element) => element.textContent.slice(0, 60)),
-        );
-      assert.deepEqual(overflowing, []);
-      await tab.expectAccessible();
-    };
+    const expectFit = (screenshot) => tab.expectFit(`phone-${screenshot}`);
     await tab.region("Members").waitFor();
     await expectFit("overview");
     await tab.openKey("phone/", name);

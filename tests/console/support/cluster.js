@@ -1,9 +1,9 @@
-// Runs three members on loopback, and calls their JSON gateway.
+// Runs members on loopback, and calls their JSON gateway.
 
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { request } from "node:http";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
@@ -16,7 +16,7 @@ export const TXN_OPS_MAX = 1000;
 
 export const base64 = (bytes) => Buffer.from(bytes).toString("base64");
 
-async function freeUrls(count) {
+export async function freeUrls(count) {
   const servers = Array.from({ length: count }, () => createServer().listen(0, "127.0.0.1"));
   await Promise.all(servers.map((server) => once(server, "listening")));
   const urls = servers.map((server) => `http://127.0.0.1:${server.address().port}`);
@@ -30,9 +30,30 @@ export class Cluster {
   token;
   #directory = mkdtempSync(join(tmpdir(), "corestone-console-"));
 
-  async start() {
-    const urls = await freeUrls(9);
-    this.members = ["m1", "m2", "m3"].map((name) => ({
+  async start(names = ["m1", "m2", "m3"]) {
+    await this.#launch(names, {}, (member) =>
+      this.call("kv/range", { key: base64("ready") }, { member }),
+    );
+  }
+
+  /** Starts one member that follows a cluster with authentication. */
+  async startStandby(source) {
+    const password = join(this.#directory, "password");
+    writeFileSync(password, "root-password", { mode: 0o600 });
+    const flags = {
+      follow: source.members[0].url,
+      "follow-user": "root",
+      "follow-password-file": password,
+    };
+    await this.#launch(["standby"], flags, async () => {
+      this.token = await this.tokenOf("root");
+      await this.get("ready");
+    });
+  }
+
+  async #launch(names, moreFlags, checkReady) {
+    const urls = await freeUrls(names.length * 3);
+    this.members = names.map((name) => ({
       name,
       url: urls.pop(),
       peerUrl: urls.pop(),
@@ -56,6 +77,7 @@ export class Cluster {
         "max-txn-ops": TXN_OPS_MAX,
         "quota-backend-bytes": 256 << 20,
         "space-reserve-bytes": 4 << 20,
+        ...moreFlags,
       };
       const args = Object.entries(flags).map(([flag, value]) => `--${flag}=${value}`);
       member.process = spawn(process.env.CORESTONE_TEST_BINARY, args, {
@@ -66,11 +88,9 @@ export class Cluster {
     }
     process.once("exit", () => this.members.forEach((member) => member.process.kill("SIGKILL")));
     for (const member of this.members) {
-      await eventually(() => this.call("kv/range", { key: base64("ready") }, { member })).catch(
-        (cause) => {
-          throw new Error(`${member.name} does not serve:\n${member.log}`, { cause });
-        },
-      );
+      await eventually(() => checkReady(member)).catch((cause) => {
+        throw new Error(`${member.name} does not serve:\n${member.log}`, { cause });
+      });
     }
   }
 
@@ -116,11 +136,14 @@ export class Cluster {
   /** Runs `corestone ctl` as root. */
   async ctl(...args) {
     const login = this.token ? ["--user=root:root-password"] : [];
-    const child = spawn(
-      process.env.CORESTONE_TEST_BINARY,
-      ["ctl", `--endpoints=${this.running[0].binaryUrl}`, ...login, ...args],
-      { stdio: ["ignore", "ignore", "inherit"] },
-    );
+    await this.run("ctl", `--endpoints=${this.running[0].binaryUrl}`, ...login, ...args);
+  }
+
+  /** Runs `corestone`, which must succeed. */
+  async run(...args) {
+    const child = spawn(process.env.CORESTONE_TEST_BINARY, args, {
+      stdio: ["ignore", "ignore", "inherit"],
+    });
     assert.deepEqual(await once(child, "exit"), [0, null]);
   }
 

@@ -31,7 +31,12 @@ export class Tab {
   static async open(
     t,
     { browser, cluster },
-    { member = cluster.running[0], user = cluster.token ? "root" : null, ...options } = {},
+    {
+      member = cluster.running[0],
+      user = cluster.token ? "root" : null,
+      fragment,
+      ...options
+    } = {},
   ) {
     const context = await browser.newContext({
       viewport: { width: 1280, height: 800 },
@@ -43,7 +48,7 @@ export class Tab {
       await context.close();
       assert.deepEqual(tab.problems, []);
     });
-    await tab.page.goto(`${member.url}/ui`);
+    await tab.page.goto(`${member.url}/ui${fragment ? `#${fragment}` : ""}`);
     if (user) await tab.logIn(user);
     return tab;
   }
@@ -76,6 +81,10 @@ export class Tab {
     return this.page.getByRole("region", { name, exact: true });
   }
 
+  group(name) {
+    return this.page.getByRole("group", { name, exact: true });
+  }
+
   button(name, within = this.page) {
     return within.getByRole("button", { name, exact: true });
   }
@@ -97,6 +106,30 @@ export class Tab {
   async enterPrefix(prefix) {
     await this.input("Prefix").fill(prefix);
     await this.input("Prefix").press("Enter");
+  }
+
+  async search(words) {
+    await this.input("Search").fill(words);
+    await this.input("Search").press("Enter");
+  }
+
+  /** Follows a link within the keyspace, as if it were pasted into the address bar. */
+  async follow(fragment) {
+    await this.health.waitFor();
+    await this.page.evaluate(
+      (hash) =>
+        new Promise((resolve) => {
+          addEventListener("hashchange", () => resolve(), { once: true });
+          location.hash = hash;
+        }),
+      fragment,
+    );
+  }
+
+  /** The removed and the added lines of the open comparison. */
+  async differences() {
+    await this.group("Differences").waitFor();
+    return this.group("Differences").locator("ins, del").allTextContents();
   }
 
   async browse(prefix) {
@@ -136,6 +169,50 @@ export class Tab {
 
   expectValue(expected) {
     return this.expectText(this.details.getByRole("group", { name: "Value" }), expected);
+  }
+
+  expectItems(name, expected) {
+    const items = this.page.getByRole("list", { name }).getByRole("listitem");
+    return eventually(async () => assert.deepEqual(await items.allTextContents(), expected));
+  }
+
+  /** Checks that no data became markup, a control character or a replacement character. */
+  async expectOnlyText() {
+    assert.equal(await this.page.locator("main img, body script, b").count(), 0);
+    assert.doesNotMatch(await this.page.locator("body").textContent(), /(?!\n)\p{C}|\ufffd/u);
+  }
+
+  /** Checks that the document and its inputs lack a word, as text, base64 and hex. */
+  async expectAbsent(word) {
+    const drafts = await this.page
+      .locator("textarea")
+      .evaluateAll((areas) => areas.map((area) => area.value));
+    const content = [await this.page.content(), ...drafts].join().replace(/\s/g, "");
+    for (const encoding of ["utf8", "base64", "hex"])
+      assert.ok(!content.includes(Buffer.from(word).toString(encoding)), `${word} in ${encoding}`);
+  }
+
+  /** Checks that nothing is too wide, and that the page is accessible. */
+  async expectFit(screenshot) {
+    await this.screenshot(screenshot);
+    const overflowing = await this.page
+      .locator("html, dialog, .card, .scroll")
+      .evaluateAll((elements) =>
+        elements
+          .filter((element) => element.scrollWidth > element.clientWidth)
+          .map((element) => element.textContent.slice(0, 60)),
+      );
+    assert.deepEqual(overflowing, []);
+    await this.expectAccessible();
+  }
+
+  /** Takes a picture of the page as it is, and checks it at a phone's width. */
+  async expectLayouts(screenshot) {
+    const viewport = this.page.viewportSize();
+    await this.screenshot(screenshot);
+    await this.page.setViewportSize({ width: 360, height: 740 });
+    await this.expectFit(`phone-${screenshot}`);
+    await this.page.setViewportSize(viewport);
   }
 
   /** Checks names, roles and contrast by the rules of WCAG 2.1 AA. */
