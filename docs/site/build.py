@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from itertools import groupby
 from pathlib import Path
 
@@ -23,14 +24,14 @@ TASK_WORDS_LIMIT = 35_600
 SITE = ROOT / "target/site"
 
 
-def repository_files():
+def repository_files() -> set[str]:
     """Returns every file that is committed or could be."""
     command = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
     paths = subprocess.check_output(command, cwd=ROOT, text=True).split("\0")
     return {path for path in paths if (ROOT / path).is_file()}
 
 
-def check_index(listed, files):
+def check_index(listed: list[str], files: set[str]) -> None:
     unlisted = [path for path in files if path.endswith(".md") and path not in listed]
     faults = {f"lacks {path}; add it to a section" for path in unlisted}
     faults |= {f"lists {path}, which does not exist" for path in listed if path not in files}
@@ -39,14 +40,14 @@ def check_index(listed, files):
         sys.exit("\n".join(f"{INDEX} {fault}" for fault in sorted(faults)))
 
 
-def check_length():
+def check_length() -> None:
     words = sum(len(read(page.path).split()) for page in pages(TASK_SECTIONS))
     print(f"The sections {', '.join(TASK_SECTIONS)} have {words:,} words.", flush=True)
     if words >= TASK_WORDS_LIMIT:
         sys.exit(f"Keep them under {TASK_WORDS_LIMIT:,}: move details to Reference or Internals.")
 
 
-def sidebar():
+def sidebar() -> Iterator[str]:
     """Yields the lines of mdBook's table of contents."""
     yield from (f"[{title}]({path})" for path, title in FRONT_PAGES.items())
     for section in SECTIONS:
@@ -58,7 +59,7 @@ def sidebar():
             yield from (f"{indent}- [{page.title}]({page.path})" for page in members)
 
 
-def collect(listed, files, destination):
+def collect(listed: list[str], files: set[str], destination: Path) -> None:
     """Copies the pages and the files that they link to. All keep their paths, so no link changes."""
     links = re.compile(r"\]\(([^)#\s]+)")
     linked = {resolve(path, link) for path in listed for link in links.findall(read(path))}
@@ -68,14 +69,14 @@ def collect(listed, files, destination):
     (destination / "SUMMARY.md").write_text("\n".join(sidebar()), encoding="utf-8")
 
 
-def run(program, *arguments):
+def run(program: str, *arguments: str | Path) -> None:
     if not shutil.which(program):
         sys.exit(f"{program} is not on the PATH; .ci/run names the version to install")
     if subprocess.run([program, *arguments], check=False).returncode != 0:
         sys.exit(f"{program} failed; see above")
 
 
-def main():
+def main() -> None:
     argparse.ArgumentParser(description=__doc__).parse_args()
     listed = [*FRONT_PAGES, *(page.path for page in pages())]
     files = repository_files()

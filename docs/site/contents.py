@@ -19,16 +19,16 @@ class Page(NamedTuple):
     path: str
 
 
-def read(path):
+def read(path: str) -> str:
     return (ROOT / path).read_text(encoding="utf-8")
 
 
-def resolve(path, link):
+def resolve(path: str, link: str) -> str:
     """Returns the path that a link in the file `path` leads to."""
     return os.path.normpath(Path(path).parent / link)
 
 
-def pages(sections=SECTIONS):
+def pages(sections: list[str] = SECTIONS) -> list[Page]:
     """Returns the pages of these sections, in the index's order."""
     found = []
     section = group = ""
