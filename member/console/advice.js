@@ -14,8 +14,10 @@ import { card, note, shardNote } from "./widgets.js";
 function command({ user }, action) {
   const words = [
     "corestone ctl",
-    `--endpoints=${location.origin}`,
-    keyspace && `--keyspace=${keyspace}`,
+    // Below a proxy's path, the origin alone may lead to another cluster.
+    `--endpoints=${location.pathname === "/ui/" ? location.origin : "CLIENT_URL"}`,
+    // Even an empty name overrides CORESTONE_KEYSPACE.
+    `--keyspace=${keyspace}`,
     user && "--user=root",
     action,
   ];
@@ -85,9 +87,8 @@ export function adviceCard({ status, overview }, usage, root) {
       part(
         "Live data",
         root.live,
-        "The current keys and values. Delete what you do not need, and then compact." +
-          (isKubernetes ? " Delete Kubernetes' objects only with kubectl." : ""),
-        atSource() || command(overview, "del --prefix PREFIX"),
+        "The current keys and values. Delete what you do not need, and then compact. Delete Kubernetes' objects only with kubectl.",
+        atSource() || (!isKubernetes && command(overview, "del --prefix PREFIX")),
       ),
       part(
         "History",
@@ -110,9 +111,9 @@ export function adviceCard({ status, overview }, usage, root) {
       h(
         "p",
         { class: "caution" },
-        "The NOSPACE alarm refuses writes. Free some space, and then clear it:",
+        "The NOSPACE alarm refuses writes. Free some space, and then list the alarms. Run “alarm disarm” only if all are NOSPACE, because it also clears CORRUPT alarms and a standby's fence.",
       ),
-      command(overview, "alarm disarm"),
+      command(overview, "alarm list"),
     ],
     !isWhole &&
       note(

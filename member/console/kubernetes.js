@@ -73,9 +73,11 @@ export function contentOf(key, value) {
   const object = objectIn(value);
   const isSecret =
     key.startsWith("/registry/secrets/") ||
+    // Under any prefix, a Secret's key ends with its namespace and name.
+    /\/secrets\/[^/]+\/[^/]+$/.test(key) ||
     (object?.kind
       ? ["Secret", "SecretList"].includes(object.kind)
-      : /"kind"\s*:\s*"Secret"/.test(value) || (object !== undefined && key.includes("/secrets/")));
+      : /"kind"\s*:\s*"Secret(List)?"/.test(value));
   if (!object) return { value, isSecret };
   /** @type {Tree | Error | undefined} */
   let decoded;

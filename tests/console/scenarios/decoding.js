@@ -63,6 +63,7 @@ export function decoding(fixture) {
       "hidden/json": json,
       "hidden/json-cut": json.slice(0, -1),
       "/registry/secrets/any/text": "hunter",
+      "/kubernetes.io/secrets/any/text": "hunter",
     })) {
       await open(tab, key, "earlier", value);
       await tab.button("Compare with version 1").click();

@@ -79,7 +79,8 @@ export function kubernetes(fixture) {
     );
     await tab.expectLayouts("pod-changes");
     await tab.goTo("Space");
-    await tab.expectText(tab.region("What to do"), /only with kubectl/);
+    await tab.expectText(tab.region("What to do"), /only with kubectl.*--keyspace= /);
+    assert.equal(await tab.group("Live data").locator("code").count(), 0);
   });
 
   it("decodes each kind as the API server does", async (t) => {

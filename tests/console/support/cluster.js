@@ -136,7 +136,8 @@ export class Cluster {
   /** Runs `corestone ctl` as root. */
   async ctl(...args) {
     const login = this.token ? ["--user=root:root-password"] : [];
-    await this.run("ctl", `--endpoints=${this.running[0].binaryUrl}`, ...login, ...args);
+    const flags = [`--endpoints=${this.running[0].binaryUrl}`, "--command-timeout=30s", ...login];
+    await this.run("ctl", ...flags, ...args);
   }
 
   /** Runs `corestone`, which must succeed. */
