@@ -74,6 +74,7 @@ impl RangeStream {
 
 impl Drop for RangeStream {
     fn drop(&mut self) {
+        // The connection recognises a dropped stream by its closed channel.
         (self.first, self.rest) = (None, None);
         self.shared.cancel_dropped_streams();
     }

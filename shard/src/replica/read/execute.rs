@@ -418,6 +418,7 @@ impl<M: PageMap> Executor<'_, M> {
         };
         let mut running =
             Running::new((origin, identity, charge), work, self.cx.step.now_us(), deadline_us);
+        // A get that missed a page waits for it as a range read.
         if let Some(error) = missed {
             allowance.work.spend(1);
             running.charge_work();

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - A stream's next chunk is requested only while it has credit, and after its last chunk has been
-//!   handed to the driver. Streams take turns, so other messages wait behind only a few chunks.
+//!   handed to the driver. After their first chunks, streams take turns, a few at a time.
 //! - A cursor that waits here counts as the connection's state. A client that hoards cursors therefore
 //!   takes no memory from other clients' responses.
 //!
@@ -44,7 +44,7 @@ pub(super) struct RangeStreams {
 struct Stream {
     route: Route,
     credit_bytes: i64,
-    /// Where it continues, unless its replica is reading, and the memory that this takes.
+    /// Where the stream continues, with the cursor's size in bytes. `None` while the replica reads.
     cursor: Option<(Box<RangeCursor>, usize)>,
 }
 
