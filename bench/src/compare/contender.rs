@@ -35,6 +35,8 @@ pub(super) struct Contender<'a> {
     pub setup: Setup,
     arguments: &'a Arguments,
     generator_threads: usize,
+    /// Set if the other protocol is measured on another cluster of the same server.
+    only_protocol: Option<Protocol>,
     filled: Vec<Data>,
     /// The share of the remaining space that one window may use.
     window_space_share: f64,
@@ -53,10 +55,15 @@ impl<'a> Contender<'a> {
             setup,
             arguments,
             generator_threads: threads,
+            only_protocol: None,
             filled: Vec::new(),
             window_space_share: 0.5,
             reserved_bytes: 0,
         }
+    }
+
+    pub fn limited_to(self, only_protocol: Option<Protocol>) -> Self {
+        Contender { only_protocol, ..self }
     }
 
     pub fn name(&self) -> &str {
@@ -65,7 +72,10 @@ impl<'a> Contender<'a> {
 
     /// Those of a job's protocols that this cluster serves, or else gRPC.
     pub fn protocols(&self, wanted: &[Protocol]) -> Vec<Protocol> {
-        let is_served = |protocol: &Protocol| !self.cluster.endpoints(*protocol).is_empty();
+        let is_served = |protocol: &Protocol| {
+            self.only_protocol.is_none_or(|only| only == *protocol)
+                && !self.cluster.endpoints(*protocol).is_empty()
+        };
         let served: Vec<_> = wanted.iter().copied().filter(is_served).collect();
         if served.is_empty() { vec![Protocol::Grpc] } else { served }
     }

@@ -183,15 +183,14 @@ impl<'a> Fleet<'a> {
         let (job, arguments) = (&jobs[0], self.arguments);
         if self.local.is_some() && !self.can_reuse(job) {
             progress.step("starting the clusters", 0.0);
-            self.restart(job.setup)?;
+            self.restart(job)?;
         }
         self.served.push(job.clone());
         let disk_floor = self.local.as_ref().map(|local| &local.disk_floor);
         let (mut ready, mut filled) = (Vec::new(), Vec::new());
-        for (contender, server) in self.contenders.iter_mut().zip(&mut results.servers) {
-            if contender.setup != job.setup {
-                continue;
-            }
+        for contender in self.contenders.iter_mut().filter(|it| it.setup == job.setup) {
+            let server = results.servers.iter_mut().find(|server| server.name == contender.name());
+            let server = server.expect("every server was recorded");
             for note in &contender.cluster.description().notes {
                 let note = warning("cluster", note);
                 if !results.warnings.contains(&note) {
@@ -235,6 +234,7 @@ impl<'a> Fleet<'a> {
         let has_history = self.served.iter().any(|served| served.workload.writes_in_bulk());
         // Lists leave etcd with a large heap, which makes its garbage collection cheaper.
         if last.setup != job.setup
+            || last.separates_protocols(self.arguments) != job.separates_protocols(self.arguments)
             || (last.workload.lists() && !workload.lists())
             || last.workload.method == Method::Timeline(Disturbance::LeaderKill)
         {
@@ -251,11 +251,17 @@ impl<'a> Fleet<'a> {
         }
     }
 
-    fn restart(&mut self, setup: Setup) -> Result<(), BenchError> {
+    fn restart(&mut self, job: &Job) -> Result<(), BenchError> {
         self.finish().into_iter().try_for_each(Err)?;
         self.served.clear();
         let Some(local) = &self.local else { return Ok(()) };
-        for program in &local.programs {
+        let ([corestone, etcd], setup) = (&local.programs, job.setup);
+        let mut clusters = match job.separates_protocols(self.arguments) {
+            true => job.protocols.iter().map(|&protocol| (corestone, Some(protocol))).collect(),
+            false => vec![(corestone, None)],
+        };
+        clusters.push((etcd, None));
+        for (program, protocol) in clusters {
             let cluster = Cluster::start(&LocalOptions {
                 program: program.clone(),
                 members: setup.members,
@@ -269,7 +275,7 @@ impl<'a> Fleet<'a> {
                 flags: Vec::new(),
             })?;
             let contender = Contender::new(cluster, setup, self.arguments, self.generator_threads);
-            self.contenders.push(contender);
+            self.contenders.push(contender.limited_to(protocol));
         }
         Ok(())
     }

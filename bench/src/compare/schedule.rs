@@ -31,6 +31,12 @@ impl Job {
         format!("{} ({})", self.workload.name, self.setup)
     }
 
+    /// Whether each protocol gets a local cluster of its own, so that neither writes on top of the
+    /// other's history. A quick run has no time to start one.
+    pub fn separates_protocols(&self, arguments: &Arguments) -> bool {
+        1 < self.protocols.len() && self.workload.writes() && !arguments.quick
+    }
+
     /// Roughly how many seconds the job takes with two servers. The progress bar corrects the sum
     /// by how long the finished jobs took.
     pub fn estimate_s(&self, arguments: &Arguments) -> f64 {

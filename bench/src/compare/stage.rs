@@ -81,7 +81,7 @@ impl Stage<'_, '_> {
     pub fn measure(&mut self, lane: Lane, plan: Plan) -> Result<Measured, BenchError> {
         let contender = &*self.contenders[lane.contender];
         let is_neighbor = |other: &&&mut Contender<'_>| {
-            other.cluster.is_local() && other.name() != contender.name()
+            other.cluster.is_local() && !std::ptr::eq(&***other, contender)
         };
         let neighbors_cpu_s = || -> f64 {
             let neighbors = self.contenders.iter().filter(is_neighbor);
