@@ -30,10 +30,17 @@ const FREED_BYTES_MIN: u64 = 4 << 20;
 const PAUSE_ROUNDS_MAX: u64 = 8;
 /// A busy member trims when the uncounted part has grown by the budget divided by this.
 const FREED_SHARE_MAX: u64 = 12;
+/// The free memory that each heap may keep at its end, until a larger block has been freed.
+const KEPT_HEAP_BYTES_MAX: u64 = 4 << 20;
+/// A trim does not return it, so the cores together keep at most the budget divided by this.
+const KEPT_HEAP_SHARE: u64 = 128;
 
 /// Starts the thread, which runs until the process ends.
 pub(crate) fn start(plan: &Plan, budget_bytes: u64) -> std::io::Result<()> {
     let (budget, wal_base) = (plan.budget.clone(), plan.hosted_files.wal_base().to_owned());
+    keep_freed_buffers(
+        KEPT_HEAP_BYTES_MAX.min(budget_bytes / KEPT_HEAP_SHARE / u64::from(plan.config.cores)),
+    );
     let start_bytes = heap_bytes();
     let thread = std::thread::Builder::new().name("monitor".to_owned());
     thread.spawn(move || run(&budget, budget_bytes, start_bytes, &wal_base)).map(drop)
@@ -119,6 +126,13 @@ fn heap_bytes() -> Option<u64> {
     Some(pages.next()??.saturating_sub(pages.next()??) * rustix::param::page_size() as u64)
 }
 
+/// Keeps glibc from returning each step's output buffers to the kernel, which the next step would
+/// fault in again. It keeps twice the size of the largest mapped block that has been freed (mallopt(3)).
+/// Setting the threshold directly would stop it from rising with larger responses.
+fn keep_freed_buffers(kept_bytes: u64) {
+    drop(std::hint::black_box(Vec::<u8>::with_capacity(kept_bytes as usize / 2)));
+}
+
 fn trim_heap() {
     #[cfg(target_env = "gnu")]
     // SAFETY: the call has no precondition and touches free memory only.
@@ -130,6 +144,22 @@ fn trim_heap() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(target_env = "gnu")]
+    fn freed_buffers_are_used_again_without_page_faults() {
+        let minor_faults = || -> u64 {
+            let stat = std::fs::read_to_string("/proc/thread-self/stat").unwrap();
+            stat.rsplit_once(") ").unwrap().1.split(' ').nth(7).unwrap().parse().unwrap()
+        };
+        keep_freed_buffers(KEPT_HEAP_BYTES_MAX);
+        let before = minor_faults();
+        for _ in 0..100 {
+            std::hint::black_box([(); 16].map(|()| vec![1_u8; 64 << 10]));
+        }
+        // Each round touches 256 pages.
+        assert!(minor_faults() - before < 10 * 256);
+    }
 
     #[test]
     fn a_busy_member_trims_its_heap_only_to_keep_its_budget() {
