@@ -17,7 +17,7 @@ use engine::command;
 use engine::engine::Engine;
 use engine::page::map::{PageError, PageMap};
 
-use crate::call::{AuthCall, Call, Credentials, InsightCall, KeyspaceCall, MemberChange};
+use crate::call::{AuthCall, Call, Credentials, InsightCall, KeyspaceCall};
 use crate::replica::context::Context;
 
 /// The most pages that one attempt to authorize the list of leases requests.
@@ -184,11 +184,9 @@ fn standby_reject<M: PageMap>(
     let has_base = engine.standby().is_some_and(|standby| standby.has_base);
     match call {
         Call::LeaseKeepAlive { .. } => Some(Reject::Standby),
-        // There are no users to check the caller yet, and the new address would receive all data.
-        Call::MemberChange(MemberChange::Add { .. } | MemberChange::Update { .. }) if !has_base => {
-            Some(Reject::StandbyLoading)
-        }
-        Call::Standby(_) | Call::MemberChange(_) => None,
+        // There are no users to check the caller yet.
+        Call::MemberChange(_) if !has_base => Some(Reject::StandbyLoading),
+        Call::Standby(_) => None,
         _ if has_base || *identity == Identity::Member => None,
         _ => needs_contents(call).then_some(Reject::StandbyLoading),
     }

@@ -131,6 +131,8 @@ fn nothing_is_served_before_the_first_snapshot_is_complete() {
             ("Maintenance.HashKV", ""),
             ("Maintenance.Snapshot", ""),
             ("Cluster.MemberAdd", r#"peerURLs: "unix://absent:1" isLearner: true"#),
+            ("Cluster.MemberRemove", "ID: 1"),
+            ("Cluster.MemberPromote", "ID: 1"),
             ("Cluster.MemberUpdate", r#"ID: 1 peerURLs: "unix://absent:1""#),
         ] {
             assert_refused(rpc(&standby.client_url(0), name, request), LOADING);
