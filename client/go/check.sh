@@ -4,7 +4,7 @@
 #   client/go/check.sh [lints] [tests] [nightly]
 #
 # The default is lints and tests. The lints need no server. The stage nightly runs the adapter under the race
-# detector, fuzzes, runs the seeds in CORESTONE_TEST_SEEDS, and tries the benchmarks.
+# detector, tests against the last release, fuzzes, runs the seeds in CORESTONE_TEST_SEEDS, and tries the benchmarks.
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=tests/skip.sh
@@ -39,6 +39,12 @@ stage_tests() {
 stage_nightly() {
     (cd etcdadapter && run_tests -race .)
     run_tests -race -run=Linearizable -count=3 . -kills=10
+    if [ -n "${CORESTONE_TEST_RELEASED:-}" ]; then
+        # That release has no history IDs, without which a client can miss a restore.
+        CORESTONE_TEST_BINARY=$CORESTONE_TEST_RELEASED run_tests -skip=TestARestoreEnds .
+    else
+        skip "CORESTONE_TEST_RELEASED is not set"
+    fi
     run_tests -run=NONE -fuzz=FuzzDecoder -fuzztime=60s .
     run_tests -run=NONE -fuzz=FuzzReader -fuzztime=30s ./internal/wire
     CORESTONE_TEST_SEEDS=${CORESTONE_TEST_SEEDS:-0..14} run_tests -race ./internal/coordination

@@ -61,7 +61,7 @@ func TestAScanReadsOneMoment(t *testing.T) {
 			return parts
 		}
 		everything := RangeRequest{Key: "k", End: "l"}
-		tc.Same(t, check(everything) > 5, true)
+		tc.Same(t, check(everything) > 5, c.home.current().hello.Features&wire.FeatureStreams != 0)
 		for _, r := range []RangeRequest{
 			{Key: "k", End: "l", Limit: 600}, {Key: "k0", End: "k1", Limit: 1000}, {Key: "k2", End: "l", At: earlier},
 			{Key: "k0", End: "k1", Order: SortDescend}, {Key: "k24", End: "l", Order: SortAscend, SortBy: SortByValue, KeysOnly: true},

@@ -1,9 +1,14 @@
 //! Streamed ranges through the Rust client.
 
 use corestone_client::{Client, Error, Options, RangeRequest, RangeStream};
+use tests::process::released_binary;
 
-use crate::support::{connect, connect_sharded, create, enable_auth, patient, run, start, user};
+use crate::support::{
+    connect, connect_sharded, create, enable_auth, member_of, options, patient, run, start,
+    unstarted, until, user,
+};
 use crate::tool::{Tool, binary_endpoint};
+use crate::trio::Trio;
 
 /// They take 12 MB, which is three times a stream's window.
 const KEYS: u8 = 120;
@@ -66,7 +71,83 @@ fn a_shard_streams_until_its_keyspace_is_dropped() {
         read_all(shard.range_stream(all()).await.unwrap()).await.unwrap();
         let stream = shard.range_stream(all()).await.unwrap();
         connect(options).await.keyspace_drop("jobs").await.unwrap();
-        crate::support::until(async || shard.get("{key}").await.is_err()).await;
+        until(async || shard.get("{key}").await.is_err()).await;
         assert!(matches!(read_all(stream).await, Err(Error::Status { code: 5, .. })));
+    });
+}
+
+#[test]
+fn a_stream_outlasts_a_partition_and_fails_if_its_member_freezes() {
+    run(async {
+        let trio = Trio::start().await;
+        let [leader, follower, _] = trio.roles(&connect(trio.options(0)).await).await;
+        fill(&connect(trio.options(leader)).await).await;
+        let confined = connect(options([&trio.members[follower]])).await;
+        let stream = confined.range_stream(all()).await.unwrap();
+        trio.cut_off(Some(follower));
+        read_all(stream).await.unwrap();
+        trio.cut_off(None);
+
+        let client = connect(trio.options(leader)).await;
+        let stream = client.range_stream(all()).await.unwrap();
+        let id = member_of(&client).await;
+        trio.members[trio.ids.iter().position(|other| *other == id).unwrap()].pause();
+        until(async || member_of(&client).await != id).await;
+        assert_eq!(read_all(stream).await, Err(Error::Disconnected));
+        until(async || client.get("{key}").await.is_ok()).await;
+        read_all(client.range_stream(all()).await.unwrap()).await.unwrap();
+    });
+}
+
+#[test]
+fn a_standby_streams_through_its_promotion() {
+    run(async {
+        let source = start(&[]);
+        fill(&connect(options([&source])).await).await;
+        let standby = start(&[&format!("--follow={}", source.client_url())]);
+        let client = connect(options([&standby])).await;
+        until(async || client.get("{key}").await.is_ok()).await;
+        read_all(client.range_stream(all()).await.unwrap()).await.unwrap();
+        let stream = client.range_stream(all()).await.unwrap();
+        Tool::ctl(&standby).ok("follow promote --fence");
+        client.delete("{key}119").await.unwrap();
+        read_all(stream).await.unwrap();
+    });
+}
+
+#[test]
+fn a_learner_streams_only_serializable_ranges() {
+    run(async {
+        let (voter, mut learner) = (start(&[]), unstarted(&[]));
+        let writer = connect(options([&voter])).await;
+        fill(&writer).await;
+        writer.member_add(&[&learner.peer_url()], true).await.unwrap();
+        learner.set_name("learner");
+        let initial = [&voter, &learner].map(|it| it.initial_cluster_entry()).join(",");
+        learner.set_initial_cluster(&initial, true);
+        learner.restart();
+        let client = connect(options([&learner])).await;
+        let local = RangeRequest { serializable: true, ..all() };
+        let count = RangeRequest { count_only: true, ..local };
+        until(async || client.range(count).await.unwrap().body.count == i64::from(KEYS)).await;
+        read_all(client.range_stream(local).await.unwrap()).await.unwrap();
+        let refusal = client.range_stream(all()).await.err().unwrap().to_string();
+        assert!(refusal.contains("learner"), "{refusal}");
+    });
+}
+
+#[test]
+fn a_member_of_the_last_release_sends_a_stream_as_one_part() {
+    let Some(released) = released_binary() else { return };
+    run(async {
+        let mut member = unstarted(&[]);
+        member.set_binary(Some(&released));
+        member.restart();
+        let client = connect(options([&member])).await;
+        fill(&client).await;
+        let mut stream = client.range_stream(all()).await.unwrap();
+        let whole = client.range(all()).await.unwrap().body;
+        assert!(stream.next().await.unwrap().unwrap().body == whole);
+        assert!(stream.next().await.is_none());
     });
 }

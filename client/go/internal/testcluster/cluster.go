@@ -25,6 +25,7 @@ import (
 
 const (
 	operatorPort = 17001 + iota
+	grpcPort
 	clientPort
 	peerPort
 	relayPort // plus the Caller
@@ -195,8 +196,9 @@ func (m *Member) Start() {
 	}
 	// A client with TLS ignores the advertised URL, so it finds no way around the relays.
 	flags = append(flags, "--initial-cluster-state="+m.state, "--listen-peer-urls=http://"+m.at(peerPort),
-		"--listen-client-urls=http://"+m.at(operatorPort), "--advertise-client-urls=http://"+m.at(operatorPort),
-		"--listen-binary-urls="+scheme+m.at(clientPort), "--advertise-binary-urls=http://"+m.Address(Client),
+		"--listen-client-urls=http://"+m.at(grpcPort), "--advertise-client-urls=http://"+m.at(grpcPort),
+		"--listen-binary-urls="+scheme+m.at(clientPort)+",http://"+m.at(operatorPort),
+		"--advertise-binary-urls=http://"+m.Address(Client),
 		fmt.Sprint("--cores=", min(max(c.options.Shards, 1), 2)), "--pin=false", "--bcrypt-cost=4",
 		"--max-learners=2", "--strict-reconfig-check=false")
 	log, err := os.OpenFile(m.path()+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)

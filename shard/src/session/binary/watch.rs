@@ -171,10 +171,9 @@ mod tests {
         });
         (100..200).for_each(|revision| watch.enqueue(progress(revision)));
         let revisions = watch.backlog.iter().map(|item| match item {
-            Backlog::Progress(header) => header.revision,
-            Backlog::Events { .. } => header.revision,
-            Backlog::Canceled { .. } => 0,
+            Backlog::Progress(header) => Some(header.revision),
+            Backlog::Events { .. } | Backlog::Canceled { .. } => None,
         });
-        assert_eq!(revisions.collect::<Vec<_>>(), [99, 100, 199]);
+        assert_eq!(revisions.collect::<Vec<_>>(), [Some(99), None, Some(199)]);
     }
 }
