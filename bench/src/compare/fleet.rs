@@ -25,7 +25,7 @@ use crate::host::Storage;
 use crate::load::Operation;
 use crate::results::{Results, Server, Setup, Skipped};
 
-/// The disk space for three members of each server, without the data sets.
+/// The disk space for three members of each cluster, without the data sets.
 const BASE_SPACE_BYTES: u64 = 2 << 30;
 /// The puts, one at a time, that show whether a cluster flushes.
 const FLUSH_PUTS: u32 = 100;
@@ -104,7 +104,10 @@ impl<'a> Fleet<'a> {
             });
         }
         let directory = arguments.directory.clone().or(arguments.out.clone()).unwrap_or_default();
-        let copies = 2 * arguments.members.iter().max().map_or(1, |&members| members as u64);
+        // Only these runs write the large data set over both protocols.
+        let has_third = !arguments.quick && (arguments.all || !arguments.only.is_empty());
+        let clusters = 2 + u64::from(has_third);
+        let copies = clusters * arguments.members.iter().max().map_or(1, |&members| members as u64);
         let data_bytes = copies * Data::Large.stored_bytes(arguments);
         cluster::check_directory(&directory, BASE_SPACE_BYTES + data_bytes)?;
         let storage = Storage::describe(&directory);
