@@ -24,6 +24,7 @@ mod page_golden;
 mod page_store;
 mod paged_reads;
 mod pager;
+mod point_reads;
 mod preflight;
 mod range_tombstone;
 mod repair;

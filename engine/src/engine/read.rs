@@ -30,6 +30,7 @@ use crate::mvcc::read::hash::{HashRead, KvHash};
 use crate::mvcc::read::history::{self, EventSink, HistoryProgress, SinkState};
 use crate::mvcc::read::lease_keys::{LeaseKeys, LeaseKeysRead};
 use crate::mvcc::read::open_txn::OpenTxn;
+use crate::mvcc::read::point::{self, Found, Lookups};
 use crate::mvcc::read::range::{RangeRead, resolve_revision, upper_bound};
 use crate::mvcc::read::txn_read::TxnRead;
 use crate::mvcc::read::usage::{Usage, UsageOptions, UsageRead};
@@ -76,19 +77,25 @@ impl<M: PageMap> Engine<M> {
         Ok(RangeRead::new(request, at, self.revision))
     }
 
-    /// Lets the cache misses of the next reads overlap. It affects no result.
-    pub fn prefetch_keys<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        crate::mvcc::read::point::prefetch(&self.trees, keys);
+    /// Searches the keys of the next few reads together. `None` stands for a read of another kind.
+    pub fn look_up<'k>(
+        &self,
+        requests: impl Iterator<Item = Option<RangeRequest<'k>>>,
+        lookups: &mut Lookups,
+    ) {
+        lookups.search(&self.trees, requests, self.revision);
     }
 
-    /// Reads one key at once. Returns `None` if the request needs a range read.
+    /// Reads one key at once. Returns `None` if the request needs a range read. `found` is what
+    /// [`Engine::look_up`] has found for this request, if anything.
     #[inline]
     pub fn point_read(
         &self,
         request: &RangeRequest<'_>,
+        found: Option<Found<'_>>,
         budget: &mut WorkBudget,
     ) -> Result<Option<RangeResponse>, PageError> {
-        crate::mvcc::read::point::read(&self.trees, request, self.revision, budget)
+        point::read(&self.trees, request, found, self.revision, budget)
     }
 
     /// Continues a range read.

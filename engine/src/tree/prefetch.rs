@@ -6,7 +6,7 @@
 //! the tree again.
 //!
 //! Invariants:
-//! - Prefetching changes nothing and affects no result.
+//! - Prefetching changes nothing. A value that it returns is the one that a search finds.
 //! - Prefetching stops silently at a corrupt page. The write reports the corruption if it needs
 //!   that page.
 //! - A hint is used only if it leads to exactly the key sought, so a stale hint costs only time.

@@ -1,5 +1,5 @@
 //! Tests backups that a compaction overtakes: of a shard, from a learner, from a standby, and beside
-//! members of the last release.
+//! members of the last release. Also tests one that a change of users overtakes.
 
 use std::process::Command;
 
@@ -9,7 +9,7 @@ use prost_reflect::DynamicMessage;
 use tonic::Status;
 
 use crate::client::{Client, Metadata, Method};
-use crate::fields::{number, value};
+use crate::fields::{number, text, value};
 use crate::query::{RETRY_INTERVAL, assert_same_hash, leader, member_id, retry_rpc};
 use crate::{block_on, corestone, run_exclusively, three_members_on_tmpfs, with_timeout};
 
@@ -163,4 +163,52 @@ fn members_of_the_last_release_are_sent_no_pins() {
     new_leader.unwrap();
     assert_same_hash(&cluster, &ALL);
     assert!(!cluster.members()[0].log().contains("protocol error"));
+}
+
+#[test]
+fn a_backup_outlasts_its_token_but_not_its_role() {
+    let _guard = run_exclusively();
+    let member = Member::start(&corestone(), &["--bcrypt-cost=4"]);
+    block_on(async {
+        let open = Target::new(&member, "default");
+        open.fill(&"o".repeat(VALUE_BYTES)).await;
+        for name in ["root", "ann", "bob", "eve"] {
+            open.rpc("Auth.UserAdd", &format!(r#"name: "{name}" password: "p""#)).await.unwrap();
+            open.rpc("Auth.UserGrantRole", &format!(r#"user: "{name}" role: "root""#))
+                .await
+                .unwrap();
+        }
+        open.rpc("Auth.AuthEnable", "").await.unwrap();
+        let log_in = async |name: &str| {
+            let mut target = Target::new(&member, "default");
+            let login =
+                open.rpc("Auth.Authenticate", &format!(r#"name: "{name}" password: "p""#)).await;
+            target.metadata.push(("token".to_owned(), text(&login.unwrap(), "token")));
+            target
+        };
+        let root = log_in("root").await;
+        for (name, change, fields, error) in [
+            ("ann", "Auth.UserChangePassword", r#"password: "q""#, None),
+            (
+                "bob",
+                "Auth.UserRevokeRole",
+                r#"role: "root""#,
+                Some("etcdserver: permission denied"),
+            ),
+            ("eve", "Auth.UserDelete", "", Some("etcdserver: user name not found")),
+        ] {
+            let user = log_in(name).await;
+            let mut pieces =
+                user.client.open(&Method::named("Maintenance.Snapshot"), &user.metadata);
+            pieces.send("").await;
+            pieces.half_close();
+            let mut next = with_timeout(pieces.receive()).await;
+            assert!(matches!(next, Some(Ok(_))));
+            root.rpc(change, &format!(r#"name: "{name}" {fields}"#)).await.unwrap();
+            while let Some(Ok(_)) = next {
+                next = with_timeout(pieces.receive()).await;
+            }
+            assert_eq!(next.and_then(Result::err).as_ref().map(Status::message), error);
+        }
+    });
 }

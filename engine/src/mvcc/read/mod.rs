@@ -16,7 +16,7 @@ pub(crate) mod keys_at;
 pub mod lease_keys;
 pub mod open_txn;
 mod passes;
-pub(crate) mod point;
+pub mod point;
 pub mod range;
 mod repacked;
 pub(crate) mod sort;

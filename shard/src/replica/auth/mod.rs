@@ -164,9 +164,18 @@ impl Authenticator {
         let rules = cx.rules();
         let needed =
             if rules.is_enabled() { call.properties().credentials } else { Credentials::Ignored };
+        // A backup may take longer than a token lives, so after its first piece it needs only its role.
+        if let Call::Backup = call
+            && let Some(backup) = reads.begun_backup(origin)
+        {
+            let check =
+                |name| rules.check_root(Some(&api::Caller { name, revision: rules.revision() }));
+            return match backup.user.as_deref().map_or(Ok(()), check) {
+                Ok(()) => Admission::Admitted(call, Identity::Member),
+                Err(reject) => Admission::Refused(call, reject),
+            };
+        }
         let identity = match &claim {
-            // A backup may take longer than a token lives, so only its first piece needs one.
-            _ if matches!(call, Call::Backup) && reads.has_begun_backup(origin) => Identity::Member,
             Claim::Member => Identity::Member,
             Claim::Certified(user) => Identity::User(Arc::clone(user), rules.revision()),
             Claim::Token(token) if is_ticket(token, &call) => {

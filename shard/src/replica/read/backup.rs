@@ -5,6 +5,8 @@
 //!   worth of memory.
 //! - A backup pins its revision for as long as it exists.
 
+use std::sync::Arc;
+
 use api::{Charge, MemoryBudget, Reject};
 use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
@@ -34,6 +36,8 @@ pub(crate) struct Backup {
     pub pin: Pin,
     /// Whether a piece has been returned.
     pub has_output: bool,
+    /// The user who began it, if one did.
+    pub user: Option<Arc<str>>,
 }
 
 impl Backup {
@@ -44,6 +48,7 @@ impl Backup {
         now_us: u64,
         pins: &mut Pins,
         others: usize,
+        user: Option<Arc<str>>,
     ) -> Result<Backup, PageError> {
         let share_bytes = (config.storage.memory_budget_bytes / WINDOW_SHARE) >> others;
         let window_bytes =
@@ -52,7 +57,7 @@ impl Backup {
         export.spill().open();
         let pin = pins.add(engine.revision(), engine.in_use_size_bytes(), now_us);
         let (file, charge) = Default::default();
-        Ok(Backup { export, file, charge, started_us: now_us, pin, has_output: false })
+        Ok(Backup { export, file, charge, started_us: now_us, pin, has_output: false, user })
     }
 
     /// A number that changes when the backup advances.

@@ -13,33 +13,27 @@
 //!   the page arrives. One that hits a corrupt page waits for its repair in the same way, if there is
 //!   a member to repair from.
 
-use api::{Charge, LARGE_RESPONSE_BYTES_MIN, OverBudget, Reject, Response, ResponseSize};
+use api::{LARGE_RESPONSE_BYTES_MIN, OverBudget, Reject, Response, ResponseSize};
 use engine::engine::Step;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::fetches::Priority;
 use engine::page::map::{PageError, PageMap};
 use engine::page::pager::OnMiss;
 
-use super::backup::{BACKUPS_MAX, Backup};
-use super::maintenance;
-use super::prefetching::Prefetching;
+use super::backup::Backup;
 use super::queue::{Read, ReadQueue};
-use super::range_stream::{self, CHUNK_LIMIT_BYTES};
-use super::usage::Measurement;
-use super::waiting::Wait;
+use super::range_stream;
 use super::work::{Running, Work};
-use crate::call::{Call, HashKv, InsightCall, LeaseTimeToLive, Origin, Outcome, Unavailable};
+use crate::call::{Call, HashKv, LeaseTimeToLive, Origin, Outcome, Unavailable};
 use crate::limits::{STEP_GATHERED_BYTES_MAX, TURN_WORK_UNITS};
-use crate::metrics::{Histogram, Metrics, Scalar, Series};
+use crate::metrics::{Histogram, Metrics, Series};
 use crate::replica::auth::Authenticator;
 use crate::replica::auth::access::{authorize, authorize_range, authorize_txn, txn_of};
 use crate::replica::context::Context;
 use crate::replica::counters::count_operations;
-use crate::replica::lease::{self, Leases};
-use crate::replica::membership::keyspaces;
+use crate::replica::lease::Leases;
 use crate::replica::pins::Pins;
 use crate::replica::repair::pages::Need;
-use crate::replica::write::forward::{ForwardedRequest, leader_request_of};
 use crate::replica::write::propose::Proposals;
 
 /// The engine work that a step's reads get in addition to what applying left over.
@@ -60,18 +54,18 @@ pub(crate) struct Executor<'a, M> {
 }
 
 /// What the reads of one step may still use.
-struct Allowance {
-    work: WorkBudget,
+pub(super) struct Allowance {
+    pub work: WorkBudget,
     /// The bytes that unfinished reads held before the step.
     held_bytes: usize,
     /// The bytes that new and resumed reads have collected in this step.
-    new_bytes: usize,
+    pub new_bytes: usize,
     new_bytes_max: usize,
     unfinished_bytes_max: usize,
 }
 
 impl Allowance {
-    fn takes_new_reads(&self) -> bool {
+    pub(super) fn takes_new_reads(&self) -> bool {
         self.new_bytes < self.new_bytes_max
     }
 
@@ -82,7 +76,7 @@ impl Allowance {
 
 /// Which slice of a read runs, which decides where the read is queued if it needs another.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Turn {
+pub(super) enum Turn {
     First,
     /// The slice after a page has arrived.
     Resumed,
@@ -123,18 +117,13 @@ impl<M: PageMap> Executor<'_, M> {
         if self.queue.has_parked() {
             self.resume_parked(&mut allowance, metrics);
         }
-        let mut local = Prefetching::new(std::mem::take(&mut self.queue.local));
-        while let Some(read) = local.next(&self.cx.engine, allowance.takes_new_reads()) {
-            self.begin(read, None, &mut allowance, metrics);
-        }
+        let local = std::mem::take(&mut self.queue.local);
+        self.begin_all(local, &mut allowance, metrics);
         while let Some((index, _)) = self.queue.confirmed.front()
             && *index <= self.cx.engine.applied_index()
         {
             let (_, reads) = self.queue.confirmed.pop_front().expect("checked above");
-            let mut reads = Prefetching::new(reads);
-            while let Some(read) = reads.next(&self.cx.engine, allowance.takes_new_reads()) {
-                self.begin_confirmed(read, None, &mut allowance, metrics);
-            }
+            self.begin_all(reads, &mut allowance, metrics);
         }
         if !self.queue.running.is_empty() {
             if self.cx.step.is_short() && allowance.work.is_spent() {
@@ -188,7 +177,7 @@ impl<M: PageMap> Executor<'_, M> {
                 let Running { origin, identity, deadline_us, wait, call_charge: charge, .. } =
                     running;
                 let read = Read { origin, call: *call, identity, deadline_us, charge };
-                self.begin_confirmed(read, wait, allowance, metrics);
+                self.begin(read, wait, None, allowance, metrics);
             } else if !allowance.is_memory_full() {
                 self.run_slice(running, allowance, Turn::Resumed, metrics);
             } else if running.is_exclusive {
@@ -202,58 +191,14 @@ impl<M: PageMap> Executor<'_, M> {
         self.cx.step.run_again_if(self.queue.waiting.has_resumed());
     }
 
-    /// Begins a read whose round is applied. A lease's time is known only to the leader, and only
-    /// after it has loaded the deadlines.
-    fn begin_confirmed(
+    /// Parks a read until the page of `error` is fetched or repaired, or fails it if neither is possible.
+    #[inline(never)]
+    pub(super) fn await_page(
         &mut self,
-        read: Read,
-        wait: Option<Box<Wait>>,
-        allowance: &mut Allowance,
-        metrics: &mut Metrics,
-    ) {
-        match leader_request_of(&read.call).filter(|_| !self.cx.keeps_leases()) {
-            None => self.begin(read, wait, allowance, metrics),
-            Some(_) if self.cx.is_leader() => self.queue.renewals.push(read),
-            Some(request) => match self.authorize(&read) {
-                Ok(true) => {
-                    let Read { origin, deadline_us, charge, .. } = read;
-                    self.queue.count -= 1;
-                    let forwarded = ForwardedRequest { origin, request, deadline_us, charge };
-                    self.proposals.forward_request(self.cx, forwarded);
-                    self.cx.step.run_again();
-                }
-                Ok(false) => {}
-                Err(error) => self.defer(read, wait, &error, metrics),
-            },
-        }
-    }
-
-    /// Returns whether the caller may make this call, and ends the read with the refusal if not.
-    fn authorize(&mut self, read: &Read) -> Result<bool, PageError> {
-        let Err(reject) = authorize(self.cx, &read.identity, &read.call)? else { return Ok(true) };
-        self.queue.drop_backup(read.origin, &read.call);
-        self.finish(read.origin, Outcome::Refused(reject));
-        Ok(false)
-    }
-
-    /// Lets a read that cannot begin without the page of `error` wait for it.
-    #[cold]
-    fn defer(
-        &mut self,
-        Read { origin, call, identity, deadline_us, charge }: Read,
-        wait: Option<Box<Wait>>,
+        running: Running,
         error: &PageError,
         metrics: &mut Metrics,
     ) {
-        let work = Work::Deferred { call: Box::new(call) };
-        let running =
-            Running::new((origin, identity, charge), work, self.cx.step.now_us(), deadline_us);
-        self.await_page(Running { wait, ..running }, error, metrics);
-    }
-
-    /// Parks a read until the page of `error` is fetched or repaired, or fails it if neither is possible.
-    #[inline(never)]
-    fn await_page(&mut self, running: Running, error: &PageError, metrics: &mut Metrics) {
         if self.cx.await_page(error, Need::Read) {
             return self.queue.waiting.park(self.cx, running, error);
         }
@@ -261,212 +206,8 @@ impl<M: PageMap> Executor<'_, M> {
         self.fail(&running, why, metrics);
     }
 
-    /// Authorizes a read and runs its first slice. `wait` is set if an earlier attempt missed a page.
-    fn begin(
-        &mut self,
-        read: Read,
-        wait: Option<Box<Wait>>,
-        allowance: &mut Allowance,
-        metrics: &mut Metrics,
-    ) {
-        if !allowance.takes_new_reads()
-            && matches!(read.call, Call::Range(_) | Call::ReadTxn { .. } | Call::Auth(_))
-        {
-            // It needs no further round, so it begins with the local reads of the next step.
-            return self.queue.local.push(read);
-        }
-        // Authorizing a list of all leases takes as long as making it, so both wait for their turn.
-        if !matches!(read.call, Call::LeaseLeases) {
-            match self.authorize(&read) {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(error) => return self.defer(read, wait, &error, metrics),
-            }
-        }
-        let Read { origin, call, identity, deadline_us, charge } = read;
-        let engine = &self.cx.engine;
-        let mut missed = None;
-        let work = match call {
-            Call::Range(range) => {
-                metrics.add(Scalar::Ranges, 1);
-                match engine.point_read(&range.request(), &mut allowance.work) {
-                    Ok(Some(response)) => {
-                        let (size, mut charge) = (response.kvs.size(), Charge::default());
-                        // Without the memory, it becomes a range read, which can wait.
-                        if self.queue.memory.admit(&mut charge, size).is_ok() {
-                            allowance.new_bytes += size.bytes;
-                            metrics.observe_work(Series::range(true), 0);
-                            let outcome = Outcome::Range(Ok(response));
-                            return self.queue.finish(self.cx, origin, outcome, charge);
-                        }
-                    }
-                    Ok(None) => {}
-                    Err(error) => missed = Some(error),
-                }
-                match engine.range_start(&range.request()) {
-                    Ok(started) => {
-                        let mut read = Box::new(started);
-                        if range.is_streamed() {
-                            read.cut_into_chunks(CHUNK_LIMIT_BYTES);
-                        }
-                        Work::Range { read, stream: None }
-                    }
-                    Err(reject) => {
-                        metrics.observe_work(Series::range(false), 0);
-                        return self.finish(origin, Outcome::Range(Err(reject)));
-                    }
-                }
-            }
-            Call::NextChunk(cursor) => {
-                return self.continue_stream(origin, *cursor, deadline_us, metrics);
-            }
-            Call::ReadTxn { command, .. } => {
-                metrics.add(Scalar::Txns, 1);
-                Work::Txn { command, read: Box::new(engine.txn_read_start()) }
-            }
-            Call::Hash | Call::HashKv { .. } => {
-                let revision = if let Call::HashKv { revision } = call { revision } else { 0 };
-                let is_whole = matches!(call, Call::Hash);
-                match engine.hash_start(revision) {
-                    Ok(started) => Work::HashKv { read: Box::new(started), is_whole },
-                    Err(reject) => return self.finish(origin, Outcome::HashKv(Err(reject))),
-                }
-            }
-            Call::Backup => match self.backup_of(origin) {
-                Ok(Some(backup)) => Work::Backup { backup },
-                Ok(None) => {
-                    return self.finish(origin, Outcome::Failed(Unavailable::TooManyRequests));
-                }
-                Err(error) => {
-                    let read = Read { origin, call, identity, deadline_us, charge };
-                    return self.defer(read, wait, &error, metrics);
-                }
-            },
-            Call::Insight(call) => {
-                let InsightCall::Usage { options, .. } = *call else {
-                    unreachable!("{call:?} is not a read")
-                };
-                match Measurement::begin(self.cx, &identity, options, &self.queue.usage_permit) {
-                    Ok(measurement) => Work::Usage(Box::new(measurement)),
-                    Err(refusal) => return self.finish(origin, *refusal),
-                }
-            }
-            Call::LeaseLeases => Work::LeaseLeases,
-            Call::LeaseTimeToLive { id, keys } => {
-                let lease = match self.leases.time_to_live(
-                    &self.cx.engine,
-                    self.cx.step.now_us(),
-                    id,
-                    false,
-                ) {
-                    Ok(lease) => lease,
-                    Err(error) => {
-                        let read = Read { origin, call, identity, deadline_us, charge };
-                        return self.defer(read, wait, &error, metrics);
-                    }
-                };
-                if !keys || lease.ttl_s < 0 {
-                    return self.finish(origin, Outcome::LeaseTimeToLive(lease));
-                }
-                let read = Box::new(engine.lease_keys_start(id));
-                Work::LeaseKeys { lease: Box::new(lease), read }
-            }
-            Call::LeaseKeepAlive { id } => {
-                return self.renew(
-                    id,
-                    Read { origin, call, identity, deadline_us, charge },
-                    metrics,
-                );
-            }
-            Call::Auth(call) => match self.auth.read(self.cx, origin, call) {
-                Some(outcome) => {
-                    allowance.new_bytes += outcome.listing_bytes();
-                    return self.finish(origin, outcome);
-                }
-                None => return self.queue.count -= 1,
-            },
-            Call::AlarmList { alarm } => {
-                return self.finish(origin, maintenance::alarm_list(self.cx, alarm));
-            }
-            Call::MemberList { .. } => {
-                return self.finish(origin, maintenance::member_list(&self.cx.members));
-            }
-            Call::Keyspace(_) => {
-                return self.finish(origin, keyspaces::list(&self.cx.config, &self.cx.engine));
-            }
-            Call::Health { serializable, .. } => {
-                let health = maintenance::health_after_read(self.cx, serializable);
-                return self.finish(origin, health);
-            }
-            Call::Propose { .. }
-            | Call::Status
-            | Call::Defragment
-            | Call::Standby(_)
-            | Call::Downgrade(_)
-            | Call::Claimed(..)
-            | Call::Observed(_)
-            | Call::MemberChange(_)
-            | Call::ClusterUpgrade
-            | Call::MoveLeader { .. }
-            | Call::WatchCreate(_)
-            | Call::WatchCancel { .. }
-            | Call::WatchProgress { .. }
-            | Call::WatchCredit { .. }
-            | Call::WatchStreamClosed
-            | Call::Abandon
-            | Call::AbandonAll => unreachable!("{call:?} is not a read"),
-        };
-        let mut running =
-            Running::new((origin, identity, charge), work, self.cx.step.now_us(), deadline_us);
-        // A get that missed a page waits for it as a range read.
-        if let Some(error) = missed {
-            allowance.work.spend(1);
-            running.charge_work();
-            return self.await_page(running, &error, metrics);
-        }
-        match running.work {
-            // This list is made in one slice, which waits until a step has budget left.
-            Work::LeaseLeases => self.queue.running.push_back(running),
-            _ => self.run_slice(running, allowance, Turn::First, metrics),
-        }
-    }
-
-    fn renew(&mut self, id: i64, read: Read, metrics: &mut Metrics) {
-        if self.leases.clock.is_ending(id, self.cx.step.now_us()) {
-            // The lease's keys still exist, so it is too early to report it as gone.
-            self.queue.renewals.push(read);
-        } else if lease::is_time_replicated(&self.cx.engine) {
-            self.queue.count -= 1;
-            self.leases.queue_renewal(self.cx, id, read);
-        } else {
-            let outcome = self.leases.renew(&self.cx.engine, self.cx.step.now_us(), id, metrics);
-            self.finish(read.origin, outcome);
-        }
-    }
-
-    /// The backup that this caller is downloading, or a new one. `None` if there are too many.
-    fn backup_of(&mut self, origin: Origin) -> Result<Option<Box<Backup>>, PageError> {
-        let queue = &mut *self.queue;
-        if let Some(slot) = queue.backups.iter().position(|(caller, _)| *caller == origin) {
-            return Ok(Some(queue.backups.swap_remove(slot).1));
-        }
-        let others = queue.backup_count();
-        (others < BACKUPS_MAX)
-            .then(|| {
-                Backup::new(
-                    &self.cx.config,
-                    &self.cx.engine,
-                    self.cx.step.now_us(),
-                    self.pins,
-                    others,
-                )
-                .map(Box::new)
-            })
-            .transpose()
-    }
-
     /// Runs one slice of a read, and charges what it has collected to the memory budget.
-    fn run_slice(
+    pub(super) fn run_slice(
         &mut self,
         mut running: Running,
         allowance: &mut Allowance,

@@ -1,6 +1,6 @@
 //! The read path of a replica. This file admits reads and starts the read-index rounds that make
 //! them linearizable. `queue.rs` holds the reads while they wait for those or for memory, and
-//! `waiting.rs` while they wait for a page. `execute.rs` runs them.
+//! `waiting.rs` while they wait for a page. `begin.rs` and `execute.rs` run them.
 //!
 //! Invariants:
 //! - A linearizable read waits for a round that begins after the read arrived. It is served from a
@@ -12,10 +12,10 @@
 //! Source: Raft thesis, section 6.4.
 
 mod backup;
+mod begin;
 mod cancel;
 pub(super) mod execute;
 pub(super) mod maintenance;
-mod prefetching;
 pub(super) mod queue;
 mod range_stream;
 mod spill_files;

@@ -247,9 +247,9 @@ impl ReadQueue {
         self.count -= dropped;
     }
 
-    /// Whether the caller has received part of a backup.
-    pub fn has_begun_backup(&self, origin: Origin) -> bool {
-        self.backups.iter().any(|(caller, _)| *caller == origin)
+    /// The backup of which the caller has received a part.
+    pub fn begun_backup(&self, origin: Origin) -> Option<&Backup> {
+        self.backups.iter().find(|(caller, _)| *caller == origin).map(|(_, backup)| &**backup)
     }
 
     /// The number of backups in progress.

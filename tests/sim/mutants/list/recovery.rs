@@ -120,7 +120,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: INVARIANTS,
         edits: &[edit(
-            "shard/src/replica/read/execute.rs",
+            "shard/src/replica/read/begin.rs",
             "} else if lease::is_time_replicated(&self.cx.engine) {",
             "} else if !IS && lease::is_time_replicated(&self.cx.engine) {",
         )],
