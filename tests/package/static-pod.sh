@@ -30,7 +30,7 @@ probe_manifest node "$manifest"
 expect OK client put greeting hello
 stop_pod node
 
-# The manifest of release 0.2 kept the data there.
+# The manifest of release 0.2.0 kept the data there.
 mkdir -p pods/.node/var/lib/corestone/data
 mv pods/.node/var/lib/etcd/* pods/.node/var/lib/corestone/data
 start_manifest node "$manifest"

@@ -23,12 +23,12 @@ spec:
       type: RuntimeDefault
   containers:
     - name: etcd
-      image: corestone:0.2.0
+      image: corestone:0.2.2
       args:
         - --name=control-plane-1
         # If etcd's data is there, the member starts only with --import-etcd-data.
         - --data-dir=/var/lib/etcd
-        # The manifest of release 0.2 kept the data here.
+        # The manifest of release 0.2.0 kept the data here.
         - --previous-data-dir=/var/lib/corestone
         - --listen-client-urls=https://127.0.0.1:2379,https://10.0.0.1:2379
         - --advertise-client-urls=https://10.0.0.1:2379

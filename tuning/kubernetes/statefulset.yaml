@@ -72,7 +72,7 @@ spec:
                     app.kubernetes.io/name: corestone
       containers:
         - name: corestone
-          image: corestone:0.2.0
+          image: corestone:0.2.2
           env:
             - name: POD
               valueFrom:
