@@ -13,12 +13,12 @@ use api::keyspace::KeyspaceOptions;
 use api::wire::{KeyspaceRequest, Request};
 use shard::input::{ConnectionId, CoreId, Input, ListenerKind};
 
-use super::client::Client;
-use super::driver::{Driver, Mesh};
 use crate::affinity::{Cores, pin_to};
 use crate::error::BenchError;
 use crate::interrupt;
 use crate::programs::keyspaces::workload::{CONNECTIONS, Keys, Workload};
+use cost::client::Client;
+use cost::driver::{Driver, Mesh};
 
 const KEYSPACE: &str = "sharded";
 /// How long a core waits for its shards, or for the other cores.

@@ -10,18 +10,16 @@
 //! valgrind --tool=callgrind --collect-atstart=no --toggle-collect='*measured_step*' step grpc
 //! ```
 
-mod client;
 pub(super) mod cores;
-mod driver;
 
 use clap::Parser;
 use shard::input::{ConnectionId, Input, ListenerKind};
 
-use self::client::Client;
-use self::driver::Driver;
 use crate::error::BenchError;
 use crate::interrupt;
 use crate::load::{DataSet, Distribution, Protocol};
+use cost::client::Client;
+use cost::driver::Driver;
 
 /// The default number of requests in flight, over all connections.
 const CALLS: usize = 256;
