@@ -1,5 +1,7 @@
 //! The signatures of the released functions and methods.
 
+use std::time::Instant;
+
 use api::wire::{Malformed, Opcode, ServerLimits, WireResponseHeader};
 use api::{EventListMark, Reject, ResponseSize};
 use corestone_client::*;
@@ -62,6 +64,19 @@ fn explicit_type_arguments(endpoints: [&str; 1]) -> impl Sized {
     (Options::new::<&str>(endpoints), Client::connect::<&str>(endpoints))
 }
 
+fn explicit_endpoint_types(
+    client: &Client,
+    sharded: &ShardedClient,
+    endpoints: [&str; 1],
+) -> impl Sized {
+    (client.set_endpoints::<&str>(endpoints), sharded.set_endpoints::<&str>(endpoints))
+}
+
+/// An `Observer` is not `Sync`, so this future is only `Send`.
+fn next_leader(this: &mut Observer) -> impl Future<Output = Option<Result<Holder, Error>>> + Send {
+    Observer::next(this)
+}
+
 functions! {
     Answer {
         fn decode(opcode: Opcode, body: &[u8]) -> Result<(WireResponseHeader, Answer), Malformed>;
@@ -70,6 +85,10 @@ functions! {
         fn lazy(options: Options) -> Result<Client, Error>;
         fn lazy_scoped(options: ScopedOptions) -> Result<Client, Error>;
         fn keep_lease(this: &Client, id: i64, ttl_s: i64) -> LeaseKeeper;
+        fn set_endpoints(this: &Client, endpoints: impl IntoIterator<Item = impl Into<String>>)
+            -> Result<(), Error>;
+        fn set_credentials(this: &Client, credentials: Option<Credentials>);
+        fn follow_members(this: &Client);
     }
     ClusterRequest {
         fn opcode(this: &ClusterRequest<'a>) -> Opcode;
@@ -101,6 +120,7 @@ functions! {
     }
     Error {
         fn is_outcome_unknown(this: &Error) -> bool;
+        fn is_transient(this: &Error) -> bool;
     }
     Event {
         fn packed_size_bytes(this: &Event<'a>) -> usize;
@@ -120,6 +140,10 @@ functions! {
     }
     EventListMark {
         fn size_bytes(this: &EventListMark) -> usize;
+    }
+    Holder {
+        fn header(this: &Holder) -> ResponseHeader;
+        fn kv(this: &Holder) -> KeyValue<'_>;
     }
     KeyValue {
         fn packed_size_bytes(this: &KeyValue<'a>) -> usize;
@@ -147,6 +171,15 @@ functions! {
         fn id(this: &LeaseKeeper) -> i64;
         fn state(this: &LeaseKeeper) -> LeaseState;
         fn stop(this: LeaseKeeper);
+        fn deadline(this: &LeaseKeeper) -> Instant;
+    }
+    LockGuard {
+        fn holder(this: &LockGuard) -> &Holder;
+        fn fencing_token(this: &LockGuard) -> i64;
+        fn comparison(this: &LockGuard) -> Guard<'_>;
+        fn deadline(this: &LockGuard) -> Instant;
+        fn is_held(this: &LockGuard) -> bool;
+        fn lost(this: &LockGuard) -> impl Future<Output = ()> + Send + Sync + 'static;
     }
     Malformed {
         fn message(this: Malformed) -> &'static str;
@@ -180,6 +213,12 @@ functions! {
     ServerLimits {
         fn frame_size_bytes_max(this: &ServerLimits) -> usize;
     }
+    Session {
+        fn lease_id(this: &Session) -> i64;
+        fn deadline(this: &Session) -> Instant;
+        fn is_expired(this: &Session) -> bool;
+        fn expired(this: &Session) -> impl Future<Output = ()> + Send + Sync + 'static;
+    }
     ShardMap {
         fn shards(this: &ShardMap) -> u16;
     }
@@ -189,11 +228,17 @@ functions! {
         fn shard(this: &ShardedClient, shard: u16) -> &Client;
         fn shard_of_range(this: &ShardedClient, key: &[u8], range_end: &[u8]) -> Option<u16>;
         fn keep_lease(this: &ShardedClient, id: i64, ttl_s: i64) -> LeaseKeeper;
+        fn shard_for_name(this: &ShardedClient, name: impl AsRef<[u8]>) -> Result<&Client, Error>;
+        fn set_endpoints(this: &ShardedClient, endpoints: impl IntoIterator<Item = impl Into<String>>)
+            -> Result<(), Error>;
+        fn set_credentials(this: &ShardedClient, credentials: Option<Credentials>);
+        fn follow_members(this: &ShardedClient);
     }
     ShardedWatch {
         fn cursor(this: &ShardedWatch) -> &Cursor;
         fn header(this: &ShardedWatch) -> ResponseHeader;
         fn request_progress(this: &ShardedWatch);
+        fn require_leader(this: &ShardedWatch);
     }
     Txn {
         fn new() -> Txn<'a>;
@@ -225,6 +270,7 @@ functions! {
     WatchStream {
         fn header(this: &WatchStream) -> ResponseHeader;
         fn request_progress(this: &WatchStream);
+        fn require_leader(this: &WatchStream);
     }
 }
 
@@ -272,9 +318,17 @@ async_functions! {
             -> Result<Response<KeyspaceInfo>, Error>;
         fn keyspace_list(this: &Client) -> Result<Response<Vec<KeyspaceInfo>>, Error>;
         fn keyspace_drop(this: &Client, name: &str) -> Result<Response<()>, Error>;
+        fn range_stream(this: &Client, range: RangeRequest<'_>) -> Result<RangeStream, Error>;
+        fn session(this: &Client, ttl_s: i64) -> Result<Session, Error>;
+        fn leader(this: &Client, name: N) -> Result<Option<Holder>, Error> where N: AsRef<[u8]>;
+        fn observe(this: &Client, name: N) -> Result<Observer, Error> where N: AsRef<[u8]>;
     }
     LeaseKeeper {
         fn changed(this: &mut LeaseKeeper) -> Option<LeaseState>;
+    }
+    LockGuard {
+        fn proclaim(this: &LockGuard, value: V) -> Result<(), Error> where V: AsRef<[u8]>;
+        fn release(this: LockGuard) -> Result<(), Error>;
     }
     Pipeline {
         fn connect(endpoint: &str) -> Result<Pipeline, Error>;
@@ -282,6 +336,17 @@ async_functions! {
             -> Result<(Pipeline, ShardMap), Error>;
         fn drive(this: &mut Pipeline, on_completion: &mut F) -> Result<usize, Error>
             where F: FnMut(Completion<'_>);
+    }
+    RangeStream {
+        fn next(this: &mut RangeStream) -> Option<Result<Response<RangeResponse>, Error>>;
+    }
+    Session {
+        fn lock(this: &Session, name: N) -> Result<LockGuard, Error> where N: AsRef<[u8]>;
+        fn try_lock(this: &Session, name: N) -> Result<Option<LockGuard>, Error>
+            where N: AsRef<[u8]>;
+        fn campaign(this: &Session, name: N, value: V) -> Result<LockGuard, Error>
+            where N: AsRef<[u8]>, V: AsRef<[u8]>;
+        fn close(this: &Session) -> Result<(), Error>;
     }
     ShardedClient {
         fn connect(options: ScopedOptions) -> Result<ShardedClient, Error>;
@@ -314,6 +379,7 @@ async_functions! {
             -> Result<Response<LeaseTimeToLive>, Error>;
         fn lease_keys(this: &ShardedClient, id: i64) -> Result<Response<LeaseTimeToLive>, Error>;
         fn leases(this: &ShardedClient) -> Result<Response<Vec<i64>>, Error>;
+        fn session(this: &ShardedClient, ttl_s: i64) -> Result<Session, Error>;
     }
     ShardedWatch {
         fn next(this: &mut ShardedWatch) -> Option<Result<(u16, WatchMessage), Error>>;

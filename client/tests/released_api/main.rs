@@ -1,5 +1,5 @@
-//! A program that uses the whole API of the last release, commit 66df66a6. It passes by compiling: an
-//! error here means that a change would break a user's program.
+//! A program that uses the whole API of every release in tests/releases.txt. It passes by compiling:
+//! an error here means that a change would break a user's program.
 //!
 //! It also covers the types of `api` that the client re-exports, or exposes in a field or signature.
 //! The rest of `api`, and every item that is hidden from the documentation, is internal.

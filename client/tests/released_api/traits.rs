@@ -11,6 +11,7 @@ use api::wire::{
 };
 use api::{EventListMark, Reject, ResponseSize};
 use corestone_client::*;
+use futures_util::Stream;
 
 trait ThreadSafe {}
 impl<T: Send + Sync + Unpin> ThreadSafe for T {}
@@ -39,12 +40,12 @@ implemented! {
     }
     [Clone + Debug + Default + ThreadSafe] { Options }
     [Clone + Debug + Eq + AutoTraits] {
-        Answer, ClusterRequest<'a>, Credentials, Cursor, Error, KeyspaceInfo, LeaseState,
+        Answer, ClusterRequest<'a>, Credentials, Cursor, Error, Holder, KeyspaceInfo, LeaseState,
         Merged<String>, Request<'a>, RequestOp<'a>, Response<String>, ResponseOp, ServerHello,
         WatchMessage,
     }
     [Clone + Debug + ThreadSafe] { ScopedOptions }
-    [Clone + ThreadSafe] { Client, ShardedClient }
+    [Clone + ThreadSafe] { Client, Session, ShardedClient }
     [Copy + Debug + AutoTraits] { CompareColumn<'a>, Completion<'a> }
     [Copy + Debug + Default + Eq + AutoTraits] {
         CompareResult, CompareTarget, DeleteRangeRequest<'a>, EventListMark, Guard<'a>,
@@ -56,7 +57,8 @@ implemented! {
         Event<'a>, EventType, Granted, InvalidCursor, KeyspaceKind, Malformed, Opcode, Password<'a>,
         Reject, SubmitError,
     }
-    [ThreadSafe] { ShardedWatch, WatchStream }
+    [Send + Unpin] { Observer }
+    [ThreadSafe] { LockGuard, RangeStream, ShardedWatch, WatchStream }
 
     [Hash + Display + FromStr<Err = InvalidCursor>] { Cursor }
     [std::error::Error + Display] { Error }
@@ -65,9 +67,12 @@ implemented! {
     [FromIterator<KeyValue<'a>>] { KvList }
     [std::error::Error + Display] { Malformed }
     [Deref<Target = String>] { Merged<String> }
+    [Stream<Item = Result<Holder, Error>>] { Observer }
     [TryFrom<u8, Error = Malformed>] { Opcode }
     [Deref<Target = String>] { Response<String> }
     [Add<Output = ResponseSize>] { ResponseSize }
     [From<Options> + Deref<Target = Options> + DerefMut] { ScopedOptions }
+    [Stream<Item = Result<(u16, WatchMessage), Error>>] { ShardedWatch }
     [From<TxnRequest<'a>>] { Txn<'a> }
+    [Stream<Item = Result<WatchMessage, Error>>] { WatchStream }
 }

@@ -213,6 +213,8 @@ growing_enums! {
         MemberRemoveReply, MemberUpdateReply, MemberPromoteReply, MoveLeaderReply, VersionsReply,
         ClusterUpgradeReply, KeyspaceSelectReply, KeyspaceLeaderReply, KeyspaceCreateReply,
         KeyspaceListReply, KeyspaceDropReply, KeyspaceImportReply, Error, Reconnect, GoAway,
+        Conditions, History, Cancel, RangeStream, RangeCredit, ConditionsReply, HistoryReply,
+        RangeStreamReply, RangeChunk,
     }
     Reject {
         Compacted, FutureRevision, KeyNotFound, LeaseNotFound, LeaseExists, LeaseTtlTooLarge,
@@ -223,5 +225,6 @@ growing_enums! {
         RootUserMissing, RootRoleMissing, InvalidAuthManagement, AuthNotEnabled, AuthFailed,
         AuthOldRevision, InvalidAuthToken, NoPasswordUser, KeyspaceExists, KeyspaceNotFound,
         KeyspaceNameInvalid, ShardCountInvalid, RetentionInvalid, TooManyGroups, NoAdjacentSlots,
+        PolicyTooLarge, AuthRequired,
     }
 }
