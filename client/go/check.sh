@@ -4,7 +4,7 @@
 #   client/go/check.sh [lints] [tests] [nightly]
 #
 # The default is lints and tests. The lints need no server. The stage nightly runs the adapter under the race
-# detector, tests against the last release, fuzzes, runs the seeds in CORESTONE_TEST_SEEDS, and tries the benchmarks.
+# detector, tests against release 0.2.0, fuzzes, runs the seeds in CORESTONE_TEST_SEEDS, and tries the benchmarks.
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=tests/skip.sh
@@ -37,13 +37,14 @@ stage_tests() {
 }
 
 stage_nightly() {
+    local older=${CORESTONE_TEST_RELEASES:-}/corestone-0.2.0
     (cd etcdadapter && run_tests -race .)
     run_tests -race -run=Linearizable -count=3 . -kills=10
-    if [ -n "${CORESTONE_TEST_RELEASED:-}" ]; then
+    if [ -f "$older" ]; then
         # That release has no history IDs, without which a client can miss a restore.
-        CORESTONE_TEST_BINARY=$CORESTONE_TEST_RELEASED run_tests -skip=TestARestoreEnds .
+        CORESTONE_TEST_BINARY=$older run_tests -skip=TestARestoreEnds .
     else
-        skip "CORESTONE_TEST_RELEASED is not set"
+        skip "release 0.2.0 is not built"
     fi
     run_tests -run=NONE -fuzz=FuzzDecoder -fuzztime=60s .
     run_tests -run=NONE -fuzz=FuzzReader -fuzztime=30s ./internal/wire

@@ -12,6 +12,7 @@ mod log_capture;
 mod member;
 mod mount;
 mod optional;
+mod release;
 pub mod wal_frames;
 
 pub use binary::corestone_binary;
@@ -21,5 +22,6 @@ pub use member::{CommandHook, IoDriver, Member, Program, StartError};
 pub use mount::Mount;
 pub use optional::{
     configured_or_installed, etcd, etcd_3_4_binary, etcd_binary, etcdctl_binary, etcdutl_binary,
-    faketime_library, installed, older_etcd_binaries, previous_binary, released_binary, uring,
+    faketime_library, installed, older_etcd_binaries, uring,
 };
+pub use release::Release;

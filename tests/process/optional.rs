@@ -66,18 +66,6 @@ pub fn older_etcd_binaries() -> Vec<PathBuf> {
     std::env::split_paths(&list).filter(|path| !path.as_os_str().is_empty()).collect()
 }
 
-/// A build of corestone 0.1.
-#[track_caller]
-pub fn previous_binary() -> Option<PathBuf> {
-    configured("CORESTONE_TEST_PREVIOUS")
-}
-
-/// A build of commit 66df66a6.
-#[track_caller]
-pub fn released_binary() -> Option<PathBuf> {
-    configured("CORESTONE_TEST_RELEASED")
-}
-
 /// The path of libfaketime, for `LD_PRELOAD`.
 #[track_caller]
 pub fn faketime_library() -> Option<String> {

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use tests::process::released_binary;
+use tests::process::Release;
 
 use crate::archive::{Archive, revisions_in};
 use crate::client::Client;
@@ -86,7 +86,7 @@ fn the_first_format_is_continued_and_then_refused_by_its_release() {
     assert_eq!(archive.verified_ranges(), [(2, 6), (8, 11)]);
     assert_eq!(archive.state_at_revision(10), expected);
 
-    let Some(released) = released_binary() else { return };
+    let Some(released) = Release::named("0.2.0").binary() else { return };
     Outcome::of(Command::new(released).args(["backup", "list", "--from"]).arg(archive.directory()))
         .fails_with("use a newer release");
 }

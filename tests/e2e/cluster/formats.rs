@@ -1,20 +1,17 @@
-//! Tests that data directories and backups of every format version still open, and that a cluster
-//! running the previous release can be upgraded one member at a time.
+//! Tests that data directories and backups of every format version still open.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
-use ::tests::process::{Cluster, Member, corestone_binary, previous_binary};
+use ::tests::process::{Member, corestone_binary};
 
 use crate::fields::{list, number, text};
-use crate::load::{Load, verify};
-use crate::query::{assert_same_hash, metric, retry_rpc, rpc, wait_for_metric};
-use crate::{TIMEOUT, corestone, run_exclusively, run_in_pairs};
+use crate::query::{metric, retry_rpc, rpc, wait_for_metric};
+use crate::{corestone, run_in_pairs};
 
-const NEWEST: u64 = api::ClusterVersion::NEWEST as u64;
+pub const NEWEST: u64 = api::ClusterVersion::NEWEST as u64;
 const FORMAT_VERSIONS: std::ops::RangeInclusive<u64> = 1..=NEWEST;
-const ALL: [usize; 3] = [0, 1, 2];
-const CLUSTER_VERSION: &str = "corestone_cluster_version";
+pub const CLUSTER_VERSION: &str = "corestone_cluster_version";
 
 /// Returns an unstarted member, and a directory with the fixture's `data/` and `backup.db`.
 pub fn unpacked(format: u64) -> (Member, PathBuf) {
@@ -102,7 +99,7 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
             wait_for_metric(url, CLUSTER_VERSION, format);
             assert_eq!(metric(url, CLUSTER_VERSION), format);
         }
-        // The previous release could not apply a value above 2 MiB.
+        // Release 0.1.0 could not apply a value above 2 MiB.
         let large_put = format!(r#"key: "~" value: "{}""#, "x".repeat((2 << 20) + 1));
         let refusal = rpc(&urls[0], "KV.Put", &large_put).err().map(|status| format!("{status:?}"));
         assert_eq!(refusal.is_some(), format == 1, "{refusal:?}");
@@ -194,63 +191,5 @@ fn a_backup_of_every_format_restores() {
         member.restart();
         assert_contents(&member.client_url());
         wait_for_metric(&member.client_url(), CLUSTER_VERSION, NEWEST);
-    }
-}
-
-/// Restarts a member with another binary, or with this tree's, while the others take writes.
-fn change_release(cluster: &mut Cluster, load: &Load, number: usize, binary: Option<&Path>) {
-    let member = cluster.member(number);
-    // Cover both a crash and a clean stop.
-    if number == 0 {
-        member.kill();
-    } else {
-        member.terminate();
-    }
-    member.set_binary(binary);
-    load.wait_for_new(100);
-    member.restart();
-    load.wait_for_new(100);
-}
-
-#[test]
-fn a_cluster_of_the_previous_release_upgrades_member_by_member_under_load() {
-    let Some(previous) = previous_binary() else { return };
-    let _guard = run_exclusively();
-    let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
-    ALL.iter().for_each(|number| cluster.member(*number).set_binary(Some(&previous)));
-    cluster.bootstrap().unwrap();
-    let urls: Vec<String> = ALL.iter().map(|number| cluster.client_url(*number)).collect();
-    retry_rpc(&urls[0], "Lease.LeaseGrant", "ID: 7 TTL: 600");
-    let load = Load::start(&urls, Vec::new());
-    load.wait_for_new(100);
-
-    change_release(&mut cluster, &load, 0, None);
-    change_release(&mut cluster, &load, 1, None);
-    let refusal = ctl(cluster.member(0), &["cluster", "upgrade"]).unwrap_err();
-    assert!(refusal.contains("runs an older release"), "{refusal}");
-    let status = ctl(cluster.member(0), &["endpoint", "status", "--cluster"]).unwrap();
-    assert_eq!(status.matches(", 0.1.0, 1, 1\n").count(), 1, "{status}");
-    assert_eq!(status.matches(&format!(", 1, {NEWEST}\n")).count(), 2, "{status}");
-    change_release(&mut cluster, &load, 2, None);
-    change_release(&mut cluster, &load, 1, Some(&previous));
-    change_release(&mut cluster, &load, 1, None);
-    ctl(cluster.member(2), &["cluster", "upgrade"]).unwrap();
-    urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, NEWEST));
-    load.wait_for_new(100);
-
-    // After the upgrade, the previous release refuses to start and leaves the directory intact.
-    let member = cluster.member(1);
-    member.kill();
-    member.set_binary(Some(&previous));
-    member.spawn();
-    assert!(member.wait_for_exit(TIMEOUT).is_some_and(|status| !status.success()));
-    member.set_binary(None);
-    member.restart();
-    load.wait_for_new(100);
-    verify(&cluster, &ALL, &load.stop());
-    assert_same_hash(&cluster, &ALL);
-    assert_eq!(number(&retry_rpc(&urls[1], "Lease.LeaseTimeToLive", "ID: 7"), "grantedTTL"), 600);
-    for member in cluster.members() {
-        assert!(!member.log().contains("older than a peer remembers"));
     }
 }

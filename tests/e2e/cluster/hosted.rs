@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Instant;
 
-use ::tests::process::{Cluster, Member, corestone_binary, etcdctl_binary, previous_binary};
+use ::tests::process::{Cluster, Member, Release, corestone_binary, etcdctl_binary};
 
 use crate::fields::{list, value};
 use crate::load::{Load, verify, verify_at};
@@ -24,14 +24,14 @@ fn output_of(command: &mut Command) -> Result<String, String> {
 }
 
 /// Runs `corestone ctl` with the space-separated `words`.
-fn try_ctl(member: &Member, words: &str) -> Result<String, String> {
+pub fn try_ctl(member: &Member, words: &str) -> Result<String, String> {
     let (host, port) = member.binary_address();
     let mut command = Command::new(corestone_binary());
     command.args(["ctl", &format!("--endpoints={host}:{port}"), "--command-timeout=30s"]);
     output_of(command.args(words.split(' ')))
 }
 
-fn ctl(member: &Member, words: &str) -> String {
+pub fn ctl(member: &Member, words: &str) -> String {
     let output = try_ctl(member, words);
     output.unwrap_or_else(|error| panic!("{words}: {error}\n{}", member.log().tail(20)))
 }
@@ -58,8 +58,9 @@ fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 #[test]
-fn a_cluster_of_the_previous_release_gains_backs_up_restores_and_drops_a_keyspace() {
-    let (Some(previous), Some(etcdctl)) = (previous_binary(), etcdctl_binary("3.7")) else {
+fn a_cluster_of_release_0_1_0_gains_backs_up_restores_and_drops_a_keyspace() {
+    let (Some(previous), Some(etcdctl)) = (Release::named("0.1.0").binary(), etcdctl_binary("3.7"))
+    else {
         return;
     };
     let _guard = run_exclusively();

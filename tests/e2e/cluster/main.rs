@@ -45,6 +45,7 @@ mod snapshot;
 mod spill;
 mod standby;
 mod tenants;
+mod upgrades;
 
 use std::future::Future;
 use std::time::Duration;

@@ -1,10 +1,10 @@
 //! Tests backups that a compaction overtakes: of a shard, from a learner, from a standby, and beside
-//! members of the last release. Also tests one that a change of users overtakes.
+//! members of release 0.2.0. Also tests one that a change of users overtakes.
 
 use std::process::Command;
 
 use ::tests::check::backups::Backup;
-use ::tests::process::{Cluster, Member, corestone_binary, released_binary};
+use ::tests::process::{Cluster, Member, Release, corestone_binary};
 use prost_reflect::DynamicMessage;
 use tonic::Status;
 
@@ -140,8 +140,8 @@ fn a_backup_from_a_standby_outlasts_its_sources_compaction() {
 }
 
 #[test]
-fn members_of_the_last_release_are_sent_no_pins() {
-    let Some(released) = released_binary() else { return };
+fn members_of_release_0_2_0_are_sent_no_pins() {
+    let Some(released) = Release::named("0.2.0").binary() else { return };
     let _guard = run_exclusively();
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
     cluster.use_tmpfs();

@@ -1,7 +1,7 @@
 //! Tests the ways of saving round trips with real processes: writes and reads at followers, also beside
-//! the last release, and leader priorities.
+//! release 0.2.0, and leader priorities.
 
-use ::tests::process::{Cluster, released_binary};
+use ::tests::process::{Cluster, Release};
 
 use crate::client::Client;
 use crate::fields::number;
@@ -47,8 +47,8 @@ fn a_write_through_any_member_is_read_at_every_other() {
 }
 
 #[test]
-fn reads_follow_writes_beside_members_of_the_last_release() {
-    let Some(released) = released_binary() else { return };
+fn reads_follow_writes_beside_members_of_release_0_2_0() {
+    let Some(released) = Release::named("0.2.0").binary() else { return };
     let _guard = run_exclusively();
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
     cluster.use_tmpfs();

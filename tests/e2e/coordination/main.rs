@@ -22,7 +22,7 @@ use std::ops::Range;
 
 use faults::Fault;
 use run::{Plan, run_all};
-use tests::process::released_binary;
+use tests::process::Release;
 
 const SEEDS: Range<u64> = 0..4;
 
@@ -38,8 +38,8 @@ fn locks_leases_and_caches_outlast_the_faults_of_one_member() {
 
 /// Those members cannot say that they lack a leader, so they are not partitioned.
 #[test]
-fn the_client_works_with_members_of_an_older_release() {
-    let Some(released) = released_binary() else { return };
+fn the_client_works_with_members_of_release_0_2_0() {
+    let Some(released) = Release::named("0.2.0").binary() else { return };
     assert_all_pass((0..2).map(|seed| Plan {
         faults: vec![Fault::Kill, Fault::Freeze],
         endpoints: &site::VOTERS,

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Builds older_client.rs with the client of a commit, and runs it against the server CORESTONE.
+# Builds older_client.rs with the client of a release, and runs it against the server CORESTONE.
 set -euo pipefail
-usage="usage: older-client.sh COMMIT CORESTONE"
-commit=${1:?$usage}
+usage="usage: older-client.sh RELEASE CORESTONE"
+release=${1:?$usage}
 server=$(realpath "${2:?$usage}")
 cd "$(dirname "$0")/../../.."
+commit=$(awk -v name="$release" '$1 == name { print $2 }' tests/releases.txt)
+[ -n "$commit" ] || { echo "tests/releases.txt has no release $release" >&2 && exit 1; }
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 

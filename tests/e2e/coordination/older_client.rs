@@ -1,4 +1,4 @@
-//! Runs the registrations, caches and writers with the client of commit 66df66a6, which has no locks.
+//! Runs the registrations, caches and writers with the client of release 0.2.0, which has no locks.
 //! They must pass without faults. With faults they must fail, or the suite has become too weak.
 //!
 //! `older-client.sh` builds this program.

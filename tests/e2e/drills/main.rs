@@ -21,7 +21,7 @@ use std::time::Instant;
 
 use api::random::Random;
 use site::Site;
-use tests::process::{corestone_binary, released_binary};
+use tests::process::{Release, corestone_binary};
 
 const SEEDS: Range<u64> = 0..3;
 /// A seed spends most of its time waiting.
@@ -72,7 +72,11 @@ fn drill(seed: u64) -> String {
         plan.push(left.swap_remove(random.below(left.len() as u64) as usize));
     }
     // The cluster version cannot go back, so an upgrade comes first.
-    let older = if seed.is_multiple_of(2) { released_binary() } else { None };
+    let older = match seed % 4 {
+        0 if !has_older_manual() => Release::last().binary(),
+        0 | 2 => Release::named("0.2.0").binary(),
+        _ => None,
+    };
     if older.is_some() {
         plan.insert(0, ("upgrade", members::upgrade));
     }
@@ -86,9 +90,9 @@ fn drill(seed: u64) -> String {
     format!("passed, with {} writes", site.oracle.writes_count())
 }
 
-/// Whether commit 66df66a6 is under test. The operator then follows its manual, and the drills must fail.
+/// Whether release 0.2.0 is under test. The operator then follows its manual, and the drills must fail.
 fn has_older_manual() -> bool {
-    std::env::var_os("CORESTONE_TEST_RELEASED").is_some_and(|path| path == corestone_binary())
+    Release::named("0.2.0").path().is_some_and(|path| path == corestone_binary())
 }
 
 /// Prints a line that the test harness does not capture.

@@ -1,6 +1,6 @@
 //! Tests what each signal says while one keyspace or one member is in trouble.
 
-use ::tests::process::{Member, released_binary};
+use ::tests::process::{Member, Release};
 use api::random::Random;
 
 use crate::faults::exhaust;
@@ -204,8 +204,8 @@ fn a_member_with_64_cores_reports_every_shard() {
 }
 
 #[test]
-fn a_frozen_member_of_an_older_release_is_not_current() {
-    let Some(older) = released_binary() else { return };
+fn a_frozen_member_of_release_0_2_0_is_not_current() {
+    let Some(older) = Release::named("0.2.0").binary() else { return };
     let mut site = Site::start(Random::new(1), Some(&older));
     site.hosts[0].member.terminate();
     site.hosts[0].member.set_binary(None);

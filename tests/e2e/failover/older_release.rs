@@ -1,7 +1,7 @@
-//! The client with a member of the last release, which has neither conditions nor history IDs to give.
+//! The client with a member of release 0.2.0, which has neither conditions nor history IDs to give.
 
 use corestone_client::Options;
-use tests::process::released_binary;
+use tests::process::Release;
 
 use crate::history::copy_directory;
 use crate::support::{
@@ -12,7 +12,7 @@ use crate::tool::Tool;
 
 #[test]
 fn watches_and_locks_outlast_a_restart_and_an_upgrade() {
-    let Some(released) = released_binary() else { return };
+    let Some(released) = Release::named("0.2.0").binary() else { return };
     run(async {
         for is_sharded in [false, true] {
             let mut member = unstarted(&[]);

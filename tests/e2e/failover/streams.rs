@@ -1,7 +1,7 @@
 //! Streamed ranges through the Rust client.
 
 use corestone_client::{Client, Error, Options, RangeRequest, RangeStream};
-use tests::process::released_binary;
+use tests::process::Release;
 
 use crate::support::{
     connect, connect_sharded, create, enable_auth, member_of, options, patient, run, start,
@@ -137,8 +137,8 @@ fn a_learner_streams_only_serializable_ranges() {
 }
 
 #[test]
-fn a_member_of_the_last_release_sends_a_stream_as_one_part() {
-    let Some(released) = released_binary() else { return };
+fn a_member_of_release_0_2_0_sends_a_stream_as_one_part() {
+    let Some(released) = Release::named("0.2.0").binary() else { return };
     run(async {
         let mut member = unstarted(&[]);
         member.set_binary(Some(&released));

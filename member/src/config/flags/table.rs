@@ -1,7 +1,7 @@
 //! The table of all server flags, grouped as `--help` and docs/configuration.md list them.
 //!
 //! Each entry gives a flag's name, default and description. After changing one, update the manual
-//! with `UPDATE=1 cargo test -p corestone --lib reference`.
+//! with `UPDATE=1 cargo test --workspace --lib reference`.
 
 use super::{Flag, Section, Support, Syntax};
 
@@ -289,7 +289,7 @@ const PEER_TLS: &[Flag] = &[
          behind NAT."),
     switch("peer-enforce-client-san-verification", "false",
         "Refuse a peer whose certificate does not match its address, even in a cluster created by \
-         release 0.1, which otherwise only logs a warning."),
+         release 0.1.0, which otherwise only logs a warning."),
 ];
 
 #[rustfmt::skip]

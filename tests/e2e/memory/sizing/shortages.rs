@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use corestone_client::{Client, KeyspaceOptions, Options};
-use tests::process::{Cluster, IoDriver, Member, Program, released_binary};
+use tests::process::{Cluster, IoDriver, Member, Program, Release};
 
 use super::site::{KEYS, Site, connect, count_keys, ctl, files_of, put_all, run, wait_until};
 use crate::TIMEOUT;
@@ -122,10 +122,10 @@ fn more_cores_do_not_lower_the_largest_list_of_a_fixed_keyspace() {
     });
 }
 
-/// That release gives each WAL 68 MiB at once and more under load, and ends when the volume is full.
+/// Release 0.2.0 gives each WAL 68 MiB at once and more under load, and ends when the volume is full.
 #[test]
-fn a_member_starts_on_a_volume_that_the_released_build_has_filled() {
-    let Some(released) = released_binary() else { return };
+fn a_member_starts_on_a_volume_that_release_0_2_0_has_filled() {
+    let Some(released) = Release::named("0.2.0").binary() else { return };
     for (cores, next_cores, keys) in [(16, 16, 0), (16, 1, 0), (8, 8, KEYS)] {
         let Some(mut site) = Site::new(cores, 700) else { return };
         let member = &mut site.member;
