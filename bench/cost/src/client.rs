@@ -1,61 +1,79 @@
-//! The simulated client of the `step` benchmark: one connection, held in memory. It encodes calls
-//! for gRPC or the binary protocol, and counts the responses.
+//! A simulated client: one connection, held in memory. It encodes calls for gRPC or the binary protocol,
+//! and counts the responses. It decodes only those of lists and watches.
 
-use api::wire::{ClientHello, ClientRequest, ClientSession, Message, Request};
+use api::wire::limits::WATCH_CREDIT_BYTES_MAX;
+use api::wire::{
+    Answer, ClientHello, ClientRequest, ClientSession, Message, Request, WatchCreateRequest,
+};
 use api::{
     Compare, CompareResult, CompareTarget, Operand, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use net::etcd::protobuf::writer::{bytes, message, uint64};
-use net::http2::hpack::encode;
+
+use crate::grpc::Http2;
+
+/// The protocol of a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// corestone's own.
+    Binary,
+    /// etcd's.
+    Grpc,
+}
 
 /// The client side of one connection.
 pub struct Client {
-    protocol: Protocol,
-    output: Vec<u8>,
-    /// The number of requests in flight.
+    session: Session,
+    /// The number of requests in flight. A watch is one until it is created.
     pub outstanding: usize,
+    /// All bytes received so far.
+    pub received_bytes: u64,
+    /// The listed keys and the events received so far.
+    pub key_values: u64,
+    /// The store's revision, according to the last list.
+    pub listed_revision: u64,
 }
 
-enum Protocol {
-    Binary(Box<ClientSession>),
+enum Session {
+    /// The session, and the IDs of its lists in flight.
+    Binary(Box<ClientSession>, Vec<u64>),
     Grpc(Http2),
 }
 
-/// The minimum of HTTP/2 that unary calls need, framed as tonic does.
-#[derive(Default)]
-struct Http2 {
-    calls: u32,
-    received: Vec<u8>,
-    /// The bytes of DATA frames since the last window update.
-    window_used: u32,
+/// What a session found in the bytes that it received.
+pub(crate) enum Received {
+    /// The end of a call, or the creation of a watch.
+    Response,
+    List {
+        keys: u64,
+        revision: u64,
+    },
+    Events(u64),
 }
 
 impl Client {
     /// Creates a client with its handshake queued.
-    pub fn new(is_grpc: bool) -> Client {
-        let mut output = Vec::new();
-        let protocol = if is_grpc {
-            output.extend_from_slice(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
-            push_frame(&mut output, SETTINGS, 0, 0, &[]);
-            push_frame(&mut output, WINDOW_UPDATE, 0, 0, &WINDOW_STEP);
-            Protocol::Grpc(Http2::default())
-        } else {
-            Protocol::Binary(Box::new(ClientSession::new(&ClientHello::default())))
+    pub fn new(protocol: Protocol) -> Client {
+        let session = match protocol {
+            Protocol::Binary => {
+                Session::Binary(Box::new(ClientSession::new(&ClientHello::default())), Vec::new())
+            }
+            Protocol::Grpc => Session::Grpc(Http2::new()),
         };
-        Client { protocol, output, outstanding: 0 }
+        Client { session, outstanding: 0, received_bytes: 0, key_values: 0, listed_revision: 0 }
     }
 
     /// Takes the bytes that are ready to send.
     pub fn take_output(&mut self) -> Vec<u8> {
-        if let Protocol::Binary(session) = &mut self.protocol {
-            return session.take_output(Vec::new());
+        match &mut self.session {
+            Session::Binary(session, _) => session.take_output(Vec::new()),
+            Session::Grpc(http) => http.take_output(),
         }
-        std::mem::take(&mut self.output)
     }
 
     /// Queues a request of the binary protocol, which may name a shard.
     pub fn request_to(&mut self, shard: Option<u16>, request: &impl ClientRequest) {
-        let Protocol::Binary(session) = &mut self.protocol else {
+        let Session::Binary(session, _) = &mut self.session else {
             panic!("only the binary protocol names shards");
         };
         self.outstanding += 1;
@@ -65,13 +83,13 @@ impl Client {
     /// Queues one put.
     pub fn put(&mut self, key: &[u8], value: &[u8]) {
         self.outstanding += 1;
-        match &mut self.protocol {
-            Protocol::Binary(session) => {
+        match &mut self.session {
+            Session::Binary(session, _) => {
                 let put = PutRequest { key, value, ..PutRequest::default() };
                 session.request(&Request::Put(put)).expect("a small request fits");
             }
-            Protocol::Grpc(http) => {
-                http.call(b"/etcdserverpb.KV/Put", &put_message(key, value), &mut self.output);
+            Session::Grpc(http) => {
+                http.call(b"/etcdserverpb.KV/Put", &put_message(key, value));
             }
         }
     }
@@ -79,13 +97,13 @@ impl Client {
     /// Queues one linearizable get.
     pub fn get(&mut self, key: &[u8]) {
         self.outstanding += 1;
-        match &mut self.protocol {
-            Protocol::Binary(session) => {
+        match &mut self.session {
+            Session::Binary(session, _) => {
                 let range = RangeRequest { key, ..RangeRequest::default() };
                 session.request(&Request::Range(range)).expect("a small request fits");
             }
-            Protocol::Grpc(http) => {
-                http.call(b"/etcdserverpb.KV/Range", &range_message(key), &mut self.output);
+            Session::Grpc(http) => {
+                http.call(b"/etcdserverpb.KV/Range", &range_message(key));
             }
         }
     }
@@ -94,8 +112,8 @@ impl Client {
     /// then puts or gets the key. Any revision above 1 passes, so that the client need not track them.
     pub fn swap(&mut self, key: &[u8], value: &[u8]) {
         self.outstanding += 1;
-        match &mut self.protocol {
-            Protocol::Binary(session) => {
+        match &mut self.session {
+            Session::Binary(session, _) => {
                 let (result, target) = (CompareResult::Greater, CompareTarget::Mod);
                 let operand = Operand::ModRevision(1);
                 let txn = TxnRequest {
@@ -105,7 +123,7 @@ impl Client {
                 };
                 session.request(&Request::Txn(txn)).expect("a small request fits");
             }
-            Protocol::Grpc(http) => {
+            Session::Grpc(http) => {
                 let mut txn = Vec::new();
                 message(&mut txn, 1, 0, |compare| {
                     uint64(compare, 1, RESULT_GREATER);
@@ -115,83 +133,91 @@ impl Client {
                 });
                 message(&mut txn, 2, 0, |op| bytes(op, 2, &put_message(key, value)));
                 message(&mut txn, 3, 0, |op| bytes(op, 1, &range_message(key)));
-                http.call(b"/etcdserverpb.KV/Txn", &txn, &mut self.output);
+                http.call(b"/etcdserverpb.KV/Txn", &txn);
+            }
+        }
+    }
+
+    /// Queues a linearizable read of the keys in `[key, range_end)`.
+    pub fn list(&mut self, key: &[u8], range_end: &[u8]) {
+        self.outstanding += 1;
+        match &mut self.session {
+            Session::Binary(session, lists) => {
+                let range = RangeRequest { key, range_end, ..RangeRequest::default() };
+                lists.push(session.request(&Request::Range(range)).expect("a small request fits"));
+            }
+            Session::Grpc(http) => http.list(&interval_message(key, range_end)),
+        }
+    }
+
+    /// Queues a watch on the keys in `[key, range_end)`. It receives up to 64 MiB of events.
+    pub fn watch(&mut self, key: &[u8], range_end: &[u8]) {
+        self.outstanding += 1;
+        match &mut self.session {
+            Session::Binary(session, _) => {
+                let credit_bytes = WATCH_CREDIT_BYTES_MAX;
+                let watch =
+                    WatchCreateRequest { key, range_end, credit_bytes, ..Default::default() };
+                session.request(&Request::WatchCreate(watch)).expect("a small request fits");
+            }
+            Session::Grpc(http) => {
+                let mut request = Vec::new();
+                bytes(&mut request, 1, &interval_message(key, range_end));
+                http.watch(&request);
             }
         }
     }
 
     /// Consumes received bytes and returns the number of calls that they complete.
     pub fn take_responses(&mut self, bytes: &[u8]) -> u64 {
+        self.received_bytes += bytes.len() as u64;
         let mut responses = 0;
-        match &mut self.protocol {
-            Protocol::Binary(session) => {
-                let fed = session.feed(bytes, &mut |message| match message {
-                    Message::Response { .. } => responses += 1,
-                    Message::Error { message, .. } => panic!("a call was refused: {message}"),
-                    _ => {}
-                });
-                fed.expect("the shard speaks the protocol");
+        let mut on_received = |received| match received {
+            Received::Response => responses += 1,
+            Received::List { keys, revision } => {
+                self.key_values += keys;
+                self.listed_revision = revision;
             }
-            Protocol::Grpc(http) => responses = http.take_responses(bytes, &mut self.output),
+            Received::Events(count) => self.key_values += count,
+        };
+        match &mut self.session {
+            Session::Binary(session, lists) => {
+                let mut on_message =
+                    |message: Message<'_>| read_binary(message, lists, &mut on_received);
+                session.feed(bytes, &mut on_message).expect("the shard speaks the protocol");
+            }
+            Session::Grpc(http) => http.feed(bytes, &mut on_received),
         }
         self.outstanding -= responses as usize;
         responses
     }
 }
 
-impl Http2 {
-    fn call(&mut self, path: &[u8], request: &[u8], output: &mut Vec<u8>) {
-        let stream = 2 * self.calls + 1;
-        let mut block = vec![0x83, 0x86];
-        encode::literal(4, path, &mut block);
-        if self.calls == 0 {
-            encode::literal_indexed(1, b"127.0.0.1:2379", &mut block);
-            encode::literal_indexed_new(b"te", b"trailers", &mut block);
-            encode::literal_indexed(31, b"application/grpc", &mut block);
-            encode::literal_indexed(58, b"tonic/0.14", &mut block);
-        } else {
-            [65, 64, 63, 62].iter().for_each(|index| encode::indexed(*index, &mut block));
-        }
-        self.calls += 1;
-        push_frame(output, HEADERS, END_HEADERS, stream, &block);
-        let mut message = vec![0];
-        message.extend_from_slice(&(request.len() as u32).to_be_bytes());
-        message.extend_from_slice(request);
-        push_frame(output, DATA, 0, stream, &message);
-        push_frame(output, DATA, END_STREAM, stream, &[]);
-    }
-
-    fn take_responses(&mut self, bytes: &[u8], output: &mut Vec<u8>) -> u64 {
-        self.received.extend_from_slice(bytes);
-        let (mut at, mut responses) = (0, 0);
-        while let Some((header, rest)) = self.received[at..].split_first_chunk::<9>() {
-            let size = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
-            let Some(payload) = rest.get(..size) else { break };
-            match (header[3], header[4]) {
-                (DATA, _) => self.window_used += size as u32,
-                (HEADERS, flags) => responses += u64::from(flags & END_STREAM != 0),
-                (SETTINGS | PING, 0) => push_frame(
-                    output,
-                    header[3],
-                    ACK,
-                    0,
-                    match header[3] {
-                        PING => payload,
-                        _ => &[],
-                    },
-                ),
-                (RESET | GO_AWAY, _) => panic!("a call was refused"),
-                _ => {}
+fn read_binary(message: Message<'_>, lists: &mut Vec<u64>, on_received: &mut impl FnMut(Received)) {
+    match message {
+        Message::Response { request_id, opcode, body } => {
+            if let Some(slot) = lists.iter().position(|id| *id == request_id) {
+                lists.swap_remove(slot);
+                let Ok((_, Answer::Range(range))) = Answer::decode(opcode, body) else {
+                    panic!("a list got the response {opcode:?}");
+                };
+                let (keys, revision) = (range.kvs.len() as u64, range.revision.cast_unsigned());
+                on_received(Received::List { keys, revision });
             }
-            at += header.len() + size;
+            on_received(Received::Response);
         }
-        self.received.drain(..at);
-        if u32::from_be_bytes(WINDOW_STEP) / 2 < self.window_used {
-            let used = std::mem::take(&mut self.window_used);
-            push_frame(output, WINDOW_UPDATE, 0, 0, &used.to_be_bytes());
-        }
-        responses
+        Message::WatchCreated { .. } => on_received(Received::Response),
+        Message::WatchEvents { events, .. } => on_received(Received::Events(events.len() as u64)),
+        Message::Error { message, .. } => panic!("a call was refused: {message}"),
+        _ => {}
     }
+}
+
+/// The fields that begin both a `RangeRequest` and a `WatchCreateRequest`.
+fn interval_message(key: &[u8], range_end: &[u8]) -> Vec<u8> {
+    let mut interval = range_message(key);
+    bytes(&mut interval, 2, range_end);
+    interval
 }
 
 fn range_message(key: &[u8]) -> Vec<u8> {
@@ -206,27 +232,6 @@ fn put_message(key: &[u8], value: &[u8]) -> Vec<u8> {
     bytes(&mut put, 2, value);
     put
 }
-
-fn push_frame(bytes: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-    bytes.extend_from_slice(&(payload.len() as u32).to_be_bytes()[1..]);
-    bytes.extend_from_slice(&[kind, flags]);
-    bytes.extend_from_slice(&stream.to_be_bytes());
-    bytes.extend_from_slice(payload);
-}
-
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RESET: u8 = 3;
-const SETTINGS: u8 = 4;
-const PING: u8 = 6;
-const GO_AWAY: u8 = 7;
-const WINDOW_UPDATE: u8 = 8;
-const END_STREAM: u8 = 1;
-const ACK: u8 = 1;
-const END_HEADERS: u8 = 4;
-
-/// A window increment so large that flow control never delays a response.
-const WINDOW_STEP: [u8; 4] = [0x7f, 0, 0, 0];
 
 /// Values of the protobuf enumerations in a comparison.
 const RESULT_GREATER: u64 = 1;

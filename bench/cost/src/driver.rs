@@ -1,6 +1,5 @@
-//! Runs the server's deterministic state machine (`Shard`) with simulated I/O, for the `step`
-//! and `keyspaces` benchmarks. Disk writes complete by the next call of `Shard::step`, and the network
-//! has no delay. A [`Driver`] is one core, and reaches the member's other cores through channels.
+//! Runs a `Shard` with simulated I/O. Disk writes complete by the next call of `Shard::step`, and the
+//! network has no delay. A [`Driver`] is one core, and reaches the member's other cores through channels.
 
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
@@ -75,9 +74,21 @@ impl Driver {
         Driver::of_core(Mesh::of_member(1).remove(0))
     }
 
+    /// Like [`Driver::serving`], but with checkpoints that are `divisor` times as frequent.
+    pub fn with_shorter_intervals(divisor: u32) -> Driver {
+        let mut config = config(CoreId(0), 1);
+        config.storage.interval_bytes_max /= u64::from(divisor);
+        config.storage.interval_pages_max /= divisor;
+        Driver::start(Mesh::of_member(1).remove(0), config)
+    }
+
     /// Creates one core of a one-member cluster. Core 0 is stepped until it is ready.
     pub fn of_core(mesh: Mesh) -> Driver {
         let config = config(mesh.core, mesh.senders.len() as u16);
+        Driver::start(mesh, config)
+    }
+
+    fn start(mesh: Mesh, config: Config) -> Driver {
         let is_owner = config.is_owner();
         let mut shard = match is_owner {
             true => Shard::open(config, &NoSegments, Pages::default(), &[None, None], 0)
@@ -150,6 +161,7 @@ impl Driver {
         self.fx.list = list;
     }
 
+    /// Callgrind counts the instructions inside this function, which it finds by name.
     #[inline(never)]
     fn measured_step(&mut self) {
         let begin = Instant::now();

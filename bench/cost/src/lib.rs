@@ -3,3 +3,5 @@
 
 pub mod client;
 pub mod driver;
+mod grpc;
+pub mod load;

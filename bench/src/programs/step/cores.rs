@@ -11,14 +11,15 @@ use std::time::{Duration, Instant};
 use api::PutRequest;
 use api::keyspace::KeyspaceOptions;
 use api::wire::{KeyspaceRequest, Request};
-use shard::input::{ConnectionId, CoreId, Input, ListenerKind};
+use cost::client::{Client, Protocol};
+use cost::driver::{Driver, Mesh};
+use cost::load::Load;
+use shard::input::CoreId;
 
 use crate::affinity::{Cores, pin_to};
 use crate::error::BenchError;
 use crate::interrupt;
 use crate::programs::keyspaces::workload::{CONNECTIONS, Keys, Workload};
-use cost::client::Client;
-use cost::driver::{Driver, Mesh};
 
 const KEYSPACE: &str = "sharded";
 /// How long a core waits for its shards, or for the other cores.
@@ -77,92 +78,58 @@ fn run_core(
     line: &StartLine,
 ) -> Result<[Instant; 2], BenchError> {
     let is_first = mesh.core == CoreId(0);
-    let mut core = Core::connected(Driver::of_core(mesh));
+    let mut core = Load::connected(Driver::of_core(mesh), Protocol::Binary, CONNECTIONS);
     if is_first {
         let options = KeyspaceOptions { shards: workload.shards, ..KeyspaceOptions::default() };
         core.clients[0].request_to(None, &KeyspaceRequest::Create { name: KEYSPACE, options });
     }
-    let shards = core.wait(line, |core| core.driver.serving_shards(workload.shards))?;
-    core.wait(line, Core::responded)?;
+    let shards = wait(&mut core, line, |core| core.driver.serving_shards(workload.shards))?;
+    wait(&mut core, line, responded)?;
     for client in &mut core.clients {
         client.request_to(Some(shards[0]), &KeyspaceRequest::Select { name: KEYSPACE, id: 0 });
     }
-    core.wait(line, Core::responded)?;
+    wait(&mut core, line, responded)?;
     let mut keys = workload.keys_of(&shards)?;
-    core.put(keys.count(), &mut keys, workload)?;
+    put(&mut core, keys.count(), &mut keys, workload)?;
     line.ready_cores.fetch_add(1, Ordering::SeqCst);
-    core.wait(line, |_| (line.ready_cores.load(Ordering::SeqCst) == workload.cores).then_some(()))?;
+    wait(&mut core, line, |_| {
+        (line.ready_cores.load(Ordering::SeqCst) == workload.cores).then_some(())
+    })?;
     let begin = Instant::now();
-    core.put(puts, &mut keys, workload)?;
+    put(&mut core, puts, &mut keys, workload)?;
     Ok([begin, Instant::now()])
 }
 
-/// A state machine and its clients.
-struct Core {
-    driver: Driver,
-    clients: Vec<Client>,
+fn responded(core: &Load) -> Option<()> {
+    core.clients.iter().all(|client| client.outstanding == 0).then_some(())
 }
 
-impl Core {
-    fn connected(mut driver: Driver) -> Core {
-        for connection in (0..CONNECTIONS as u64).map(ConnectionId) {
-            driver.inputs.push(Input::Accepted { connection, listener: ListenerKind::Binary });
+/// Keeps stepping until `outcome` has a value, because another core may depend on this one.
+fn wait<T>(
+    core: &mut Load,
+    line: &StartLine,
+    outcome: impl Fn(&Load) -> Option<T>,
+) -> Result<T, BenchError> {
+    let begin = Instant::now();
+    loop {
+        let is_hopeless =
+            line.has_core_ended.load(Ordering::SeqCst) || WAIT_TIMEOUT < begin.elapsed();
+        if let Some(value) = outcome(core) {
+            return Ok(value);
         }
-        Core { driver, clients: (0..CONNECTIONS).map(|_| Client::new(false)).collect() }
-    }
-
-    fn responded(&self) -> Option<()> {
-        self.clients.iter().all(|client| client.outstanding == 0).then_some(())
-    }
-
-    /// Runs `step` on the clients' requests, and returns the number of responses.
-    fn exchange(&mut self, step: fn(&mut Driver)) -> u64 {
-        for (number, client) in self.clients.iter_mut().enumerate() {
-            let (connection, bytes) = (ConnectionId(number as u64), client.take_output());
-            if !bytes.is_empty() {
-                self.driver.inputs.push(Input::Received { connection, bytes });
-            }
+        interrupt::sleep(WAIT_PAUSE)?;
+        if is_hopeless {
+            return Err(BenchError::Member("a core did not start in process".to_owned()));
         }
-        step(&mut self.driver);
-        let sent = self.driver.sent.drain(..);
-        sent.map(|(to, bytes)| self.clients[to.0 as usize].take_responses(&bytes)).sum()
+        core.exchange(Driver::idle_step);
     }
+}
 
-    /// Keeps stepping until `outcome` has a value, because another core may depend on this one.
-    fn wait<T>(
-        &mut self,
-        line: &StartLine,
-        outcome: impl Fn(&Core) -> Option<T>,
-    ) -> Result<T, BenchError> {
-        let begin = Instant::now();
-        loop {
-            let is_hopeless =
-                line.has_core_ended.load(Ordering::SeqCst) || WAIT_TIMEOUT < begin.elapsed();
-            if let Some(value) = outcome(self) {
-                return Ok(value);
-            }
-            interrupt::sleep(WAIT_PAUSE)?;
-            if is_hopeless {
-                return Err(BenchError::Member("a core did not start in process".to_owned()));
-            }
-            self.exchange(Driver::idle_step);
-        }
-    }
-
-    fn put(&mut self, count: u64, keys: &mut Keys, workload: Workload) -> Result<(), BenchError> {
-        let (mut made, mut completed) = (0, 0);
-        while completed < count {
-            interrupt::check()?;
-            for client in &mut self.clients {
-                while client.outstanding < workload.calls_per_connection() && made < count {
-                    let (shard, key, value) = keys.next_put();
-                    let put = PutRequest { key, value, ..PutRequest::default() };
-                    client.request_to(Some(shard), &Request::Put(put));
-                    made += 1;
-                }
-            }
-            completed += self.exchange(Driver::step);
-        }
-        Ok(())
-    }
+fn put(core: &mut Load, count: u64, keys: &mut Keys, workload: Workload) -> Result<(), BenchError> {
+    let call = |client: &mut Client| {
+        let (shard, key, value) = keys.next_put();
+        let put = PutRequest { key, value, ..PutRequest::default() };
+        client.request_to(Some(shard), &Request::Put(put));
+    };
+    core.run(count, workload.calls_per_connection(), call, interrupt::check)
 }

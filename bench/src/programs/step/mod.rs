@@ -13,13 +13,13 @@
 pub(super) mod cores;
 
 use clap::Parser;
-use shard::input::{ConnectionId, Input, ListenerKind};
+use cost::client::Client;
+use cost::driver::Driver;
+use cost::load::Load;
 
 use crate::error::BenchError;
 use crate::interrupt;
 use crate::load::{DataSet, Distribution, Protocol};
-use cost::client::Client;
-use cost::driver::Driver;
 
 /// The default number of requests in flight, over all connections.
 const CALLS: usize = 256;
@@ -68,22 +68,27 @@ pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
     if !(1..=calls).contains(&connections) {
         return Err(BenchError::Usage("CONNECTIONS must be between 1 and CALLS".to_owned()));
     }
-    let mut load = Load::opened(protocol == Protocol::Grpc, keys, connections);
-    load.calls_each = (CALLS / connections).max(1);
-    load.run(keys)?;
-    if gets {
+    let protocol = match protocol {
+        Protocol::Binary => cost::client::Protocol::Binary,
+        Protocol::Grpc => cost::client::Protocol::Grpc,
+    };
+    let mut load = Load::connected(Driver::serving(), protocol, connections);
+    let sizes = [KEY_SIZE_BYTES, VALUE_SIZE_BYTES];
+    let mut data = DataSet::new("step/", keys, sizes, Distribution::Shuffled);
+    Call::Put.repeat(&mut load, &mut data, keys, (CALLS / connections).max(1))?;
+    let call = if gets {
         load.driver.idle();
-        load.call = Call::Get;
+        Call::Get
     } else if swaps {
-        load.call = Call::Swap;
-    }
-    load.calls_each = calls / connections;
-    load.data = load.data.ordered(Distribution::Uniform);
+        Call::Swap
+    } else {
+        Call::Put
+    };
     load.driver.is_measured = true;
-    load.run(puts)?;
+    call.repeat(&mut load, &mut data.ordered(Distribution::Uniform), puts, calls / connections)?;
     let Driver { steps, wal_writes, checkpoints, spent, .. } = load.driver;
     let nanoseconds = spent.as_nanos() as f64 / puts as f64;
-    let call = format!("{:?}", load.call).to_lowercase();
+    let call = format!("{call:?}").to_lowercase();
     println!(
         "{puts} {call}s: {nanoseconds:.0} ns a {call}, {steps} steps, {wal_writes} WAL writes"
     );
@@ -91,61 +96,29 @@ pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// A shard and its clients.
-struct Load {
-    driver: Driver,
-    clients: Vec<Client>,
-    data: DataSet,
-    key: Vec<u8>,
-    /// The number of requests in flight per connection.
-    calls_each: usize,
-    call: Call,
-}
-
-impl Load {
-    fn opened(is_grpc: bool, keys: u64, connections: usize) -> Load {
-        let mut driver = Driver::serving();
-        let listener = if is_grpc { ListenerKind::Client } else { ListenerKind::Binary };
-        let mut clients: Vec<Client> = (0..connections).map(|_| Client::new(is_grpc)).collect();
-        for (number, client) in clients.iter_mut().enumerate() {
-            let connection = ConnectionId(number as u64);
-            driver.inputs.push(Input::Accepted { connection, listener });
-            driver.inputs.push(Input::Received { connection, bytes: client.take_output() });
-        }
-        let sizes = [KEY_SIZE_BYTES, VALUE_SIZE_BYTES];
-        let data = DataSet::new("step/", keys, sizes, Distribution::Shuffled);
-        Load { driver, clients, data, key: Vec::new(), calls_each: 1, call: Call::Put }
-    }
-
-    /// Runs `count` calls to completion, keeping every connection's pipeline full.
-    fn run(&mut self, count: u64) -> Result<(), BenchError> {
-        let (mut made, mut completed, mut received_bytes) = (0, 0, 0);
-        while completed < count {
-            interrupt::check()?;
-            for (number, client) in self.clients.iter_mut().enumerate() {
-                while client.outstanding < self.calls_each && made < count {
-                    let value = self.data.next_put(&mut self.key);
-                    match self.call {
-                        Call::Get => client.get(&self.key),
-                        Call::Put => client.put(&self.key, &value),
-                        Call::Swap => client.swap(&self.key, &value),
-                    }
-                    made += 1;
-                }
-                let bytes = client.take_output();
-                if !bytes.is_empty() {
-                    let connection = ConnectionId(number as u64);
-                    self.driver.inputs.push(Input::Received { connection, bytes });
-                }
+impl Call {
+    /// Completes `count` calls of this kind, with `calls_each` in flight per connection.
+    fn repeat(
+        self,
+        load: &mut Load,
+        data: &mut DataSet,
+        count: u64,
+        calls_each: usize,
+    ) -> Result<(), BenchError> {
+        let mut key = Vec::new();
+        let call = |client: &mut Client| {
+            let value = data.next_put(&mut key);
+            match self {
+                Call::Get => client.get(&key),
+                Call::Put => client.put(&key, &value),
+                Call::Swap => client.swap(&key, &value),
             }
-            self.driver.step();
-            for (connection, bytes) in self.driver.sent.drain(..) {
-                completed += self.clients[connection.0 as usize].take_responses(&bytes);
-                received_bytes += bytes.len() as u64;
-            }
-        }
+        };
+        let before = load.total(|client| client.received_bytes);
+        load.run(count, calls_each, call, interrupt::check)?;
+        let received_bytes = load.total(|client| client.received_bytes) - before;
         let has_values = count * VALUE_SIZE_BYTES as u64 <= received_bytes;
-        let failure = match self.call {
+        let failure = match self {
             Call::Get if !has_values => "the gets did not return their values",
             Call::Swap if has_values => "the comparisons failed",
             _ => return Ok(()),

@@ -1,0 +1,151 @@
+//! `corestone-cost PROTOCOL OPERATION` runs one fixed workload through `Shard::step`, and prints how many
+//! operations it performed. `bench/cost/check.sh` runs it under callgrind.
+//!
+//! Invariants:
+//! - The shard's inputs, including its clock, are the same in every run.
+//! - A workload whose calls fail ends with a panic, so that a refusal never passes for a cheap call.
+
+use std::process::ExitCode;
+
+use api::random::Random;
+use cost::client::{Client, Protocol};
+use cost::driver::Driver;
+use cost::load::Load;
+
+/// The store, the writes and the checkpoint intervals are a tenth of those in `bench/README.md`'s
+/// comparison of two builds. Callgrind then takes seconds, and the writes still cross two checkpoints.
+const KEYS: u64 = 10_000;
+const CALLS: u64 = 50_000;
+const INTERVAL_DIVISOR: u32 = 10;
+const VALUE: [u8; 256] = [b'v'; 256];
+const CONNECTIONS: usize = 16;
+const CALLS_EACH: usize = 16;
+const WATCHED_PUTS: u64 = 10_000;
+const LISTS: u64 = 400;
+const LIST_KEYS: u64 = 500;
+/// No workload needs nearly as many steps for one of its phases.
+const STEPS_MAX: u64 = 100_000;
+
+type Operation = fn(&mut Workload) -> u64;
+
+const PROTOCOLS: [(&str, Protocol); 2] = [("grpc", Protocol::Grpc), ("binary", Protocol::Binary)];
+const OPERATIONS: [(&str, Operation); 5] = [
+    ("put", Workload::puts),
+    ("get", Workload::gets),
+    ("swap", Workload::swaps),
+    ("event", Workload::events),
+    ("listed-key", Workload::lists),
+];
+
+fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let chosen = workloads().find(|(names, ..)| arguments == names);
+    if let Some((_, protocol, operation)) = chosen {
+        println!("{}", operation(&mut Workload::filled(protocol)));
+    } else if arguments == ["--list"] {
+        workloads().for_each(|(names, ..)| println!("{}", names.join(" ")));
+    } else {
+        eprintln!("usage: corestone-cost PROTOCOL OPERATION; --list prints the choices");
+        return ExitCode::from(2);
+    }
+    ExitCode::SUCCESS
+}
+
+fn workloads() -> impl Iterator<Item = ([&'static str; 2], Protocol, Operation)> {
+    PROTOCOLS.into_iter().flat_map(|(protocol_name, protocol)| {
+        OPERATIONS.map(|(name, operation)| ([protocol_name, name], protocol, operation))
+    })
+}
+
+struct Workload {
+    load: Load,
+    random: Random,
+}
+
+impl Workload {
+    /// A store whose keys are all in durable pages.
+    fn filled(protocol: Protocol) -> Workload {
+        let driver = Driver::with_shorter_intervals(INTERVAL_DIVISOR);
+        let load = Load::connected(driver, protocol, CONNECTIONS);
+        let mut workload = Workload { load, random: Random::new(1) };
+        // The stride is a prime, so every key is written once, out of order.
+        let mut numbers = (0..KEYS).map(|number| number * 7_919 % KEYS);
+        workload.run(KEYS, CALLS_EACH, |client, _| {
+            client.put(&key(numbers.next().expect("there is a number per call")), &VALUE);
+        });
+        workload.load.driver.idle();
+        workload
+    }
+
+    fn puts(&mut self) -> u64 {
+        self.write(Client::put)
+    }
+
+    fn swaps(&mut self) -> u64 {
+        self.write(Client::swap)
+    }
+
+    fn write(&mut self, write: fn(&mut Client, &[u8], &[u8])) -> u64 {
+        self.load.driver.is_measured = true;
+        self.run(CALLS, CALLS_EACH, |client, random| {
+            write(client, &key(random.below(KEYS)), &VALUE);
+        });
+        self.load.driver.is_measured = false;
+        assert!(0 < self.load.driver.checkpoints, "the count must include a checkpoint");
+        self.run(1, 1, |client, _| client.list(&key(0), &key(1)));
+        assert_eq!(self.load.clients[0].listed_revision, 1 + KEYS + CALLS, "some writes failed");
+        CALLS
+    }
+
+    fn gets(&mut self) -> u64 {
+        let before = self.load.total(|client| client.received_bytes);
+        self.load.driver.is_measured = true;
+        self.run(CALLS, CALLS_EACH, |client, random| client.get(&key(random.below(KEYS))));
+        let received_bytes = self.load.total(|client| client.received_bytes) - before;
+        assert!(CALLS * VALUE.len() as u64 <= received_bytes, "the gets returned no values");
+        CALLS
+    }
+
+    /// Every connection watches all keys, so an event's count includes a sixteenth of its put.
+    fn events(&mut self) -> u64 {
+        self.run(CONNECTIONS as u64, 1, |client, _| client.watch(&key(0), &key(KEYS)));
+        self.load.driver.is_measured = true;
+        self.run(WATCHED_PUTS, CALLS_EACH, |client, random| {
+            client.put(&key(random.below(KEYS)), &VALUE);
+        });
+        self.receive_key_values(WATCHED_PUTS * CONNECTIONS as u64)
+    }
+
+    fn lists(&mut self) -> u64 {
+        self.load.driver.is_measured = true;
+        self.run(LISTS, 1, |client, random| {
+            let first = random.below(KEYS - LIST_KEYS);
+            client.list(&key(first), &key(first + LIST_KEYS));
+        });
+        self.receive_key_values(LISTS * LIST_KEYS)
+    }
+
+    fn run(&mut self, count: u64, each: usize, mut call: impl FnMut(&mut Client, &mut Random)) {
+        let mut steps = 0..STEPS_MAX;
+        let check = || steps.next().map(drop).ok_or("too many steps");
+        let result = self.load.run(count, each, |client| call(client, &mut self.random), check);
+        result.expect("every call gets a response");
+    }
+
+    /// Steps until the clients have exactly `count` key-values, and returns that number.
+    fn receive_key_values(&mut self, count: u64) -> u64 {
+        let received = |load: &Load| load.total(|client| client.key_values);
+        for _ in 0..STEPS_MAX {
+            if count <= received(&self.load) {
+                break;
+            }
+            self.load.exchange(Driver::step);
+        }
+        assert_eq!(received(&self.load), count, "the number of key-values");
+        count
+    }
+}
+
+fn key(number: u64) -> Vec<u8> {
+    format!("cost/{number:011}").into_bytes()
+}
