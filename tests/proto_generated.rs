@@ -1,7 +1,7 @@
 //! Checks that the committed protobuf types in `net/src/etcd/proto/` and the JSON gateway's field
 //! tables match what `net/proto/*.proto` generates.
 //!
-//! To regenerate them after editing a `.proto` file, run `UPDATE=1 cargo test -p corestone-tests
+//! To regenerate them after editing a `.proto` file, run `UPDATE=1 cargo test --workspace
 //! --test proto_generated`.
 
 use std::fmt::Write;

@@ -7,7 +7,7 @@
 //! by a cluster version (`Command::ClusterUpgrade`): record a new log for it and leave the existing
 //! logs unchanged.
 //!
-//! `RECORD_LOGS=DIRECTORY cargo test -p corestone-engine --test storage can_be_recorded`
+//! `RECORD_LOGS=DIRECTORY cargo test --workspace --test storage can_be_recorded`
 //! records logs with the current code.
 
 use std::path::Path;

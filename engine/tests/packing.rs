@@ -1,6 +1,6 @@
 //! Tests packed values: the space that they take, the sweep that removes them, and repacking.
 //!
-//! `PACKING_STORE_MIB=8 cargo test -p corestone-engine --test storage space_per_byte -- --nocapture`
+//! `PACKING_STORE_MIB=8 cargo test --workspace --test storage space_per_byte -- --nocapture`
 //! measures more sizes on a larger store, and prints the table of `docs/sizing.md`.
 
 use api::*;

@@ -17,7 +17,7 @@ use shard::metrics::states::{self, StateGauge};
 use shard::metrics::{Identity, Metrics, Series, render};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md");
-const UPDATE: &str = "UPDATE=1 cargo test -p corestone-shard --test metrics_reference";
+const UPDATE: &str = "UPDATE=1 cargo test --workspace --test metrics_reference";
 
 const INTRODUCTION: &str = "\
 A member serves its metrics in the Prometheus text format at `/metrics`, on its client URLs and on

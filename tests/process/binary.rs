@@ -12,21 +12,23 @@ use std::sync::OnceLock;
 pub fn corestone_binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match std::env::var_os("CORESTONE_TEST_BINARY") {
-        Some(path) => PathBuf::from(path),
-        None => build_corestone(),
+        Some(path) if !path.is_empty() => PathBuf::from(path),
+        _ => build_corestone(),
     })
 }
 
+/// `cargo build` would compile the product again, with another profile and other features. The server's
+/// own integration test makes cargo build the program as `cargo test --workspace` does.
 fn build_corestone() -> PathBuf {
     let test = std::env::current_exe().expect("a test knows its own path");
     // <target>/<profile>/deps/<test>
     let profile_directory = test.ancestors().nth(2).and_then(Path::file_name);
     let profile = match profile_directory.and_then(|name| name.to_str()) {
-        Some("debug") | None => "dev",
+        Some("debug") | None => "test",
         Some(other) => other,
     };
     let output = Command::new(env!("CARGO"))
-        .args(["build", "--package", "corestone", "--bin", "corestone", "--profile", profile])
+        .args(["test", "--workspace", "--no-run", "--test", "bootstrap", "--profile", profile])
         .arg("--message-format=json-render-diagnostics")
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
         .output()
@@ -42,12 +44,12 @@ fn build_corestone() -> PathBuf {
     path
 }
 
-/// The path of the one executable among cargo's messages.
+/// The path of the server among cargo's messages, which name other programs too.
 fn executable(messages: &str) -> Option<PathBuf> {
     messages.lines().find_map(|line| {
         let (_, rest) = line.split_once(r#""executable":""#)?;
         let (path, _) = rest.split_once('"')?;
-        Some(PathBuf::from(path))
+        path.ends_with("/corestone").then(|| PathBuf::from(path))
     })
 }
 
@@ -58,6 +60,7 @@ mod tests {
     #[test]
     fn the_executable_is_found_in_cargo_messages() {
         let messages = r#"{"reason":"compiler-artifact","executable":null,"fresh":true}
+            {"reason":"compiler-artifact","executable":"/t/debug/deps/bootstrap-1","fresh":true}
             {"reason":"compiler-artifact","executable":"/t/debug/corestone","fresh":true}
             {"reason":"build-finished","success":true}"#;
         assert_eq!(executable(messages), Some(PathBuf::from("/t/debug/corestone")));

@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use tests::sim::coverage::Coverage;
 use tests::sim::focus::Focus;
 use tests::sim::plan::Plan;
@@ -52,6 +52,9 @@ struct Options {
     /// Bias the runs towards one area
     #[arg(long, value_enum, default_value_t)]
     focus: Focus,
+    /// Give consecutive seeds each focus in turn
+    #[arg(long = "rotate-focus", conflicts_with = "focus")]
+    is_rotating_focus: bool,
     /// Skip the seeds that have no fixed keyspace
     #[arg(long = "only-fixed")]
     is_only_fixed: bool,
@@ -128,10 +131,11 @@ fn work(options: &Options, next: &AtomicU64, totals: &Totals, began: Instant) {
             return;
         }
         let members = options.members.unwrap_or_else(|| members_of(seed));
-        RUNNING.set((seed, members, options.focus));
+        let focus = if options.is_rotating_focus { focus_of(seed) } else { options.focus };
+        RUNNING.set((seed, members, focus));
         let is_alone = options.seeds.end - options.seeds.start == 1;
         // A panic aborts the program, unless it was built to unwind.
-        let mut plan = Plan::focused(seed, members, options.focus);
+        let mut plan = Plan::focused(seed, members, focus);
         if options.is_only_fixed && !plan.has_fixed_keyspace {
             continue;
         }
@@ -150,7 +154,7 @@ fn work(options: &Options, next: &AtomicU64, totals: &Totals, began: Instant) {
         let has_failed = check.is_some() && check != options.except.as_deref();
         totals.excepted.fetch_add(u64::from(check.is_some() && !has_failed), Ordering::Relaxed);
         if is_alone || has_failed {
-            describe(seed, members, options.focus, &report);
+            describe(seed, members, focus, &report);
         }
         if has_failed {
             totals.has_failed.store(true, Ordering::Relaxed);
@@ -166,6 +170,11 @@ fn members_of(seed: u64) -> usize {
         7 => 5,
         _ => 3,
     }
+}
+
+fn focus_of(seed: u64) -> Focus {
+    let all = Focus::value_variants();
+    all[(seed % all.len() as u64) as usize]
 }
 
 fn describe(seed: u64, members: usize, focus: Focus, report: &Report) {
@@ -191,10 +200,8 @@ fn command(seed: u64, members: usize, focus: Focus) -> String {
         Focus::Swarm => String::new(),
         focus => format!(" --focus {focus:?}").to_lowercase(),
     };
-    format!(
-        "cargo run --release -p corestone-tests --bin sim -- --seed {seed} \
-         --members {members}{focus} --trace faults"
-    )
+    let program = std::env::args().next().unwrap_or_default();
+    format!("{program} --seed {seed} --members {members}{focus} --trace faults")
 }
 
 fn measure(options: &Options) -> ExitCode {

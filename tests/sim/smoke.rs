@@ -10,9 +10,7 @@ use tests::sim::trace::Level;
 
 fn smoke(members: usize, seeds: std::ops::Range<u64>) {
     for seed in seeds {
-        let again = format!(
-            "cargo run --release -p corestone-tests --bin sim -- --seed {seed} --members {members}"
-        );
+        let again = format!("{} --seed {seed} --members {members}", env!("CARGO_BIN_EXE_sim"));
         let report = run(Plan::draw(seed, members), Level::Silent, false);
         assert_eq!(report.violation, None, "{again}");
         let second = run(Plan::draw(seed, members), Level::Silent, false);

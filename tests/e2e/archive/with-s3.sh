@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs a command with a SeaweedFS server on loopback, for the tests that back up to S3:
-#   tests/e2e/archive/with-s3.sh WEED cargo test -p corestone-e2e --test archive s3
+#   tests/e2e/archive/with-s3.sh WEED cargo test --workspace --test archive s3
 # WEED is SeaweedFS's program. Requires curl. The server uses the ports 9461 to 9464 and 19461 to 19464.
 # It starts in seconds, but holds most writes back for its first 15 s.
 set -euo pipefail

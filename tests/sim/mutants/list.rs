@@ -59,7 +59,7 @@ impl Mutant {
 pub struct Tests {
     /// The package's directory, which is its name without `corestone-`.
     pub package: &'static str,
-    /// The argument of `cargo test --test`.
+    /// The suite, as in cargo's `--test`.
     pub target: &'static str,
     /// The test's name, with its module.
     pub name: Option<&'static str>,

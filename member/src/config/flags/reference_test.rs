@@ -19,7 +19,7 @@ fn the_configuration_reference_is_current() {
     assert!(
         page == expected,
         "docs/configuration.md is out of date; run \
-         `UPDATE=1 cargo test -p corestone --lib reference`"
+         `UPDATE=1 cargo test --workspace --lib reference`"
     );
 }
 

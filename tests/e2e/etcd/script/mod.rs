@@ -22,7 +22,7 @@
 //! what changed it.
 //!
 //! ```text
-//! UPDATE=1 CORESTONE_TEST_ETCD=path cargo test -p corestone-e2e --test etcd real_etcd
+//! UPDATE=1 CORESTONE_TEST_ETCD=path cargo test --workspace --test etcd real_etcd
 //! ```
 
 mod expand;
