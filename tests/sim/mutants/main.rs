@@ -168,7 +168,9 @@ fn cargo(work_dir: &Path, package: &str, arguments: &[&str]) -> Command {
     cargo
         .args(arguments)
         .args(["--release", "-p", &format!("corestone-{package}"), "--quiet"])
+        .args(["--config", "profile.release.lto=false"])
         .args(["--config", "profile.release.codegen-units=16"])
+        .args(["--config", "profile.release.opt-level=2"])
         // Tests always unwind. With the same setting, the simulator shares their build.
         .args(["--config", "profile.release.panic=\"unwind\""])
         .env("CARGO_TARGET_DIR", work_dir.join("build"))
