@@ -8,17 +8,16 @@ source tests/skip.sh
 # The suites that `cargo test --workspace` leaves out. See the manifests in tests and bench.
 # shellcheck disable=SC2034
 long_suites=(cluster etcd crash hostile memory operations histories drills coordination failover benchmark)
-# The commit of the first release, for the test of a rolling upgrade.
-previous=c674c2f
 
 # A clean clone gains nothing from incremental compilation, a panic names its line without debug
 # information, and one codegen unit takes the least CPU time.
-export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1
+export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1
+export CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_BUILD_OVERRIDE_DEBUG=0
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 tools=$(mktemp -d)
-mkdir "$tools/bin"
+mkdir "$tools/bin" "$tools/releases"
 PATH="$PATH:$tools/bin"
-export CORESTONE_TEST_SKIPS="$tools/skips"
+export CORESTONE_TEST_RELEASES="$tools/releases" CORESTONE_TEST_SKIPS="$tools/skips"
 : >"$CORESTONE_TEST_SKIPS"
 
 step() {
@@ -118,19 +117,33 @@ prepare_etcd() {
     export CORESTONE_TEST_ETCD="$tools/etcd-v3.7.1/etcd" CORESTONE_TEST_ETCDCTL="$tools/etcd-v3.7.1/etcdctl"
 }
 
-# Builds a commit's server as $tools/corestone-COMMIT. It is built in the same target directory, and only
-# its binary gets panic=abort, so that all releases share their dependencies. The wrapper does nothing, but
-# gives the commit's own crates other file names; without it, cargo would take them for this tree's.
-build_commit() {
-    mkdir "$tools/$1"
-    git archive "$1" | tar -x -C "$tools/$1"
-    (cd "$tools/$1/server" && CARGO_PROFILE_DEV_PANIC=unwind RUSTC_WORKSPACE_WRAPPER=/usr/bin/env \
-        cargo rustc --locked --quiet --target-dir "$target" --bin corestone -- -C panic=abort)
-    mv "$target/debug/corestone" "$tools/corestone-$1"
+# Prints the names of the releases, oldest first.
+release_names() {
+    entries_of tests/releases.txt | cut -d ' ' -f 1
 }
 
-# Builds the quick suites. Every suite then uses the server that was built with them, instead of
-# building one of its own. It is copied, because later builds replace the file.
+# Builds the server of each named release for the tests. It is built in the same target directory, and only
+# its binary gets panic=abort, so that all releases share their dependencies. The wrapper does nothing, but
+# gives the release's own crates other file names; without it, cargo would take them for this tree's.
+build_releases() {
+    local name commit program
+    for name; do
+        program=$CORESTONE_TEST_RELEASES/corestone-$name
+        [ ! -f "$program" ] || continue
+        commit=$(awk -v name="$name" '$1 == name { print $2 }' tests/releases.txt)
+        mkdir "$tools/$name"
+        # Two releases may report one version, so their files get the time of unpacking, which makes cargo
+        # compile them.
+        git archive "$commit" | tar -x --touch -C "$tools/$name"
+        (cd "$tools/$name/server" && CARGO_PROFILE_DEV_PANIC=unwind RUSTC_WORKSPACE_WRAPPER=/usr/bin/env \
+            cargo rustc --locked --quiet --target-dir "$target" --bin corestone -- -C panic=abort)
+        mv "$target/debug/corestone" "$program"
+        step "release $name is built"
+    done
+}
+
+# Builds the quick suites, and with them the server under test. It is copied, because the build of a
+# release replaces the file.
 build_tests() {
     cargo test --workspace --no-run --quiet
     cp "$target/debug/corestone" "$tools/corestone"
@@ -157,10 +170,6 @@ prepare_suites() {
         export CORESTONE_TEST_PROMTOOL="$tools/prometheus/usr/bin/promtool"
     fi
     once prepare_etcd
-    if git cat-file -e "$previous^{commit}" 2>/dev/null; then
-        build_commit "$previous"
-        export CORESTONE_TEST_PREVIOUS="$tools/corestone-$previous"
-    fi
 }
 
 # Runs a command beside an S3 server, if one can be installed. Its flags differ between versions.

@@ -5,12 +5,12 @@
 #[path = "tidy/imports.rs"]
 mod imports;
 
-use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
 use regex::Regex;
+use tests::process::Release;
 
 /// Nonstandard words, as patterns for one lower-case word, each with its replacement.
 const DIALECT: &[(&str, &str)] = &[
@@ -288,17 +288,49 @@ fn ci_runs_every_long_suite() {
     assert!(text_of(".ci/setup.sh").expect("the script exists").contains(&line), "expected {line}");
 }
 
-/// `dist` inherits from `dev`, and with it the lower levels that `dev` gives to some packages.
+/// A package that is optimised less than its dependents may lend them its copies of generic functions.
 #[test]
-fn the_dist_profile_optimises_every_package_fully() {
+fn release_builds_optimise_every_package_alike() {
     let manifest = text_of("Cargo.toml").expect("the manifest exists");
-    let levels = |profile: &str| {
-        let heading = format!("[profile.{profile}.package]");
-        let lines = manifest.lines().skip_while(move |line| *line != heading).skip(1);
-        lines.map_while(|line| line.split_once(".opt-level = "))
-    };
-    let levels: BTreeMap<_, _> = levels("dev").chain(levels("dist")).collect();
-    assert!(!levels.is_empty() && levels.values().all(|level| *level == "3"), "{levels:?}");
+    let exception = regex(r#"\[profile\.(release|dist|bench)\.package|inherits = "(dev|test)""#);
+    assert_eq!(exception.find(manifest), None);
+}
+
+/// With `--package`, cargo gives the dependencies other features, and compiles the product again.
+#[test]
+fn documented_tests_share_one_build() {
+    let command = regex(r"cargo test\b([^`]*)");
+    check_lines(|_, line| {
+        let is_separate = |found: &regex::Captures<'_>| {
+            let options = found[1].trim_start();
+            let is_shared =
+                ["--workspace", "--manifest-path"].iter().any(|it| options.starts_with(it));
+            options.starts_with('-') && !is_shared
+        };
+        let separate = command.captures_iter(line).filter(is_separate);
+        separate.map(|_| "write `cargo test --workspace --test SUITE`".to_owned()).collect()
+    });
+}
+
+#[test]
+fn releases_have_names_of_their_own() {
+    let (releases, current) = (Release::all(), env!("CARGO_PKG_VERSION"));
+    let names: Vec<_> = releases.iter().map(|release| release.name).chain([current]).collect();
+    let numbers =
+        |name: &&str| name.split('.').map(|it| it.parse().ok()).collect::<Vec<Option<u32>>>();
+    assert!(names.iter().map(numbers).is_sorted_by(|a, b| a < b), "raise the version: {names:?}");
+    let changelog = text_of("CHANGELOG.md").expect("the changelog exists");
+    let heading = regex(r"(?m)^## (\d\S*)");
+    let headings: Vec<_> =
+        heading.captures_iter(changelog).map(|it| it.extract::<1>().1[0]).collect();
+    assert!(headings.iter().rev().eq(&names), "the changelog has {headings:?}");
+    let chart = text_of("tuning/helm/Chart.yaml").expect("the chart exists");
+    assert!(chart.contains(&format!("appVersion: \"{current}\"")), "update the chart's version");
+    check_lines(|file, line| {
+        let is_exempt = file.path == "tests/releases.txt" || file.path.ends_with(".md");
+        let cited = releases.iter().filter(|release| !is_exempt && line.contains(release.commit));
+        cited.map(|release| format!("name release {}, not its commit", release.name)).collect()
+    });
 }
 
 #[test]
