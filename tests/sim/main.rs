@@ -130,8 +130,11 @@ fn work(options: &Options, next: &AtomicU64, totals: &Totals, began: Instant) {
         if options.seeds.end <= seed || limit.is_some_and(|limit| limit <= began.elapsed()) {
             return;
         }
-        let members = options.members.unwrap_or_else(|| members_of(seed));
-        let focus = if options.is_rotating_focus { focus_of(seed) } else { options.focus };
+        let (focus, members) = match options.is_rotating_focus {
+            true => rotation_of(seed),
+            false => (options.focus, members_of(seed)),
+        };
+        let members = options.members.unwrap_or(members);
         RUNNING.set((seed, members, focus));
         let is_alone = options.seeds.end - options.seeds.start == 1;
         // A panic aborts the program, unless it was built to unwind.
@@ -172,9 +175,12 @@ fn members_of(seed: u64) -> usize {
     }
 }
 
-fn focus_of(seed: u64) -> Focus {
+/// The focus and the default size under `--rotate-focus`. Each turn shifts the sizes, so that every focus
+/// gets every size.
+fn rotation_of(seed: u64) -> (Focus, usize) {
     let all = Focus::value_variants();
-    all[(seed % all.len() as u64) as usize]
+    let (turn, slot) = (seed / all.len() as u64, seed % all.len() as u64);
+    (all[slot as usize], members_of(turn + slot))
 }
 
 fn describe(seed: u64, members: usize, focus: Focus, report: &Report) {

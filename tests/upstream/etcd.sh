@@ -26,7 +26,7 @@ isolated() {
 install_server() {
     local binary=${CORESTONE_TEST_BINARY:-} flags=
     if [ -z "$binary" ]; then
-        cargo build --manifest-path "$here/../../Cargo.toml" --workspace --bin corestone
+        cargo test --workspace --no-run --test bootstrap --manifest-path "$here/../../Cargo.toml"
         binary=${CARGO_TARGET_DIR:-$here/../../target}/debug/corestone
     fi
     cp "$binary" "$work/bin/corestone"

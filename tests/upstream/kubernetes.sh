@@ -11,7 +11,7 @@ set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 work=${WORK:-$(mktemp -d)}
 if [ -z "${CORESTONE:-}" ]; then
-    cargo build --manifest-path "$here/../../Cargo.toml" --workspace --bin corestone
+    cargo test --workspace --no-run --test bootstrap --manifest-path "$here/../../Cargo.toml"
     CORESTONE=$(realpath "${CARGO_TARGET_DIR:-$here/../../target}/debug/corestone")
 fi
 export CORESTONE

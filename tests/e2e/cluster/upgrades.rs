@@ -15,7 +15,7 @@ use crate::formats::{CLUSTER_VERSION, NEWEST};
 use crate::hosted::{ctl, try_ctl};
 use crate::load::{Load, verify};
 use crate::query::{
-    RETRY_INTERVAL, assert_same_hash, leader, member_id, retry_rpc, wait_for_metric,
+    RETRY_INTERVAL, assert_same_hash, leader, member_id, retry_rpc, rpc, wait_for_metric,
 };
 use crate::{TIMEOUT, corestone, run_exclusively};
 
@@ -139,7 +139,10 @@ impl Rollout {
         let older = self.older.clone();
         for (next_leader, learner_binary) in [(0, Some(older.as_path())), (2, None)] {
             let target = format!("targetID: {}", member_id(&self.urls[next_leader]));
-            retry_rpc(&self.urls[leader(&self.cluster, &ALL)], "Maintenance.MoveLeader", &target);
+            wait_until("the leadership moves", || {
+                let url = &self.urls[leader(&self.cluster, &ALL)];
+                rpc(url, "Maintenance.MoveLeader", &target).map(drop)
+            });
             self.wait_for_writes();
             ALL.iter().for_each(|number| self.use_member(*number));
             self.seed_learner(learner_binary);
@@ -201,6 +204,7 @@ impl Rollout {
         // Once the writes have stopped, lease ticks raise this index but cause no checkpoint.
         let status = retry_rpc(&self.urls[0], "Maintenance.Status", "");
         let applied_index = id(&status, "raftAppliedIndex");
+        self.wait_for_writes();
         let records = self.load.take().unwrap().stop();
         verify(&self.cluster, &ALL, &records);
         assert_same_hash(&self.cluster, &ALL);
