@@ -126,6 +126,15 @@ impl Store {
         let (url, name) = (self.member.client_url(), r#"_used_bytes{kind="dirty_pages"}"#);
         wait_until("the pages are written", || metric(&url, name) < MIB as u64).await;
     }
+
+    /// An idle store takes three checkpoints after its last write. Each discards the verified copies
+    /// of the hot pages, so a count of misses must begin after them.
+    async fn wait_for_idle_checkpoints(&mut self) {
+        let (url, name) = (self.member.client_url(), "corestone_checkpoints_total");
+        let before = self.current_metric(name).await;
+        self.write(0..1).await;
+        wait_until("the store is idle", || before + 3 <= metric(&url, name)).await;
+    }
 }
 
 fn label((number, version): (usize, u8)) -> String {
@@ -190,7 +199,7 @@ fn serves_a_store_larger_than_its_resident_pages(driver: IoDriver) {
         store.client = connect(&store.member).await;
         let stalls = store.current_metric(STALLS).await;
         store.get((0..KEYS).step_by(97)).await;
-        store.wait_for_checkpoint().await;
+        store.wait_for_idle_checkpoints().await;
 
         for _ in 0..3 {
             store.misses_of_set(10).await;
