@@ -5,6 +5,7 @@
 
 pub mod check;
 pub mod model;
+pub mod ports;
 pub mod process;
 pub mod sim;
 mod skip;

@@ -5,6 +5,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a step of a test that fails ends it")]
 
+#[path = "../../tests/ports.rs"]
+mod ports;
 #[path = "../../tests/skip.rs"]
 mod skip;
 
@@ -13,10 +15,11 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, ChildStderr, Command, Stdio};
 
+use ports::{Occupied, free_port};
+
 /// Returns two free ports: one for clients and one for peers.
 fn ports() -> [u16; 2] {
-    let listeners = [0, 0].map(|port| TcpListener::bind(("127.0.0.1", port)).unwrap());
-    listeners.map(|listener| listener.local_addr().unwrap().port())
+    [free_port(), free_port()]
 }
 
 fn url(port: u16) -> String {
@@ -219,7 +222,7 @@ fn a_forced_cluster_has_a_new_epoch_each_time() {
 fn an_explicit_peer_port_that_is_in_use_is_an_error() {
     let base = tempfile::tempdir().unwrap();
     let ports = ports();
-    let _taken = TcpListener::bind(("127.0.0.1", ports[1])).unwrap();
+    let _taken = Occupied::port(ports[1]).unwrap();
     let (code, log) = run_to_exit(base.path(), ports, &[]);
     assert_eq!(code, 1);
     assert!(log.contains(&format!("listen tcp 127.0.0.1:{}", ports[1])), "{log}");
@@ -230,8 +233,8 @@ fn an_explicit_peer_port_that_is_in_use_is_an_error() {
 fn a_failed_start_does_not_change_the_identity() {
     let base = tempfile::tempdir().unwrap();
     let ports = ports();
-    let [keyspace, _] = self::ports();
-    let taken = TcpListener::bind(("127.0.0.1", ports[0])).unwrap();
+    let keyspace = free_port();
+    let taken = Occupied::port(ports[0]).unwrap();
     let typo = format!("--initial-cluster=a={},b=http://127.0.0.1:9", url(ports[1]));
     let named = |name: &str| format!("--listen-keyspace-urls={name}={}", url(keyspace));
     let refused = |flags: &[&str]| {
@@ -246,7 +249,7 @@ fn a_failed_start_does_not_change_the_identity() {
     let first = identity(base.path());
     assert_eq!(first["birth"]["founder"].as_array().unwrap().len(), 1);
 
-    let taken = TcpListener::bind(("127.0.0.1", ports[0])).unwrap();
+    let taken = Occupied::port(ports[0]).unwrap();
     refused(&["--force-new-cluster", &named("evnets")]);
     assert_eq!(identity(base.path()), first);
     drop(taken);

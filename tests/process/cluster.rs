@@ -19,16 +19,11 @@ impl Cluster {
     /// # Panics
     /// If a member does not become ready in time.
     pub fn start(program: &Program, size: usize, flags: &[&str]) -> Cluster {
-        for _ in 0..PORT_ATTEMPTS_MAX {
-            let mut cluster = Cluster::unstarted(program, size, flags);
-            match cluster.bootstrap() {
-                Ok(()) => return cluster,
-                // Another process took a port after we found it free.
-                Err(StartError::Exited(log)) if log.contains("in use") => {}
-                Err(error) => panic!("{program:?} did not bootstrap a cluster: {error:?}"),
-            }
+        let mut cluster = Cluster::unstarted(program, size, flags);
+        if let Err(error) = cluster.bootstrap() {
+            panic!("{program:?} did not bootstrap a cluster: {error:?}");
         }
-        panic!("no ports stayed free");
+        cluster
     }
 
     /// Allocates directories and ports but starts no process, so that a test can configure the
@@ -111,9 +106,6 @@ impl Cluster {
 fn initial_cluster<'a>(members: impl Iterator<Item = &'a Member>) -> String {
     members.map(Member::initial_cluster_entry).collect::<Vec<_>>().join(",")
 }
-
-/// How many times a start is attempted when a chosen port turns out to be taken.
-const PORT_ATTEMPTS_MAX: usize = 5;
 
 #[cfg(test)]
 mod tests {

@@ -1,16 +1,14 @@
 //! Runs one corestone or etcd member as a child process, with its own ports and data directory.
 
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::AtomicU32;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use super::{LogCapture, corestone_binary};
+use crate::ports::free_port;
 
 /// The value of corestone's `--io-driver` flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,19 +92,6 @@ impl Member {
     /// # Errors
     /// If the process exits or is not ready in time.
     pub fn try_start(program: &Program, flags: &[&str]) -> Result<Member, StartError> {
-        let mut attempts = 0;
-        loop {
-            attempts += 1;
-            match Member::start_on_free_ports(program, flags) {
-                // Another process took a port after we found it free.
-                Err(StartError::Exited(log))
-                    if log.contains("in use") && attempts < PORT_ATTEMPTS_MAX => {}
-                result => return result,
-            }
-        }
-    }
-
-    fn start_on_free_ports(program: &Program, flags: &[&str]) -> Result<Member, StartError> {
         let mut member = Member::unstarted(program, flags);
         member.try_restart()?;
         Ok(member)
@@ -418,9 +403,7 @@ struct Ports {
 impl Ports {
     /// Picks distinct ports that are currently free.
     fn free() -> Ports {
-        let listeners = [listen(), listen(), listen(), listen()];
-        let [client, peer, binary, keyspace] = listeners
-            .map(|listener| listener.local_addr().expect("a bound socket has an address").port());
+        let [client, peer, binary, keyspace] = [(); 4].map(|()| free_port());
         Ports { host: "127.0.0.1".to_owned(), client, peer, binary, keyspace }
     }
 
@@ -429,23 +412,6 @@ impl Ports {
     }
 }
 
-/// Binds a port below the ephemeral range, so that no outgoing connection takes it while a member
-/// restarts. Each test process starts its search at a different port.
-fn listen() -> TcpListener {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let begin = std::process::id().wrapping_mul(PORTS_PER_PROCESS);
-    let mut ports = (0..PORTS.len() as u32).map(|_| {
-        let offset = begin.wrapping_add(NEXT.fetch_add(1, Relaxed)) % PORTS.len() as u32;
-        PORTS.start + offset as u16
-    });
-    let listener = ports.find_map(|port| TcpListener::bind(("127.0.0.1", port)).ok());
-    listener.expect("loopback has a free port")
-}
-
-/// The range that members' ports are taken from.
-const PORTS: std::ops::Range<u16> = 10_000..32_000;
-/// Roughly how many ports one test process uses.
-const PORTS_PER_PROCESS: u32 = 499;
 /// What a member of either program logs when clients may connect.
 const READY_LINE: &str = "ready to serve client requests";
 /// The time allowed for a start, including recovery on a busy machine.
@@ -458,8 +424,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const TMPFS_PATH: &str = "/dev/shm";
 /// The free tmpfs space that a three-member test may need.
 const TMPFS_FREE_BYTES_MIN: u64 = 2 << 30;
-/// How many times a start is attempted when a chosen port turns out to be taken.
-const PORT_ATTEMPTS_MAX: usize = 5;
 /// How many log lines a failure message shows.
 const LINES_SHOWN: usize = 30;
 

@@ -3,6 +3,7 @@
 
 use std::process::Command;
 
+use ::tests::ports::free_port;
 use ::tests::process::{Cluster, IoDriver, Member, Program, corestone_binary};
 use rcgen::ExtendedKeyUsagePurpose;
 
@@ -10,7 +11,6 @@ use crate::auth::{enable, login, rpc_as};
 use crate::block_on;
 use crate::ca::CertificateAuthority;
 use crate::client::Client;
-use crate::tls::free_port;
 
 const NO_USER: &str = "Error: etcdserver: user name is empty\n";
 const WRONG_PASSWORD: &str =

@@ -1,13 +1,13 @@
 //! Tests the JSON gateway and the health probes over HTTP/1.1, including request headers and the
 //! long-lived streams that clients such as curl, Patroni and APISIX open.
 
+use ::tests::ports::free_port;
 use ::tests::process::{Cluster, Member, Program};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
 use crate::client::Client;
 use crate::fields::list;
-use crate::tls::free_port;
 use crate::{block_on, with_timeout};
 
 /// An HTTP request whose response is read incrementally.

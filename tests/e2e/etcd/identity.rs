@@ -1,5 +1,6 @@
 //! Tests authentication with TLS client certificates and with signed tokens (JWT).
 
+use ::tests::ports::free_port;
 use ::tests::process::{Cluster, Member, Program};
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256};
 use tonic::Code;
@@ -8,7 +9,8 @@ use crate::auth::{enable, login, rpc_as};
 use crate::block_on;
 use crate::ca::CertificateAuthority;
 use crate::client::{Client, Metadata};
-use crate::tls::{free_port, health, tunnel};
+
+use crate::tls::{health, tunnel};
 
 /// A certificate's common name selects the user, and a revoked certificate is refused.
 pub fn by_certificate(program: &Program) {

@@ -2,9 +2,9 @@
 //! self-signed certificates. The tests' gRPC client has no TLS support, so it connects through a
 //! local proxy that adds TLS.
 
-use std::net::TcpListener;
 use std::process::Command;
 
+use ::tests::ports::free_port;
 use ::tests::process::{Cluster, Member, Program, etcdctl_binary};
 use bytes::Bytes;
 use rcgen::ExtendedKeyUsagePurpose;
@@ -227,11 +227,6 @@ pub fn check_self_signed(program: &Program) {
         let output = command.args(["put", "a", "1"]).output().unwrap();
         assert_eq!(output.status.success(), is_accepted, "{output:?}");
     }
-}
-
-/// A loopback port that is currently free.
-pub fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 /// Two members bootstrap a cluster over peer TLS and a third joins. A member with an untrusted

@@ -2,7 +2,7 @@
 //! wire, such as headers and the boundaries of chunks.
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::time::Duration;
 
 use ::tests::process::{IoDriver, Member, Program};
@@ -22,7 +22,7 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 pub fn free_address() -> String {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
+    format!("127.0.0.1:{}", tests::ports::free_port())
 }
 
 pub fn address_of(url: &str) -> String {

@@ -8,7 +8,7 @@ mod unix;
 mod wildcards;
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream, ToSocketAddrs};
+use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use ::tests::process::{IoDriver, Member, Program, etcd};
@@ -67,7 +67,7 @@ fn with_tls<S: Read + Write>(
 }
 
 fn free_address() -> String {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
+    format!("127.0.0.1:{}", tests::ports::free_port())
 }
 
 /// The `host:port` of a URL.
