@@ -153,6 +153,27 @@ impl<'a> FloorProbe<'a> {
     }
 }
 
+/// Makes durable 4 KiB writes to an unnamed file, one at a time.
+pub(crate) struct DurableWriter {
+    file: File,
+    block: AlignedBlock,
+    written: u64,
+}
+
+impl DurableWriter {
+    pub fn create(directory: &Path) -> Result<DurableWriter, BenchError> {
+        let file =
+            prepare_file(directory).map_err(|error| unusable_directory(directory, &error))?;
+        try_direct_io(&file);
+        Ok(DurableWriter { file, block: AlignedBlock::new(), written: 0 })
+    }
+
+    pub fn write(&mut self) -> std::io::Result<()> {
+        self.written += 1;
+        write_durably(&self.file, self.block.bytes(), self.written % FILE_BLOCKS * BLOCK_SIZE_BYTES)
+    }
+}
+
 fn median(mut times: Vec<Duration>) -> Duration {
     times.sort_unstable();
     times[times.len() / 2]

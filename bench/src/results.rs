@@ -43,6 +43,9 @@ pub struct Results {
     pub scenarios: Vec<Scenario>,
     /// Latency against throughput.
     pub sweeps: Vec<Sweep>,
+    /// The tail of the latency at half of the capacity.
+    #[serde(default)]
+    pub steady: Vec<Steady>,
     /// Latency over time, through a disturbance.
     pub timelines: Vec<Timeline>,
     /// What was selected but could not be measured.
@@ -456,6 +459,70 @@ pub struct SweepPoint {
     pub other_tries: Vec<Window>,
 }
 
+/// Puts at half of a server's capacity, alone and then through a background job.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Steady {
+    /// A stable name: `steady`, `steady-backup`.
+    pub name: String,
+    /// The load and the job in a phrase.
+    pub description: String,
+    /// The clusters' size and security.
+    pub setup: Setup,
+    /// The load, without a rate.
+    pub load: Load,
+    /// What runs in the background, such as `backup`.
+    pub job: Option<String>,
+    /// The length of an interval, unless a job begins or ends in it.
+    pub interval_s: f64,
+    /// One per server, over gRPC.
+    pub runs: Vec<SteadyRun>,
+}
+
+/// One server under a steady workload.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct SteadyRun {
+    /// The server.
+    pub server: String,
+    /// Its rate in a closed loop of 1,024 calls.
+    pub capacity_per_s: f64,
+    /// The rate at which calls were due in the rounds.
+    pub offered_per_s: f64,
+    /// The rounds in order. Never empty.
+    pub rounds: Vec<SteadyRound>,
+}
+
+/// One round of a steady workload.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct SteadyRound {
+    /// The time before the first job.
+    pub alone: Stretch,
+    /// All runs of the job together, without the rests between them.
+    pub during_job: Option<Stretch>,
+    /// How long each run of the job took.
+    pub job_durations_s: Vec<f64>,
+    /// Consecutive intervals of the whole round. Times count from its start.
+    pub intervals: Vec<Interval>,
+}
+
+/// The calls of a part of a round, and what may have delayed them outside the server.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Stretch {
+    /// Its length.
+    pub duration_s: f64,
+    /// Calls that succeeded.
+    pub operations: u64,
+    /// Calls that failed.
+    pub failures: u64,
+    /// The latencies, with the age of the calls that were still waiting at its end.
+    pub latency: Latency,
+    /// How late the generator sent calls, at the 99th percentile.
+    pub generator_delay_p99_us: f64,
+    /// Whether the generator was the limit.
+    pub generator_limited: bool,
+    /// Durable 4 KiB writes to the servers' disk in the same time. No samples for a remote target.
+    pub host_latency: Latency,
+}
+
 /// Puts at a fixed rate through one disturbance.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Timeline {
@@ -510,7 +577,7 @@ pub struct Interval {
 /// Something that was not measured.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Skipped {
-    /// The name of the scenario, sweep or timeline.
+    /// The name of the workload.
     pub name: String,
     /// The server, if the others were measured.
     pub server: Option<String>,

@@ -51,6 +51,8 @@ pub struct Placement {
     pub kept: Option<PathBuf>,
     /// Environment variables for its process.
     pub variables: Vec<(String, String)>,
+    /// Its CPUs, instead of those that all members share.
+    pub cpus: Option<Vec<usize>>,
 }
 
 impl Placement {
@@ -200,9 +202,10 @@ impl Process {
         command.envs(placement.variables.iter().cloned());
         scratch.adopt(&mut command)?;
         let spawned = Instant::now();
-        let mut child = run_on(Cores::allowed()?.of_member(options.cores), || {
-            command.spawn().map_err(|error| options.program.cannot_run(&error))
-        })?;
+        let allowed = Cores::allowed()?;
+        let cpus = placement.cpus.as_deref().unwrap_or_else(|| allowed.of_member(options.cores));
+        let mut child =
+            run_on(cpus, || command.spawn().map_err(|error| options.program.cannot_run(&error)))?;
         let log = Log::follow(child.stderr.take().expect("standard error is piped"));
         Ok(Process { child, log, spawned, is_reaped: false })
     }

@@ -25,6 +25,7 @@ mod scratch;
 mod usage;
 
 use std::ops::Range;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -132,6 +133,18 @@ impl Cluster {
 
     fn new(reach: Reach, site: Site) -> Result<Cluster, BenchError> {
         Ok(Cluster { reach, site, lease_ids: prefix::choose_lease_ids()?, is_finished: false })
+    }
+
+    /// Gives it another name than its product's.
+    #[must_use]
+    pub fn named(mut self, name: &str) -> Cluster {
+        name.clone_into(&mut self.reach.description.name);
+        self
+    }
+
+    /// Where a local cluster's members keep their data.
+    pub fn directory(&self) -> Option<&Path> {
+        self.local().map(|local| local.directory.as_path())
     }
 
     /// The cluster as a report states it.

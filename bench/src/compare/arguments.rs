@@ -56,6 +56,9 @@ pub struct Arguments {
     /// The corestone binary [default: beside this program, or in PATH]
     #[arg(long, value_name = "PATH", conflicts_with = "target", help_heading = LOCAL)]
     pub corestone: Option<PathBuf>,
+    /// A second corestone binary, such as an earlier release, to measure in the same rounds
+    #[arg(long, value_name = "PATH", conflicts_with = "target", help_heading = LOCAL)]
+    pub other_corestone: Option<PathBuf>,
     /// Where the members keep their data during the run [default: --out]
     #[arg(long, value_name = "DIR", conflicts_with = "target", help_heading = LOCAL)]
     pub directory: Option<PathBuf>,
@@ -77,8 +80,8 @@ pub struct Arguments {
     /// Rounds per measurement [default: 3, or 2 with --quick]
     #[arg(long, value_name = "N", value_parser = count(1, 100), help_heading = LOAD)]
     pub rounds: Option<usize>,
-    /// The shortest round; the main workloads run two or three times as long [default: 1, or 0.2
-    /// with --quick]
+    /// The shortest round; the main workloads run two or three times as long, and the steady ones up
+    /// to 30 times [default: 1, or 0.2 with --quick]
     #[arg(long, value_parser = seconds, help_heading = LOAD)]
     pub seconds: Option<Duration>,
     /// The protocols for corestone; etcd is always measured over gRPC
@@ -123,7 +126,7 @@ pub struct Arguments {
     /// Allow compactions, which discard the history of ALL keys in the targets
     #[arg(long, requires = "target", help_heading = REMOTE)]
     pub allow_compaction: bool,
-    /// Allow a backup of each target, which is read and discarded
+    /// Allow backups and hashes, which read each target's whole store
     #[arg(long, requires = "target", help_heading = REMOTE)]
     pub allow_backup: bool,
     /// The targets' certificates and user.

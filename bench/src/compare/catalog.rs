@@ -28,6 +28,8 @@ pub(super) struct Workload {
     pub pacing: Pacing,
     /// The length of a round, in multiples of `--seconds`.
     pub length: u32,
+    /// The shortest run that measures it at all.
+    pub extent: Extent,
     /// The shortest run that measures it on a second cluster size.
     pub larger_cluster: Extent,
     /// The shortest run that measures it over the binary protocol.
@@ -42,14 +44,48 @@ pub(super) enum Method {
     BesideLists,
     Sweep,
     Timeline(Disturbance),
+    /// Rounds at a fixed rate, each of which may end with a job. The pacing finds the capacity.
+    Steady(Rate, Option<Disturbance>),
 }
 
-/// What happens in the middle of a timeline.
+/// The rate of a steady workload, as a part of a server's capacity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rate {
+    HalfOfOwn,
+    HalfOfSlowest,
+}
+
+/// What happens in the middle of a timeline, or as the job of a steady workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disturbance {
     Backup,
     Compaction,
+    Hash,
+    NewMember,
     LeaderKill,
+}
+
+impl Method {
+    pub fn disturbance(self) -> Option<Disturbance> {
+        match self {
+            Method::Timeline(disturbance) => Some(disturbance),
+            Method::Steady(_, job) => job,
+            Method::Rounds(_) | Method::BesideLists | Method::Sweep => None,
+        }
+    }
+}
+
+impl Disturbance {
+    /// Its name in a report, after "through a".
+    pub fn noun(self) -> &'static str {
+        match self {
+            Disturbance::Backup => "backup",
+            Disturbance::Compaction => "compaction",
+            Disturbance::Hash => "hash",
+            Disturbance::NewMember => "new member's catch-up",
+            Disturbance::LeaderKill => "leader kill",
+        }
+    }
 }
 
 /// How much a run covers.
@@ -136,14 +172,18 @@ impl Workload {
             bytes => format!("{bytes} B"),
         };
         let keys = indicatif::HumanCount(self.data.keys(arguments)).to_string();
-        self.description.replace("{keys}", &keys).replace("{size}", &size)
+        let load = self.description.replace("{keys}", &keys).replace("{size}", &size);
+        match self.method {
+            Method::Steady(_, Some(job)) => format!("{load}, through a {}", job.noun()),
+            _ => load,
+        }
     }
 
     /// The load's parameters on a cluster with this key prefix.
     pub fn load(&self, prefix: &str, arguments: &Arguments) -> Load {
         let data = self.data.under(prefix, arguments);
         let (calls_in_flight, rate_per_s) = match self.pacing {
-            _ if self.method == Method::Sweep => (None, None),
+            _ if matches!(self.method, Method::Sweep | Method::Steady(..)) => (None, None),
             Pacing::Closed { outstanding } => (Some(outstanding), None),
             Pacing::Open { per_s } => (None, Some(f64::from(per_s))),
         };
@@ -218,6 +258,10 @@ const fn closed(outstanding: usize) -> Pacing {
     Pacing::Closed { outstanding }
 }
 
+const fn steady_through(name: &'static str, job: Disturbance) -> Workload {
+    Workload { name, method: Method::Steady(Rate::HalfOfOwn, Some(job)), ..STEADY }
+}
+
 const PUT: Workload = Workload {
     name: "put",
     description: "Put of {size}, 256 calls on 16 connections",
@@ -227,6 +271,7 @@ const PUT: Workload = Workload {
     connections: 16,
     pacing: closed(256),
     length: 1,
+    extent: Extent::Quick,
     larger_cluster: Extent::Default,
     binary: Extent::Default,
 };
@@ -262,9 +307,22 @@ const BACKUP: Workload = Workload {
     ..PUT
 };
 
+const STEADY: Workload = Workload {
+    name: "steady",
+    description: "Puts of {size} on {keys} keys, at half of each server's capacity",
+    method: Method::Steady(Rate::HalfOfOwn, None),
+    data: Data::Small,
+    pacing: closed(1024),
+    length: 30,
+    extent: Extent::All,
+    larger_cluster: Extent::All,
+    binary: Extent::All,
+    ..PUT
+};
+
 /// All workloads, in the order in which they run. Those that share a data set are neighbours, with
 /// the readers first, so that the data is written once.
-pub(super) const WORKLOADS: [Workload; 22] = [
+pub(super) const WORKLOADS: [Workload; 29] = [
     GET,
     Workload {
         name: "get-serializable",
@@ -420,6 +478,18 @@ pub(super) const WORKLOADS: [Workload; 22] = [
         larger_cluster: Extent::All,
         ..PUT
     },
+    Workload { name: "steady-short", length: 6, extent: Extent::Quick, ..STEADY },
+    STEADY,
+    Workload {
+        name: "steady-equal",
+        description: "Puts of {size} on {keys} keys, at half of the slowest server's capacity",
+        method: Method::Steady(Rate::HalfOfSlowest, None),
+        ..STEADY
+    },
+    steady_through("steady-backup", Disturbance::Backup),
+    steady_through("steady-compaction", Disturbance::Compaction),
+    steady_through("steady-hash", Disturbance::Hash),
+    steady_through("steady-new-member", Disturbance::NewMember),
     BACKUP,
     Workload {
         name: "compaction",

@@ -120,8 +120,11 @@ impl<'a> Contender<'a> {
         for job in jobs.iter().filter(|job| job.setup == self.setup) {
             let (workload, data) = (&job.workload, job.workload.data);
             if workload.writes_in_bulk() {
-                let rounds =
-                    if workload.method == Method::Sweep { 8 } else { self.arguments.rounds() };
+                let rounds = match workload.method {
+                    Method::Sweep => 8,
+                    Method::Steady(..) => 1 + self.arguments.rounds(),
+                    _ => self.arguments.rounds(),
+                };
                 windows += rounds * self.protocols(&job.protocols).len();
             }
             if data.needs_fill() && !self.holds(data) && !unwritten.contains(&data) {

@@ -18,7 +18,9 @@ use super::warnings::warning;
 use super::{Arguments, facts};
 use crate::affinity::{Cores, pin_to};
 use crate::client::{SecurityFlags, printable};
-use crate::cluster::{self, Cluster, LocalOptions, Program, Protection, RemoteOptions, Target};
+use crate::cluster::{
+    self, Cluster, Kind, LocalOptions, Program, Protection, RemoteOptions, Target,
+};
 use crate::error::BenchError;
 use crate::floor::{DiskFloor, Floors};
 use crate::host::Storage;
@@ -44,7 +46,8 @@ pub(super) struct Fleet<'a> {
 }
 
 struct Local {
-    programs: [Program; 2],
+    /// Each server's name and program. The first is the corestone under test.
+    programs: Vec<(&'static str, Program)>,
     directory: PathBuf,
     disk_floor: DiskFloor,
 }
@@ -93,10 +96,14 @@ impl<'a> Fleet<'a> {
             return Err(BenchError::Usage(message));
         }
         let etcd = arguments.etcd.clone().unwrap_or("etcd".into());
-        let programs = [Program::corestone(arguments.corestone.clone()), Program::Etcd(etcd)];
-        for program in &programs {
+        let named = |program: Program| (program.name(), program);
+        let other = arguments.other_corestone.clone().map(Program::Corestone);
+        let mut programs = vec![named(Program::corestone(arguments.corestone.clone()))];
+        programs.extend(other.map(|program| ("other corestone", program)));
+        programs.push(named(Program::Etcd(etcd)));
+        for (name, program) in &programs {
             results.servers.push(Server {
-                name: program.name().to_owned(),
+                name: (*name).to_owned(),
                 kind: facts::kind(program.kind()),
                 version: program.version()?,
                 program: Some(program.path().display().to_string()),
@@ -106,7 +113,7 @@ impl<'a> Fleet<'a> {
         let directory = arguments.directory.clone().or(arguments.out.clone()).unwrap_or_default();
         // Only these runs write the large data set over both protocols.
         let has_third = !arguments.quick && (arguments.all || !arguments.only.is_empty());
-        let clusters = 2 + u64::from(has_third);
+        let clusters = 1 + (programs.len() as u64 - 1) * (1 + u64::from(has_third));
         let copies = clusters * arguments.members.iter().max().map_or(1, |&members| members as u64);
         let data_bytes = copies * Data::Large.stored_bytes(arguments);
         cluster::check_directory(&directory, BASE_SPACE_BYTES + data_bytes)?;
@@ -244,10 +251,7 @@ impl<'a> Fleet<'a> {
             false
         } else if self.arguments.quick {
             let reads_history = matches!(workload.operation, Operation::Kubernetes { .. })
-                || matches!(
-                    workload.method,
-                    Method::Timeline(Disturbance::Backup | Disturbance::Compaction)
-                );
+                || workload.method.disturbance().is_some_and(|it| it != Disturbance::LeaderKill);
             !(has_history && reads_history)
         } else {
             !has_history && last.workload.data == workload.data
@@ -258,13 +262,15 @@ impl<'a> Fleet<'a> {
         self.finish().into_iter().try_for_each(Err)?;
         self.served.clear();
         let Some(local) = &self.local else { return Ok(()) };
-        let ([corestone, etcd], setup) = (&local.programs, job.setup);
-        let mut clusters = match job.separates_protocols(self.arguments) {
-            true => job.protocols.iter().map(|&protocol| (corestone, Some(protocol))).collect(),
-            false => vec![(corestone, None)],
-        };
-        clusters.push((etcd, None));
-        for (program, protocol) in clusters {
+        let (setup, mut clusters) = (job.setup, Vec::new());
+        for (name, program) in &local.programs {
+            if program.kind() == Kind::Corestone && job.separates_protocols(self.arguments) {
+                clusters.extend(job.protocols.iter().map(|&it| (name, program, Some(it))));
+            } else {
+                clusters.push((name, program, None));
+            }
+        }
+        for (name, program, protocol) in clusters {
             let cluster = Cluster::start(&LocalOptions {
                 program: program.clone(),
                 members: setup.members,
@@ -277,7 +283,8 @@ impl<'a> Fleet<'a> {
                 },
                 flags: Vec::new(),
             })?;
-            let contender = Contender::new(cluster, setup, self.arguments, self.generator_threads);
+            let contender =
+                Contender::new(cluster.named(name), setup, self.arguments, self.generator_threads);
             self.contenders.push(contender.limited_to(protocol));
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! `corestone-bench compare`: measures several servers under the same workloads, and writes the
-//! report. `schedule` lists the jobs, `fleet` provides their clusters, and `scenario`, `sweep` and
-//! `timeline` measure them.
+//! report. `schedule` lists the jobs, `fleet` provides their clusters, and `scenario`, `sweep`,
+//! `steady` and `timeline` measure them.
 //!
 //! Invariants:
 //! - All input is checked before the first job.
@@ -12,13 +12,17 @@
 mod arguments;
 mod catalog;
 mod contender;
+mod disturbance;
 mod facts;
 mod fleet;
+mod host_probe;
+mod intervals;
 mod progress;
 mod scenario;
 mod schedule;
 mod search;
 mod stage;
+mod steady;
 mod sweep;
 mod timeline;
 mod warnings;
@@ -51,7 +55,7 @@ use crate::{cluster, interrupt, report};
 pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
     let (false, Some(out)) = (arguments.list, &arguments.out) else {
         let line = |workload: &catalog::Workload| {
-            format!("{:18}{}\n", workload.name, workload.describe(arguments))
+            format!("{:19}{}\n", workload.name, workload.describe(arguments))
         };
         print(&WORKLOADS.iter().map(line).collect::<String>());
         return Ok(());
@@ -82,7 +86,8 @@ pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
     results.incomplete = outcome.as_ref().err().map(ToString::to_string);
     results.duration_s = start.elapsed().as_secs_f64();
     results.warnings.extend(warnings::about_measurements(&results, observations));
-    if results.scenarios.is_empty() && results.sweeps.is_empty() && results.timelines.is_empty() {
+    let Results { scenarios, sweeps, steady, timelines, .. } = &results;
+    if scenarios.is_empty() && sweeps.is_empty() && steady.is_empty() && timelines.is_empty() {
         return outcome.and(Err(nothing_measured(&results)));
     }
     print(&report::terminal_summary(&results));
@@ -158,6 +163,7 @@ fn run_jobs<'a>(
                 _ if stage.contenders.is_empty() => {}
                 Method::Rounds(_) | Method::BesideLists => scenario::run(stage, results)?,
                 Method::Sweep => sweep::run(stage, results)?,
+                Method::Steady(rate, job) => steady::run(stage, (rate, job), results)?,
                 Method::Timeline(kind) => results.timelines.push(timeline::run(stage, kind)?),
             }
             Ok(())

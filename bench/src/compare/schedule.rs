@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! - Jobs of one setup are consecutive, so that they can share clusters.
-//! - A remote target is never killed, and is compacted or backed up only if a flag allows it.
+//! - A remote target is never killed and gains no member. It is compacted, hashed or backed up only if a
+//!   flag allows it.
 
 use super::Arguments;
 use super::catalog::{Disturbance, Extent, Method, WORKLOADS, Workload};
@@ -15,7 +16,7 @@ use crate::results::{Setup, Skipped};
 /// A server holds several copies of a response in memory, and a gRPC message ends at 2 GiB.
 const LIST_BYTES_MAX: u64 = 1 << 30;
 /// The workloads that remote targets get only on request.
-const QUOTA_HUNGRY: [&str; 3] = ["put-connections", "put-saturation", "swap-large"];
+const QUOTA_HUNGRY: [&str; 4] = ["put-connections", "put-saturation", "swap-large", "steady-short"];
 
 /// One workload on clusters of one setup.
 #[derive(Clone, Debug)]
@@ -50,6 +51,10 @@ impl Job {
                 Method::Rounds(_) | Method::BesideLists => round * arguments.rounds() as f64,
                 Method::Sweep => round * if quick { 6.0 } else { 11.0 },
                 Method::Timeline(_) => 3.0 + 14.0 * arguments.round().as_secs_f64(),
+                Method::Steady(_, job) => {
+                    let rounds = arguments.rounds() as f64 * if job.is_some() { 2.0 } else { 1.0 };
+                    round * (rounds + 0.5)
+                }
             }
     }
 }
@@ -77,7 +82,8 @@ pub(super) fn jobs(arguments: &Arguments, setups: &[Setup]) -> (Vec<Job>, Vec<Sk
         (false, false) => Extent::Default,
     };
     let is_selected = |workload: &&Workload| {
-        arguments.only.is_empty() || arguments.only.iter().any(|name| name == workload.name)
+        let is_named = arguments.only.iter().any(|name| name == workload.name);
+        is_named || (arguments.only.is_empty() && workload.extent <= extent)
     };
     let (mut jobs, mut skipped) = (Vec::new(), Vec::new());
     for workload in WORKLOADS.iter().filter(is_selected) {
@@ -113,7 +119,7 @@ pub(super) fn jobs(arguments: &Arguments, setups: &[Setup]) -> (Vec<Job>, Vec<Sk
 fn protocols(workload: &Workload, arguments: &Arguments, wants_binary: bool) -> Vec<Protocol> {
     let has_binary = arguments.protocol.contains(&Protocol::Binary)
         && workload.operation.runs_over(Protocol::Binary)
-        && !matches!(workload.method, Method::Timeline(_));
+        && !matches!(workload.method, Method::Timeline(_) | Method::Steady(..));
     match (arguments.protocol.contains(&Protocol::Grpc), has_binary) {
         (false, true) => vec![Protocol::Binary],
         (true, true) if wants_binary => vec![Protocol::Grpc, Protocol::Binary],
@@ -133,13 +139,21 @@ fn obstacle(workload: &Workload, arguments: &Arguments, setups: &[Setup]) -> Opt
     if arguments.is_remote() && is_default && QUOTA_HUNGRY.contains(&workload.name) {
         return Some("It would use much of a target's quota. --only or --all includes it.");
     }
-    let Method::Timeline(disturbance) = workload.method else { return None };
-    match disturbance {
+    match workload.method.disturbance()? {
         Disturbance::Compaction if !arguments.may_compact() => {
             Some("A compaction discards the history of all keys. --allow-compaction permits it.")
         }
         Disturbance::Backup if arguments.is_remote() && !arguments.allow_backup => {
             Some("A backup reads the whole store. --allow-backup permits it.")
+        }
+        Disturbance::Hash if arguments.is_remote() && !arguments.allow_backup => {
+            Some("A hash reads the whole store. --allow-backup permits it.")
+        }
+        Disturbance::NewMember if arguments.is_remote() => {
+            Some("No member is ever added to a running cluster.")
+        }
+        Disturbance::NewMember if arguments.auth => {
+            Some("No client can log in at a learner. Leave out --auth.")
         }
         Disturbance::LeaderKill if arguments.is_remote() => {
             Some("The members of a running cluster are never killed.")
@@ -166,12 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn quick_and_default_runs_have_every_workload() {
+    fn quick_and_default_runs_have_every_workload_but_the_long_steady_ones() {
         for flags in ["", "--quick"] {
             let (jobs, skipped) = schedule(flags, &[3, 1]);
             assert!(skipped.is_empty());
             for workload in WORKLOADS {
-                assert!(jobs.iter().any(|job| job.workload.name == workload.name));
+                let is_long =
+                    workload.name.starts_with("steady") && workload.name != "steady-short";
+                assert_eq!(jobs.iter().any(|job| job.workload.name == workload.name), !is_long);
             }
             assert_eq!(jobs.last().unwrap().title(), "kubernetes (3 members, TLS)");
         }
@@ -194,10 +210,12 @@ mod tests {
     fn a_target_is_disturbed_only_with_permission() {
         let target = "--target a=http://127.0.0.1:1";
         let (jobs, skipped) = schedule(target, &[3]);
-        assert_eq!(skipped, [QUOTA_HUNGRY, ["backup", "compaction", "leader-kill"]].concat());
+        assert_eq!(skipped, [&QUOTA_HUNGRY[..], &["backup", "compaction", "leader-kill"]].concat());
         assert!(jobs.iter().all(|job| !matches!(job.workload.method, Method::Timeline(_))));
         let (_, skipped) =
             schedule(&format!("{target} --all --allow-backup --allow-compaction"), &[3]);
-        assert_eq!(skipped, ["leader-kill"]);
+        assert_eq!(skipped, ["steady-new-member", "leader-kill"]);
+        let (jobs, _) = schedule(&format!("{target} --all"), &[3]);
+        assert!(jobs.iter().all(|job| job.workload.method.disturbance().is_none()));
     }
 }

@@ -1,4 +1,4 @@
-//! What scenarios, sweeps and timelines have in common: the clusters of one job, the order in
+//! What all methods of measuring have in common: the clusters of one job, the order in
 //! which they take turns, and the checks around each window.
 //!
 //! Invariant: only one cluster is under load at a time.

@@ -89,12 +89,19 @@ pub(super) fn about_measurements(results: &Results, observations: Observations) 
         let title = |scenario: &Scenario| format!("{} ({})", scenario.name, scenario.setup);
         results.scenarios.iter().filter(applies).map(title).collect()
     };
+    let mut failed = scenarios_where(|_, measurement| 0 < measurement.failures);
+    for steady in &results.steady {
+        let rounds = steady.runs.iter().flat_map(|run| &run.rounds);
+        if rounds.flat_map(|round| &round.intervals).any(|interval| 0 < interval.failures) {
+            failed.push(format!("{} ({})", steady.name, steady.setup));
+        }
+    }
     let findings = [
         (
             "failures",
-            scenarios_where(|_, measurement| 0 < measurement.failures),
+            failed,
             "Calls failed",
-            "report.json has an example of each error.",
+            "report.json has their number, and an example for each scenario.",
         ),
         (
             "spread",

@@ -1,7 +1,7 @@
 //! Presents the results of a comparison as an HTML page, a Markdown summary, SVG charts, JSON and
 //! text for a terminal.
 //!
-//! `summary`, `measurements`, `sweeps`, `timelines` and `conditions` turn [`Results`] into the
+//! `summary`, `measurements`, `sweeps`, `steady`, `timelines` and `conditions` turn [`Results`] into the
 //! sections of a `document`. `html`, `markdown` and `terminal` render those.
 //!
 //! Invariants:
@@ -23,6 +23,7 @@ mod report_test;
 #[cfg(test)]
 mod sample_test;
 mod series;
+mod steady;
 mod summary;
 mod sweeps;
 mod terminal;
@@ -96,6 +97,7 @@ fn document(results: &Results) -> Document {
             measurements::cpu(results),
             measurements::memory(results),
             measurements::written(results),
+            steady::section(results),
             timelines::section(results),
             measurements::spread(results),
             conditions::environment(results),

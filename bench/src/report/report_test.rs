@@ -105,6 +105,17 @@ fn limits_of_the_generator_are_marked_and_explained_everywhere() {
 }
 
 #[test]
+fn a_steady_workload_shows_the_median_round_and_the_worst_call() {
+    let outputs = outputs(&results("corestone", "etcd"));
+    let row = outputs[SUMMARY].lines().find(|line| line.contains("Through a backup")).unwrap();
+    for cell in ["6 runs of 1.5 s", "50,000/s", "| 800 µs |", "| 144 ms |", "| 70 µs |"] {
+        assert!(row.contains(cell), "{row} lacks {cell}");
+    }
+    assert!(outputs[TERMINAL].contains("steady-backup: p99"));
+    assert!(outputs["steady-backup-1-member.svg"].contains("etcd at 7,500/s"));
+}
+
+#[test]
 fn a_loss_is_stated_as_a_win_is() {
     let outputs = outputs(&results("corestone", "etcd"));
     assert!(outputs[SUMMARY].contains("**7.5× better** (8 µs vs 60 µs)"));
@@ -215,7 +226,7 @@ fn odd_numbers_and_empty_lists_are_harmless() {
     nan.timelines[0].traces[0].event_start_s = f64::NAN;
     for results in distorted.chain([nan]) {
         let outputs = outputs(&results);
-        assert_eq!(outputs[PAGE].matches("<section").count(), 14);
+        assert_eq!(outputs[PAGE].matches("<section").count(), 15);
         for (file, text) in outputs {
             let has = |part| text.contains(part);
             assert!(!has("NaN") && !has("inf×") && !has("width=\"-"), "{file}");

@@ -100,6 +100,25 @@ fn trace(server: &str, p99_us: f64, outage: u32) -> Trace {
     }
 }
 
+/// Three rounds, whose median has `p50_us` alone and twice that through its job.
+fn steady_run(server: &str, capacity_per_s: f64, p50_us: f64) -> SteadyRun {
+    let stretch = |p50_us| Stretch {
+        duration_s: 2.0,
+        latency: window(capacity_per_s, p50_us).latency,
+        generator_delay_p99_us: 70.0,
+        host_latency: window(200.0, 150.0).latency,
+        ..Stretch::default()
+    };
+    let round = |factor: f64| SteadyRound {
+        alone: stretch(factor * p50_us),
+        during_job: Some(stretch(2.0 * factor * p50_us)),
+        job_durations_s: vec![1.5, 1.5],
+        intervals: trace(server, factor * p50_us, 3).intervals,
+    };
+    let (server, rounds) = (server.to_owned(), [9.0, 0.5, 1.0].map(round).to_vec());
+    SteadyRun { server, capacity_per_s, offered_per_s: capacity_per_s / 2.0, rounds }
+}
+
 /// A run of the servers `a`, a corestone, and `b`, an etcd.
 pub fn results(a: &str, b: &str) -> Results {
     let pair = |ours, theirs| vec![measurement(a, ours), measurement(b, theirs)];
@@ -133,6 +152,15 @@ pub fn results(a: &str, b: &str) -> Results {
         interval_s: 0.1,
         traces: vec![trace(a, 900.0, 14), trace(b, 2500.0, 11)],
     };
+    let steady = Steady {
+        name: "steady-backup".to_owned(),
+        description: "puts at half of the capacity, through a backup".to_owned(),
+        setup: ONE,
+        load: Load::default(),
+        job: Some("backup".to_owned()),
+        interval_s: 0.1,
+        runs: vec![steady_run(a, 1e5, 400.0), steady_run(b, 15e3, 3000.0)],
+    };
     Results {
         format_version: FORMAT_VERSION,
         started_at: "2030-01-02T03:04:05Z".to_owned(),
@@ -148,6 +176,7 @@ pub fn results(a: &str, b: &str) -> Results {
         servers: vec![server(a, ServerKind::Corestone), server(b, ServerKind::Etcd)],
         scenarios,
         sweeps: vec![sweep],
+        steady: vec![steady],
         timelines: vec![timeline],
         skipped: vec![Skipped {
             name: "backup".to_owned(),

@@ -5,7 +5,7 @@
 use super::document::{Cell, Marks, printable};
 use super::metric::{Comparison, Metric, baseline, by_setup};
 use super::series::Series;
-use super::{conditions, sweeps, units};
+use super::{conditions, steady, sweeps, units};
 use crate::results::{Focus, Results, Scenario};
 
 /// The main value of each workload for each server, the highest rates of the sweeps, and the
@@ -22,6 +22,12 @@ pub fn terminal_summary(results: &Results) -> String {
             (Series::new(results, &curve.server, curve.protocol).label, sweeps::highest_rate(curve))
         });
         rows.push((sweep.setup, (label, cells.collect())));
+    }
+    for workload in &results.steady {
+        let runs = workload.runs.iter();
+        let cells =
+            runs.map(|it| (Series::server(results, &it.server).label, steady::main_p99(it)));
+        rows.push((workload.setup, (format!("{}: p99", workload.name), cells.collect())));
     }
     rows.sort_by_key(|(setup, _)| *setup);
     let cells = || rows.iter().flat_map(|(_, (_, cells))| cells);

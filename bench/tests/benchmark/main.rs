@@ -16,5 +16,6 @@ mod page;
 mod quick;
 mod remote;
 mod round_trips;
+mod steady;
 mod usage;
 mod workloads;

@@ -9,8 +9,8 @@ use serde_json::json;
 
 use crate::browser::{Browser, find_chromium};
 
-const SECTIONS: &str = "summary throughput sweeps percentiles cpu memory written timelines spread \
-                        environment floor flush skipped method";
+const SECTIONS: &str = "summary throughput sweeps percentiles cpu memory written steady timelines \
+                        spread environment floor flush skipped method";
 
 /// Describes the page as a [`Rendered`]. Only data is drawn in a colour other than grey.
 const INSPECT: &str = r"(() => {

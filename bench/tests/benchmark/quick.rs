@@ -48,6 +48,7 @@ fn a_quick_run_writes_a_complete_report() {
         assert_eq!(sweep.curves.iter().map(|curve| &curve.server).collect::<Vec<_>>(), SERVERS);
         sweep.curves.iter().for_each(|curve| check_curve(curve, sweep.p99_limit_us));
     }
+    results.steady.iter().for_each(|steady| crate::steady::check(steady, &SERVERS));
     for timeline in &results.timelines {
         assert_eq!(timeline.traces.iter().map(|trace| &trace.server).collect::<Vec<_>>(), SERVERS);
         timeline.traces.iter().for_each(check_trace);
@@ -73,6 +74,8 @@ fn check_documented_paths(json: &Value) {
         "/scenarios/0/measurements/0/latency/percentiles/10/latency_us",
         "/scenarios/0/measurements/0/rounds/1/generator_cpu_share",
         "/sweeps/0/curves/1/points/0/offered_per_s",
+        "/steady/0/runs/1/rounds/1/alone/generator_delay_p99_us",
+        "/steady/0/runs/0/rounds/0/alone/host_latency/samples",
         "/timelines/0/traces/1/intervals/0/end_s",
     ] {
         assert!(json.pointer(path).is_some_and(Value::is_number), "{path}");
@@ -102,13 +105,15 @@ fn check_conditions(results: &Results) {
     }
 }
 
-/// Every workload that `--list` prints is in the report.
+/// Every workload that `--list` prints is in the report, except for the long steady ones.
 fn check_coverage(results: &Results) {
     let list = Command::new(BENCH).args(["compare", "--list"]).output().unwrap().stdout;
     let list = String::from_utf8(list).unwrap();
-    let listed: BTreeSet<&str> = list.lines().filter_map(|line| line.split(' ').next()).collect();
+    let mut listed: BTreeSet<&str> = list.lines().filter_map(|it| it.split(' ').next()).collect();
+    listed.retain(|name| !name.starts_with("steady") || *name == "steady-short");
     let measured = (results.scenarios.iter().map(|scenario| &*scenario.name))
         .chain(results.sweeps.iter().map(|sweep| &*sweep.name))
+        .chain(results.steady.iter().map(|steady| &*steady.name))
         .chain(results.timelines.iter().map(|timeline| &*timeline.name));
     assert_eq!(measured.collect::<BTreeSet<_>>(), listed);
     let mut measurements = results.scenarios.iter().flat_map(|scenario| &scenario.measurements);
