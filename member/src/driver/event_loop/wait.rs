@@ -27,10 +27,10 @@ impl<P: Program, W: WalWriter> Core<P, W> {
     pub(super) fn wait(&mut self, next: Next) -> Result<bool, Fault> {
         assert!(self.inputs.is_empty());
         loop {
-            let is_ready = self.wait_once(next)?;
+            let is_interrupted = self.wait_once(next)?;
             let is_wal_alone = self.events.len() == 1 && self.events[0].data.u64() == KEY_WAL;
-            if !is_wal_alone {
-                return Ok(is_ready);
+            if !is_wal_alone && !is_interrupted {
+                return Ok(!self.events.is_empty());
             }
             self.wal.on_event();
             self.wal.completed(&mut self.inputs)?;
@@ -40,6 +40,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         }
     }
 
+    /// Returns whether the wait was interrupted, which is how io_uring posts a completion of the WAL.
     fn wait_once(&mut self, next: Next) -> Result<bool, Fault> {
         let timeout = match next {
             Next::Wait(at_us) => {
@@ -72,7 +73,8 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             self.events.retain(|event| !connections.is_client(ConnectionId(event.data.u64())));
         }
         match waited {
-            Ok(_) | Err(rustix::io::Errno::INTR) => Ok(!self.events.is_empty()),
+            Ok(_) => Ok(false),
+            Err(rustix::io::Errno::INTR) => Ok(true),
             Err(error) => Err(Fault::EventLoop(error.into())),
         }
     }

@@ -3,9 +3,9 @@
 //! A *chain* is one durable write, submitted with one system call. It is either a write with
 //! `RWF_DSYNC`, where the file system honours that flag, or a write linked to an fdatasync.
 //!
-//! The ring belongs to one thread (`SINGLE_ISSUER`). The kernel posts completions only when that
-//! thread calls `io_uring_enter` (`DEFER_TASKRUN`), and an eventfd wakes the thread to make that
-//! call.
+//! The ring belongs to one thread (`SINGLE_ISSUER`). When a write completes, the kernel interrupts that
+//! thread to start the linked sync and to post the completion, and signals an eventfd. With
+//! `DEFER_TASKRUN`, the sync would wait for the end of the thread's step.
 //!
 //! Invariants:
 //! - A chain is reported durable only after all earlier chains, because its sync may not cover
@@ -51,7 +51,7 @@ pub struct RingWalWriter {
     backlog: VecDeque<(Arc<OpenSegment>, WalWrite)>,
     /// The outcome of a failed write that a thread is repeating. It precedes all of `chains`.
     repeated: Option<Receiver<Result<WalWrite, Fault>>>,
-    /// The eventfd was readable, so the ring must be entered and the eventfd reset.
+    /// The eventfd was readable, so it must be reset.
     has_event: bool,
     write_duration: Option<Duration>,
 }
@@ -78,11 +78,7 @@ impl Chain {
 impl RingWalWriter {
     /// Creates the ring. Call this on the thread that will use it.
     pub fn new() -> io::Result<RingWalWriter> {
-        let ring = IoUring::builder()
-            .setup_single_issuer()
-            .setup_defer_taskrun()
-            .setup_taskrun_flag()
-            .build(2 * CHAINS_MAX)?;
+        let ring = IoUring::builder().setup_single_issuer().build(2 * CHAINS_MAX)?;
         let event = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
         ring.submitter().register_eventfd(event.as_raw_fd())?;
         Ok(RingWalWriter {
@@ -147,7 +143,7 @@ impl RingWalWriter {
         if before < self.chains.len() { self.enter() } else { Ok(()) }
     }
 
-    /// Submits the queued entries and lets the kernel post pending completions.
+    /// Submits the queued entries.
     fn enter(&self) -> io::Result<()> {
         loop {
             match self.ring.submit() {
@@ -158,14 +154,9 @@ impl RingWalWriter {
         }
     }
 
-    /// Whether the ring has completions, or deferred work that will produce some.
-    ///
-    /// A completion that arrives just before the eventfd is reset is not lost. It either sets the
-    /// ring's `TASKRUN` flag or is in the completion queue, and this checks both before the thread
-    /// sleeps.
+    /// Whether the ring has completions.
     fn has_work(&mut self) -> bool {
         self.has_event
-            || self.ring.submission().taskrun()
             || !self.ring.completion().is_empty()
             || self.repeated.as_ref().is_some_and(|outcome| !outcome.is_empty())
     }
@@ -233,18 +224,12 @@ impl WalWriter for RingWalWriter {
         self.has_event = true;
     }
 
-    /// Enters the ring, then reads the eventfd, then takes the completions. Entering signals the
-    /// eventfd again, so reading it first would cause a second, useless wake-up.
+    /// Resets the eventfd before it takes the completions, so that a later one signals it again.
     fn completed(&mut self, inputs: &mut Vec<Input>) -> Result<(), Fault> {
         if !self.has_work() {
             return Ok(());
         }
         self.has_event = false;
-        self.enter().map_err(Fault::EventLoop)?;
-        // A completed write starts its linked sync as deferred work, which needs a second entry.
-        if self.ring.submission().taskrun() {
-            self.enter().map_err(Fault::EventLoop)?;
-        }
         let mut count = [0; 8];
         // An error means that the counter was already zero.
         let _ = rustix::io::read(&self.event, &mut count);
@@ -362,6 +347,22 @@ mod tests {
                 file.read_exact_at(&mut bytes, slot * block).unwrap();
                 assert_eq!(bytes, [slot as u8 + 1; BLOCK_SIZE_BYTES]);
             }
+        }
+    }
+
+    #[test]
+    fn a_linked_sync_completes_while_the_thread_makes_no_system_call() {
+        let Ok(mut writer) = RingWalWriter::new() else {
+            return skip("io_uring is unavailable");
+        };
+        let (segment, file) = (SegmentId(1), tempfile::tempfile().unwrap());
+        writer.attach(segment, OpenSegment::with_sync_mode(file, SyncMode::Fdatasync));
+        let (buffer, end) = (WalBuffer::zeroed(BLOCK_SIZE_BYTES), WalPosition::new(segment, 4096));
+        writer.write(WalWrite { segment, offset_bytes: 0, buffer, end }).unwrap();
+        let began = Instant::now();
+        while writer.chains[0].synced.is_none() {
+            assert!(began.elapsed() < Duration::from_secs(60), "the sync waits for this thread");
+            writer.reap();
         }
     }
 
