@@ -14,7 +14,8 @@ use crate::mvcc::version::{POSITION_SIZE_BYTES, Position};
 
 /// A chunk is split above this size.
 const CHUNK_BYTES_MAX: usize = 16 << 10;
-/// A chunk grows by this fraction of its largest size at a time.
+/// A chunk's capacity is a multiple of this fraction of its largest size. With few sizes, the allocator
+/// finds a free block at once.
 const GROWTH_SHARE: usize = 8;
 /// A packed version begins with its position and the size of its payload.
 const HEAD_BYTES: usize = POSITION_SIZE_BYTES + 1;
@@ -71,14 +72,17 @@ impl Window {
             self.chunks.insert(Position::default(), Vec::new());
         }
         let chunk_bytes_max = CHUNK_BYTES_MAX.min(self.size_bytes_max / 4);
+        let growth_bytes = (chunk_bytes_max / GROWTH_SHARE).max(1);
         let (_, chunk) = self.chunks.range_mut(..=at).next_back().expect("the first begins at 0");
         self.size_bytes -= chunk.capacity();
-        let (was_empty, needed) = (chunk.is_empty(), HEAD_BYTES + size_of::<u32>() + payload.len());
+        let (was_empty, needed) = (chunk.is_empty(), packed_size_bytes(payload));
         if chunk.capacity() - chunk.len() < needed {
-            chunk.reserve_exact(needed.max(chunk_bytes_max / GROWTH_SHARE));
+            chunk
+                .reserve_exact((chunk.len() + needed).next_multiple_of(growth_bytes) - chunk.len());
         }
         pack(chunk, at, payload);
-        let later = (chunk_bytes_max < chunk.len() && !was_empty).then(|| split(chunk, budget));
+        let is_full = chunk_bytes_max < chunk.len() && !was_empty;
+        let later = is_full.then(|| split(chunk, growth_bytes, budget));
         self.size_bytes += chunk.capacity();
         if let Some((first, later)) = later {
             self.size_bytes += later.capacity();
@@ -125,6 +129,11 @@ fn sort_key((at, _): &(Position, &[u8])) -> i128 {
     i128::from(at.main) << 64 | i128::from(at.sub)
 }
 
+fn packed_size_bytes(payload: &[u8]) -> usize {
+    let is_long = usize::from(LONG_PAYLOAD) <= payload.len();
+    HEAD_BYTES + usize::from(is_long) * size_of::<u32>() + payload.len()
+}
+
 fn pack(chunk: &mut Vec<u8>, at: Position, payload: &[u8]) {
     chunk.extend_from_slice(&at.to_key());
     let short_size = u8::try_from(payload.len()).unwrap_or(LONG_PAYLOAD);
@@ -153,16 +162,16 @@ fn unpack<'c>(mut chunk: &'c [u8], budget: &mut WorkBudget) -> Vec<(Position, &'
 
 /// Moves the later half of a chunk's versions into a new chunk, and returns it with its first
 /// position.
-fn split(chunk: &mut Vec<u8>, budget: &mut WorkBudget) -> (Position, Vec<u8>) {
+fn split(chunk: &mut Vec<u8>, growth_bytes: usize, budget: &mut WorkBudget) -> (Position, Vec<u8>) {
     let whole = std::mem::take(chunk);
     let mut versions = unpack(&whole, budget);
     let middle = versions.len() / 2;
     versions.select_nth_unstable_by_key(middle, sort_key);
     let (earlier, later) = versions.split_at(middle);
     let packed = |versions: &[(Position, &[u8])]| {
-        let mut half = Vec::with_capacity(whole.len());
+        let sizes = versions.iter().map(|(_, payload)| packed_size_bytes(payload));
+        let mut half = Vec::with_capacity(sizes.sum::<usize>().next_multiple_of(growth_bytes));
         versions.iter().for_each(|(at, payload)| pack(&mut half, *at, payload));
-        half.shrink_to_fit();
         half
     };
     *chunk = packed(earlier);
