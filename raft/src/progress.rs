@@ -74,6 +74,8 @@ pub(crate) struct Progress {
     pub thrifty: ThriftyState,
     /// The newest heartbeat round that the follower acknowledged.
     pub round: u64,
+    /// Whether it was in the quorum that first acknowledged the last round that went to all voters.
+    pub is_quick: bool,
     pub disk: DiskHealth,
     pub disk_comparison: DiskComparison,
     pub inflights: Inflights,
@@ -134,6 +136,7 @@ impl Progress {
             offer_sent: Index(0),
             thrifty: ThriftyState::new(),
             round: 0,
+            is_quick: false,
             disk: DiskHealth::default(),
             disk_comparison: DiskComparison::default(),
             inflights,

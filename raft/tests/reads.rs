@@ -288,3 +288,50 @@ fn requests_from_a_closed_connection_are_dropped() {
         .collect();
     assert_eq!(indexes, [written]);
 }
+
+/// The replicas that are sent a heartbeat for a new read.
+fn asked(node: &mut RaftNode) -> Vec<u64> {
+    node.read_index(7).unwrap();
+    ready(node).messages_now.iter().map(|message| message.to.0).collect()
+}
+
+#[test]
+fn a_lone_read_asks_the_followers_that_responded_first() {
+    let mut node = leader(config(1), 5);
+    assert_eq!(asked(&mut node), [2, 3, 4, 5]);
+    for peer in [5, 3, 2, 4] {
+        step(&mut node, peer, 1, heartbeat_response(1));
+    }
+    assert_eq!(asked(&mut node), [3, 5]);
+    for peer in [3, 5] {
+        step(&mut node, peer, 1, heartbeat_response(2));
+    }
+    assert!(!node.has_pending_reads() && node.held_round().is_none());
+
+    // The periodic heartbeats keep the choice current.
+    let round = std::iter::repeat_with(|| (node.tick(), rounds(&drain(&mut node))).1)
+        .find_map(|sent| sent.first().copied())
+        .unwrap();
+    for peer in [2, 4, 3, 5] {
+        step(&mut node, peer, 1, heartbeat_response(round));
+    }
+    assert_eq!(asked(&mut node), [2, 4]);
+}
+
+#[test]
+fn a_held_round_goes_to_the_others_on_request_or_with_the_next_read() {
+    let mut node = leader(config(1), 3);
+    assert_eq!(asked(&mut node), [2, 3]);
+    step(&mut node, 2, 1, heartbeat_response(1));
+    assert_eq!((asked(&mut node), node.held_round()), (vec![2], Some(2)));
+    node.release_held_round();
+    let sent = drain(&mut node);
+    assert_eq!((sent[0].to, rounds(&sent), node.held_round()), (id(3), vec![2], None));
+    step(&mut node, 3, 1, heartbeat_response(2));
+    assert!(!node.has_pending_reads());
+
+    assert_eq!(asked(&mut node), [3]);
+    assert_eq!((asked(&mut node), node.held_round()), (vec![2, 3], None));
+    step(&mut node, 2, 1, heartbeat_response(4));
+    assert!(!node.has_pending_reads(), "the later round confirms both");
+}

@@ -175,7 +175,7 @@ impl RaftNode {
         self.timers.reset_election();
         self.timers.reset_heartbeat();
         self.uncommitted_size_bytes = 0;
-        self.round = 0;
+        (self.round, self.contested_round, self.is_round_thrifty) = (0, None, false);
         self.reset_peers();
         // Older entries can commit only through an entry of this term (thesis, section 3.6.2). They
         // may include a configuration change, so no new change is allowed until this entry is

@@ -84,6 +84,10 @@ pub struct RaftNode {
     reads: ReadQueue,
     /// The number of the leader's newest heartbeat round in its term.
     round: u64,
+    /// The oldest round that went to all voters and that no quorum has acknowledged.
+    contested_round: Option<u64>,
+    /// Whether the newest round went to the quick followers alone.
+    is_round_thrifty: bool,
 
     /// The newest checkpoint that the caller can send as a snapshot.
     checkpoint: Snapshot,
@@ -127,6 +131,8 @@ impl RaftNode {
             offer_accepted: Index(0),
             reads: ReadQueue::new(incarnation),
             round: 0,
+            contested_round: None,
+            is_round_thrifty: false,
             checkpoint: Snapshot { last: applied, configuration: configuration.clone() },
             snapshot_received: None,
             config,

@@ -8,6 +8,7 @@
 //! - A read's index is taken after the read arrived.
 //! - A read is confirmed only by a quorum that was in the leader's term after the read arrived. A
 //!   heartbeat round shows that. So does a follower's request, for that follower and its own reads.
+//! - A round is withheld from a voter only while it is the one round in flight.
 //! - A leader confirms no read until an entry of its term is committed.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", section 6.4;
@@ -16,6 +17,7 @@
 use super::RaftNode;
 use crate::error::ReadError;
 use crate::message::Body;
+use crate::progress::Progress;
 use crate::read_index::{Origin, RemoteRead};
 use crate::types::{Index, ReplicaId, Role};
 
@@ -39,6 +41,11 @@ impl RaftNode {
     /// Whether any read waits for its index.
     pub fn has_pending_reads(&self) -> bool {
         0 < self.reads.count()
+    }
+
+    /// Whether the next Ready has the result of a read.
+    pub fn has_confirmed_reads(&self) -> bool {
+        self.reads.has_results()
     }
 
     /// Reports that the connection to `peer` closed. Its read-index requests are dropped, and it
@@ -99,14 +106,58 @@ impl RaftNode {
             return;
         }
         self.round += 1;
+        // A round beside another goes to all voters. It confirms the earlier one too, if that is held up.
+        let is_lone = self.reads.rounds_in_flight() == 0;
+        if is_lone && self.quorum_reached(1, |peer| peer.is_quick.into()) == 1 {
+            self.is_round_thrifty = true;
+            self.send_round(|peer| peer.is_quick);
+        } else {
+            self.on_round_sent_to_all();
+            self.send_round(|_| true);
+        }
+        self.reads.join_round(self.round, index);
+    }
+
+    fn send_round(&mut self, is_asked: impl Fn(&Progress) -> bool) {
         let peers = std::mem::take(&mut self.peers);
         for (id, progress) in &peers {
-            if self.is_voter(*id) {
+            if self.is_voter(*id) && is_asked(progress) {
                 self.send_heartbeat(*id, progress);
             }
         }
         self.peers = peers;
-        self.reads.join_round(self.round, index);
+    }
+
+    pub(super) fn on_round_sent_to_all(&mut self) {
+        self.is_round_thrifty = false;
+        self.contested_round.get_or_insert(self.round);
+    }
+
+    /// Lone rounds go to the followers that have just completed the quorum of a round that went to all.
+    pub(super) fn choose_quick_followers(&mut self) {
+        if let Some(round) = self.contested_round
+            && round <= self.quorum_reached(self.round, |peer| peer.round)
+        {
+            self.contested_round = None;
+            self.peers.values_mut().for_each(|peer| peer.is_quick = round <= peer.round);
+        }
+    }
+
+    /// The round that reads wait for, if it went to a bare quorum. The caller bounds their delay by calling
+    /// [`RaftNode::release_held_round`].
+    pub fn held_round(&self) -> Option<u64> {
+        let is_held = self.is_round_thrifty && self.role == Role::Leader;
+        (is_held && self.reads.has_waiting()).then_some(self.round)
+    }
+
+    /// Sends the held round to the other voters too, because the quick followers are taking too long.
+    #[cold]
+    #[inline(never)]
+    pub fn release_held_round(&mut self) {
+        if self.held_round().is_some() {
+            self.on_round_sent_to_all();
+            self.send_round(|peer| !peer.is_quick);
+        }
     }
 
     #[inline(never)]

@@ -262,6 +262,7 @@ impl RaftNode {
         assert!(self.role == Role::Leader);
         self.timers.reset_heartbeat();
         self.round += 1;
+        self.on_round_sent_to_all();
         let mut peers = std::mem::take(&mut self.peers);
         for (id, progress) in &mut peers {
             progress.is_resend_due = true;
@@ -297,6 +298,7 @@ impl RaftNode {
             progress.is_probe_sent = false;
             self.resend_append(from);
         }
+        self.choose_quick_followers();
         self.confirm_reads();
     }
 
