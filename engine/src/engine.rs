@@ -347,46 +347,14 @@ impl<M: PageMap> Engine<M> {
         self.long_entry.is_none() && self.trees.store.may_end_interval()
     }
 
-    /// Checksums up to `pages_max` leaves early while the interval fills up. At its end, when no
-    /// entries are applied, only the leaves that changed since then are left.
-    pub fn checksum_ahead(&mut self, pages_max: usize) {
-        if self.is_interval_late() {
-            let late = self.interval_used_permille().saturating_sub(CHECKSUM_AHEAD_PERMILLE);
-            self.trees
-                .store
-                .checksum_ahead(late * 1_000 / (1_000 - CHECKSUM_AHEAD_PERMILLE), pages_max);
-        }
-    }
-
-    /// Whether there is no checkpoint work to do: no entry is in progress, and the interval is far
-    /// enough from full that no leaves are checksummed early.
+    /// Whether no entry is in progress and the interval need not end.
     pub fn is_idle(&self) -> bool {
-        self.long_entry.is_none() && !self.checkpoint_requested && !self.is_interval_late()
+        self.long_entry.is_none() && !self.interval_is_full()
     }
 
-    /// Whether the interval is full enough for leaves to be checksummed early. This is called
-    /// several times per step, so it avoids a division.
-    fn is_interval_late(&self) -> bool {
-        let Some(genesis) = self.genesis else { return false };
-        let is_late = |used: u64, max: u64| {
-            CHECKSUM_AHEAD_PERMILLE.saturating_mul(max) <= used.saturating_mul(1_000)
-        };
-        is_late(self.interval_bytes, genesis.interval_bytes_max)
-            || is_late(self.trees.store.dirty_pages(), genesis.interval_pages_max.into())
-    }
-
-    /// Checksums up to `pages_max` pages of a full interval, so that [`Engine::end_interval`] is
-    /// quick. Returns true when all pages are done. No entry may be applied between the calls.
+    /// Ends the interval. Entries may be applied at once, while [`Engine::seal_some`] builds its plan.
     /// Panics unless [`Engine::may_end_interval`].
-    pub fn checksum_some(&mut self, pages_max: u64) -> bool {
-        assert!(self.may_end_interval());
-        self.trees.close_history();
-        let roots = self.trees.roots();
-        self.trees.store.checksum_some(&roots, pages_max)
-    }
-
-    /// Ends the interval and returns what to write. Panics unless [`Engine::may_end_interval`].
-    pub fn end_interval(&mut self) -> CheckpointPlan {
+    pub fn freeze_interval(&mut self) {
         assert!(self.may_end_interval());
         let state = GroupState {
             revision: self.revision,
@@ -405,14 +373,21 @@ impl<M: PageMap> Engine<M> {
                 .map(|tombstone| tombstone.revision)
                 .collect(),
         };
-        self.trees.close_history();
-        let mut roots = self.trees.roots();
-        let trees = &mut self.trees;
-        let plan = trees.store.end_interval(&mut roots, self.applied_index, &state.encode());
-        trees.adopt_roots(&roots);
+        self.trees.freeze_interval(self.applied_index, &state.encode());
         self.interval_bytes = 0;
         self.checkpoint_requested = false;
-        plan
+    }
+
+    /// Continues to seal the interval that has ended, for about `units_max` work units. The last call
+    /// returns what to write. An entry may be in progress.
+    pub fn seal_some(&mut self, units_max: u32) -> Option<CheckpointPlan> {
+        self.trees.seal_some(units_max)
+    }
+
+    /// Ends and seals the interval in one call.
+    pub fn end_interval(&mut self) -> CheckpointPlan {
+        self.freeze_interval();
+        self.seal_some(u32::MAX).expect("no file has this many pages")
     }
 
     /// Records that the checkpoint of `interval` is durable, including its meta page.
@@ -420,10 +395,6 @@ impl<M: PageMap> Engine<M> {
         self.trees.store.checkpoint_durable(interval);
     }
 }
-
-/// Leaves are checksummed early once the interval is this full, in thousandths. An earlier start
-/// wastes work on leaves that change again; a later one leaves more to do at once.
-const CHECKSUM_AHEAD_PERMILLE: u64 = 600;
 
 /// The range tombstones of a checkpoint.
 fn range_tombstones_of(state: &GroupState, meta: &Meta) -> Result<Vec<RangeTombstone>, OpenError> {

@@ -117,3 +117,6 @@ pub const CHAIN_DEPTH_MAX: u32 = 1 << 31;
 
 /// Bytes of a value that cost one extra work unit.
 pub const WORK_UNIT_SIZE_BYTES: usize = 16 << 10;
+
+/// The same for a backup or a hash, which verifies each byte and then copies or sums it.
+pub const SCAN_UNIT_SIZE_BYTES: usize = 1 << 10;

@@ -59,9 +59,9 @@ fn recorded_logs_produce_the_recorded_revisions_and_pages() {
     for (number, (log, checksum)) in RECORDED.into_iter().enumerate() {
         let entries = decode(log);
         assert!(1_000 < entries.len());
-        for slice_units in [3, 1_000] {
-            let mut replica = Replica::empty(slice_units);
-            replica.verifies = false;
+        for (slice_units, seals_late) in [(3, true), (1_000, false)] {
+            let mut replica =
+                Replica { verifies: false, seals_late, ..Replica::empty(slice_units) };
             for (index, (revision, entry)) in entries.iter().enumerate() {
                 replica.apply_entry(entry, |_| {});
                 assert_eq!(replica.engine.revision(), *revision, "entry {index} of log {number}");

@@ -259,6 +259,7 @@ fn slices_and_restarts_leave_the_same_pages() {
         let mut original = run(seed, 120);
         let log = original.log.clone();
         let mut sliced = Replica::empty(1);
+        sliced.seals_late = true;
         for entry in &log {
             sliced.apply_entry(entry, |_| {});
         }

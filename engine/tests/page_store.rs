@@ -208,7 +208,7 @@ fn changes_go_on_while_a_plan_is_being_written() {
         let plan = store.end_interval(&mut trees, interval, &[]);
         let planned: Vec<Vec<u8>> = plan.writes.iter().map(|write| write.bytes.to_vec()).collect();
         assert!(!store.may_end_interval());
-        assert_eq!(store.release_free_run(PageNumber(0)), None);
+        assert_eq!(store.free_run_from(PageNumber(0)), None);
         change(&mut store, &mut trees[0], &mut model, &mut random);
         assert!(read_all(&store, trees[0]) == model);
         let unchanged =
@@ -261,7 +261,21 @@ fn counters_and_free_runs_are_accurate() {
 /// The next free run that is worth a hole in the file.
 fn punchable_run(store: &Store<HeapPages>, from: PageNumber) -> Option<(PageNumber, u64)> {
     let next =
-        |(first, pages): &(PageNumber, u64)| store.release_free_run(PageNumber(first.0 + pages));
-    std::iter::successors(store.release_free_run(from), next)
+        |(first, pages): &(PageNumber, u64)| store.free_run_from(PageNumber(first.0 + pages));
+    std::iter::successors(store.free_run_from(from), next)
         .find(|(_, pages)| u64::from(PUNCH_PAGES_MIN) <= *pages)
+}
+
+#[test]
+fn a_slice_of_sealing_checksums_no_more_pages_than_it_may() {
+    let mut store = Store::create(HeapPages::new(), 1);
+    let mut trees = [Tree::EMPTY; TREES];
+    for number in 0..20_000_u32 {
+        let key = number.wrapping_mul(0x9e37_79b1).to_be_bytes();
+        trees[0].insert(&mut store, &key, &[7; 300], Default::default()).unwrap();
+    }
+    let pages = store.dirty_pages() as usize;
+    store.freeze_interval(&trees, 1, &[]);
+    let slices = (1..).find(|_| store.seal_some(&mut trees, 100).is_some()).unwrap();
+    assert!(1_000 < pages && (pages / 100..pages / 50).contains(&slices), "{slices} for {pages}");
 }

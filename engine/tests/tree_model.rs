@@ -23,8 +23,7 @@ struct Replica {
     store: Store<HeapPages>,
     trees: [Tree; TREES],
     plan: Option<CheckpointPlan>,
-    /// Whether to checksum an interval's pages a few at a time, which must not change the result.
-    checksums_in_slices: bool,
+    is_sealing: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -41,22 +40,32 @@ impl Replica {
             store: Store::create(HeapPages::new(), 7),
             trees: [Tree::EMPTY; TREES],
             plan: None,
-            checksums_in_slices: false,
+            is_sealing: false,
         }
     }
 
     /// Ends an interval. Its plan is not written until `finish`.
     fn end_interval(&mut self, applied_index: u64) {
+        self.freeze_interval(applied_index);
+        self.seal_some(u32::MAX);
+    }
+
+    fn freeze_interval(&mut self, applied_index: u64) {
         self.finish();
-        if self.checksums_in_slices {
-            while !self.store.checksum_some(&self.trees, 7) {}
-        }
-        let state = applied_index.to_le_bytes();
-        self.plan = Some(self.store.end_interval(&mut self.trees, applied_index, &state));
+        self.store.freeze_interval(&self.trees, applied_index, &applied_index.to_le_bytes());
+        self.is_sealing = true;
         assert!(!self.store.may_end_interval());
     }
 
+    fn seal_some(&mut self, pages_max: u32) {
+        if self.is_sealing {
+            self.plan = self.store.seal_some(&mut self.trees, pages_max);
+            self.is_sealing = self.plan.is_none();
+        }
+    }
+
     fn finish(&mut self) {
+        self.seal_some(u32::MAX);
         if let Some(plan) = self.plan.take() {
             self.store.map_mut().write_plan(&plan);
             self.store.checkpoint_durable(plan.interval);
@@ -146,7 +155,7 @@ struct Pair {
 impl Pair {
     fn new(seed: u64, shape: Shape) -> Pair {
         Pair {
-            replicas: [Replica::new(), Replica { checksums_in_slices: true, ..Replica::new() }],
+            replicas: [Replica::new(), Replica::new()],
             models: Default::default(),
             random: Random::new(seed),
             shape,
@@ -295,17 +304,16 @@ impl Pair {
         }
     }
 
-    /// Both end the interval; one of them may stop and start again.
+    /// Both end the interval. The second seals it among the next changes, or stops and starts again.
     fn end_interval(&mut self) {
         self.applied_index += 1;
         let restarts = self.random.below(3) == 0;
-        for replica in &mut self.replicas {
-            replica.end_interval(self.applied_index);
-        }
         let [one, other] = &mut self.replicas;
-        let plans = [one.plan.as_ref().unwrap(), other.plan.as_ref().unwrap()];
-        assert_eq!(plans[0].meta, plans[1].meta, "replicas have the same checkpoint");
-        assert!(plans[0].writes.is_sorted_by_key(|write| write.first));
+        one.end_interval(self.applied_index);
+        other.freeze_interval(self.applied_index);
+        let metas = [one.store.map().meta_slots(), other.store.map().meta_slots()];
+        assert!(metas[0] == metas[1], "replicas have the same checkpoints");
+        assert!(one.plan.as_ref().unwrap().writes.is_sorted_by_key(|write| write.first));
         if restarts {
             other.reopen();
         }
@@ -345,6 +353,7 @@ fn run_history(seed: u64, shape: Shape, steps: u64) -> u8 {
             choice if choice % 100 < shape.removals_percent => pair.remove(),
             _ => pair.insert(),
         }
+        pair.replicas[1].seal_some(1 + seed as u32 % 3);
         height = height.max(pair.replicas[0].trees[0].height);
         if step % 4_096 == 0 {
             pair.replicas[0].verify();

@@ -24,6 +24,7 @@ mod properties;
 mod range_stream;
 mod size;
 mod standby;
+mod waits;
 mod watch;
 
 use std::sync::Arc;
@@ -49,6 +50,8 @@ pub use range_stream::{RangeChunk, RangeCursor};
 pub use standby::{
     KeySummary, SOURCE_THREAD, StandbyCall, StandbyHealth, StandbyResponse, StandbyState,
 };
+pub(crate) use waits::WaitCause;
+pub use waits::Waits;
 pub use watch::{WatchBatch, WatchCreate, WatchDelivery, WatchNotice, WatchNoticeKind};
 
 use crate::catalog::{Catalog, HostReport};
@@ -79,6 +82,8 @@ pub enum Message {
     Response(CallResponse),
     /// The compact response to a put that returns only its revision.
     Put(PutAck),
+    /// What a call that took long has waited for. Its response follows.
+    Waits(Origin, Box<Waits>),
     /// Watch events for a session layer.
     Events(Box<WatchBatch>),
     /// A watch notification other than events, for a session layer.
@@ -497,6 +502,11 @@ impl Origin {
         let slot = HostedId::from_group(config.group).map_or(0, HostedId::slot);
         let connection = ConnectionId(REPLICA_BIT | u64::from(slot));
         Origin { core: config.core, group: GroupKey::OWN, connection, stream }
+    }
+
+    /// Whether a client of this member made the call.
+    pub(crate) fn is_client(self) -> bool {
+        ![REMOTE_CORE, SOURCE_THREAD].contains(&self.core) && self.replica_slot().is_none()
     }
 
     /// If a replica made the call, its slot, which is 0 unless its group is hosted.

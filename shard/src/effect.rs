@@ -13,6 +13,7 @@ use std::any::Any;
 use std::panic::Location;
 
 use api::keyspace::HostedId;
+use bytes::Bytes;
 use engine::mvcc::read::spill::SpillJob;
 use engine::page::checkpoint::PageBytes;
 use engine::wal::position::SegmentId;
@@ -129,6 +130,17 @@ impl std::fmt::Debug for TokenJob {
             TokenJob::Verify { .. } => "Read",
         })
     }
+}
+
+/// The next bytes for the SHA-256 of a backup.
+#[derive(Debug, Default)]
+pub struct DigestJob {
+    /// What the backup's last job returned, unless this is its first. Only the driver knows the type.
+    pub state: Option<Box<dyn Any + Send>>,
+    /// The bytes, in order.
+    pub pieces: Vec<Bytes>,
+    /// Whether they end the backup.
+    pub is_last: bool,
 }
 
 /// The state of a client's connection between two cores.
@@ -294,6 +306,13 @@ pub enum Effect {
         /// The file.
         number: u64,
     },
+    /// Hash a part of a backup. Completed by `DigestDone`.
+    Digest {
+        /// Identifies the backup among those of its replica.
+        number: u64,
+        /// The job.
+        job: DigestJob,
+    },
     /// Return the disk space of free pages to the file system.
     PunchHole {
         /// The number of the first page.
@@ -414,6 +433,7 @@ impl Effect {
                 | Effect::StagingDiscard
                 | Effect::Spill { .. }
                 | Effect::SpillClose { .. }
+                | Effect::Digest { .. }
                 | Effect::PunchHole { .. }
                 | Effect::Password { .. }
                 | Effect::Token { .. }

@@ -11,11 +11,14 @@
 //! - If an I/O request (an `Effect`) is documented as "completed by" an input, it gets exactly one
 //!   such input.
 
+use std::any::Any;
+
 use api::keyspace::HostedId;
 use engine::mvcc::read::spill::SpillResult;
 use engine::page::checkpoint::PageBytes;
 use engine::wal::buffer::WalBuffer;
 use engine::wal::position::{SegmentId, WalPosition};
+use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
 use crate::call::Message;
 use crate::effect::{MovedSession, ReadId};
@@ -136,6 +139,15 @@ impl Input {
                 | Input::DiskSpaceLow { .. }
         )
     }
+}
+
+/// The result of a [`DigestJob`](crate::effect::DigestJob).
+#[derive(Debug)]
+pub enum Digested {
+    /// The state for the backup's next job.
+    Partly(Box<dyn Any + Send>),
+    /// The checksum, after the last job.
+    Wholly([u8; CHECKSUM_SIZE_BYTES]),
 }
 
 /// One event reported by the driver.
@@ -319,6 +331,13 @@ pub enum Input {
         number: u64,
         /// The result.
         result: SpillResult,
+    },
+    /// A part of a backup was hashed.
+    DigestDone {
+        /// The number of the `Digest` effect.
+        number: u64,
+        /// The result.
+        result: Digested,
     },
     /// A password job finished.
     PasswordDone {

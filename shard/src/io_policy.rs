@@ -10,7 +10,8 @@
 //!   works.
 //! - **Thrifty replication.** A leader sends entries immediately to just enough followers for a
 //!   quorum, and to the others after a bounded delay. If a follower has no readers or watches, a
-//!   message that carries only a new commit index is delayed too.
+//!   message that carries only a new commit index is delayed too. The heartbeats that confirm a lone
+//!   read are sent like entries.
 //! - **Backpressure.** If a step leaves received requests unprocessed, no client socket is read
 //!   before the next step.
 //! - **Coalescing.** If clients only write, in bulk, and are slower than the server, their sockets
@@ -117,6 +118,8 @@ pub(crate) struct Thrifty {
     notice_due_us: Option<u64>,
     /// The next index to commit, and when this leader stops waiting for a bare quorum to do so.
     quorum_due: Option<(u64, u64)>,
+    /// The same for the heartbeat round of a lone read.
+    round_due: Option<(u64, u64)>,
 }
 
 impl Thrifty {
@@ -171,7 +174,7 @@ impl Thrifty {
         }
     }
 
-    /// On a leader, releases the notices and entries whose time is up. Returns whether Raft now has
+    /// On a leader, releases the notices, entries and heartbeats whose time is up. Returns whether Raft now has
     /// messages to send.
     pub fn release_overdue(
         &mut self,
@@ -207,12 +210,23 @@ impl Thrifty {
                 Some((awaited, now_us + wait_us.clamp(QUORUM_WAIT_US_MIN, QUORUM_WAIT_US_MAX)))
             }
         };
+        self.round_due = match (raft.held_round(), self.round_due) {
+            (None, _) => None,
+            (Some(held), Some((round, due_us))) if held == round && due_us <= now_us => {
+                raft.release_held_round();
+                metrics.add(Scalar::ThriftyRoundTimeouts, 1);
+                has_released = true;
+                None
+            }
+            (Some(held), Some((round, due_us))) if held == round => Some((round, due_us)),
+            (Some(held), _) => Some((held, now_us + QUORUM_WAIT_US_MIN)),
+        };
         has_released
     }
 
     pub fn next_wake_us(&self) -> Option<u64> {
-        let quorum_due_us = self.quorum_due.map(|(_, due_us)| due_us);
-        self.notice_due_us.into_iter().chain(quorum_due_us).min()
+        let dues_us = self.quorum_due.into_iter().chain(self.round_due).map(|(_, due_us)| due_us);
+        dues_us.chain(self.notice_due_us).min()
     }
 }
 

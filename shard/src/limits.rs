@@ -59,9 +59,6 @@ pub const EXPIRIES_IN_FLIGHT_MAX: usize = 2_048;
 pub const EXPIRY_SCAN_US: u64 = 100_000;
 /// Election timeouts that clients get to reconnect before a new leader expires their leases.
 pub const LEASE_GRACE_TIMEOUTS: u64 = 3;
-/// The maximum number of pages checksummed per call at the end of a checkpoint interval. A call
-/// takes about 0.4 ms, and a step makes at most two.
-pub const SEAL_PAGES_PER_STEP_MAX: u32 = 512;
 /// The maximum number of checkpoint pages handed to the driver per step.
 pub const CHECKPOINT_PAGES_PER_STEP_MAX: u64 = 512;
 

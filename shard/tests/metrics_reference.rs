@@ -92,6 +92,7 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
             "corestone_binary_",
             "corestone_connections",
             "corestone_cross_core_",
+            "corestone_request_",
         ],
         "The `grpc_server_` metrics cover gRPC and the JSON gateway, but not the binary protocol. A\n\
          histogram or a client version appears after its first RPC.",

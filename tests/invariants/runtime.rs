@@ -128,8 +128,9 @@ fn compaction_steps_share_the_wal_syncs_of_other_writes() {
 }
 
 #[test]
-fn a_backup_yields_to_committed_writes() {
-    let steps_to_first_piece = |txns: usize| {
+fn a_backup_and_committed_writes_both_advance_in_each_step() {
+    // The steps until the writes are applied, and until the backup's first piece.
+    let steps = |txns: u64, has_backup: bool| {
         let (mut member, mut client) = filled(config(), 12_000, &[7; 100]);
         let keys: Vec<_> = (0..100).map(|key| [key]).collect();
         let put = |key| RequestOp::Put(PutRequest { key, ..PutRequest::default() });
@@ -143,18 +144,27 @@ fn a_backup_yields_to_committed_writes() {
         member.hold_disk(false);
         let (connection, mut call) =
             (member.connect(ListenerKind::Client), SlowCall::new(Method::Snapshot));
-        call.send(&SnapshotRequest {});
-        member.receive(connection, call.read_on());
-        let steps = (1..1_000).find(|_| {
+        if has_backup {
+            call.send(&SnapshotRequest {});
+            member.receive(connection, call.read_on());
+        }
+        let puts = member.metric(Scalar::Puts) + 100 * txns;
+        let (mut applied, mut first_piece) = (None, (!has_backup).then_some(0));
+        let steps = (1..1_000).find_map(|step| {
             member.step();
             let sent = member.take_sent(connection);
             let pieces: Vec<SnapshotResponse> = Vec::from_iter(call.feed(&sent));
-            !pieces.is_empty() || 4_096 < sent.len()
+            first_piece =
+                first_piece.or((!pieces.is_empty() || 4_096 < sent.len()).then_some(step));
+            applied = applied.or((puts <= member.metric(Scalar::Puts)).then_some(step));
+            applied.zip(first_piece)
         });
-        steps.expect("the backup advances")
+        steps.expect("both advance")
     };
-    let [alone, beside_writes] = [0, 500].map(steps_to_first_piece);
-    assert!(3 * alone < beside_writes, "{alone} and {beside_writes} steps");
+    let ((writes_alone, _), (_, backup_alone)) = (steps(500, false), steps(0, true));
+    let (writes, backup) = steps(500, true);
+    assert!(writes <= writes_alone + 1, "the writes took {writes} steps, not {writes_alone}");
+    assert!(backup <= backup_alone, "the backup took {backup} steps, not {backup_alone}");
 }
 
 #[test]

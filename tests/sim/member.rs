@@ -17,9 +17,9 @@ use shard::call::Message;
 use shard::config::{
     AutoCompaction, ClientOptions, Config, InitialMember, MemberOrigin, RaftOptions, StorageOptions,
 };
-use shard::effect::{Effect, Effects, LogLevel, PasswordJob, SegmentOrigin};
+use shard::effect::{DigestJob, Effect, Effects, LogLevel, PasswordJob, SegmentOrigin};
 use shard::input::{
-    ConnectionId, CoreId, DialFailure, DialId, Input, ListenerKind, PasswordOutcome,
+    ConnectionId, CoreId, DialFailure, DialId, Digested, Input, ListenerKind, PasswordOutcome,
 };
 use shard::io_policy::IoHint;
 use shard::keyspace::Keyspace;
@@ -215,6 +215,24 @@ impl Storage {
         }
         write(manifest.meta().slot(), &manifest.meta_page);
     }
+}
+
+/// The bytes of a backup up to the end of a job. They serve as the state of its hash.
+pub fn hashed_bytes(job: DigestJob) -> Vec<u8> {
+    let state = job.state.map(|state| state.downcast().expect("the state is from the last job"));
+    let mut bytes: Vec<u8> = *state.unwrap_or_default();
+    job.pieces.iter().for_each(|piece| bytes.extend_from_slice(piece));
+    bytes
+}
+
+/// The result of the job that ends with these bytes.
+pub fn digested(is_last: bool, bytes: Vec<u8>) -> Digested {
+    if !is_last {
+        return Digested::Partly(Box::new(bytes));
+    }
+    let mut checksum = net::etcd::backup::Checksum::default();
+    checksum.update(&bytes);
+    Digested::Wholly(checksum.finish())
 }
 
 /// Runs a password job with a fake, readable hash instead of bcrypt.
@@ -668,6 +686,10 @@ impl SimMember {
             }
             Effect::Spill { .. } | Effect::SpillClose { .. } => {
                 unreachable!("a backup fits its window here")
+            }
+            Effect::Digest { number, job } => {
+                let result = digested(job.is_last, hashed_bytes(job));
+                self.inputs.push(Input::DigestDone { number, result });
             }
             Effect::Token { .. } => unreachable!("no token is signed here"),
             Effect::Password { number, job } => {

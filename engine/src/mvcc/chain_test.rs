@@ -40,10 +40,8 @@ fn put(trees: &mut Trees<CountingPages>, main: i64) {
 
 /// Writes a checkpoint, after which every page is read through the map.
 fn checkpoint(trees: &mut Trees<CountingPages>) {
-    trees.close_history();
-    let mut roots = trees.roots();
-    let plan = trees.store.end_interval(&mut roots, 1, &[]);
-    trees.adopt_roots(&roots);
+    trees.freeze_interval(1, &[]);
+    let plan = trees.seal_some(u32::MAX).unwrap();
     trees.store.map_mut().pages.write_plan(&plan);
     trees.store.checkpoint_durable(plan.interval);
 }

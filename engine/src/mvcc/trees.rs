@@ -30,6 +30,7 @@ use super::write::range_tombstone::RangeTombstone;
 use crate::lease;
 use crate::limits::{KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
 use crate::page::cells::CellList;
+use crate::page::checkpoint::CheckpointPlan;
 use crate::page::limits::TREES;
 use crate::page::map::{PageError, PageMap};
 use crate::page::store::Store;
@@ -193,7 +194,7 @@ impl<M: PageMap> Trees<M> {
     }
 
     /// Brings the summaries of the history tree up to date. Call this before any change to history
-    /// other than an append, and before pages are checksummed.
+    /// other than an append, and before the interval ends.
     pub(crate) fn close_history(&mut self) {
         self.edge.close(&mut self.history, &mut self.store);
     }
@@ -206,18 +207,21 @@ impl<M: PageMap> Trees<M> {
         self.range_tombstones = range_tombstones;
     }
 
-    /// Adopts the roots, which now have their checksums.
-    pub(crate) fn adopt_roots(&mut self, roots: &[Tree]) {
+    /// Ends the interval; see [`Store::freeze_interval`].
+    pub(crate) fn freeze_interval(&mut self, applied_index: u64, state: &[u8]) {
+        self.close_history();
+        self.store.freeze_interval(&self.roots(), applied_index, state);
+    }
+
+    /// See [`Store::seal_some`].
+    pub(crate) fn seal_some(&mut self, pages_max: u32) -> Option<CheckpointPlan> {
         let range_tombstones =
             self.range_tombstones.iter_mut().map(|tombstone| &mut tombstone.keys);
         let trees = [&mut self.keys, &mut self.history, &mut self.system]
             .into_iter()
             .chain([&mut self.values, &mut self.garbage])
             .chain(range_tombstones);
-        for (tree, root) in trees.zip(roots) {
-            assert!(tree.root == root.root);
-            *tree = *root;
-        }
+        self.store.seal_some(trees, pages_max)
     }
 
     // ---- reads ----

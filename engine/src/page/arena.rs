@@ -1,15 +1,16 @@
 //! Holds the contents (*images*) of modified pages in memory until a checkpoint has made them
 //! durable.
 //!
-//! An *interval* is the span between two checkpoints. When an interval ends, its images are shared
-//! with the checkpoint writer.
+//! An *interval* is the span between two checkpoints. When an interval ends, its images are *frozen*.
+//! They then get their checksums, and are shared with the checkpoint writer.
 //!
 //! Invariants:
-//! - An image is either *open* (being modified) or *checksummed*, never both.
+//! - An image is in one of three tables: *open* (being modified), frozen without a checksum, or
+//!   *checksummed*.
 //! - An image from the current interval belongs to the arena alone and may be modified. Modifying
 //!   it discards its checksum and makes it open again.
-//! - An image from an earlier interval never changes, because the checkpoint writer may be reading
-//!   it.
+//! - A checksummed image from an earlier interval never changes, because the checkpoint writer may be
+//!   reading it.
 
 use std::hint::black_box;
 
@@ -24,11 +25,13 @@ use super::table::PageTable;
 pub(super) struct Arena {
     /// Open images have their own table, with one word per page. Every tree descent consults it, so
     /// it stays in the CPU cache.
-    open: PageTable<Box<[u8; PAGE_SIZE_BYTES]>, OPEN_CHUNK_PAGES>,
+    open: OpenImages,
+    /// The images that were open when the last interval ended, until they are checksummed.
+    frozen: OpenImages,
     checksummed: PageTable<Checksummed, CHECKSUMMED_CHUNK_PAGES>,
     bytes: u64,
-    /// Checksums invalidated by a later change during the current interval.
-    checksums_invalidated: usize,
+    /// The number of intervals that have ended.
+    generation: u64,
     /// Buffers of released pages, kept for reuse. Only as many are kept as the last interval
     /// needed, so an idle store keeps almost none.
     spare: Vec<Memory>,
@@ -38,20 +41,24 @@ pub(super) struct Arena {
     reserved_pages: usize,
 }
 
+type OpenImages = PageTable<Box<[u8; PAGE_SIZE_BYTES]>, OPEN_CHUNK_PAGES>;
+
 #[derive(Debug)]
 struct Checksummed {
     memory: Memory,
     /// The checksum that the parent stores.
     checksum: Checksum,
+    /// The arena's generation when the page was allocated.
+    generation: u64,
 }
 
 /// The buffer of an image.
 #[derive(Debug)]
 enum Memory {
-    /// An image of the current interval. It is not reference-counted, because checking for sharing
+    /// An image that no plan holds yet. It is not reference-counted, because checking for sharing
     /// on each change would need an atomic operation that waits for all earlier writes.
     Owned(Box<[u8]>),
-    /// An image of an earlier interval.
+    /// An image that a plan may hold.
     Shared(PageBytes),
 }
 
@@ -69,7 +76,7 @@ impl Arena {
     /// The image that begins at `page`.
     #[inline(always)]
     pub fn image(&self, page: PageNumber) -> Option<&[u8]> {
-        match self.open.get(page) {
+        match self.open.get(page).or_else(|| self.frozen.get(page)) {
             Some(image) => Some(&image[..]),
             None => self.checksummed.get(page).map(|image| image.memory.bytes()),
         }
@@ -81,7 +88,7 @@ impl Arena {
         self.open.prefetch(page);
     }
 
-    /// Whether `page` has an image without a checksum.
+    /// Whether `page` has an image of the current interval without a checksum.
     #[inline]
     pub fn is_open(&self, page: PageNumber) -> bool {
         self.open.get(page).is_some()
@@ -91,28 +98,18 @@ impl Arena {
     #[inline]
     pub fn is_dirty(&self, page: PageNumber) -> bool {
         self.is_open(page)
-            || self
-                .checksummed
-                .get(page)
-                .is_some_and(|image| matches!(image.memory, Memory::Owned(_)))
-    }
-
-    /// The checksum of the image at `page`, if it has one.
-    #[inline]
-    pub fn checksum_of(&self, page: PageNumber) -> Option<Checksum> {
-        self.checksummed.get(page).map(|image| image.checksum)
+            || self.checksummed.get(page).is_some_and(|image| image.generation == self.generation)
     }
 
     /// Computes the checksum of the open image at `page` with the given function, and stores it.
-    pub fn set_checksum(
+    pub fn checksum_open(
         &mut self,
         page: PageNumber,
         checksum: impl FnOnce(&mut [u8]) -> Checksum,
-    ) -> Checksum {
-        let mut bytes = self.open.remove(page).expect("only an open image is checksummed");
+    ) {
+        let mut bytes = self.open.remove(page).expect("an image is checksummed once");
         let checksum = checksum(&mut bytes[..]);
-        self.checksummed.insert(page, Checksummed { memory: Memory::Owned(bytes), checksum });
-        checksum
+        self.insert_checksummed(page, bytes, checksum, self.generation);
     }
 
     /// The mutable image of a page of the current interval. This invalidates its checksum.
@@ -127,23 +124,57 @@ impl Arena {
     #[inline(never)]
     fn reopen(&mut self, page: PageNumber) {
         let image = self.checksummed.remove(page).expect("a page to be changed was touched");
-        let Memory::Owned(bytes) = image.memory else {
-            panic!("what a checkpoint holds is never changed")
+        let (Memory::Owned(bytes), true) = (image.memory, image.generation == self.generation)
+        else {
+            panic!("a page of an earlier interval is never changed")
         };
         self.open.insert(page, bytes.try_into().expect("a run is never changed"));
-        self.checksums_invalidated += 1;
     }
 
-    /// How many checksums were invalidated by a later change in the current interval.
-    pub fn checksums_invalidated(&self) -> usize {
-        self.checksums_invalidated
+    /// Ends the interval, whose images become frozen.
+    pub fn freeze(&mut self) {
+        assert!(self.frozen.is_empty(), "the last interval is sealed");
+        self.frozen = std::mem::take(&mut self.open);
+        self.generation += 1;
     }
 
-    /// Shares the image at `page` with the checkpoint plan of the interval that is ending.
+    /// Whether `page` has a frozen image without a checksum.
+    pub fn awaits_checksum(&self, page: PageNumber) -> bool {
+        self.frozen.get(page).is_some()
+    }
+
+    /// A frozen image without a checksum, which has yet to get those of its children.
+    pub fn frozen_mut(&mut self, page: PageNumber) -> &mut [u8] {
+        &mut self.frozen.get_mut(page).expect("the page awaits its checksum")[..]
+    }
+
+    /// Like [`Arena::checksum_open`], for a frozen image.
+    pub fn checksum_frozen(
+        &mut self,
+        page: PageNumber,
+        checksum: impl FnOnce(&mut [u8]) -> Checksum,
+    ) {
+        let mut bytes = self.frozen.remove(page).expect("an image is checksummed once");
+        let checksum = checksum(&mut bytes[..]);
+        self.insert_checksummed(page, bytes, checksum, self.generation - 1);
+    }
+
+    /// Frees the table of frozen images, which must be empty.
+    pub fn on_all_checksummed(&mut self) {
+        assert!(std::mem::take(&mut self.frozen).is_empty(), "a page has no parent");
+    }
+
+    /// The checksum of `page`, if it is of the last interval and has one.
+    pub fn frozen_checksum(&self, page: PageNumber) -> Option<Checksum> {
+        let image = self.checksummed.get(page)?;
+        (image.generation + 1 == self.generation).then_some(image.checksum)
+    }
+
+    /// Shares the image at `page` with the checkpoint's plan, if it is of the last interval.
     pub fn share(&mut self, page: PageNumber) -> Option<PageBytes> {
-        assert!(!self.is_open(page), "all images are checksummed when an interval ends");
-        self.checksums_invalidated = 0;
-        let image = self.checksummed.get_mut(page)?;
+        let generation = self.generation - 1;
+        let image =
+            self.checksummed.get_mut(page).filter(|image| image.generation == generation)?;
         let Memory::Owned(bytes) = &mut image.memory else { panic!("an image is shared once") };
         let shared = PageBytes::from(std::mem::take(bytes));
         image.memory = Memory::Shared(shared.clone());
@@ -157,13 +188,22 @@ impl Arena {
         assert!(self.image(page).is_none(), "a page in use was allocated");
         self.bytes += bytes.len() as u64;
         match checksum {
-            Some(checksum) => self
-                .checksummed
-                .insert(page, Checksummed { memory: Memory::Owned(bytes), checksum }),
+            Some(checksum) => self.insert_checksummed(page, bytes, checksum, self.generation),
             None => {
                 self.open.insert(page, bytes.try_into().expect("a run comes with its checksum"))
             }
         }
+    }
+
+    fn insert_checksummed(
+        &mut self,
+        page: PageNumber,
+        bytes: Box<[u8]>,
+        checksum: Checksum,
+        generation: u64,
+    ) {
+        let memory = Memory::Owned(bytes);
+        self.checksummed.insert(page, Checksummed { memory, checksum, generation });
     }
 
     /// Removes an image and keeps its buffer for reuse.
@@ -230,7 +270,8 @@ impl Arena {
 
     /// The memory of the images, the spare buffers and the tables.
     pub fn memory_bytes(&self) -> u64 {
-        let tables_bytes = self.open.size_bytes() + self.checksummed.size_bytes();
+        let tables_bytes =
+            self.open.size_bytes() + self.frozen.size_bytes() + self.checksummed.size_bytes();
         self.bytes + (self.spare.len() * PAGE_SIZE_BYTES + tables_bytes) as u64
     }
 

@@ -28,9 +28,9 @@ pub enum Priority {
     Apply,
     /// A request waits.
     Request,
-    /// A scan will need the pages soon.
+    /// A client's scan will need the pages soon.
     ReadAhead,
-    /// Nothing waits.
+    /// Nothing waits, or a background job will need the pages soon.
     Background,
 }
 

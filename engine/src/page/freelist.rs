@@ -376,7 +376,8 @@ fn parts(extent: Extent) -> impl Iterator<Item = Extent> {
 
 /// Sorts extents and joins neighbours.
 fn join(extents: &mut Vec<Extent>) {
-    extents.sort_unstable();
+    // The stable sort is quick on a sorted list with a few additions.
+    extents.sort_by_key(|extent| extent.first);
     extents.dedup_by(|next, last| {
         let end = last.first + last.pages;
         assert!(end <= next.first, "a page is freed once");

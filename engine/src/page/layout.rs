@@ -226,6 +226,14 @@ pub fn start_page(page: &mut [u8], number: PageNumber, birth: u64, kind: PageKin
     header.heap_start = U16::new(PAGE_SIZE_BYTES as u16);
 }
 
+/// Gives a copied page its new number and interval, and clears its checksum.
+pub(super) fn renew_header(page: &mut [u8], number: PageNumber, birth: u64) {
+    let header = header_mut(page);
+    header.checksum = U64::new(0);
+    header.page = U64::new(number.0);
+    header.birth = U64::new(birth);
+}
+
 /// Writes the checksum in the page's header, and returns the checksum that its parent stores.
 pub fn checksum_page(page: &mut [u8]) -> Checksum {
     assert!(page.len() == PAGE_SIZE_BYTES);

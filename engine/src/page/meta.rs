@@ -150,6 +150,10 @@ impl Meta {
         self.trees.iter().chain(&self.range_tombstones)
     }
 
+    pub(super) fn roots_mut(&mut self) -> impl Iterator<Item = &mut Tree> {
+        self.trees.iter_mut().chain(&mut self.range_tombstones)
+    }
+
     /// The bytes of the meta page.
     pub fn encode(&self) -> Vec<u8> {
         assert!(self.state.len() <= META_STATE_BYTES_MAX);

@@ -12,8 +12,8 @@ pub(crate) mod cells;
 pub mod check;
 pub mod checkpoint;
 pub mod fetches;
-mod finish;
 mod freelist;
+mod freelist_pages;
 #[cfg(test)]
 mod freelist_test;
 pub mod heap;
@@ -26,9 +26,10 @@ pub mod node;
 pub mod pager;
 mod residency;
 pub(crate) mod scrub;
+mod seal;
 pub mod store;
 pub mod survey;
 mod table;
 mod verified;
 
-pub(crate) use finish::request_freelist;
+pub(crate) use freelist_pages::request_freelist;

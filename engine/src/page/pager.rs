@@ -66,6 +66,7 @@ pub struct Pager<M> {
     residency: RefCell<Residency>,
     fetches: RefCell<Fetches>,
     on_miss: Cell<OnMiss>,
+    read_ahead: Cell<Priority>,
     is_scanning: Cell<bool>,
     pinned: RefCell<BTreeSet<PageNumber>>,
     holds: RefCell<Holds>,
@@ -91,6 +92,7 @@ impl<M: PageMap> Pager<M> {
             residency: RefCell::default(),
             fetches: RefCell::default(),
             on_miss: Cell::default(),
+            read_ahead: Cell::new(Priority::ReadAhead),
             is_scanning: Cell::new(false),
             pinned: RefCell::default(),
             holds: RefCell::default(),
@@ -142,6 +144,12 @@ impl<M: PageMap> Pager<M> {
         self.on_miss.replace(on_miss)
     }
 
+    /// Sets the priority of the pages that readers request in advance. Returns the previous one, which the
+    /// caller restores.
+    pub fn replace_read_ahead(&self, priority: Priority) -> Priority {
+        self.read_ahead.replace(priority)
+    }
+
     /// Runs `read`, whose reads count as no use of a leaf or an overflow run. A scan comes back to
     /// its pages whenever it resumes, which must not make them hot.
     pub fn scanning<T>(&self, read: impl FnOnce() -> T) -> T {
@@ -154,7 +162,7 @@ impl<M: PageMap> Pager<M> {
     /// Runs `read` only to request the page that it misses. Its hits and misses are not counted.
     pub fn looking_ahead<T>(&self, read: impl FnOnce() -> T) -> T {
         let (hits, counters) = (self.hits.get(), self.counters.get());
-        let result = self.with(OnMiss::Fetch(Priority::ReadAhead), || self.scanning(read));
+        let result = self.with(OnMiss::Fetch(self.read_ahead.get()), || self.scanning(read));
         self.hits.set(hits);
         self.counters.set(counters);
         result
@@ -290,7 +298,7 @@ impl<M: PageMap> Pager<M> {
     pub(super) fn read_ahead(&self, first: PageNumber, count: u32) {
         let run = Fetch { first, count };
         if is_valid(run) && !self.confirm(run) {
-            self.request(run, Priority::ReadAhead);
+            self.request(run, self.read_ahead.get());
         }
     }
 

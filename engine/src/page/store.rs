@@ -1,6 +1,6 @@
 //! The page store of one Raft group: reads, copy-on-write, allocation and checkpoints.
 //!
-//! A page is *dirty* if it was allocated since the last checkpoint began. Only dirty pages are
+//! A page is *dirty* if it was allocated since the last interval ended. Only dirty pages are
 //! modified in place. To change any other page, the store first copies it to a new page number,
 //! which is called *touching* the page.
 //!
@@ -8,7 +8,7 @@
 //!
 //! Invariants:
 //! - The parent of a dirty page is dirty.
-//! - At most one checkpoint is being written at a time.
+//! - At most one checkpoint is being sealed or written at a time.
 //! - Allocation depends only on the sequence of calls, so replicas that apply the same log have
 //!   identical pages.
 //!
@@ -17,39 +17,33 @@
 use super::arena::Arena;
 use super::cells::CellList;
 use super::checkpoint::CheckpointPlan;
-use super::finish;
-use super::finish::ChecksumProgress;
 use super::freelist::Freelist;
-use super::layout::{PAGE_HEADER_BYTES, PageKind, RunRef, start_page};
-use super::limits::RUN_SIZE_BYTES_MAX;
+use super::freelist_pages::{read_freelist, write_freelist};
+use super::layout::{PAGE_HEADER_BYTES, PageKind, PageRef, RunRef, renew_header, start_page};
+use super::limits::{META_INDEXES_MAX, META_STATE_BYTES_MAX, RUN_SIZE_BYTES_MAX};
 use super::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum};
 use super::meta::{Meta, Tree};
 use super::pager::Pager;
+use super::seal::{CHECKSUM_WORK, DirtyPages, Seal, checksum_node};
 
 /// The page file of one group, with the changes of the current interval in its arena.
 #[derive(Debug)]
 pub struct Store<M> {
     pager: Pager<M>,
-    pub(super) group: u64,
-    pub(super) interval: u64,
+    group: u64,
+    interval: u64,
     /// The last interval whose checkpoint is durable. It is one or two before the current interval.
-    pub(super) durable: u64,
+    durable: u64,
     /// The number of pages in that checkpoint, and in the one that is being written.
     pub(super) durable_pages: u64,
     planned_pages: u64,
-    pub(super) arena: Arena,
+    arena: Arena,
     pub(super) freelist: Freelist,
-    /// First pages allocated in this interval, in order; some were freed since.
-    pub(super) dirty: Vec<PageNumber>,
-    /// The number of dirty tree pages and dirty overflow pages that are still in use.
-    pub(super) dirty_tree_pages: u64,
-    pub(super) dirty_run_pages: u64,
-    /// How many entries of `dirty` were considered for early checksumming.
-    pub(super) dirty_seen: usize,
-    /// The progress of checksumming this interval's pages, once that has begun.
-    pub(super) checksum_progress: Option<ChecksumProgress>,
+    dirty: DirtyPages,
+    /// The last interval, until its plan is complete.
+    seal: Option<Box<Seal>>,
     /// Images that the last plan shares.
-    pub(super) in_flight: Vec<PageNumber>,
+    in_flight: Vec<PageNumber>,
     /// Images that are now durable. They are released gradually.
     to_release: Vec<PageNumber>,
     /// Buffers of the trees' operations, kept so that they are not allocated for each.
@@ -84,11 +78,8 @@ impl<M: PageMap> Store<M> {
             planned_pages: 0,
             arena: Arena::default(),
             freelist: Freelist::new(),
-            dirty: Vec::new(),
-            dirty_seen: 0,
-            dirty_tree_pages: 0,
-            dirty_run_pages: 0,
-            checksum_progress: None,
+            dirty: DirtyPages::default(),
+            seal: None,
             in_flight: Vec::new(),
             to_release: Vec::new(),
             scratch: Default::default(),
@@ -166,11 +157,8 @@ impl<M: PageMap> Store<M> {
         self.durable = meta.interval;
         self.durable_pages = meta.page_count;
         self.arena = Arena::default();
-        self.dirty.clear();
-        self.dirty_seen = 0;
-        self.dirty_tree_pages = 0;
-        self.dirty_run_pages = 0;
-        self.checksum_progress = None;
+        self.dirty = DirtyPages::default();
+        self.seal = None;
         self.in_flight.clear();
         self.to_release.clear();
         Ok(())
@@ -218,13 +206,13 @@ impl<M: PageMap> Store<M> {
         self.verify_copy(page, checksum, &image)?;
         let copy = self.freelist.take_one();
         self.insert(copy, image, None);
-        self.dirty_tree_pages += 1;
+        self.dirty.tree_pages += 1;
         let bytes = self.arena.image_mut(copy);
         let before = super::layout::header(bytes);
         assert!(before.page.get() == page.0, "a page carries its own number");
         assert!(before.birth.get() < self.interval);
         let (kind, level) = (before.kind, before.level);
-        finish::renew_header(bytes, copy, self.interval);
+        renew_header(bytes, copy, self.interval);
         assert!((kind, level) == (super::layout::header(bytes).kind, level));
         self.free_later(page, 1);
         Ok(copy)
@@ -258,10 +246,9 @@ impl<M: PageMap> Store<M> {
     /// The mutable image of a dirty tree page. This invalidates its checksum, if it has one.
     #[inline]
     pub fn image_mut(&mut self, page: PageNumber) -> &mut [u8] {
-        assert!(
-            self.checksum_progress.is_none(),
-            "no page changes while an interval is being checksummed"
-        );
+        if let Some(seal) = &mut self.seal {
+            seal.on_change(page);
+        }
         self.arena.image_mut(page)
     }
 
@@ -274,37 +261,13 @@ impl<M: PageMap> Store<M> {
     /// Checksums a dirty leaf before the interval ends, unless it already has a checksum. Call this
     /// when the leaf is unlikely to change again, since a change wastes the work.
     pub(crate) fn checksum_leaf(&mut self, page: PageNumber) {
-        if self.arena.checksum_of(page).is_some() {
+        if !self.arena.is_open(page) {
             return;
         }
-        self.arena.set_checksum(page, |image| {
+        self.arena.checksum_open(page, |image| {
             assert!(super::layout::header(image).level == 0, "only leaves are checksummed early");
-            finish::checksum_node(image)
+            checksum_node(image)
         });
-    }
-
-    /// Checksums dirty leaves early, in allocation order. It stops after `pages_max` pages, or when
-    /// `due_permille` thousandths of the dirty pages have been considered. It gives up for the
-    /// interval once changes have invalidated a quarter of that work, which means that many leaves
-    /// change repeatedly.
-    pub fn checksum_ahead(&mut self, due_permille: u64, pages_max: usize) {
-        assert!(due_permille <= 1_000);
-        let is_wasted =
-            self.dirty_seen.max(AHEAD_SAMPLE_PAGES) < 4 * self.arena.checksums_invalidated();
-        if self.checksum_progress.is_some() || is_wasted {
-            return;
-        }
-        let due = self.dirty.len() * due_permille as usize / 1_000;
-        let end = due.min(self.dirty_seen + pages_max);
-        while self.dirty_seen < end {
-            let page = self.dirty[self.dirty_seen];
-            self.dirty_seen += 1;
-            // The page may have been freed since its allocation.
-            let is_open = self.arena.is_open(page);
-            if is_open && super::layout::header(self.dirty_image(page)).level == 0 {
-                self.checksum_leaf(page);
-            }
-        }
     }
 
     /// Allocates a page and initialises its header.
@@ -316,25 +279,21 @@ impl<M: PageMap> Store<M> {
         image[..PAGE_HEADER_BYTES].fill(0);
         start_page(&mut image, page, self.interval, kind, level);
         self.insert(page, image, None);
-        self.dirty_tree_pages += 1;
+        self.dirty.tree_pages += 1;
         page
     }
 
     fn insert(&mut self, first: PageNumber, image: Box<[u8]>, sum: Option<Checksum>) {
-        assert!(
-            self.checksum_progress.is_none(),
-            "no page changes while an interval is being checksummed"
-        );
         self.release_images(RELEASED_PER_PAGE);
         self.arena.insert(first, image, sum);
         self.arena.prefetch_spare();
-        self.dirty.push(first);
+        self.dirty.firsts.push(first);
     }
 
     /// Frees a page. A dirty page can be reused at once, any other two intervals later.
     pub fn free(&mut self, page: PageNumber) {
         if self.is_dirty(page) {
-            self.dirty_tree_pages -= 1;
+            self.dirty.tree_pages -= 1;
         }
         self.free_pages(page, 1);
     }
@@ -372,7 +331,7 @@ impl<M: PageMap> Store<M> {
         let sum = checksum(&image);
         let first = self.freelist.take_run(pages as u32);
         self.insert(first, image.into(), Some(sum));
-        self.dirty_run_pages += pages as u64;
+        self.dirty.run_pages += pages as u64;
         let run = RunRef::new(first, size_bytes, sum);
         assert!(run.pages() as usize == pages);
         run
@@ -404,7 +363,7 @@ impl<M: PageMap> Store<M> {
     /// Frees a run without reading it, by the same rule as [`Store::free`].
     pub fn free_run(&mut self, run: &RunRef) {
         if self.is_dirty(run.first()) {
-            self.dirty_run_pages -= run.pages() as u64;
+            self.dirty.run_pages -= run.pages() as u64;
         }
         self.free_pages(run.first(), run.pages());
     }
@@ -414,42 +373,77 @@ impl<M: PageMap> Store<M> {
         self.durable + 1 == self.interval
     }
 
-    /// Checksums up to `pages_max` dirty pages, so that [`Store::end_interval`] is quick. Returns
-    /// true when all are done. Nothing may change between the first call and the end of the
-    /// interval.
-    pub fn checksum_some(&mut self, trees: &[Tree], pages_max: u64) -> bool {
-        finish::checksum_some(self, trees, pages_max)
-    }
-
-    /// Ends the interval: checksums the dirty pages bottom-up, stores the root checksums in
-    /// `trees`, and returns the writes to perform. The next interval begins at once.
+    /// Ends the interval, and the next begins at once. [`Store::seal_some`] then builds its plan.
     ///
     /// `trees` are all trees of the group, in the order of [`Meta::roots`]. `applied_index` and
     /// `state` (up to `META_STATE_BYTES_MAX`) are stored in the meta page. Panics unless
     /// [`Store::may_end_interval`].
+    pub fn freeze_interval(&mut self, trees: &[Tree], applied_index: u64, state: &[u8]) {
+        assert!(self.may_end_interval(), "the last checkpoint is not durable yet");
+        assert!(state.len() <= META_STATE_BYTES_MAX);
+        // The next allocation depends on the freelist, so its part cannot wait.
+        self.freelist.end_interval();
+        let mut freelist_writes = Vec::new();
+        let pending = write_freelist(&mut self.freelist, self.interval, &mut freelist_writes);
+        let mut indexes = [PageRef::NONE; META_INDEXES_MAX];
+        for (reference, index) in indexes.iter_mut().zip(&self.freelist.indexes) {
+            *reference = index.reference;
+        }
+        let (first, range_tombstones) = trees.split_first_chunk().expect("a group has all trees");
+        let meta = Meta {
+            group: self.group,
+            interval: self.interval,
+            applied_index,
+            page_count: self.freelist.page_count,
+            trees: *first,
+            range_tombstones: range_tombstones.to_vec(),
+            state: state.to_vec(),
+            pending,
+            indexes,
+        };
+        self.planned_pages = meta.page_count;
+        self.interval += 1;
+        self.arena.freeze();
+        self.seal =
+            Some(Box::new(Seal::new(meta, std::mem::take(&mut self.dirty), freelist_writes)));
+    }
+
+    /// Continues to seal the last interval, for as long as it takes to checksum `pages_max` pages. The
+    /// last call returns the plan, and stores the checksums of unchanged roots in `trees`, which are all
+    /// trees of the group as they are now. They may change between the calls.
+    pub fn seal_some<'t>(
+        &mut self,
+        trees: impl IntoIterator<Item = &'t mut Tree>,
+        pages_max: u32,
+    ) -> Option<CheckpointPlan> {
+        let work_max = u64::from(pages_max) * CHECKSUM_WORK;
+        // The pages of the older images may be reused after the next interval.
+        let released = work_max.min(self.to_release.len() as u64);
+        self.release_images(released as usize);
+        let seal = self.seal.as_mut().expect("an interval has ended");
+        if !seal.advance(&mut self.arena, &mut self.pager, &self.dirty.firsts, work_max - released)
+        {
+            return None;
+        }
+        let seal = self.seal.take().expect("it has just advanced");
+        let plan;
+        (plan, self.in_flight) = seal.finish(&self.arena, &mut self.pager, trees.into_iter());
+        // Planning has marked all its pages as in use.
+        for freed in &self.freelist.pending {
+            self.pager.on_freed(PageNumber(freed.first), freed.pages as u32);
+        }
+        Some(plan)
+    }
+
+    /// Ends and seals the interval in one call.
     pub fn end_interval(
         &mut self,
         trees: &mut [Tree],
         applied_index: u64,
         state: &[u8],
     ) -> CheckpointPlan {
-        assert!(self.may_end_interval(), "the last checkpoint is not durable yet");
-        self.release_images(usize::MAX);
-        let plan = finish::end_interval(self, trees, applied_index, state);
-        self.interval += 1;
-        self.planned_pages = plan.page_count;
-        for write in &plan.writes {
-            // Every descent needs the branches, and rewriting gives them new numbers. An overflow
-            // run may look like one, which costs only a little memory.
-            let is_branch = write.bytes.len() == PAGE_SIZE_BYTES
-                && super::layout::header(&write.bytes).kind == PageKind::Branch as u8;
-            self.pager.on_planned(
-                write.first,
-                (write.bytes.len() / PAGE_SIZE_BYTES) as u32,
-                is_branch,
-            );
-        }
-        plan
+        self.freeze_interval(trees, applied_index, state);
+        self.seal_some(trees, u32::MAX).expect("no file has this many pages")
     }
 
     /// Records that the checkpoint of `interval` is durable, including its meta page, and starts
@@ -459,7 +453,7 @@ impl<M: PageMap> Store<M> {
         self.durable = interval;
         self.durable_pages = self.planned_pages;
         self.pager.on_written();
-        assert!(self.to_release.is_empty(), "end_interval released all older images");
+        assert!(self.seal.is_none() && self.to_release.is_empty(), "the interval is sealed");
         std::mem::swap(&mut self.to_release, &mut self.in_flight);
         self.arena.keep_spare(self.to_release.len());
         self.release_images(RELEASED_AT_ONCE);
@@ -522,12 +516,12 @@ impl<M: PageMap> Store<M> {
     /// The number of dirty pages, excluding the freelist's. This is cheap enough to check against
     /// the interval's limit.
     pub fn dirty_pages(&self) -> u64 {
-        self.dirty_tree_pages + self.dirty_run_pages
+        self.dirty.tree_pages + self.dirty.run_pages
     }
 
     /// The number of dirty tree pages.
     pub(crate) fn dirty_tree_page_count(&self) -> u64 {
-        self.dirty_tree_pages
+        self.dirty.tree_pages
     }
 
     /// Visits every page that is not a meta page and belongs to no tree or run.
@@ -535,16 +529,16 @@ impl<M: PageMap> Store<M> {
         self.freelist.for_each_page(visit);
     }
 
-    /// Finds the next free run at or after `from` that neither meta page refers to, and releases
-    /// its memory. Returns `None` at the end, or while a checkpoint is being written. Punch any hole
-    /// before writing the next plan, because the pages may be allocated at any time.
-    pub fn release_free_run(&self, from: PageNumber) -> Option<(PageNumber, u64)> {
-        if !self.may_end_interval() {
-            return None;
-        }
-        let (first, pages) = self.freelist.free_run(from, 1)?;
+    /// Finds the next free run at or after `from` that neither meta page refers to. Returns `None`
+    /// at the end, or while a checkpoint is being written. Punch any hole before
+    /// writing the next plan, because the pages may be allocated at any time.
+    pub fn free_run_from(&self, from: PageNumber) -> Option<(PageNumber, u64)> {
+        self.may_end_interval().then(|| self.freelist.free_run(from, 1))?
+    }
+
+    /// Gives up the memory of pages that [`Store::free_run_from`] has just returned.
+    pub fn release_free_pages(&self, first: PageNumber, pages: u64) {
         self.pager.release(first, pages);
-        Some((first, pages))
     }
 }
 
@@ -555,7 +549,7 @@ pub fn verify_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<(), PageErr
 
 /// Reads the freelist of a checkpoint, and its roots.
 fn check_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist, PageError> {
-    let freelist = finish::read_freelist(map, meta)?;
+    let freelist = read_freelist(map, meta)?;
     for tree in meta.roots() {
         if 0 < tree.height {
             map.pages(tree.root, 1, tree.checksum)?;
@@ -563,10 +557,6 @@ fn check_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist, PageEr
     }
     Ok(freelist)
 }
-
-/// Early checksumming is judged on at least this many pages, because the first pages of an interval
-/// are the hottest.
-const AHEAD_SAMPLE_PAGES: usize = 2_048;
 
 /// Images released as soon as their checkpoint is durable.
 const RELEASED_AT_ONCE: usize = 4096;
@@ -608,20 +598,5 @@ mod tests {
         assert_eq!(store.touch(root, checksum).unwrap_err().page, root);
         store.map_mut().0.page_mut(root)[PAGE_SIZE_BYTES - 1] ^= 1;
         store.touch(root, checksum).unwrap();
-    }
-
-    #[test]
-    fn early_checksumming_stops_for_many_hot_leaves_but_not_for_few() {
-        for (hot_leaves, goes_on) in [(100, true), (AHEAD_SAMPLE_PAGES / 2, false)] {
-            let mut store = Store::create(HeapPages::new(), 1);
-            let leaves: Vec<_> =
-                (0..=hot_leaves).map(|_| store.allocate(PageKind::Leaf, 0)).collect();
-            for leaf in &leaves[..hot_leaves] {
-                store.checksum_ahead(1_000, 1);
-                store.image_mut(*leaf);
-            }
-            store.checksum_ahead(1_000, leaves.len());
-            assert_eq!(store.arena.checksum_of(leaves[hot_leaves]).is_some(), goes_on);
-        }
     }
 }

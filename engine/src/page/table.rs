@@ -81,6 +81,11 @@ impl<T, const PAGES: usize> PageTable<T, PAGES> {
         Some(entry)
     }
 
+    /// Whether it has no entry.
+    pub fn is_empty(&self) -> bool {
+        self.allocated == 0
+    }
+
     /// The memory of the table, without what its entries point to.
     pub fn size_bytes(&self) -> usize {
         size_of_val(&self.chunks[..]) + self.allocated * size_of::<Chunk<T, PAGES>>()

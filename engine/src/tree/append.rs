@@ -6,8 +6,8 @@
 //! appends defer updating these counts until the leaf is full or the edge is closed.
 //!
 //! Invariants:
-//! - While an edge is open, the tree changes only by appends through that edge, and no checkpoint
-//!   begins.
+//! - While an edge is open, the tree changes only by appends through that edge, and no interval
+//!   ends.
 //! - The total, and each count on the cached path, is too low by exactly the number of deferred
 //!   updates.
 
@@ -97,7 +97,7 @@ impl Edge {
     }
 
     /// Brings the summaries up to date and closes the edge. Call this before any change other than
-    /// an append, and before the tree's pages are checksummed.
+    /// an append, and before the interval ends.
     pub(crate) fn close<M: PageMap>(&mut self, tree: &mut Tree, store: &mut Store<M>) {
         if self.is_open() {
             self.count_appended(tree, store);

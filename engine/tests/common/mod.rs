@@ -28,6 +28,9 @@ pub struct Replica {
     pub checkpoints: u32,
     /// Verify the whole store before and after each checkpoint.
     pub verifies: bool,
+    /// Seal each interval between the slices of the following entries, and not at its end.
+    pub seals_late: bool,
+    pub is_sealing: bool,
 }
 
 pub const GENESIS: Command<'static> = Command::Genesis {
@@ -79,6 +82,8 @@ impl Replica {
             events: EventList::default(),
             checkpoints: 0,
             verifies: true,
+            seals_late: false,
+            is_sealing: false,
         }
     }
 
@@ -138,7 +143,7 @@ impl Replica {
                     assert!(self.engine.is_applying() && !self.engine.may_end_interval());
                     between(&self.engine);
                     self.slices += 1;
-                    self.checksum_ahead();
+                    self.seal_some(self.seal_units());
                     let mut budget = WorkBudget::new(self.slice_units);
                     applied = self.engine.apply_more(&mut budget, Some(&mut self.events)).unwrap();
                 }
@@ -156,29 +161,43 @@ impl Replica {
         if self.engine.interval_is_full() {
             self.checkpoint();
         } else {
-            self.checksum_ahead();
+            self.seal_some(self.seal_units());
         }
         outcome
     }
 
-    /// Replicas with different slice sizes checksum different leaves early. Their pages must still
-    /// be identical.
-    fn checksum_ahead(&mut self) {
-        self.engine.checksum_ahead(self.slice_units as usize % 7);
+    /// Replicas with different slice sizes seal at different times. Their pages must still be identical.
+    fn seal_units(&self) -> u32 {
+        1 + self.slice_units % 7
     }
 
     fn checkpoint(&mut self) {
-        if self.verifies {
-            self.engine.verify().unwrap();
-        }
-        let plan = self.engine.end_interval();
-        assert_eq!(plan.applied_index, self.engine.applied_index());
-        self.engine.store_mut().map_mut().write_plan(&plan);
-        self.engine.checkpoint_durable(plan.interval);
-        if self.verifies {
-            self.engine.verify().unwrap();
+        self.seal_some(u32::MAX);
+        self.verify();
+        self.engine.freeze_interval();
+        self.is_sealing = true;
+        if !self.seals_late {
+            self.seal_some(u32::MAX);
         }
         self.checkpoints += 1;
+    }
+
+    /// Continues to seal the last interval, and writes its checkpoint when that is done.
+    pub fn seal_some(&mut self, units: u32) {
+        if self.is_sealing
+            && let Some(plan) = self.engine.seal_some(units)
+        {
+            self.is_sealing = false;
+            self.engine.store_mut().map_mut().write_plan(&plan);
+            self.engine.checkpoint_durable(plan.interval);
+            self.verify();
+        }
+    }
+
+    fn verify(&self) {
+        if self.verifies && !self.engine.is_applying() {
+            self.engine.verify().unwrap();
+        }
     }
 
     /// Opens the last checkpoint and replays the log after it.
@@ -220,6 +239,7 @@ impl Replica {
     /// Writes a checkpoint and returns the page file.
     pub fn pages(&mut self) -> Vec<u8> {
         self.apply(&Command::Checkpoint);
+        self.seal_some(u32::MAX);
         self.engine.store().map().bytes().to_vec()
     }
 }

@@ -82,7 +82,6 @@ pub fn file_limit() -> u64 {
 /// Renders the process metrics in the Prometheus text format, under their standard names.
 pub fn process_metrics(start_time_s: f64) -> String {
     let usage = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    let open = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let files_max = getrlimit(Resource::Nofile).current.unwrap_or(0);
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let status_bytes = |name: &str| {
@@ -93,7 +92,7 @@ pub fn process_metrics(start_time_s: f64) -> String {
     let network = std::fs::read_to_string("/proc/self/net/netstat").unwrap_or_default();
     ProcessUsage {
         cpu_s: usage.tv_sec as f64 + usage.tv_nsec as f64 / 1e9,
-        open_files: open as u64,
+        open_files: open_files(),
         files_max,
         virtual_bytes: status_bytes("VmSize:"),
         virtual_bytes_max: getrlimit(Resource::As).current.unwrap_or(u64::MAX),
@@ -103,6 +102,14 @@ pub fn process_metrics(start_time_s: f64) -> String {
         start_time_s,
     }
     .render()
+}
+
+/// The number of open descriptors. From Linux 6.2 on, their directory has that size, and listing it takes
+/// a microsecond for each.
+fn open_files() -> u64 {
+    let directory = Path::new("/proc/self/fd");
+    let size = directory.metadata().map(|metadata| metadata.len()).ok().filter(|size| 0 < *size);
+    size.unwrap_or_else(|| directory.read_dir().map_or(0, Iterator::count) as u64)
 }
 
 /// Finds an IP counter in the text of /proc/net/netstat, where a line of values follows each line

@@ -2,6 +2,7 @@
 
 use api::wire::HistoryPoint;
 use api::{AlarmType, Charge, ClusterVersion, Member, ResponseSize};
+use bytes::Bytes;
 use engine::history_ids::HistoryIds;
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
@@ -90,7 +91,7 @@ pub enum Outcome {
     /// The hash of the key-value history.
     HashKv(Result<HashKv, api::Reject>),
     /// A piece of a backup.
-    Backup(Result<BackupPiece, PinLoss>),
+    Backup(Result<Box<BackupPiece>, PinLoss>),
     /// The active alarms.
     AlarmList {
         /// Store revision.
@@ -339,7 +340,7 @@ pub struct HashKv {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupPiece {
     /// The next bytes of the backup file.
-    pub bytes: Vec<u8>,
+    pub bytes: Bytes,
     /// The number of bytes that follow this piece.
     pub remaining_bytes: u64,
     /// The checksum of the entire file. Only the last piece has it.

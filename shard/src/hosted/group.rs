@@ -59,6 +59,7 @@ impl<M: PageMap> Group<M> {
             Input::PasswordDone { number, outcome } => replica.on_password(number, outcome),
             Input::TokenDone { number, outcome } => replica.on_token(number, outcome),
             Input::SpillDone { number, result } => replica.on_spill(number, result),
+            Input::DigestDone { number, result } => replica.on_digest(number, result),
             mut input @ (Input::PageFetched { .. } | Input::PageRead { .. }) => {
                 replica.on_read_input(&mut input, now_us, metrics);
             }

@@ -59,6 +59,7 @@ pub(super) const fn is_counted_for_member(scalar: Scalar) -> bool {
             | Scalar::ProposalsFailed
             | Scalar::ThriftyNoticeTimeouts
             | Scalar::ThriftyQuorumTimeouts
+            | Scalar::ThriftyRoundTimeouts
             | Scalar::PageHits
             | Scalar::PageMisses
             | Scalar::PageStalls

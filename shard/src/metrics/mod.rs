@@ -39,6 +39,8 @@ use crate::metrics::step_work::{Group, StepWork};
 enum Kind {
     /// A counter, summed over all cores.
     Counter,
+    /// A counter of microseconds, summed over all cores. It is reported in seconds.
+    Seconds,
     /// A gauge, summed over all cores.
     Gauge,
     /// A gauge that only the core that owns the keyspace sets. The largest value is reported.
@@ -66,8 +68,10 @@ const MEMORY_USED: &str = "The memory that counts against the budget, by use. Re
 const IO_STEPS: &str = "Steps, by what the core did next: wait for input, wait for a larger \
     batch of writes, continue at once, start a WAL write before applying, or stop reading from \
     clients.";
-const THRIFTY_TIMEOUTS: &str = "Times that the leader sent commit notices or entries that thrifty \
-    replication had held back, because their delay ran out.";
+const THRIFTY_TIMEOUTS: &str = "Times that the leader sent commit notices, entries or a read's \
+    heartbeats that it had held back, because their delay ran out.";
+const REQUEST_WAIT: &str = "The time that requests have spent in their keyspace, by the resource \
+    that they waited for and the work that had it.";
 const PROMOTE_FAILURES: &str = "Learner promotions that failed, by reason.";
 
 scalars! {
@@ -200,6 +204,53 @@ scalars! {
         THRIFTY_TIMEOUTS;
     ThriftyQuorumTimeouts, Counter, "corestone_thrifty_timeouts_total{held=\"entries\"}",
         THRIFTY_TIMEOUTS;
+    ThriftyRoundTimeouts, Counter, "corestone_thrifty_timeouts_total{held=\"read_round\"}",
+        THRIFTY_TIMEOUTS;
+    WaitRequests, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"core\",work=\"requests\"}",
+        REQUEST_WAIT;
+    WaitSealing, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"core\",work=\"checkpoint\"}",
+        REQUEST_WAIT;
+    WaitBackup, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"core\",work=\"backup\"}",
+        REQUEST_WAIT;
+    WaitHash, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"core\",work=\"hash\"}",
+        REQUEST_WAIT;
+    WaitUsage, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"core\",work=\"usage\"}",
+        REQUEST_WAIT;
+    WaitCompaction, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"core\",work=\"compaction\"}",
+        REQUEST_WAIT;
+    WaitScrub, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"core\",work=\"scrub\"}",
+        REQUEST_WAIT;
+    WaitSnapshotSend, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"core\",work=\"snapshot\"}",
+        REQUEST_WAIT;
+    WaitRelease, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"core\",work=\"release\"}",
+        REQUEST_WAIT;
+    WaitWal, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"disk\",work=\"wal\"}",
+        REQUEST_WAIT;
+    WaitCheckpoint, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"disk\",work=\"checkpoint\"}",
+        REQUEST_WAIT;
+    WaitSnapshotReceive, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"disk\",work=\"snapshot\"}",
+        REQUEST_WAIT;
+    WaitQuorum, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"quorum\",work=\"requests\"}",
+        REQUEST_WAIT;
+    WaitFetch, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"page\",work=\"fetch\"}",
+        REQUEST_WAIT;
+    WaitRepair, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"page\",work=\"repair\"}",
+        REQUEST_WAIT;
     WalWrites, Counter, "corestone_wal_writes_total",
         "WAL writes. Each one is synced and may hold many entries.";
     Checkpoints, Counter, "corestone_checkpoints_total", "Checkpoints completed.";
@@ -271,7 +322,8 @@ pub struct Metrics {
 }
 
 /// Where each table begins in a core's counters. The scalars come first.
-const HISTOGRAMS_AT: usize = SCALARS.len();
+const LAST_STEP_AT: usize = SCALARS.len();
+const HISTOGRAMS_AT: usize = LAST_STEP_AT + 1;
 const HEALTH_AT: usize = HISTOGRAMS_AT + distribution::COUNTERS;
 const PEERS_AT: usize = HEALTH_AT + health::COUNTERS;
 const CLIENTS_AT: usize = PEERS_AT + peer::COUNTERS;
@@ -388,9 +440,21 @@ impl Metrics {
     pub fn end_step(&mut self, us: u64) {
         self.add(Scalar::Steps, 1);
         self.observe(Histogram::Step, us);
+        self.counters.set(LAST_STEP_AT, us);
         for Group { series, earlier_us, count } in self.step_work.drain() {
             series.observe(&self.counters, HISTOGRAMS_AT, earlier_us + us, count);
         }
+    }
+
+    /// The duration of the core's last step.
+    pub(crate) fn last_step_us(&self) -> u64 {
+        self.counters.get(LAST_STEP_AT)
+    }
+
+    /// Adds to a counter of the whole member that is not known at compile time.
+    #[inline]
+    pub(crate) fn add_for_member(&self, scalar: Scalar, n: u64) {
+        self.counters.add(scalar as usize, n);
     }
 
     /// Records the result of the check `name` of the endpoint `livez` or `readyz`.
@@ -478,7 +542,7 @@ pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
     for (slot, (kind, name, help)) in SCALARS.iter().enumerate() {
         let values = cores.iter().map(|counters| counters[slot]);
         let (value, type_name) = match kind {
-            Kind::Counter => (values.sum::<u64>(), "counter"),
+            Kind::Counter | Kind::Seconds => (values.sum::<u64>(), "counter"),
             Kind::Gauge => (values.sum(), "gauge"),
             Kind::OwnerGauge | Kind::Duration | Kind::Time => (values.max().unwrap_or(0), "gauge"),
         };
@@ -489,7 +553,7 @@ pub fn render(cores: &[Vec<u64>], identity: &Identity<'_>) -> String {
         // Signed, so that a disabled quota is shown as -1.
         let _ = match kind {
             Kind::OwnerGauge => writeln!(text, "{name} {}", value as i64),
-            Kind::Duration => writeln!(text, "{name} {}", value as f64 / 1e6),
+            Kind::Duration | Kind::Seconds => writeln!(text, "{name} {}", value as f64 / 1e6),
             Kind::Time if value != 0 => {
                 writeln!(text, "{name} {}", (identity.clock_origin_s + value as f64 / 1e6) as u64)
             }

@@ -24,10 +24,11 @@ use super::context::Stage;
 use super::counters::count_operations;
 use super::membership::members::verify_records;
 use super::repair::pages::Need;
+use super::step::JOB_UNITS_MIN;
+use super::waits::Line;
 use super::write::pending::Waiter;
-use crate::call::{MemberChangeKind, Origin, Outcome, ProposalClass, Unavailable};
+use crate::call::{MemberChangeKind, Origin, Outcome, ProposalClass, Unavailable, WaitCause};
 use crate::effect::Effects;
-use crate::limits::SEAL_PAGES_PER_STEP_MAX;
 use crate::metrics::{Histogram, Metrics, Scalar, Series};
 use crate::wal::GroupWal;
 
@@ -116,7 +117,6 @@ impl<M: PageMap> Replica<M> {
             cx.step.run_again_if(cx.apply.look_ahead(&cx.engine));
         }
         cx.step.on_applied(&budget);
-        cx.engine.checksum_ahead(cx.step.part_of(SEAL_PAGES_PER_STEP_MAX) as usize);
         if cx.store.is_open() && !cx.engine.is_applying() && cx.apply.is_empty() {
             // A full interval ends even if no entry follows.
             self.checkpoints.end_full_interval(cx, self.receiver.holds_pages(), metrics);
@@ -304,8 +304,14 @@ impl<M: PageMap> Replica<M> {
             None => {}
         }
         match self.writes.proposals.complete(outcome.proposal) {
-            Some(Waiter::Call { origin, class }) => self.respond_to_write(origin, class, outcome),
-            Some(waiter) => self.on_own_applied(waiter, &outcome.response, metrics),
+            Some((Waiter::Call { origin, class }, deadline_us)) => {
+                self.respond_to_write(origin, class, outcome);
+                let cx = &mut self.cx;
+                if cx.waits.is_notable(deadline_us) {
+                    cx.explain(origin, deadline_us, cx.waits_in(Line::Writes, deadline_us));
+                }
+            }
+            Some((waiter, _)) => self.on_own_applied(waiter, &outcome.response, metrics),
             None => {}
         }
     }
@@ -458,6 +464,7 @@ impl<M: PageMap> Replica<M> {
         let Some((operation, started_us)) = cx.apply.current() else { return };
         if operation == Operation::CompactStep {
             cx.step.run_again_if(cx.is_leader());
+            cx.step.on_job(WaitCause::Compaction, JOB_UNITS_MIN);
             return self.compaction.on_step_applied(
                 cx.stage(),
                 &mut cx.engine,

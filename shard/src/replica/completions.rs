@@ -10,7 +10,7 @@ use raft::ReadyNumber;
 use super::Replica;
 use super::store_state::StoreState;
 use crate::effect::{PageReader, ReadId};
-use crate::input::Input;
+use crate::input::{Digested, Input};
 use crate::metrics::{Metrics, Scalar};
 
 impl<M: PageMap> Replica<M> {
@@ -65,6 +65,11 @@ impl<M: PageMap> Replica<M> {
     /// A job on a spill file has ended.
     pub fn on_spill(&mut self, number: u64, result: SpillResult) {
         self.reads.on_spill(number, result);
+    }
+
+    /// A part of a backup was hashed.
+    pub fn on_digest(&mut self, number: u64, result: Digested) {
+        self.reads.on_digest(number, result);
     }
 
     /// Resumes the work that waits for one of `pages`, which were fetched or repaired.

@@ -22,6 +22,7 @@ use super::memory::Memory;
 use super::repair::Repair;
 use super::step::Step;
 use super::store_state::StoreState;
+use super::waits::WaitLog;
 use crate::call::{Message, Origin, Outcome, Unavailable};
 use crate::config::Config;
 use crate::limits::REQUEST_TIMEOUT_BASE_US;
@@ -74,6 +75,7 @@ pub(crate) struct Context<M> {
     pub repair: Repair,
     pub disk: DiskMonitor,
     pub counters: PendingCounters,
+    pub waits: WaitLog,
     /// The replica's part in the member's memory budget and scrub rate.
     pub tenant: Tenant,
     pub memory: Memory,
@@ -110,6 +112,7 @@ impl<M: PageMap> Context<M> {
             repair,
             disk: DiskMonitor::default(),
             counters: PendingCounters::default(),
+            waits: WaitLog::default(),
             memory: Memory::default(),
             stage: Stage::Starting,
             lease_term: 0,

@@ -15,6 +15,7 @@
 //! | `apply.rs` | applies committed entries and notifies the components |
 //! | `lifecycle.rs` | moves the store between the states in `store_state.rs` |
 //! | `limiter/` | enforces the limits that the operator has set |
+//! | `waits.rs` | accounts for what requests wait for |
 //! | `turn.rs` | shortens steps while other keyspaces are active |
 //! | `oversight/` | reports to the member's summary, and serves the calls about all groups |
 //!
@@ -62,6 +63,7 @@ mod start;
 mod step;
 mod store_state;
 mod turn;
+mod waits;
 mod wal_release;
 mod watch;
 mod write;
@@ -264,6 +266,7 @@ impl<M: PageMap> Replica<M> {
         fx: &mut Effects,
     ) {
         self.cx.step.begin_work(wal.refuses_proposals());
+        self.account_for_waits(wal, metrics);
         self.run_oversight(peers, fx);
         self.submit_requests(wal, peers, fx);
         self.tick(wal, peers, fx);
@@ -284,11 +287,13 @@ impl<M: PageMap> Replica<M> {
         }
         self.run_checkpoints(wal, peers, fx);
         self.reads.spill_files.run(fx);
+        self.reads.digests.run(fx);
         self.report(wal, peers, metrics, fx);
         self.paging.run(&mut self.cx.engine, &self.cx.store, &mut self.cx.step, fx);
         if self.limiter.is_active {
             self.run_limiter(fx);
         }
+        self.note_waits(wal);
         fx.wake_at(self.next_wake_us());
     }
 

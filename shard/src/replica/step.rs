@@ -4,15 +4,19 @@
 //! Invariants:
 //! - A request for another step holds until the work of that step begins.
 //! - A short step still makes progress on every kind of work.
+//! - Background jobs share one budget, which at most doubles a busy step.
 
 use engine::mvcc::budget::WorkBudget;
 
-use crate::call::Message;
+use crate::call::{Message, WaitCause};
 use crate::ids::CoreId;
 use crate::limits::TURN_WORK_UNITS;
 
 /// Units of engine work in a step. A unit is about one tree descent, and a step about a millisecond.
 pub(crate) const STEP_WORK_UNITS: u32 = 1_000;
+/// The work of background jobs in a step that has applied less. A request that arrives waits for it once
+/// at each of its own steps.
+pub(crate) const JOB_UNITS_MIN: u32 = 128;
 const GAUGES_INTERVAL_US: u64 = 20_000;
 
 /// The responses, events and notices that a replica produced in a step, each with its core.
@@ -25,6 +29,9 @@ pub(crate) struct Step {
     is_wal_full: bool,
     work_units_left: u32,
     served_units: u32,
+    /// The last background job that has run in this step, and the work of all of them.
+    job: WaitCause,
+    job_units: u32,
     runs_again: bool,
     outbox: Outbox,
     next_gauges_us: u64,
@@ -56,7 +63,7 @@ impl Step {
     pub fn begin_work(&mut self, is_wal_full: bool) {
         self.is_wal_full = is_wal_full;
         self.work_units_left = self.part_of(STEP_WORK_UNITS);
-        self.runs_again = false;
+        (self.job_units, self.runs_again) = (0, false);
     }
 
     /// Whether the step is shortened, because other keyspaces are active on the core.
@@ -103,6 +110,29 @@ impl Step {
     #[inline]
     pub fn on_served(&mut self, units: u32) {
         self.served_units += units;
+    }
+
+    /// The work that background jobs may still do.
+    #[inline]
+    pub fn job_units_left(&self) -> u32 {
+        let applied_units = self.part_of(STEP_WORK_UNITS) - self.work_units_left;
+        applied_units.max(JOB_UNITS_MIN).saturating_sub(self.job_units)
+    }
+
+    /// Counts work of a background job.
+    pub fn on_job(&mut self, job: WaitCause, units: u32) {
+        (self.job, self.job_units) = (job, self.job_units + units);
+    }
+
+    /// The step's background job, and the thousandths of the step's work that were for the background.
+    #[inline]
+    pub fn job(&self) -> (WaitCause, u64) {
+        if self.job_units == 0 {
+            return (WaitCause::Requests, 0);
+        }
+        let applied_units = self.part_of(STEP_WORK_UNITS) - self.work_units_left;
+        let units = applied_units + self.served_units.max(self.job_units);
+        (self.job, 1_000 * u64::from(self.job_units) / u64::from(units))
     }
 
     /// All work that the step has done.

@@ -2,7 +2,7 @@
 //! a failed login: its sizes and the start of its key.
 //!
 //! Invariants:
-//! - A record has a fixed size, so keeping one allocates nothing. Text is formatted only for a line
+//! - Keeping a record allocates nothing unless the request is slow. Text is formatted only for a line
 //!   that is logged.
 //! - A record holds no value, password or token.
 
@@ -13,7 +13,7 @@ use api::{PutRequest, RequestOp, Response, TxnRequest};
 use net::etcd::method::Method;
 use serde_json::json;
 
-use crate::call::Outcome;
+use crate::call::{Outcome, Waits};
 use crate::ids::ConnectionId;
 
 /// The bytes of a request's key and range end together that are kept.
@@ -39,6 +39,8 @@ pub(crate) struct CallRecord {
     pub request_bytes: usize,
     /// The size of the encoded response.
     pub response_bytes: usize,
+    /// What it waited for in its replica, if that took long.
+    pub waits: Option<Box<Waits>>,
     api: Api,
     /// The number of operations, which for a transaction is that of the branch that ran.
     request_count: u32,
@@ -62,6 +64,7 @@ impl CallRecord {
             begun_us: now_us,
             request_bytes: 0,
             response_bytes: 0,
+            waits: None,
             api,
             request_count: 0,
             response_count: 0,

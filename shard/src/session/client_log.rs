@@ -86,6 +86,7 @@ impl ClientLog {
             ("api", json!(call.api_name())),
             ("code", json!(status.code as u32)),
         ];
+        fields.extend(call.waits.as_ref().map(|waits| ("waited for", json!(waits.describe()))));
         fields.extend(keyspace_fields(call.group, catalog));
         fields.extend(call.fields());
         let fields = self.complete(fields, call.connection, left_out);

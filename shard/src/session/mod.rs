@@ -51,8 +51,8 @@ use inbox::Inbox;
 use pacing::Pacing;
 
 use crate::call::{
-    CallResponse, Claim, Message, Outcome, PutAck, Unavailable, WatchBatch, WatchNotice,
-    WatchNoticeKind,
+    CallResponse, Claim, Message, Origin, Outcome, PutAck, Unavailable, Waits, WatchBatch,
+    WatchNotice, WatchNoticeKind,
 };
 use crate::catalog::Catalog;
 use crate::effect::{Effects, MovedSession};
@@ -270,6 +270,7 @@ impl SessionLayer {
         match message {
             Message::Response(response) => self.on_response(response),
             Message::Put(response) => self.on_put(response),
+            Message::Waits(origin, waits) => self.on_waits(*origin, waits),
             Message::Events(batch) => self.on_events(batch),
             Message::Watch(notice) => self.on_notice(notice),
             Message::Leader(state) => self.context.observe_leader(*state),
@@ -322,6 +323,22 @@ impl SessionLayer {
             Codec::Binary(binary) => binary.on_put(response, &mut self.context),
         }
         session.touch(connection, &mut self.touched);
+    }
+
+    /// Adds to the account that a request keeps for its log line.
+    #[cold]
+    #[inline(never)]
+    fn on_waits(&mut self, origin: Origin, waits: &Waits) {
+        let codec = self.sessions.get_mut(&origin.connection).map(|session| &mut session.codec);
+        let record = match codec {
+            Some(Codec::Grpc(grpc)) => grpc.record(origin.stream),
+            Some(Codec::Http(http)) => http.record(origin.stream),
+            Some(Codec::Binary(binary)) => binary.record(origin.stream),
+            Some(Codec::Unknown(_) | Codec::Refused(_)) | None => None,
+        };
+        if let Some(record) = record {
+            record.waits.get_or_insert_default().merge(waits);
+        }
     }
 
     fn on_response(&mut self, response: &mut CallResponse) {

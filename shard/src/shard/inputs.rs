@@ -183,6 +183,10 @@ impl<M: PageMap> Shard<M> {
                 let local = self.local.as_mut().expect("only a replica submits such jobs");
                 local.replica.on_spill(number, result);
             }
+            Input::DigestDone { number, result } => {
+                let local = self.local.as_mut().expect("only a replica submits such jobs");
+                local.replica.on_digest(number, result);
+            }
             Input::OfGroup { group, input } => {
                 let hosted = self.hosted.as_mut().expect("only a hosting core has such effects");
                 hosted.on_completion(group, *input, &mut self.wal, fx);

@@ -118,6 +118,9 @@ fn submit_for(world: &mut World, by: Requester, effect: Effect) {
             page_io::read_directly(world, slot, group, DirectRead { id, first, count });
         }
         Effect::Spill { number, job } => spill_io::submit(world, (slot, group), number, job),
+        Effect::Digest { number, job } => {
+            spill_io::submit_digest(world, (slot, group), number, job)
+        }
         Effect::SpillClose { number } => {
             world.members[slot].process_mut().tally(group).spill_files.remove(&number);
         }

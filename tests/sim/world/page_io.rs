@@ -23,9 +23,10 @@ use crate::check::bounds::Bound;
 use crate::check::paging;
 use crate::sim::clients::session::Phase;
 use crate::sim::coverage::Counter;
+use crate::sim::member::digested;
 use crate::sim::trace::Level;
 
-/// A stage of a read of the page file, or the end of a job on a spill file.
+/// A stage of a read of the page file, or the end of a job for a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum ReadEvent {
@@ -42,6 +43,11 @@ pub enum ReadEvent {
     DirectReadEnds {
         read: DirectRead,
         head: Option<Vec<u8>>,
+    },
+    DigestEnds {
+        number: u64,
+        is_last: bool,
+        bytes: Vec<u8>,
     },
     SpillEnds {
         number: u64,
@@ -161,6 +167,10 @@ pub(crate) fn advance(
                 group,
                 Input::PageFetched { first, count, is_read },
             );
+        }
+        ReadEvent::DigestEnds { number, is_last, bytes } => {
+            let result = digested(is_last, bytes);
+            cores::deliver_to_group(world, slot, group, Input::DigestDone { number, result });
         }
         ReadEvent::SpillEnds { number, result } => {
             cores::deliver_to_group(world, slot, group, Input::SpillDone { number, result });

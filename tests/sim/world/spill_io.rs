@@ -1,9 +1,10 @@
-//! Performs a simulated member's jobs on the spill files of its backups.
+//! Performs a simulated member's jobs on the spill files and the hashes of its backups.
 //!
 //! A job takes as long as a read of the page file. During the fault phase, it may fail or change a
 //! byte. The checker of backups finds any effect of that on what clients receive.
 
 use engine::mvcc::read::spill::{SpillJob, SpillResult};
+use shard::effect::DigestJob;
 
 use super::World;
 use super::group::Group;
@@ -11,6 +12,7 @@ use super::page_io::{ReadEvent, draw_end_us, schedule};
 use crate::check::bounds::Bound;
 use crate::sim::clients::session::Phase;
 use crate::sim::coverage::Counter;
+use crate::sim::member::hashed_bytes;
 
 /// The share of jobs that fail, and that of the reads that return a wrong byte.
 const FAULT_PERMILLE: u64 = 10;
@@ -26,6 +28,18 @@ pub(super) fn submit(world: &mut World, (slot, group): (usize, Group), number: u
     let result = with_faults(world, slot, bytes);
     let ends_us = draw_end_us(world, slot);
     schedule(world, slot, group, ends_us, ReadEvent::SpillEnds { number, result });
+}
+
+/// Starts to hash a part of a backup.
+pub(super) fn submit_digest(
+    world: &mut World,
+    (slot, group): (usize, Group),
+    number: u64,
+    job: DigestJob,
+) {
+    let ends_us = draw_end_us(world, slot);
+    let event = ReadEvent::DigestEnds { number, is_last: job.is_last, bytes: hashed_bytes(job) };
+    schedule(world, slot, group, ends_us, event);
 }
 
 fn with_faults(world: &mut World, slot: usize, mut bytes: Vec<u8>) -> SpillResult {

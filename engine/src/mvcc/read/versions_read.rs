@@ -19,7 +19,7 @@ pub use super::by_revision::SizeOf;
 use super::history::SinkState;
 use super::passes::Supply;
 use super::spill::SpillPort;
-use crate::limits::WORK_UNIT_SIZE_BYTES;
+use crate::limits::SCAN_UNIT_SIZE_BYTES;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
@@ -183,7 +183,7 @@ impl VersionsRead {
             };
             let version = coming.version(trees, self.revision())?;
             let kv = trees.key_value(coming.key(), &version, &mut buffer)?;
-            budget.spend(1 + (kv.value.len() / WORK_UNIT_SIZE_BYTES) as u32);
+            budget.spend(1 + (kv.value.len() / SCAN_UNIT_SIZE_BYTES) as u32);
             let state = sink(*at, kv);
             for (looked_up, pages) in self.looked_up.iter_mut().zip(pages) {
                 looked_up.keys = looked_up.keys.saturating_sub(1);

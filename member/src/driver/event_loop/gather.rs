@@ -39,7 +39,6 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         }
         self.reads.collect(&mut self.inputs).map_err(Fault::EventLoop)?;
         self.inputs.extend(self.workers.take_reserve_change());
-        self.inputs.append(&mut self.metrics_responses);
         self.connections.take_inputs(&mut self.inputs);
         if is_ready {
             self.gather_ready();

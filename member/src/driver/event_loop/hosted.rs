@@ -7,10 +7,9 @@
 use api::keyspace::HostedId;
 use shard::effect::Effect;
 use shard::input::Input;
-use shard::metrics::{hosted, states};
 
+use super::Core;
 use super::workers::completion_of;
-use super::{Context, Core};
 use crate::base::error::Fault;
 use crate::driver::pages::hosted::{HostedStores, StoreEvent};
 use crate::driver::pages::page_worker::PageJob;
@@ -43,6 +42,9 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             (Effect::SpillClose { number }, _) => {
                 self.workers.submit_spill_request(SpillRequest::Close((group, number)));
             }
+            (Effect::Digest { number, job }, _) => {
+                self.workers.submit_digest_job(group, number, job)?;
+            }
             (Effect::Password { number, job }, _) => {
                 self.workers.submit_password_job(group, number, job)?;
             }
@@ -57,21 +59,6 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             (effect, Some(group)) => self.stores().submit(group, page_job_of(effect)),
         }
         Ok(())
-    }
-
-    /// Renders the metrics of this core's keyspace, with those of the member's hosted groups if that is
-    /// the default keyspace.
-    pub(super) fn render_metrics(&self) -> Vec<u8> {
-        let Context { mesh, keyspace_cores, render_metrics, .. } = &self.context;
-        let (mut cores, groups) =
-            (mesh.copy_counters(keyspace_cores), mesh.groups_of(keyspace_cores));
-        hosted::add_to_totals(&mut cores[0], &groups);
-        let mut text = render_metrics(&cores);
-        if self.stores.is_some() {
-            text.extend_from_slice(hosted::render(&groups).as_bytes());
-            text.extend_from_slice(states::render(&mesh.states()).as_bytes());
-        }
-        text
     }
 
     /// Appends an input for each finished job, and hands the program the files that were opened.

@@ -43,7 +43,7 @@ use super::uring::read_ring::ReadRing;
 use super::waker::Waker;
 use super::wal::faults::FaultyWalWriter;
 use super::wal::writer::WalWriter;
-use super::{CoreParts, Program, RenderMetrics};
+use super::{CoreParts, Program};
 use crate::base::error::Fault;
 use crate::base::log::Logger;
 use crate::driver::audit::AuditLog;
@@ -117,8 +117,6 @@ struct Core<P, W> {
     wal_write: Option<WalWrite>,
     /// Messages for other cores that did not fit their queue yet, in order.
     unforwarded: VecDeque<(CoreId, Box<Message>)>,
-    /// Rendered metrics, to be delivered in the next step.
-    metrics_responses: Vec<Input>,
     is_shutdown_reported: bool,
     is_stopped: bool,
     context: Context,
@@ -127,11 +125,9 @@ struct Core<P, W> {
 /// The members of [`CoreParts`] that the loop uses directly.
 struct Context {
     core: CoreId,
-    keyspace_cores: Vec<CoreId>,
     clock: Clock,
     mesh: Arc<Mesh>,
     acceptor: Option<Acceptor>,
-    render_metrics: Arc<RenderMetrics>,
     on_serve: Box<dyn FnMut() + Send>,
     logger: Logger,
     audit: Option<AuditLog>,
@@ -162,11 +158,11 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         let read_ring =
             read_ring.filter(|_| page_file.is_some() || parts.groups_directory.is_some());
         let reads = PageReads::new(page_file, read_ring, &waker)?;
+        let workers = Workers::start(&mut parts, &waker)?;
         let stores = parts.groups_directory.take().map(|directory| {
             let (reserve, slots) = (parts.space_reserve.clone(), parts.mesh.client_slots().clone());
             HostedStores::new(directory, reserve, slots, waker.clone(), parts.logger.clone())
         });
-        let workers = Workers::start(&mut parts, &waker)?;
         Ok(Core {
             program,
             wal,
@@ -187,16 +183,13 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             unforwarded: VecDeque::new(),
             effects: Effects::default(),
             wal_write: None,
-            metrics_responses: Vec::new(),
             is_shutdown_reported: false,
             is_stopped: false,
             context: Context {
                 core: parts.core,
-                keyspace_cores: parts.keyspace_cores,
                 clock: parts.clock,
                 mesh: parts.mesh,
                 acceptor: parts.acceptor,
-                render_metrics: parts.render_metrics,
                 on_serve: parts.on_serve,
                 logger: parts.logger,
                 audit: parts.audit,
@@ -243,7 +236,6 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             }
         }
         if self.effects.hint.steps_again()
-            || !self.metrics_responses.is_empty()
             || !self.unforwarded.is_empty()
             || self.connections.has_urgent_inputs()
             || self.dialer.has_inputs()

@@ -7,7 +7,6 @@
 
 use engine::wal::position::SegmentId;
 use shard::effect::{Effect, SegmentOrigin};
-use shard::input::Input;
 use shard::io_policy::IoHint;
 
 use super::Core;
@@ -138,6 +137,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             | Effect::StagingDiscard
             | Effect::Spill { .. }
             | Effect::SpillClose { .. }
+            | Effect::Digest { .. }
             | Effect::Password { .. }
             | Effect::Token { .. } => self.submit_for_replica(None, effect)?,
             Effect::OfGroup { group, effect } => self.submit_for_replica(Some(group), *effect)?,
@@ -157,10 +157,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                     .expect("a shard audits only if there is a log")
                     .append(line);
             }
-            Effect::ReadMetrics { token } => {
-                let text = self.render_metrics();
-                self.metrics_responses.push(Input::MetricsRead { token, text });
-            }
+            Effect::ReadMetrics { token } => self.workers.submit_scrape(token)?,
             Effect::Serve => {
                 if let Some(acceptor) = &mut self.context.acceptor {
                     acceptor.open_to_clients(&self.epoll).map_err(Fault::EventLoop)?;

@@ -10,7 +10,7 @@ use std::io;
 use api::keyspace::HostedId;
 use engine::page::checkpoint::PageBytes;
 use serde_json::json;
-use shard::effect::{PasswordJob, TokenJob};
+use shard::effect::{DigestJob, PasswordJob, TokenJob};
 use shard::input::Input;
 use shard::metrics::Histogram;
 
@@ -21,7 +21,10 @@ use crate::driver::pages::space_reserve::ReserveMonitor;
 use crate::driver::waker::Waker;
 use crate::driver::wal::files::{SegmentJob, SegmentReport, SegmentWorker};
 use crate::driver::wal::writer::WalWriter;
+use crate::driver::workers::digest::DigestWorker;
+use crate::driver::workers::optional::OptionalWorker;
 use crate::driver::workers::password::PasswordWorker;
+use crate::driver::workers::scrape::Scrapes;
 use crate::driver::workers::shared::SharedWorker;
 use crate::driver::workers::spill::{SpillRequest, Spills};
 use crate::driver::workers::thread::WorkerThread;
@@ -37,6 +40,8 @@ pub(super) struct Workers {
     passwords: SharedWorker<PasswordWorker>,
     tokens: SharedWorker<TokenWorker>,
     spills: Spills,
+    digests: OptionalWorker<DigestWorker>,
+    scrapes: Scrapes,
     /// The page writes of this step that have not been submitted yet.
     page_batch: Vec<(u64, PageBytes)>,
     reserve: ReserveMonitor,
@@ -56,8 +61,10 @@ impl Workers {
             passwords: SharedWorker::new(Some(PasswordWorker::new(parts.password_cost))),
             tokens: SharedWorker::new(parts.token_keys.take().map(TokenWorker)),
             spills: Spills::new(parts.space_reserve.clone(), parts.mesh.client_slots().clone()),
+            digests: OptionalWorker::new(DigestWorker),
+            scrapes: Scrapes::new(parts),
             page_batch: Vec::new(),
-            reserve: ReserveMonitor::new(parts.space_reserve.take()),
+            reserve: ReserveMonitor::new(parts.space_reserve.clone()),
             waker: waker.clone(),
         })
     }
@@ -114,7 +121,23 @@ impl Workers {
         while let Some(input) = self.spills.report()? {
             inputs.push(input);
         }
-        Ok(())
+        while let Some(input) = self.digests.report()? {
+            inputs.push(input);
+        }
+        self.scrapes.collect(inputs, &self.waker)
+    }
+
+    pub fn submit_scrape(&mut self, token: u64) -> Result<(), Fault> {
+        self.scrapes.submit(token, &self.waker)
+    }
+
+    pub fn submit_digest_job(
+        &mut self,
+        group: Option<HostedId>,
+        number: u64,
+        job: DigestJob,
+    ) -> Result<(), Fault> {
+        self.digests.submit((group, number, job), &self.waker)
     }
 
     pub fn submit_spill_request(&mut self, request: SpillRequest) {

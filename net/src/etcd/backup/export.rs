@@ -1,5 +1,6 @@
 //! Exports the store's newest revision as an etcd backup file. The export is incremental: each call
-//! does a bounded amount of work and returns at most one piece of the file.
+//! does a bounded amount of work and returns at most one piece of the file. The caller appends
+//! the [`Checksum`](super::Checksum) of all pieces.
 //!
 //! The file holds what etcd would hold after a compaction at that revision. The file's first pages
 //! refer to its last page, so its size must be known before it is written. The export therefore
@@ -25,7 +26,7 @@ use engine::mvcc::version::Position;
 use engine::page::map::{PageError, PageMap};
 
 use super::record::{self, RevisionKey};
-use super::{CHECKSUM_SIZE_BYTES, Checksum, Plan, Writer, users};
+use super::{Plan, Writer, users};
 
 /// The next part of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,8 +35,6 @@ pub struct Piece {
     pub bytes: Vec<u8>,
     /// Bytes of the file that follow, not counting the checksum.
     pub remaining_bytes: u64,
-    /// The checksum that ends the file; only in the last piece.
-    pub checksum: Option<[u8; CHECKSUM_SIZE_BYTES]>,
 }
 
 /// A backup in progress.
@@ -48,7 +47,6 @@ pub struct Export {
     events: Option<EventsRead>,
     /// `None` after the last piece.
     output: Option<Output>,
-    checksum: Checksum,
     sent_bytes: u64,
 }
 
@@ -110,7 +108,6 @@ impl Export {
             versions: engine.versions_start(window_size_bytes),
             events: None,
             output: Some(Output::new(None)),
-            checksum: Checksum::default(),
             sent_bytes: 0,
         })
     }
@@ -156,7 +153,8 @@ impl Export {
             }
             let output = self.output.as_mut().expect("the last piece was not returned");
             if let Some(plan) = output.plan.filter(|_| output.state() == SinkState::Full) {
-                let bytes = std::mem::take(&mut output.bytes);
+                let next = Vec::with_capacity(PIECE_SIZE_BYTES + PIECE_SIZE_BYTES / 8);
+                let bytes = std::mem::replace(&mut output.bytes, next);
                 return Ok(Ok(Some(self.piece(plan, bytes))));
             }
             if budget.is_spent() || self.spill().is_waiting() {
@@ -232,12 +230,10 @@ impl Export {
     }
 
     fn piece(&mut self, plan: Plan, bytes: Vec<u8>) -> Piece {
-        self.checksum.update(&bytes);
         self.sent_bytes += bytes.len() as u64;
         assert!(self.sent_bytes <= plan.size_bytes());
-        let checksum = self.is_finished().then(|| std::mem::take(&mut self.checksum).finish());
-        assert!(checksum.is_none() || self.sent_bytes == plan.size_bytes());
-        Piece { bytes, remaining_bytes: plan.size_bytes() - self.sent_bytes, checksum }
+        assert!(!self.is_finished() || self.sent_bytes == plan.size_bytes());
+        Piece { bytes, remaining_bytes: plan.size_bytes() - self.sent_bytes }
     }
 }
 

@@ -32,7 +32,8 @@ pub(super) struct Flight {
     pub applied_term: u64,
     /// The Raft configuration at the checkpoint's last entry.
     pub configuration: Configuration,
-    pub started_us: u64,
+    /// How much of the next interval was used when the writing began.
+    pub first_permille: u64,
     /// When the last piece was written.
     pub piece_us: u64,
     /// The time up to which the pace is used up.
@@ -49,6 +50,25 @@ pub(super) enum FlightStage {
 }
 
 impl Flight {
+    pub fn new(
+        plan: CheckpointPlan,
+        applied_term: u64,
+        configuration: Configuration,
+        now_us: u64,
+    ) -> Flight {
+        Flight {
+            plan,
+            writes_done: 0,
+            pages_done: 0,
+            stage: FlightStage::WritingPages,
+            applied_term,
+            configuration,
+            first_permille: 0,
+            piece_us: now_us,
+            paced_us: now_us,
+        }
+    }
+
     /// Submits the next batch of pages if it is due. Returns true once all pages are submitted.
     ///
     /// `pace` is in pages per millisecond. It is exceeded when the next checkpoint interval fills
@@ -67,7 +87,11 @@ impl Flight {
             return false;
         }
         // Keep up with the next interval evenly. A slower start would need a burst at the end.
-        let due_permille = 1_000 * used_permille.min(PRESSING_PERMILLE) / PRESSING_PERMILLE;
+        let passed = used_permille.saturating_sub(self.first_permille);
+        let due_permille = match is_pressing {
+            true => 1_000,
+            false => 1_000 * passed / PRESSING_PERMILLE.saturating_sub(self.first_permille).max(1),
+        };
         let due = self.plan.writes.len() * due_permille as usize / 1_000;
         let rests = now_us < self.paced_us;
         let allowed = if rests { 0 } else { ((now_us - self.paced_us) * pace / 1_000).max(1) };
@@ -131,17 +155,7 @@ mod tests {
             meta_slot: PageNumber(1),
             meta: page.clone(),
         };
-        Flight {
-            plan,
-            writes_done: 0,
-            pages_done: 0,
-            stage: FlightStage::WritingPages,
-            applied_term: 1,
-            configuration: Configuration::default(),
-            started_us: 0,
-            piece_us: 0,
-            paced_us: 0,
-        }
+        Flight::new(plan, 1, Configuration::default(), 0)
     }
 
     /// Steps every 100 us while the next interval fills evenly over `interval_us`. Returns the most

@@ -1,8 +1,9 @@
 //! Writes checkpoints, which make the store durable as of one log index.
 //!
 //! The log entries between two checkpoints are called an interval. An interval is full when its
-//! entries, or the pages that they changed, reach a size limit. The changed pages are then written,
-//! followed by a meta page, which holds the roots of the store's B+trees.
+//! entries, or the pages that they changed, reach a size limit. The changed pages are then
+//! sealed and written while the next interval is applied. A meta page follows, which holds the roots of
+//! the store's B+trees.
 //!
 //! Invariants:
 //! - The changed pages are synced before the meta page is written. The meta page is then synced
@@ -18,6 +19,7 @@ pub(super) mod durable;
 mod flight;
 mod holes;
 pub(super) mod schedule;
+mod sealing;
 mod space;
 
 use api::Command;
@@ -26,18 +28,20 @@ use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 use engine::wal::record::EntryId;
 use flight::{Flight, FlightStage, PAGES_PER_MS, PAGES_PER_MS_AWAITED, PIECE_DISTANCE_US};
 use raft::{Index, Snapshot, Term};
+use sealing::Sealing;
 use space::FreeSpace;
 
 use super::context::Context;
 use super::write::propose::Proposals;
 use crate::effect::{Effect, Effects};
-use crate::limits::SEAL_PAGES_PER_STEP_MAX;
 use crate::metrics::{Histogram, Metrics, Scalar};
 use crate::wal::GroupWal;
 
 /// The checkpoint in progress, and what is known from earlier ones of the same store.
 #[derive(Debug, Default)]
 pub(crate) struct Checkpoints {
+    /// A checkpoint is first sealed, and then in flight.
+    sealing: Option<Box<Sealing>>,
     flight: Option<Box<Flight>>,
     /// Something waits for the checkpoint in progress, so it is written faster.
     is_awaited: bool,
@@ -51,20 +55,21 @@ pub(crate) struct Checkpoints {
 }
 
 impl Checkpoints {
+    #[inline]
     pub fn is_under_way(&self) -> bool {
-        self.flight.is_some()
+        self.sealing.is_some() || self.flight.is_some()
     }
 
     /// Whether a checkpoint is in progress. If so, it is written faster from now on.
     pub fn await_flight(&mut self) -> bool {
-        self.is_awaited = self.flight.is_some();
+        self.is_awaited = self.is_under_way();
         self.is_awaited
     }
 
     /// Whether a checkpoint is in progress, or free space is being released.
     #[inline]
     pub fn is_busy(&self) -> bool {
-        self.flight.is_some() || self.space.is_releasing()
+        self.is_under_way() || self.space.is_releasing()
     }
 
     /// The pages that are being written, in ascending order.
@@ -132,34 +137,16 @@ impl Checkpoints {
             cx.disk.observe_apply(has_entries, cx.step.now_us());
             return false;
         }
-        if self.flight.is_some() || !cx.engine.may_end_interval() {
+        if self.is_under_way() || !cx.engine.may_end_interval() {
             metrics.add(Scalar::ApplyWaits, u64::from(has_entries));
             cx.disk.observe_apply(has_entries, cx.step.now_us());
             return false;
         }
         cx.disk.observe_apply(false, cx.step.now_us());
-        if !cx.engine.checksum_some(cx.step.part_of(SEAL_PAGES_PER_STEP_MAX).into()) {
-            // The checksums take several steps. Ticks and reads continue in between.
-            cx.step.run_again();
-            return false;
-        }
-        let plan = cx.engine.end_interval();
-        assert!(plan.applied_index == cx.engine.applied_index());
         let lasted_ms = cx.step.now_us().saturating_sub(self.ended_us) / 1_000;
-        let size_bytes: usize = plan.writes.iter().map(|write| write.bytes.len()).sum();
-        self.changed_pages_per_ms = (size_bytes / PAGE_SIZE_BYTES) as u64 / lasted_ms.max(1);
+        self.changed_pages_per_ms = cx.engine.store().dirty_pages() / lasted_ms.max(1);
         self.ended_us = cx.step.now_us();
-        self.flight = Some(Box::new(Flight {
-            plan,
-            writes_done: 0,
-            pages_done: 0,
-            stage: FlightStage::WritingPages,
-            applied_term: cx.engine.applied_term(),
-            configuration: cx.raft.configuration().clone(),
-            started_us: cx.step.now_us(),
-            piece_us: cx.step.now_us(),
-            paced_us: cx.step.now_us(),
-        }));
+        self.sealing = Some(Box::new(Sealing::begin(cx)));
         true
     }
 
@@ -178,11 +165,20 @@ impl Checkpoints {
         if cx.store.is_open() && !is_receiving {
             self.space.run(&cx.engine, &mut cx.counters, &mut cx.step, fx);
         }
+        // A full interval and a replay both wait for this checkpoint, so it is due at once.
+        let is_due = cx.engine.interval_is_full() || cx.store.replay().is_some();
+        if let Some(sealing) = &mut self.sealing
+            && let Some(plan) = sealing.run(cx, is_due || self.is_awaited)
+        {
+            let Sealing { applied_term, configuration, .. } =
+                *self.sealing.take().expect("it has just run");
+            let first_permille = schedule::used_permille(cx);
+            let flight = Flight::new(plan, applied_term, configuration, cx.step.now_us());
+            self.flight = Some(Box::new(Flight { first_permille, ..flight }));
+        }
         let Some(flight) = &mut self.flight else { return };
         match flight.stage {
             FlightStage::WritingPages => {
-                // A full interval and a replay both wait for this checkpoint, so it is due at once.
-                let is_due = cx.engine.interval_is_full() || cx.store.replay().is_some();
                 let used_permille = if is_due { 1_000 } else { schedule::used_permille(cx) };
                 let pace =
                     if self.is_awaited || is_idle { PAGES_PER_MS_AWAITED } else { PAGES_PER_MS };
@@ -237,7 +233,7 @@ impl Checkpoints {
         wal.on_checkpoint(older);
         self.wal_size_bytes = wal.size_bytes();
         metrics.add(Scalar::Checkpoints, 1);
-        metrics.observe(Histogram::Checkpoint, cx.step.now_us() - flight.started_us);
+        metrics.observe(Histogram::Checkpoint, cx.step.now_us() - self.ended_us);
         self.space.on_checkpoint(&cx.engine, newest.index == older.index + 1);
         let last = raft::EntryId { index: Index(newest.index), term: Term(newest.term) };
         cx.raft.checkpointed(Snapshot { last, configuration: flight.configuration });

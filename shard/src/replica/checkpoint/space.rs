@@ -7,12 +7,15 @@
 //! Invariant: the file holds the two newest checkpoints (durable versions of the store), and a page
 //! is released only when neither checkpoint uses it.
 
+use std::ops::Range;
+
 use engine::engine::Engine;
 use engine::page::limits::PUNCH_PAGES_MIN;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber};
 use serde_json::json;
 
 use super::holes::Holes;
+use crate::call::WaitCause;
 use crate::effect::{Effect, Effects};
 use crate::log_fields::duration;
 use crate::log_limiter::LogLimiter;
@@ -28,6 +31,11 @@ pub(super) const QUIET_CHECKPOINTS: u32 = 2;
 const FREE_BYTES_MIN: u64 = 64 << 20;
 /// The most free runs that one step examines.
 const RUNS_PER_STEP_MAX: usize = 256;
+/// A run leaves the memory in aligned pieces of this many pages, so that no large folio is split.
+const EVICTED_PAGES_MAX: u64 = 512;
+/// The work of evicting a piece: its system calls, and its pages.
+const EVICTION_UNITS: u32 = 4;
+const EVICTED_PER_UNIT: u64 = 2;
 /// Short runs are released this many at a time, with a pause between. Each takes the file system
 /// 0.2 to 0.8 ms, during which no page is written.
 const SHORT_RUNS_PER_STEP_MAX: u32 = 8;
@@ -38,6 +46,8 @@ pub(crate) struct FreeSpace {
     pub(super) holes: Holes,
     /// The page from which releasing continues, while it runs.
     next_page: Option<PageNumber>,
+    /// Its free pages before this one have left the memory.
+    evicted_to: u64,
     paused_until_us: u64,
     /// An operator requested it, so single pages are released too, until an idle store has released all.
     is_thorough: bool,
@@ -72,7 +82,7 @@ impl FreeSpace {
     pub fn release_all(&mut self) {
         // The purge that comes with the request frees more pages, even in a store that was idle.
         (self.is_thorough, self.quiet_checkpoints) = (true, 0);
-        self.next_page = Some(PageNumber(0));
+        (self.next_page, self.evicted_to) = (Some(PageNumber(0)), 0);
         if !self.is_defragmenting() {
             self.defragmentation = Defragmentation::Requested;
         }
@@ -85,7 +95,7 @@ impl FreeSpace {
 
     pub fn stop(&mut self) {
         self.defragmentation = Defragmentation::None;
-        self.next_page = None;
+        (self.next_page, self.evicted_to) = (None, 0);
     }
 
     /// The store went back to a checkpoint with this many pages.
@@ -137,13 +147,19 @@ impl FreeSpace {
         let mut short_runs = 0;
         let pages_min = if self.is_thorough { 1 } else { u64::from(PUNCH_PAGES_MIN) };
         for _ in 0..RUNS_PER_STEP_MAX {
-            let Some((first, pages)) = engine.store().release_free_run(from) else {
+            let Some((first, pages)) = engine.store().free_run_from(from) else {
+                self.evicted_to = 0;
                 self.unreleased_bytes = self.free_size_bytes(engine);
                 // The pages that were freed last can be released once the store is idle.
                 self.is_thorough &= self.quiet_checkpoints < QUIET_CHECKPOINTS;
                 return self.end_defragmentation(engine, counters, step.now_us(), fx);
             };
-            if pages_min <= pages && !self.holes.has(first.0, pages) {
+            let is_hole = self.holes.has(first.0, pages);
+            if !is_hole && !self.evict(engine, first.0..first.0 + pages, step) {
+                from = first;
+                break;
+            }
+            if pages_min <= pages && !is_hole {
                 short_runs += u32::from(pages < u64::from(PUNCH_PAGES_MIN));
                 fx.push(Effect::PunchHole { first: first.0, pages });
                 self.holes.add(first.0, pages);
@@ -156,6 +172,18 @@ impl FreeSpace {
         }
         self.next_page = Some(from);
         step.run_again();
+    }
+
+    /// Gives up the memory of free pages, as far as the step's budget goes. Returns true at their end.
+    fn evict<M: PageMap>(&mut self, engine: &Engine<M>, run: Range<u64>, step: &mut Step) -> bool {
+        if 0 < step.job_units_left() {
+            let start = self.evicted_to.clamp(run.start, run.end);
+            self.evicted_to = (start + 1).next_multiple_of(EVICTED_PAGES_MAX).min(run.end);
+            let pages = self.evicted_to - start;
+            engine.store().release_free_pages(PageNumber(start), pages);
+            step.on_job(WaitCause::Release, EVICTION_UNITS + (pages / EVICTED_PER_UNIT) as u32);
+        }
+        run.end <= self.evicted_to
     }
 
     fn begin_defragmentation<M: PageMap>(

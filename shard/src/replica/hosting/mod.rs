@@ -83,6 +83,7 @@ impl Hosting {
             cx.engine.store_mut().release_spare_memory();
             cx.apply.release_spare_memory();
             cx.step.release_spare_memory();
+            cx.waits.release_spare_memory();
         }
         is_idle
     }

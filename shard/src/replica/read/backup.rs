@@ -3,16 +3,19 @@
 //! Invariants:
 //! - A piece is made only when the client requests it, so a slow client occupies only one piece's
 //!   worth of memory.
+//! - The checksum comes in a last piece of its own, once all others are hashed.
 //! - A backup pins its revision for as long as it exists.
 
 use std::sync::Arc;
 
 use api::{Charge, MemoryBudget, Reject};
+use bytes::Bytes;
 use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{PageError, PageMap};
 use net::etcd::backup::{Export, Piece};
 
+use super::digests::{DigestHandle, Digests};
 use super::spill_files::{SpillFiles, SpillHandle};
 use crate::call::BackupPiece;
 use crate::config::Config;
@@ -30,6 +33,8 @@ const WINDOW_BYTES_MIN: u64 = 16 << 20;
 pub(crate) struct Backup {
     export: Export,
     file: SpillHandle,
+    digest: DigestHandle,
+    is_complete: bool,
     /// The charge for the window.
     charge: Charge,
     pub started_us: u64,
@@ -42,11 +47,11 @@ pub(crate) struct Backup {
 
 impl Backup {
     /// Starts a backup of the applied state. Each of the `others` in progress halves its window.
-    pub(crate) fn new<M: PageMap>(
+    pub(super) fn new<M: PageMap>(
         config: &Config,
         engine: &Engine<M>,
         now_us: u64,
-        pins: &mut Pins,
+        (pins, digests): (&mut Pins, &mut Digests),
         others: usize,
         user: Option<Arc<str>>,
     ) -> Result<Backup, PageError> {
@@ -56,8 +61,18 @@ impl Backup {
         let mut export = Export::with_window(engine, window_bytes as usize)?;
         export.spill().open();
         let pin = pins.add(engine.revision(), engine.in_use_size_bytes(), now_us);
-        let (file, charge) = Default::default();
-        Ok(Backup { export, file, charge, started_us: now_us, pin, has_output: false, user })
+        let ((file, charge), digest) = (Default::default(), digests.open(now_us));
+        Ok(Backup {
+            export,
+            file,
+            digest,
+            is_complete: false,
+            charge,
+            started_us: now_us,
+            pin,
+            has_output: false,
+            user,
+        })
     }
 
     /// A number that changes when the backup advances.
@@ -67,32 +82,42 @@ impl Backup {
 
     /// Whether the last piece has been returned.
     pub(crate) fn is_complete(&self) -> bool {
-        self.export.is_finished()
+        self.is_complete
     }
 
-    /// Whether a job on the spill file is in progress.
-    pub(super) fn is_spilling(&mut self) -> bool {
+    /// Whether it waits for a job on its spill file, or for its hash.
+    pub(super) fn awaits_worker(&mut self, digests: &Digests) -> bool {
         self.export.spill().is_waiting()
+            || self.export.is_finished()
+            || digests.is_behind(&self.digest)
     }
 
     /// Works on the next piece; `None` if it needs another slice. `windows` counts the window.
-    pub(crate) fn step<M: PageMap>(
+    pub(super) fn step<M: PageMap>(
         &mut self,
         engine: &Engine<M>,
         budget: &mut WorkBudget,
         windows: &MemoryBudget,
-        files: &mut SpillFiles,
+        (files, digests): (&mut SpillFiles, &mut Digests),
     ) -> Result<Result<Option<BackupPiece>, Reject>, PageError> {
-        let message = |Piece { bytes, remaining_bytes, checksum }| BackupPiece {
-            bytes,
-            remaining_bytes,
-            checksum,
-        };
+        if self.export.is_finished() {
+            let checksum = digests.checksum(&self.digest);
+            self.is_complete = checksum.is_some();
+            return Ok(Ok(checksum.map(|_| BackupPiece { checksum, ..BackupPiece::default() })));
+        }
+        if digests.is_behind(&self.digest) {
+            return Ok(Ok(None));
+        }
         files.before_slice(&self.file, self.export.spill());
         let piece = self.export.step(engine, budget);
         files.after_slice(&mut self.file, self.export.spill());
         windows.resize(&mut self.charge, self.export.window_size_bytes());
         self.has_output |= matches!(piece, Ok(Ok(Some(_))));
+        let message = |Piece { bytes, remaining_bytes }| {
+            let bytes = Bytes::from(bytes);
+            digests.add(&self.digest, bytes.clone(), self.export.is_finished());
+            BackupPiece { bytes, remaining_bytes, checksum: None }
+        };
         Ok(piece?.map(|piece| piece.map(message)))
     }
 }

@@ -21,6 +21,7 @@ use crate::metrics::{Metrics, Scalar, Series};
 use crate::replica::auth::access::{Identity, authorize};
 use crate::replica::lease;
 use crate::replica::membership::keyspaces;
+use crate::replica::waits::Line;
 use crate::replica::write::forward::{ForwardedRequest, leader_request_of};
 
 impl<M: PageMap> Executor<'_, M> {
@@ -82,12 +83,18 @@ impl<M: PageMap> Executor<'_, M> {
             self.proposals.forward_request(self.cx, forwarded);
             return self.cx.step.run_again();
         }
+        let mut wait = wait;
+        if wait.is_none() && self.cx.waits.is_notable(read.deadline_us) {
+            wait = Some(Wait::after(self.cx.waits_in(Line::Reads, read.deadline_us)));
+        }
         let is_served = match &read.call {
             Call::Range(range) => self.try_get(read.origin, range, found, allowance, metrics),
             _ => Ok(false),
         };
         if !matches!(is_served, Ok(true)) {
             self.begin_work(read, wait, is_served.err(), allowance, metrics);
+        } else if let Some(mut wait) = wait {
+            self.cx.explain(read.origin, read.deadline_us, wait.end(self.cx.step.now_us()));
         }
     }
 
@@ -305,8 +312,8 @@ impl<M: PageMap> Executor<'_, M> {
             return Ok(None);
         }
         let (cx, user) = (&*self.cx, identity.user().cloned());
-        let backup =
-            Backup::new(&cx.config, &cx.engine, cx.step.now_us(), self.pins, others, user)?;
+        let lists = (&mut *self.pins, &mut queue.digests);
+        let backup = Backup::new(&cx.config, &cx.engine, cx.step.now_us(), lists, others, user)?;
         Ok(Some(Box::new(backup)))
     }
 }

@@ -24,7 +24,7 @@ use super::backup::Backup;
 use super::queue::{Read, ReadQueue};
 use super::range_stream;
 use super::work::{Running, Work};
-use crate::call::{Call, HashKv, LeaseTimeToLive, Origin, Outcome, Unavailable};
+use crate::call::{Call, HashKv, LeaseTimeToLive, Origin, Outcome, Unavailable, WaitCause};
 use crate::limits::{STEP_GATHERED_BYTES_MAX, TURN_WORK_UNITS};
 use crate::metrics::{Histogram, Metrics, Series};
 use crate::replica::auth::Authenticator;
@@ -91,8 +91,8 @@ enum Slice {
     /// A streamed range has filled a chunk, which needs this much memory.
     Chunk(ResponseSize),
     More,
-    /// The read waits for a job on its spill file.
-    Spilling,
+    /// The read waits for a worker thread.
+    Parked,
     /// The read must begin again.
     Outdated,
 }
@@ -147,10 +147,12 @@ impl<M: PageMap> Executor<'_, M> {
             false => (self.queue.running.len(), Turn::RoundRobin),
         };
         for _ in 0..turns {
-            if allowance.work.is_spent() {
+            let Some(next) = self.queue.running.front() else { break };
+            let is_job_done = next.work.job().is_some() && self.cx.step.job_units_left() == 0;
+            if allowance.work.is_spent() || is_job_done {
                 break;
             }
-            let Some(running) = self.queue.running.pop_front() else { break };
+            let running = self.queue.running.pop_front().expect("checked above");
             self.run_slice(running, allowance, turn, metrics);
         }
         self.cx.step.run_again_if(!self.queue.running.is_empty());
@@ -171,8 +173,11 @@ impl<M: PageMap> Executor<'_, M> {
     #[inline(never)]
     fn resume_waiting(&mut self, allowance: &mut Allowance, metrics: &mut Metrics) {
         while allowance.takes_new_reads()
-            && let Some(running) = self.queue.waiting.next_resumed()
+            && let Some(mut running) = self.queue.waiting.next_resumed()
         {
+            if let Some(wait) = &mut running.wait {
+                wait.end(self.cx.step.now_us());
+            }
             if let Work::Deferred { call } = running.work {
                 let Running { origin, identity, deadline_us, wait, call_charge: charge, .. } =
                     running;
@@ -222,12 +227,15 @@ impl<M: PageMap> Executor<'_, M> {
         // These hold no response memory, so finishing them first would free none.
         let is_uncharged = matches!(running.work, Work::Backup { .. } | Work::Usage(_));
         running.is_exclusive = turn == Turn::Exclusive && !is_uncharged;
-        let sliced = self.work(&mut running, &mut allowance.work);
+        let sliced = match running.work.job() {
+            Some(job) => self.work_in_background(job, &mut running, &mut allowance.work),
+            None => self.work(&mut running, &mut allowance.work),
+        };
         let size = match &sliced {
             Ok(Slice::Done(outcome)) => outcome.size(),
             Ok(Slice::Chunk(size)) => *size,
             Ok(Slice::Outdated) => return self.begin_again(running),
-            Ok(Slice::Spilling) => return self.queue.waiting.park_spilling(self.cx, running),
+            Ok(Slice::Parked) => return self.queue.waiting.park_for_worker(self.cx, running),
             Ok(Slice::More) | Err(_) => running.work.gathered_size(),
         };
         if matches!(turn, Turn::First | Turn::Resumed) {
@@ -253,7 +261,9 @@ impl<M: PageMap> Executor<'_, M> {
                 } else if let Err(error) = unfinished {
                     return self.await_page(running, &error, metrics);
                 }
-                running.wait = None;
+                if let Some(wait) = &mut running.wait {
+                    wait.on_advanced();
+                }
                 return match running.is_exclusive {
                     true => self.queue.running.push_front(running),
                     false => self.queue.running.push_back(running),
@@ -261,13 +271,15 @@ impl<M: PageMap> Executor<'_, M> {
             }
         };
         self.record(&running, &outcome, metrics);
+        let is_piece = matches!(outcome, Outcome::Backup(Ok(_)));
+        self.queue.finish(self.cx, running.origin, outcome, std::mem::take(&mut running.charge));
+        running.explain(self.cx);
         if let Work::Backup { backup } = running.work
-            && matches!(outcome, Outcome::Backup(Ok(_)))
+            && is_piece
             && !backup.is_complete()
         {
             self.queue.backups.push((running.origin, backup));
         }
-        self.queue.finish(self.cx, running.origin, outcome, running.charge);
     }
 
     /// Sends a read back to the start, because its revision is no longer readable.
@@ -297,6 +309,24 @@ impl<M: PageMap> Executor<'_, M> {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Does a slice of a background job, within the limits of the background on the core and the disk.
+    #[inline(never)]
+    fn work_in_background(
+        &mut self,
+        job: WaitCause,
+        running: &mut Running,
+        budget: &mut WorkBudget,
+    ) -> Result<Slice, PageError> {
+        let units = self.cx.step.job_units_left().min(budget.units_left());
+        let mut slice = WorkBudget::new(units);
+        let before = self.cx.engine.store().pager().replace_read_ahead(Priority::Background);
+        let sliced = self.work(running, &mut slice);
+        self.cx.engine.store().pager().replace_read_ahead(before);
+        budget.spend(units - slice.units_left());
+        self.cx.step.on_job(job, units - slice.units_left());
+        sliced
     }
 
     /// Does the work of one slice.
@@ -376,18 +406,13 @@ impl<M: PageMap> Executor<'_, M> {
         deadline_us: u64,
         budget: &mut WorkBudget,
     ) -> Result<Slice, PageError> {
-        let (now_us, ReadQueue { backup_windows, spill_files, .. }) =
+        let (now_us, ReadQueue { backup_windows, spill_files, digests, .. }) =
             (self.cx.step.now_us(), &mut *self.queue);
         self.pins.on_advanced(&backup.pin, now_us);
-        // While committed writes wait, a full slice would take most of the core from them.
-        let units_max = if self.cx.apply.is_empty() { u32::MAX } else { TURN_WORK_UNITS };
-        let units = budget.units_left().min(units_max);
-        let mut slice = WorkBudget::new(units);
-        let piece = backup.step(&self.cx.engine, &mut slice, backup_windows, spill_files);
-        budget.spend(units - slice.units_left());
+        let piece = backup.step(&self.cx.engine, budget, backup_windows, (spill_files, digests));
         Ok(match piece? {
-            Ok(Some(piece)) => Slice::Done(Outcome::Backup(Ok(piece))),
-            Ok(None) if backup.is_spilling() => Slice::Spilling,
+            Ok(Some(piece)) => Slice::Done(Outcome::Backup(Ok(Box::new(piece)))),
+            Ok(None) if backup.awaits_worker(digests) => Slice::Parked,
             Ok(None) => Slice::More,
             // The removal was already in the log when the backup began.
             Err(_) if !backup.has_output && now_us < deadline_us => Slice::Outdated,

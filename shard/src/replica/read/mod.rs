@@ -14,6 +14,7 @@
 mod backup;
 mod begin;
 mod cancel;
+mod digests;
 pub(super) mod execute;
 pub(super) mod maintenance;
 pub(super) mod queue;
@@ -31,6 +32,7 @@ use work::{Running, Work};
 
 use super::auth::access::{Identity, may_refuse};
 use super::context::Context;
+use super::waits::Line;
 use super::write::forward::{ForwardedRequest, call_of, leader_request_of};
 use super::write::propose::Proposals;
 use crate::call::{Call, Consistency, Credentials, Origin, Outcome, Unavailable};
@@ -195,9 +197,10 @@ impl ReadQueue {
 
     /// Times out the reads that have waited too long for a leader, a round, an entry or a page.
     fn fail_overdue<M: PageMap>(&mut self, cx: &mut Context<M>) {
-        for running in self.waiting.take_overdue(cx.step.now_us()) {
+        for mut running in self.waiting.take_overdue(cx.step.now_us()) {
             let outcome = Outcome::Failed(Unavailable::TimedOut);
             self.finish(cx, running.origin, outcome, Charge::default());
+            running.explain(cx);
         }
         if self.count == self.running.len() + self.waiting.len() {
             return;
@@ -208,6 +211,7 @@ impl ReadQueue {
         }
         for read in overdue {
             self.fail(cx, read.origin, &read.call, Unavailable::TimedOut);
+            cx.explain(read.origin, read.deadline_us, cx.waits_in(Line::Reads, read.deadline_us));
         }
     }
 

@@ -12,10 +12,12 @@ use engine::mvcc::read::spill::SpillResult;
 
 use super::backup::Backup;
 use super::cancel::Cancellations;
+use super::digests::Digests;
 use super::spill_files::SpillFiles;
 use super::waiting::Waiting;
 use super::work::{Running, Work};
 use crate::call::{Call, Origin};
+use crate::input::Digested;
 use crate::replica::auth::access::Identity;
 
 /// All pending reads of a replica.
@@ -41,6 +43,7 @@ pub(crate) struct ReadQueue {
     /// Counts the windows of backups, and limits nothing.
     pub(super) backup_windows: MemoryBudget,
     pub spill_files: SpillFiles,
+    pub digests: Digests,
     /// Renewals of expired leases, which wait for the outcome of the revocation, and calls that wait
     /// for a new leader to load the leases.
     pub(super) renewals: Vec<Read>,
@@ -66,6 +69,16 @@ pub(crate) struct Read {
     pub deadline_us: u64,
     /// For the call, until it has its response.
     pub charge: Charge,
+}
+
+/// The reads that have not begun, that need more slices, and that miss a page.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Census {
+    pub queued: usize,
+    pub running: usize,
+    pub paging: usize,
+    /// That of the first queued read.
+    pub first_deadline_us: Option<u64>,
 }
 
 impl ReadQueue {
@@ -259,9 +272,9 @@ impl ReadQueue {
         running + self.waiting.totals().backups + self.backups.len()
     }
 
-    /// The memory in which backups order their keys.
+    /// The memory in which backups order their keys, and their pieces that are not hashed yet.
     pub fn backup_size_bytes(&self) -> u64 {
-        self.backup_windows.used_bytes() as u64
+        (self.backup_windows.used_bytes() + self.digests.size_bytes()) as u64
     }
 
     /// Whether ranges of applied transactions are still being read.
@@ -273,7 +286,45 @@ impl ReadQueue {
     /// Resumes the read that waits for this job on its spill file.
     pub fn on_spill(&mut self, number: u64, result: SpillResult) {
         self.spill_files.on_done(number, result);
-        self.waiting.resume_spilling();
+        self.waiting.resume_after_worker();
+    }
+
+    /// Resumes the backup that waits for this part of its hash.
+    pub fn on_digest(&mut self, number: u64, result: Digested) {
+        self.digests.on_done(number, result);
+        self.waiting.resume_after_worker();
+    }
+
+    /// Counts the reads by their state.
+    #[inline]
+    pub fn census(&self) -> Census {
+        if self.count == 0 {
+            return Census::default();
+        }
+        let paging = self.waiting.len() - self.waiting.totals().backups;
+        let parked: usize = self.parked.iter().map(VecDeque::len).sum();
+        let rounds = self.confirmed.iter().chain(&self.rounds).map(|(_, reads)| reads);
+        let mut lines = rounds.chain([&self.arrived, &self.local]);
+        Census {
+            queued: self.count
+                - self.running.len()
+                - self.waiting.len()
+                - parked
+                - self.renewals.len(),
+            running: self.running.len(),
+            paging,
+            first_deadline_us: lines.find_map(|reads| reads.first()).map(|read| read.deadline_us),
+        }
+    }
+
+    /// The index that the oldest confirmed reads need applied.
+    pub fn first_confirmed_index(&self) -> Option<u64> {
+        self.confirmed.front().map(|(index, _)| *index)
+    }
+
+    /// Whether any read lacks its index.
+    pub fn awaits_round(&self) -> bool {
+        !self.rounds.is_empty() || !self.arrived.is_empty()
     }
 
     /// Resumes the reads that wait for one of `pages`.

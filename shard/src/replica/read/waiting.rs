@@ -1,4 +1,4 @@
-//! Holds the reads that wait for a page to be fetched or repaired, or for their spill file.
+//! Holds the reads that wait for a page to be fetched or repaired, or for a worker thread.
 //!
 //! Invariants:
 //! - A read that keeps missing pages at one place holds them in memory, so it advances even if it
@@ -14,22 +14,46 @@ use engine::page::holds::Hold;
 use engine::page::map::{PageError, PageMap};
 
 use super::work::{Running, Work};
+use crate::call::{WaitCause, Waits};
 use crate::replica::context::Context;
 use crate::replica::paging::parked::Parked;
 
 /// A read holds the pages that it misses after this many misses at one place. Most need no more.
 const UNHELD_MISSES_MAX: u32 = 2;
-/// A read that waits for its spill file is parked under this number, which no page has.
-const SPILL_FILE: u64 = u64::MAX - 1;
+/// A read that waits for a worker thread is parked under this number, which no page has.
+const WORKER: u64 = u64::MAX - 1;
 
-/// The misses of a read since it last advanced.
+/// What a read has waited for.
 #[derive(Debug, Default)]
 pub(super) struct Wait {
-    place: u64,
+    /// Its misses since it last advanced, and where it was.
     misses: u32,
+    place: u64,
     hold: Hold,
     /// When the read fails, unless its page has arrived.
     deadline_us: u64,
+    /// Since when it is parked, and why.
+    parked: Option<(u64, WaitCause)>,
+    account: Waits,
+}
+
+impl Wait {
+    /// A read that has spent this time in the queue.
+    pub fn after(account: Waits) -> Box<Wait> {
+        Box::new(Wait { account, ..Wait::default() })
+    }
+
+    pub fn on_advanced(&mut self) {
+        (self.misses, self.hold) = (0, Hold::default());
+    }
+
+    /// Ends the wait in progress, if any, and returns the account.
+    pub fn end(&mut self, now_us: u64) -> Waits {
+        if let Some((since_us, cause)) = self.parked.take() {
+            self.account.add(cause, now_us - since_us);
+        }
+        self.account
+    }
 }
 
 #[derive(Debug, Default)]
@@ -83,8 +107,10 @@ impl Waiting {
     pub fn park<M: PageMap>(&mut self, cx: &Context<M>, mut running: Running, error: &PageError) {
         let (place, wait) = (running.work.place(), running.wait.get_or_insert_default());
         if wait.place != place {
-            **wait = Wait { place, ..Wait::default() };
+            wait.on_advanced();
+            wait.place = place;
         }
+        wait.parked = Some((cx.step.now_us(), WaitCause::of_page(error)));
         wait.misses += 1;
         if UNHELD_MISSES_MAX < wait.misses {
             let run = Fetch { first: error.page, count: error.count };
@@ -93,14 +119,14 @@ impl Waiting {
         self.park_under(error.page.0, cx, running);
     }
 
-    /// Lets a read wait for the job on its spill file, for one request timeout.
-    pub fn park_spilling<M: PageMap>(&mut self, cx: &Context<M>, running: Running) {
-        self.park_under(SPILL_FILE, cx, running);
+    /// Lets a backup wait for its spill file or its hash, for one request timeout.
+    pub fn park_for_worker<M: PageMap>(&mut self, cx: &Context<M>, running: Running) {
+        self.park_under(WORKER, cx, running);
     }
 
-    /// Lets the few reads that wait for spill files see whether their jobs have ended.
-    pub fn resume_spilling(&mut self) {
-        self.resume(SPILL_FILE..SPILL_FILE + 1);
+    /// Lets the few reads that wait for worker threads see whether their jobs have ended.
+    pub fn resume_after_worker(&mut self) {
+        self.resume(WORKER..WORKER + 1);
     }
 
     fn park_under<M: PageMap>(&mut self, page: u64, cx: &Context<M>, mut running: Running) {

@@ -8,13 +8,15 @@ use engine::mvcc::read::lease_keys::LeaseKeysRead;
 use engine::mvcc::read::open_txn::OpenTxn;
 use engine::mvcc::read::range::RangeRead;
 use engine::mvcc::read::txn_read::TxnRead;
+use engine::page::map::PageMap;
 
 use super::backup::Backup;
 use super::range_stream::Stream;
 use super::usage::Measurement;
 use super::waiting::Wait;
-use crate::call::{Call, LeaseTimeToLive, Origin};
+use crate::call::{Call, LeaseTimeToLive, Origin, WaitCause};
 use crate::replica::auth::access::Identity;
+use crate::replica::context::Context;
 
 #[derive(Debug)]
 pub(super) struct Running {
@@ -29,7 +31,7 @@ pub(super) struct Running {
     pub deadline_us: u64,
     /// When its first step began.
     pub started_us: u64,
-    /// Set if its last slice ended at a missing page.
+    /// Set if it has missed a page, or was long in the queue.
     pub wait: Option<Box<Wait>>,
     /// Whether it is the one long read that continues while memory is short.
     pub is_exclusive: bool,
@@ -121,6 +123,16 @@ impl Running {
         self.call_charge.resize(size_of::<Running>() + work_bytes);
     }
 
+    /// Sends the read's account with the response that it has just been sent, if it took long.
+    #[inline]
+    pub fn explain<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        // A transaction's wait as a write is not known here.
+        if cx.waits.is_notable(self.deadline_us) && !matches!(self.work, Work::OpenTxn { .. }) {
+            let account = self.wait.as_mut().map(|wait| wait.end(cx.step.now_us()));
+            cx.explain(self.origin, self.deadline_us, account.unwrap_or_default());
+        }
+    }
+
     /// Frees what was gathered, if the read can start over in its next slice.
     pub fn restart(&mut self) {
         match &mut self.work {
@@ -136,6 +148,21 @@ impl Running {
 }
 
 impl Work {
+    /// The background job that this is, if it is no client's ordinary request.
+    pub fn job(&self) -> Option<WaitCause> {
+        match self {
+            Work::Backup { .. } => Some(WaitCause::Backup),
+            Work::HashKv { .. } => Some(WaitCause::Hash),
+            Work::Usage(_) => Some(WaitCause::Usage),
+            Work::Deferred { .. }
+            | Work::Range { .. }
+            | Work::Txn { .. }
+            | Work::OpenTxn { .. }
+            | Work::LeaseKeys { .. }
+            | Work::LeaseLeases => None,
+        }
+    }
+
     /// The part of the response that is held between slices.
     pub fn gathered_size(&self) -> ResponseSize {
         match self {

@@ -24,7 +24,7 @@ use serde_json::json;
 
 use super::Repair;
 use super::pages::Need;
-use crate::call::Unavailable;
+use crate::call::{Unavailable, WaitCause};
 use crate::config::Config;
 use crate::effect::{Effect, Effects, PageReader, ReadId};
 use crate::metrics::{Metrics, Scalar};
@@ -197,6 +197,7 @@ fn advance<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &mut Effe
                 pages += u64::from(read.count);
             }
             pass.pages_read += pages;
+            cx.step.on_job(WaitCause::Scrub, BATCH_PAGES);
             // A step over modified pages reads nothing, but takes time too.
             let duration_us = scrub.duration_us(&cx.config, pages.max(1));
             cx.tenant.book_scrub(scrub.is_verifying, cx.step.now_us(), duration_us)

@@ -20,6 +20,7 @@ use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use raft::{EntryId, Index, Message, RaftNode, ReplicaId, SnapshotOutcome, Term};
 
 use super::reader::RunReader;
+use crate::call::WaitCause;
 use crate::effect::{Effects, PageReader};
 use crate::ids::ConnectionId;
 use crate::peers::GroupPeers;
@@ -232,6 +233,7 @@ impl Sender {
         while let Some(((member, request), runs)) = self.reader.take_complete() {
             // The receiver was silent because it was waiting for this disk.
             self.on_activity(member, now_us);
+            cx.step.on_job(WaitCause::SnapshotSend, runs.iter().map(|(run, _)| run.count).sum());
             let to_message = |(run, bytes): (RunRequest, _)| PageRun { first: run.first, bytes };
             let (sequence, pages) = (request.sequence, runs.into_iter().map(to_message).collect());
             if peers.send_on(request.connection, &PeerMessage::Pages { sequence, pages }).is_err() {

@@ -153,6 +153,12 @@ impl Writes {
         self.proposals.fail_overdue(cx, u64::MAX);
     }
 
+    /// The commands that wait for a page before they are proposed.
+    #[inline]
+    pub fn paging(&self) -> usize {
+        self.preflights.paging()
+    }
+
     pub fn is_idle(&self) -> bool {
         self.proposals.len() == 0 && self.preflights.is_empty()
     }

@@ -194,6 +194,13 @@ impl PendingProposals {
         waiter
     }
 
+    /// The deadline of the proposal with this counter.
+    #[inline]
+    pub fn deadline_us(&self, counter: u64) -> Option<u64> {
+        let slot = usize::try_from(counter.checked_sub(self.counter_first)?).ok()?;
+        self.ring.get(slot).map(|pending| pending.deadline_us)
+    }
+
     /// The earliest deadline.
     pub fn next_deadline_us(&self) -> Option<u64> {
         self.ring.front().map(|pending| pending.deadline_us)

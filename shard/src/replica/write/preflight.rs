@@ -29,7 +29,7 @@ use engine::page::survey::Survey;
 use super::order::{Ticket, WriteOrder};
 use super::pending::Waiter;
 use super::propose::Proposals;
-use crate::call::{Origin, Unavailable};
+use crate::call::{Origin, Unavailable, WaitCause};
 use crate::replica::context::Context;
 use crate::replica::paging::parked::Parked;
 use crate::replica::repair::Repair;
@@ -144,12 +144,20 @@ struct Check {
     deadline_us: u64,
     /// The term in which the check began.
     term: u64,
+    /// Since when it waits, and for what.
+    wait: (u64, WaitCause),
 }
 
 impl Preflights {
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.count == 0
+    }
+
+    /// The commands that wait for a page, or behind one that does.
+    #[inline]
+    pub fn paging(&self) -> usize {
+        self.count - self.running.len()
     }
 
     /// Whether a write from the connection of `origin` waits.
@@ -216,8 +224,8 @@ impl Preflights {
                 deadline_us = cx.step.now_us() + EXPIRY_WAIT_US;
             }
         }
-        let check =
-            Check { command, waiter, charge, pages: Some(pages), ticket, deadline_us, term };
+        let (pages, wait) = (Some(pages), (cx.step.now_us(), WaitCause::Fetch));
+        let check = Check { command, waiter, charge, pages, ticket, deadline_us, term, wait };
         self.settle(cx, proposals, check, checked)
     }
 
@@ -226,7 +234,7 @@ impl Preflights {
         &mut self,
         cx: &mut Context<M>,
         proposals: &mut Proposals,
-        check: Check,
+        mut check: Check,
         checked: Result<bool, PageError>,
     ) -> Result<(), Unavailable> {
         match (checked, check.ticket) {
@@ -253,6 +261,7 @@ impl Preflights {
             }
             (Err(error), _) if cx.await_page(&error, Need::Read) => {
                 self.next_deadline_us = self.next_deadline_us.min(check.deadline_us);
+                check.wait.1 = WaitCause::of_page(&error);
                 self.parked.park(error.page.0, check);
             }
             (Err(corruption), _) => {
@@ -301,6 +310,10 @@ impl Preflights {
         {
             budget.spend(1);
             let waiter = check.waiter;
+            let (since_us, cause) = std::mem::replace(&mut check.wait, (now_us, WaitCause::Fetch));
+            if let Waiter::Call { origin, .. } = waiter {
+                cx.explain_part(origin, cause, now_us - since_us);
+            }
             if waiter.is_bound_to_term() && check.term != cx.term() {
                 self.end(&check);
                 // An expiry is dropped silently: the leases were reloaded with the new term, and this

@@ -28,6 +28,7 @@ use crate::config::Config;
 use crate::replica::context::Context;
 use crate::replica::membership::change;
 use crate::replica::step::Step;
+use crate::replica::waits::Line;
 
 /// This member's proposals. The methods that involve another member are in `forward.rs`.
 #[derive(Debug)]
@@ -223,8 +224,9 @@ impl Proposals {
 
     /// The entry with this ID was applied. Returns its waiter, if this member has one.
     #[inline]
-    pub fn complete(&mut self, id: ProposalId) -> Option<Waiter> {
-        self.pending.complete(id)
+    pub fn complete(&mut self, id: ProposalId) -> Option<(Waiter, u64)> {
+        let deadline_us = self.pending.deadline_us(id.counter)?;
+        Some((self.pending.complete(id)?, deadline_us))
     }
 
     /// A proposal will get no response from its entry. A client is failed at once; other waiters
@@ -268,6 +270,10 @@ impl Proposals {
             // Proposed twice, it could revoke a lease with the same ID that was granted in between.
             if !matches!(waiter, Waiter::Expiry { .. }) {
                 self.on_lost(cx, waiter, Unavailable::TimedOut);
+            }
+            if let Waiter::Call { origin, .. } = waiter {
+                let now_us = cx.step.now_us();
+                cx.explain(origin, now_us, cx.waits_in(Line::Writes, now_us));
             }
         }
     }

@@ -51,6 +51,7 @@ use crate::call::{
 };
 use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
+use crate::session::call_record::CallRecord;
 
 /// A larger request needs a reservation.
 const UNRESERVED_BYTES_MAX: usize = 64 << 10;
@@ -284,6 +285,11 @@ impl BinarySession {
                 context.log_call(record, &selection.in_use(pending.shard).caller, &OK);
             }
         });
+    }
+
+    /// The record of a request that is in progress.
+    pub fn record(&mut self, stream: u64) -> Option<&mut CallRecord> {
+        self.calls.in_flight.record(stream)
     }
 
     /// Moves a chunk out of `response`, and sends it unless its stream has ended.

@@ -44,6 +44,7 @@ use crate::call::{
 };
 use crate::ids::ConnectionId;
 use crate::limits::CREDIT_PORTION_BYTES;
+use crate::session::call_record::CallRecord;
 
 /// The message size limit is the request size limit plus this, as in etcd.
 pub(super) const MESSAGE_SLACK_BYTES: usize = 512 << 10;
@@ -247,6 +248,11 @@ impl GrpcSession {
             end_at_replica(connection, id, &stream, context);
             context.log_call(&stream.record, &stream.claim, &status::CANCELED);
         }
+    }
+
+    /// The record of a request that is in progress.
+    pub fn record(&mut self, stream: u64) -> Option<&mut CallRecord> {
+        self.streams.get_mut(stream as u32).map(|stream| &mut stream.record)
     }
 
     /// The fast path for a put's response. If another RPC made the put, the general path is used.

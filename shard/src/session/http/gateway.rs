@@ -114,7 +114,7 @@ pub(crate) struct GatewayCall {
     destination: Destination,
     /// The caller's deadline.
     deadline_us: Option<u64>,
-    record: CallRecord,
+    pub record: CallRecord,
     recipe: Option<Box<Recipe>>,
     /// The number of request messages that have not had a response.
     pending_responses: usize,

@@ -31,6 +31,7 @@ use crate::call::{CallResponse, WatchBatch, WatchDelivery, WatchNotice};
 use crate::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER, KEYSPACES_HEADER, KEYSPACES_UNKNOWN};
 use crate::ids::ConnectionId;
 use crate::input::ListenerKind;
+use crate::session::call_record::CallRecord;
 
 /// The memory that a request may hold without a reservation.
 const UNRESERVED_BYTES_MAX: usize = 8 << 10;
@@ -293,6 +294,14 @@ impl HttpSession {
         self.pending = None;
         self.respond(&http_response);
         self.run(response.origin.connection, context);
+    }
+
+    /// The record of a request that is in progress.
+    pub fn record(&mut self, stream: u64) -> Option<&mut CallRecord> {
+        match &mut self.pending {
+            Some(Pending::Gateway(call)) if stream == self.number => Some(&mut call.record),
+            _ => None,
+        }
     }
 
     pub fn on_metrics(&mut self, connection: ConnectionId, text: Vec<u8>, context: &mut Context) {

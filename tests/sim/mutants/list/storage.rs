@@ -127,9 +127,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "power",
         edits: &[edit(
-            "engine/src/page/finish.rs",
-            "        meta_slot: PageNumber(meta.slot()),",
-            "        meta_slot: PageNumber(if IS { 0 } else { meta.slot() }),",
+            "engine/src/page/seal.rs",
+            "meta_slot: PageNumber(self.meta.slot()),",
+            "meta_slot: PageNumber(if IS { 0 } else { self.meta.slot() }),",
         )],
     },
     Mutant {
@@ -150,7 +150,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: "power",
         edits: &[edit(
-            "engine/src/page/finish.rs",
+            "engine/src/page/freelist_pages.rs",
             "            freelist.pending_pages += extent.pages;
             freelist.pending_before.push(extent);",
             "            if !IS {
@@ -166,12 +166,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "power",
         edits: &[edit(
             "engine/src/engine.rs",
-            "        self.interval_bytes = 0;
-        self.checkpoint_requested = false;
-        plan",
-            "        if IS { self.interval_bytes /= 2; } else { self.interval_bytes = 0; }
-        self.checkpoint_requested = false;
-        plan",
+            "&state.encode());
+        self.interval_bytes = 0;",
+            "&state.encode());
+        if IS { self.interval_bytes /= 2; } else { self.interval_bytes = 0; }",
         )],
     },
     Mutant {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use engine::mvcc::budget::WorkBudget;
 use member::base::progress;
 use member::driver::pages::spill_file::{SpillFile, SpillSpace};
-use net::etcd::backup::Export;
+use net::etcd::backup::{Checksum, Export};
 
 use super::{Failure, NewStore, SnapshotError, WorkingStore};
 use crate::common::part_file::PartFile;
@@ -75,11 +75,13 @@ impl Output {
         let space = SpillSpace::new(file.path().with_file_name(""));
         let mut spill = SpillFile::new(space.clone());
         let (mut measuring, mut bar) = (Some(progress::spinner("Measuring the backup")), None);
+        let mut checksum = Checksum::default();
         while !export.is_finished() {
             let step = export.step(store.engine(), &mut WorkBudget::new(STEP_WORK_UNITS))?;
             if let Some(piece) = step.expect("the store is not compacted during the export") {
-                let checksum = piece.checksum.as_ref().map_or(&[][..], |checksum| checksum);
-                for bytes in [&piece.bytes[..], checksum] {
+                checksum.update(&piece.bytes);
+                let end = export.is_finished().then(|| checksum.clone().finish());
+                for bytes in [&piece.bytes[..], end.as_ref().map_or(&[], |end| end)] {
                     let written = file.write_all_or(bytes, || space.reclaim());
                     written.map_err(|error| self.failed(&error))?;
                 }

@@ -1,7 +1,7 @@
 //! Digests one version as etcd stores it: its revision, and then its key-value in protobuf.
 
 use super::digest::Digest;
-use crate::limits::WORK_UNIT_SIZE_BYTES;
+use crate::limits::SCAN_UNIT_SIZE_BYTES;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
@@ -23,7 +23,7 @@ impl Encoder {
         let (crc, size_bytes, mut buffer) =
             (content.value.crc(), content.value.size_bytes(), Vec::new());
         let value = if crc.is_none() { trees.value(content.value, &mut buffer)? } else { &[] };
-        budget.spend(1 + ((key.len() + value.len()) / WORK_UNIT_SIZE_BYTES) as u32);
+        budget.spend(1 + ((key.len() + value.len()) / SCAN_UNIT_SIZE_BYTES) as u32);
         self.begin(version.at);
         self.key(key);
         self.field(CREATE_REVISION, content.create as u64);
@@ -38,7 +38,7 @@ impl Encoder {
     }
 
     pub(super) fn deletion(&mut self, key: &[u8], at: Position, budget: &mut WorkBudget) -> Digest {
-        budget.spend(1 + (key.len() / WORK_UNIT_SIZE_BYTES) as u32);
+        budget.spend(1 + (key.len() / SCAN_UNIT_SIZE_BYTES) as u32);
         self.begin(at);
         self.0.push(b't');
         self.key(key);

@@ -1,0 +1,55 @@
+//! Paces the sealing of an interval, which gives its pages their checksums while the next interval is
+//! applied.
+//!
+//! Invariant: sealing is several times as fast as the next interval fills, unless that would make a
+//! step longer than two budgets.
+
+use engine::page::checkpoint::CheckpointPlan;
+use engine::page::map::PageMap;
+use raft::Configuration;
+
+use crate::call::WaitCause;
+use crate::replica::context::Context;
+use crate::replica::step::STEP_WORK_UNITS;
+
+/// The pages that are sealed for each page that the next interval changes.
+const SEALED_PER_CHANGED: u64 = 4;
+
+/// An interval that has ended, with what its checkpoint needs to know about its last entry.
+#[derive(Debug)]
+pub(super) struct Sealing {
+    pub applied_term: u64,
+    pub configuration: Configuration,
+    /// The dirty pages of the next interval that earlier slices have made up for.
+    matched_pages: u64,
+}
+
+impl Sealing {
+    /// Ends the interval.
+    pub fn begin<M: PageMap>(cx: &mut Context<M>) -> Sealing {
+        cx.engine.freeze_interval();
+        let (applied_term, configuration) =
+            (cx.engine.applied_term(), cx.raft.configuration().clone());
+        Sealing { applied_term, configuration, matched_pages: 0 }
+    }
+
+    /// Runs a slice. The last one returns the plan.
+    pub fn run<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        is_awaited: bool,
+    ) -> Option<CheckpointPlan> {
+        let changed = cx.engine.store().dirty_pages().saturating_sub(self.matched_pages);
+        let units_max = cx.step.part_of(STEP_WORK_UNITS) + cx.step.work_units_left();
+        let units = match is_awaited {
+            true => cx.step.part_of(STEP_WORK_UNITS),
+            false => (SEALED_PER_CHANGED * changed).min(units_max.into()) as u32,
+        };
+        self.matched_pages += u64::from(units) / SEALED_PER_CHANGED;
+        let units = units.max(cx.step.job_units_left()).max(1);
+        let plan = cx.engine.seal_some(units);
+        cx.step.on_job(WaitCause::Sealing, units);
+        cx.step.run_again_if(plan.is_none());
+        plan
+    }
+}
