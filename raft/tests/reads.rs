@@ -326,7 +326,7 @@ fn a_held_round_goes_to_the_others_on_request_or_with_the_next_read() {
     assert_eq!((asked(&mut node), node.held_round()), (vec![2], Some(2)));
     node.release_held_round();
     let sent = drain(&mut node);
-    assert_eq!((sent[0].to, rounds(&sent), node.held_round()), (id(3), vec![2], None));
+    assert_eq!((sent[1].to, rounds(&sent), node.held_round()), (id(3), vec![2, 2], None));
     step(&mut node, 3, 1, heartbeat_response(2));
     assert!(!node.has_pending_reads());
 
@@ -334,4 +334,19 @@ fn a_held_round_goes_to_the_others_on_request_or_with_the_next_read() {
     assert_eq!((asked(&mut node), node.held_round()), (vec![2, 3], None));
     step(&mut node, 2, 1, heartbeat_response(4));
     assert!(!node.has_pending_reads(), "the later round confirms both");
+}
+
+#[test]
+fn a_held_round_reaches_a_follower_that_has_become_the_quick_one() {
+    let mut node = leader(config(1), 3);
+    assert_eq!(asked(&mut node), [2, 3]);
+    step(&mut node, 2, 1, heartbeat_response(1));
+    let periodic = std::iter::repeat_with(|| (node.tick(), rounds(&drain(&mut node))).1)
+        .find_map(|sent| sent.first().copied())
+        .unwrap();
+    assert_eq!(asked(&mut node), [2]);
+    step(&mut node, 3, 1, heartbeat_response(periodic));
+    drain(&mut node);
+    node.release_held_round();
+    assert!(drain(&mut node).iter().any(|message| message.to == id(3)));
 }

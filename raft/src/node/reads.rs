@@ -156,7 +156,9 @@ impl RaftNode {
     pub fn release_held_round(&mut self) {
         if self.held_round().is_some() {
             self.on_round_sent_to_all();
-            self.send_round(|peer| !peer.is_quick);
+            // The quick followers may have changed since the round was sent.
+            let round = self.round;
+            self.send_round(|peer| peer.round < round);
         }
     }
 
