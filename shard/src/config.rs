@@ -211,6 +211,9 @@ pub struct StorageOptions {
     pub interval_bytes_max: u64,
     /// A checkpoint interval ends after this many dirty pages.
     pub interval_pages_max: u32,
+    /// The most work units in a slice of sealing, below the step's own limits. It lets tests spread a small
+    /// interval over many steps.
+    pub seal_units_max: u32,
     /// A deletion of at least this many keys becomes a range tombstone, and 0 disables that. Used
     /// only if this member bootstraps the group.
     pub range_tombstone_keys_min: u32,

@@ -163,6 +163,7 @@ pub fn config() -> Config {
             memory_budget_bytes: u64::MAX,
             resident_bytes_min: 0,
             backup_window_bytes_max: 1 << 30,
+            seal_units_max: u32::MAX,
             scrub_bytes_per_s: 0,
             scrub_interval_us: 600_000_000,
             quota_backend_bytes: 0,

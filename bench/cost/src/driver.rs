@@ -286,6 +286,7 @@ fn config(core: CoreId, cores: u16) -> Config {
             memory_budget_bytes: u64::from(cores) * (6 << 30),
             resident_bytes_min: 16 << 20,
             backup_window_bytes_max: 1 << 30,
+            seal_units_max: u32::MAX,
             scrub_bytes_per_s: 4 << 20,
             scrub_interval_us: 600_000_000,
             quota_backend_bytes: -1,

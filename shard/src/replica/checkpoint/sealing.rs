@@ -46,7 +46,7 @@ impl Sealing {
             false => (SEALED_PER_CHANGED * changed).min(units_max.into()) as u32,
         };
         self.matched_pages += u64::from(units) / SEALED_PER_CHANGED;
-        let units = units.max(cx.step.job_units_left()).max(1);
+        let units = units.max(cx.step.job_units_left()).clamp(1, cx.config.storage.seal_units_max);
         let plan = cx.engine.seal_some(units);
         cx.step.on_job(WaitCause::Sealing, units);
         cx.step.run_again_if(plan.is_none());
