@@ -72,7 +72,9 @@ fn a_slow_write_names_the_wal_or_the_checkpoint() {
 #[test]
 fn a_slow_write_or_read_names_the_quorum() {
     let group = &mut logging_slow_requests(3);
-    for request in [put(b"k", b"v"), get(b"k")] {
+    let list =
+        Request::Range(RangeRequest { key: b"a", range_end: b"z", ..RangeRequest::default() });
+    for request in [put(b"k", b"v"), get(b"k"), list] {
         assert_waits_for(
             group,
             &request,

@@ -144,7 +144,7 @@ impl FreeSpace {
             return fx.wake_at(self.paused_until_us);
         }
         self.next_page = None;
-        let mut short_runs = 0;
+        let (mut short_runs, mut is_first) = (0, true);
         let pages_min = if self.is_thorough { 1 } else { u64::from(PUNCH_PAGES_MIN) };
         for _ in 0..RUNS_PER_STEP_MAX {
             let Some((first, pages)) = engine.store().free_run_from(from) else {
@@ -155,9 +155,13 @@ impl FreeSpace {
                 return self.end_defragmentation(engine, counters, step.now_us(), fx);
             };
             let is_hole = self.holes.has(first.0, pages);
-            if !is_hole && !self.evict(engine, first.0..first.0 + pages, step) {
-                from = first;
-                break;
+            if !is_hole {
+                // Other jobs may spend the budget of every step, so the first piece needs none.
+                let has_budget = std::mem::take(&mut is_first) || 0 < step.job_units_left();
+                if !has_budget || !self.evict(engine, first.0..first.0 + pages, step) {
+                    from = first;
+                    break;
+                }
             }
             if pages_min <= pages && !is_hole {
                 short_runs += u32::from(pages < u64::from(PUNCH_PAGES_MIN));
@@ -174,15 +178,13 @@ impl FreeSpace {
         step.run_again();
     }
 
-    /// Gives up the memory of free pages, as far as the step's budget goes. Returns true at their end.
+    /// Gives up the memory of the next piece of a run of free pages. Returns true at its end.
     fn evict<M: PageMap>(&mut self, engine: &Engine<M>, run: Range<u64>, step: &mut Step) -> bool {
-        if 0 < step.job_units_left() {
-            let start = self.evicted_to.clamp(run.start, run.end);
-            self.evicted_to = (start + 1).next_multiple_of(EVICTED_PAGES_MAX).min(run.end);
-            let pages = self.evicted_to - start;
-            engine.store().release_free_pages(PageNumber(start), pages);
-            step.on_job(WaitCause::Release, EVICTION_UNITS + (pages / EVICTED_PER_UNIT) as u32);
-        }
+        let start = self.evicted_to.clamp(run.start, run.end);
+        self.evicted_to = (start + 1).next_multiple_of(EVICTED_PAGES_MAX).min(run.end);
+        let pages = self.evicted_to - start;
+        engine.store().release_free_pages(PageNumber(start), pages);
+        step.on_job(WaitCause::Release, EVICTION_UNITS + (pages / EVICTED_PER_UNIT) as u32);
         run.end <= self.evicted_to
     }
 

@@ -271,6 +271,8 @@ impl<M: PageMap> Executor<'_, M> {
         };
         let mut running =
             Running::new((origin, identity, charge), work, self.cx.step.now_us(), deadline_us);
+        running.wait = wait;
+        running.wait.iter_mut().for_each(|wait| wait.on_advanced());
         // A get that missed a page waits for it as a range read.
         if let Some(error) = missed {
             allowance.work.spend(1);
@@ -308,7 +310,7 @@ impl<M: PageMap> Executor<'_, M> {
             return Ok(Some(queue.backups.swap_remove(slot).1));
         }
         let others = queue.backup_count();
-        if BACKUPS_MAX <= others {
+        if BACKUPS_MAX <= others || queue.digests.is_full() {
             return Ok(None);
         }
         let (cx, user) = (&*self.cx, identity.user().cloned());

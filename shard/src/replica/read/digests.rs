@@ -11,11 +11,14 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
+use super::backup::BACKUPS_MAX;
 use crate::effect::{DigestJob, Effect, Effects};
 use crate::input::Digested;
 
 /// A backup makes no further piece while this many bytes are not hashed.
 const UNHASHED_BYTES_MAX: usize = 1 << 20;
+/// The most hashes, with those of cancelled backups whose last job has not ended.
+const DIGESTS_MAX: usize = 4 * BACKUPS_MAX;
 
 /// A backup's hold on its hash, by number.
 #[derive(Debug)]
@@ -54,6 +57,11 @@ impl Digests {
         DigestHandle(number)
     }
 
+    /// Whether no further hash may begin.
+    pub(super) fn is_full(&self) -> bool {
+        DIGESTS_MAX <= self.open.len()
+    }
+
     /// Adds the next bytes of the backup.
     pub(super) fn add(&mut self, handle: &DigestHandle, piece: Bytes, is_last: bool) {
         let next = &mut self.open.get_mut(&handle.0).expect("it is listed while it is held").next;
@@ -86,7 +94,7 @@ impl Digests {
         }
     }
 
-    /// Starts the step's jobs, and forgets the hashes that no backup holds.
+    /// Starts the step's jobs, and forgets the hashes that have neither a backup nor a job.
     #[inline]
     pub fn run(&mut self, fx: &mut Effects) {
         if !self.open.is_empty() {
@@ -97,12 +105,33 @@ impl Digests {
     #[cold]
     #[inline(never)]
     fn review(&mut self, fx: &mut Effects) {
-        self.open.retain(|_, digest| 0 < digest.holder.strong_count());
+        self.open.retain(|_, it| 0 < it.holder.strong_count() || it.running_bytes.is_some());
         for (&number, digest) in &mut self.open {
             if digest.running_bytes.is_none() && !digest.next.pieces.is_empty() {
                 digest.running_bytes = Some(digest.unhashed_bytes());
                 fx.push(Effect::Digest { number, job: std::mem::take(&mut digest.next) });
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_job_of_a_cancelled_backup_counts_until_it_ends() {
+        let (mut digests, fx) = (Digests::default(), &mut Effects::default());
+        while !digests.is_full() {
+            let handle = digests.open(0);
+            digests.add(&handle, Bytes::from_static(b"piece"), false);
+            digests.run(fx);
+            drop(handle);
+            digests.run(fx);
+            assert_eq!(digests.size_bytes() as u64, 5 * digests.last_number);
+        }
+        digests.on_done(1, Digested::Partly(Box::new(())));
+        digests.run(fx);
+        assert!(!digests.is_full());
     }
 }

@@ -38,6 +38,8 @@ use crate::replica::write::propose::Proposals;
 
 /// The engine work that a step's reads get in addition to what applying left over.
 const READ_WORK_UNITS: u32 = 2_000;
+/// The slice of a job that other jobs have left no budget.
+const JOB_SLICE_UNITS_MIN: u32 = 32;
 /// Responses that are still being read may take a quarter of the memory budget.
 const UNFINISHED_SHARE: usize = 4;
 /// Listing this many leases counts as one unit of work.
@@ -146,15 +148,22 @@ impl<M: PageMap> Executor<'_, M> {
             true => (1, Turn::Exclusive),
             false => (self.queue.running.len(), Turn::RoundRobin),
         };
+        // One job has a slice in every step. Those that find the jobs' budget spent keep their places.
+        let (mut has_job_run, mut postponed) = (false, Vec::new());
         for _ in 0..turns {
-            let Some(next) = self.queue.running.front() else { break };
-            let is_job_done = next.work.job().is_some() && self.cx.step.job_units_left() == 0;
-            if allowance.work.is_spent() || is_job_done {
+            if allowance.work.is_spent() {
                 break;
             }
-            let running = self.queue.running.pop_front().expect("checked above");
+            let Some(running) = self.queue.running.pop_front() else { break };
+            let is_job = running.work.job().is_some();
+            if is_job && has_job_run && self.cx.step.job_units_left() == 0 {
+                postponed.push(running);
+                continue;
+            }
+            has_job_run |= is_job;
             self.run_slice(running, allowance, turn, metrics);
         }
+        postponed.into_iter().rev().for_each(|running| self.queue.running.push_front(running));
         self.cx.step.run_again_if(!self.queue.running.is_empty());
     }
 
@@ -227,7 +236,8 @@ impl<M: PageMap> Executor<'_, M> {
         // These hold no response memory, so finishing them first would free none.
         let is_uncharged = matches!(running.work, Work::Backup { .. } | Work::Usage(_));
         running.is_exclusive = turn == Turn::Exclusive && !is_uncharged;
-        let sliced = match running.work.job() {
+        // Other reads wait for the memory of an exclusive one, so it gets no less work than they would.
+        let sliced = match running.work.job().filter(|_| !running.is_exclusive) {
             Some(job) => self.work_in_background(job, &mut running, &mut allowance.work),
             None => self.work(&mut running, &mut allowance.work),
         };
@@ -319,7 +329,7 @@ impl<M: PageMap> Executor<'_, M> {
         running: &mut Running,
         budget: &mut WorkBudget,
     ) -> Result<Slice, PageError> {
-        let units = self.cx.step.job_units_left().min(budget.units_left());
+        let units = self.cx.step.job_units_left().max(JOB_SLICE_UNITS_MIN).min(budget.units_left());
         let mut slice = WorkBudget::new(units);
         let before = self.cx.engine.store().pager().replace_read_ahead(Priority::Background);
         let sliced = self.work(running, &mut slice);
