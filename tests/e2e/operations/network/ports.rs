@@ -1,5 +1,7 @@
 //! Tests when client ports accept connections, what they serve, and the socket options.
 
+use std::net::TcpListener;
+
 use std::io::ErrorKind;
 
 use super::namespace::Namespace;
