@@ -4,7 +4,7 @@
 //! Invariants:
 //! - A request for another step holds until the work of that step begins.
 //! - A short step still makes progress on every kind of work.
-//! - Background jobs share one budget, which at most doubles a busy step.
+//! - Background jobs share one budget, which adds at most a quarter to a full step.
 
 use engine::mvcc::budget::WorkBudget;
 
@@ -17,6 +17,9 @@ pub(crate) const STEP_WORK_UNITS: u32 = 1_000;
 /// The work of background jobs in a step that has applied less. A request that arrives waits for it once
 /// at each of its own steps.
 pub(crate) const JOB_UNITS_MIN: u32 = 128;
+/// Jobs get a fifth of a busy core. With half of it, a member at half of its capacity could never clear a
+/// backlog.
+const APPLIED_UNITS_PER_JOB_UNIT: u32 = 4;
 const GAUGES_INTERVAL_US: u64 = 20_000;
 
 /// The responses, events and notices that a replica produced in a step, each with its core.
@@ -116,7 +119,7 @@ impl Step {
     #[inline]
     pub fn job_units_left(&self) -> u32 {
         let applied_units = self.part_of(STEP_WORK_UNITS) - self.work_units_left;
-        applied_units.max(JOB_UNITS_MIN).saturating_sub(self.job_units)
+        (applied_units / APPLIED_UNITS_PER_JOB_UNIT).max(JOB_UNITS_MIN).saturating_sub(self.job_units)
     }
 
     /// Counts work of a background job.
