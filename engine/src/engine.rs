@@ -233,6 +233,12 @@ impl<M: PageMap> Engine<M> {
         &mut self.trees.store
     }
 
+    /// The keys whose listed events get `prev_kv`.
+    #[inline]
+    pub fn prev_kv_keys(&mut self) -> &mut crate::watch::prev_kv::PrevKvKeys {
+        &mut self.trees.prev_kv_keys
+    }
+
     // ---- state ----
 
     /// The published revision; 1 in a fresh store.

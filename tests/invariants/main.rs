@@ -39,6 +39,7 @@ mod misdirected_writes;
 mod page_repair;
 mod pauses;
 mod pins;
+mod prev_kv;
 mod priorities;
 mod proposals;
 mod quota;

@@ -25,9 +25,14 @@ impl<R: Message + Default> SlowReader<R> {
     pub fn begin(group: &mut Group, slot: usize, call: SlowCall, request: &impl Message) -> Self {
         let connection = group.member(slot).connect(ListenerKind::Client);
         let mut reader = SlowReader { call, responses: Vec::new(), connection, slot };
-        reader.call.send(request);
-        reader.read(group);
+        reader.send(group, request);
         reader
+    }
+
+    /// Sends a request on the call, and reads one window.
+    pub fn send(&mut self, group: &mut Group, request: &impl Message) {
+        self.call.send(request);
+        self.read(group);
     }
 
     /// Reads one window, and returns whether anything arrived.

@@ -35,6 +35,7 @@ use crate::page::limits::TREES;
 use crate::page::map::{PageError, PageMap};
 use crate::page::store::Store;
 use crate::tree::{Edge, EntryFlags, Location, PathHint, Tree};
+use crate::watch::prev_kv::PrevKvKeys;
 
 /// The trees of a group, their page store, and the parameters of their version format.
 #[derive(Debug)]
@@ -67,6 +68,8 @@ pub(crate) struct Trees<M> {
     pub(crate) version_layout: VersionLayout,
     /// The memory budget for responses. Pages never depend on it.
     pub(crate) memory: MemoryBudget,
+    /// Pages never depend on this either.
+    pub(crate) prev_kv_keys: PrevKvKeys,
     /// The bytes of keys and values that were put since the metrics last took this count.
     pub(crate) put_bytes: u64,
     /// The events that compaction has removed since the metrics last took this count.
@@ -112,7 +115,7 @@ pub(crate) trait ChangeSink {
     fn on_previous(&mut self, previous: KeyValue<'_>);
     /// Whether events are wanted.
     fn wants_event(&self) -> bool;
-    /// Receives the event, with the key's state before the entry's revision.
+    /// Receives the event, with the key's state before the entry's revision if a watcher wants that.
     fn on_event(&mut self, kv: KeyValue<'_>, prev_kv: Option<KeyValue<'_>>, deleted: bool);
 }
 
@@ -152,6 +155,7 @@ impl<M: PageMap> Trees<M> {
             value_inline_bytes_max: VALUE_INLINE_BYTES_MAX,
             version_layout: VersionLayout::FullEvents,
             memory: MemoryBudget::default(),
+            prev_kv_keys: PrevKvKeys::default(),
             put_bytes: 0,
             removed_events: 0,
             scratch: None,
@@ -502,7 +506,10 @@ impl<M: PageMap> Trees<M> {
         if !sink.wants_event() {
             return Ok(());
         }
-        let earlier = self.before_event(content, replaced.copied(), at.main)?;
+        let earlier = match replaced.is_some() && self.prev_kv_keys.has(key) {
+            true => self.before_event(content, replaced.copied(), at.main)?,
+            false => None,
+        };
         let mut buffer = Vec::new();
         let prev_kv = match &earlier {
             Some(version) => Some(self.key_value(key, version, &mut buffer)?),

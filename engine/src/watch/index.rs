@@ -63,18 +63,20 @@ impl Index {
 
     /// Adds a watcher. Returns its target and its position in that target's list.
     pub(crate) fn add(&mut self, key: &[u8], range_end: &[u8], watcher: u32) -> (u32, u32) {
-        let found = if range_end.is_empty() {
-            self.singles.get(key).copied()
-        } else {
-            self.ranges.find(key, interval_end(range_end))
-        };
-        let slot = match found {
+        let slot = match self.find(key, range_end) {
             Some(slot) => slot,
             None => self.add_target(key, range_end),
         };
         let target = self.targets[slot as usize].as_mut().expect("found or added");
         target.watchers.push(watcher);
         (slot, target.watchers.len() as u32 - 1)
+    }
+
+    fn find(&self, key: &[u8], range_end: &[u8]) -> Option<u32> {
+        match range_end {
+            [] => self.singles.get(key).copied(),
+            _ => self.ranges.find(key, interval_end(range_end)),
+        }
     }
 
     fn add_target(&mut self, key: &[u8], range_end: &[u8]) -> u32 {
@@ -115,6 +117,16 @@ impl Index {
             target.watchers.shrink_to(2 * target.watchers.len());
         }
         target.watchers.get(position as usize).copied()
+    }
+
+    /// Removes the last watcher of a range, which must have one.
+    pub(crate) fn remove_last(&mut self, key: &[u8], range_end: &[u8]) {
+        let slot = self.find(key, range_end).expect("the range was added");
+        self.remove(slot, self.watchers(slot).len() as u32 - 1);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.targets.len() == self.free.len()
     }
 
     /// The range of a target.

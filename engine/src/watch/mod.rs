@@ -14,5 +14,6 @@
 pub mod catch_up;
 mod index;
 mod intervals;
+pub mod prev_kv;
 pub mod registry;
 pub mod watcher;

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use api::{EventList, KeyRange, tree_entry_bytes};
 
 use super::index::{Index, target_bytes};
+use super::prev_kv::{PrevKvChanges, PrevKvKeys};
 use super::watcher::*;
 
 /// Memory for matching the events of one revision to overlapping ranges. Beyond it the watchers read the
@@ -86,6 +87,9 @@ pub struct Registry {
     /// The watchers that get their next revision in parts, each with the sub-revision at which its
     /// next part begins.
     pub(super) next_parts: BTreeMap<WatcherId, u32>,
+    prev_kv_changes: PrevKvChanges,
+    /// The watchers that read the next revision from history; see [`Registry::mark_late`].
+    late: BTreeSet<u32>,
     target_slots: Vec<u32>,
     passed_slots: Vec<u32>,
 }
@@ -120,6 +124,7 @@ impl Registry {
     /// The memory of the watchers. That of a removed one is kept for the next, until none is left.
     pub fn size_bytes(&self) -> usize {
         self.index.size_bytes()
+            + self.prev_kv_changes.copy_size_bytes()
             + self.slots.len() * (size_of::<Slot>() + size_of::<u32>())
             + self.owners.len() * tree_entry_bytes::<(WatchOwner, OwnerState)>()
             + self.future.len() * tree_entry_bytes::<(i64, u32)>()
@@ -186,6 +191,9 @@ impl Registry {
             had_events: false,
         });
         self.count += 1;
+        if spec.prev_kv == PrevKv::Include {
+            self.prev_kv_changes.note((spec.key, spec.range_end), true);
+        }
         let id = WatcherId { slot, generation };
         let owner = self.owners.entry(spec.owner).or_default();
         owner.watchers += 1;
@@ -198,6 +206,25 @@ impl Registry {
         Ok(id)
     }
 
+    /// Lets a watcher read the next revision from history. Its first events were listed before the watcher
+    /// came, so they may lack `prev_kv`.
+    pub fn mark_late(&mut self, id: WatcherId) {
+        assert!(self.watcher(id).is_some());
+        self.late.insert(id.slot);
+    }
+
+    /// Passes on to a store which keys' events need `prev_kv`. Returns whether that changed anything.
+    #[inline]
+    pub fn pass_on_prev_kv(&mut self, keys: &mut PrevKvKeys) -> bool {
+        let is_due = !self.prev_kv_changes.are_passed_on(keys);
+        if is_due {
+            let watchers = self.slots.iter().filter_map(|slot| slot.watcher.as_ref());
+            let wanting = watchers.filter(|watcher| watcher.prev_kv == PrevKv::Include);
+            self.prev_kv_changes.pass_on(keys, wanting.map(|it| self.index.range(it.target)));
+        }
+        is_due
+    }
+
     /// Removes a watcher and returns whether it existed.
     pub fn remove(&mut self, id: WatcherId) -> bool {
         if self.watcher(id).is_none() {
@@ -208,6 +235,10 @@ impl Registry {
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(id.slot);
         self.count -= 1;
+        self.late.remove(&id.slot);
+        if watcher.prev_kv == PrevKv::Include {
+            self.prev_kv_changes.note(self.index.range(watcher.target), false);
+        }
         if let Some(moved) = self.index.remove(watcher.target, watcher.target_position) {
             let moved = self.slots[moved as usize].watcher.as_mut();
             moved.expect("the index lists watchers that are there").target_position =
@@ -450,6 +481,9 @@ impl Registry {
             && start <= revision
         {
             self.leave_future(start, slot);
+        }
+        while let Some(slot) = self.late.pop_first() {
+            self.unsync_if_started(slot, revision);
         }
     }
 

@@ -164,7 +164,7 @@ impl<M: PageMap> Replica<M> {
         let mut applied = match entry {
             Some(entry) => {
                 self.schedule.on_entry(&entry.data, self.cx.step.now_us());
-                let events = self.watches.begin_entry();
+                let events = self.watches.begin_entry(engine);
                 engine.try_apply(entry.index.0, entry.term.0, &entry.data, budget, events)
             }
             None => engine.try_apply_more(budget, self.watches.entry_events()),

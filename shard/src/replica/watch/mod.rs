@@ -173,6 +173,9 @@ impl Watches {
                     stream.next_watch_id += 1;
                 }
                 stream.watches.insert(watch_id, watcher);
+                if create.prev_kv && cx.engine.is_applying() {
+                    self.registry.mark_late(watcher);
+                }
                 return self.notify(cx, origin, watch_id, WatchNoticeKind::Created);
             }
             Err(WatchReject::NegativeStart) => WatchNoticeKind::RefusedNegativeStart,
@@ -302,10 +305,20 @@ impl Watches {
     /// Returns the list for the events of a new entry, if any watch could need them. This is decided
     /// once per entry, because a list that lacked the first slices would leave a gap.
     #[inline]
-    pub fn begin_entry(&mut self) -> Option<&mut EventList> {
+    pub fn begin_entry<M: PageMap>(&mut self, engine: &mut Engine<M>) -> Option<&mut EventList> {
         self.are_events_listed = !self.is_empty();
-        assert!(!self.are_events_listed || self.events.is_empty());
+        if self.are_events_listed {
+            assert!(self.events.is_empty());
+            self.pass_on_prev_kv(engine);
+        }
         self.entry_events()
+    }
+
+    #[inline]
+    fn pass_on_prev_kv<M: PageMap>(&mut self, engine: &mut Engine<M>) {
+        if self.registry.pass_on_prev_kv(engine.prev_kv_keys()) {
+            self.registry_charge.resize(self.registry.size_bytes());
+        }
     }
 
     #[inline]
@@ -356,6 +369,7 @@ impl Watches {
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
+        self.pass_on_prev_kv(&mut cx.engine);
         let counts = (self.registry.len(), self.registry.unsynced_count());
         if counts != self.published {
             self.published = counts;
