@@ -9,6 +9,8 @@
 //!   shard emits it only after the driver has reported that write as complete.
 //! - The driver submits effects in order.
 
+mod batches;
+
 use std::any::Any;
 use std::panic::Location;
 
@@ -20,6 +22,7 @@ use engine::wal::position::SegmentId;
 use engine::wal::record::Install;
 use engine::wal::writer::WalWrite;
 
+use self::batches::Batches;
 use crate::audit_line::AuditLine;
 use crate::call::Message;
 use crate::ids::{ConnectionId, CoreId, DialId};
@@ -344,12 +347,12 @@ pub enum Effect {
         /// An effect for which [`Effect::is_of_replica`] holds.
         effect: Box<Effect>,
     },
-    /// Send a message to another core of this member. The sender has reserved a slot in the queue.
+    /// Send messages to another core of this member. Make it with [`Effects::forward`].
     Forward {
         /// The destination core.
         to: CoreId,
-        /// The message.
-        message: Box<Message>,
+        /// The messages, in order.
+        messages: Vec<Message>,
     },
     /// Move a connection to another core of this member, which sees it as newly accepted.
     HandOver {
@@ -480,6 +483,7 @@ pub struct Effects {
     pub spent_inputs: Vec<Vec<u8>>,
     /// Empty output buffers, which the driver returns here for later steps to reuse.
     pub spare_outputs: Vec<Vec<u8>>,
+    batches: Batches,
 }
 
 impl Effects {
@@ -498,6 +502,18 @@ impl Effects {
     /// Appends an effect.
     pub fn push(&mut self, effect: Effect) {
         self.list.push(effect);
+    }
+
+    /// Sends a message to another core, in one batch with the step's other messages for it.
+    #[inline]
+    pub fn forward(&mut self, to: CoreId, message: Message) {
+        self.batches.push(&mut self.list, to, message);
+    }
+
+    /// Keeps the buffer of a batch that this core has received, for one of its own.
+    #[inline]
+    pub(crate) fn recycle_batch(&mut self, emptied: Vec<Message>) {
+        self.batches.recycle(emptied);
     }
 
     /// Logs a line, with the source location of the caller.

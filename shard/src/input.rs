@@ -311,12 +311,12 @@ pub enum Input {
         /// The completion.
         input: Box<Input>,
     },
-    /// Another core of this member sent a message.
+    /// Another core of this member sent messages.
     Forwarded {
         /// The sending core.
         from: CoreId,
-        /// The message.
-        message: Box<Message>,
+        /// The messages, in order.
+        messages: Vec<Message>,
     },
     /// The metrics of all cores have been rendered.
     MetricsRead {

@@ -145,8 +145,9 @@ impl Fixture {
                 let mut record = |message: wire::Message<'_>| self.received.extend(decode(message));
                 self.client.feed(&bytes, &mut record).unwrap();
             }
-            Effect::Forward { message, .. } => {
-                if let Message::Call(origin, call) = *message {
+            Effect::Forward { messages, .. } => {
+                for message in messages {
+                    let Message::Call(origin, call) = message else { continue };
                     assert_eq!(origin.connection, self.connection);
                     self.calls.push((origin, call));
                 }
@@ -164,7 +165,7 @@ impl Fixture {
     }
 
     fn deliver(&mut self, message: Message) {
-        self.step(vec![Input::Forwarded { from: CoreId(0), message: Box::new(message) }]);
+        self.step(vec![Input::Forwarded { from: CoreId(0), messages: vec![message] }]);
     }
 
     fn publish(&mut self, index: u64, keyspaces: Vec<Arc<KeyspaceRecord>>) {

@@ -41,9 +41,9 @@ fn a_group_that_was_dropped_while_the_member_was_down_loses_its_files() {
     let mut shard = Shard::<HeapPages>::host(config.clone(), RecoveredWal::fresh(&config), options);
     // The first catalog lacks the group only because it is from before its creation.
     for (index, is_removed) in [(8, false), (10, true)] {
-        let message = Box::new(Message::Catalog(Arc::new(Catalog { index, ..Catalog::default() })));
+        let messages = vec![Message::Catalog(Arc::new(Catalog { index, ..Catalog::default() }))];
         let mut fx = Effects::default();
-        shard.step(1_000_000, &mut vec![Input::Forwarded { from: CoreId(0), message }], &mut fx);
+        shard.step(1_000_000, &mut vec![Input::Forwarded { from: CoreId(0), messages }], &mut fx);
         let is_removal = |it: &Effect| matches!(it, Effect::StoreRemove { group } if *group == id);
         assert_eq!(fx.list.iter().any(is_removal), is_removed, "at index {index}");
     }

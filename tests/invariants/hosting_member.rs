@@ -108,8 +108,8 @@ impl HostingMember {
     pub fn publish(&mut self, cores: &[usize]) {
         let catalog = Arc::new(self.catalog.clone().expect("core 0 has published a catalog"));
         for core in cores {
-            let message = Box::new(Message::Catalog(Arc::clone(&catalog)));
-            self.cores[*core].1.push(Input::Forwarded { from: CoreId(0), message });
+            let messages = vec![Message::Catalog(Arc::clone(&catalog))];
+            self.cores[*core].1.push(Input::Forwarded { from: CoreId(0), messages });
         }
         self.run_for(300_000);
     }
@@ -254,10 +254,14 @@ impl HostingMember {
                 shard.on_store_opened(group, pages, meta_pages);
             }
             Effect::StoreRemove { group } => return Some(Input::StoreRemoved { group }),
-            Effect::Forward { to, message } => match *message {
-                Message::Catalog(catalog) => self.catalog = Some(Catalog::clone(&catalog)),
-                _ => self.push(to, Input::Forwarded { from: core, message }),
-            },
+            Effect::Forward { to, mut messages } => {
+                messages.retain(|message| {
+                    let Message::Catalog(catalog) = message else { return true };
+                    self.catalog = Some(Catalog::clone(catalog));
+                    false
+                });
+                self.push(to, Input::Forwarded { from: core, messages });
+            }
             Effect::Transmit { connection, bytes } => {
                 self.socket(core, connection).sent.extend_from_slice(&bytes);
                 return Some(Input::Transmitted { connection, size_bytes: bytes.len() });

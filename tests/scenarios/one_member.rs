@@ -117,8 +117,8 @@ fn a_clean_stop_waits_for_the_cores_that_serve_clients() {
         let mut fx = Effects::default();
         other.step(0, &mut vec![Input::ShutdownRequested], &mut fx);
         for effect in fx.list {
-            if let Effect::Forward { message, .. } = effect {
-                owner.receive_from_core(core, message);
+            if let Effect::Forward { messages, .. } = effect {
+                messages.into_iter().for_each(|it| owner.receive_from_core(core, Box::new(it)));
             }
         }
     }

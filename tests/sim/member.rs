@@ -382,7 +382,7 @@ impl SimMember {
 
     /// Delivers a message from another core of the member.
     pub fn receive_from_core(&mut self, from: CoreId, message: Box<Message>) {
-        self.inputs.push(Input::Forwarded { from, message });
+        self.inputs.push(Input::Forwarded { from, messages: vec![*message] });
     }
 
     /// Whether inputs are waiting for the next step.
@@ -666,7 +666,9 @@ impl SimMember {
                 self.inputs.push(Input::PagesInstalled);
             }
             Effect::StagingDiscard => self.storage.staging = HeapPages::new(),
-            Effect::Forward { to, message } => self.forwarded.push((to, message)),
+            Effect::Forward { to, messages } => {
+                self.forwarded.extend(messages.into_iter().map(|message| (to, Box::new(message))));
+            }
             Effect::HandOver { connection, to, bytes } => {
                 self.sent.remove(&connection);
                 self.handed_over.push((to, bytes));

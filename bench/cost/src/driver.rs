@@ -208,10 +208,10 @@ impl Driver {
                 let input = Box::new(self.on_effect(*effect, Some(group))?);
                 return Some(Input::OfGroup { group, input });
             }
-            Effect::Forward { to, message } => {
+            Effect::Forward { to, messages } => {
                 let Mesh { core, senders, .. } = &self.mesh;
                 // The other core may have finished.
-                let _ = senders[usize::from(to.0)].send(Input::Forwarded { from: *core, message });
+                let _ = senders[usize::from(to.0)].send(Input::Forwarded { from: *core, messages });
             }
             Effect::Serve => self.serves = true,
             Effect::Close { .. } => panic!("the shard closed a client's connection"),

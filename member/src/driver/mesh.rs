@@ -11,7 +11,7 @@
 //! - When the queue for a new connection is full, the core that accepted the connection serves it.
 //!   Likewise, a client's connection that cannot move stays where it is.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use crossbeam::queue::ArrayQueue;
@@ -33,14 +33,16 @@ pub struct Mesh {
     client_slots: Arc<ClientSlots>,
     shutdown: AtomicBool,
     state_gauges: Mutex<Arc<[StateGauge]>>,
-    source_thread: OnceLock<mpsc::Sender<Box<Message>>>,
+    source_thread: OnceLock<mpsc::Sender<Vec<Message>>>,
 }
 
 #[derive(Debug)]
 struct Mailbox {
     waker: Waker,
-    /// Each message with its sender.
-    messages: ArrayQueue<(CoreId, Box<Message>)>,
+    /// Each batch of messages with its sender.
+    batches: ArrayQueue<(CoreId, Vec<Message>)>,
+    /// The messages in them. Each sender may exceed the limit by one batch.
+    messages: AtomicUsize,
     arrivals: ArrayQueue<Arrival>,
     /// Connections that another core accepted and then handed over to this one.
     moved: ArrayQueue<MovedConnection>,
@@ -67,7 +69,8 @@ impl Mesh {
             .into_iter()
             .map(|waker| Mailbox {
                 waker,
-                messages: ArrayQueue::new(MESSAGES_MAX),
+                batches: ArrayQueue::new(BATCHES_MAX),
+                messages: AtomicUsize::new(0),
                 arrivals: ArrayQueue::new(ARRIVALS_MAX),
                 moved: ArrayQueue::new(MOVED_MAX),
                 moved_clients: ArrayQueue::new(ARRIVALS_MAX),
@@ -105,24 +108,31 @@ impl Mesh {
     }
 
     /// Sets the queue of the thread that talks to a standby's source. Call it before the cores start.
-    pub fn attach_source_thread(&self, queue: mpsc::Sender<Box<Message>>) {
+    pub fn attach_source_thread(&self, queue: mpsc::Sender<Vec<Message>>) {
         assert!(self.source_thread.set(queue).is_ok(), "a member has one source");
     }
 
-    /// Sends a message to another core. Returns the message if the queue is full.
+    /// Sends a batch of messages to another core. Returns it if the queue is full.
     pub fn forward(
         &self,
         from: CoreId,
         to: CoreId,
-        message: Box<Message>,
-    ) -> Result<(), Box<Message>> {
+        batch: Vec<Message>,
+    ) -> Result<(), Vec<Message>> {
         if to == SOURCE_THREAD {
             let queue =
                 self.source_thread.get().expect("the replica knows whether it has a source");
-            return queue.try_send(message).map_err(mpsc::error::TrySendError::into_inner);
+            return queue.try_send(batch).map_err(mpsc::error::TrySendError::into_inner);
         }
-        let mailbox = self.mailbox(to);
-        mailbox.messages.push((from, message)).map_err(|(_, message)| message)?;
+        let (mailbox, count) = (self.mailbox(to), batch.len());
+        if MESSAGES_MAX <= mailbox.messages.load(Ordering::Relaxed) {
+            return Err(batch);
+        }
+        mailbox.messages.fetch_add(count, Ordering::Relaxed);
+        if let Err((_, batch)) = mailbox.batches.push((from, batch)) {
+            mailbox.messages.fetch_sub(count, Ordering::Relaxed);
+            return Err(batch);
+        }
         mailbox.waker.wake();
         Ok(())
     }
@@ -140,9 +150,15 @@ impl Mesh {
         let mailbox = self.mailbox(core);
         let count_max =
             (self.cores.len() - 1).clamp(1, SENDERS_PER_STEP_MAX) * MESSAGES_PER_STEP_MAX;
-        let messages = std::iter::from_fn(|| mailbox.messages.pop()).take(count_max);
-        inputs.extend(messages.map(|(from, message)| Input::Forwarded { from, message }));
-        if !mailbox.messages.is_empty() {
+        let mut count = 0;
+        while count < count_max
+            && let Some((from, messages)) = mailbox.batches.pop()
+        {
+            count += messages.len();
+            inputs.push(Input::Forwarded { from, messages });
+        }
+        mailbox.messages.fetch_sub(count, Ordering::Relaxed);
+        if !mailbox.batches.is_empty() {
             mailbox.waker.mark_work();
         }
     }
@@ -242,6 +258,8 @@ impl Mesh {
 
 /// The capacity of a core's message queue.
 pub const MESSAGES_MAX: usize = 16 * 1024;
+/// Its capacity in batches, whose buffers take up to 8 KiB each.
+pub const BATCHES_MAX: usize = 2 * 1024;
 /// A step takes this many messages for each other core, but for at most `SENDERS_PER_STEP_MAX` of them.
 const MESSAGES_PER_STEP_MAX: usize = 1024;
 const SENDERS_PER_STEP_MAX: usize = 4;

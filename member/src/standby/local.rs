@@ -82,9 +82,9 @@ impl Local {
     }
 
     async fn send(&self, to: CoreId, message: Message) {
-        let mut message = Box::new(message);
-        while let Err(unsent) = self.mesh.forward(OWNER, to, message) {
-            message = unsent;
+        let mut batch = vec![message];
+        while let Err(unsent) = self.mesh.forward(OWNER, to, batch) {
+            batch = unsent;
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -43,7 +43,7 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use crate::base::log::Logger;
-use crate::driver::mesh::{MESSAGES_MAX, Mesh};
+use crate::driver::mesh::{BATCHES_MAX, Mesh};
 use crate::driver::threads::STANDBY_BLOCKING_THREADS;
 use crate::remote::source::SourceAddress;
 
@@ -68,7 +68,7 @@ pub(crate) fn start(
     directory: PathBuf,
     logger: Logger,
 ) -> io::Result<()> {
-    let (sender, messages) = mpsc::channel(MESSAGES_MAX);
+    let (sender, batches) = mpsc::channel(BATCHES_MAX);
     mesh.attach_source_thread(sender);
     let (local, link) = (Local::new(Arc::clone(mesh)), Link::new(address));
     let cx = Arc::new(Context { local, link, mismatch: OnceLock::new(), directory, logger });
@@ -79,12 +79,12 @@ pub(crate) fn start(
         .build()?;
     // tokio panics if it is refused a blocking thread while it has none, so one is kept from now on.
     drop(runtime.spawn_blocking(|| ()));
-    let run = move || runtime.block_on(dispatch(cx, messages));
+    let run = move || runtime.block_on(dispatch(cx, batches));
     std::thread::Builder::new().name("source".to_owned()).spawn(run).map(drop)
 }
 
 /// Hands each message from the replica to its task, without waiting for any.
-async fn dispatch(cx: Arc<Context>, mut messages: mpsc::Receiver<Box<Message>>) {
+async fn dispatch(cx: Arc<Context>, mut batches: mpsc::Receiver<Vec<Message>>) {
     let (reads, waiting_reads) = mpsc::channel(reads::WAITING_MAX);
     tokio::spawn(reads::confirm(Arc::clone(&cx), waiting_reads));
     tokio::spawn(link::prove_on_demand(Arc::clone(&cx)));
@@ -93,8 +93,14 @@ async fn dispatch(cx: Arc<Context>, mut messages: mpsc::Receiver<Box<Message>>) 
     tokio::spawn(copy::run(Arc::clone(&cx)));
     // Dropping a request's sender cancels it.
     let mut requests: BTreeMap<Origin, oneshot::Sender<()>> = BTreeMap::new();
-    while let Some(message) = messages.recv().await {
-        let refused = match *message {
+    let mut batch = Vec::new().into_iter();
+    loop {
+        let Some(message) = batch.next() else {
+            let Some(next) = batches.recv().await else { return };
+            batch = next.into_iter();
+            continue;
+        };
+        let refused = match message {
             Message::Response(response) => {
                 cx.local.on_response(response);
                 continue;

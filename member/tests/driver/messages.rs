@@ -4,7 +4,6 @@
 use std::sync::mpsc::channel;
 
 use shard::call::{LeaderState, Message};
-use shard::effect::Effect;
 use shard::input::{CoreId, Input};
 
 use crate::running::{Driver, Running, TIMEOUT, serve_and_stop};
@@ -22,14 +21,16 @@ fn messages_beyond_the_queue_capacity_arrive_in_order(driver: Driver) {
             if is_first {
                 for revision in 0..MESSAGES {
                     let notification = LeaderState { revision, ..LeaderState::default() };
-                    let message = Box::new(Message::Leader(notification));
-                    effects.push(Effect::Forward { to: CoreId(0), message });
+                    effects.forward(CoreId(0), Message::Leader(notification));
                 }
             }
             serve_and_stop(&mut is_first, inputs, effects);
-            for input in inputs.drain(..) {
-                let Input::Forwarded { message, .. } = input else { continue };
-                let Message::Leader(notification) = *message else {
+            let batches = inputs.drain(..).filter_map(|input| match input {
+                Input::Forwarded { messages, .. } => Some(messages),
+                _ => None,
+            });
+            for message in batches.flatten() {
+                let Message::Leader(notification) = message else {
                     panic!("nothing else was sent")
                 };
                 assert_eq!(notification.revision, next);

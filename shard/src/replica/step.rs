@@ -119,7 +119,9 @@ impl Step {
     #[inline]
     pub fn job_units_left(&self) -> u32 {
         let applied_units = self.part_of(STEP_WORK_UNITS) - self.work_units_left;
-        (applied_units / APPLIED_UNITS_PER_JOB_UNIT).max(JOB_UNITS_MIN).saturating_sub(self.job_units)
+        (applied_units / APPLIED_UNITS_PER_JOB_UNIT)
+            .max(JOB_UNITS_MIN)
+            .saturating_sub(self.job_units)
     }
 
     /// Counts work of a background job.

@@ -3,7 +3,7 @@
 
 use super::SessionLayer;
 use crate::call::{Call, Message, Origin, Outcome, Unavailable};
-use crate::effect::{Effect, Effects};
+use crate::effect::Effects;
 use crate::ids::CoreId;
 use crate::memory::{Pool, SMALL_CALL_BYTES_MAX};
 
@@ -22,7 +22,7 @@ impl SessionLayer {
         let is_unproven = memory.is_protected(origin.group)
             && !session().is_some_and(|it| it.meter.is_client_of(origin.group, memory));
         if size_bytes < CHARGED_BYTES_MIN && !is_unproven {
-            return fx.push(Effect::Forward { to, message: Box::new(Message::Call(origin, call)) });
+            return fx.forward(to, Message::Call(origin, call));
         }
         let pool = if is_unproven { Pool::AnonymousCalls } else { Pool::Calls };
         let budget = &memory.of(origin.group)[pool];
@@ -35,6 +35,6 @@ impl SessionLayer {
         }
         let charged = Box::new((origin, call, budget.charge(size_bytes)));
         let kind = if is_unproven { Message::UnprovenCall } else { Message::ChargedCall };
-        fx.push(Effect::Forward { to, message: Box::new(kind(charged)) });
+        fx.forward(to, kind(charged));
     }
 }

@@ -16,7 +16,7 @@ use api::Charge;
 use super::SessionLayer;
 use super::pacing::{KEYSPACE_DEFERRED_BYTES_MAX, input_units};
 use crate::call::{Call, Message, Origin, SOURCE_THREAD};
-use crate::effect::{Effect, Effects};
+use crate::effect::Effects;
 use crate::ids::{ConnectionId, CoreId};
 use crate::limits::{STEP_CALLS_MAX, TURN_WORK_UNITS};
 use crate::memory::Pool;
@@ -94,14 +94,12 @@ impl Inbox {
         let (lacks_memory, units) = (charge.is_none(), input_units(1, size_bytes));
         if !backlog.is_paused && (lacks_memory || BACKLOG_UNITS_MAX < backlog.units) {
             backlog.is_paused = true;
-            let message = Box::new(Message::PauseInput(origin.connection));
-            fx.push(Effect::Forward { to: origin.core, message });
+            fx.forward(origin.core, Message::PauseInput(origin.connection));
         }
         let (total, charge) = (self.totals.entry(turn).or_default(), charge.unwrap_or_default());
         if KEYSPACE_DEFERRED_BYTES_MAX < total.size_bytes && total.paused_cores.insert(origin.core)
         {
-            let message = Box::new(Message::PauseKeyspace(turn));
-            fx.push(Effect::Forward { to: origin.core, message });
+            fx.forward(origin.core, Message::PauseKeyspace(turn));
         }
         total.size_bytes += charge.size_bytes();
         backlog.units += units;
@@ -130,13 +128,12 @@ impl Inbox {
             if let Some(next) = backlog.calls.front() {
                 turns.push(next.turn, sender);
             } else if backlogs.remove(&sender).is_some_and(|it| it.is_paused) {
-                let message = Box::new(Message::ResumeInput(sender.1));
-                fx.push(Effect::Forward { to: sender.0, message });
+                fx.forward(sender.0, Message::ResumeInput(sender.1));
             }
         }
         totals.retain(|turn, total| {
             for &to in total.paused_cores.iter().filter(|_| total.size_bytes == 0) {
-                fx.push(Effect::Forward { to, message: Box::new(Message::ResumeKeyspace(*turn)) });
+                fx.forward(to, Message::ResumeKeyspace(*turn));
             }
             0 < total.size_bytes
         });

@@ -93,10 +93,15 @@ impl<M: PageMap> Shard<M> {
                     _ => self.sessions.on_transmitted(connection, size_bytes),
                 }
             }
-            Input::Forwarded { from, message } => match self.sessions.needs_turn(from, &message) {
-                true => self.sessions.queue_forwarded(*message, fx),
-                false => self.on_forwarded(*message, fx),
-            },
+            Input::Forwarded { from, mut messages } => {
+                for message in messages.drain(..) {
+                    match self.sessions.needs_turn(from, &message) {
+                        true => self.sessions.queue_forwarded(message, fx),
+                        false => self.on_forwarded(message, fx),
+                    }
+                }
+                fx.recycle_batch(messages);
+            }
             other => self.on_rare_input(other, fx),
         }
     }

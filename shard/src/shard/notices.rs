@@ -8,7 +8,7 @@ use super::{LocalReplica, Shard};
 use crate::call::{LeaderState, Message};
 use crate::catalog::Catalog;
 use crate::config::DEFAULT_OWNER;
-use crate::effect::{Effect, Effects};
+use crate::effect::Effects;
 use crate::ids::CoreId;
 use crate::publisher::Publisher;
 use crate::wal::GroupWal;
@@ -46,7 +46,7 @@ impl<M: PageMap> Shard<M> {
         if config.follows_default() {
             if membership_change.is_some() {
                 let message = Message::KeyspaceMembers(self.core, local.replica.holder_ids());
-                fx.push(Effect::Forward { to: DEFAULT_OWNER, message: Box::new(message) });
+                fx.forward(DEFAULT_OWNER, message);
             }
             return;
         }
@@ -54,8 +54,8 @@ impl<M: PageMap> Shard<M> {
             local.publisher.as_mut().expect("this is the default keyspace").on_change();
             for core in (1..owners).map(CoreId) {
                 let cluster_version = leader.cluster_version;
-                let message = Box::new(Message::MembersChanged { is_removed, cluster_version });
-                fx.push(Effect::Forward { to: core, message });
+                let message = Message::MembersChanged { is_removed, cluster_version };
+                fx.forward(core, message);
             }
         }
         if is_leader_sent {
@@ -64,11 +64,10 @@ impl<M: PageMap> Shard<M> {
         let is_budget_shared = std::mem::replace(&mut self.is_budget_shared, true);
         for core in (owners..config.cores).map(CoreId) {
             if !is_budget_shared {
-                let message =
-                    Box::new(Message::Budget(self.sessions.context.memory.ledger.clone()));
-                fx.push(Effect::Forward { to: core, message });
+                let message = Message::Budget(self.sessions.context.memory.ledger.clone());
+                fx.forward(core, message);
             }
-            fx.push(Effect::Forward { to: core, message: Box::new(Message::Leader(leader)) });
+            fx.forward(core, Message::Leader(leader));
         }
     }
 
@@ -91,7 +90,7 @@ impl<M: PageMap> Shard<M> {
         let owners = (0..).map(CoreId).zip(&config.keyspaces).skip(1);
         let fixed = owners.filter(|(_, it)| catalog.policies.contains_key(&it.name)).map(|it| it.0);
         for to in config.hosting_cores().into_iter().skip(1).chain(fixed) {
-            fx.push(Effect::Forward { to, message: Box::new(Message::Catalog(catalog.clone())) });
+            fx.forward(to, Message::Catalog(catalog.clone()));
         }
         self.on_catalog(catalog, fx);
         fx.step_again();

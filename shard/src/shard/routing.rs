@@ -13,7 +13,7 @@ use crate::call::{
     Call, CallResponse, Claim, Message, ObservedCall, Origin, PutAck, REMOTE_CORE, Sample, SlowCall,
 };
 use crate::config::DEFAULT_OWNER;
-use crate::effect::{Effect, Effects};
+use crate::effect::Effects;
 use crate::hosted::HostedGroups;
 use crate::ids::CoreId;
 use crate::log_fields;
@@ -219,7 +219,7 @@ impl<M: PageMap> Shard<M> {
                 let local = self.local.as_mut().expect("hosted groups respond to their own peers");
                 respond_to_peer(&mut GroupPeers::Own(&mut local.peers), message);
             } else {
-                fx.push(Effect::Forward { to: core, message: Box::new(message) });
+                fx.forward(core, message);
             }
         }
         messages.clear();
@@ -240,7 +240,7 @@ impl<M: PageMap> Shard<M> {
             if to == self.core {
                 self.on_forwarded(Message::Samples(samples), fx);
             } else if self.stopping.is_none() {
-                fx.push(Effect::Forward { to, message: Box::new(Message::Samples(samples)) });
+                fx.forward(to, Message::Samples(samples));
             }
         }
     }
@@ -252,8 +252,7 @@ impl<M: PageMap> Shard<M> {
         let user = match (&call.claim, &self.local) {
             (Claim::Token(token), Some(local)) => local.replica.user_of_token(token),
             (Claim::Token(_), None) if self.stopping.is_none() => {
-                let message = Box::new(Message::SlowCall(Box::new(call)));
-                return fx.push(Effect::Forward { to: DEFAULT_OWNER, message });
+                return fx.forward(DEFAULT_OWNER, Message::SlowCall(Box::new(call)));
             }
             (Claim::Certified(user), _) => Some(&**user),
             (Claim::LoggedIn(login), _) => Some(&*login.name),

@@ -32,8 +32,7 @@ impl<M: PageMap> Shard<M> {
         let is_new = self.removed_from.insert(core);
         if self.core != DEFAULT_OWNER {
             if is_new {
-                let message = Box::new(Message::LeftGroup(core));
-                fx.push(Effect::Forward { to: DEFAULT_OWNER, message });
+                fx.forward(DEFAULT_OWNER, Message::LeftGroup(core));
             }
         } else if self.removed_from.len() == self.sessions.context.config.keyspaces.len() {
             fx.push(Effect::EndProcess);
@@ -80,7 +79,7 @@ impl<M: PageMap> Shard<M> {
             self.is_stopped = true;
             self.observer.audit.review(self.sessions.context.now_us, true, fx);
             if self.local.is_none() {
-                fx.push(Effect::Forward { to: DEFAULT_OWNER, message: Box::new(Message::Stopped) });
+                fx.forward(DEFAULT_OWNER, Message::Stopped);
             }
             return fx.push(Effect::Stop);
         }

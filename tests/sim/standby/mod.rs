@@ -351,8 +351,8 @@ fn call(world: &mut World, slot: usize, (purpose, call): (Purpose, Call)) {
 fn send(world: &mut World, slot: usize, stream: u64, call: Call) {
     let origin =
         Origin { core: SOURCE_THREAD, group: GroupKey::OWN, connection: ConnectionId(0), stream };
-    let message = Box::new(Message::Call(origin, call));
-    cores::deliver(world, slot, Input::Forwarded { from: SOURCE_THREAD, message });
+    let messages = vec![Message::Call(origin, call)];
+    cores::deliver(world, slot, Input::Forwarded { from: SOURCE_THREAD, messages });
 }
 
 fn thread_of(world: &mut World, slot: usize) -> &mut Thread {

@@ -78,7 +78,7 @@ pub struct Mesh {
 
 #[derive(Debug, Default)]
 struct Channel {
-    messages: VecDeque<Box<Message>>,
+    batches: VecDeque<Vec<Message>>,
     last_us: u64,
 }
 
@@ -286,13 +286,13 @@ pub(crate) fn next_connection(world: &mut World, slot: usize, core: usize) -> Co
     ConnectionId(number * process.cores.len() as u64 + core as u64)
 }
 
-/// Sends a message from one core to another.
+/// Sends a batch of messages from one core to another.
 pub(crate) fn forward(
     world: &mut World,
     slot: usize,
     from: usize,
     to: CoreId,
-    message: Box<Message>,
+    messages: Vec<Message>,
 ) {
     world.coverage.add(Counter::CrossCoreMessage);
     let delay_us = match world.random.chance(BUSY_PERMILLE) {
@@ -304,19 +304,19 @@ pub(crate) fn forward(
     let process = world.members[slot].process_mut();
     assert!(from != to && to < process.cores.len());
     let channel = process.mesh.channels.entry((from, to)).or_default();
-    channel.messages.push_back(message);
+    channel.batches.push_back(messages);
     channel.last_us = channel.last_us.max(now_us + delay_us);
     let at_us = channel.last_us;
     world.queue.push(at_us, Event::Forwarded { member: slot, generation, from, to });
 }
 
-/// Delivers the oldest message in flight between two cores.
+/// Delivers the oldest batch in flight between two cores.
 pub(crate) fn end_forward(world: &mut World, slot: usize, generation: u64, from: usize, to: usize) {
     let Some(process) = world.members[slot].alive(generation) else { return };
     let channel = process.mesh.channels.get_mut(&(from, to));
-    let message = channel.and_then(|channel| channel.messages.pop_front()).expect("it was sent");
+    let messages = channel.and_then(|channel| channel.batches.pop_front()).expect("it was sent");
     let from = CoreId(from as u16);
-    deliver_to_core(world, slot, to, Input::Forwarded { from, message });
+    deliver_to_core(world, slot, to, Input::Forwarded { from, messages });
 }
 
 fn core_of(connection: ConnectionId, count: usize) -> usize {

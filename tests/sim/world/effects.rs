@@ -94,10 +94,10 @@ pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usiz
             let what = format!("member {slot} fails: {reason}");
             world.checks.report(Err(Violation::new("world", what)));
         }
-        Effect::Forward { to: SOURCE_THREAD, message } => {
-            standby::on_message(world, slot, *message)
+        Effect::Forward { to: SOURCE_THREAD, messages } => {
+            messages.into_iter().for_each(|message| standby::on_message(world, slot, message))
         }
-        Effect::Forward { to, message } => cores::forward(world, slot, core, to, message),
+        Effect::Forward { to, messages } => cores::forward(world, slot, core, to, messages),
         effect => submit_for(world, Requester { slot, core, group: served }, effect),
     }
 }

@@ -193,7 +193,7 @@ pub(crate) fn update_keyspace(world: &mut World, name: String) {
     let reset = (is_first && inherits).then_some(KeyspaceCall::Group(reset));
     for call in [update, KeyspaceCall::Survey].into_iter().chain(reset) {
         let call = Call::Claimed(Claim::Certified("root".into()), Box::new(Call::Keyspace(call)));
-        let message = Box::new(Message::Call(origin, call));
-        cores::deliver_to_core(world, slot, 0, Input::Forwarded { from: core, message });
+        let messages = vec![Message::Call(origin, call)];
+        cores::deliver_to_core(world, slot, 0, Input::Forwarded { from: core, messages });
     }
 }

@@ -116,7 +116,7 @@ struct Core<P, W> {
     /// The step's last WAL write, until it is started.
     wal_write: Option<WalWrite>,
     /// Messages for other cores that did not fit their queue yet, in order.
-    unforwarded: VecDeque<(CoreId, Box<Message>)>,
+    unforwarded: VecDeque<(CoreId, Vec<Message>)>,
     is_shutdown_reported: bool,
     is_stopped: bool,
     context: Context,
@@ -216,9 +216,9 @@ impl<P: Program, W: WalWriter> Core<P, W> {
 
     /// Sends queued messages to other cores until a queue is full.
     fn forward(&mut self) {
-        while let Some((to, message)) = self.unforwarded.pop_front() {
-            if let Err(message) = self.context.mesh.forward(self.context.core, to, message) {
-                return self.unforwarded.push_front((to, message));
+        while let Some((to, batch)) = self.unforwarded.pop_front() {
+            if let Err(batch) = self.context.mesh.forward(self.context.core, to, batch) {
+                return self.unforwarded.push_front((to, batch));
             }
         }
     }

@@ -67,7 +67,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                     self.wal.write(earlier)?;
                 }
             }
-            Effect::Forward { to, message } => self.unforwarded.push_back((to, message)),
+            Effect::Forward { to, messages } => self.unforwarded.push_back((to, messages)),
             rare => return self.submit_rare(rare, now_us),
         }
         Ok(())

@@ -9,7 +9,6 @@ const KEYS_AT: &str = "engine/src/mvcc/read/keys_at.rs";
 const LEASE_CLOCK: &str = "shard/src/replica/lease/clock.rs";
 const LEASES: &str = "shard/src/replica/lease/mod.rs";
 const REGISTRY: &str = "engine/src/watch/registry.rs";
-const ROUTING: &str = "shard/src/shard/routing.rs";
 const CHAIN: &str = "engine/src/mvcc/chain.rs";
 const TREES: &str = "engine/src/mvcc/trees.rs";
 
@@ -283,13 +282,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "watches",
         edits: &[edit(
-            ROUTING,
-            "                fx.push(Effect::Forward { to: core, message: Box::new(message) });",
-            "                let at = fx.list.len();
-                fx.push(Effect::Forward { to: core, message: Box::new(message) });
-                if IS && 1 <= at {
-                    fx.list.swap(at - 1, at);
-                }",
+            "shard/src/effect/batches.rs",
+            "messages.push(message)
+            }",
+            "messages.insert(messages.len() - usize::from(IS), message)
+            }",
         )],
     },
 ];
