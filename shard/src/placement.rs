@@ -9,12 +9,15 @@
 //! first call is for another.
 //!
 //! Invariants:
-//! - A connection goes to the owner while the owner has fewer than `OWNER_CONNECTIONS_FIRST` of its
-//!   keyspace. Otherwise it goes to the core with the least load.
+//! - While the owner is busy, a connection goes to a core that is not, if there is one.
+//! - Otherwise it goes to the owner while the owner has fewer than `OWNER_CONNECTIONS_FIRST` of its
+//!   keyspace, and then to the core with the least load.
 //! - A connection counts towards its core's load as soon as it is placed.
 
+mod busy;
 mod census;
 
+pub(crate) use busy::BusyMeter;
 pub(crate) use census::{Census, Registration};
 
 use crate::ids::CoreId;
@@ -37,9 +40,13 @@ impl Placement {
     }
 
     /// Chooses a core for a new connection and counts it there.
-    pub fn place(&mut self) -> CoreId {
+    pub fn place(&mut self, is_busy: impl Fn(CoreId) -> bool) -> CoreId {
         let cores = (0..).map(CoreId).take(self.connections.len());
-        let load = |core: CoreId| Load { own: self.connections[usize::from(core.0)], others: 0 };
+        let load = |core: CoreId| Load {
+            own: self.connections[usize::from(core.0)],
+            others: 0,
+            is_busy: is_busy(core),
+        };
         let chosen = choose((CoreId(0), OWNER_CONNECTIONS_FIRST), cores, load);
         self.connections[usize::from(chosen.0)] += 1;
         chosen
@@ -57,6 +64,7 @@ impl Placement {
 struct Load {
     own: u32,
     others: u32,
+    is_busy: bool,
 }
 
 /// Away from the owner, other keyspaces' connections count twice. Keyspaces that fill the cores about
@@ -66,12 +74,14 @@ fn choose(
     cores: impl IntoIterator<Item = CoreId>,
     load: impl Fn(CoreId) -> Load,
 ) -> CoreId {
-    if load(owner).own < first {
+    let of_owner = load(owner);
+    if of_owner.own < first && !of_owner.is_busy {
         return owner;
     }
     let cost = |core: &CoreId| {
-        let (Load { own, others }, is_away) = (load(*core), *core != owner);
-        (own + if is_away { 2 * others } else { others }, is_away)
+        let (Load { own, others, is_busy }, is_away) = (load(*core), *core != owner);
+        let connections = own + if is_away { 2 * others } else { others };
+        (is_busy && of_owner.is_busy, connections, is_away)
     };
     cores.into_iter().min_by_key(cost).expect("there is at least one core")
 }
@@ -84,12 +94,21 @@ mod tests {
     fn the_owner_takes_the_first_connections() {
         let mut placement = Placement::new(3);
         for _ in 0..OWNER_CONNECTIONS_FIRST {
-            assert_eq!(placement.place(), CoreId(0));
+            assert_eq!(placement.place(|_| false), CoreId(0));
         }
-        assert_eq!(placement.place(), CoreId(1));
-        assert_eq!(placement.place(), CoreId(2));
-        assert_eq!(placement.place(), CoreId(1));
+        assert_eq!(placement.place(|_| false), CoreId(1));
+        assert_eq!(placement.place(|_| false), CoreId(2));
+        assert_eq!(placement.place(|_| false), CoreId(1));
         placement.release(CoreId(0));
-        assert_eq!(placement.place(), CoreId(0));
+        assert_eq!(placement.place(|_| false), CoreId(0));
+    }
+
+    #[test]
+    fn a_busy_owner_takes_a_connection_only_if_all_cores_are_busy() {
+        let mut placement = Placement::new(3);
+        let mut place = |busy: &[u16]| placement.place(|core| busy.contains(&core.0)).0;
+        assert_eq!([place(&[0]), place(&[0]), place(&[0, 1]), place(&[0, 1])], [1, 2, 2, 2]);
+        assert_eq!([place(&[0, 1, 2]), place(&[0, 1, 2]), place(&[1, 2])], [0; 3]);
+        assert_eq!(Placement::new(1).place(|_| true), CoreId(0));
     }
 }

@@ -38,6 +38,7 @@ use crate::metrics::method::MethodLabels;
 use crate::metrics::states::StateGauge;
 use crate::observer::Observer;
 use crate::peers::{GroupPeers, Peers};
+use crate::placement::BusyMeter;
 use crate::publisher::Publisher;
 use crate::replica::Replica;
 use crate::session::counted::Counted;
@@ -52,6 +53,7 @@ pub struct Shard<M> {
     coalescing: Coalescing,
     observer: Observer,
     counted: Counted,
+    busy: BusyMeter,
     /// The keyspace that this core owns, if any. Core 0 owns the default keyspace.
     local: Option<LocalReplica<M>>,
     wal: ShardWal,
@@ -241,9 +243,18 @@ impl<M: PageMap> Shard<M> {
         self.local.as_mut().map(|local| local.replica.page_map_mut())
     }
 
-    /// Records the duration of a step in the metrics.
+    /// Records the duration of a step, for the metrics and for the placement of connections.
     pub fn observe_step_us(&mut self, us: u64) {
-        self.sessions.context.metrics.end_step(us);
+        let context = &mut self.sessions.context;
+        context.metrics.end_step(us);
+        if let Some(until_us) = self.busy.on_step(context.now_us, us) {
+            context.memory.ledger.census.set_busy_until(self.core, until_us);
+        }
+    }
+
+    /// Whether one of the cores that serve this core's keyspace has lately had little idle time.
+    pub fn is_core_busy(&self, core: CoreId, now_us: u64) -> bool {
+        self.sessions.context.memory.ledger.census.is_busy(core, now_us)
     }
 }
 

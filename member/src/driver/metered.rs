@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use api::keyspace::HostedId;
 use shard::effect::Effects;
-use shard::input::Input;
+use shard::input::{CoreId, Input};
 use shard::metrics::counters::Counters;
 use shard::metrics::hosted::GroupMetrics;
 use shard::metrics::process::render_audit_drops;
@@ -40,6 +40,10 @@ impl Program for ShardProgram {
 
     fn observe(&self, histogram: Histogram, took: Duration) {
         self.shard.metrics().observe(histogram, took.as_micros() as u64);
+    }
+
+    fn is_core_busy(&self, core: CoreId, now_us: u64) -> bool {
+        self.shard.is_core_busy(core, now_us)
     }
 
     fn on_store_opened(&mut self, group: HostedId, map: PageFileMap, meta: [Option<Vec<u8>>; 2]) {

@@ -62,6 +62,10 @@ pub trait Program {
     fn counters(&self) -> &Counters;
     /// Records a duration that the driver measured.
     fn observe(&self, _histogram: Histogram, _took: Duration) {}
+    /// Whether new connections should avoid a core.
+    fn is_core_busy(&self, _core: CoreId, _now_us: u64) -> bool {
+        false
+    }
     /// Takes the page file that an `Effect::StoreOpen` asked for, with its two meta pages.
     fn on_store_opened(&mut self, _group: HostedId, _map: PageFileMap, _: [Option<Vec<u8>>; 2]) {}
     /// That page file cannot be opened now.

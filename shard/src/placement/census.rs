@@ -1,10 +1,10 @@
-//! Counts a member's client connections by group and core, for all cores to see.
+//! Counts a member's client connections by group and core, and notes the busy cores, for all cores to see.
 //!
 //! Invariant: a connection counts for as long as its [`Registration`] exists, also between two cores.
 //! Cores that choose at the same moment may miss each other's choice, which affects only the balance.
 
-use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use api::keyspace::GroupKey;
@@ -22,6 +22,7 @@ pub(crate) struct Census {
     by_slot: Box<[OnceLock<ByCore>]>,
     /// By the core that runs their group, wherever they are.
     by_owner: ByCore,
+    busy_until_us: Box<[AtomicU64]>,
 }
 
 /// One connection's entry in the [`Census`].
@@ -36,15 +37,24 @@ pub(crate) struct Registration {
 impl Census {
     pub fn new(cores: u16, slots: usize) -> Census {
         let by_slot = (0..slots).map(|_| OnceLock::new()).collect();
-        Census { all: zeros(cores.into()), by_slot, by_owner: zeros(cores.into()) }
+        let busy_until_us = (0..cores).map(|_| AtomicU64::new(0)).collect();
+        Census { all: zeros(cores.into()), by_slot, by_owner: zeros(cores.into()), busy_until_us }
+    }
+
+    pub fn set_busy_until(&self, core: CoreId, until_us: u64) {
+        self.busy_until_us[usize::from(core.0)].store(until_us, Relaxed);
+    }
+
+    pub fn is_busy(&self, core: CoreId, now_us: u64) -> bool {
+        now_us < self.busy_until_us[usize::from(core.0)].load(Relaxed)
     }
 
     /// The core for one more connection of a hosted group.
-    pub fn core_for(&self, group: GroupKey, config: &Config) -> CoreId {
+    pub fn core_for(&self, group: GroupKey, config: &Config, now_us: u64) -> CoreId {
         let load = |core: CoreId| {
             let [own, all] =
                 [self.of(group), &self.all].map(|it| it[usize::from(core.0)].load(Relaxed));
-            Load { own, others: all.saturating_sub(own) }
+            Load { own, others: all.saturating_sub(own), is_busy: self.is_busy(core, now_us) }
         };
         let first = config.clients.owner_connections_first;
         choose((config.core_of(group), first), config.hosting_cores(), load)

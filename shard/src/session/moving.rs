@@ -91,9 +91,12 @@ pub(super) fn depart(
 }
 
 /// A sharded keyspace uses several cores through its shards, so its connections are not spread.
-fn destination(group: GroupKey, Context { directory, memory, config, .. }: &Context) -> CoreId {
+fn destination(
+    group: GroupKey,
+    Context { directory, memory, config, now_us, .. }: &Context,
+) -> CoreId {
     match directory.route_to(group) {
-        Some(route) if !route.is_sharded() => memory.ledger.census.core_for(group, config),
+        Some(route) if !route.is_sharded() => memory.ledger.census.core_for(group, config, *now_us),
         _ => config.core_of(group),
     }
 }

@@ -107,6 +107,7 @@ impl<M: PageMap> Shard<M> {
             coalescing: Coalescing::default(),
             observer: Observer::default(),
             counted: Counted::default(),
+            busy: Default::default(),
             local: None,
             wal,
             hosted,

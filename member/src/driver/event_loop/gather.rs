@@ -161,7 +161,9 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         let now_us = self.context.clock.now_us();
         let Some(acceptor) = &mut self.context.acceptor else { return };
         let (mesh, logger) = (&self.context.mesh, &self.context.logger);
-        let arrivals = acceptor.accept(&self.epoll, key, self.context.core, mesh, now_us, logger);
+        let is_busy = &|core| self.program.is_core_busy(core, now_us);
+        let arrivals =
+            acceptor.accept(&self.epoll, key, (self.context.core, mesh), is_busy, now_us, logger);
         for arrival in arrivals {
             self.admit(arrival);
         }

@@ -205,8 +205,8 @@ impl Acceptor {
         &mut self,
         epoll: &OwnedFd,
         key: u64,
-        here: CoreId,
-        mesh: &Arc<Mesh>,
+        (here, mesh): (CoreId, &Arc<Mesh>),
+        is_busy: &dyn Fn(CoreId) -> bool,
         now_us: u64,
         logger: &Logger,
     ) -> Vec<Arrival> {
@@ -252,7 +252,7 @@ impl Acceptor {
                     set_peer_timeouts(&socket);
                 }
             }
-            arrivals.extend(self.place(socket, client_slot, here, mesh, index));
+            arrivals.extend(self.place(socket, client_slot, (here, mesh), is_busy, index));
         }
         self.log_rejected_clients(mesh.client_slots().count(), now_us, logger);
         arrivals
@@ -263,8 +263,8 @@ impl Acceptor {
         &mut self,
         socket: Socket,
         client_slot: Option<ClientSlot>,
-        here: CoreId,
-        mesh: &Arc<Mesh>,
+        (here, mesh): (CoreId, &Arc<Mesh>),
+        is_busy: &dyn Fn(CoreId) -> bool,
         index: usize,
     ) -> Option<Arrival> {
         let (kind, tls) = (self.listeners[index].kind, self.listeners[index].tls.clone());
@@ -275,7 +275,7 @@ impl Acceptor {
             assert!(here == PEERS_CORE, "only the peers' core has a peer listener");
             return Some(arrival);
         }
-        let place = self.placement.place();
+        let place = self.placement.place(|place| is_busy(self.cores[usize::from(place.0)]));
         let core = self.cores[usize::from(place.0)];
         let arrival = Arrival { is_placed: true, ..arrival };
         if core == here {
@@ -382,7 +382,8 @@ mod tests {
         let _peer = TcpStream::connect(address).unwrap();
         let mesh = Mesh::new(vec![Waker::new().unwrap()]);
         let logger = Logger::start("error", true, &["default".to_owned()]).unwrap();
-        let arrivals = acceptor.accept(&epoll, KEY_FIRST, CoreId(0), &mesh, 0, &logger);
+        let arrivals =
+            acceptor.accept(&epoll, KEY_FIRST, (CoreId(0), &mesh), &|_| false, 0, &logger);
         let timeouts = arrivals.iter().map(|arrival| arrival.socket.tcp_user_timeout().unwrap());
         assert_eq!(timeouts.collect::<Vec<_>>(), [Some(PEER_TCP_USER_TIMEOUT)]);
     }
