@@ -229,6 +229,12 @@ impl Cluster {
         }
     }
 
+    /// What all processes have written to the disks of a local cluster, if the kernel counts that.
+    pub fn disk_written_bytes(&self) -> Option<u64> {
+        let disks = Disk::under(&self.local()?.directory);
+        Some(DiskCounters::of(&disks)?.written_bytes)
+    }
+
     /// Starts a new period for [`Usage::peak_resident_bytes`].
     pub fn reset_peak_memory(&self) {
         match &self.site {

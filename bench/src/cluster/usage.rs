@@ -20,8 +20,8 @@ pub struct Usage {
     pub resident_bytes: Option<u64>,
     /// The most resident memory. For a remote member, it is the largest sample.
     pub peak_resident_bytes: Option<u64>,
-    /// Bytes written directly, plus the page cache that was made dirty. It leaves out the file
-    /// system's journal, and is unknown for remote members and in memory.
+    /// Bytes written directly, plus the page cache that was made dirty, in whole folios. It leaves
+    /// out the file system's journal, and is unknown for remote members and in memory.
     pub written_bytes: Option<u64>,
 }
 

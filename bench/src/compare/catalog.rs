@@ -101,6 +101,8 @@ pub(super) enum Extent {
 pub(super) enum Data {
     /// Values of 256 bytes, written in advance.
     Small,
+    /// The same with ten times the keys, up to a million.
+    Many,
     /// Values of 1 KiB, written in advance.
     Large,
     /// Values of 1 to 16 KiB, written in advance.
@@ -113,14 +115,14 @@ pub(super) enum Data {
 
 impl Data {
     pub fn needs_fill(self) -> bool {
-        matches!(self, Data::Small | Data::Large | Data::Objects)
+        matches!(self, Data::Small | Data::Many | Data::Large | Data::Objects)
     }
 
     fn keys(self, arguments: &Arguments) -> u64 {
-        if self == Data::Objects {
-            (arguments.keys() / 20).max(OBJECTS_MIN)
-        } else {
-            arguments.keys()
+        match (self, arguments.keys()) {
+            (Data::Objects, keys) => (keys / 20).max(OBJECTS_MIN),
+            (Data::Many, keys) => (10 * keys).min(1_000_000).max(keys),
+            (_, keys) => keys,
         }
     }
 
@@ -128,7 +130,7 @@ impl Data {
     pub fn value_bytes(self, arguments: &Arguments) -> usize {
         let objects = KUBERNETES_OBJECT_SIZES_BYTES;
         match self {
-            Data::Small => arguments.value_bytes.unwrap_or(256),
+            Data::Small | Data::Many => arguments.value_bytes.unwrap_or(256),
             Data::Large => arguments.value_bytes.unwrap_or(1024),
             Data::Empty(_, default) => arguments.value_bytes.unwrap_or(default),
             Data::Objects => objects.start().midpoint(*objects.end()),
@@ -150,6 +152,7 @@ impl Data {
     pub fn under(self, prefix: &str, arguments: &Arguments) -> DataSet {
         let name = match self {
             Data::Small => "s",
+            Data::Many => "m",
             Data::Large => "l",
             Data::Objects => "o",
             Data::Swapped => "x",
@@ -322,7 +325,7 @@ const STEADY: Workload = Workload {
 
 /// All workloads, in the order in which they run. Those that share a data set are neighbours, with
 /// the readers first, so that the data is written once.
-pub(super) const WORKLOADS: [Workload; 29] = [
+pub(super) const WORKLOADS: [Workload; 30] = [
     GET,
     Workload {
         name: "get-serializable",
@@ -416,6 +419,17 @@ pub(super) const WORKLOADS: [Workload; 29] = [
         pacing: closed(1024),
         larger_cluster: Extent::All,
         binary: Extent::Quick,
+        ..PUT
+    },
+    Workload {
+        name: "put-large-store",
+        description: "Put of {size} on {keys} keys, 1,024 calls",
+        data: Data::Many,
+        pacing: closed(1024),
+        length: 10,
+        extent: Extent::Default,
+        larger_cluster: Extent::All,
+        binary: Extent::All,
         ..PUT
     },
     Workload {

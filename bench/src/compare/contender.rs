@@ -13,7 +13,7 @@ use crate::client::{BlockingClient, Endpoint, Protocol};
 use crate::cluster::{Cluster, Kind};
 use crate::error::BenchError;
 use crate::interrupt;
-use crate::load::Plan;
+use crate::load::{DataSet, Operation, Pacing, Plan, Running};
 use crate::results::Setup;
 
 /// corestone begins a checkpoint one second after the last write.
@@ -28,6 +28,10 @@ const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
 /// A remote cluster gets a fixed time instead: it may have other clients, and each look at its
 /// metrics costs it CPU.
 const REMOTE_SETTLE_TIME: Duration = Duration::from_millis(400);
+
+/// Six segments, or fewer if the rounds are too short to fill one.
+const WAL_BYTES_PER_ROUND_S: f64 = (384 << 20) as f64;
+const WAL_VALUE_BYTES: usize = 256 << 10;
 
 /// A cluster under test.
 pub(super) struct Contender<'a> {
@@ -161,6 +165,34 @@ impl<'a> Contender<'a> {
         interrupt::check()?;
         self.filled.push(workload.data);
         Ok(())
+    }
+
+    /// Writes until corestone's WAL reuses its segments. Each new one is first filled with zeros, which
+    /// would double what a short run is charged for. etcd allocates its segments without writing them.
+    pub fn fill_wal(&self, workload: &Workload) -> Result<(), BenchError> {
+        let bytes = (WAL_BYTES_PER_ROUND_S * self.arguments.round().as_secs_f64().min(1.0)) as u64;
+        if self.cluster.description().kind != Kind::Corestone
+            || self.cluster.space_left_bytes()? < 2 * bytes
+        {
+            return Ok(());
+        }
+        let prefix = format!("{}z/", self.cluster.prefix());
+        let plan = Plan {
+            operation: Operation::Put,
+            data: DataSet::new(
+                &prefix,
+                1,
+                [self.arguments.key_bytes, WAL_VALUE_BYTES],
+                self.arguments.distribution,
+            ),
+            connections: 1,
+            pacing: Pacing::Closed { outstanding: 16 },
+            calls: Some(bytes.div_ceil(WAL_VALUE_BYTES as u64)),
+            ..self.plan(workload, Protocol::Grpc)?
+        };
+        plan.start().and_then(Running::join).map_err(|error| self.cluster.explain(error))?;
+        self.compact()?;
+        self.settle(Some(Instant::now()))
     }
 
     /// Discards all history, and waits until that is done.

@@ -4,16 +4,24 @@
 use super::catalog::Method;
 use super::stage::{Lane, Stage, turns};
 use super::warnings::warning;
-use super::window::{Measured, OUT_OF_SPACE, latency};
+use super::window::{Measured, OUT_OF_SPACE, latency, memory_after};
+use crate::cluster::Kind;
 use crate::error::BenchError;
-use crate::load::Tally;
+use crate::load::{Plan, Tally};
 use crate::results::{Focus, Measurement, Results, Scenario, Skipped, Spread, Window};
+
+/// The first server sets the number of operations before memory is compared, within this many times
+/// `--seconds`.
+const EQUAL_ROUNDS_MAX: u32 = 10;
 
 /// Adds the scenario to `results`. A server that refuses every call, for example for lack of a
 /// permission, is recorded as skipped, and the run continues.
 pub(super) fn run(stage: &mut Stage<'_, '_>, results: &mut Results) -> Result<(), BenchError> {
     let (workload, rounds) = (stage.job.workload, stage.arguments.rounds());
     let lanes = stage.lanes();
+    let is_prepared =
+        workload.writes_in_bulk() && !stage.arguments.quick && !stage.arguments.is_remote();
+    let memory_bytes = if is_prepared { Some(prepare(stage, &lanes)?) } else { None };
     let mut measured: Vec<Vec<Measured>> = lanes.iter().map(|_| Vec::new()).collect();
     let mut order: Vec<(usize, usize)> = (0..rounds)
         .flat_map(|round| turns(lanes.len(), round).map(move |index| (round, index)))
@@ -31,10 +39,15 @@ pub(super) fn run(stage: &mut Stage<'_, '_>, results: &mut Results) -> Result<()
         measured[index].push(outcome);
     }
     let mut measurements = Vec::new();
-    for (lane, rounds) in lanes.into_iter().zip(measured) {
+    for (index, (lane, rounds)) in lanes.into_iter().zip(measured).enumerate() {
         let server = stage.server(lane);
         match summarize(server.clone(), lane, rounds) {
-            Ok(measurement) => measurements.push(measurement),
+            Ok(mut measurement) => {
+                if let Some(memory_bytes) = &memory_bytes {
+                    measurement.memory_bytes = Spread::of(memory_bytes[index].map(|it| it as f64));
+                }
+                measurements.push(measurement);
+            }
             Err(reason) => {
                 let message = format!("{} is missing for {server}. {reason}", stage.job.title());
                 results.warnings.push(warning("missing", message));
@@ -56,6 +69,30 @@ pub(super) fn run(stage: &mut Stage<'_, '_>, results: &mut Results) -> Result<()
         measurements,
     });
     Ok(())
+}
+
+/// Gives fresh clusters the same number of operations, and returns each lane's memory after them. Then
+/// brings their WALs into steady use.
+fn prepare(stage: &Stage<'_, '_>, lanes: &[Lane]) -> Result<Vec<Option<u64>>, BenchError> {
+    let mut order: Vec<_> = lanes.iter().copied().enumerate().collect();
+    order.sort_by_key(|(_, lane)| {
+        stage.contenders[lane.contender].cluster.description().kind != Kind::Etcd
+    });
+    let (mut calls, mut time_max) =
+        (stage.arguments.keys(), stage.arguments.round() * EQUAL_ROUNDS_MAX);
+    let mut memory_bytes = vec![None; lanes.len()];
+    for (turn, (index, lane)) in order.into_iter().enumerate() {
+        stage.announce(lane, "memory", 0.0);
+        let (contender, plan) = (&*stage.contenders[lane.contender], stage.plan(lane)?);
+        let plan = Plan { calls: Some(plan.calls.unwrap_or(calls).min(calls)), ..plan };
+        let (done, bytes) = memory_after(contender, plan, time_max)?;
+        if turn == 0 {
+            (calls, time_max) = (done.max(1), time_max * EQUAL_ROUNDS_MAX);
+        }
+        memory_bytes[index] = bytes.filter(|_| calls <= done);
+        contender.fill_wal(&stage.job.workload)?;
+    }
+    Ok(memory_bytes)
 }
 
 /// Summarises a lane's rounds, or says why there is nothing to summarise.

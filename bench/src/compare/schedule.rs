@@ -16,7 +16,8 @@ use crate::results::{Setup, Skipped};
 /// A server holds several copies of a response in memory, and a gRPC message ends at 2 GiB.
 const LIST_BYTES_MAX: u64 = 1 << 30;
 /// The workloads that remote targets get only on request.
-const QUOTA_HUNGRY: [&str; 4] = ["put-connections", "put-saturation", "swap-large", "steady-short"];
+const QUOTA_HUNGRY: [&str; 5] =
+    ["put-connections", "put-saturation", "put-large-store", "swap-large", "steady-short"];
 
 /// One workload on clusters of one setup.
 #[derive(Clone, Debug)]
@@ -45,7 +46,8 @@ impl Job {
         let window = (workload.round(arguments) + arguments.warm_up()).as_secs_f64() + 0.15;
         let checkpoint = if workload.writes() && !quick { 1.2 } else { 0.0 };
         let round = window + self.protocols.len() as f64 * (window + checkpoint);
-        let preparation = if quick { 0.3 } else { 2.0 * self.setup.members as f64 };
+        let priming = if workload.writes_in_bulk() { 12.0 } else { 0.0 };
+        let preparation = if quick { 0.3 } else { priming + 2.0 * self.setup.members as f64 };
         preparation
             + match workload.method {
                 Method::Rounds(_) | Method::BesideLists => round * arguments.rounds() as f64,
@@ -180,13 +182,14 @@ mod tests {
     }
 
     #[test]
-    fn quick_and_default_runs_have_every_workload_but_the_long_steady_ones() {
+    fn quick_and_default_runs_have_every_workload_but_the_long_ones() {
         for flags in ["", "--quick"] {
             let (jobs, skipped) = schedule(flags, &[3, 1]);
             assert!(skipped.is_empty());
             for workload in WORKLOADS {
-                let is_long =
-                    workload.name.starts_with("steady") && workload.name != "steady-short";
+                let is_long = workload.name.starts_with("steady")
+                    && workload.name != "steady-short"
+                    || workload.name == "put-large-store" && flags == "--quick";
                 assert_eq!(jobs.iter().any(|job| job.workload.name == workload.name), !is_long);
             }
             assert_eq!(jobs.last().unwrap().title(), "kubernetes (3 members, TLS)");

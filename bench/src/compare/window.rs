@@ -70,7 +70,8 @@ fn measure_running(
     if is_list {
         wait(&running, arguments.warm_up())?;
     }
-    let (idle_before, _) = running.pause_for(|| (cluster.usage(), running.begin_window()));
+    let (idle_before, disk_before, _) = running
+        .pause_for(|| (cluster.usage(), cluster.disk_written_bytes(), running.begin_window()));
     let mut at_start = (idle_before, Instant::now());
     let mut charged_calls = 0;
     if !is_list {
@@ -94,7 +95,7 @@ fn measure_running(
         tally.failure = tally.failure.take().or(lists.failure);
     }
     contender.settle(workload.writes().then(Instant::now))?;
-    let idle_after = cluster.usage();
+    let (idle_after, disk_after) = (cluster.usage(), cluster.disk_written_bytes());
     running.stop()?;
     if matches!(workload.operation, Operation::Lock { .. } | Operation::Kubernetes { .. }) {
         // Stopping has revoked their leases. That is not charged, but must not outlast the turn.
@@ -102,6 +103,10 @@ fn measure_running(
     }
 
     let charged = idle_after.since(&idle_before);
+    // The members' count includes whole folios, and the disks' count includes other processes.
+    let of_disks =
+        disk_after.zip(disk_before).and_then(|(after, before)| after.checked_sub(before));
+    let written_bytes = charged.written_bytes.zip(of_disks).map(|(own, all)| own.min(all));
     // Beside lists, the server's work is not that of the measured calls.
     let per_call =
         |total: f64| (0 < charged_calls && !has_listers).then(|| total / charged_calls as f64);
@@ -120,11 +125,30 @@ fn measure_running(
         deferred_cpu_s: idle_after.since(&at_end.0).cpu.map(|cpu| cpu.as_secs_f64()),
         server_cpu_share,
         memory_bytes: at_end.0.resident_bytes,
-        written_per_operation_bytes: charged.written_bytes.and_then(|bytes| per_call(bytes as f64)),
+        written_per_operation_bytes: written_bytes.and_then(|bytes| per_call(bytes as f64)),
         generator_cpu_share: tally.generator_cpu_share(),
         generator_limit: generator_limit(&tally, is_server_full && !is_open),
     };
     Ok(Measured { window, tally, is_cut_short })
+}
+
+/// Runs `plan` for its calls, or for `time_max`. Returns the calls that ended, and the members' memory then.
+pub(super) fn memory_after(
+    contender: &Contender<'_>,
+    plan: Plan,
+    time_max: Duration,
+) -> Result<(u64, Option<u64>), BenchError> {
+    let run = || {
+        let running = plan.start()?;
+        wait(&running, time_max)?;
+        running.pause();
+        let memory_bytes = contender.cluster.usage().resident_bytes;
+        let tally = running.stop()?;
+        Ok((tally.calls() + tally.failures, memory_bytes))
+    };
+    let measured = run().map_err(|error| contender.cluster.explain(error))?;
+    contender.settle(Some(Instant::now()))?;
+    Ok(measured)
 }
 
 /// Starts the clients that list the data set of `puts` over and over.

@@ -9,6 +9,9 @@ use std::path::{Path, PathBuf};
 use super::read;
 use super::storage::Mount;
 
+/// The unit of the kernel's counts, whatever the disk's own sectors are.
+const SECTOR_BYTES: u64 = 512;
+
 /// A disk's directory in /sys.
 #[derive(Clone, Debug)]
 pub(crate) struct Disk(PathBuf);
@@ -17,6 +20,7 @@ pub(crate) struct Disk(PathBuf);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DiskCounters {
     pub(crate) writes: u64,
+    pub(crate) written_bytes: u64,
     /// `None` if the kernel has never counted one, as before Linux 5.5.
     pub(crate) flushes: Option<u64>,
 }
@@ -27,13 +31,21 @@ impl DiskCounters {
         disks.iter().map(Disk::counters).reduce(|sum, more| {
             let (sum, more) = (sum?, more?);
             let flushes = sum.flushes.zip(more.flushes).map(|(sum, more)| sum + more);
-            Some(DiskCounters { writes: sum.writes + more.writes, flushes })
+            Some(DiskCounters {
+                writes: sum.writes + more.writes,
+                written_bytes: sum.written_bytes + more.written_bytes,
+                flushes,
+            })
         })?
     }
 
     pub(crate) fn since(self, before: DiskCounters) -> DiskCounters {
         let flushes = self.flushes.map(|now| now.saturating_sub(before.flushes.unwrap_or(0)));
-        DiskCounters { writes: self.writes.saturating_sub(before.writes), flushes }
+        DiskCounters {
+            writes: self.writes.saturating_sub(before.writes),
+            written_bytes: self.written_bytes.saturating_sub(before.written_bytes),
+            flushes,
+        }
     }
 }
 
@@ -74,7 +86,11 @@ impl Disk {
         }
         let stat = self.attribute("stat")?;
         let column = |number: usize| stat.split_whitespace().nth(number)?.parse::<u64>().ok();
-        Some(DiskCounters { writes: column(4)?, flushes: column(15).filter(|count| *count != 0) })
+        Some(DiskCounters {
+            writes: column(4)?,
+            written_bytes: column(6)? * SECTOR_BYTES,
+            flushes: column(15).filter(|count| *count != 0),
+        })
     }
 }
 
@@ -102,7 +118,7 @@ mod tests {
         std::fs::write(path("sda/stat"), " 1 2 3 4 50 6 7 8 9 10 11 12 13 14 15 160 17").unwrap();
         std::os::unix::fs::symlink(path("sda/sda1"), path("dm-0/slaves/sda1")).unwrap();
         assert_eq!(lowest_devices(path("dm-0")), [path("sda")]);
-        let counters = DiskCounters { writes: 50, flushes: Some(160) };
+        let counters = DiskCounters { writes: 50, written_bytes: 7 * 512, flushes: Some(160) };
         assert_eq!(Disk(path("sda")).counters(), Some(counters));
     }
 }

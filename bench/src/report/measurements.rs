@@ -26,8 +26,9 @@ pub fn cpu(results: &Results) -> Section {
 
 pub fn memory(results: &Results) -> Section {
     let text = "The resident memory of all members at the end of a round. It includes the pages of \
-                mapped files, which the kernel can reclaim. A server that writes faster has stored \
-                more history by then.";
+                mapped files, which the kernel can reclaim. In a workload that writes in bulk, it is \
+                taken after the same number of operations on each server. A quick run and a running \
+                cluster skip that, so the faster server has stored more history.";
     let mut section = metric_section(results, "memory", "Memory", Metric::Memory, text);
     let mut idle = Table::new(&["Server", "Cluster"], &["Memory before any load"]);
     for server in &results.servers {

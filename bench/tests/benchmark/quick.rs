@@ -105,12 +105,13 @@ fn check_conditions(results: &Results) {
     }
 }
 
-/// Every workload that `--list` prints is in the report, except for the long steady ones.
+/// Every workload that `--list` prints is in the report, except for the long ones.
 fn check_coverage(results: &Results) {
     let list = Command::new(BENCH).args(["compare", "--list"]).output().unwrap().stdout;
     let list = String::from_utf8(list).unwrap();
     let mut listed: BTreeSet<&str> = list.lines().filter_map(|it| it.split(' ').next()).collect();
     listed.retain(|name| !name.starts_with("steady") || *name == "steady-short");
+    assert!(listed.remove("put-large-store"));
     let measured = (results.scenarios.iter().map(|scenario| &*scenario.name))
         .chain(results.sweeps.iter().map(|sweep| &*sweep.name))
         .chain(results.steady.iter().map(|steady| &*steady.name))
