@@ -32,11 +32,13 @@ pub enum ClusterVersion {
     V7 = 7,
     /// Packs values of medium size, and stores the CRC of each value that is not inline.
     V8 = 8,
+    /// Lets a checkpoint interval grow while most of its pages are copies.
+    V9 = 9,
 }
 
 impl ClusterVersion {
     /// The highest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V8;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V9;
 
     /// The version with this number, if this release supports it.
     pub fn from_number(number: u16) -> Option<ClusterVersion> {
@@ -54,7 +56,8 @@ impl ClusterVersion {
             ClusterVersion::V5 => Some(ClusterVersion::V6),
             ClusterVersion::V6 => Some(ClusterVersion::V7),
             ClusterVersion::V7 => Some(ClusterVersion::V8),
-            ClusterVersion::V8 => None,
+            ClusterVersion::V8 => Some(ClusterVersion::V9),
+            ClusterVersion::V9 => None,
         }
     }
 

@@ -17,6 +17,7 @@ mod apply;
 mod changed_ranges;
 mod error;
 mod import;
+mod interval;
 mod load;
 mod outcome;
 mod packing;
@@ -30,6 +31,7 @@ mod standby;
 use api::{AlarmType, ClusterVersion};
 use apply::LongEntry;
 pub use error::{ApplyError, OpenError};
+use interval::Interval;
 pub use outcome::{Applied, EventsState, Followed, Imported, Outcome};
 pub use standby::Standby;
 
@@ -43,7 +45,6 @@ use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
 use crate::mvcc::write::range_tombstone::RangeTombstone;
 use crate::mvcc::{compaction, verify};
-use crate::page::checkpoint::CheckpointPlan;
 use crate::page::map::{PAGE_SIZE_BYTES, PageError, PageMap};
 use crate::page::meta::Meta;
 use crate::page::store::Store;
@@ -70,10 +71,7 @@ pub struct Engine<M> {
     import: Option<import::Progress>,
     /// Present in a store that is or was a standby. Mirrored from the system tree.
     standby: Option<Standby>,
-    /// Bytes of entries applied since the interval began.
-    interval_bytes: u64,
-    /// A `Checkpoint` entry has requested the end of the interval.
-    checkpoint_requested: bool,
+    interval: Interval,
     /// The member ID and incarnation whose proposals get responses with key-values; `None` means
     /// all proposals.
     local_proposer: Option<(u64, u64)>,
@@ -173,8 +171,7 @@ impl<M: PageMap> Engine<M> {
         self.cluster_version = state.cluster_version;
         self.lease_clock_ms = state.lease_clock_ms;
         self.history_ids = state.history_ids;
-        self.interval_bytes = 0;
-        self.checkpoint_requested = false;
+        self.interval = Interval::default();
         self.long_entry = None;
         self.load_import()?;
         self.load_standby()?;
@@ -210,8 +207,7 @@ impl<M: PageMap> Engine<M> {
             catalog: Catalog::default(),
             import: None,
             standby: None,
-            interval_bytes: 0,
-            checkpoint_requested: false,
+            interval: Interval::default(),
             local_proposer: None,
             long_entry: None,
         }
@@ -319,86 +315,6 @@ impl<M: PageMap> Engine<M> {
         assert!(self.long_entry.is_none());
         assert!(self.compact_revision() <= self.revision);
         verify::verify(&self.trees)
-    }
-
-    // ---- checkpoints ----
-
-    /// Whether the interval has to end before the next entry is applied.
-    pub fn interval_is_full(&self) -> bool {
-        let Some(genesis) = self.genesis.filter(|_| self.long_entry.is_none()) else {
-            return false;
-        };
-        self.checkpoint_requested
-            || genesis.interval_bytes_max <= self.interval_bytes
-            || u64::from(genesis.interval_pages_max) <= self.trees.store.dirty_pages()
-    }
-
-    /// The bytes of the entries in the current checkpoint interval.
-    pub fn interval_bytes(&self) -> u64 {
-        self.interval_bytes
-    }
-
-    /// How full the checkpoint interval is, in thousandths.
-    pub fn interval_used_permille(&self) -> u64 {
-        let Some(genesis) = self.genesis else { return 0 };
-        let of = |used: u64, max: u64| used.saturating_mul(1_000) / max.max(1);
-        let bytes = of(self.interval_bytes, genesis.interval_bytes_max);
-        let pages = of(self.trees.store.dirty_pages(), genesis.interval_pages_max.into());
-        bytes.max(pages).min(1_000)
-    }
-
-    /// Whether the interval may end: no entry is in progress and the previous checkpoint is
-    /// durable.
-    pub fn may_end_interval(&self) -> bool {
-        self.long_entry.is_none() && self.trees.store.may_end_interval()
-    }
-
-    /// Whether no entry is in progress and the interval need not end.
-    pub fn is_idle(&self) -> bool {
-        self.long_entry.is_none() && !self.interval_is_full()
-    }
-
-    /// Ends the interval. Entries may be applied at once, while [`Engine::seal_some`] builds its plan.
-    /// Panics unless [`Engine::may_end_interval`].
-    pub fn freeze_interval(&mut self) {
-        assert!(self.may_end_interval());
-        let state = GroupState {
-            revision: self.revision,
-            compact_revision: self.compact_revision(),
-            compact_mark: self.trees.compact_mark,
-            applied_term: self.applied_term,
-            genesis: self.genesis,
-            cluster_version: self.cluster_version,
-            lease_clock_ms: self.lease_clock_ms,
-            history_ids: self.history_ids.clone(),
-            packing: self.trees.packing,
-            range_tombstones: self
-                .trees
-                .range_tombstones
-                .iter()
-                .map(|tombstone| tombstone.revision)
-                .collect(),
-        };
-        self.trees.freeze_interval(self.applied_index, &state.encode());
-        self.interval_bytes = 0;
-        self.checkpoint_requested = false;
-    }
-
-    /// Continues to seal the interval that has ended, for about `units_max` work units. The last call
-    /// returns what to write. An entry may be in progress.
-    pub fn seal_some(&mut self, units_max: u32) -> Option<CheckpointPlan> {
-        self.trees.seal_some(units_max)
-    }
-
-    /// Ends and seals the interval in one call.
-    pub fn end_interval(&mut self) -> CheckpointPlan {
-        self.freeze_interval();
-        self.seal_some(u32::MAX).expect("no file has this many pages")
-    }
-
-    /// Records that the checkpoint of `interval` is durable, including its meta page.
-    pub fn checkpoint_durable(&mut self, interval: u64) {
-        self.trees.store.checkpoint_durable(interval);
     }
 }
 

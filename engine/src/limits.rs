@@ -115,6 +115,16 @@ pub const CHAIN_JUMP_DEPTH_MIN: u32 = 4;
 /// bound for a key that always changes before compaction reaches its newest version.
 pub const CHAIN_DEPTH_MAX: u32 = 1 << 31;
 
+/// A long interval has at most this many times the usual pages. This and the next two limits are part of
+/// the log's meaning.
+pub const LONG_INTERVAL_PAGES_FACTOR: u64 = 8;
+
+/// The same for its entries. They stay in memory until their checkpoint, also on the smallest member.
+pub const LONG_INTERVAL_BYTES_FACTOR: u64 = 2;
+
+/// What an entry counts for besides its bytes, in that limit.
+pub const LONG_INTERVAL_ENTRY_BYTES: u64 = 64;
+
 /// Bytes of a value that cost one extra work unit.
 pub const WORK_UNIT_SIZE_BYTES: usize = 16 << 10;
 

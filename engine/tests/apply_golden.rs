@@ -10,6 +10,7 @@
 //! `RECORD_LOGS=DIRECTORY cargo test --workspace --test storage can_be_recorded`
 //! records logs with the current code.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use api::keyspace::{KeyspaceOptions, Retention, SettingsChange};
@@ -20,18 +21,21 @@ use api::{
 };
 use engine::command::import::Record;
 use engine::command::standby::{AuthVersion, HistoryMark, Mismatch, Step};
+use engine::engine::Engine;
 use engine::lease::Lease;
 use engine::mvcc::version::Position;
+use engine::page::map::PAGE_SIZE_BYTES;
+use engine::page::meta::choose_meta;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::common::naive::Naive;
 use crate::common::random::Pool;
 use crate::common::{
-    PACK, Random, Replica, genesis_with_range_tombstones, next_repack_step, with_layout,
+    GENESIS, PACK, Random, Replica, genesis_with_range_tombstones, next_repack_step, with_layout,
 };
 
 /// The logs, each with the checksum of the pages that it produces.
-const RECORDED: [(&[u8], u64); 10] = [
+const RECORDED: [(&[u8], u64); 11] = [
     // Full events, as in the oldest groups.
     (include_bytes!("../testdata/apply-1.log"), 0xc42c803ce25b28c6),
     // Bare events, and compaction of replaced versions.
@@ -52,6 +56,8 @@ const RECORDED: [(&[u8], u64); 10] = [
     (include_bytes!("../testdata/apply-9.log"), 0x38553d5bf48bcdc8),
     // The switch to cluster version 8, repacking and sweeps.
     (include_bytes!("../testdata/apply-10.log"), 0xddf4f62bbb6a2122),
+    // The switch to cluster version 9, and long intervals that end for each of their reasons.
+    (include_bytes!("../testdata/apply-11.log"), 0xd563541538a6314d),
 ];
 
 #[test]
@@ -72,6 +78,28 @@ fn recorded_logs_produce_the_recorded_revisions_and_pages() {
 }
 
 #[test]
+fn early_writes_change_no_checkpoint() {
+    for (number, (log, _)) in RECORDED.into_iter().enumerate() {
+        let mut written_pages = 0;
+        let metas = [false, true].map(|writes_early| {
+            let mut replica = Replica { verifies: false, writes_early, ..Replica::empty(5) };
+            for (_, entry) in decode(log) {
+                replica.apply_entry(&entry, |_| {});
+                written_pages = written_pages.max(replica.engine.store().written_pages());
+            }
+            replica.engine.verify().unwrap();
+            let pages = replica.pages();
+            let engine = replica.engine.store().map();
+            let [slot_0, slot_1] = engine.meta_slots();
+            let meta = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
+            Engine::open(engine, &meta).unwrap().verify().unwrap();
+            xxh3_64(&pages[..2 * PAGE_SIZE_BYTES])
+        });
+        assert!(metas[0] == metas[1] && 0 < written_pages, "log {number}");
+    }
+}
+
+#[test]
 fn a_log_can_be_recorded() {
     let forms = [
         (VersionLayout::FullEvents, ClusterVersion::V1),
@@ -86,13 +114,50 @@ fn a_log_can_be_recorded() {
     let logs = logs.chain([ClusterVersion::V4, ClusterVersion::V5].map(record_standby));
     let genesis = with_layout(genesis_with_range_tombstones(3), VersionLayout::NEWEST);
     let later = [ClusterVersion::V6, ClusterVersion::V7].map(|it| record(&genesis, it, it as u64));
-    for (number, log) in logs.chain(later).chain([record_packing(&genesis)]).enumerate() {
+    for (number, log) in
+        logs.chain(later).chain([record_packing(&genesis), record_long_intervals()]).enumerate()
+    {
         assert!(1_000 < decode(&log).len());
         if let Some(directory) = std::env::var_os("RECORD_LOGS") {
             let name = format!("apply-{}.log", number + 1);
             std::fs::write(Path::new(&directory).join(name), log).unwrap();
         }
     }
+}
+
+/// Records puts that are scattered over a store of 1,000 leaves, over a part of it, and over a few keys,
+/// before and after the switch to long intervals.
+fn record_long_intervals() -> Vec<u8> {
+    let (mut random, mut genesis) = (Random::new(9), GENESIS);
+    if let Command::Genesis { interval_pages_max, interval_bytes_max, .. } = &mut genesis {
+        (*interval_pages_max, *interval_bytes_max) = (32, 48 << 10);
+    }
+    let mut replica = Replica { verifies: false, ..Replica::with_genesis(&genesis, 100) };
+    let (mut revisions, mut ends) = (vec![replica.engine.revision()], BTreeSet::new());
+    for step in 0..18_000_u64 {
+        let number = match step {
+            0..12_000 => step,
+            12_000..14_000 => random.below(12_000),
+            14_000..16_000 => random.below(1_800),
+            _ => random.below(250),
+        };
+        let (key, value) = (&number.to_be_bytes(), &[step as u8; 250]);
+        let (pages, bytes) =
+            (replica.engine.store().dirty_pages(), replica.engine.interval_bytes());
+        replica.apply(&match step {
+            12_500 => Command::ClusterUpgrade(ClusterVersion::V9),
+            _ => Command::Put(PutRequest { key, value, ..PutRequest::default() }),
+        });
+        if replica.engine.interval_bytes() == 0 && 34 < pages {
+            assert!(12_500 < step, "no interval is long before the switch");
+            ends.insert((250 < pages, 72 << 10 < bytes));
+        }
+        revisions.push(replica.engine.revision());
+    }
+    assert!(ends.iter().any(|(has_most_pages, _)| *has_most_pages), "none had the most pages");
+    assert!(ends.contains(&(false, true)), "none had the most entries");
+    assert!(ends.contains(&(false, false)), "none ended with few copies");
+    encode(&replica.log, &revisions)
 }
 
 /// Records the switch to packed values, their repacking, sweeps with and without NOSPACE, and a purge.

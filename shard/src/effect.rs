@@ -249,6 +249,12 @@ pub enum Effect {
         /// The checkpoint's interval.
         interval: u64,
     },
+    /// Set how much space the reserve holds for this store's unwritten pages, beyond its fixed size.
+    /// Completed by `ReserveExtended`.
+    ExtendReserve {
+        /// The extension's new size, which may be smaller.
+        size_bytes: u64,
+    },
     /// Write one meta page and sync it. Completed by `MetaSynced`.
     MetaWrite {
         /// The checkpoint's interval.
@@ -428,6 +434,7 @@ impl Effect {
                 | Effect::PageRead { .. }
                 | Effect::PageWrite { .. }
                 | Effect::PageSync { .. }
+                | Effect::ExtendReserve { .. }
                 | Effect::MetaWrite { .. }
                 | Effect::StagingWrite { .. }
                 | Effect::StagingSync { .. }

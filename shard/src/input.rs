@@ -132,6 +132,7 @@ impl Input {
                 | Input::PageRead { .. }
                 | Input::PagesFaulted { .. }
                 | Input::PagesSynced { .. }
+                | Input::ReserveExtended { .. }
                 | Input::MetaSynced { .. }
                 | Input::StagingSynced { .. }
                 | Input::StagingOutOfSpace { .. }
@@ -275,6 +276,11 @@ pub enum Input {
     PagesSynced {
         /// The checkpoint's interval.
         interval: u64,
+    },
+    /// An `ExtendReserve` has ended.
+    ReserveExtended {
+        /// The extension's size. It is the old one if the disk has too little space.
+        size_bytes: u64,
     },
     /// The meta page of this interval is durable.
     MetaSynced {

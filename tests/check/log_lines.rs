@@ -19,6 +19,7 @@ const EXPECTED: &[(Cause, &str)] = &[
     (Cause::Rot, "the store is lost"),
     (Cause::Rot, "repaired a corrupt page from another member"),
     (Cause::Rot, "repaired a corrupt page from memory"),
+    (Cause::Rot, "a page that was written since the last checkpoint is corrupt"),
     (Cause::Rot, "a corrupt page has to wait for other repairs"),
     (Cause::Rot, "re-seeded this member from another member's snapshot; check this disk"),
     (Cause::Rot, "the installed snapshot"),

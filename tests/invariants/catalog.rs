@@ -48,19 +48,19 @@ fn send(member: &mut SimMember, user: &str, call: KeyspaceCall) {
         Origin { core: CORE, group: GroupKey::OWN, connection: ConnectionId(1), stream: 1 };
     let claim = if user.is_empty() { Claim::Anonymous } else { Claim::Certified(user.into()) };
     let call = Call::Claimed(claim, Box::new(Call::Keyspace(call)));
-    member.receive_from_core(CORE, Box::new(Message::Call(origin, call)));
+    member.receive_from_core(CORE, Message::Call(origin, call));
     member.settle();
 }
 
 fn has_responded(member: &SimMember) -> bool {
-    member.forwarded.iter().any(|(_, message)| matches!(**message, Message::Response(_)))
+    member.forwarded.iter().any(|(_, message)| matches!(message, Message::Response(_)))
 }
 
 /// Takes the response, and the last catalog that was sent before it, if there was one.
 fn take_response(member: &mut SimMember) -> (Outcome, Option<Arc<Catalog>>) {
     let mut catalog = None;
     for (to, message) in std::mem::take(&mut member.forwarded) {
-        match (to, *message) {
+        match (to, message) {
             (CORE, Message::Catalog(sent)) => catalog = Some(sent),
             (CORE, Message::Response(response)) => return (response.outcome, catalog),
             _ => {}
@@ -85,7 +85,7 @@ fn names(outcome: Outcome) -> Vec<(String, KeyspaceKind)> {
 }
 
 fn last_catalog(member: &SimMember) -> Option<&Catalog> {
-    member.forwarded.iter().rev().find_map(|(_, message)| match &**message {
+    member.forwarded.iter().rev().find_map(|(_, message)| match message {
         Message::Catalog(catalog) => Some(&**catalog),
         _ => None,
     })
@@ -233,7 +233,7 @@ fn a_restart_publishes_no_older_catalog_while_it_replays_its_log() {
     group.restart_cold(0);
     group.run_until("it publishes a catalog", |group| last_catalog(group.member(0)).is_some());
     for (_, message) in &group.member(0).forwarded {
-        if let Message::Catalog(catalog) = &**message {
+        if let Message::Catalog(catalog) = message {
             assert!(catalog.find("events").is_some(), "{catalog:?}");
         }
     }

@@ -240,6 +240,9 @@ impl HostingMember {
                 return Some(Input::WalSegmentReady { segment });
             }
             Effect::PageWrite { first, bytes } => write(first, bytes)?,
+            Effect::ExtendReserve { size_bytes } => {
+                return Some(Input::ReserveExtended { size_bytes });
+            }
             Effect::PageSync { interval } => return Some(Input::PagesSynced { interval }),
             Effect::MetaWrite { interval, slot, bytes } => {
                 return write(slot, bytes).map(|()| Input::MetaSynced { interval });

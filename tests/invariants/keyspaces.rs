@@ -607,14 +607,14 @@ fn a_member_list_that_changes_during_its_read_is_read_again() {
     let transfer = ClusterRequest::MoveLeader { target_id: id_of(leader) };
     cluster.events.call(old, &mut client, &transfer).expect("it is a voter");
     cluster.events.run_until("the new leader reads the list", |events| {
-        events.member(leader).forwarded.iter().any(|(_, it)| matches!(**it, Message::Call(..)))
+        events.member(leader).forwarded.iter().any(|(_, it)| matches!(it, Message::Call(..)))
     });
     for (_, message) in std::mem::take(&mut cluster.events.member(leader).forwarded) {
         cluster.default.member(leader).receive_from_core(EVENTS, message);
     }
     cluster.default.pump();
     let held = std::mem::take(&mut cluster.default.member(leader).forwarded);
-    assert!(held.iter().any(|(_, it)| matches!(**it, Message::Response(_))));
+    assert!(held.iter().any(|(_, it)| matches!(it, Message::Response(_))));
 
     let url = url_of(old);
     let peer_urls = vec![&url, "http://added:2380"];

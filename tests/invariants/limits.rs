@@ -21,7 +21,7 @@ pub fn set(group: &mut Group, user: &str, limit: Limit, max: i64) {
     let call = Call::Claimed(Claim::Certified("root".into()), Box::new(Call::Keyspace(call)));
     let (core, connection) = (CoreId(0), ConnectionId(1 << 62));
     let origin = Origin { core, group: GroupKey::OWN, connection, stream: 1 };
-    group.member(0).receive_from_core(core, Box::new(Message::Call(origin, call)));
+    group.member(0).receive_from_core(core, Message::Call(origin, call));
     group.advance(100_000);
 }
 

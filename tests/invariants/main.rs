@@ -33,6 +33,7 @@ mod lease_expiry;
 mod limits;
 mod listed;
 mod logs;
+mod long_intervals;
 mod membership;
 mod memory_budget;
 mod misdirected_writes;

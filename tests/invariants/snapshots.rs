@@ -4,7 +4,7 @@
 
 use api::wire::Request;
 use api::{DeleteRangeRequest, PutRequest};
-use engine::page::map::PAGE_SIZE_BYTES;
+use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use engine::page::meta::{check_meta, choose_meta};
 use net::peer::{Hello, PeerMessage, Purpose};
 use raft::{Body, Configuration, EntryId, Index, ReplicaId, Snapshot, Term};
@@ -183,6 +183,35 @@ fn a_snapshot_still_corrupt_after_a_second_install_is_repaired_from_peers() {
         let mut client = group.connect(follower);
         puts(&mut group, follower, &mut client, 1);
     }
+}
+
+/// The old store's dirty pages have nothing to do with the snapshot's pages of the same numbers.
+#[test]
+fn a_corrupt_page_of_a_snapshot_is_repaired_even_if_its_number_was_dirty() {
+    let mut group = Group::serving(3);
+    let (leader, follower) = (group.leader().unwrap(), group.follower());
+    let mut client = group.connect(leader);
+    puts(&mut group, leader, &mut client, 2);
+    group.advance(200_000);
+    let store = group.member(follower).store();
+    let dirty: Vec<u64> = (2..store.pages()).filter(|it| store.is_dirty(PageNumber(*it))).collect();
+    group.isolate(follower, true);
+    group.cut(follower);
+    puts(&mut group, leader, &mut client, 70);
+    let is_first_read_dirty = (0..100).any(|_| {
+        puts(&mut group, leader, &mut client, 1);
+        let [first, second] = group.member(leader).storage().pages.meta_slots();
+        dirty.contains(&choose_meta(&first, &second).unwrap().unwrap().indexes[0].page().0)
+    });
+    assert!(is_first_read_dirty, "{dirty:?}");
+    group.member(follower).lose_installs(2);
+    group.isolate(follower, false);
+    group.run_until("it has caught up", |group| {
+        group.member(follower).raft_status().applied == group.member(leader).raft_status().applied
+    });
+    let warnings = group.member(follower).warnings.join("\n");
+    assert!(warnings.contains("repairing it from other members"), "{warnings}");
+    assert!(!warnings.contains("rebuilding it"), "{warnings}");
 }
 
 /// A page that is free in the old store may be in use in the snapshot.

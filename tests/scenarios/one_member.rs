@@ -118,7 +118,7 @@ fn a_clean_stop_waits_for_the_cores_that_serve_clients() {
         other.step(0, &mut vec![Input::ShutdownRequested], &mut fx);
         for effect in fx.list {
             if let Effect::Forward { messages, .. } = effect {
-                messages.into_iter().for_each(|it| owner.receive_from_core(core, Box::new(it)));
+                messages.into_iter().for_each(|it| owner.receive_from_core(core, it));
             }
         }
     }

@@ -21,6 +21,8 @@ pub enum Counter {
     SegmentRecycled,
     SegmentDeleted,
     HolePunched,
+    EarlyWrites,
+    EarlyWriteRebuilt,
     SnapshotFetchBegun,
     SnapshotFetchInterrupted,
     SnapshotInstalled,
@@ -110,6 +112,8 @@ const NAMES: &[&str] = &[
     "segments recycled",
     "segments deleted",
     "holes punched",
+    "batches of early writes",
+    "corrupt early writes rebuilt",
     "snapshot fetches begun",
     "snapshot fetches interrupted",
     "snapshots installed",
@@ -250,6 +254,9 @@ impl Coverage {
                 self.add(Counter::DirectoryRefused);
             }
             _ if message.starts_with("re-seeding the store") => self.add(Counter::Reseed),
+            _ if message.contains("rebuilding it from the log") => {
+                self.add(Counter::EarlyWriteRebuilt)
+            }
             "repaired the WAL" => self.add(Counter::WalRepaired),
             "re-seeded this member from another member's snapshot; check this disk" => {
                 self.add(Counter::StartFromSnapshot)

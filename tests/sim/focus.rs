@@ -42,6 +42,8 @@ pub enum Focus {
     Keyspaces,
     /// A standby that copies a source, and is promoted
     Standby,
+    /// Long checkpoint intervals, which some members must write early
+    Intervals,
 }
 
 impl Plan {
@@ -168,6 +170,16 @@ impl Plan {
                 plan.interval_bytes_max = *random.pick(&[16 << 10, 64 << 10]);
                 plan.shares.put += 20;
                 plan.shares.read += 20;
+            }
+            Focus::Intervals => {
+                plan.set_fault(FaultKind::PowerCut, 3 * often(random));
+                if plan.has_corruption() {
+                    plan.set_fault(FaultKind::LiveRot, often(random) / 10);
+                }
+                (plan.keys, plan.value_size_bytes_max, plan.callers) = (300, 300, 4);
+                plan.interval_pages_max = *random.pick(&[6, 10]);
+                plan.interval_bytes_max = 64 << 10;
+                plan.shares.put += 40;
             }
             Focus::Keyspaces => {
                 plan.add_keyspaces();

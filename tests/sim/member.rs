@@ -72,13 +72,17 @@ pub struct SimMember {
     /// Dials that the test has not completed yet.
     pub dials: Vec<(DialId, String)>,
     /// Messages for the member's other cores.
-    pub forwarded: Vec<(CoreId, Box<Message>)>,
+    pub forwarded: Vec<(CoreId, Message)>,
     /// Connections handed to another core, each with the bytes received on it so far.
     pub handed_over: Vec<(CoreId, Vec<u8>)>,
     /// The disk operations so far, in order.
     pub disk_ops: Vec<DiskOp>,
     /// The size of all new WAL segment files, which a real driver fills with zeros.
     pub filled_bytes: u64,
+    /// The extension of the space reserve.
+    pub extension_bytes: u64,
+    /// The largest extension that the disk has space for.
+    pub extension_bytes_max: u64,
     /// The shard is ready for clients.
     pub is_serving: bool,
     /// The shard has completed a clean stop.
@@ -285,6 +289,8 @@ impl SimMember {
             install_target: None,
             are_installs_stuck: false,
             is_staging_full: false,
+            extension_bytes: 0,
+            extension_bytes_max: u64::MAX,
             stalled: BTreeSet::new(),
             reads: PageReads::default(),
             dials: Vec::new(),
@@ -381,8 +387,8 @@ impl SimMember {
     }
 
     /// Delivers a message from another core of the member.
-    pub fn receive_from_core(&mut self, from: CoreId, message: Box<Message>) {
-        self.inputs.push(Input::Forwarded { from, messages: vec![*message] });
+    pub fn receive_from_core(&mut self, from: CoreId, message: Message) {
+        self.inputs.push(Input::Forwarded { from, messages: vec![message] });
     }
 
     /// Whether inputs are waiting for the next step.
@@ -628,6 +634,12 @@ impl SimMember {
                 let inputs = self.held_page_syncs.as_mut().unwrap_or(&mut self.inputs);
                 inputs.push(Input::PagesSynced { interval });
             }
+            Effect::ExtendReserve { size_bytes } => {
+                if size_bytes <= self.extension_bytes_max {
+                    self.extension_bytes = size_bytes;
+                }
+                self.inputs.push(Input::ReserveExtended { size_bytes: self.extension_bytes });
+            }
             Effect::MetaWrite { interval, slot, bytes } => {
                 self.disk_ops.push(DiskOp::MetaWrite { slot });
                 self.write_pages(&PageWrite { first: PageNumber(slot), bytes });
@@ -667,7 +679,7 @@ impl SimMember {
             }
             Effect::StagingDiscard => self.storage.staging = HeapPages::new(),
             Effect::Forward { to, messages } => {
-                self.forwarded.extend(messages.into_iter().map(|message| (to, Box::new(message))));
+                self.forwarded.extend(messages.into_iter().map(|message| (to, message)));
             }
             Effect::HandOver { connection, to, bytes } => {
                 self.sent.remove(&connection);

@@ -104,6 +104,22 @@ fn a_standby_copies_its_source_and_is_promoted() {
 }
 
 #[test]
+fn long_intervals_are_written_early_through_power_cuts_and_rot() {
+    let mut coverage = Coverage::default();
+    for seed in 0..3 {
+        let mut plan = Plan::focused(seed, 3, Focus::Intervals);
+        plan.faults = vec![(FaultKind::PowerCut, 1_500_000), (FaultKind::LiveRot, 50_000)];
+        (plan.churn, plan.keyspaces, plan.fault_us) = (None, None, 5_000_000);
+        let report = run(plan, Level::Silent, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        coverage.merge(&report.coverage);
+    }
+    for counter in [Counter::EarlyWrites, Counter::EarlyWriteRebuilt, Counter::PowerCut] {
+        assert!(0 < coverage.count(counter), "no {counter:?}: {coverage}");
+    }
+}
+
+#[test]
 fn backups_outlive_compactions() {
     let mut coverage = Coverage::default();
     for seed in 0..2 {

@@ -194,6 +194,9 @@ impl Driver {
                 let bytes = self.heap(group).read(PageNumber(first), count);
                 return Some(Input::PageRead { id, bytes: bytes.map(PageBytes::copy_from_slice) });
             }
+            Effect::ExtendReserve { size_bytes } => {
+                return Some(Input::ReserveExtended { size_bytes });
+            }
             Effect::PageSync { interval } => return Some(Input::PagesSynced { interval }),
             Effect::MetaWrite { interval, slot, bytes } => {
                 self.write(group, slot, bytes);

@@ -204,7 +204,7 @@ impl<M: PageMap> Engine<M> {
         if self.history_ids.term != term && ClusterVersion::V5 <= self.cluster_version {
             self.history_ids.begin(term, proposal, self.revision);
         }
-        self.interval_bytes += entry.len() as u64;
+        self.interval.on_entry(entry);
         let start = events.as_deref().map_or(EventListMark::default(), EventList::mark);
         let mut feed = EventFeed::new(events, start, false);
         let mut outcome = self.outcome(proposal, self.done());

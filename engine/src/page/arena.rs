@@ -7,8 +7,9 @@
 //! Invariants:
 //! - An image is in one of three tables: *open* (being modified), frozen without a checksum, or
 //!   *checksummed*.
-//! - An image from the current interval belongs to the arena alone and may be modified. Modifying
-//!   it discards its checksum and makes it open again.
+//! - An image from the current interval may be modified. Modifying it discards its checksum and makes it
+//!   open again, as a copy if it is being [written early](super::early).
+//! - A page that was written early keeps its checksum here, and nothing else.
 //! - A checksummed image from an earlier interval never changes, because the checkpoint writer may be
 //!   reading it.
 
@@ -60,25 +61,53 @@ enum Memory {
     Owned(Box<[u8]>),
     /// An image that a plan may hold.
     Shared(PageBytes),
+    /// The image is in the file alone.
+    Written { pages: u32 },
+}
+
+/// Where the contents of a page are.
+pub(super) enum Place<'a> {
+    Memory(&'a [u8]),
+    /// In the file. The checksum is that of an early write, which the page's parent may not have yet.
+    File(Option<Checksum>),
 }
 
 impl Memory {
     #[inline]
-    fn bytes(&self) -> &[u8] {
+    fn bytes(&self) -> Option<&[u8]> {
         match self {
-            Memory::Owned(bytes) => bytes,
-            Memory::Shared(bytes) => bytes,
+            Memory::Owned(bytes) => Some(bytes),
+            Memory::Shared(bytes) => Some(bytes),
+            Memory::Written { .. } => None,
         }
     }
 }
 
 impl Arena {
+    #[inline(always)]
+    pub fn find(&self, page: PageNumber) -> Place<'_> {
+        if let Some(image) = self.open.get(page).or_else(|| self.frozen.get(page)) {
+            return Place::Memory(&image[..]);
+        }
+        let Some(image) = self.checksummed.get(page) else { return Place::File(None) };
+        image.memory.bytes().map_or(Place::File(Some(image.checksum)), Place::Memory)
+    }
+
     /// The image that begins at `page`.
     #[inline(always)]
     pub fn image(&self, page: PageNumber) -> Option<&[u8]> {
-        match self.open.get(page).or_else(|| self.frozen.get(page)) {
-            Some(image) => Some(&image[..]),
-            None => self.checksummed.get(page).map(|image| image.memory.bytes()),
+        match self.find(page) {
+            Place::Memory(image) => Some(image),
+            Place::File(_) => None,
+        }
+    }
+
+    /// The length of the page or run at `first`, if it was written early and has no image.
+    #[inline]
+    pub fn written_pages(&self, first: PageNumber) -> Option<u32> {
+        match self.checksummed.get(first)?.memory {
+            Memory::Written { pages } => Some(pages),
+            Memory::Owned(_) | Memory::Shared(_) => None,
         }
     }
 
@@ -94,7 +123,13 @@ impl Arena {
         self.open.get(page).is_some()
     }
 
-    /// Whether `page` has an image of the current interval.
+    /// Whether `page` is of the current interval, and has its image.
+    #[inline]
+    pub fn is_writable(&self, page: PageNumber) -> bool {
+        self.is_open(page) || self.is_dirty(page) && self.written_pages(page).is_none()
+    }
+
+    /// Whether `page` is of the current interval.
     #[inline]
     pub fn is_dirty(&self, page: PageNumber) -> bool {
         self.is_open(page)
@@ -124,9 +159,11 @@ impl Arena {
     #[inline(never)]
     fn reopen(&mut self, page: PageNumber) {
         let image = self.checksummed.remove(page).expect("a page to be changed was touched");
-        let (Memory::Owned(bytes), true) = (image.memory, image.generation == self.generation)
-        else {
-            panic!("a page of an earlier interval is never changed")
+        assert!(image.generation == self.generation, "a page of an earlier interval never changes");
+        let bytes = match image.memory {
+            Memory::Owned(bytes) => bytes,
+            Memory::Shared(bytes) => Box::from(&bytes[..]),
+            Memory::Written { .. } => panic!("a page to be changed was touched"),
         };
         self.open.insert(page, bytes.try_into().expect("a run is never changed"));
     }
@@ -172,20 +209,39 @@ impl Arena {
 
     /// Shares the image at `page` with the checkpoint's plan, if it is of the last interval.
     pub fn share(&mut self, page: PageNumber) -> Option<PageBytes> {
-        let generation = self.generation - 1;
+        self.share_of(self.generation - 1, page)
+    }
+
+    /// Shares the image at `page` for an early write, if it is of the current interval, has a checksum
+    /// and is not shared yet.
+    pub fn share_early(&mut self, page: PageNumber) -> Option<PageBytes> {
+        self.share_of(self.generation, page)
+    }
+
+    fn share_of(&mut self, generation: u64, page: PageNumber) -> Option<PageBytes> {
         let image =
             self.checksummed.get_mut(page).filter(|image| image.generation == generation)?;
-        let Memory::Owned(bytes) = &mut image.memory else { panic!("an image is shared once") };
+        let Memory::Owned(bytes) = &mut image.memory else { return None };
         let shared = PageBytes::from(std::mem::take(bytes));
         image.memory = Memory::Shared(shared.clone());
         Some(shared)
+    }
+
+    /// An early write has ended. Drops the image at `page` unless it has changed, and returns its length.
+    pub fn drop_written(&mut self, page: PageNumber) -> Option<u32> {
+        let image = self.checksummed.get_mut(page)?;
+        let Memory::Shared(bytes) = &image.memory else { return None };
+        let pages = (bytes.len() / PAGE_SIZE_BYTES) as u32;
+        let memory = std::mem::replace(&mut image.memory, Memory::Written { pages });
+        self.release(memory);
+        Some(pages)
     }
 
     /// Adds an image of the current interval at an unused page number. An overflow run must come
     /// with its checksum.
     pub fn insert(&mut self, page: PageNumber, bytes: Box<[u8]>, checksum: Option<Checksum>) {
         assert!(bytes.len().is_multiple_of(PAGE_SIZE_BYTES));
-        assert!(self.image(page).is_none(), "a page in use was allocated");
+        assert!(matches!(self.find(page), Place::File(None)), "a page in use was allocated");
         self.bytes += bytes.len() as u64;
         match checksum {
             Some(checksum) => self.insert_checksummed(page, bytes, checksum, self.generation),
@@ -212,7 +268,11 @@ impl Arena {
             Some(bytes) => Memory::Owned(bytes),
             None => self.checksummed.remove(page).expect("an image is removed once").memory,
         };
-        let size_bytes = memory.bytes().len();
+        self.release(memory);
+    }
+
+    fn release(&mut self, memory: Memory) {
+        let size_bytes = memory.bytes().map_or(0, <[u8]>::len);
         self.bytes -= size_bytes as u64;
         let spare_pages_max = self.spare_pages_max.unwrap_or(SPARE_PAGES_MAX);
         if size_bytes == PAGE_SIZE_BYTES && self.spare.len() < spare_pages_max {
@@ -222,10 +282,10 @@ impl Arena {
 
     /// Prefetches both ends of the next spare buffer, where a new page's header and first cell go.
     pub fn prefetch_spare(&self) {
-        if let Some(memory) = self.spare.last() {
-            prefetch_at(memory.bytes(), 0);
-            prefetch_at(memory.bytes(), PAGE_HEADER_BYTES);
-            prefetch(&memory.bytes()[PAGE_SIZE_BYTES - FIRST_CELL_BYTES..]);
+        if let Some(bytes) = self.spare.last().and_then(Memory::bytes) {
+            prefetch_at(bytes, 0);
+            prefetch_at(bytes, PAGE_HEADER_BYTES);
+            prefetch(&bytes[PAGE_SIZE_BYTES - FIRST_CELL_BYTES..]);
         }
     }
 
@@ -237,6 +297,7 @@ impl Arena {
             Memory::Shared(page) => {
                 page.is_unique().then(|| Vec::<u8>::from(page).into_boxed_slice())
             }
+            Memory::Written { .. } => None,
         });
         if spare.is_none() {
             self.reserve_heap();

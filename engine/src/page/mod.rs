@@ -11,6 +11,7 @@ pub(crate) mod cache;
 pub(crate) mod cells;
 pub mod check;
 pub mod checkpoint;
+mod early;
 pub mod fetches;
 mod freelist;
 mod freelist_pages;

@@ -43,6 +43,10 @@ pub(super) struct DirtyPages {
     /// The number of tree pages and of overflow pages that are still in use.
     pub tree_pages: u64,
     pub run_pages: u64,
+    /// The branches among those tree pages.
+    pub branches: u64,
+    /// How many pages were allocated as copies. Some may have been freed since.
+    pub copies: u64,
 }
 
 /// An interval that is being sealed.
@@ -52,6 +56,8 @@ pub(super) struct Seal {
     meta: Meta,
     frozen: DirtyPages,
     writes: Vec<PageWrite>,
+    /// The first page and the length of what was written early.
+    written: Vec<(PageNumber, u32)>,
     /// The freelist's pages, which were built when the interval ended.
     freelist_writes: Vec<PageWrite>,
     stage: Stage,
@@ -89,7 +95,8 @@ struct Corrections {
 impl Seal {
     pub fn new(meta: Meta, frozen: DirtyPages, freelist_writes: Vec<PageWrite>) -> Seal {
         let writes = Vec::with_capacity(frozen.firsts.len() + freelist_writes.len());
-        Seal { meta, frozen, writes, freelist_writes, stage: Stage::Checksumming(Walk::default()) }
+        let (written, stage) = (Vec::new(), Stage::Checksumming(Walk::default()));
+        Seal { meta, frozen, writes, written, freelist_writes, stage }
     }
 
     /// Records that a dirty page is about to change.
@@ -137,9 +144,11 @@ impl Seal {
                 }
                 Stage::Sharing(next) => match self.frozen.firsts.get(*next) {
                     Some(&first) => {
-                        // A page without a frozen image was freed in its own interval.
+                        // A page that is neither frozen nor written was freed in its own interval.
                         if let Some(bytes) = arena.share(first) {
                             plan_write(&mut self.writes, pager, PageWrite { first, bytes });
+                        } else if let Some(pages) = arena.written_pages(first) {
+                            self.written.push((first, pages));
                         }
                         *next += 1;
                         work += 2;
@@ -160,7 +169,7 @@ impl Seal {
     }
 
     /// Corrects the checksums in `roots`, the trees as they are now. Returns the plan, and the first pages
-    /// of the images that it shares with the arena.
+    /// of all that the arena holds of the interval.
     pub fn finish<'t, M: PageMap>(
         mut self,
         arena: &Arena,
@@ -170,10 +179,12 @@ impl Seal {
         for tree in roots.filter(|tree| 0 < tree.height) {
             tree.checksum = arena.frozen_checksum(tree.root).unwrap_or(tree.checksum);
         }
-        let shared = self.writes.iter().map(|write| write.first).collect();
+        let written = self.written.iter().map(|(first, _)| *first);
+        let held = self.writes.iter().map(|write| write.first).chain(written).collect();
+        let written_pages: u64 = self.written.iter().map(|(_, pages)| u64::from(*pages)).sum();
         let size_bytes: usize = self.writes.iter().map(|write| write.bytes.len()).sum();
         let pages = self.frozen.tree_pages + self.frozen.run_pages;
-        assert!((size_bytes / PAGE_SIZE_BYTES) as u64 == pages);
+        assert!((size_bytes / PAGE_SIZE_BYTES) as u64 + written_pages == pages);
         for write in self.freelist_writes {
             plan_write(&mut self.writes, pager, write);
         }
@@ -187,7 +198,7 @@ impl Seal {
             meta_slot: PageNumber(self.meta.slot()),
             meta: self.meta.encode().into(),
         };
-        (plan, shared)
+        (plan, held)
     }
 }
 

@@ -4,7 +4,8 @@
 //! modified in place. To change any other page, the store first copies it to a new page number,
 //! which is called *touching* the page.
 //!
-//! Pages that are not durable yet are read from memory. Durable pages come from the [`Pager`].
+//! Pages that are not durable yet are read from memory, unless they were [written early](super::early).
+//! The others come from the [`Pager`].
 //!
 //! Invariants:
 //! - The parent of a dirty page is dirty.
@@ -14,9 +15,10 @@
 //!
 //! Source: `docs/format/page.md` and `docs/design/storage.md`.
 
-use super::arena::Arena;
+use super::arena::{Arena, Place};
 use super::cells::CellList;
-use super::checkpoint::CheckpointPlan;
+use super::checkpoint::{CheckpointPlan, PageWrite};
+use super::early::EarlyWrites;
 use super::freelist::Freelist;
 use super::freelist_pages::{read_freelist, write_freelist};
 use super::layout::{PAGE_HEADER_BYTES, PageKind, PageRef, RunRef, renew_header, start_page};
@@ -34,12 +36,14 @@ pub struct Store<M> {
     interval: u64,
     /// The last interval whose checkpoint is durable. It is one or two before the current interval.
     durable: u64,
-    /// The number of pages in that checkpoint, and in the one that is being written.
+    /// The number of pages in that checkpoint, with the early writes since, and in the one that is being
+    /// written.
     pub(super) durable_pages: u64,
     planned_pages: u64,
     arena: Arena,
     pub(super) freelist: Freelist,
     dirty: DirtyPages,
+    early: EarlyWrites,
     /// The last interval, until its plan is complete.
     seal: Option<Box<Seal>>,
     /// Images that the last plan shares.
@@ -79,6 +83,7 @@ impl<M: PageMap> Store<M> {
             arena: Arena::default(),
             freelist: Freelist::new(),
             dirty: DirtyPages::default(),
+            early: EarlyWrites::default(),
             seal: None,
             in_flight: Vec::new(),
             to_release: Vec::new(),
@@ -157,7 +162,7 @@ impl<M: PageMap> Store<M> {
         self.durable = meta.interval;
         self.durable_pages = meta.page_count;
         self.arena = Arena::default();
-        self.dirty = DirtyPages::default();
+        (self.dirty, self.early) = Default::default();
         self.seal = None;
         self.in_flight.clear();
         self.to_release.clear();
@@ -167,9 +172,17 @@ impl<M: PageMap> Store<M> {
     /// The bytes of one page: its image in the arena, else its durable bytes, verified.
     #[inline]
     pub fn page(&self, page: PageNumber, checksum: Checksum) -> Result<&[u8], PageError> {
-        match self.arena.image(page) {
-            Some(image) => Ok(image),
-            None => self.pager.page(page, checksum),
+        match self.arena.find(page) {
+            Place::Memory(image) => Ok(image),
+            Place::File(written) => self.pager.page(page, written.unwrap_or(checksum)),
+        }
+    }
+
+    /// The checksum of a page in the file, given the one in its parent.
+    pub(crate) fn checksum_in_file(&self, page: PageNumber, checksum: Checksum) -> Checksum {
+        match self.arena.find(page) {
+            Place::File(Some(written)) => written,
+            Place::File(None) | Place::Memory(_) => checksum,
         }
     }
 
@@ -190,10 +203,16 @@ impl<M: PageMap> Store<M> {
         self.arena.is_dirty(page)
     }
 
+    /// Whether the page is dirty and in memory, so that it need not be touched.
+    #[inline]
+    pub fn is_writable(&self, page: PageNumber) -> bool {
+        self.arena.is_writable(page)
+    }
+
     /// Makes a page writable and returns its number. A dirty page keeps its number; any other is
     /// copied, and the original is freed.
     pub fn touch(&mut self, page: PageNumber, checksum: Checksum) -> Result<PageNumber, PageError> {
-        if self.is_dirty(page) {
+        if self.is_writable(page) {
             return Ok(page);
         }
         let image = match self.arena.take_spare() {
@@ -204,9 +223,18 @@ impl<M: PageMap> Store<M> {
             None => Box::from(self.page(page, checksum)?),
         };
         self.verify_copy(page, checksum, &image)?;
+        if self.is_dirty(page) {
+            self.arena.remove(page);
+            self.arena.insert(page, image, None);
+            self.early.on_loaded(page);
+            self.pager.on_freed(page, 1);
+            return Ok(page);
+        }
         let copy = self.freelist.take_one();
+        self.dirty.branches += u64::from(0 < super::layout::header(&image).level);
         self.insert(copy, image, None);
         self.dirty.tree_pages += 1;
+        self.dirty.copies += 1;
         let bytes = self.arena.image_mut(copy);
         let before = super::layout::header(bytes);
         assert!(before.page.get() == page.0, "a page carries its own number");
@@ -237,7 +265,9 @@ impl<M: PageMap> Store<M> {
         expected: Checksum,
         copy: &[u8],
     ) -> Result<(), PageError> {
-        match self.arena.image(page).map_or_else(|| checksum(copy), |_| expected) {
+        let Place::File(written) = self.arena.find(page) else { return Ok(()) };
+        let expected = written.unwrap_or(expected);
+        match checksum(copy) {
             found if found == expected => Ok(()),
             found => Err(PageError { page, count: 1, expected, cause: Cause::Mismatch(found) }),
         }
@@ -280,6 +310,7 @@ impl<M: PageMap> Store<M> {
         start_page(&mut image, page, self.interval, kind, level);
         self.insert(page, image, None);
         self.dirty.tree_pages += 1;
+        self.dirty.branches += u64::from(0 < level);
         page
     }
 
@@ -293,7 +324,9 @@ impl<M: PageMap> Store<M> {
     /// Frees a page. A dirty page can be reused at once, any other two intervals later.
     pub fn free(&mut self, page: PageNumber) {
         if self.is_dirty(page) {
+            let level = self.arena.image(page).map(|image| super::layout::header(image).level);
             self.dirty.tree_pages -= 1;
+            self.dirty.branches -= u64::from(level.is_some_and(|level| 0 < level));
         }
         self.free_pages(page, 1);
     }
@@ -307,8 +340,13 @@ impl<M: PageMap> Store<M> {
         if !self.is_dirty(first) {
             return self.free_later(first, pages);
         }
-        let image = self.arena.image(first).expect("a dirty page has an image");
-        assert!(image.len() == pages as usize * PAGE_SIZE_BYTES);
+        match self.arena.image(first) {
+            Some(image) => assert!(image.len() == pages as usize * PAGE_SIZE_BYTES),
+            None => {
+                self.early.written_pages -= u64::from(pages);
+                self.pager.on_freed(first, pages);
+            }
+        }
         self.arena.remove(first);
         self.freelist.free_now(first, pages);
     }
@@ -368,9 +406,40 @@ impl<M: PageMap> Store<M> {
         self.free_pages(run.first(), run.pages());
     }
 
-    /// Whether the interval may end: not before the checkpoint of the last one is durable.
+    /// Whether the interval may end, or pages may be written early: the last checkpoint is durable, and so
+    /// are the early writes.
     pub fn may_end_interval(&self) -> bool {
-        self.durable + 1 == self.interval
+        self.durable + 1 == self.interval && !self.early.is_writing()
+    }
+
+    /// Returns about `pages_max` dirty pages to be written early. Unless there are none, call
+    /// [`Store::early_writes_durable`] after a sync. Panics unless [`Store::may_end_interval`].
+    pub fn write_early(&mut self, pages_max: u64) -> Vec<PageWrite> {
+        assert!(self.may_end_interval(), "a meta page may still refer to these pages");
+        self.early.begin((&mut self.arena, &mut self.pager), &self.dirty.firsts, pages_max)
+    }
+
+    /// Lets the pages of [`Store::write_early`] leave memory, unless they have changed.
+    pub fn early_writes_durable(&mut self) {
+        self.durable_pages = self.durable_pages.max(self.early.end(&mut self.arena));
+        self.pager.on_written();
+    }
+
+    /// The dirty pages that were written early, and have not changed since.
+    pub fn written_pages(&self) -> u64 {
+        self.early.written_pages
+    }
+
+    /// The dirty pages that could be written early, or are being written.
+    #[inline]
+    pub fn unwritten_pages(&self) -> u64 {
+        self.dirty_pages() - self.dirty.branches - self.early.written_pages
+    }
+
+    /// How many pages this interval has copied. It is the same on every replica.
+    #[inline]
+    pub fn copied_pages(&self) -> u64 {
+        self.dirty.copies
     }
 
     /// Ends the interval, and the next begins at once. [`Store::seal_some`] then builds its plan.
@@ -404,6 +473,7 @@ impl<M: PageMap> Store<M> {
         self.planned_pages = meta.page_count;
         self.interval += 1;
         self.arena.freeze();
+        self.early = EarlyWrites::default();
         self.seal =
             Some(Box::new(Seal::new(meta, std::mem::take(&mut self.dirty), freelist_writes)));
     }

@@ -247,7 +247,7 @@ impl Tree {
         path: &mut Path,
     ) -> Result<(), PageError> {
         // The ancestors of a dirty page are dirty too.
-        if store.is_dirty(path.leaf().page) {
+        if store.is_writable(path.leaf().page) {
             return Ok(());
         }
         self.touch_pages(store, path)
@@ -262,7 +262,7 @@ impl Tree {
     ) -> Result<(), PageError> {
         for depth in 0..path.height {
             let page = path.steps[depth].page;
-            if store.is_dirty(page) {
+            if store.is_writable(page) {
                 continue;
             }
             if depth == 0 {

@@ -230,7 +230,7 @@ pub(super) fn raise_root<M: PageMap>(tree: &mut Tree, store: &mut Store<M>, cell
 
 /// Removes roots that have a single child, and a root that is empty.
 pub(super) fn lower_root<M: PageMap>(tree: &mut Tree, store: &mut Store<M>) {
-    while 0 < tree.height && store.is_dirty(tree.root) {
+    while 0 < tree.height && store.is_writable(tree.root) {
         let node = Node::new(store.image_mut(tree.root));
         let count = node.count();
         if count == 0 {

@@ -80,7 +80,8 @@ impl<M: PageMap> Walk<'_, M> {
             return None;
         }
         let was_full = self.copies.is_full();
-        let visited = self.with(Target::page(page, sum), |walk, bytes| {
+        let target = Target::page(page, self.store.checksum_in_file(page, sum));
+        let visited = self.with(target, |walk, bytes| {
             let node = Node::new(bytes);
             assert!(node.level() == level);
             if level == 0 { walk.leaf(node, is_seeking) } else { walk.branch(node, is_seeking) }

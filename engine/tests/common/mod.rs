@@ -31,6 +31,9 @@ pub struct Replica {
     /// Seal each interval between the slices of the following entries, and not at its end.
     pub seals_late: bool,
     pub is_sealing: bool,
+    /// Write a few dirty pages early between all entries, each batch during the next entry.
+    pub writes_early: bool,
+    pub is_writing_early: bool,
 }
 
 pub const GENESIS: Command<'static> = Command::Genesis {
@@ -84,6 +87,8 @@ impl Replica {
             verifies: true,
             seals_late: false,
             is_sealing: false,
+            writes_early: false,
+            is_writing_early: false,
         }
     }
 
@@ -143,6 +148,7 @@ impl Replica {
                     assert!(self.engine.is_applying() && !self.engine.may_end_interval());
                     between(&self.engine);
                     self.slices += 1;
+                    self.end_early_writes();
                     self.seal_some(self.seal_units());
                     let mut budget = WorkBudget::new(self.slice_units);
                     applied = self.engine.apply_more(&mut budget, Some(&mut self.events)).unwrap();
@@ -158,12 +164,25 @@ impl Replica {
                 (outcome.response, outcome.open) = (Response::Txn(response), None);
             }
         }
+        self.end_early_writes();
         if self.engine.interval_is_full() {
             self.checkpoint();
         } else {
             self.seal_some(self.seal_units());
         }
+        if self.writes_early && self.engine.may_end_interval() {
+            for write in self.engine.write_early(1 + index % 5) {
+                self.engine.store_mut().map_mut().write(&write);
+                self.is_writing_early = true;
+            }
+        }
         outcome
+    }
+
+    fn end_early_writes(&mut self) {
+        if std::mem::take(&mut self.is_writing_early) {
+            self.engine.store_mut().early_writes_durable();
+        }
     }
 
     /// Replicas with different slice sizes seal at different times. Their pages must still be identical.

@@ -79,7 +79,8 @@ impl NewStore {
 
     /// Writes a checkpoint if the modified pages in memory have reached their limit.
     pub fn checkpoint_if_full(&mut self) -> Result<(), SnapshotError> {
-        if self.engine.interval_is_full() { self.checkpoint() } else { Ok(()) }
+        let is_due = self.engine.interval_is_full() || self.engine.interval_is_long();
+        if is_due { self.checkpoint() } else { Ok(()) }
     }
 
     pub(crate) fn checkpoint(&mut self) -> Result<(), SnapshotError> {

@@ -54,6 +54,7 @@ pub(super) const fn is_counted_for_member(scalar: Scalar) -> bool {
     matches!(
         scalar,
         Scalar::Checkpoints
+            | Scalar::PagesWrittenEarly
             | Scalar::ApplyWaits
             | Scalar::SlowApply
             | Scalar::ProposalsFailed

@@ -254,6 +254,8 @@ scalars! {
     WalWrites, Counter, "corestone_wal_writes_total",
         "WAL writes. Each one is synced and may hold many entries.";
     Checkpoints, Counter, "corestone_checkpoints_total", "Checkpoints completed.";
+    PagesWrittenEarly, Counter, "corestone_pages_written_early_total",
+        "Modified pages that were written before their checkpoint, for lack of memory or disk space.";
     ApplyWaits, Counter, "corestone_apply_waits_total",
         "Steps in which committed entries could not be applied until a checkpoint finished.";
     DiskStalled, OwnerGauge, "corestone_disk_stalled",

@@ -15,6 +15,7 @@ use raft::{RaftNode, ReplicaId, Role};
 
 use super::apply_queue::ApplyQueue;
 use super::checkpoint::durable::Durable;
+use super::checkpoint::long::Extension;
 use super::counters::PendingCounters;
 use super::disk_health::DiskMonitor;
 use super::membership::members::Members;
@@ -71,6 +72,8 @@ pub(crate) struct Context<M> {
     /// In the default keyspace: the state of all groups of this member.
     pub summary: Summary,
     pub durable: Durable,
+    pub extension: Extension,
+    pub opened_us: u64,
     pub store: StoreState,
     pub repair: Repair,
     pub disk: DiskMonitor,
@@ -108,6 +111,8 @@ impl<M: PageMap> Context<M> {
             apply: ApplyQueue::default(),
             members,
             durable,
+            extension: Extension::default(),
+            opened_us: now_us,
             store,
             repair,
             disk: DiskMonitor::default(),

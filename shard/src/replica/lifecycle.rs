@@ -45,14 +45,17 @@ impl<M: PageMap> Replica<M> {
         let cx = &mut self.cx;
         match (input, &mut cx.store) {
             (Input::PagesSynced { interval }, _) => {
-                self.checkpoints.on_pages_synced(*interval, wal, fx)
+                self.checkpoints.on_pages_synced(cx, *interval, wal, fx)
+            }
+            (Input::ReserveExtended { size_bytes }, _) => {
+                cx.extension.on_extended(*size_bytes, cx.engine.store().interval());
             }
             (Input::MetaSynced { interval }, StoreState::Installing(install, _)) => {
                 install.on_meta_synced(*interval);
                 cx.engine.store_mut().pager_mut().refresh();
             }
             (Input::MetaSynced { interval }, _) => {
-                self.checkpoints.on_meta_synced(cx, *interval, wal, metrics);
+                self.checkpoints.on_meta_synced(cx, *interval, wal, metrics, fx);
             }
             (Input::StagingSynced { number }, _) => {
                 self.receiver.on_synced(*number, cx.step.now_us())
@@ -91,6 +94,11 @@ impl<M: PageMap> Replica<M> {
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
+        let rebuilt = replay::begin_for_early_writes(&mut self.cx, fx);
+        if !rebuilt.is_empty() {
+            self.watches.end_entry();
+            self.resume_waiting_for(rebuilt);
+        }
         let Some(overdue) = pages::give_up_overdue(&mut self.cx, metrics, fx) else { return };
         let cx = &mut self.cx;
         if !overdue.needed.is_empty() {

@@ -202,7 +202,7 @@ impl<M: PageMap> Replica<M> {
             pins: Pins::default(),
             membership: Membership::new(config),
             oversight: Oversight::default(),
-            checkpoints: Checkpoints::default(),
+            checkpoints: Checkpoints::new(cx.repair.has_fallen_back()),
             schedule: Schedule::new(config),
             comparison: Comparison::new(now_us),
             paging: Paging::default(),
@@ -285,7 +285,7 @@ impl<M: PageMap> Replica<M> {
             // A new export's pin must leave no later than its first piece.
             self.pins.run(&mut self.cx, peers);
         }
-        self.run_checkpoints(wal, peers, fx);
+        self.run_checkpoints(wal, peers, metrics, fx);
         self.reads.spill_files.run(fx);
         self.reads.digests.run(fx);
         self.report(wal, peers, metrics, fx);
@@ -414,8 +414,15 @@ impl<M: PageMap> Replica<M> {
         &mut self,
         wal: &GroupWal<'_>,
         peers: &mut GroupPeers<'_>,
+        metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
+        self.checkpoints.bound_long_interval(
+            &mut self.cx,
+            self.receiver.holds_pages(),
+            metrics,
+            fx,
+        );
         if self.checkpoints.is_busy() {
             let is_idle = self.schedule.is_idle(self.cx.step.now_us());
             self.checkpoints.run(&mut self.cx, is_idle, self.receiver.holds_pages(), wal, fx);

@@ -37,6 +37,15 @@ pub(crate) enum StoreState {
 }
 
 impl StoreState {
+    /// Whether the store is whole and takes entries, from clients or in a replay.
+    #[inline]
+    pub fn is_advancing(&self) -> bool {
+        match self {
+            StoreState::Replaying(replay) => replay.is_reopened(),
+            state => state.is_open(),
+        }
+    }
+
     #[inline]
     pub fn is_open(&self) -> bool {
         matches!(self, StoreState::Open)

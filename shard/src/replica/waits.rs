@@ -218,6 +218,7 @@ impl<M: PageMap> Replica<M> {
     /// What the next entry of the log waits for.
     fn log_cause(&self, wal: &GroupWal<'_>) -> WaitCause {
         let (cx, next) = (&self.cx, self.cx.engine.applied_index() + 1);
+        let needs_writes = cx.engine.interval_is_full() || self.checkpoints.holds_entries(cx);
         if cx.store.is_installing() {
             WaitCause::SnapshotReceive
         } else if !cx.store.is_open() {
@@ -227,11 +228,11 @@ impl<M: PageMap> Replica<M> {
             if is_writing { WaitCause::Wal } else { WaitCause::Quorum }
         } else if cx.apply.is_blocked(next - 1, cx.step.now_us()) {
             if cx.repair.holds_pages() { WaitCause::Repair } else { WaitCause::Fetch }
-        } else if cx.engine.interval_is_full() && self.receiver.holds_pages() {
+        } else if needs_writes && self.receiver.holds_pages() {
             WaitCause::SnapshotReceive
-        } else if cx.engine.interval_is_full() && cx.repair.holds_pages() {
+        } else if needs_writes && cx.repair.holds_pages() {
             WaitCause::Repair
-        } else if cx.engine.interval_is_full() && self.checkpoints.is_under_way() {
+        } else if needs_writes && self.checkpoints.is_under_way() {
             WaitCause::Checkpoint
         } else if cx.engine.is_applying()
             && matches!(cx.apply.current(), Some((Operation::CompactStep, _)))

@@ -214,6 +214,7 @@ impl<M: PageMap> Shard<M> {
             | Input::PageRead { .. }
             | Input::PagesFaulted { .. }
             | Input::PagesSynced { .. }
+            | Input::ReserveExtended { .. }
             | Input::MetaSynced { .. }
             | Input::StagingSynced { .. }
             | Input::StagingOutOfSpace { .. }

@@ -57,6 +57,7 @@ pub enum StoreSync {
     Meta { interval: u64 },
     Staging { number: u64 },
     Install,
+    Reserve { size_bytes: u64 },
 }
 
 /// Starts a disk effect, and schedules its completion if it has one.
@@ -103,7 +104,13 @@ fn submit_to_store(world: &mut World, by: Requester, effect: Effect) -> Option<S
         Effect::PageWrite { first, bytes } => {
             write_pages(world, by, PageWrite { first: PageNumber(first), bytes });
         }
-        Effect::PageSync { interval } => return Some(StoreSync::Pages { interval }),
+        Effect::PageSync { interval } => {
+            let store = world.members[slot].process_mut().store(group);
+            let is_early = store.is_some_and(|store| store.interval() == interval);
+            world.coverage.add_many(Counter::EarlyWrites, u64::from(is_early));
+            return Some(StoreSync::Pages { interval });
+        }
+        Effect::ExtendReserve { size_bytes } => return Some(StoreSync::Reserve { size_bytes }),
         Effect::MetaWrite { interval, slot: place, bytes } => {
             // Stores that are made to diverge are compared only at the end.
             if !world.plan.has(FaultKind::Divergence) {
@@ -189,6 +196,7 @@ fn complete_sync(world: &mut World, slot: usize, group: Group, sync: StoreSync) 
     let Some(files) = world.members[slot].disk.stores.get_mut(&group) else { return };
     match sync {
         StoreSync::Staging { .. } => files.staging_mut().sync(),
+        StoreSync::Reserve { .. } => {}
         _ => misdirected::sync_pages(world, slot, group),
     }
     let input = match sync {
@@ -202,6 +210,15 @@ fn complete_sync(world: &mut World, slot: usize, group: Group, sync: StoreSync) 
         }
         StoreSync::Staging { number } => Input::StagingSynced { number },
         StoreSync::Install => Input::PagesInstalled,
+        StoreSync::Reserve { size_bytes } => {
+            // Every third member has a nearly full disk, so it keeps fewer pages than its leader may.
+            let member = &mut world.members[slot];
+            let has_space =
+                !member.config.birth_id.is_multiple_of(3) && member.full_until_us <= world.now_us;
+            let extended = &mut member.process_mut().tally(group).extension_bytes;
+            *extended = if has_space { size_bytes } else { size_bytes.min(*extended) };
+            Input::ReserveExtended { size_bytes: *extended }
+        }
     };
     cores::deliver_to_group(world, slot, group, input);
 }

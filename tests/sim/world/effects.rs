@@ -145,7 +145,9 @@ fn log(
     }
     world.checks.on_log_line(slot, level, message, fields);
     let Some(group) = group_of(world.members[slot].process_mut(), core, fields) else { return };
-    if message.starts_with("repaired a corrupt page") {
+    if message.starts_with("repaired a corrupt page")
+        || message.contains("rebuilding it from the log")
+    {
         world.members[slot].process_mut().cores[core].repairs += 1;
     }
     if message == REMOVED && group == Group::Default {

@@ -112,6 +112,8 @@ pub struct Tally {
     pub reads: ReadsInFlight,
     /// The contents of the spill files, by number.
     pub spill_files: BTreeMap<u64, Vec<u8>>,
+    /// The store's extension of the space reserve.
+    pub extension_bytes: u64,
     /// The group has been stepped since its store was opened.
     pub has_run: bool,
 }

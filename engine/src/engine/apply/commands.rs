@@ -154,7 +154,7 @@ impl<M: PageMap> Engine<M> {
                 self.reset_root(root).map(|()| self.done())?
             }
             Command::Checkpoint => {
-                self.checkpoint_requested = true;
+                self.interval.is_end_requested = true;
                 self.done()
             }
             Command::Auth(change) => {

@@ -91,6 +91,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
 fn page_job_of(effect: Effect) -> PageJob {
     match effect {
         Effect::PageSync { interval } => PageJob::Sync { interval },
+        Effect::ExtendReserve { size_bytes } => PageJob::ExtendReserve { size_bytes },
         Effect::MetaWrite { interval, slot, bytes } => PageJob::Meta { interval, slot, bytes },
         Effect::PunchHole { first, pages } => PageJob::Punch { runs: vec![(first, pages)] },
         Effect::StagingWrite { first, bytes, is_urgent } => {

@@ -128,6 +128,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             | Effect::PageRead { .. }
             | Effect::PageWrite { .. }
             | Effect::PageSync { .. }
+            | Effect::ExtendReserve { .. }
             | Effect::MetaWrite { .. }
             | Effect::PunchHole { .. }
             | Effect::StagingWrite { .. }

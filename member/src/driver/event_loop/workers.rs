@@ -217,6 +217,7 @@ pub(super) fn completion_of(
             Input::StagingSynced { number }
         }
         PageReport::StagingOutOfSpace { number } => Input::StagingOutOfSpace { number },
+        PageReport::ReserveExtended { size_bytes } => Input::ReserveExtended { size_bytes },
         PageReport::Installed => Input::PagesInstalled,
         PageReport::PunchFailed { error } => {
             let message = "cannot return the disk space of free pages to the file system; no data \

@@ -22,7 +22,7 @@ use engine::page::map::PAGE_SIZE_BYTES;
 
 use super::mapped_file::{MappedFile, SharedFile, Usage};
 use super::page_cache;
-use super::space_reserve::{SpaceReserve, wait_if_full};
+use super::space_reserve::{ReserveExtension, SpaceReserve, wait_if_full};
 use super::staging_file::{InstallOutcome, StagedPages, StagingFile};
 use super::write_back::WriteBack;
 use crate::base::error::Fault;
@@ -43,6 +43,11 @@ pub enum PageJob {
     },
     /// Restore the space reserve, if the disk has enough space.
     RestoreReserve,
+    /// Resize this file's extension of the space reserve.
+    ExtendReserve {
+        /// The new size.
+        size_bytes: u64,
+    },
     /// Write a meta page and sync.
     Meta {
         /// The checkpoint's interval.
@@ -118,6 +123,11 @@ pub enum PageReport {
         /// The number in the `StagingSync` job.
         number: u64,
     },
+    /// The extension of the space reserve has this size now.
+    ReserveExtended {
+        /// The size.
+        size_bytes: u64,
+    },
     /// The received pages are durable in the page file.
     Installed,
     /// Punching a hole failed. Only the first failure is reported.
@@ -138,6 +148,7 @@ pub struct PageWorker {
     shared: Arc<SharedFile>,
     staging: StagingFile,
     reserve: Option<Arc<SpaceReserve>>,
+    extension: ReserveExtension,
     /// A failed hole punch has already been reported.
     is_punch_failure_reported: bool,
     /// The pages from before the file became large have been mapped.
@@ -162,6 +173,7 @@ impl PageWorker {
             mapped_bytes: mapped.map.len(),
             shared,
             staging: StagingFile::for_page_file(path).with_reserve(reserve.clone()),
+            extension: ReserveExtension::new(reserve.clone()),
             reserve,
             is_punch_failure_reported: false,
             is_large: false,
@@ -204,6 +216,9 @@ impl PageWorker {
                     reserve.restore().map_err(fault)?;
                 }
                 None
+            }
+            PageJob::ExtendReserve { size_bytes } => {
+                Some(PageReport::ReserveExtended { size_bytes: self.extension.resize(size_bytes) })
             }
             PageJob::StagingWrite { first, bytes, is_urgent } => {
                 self.staging.write(first, &bytes, is_urgent)?;

@@ -11,6 +11,8 @@
 //!
 //! Source: docs/design/storage.md.
 
+mod extension;
+
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -24,6 +26,7 @@ use rustix::fs::{FallocateFlags, StatVfs, fallocate, fstatvfs};
 use shard::input::Input;
 use shard::shared_budget::plan::HEADROOM_BYTES_PER_WAL;
 
+pub use self::extension::ReserveExtension;
 use super::spill_file::SpillSpace;
 use crate::base::error::is_disk_full;
 
@@ -63,6 +66,8 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(250);
 pub struct SpaceReserve {
     file: File,
     size_bytes: u64,
+    /// The sum of the extensions. It changes only under the lock of `held_bytes`.
+    extended_bytes: AtomicU64,
     /// The file's length, all of which is allocated.
     held_bytes: Mutex<u64>,
     /// How often space has been released, from the reserve or from spill files.
@@ -127,6 +132,7 @@ impl SpaceReserve {
         let mut reserve = SpaceReserve {
             // Truncating inside a block rewrites that block, which needs space on btrfs.
             size_bytes: size_bytes.unwrap_or(usual_bytes).next_multiple_of(disk.f_frsize.max(1)),
+            extended_bytes: AtomicU64::new(0),
             held_bytes: Mutex::new(0),
             released_count: AtomicU64::new(0),
             is_depleted: AtomicBool::new(false),
@@ -139,7 +145,7 @@ impl SpaceReserve {
         let is_allocated = found.len() <= found.blocks() * BLOCK_SIZE_BYTES;
         let held_bytes = if is_allocated { found.len().min(reserve.size_bytes) } else { 0 };
         reserve.file.set_len(held_bytes)?;
-        match reserve.extend(held_bytes) {
+        match reserve.extend(held_bytes, reserve.size_bytes) {
             Ok(()) => *reserve.held() = reserve.size_bytes,
             Err(error) if is_disk_full(&error) => {
                 *reserve.held() = held_bytes;
@@ -260,16 +266,17 @@ impl SpaceReserve {
     /// The file system fails for a reason other than being full.
     pub fn restore(&self) -> io::Result<()> {
         let mut held_bytes = self.held();
-        let missing_bytes = self.size_bytes - *held_bytes;
+        let full_bytes = self.size_bytes + self.extended_bytes.load(Ordering::Relaxed);
+        let missing_bytes = full_bytes - *held_bytes;
         let disk = fstatvfs(&self.file)?;
         let free_bytes = disk.f_bavail * disk.f_frsize;
         let slack_bytes = self.size_bytes / 8 * SLACK_EIGHTHS + self.headroom_bytes(&disk);
         if !self.is_depleted() || free_bytes < missing_bytes + slack_bytes {
             return Ok(());
         }
-        match self.extend(*held_bytes) {
+        match self.extend(*held_bytes, full_bytes) {
             Ok(()) => {
-                *held_bytes = self.size_bytes;
+                *held_bytes = full_bytes;
                 self.is_depleted.store(false, Ordering::Release);
                 Ok(())
             }
@@ -309,13 +316,13 @@ impl SpaceReserve {
     }
 
     /// Allocates the missing part of the reserve, either completely or not at all.
-    fn extend(&self, held_bytes: u64) -> io::Result<()> {
-        assert!(held_bytes <= self.size_bytes);
+    fn extend(&self, held_bytes: u64, full_bytes: u64) -> io::Result<()> {
+        assert!(held_bytes <= full_bytes);
         // One call per piece, with the boundaries at which `release_piece` truncates: btrfs frees
         // an extent only when no part of it is referenced.
-        let pieces = (self.size_bytes - held_bytes).div_ceil(PIECE_SIZE_BYTES);
+        let pieces = (full_bytes - held_bytes).div_ceil(PIECE_SIZE_BYTES);
         let allocated = (0..pieces).rev().try_for_each(|pieces_after| {
-            let end = self.size_bytes - pieces_after * PIECE_SIZE_BYTES;
+            let end = full_bytes - pieces_after * PIECE_SIZE_BYTES;
             let start = end.saturating_sub(PIECE_SIZE_BYTES).max(held_bytes);
             rustix::io::retry_on_intr(|| {
                 fallocate(&self.file, FallocateFlags::empty(), start, end - start)

@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use api::Command;
 use api::keyspace::KeyspaceRecord;
-use engine::command::decode;
+use engine::command::{Operation, decode, operation};
 use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::heap::HeapPages;
 use engine::page::map::PageMap;
-use engine::wal::recovered::RecoveredGroup;
+use engine::wal::recovered::{RecoveredEntry, RecoveredGroup};
 use engine::wal::recovery::recover;
 
 use super::page_reader::{CopiedPages, PageReader};
@@ -59,11 +59,9 @@ impl Catalog {
         let stays_empty = engine.keyspaces().next().is_none()
             && !entries.clone().any(|it| decode(&it.data).is_ok_and(|it| is_creation(&it.1)));
         for entry in entries {
-            let budget = &mut WorkBudget::unlimited();
             let is_applied = entry.index == index + 1
                 && engine.applied_term() <= entry.term
-                && (stays_empty
-                    || engine.apply(entry.index, entry.term, &entry.data, budget, None).is_ok());
+                && (stays_empty || apply_without_keys(&mut engine, entry));
             if !is_applied {
                 break;
             }
@@ -71,6 +69,16 @@ impl Catalog {
         }
         Catalog { records: engine.keyspaces().cloned().collect(), index }
     }
+}
+
+/// The keys do not affect the catalog, and a long interval's changes to them would take much memory.
+fn apply_without_keys<M: PageMap>(engine: &mut Engine<M>, entry: &RecoveredEntry) -> bool {
+    use Operation::{CompactStep, Compaction, DeleteRange, Put, Txn};
+    if let Some(Put | DeleteRange | Txn | Compaction | CompactStep) = operation(&entry.data) {
+        engine.skip(entry.index, entry.term);
+        return true;
+    }
+    engine.apply(entry.index, entry.term, &entry.data, &mut WorkBudget::unlimited(), None).is_ok()
 }
 
 fn is_creation(command: &Command<'_>) -> bool {

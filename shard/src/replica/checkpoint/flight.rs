@@ -1,8 +1,10 @@
 //! Spreads the page writes of a checkpoint over time. A checkpoint writes the store's changed pages
 //! to disk. If all pages were written at once, the WAL's syncs would queue behind those writes.
 //!
-//! Invariant: the pages are written in small batches, and all are written before the next
-//! checkpoint is due.
+//! Invariants:
+//! - The pages are written in small batches, and all are written before the next checkpoint is due.
+//! - The pages of a long interval are synced in parts. If the disk is too slow for them, applying waits
+//!   for one part at a time, and not for all at the end of the next interval.
 
 use engine::page::checkpoint::CheckpointPlan;
 use engine::page::map::PAGE_SIZE_BYTES;
@@ -21,6 +23,9 @@ pub(super) const PAGES_PER_MS: u64 = 4;
 /// The pace if something waits for the checkpoint, or no client writes: 64 MB/s.
 pub(super) const PAGES_PER_MS_AWAITED: u64 = 16;
 
+/// The parts that may await their syncs.
+const UNSYNCED_PARTS_MAX: usize = 2;
+
 /// A checkpoint that is being written.
 #[derive(Debug)]
 pub(super) struct Flight {
@@ -38,6 +43,38 @@ pub(super) struct Flight {
     pub piece_us: u64,
     /// The time up to which the pace is used up.
     pub paced_us: u64,
+    pub parts: Parts,
+}
+
+/// The parts of a checkpoint that are synced before its last page is written.
+#[derive(Debug)]
+pub(super) struct Parts {
+    /// The size of each.
+    pages: u64,
+    /// The pages of the checkpoint up to the end of the last one.
+    end: u64,
+    unsynced: usize,
+    /// Pages are due, but wait for those syncs.
+    is_behind: bool,
+}
+
+impl Parts {
+    pub fn of(pages: u64) -> Parts {
+        Parts { pages, end: 0, unsynced: 0, is_behind: false }
+    }
+
+    /// Whether the next interval has to wait for the disk.
+    #[inline]
+    pub fn is_behind(&self) -> bool {
+        self.is_behind
+    }
+
+    /// A sync has ended. Returns false if it was that of the whole checkpoint.
+    pub fn on_synced(&mut self) -> bool {
+        let is_part = 0 < self.unsynced;
+        (self.unsynced, self.is_behind) = (self.unsynced.saturating_sub(1), false);
+        is_part
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +103,7 @@ impl Flight {
             first_permille: 0,
             piece_us: now_us,
             paced_us: now_us,
+            parts: Parts::of(u64::MAX),
         }
     }
 
@@ -93,6 +131,11 @@ impl Flight {
             false => 1_000 * passed / PRESSING_PERMILLE.saturating_sub(self.first_permille).max(1),
         };
         let due = self.plan.writes.len() * due_permille as usize / 1_000;
+        if UNSYNCED_PARTS_MAX <= self.parts.unsynced {
+            self.parts.is_behind = self.writes_done < due;
+            self.paced_us = self.paced_us.max(now_us);
+            return false;
+        }
         let rests = now_us < self.paced_us;
         let allowed = if rests { 0 } else { ((now_us - self.paced_us) * pace / 1_000).max(1) };
         let (mut pages, mut pages_early) = (0, 0);
@@ -118,7 +161,12 @@ impl Flight {
         if !rests {
             self.paced_us = now_us + pages_early.saturating_sub(allowed) * 1_000 / pace;
         }
-        self.writes_done == self.plan.writes.len()
+        let is_done = self.writes_done == self.plan.writes.len();
+        if !is_done && self.parts.pages <= self.pages_done - self.parts.end {
+            (self.parts.end, self.parts.unsynced) = (self.pages_done, self.parts.unsynced + 1);
+            fx.push(Effect::PageSync { interval: self.plan.interval });
+        }
+        is_done
     }
 
     pub fn write_meta(&mut self, fx: &mut Effects) {

@@ -11,6 +11,7 @@
 //! - A meta page is written only when the WAL is durable up to the checkpoint's last entry.
 //! - One checkpoint is written at a time. If the next interval fills up meanwhile, no further entry
 //!   is applied until the checkpoint in progress is durable.
+//! - Pages are written early only while an interval could end.
 //!
 //! Source: docs/design/storage.md.
 
@@ -18,24 +19,30 @@ pub(super) mod comparison;
 pub(super) mod durable;
 mod flight;
 mod holes;
+pub(super) mod long;
 pub(super) mod schedule;
 mod sealing;
 mod space;
 
 use api::Command;
+use engine::limits::LONG_INTERVAL_PAGES_FACTOR;
 use engine::page::checkpoint::PageWrite;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 use engine::wal::record::EntryId;
-use flight::{Flight, FlightStage, PAGES_PER_MS, PAGES_PER_MS_AWAITED, PIECE_DISTANCE_US};
+use flight::{Flight, FlightStage, PAGES_PER_MS, PAGES_PER_MS_AWAITED, PIECE_DISTANCE_US, Parts};
 use raft::{Index, Snapshot, Term};
 use sealing::Sealing;
 use space::FreeSpace;
 
 use super::context::Context;
 use super::write::propose::Proposals;
+use crate::call::WaitCause;
 use crate::effect::{Effect, Effects};
 use crate::metrics::{Histogram, Metrics, Scalar};
 use crate::wal::GroupWal;
+
+/// The most pages in a batch of early writes, which one step checksums.
+const EARLY_PAGES_MAX: u64 = 1_024;
 
 /// The checkpoint in progress, and what is known from earlier ones of the same store.
 #[derive(Debug, Default)]
@@ -43,11 +50,16 @@ pub(crate) struct Checkpoints {
     /// A checkpoint is first sealed, and then in flight.
     sealing: Option<Box<Sealing>>,
     flight: Option<Box<Flight>>,
+    is_writing_early: bool,
+    /// The start has gone back to the older checkpoint. The newer meta page is still valid, so its pages
+    /// must get no other contents than they had.
+    is_rebuilding: bool,
     /// Something waits for the checkpoint in progress, so it is written faster.
     is_awaited: bool,
     /// When the last interval ended.
     ended_us: u64,
-    /// The pages that the last interval changed per millisecond.
+    /// The pages that the last interval changed, in total and per millisecond.
+    changed_pages: u64,
     changed_pages_per_ms: u64,
     /// The size of the WAL when the newest checkpoint became durable.
     wal_size_bytes: u64,
@@ -55,9 +67,81 @@ pub(crate) struct Checkpoints {
 }
 
 impl Checkpoints {
+    pub fn new(is_rebuilding: bool) -> Checkpoints {
+        Checkpoints { is_rebuilding, ..Checkpoints::default() }
+    }
+
+    /// Whether a checkpoint or a batch of early writes is in progress.
     #[inline]
     pub fn is_under_way(&self) -> bool {
-        self.sealing.is_some() || self.flight.is_some()
+        self.sealing.is_some() || self.flight.is_some() || self.is_writing_early
+    }
+
+    /// Whether the next entry has to wait for the pages of a long interval: the last one or its own.
+    #[inline]
+    pub fn holds_entries<M: PageMap>(&self, cx: &Context<M>) -> bool {
+        self.flight.as_ref().is_some_and(|flight| flight.parts.is_behind())
+            || self.has_too_many_pages(cx)
+    }
+
+    #[inline]
+    fn has_too_many_pages<M: PageMap>(&self, cx: &Context<M>) -> bool {
+        cx.engine.interval_is_long()
+            && long::unwritten_limits(cx).1 <= cx.engine.store().unwritten_pages()
+            && !self.is_rebuilding
+    }
+
+    /// Extends the space reserve for a long interval, and writes early what this member cannot keep.
+    #[inline]
+    pub fn bound_long_interval<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        is_receiving: bool,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) {
+        if cx.engine.interval_tends_to_be_long() && cx.store.is_advancing() {
+            long::extend_reserve(cx, self.began_us(cx), fx);
+            if cx.engine.interval_is_long() && !is_receiving {
+                self.write_early(cx, metrics, fx);
+            }
+        }
+    }
+
+    /// When the open interval began, or the replica did.
+    fn began_us<M: PageMap>(&self, cx: &Context<M>) -> u64 {
+        self.ended_us.max(cx.opened_us)
+    }
+
+    #[inline(never)]
+    fn write_early<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        metrics: &mut Metrics,
+        fx: &mut Effects,
+    ) {
+        let unwritten = cx.engine.store().unwritten_pages();
+        if unwritten <= long::unwritten_limits(cx).0
+            || self.is_rebuilding
+            || cx.repair.holds_pages()
+            || self.await_flight()
+        {
+            return;
+        }
+        let mut pages = 0;
+        for PageWrite { first, bytes } in
+            cx.engine.write_early(unwritten.div_ceil(2).min(EARLY_PAGES_MAX))
+        {
+            let count = (bytes.len() / PAGE_SIZE_BYTES) as u64;
+            self.space.holes.remove(first.0, count);
+            fx.push(Effect::PageWrite { first: first.0, bytes });
+            pages += count;
+        }
+        assert!(0 < pages, "every unwritten page gets its turn");
+        self.is_writing_early = true;
+        fx.push(Effect::PageSync { interval: cx.engine.store().interval() });
+        cx.step.on_job(WaitCause::Sealing, pages as u32);
+        metrics.add(Scalar::PagesWrittenEarly, pages);
     }
 
     /// Whether a checkpoint is in progress. If so, it is written faster from now on.
@@ -124,8 +208,12 @@ impl Checkpoints {
         metrics: &mut Metrics,
     ) -> bool {
         if !cx.engine.interval_is_full() {
-            cx.disk.observe_apply(false, cx.step.now_us());
-            return true;
+            let waits = self.holds_entries(cx) && !cx.apply.is_empty();
+            if waits {
+                metrics.add(Scalar::ApplyWaits, 1);
+            }
+            cx.disk.observe_apply(waits && !is_receiving, cx.step.now_us());
+            return !waits;
         }
         !is_receiving && self.end_interval(cx, metrics)
     }
@@ -144,7 +232,8 @@ impl Checkpoints {
         }
         cx.disk.observe_apply(false, cx.step.now_us());
         let lasted_ms = cx.step.now_us().saturating_sub(self.ended_us) / 1_000;
-        self.changed_pages_per_ms = cx.engine.store().dirty_pages() / lasted_ms.max(1);
+        self.changed_pages = cx.engine.store().dirty_pages();
+        self.changed_pages_per_ms = self.changed_pages / lasted_ms.max(1);
         self.ended_us = cx.step.now_us();
         self.sealing = Some(Box::new(Sealing::begin(cx)));
         true
@@ -166,15 +255,23 @@ impl Checkpoints {
             self.space.run(&cx.engine, &mut cx.counters, &mut cx.step, fx);
         }
         // A full interval and a replay both wait for this checkpoint, so it is due at once.
-        let is_due = cx.engine.interval_is_full() || cx.store.replay().is_some();
+        let is_due = cx.engine.interval_is_full()
+            || cx.store.replay().is_some()
+            || self.has_too_many_pages(cx);
         if let Some(sealing) = &mut self.sealing
             && let Some(plan) = sealing.run(cx, is_due || self.is_awaited)
         {
             let Sealing { applied_term, configuration, .. } =
                 *self.sealing.take().expect("it has just run");
             let first_permille = schedule::used_permille(cx);
+            let is_long = long::is_long(&cx.engine, self.changed_pages);
+            let parts = Parts::of(if is_long {
+                cx.engine.usual_interval_pages().div_ceil(4)
+            } else {
+                u64::MAX
+            });
             let flight = Flight::new(plan, applied_term, configuration, cx.step.now_us());
-            self.flight = Some(Box::new(Flight { first_permille, ..flight }));
+            self.flight = Some(Box::new(Flight { first_permille, parts, ..flight }));
         }
         let Some(flight) = &mut self.flight else { return };
         match flight.stage {
@@ -182,6 +279,10 @@ impl Checkpoints {
                 let used_permille = if is_due { 1_000 } else { schedule::used_permille(cx) };
                 let pace =
                     if self.is_awaited || is_idle { PAGES_PER_MS_AWAITED } else { PAGES_PER_MS };
+                // The checkpoint of a long interval takes no longer than another.
+                let pace = pace
+                    * (self.changed_pages / cx.engine.usual_interval_pages())
+                        .clamp(1, LONG_INTERVAL_PAGES_FACTOR);
                 if flight.write_pages(
                     cx.step.now_us(),
                     pace,
@@ -202,9 +303,25 @@ impl Checkpoints {
         }
     }
 
-    pub fn on_pages_synced(&mut self, interval: u64, wal: &GroupWal<'_>, fx: &mut Effects) {
+    pub fn on_pages_synced<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        interval: u64,
+        wal: &GroupWal<'_>,
+        fx: &mut Effects,
+    ) {
+        if std::mem::take(&mut self.is_writing_early) {
+            assert!(cx.engine.store().interval() == interval);
+            self.is_awaited = false;
+            cx.disk.observe_apply(false, cx.step.now_us());
+            return cx.engine.store_mut().early_writes_durable();
+        }
         let flight = self.flight.as_mut().expect("a checkpoint is in progress");
         assert!(flight.plan.interval == interval);
+        if flight.parts.on_synced() {
+            // The disk advances, so it is not stuck however long the whole checkpoint takes.
+            return cx.disk.observe_apply(false, cx.step.now_us());
+        }
         assert!(flight.stage == FlightStage::SyncingPages);
         flight.stage = FlightStage::WaitingForWal;
         if wal.is_synced_to(flight.plan.applied_index) {
@@ -219,13 +336,15 @@ impl Checkpoints {
         interval: u64,
         wal: &mut GroupWal<'_>,
         metrics: &mut Metrics,
+        fx: &mut Effects,
     ) {
         let flight = self.flight.take().expect("a checkpoint is in progress");
-        self.is_awaited = false;
+        (self.is_awaited, self.is_rebuilding) = (false, false);
         assert!(flight.plan.interval == interval);
         assert!(flight.stage == FlightStage::SyncingMeta);
         let newest = EntryId { index: flight.plan.applied_index, term: flight.applied_term };
         cx.engine.checkpoint_durable(interval);
+        long::shrink_reserve(cx, self.changed_pages, fx);
         // The written pages are resident now. The budget must not count them twice in this step.
         cx.step.refresh_gauges();
         let older =

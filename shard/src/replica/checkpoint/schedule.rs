@@ -1,7 +1,7 @@
 //! Decides when the leader proposes an early checkpoint. A checkpoint writes the store's changed
 //! pages to disk, and normally waits until enough changes have accumulated.
 //!
-//! The leader proposes a checkpoint sooner in four cases:
+//! The leader proposes a checkpoint sooner in five cases:
 //! - The store is idle. A checkpoint then lets the changed pages leave memory, leaves a restart
 //!   nothing to replay, and allows free space to be released.
 //! - NOSPACE is raised. The space of deleted keys must return even if requests that are retried
@@ -10,8 +10,10 @@
 //!   while few pages change.
 //! - The leader's memory budget, WAL budget or free disk space is too small for a whole interval. The
 //!   size of an interval is the same on all members, so only a log entry can end one early.
+//! - The interval is long, but the load is too light for that to pay.
 //!
-//! A follower proposes one only if its WAL would otherwise exceed its share of the disk.
+//! A follower proposes one only if its WAL would otherwise exceed its share of the disk, or a long
+//! interval finds that disk nearly full.
 
 use api::Command;
 use engine::command;
@@ -19,8 +21,8 @@ use engine::engine::Engine;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 use engine::wal::limits::SEGMENTS_MAX;
 
-use super::Checkpoints;
 use super::space::QUIET_CHECKPOINTS;
+use super::{Checkpoints, long};
 use crate::config::Config;
 use crate::replica::context::{Context, Stage};
 use crate::replica::write::propose::Proposals;
@@ -108,7 +110,9 @@ impl Schedule {
         let may_propose = !proposals.is_task_pending() && !cx.engine.interval_is_full();
         if !cx.is_settled_leader() {
             // The margin lets a leader with the same share go first.
-            if share_max + share_max / 4 <= grown_bytes
+            let lacks_space = share_max + share_max / 4 <= grown_bytes
+                || cx.engine.interval_is_long() && wal.is_space_short();
+            if lacks_space
                 && may_propose
                 && is_following(cx)
                 && !has_any_alarm(&cx.engine)
@@ -137,7 +141,9 @@ impl Schedule {
                 || (share_max <= grown_bytes.max(cx.engine.interval_bytes())
                     && !has_alarm
                     && !proposals.is_alarm_pending()));
-        let is_due = (may_free_space || is_wal_long || is_at_limit) && may_propose;
+        let is_light =
+            cx.engine.interval_is_long() && !long::is_quick(cx, checkpoints.began_us(cx));
+        let is_due = (may_free_space || is_wal_long || is_at_limit || is_light) && may_propose;
         // Such a limit ends the interval even if applying then waits for the last checkpoint.
         if is_due && (is_at_limit || !checkpoints.is_busy()) {
             proposals.propose_task(cx, &Command::Checkpoint);
@@ -175,12 +181,17 @@ pub(super) fn used_permille<M: PageMap>(cx: &Context<M>) -> u64 {
         .fold(cx.engine.interval_used_permille(), u64::max)
 }
 
-/// The bytes of the interval's dirty pages and of its entries, each with what the budget allows.
+/// The bytes of the interval's dirty pages and of its entries, each with what the budget and the space
+/// reserve allow.
 #[inline]
 fn memory_uses<M: PageMap>(cx: &Context<M>) -> [(u64, u64); 2] {
     let dirty_bytes = cx.engine.store().dirty_pages() * PAGE_SIZE_BYTES as u64;
+    let covered_bytes = match cx.engine.interval_tends_to_be_long() {
+        true => cx.extension.covered_bytes(&cx.engine),
+        false => u64::MAX,
+    };
     [
-        (dirty_bytes, cx.tenant.load_max.dirty_bytes),
+        (dirty_bytes, cx.tenant.load_max.dirty_bytes.min(covered_bytes)),
         (cx.engine.interval_bytes(), cx.tenant.load_max.interval_bytes),
     ]
 }

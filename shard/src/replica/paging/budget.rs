@@ -103,7 +103,8 @@ impl Budget {
             if is_tolerant { own_bytes.min(grant.budget_bytes) / EXCESS_SHARE } else { 0 };
         let capacity_bytes = left_bytes.saturating_add(excess_bytes);
         store.pager_mut().set_capacity(capacity_bytes / PAGE_SIZE_BYTES as u64);
-        store.limit_spare_bytes(options.spare_bytes_max().min(cx.tenant.load_max.dirty_bytes));
+        let spare_bytes = options.spare_bytes_max().max(cx.extension.spare_bytes());
+        store.limit_spare_bytes(spare_bytes.min(cx.tenant.load_max.dirty_bytes));
         if self.cores == 0
             && grant.budget_bytes < cx.tenant.pool_used_bytes()
             && HOSTED_COPIES_BYTES_MIN < store.pager().overhead_bytes()

@@ -48,6 +48,10 @@ impl CorruptPages {
         CorruptPages { rebuilt, ..CorruptPages::default() }
     }
 
+    pub fn has_rebuilt(&self) -> bool {
+        self.rebuilt.is_some()
+    }
+
     /// Records a page; true if it is new.
     fn add(&mut self, page: u64) -> bool {
         let is_new = self.pages.len() < PAGES_MAX && self.pages.insert(page);

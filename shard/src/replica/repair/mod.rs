@@ -63,6 +63,11 @@ impl Repair {
         Repair { log, pages: PageRepair::default(), corrupt_pages, scrub, kept_rules: None }
     }
 
+    /// Whether the start has fallen back to the older checkpoint. This is known until the first step.
+    pub fn has_fallen_back(&self) -> bool {
+        self.corrupt_pages.has_rebuilt()
+    }
+
     /// A delayed start has restored Raft. `log` is the repair that its log needs.
     pub fn on_log_recovered(&mut self, log: Option<Box<LogRepair>>) {
         self.log = log;

@@ -346,6 +346,16 @@ impl PageRepair {
         written
     }
 
+    /// Ends the repairs that have no bytes yet and whose page `is_dirty`. Returns their page numbers.
+    pub fn take_dirty(&mut self, is_dirty: impl Fn(PageNumber) -> bool) -> Vec<u64> {
+        let is_taken =
+            |first: &u64, run: &CorruptRun| run.found.is_none() && is_dirty(PageNumber(*first));
+        let taken: Vec<u64> =
+            self.corrupt.iter().filter(|it| is_taken(it.0, it.1)).map(|it| *it.0).collect();
+        self.corrupt.retain(|first, _| !taken.contains(first));
+        taken
+    }
+
     /// Ends all repairs, because a snapshot replaced the store. Returns their page numbers.
     pub fn clear(&mut self) -> Vec<u64> {
         assert!(!self.is_writing(), "no repair is written during an install");

@@ -16,6 +16,7 @@ use std::collections::VecDeque;
 use engine::engine::{ApplyError, Engine, OpenError};
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{PageError, PageMap};
+use engine::page::meta::Meta;
 use engine::page::pager::OnMiss;
 use raft::{Entry, EntryKind, Index, RaftNode, Snapshot};
 use serde_json::json;
@@ -73,6 +74,15 @@ impl Replay {
         self.revision
     }
 
+    pub fn is_reopened(&self) -> bool {
+        self.is_reopened
+    }
+
+    fn begin_again(&mut self) {
+        self.is_reopened = false;
+        self.entries.clear();
+    }
+
     pub fn expect_new_store(&mut self) {
         self.is_store_new = true;
     }
@@ -124,12 +134,45 @@ fn current(store: &mut StoreState) -> &mut Replay {
 
 /// Begins a replay up to `target`, because the next entry failed. Returns false if none is possible.
 pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, target: u64, corruption: &PageError) -> bool {
-    let next = cx.durable.last().index + 1;
-    assert!(cx.store.is_open() && next <= target + 1);
+    close_store(cx, target, true);
+    has_entries(cx) && cx.await_page(corruption, Need::Apply)
+}
+
+fn close_store<M: PageMap>(cx: &mut Context<M>, target: u64, has_failed_entry: bool) {
+    assert!(cx.store.is_open() && cx.durable.last().index <= target);
     cx.repair.keep_rules(cx.engine.auth());
-    cx.store = StoreState::Replaying(Replay::new(target, cx.engine.revision(), true));
-    let has_entries = cx.durable.newest().is_some() && cx.durable.log_dropped_to() < next;
-    has_entries && cx.await_page(corruption, Need::Apply)
+    cx.store = StoreState::Replaying(Replay::new(target, cx.engine.revision(), has_failed_entry));
+}
+
+/// Whether there is a checkpoint, and the entries after it are in memory.
+fn has_entries<M: PageMap>(cx: &Context<M>) -> bool {
+    cx.durable.newest().is_some() && cx.durable.log_dropped_to() <= cx.durable.last().index
+}
+
+/// No peer need have a page that was written early, but a replay makes it again. Begins one in place of
+/// the repairs of such pages, and returns their numbers.
+pub(crate) fn begin_for_early_writes<M: PageMap>(
+    cx: &mut Context<M>,
+    fx: &mut Effects,
+) -> Vec<u64> {
+    // Until an installed snapshot is opened, the dirty pages are those of the store that it has replaced.
+    let is_own = |meta: Meta| meta.interval == cx.engine.store().durable_interval();
+    if !has_entries(cx)
+        || !matches!(cx.store, StoreState::Open | StoreState::Replaying(_))
+        || !cx.durable.newest_meta().is_some_and(is_own)
+    {
+        return Vec::new();
+    }
+    let pages = cx.repair.pages.take_dirty(|page| cx.engine.store().is_dirty(page));
+    let Some(page) = pages.first() else { return pages };
+    let message = "a page that was written since the last checkpoint is corrupt; rebuilding it from the \
+                   log; check this disk";
+    fx.warn(message, vec![("page", json!(page))]);
+    match &mut cx.store {
+        StoreState::Replaying(replay) => replay.begin_again(),
+        _ => close_store(cx, cx.engine.applied_index(), cx.engine.is_applying()),
+    }
+    pages
 }
 
 /// An installed snapshot that ends at `index` has corrupt pages. It is opened when they are repaired.
@@ -175,9 +218,7 @@ pub(crate) fn run<M: PageMap>(
         return Ok(Replayed::NotYet);
     }
     advance(cx, checkpoints, fx).or_else(|error| {
-        let replay = current(&mut cx.store);
-        replay.is_reopened = false;
-        replay.entries.clear();
+        current(&mut cx.store).begin_again();
         if cx.await_page(&error, Need::Apply) { Ok(Replayed::NotYet) } else { Err(error) }
     })
 }
@@ -193,9 +234,12 @@ fn advance<M: PageMap>(
         }
         reopen_checkpoint(cx, checkpoints, fx)?;
     }
-    let (replay, engine) = (current(&mut cx.store), &mut cx.engine);
-    let mut budget = WorkBudget::new(STEP_WORK_UNITS);
-    while engine.applied_index() < replay.target || engine.is_applying() {
+    let (target, mut budget) = (current(&mut cx.store).target, WorkBudget::new(STEP_WORK_UNITS));
+    while cx.engine.applied_index() < target || cx.engine.is_applying() {
+        if checkpoints.holds_entries(cx) {
+            return Ok(Replayed::NotYet);
+        }
+        let (replay, engine) = (current(&mut cx.store), &mut cx.engine);
         if budget.is_spent() {
             cx.step.run_again();
             return Ok(Replayed::NotYet);
@@ -216,7 +260,8 @@ fn advance<M: PageMap>(
             Err(error) => panic!("an entry that was applied before is refused now: {error}"),
         }
     }
-    assert!(engine.applied_index() == replay.target);
+    let engine = &cx.engine;
+    assert!(engine.applied_index() == target);
     // More pages may have become corrupt since the replay began.
     let pager = engine.store().pager();
     match pager.with(OnMiss::FetchAndPin, || verify_records(engine)) {

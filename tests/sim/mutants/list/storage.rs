@@ -82,12 +82,18 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "power",
         edits: &[edit(
             CHECKPOINT,
-            "fn on_pages_synced(&mut self, interval: u64, wal: &GroupWal<'_>, fx: &mut Effects) {",
-            "fn on_pages_synced(&mut self, interval: u64, wal: &mut GroupWal<'_>, fx: &mut Effects) {
+            "wal: &GroupWal<'_>,
+        fx: &mut Effects,
+    ) {
+        if std::mem::take(&mut self.is_writing_early) {",
+            "wal: &mut GroupWal<'_>,
+        fx: &mut Effects,
+    ) {
         if IS && let Some(flight) = &self.flight {
             let (index, term) = (flight.plan.applied_index, flight.applied_term);
             wal.on_checkpoint(EntryId { index, term });
-        }",
+        }
+        if std::mem::take(&mut self.is_writing_early) {",
         )],
     },
     Mutant {
@@ -165,11 +171,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: "power",
         edits: &[edit(
-            "engine/src/engine.rs",
-            "&state.encode());
-        self.interval_bytes = 0;",
-            "&state.encode());
-        if IS { self.interval_bytes /= 2; } else { self.interval_bytes = 0; }",
+            "engine/src/engine/interval.rs",
+            "self.interval = Interval::default();",
+            "self.interval = Interval { bytes: if IS { self.interval.bytes / 2 } else { 0 }, ..Interval::default() };",
         )],
     },
     Mutant {
