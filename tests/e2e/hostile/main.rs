@@ -81,6 +81,12 @@ tests! {
     fn wrong_versions(program) { bytes::wrong_versions(program) }
 }
 
+/// Both drivers write pages in the same way.
+#[test]
+fn power_cut_during_a_long_interval() {
+    power_cut::during_a_long_interval(&portable());
+}
+
 fn portable() -> Program {
     Program::Corestone(IoDriver::Portable)
 }

@@ -1,7 +1,7 @@
 //! Tests that acknowledged writes survive a power cut when the data directory is on an overlay file
-//! system (the kernel's overlayfs or fuse-overlayfs). Requires root.
+//! system (the kernel's overlayfs or fuse-overlayfs), and while pages are written early. Requires root.
 //!
-//! The overlay lies on ext4 on a loop device. The power cut is simulated with ext4's shutdown
+//! The files lie on ext4 on a loop device. The power cut is simulated with ext4's shutdown
 //! ioctl, which drops everything that was not synced.
 
 use std::fs::File;
@@ -12,8 +12,10 @@ use std::time::{Duration, Instant};
 
 use ::tests::process::{Member, Mount, Program, installed};
 use ::tests::skip;
+use corestone_client::Txn;
 
 use crate::TIMEOUT;
+use crate::cold_store::metric;
 use crate::witness::{block_on, connect};
 
 /// The file system between the member and ext4.
@@ -70,6 +72,69 @@ pub fn check(program: &Program, layer: Layer) {
         });
         member.kill();
     }
+}
+
+/// The disk is too small for a larger reserve, so the member writes a long interval early.
+pub fn during_a_long_interval(program: &Program) {
+    const LEAVES: usize = 32_000;
+    const KEYS_PER_LEAF: usize = 14;
+    const ROUNDS: usize = 3;
+    let key = |leaf: usize, place: usize| format!("{:06}", leaf * KEYS_PER_LEAF + place);
+    let base = tempfile::tempdir().unwrap();
+    let [image, copy] = ["image", "copy"].map(|name| base.path().join(name));
+    // The election timeout lengthens that of requests, for a debug build.
+    let mut member = Member::unstarted(
+        program,
+        &["--cores=1", "--max-txn-ops=32000", "--election-timeout=20000"],
+    );
+    let data = member.data_directory();
+    std::fs::create_dir(&data).unwrap();
+    let Some(ext4) = Mount::formatted("ext4", 1 << 30, &image, &data) else { return };
+    let root = File::open(&data).unwrap();
+    member.restart();
+    block_on(async {
+        let client = connect(&member).await;
+        let keys: Vec<_> = (0..LEAVES * KEYS_PER_LEAF).map(|number| key(0, number)).collect();
+        for keys in keys.chunks(4_000) {
+            client
+                .txn(&keys.iter().fold(Txn::new(), |it, key| it.then_put(key, &[7; 250][..])))
+                .await
+                .unwrap();
+        }
+        // Each changes every leaf. They are all in the log before the member can propose a checkpoint.
+        let mut rounds = tokio::task::JoinSet::new();
+        for round in 0..ROUNDS {
+            let (client, keys) =
+                (client.clone(), Vec::from_iter((0..LEAVES).map(|it| key(it, round))));
+            rounds.spawn(async move {
+                let txn = keys.iter().fold(Txn::new(), |it, key| it.then_put(key, "new"));
+                client.txn(&txn).await.map(drop)
+            });
+        }
+        rounds.join_all().await.into_iter().for_each(Result::unwrap);
+    });
+    assert!(0 < metric(&member, "corestone_pages_written_early_total"));
+    cut_power(root);
+    member.kill();
+    drop(ext4);
+
+    let copied = Command::new("cp").arg("--sparse=always").args([&image, &copy]).status();
+    assert!(copied.unwrap().success());
+    let _ext4 = Mount::image(&copy, &data).unwrap();
+    member.restart();
+    block_on(async {
+        let client = connect(&member).await;
+        for leaf in (0..LEAVES).step_by(13) {
+            let found = client.get(&key(leaf, leaf % KEYS_PER_LEAF)).await.unwrap();
+            let size_bytes = found.kvs.iter().map(|kv| kv.value.len()).next();
+            assert_eq!(
+                size_bytes,
+                Some(if leaf % KEYS_PER_LEAF < ROUNDS { 3 } else { 250 }),
+                "{leaf}"
+            );
+        }
+    });
+    member.kill();
 }
 
 /// Returns the keys of the acknowledged puts.
