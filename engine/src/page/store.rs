@@ -4,7 +4,7 @@
 //! modified in place. To change any other page, the store first copies it to a new page number,
 //! which is called *touching* the page.
 //!
-//! Pages that are not durable yet are read from memory, unless they were [written early](super::early).
+//! Pages that are not durable yet are read from memory, unless they were written early (see `early.rs`).
 //! The others come from the [`Pager`].
 //!
 //! Invariants:

@@ -4,7 +4,7 @@
 //! Invariants:
 //! - A request for another step holds until the work of that step begins.
 //! - A short step still makes progress on every kind of work.
-//! - Background jobs share one budget, which adds at most a quarter to a full step.
+//! - Background jobs share one budget, which adds a quarter to a full step, or doubles it for a hash.
 
 use engine::mvcc::budget::WorkBudget;
 
@@ -122,6 +122,14 @@ impl Step {
         (applied_units / APPLIED_UNITS_PER_JOB_UNIT)
             .max(JOB_UNITS_MIN)
             .saturating_sub(self.job_units)
+    }
+
+    /// The same for one job. A hash gets as much as the step has applied, because each key that is written
+    /// during its pass costs it a lookup.
+    pub fn units_left_for(&self, job: WaitCause) -> u32 {
+        let applied_units = self.part_of(STEP_WORK_UNITS) - self.work_units_left;
+        let units = if job == WaitCause::Hash { applied_units } else { 0 };
+        units.saturating_sub(self.job_units).max(self.job_units_left())
     }
 
     /// Counts work of a background job.

@@ -329,7 +329,8 @@ impl<M: PageMap> Executor<'_, M> {
         running: &mut Running,
         budget: &mut WorkBudget,
     ) -> Result<Slice, PageError> {
-        let units = self.cx.step.job_units_left().max(JOB_SLICE_UNITS_MIN).min(budget.units_left());
+        let units =
+            self.cx.step.units_left_for(job).max(JOB_SLICE_UNITS_MIN).min(budget.units_left());
         let mut slice = WorkBudget::new(units);
         let before = self.cx.engine.store().pager().replace_read_ahead(Priority::Background);
         let sliced = self.work(running, &mut slice);
