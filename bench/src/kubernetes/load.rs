@@ -124,9 +124,9 @@ impl Load {
         let claim = patiently("a compaction", claim).await?;
         self.recorder.on_response(Request::Compaction, due);
         // The objective applies to each of the two requests.
-        let due = due + self.recorder.instant(due).elapsed();
+        let sent = Instant::now();
         patiently("a compaction", connection.compact(last.revision, false)).await?;
-        self.recorder.on_response(Request::Compaction, due);
+        self.recorder.record(Request::Compaction, due, sent.elapsed());
         Ok(claim)
     }
 

@@ -48,8 +48,11 @@ impl Recorder {
     }
 
     pub fn on_response(&self, request: Request, due: Duration) {
+        self.record(request, due, self.instant(due).elapsed());
+    }
+
+    pub fn record(&self, request: Request, due: Duration, latency: Duration) {
         if self.warm_up <= due {
-            let latency = self.instant(due).elapsed();
             self.requests.borrow_mut().entry(request).or_default().record_latency(latency, 1);
         }
     }
