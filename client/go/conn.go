@@ -200,7 +200,7 @@ func (c *conn) giveUpLocked(id uint64, err error) {
 	if k == nil {
 		return
 	}
-	if k.kind != write && (k.opcode == wire.Range || k.opcode == wire.RangeStream || k.opcode == wire.Txn) && c.hasFailover() {
+	if (k.kind == write || k.opcode == wire.Range || k.opcode == wire.RangeStream || k.opcode == wire.Txn) && c.hasFailover() {
 		c.appendLocked(wire.Cancel, 0, id, nil)
 	}
 	c.calls[id] = nil

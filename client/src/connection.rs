@@ -70,7 +70,7 @@ impl Body {
 /// A call that waits for its outcome.
 struct Waiter {
     sender: oneshot::Sender<Outcome>,
-    /// It is a read that has not been cancelled yet.
+    /// It has not been cancelled yet.
     may_cancel: bool,
 }
 
@@ -180,7 +180,7 @@ impl Connection {
         assert!(!self.retired);
         let id = self.session.request_to(shard, request).ok()?;
         self.opened_id_last = id;
-        let before = self.waiters.insert(id, Waiter { sender, may_cancel: !request.is_write() });
+        let before = self.waiters.insert(id, Waiter { sender, may_cancel: true });
         assert!(before.is_none());
         self.outgoing.notify_one();
         Some(())
@@ -215,7 +215,7 @@ impl Connection {
         self.outgoing.notify_one();
     }
 
-    /// Probes the member if that is due, and cancels the reads that their callers have given up.
+    /// Probes the member if that is due, and cancels the calls that their callers have given up.
     pub(crate) fn on_tick(&mut self) {
         let has_failover = self.session.has_failover();
         if self.health.on_tick() {

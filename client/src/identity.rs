@@ -32,16 +32,26 @@ pub struct Unidentified {
     pub is_mismatch: bool,
 }
 
-/// Tries each endpoint, without waiting for one that is down.
-pub async fn identify(options: &ScopedOptions) -> Result<Identity, Unidentified> {
+async fn greet_best(options: &ScopedOptions) -> Result<Greeting, DialError> {
     let greet = async |purpose| -> Result<Greeting, DialError> {
         Ok(search(&Destination::new(options.clone(), purpose)?).await?.greeting)
     };
-    let greeting = match greet(Purpose::AnyShard).await {
+    match greet(Purpose::AnyShard).await {
         Err(failure) if failure.is_mismatch => greet(Purpose::Unsharded).await,
         outcome => outcome,
-    };
-    let Greeting { target, session, shard_map, conditions, .. } = greeting
+    }
+}
+
+/// The address of the best member among the endpoints, if it has a leader but cannot serve some shard.
+pub async fn impaired_member(options: &ScopedOptions) -> Option<String> {
+    let Greeting { target, conditions, .. } = greet_best(options).await.ok()?;
+    conditions.contains(&Condition::Impaired).then_some(target.endpoint.address)
+}
+
+/// Tries each endpoint, without waiting for one that is down.
+pub async fn identify(options: &ScopedOptions) -> Result<Identity, Unidentified> {
+    let Greeting { target, session, shard_map, conditions, .. } = greet_best(options)
+        .await
         .map_err(|DialError { error, is_mismatch, .. }| Unidentified { error, is_mismatch })?;
     let cluster = Cluster::of(&session);
     Ok(Identity {

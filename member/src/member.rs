@@ -25,6 +25,7 @@ use serde_json::json;
 use shard::config::MemberOrigin;
 use shard::input::CoreId;
 use shard::shared_budget::SharedBudget;
+use shard::start_wait::StartWait;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -288,7 +289,7 @@ fn open_directory(
     let wal_base = settings.wal_directory.as_deref();
     let mut directory = DataDirectory::open(&settings.data_directory, wal_base, || {
         settings.bootstrap_refusal.clone().map_or(Ok(()), Err)?;
-        *early = EarlyPorts::open(settings);
+        *early = EarlyPorts::open(settings, StartWait::Bootstrap);
         bootstrap::create_identity(settings, cores, logger)
     })?;
     contents::report(directory.path(), directory.is_new, etcd_default, logger);

@@ -58,6 +58,9 @@ pub enum TransferError {
     /// The target has reported that its disk is stuck.
     #[error("the target's disk is stuck")]
     TargetStuck,
+    /// The target does not respond, or does not reach every voter that the leader reaches.
+    #[error("the target is cut off from a voter")]
+    TargetCutOff,
 }
 
 /// Why no campaign was started.

@@ -65,6 +65,8 @@ pub(crate) struct Progress {
     pub is_resend_due: bool,
     /// Whether the follower has responded in the current check-quorum period.
     pub is_recently_active: bool,
+    /// Whether the caller has found that the follower could not lead all the voters that this leader does.
+    pub is_cut_off: bool,
     /// The highest commit index sent to the follower, or that it has reached through an offer.
     pub commit_sent: Index,
     /// The highest index for which the follower should get a commit offer.
@@ -131,6 +133,7 @@ impl Progress {
             is_probe_sent: false,
             is_resend_due: false,
             is_recently_active: false,
+            is_cut_off: false,
             commit_sent: Index(0),
             offer_wanted: Index(0),
             offer_sent: Index(0),

@@ -309,7 +309,9 @@ pub enum Call {
     },
     /// The stream has closed, so all its watches end.
     WatchStreamClosed,
-    /// The caller no longer wants its response. This is a hint, and the response may still be sent.
+    /// The client has left. A write that is in no log yet is refused, and the call still gets a response.
+    Withdraw,
+    /// Like `Withdraw`, but the caller no longer wants the response, which may still be sent.
     Abandon,
     /// The connection is gone, so all its calls are abandoned.
     AbandonAll,

@@ -149,6 +149,14 @@ pub struct RaftOptions {
     pub has_source: bool,
 }
 
+impl RaftOptions {
+    /// For how long a member waits before it gives up on a silent connection, on the target of a
+    /// transfer, or on catching up with the leader.
+    pub fn patience_us(&self) -> u64 {
+        3 * self.election_timeout_us.max(1_000_000)
+    }
+}
+
 /// Limits and features of the client API.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {

@@ -412,6 +412,8 @@ pub enum Effect {
         /// Identifies the request in its completion.
         token: u64,
     },
+    /// The default keyspace is not ready, and now waits for this.
+    Starting(crate::start_wait::StartWait),
     /// The shard is ready, so the driver may start to accept client connections.
     Serve,
     /// This member was removed from the cluster. Stop all cores as for SIGTERM.

@@ -37,6 +37,7 @@ mod replica;
 mod session;
 mod shard;
 pub mod shared_budget;
+pub mod start_wait;
 pub mod summary;
 pub mod turns;
 mod wal;

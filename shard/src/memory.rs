@@ -138,6 +138,17 @@ fn share_bytes(config: &Config) -> usize {
     config.storage.memory_budget_bytes.try_into().unwrap_or(usize::MAX)
 }
 
+/// Whether a replica follows its group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Standing {
+    #[default]
+    Current,
+    /// The leader has been ahead of it for seconds.
+    Behind,
+    /// It has had no leader for three election timeouts.
+    Leaderless,
+}
+
 /// The pools of one share of the member's budget. Clones refer to the same pools.
 #[derive(Clone, Debug)]
 pub struct Ledger {
@@ -146,6 +157,8 @@ pub struct Ledger {
     protected: Arc<[AtomicBool]>,
     /// The [`Condition`] of each group, so that a client can ask any core without waking the group.
     conditions: Arc<[AtomicU8]>,
+    /// The [`Standing`] of each group, for the streams that require a leader.
+    standings: Arc<[AtomicU8]>,
     /// Counts the reservations for flow-control windows, which are not allocated.
     pub(crate) windows: MemoryBudget,
     pub(crate) census: Arc<Census>,
@@ -163,6 +176,7 @@ impl Ledger {
             pools: Pools::new(&sizes, (share_bytes(config) / 2).max(passage_bytes), slots),
             protected: (0..slots).map(|_| AtomicBool::new(false)).collect(),
             conditions: (0..slots).map(|_| AtomicU8::new(Condition::Impaired as u8)).collect(),
+            standings: (0..slots).map(|_| AtomicU8::new(Standing::Current as u8)).collect(),
             windows: MemoryBudget::new(0, 0),
             census: Arc::new(Census::new(config.cores, slots)),
         }
@@ -183,6 +197,15 @@ impl Ledger {
 
     pub(crate) fn condition(&self, group: GroupKey) -> Condition {
         self.conditions[usize::from(group.slot())].load(Relaxed).into()
+    }
+
+    pub(crate) fn set_standing(&self, slot: u16, standing: Standing) {
+        self.standings[usize::from(slot)].store(standing as u8, Relaxed);
+    }
+
+    pub(crate) fn standing(&self, group: GroupKey) -> Standing {
+        let number = self.standings[usize::from(group.slot())].load(Relaxed);
+        [Standing::Current, Standing::Behind, Standing::Leaderless][usize::from(number)]
     }
 }
 

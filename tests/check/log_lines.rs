@@ -14,6 +14,8 @@ const EXPECTED: &[(Cause, &str)] = &[
     // The lost bytes were the first of a connection.
     (Cause::LostBytes, "refused a client that speaks the wrong protocol for the port"),
     (Cause::Disruption, "the disk has stalled"),
+    (Cause::Disruption, "this member is behind the leader"),
+    (Cause::Disruption, "this member has no quorum, so the snapshot"),
     (Cause::Rot, "the WAL is corrupt"),
     (Cause::Rot, "a page that the start needs is corrupt"),
     (Cause::Rot, "the store is lost"),

@@ -42,7 +42,7 @@ const GET: &str = r#"{"key":"YQ=="}"#;
 const NO_USER: &str = "user name is empty";
 
 /// Three members with authentication disabled, and a user `ann` with full access to the key `a`.
-fn group() -> Group {
+pub fn group() -> Group {
     let mut group = Group::serving(3);
     let leader = group.leader().expect("it serves");
     for (call, body) in [

@@ -57,6 +57,53 @@ fn a_lease_expires_although_leadership_moves_every_other_second() {
 }
 
 #[test]
+fn an_abandoned_lease_ends_in_short_terms_while_another_is_renewed_without_a_pause() {
+    let mut group = Group::serving(3);
+    let granted_us = group.now_us;
+    grant(&mut group, LEASE, 5);
+    grant(&mut group, LEASE + 1, 5);
+    while 0 <= remaining_s(&mut group, LEASE) {
+        assert!(group.now_us < granted_us + 20 * SECOND_US, "the lease outlives its TTL and grace");
+        for _ in 0..60 {
+            call(&mut group, 0, &Request::LeaseKeepAlive { id: LEASE + 1 });
+            group.advance(10_000);
+        }
+        move_leader(&mut group);
+    }
+    assert!(granted_us + 5 * SECOND_US <= group.now_us && 0 < remaining_s(&mut group, LEASE + 1));
+}
+
+#[test]
+fn a_lease_lasts_its_ttl_from_a_late_response_although_the_leader_dies() {
+    for request in
+        [Request::LeaseKeepAlive { id: LEASE }, Request::LeaseGrant { id: LEASE + 1, ttl_s: 15 }]
+    {
+        let mut group = Group::serving(3);
+        grant(&mut group, LEASE, 15);
+        let leader = group.leader().unwrap();
+        let followers = [(leader + 1) % 3, (leader + 2) % 3];
+        let mut client = group.connect(leader);
+        followers.iter().for_each(|slot| group.member(*slot).hold_disk(true));
+        let id = group.send(leader, &mut client, &request);
+        group.advance(6 * SECOND_US);
+        followers.iter().for_each(|slot| group.member(*slot).hold_disk(false));
+        assert!(group.wait(leader, &mut client, id).is_ok());
+        group.kill(leader);
+        group.advance(14_900_000);
+        let lease = if matches!(request, Request::LeaseGrant { .. }) { LEASE + 1 } else { LEASE };
+        assert!(0 <= remaining_s(&mut group, lease), "{request:?}");
+    }
+}
+
+#[test]
+fn less_than_the_granted_ttl_remains_at_the_instant_of_a_renewal() {
+    let mut group = Group::serving(1);
+    grant(&mut group, LEASE, 90);
+    call(&mut group, 0, &Request::LeaseKeepAlive { id: LEASE });
+    assert_eq!(remaining_s(&mut group, LEASE), 89);
+}
+
+#[test]
 fn a_restart_keeps_the_remaining_ttl_and_does_not_count_the_downtime() {
     for members in [1, 3] {
         let mut group = Group::serving(members);

@@ -108,17 +108,22 @@ fn a_killed_peer_is_logged_with_the_reason_and_so_is_its_return() {
 }
 
 #[test]
-fn a_silent_peer_is_logged_by_those_that_exchange_heartbeats_with_it() {
+fn a_silent_peer_is_logged_by_every_other_member() {
     let (mut group, leader, follower) = settled_group();
+    let others = [leader, 3 - leader - follower];
     group.isolate(follower, true);
-    group.advance(3_000_000);
-    assert_once(&mut group, leader, INACTIVE, &[&peer_field(follower), "nothing arrives"]);
-    assert_once(&mut group, follower, INACTIVE, &[&peer_field(leader), "nothing arrives"]);
+    group.advance(2_500_000);
+    for other in others {
+        assert_once(&mut group, other, INACTIVE, &[&peer_field(follower), "nothing arrives"]);
+    }
+    assert_eq!(lines(&mut group, follower, INACTIVE).len(), 2);
     assert_once(&mut group, follower, &format!("lost leader {:x} at term", id_of(leader)), &[]);
     group.isolate(follower, false);
     group.advance(500_000);
-    assert_once(&mut group, leader, "peer became active", &[&peer_field(follower)]);
-    assert_once(&mut group, follower, "peer became active", &[&peer_field(leader)]);
+    for other in others {
+        assert_once(&mut group, other, "peer became active", &[&peer_field(follower)]);
+    }
+    assert_eq!(lines(&mut group, follower, "peer became active").len(), 2);
 }
 
 #[test]

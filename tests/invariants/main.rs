@@ -25,6 +25,7 @@ mod elections;
 mod filled;
 mod fragments;
 mod group;
+mod half_failures;
 mod hosted_cluster;
 mod hosted_core;
 mod hosting_member;

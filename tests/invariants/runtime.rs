@@ -141,13 +141,15 @@ fn a_backup_and_committed_writes_both_advance_in_each_step() {
             client.send(&Request::Txn(txn.clone()));
         }
         client.exchange(&mut member);
-        member.hold_disk(false);
         let (connection, mut call) =
             (member.connect(ListenerKind::Client), SlowCall::new(Method::Snapshot));
         if has_backup {
             call.send(&SnapshotRequest {});
             member.receive(connection, call.read_on());
         }
+        // The backup begins before the writes commit, so it does not wait for them.
+        member.step();
+        member.hold_disk(false);
         let puts = member.metric(Scalar::Puts) + 100 * txns;
         let (mut applied, mut first_piece) = (None, (!has_backup).then_some(0));
         let steps = (1..1_000).find_map(|step| {

@@ -125,6 +125,11 @@ impl Scripted {
         }
     }
 
+    /// Takes the bytes of the queued messages instead of sending them.
+    pub fn take_frame(&mut self) -> Vec<u8> {
+        self.peer.take_frame(Vec::new()).expect("a message is queued")
+    }
+
     pub fn fetch(&mut self, member: &mut SimMember) {
         let bytes = member.take_sent(self.connection);
         if bytes.is_empty() {
@@ -136,7 +141,13 @@ impl Scripted {
             match event {
                 Event::Hello(hello) => self.hello = Some(hello),
                 Event::Refused(refusal) => self.refusal = Some(refusal),
-                Event::Message { message: PeerMessage::Watermark(_), .. } => {}
+                Event::Message {
+                    message:
+                        PeerMessage::Watermark(_)
+                        | PeerMessage::Reach { .. }
+                        | PeerMessage::Applied { .. },
+                    ..
+                } => {}
                 Event::Message { message, .. } => self.inbox.push(message),
             }
         }
@@ -221,6 +232,12 @@ impl Scripted {
     }
 
     pub fn received_with_terms(&mut self, member: &mut SimMember) -> Vec<(u64, Body)> {
+        // A peer that the test attends to is alive. One of an older release cannot say so.
+        if member.is_connected(self.connection)
+            && self.peer.send(GROUP, &PeerMessage::Reach { members: (1..=5).collect() }).is_ok()
+        {
+            self.flush(member);
+        }
         let raft = self.received_all(member).into_iter().filter_map(|message| match message {
             PeerMessage::Raft(message) => Some((message.term.0, message.body)),
             _ => None,

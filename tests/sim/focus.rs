@@ -4,8 +4,10 @@
 //! A run's settings (its plan) are first drawn from the seed as usual. Only those that matter to
 //! the area are then adjusted, so the others still vary from seed to seed.
 
+use super::faults::outage::{self, OutageKind};
 use super::plan::{
-    CORRUPTIONS, Churn, FaultKind, Paging, Plan, VOTERS_MIN_WITH_CORRUPTION, needs_peers,
+    CORRUPTIONS, Churn, FaultKind, KeyspacePlan, Paging, Plan, VOTERS_MIN_WITH_CORRUPTION,
+    needs_peers,
 };
 use super::random::Random;
 
@@ -44,6 +46,8 @@ pub enum Focus {
     Standby,
     /// Long checkpoint intervals, which some members must write early
     Intervals,
+    /// Links, connections and disks that stay broken, while clients must be served
+    Outage,
 }
 
 impl Plan {
@@ -181,6 +185,7 @@ impl Plan {
                 plan.interval_bytes_max = 64 << 10;
                 plan.shares.put += 40;
             }
+            Focus::Outage => plan.add_outage(random),
             Focus::Keyspaces => {
                 plan.add_keyspaces();
                 plan.set_fault(FaultKind::Kill, 4 * often(random));
@@ -221,6 +226,34 @@ impl Plan {
         plan.drop_impossible_disasters();
         plan.calm_us = 5_000_000 + 5 * plan.election_timeout_us;
         plan
+    }
+
+    /// Replaces all faults by one outage, and all load by light clients on a quick network.
+    fn add_outage(&mut self, random: &mut Random) {
+        let drawn = std::mem::replace(self, Plan::steady(self.seed, self.members));
+        let kind = if random.chance(100) { OutageKind::SlowCommit } else { OutageKind::Minority };
+        (self.outage, self.fault_us) = ((1 < self.members).then_some(kind), outage::END_US);
+        (self.callers, self.watchers, self.think_us, self.keys) = (1, 0, (300_000, 2_000_000), 8);
+        (self.cores_max, self.grpc_permille) = (drawn.cores_max, drawn.grpc_permille);
+        self.election_timeout_us = drawn.election_timeout_us.min(1_000_000);
+        self.heartbeat_interval_us = self.election_timeout_us / 10;
+        (self.leader_priorities, self.log_tail_entries) =
+            (drawn.leader_priorities, drawn.log_tail_entries);
+        self.interval_bytes_max = drawn.interval_bytes_max;
+        self.move_leader_us =
+            (self.outage == Some(OutageKind::Minority) && random.chance(400)).then_some(300_000);
+        self.has_fixed_keyspace = random.chance(100);
+        if random.chance(200) {
+            self.keyspaces = Some(KeyspacePlan {
+                mean_us: 400_000,
+                groups_max: 2,
+                drop_permille: 0,
+                first_version: None,
+                has_auth: false,
+                changes_cores: false,
+                ends_with_loss: false,
+            });
+        }
     }
 
     /// Sets the mean interval of a kind of fault, replacing whatever was drawn.

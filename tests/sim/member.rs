@@ -711,6 +711,7 @@ impl SimMember {
                 let outcome = password_outcome(job);
                 self.inputs.push(Input::PasswordDone { number, outcome });
             }
+            Effect::Starting(_) => {}
             Effect::Serve => self.is_serving = true,
             Effect::StoreOpen { .. }
             | Effect::StoreRemove { .. }

@@ -5,6 +5,7 @@
 //! seed, and then checks the result. [`member::SimMember`] is a single member whose I/O completes
 //! at once, for tests that drive it directly.
 
+pub mod availability;
 pub mod clients;
 pub mod coverage;
 mod faults;

@@ -8,6 +8,7 @@
 
 use api::ClusterVersion;
 
+use super::faults::outage::OutageKind;
 use super::random::Random;
 use super::world::clock::RATE_ONE;
 use super::world::group::Group;
@@ -68,6 +69,8 @@ pub enum FaultKind {
     DroppedPages,
     /// Reads of the page file hang for a while; see `faults::paging`.
     HungReads,
+    /// Peer connections pass nothing in one or both directions, and stay open; see `faults::outage`.
+    DeadConnection,
 }
 
 /// The kinds that every plan draws from. Rollbacks, forced clusters and the faults of paging are
@@ -257,6 +260,8 @@ pub struct Plan {
     pub has_fixed_keyspace: bool,
     /// The cluster is a standby, and has no other clients than its source threads.
     pub is_standby: bool,
+    /// The partial failure that lasts until the faults end, if there is one.
+    pub outage: Option<OutageKind>,
     /// Members refuse membership changes that would lose the quorum.
     pub is_strict_reconfig: bool,
     /// The number of distinct keys.
@@ -327,6 +332,10 @@ impl Plan {
                 faults.push((kind, paging.between(100_000, 4_000_000)));
             }
         }
+        let mut connections = Random::new(seed ^ 0xdead_c000);
+        if 1 < members && connections.chance(200) {
+            faults.push((FaultKind::DeadConnection, connections.between(2_000_000, 8_000_000)));
+        }
         let mut plan = Plan {
             seed,
             members,
@@ -350,6 +359,7 @@ impl Plan {
                 .then(|| random.between(200_000, 4_000_000)),
             maintenance_us: paging.chance(250).then(|| paging.between(300_000, 1_500_000)),
             is_standby: false,
+            outage: None,
             churn: draw_churn(random, members, has_corruption),
             keyspaces: None,
             has_fixed_keyspace: Random::new(seed ^ 0xf1ed_0000).chance(FIXED_KEYSPACE_PERMILLE),
@@ -575,7 +585,10 @@ mod tests {
             seen.extend(plan.faults.iter().map(|(kind, _)| *kind));
             assert!(plan.heartbeat_interval_us < plan.election_timeout_us);
         }
-        use FaultKind::{DroppedPages, Force, HungReads, Rollback};
-        assert_eq!(seen.len(), KINDS.len() + [Rollback, Force, DroppedPages, HungReads].len());
+        use FaultKind::{DeadConnection, DroppedPages, Force, HungReads, Rollback};
+        assert_eq!(
+            seen.len(),
+            KINDS.len() + [Rollback, Force, DroppedPages, HungReads, DeadConnection].len()
+        );
     }
 }

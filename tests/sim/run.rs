@@ -1,6 +1,7 @@
 //! Executes one simulator run from its settings (`Plan`) to its end. Then runs the correctness
 //! checks that need the complete record of client calls.
 
+use super::availability;
 use super::clients::Program;
 use super::clients::tenant::Tenant;
 use super::clients::watcher::Watcher;
@@ -155,6 +156,7 @@ fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
         return verify_history(&audited_part(history, auditor), auditor).map(|_| ());
     }
     let (replayed, compactions) = verify_history(history, auditor)?;
+    availability::check(world, tenant, auditor)?;
     for slot in world.clients.slots.iter_mut().filter(|slot| slot.tenant == tenant) {
         match &mut slot.program {
             Program::Watcher(watcher) => verify_watcher(watcher, &replayed, &compactions)?,

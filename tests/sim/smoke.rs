@@ -90,6 +90,17 @@ fn pages_that_rot_are_repaired_and_stores_that_diverge_are_reseeded() {
 }
 
 #[test]
+fn clients_are_served_during_an_outage() {
+    let mut coverage = Coverage::default();
+    for (seed, members) in [(0, 3), (1, 3), (2, 3), (3, 5)] {
+        let report = run(Plan::focused(seed, members, Focus::Outage), Level::Silent, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        coverage.merge(&report.coverage);
+    }
+    assert!(0 < coverage.count(Counter::ConnectionDied), "{coverage}");
+}
+
+#[test]
 fn a_standby_copies_its_source_and_is_promoted() {
     let mut coverage = Coverage::default();
     // In the last two, one step changes a key many times while its history is not in memory.

@@ -31,6 +31,7 @@ use members::{Member, Membership};
 use original::{Location, Original};
 use receipt::Receipt;
 use serde_json::json;
+use shard::start_wait::StartWait;
 
 use crate::base::error::{DirectoryError, StartError, system};
 use crate::base::log::Logger;
@@ -123,7 +124,7 @@ fn import(
         return Err(ImportError::NotMember(log.member_id));
     }
     let destination = Destination::beside_etcd(settings)?;
-    *early = EarlyPorts::open(settings);
+    *early = EarlyPorts::open(settings, StartWait::Import);
     let fields = [
         ("from", json!(location.member.display().to_string())),
         ("cluster-id", json!(format!("{:x}", log.cluster_id))),

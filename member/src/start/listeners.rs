@@ -11,6 +11,7 @@ use std::io;
 use serde_json::{Value, json};
 use shard::config::MemberOrigin;
 use shard::input::ListenerKind;
+use shard::start_wait::StartWait;
 
 use crate::base::error::StartError;
 use crate::base::log::Logger;
@@ -19,6 +20,7 @@ use crate::config::keyspaces::KeyspaceSettings;
 use crate::config::url::ListenAddress;
 use crate::driver::net::bind::BoundSocket;
 use crate::driver::net::listener::{ListenOptions, ListenSocket};
+use crate::driver::net::lobby;
 use crate::driver::net::tls::ServerTls;
 use crate::files::identity::Identity;
 use crate::tls::TlsFiles;
@@ -40,10 +42,13 @@ pub(crate) struct EarlyPorts(Vec<BoundSocket>);
 
 impl EarlyPorts {
     /// Listens on the client ports that are free. [`bind_remaining`] reports the others.
-    pub(crate) fn open(settings: &Settings) -> EarlyPorts {
+    pub(crate) fn open(settings: &Settings, wait: StartWait) -> EarlyPorts {
+        lobby::announce(wait);
         let ports = in_bind_order(&settings.listen_client).filter(|it| it.socket().is_some());
         let bound = ports.filter_map(|it| BoundSocket::bind(it, settings.reuse_port).ok());
-        EarlyPorts(bound.filter(|bound| bound.listen().is_ok()).collect())
+        EarlyPorts(
+            bound.filter_map(|mut it| it.listen_with_lobby().is_ok().then_some(it)).collect(),
+        )
     }
 
     fn take(&mut self, address: &ListenAddress) -> Option<BoundSocket> {
@@ -61,6 +66,7 @@ pub(crate) fn bind_remaining(
     origin: &MemberOrigin,
     logger: &Logger,
 ) -> Result<Vec<ListenSocket>, StartError> {
+    lobby::announce(StartWait::Files);
     let is_alone = matches!(origin, MemberOrigin::Initial { members } if members.len() == 1);
     let endpoints = [
         (&settings.listen_peer, ListenerKind::Peer, settings.is_peer_explicit || !is_alone),
@@ -76,7 +82,13 @@ pub(crate) fn bind_remaining(
         for address in in_bind_order(addresses) {
             let bound = if kind == ListenerKind::Client { early.take(address) } else { None };
             let bound = bound.map_or_else(|| BoundSocket::bind(address, reuse_port), Ok);
-            match bound.and_then(|bound| ListenSocket::new(bound, kind, options)) {
+            let listener = bound.and_then(|mut bound| {
+                if kind == ListenerKind::Client {
+                    bound.listen_with_lobby()?;
+                }
+                ListenSocket::new(bound, kind, options)
+            });
+            match listener {
                 Ok(listener) => listeners.push(listener),
                 Err(error) if !is_needed => {
                     logger.warn(port_taken_warning(kind), &error_fields(address, &error));

@@ -267,6 +267,9 @@ fn every_kind_uses_the_expected_lane() {
             | MessageKind::EntriesRequest
             | MessageKind::Checkpoint
             | MessageKind::Watermark
+            | MessageKind::Renewal
+            | MessageKind::Reach
+            | MessageKind::Applied
             | MessageKind::Pin
             | MessageKind::SummaryRequest
             | MessageKind::Summary

@@ -356,6 +356,9 @@ impl PeerConnection {
             | PeerMessage::Entries { .. }
             | PeerMessage::Checkpoint { .. }
             | PeerMessage::Watermark(_)
+            | PeerMessage::Renewal(_)
+            | PeerMessage::Reach { .. }
+            | PeerMessage::Applied { .. }
             | PeerMessage::Pin(_)
             | PeerMessage::SummaryRequest { .. }
             | PeerMessage::Summary { .. }

@@ -20,7 +20,7 @@ use zerocopy::little_endian::{U16, U32, U64};
 use super::error::PeerError;
 use super::kind::MessageKind;
 use super::layout::*;
-use super::limits::{PAGE_RUN_PAGES_MAX, PAGE_RUNS_MAX, SUMMARY_SIZE_BYTES_MAX};
+use super::limits::{PAGE_RUN_PAGES_MAX, PAGE_RUNS_MAX, REACH_MEMBERS_MAX, SUMMARY_SIZE_BYTES_MAX};
 use super::message::{
     KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse, NotAppended, PageRun,
     PageRunRequest, PeerMessage,
@@ -110,6 +110,17 @@ fn decode_kind(
             }
         }
         MessageKind::Pin => PeerMessage::Pin(super::PinNotice::decode(part)?),
+        MessageKind::Renewal => PeerMessage::Renewal(super::Renewal::decode(part, size_bytes)?),
+        MessageKind::Reach if REACH_MEMBERS_MAX * size_of::<U64>() < size_bytes => {
+            return Err(PeerError::Field("reached members"));
+        }
+        MessageKind::Reach => {
+            let ids = (0..size_bytes / size_of::<U64>()).map(|_| Ok(part.fixed::<U64>()?.get()));
+            PeerMessage::Reach { members: ids.collect::<Result<_, PeerError>>()? }
+        }
+        MessageKind::Applied => {
+            PeerMessage::Applied { index: check_index(part.fixed::<U64>()?.get())? }
+        }
         MessageKind::RecoveryRequest => PeerMessage::RecoveryRequest,
         MessageKind::Hosted => PeerMessage::Hosted(super::HostedMessage::decode(part)?),
         MessageKind::RecoveryReport => {
@@ -221,6 +232,9 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
         | MessageKind::Entries
         | MessageKind::Checkpoint
         | MessageKind::Watermark
+        | MessageKind::Renewal
+        | MessageKind::Reach
+        | MessageKind::Applied
         | MessageKind::Pin
         | MessageKind::SummaryRequest
         | MessageKind::Summary

@@ -18,7 +18,10 @@ use zerocopy::{Immutable, IntoBytes};
 
 use super::kind::MessageKind;
 use super::layout::*;
-use super::limits::{MESSAGE_SIZE_BYTES_MAX, PAGE_RUN_PAGES_MAX, PAGE_RUNS_MAX};
+use super::limits::{
+    MESSAGE_SIZE_BYTES_MAX, PAGE_RUN_PAGES_MAX, PAGE_RUNS_MAX, REACH_MEMBERS_MAX,
+    TEXT_SIZE_BYTES_MAX,
+};
 use super::message::{
     KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse, NotAppended, PageRun,
     PageRunRequest, PeerMessage,
@@ -29,6 +32,10 @@ pub(super) fn check_size_bytes(message: &PeerMessage) -> Option<usize> {
     let runs_count = match message {
         PeerMessage::PageRequest { pages, .. } => pages.len(),
         PeerMessage::Pages { pages, .. } => pages.len(),
+        PeerMessage::Reach { members } => (members.len() <= REACH_MEMBERS_MAX).then_some(0)?,
+        PeerMessage::Renewal(renewal) => {
+            (renewal.user.len() <= TEXT_SIZE_BYTES_MAX).then_some(0)?
+        }
         PeerMessage::Raft(_)
         | PeerMessage::Propose { .. }
         | PeerMessage::NotAppended { .. }
@@ -41,6 +48,7 @@ pub(super) fn check_size_bytes(message: &PeerMessage) -> Option<usize> {
         | PeerMessage::Entries { .. }
         | PeerMessage::Checkpoint { .. }
         | PeerMessage::Watermark(_)
+        | PeerMessage::Applied { .. }
         | PeerMessage::Pin(_)
         | PeerMessage::SummaryRequest { .. }
         | PeerMessage::Summary { .. }
@@ -70,6 +78,9 @@ fn size_bytes(message: &PeerMessage) -> usize {
         PeerMessage::SummaryRequest { .. } => size_of::<U64>(),
         PeerMessage::Summary { summary, .. } => size_of::<U64>() + summary.len(),
         PeerMessage::Pin(_) => super::PinNotice::SIZE_BYTES,
+        PeerMessage::Renewal(renewal) => renewal.size_bytes(),
+        PeerMessage::Reach { members } => members.len() * size_of::<U64>(),
+        PeerMessage::Applied { .. } => size_of::<U64>(),
         PeerMessage::Hosted(_) => super::HostedMessage::SIZE_BYTES,
         PeerMessage::RecoveryReport(report) => {
             let configuration = configuration_size_bytes(&report.configuration);
@@ -202,6 +213,11 @@ pub(super) fn encode(group: u64, message: &PeerMessage, size_bytes: usize, outpu
             output.extend_from_slice(summary);
         }
         PeerMessage::Pin(notice) => notice.encode(output),
+        PeerMessage::Renewal(renewal) => renewal.encode(output),
+        PeerMessage::Reach { members } => {
+            members.iter().for_each(|id| push(output, &U64::new(*id)))
+        }
+        PeerMessage::Applied { index } => push(output, &U64::new(index.0)),
         PeerMessage::Hosted(message) => message.encode(output),
         PeerMessage::RecoveryReport(report) => {
             push(output, &U64::new(report.term.0));

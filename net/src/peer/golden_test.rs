@@ -24,7 +24,7 @@ use super::{
 };
 
 /// Each line is the name of a message or handshake, followed by its bytes in hex.
-const GOLDEN: [&str; 8] = [
+const GOLDEN: [&str; 9] = [
     include_str!("../../testdata/peer-v1.txt"),
     include_str!("../../testdata/peer-v2.txt"),
     include_str!("../../testdata/peer-v3.txt"),
@@ -33,6 +33,7 @@ const GOLDEN: [&str; 8] = [
     include_str!("../../testdata/peer-v6.txt"),
     include_str!("../../testdata/peer-v7.txt"),
     include_str!("../../testdata/peer-v8.txt"),
+    include_str!("../../testdata/peer-v9.txt"),
 ];
 
 fn id(index: u64, term: u64) -> EntryId {
@@ -156,6 +157,10 @@ fn messages() -> Vec<PeerMessage> {
     messages.extend(super::sample::hosted_messages(watermark, last).map(PeerMessage::Hosted));
     let pins = [PinNotice::Revision(7), PinNotice::Released, PinNotice::NeedsSpace];
     messages.extend(pins.map(PeerMessage::Pin));
+    let renewal = super::Renewal { sequence: 24, id: -2, auth_revision: 6, user: "ann".to_owned() };
+    messages.push(PeerMessage::Renewal(renewal));
+    messages.push(PeerMessage::Reach { members: vec![1, 0xabcd] });
+    messages.push(PeerMessage::Applied { index: Index(7) });
     messages.push(PeerMessage::SummaryRequest { sequence: 9 });
     messages.push(PeerMessage::Summary { sequence: 9, summary: Bytes::from_static(&[8, 1]) });
     messages

@@ -32,7 +32,7 @@ pub const MAGIC: [u8; 8] = *b"corepeer";
 pub const VERSION_MIN: u16 = 1;
 
 /// Newest protocol version that this build supports.
-pub const VERSION_MAX: u16 = 8;
+pub const VERSION_MAX: u16 = 9;
 
 /// The first protocol version whose hello has a cluster version and a watermark.
 const VERSION_WITH_WATERMARKS: u16 = 4;

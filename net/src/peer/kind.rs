@@ -88,6 +88,8 @@ kinds! {
     LeaderRequest = 0x22 since 1,
     /// The leader's response to such a request.
     LeaderResponse = 0x23 since 1,
+    /// A lease renewal whose caller the leader authorizes.
+    Renewal = 0x26 since 9,
     /// Request for the newest checkpoint's meta page.
     MetaRequest = 0x30 since 1,
     /// The newest checkpoint's meta page.
@@ -114,6 +116,10 @@ kinds! {
     SummaryRequest = 0x3b since 7,
     /// The response to a summary request.
     Summary = 0x3c since 7,
+    /// The members from which the sender receives.
+    Reach = 0x3d since 9,
+    /// How far the leader has applied the log.
+    Applied = 0x3e since 9,
     /// A message of a connection that hosted groups share.
     Hosted = 0x40 since 5,
 }
@@ -142,6 +148,9 @@ impl MessageKind {
             PeerMessage::Pin(_) => MessageKind::Pin,
             PeerMessage::SummaryRequest { .. } => MessageKind::SummaryRequest,
             PeerMessage::Summary { .. } => MessageKind::Summary,
+            PeerMessage::Renewal(_) => MessageKind::Renewal,
+            PeerMessage::Reach { .. } => MessageKind::Reach,
+            PeerMessage::Applied { .. } => MessageKind::Applied,
             PeerMessage::Hosted(_) => MessageKind::Hosted,
         }
     }

@@ -29,6 +29,9 @@ pub const TEXT_SIZE_BYTES_MAX: usize = 2048;
 /// Most peer URLs in a hello; more are left out.
 pub const PEER_URLS_MAX: usize = 16;
 
+/// The most members that a `Reach` message lists.
+pub const REACH_MEMBERS_MAX: usize = 128;
+
 /// Messages share the buffer of a reassembled frame of at least this size. A smaller frame is
 /// copied, so that its buffer can be reused.
 pub const SHARED_SIZE_BYTES_MIN: usize = 16 * 1024;

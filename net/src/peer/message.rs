@@ -59,6 +59,19 @@ pub enum PeerMessage {
         /// The result.
         response: LeaderResponse,
     },
+    /// A lease renewal whose caller the leader authorizes. It gets a [`PeerMessage::LeaderResponse`].
+    Renewal(super::Renewal),
+    /// The sender is alive. It concerns the connection, and no group.
+    Reach {
+        /// The members from which the sender receives, at most
+        /// [`limits::REACH_MEMBERS_MAX`](super::limits::REACH_MEMBERS_MAX).
+        members: Vec<u64>,
+    },
+    /// How far the leader has applied the log.
+    Applied {
+        /// The last applied entry.
+        index: Index,
+    },
     /// Requests the meta page of the receiver's newest checkpoint, to start a snapshot.
     MetaRequest,
     /// The newest durable checkpoint of the sender.
@@ -271,6 +284,9 @@ impl PeerMessage {
             | PeerMessage::PageRequest { .. }
             | PeerMessage::EntriesRequest { .. }
             | PeerMessage::Watermark(_)
+            | PeerMessage::Renewal(_)
+            | PeerMessage::Reach { .. }
+            | PeerMessage::Applied { .. }
             | PeerMessage::Pin(_)
             | PeerMessage::SummaryRequest { .. }
             | PeerMessage::RecoveryRequest

@@ -26,6 +26,7 @@ mod message;
 mod outbox;
 mod pin;
 mod reader;
+mod renewal;
 mod watermark;
 
 pub use connection::{Event, PeerConnection};
@@ -40,6 +41,7 @@ pub use message::{
     PageRunRequest, PeerMessage,
 };
 pub use pin::PinNotice;
+pub use renewal::Renewal;
 pub use watermark::Watermark;
 
 #[cfg(test)]

@@ -271,6 +271,16 @@ impl Sample {
                 1 => super::PinNotice::NeedsSpace,
                 _ => super::PinNotice::Revision((sequence / 2) as i64),
             }),
+            MessageKind::Renewal => PeerMessage::Renewal(super::Renewal {
+                sequence,
+                id: self.number().cast_signed(),
+                auth_revision: self.number(),
+                user: "é".repeat(self.below(4)),
+            }),
+            MessageKind::Reach => {
+                PeerMessage::Reach { members: (0..self.below(5)).map(|_| self.number()).collect() }
+            }
+            MessageKind::Applied => PeerMessage::Applied { index: self.entry_id().index },
             MessageKind::RecoveryRequest => PeerMessage::RecoveryRequest,
             MessageKind::Hosted => {
                 let last = self.entry_id();

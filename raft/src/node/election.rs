@@ -464,6 +464,17 @@ impl RaftNode {
     /// # Errors
     /// [`TransferError`] if no transfer was started.
     pub fn transfer_leader(&mut self, target: ReplicaId) -> Result<(), TransferError> {
+        if self.role == Role::Leader && self.peers.get(&target).is_some_and(|it| it.is_cut_off) {
+            return Err(TransferError::TargetCutOff);
+        }
+        self.leave_leadership_to(target)
+    }
+
+    /// Like [`RaftNode::transfer_leader`], for a leader that must leave. The target may be cut off.
+    ///
+    /// # Errors
+    /// [`TransferError`] if no transfer was started.
+    pub fn leave_leadership_to(&mut self, target: ReplicaId) -> Result<(), TransferError> {
         if self.role != Role::Leader {
             let leader = self.leader.ok_or(TransferError::NoLeader)?;
             if leader == target {
@@ -488,6 +499,24 @@ impl RaftNode {
         self.is_flush_due = true;
         self.maybe_send_timeout_now(target);
         Ok(())
+    }
+
+    /// The target of this leader's transfer, if one is in progress.
+    pub fn transfer_target(&self) -> Option<ReplicaId> {
+        self.transfer.target()
+    }
+
+    /// Ends the transfer in progress, so that proposals are accepted again. Its target may still campaign.
+    pub fn cancel_transfer(&mut self) {
+        self.transfer.cancel();
+    }
+
+    /// Marks the followers that could not lead every voter that this leader reaches. The marks last
+    /// until the next call or election.
+    pub fn mark_cut_off(&mut self, is_cut_off: impl Fn(ReplicaId, &[ReplicaId]) -> bool) {
+        for (id, progress) in &mut self.peers {
+            progress.is_cut_off = is_cut_off(*id, &self.configuration.voters);
+        }
     }
 
     /// Whether this replica is the leader because its predecessor handed over to it.
@@ -557,9 +586,14 @@ impl RaftNode {
                 && peer.state == ProgressState::Replicate
                 && self.log.commit() <= peer.matched
         });
-        let candidates = candidates.map(|(id, peer)| (*id, peer.disk, &peer.disk_comparison));
-        if let Some(target) = disk_monitor::choose_target(own, candidates) {
-            self.transfer_leader(target).expect("the target is a voter whose disk is not stuck");
+        let best = |is_cut_off: bool| {
+            let candidates = candidates.clone().filter(|(_, peer)| peer.is_cut_off == is_cut_off);
+            let candidates = candidates.map(|(id, peer)| (*id, peer.disk, &peer.disk_comparison));
+            disk_monitor::choose_target(own, candidates)
+        };
+        if let Some(target) = best(false).or_else(|| best(true).filter(|_| own.is_stuck)) {
+            self.leave_leadership_to(target)
+                .expect("the target is a voter whose disk is not stuck");
             if own.is_stuck {
                 self.transfer.cancel_if_disk_recovers();
             }

@@ -13,6 +13,18 @@ pub(crate) const OK: Status = Status::fixed(Code::Ok, "");
 pub(crate) const DEADLINE_EXCEEDED: Status =
     Status::fixed(Code::DeadlineExceeded, "context deadline exceeded");
 
+/// etcd's Go client gives a watch up on etcd's own texts, and resumes it elsewhere on any other.
+pub(crate) const BEHIND: Status = Status::fixed(
+    Code::Unavailable,
+    "corestone: this member is behind the leader, and did not run the request; use another member",
+);
+
+const TRANSFEREE_CUT_OFF: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: the target does not respond, or cannot reach another voter, so the leader stays; \
+     see `corestone ctl cluster check`",
+);
+
 const RESPONSE_TOO_LARGE: Status = Status::fixed(
     Code::ResourceExhausted,
     "corestone: the response exceeds the response memory limit; set a limit and read the range in \
@@ -143,6 +155,9 @@ pub(crate) fn status_of(why: Unavailable) -> Status {
         Unavailable::PasswordTooLong => status::PASSWORD_TOO_LONG,
         Unavailable::TokensReadOnly => status::TOKENS_READ_ONLY,
         Unavailable::NoLeader => status::NO_LEADER,
+        Unavailable::Behind => BEHIND,
+        Unavailable::Canceled => status::CANCELED,
+        Unavailable::TransfereeCutOff => TRANSFEREE_CUT_OFF,
         Unavailable::LeaderChanged => status::LEADER_CHANGED,
         Unavailable::Stopped => status::STOPPED,
         Unavailable::NoSpace => status::NO_SPACE,

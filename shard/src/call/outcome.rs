@@ -203,6 +203,10 @@ pub enum Unavailable {
     TimedOut,
     /// No leader is known.
     NoLeader,
+    /// This member is behind its leader. The call had no effect.
+    Behind,
+    /// The client left before the call was sent or appended. It had no effect.
+    Canceled,
     /// The leader changed while a read waited.
     LeaderChanged,
     /// The member is stopping.
@@ -225,6 +229,8 @@ pub enum Unavailable {
     NotLeader,
     /// The target of a leadership transfer is not a voter.
     BadTransferee,
+    /// The target of a leadership transfer does not work, or does not reach another voter.
+    TransfereeCutOff,
     /// The leadership transfer timed out.
     TransferTimedOut,
     /// The membership change would leave too few started members for a quorum.
@@ -345,6 +351,8 @@ pub struct BackupPiece {
     pub remaining_bytes: u64,
     /// The checksum of the entire file. Only the last piece has it.
     pub checksum: Option<[u8; CHECKSUM_SIZE_BYTES]>,
+    /// No quorum confirmed that the member's store was current.
+    pub may_be_behind: bool,
 }
 
 /// Why compaction removed the revision that a backup was reading, in spite of its pin.

@@ -144,6 +144,7 @@ impl Call {
             Call::WatchCancel { .. } | Call::WatchProgress { .. } => Properties::STREAM,
             Call::WatchCredit { .. }
             | Call::WatchStreamClosed
+            | Call::Withdraw
             | Call::Abandon
             | Call::AbandonAll => Properties { need: Need::Nothing, ..Properties::STREAM },
         }

@@ -80,6 +80,7 @@ impl Call {
             | Call::WatchProgress { .. }
             | Call::WatchCredit { .. }
             | Call::WatchStreamClosed
+            | Call::Withdraw
             | Call::Abandon
             | Call::AbandonAll => 0,
         }

@@ -44,6 +44,20 @@ impl HeldCalls {
             self.take_if(|held, _| held == origin);
             return None;
         }
+        match call {
+            Call::Withdraw => {
+                let (_, call) = self.take_if(|held, _| held == origin).pop()?;
+                return refusal(origin, call, Unavailable::Canceled);
+            }
+            Call::Abandon | Call::AbandonAll => {
+                let stream = |held: Origin| {
+                    if let Call::Abandon = call { origin.stream } else { held.stream }
+                };
+                self.take_if(|held, _| held == Origin { stream: stream(held), ..origin });
+                return None;
+            }
+            _ => {}
+        }
         let charge =
             memory.unchecked_calls(origin.group).try_charge(size_of::<Held>() + call.heap_bytes());
         let Some(charge) = charge.filter(|_| self.calls.len() < CALLS_MAX) else {

@@ -49,8 +49,8 @@ use crate::log_fields;
 use crate::memory::{CoreMemory, Ledger};
 use crate::metrics::Metrics;
 use crate::metrics::hosted::GroupMetrics;
+use crate::peers::PeerEvent;
 use crate::peers::shared::{Attachments, SharedEvent, SharedPeers};
-use crate::peers::{GroupPeers, PeerEvent};
 use crate::replica::{
     CheckpointChoice, RecoveredGroup, RecoveredWal, Replica, StartError, choose_checkpoint,
 };
@@ -455,9 +455,8 @@ impl<M: PageMap> HostedGroups<M> {
     /// The default keyspace has responded to the replica in `slot`.
     #[cold]
     pub fn on_default_response(&mut self, slot: u16, response: &CallResponse) {
-        if let Some(Group { replica, attachments, .. }) = self.running.for_input(slot, self.now_us)
-        {
-            replica.on_response(response, &GroupPeers::Shared(&mut self.peers, attachments));
+        if let Some(group) = self.running.for_input(slot, self.now_us) {
+            group.replica.on_response(response);
         }
     }
 

@@ -24,7 +24,7 @@ pub(crate) enum PeerEvent {
     Gone { member: u64 },
     /// A message arrived on a member's Raft connection or on a snapshot connection.
     Message { group: u64, member: u64, connection: ConnectionId, message: PeerMessage },
-    /// Nothing has arrived on a shared connection for an election timeout, or something has again.
+    /// Nothing has arrived on a Raft connection for an election timeout, or something has again.
     Silence { member: u64, is_silent: bool },
     /// A snapshot connection is open.
     SnapshotLinkOpened { member: u64, connection: ConnectionId, is_dialed: bool },

@@ -56,6 +56,9 @@ impl Peers {
                 self.warn_of_unexpected_message(connection, group, &message, fx);
                 self.close_because(connection, "the peer sent an unexpected message", fx);
             }
+            Event::Message { message: PeerMessage::Reach { members }, .. } => {
+                link.liveness.peer_reach = Some(members);
+            }
             Event::Message { group, message } => match &mut link.phase {
                 Phase::Recording { held, .. } => held.push(Event::Message { group, message }),
                 Phase::Open => {

@@ -7,8 +7,9 @@
 //! - The handshake records the peer's identity in the WAL. Until that record is durable, received
 //!   messages are held back and the socket is not read.
 
-use net::peer::{Event, Hello, PeerConnection, PeerMessage, Purpose};
+use net::peer::{Event, Hello, MessageKind, PeerConnection, PeerMessage, Purpose};
 
+use super::liveness::Liveness;
 use crate::effect::{Effect, Effects};
 use crate::ids::{ConnectionId, CoreId};
 use crate::limits::UNSENT_BYTES_MAX;
@@ -24,6 +25,7 @@ pub(super) struct Link {
     pub opened_us: u64,
     pub received_us: u64,
     pub unsent_bytes: usize,
+    pub liveness: Liveness,
     /// Why this member closes the connection, for the log.
     pub close_reason: Option<&'static str>,
 }
@@ -64,6 +66,7 @@ impl Link {
             opened_us: now_us,
             received_us: now_us,
             unsent_bytes: 0,
+            liveness: Liveness::default(),
             close_reason: None,
         }
     }
@@ -78,12 +81,18 @@ impl Link {
             opened_us: now_us,
             received_us: now_us,
             unsent_bytes: 0,
+            liveness: Liveness::default(),
             close_reason: None,
         }
     }
 
     pub fn is_open(&self) -> bool {
         matches!(self.phase, Phase::Open)
+    }
+
+    /// Whether the peer's release knows this kind of message.
+    pub fn supports(&self, kind: MessageKind) -> bool {
+        self.peer.version().is_some_and(|version| kind.since() <= version)
     }
 
     /// Whether `message` is allowed on this connection. A snapshot connection carries only snapshot
@@ -107,6 +116,7 @@ impl Link {
             let bytes = self.peer.take_frame(empty).expect("the connection has output");
             assert!(!bytes.is_empty());
             self.unsent_bytes += bytes.len();
+            self.liveness.has_sent = true;
             fx.push(Effect::Transmit { connection, bytes });
         }
         (self.unsent_bytes - before) as u64

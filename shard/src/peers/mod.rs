@@ -13,7 +13,7 @@
 //! - Either side may dial the Raft connection. If both do, the connection dialed by the member with
 //!   the smaller ID is kept.
 //! - A message that was sent before either side restarted is never delivered.
-//! - A disconnected member is redialed indefinitely, at a bounded rate.
+//! - A disconnected member is redialed indefinitely, at a bounded rate. So is a silent one (`liveness.rs`).
 //!
 //! Source: docs/design/replication.md.
 
@@ -21,6 +21,7 @@ mod dialing;
 mod event;
 mod handshake;
 mod link;
+mod liveness;
 mod peer;
 mod reachability;
 pub(crate) mod shared;
@@ -99,6 +100,8 @@ pub(crate) struct Peers {
     have_members_changed: bool,
     warnings: Warnings,
     random: Random,
+    /// When a group's own connections are checked next.
+    next_check_us: u64,
     now_us: u64,
 }
 
@@ -185,6 +188,7 @@ impl Peers {
             have_members_changed: false,
             warnings: Warnings::new(false),
             random: Random::new(config.seed ^ 0x7065_6572),
+            next_check_us: 0,
             now_us: 0,
         }
     }
@@ -285,12 +289,6 @@ impl Peers {
         self.peers.get(&member)?.link
     }
 
-    /// When something last arrived on the open Raft connection to a member.
-    fn last_received_us(&self, member: u64) -> Option<u64> {
-        let link = self.links.get(&self.connection_of(member)?)?;
-        Some(link.received_us.max(link.opened_us))
-    }
-
     fn on_closed(&mut self, connection: ConnectionId) {
         let Some(link) = self.links.remove(&connection) else { return };
         self.on_link_removed(connection, &link);
@@ -323,7 +321,7 @@ impl Peers {
     /// Whether `member` is connected, and its release knows this kind of message.
     pub fn supports(&self, member: u64, kind: MessageKind) -> bool {
         let link = self.peers.get(&member).and_then(|peer| self.links.get(&peer.link?));
-        link.and_then(|link| link.peer.version()).is_some_and(|version| kind.since() <= version)
+        link.is_some_and(|link| link.supports(kind))
     }
 
     /// Whether this member dialed the connection.
@@ -367,9 +365,8 @@ impl Peers {
         }
     }
 
-    /// Logs the peers that were lost or are back. Call it at each Raft tick. `quiet_ticks_max`
-    /// gives the longest normal silence of a peer with which heartbeats are exchanged.
-    pub fn review(&mut self, quiet_ticks_max: impl Fn(u64) -> Option<u64>, fx: &mut Effects) {
+    /// Logs the peers that were lost or are back. Call it at each Raft tick.
+    pub fn review(&mut self, fx: &mut Effects) {
         for (member, peer) in &mut self.peers {
             let link = peer.link.map(|connection| &self.links[&connection]);
             let seen = Observation {
@@ -378,8 +375,8 @@ impl Peers {
                 peer_id: *member,
                 urls: &peer.urls,
                 is_member: peer.is_member,
-                received_us: link.map(|link| link.received_us.max(link.opened_us)),
-                quiet_ticks_max: quiet_ticks_max(*member),
+                is_connected: link.is_some(),
+                silent_us: link.filter(|it| it.liveness.is_silent).map(|it| it.liveness.quiet_us),
             };
             peer.reachability.review(&seen, fx);
         }
@@ -455,7 +452,7 @@ impl Peers {
             self.peers.values_mut().for_each(|peer| peer.published_active = None);
         }
         for (member, peer) in &mut self.peers {
-            let is_active = peer.link.is_some();
+            let is_active = peer.link.is_some_and(|link| !self.links[&link].liveness.is_silent);
             if peer.published_active != Some(is_active) {
                 peer.published_active = Some(is_active);
                 metrics.set_for_peer(*member, PeerScalar::Active, u64::from(is_active));

@@ -1,7 +1,7 @@
 //! Decides when to log that another member is lost or back, and with what reason.
 //!
-//! A peer is in trouble while it has no connection, or while its connection is silent although Raft
-//! heartbeats should be passing over it. The state is reviewed at each Raft tick and compared with
+//! A peer is in trouble while it has no connection, or while its connection is silent
+//! (`liveness.rs`). The state is reviewed at each Raft tick and compared with
 //! what was last logged. The messages are etcd's, because scripts and operators search for them.
 //!
 //! Invariants:
@@ -48,10 +48,9 @@ pub(super) struct Observation<'a> {
     pub urls: &'a [String],
     /// The loss of a peer outside the cluster, such as a removed member, is not logged.
     pub is_member: bool,
-    /// When the open connection last received bytes; `None` if there is no connection.
-    pub received_us: Option<u64>,
-    /// The longest normal silence in ticks, if heartbeats should pass between the two members.
-    pub quiet_ticks_max: Option<u64>,
+    pub is_connected: bool,
+    /// If the connection is silent: for how long bytes have been expected, or 0 if none are any longer.
+    pub silent_us: Option<u64>,
 }
 
 /// What was last logged about a peer.
@@ -80,13 +79,6 @@ pub(super) struct Reachability {
     /// The driver's description of the last failed dial.
     dial_error: Option<String>,
     trouble_since_us: Option<u64>,
-    /// `Observation::received_us` at the last review.
-    received_us: Option<u64>,
-    /// The reviews in a row at which a heartbeat was expected and nothing had arrived. Counting
-    /// ticks rather than time keeps a stall of this member from being blamed on the peer.
-    quiet_ticks: u64,
-    /// While the connection is silent: when it last received bytes.
-    silent_since_us: Option<u64>,
     /// When a full burst of reports is allowed again.
     budget_full_us: u64,
 }
@@ -112,23 +104,11 @@ impl Reachability {
 
     /// Logs what has changed since the last line about this peer.
     pub fn review(&mut self, seen: &Observation<'_>, fx: &mut Effects) {
-        self.measure_silence(seen);
-        if seen.received_us.is_some() && self.silent_since_us.is_none() {
+        if seen.is_connected && seen.silent_us.is_none() {
             self.trouble_since_us = None;
             self.report_active(seen, fx);
         } else if seen.is_member {
             self.report_trouble(seen, fx);
-        }
-    }
-
-    fn measure_silence(&mut self, seen: &Observation<'_>) {
-        if std::mem::replace(&mut self.received_us, seen.received_us) != seen.received_us {
-            // A silence ends only when bytes arrive, even if none are expected any longer.
-            (self.quiet_ticks, self.silent_since_us) = (0, None);
-        }
-        self.quiet_ticks = seen.quiet_ticks_max.map_or(0, |_| self.quiet_ticks + 1);
-        if seen.quiet_ticks_max.is_some_and(|ticks_max| ticks_max < self.quiet_ticks) {
-            self.silent_since_us = seen.received_us;
         }
     }
 
@@ -152,15 +132,17 @@ impl Reachability {
 
     fn report_trouble(&mut self, seen: &Observation<'_>, fx: &mut Effects) {
         let now_us = seen.now_us;
-        let since_us = *self.trouble_since_us.get_or_insert(self.silent_since_us.unwrap_or(now_us));
-        let is_silent = self.silent_since_us.is_some();
+        let since_us = *self
+            .trouble_since_us
+            .get_or_insert(now_us.saturating_sub(seen.silent_us.unwrap_or(0)));
+        let is_silent = seen.silent_us.is_some();
         let due_us = match (self.reported, self.failure) {
             (Reported::Active, _) if is_silent => now_us,
             (Reported::Active, _) => since_us + RECONNECT_US_MAX,
             (Reported::Nothing, Some(Failure::Handshake(_))) => since_us + FIRST_HANDSHAKE_US_MAX,
             (Reported::Nothing, _) => since_us + FIRST_DIAL_US_MAX,
-            // Two followers exchange nothing, so one cannot know whether the other is still stalled.
-            (Reported::Inactive { .. }, _) if is_silent && seen.quiet_ticks_max.is_none() => return,
+            // A follower of an older release sends another nothing, so it may no longer be stalled.
+            (Reported::Inactive { .. }, _) if seen.silent_us == Some(0) => return,
             (Reported::Inactive { reminder_us }, _) => reminder_us,
         };
         if now_us < due_us || !self.take_report(now_us) {
@@ -235,8 +217,8 @@ mod tests {
                 peer_id: 2,
                 urls: &[],
                 is_member: true,
-                received_us: is_up.then_some(now_us),
-                quiet_ticks_max: None,
+                is_connected: is_up,
+                silent_us: None,
             };
             peer.review(&seen, &mut fx);
         }

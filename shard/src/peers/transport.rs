@@ -31,7 +31,7 @@ impl Peers {
         fx: &mut Effects,
     ) -> Option<Diverted> {
         let link = self.links.get_mut(&connection)?;
-        link.received_us = self.now_us;
+        (link.received_us, link.liveness.has_received) = (self.now_us, true);
         if let Phase::HandingOver { .. } | Phase::Sniffing(_) = link.phase {
             return self.sniff(connection, bytes, context, fx);
         }

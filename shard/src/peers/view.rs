@@ -73,6 +73,15 @@ impl GroupPeers<'_> {
         }
     }
 
+    pub fn reach_of(&self, member: u64) -> Option<&[u64]> {
+        match self {
+            GroupPeers::Own(peers) => peers.reach_of(member),
+            GroupPeers::Shared(shared, group) => {
+                shared.peers_of(group.connection_of(member)?)?.reach_of(member)
+            }
+        }
+    }
+
     fn peers_of(&self, connection: ConnectionId) -> Option<&Peers> {
         match self {
             GroupPeers::Own(peers) => Some(peers),

@@ -31,20 +31,18 @@ impl<M: PageMap> Replica<M> {
         }
     }
 
-    /// Lets `peers` log which members are lost or back, given with whom heartbeats are exchanged.
+    /// Has `peers` check their connections, and log which members are lost or back.
     #[inline(never)]
     fn review_peers(&self, peers: &mut crate::peers::Peers, fx: &mut Effects) {
         let cx = &self.cx;
-        if cx.stage() == Stage::Stopping || self.membership.removal.is_removed() {
-            return;
-        }
-        // Less than an election timeout, after which a follower no longer expects heartbeats.
-        let ticks_max = cx.config.raft.election_timeout_us / 5 * 4 / self.consensus.tick_us;
         let has_heartbeats = |member: u64| match cx.is_leader() {
             true => cx.raft.configuration().members().any(|id| id.0 == member),
             false => cx.leader() == Some(member),
         };
-        peers.review(|member| has_heartbeats(member).then_some(ticks_max), fx);
+        peers.keep_alive(&cx.config.raft, has_heartbeats, fx);
+        if cx.stage() != Stage::Stopping && !self.membership.removal.is_removed() {
+            peers.review(fx);
+        }
     }
 
     /// A jump in time counts as one tick.
@@ -60,6 +58,10 @@ impl<M: PageMap> Replica<M> {
             cx.disk.report(&mut cx.raft, !cx.store.is_open());
         }
         consensus.next_tick_us = cx.step.now_us() + consensus.tick_us;
+        cx.members.reach.refresh(peers);
+        if cx.is_leader() {
+            cx.mark_cut_off();
+        }
         consensus.handover.on_tick(cx, self.hosting.as_deref_mut(), fx);
         let is_running = self.hosting.as_mut().is_none_or(|hosting| {
             // The groups of a core tick together, so that their messages share frames.
@@ -76,10 +78,13 @@ impl<M: PageMap> Replica<M> {
                 self.checkpoints.request_for_lagging(cx, &mut self.writes.proposals, fx);
             }
             Stage::Stopping => membership::leader_move::step_down(cx),
+            Stage::Starting if !cx.config.follows_default() => self.report_start_wait(fx),
             Stage::Starting | Stage::Serving => {}
         }
-        self.membership.moves.retry(&mut cx.raft);
+        let cx = &mut self.cx;
+        self.membership.moves.on_tick(cx);
         self.reads.on_tick(cx);
+        self.review_lag(peers, fx);
     }
 
     /// Sends and persists what Raft has ready until there is nothing, and applies what is committed.

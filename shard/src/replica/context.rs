@@ -18,6 +18,7 @@ use super::checkpoint::durable::Durable;
 use super::checkpoint::long::Extension;
 use super::counters::PendingCounters;
 use super::disk_health::DiskMonitor;
+use super::lag::Lag;
 use super::membership::members::Members;
 use super::memory::Memory;
 use super::repair::Repair;
@@ -77,6 +78,7 @@ pub(crate) struct Context<M> {
     pub store: StoreState,
     pub repair: Repair,
     pub disk: DiskMonitor,
+    pub lag: Lag,
     pub counters: PendingCounters,
     pub waits: WaitLog,
     /// The replica's part in the member's memory budget and scrub rate.
@@ -116,6 +118,7 @@ impl<M: PageMap> Context<M> {
             store,
             repair,
             disk: DiskMonitor::default(),
+            lag: Lag::default(),
             counters: PendingCounters::default(),
             waits: WaitLog::default(),
             memory: Memory::default(),
@@ -201,7 +204,19 @@ impl<M: PageMap> Context<M> {
         }
     }
 
-    /// The reachable voter with the longest log, and among those the one with the highest priority.
+    /// Whether `member` works, and reaches every voter that this member reaches.
+    pub fn may_lead(&self, member: u64) -> bool {
+        self.members.reach.may_lead(member, &self.raft.configuration().voters)
+    }
+
+    /// Lets Raft refuse the transfers to members that may not lead.
+    pub fn mark_cut_off(&mut self) {
+        let reach = &self.members.reach;
+        self.raft.mark_cut_off(|id, voters| !reach.may_lead(id.0, voters));
+    }
+
+    /// The best of the working voters: one that reaches the others, then by the length of its log, and then
+    /// by its priority.
     pub fn best_successor(&self) -> Option<ReplicaId> {
         let status = self.raft.status();
         let voters = &status.configuration.voters;
@@ -209,10 +224,12 @@ impl<M: PageMap> Context<M> {
             voters.contains(&peer.id)
                 && peer.is_recently_active
                 && !peer.disk.is_stuck
-                && self.members.is_connected(peer.id.0)
+                && self.members.reach.works(peer.id.0)
         });
         peers
-            .max_by_key(|peer| (peer.matched, self.priority_of(peer.id.0), peer.id))
+            .max_by_key(|peer| {
+                (self.may_lead(peer.id.0), peer.matched, self.priority_of(peer.id.0), peer.id)
+            })
             .map(|peer| peer.id)
     }
 
@@ -271,6 +288,12 @@ impl<M: PageMap> Context<M> {
             response.charge = charge;
         }
         self.step.send(origin.core, message);
+    }
+
+    /// Whether the call of `origin` should go to another member, because this one is behind.
+    #[inline]
+    pub fn sends_away(&self, origin: Origin) -> bool {
+        self.lag.is_behind() && origin.is_client()
     }
 
     pub fn fail(&mut self, origin: Origin, why: Unavailable) {

@@ -14,7 +14,7 @@
 use api::keyspace::GroupKey;
 use api::{ClusterVersion, Reject};
 use engine::page::map::PageMap;
-use net::peer::PeerMessage;
+use net::peer::{PeerMessage, Renewal};
 use raft::{Body, CommitNoticeMode, Message, ReplicaId};
 
 use super::auth::Admission;
@@ -80,7 +80,7 @@ impl<M: PageMap> Replica<M> {
     #[inline(never)]
     fn resume_held_calls(&mut self, fx: &mut Effects) {
         self.auth.start_jobs(fx);
-        for due in self.auth.take_due(&self.cx.engine, self.cx.step.now_us()) {
+        for due in self.auth.take_due(&self.cx) {
             let origin = due.origin;
             let admission = self.auth.resume(&mut self.cx, &self.reads, due);
             self.on_admission(origin, admission);
@@ -117,6 +117,9 @@ impl<M: PageMap> Replica<M> {
             self.consensus.thrifty.on_read(self.cx.step.now_us());
         }
         if let Some(consistency) = properties.read {
+            if self.cx.sends_away(origin) && self.reads.needs_current_state(origin, &call) {
+                return self.reads.fail(&mut self.cx, origin, &call, Unavailable::Behind);
+            }
             if self.cx.engine.is_standby() && standby::needs_source(&call) {
                 return standby::divert_read(&mut self.cx, origin, call, identity);
             }
@@ -198,12 +201,15 @@ impl<M: PageMap> Replica<M> {
             Call::WatchProgress { waits } => self.watches.request_progress(cx, origin, waits),
             Call::WatchCredit { size_bytes } => self.watches.on_credit(origin, size_bytes),
             Call::WatchStreamClosed => self.watches.on_stream_closed(origin),
+            Call::Withdraw => self.withdrawn.add(origin),
             Call::Abandon => {
+                self.withdrawn.add(origin);
                 self.reads.abandon(origin);
                 self.event_log.backups.on_stream_closed(origin);
                 standby::abandon(cx, origin);
             }
             Call::AbandonAll => {
+                self.withdrawn.add_connection(origin);
                 self.reads.abandon_connection(origin);
                 self.event_log.backups.on_connection_closed(origin);
             }
@@ -260,6 +266,9 @@ impl<M: PageMap> Replica<M> {
         self.reads.drop_backup(origin, call);
         if let Call::WatchCreate(_) = call {
             self.watches.refuse(&mut self.cx, origin, WatchNoticeKind::RefusedAuth(reject));
+        } else if call.has_response() && self.cx.sends_away(origin) {
+            // The caller's token or permission may be newer than this member's store.
+            self.cx.fail(origin, Unavailable::Behind);
         } else if call.has_response() {
             self.cx.respond(origin, Outcome::Refused(reject));
         }
@@ -302,12 +311,12 @@ impl<M: PageMap> Replica<M> {
 
     /// Another group of this member responded to a call of this replica.
     #[cold]
-    pub fn on_response(&mut self, response: &CallResponse, peers: &GroupPeers<'_>) {
+    pub fn on_response(&mut self, response: &CallResponse) {
         if !self.cx.config.follows_default() {
             return self.on_group_response(response);
         }
         let (writes, checkpoints) = (&mut self.writes, &mut self.checkpoints);
-        self.membership.mirror.on_response(&mut self.cx, writes, checkpoints, response, peers);
+        self.membership.mirror.on_response(&mut self.cx, writes, checkpoints, response);
     }
 
     /// The keyspace on `core` reported which members hold its data.
@@ -343,8 +352,9 @@ impl<M: PageMap> Replica<M> {
         }
         let (cx, rollback) = (&mut self.cx, &mut self.consensus.rollback);
         match event {
-            // Only a hosted group shares connections, and it has handled this above.
-            PeerEvent::Silence { .. } => {}
+            PeerEvent::Silence { member, is_silent } => {
+                cx.members.reach.on_silence(member, is_silent)
+            }
             PeerEvent::Message { member, connection, message, .. } => {
                 self.on_peer_message(member, connection, message, peers, fx);
             }
@@ -358,12 +368,12 @@ impl<M: PageMap> Replica<M> {
                 self.membership.versions.on_opened(member, cluster_version_max);
                 rollback.on_opened(member);
                 self.pins.on_connected();
-                cx.members.on_connected(member, cx.step.now_us());
+                cx.members.reach.on_connected(member, cx.step.now_us());
                 self.consensus.handover.on_connection(cx, member);
                 self.comparison.on_connected(cx.config.member_id, member, peers);
             }
             PeerEvent::Closed { member } => {
-                cx.members.on_disconnected(member);
+                cx.members.reach.on_disconnected(member);
                 self.consensus.handover.on_connection(cx, member);
                 self.membership.versions.on_closed(member);
                 rollback.on_closed(member, &mut cx.raft);
@@ -384,6 +394,20 @@ impl<M: PageMap> Replica<M> {
                     self.sender.on_closed(member, connection, cx.step.now_us());
                 }
             }
+        }
+    }
+
+    /// Serves a call that a follower has passed on.
+    fn on_leader_request(
+        &mut self,
+        (connection, stream): (ConnectionId, u64),
+        call: Call,
+        caller: Identity,
+    ) {
+        let origin = Origin { core: REMOTE_CORE, group: GroupKey::OWN, connection, stream };
+        match self.cx.is_leader() {
+            true => self.run_call(origin, call, caller),
+            false => self.cx.fail(origin, Unavailable::NotLeader),
         }
     }
 
@@ -416,8 +440,12 @@ impl<M: PageMap> Replica<M> {
                 }
                 messages::receive(&mut cx.raft, rollback, message, fx);
             }
-            // The shared connections and `Hosting` have handled these.
-            PeerMessage::Hosted(_) => {}
+            // The connections and `Hosting` have handled these.
+            PeerMessage::Hosted(_) | PeerMessage::Reach { .. } => {}
+            PeerMessage::Applied { index } if cx.leader() == Some(member) => {
+                cx.lag.on_announced(index.0)
+            }
+            PeerMessage::Applied { .. } => {}
             PeerMessage::CommitNoticeMode { mode } => {
                 cx.raft.set_commit_notice_mode(ReplicaId(member), mode);
             }
@@ -449,17 +477,14 @@ impl<M: PageMap> Replica<M> {
                 self.settle_lost_proposals();
             }
             PeerMessage::LeaderRequest { sequence, request } => {
-                let origin = Origin {
-                    core: REMOTE_CORE,
-                    group: GroupKey::OWN,
-                    connection,
-                    stream: sequence,
+                self.on_leader_request((connection, sequence), call_of(request), Identity::Member);
+            }
+            PeerMessage::Renewal(Renewal { sequence, id, auth_revision, user }) => {
+                let caller = match user.is_empty() {
+                    true => Identity::Anonymous,
+                    false => Identity::User(user.into(), auth_revision),
                 };
-                if cx.is_leader() {
-                    self.run_call(origin, call_of(request), Identity::Member);
-                } else {
-                    cx.fail(origin, Unavailable::NotLeader);
-                }
+                self.on_leader_request((connection, sequence), Call::LeaseKeepAlive { id }, caller);
             }
             PeerMessage::LeaderResponse { sequence, response } => {
                 proposals.on_leader_response(cx, sequence, response);

@@ -16,7 +16,7 @@ use super::auth::access::Identity;
 use super::context::Context;
 use crate::config::Config;
 use crate::effect::Effects;
-use crate::memory::{Budgets, Ledger, Pool, SMALL_CALL_BYTES_MAX};
+use crate::memory::{Budgets, Ledger, Pool, SMALL_CALL_BYTES_MAX, Standing};
 
 const WARNING_INTERVAL_US: u64 = 10_000_000;
 
@@ -86,6 +86,13 @@ impl Memory {
         }
     }
 
+    /// Lets the sessions of all cores see whether this replica follows its group.
+    pub fn publish_standing(&self, standing: Standing) {
+        if let Some((ledger, slot)) = &self.ledger {
+            ledger.set_standing(*slot, standing);
+        }
+    }
+
     /// Logs the refusals, at a limited rate.
     pub fn report(&mut self, now_us: u64, fx: &mut Effects) {
         if let Some((pool, count)) = self.refused.take_if(|_| self.next_warning_us <= now_us) {
@@ -101,6 +108,7 @@ impl Memory {
 impl Drop for Memory {
     fn drop(&mut self) {
         self.publish_condition(Condition::Impaired);
+        self.publish_standing(Standing::Current);
     }
 }
 

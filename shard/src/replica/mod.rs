@@ -14,6 +14,7 @@
 //! | `dispatch.rs` | routes calls and peer messages to the components |
 //! | `apply.rs` | applies committed entries and notifies the components |
 //! | `lifecycle.rs` | moves the store between the states in `store_state.rs` |
+//! | `lag.rs` | finds out whether the replica keeps up with its leader |
 //! | `limiter/` | enforces the limits that the operator has set |
 //! | `waits.rs` | accounts for what requests wait for |
 //! | `turn.rs` | shortens steps while other keyspaces are active |
@@ -29,6 +30,7 @@
 mod apply;
 mod apply_queue;
 mod auth;
+mod cancel;
 mod checkpoint;
 mod compaction;
 mod completions;
@@ -41,6 +43,7 @@ mod event_log;
 mod gauges;
 mod hosting;
 mod insight;
+mod lag;
 mod lease;
 mod lifecycle;
 mod limiter;
@@ -69,6 +72,7 @@ mod watch;
 mod write;
 
 use auth::Authenticator;
+use cancel::Cancellations;
 use checkpoint::Checkpoints;
 use checkpoint::comparison::Comparison;
 use checkpoint::schedule::Schedule;
@@ -124,6 +128,8 @@ pub(crate) struct Replica<M> {
     limiter: Limiter,
     writes: Writes,
     reads: ReadQueue,
+    /// The clients that have left since the last step, and whose writes must not be begun.
+    withdrawn: Cancellations,
     leases: Leases,
     watches: Watches,
     compaction: Compaction,
@@ -195,6 +201,7 @@ impl<M: PageMap> Replica<M> {
             limiter: Limiter::default(),
             writes: Writes::new(config, incarnation),
             reads: ReadQueue::default(),
+            withdrawn: Cancellations::default(),
             leases: Leases::default(),
             watches,
             compaction: Compaction::default(),
@@ -267,6 +274,9 @@ impl<M: PageMap> Replica<M> {
     ) {
         self.cx.step.begin_work(wal.refuses_proposals());
         self.account_for_waits(wal, metrics);
+        if !self.withdrawn.is_empty() {
+            self.withdraw();
+        }
         self.run_oversight(peers, fx);
         self.submit_requests(wal, peers, fx);
         self.tick(wal, peers, fx);
@@ -297,6 +307,16 @@ impl<M: PageMap> Replica<M> {
         fx.wake_at(self.next_wake_us());
     }
 
+    /// Ends the changes that are not in a log yet, and whose clients have left.
+    #[inline(never)]
+    fn withdraw(&mut self) {
+        let gone = self.withdrawn.take();
+        self.writes.withdraw(&mut self.cx, &gone);
+        self.auth.withdraw(&gone);
+        self.membership.moves.withdraw(&mut self.cx, &gone);
+        self.withdraw_changes(&gone);
+    }
+
     /// Hands the leader, or Raft, the requests that arrived since the last step.
     fn submit_requests(
         &mut self,
@@ -311,7 +331,7 @@ impl<M: PageMap> Replica<M> {
         repair::log::run(cx, &mut self.receiver, wal, peers, fx);
         if self.writes.proposals.is_forwarding() {
             for request in self.writes.proposals.forward(cx, wal, peers) {
-                self.reads.submit_own(request);
+                self.reads.submit_own(cx, request);
             }
             self.settle_lost_proposals();
         }

@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - Only transfers are used, so priorities affect neither safety nor the time of a failover.
-//! - The target is a voter that has kept up with the log for the whole settling time.
+//! - The target is a voter that has kept up with the log, and has reached the other voters, for the
+//!   whole settling time.
 //! - A transfer that an operator or a slow disk has caused is not undone while the same members stay
 //!   connected.
 //!
@@ -67,13 +68,12 @@ impl Handover {
         if superiors == 0 || !is_serving || self.appointed_by.is_some() {
             return;
         }
-        let is_reachable = |id| hosting.as_ref().is_none_or(|it| it.quiescence.is_reachable(id));
         let (status, now_us) = (cx.raft.status(), cx.step.now_us());
         let timeout_us = cx.config.raft.election_timeout_us;
         if self.checked.0 + timeout_us <= now_us {
             self.check_progress(cx, &status);
         }
-        self.ready_since_us.retain(|id, _| is_reachable(*id));
+        self.ready_since_us.retain(|id, _| cx.may_lead(*id));
         if self.handed_over_us + CALM_TIMEOUTS * timeout_us <= now_us {
             self.doublings = 0;
         }
@@ -119,7 +119,6 @@ impl Handover {
         let is_ready = |peer: &&PeerStatus| {
             outranks(cx, peer.id.0)
                 && status.configuration.voters.contains(&peer.id)
-                && cx.members.is_connected(peer.id.0)
                 && peer.state == ProgressState::Replicate
                 && expected <= peer.matched
                 && !peer.disk.is_stuck

@@ -19,6 +19,8 @@ impl<M: PageMap> Replica<M> {
         let mut wake_us = self.consensus.next_tick_us + lazy_us;
         if let Some(hosting) = &self.hosting {
             let has_deadlines = (cx.is_leader() && !self.leases.clock.is_empty())
+                || cx.lag.is_catching_up()
+                || !self.membership.moves.is_empty()
                 || !self.reads.has_nothing_to_execute();
             wake_us =
                 wake_us.max(hosting.rest_until_us(cx.step.now_us(), has_deadlines).unwrap_or(0));
@@ -26,7 +28,6 @@ impl<M: PageMap> Replica<M> {
         let mut or_at = |at_us: Option<u64>| wake_us = wake_us.min(at_us.unwrap_or(u64::MAX));
         or_at(self.writes.proposals.next_forwarding_us(cx.step.now_us()));
         or_at(self.writes.proposals.next_deadline_us());
-        or_at(self.membership.moves.next_wake_us());
         or_at(self.membership.mirror.next_wake_us(cx));
         or_at(self.compaction.next_wake_us());
         or_at(self.pins.next_wake_us());

@@ -168,6 +168,7 @@ impl SessionLayer {
             Call::WatchCredit { .. }
             | Call::NextChunk(_)
             | Call::WatchStreamClosed
+            | Call::Withdraw
             | Call::Abandon
             | Call::AbandonAll => {
                 self.inbox.backlogs.contains_key(&(origin.core, origin.connection))

@@ -15,7 +15,7 @@ pub(super) struct MethodProperties {
     /// What the replica holds for an RPC in progress.
     pub held: Held,
     /// A stream that the client resets counts against its limit on concurrent streams until the
-    /// response arrives, because the write cannot be stopped.
+    /// response arrives, because the write may be in the log.
     pub outlives_reset: bool,
     /// The RPC waits for other clients or another cluster by design, so it is never logged as slow.
     pub may_block: bool,
@@ -30,6 +30,8 @@ pub(super) enum Held {
     Nothing,
     /// A read, or a request to a standby's source thread, that may be queued or running.
     Read,
+    /// A write, which may not be in a log yet.
+    Write,
     /// The stream's watches.
     Watches,
 }
@@ -40,6 +42,7 @@ impl Held {
         match self {
             Held::Nothing => None,
             Held::Read => Some(Call::Abandon),
+            Held::Write => Some(Call::Withdraw),
             Held::Watches => Some(Call::WatchStreamClosed),
         }
     }
@@ -62,7 +65,7 @@ pub(super) fn properties(method: Method) -> MethodProperties {
         | Method::LeaseTimeToLive
         | Method::Snapshot => MethodProperties { held: Held::Read, ..plain },
         Method::Put | Method::DeleteRange | Method::Compact => {
-            MethodProperties { outlives_reset: true, ..plain }
+            MethodProperties { held: Held::Write, outlives_reset: true, ..plain }
         }
         // A transaction is a read or a write, depending on its operations.
         Method::Txn => MethodProperties { held: Held::Read, outlives_reset: true, ..plain },
@@ -78,40 +81,40 @@ pub(super) fn properties(method: Method) -> MethodProperties {
             MethodProperties { is_monitoring: true, ..plain }
         }
         Method::LeaseGrant
-        | Method::StandbyHistory
-        | Method::KeyspacesUpdate
-        | Method::KeyspacesDisarm
-        | Method::KeyspacesConfigure
-        | Method::KeyspacesResetRoot
-        | Method::KeyspacesAccess
         | Method::LeaseRevoke
-        | Method::LeaseKeepAlive
         | Method::MemberAdd
         | Method::MemberRemove
         | Method::MemberUpdate
-        | Method::MemberList
         | Method::MemberPromote
         | Method::Alarm
-        | Method::Defragment
         | Method::MoveLeader
-        | Method::Downgrade
         | Method::AuthEnable
         | Method::AuthDisable
-        | Method::AuthStatus
-        | Method::Authenticate
         | Method::UserAdd
-        | Method::UserGet
-        | Method::UserList
         | Method::UserDelete
         | Method::UserChangePassword
         | Method::UserGrantRole
         | Method::UserRevokeRole
         | Method::RoleAdd
-        | Method::RoleGet
-        | Method::RoleList
         | Method::RoleDelete
         | Method::RoleGrantPermission
         | Method::RoleRevokePermission
+        | Method::KeyspacesUpdate
+        | Method::KeyspacesConfigure => MethodProperties { held: Held::Write, ..plain },
+        Method::StandbyHistory
+        | Method::KeyspacesDisarm
+        | Method::KeyspacesResetRoot
+        | Method::KeyspacesAccess
+        | Method::LeaseKeepAlive
+        | Method::MemberList
+        | Method::Defragment
+        | Method::Downgrade
+        | Method::AuthStatus
+        | Method::Authenticate
+        | Method::UserGet
+        | Method::UserList
+        | Method::RoleGet
+        | Method::RoleList
         | Method::Proclaim
         | Method::Leader
         | Method::Observe

@@ -78,9 +78,7 @@ impl<M: PageMap> Shard<M> {
         match (&mut *message, &mut self.local) {
             (Message::Response(response), local) if response.origin.replica_slot().is_some() => {
                 match (response.origin.replica_slot(), local, &mut self.hosted) {
-                    (Some(0), Some(LocalReplica { replica, peers, .. }), _) => {
-                        replica.on_response(response, &GroupPeers::Own(peers));
-                    }
+                    (Some(0), Some(local), _) => local.replica.on_response(response),
                     (Some(slot), _, Some(hosted)) => hosted.on_default_response(slot, response),
                     _ => unreachable!("the replica that called is on this core"),
                 }

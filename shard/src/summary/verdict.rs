@@ -56,6 +56,16 @@ fn is_current(member: u64, group: &GroupSummary) -> bool {
         && !group.alarms.contains(&GroupAlarm { member_id: member, is_corrupt: true })
 }
 
+/// Whether one of `up` is linked with a majority of `voters_count` voters, so that it can be elected.
+pub(crate) fn can_elect(
+    up: &[u64],
+    voters_count: usize,
+    are_linked: impl Fn(u64, u64) -> bool,
+) -> bool {
+    up.iter()
+        .any(|&one| voters_count / 2 < up.iter().filter(|other| are_linked(one, **other)).count())
+}
+
 /// A group's name as `--keyspace` takes it.
 pub fn name_of(group: &GroupSummary) -> String {
     let keyspace = group.keyspace.escape_debug();
@@ -106,7 +116,31 @@ impl<'a> Verdict<'a> {
 
     fn is_quorum_current(&self, voters: &BTreeSet<u64>, without: u64) -> bool {
         let current = self.current.iter().filter(|id| **id != without && voters.contains(id));
-        voters.len() / 2 < current.count()
+        can_elect(&current.copied().collect::<Vec<_>>(), voters.len(), |one, other| {
+            self.are_linked(one, other)
+        })
+    }
+
+    fn are_linked(&self, one: u64, other: u64) -> bool {
+        let misses = |it: &MemberSummary, id, peer| it.id == id && it.unreached.contains(&peer);
+        !self.members.iter().any(|it| misses(it, one, other) || misses(it, other, one))
+    }
+
+    /// The pairs of responding members that do not reach each other.
+    fn broken_links(&self) -> impl Iterator<Item = String> {
+        let responding = self.members.iter().filter(|it| it.presence() != Presence::Unreachable);
+        let pairs = responding
+            .clone()
+            .flat_map(move |one| responding.clone().map(move |other| (one, other)));
+        pairs.filter(|(one, other)| one.id < other.id && !self.are_linked(one.id, other.id)).map(
+            |(one, other)| {
+                format!(
+                    "no connection between {} and {}",
+                    name_of_member(one),
+                    name_of_member(other)
+                )
+            },
+        )
     }
 
     /// Whether the group has a leader with a quorum.
@@ -155,6 +189,7 @@ impl<'a> Verdict<'a> {
         let places = places.into_iter();
         places
             .map(|(trouble, at)| format!("{trouble} at {}", at.join(", ")))
+            .chain(self.broken_links())
             .chain(changing)
             .collect()
     }
@@ -178,6 +213,7 @@ mod tests {
             name: format!("m{id}"),
             is_learner: false,
             resources: None,
+            unreached: Vec::new(),
             presence: Presence::Reported.into(),
             groups: vec![group(1, "default"), group(HostedId::new(9, 1).group(), "orders")],
         };
@@ -215,6 +251,14 @@ mod tests {
         let mut members = healthy();
         members[1].groups[1].voters = vec![1, 2];
         assert_eq!(orders(&members), ("its voters are changing".to_owned(), vec![3]));
+    }
+
+    #[test]
+    fn the_member_that_joins_two_others_may_not_stop() {
+        let mut members = healthy();
+        members[2].unreached = vec![2];
+        assert_eq!(orders(&members), ("no connection between m2 and m3".to_owned(), vec![2, 3]));
+        assert!(!judge(&members)[1].survives_removal_of(1));
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! The clients of a simulator run. [`Clients`] creates them from the run's randomly drawn settings
 //! (its plan), and holds their timers and the record of their calls.
 //!
-//! There are eight kinds of client:
+//! There are nine kinds of client:
 //! - `caller` sends key-value and lease requests.
 //! - `watcher` keeps a watch open.
+//! - `roamer` repeats a write or a renewal during an outage.
 //! - `operator` changes the membership.
 //! - `leader_mover` requests leadership transfers.
 //! - `maintainer` requests hashes, backups and defragmentations.
@@ -25,6 +26,7 @@ pub mod maintainer;
 pub mod operator;
 pub mod peer_port;
 pub mod protocol;
+pub mod roamer;
 pub mod session;
 pub mod tenant;
 pub mod watcher;
@@ -42,6 +44,7 @@ use leader_mover::LeaderMover;
 use maintainer::Maintainer;
 use operator::Operator;
 use protocol::ProtocolKind;
+use roamer::Roamer;
 use session::{Client, WorldRequest};
 use shard::input::ListenerKind;
 use tenant::Tenant;
@@ -91,6 +94,7 @@ impl ClientSlot {
 pub enum Program {
     Caller(Box<Caller>),
     Watcher(Box<Watcher>),
+    Roamer(Box<Roamer>),
     LeaderMover(Box<LeaderMover>),
     Operator(Box<Operator>),
     Maintainer(Box<Maintainer>),
@@ -104,6 +108,7 @@ impl Program {
         match self {
             Program::Caller(caller) => &mut **caller,
             Program::Watcher(watcher) => &mut **watcher,
+            Program::Roamer(roamer) => &mut **roamer,
             Program::LeaderMover(mover) => &mut **mover,
             Program::Operator(operator) => &mut **operator,
             Program::Maintainer(maintainer) => &mut **maintainer,
@@ -132,6 +137,8 @@ impl Clients {
     /// Creates the clients of a plan.
     pub fn new(plan: &Plan, random: &mut Random) -> Clients {
         let mut slots = make_clients(plan, random);
+        let roamers = Tenant::default().outage_clients(plan, random);
+        slots.extend(roamers.into_iter().map(|it| ClientSlot::new(it, 0)));
         for slot in &mut slots {
             if let Program::Watcher(watcher) = &mut slot.program {
                 watcher.expect_interruptions(plan);
@@ -160,7 +167,8 @@ impl Clients {
 
     fn add_tenant(&mut self, plan: &Plan, mut tenant: Tenant, now_us: u64, random: &mut Random) {
         let (programs, number) = (tenant.draw_clients(plan, now_us, random), self.tenants.len());
-        self.slots.extend(programs.into_iter().map(|it| ClientSlot::new(it, number)));
+        let programs = programs.into_iter().chain(tenant.outage_clients(plan, random));
+        self.slots.extend(programs.map(|it| ClientSlot::new(it, number)));
         self.tenants.push(tenant);
     }
 

@@ -8,10 +8,13 @@ use api::keyspace::{KeyspaceRecord, shard_of};
 
 use super::Program;
 use super::caller::Caller;
+use super::grpc::GrpcOptions;
 use super::protocol::{ProtocolKind, Selection};
+use super::roamer::{Errand, Roamer};
 use super::watcher::Watcher;
 use super::workload::{Seen, Workload};
 use crate::check::History;
+use crate::sim::faults::outage::OutageKind;
 use crate::sim::plan::Plan;
 use crate::sim::random::Random;
 use crate::sim::world::group::Group;
@@ -81,6 +84,46 @@ impl Tenant {
         };
         let callers = (0..callers).map(|number| self.caller(plan, number, think_us, random));
         std::iter::once(Program::Watcher(Box::new(auditor))).chain(callers).collect()
+    }
+
+    /// The clients that must be served during the plan's outage. They use gRPC, and do not log in.
+    pub(super) fn outage_clients(&self, plan: &Plan, random: &mut Random) -> Vec<Program> {
+        let is_plain = self.selection.as_ref().is_none_or(|it| it.shard.is_none() && !it.logs_in);
+        let Some(kind) = plan.outage.filter(|_| is_plain && !self.is_anonymous) else {
+            return Vec::new();
+        };
+        let options = |random: &mut Random| GrpcOptions {
+            keyspace: self.selection.as_ref().map(|it| it.name.clone()),
+            ..GrpcOptions::draw(random, true)
+        };
+        // A created keyspace may become quiescent between two writes.
+        let write_us =
+            if self.group.hosted().is_some() && random.chance(500) { 1_200_000 } else { 15_000 };
+        let mut errands = vec![(Errand::Write, random.slot(plan.members), write_us)];
+        match kind {
+            OutageKind::SlowCommit => {
+                errands.push((Errand::Hold, random.slot(plan.members), 200_000))
+            }
+            OutageKind::Minority if write_us < 1_000_000 => {
+                errands.push((Errand::Renew, random.slot(plan.members), 300_000));
+                errands
+                    .extend((0..plan.members).map(|member| (Errand::WriteHere, member, 700_000)));
+            }
+            OutageKind::Minority => {}
+        }
+        let mut programs = Vec::new();
+        for (errand, member, interval_us) in errands {
+            let roamer = Roamer::new(errand, member, interval_us, options(random), random.fork());
+            programs.push(Program::Roamer(Box::new(roamer)));
+        }
+        for member in 0..plan.members {
+            let protocol =
+                ProtocolKind::Grpc(GrpcOptions { requires_leader: true, ..options(random) });
+            let mut watcher = Watcher::loyal(member, random.fork(), &protocol);
+            watcher.expect_interruptions(plan);
+            programs.push(Program::Watcher(Box::new(watcher)));
+        }
+        programs
     }
 
     /// A caller. At the end of the run it probes the member that its `number` selects.

@@ -33,6 +33,8 @@ pub struct Watcher {
     progress_requested_us: u64,
     /// Cancellations that name a compact revision below this are treated like a broken connection.
     resumes_below: i64,
+    /// The member that it tries next, if it leaves one only after an error.
+    next_member: Option<usize>,
 }
 
 /// The minimum interval between progress requests.
@@ -59,6 +61,7 @@ impl Watcher {
             histories: Vec::new(),
             progress_requested_us: 0,
             resumes_below: i64::MIN,
+            next_member: None,
         }
     }
 
@@ -67,6 +70,20 @@ impl Watcher {
         let first = crate::model::store::FIRST_REVISION + 1;
         let watcher = Watcher::new(number, random, protocol, WatchSpec::everything(), first);
         Watcher { is_auditor: true, ..watcher }
+    }
+
+    /// A watcher of all keys that begins at `member`, and tries the next one only after an error.
+    pub fn loyal(member: usize, random: Random, protocol: &ProtocolKind) -> Watcher {
+        Watcher {
+            is_auditor: false,
+            next_member: Some(member),
+            ..Watcher::auditor(member, random, protocol)
+        }
+    }
+
+    /// Whether it leaves a member only after an error.
+    pub fn is_loyal(&self) -> bool {
+        self.next_member.is_some()
     }
 
     /// Makes the watcher resume after the cancellations that `plan` can cause without a compaction: by
@@ -169,11 +186,14 @@ impl Client for Watcher {
             return self.reconnect_soon(context, requests);
         }
         if self.connection.is_disconnected() {
-            let member = context.random_member(&mut self.random);
+            let member =
+                self.next_member.unwrap_or_else(|| context.random_member(&mut self.random));
+            self.next_member = self.next_member.map(|_| (member + 1) % context.present.len());
             self.connection.connect(member, context.now_us, requests);
         } else if self.connection.is_open() {
             // A partitioned member sends nothing, so occasionally switch to another one.
             if context.phase < Phase::Quiet
+                && !self.is_loyal()
                 && self.random.chance(if self.is_auditor { 20 } else { 5 })
             {
                 self.connection.hang_up(requests);

@@ -9,6 +9,7 @@ pub(crate) mod decay;
 pub(crate) mod disaster;
 pub(crate) mod latent;
 pub mod misdirected;
+pub mod outage;
 mod paging;
 pub(crate) mod rot;
 pub mod targeted;
@@ -102,6 +103,7 @@ pub(crate) fn inject(world: &mut World, number: usize) {
         FaultKind::Divergence => decay::diverge(world),
         FaultKind::DroppedPages => paging::drop_pages(world, slot),
         FaultKind::HungReads => paging::hang_reads(world, slot),
+        FaultKind::DeadConnection => outage::kill_connections(world, slot, 500),
         FaultKind::Targeted => targeted::start(world),
         FaultKind::Rollback => disaster::roll_back(world),
         FaultKind::Force => disaster::force_new_cluster(world),
@@ -151,6 +153,9 @@ pub(crate) fn end(world: &mut World) {
     world.network.conditions.spike_permille = 0;
     world.network.drain_backlog(world.now_us, &mut world.queue);
     links::hurry_closes(world);
+    for link in world.network.dead_links() {
+        links::break_link(world, link);
+    }
     for slot in 0..world.members.count() {
         let member = &mut world.members[slot];
         member.slow_disk = (0, 0);

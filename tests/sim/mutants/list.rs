@@ -16,6 +16,7 @@ mod interleavings;
 mod keyspaces;
 mod loss;
 mod members;
+mod outage;
 mod paging;
 mod recovery;
 mod round_trips;
@@ -94,6 +95,7 @@ pub fn all() -> Vec<&'static Mutant> {
         standby::MUTANTS,
         interleavings::MUTANTS,
         round_trips::MUTANTS,
+        outage::MUTANTS,
     ];
     lists.into_iter().flatten().collect()
 }

@@ -237,6 +237,7 @@ fn run_all(work_dir: &Path, options: &Options) -> ExitCode {
         "recovery",
         "paging",
         "keyspaces",
+        "outage",
     ];
     for (members, focus) in sizes.iter().flat_map(|m| focuses.map(|focus| (*m, focus))) {
         let control = run(simulator, None, (members, focus), options.control_seeds, options);

@@ -70,7 +70,10 @@ impl Checks {
     pub fn new(plan: &Plan) -> Checks {
         let is_network_steady =
             plan.conditions.spike_permille == 0 && plan.conditions.excise_per_million == 0;
-        let is_steady = plan.faults.is_empty() && plan.churn.is_none() && is_network_steady;
+        let is_steady = plan.faults.is_empty()
+            && plan.outage.is_none()
+            && plan.churn.is_none()
+            && is_network_steady;
         let causes = [
             (Cause::Disruption, !is_steady),
             (Cause::Divergence, plan.has(FaultKind::Divergence)),

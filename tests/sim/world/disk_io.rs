@@ -267,7 +267,8 @@ fn write_pages(world: &mut World, Requester { slot, group, .. }: Requester, writ
 /// Draws the latency of a sync that begins now.
 pub(crate) fn sync_us(world: &mut World, slot: usize) -> u64 {
     let (least_us, most_us) = world.plan.sync_us;
-    let sync_us = world.random.between(least_us, most_us + 1);
+    let hung_us = world.members[slot].syncs_hang_until_us.saturating_sub(world.now_us);
+    let sync_us = hung_us + world.random.between(least_us, most_us + 1);
     let (extra_us, until_us) = world.members[slot].slow_disk;
     if world.now_us < until_us { sync_us + extra_us } else { sync_us }
 }

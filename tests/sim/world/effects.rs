@@ -53,6 +53,7 @@ pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usiz
             assert!(effect.is_of_replica());
             submit_for(world, Requester { slot, core, group: Group::Hosted(group) }, *effect);
         }
+        Effect::Starting(_) => {}
         Effect::Serve => {
             world.checks.on_serving(&world.members, slot);
             world

@@ -38,6 +38,10 @@ pub(crate) fn close(world: &mut World, slot: usize, connection: ConnectionId) {
     let Some(&(link, end)) = world.members[slot].process_mut().links.get(&connection) else {
         return;
     };
+    if world.network.is_dead(link, end) {
+        world.members[slot].process_mut().links.remove(&connection);
+        return cores::deliver(world, slot, Input::Closed { connection });
+    }
     let (at_us, event) = match world.network.close(link, end) {
         true => {
             let at_us = world.network.last_us(link, end).max(world.now_us) + 1;

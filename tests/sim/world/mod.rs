@@ -47,6 +47,7 @@ use super::clients::session::Phase;
 use super::coverage::{Counter, Coverage};
 use super::faults;
 use super::faults::disaster::Rollback;
+use super::faults::outage::{self, Outage};
 use super::faults::targeted;
 use super::faults::targeted::TargetedFaults;
 use super::plan::Plan;
@@ -80,6 +81,7 @@ pub struct World {
     pub standby: Option<Standby>,
     pub(super) targeted: TargetedFaults,
     pub(super) rollback: Rollback,
+    pub(super) outage: Outage,
     /// The checkers that observe the run.
     pub checks: Checks,
     /// The hash and the log lines.
@@ -112,6 +114,7 @@ impl World {
             standby: plan.is_standby.then(|| Standby::new(&plan)),
             targeted: TargetedFaults::default(),
             rollback: Rollback::default(),
+            outage: Outage::default(),
             checks: Checks::new(&plan),
             trace,
             coverage: Coverage::default(),
@@ -128,6 +131,9 @@ impl World {
         }
         for kind in 0..world.plan.faults.len() {
             faults::schedule(&mut world, kind);
+        }
+        if world.plan.outage.is_some() {
+            world.queue.push(outage::BEGIN_US, Event::Outage { stage: outage::Stage::Begin });
         }
         world.queue.push(world.plan.fault_us, Event::Phase);
         world
@@ -203,6 +209,7 @@ impl World {
             Event::Fault { kind } => faults::inject(self, kind),
             Event::Heals { cut } => self.network.heal(cut, self.now_us, &mut self.queue),
             Event::Targeted { action } => targeted::apply(self, action),
+            Event::Outage { stage } => outage::advance(self, stage),
             Event::Standby => standby::tick(self),
             Event::Phase => self.change_phase(),
         }

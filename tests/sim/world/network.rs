@@ -48,6 +48,8 @@ struct Pipe {
     is_paused: bool,
     /// The sender closes the connection once all bytes are sent.
     is_closing: bool,
+    /// Bytes are accepted and discarded, and the sender's close does not pass either.
+    is_dead: bool,
     /// Bytes are never dropped from this pipe.
     is_lossless: bool,
 }
@@ -132,6 +134,26 @@ impl Network {
     pub fn make_lossless(&mut self, link: LinkId) {
         let state = self.links.get_mut(&link).expect("it was just made");
         state.pipes.iter_mut().for_each(|pipe| pipe.is_lossless = true);
+    }
+
+    /// Makes a connection discard all further bytes in the chosen directions, which are indexed by the sending
+    /// end. It stays open, as behind a proxy that has lost its other side.
+    pub fn kill(&mut self, link: LinkId, directions: [bool; 2]) {
+        let pipes = &mut self.links.get_mut(&link).expect("the caller has listed it").pipes;
+        pipes.iter_mut().zip(directions).for_each(|(pipe, is_dead)| pipe.is_dead |= is_dead);
+    }
+
+    /// Whether nothing from this end passes.
+    pub fn is_dead(&self, link: LinkId, end: usize) -> bool {
+        self.links.get(&link).is_some_and(|state| state.pipes[end].is_dead)
+    }
+
+    /// The connections that pass nothing in some direction.
+    pub fn dead_links(&self) -> Vec<LinkId> {
+        self.links()
+            .into_iter()
+            .filter(|link| self.is_dead(*link, 0) || self.is_dead(*link, 1))
+            .collect()
     }
 
     /// Records that the host at one end now knows a connection by another ID.
@@ -321,6 +343,9 @@ impl Network {
             }
             pipe.unsent_bytes -= size;
             taken += size;
+            if pipe.is_dead {
+                continue;
+            }
             let mut at_us = (now_us + conditions.draw_us(random)).max(pipe.last_us);
             if let Some(slow_us) = (size as u64 * 1_000).checked_div(conditions.rate_bytes_per_ms) {
                 at_us += slow_us;

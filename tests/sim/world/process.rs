@@ -65,6 +65,8 @@ pub struct Member {
     pub has_power: bool,
     /// (extra latency of every sync, time at which that ends).
     pub slow_disk: (u64, u64),
+    /// No sync ends before this time.
+    pub syncs_hang_until_us: u64,
     /// Like `slow_disk`, but only for the WAL, which may be on a disk of its own.
     pub slow_wal: (u64, u64),
     /// (share of page reads that hang, time until which they do).
@@ -237,6 +239,7 @@ impl Member {
             generation: 0,
             has_power: true,
             slow_disk: (0, 0),
+            syncs_hang_until_us: 0,
             slow_wal: (0, 0),
             hung_reads: (0, 0),
             wal_written: SyncedWrites::default(),

@@ -15,6 +15,7 @@ use super::group::Group;
 use super::hosting::StoreEvent;
 use super::network::LinkId;
 use super::page_io::ReadEvent;
+use crate::sim::faults::outage::Stage;
 use crate::sim::faults::targeted::Action;
 
 /// A scheduled event. One with a `generation` is ignored if that process has ended.
@@ -103,6 +104,9 @@ pub enum Event {
     /// One action of a targeted fault is due.
     Targeted {
         action: Action,
+    },
+    Outage {
+        stage: Stage,
     },
     Phase,
     /// The source of a standby changes, and the source threads go on.

@@ -12,6 +12,7 @@ use shard::io_policy::IoHint;
 use super::Core;
 use crate::base::error::Fault;
 use crate::driver::Program;
+use crate::driver::net::lobby;
 use crate::driver::wal::files::SegmentJob;
 use crate::driver::wal::writer::WalWriter;
 use crate::driver::workers::spill::SpillRequest;
@@ -159,6 +160,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
                     .append(line);
             }
             Effect::ReadMetrics { token } => self.workers.submit_scrape(token)?,
+            Effect::Starting(wait) => lobby::announce(wait),
             Effect::Serve => {
                 if let Some(acceptor) = &mut self.context.acceptor {
                     acceptor.open_to_clients(&self.epoll).map_err(Fault::EventLoop)?;

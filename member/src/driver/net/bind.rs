@@ -6,6 +6,7 @@
 //! - A Unix socket replaces an abandoned socket file at its path, but never one that is in use or
 //!   any other kind of file. Its file is removed when the socket is dropped.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -13,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use socket2::{Domain, SockAddr, Socket, Type};
 
+use super::lobby::Lobby;
 use crate::config::url::ListenAddress;
 
 /// A bound, non-blocking socket. It refuses connections until [`BoundSocket::listen`].
@@ -22,6 +24,7 @@ pub struct BoundSocket {
     address: ListenAddress,
     /// Why a wildcard address accepts only IPv4.
     ipv6_error: Option<io::Error>,
+    lobby: Option<Lobby>,
     _file: Option<SocketFile>,
 }
 
@@ -41,7 +44,7 @@ impl BoundSocket {
             }
         };
         socket.set_nonblocking(true)?;
-        Ok(BoundSocket { socket, address: address.clone(), ipv6_error, _file: file })
+        Ok(BoundSocket { socket, address: address.clone(), ipv6_error, lobby: None, _file: file })
     }
 
     /// Makes the kernel complete and queue connections. Calling it again changes nothing.
@@ -52,6 +55,18 @@ impl BoundSocket {
             self.socket.set_reuse_address(true)?;
         }
         self.socket.listen(BACKLOG)
+    }
+
+    /// Listens, and lets a [lobby](super::lobby) attend the socket if one can be started.
+    pub fn listen_with_lobby(&mut self) -> io::Result<()> {
+        self.listen()?;
+        self.lobby = self.lobby.take().or_else(|| Lobby::open(&self.socket).ok());
+        Ok(())
+    }
+
+    /// Closes the lobby, and returns the connections that it has accepted.
+    pub(super) fn close_lobby(&mut self) -> VecDeque<Socket> {
+        self.lobby.take().map(|mut lobby| lobby.close()).unwrap_or_default()
     }
 
     /// The socket.

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - Clients are served only once the member is ready (`Effect::Serve`). Until then, as in etcd,
-//!   connections to a client port wait in the kernel's queue. The binary port refuses them, so that
+//!   connections to a client port wait (`lobby.rs`). The binary port refuses them, so that
 //!   its clients try another member.
 //! - Peers can connect from the start, because the member needs them to become ready.
 //! - Health probes can connect from the start, because a refused connection would make the member
@@ -14,6 +14,7 @@
 //! - The limit on client connections rejects only clients, never peers.
 //! - If the process runs out of file descriptors, accepting pauses instead of spinning.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::event::epoll::{self, EventData, EventFlags};
+use rustix::event::{EventfdFlags, eventfd};
 use serde_json::json;
 use shard::input::{CoreId, ListenerKind};
 use shard::placement::Placement;
@@ -42,6 +44,8 @@ pub struct ListenSocket {
     tls: Option<TlsMode>,
     /// The keyspace that the socket is dedicated to.
     keyspace: Option<String>,
+    /// The connections that the lobby has accepted, and an eventfd that is readable while there are any.
+    admitted: Option<(VecDeque<Socket>, OwnedFd)>,
 }
 
 /// Options for binding a listening socket.
@@ -82,13 +86,22 @@ impl ListenSocket {
             let tls = if has_http2 { tls.clone() } else { tls.without_http2() };
             if address.requires_tls() { TlsMode::Server(tls) } else { TlsMode::OptionalServer(tls) }
         });
-        Ok(ListenSocket { bound, kind, tls, keyspace: None })
+        Ok(ListenSocket { bound, kind, tls, keyspace: None, admitted: None })
     }
 
     /// Dedicates the socket to a keyspace that is created at run time, and need not exist yet.
     #[must_use]
     pub fn dedicated_to(self, keyspace: &str) -> ListenSocket {
         ListenSocket { keyspace: Some(keyspace.to_owned()), ..self }
+    }
+
+    /// Takes the next connection, of which those from the lobby come first.
+    fn accept(&mut self) -> io::Result<Socket> {
+        if let Some(socket) = self.admitted.as_mut().and_then(|(sockets, _)| sockets.pop_front()) {
+            return Ok(socket);
+        }
+        self.admitted = None;
+        self.bound.socket().accept().map(|(socket, _)| socket)
     }
 
     /// The socket and its address.
@@ -153,6 +166,14 @@ impl Acceptor {
     pub fn open_to_clients(&mut self, epoll: &OwnedFd) -> io::Result<()> {
         assert!(!self.is_open_to_clients, "a program emits Serve only once");
         self.is_open_to_clients = true;
+        for (key, listener) in (KEY_FIRST..).zip(&mut self.listeners) {
+            let sockets = listener.bound.close_lobby();
+            if !sockets.is_empty() {
+                let signal = eventfd(1, EventfdFlags::CLOEXEC)?;
+                epoll::add(epoll, &signal, EventData::new_u64(key), EventFlags::IN)?;
+                listener.admitted = Some((sockets, signal));
+            }
+        }
         self.open(epoll, |kind| !is_open_at_start(kind))
     }
 
@@ -214,9 +235,9 @@ impl Acceptor {
         let index = usize::try_from(key - KEY_FIRST).expect("the key belongs to a listener");
         self.release_closed_placements(mesh);
         for _ in 0..ACCEPTS_PER_STEP_MAX {
-            let Some(listener) = self.listeners.get(index) else { break };
-            let socket = match listener.bound.socket().accept() {
-                Ok((socket, _)) => socket,
+            let Some(listener) = self.listeners.get_mut(index) else { break };
+            let socket = match listener.accept() {
+                Ok(socket) => socket,
                 Err(error) if is_out_of_files(&error) => {
                     self.pause(epoll, now_us, &error, logger);
                     break;

@@ -10,6 +10,7 @@ pub mod connection;
 pub mod dialer;
 pub mod fair_polling;
 pub mod listener;
+pub mod lobby;
 mod lookups;
 pub mod mismatch;
 pub mod rejections;

@@ -61,11 +61,21 @@ pub fn encode_hash_kv(
 
 /// Writes an `etcdserverpb.SnapshotResponse`, which has no header. `remaining_bytes` counts the
 /// bytes that follow `blob`, and `version` is the storage version.
-pub fn encode_snapshot(out: &mut Vec<u8>, remaining_bytes: u64, blob: &[u8], version: &str) {
+pub fn encode_snapshot(
+    out: &mut Vec<u8>,
+    remaining_bytes: u64,
+    blob: &[u8],
+    version: &str,
+    may_be_behind: bool,
+) {
     out.reserve(blob.len() + version.len() + 32);
     writer::uint64(out, 2, remaining_bytes);
     writer::bytes(out, 3, blob);
     writer::bytes(out, 4, version.as_bytes());
+    if may_be_behind {
+        // The writer handles only small field numbers.
+        prost::encoding::bool::encode(1001, &true, out);
+    }
 }
 
 /// Writes a `grpc.health.v1.HealthCheckResponse`.

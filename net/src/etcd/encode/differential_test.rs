@@ -381,9 +381,9 @@ proptest! {
             wanted.encode_to_vec());
         let wanted = pb::SnapshotResponse {
             header: None, remaining_bytes: at.cast_unsigned(), version: "3.6.0".to_owned(),
-            blob: bytes::Bytes::copy_from_slice(&blob) };
+            blob: bytes::Bytes::copy_from_slice(&blob), may_be_behind: at % 2 == 0 };
         prop_assert_eq!(
-            written(|out| encode_snapshot(out, at.cast_unsigned(), &blob, "3.6.0")),
+            written(|out| encode_snapshot(out, at.cast_unsigned(), &blob, "3.6.0", at % 2 == 0)),
             wanted.encode_to_vec());
     }
 }

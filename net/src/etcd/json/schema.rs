@@ -138,6 +138,7 @@ pub(super) static ETCDSERVERPB_SNAPSHOTRESPONSE: Message = Message { fields: &[
     Field { number: 2, name: "remaining_bytes", json_name: "remainingBytes", kind: Kind::Uint64, is_repeated: false, union: None },
     Field { number: 3, name: "blob", json_name: "blob", kind: Kind::Bytes, is_repeated: false, union: None },
     Field { number: 4, name: "version", json_name: "version", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 1001, name: "may_be_behind", json_name: "mayBeBehind", kind: Kind::Bool, is_repeated: false, union: None },
 ] };
 pub(super) static ETCDSERVERPB_WATCHREQUEST: Message = Message { fields: &[
     Field { number: 1, name: "create_request", json_name: "createRequest", kind: Kind::Message(&ETCDSERVERPB_WATCHCREATEREQUEST), is_repeated: false, union: Some("etcdserverpb.WatchRequest.request_union") },
@@ -660,6 +661,7 @@ pub(super) static CORESTONEPB_MEMBERSUMMARY: Message = Message { fields: &[
     Field { number: 4, name: "presence", json_name: "presence", kind: Kind::Enum(&CORESTONEPB_MEMBERSUMMARY_PRESENCE), is_repeated: false, union: None },
     Field { number: 5, name: "groups", json_name: "groups", kind: Kind::Message(&CORESTONEPB_GROUPSUMMARY), is_repeated: true, union: None },
     Field { number: 6, name: "resources", json_name: "resources", kind: Kind::Message(&CORESTONEPB_MEMBERRESOURCES), is_repeated: false, union: None },
+    Field { number: 7, name: "unreached", json_name: "unreached", kind: Kind::Uint64, is_repeated: true, union: None },
 ] };
 pub(super) static CORESTONEPB_MEMBERSUMMARY_PRESENCE: Enum = Enum { values: &[(0, "UNREACHABLE"), (1, "REPORTED"), (2, "OLDER_RELEASE"), ] };
 pub(super) static CORESTONEPB_MEMBERRESOURCES: Message = Message { fields: &[

@@ -368,6 +368,8 @@ pub struct MemberSummary {
     pub groups: ::prost::alloc::vec::Vec<GroupSummary>,
     #[prost(message, optional, tag = "6")]
     pub resources: ::core::option::Option<MemberResources>,
+    #[prost(uint64, repeated, tag = "7")]
+    pub unreached: ::prost::alloc::vec::Vec<u64>,
 }
 /// Nested message and enum types in `MemberSummary`.
 pub mod member_summary {

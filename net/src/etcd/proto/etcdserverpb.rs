@@ -398,6 +398,8 @@ pub struct SnapshotResponse {
     pub blob: ::prost::bytes::Bytes,
     #[prost(string, tag = "4")]
     pub version: ::prost::alloc::string::String,
+    #[prost(bool, tag = "1001")]
+    pub may_be_behind: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {

@@ -113,6 +113,7 @@ pub(super) fn line_of(call: &Call) -> Option<AuditLine> {
         | Call::WatchProgress { .. }
         | Call::WatchCredit { .. }
         | Call::WatchStreamClosed
+        | Call::Withdraw
         | Call::Abandon
         | Call::AbandonAll => return None,
     })

@@ -5,8 +5,8 @@
 //! message crosses cores. A member's number of hosts is assumed to equal this member's until a hello
 //! says otherwise.
 //!
-//! One heartbeat per connection stands for those of all quiescent groups. A connection on which
-//! nothing arrives for an election timeout is *silent*.
+//! One heartbeat per connection stands for those of all quiescent groups. `../liveness.rs` sends
+//! it, and finds the connections that are silent.
 //!
 //! Invariants:
 //! - A group uses only the connection that its slot selects on both members.
@@ -22,7 +22,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use api::ClusterVersion;
 use api::keyspace::{HostedId, host_of};
 pub(crate) use attachments::Attachments;
-use net::peer::{HostedMessage, PeerMessage, SendError, peek_cluster_id};
+use net::peer::limits::REACH_MEMBERS_MAX;
+use net::peer::{PeerMessage, SendError, peek_cluster_id};
 pub(crate) use pair::HostPair;
 
 use super::{HandshakeContext, PeerEvent, Peers};
@@ -71,7 +72,6 @@ struct Channel {
     peers: Peers,
     /// The open connections, each with the number of hosts that its hello gave.
     open: BTreeMap<u64, u16>,
-    silent: BTreeSet<u64>,
     /// The groups that wait for a snapshot connection to a member, oldest first.
     snapshot_dials: VecDeque<(u64, HostedId)>,
 }
@@ -222,8 +222,8 @@ impl SharedPeers {
         let number = self.channels_created;
         let first_dial = DialId(number << DIAL_BITS);
         let peers = Peers::shared(&self.config, self.incarnation, pair, first_dial, self.now_us);
-        let (open, silent, snapshot_dials) = Default::default();
-        self.channels.push(Channel { number, pair, peers, open, silent, snapshot_dials });
+        let (open, snapshot_dials) = Default::default();
+        self.channels.push(Channel { number, pair, peers, open, snapshot_dials });
         self.channels.last_mut()
     }
 
@@ -358,14 +358,15 @@ impl SharedPeers {
         let is_heartbeat_due = self.next_heartbeat_us <= self.now_us;
         for at in 0..self.channels.len() {
             self.channels[at].peers.tick(self.now_us, fx);
+            if is_heartbeat_due {
+                self.channels[at].peers.check_silence(&self.config.raft, |_| true, fx);
+            }
             let mut reported = self.channels[at].peers.take_events();
             reported.drain(..).for_each(|event| self.on_event(at, event, events));
             self.channels[at].peers.recycle_events(reported);
-            if is_heartbeat_due {
-                self.exchange_heartbeats(at, events);
-            }
         }
         if is_heartbeat_due {
+            self.send_heartbeats();
             self.next_heartbeat_us = self.now_us + self.config.raft.heartbeat_interval_us;
             self.channels.retain(|channel| !channel.peers.is_unused());
         }
@@ -408,8 +409,12 @@ impl SharedPeers {
                 (member, Some(cores), LinkChange::Opened)
             }
             PeerEvent::Closed { member } => {
-                channel.silent.remove(&member);
                 (member, channel.open.remove(&member), LinkChange::Closed)
+            }
+            PeerEvent::Silence { member, is_silent } => {
+                let Some(connection) = channel.peers.connection_of(member) else { return };
+                let change = LinkChange::Silence { connection, is_silent };
+                (member, channel.open.get(&member).copied(), change)
             }
             PeerEvent::Gone { member } => {
                 (member, self.remotes.get(&member).map(|it| it.hosts), LinkChange::Gone)
@@ -431,9 +436,7 @@ impl SharedPeers {
             PeerEvent::Witnessed { .. }
             | PeerEvent::DataDirectoryMismatch { .. }
             | PeerEvent::Removed => return,
-            PeerEvent::Message { .. } | PeerEvent::Silence { .. } => {
-                unreachable!("a connection does not report this")
-            }
+            PeerEvent::Message { .. } => unreachable!("the caller has handled it"),
         };
         events.extend(hosts.and_then(|hosts| self.event_of_host(at, member, hosts, change)));
     }
@@ -450,23 +453,12 @@ impl SharedPeers {
         (from == self.host).then(|| SharedEvent::OfHost { member, host: to.into(), hosts, change })
     }
 
+    /// A member counts as reached if any of this core's connections to it works.
     #[inline(never)]
-    fn exchange_heartbeats(&mut self, at: usize, events: &mut Vec<SharedEvent>) {
-        for (member, hosts) in self.channels[at].open.clone() {
-            let Channel { peers, silent, .. } = &mut self.channels[at];
-            // A full queue holds other messages, which do as well.
-            let _ = peers.send(member, &PeerMessage::Hosted(HostedMessage::Heartbeat));
-            let timeout_us = self.config.raft.election_timeout_us;
-            let Some(connection) = peers.connection_of(member) else { continue };
-            let is_silent =
-                match peers.last_received_us(member).map(|us| us + timeout_us <= self.now_us) {
-                    Some(true) if silent.insert(member) => true,
-                    Some(false) if silent.remove(&member) => false,
-                    _ => continue,
-                };
-            let change = LinkChange::Silence { connection, is_silent };
-            events.extend(self.event_of_host(at, member, hosts, change));
-        }
+    fn send_heartbeats(&mut self) {
+        let reach: BTreeSet<_> = self.channels.iter().flat_map(|it| it.peers.reach()).collect();
+        let reach: Vec<_> = reach.into_iter().take(REACH_MEMBERS_MAX).collect();
+        self.channels.iter_mut().for_each(|channel| channel.peers.send_reach(&reach));
     }
 
     /// Gives each channel the members that a group wants to reach through it.

@@ -151,6 +151,7 @@ pub(crate) fn authorize<M: PageMap>(
         | Call::WatchProgress { .. }
         | Call::WatchCredit { .. }
         | Call::WatchStreamClosed
+        | Call::Withdraw
         | Call::Abandon
         | Call::AbandonAll => Ok(()),
     })

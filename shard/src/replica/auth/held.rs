@@ -15,7 +15,8 @@ use std::collections::{BTreeSet, VecDeque};
 use api::{Charge, MemoryBudget};
 
 use super::signed::SignedTokens;
-use crate::call::{Call, Claim, Origin};
+use crate::call::{Call, Claim, Origin, ProposalClass};
+use crate::replica::cancel::Canceled;
 
 /// Maximum number of held calls. Further calls are refused.
 const CALLS_MAX: usize = 1_024;
@@ -99,6 +100,12 @@ impl HeldCalls {
     /// Drops the calls of a closed stream.
     pub fn forget(&mut self, origin: Origin) {
         self.calls.retain(|held| held.origin != origin);
+    }
+
+    /// Drops the writes of closed connections. Those of a single stream are followed by their withdrawal.
+    pub fn withdraw(&mut self, gone: &Canceled) {
+        let is_write = |call: &Call| matches!(call, Call::Propose { class, .. } if *class != ProposalClass::Cleanup);
+        self.calls.retain(|held| !(is_write(&held.call) && gone.has(held.origin)));
     }
 
     /// The earliest deadline of a held call.

@@ -43,6 +43,7 @@ use signed::{Signed, SignedTokens};
 use tickets::{Tickets, is_ticket};
 use tokens::{Known, Tokens};
 
+use super::cancel::Canceled;
 use super::context::Context;
 use super::memory::Memory;
 use super::read::queue::ReadQueue;
@@ -137,8 +138,16 @@ impl Authenticator {
     }
 
     /// Takes the held calls whose tokens are known by now, or whose deadlines have passed.
-    pub fn take_due<M: PageMap>(&mut self, engine: &Engine<M>, now_us: u64) -> Vec<Due> {
-        self.held.take_due(engine.applied_index(), &self.signed, now_us)
+    /// No call waits for an entry while this member is behind.
+    pub fn take_due<M: PageMap>(&mut self, cx: &Context<M>) -> Vec<Due> {
+        let applied_index = if cx.lag.is_behind() { u64::MAX } else { cx.engine.applied_index() };
+        self.held.take_due(applied_index, &self.signed, cx.step.now_us())
+    }
+
+    /// Keeps the writes of clients that have left from being proposed.
+    pub fn withdraw(&mut self, gone: &Canceled) {
+        self.held.withdraw(gone);
+        self.passwords.withdraw(gone);
     }
 
     pub fn resume<M: PageMap>(
@@ -200,7 +209,10 @@ impl Authenticator {
                 match self.tokens.find(token, cx.step.now_us(), cx.config.clients.auth_token_ttl_us)
                 {
                     Known::User(name) => Identity::User(name, rules.revision()),
-                    Known::Not { index } if may_be_applied_soon(&cx.raft, &cx.engine, index) => {
+                    Known::Not { index }
+                        if !cx.lag.is_behind()
+                            && may_be_applied_soon(&cx.raft, &cx.engine, index) =>
+                    {
                         return self.hold(cx, Awaited::Entry(index), origin, claim, call);
                     }
                     Known::Not { .. } => return Admission::Refused(call, Reject::InvalidAuthToken),

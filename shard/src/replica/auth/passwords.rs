@@ -20,6 +20,7 @@ use crate::call::{AuthCall, AuthResponse, Login, Origin, Outcome, ProposalClass,
 use crate::effect::PasswordJob;
 use crate::input::PasswordOutcome;
 use crate::memory::Pool;
+use crate::replica::cancel::Canceled;
 use crate::replica::context::Context;
 use crate::replica::write::Writes;
 use crate::replica::write::propose::encoded;
@@ -54,6 +55,8 @@ enum Purpose {
     Add(Identity),
     /// Hash it to replace a user's password.
     Change(Identity),
+    /// It was to be hashed for one of these, but the client has left.
+    Withdrawn(Identity),
     /// Compare it with this hash, then issue a token.
     Login { password_hash: String },
     /// Compare it with this hash, then authenticate every connection that sent the same password.
@@ -64,7 +67,9 @@ impl Purpose {
     /// The caller, unless this is a login.
     fn administrator(&self) -> Option<&Identity> {
         match self {
-            Purpose::Add(identity) | Purpose::Change(identity) => Some(identity),
+            Purpose::Add(identity) | Purpose::Change(identity) | Purpose::Withdrawn(identity) => {
+                Some(identity)
+            }
             Purpose::Login { .. } | Purpose::Connections { .. } => None,
         }
     }
@@ -97,6 +102,15 @@ impl Passwords {
     /// Takes the jobs for the driver, each with the number that identifies its result.
     pub fn take_jobs(&mut self) -> Vec<(u64, PasswordJob)> {
         std::mem::take(&mut self.jobs)
+    }
+
+    /// Keeps the changes of clients that have left from being proposed.
+    pub fn withdraw(&mut self, gone: &Canceled) {
+        for (waiting, _) in self.waiting.values_mut().filter(|(it, _)| gone.has(it.origin)) {
+            if let Some(identity) = waiting.purpose.administrator() {
+                waiting.purpose = Purpose::Withdrawn(identity.clone());
+            }
+        }
     }
 
     /// Queues a job, or refuses its call. Logins cannot take the places of changes.
@@ -227,6 +241,7 @@ impl Passwords {
             self.waiting.remove(&number).expect("a job finishes once").0;
         let name = name.as_str();
         match (purpose, outcome) {
+            (Purpose::Withdrawn(_), _) => cx.fail(origin, Unavailable::Canceled),
             (Purpose::Add(identity), PasswordOutcome::Hashed(hash)) => {
                 propose(
                     cx,

@@ -19,6 +19,8 @@ use crate::replica::auth::access::Identity;
 use crate::replica::step::Step;
 
 const FAILED: &str = "abandoned a database snapshot before the client had all of it";
+const UNCONFIRMED: &str = "this member has no quorum, so the snapshot may lack acknowledged writes; \
+                           if other members survive, take one from each and keep the newest";
 
 #[derive(Debug)]
 struct Download {
@@ -108,6 +110,13 @@ impl Backups {
                         download.total_bytes = Some(download.sent_bytes + piece.remaining_bytes);
                         let message = "sending database snapshot to client";
                         Line::info(message, download.fields()).log(&mut self.limiter, now_us, fx);
+                        if piece.may_be_behind {
+                            Line::warn(UNCONFIRMED, download.fields()).log(
+                                &mut self.limiter,
+                                now_us,
+                                fx,
+                            );
+                        }
                     }
                     if piece.checksum.is_none() {
                         continue;

@@ -49,11 +49,7 @@ impl Balance {
     }
 
     /// Begins a transfer if one is due, and returns whether it has.
-    pub fn run<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        is_reachable: impl Fn(u64) -> bool,
-    ) -> bool {
+    pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>) -> bool {
         let preferred = preferred_leader(cx);
         if std::mem::replace(&mut self.preferred, preferred) != preferred {
             self.postpone(&cx.config, cx.step.now_us());
@@ -71,9 +67,7 @@ impl Balance {
         let status = cx.raft.status();
         let target = status.peers.iter().find(|peer| peer.id.0 == preferred);
         let is_close = target.is_some_and(|it| it.state == raft::ProgressState::Replicate);
-        let has_begun = is_close
-            && is_reachable(preferred)
-            && cx.raft.transfer_leader(ReplicaId(preferred)).is_ok();
+        let has_begun = is_close && cx.raft.transfer_leader(ReplicaId(preferred)).is_ok();
         if !has_begun {
             self.postpone(&cx.config, cx.step.now_us());
         }
@@ -85,7 +79,7 @@ impl Balance {
 pub(in crate::replica) fn preferred_leader<M: PageMap>(cx: &Context<M>) -> Option<u64> {
     let hosted = cx.config.hosted.as_ref()?;
     let voters = cx.raft.configuration().voters.iter().map(|id| id.0);
-    let is_up = |id: &u64| *id == cx.config.member_id || cx.members.is_connected(*id);
+    let is_up = |id: &u64| cx.members.reach.works(*id);
     let highest = voters.clone().filter(is_up).map(|id| cx.priority_of(id)).max()?;
     let mut candidates = voters.filter(|id| cx.priority_of(*id) == highest);
     candidates.nth(hosted.keyspace.preferred_leader(hosted.shard, candidates.clone().count()))

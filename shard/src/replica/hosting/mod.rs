@@ -62,7 +62,7 @@ impl Hosting {
         are_writes_idle: bool,
         peers: &mut GroupPeers<'_>,
     ) -> bool {
-        if self.balance.run(cx, |member| self.quiescence.is_reachable(member)) {
+        if self.balance.run(cx) {
             self.quiescence.wake();
         }
         self.quiescence.on_tick(cx, are_writes_idle, peers)

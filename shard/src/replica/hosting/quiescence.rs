@@ -33,8 +33,6 @@ pub(in crate::replica) struct Quiescence {
     quiet_ticks: u64,
     /// The term in which this member last led.
     led_term: Option<u64>,
-    /// The attached members whose connections are silent.
-    silent: Vec<u64>,
 }
 
 impl Quiescence {
@@ -46,11 +44,6 @@ impl Quiescence {
     #[inline]
     pub fn wake(&mut self) {
         (self.is_quiescent, self.quiet_ticks) = (false, 0);
-    }
-
-    /// Whether the connection to a member, if there is one, is not silent.
-    pub fn is_reachable(&self, member: u64) -> bool {
-        !self.silent.contains(&member)
     }
 
     #[inline]
@@ -83,8 +76,6 @@ impl Quiescence {
                 _ => return,
             },
             PeerEvent::Silence { member, is_silent } => {
-                self.silent.retain(|id| *id != member);
-                self.silent.extend(is_silent.then_some(member));
                 if is_silent && self.is_quiescent && cx.leader() == Some(member) {
                     // The election timeout has passed already.
                     cx.raft.peer_unreachable_hint(ReplicaId(member));
@@ -94,10 +85,7 @@ impl Quiescence {
             }
             PeerEvent::Opened { member, .. }
             | PeerEvent::Closed { member }
-            | PeerEvent::Gone { member } => {
-                self.silent.retain(|id| *id != member);
-                member
-            }
+            | PeerEvent::Gone { member } => member,
             _ => return,
         };
         if cx.is_leader() || cx.leader() == Some(member) {
@@ -146,18 +134,16 @@ impl Quiescence {
                 cx.config.raft.heartbeat_interval_us.div_ceil(tick_us(&cx.config));
             self.quiet_ticks += 1;
             self.is_quiescent = QUIET_HEARTBEATS * heartbeat_ticks < self.quiet_ticks
-                && self.is_replicated(&cx.raft, &cx.members)
+                && Self::is_replicated(&cx.raft, &cx.members)
                 && announce(&cx.raft, &cx.members, peers);
         }
         !self.is_quiescent
     }
 
     /// Whether this leader reaches a quorum, and has nothing to send to those that it reaches.
-    fn is_replicated(&self, raft: &RaftNode, members: &Members) -> bool {
+    fn is_replicated(raft: &RaftNode, members: &Members) -> bool {
         let status = raft.status();
-        let is_reached = |id: ReplicaId| {
-            id == status.id || (members.is_connected(id.0) && self.is_reachable(id.0))
-        };
+        let is_reached = |id: ReplicaId| members.reach.is_responding(id.0);
         let (last, voters) = (status.last.index, &status.configuration.voters);
         (status.commit, status.persisted, status.transfer_target) == (last, last, None)
             && status.peers.iter().all(|peer| peer.matched == last || !is_reached(peer.id))

@@ -123,10 +123,11 @@ impl LeaseClock {
         lease.is_some_and(|lease| lease.is_revoking || lease.deadline_us <= self.time_us(now_us))
     }
 
-    /// (remaining whole seconds, granted TTL); 0 remaining while a revocation is under way.
+    /// (remaining whole seconds, granted TTL); 0 remaining while a revocation is under way. As in etcd,
+    /// the first is less than the second even at the instant of a renewal.
     pub fn remaining_s(&self, id: i64, now_us: u64) -> Option<(i64, i64)> {
         let lease = self.leases.get(&id)?;
-        let remaining_us = lease.deadline_us.saturating_sub(self.time_us(now_us));
+        let remaining_us = lease.deadline_us.saturating_sub(self.time_us(now_us) + 1);
         Some(((remaining_us / 1_000_000) as i64, lease.ttl_s))
     }
 
@@ -218,7 +219,7 @@ mod tests {
         leases.into_iter().for_each(|lease| clock.load(lease, 3 * SECOND_US));
         clock.finish_load(100 * SECOND_US);
         let remaining_s = leases.map(|(id, ..)| clock.remaining_s(id, 100 * SECOND_US).unwrap().0);
-        assert_eq!(remaining_s, [10, 6, 3, 2, 0, 0]);
+        assert_eq!(remaining_s, [9, 5, 2, 1, 0, 0]);
         assert_eq!(clock.take_expired(102 * SECOND_US - 1, 10), [14, 501]);
         assert_eq!(clock.revoking_count(), 2);
     }
@@ -253,7 +254,7 @@ mod tests {
         clock.load((7, 5, 2 * SECOND_US), 0);
         clock.finish_load(60 * SECOND_US);
         assert_eq!(clock.ids_by_deadline(), [1, 7]);
-        assert_eq!(clock.remaining_s(1, 61 * SECOND_US), Some((3, 5)), "the load took no time");
-        assert_eq!(clock.remaining_s(7, 61 * SECOND_US), Some((4, 5)));
+        assert_eq!(clock.remaining_s(1, 61 * SECOND_US), Some((2, 5)), "the load took no time");
+        assert_eq!(clock.remaining_s(7, 61 * SECOND_US), Some((3, 5)));
     }
 }

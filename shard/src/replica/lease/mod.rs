@@ -176,7 +176,7 @@ impl Leases {
         let revision = engine.revision();
         let remaining_s = match self.clock.remaining_s(id, now_us) {
             // A load has begun since the call was admitted. No lease has more than its TTL left.
-            None if self.is_loading() => engine.lease(id)?.map(|it| (it.ttl_s, it.ttl_s)),
+            None if self.is_loading() => engine.lease(id)?.map(|it| (it.ttl_s - 1, it.ttl_s)),
             // Only the source knows the deadlines, and a promotion gives each lease its full TTL.
             Some((_, ttl_s)) if engine.is_standby() => Some((ttl_s, ttl_s)),
             known => known,

@@ -12,6 +12,8 @@
 //!   lease early.
 //! - A batch or tick is valid only in the term in which it was created. It is never forwarded to
 //!   another leader.
+//! - At most one tick is not applied yet, and the next counts from when it is. So of the time before the
+//!   response to a grant or a renewal, later entries count at most one tick, which its record allows for.
 //! - The ticks of one term add up to no more than the time that its leader has been in office.
 //!
 //! Source: docs/format/cluster-version.md.
@@ -34,6 +36,8 @@ use crate::replica::write::propose::Proposals;
 
 /// The lease clock ticks this often while there are leases.
 const TICK_INTERVAL_US: u64 = 1_000_000;
+/// A new leader ticks after this long, and then whenever its time has doubled, so that short terms count too.
+const FIRST_TICK_US: u64 = TICK_INTERVAL_US / 8;
 const _: () = assert!(TICK_INTERVAL_US < 1_000 * LEASE_TICK_MS_MAX as u64);
 
 /// Renewals on their way into the log, and the state of the clock's ticks.
@@ -44,8 +48,19 @@ pub(crate) struct LeaseLog {
     proposed_count: usize,
     /// The number of that batch.
     batch: u64,
-    /// The term in which the clock is ticking, and the time that its ticks have covered.
-    ticked: Option<(u64, u64)>,
+    ticks: Ticks,
+}
+
+/// The state of the clock's ticks in one term.
+#[derive(Debug, Default)]
+struct Ticks {
+    term: u64,
+    /// The index of the last tick, until it is applied.
+    unapplied: Option<u64>,
+    /// The time from which the next tick counts.
+    since_us: u64,
+    /// The sum of the ticks so far.
+    counted_us: u64,
 }
 
 /// A keep-alive whose read-index round is confirmed.
@@ -182,19 +197,22 @@ impl Leases {
     }
 
     fn tick<M: PageMap>(&mut self, cx: &mut Context<M>, proposals: &mut Proposals) {
-        let term = cx.term();
-        let Some((_, since_us)) = self.log.ticked.filter(|(ticked_in, _)| *ticked_in == term)
-        else {
-            self.log.ticked = Some((term, cx.step.now_us()));
-            return;
-        };
-        if cx.step.now_us() < since_us + TICK_INTERVAL_US || cx.step.is_wal_full() {
+        let (ticks, term, now_us) = (&mut self.log.ticks, cx.term(), cx.step.now_us());
+        if ticks.term != term {
+            *ticks = Ticks { term, unapplied: None, since_us: now_us, counted_us: 0 };
+        }
+        if ticks.unapplied.is_some() {
+            ticks.unapplied.take_if(|index| *index <= cx.engine.applied_index());
+            ticks.since_us = now_us;
+        }
+        let interval_us = ticks.counted_us.clamp(FIRST_TICK_US, TICK_INTERVAL_US);
+        if now_us < ticks.since_us + interval_us || cx.step.is_wal_full() {
             return;
         }
-        let elapsed_ms =
-            ((cx.step.now_us() - since_us) / 1_000).min(LEASE_TICK_MS_MAX.into()) as u32;
+        let elapsed_ms = ((now_us - ticks.since_us) / 1_000).min(LEASE_TICK_MS_MAX.into()) as u32;
         if proposals.propose_own(cx, &Command::LeaseTick { elapsed_ms }, Waiter::Unattended) {
-            self.log.ticked = Some((term, cx.step.now_us()));
+            ticks.unapplied = Some(cx.raft.last_index().0);
+            ticks.counted_us += interval_us;
         }
     }
 }

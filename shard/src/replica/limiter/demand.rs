@@ -86,6 +86,7 @@ pub(super) fn of(call: &Call, is_root: impl Fn() -> bool) -> Demand<'_> {
         | Call::WatchProgress { .. }
         | Call::WatchCredit { .. }
         | Call::WatchStreamClosed
+        | Call::Withdraw
         | Call::Abandon
         | Call::AbandonAll => Demand::Outside,
         Call::Claimed(..) | Call::Observed(_) => unreachable!("the call was unwrapped"),

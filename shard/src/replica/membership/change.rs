@@ -24,8 +24,9 @@ use crate::call::{MemberChange, MemberChangeKind, ProposalClass, Unavailable};
 use crate::config::Config;
 use crate::replica::context::Context;
 use crate::replica::write::propose::encoded;
+use crate::summary::verdict::can_elect;
 
-/// A member counts as reachable once it has been connected for this long, as in etcd.
+/// A member that works counts as reachable once it has been connected for this long, as in etcd.
 const CONNECTED_US_MIN: u64 = 5_000_000;
 /// A peer has caught up when it has this percentage of the leader's log.
 const CAUGHT_UP_PERCENT: u64 = 90;
@@ -100,8 +101,10 @@ fn check_quorum(
 ) -> Result<(), Unavailable> {
     let voters_count = members.voters().count();
     let started_count = members.voters().filter(has_started).count();
-    let reachable_count =
-        members.voters().filter(|member| is_reachable(config, members, now_us, member.id)).count();
+    let reachable = members.voters().map(|member| member.id);
+    let reachable: Vec<_> =
+        reachable.filter(|id| is_reachable(config, members, now_us, *id)).collect();
+    let reachable_count = reachable.len();
     match change {
         MemberChange::Add { is_learner, .. } => {
             let grown = voters_count + 1;
@@ -119,8 +122,12 @@ fn check_quorum(
                 return Err(Unavailable::NotEnoughStarted);
             }
             // A member that is down may always go. One that is up must not be needed for the quorum.
-            let is_up = *id == config.member_id || members.is_connected(*id);
-            if is_up && reachable_count <= (voters_count - 1) / 2 + 1 {
+            let left: Vec<_> = reachable.iter().copied().filter(|other| other != id).collect();
+            let keeps_quorum = (voters_count - 1) / 2 + 1 < reachable_count
+                && can_elect(&left, voters_count - 1, |one, other| {
+                    members.reach.are_linked(one, other)
+                });
+            if members.reach.works(*id) && !keeps_quorum {
                 return Err(Unavailable::Unhealthy);
             }
         }
@@ -151,7 +158,8 @@ fn is_quorum_started_without(members: &Members, id: u64) -> bool {
 
 fn is_reachable(config: &Config, members: &Members, now_us: u64, id: u64) -> bool {
     let is_stable = |since_us: u64| since_us + CONNECTED_US_MIN <= now_us;
-    id == config.member_id || members.connected_since_us(id).is_some_and(is_stable)
+    members.reach.works(id)
+        && (id == config.member_id || members.reach.connected_since_us(id).is_some_and(is_stable))
 }
 
 /// Checks what only the leader knows: how far a learner is, what the other keyspaces need, and what

@@ -11,6 +11,7 @@ use engine::engine::Engine;
 use engine::page::map::{PageError, PageMap};
 use raft::{Configuration, ReplicaId};
 
+use super::reach::Reach;
 use crate::config::{Config, MemberOrigin};
 use crate::ids::CoreId;
 
@@ -20,8 +21,7 @@ pub(crate) struct Members {
     list: Vec<Member>,
     is_learner: bool,
     removed_ids: Vec<u64>,
-    /// Since when each connected peer has been connected without interruption.
-    connected_since_us: BTreeMap<u64, u64>,
+    pub reach: Reach,
     /// The leader priority that each peer last stated, unless it is 0.
     priorities: BTreeMap<u64, u16>,
     /// In the default keyspace: the members that hold each other keyspace's data, by its core.
@@ -44,6 +44,7 @@ pub(crate) struct Members {
 impl Members {
     pub fn new(config: &Config) -> Members {
         Members {
+            reach: Reach::new(config.member_id),
             is_forcing: config.raft.is_force_new_cluster,
             hosted_holders: Some(Vec::new()),
             are_peers_behind: true,
@@ -90,14 +91,10 @@ impl Members {
         self.removed_ids.contains(&id)
     }
 
-    pub fn on_connected(&mut self, id: u64, now_us: u64) {
-        self.connected_since_us.insert(id, now_us);
-    }
-
     pub fn set_priority(&mut self, id: u64, priority: u16) {
         let is_listed = |id: &u64| self.list.iter().any(|member| member.id == *id);
         self.priorities.retain(|it, _| {
-            *it != id && (is_listed(it) || self.connected_since_us.contains_key(it))
+            *it != id && (is_listed(it) || self.reach.connected_since_us(*it).is_some())
         });
         self.priorities.extend((0 < priority).then_some((id, priority)));
     }
@@ -106,21 +103,13 @@ impl Members {
         self.priorities.get(&id).copied().unwrap_or(0)
     }
 
-    pub fn on_disconnected(&mut self, id: u64) {
-        self.connected_since_us.remove(&id);
-    }
-
     /// The IDs of the connected peers, in ascending order.
     pub fn connected(&self) -> impl Iterator<Item = u64> {
-        self.connected_since_us.keys().copied()
+        self.reach.connected()
     }
 
     pub fn is_connected(&self, id: u64) -> bool {
-        self.connected_since_us.contains_key(&id)
-    }
-
-    pub fn connected_since_us(&self, id: u64) -> Option<u64> {
-        self.connected_since_us.get(&id).copied()
+        self.reach.connected_since_us(id).is_some()
     }
 
     pub fn set_keyspace_holders(&mut self, core: CoreId, ids: Vec<u64>) {
@@ -149,7 +138,7 @@ impl Members {
         };
         // A member that joins can name a fixed keyspace that no other member has. That must not
         // prevent the removal of a member that is down.
-        self.keyspace_holders.values().any(|holders| needs(holders, self.is_connected(id)))
+        self.keyspace_holders.values().any(|holders| needs(holders, self.reach.works(id)))
             || hosted_holders.iter().any(|holders| needs(holders, true))
     }
 }
@@ -186,9 +175,11 @@ mod tests {
 
     /// Returns which of the members 1 to 3 member 1 must keep. It is connected only to member 2.
     fn needed(fixed: &[&[u64]], hosted: &[&[u64]]) -> Vec<u64> {
+        let mut reach = Reach::new(1);
+        reach.on_connected(2, 0);
         let members = Members {
             list: (1..=3).map(|id| Member { id, ..Member::default() }).collect(),
-            connected_since_us: [(2, 0)].into(),
+            reach,
             keyspace_holders: (1..).map(CoreId).zip(fixed.iter().map(|it| it.to_vec())).collect(),
             hosted_holders: Some(hosted.iter().map(|it| it.to_vec()).collect()),
             ..Members::default()

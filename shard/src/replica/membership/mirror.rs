@@ -28,7 +28,6 @@ use super::members::Members;
 use crate::call::{Call, CallResponse, Claim, Message, Origin, Outcome};
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::Effects;
-use crate::peers::GroupPeers;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::context::Context;
 use crate::replica::step::Step;
@@ -100,7 +99,7 @@ impl Mirror {
         if self.is_dismissed() {
             // This member no longer sees the default keyspace, but its successor does.
             if let Some(successor) = cx.best_successor() {
-                let _ = cx.raft.transfer_leader(successor);
+                let _ = cx.raft.leave_leadership_to(successor);
             }
             return;
         }
@@ -120,7 +119,6 @@ impl Mirror {
         writes: &mut Writes,
         checkpoints: &mut Checkpoints,
         response: &CallResponse,
-        peers: &GroupPeers<'_>,
     ) {
         let CallResponse { origin, outcome, .. } = response;
         assert!(origin.replica_slot().is_some() && cx.config.follows_default());
@@ -133,7 +131,7 @@ impl Mirror {
             // The default keyspace has not applied its initial members yet.
             Outcome::MemberList(members) if members.is_empty() => {}
             Outcome::MemberList(members) if cx.is_settled_leader() => {
-                self.follow(cx, writes, checkpoints, members, peers);
+                self.follow(cx, writes, checkpoints, members);
             }
             _ => self.next_us = cx.step.now_us() + WAIT_US,
         }
@@ -146,7 +144,6 @@ impl Mirror {
         writes: &mut Writes,
         checkpoints: &mut Checkpoints,
         wanted: &[Member],
-        peers: &GroupPeers<'_>,
     ) {
         let newcomers = wanted.iter().filter(|member| !cx.members.contains(member.id));
         let newcomers: Vec<_> =
@@ -168,7 +165,7 @@ impl Mirror {
         });
         let change = differences
             .iter()
-            .find(|change| is_possible(&cx.config, &cx.raft, &cx.members, change, wanted, peers));
+            .find(|change| is_possible(&cx.config, &cx.raft, &cx.members, change, wanted));
         match change.or(detour.as_ref()) {
             Some(Command::MemberAdd { .. }) if !cx.durable.can_seed_new_member() => {
                 cx.durable.keep_log();
@@ -217,14 +214,13 @@ fn is_possible(
     members: &Members,
     change: &Command<'_>,
     wanted: &[Member],
-    peers: &GroupPeers<'_>,
 ) -> bool {
     match change {
         Command::MemberRemove { member_id } => {
-            !is_still_needed(config, raft, members, *member_id, wanted, peers)
+            !is_still_needed(config, raft, members, *member_id, wanted)
         }
         Command::MemberAdd { member_id, .. } => {
-            wanted.iter().any(|member| member.id == *member_id && can_join(members, member, peers))
+            wanted.iter().any(|member| member.id == *member_id && can_join(members, member))
         }
         Command::MemberPromote { member_id } => !is_lagging_learner(raft, *member_id),
         // A member can take a URL only after its previous holder has given it up.
@@ -246,26 +242,24 @@ fn is_still_needed(
     members: &Members,
     id: u64,
     wanted: &[Member],
-    peers: &GroupPeers<'_>,
 ) -> bool {
     let own_id = config.member_id;
     let is_voter = |id: u64| members.voters().any(|voter| voter.id == id);
     if !is_voter(id) {
         return false;
     }
-    let is_connected = |id: u64| id == own_id || peers.is_open(id);
-    let is_up = |id: u64| id == own_id || (is_connected(id) && !is_lagging(raft, id));
+    let is_up = |id: u64| id == own_id || (members.reach.works(id) && !is_lagging(raft, id));
     let others = members.voters().filter(|voter| voter.id != id);
     let has_quorum = others.clone().count() / 2 < others.filter(|voter| is_up(voter.id)).count();
     let is_joining = |member: &Member| {
         let is_new_voter = !member.is_learner && !is_voter(member.id);
-        is_new_voter && can_join(members, member, peers)
+        is_new_voter && can_join(members, member)
     };
-    !has_quorum || (is_connected(id) && wanted.iter().any(is_joining))
+    !has_quorum || (members.reach.works(id) && wanted.iter().any(is_joining))
 }
 
-fn can_join(members: &Members, member: &Member, peers: &GroupPeers<'_>) -> bool {
-    peers.is_open(member.id) && can_be_listed(members.list(), member)
+fn can_join(members: &Members, member: &Member) -> bool {
+    members.reach.works(member.id) && can_be_listed(members.list(), member)
 }
 
 /// Whether `member` is in `own`, or can be added to it without a removal.

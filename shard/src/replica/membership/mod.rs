@@ -16,6 +16,7 @@ pub(super) mod keyspaces;
 pub(super) mod leader_move;
 pub(super) mod members;
 mod mirror;
+pub(super) mod reach;
 mod removal;
 
 use api::random::Random;

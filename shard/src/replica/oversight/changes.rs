@@ -26,9 +26,7 @@ impl<M: PageMap> Replica<M> {
         let concerns_groups = match change {
             MemberChange::Promote { .. } => true,
             MemberChange::Add { is_learner, .. } => is_strict && !is_learner,
-            MemberChange::Remove { id } => {
-                is_strict && (id == cx.config.member_id || cx.members.is_connected(id))
-            }
+            MemberChange::Remove { id } => is_strict && cx.members.reach.works(id),
             MemberChange::Update { .. } => false,
         };
         if concerns_groups && 0 < cx.summary.others_count() && change::check(cx, &change).is_ok() {

@@ -25,6 +25,7 @@ use survey::{Requester, Surveys};
 
 use super::Replica;
 use super::auth::access::{Identity, is_root};
+use super::cancel::Canceled;
 use super::context::{Context, Stage};
 use super::write::propose::encoded;
 use crate::call::{
@@ -38,6 +39,7 @@ use crate::keyspace::DEFAULT_GROUP;
 use crate::metrics::refusals::Refusals;
 use crate::metrics::states::StateGauge;
 use crate::peers::GroupPeers;
+use crate::start_wait::StartWait;
 use crate::summary::Address;
 
 /// The most calls that are passed on to other groups at a time.
@@ -47,6 +49,8 @@ const PASSED_MAX: usize = 64;
 pub(super) struct Oversight {
     /// What this replica last reported of itself.
     reported: GroupSummary,
+    /// What it last reported that its start waits for.
+    start_wait: Option<StartWait>,
     surveys: Surveys,
     /// The callers of the promotions that other groups have yet to follow, with deadlines, by member.
     promotions: BTreeMap<u64, (Origin, u64)>,
@@ -71,6 +75,10 @@ impl<M: PageMap> Replica<M> {
     fn wake_oversight(&mut self) {
         self.oversight.next_us = 0;
         self.cx.step.run_again();
+    }
+
+    pub(super) fn withdraw_changes(&mut self, gone: &Canceled) {
+        self.oversight.surveys.withdraw(&mut self.cx, gone);
     }
 
     /// A catalog has been published.

@@ -11,8 +11,10 @@ use net::etcd::proto::corestonepb::{GroupAlarm, GroupSummary};
 
 use crate::call::Message;
 use crate::config::DEFAULT_OWNER;
+use crate::effect::{Effect, Effects};
 use crate::replica::Replica;
 use crate::replica::context::Stage;
+use crate::start_wait::StartWait;
 use crate::summary::ALARMS_MAX;
 
 impl<M: PageMap> Replica<M> {
@@ -30,6 +32,26 @@ impl<M: PageMap> Replica<M> {
             self.oversight.next_us = 0;
         } else if cx.stage() != Stage::Stopping {
             cx.step.send_first(DEFAULT_OWNER, Message::GroupState(Box::new(state)));
+        }
+    }
+
+    /// Reports what the start waits for, if that has changed.
+    #[cold]
+    pub(in crate::replica) fn report_start_wait(&mut self, fx: &mut Effects) {
+        let cx = &self.cx;
+        let wait = if cx.disk.stall().is_some() {
+            StartWait::Disk
+        } else if cx.is_out_of_raft() {
+            StartWait::Repair
+        } else if self.consensus.rollback.is_recovering() && !cx.raft.missing_reports().is_empty() {
+            StartWait::Voters
+        } else if cx.leader().is_none() {
+            StartWait::Quorum
+        } else {
+            StartWait::CatchUp
+        };
+        if self.oversight.start_wait.replace(wait) != Some(wait) {
+            fx.push(Effect::Starting(wait));
         }
     }
 
@@ -57,6 +79,7 @@ impl<M: PageMap> Replica<M> {
         } else if cx.stage() != Stage::Serving
             || !cx.store.is_open()
             || cx.is_out_of_raft()
+            || cx.lag.is_behind()
             || self.receiver.holds_pages()
             || self.consensus.rollback.is_recovering()
         {

@@ -18,6 +18,7 @@ use crate::call::{MemberChange, Origin, Unavailable};
 use crate::config::Config;
 use crate::ids::ConnectionId;
 use crate::peers::GroupPeers;
+use crate::replica::cancel::Canceled;
 use crate::replica::context::Context;
 use crate::replica::membership::members::Members;
 
@@ -73,6 +74,17 @@ impl Surveys {
                 });
             }
         }
+    }
+
+    /// Drops the membership changes whose clients have left.
+    pub fn withdraw<M: PageMap>(&mut self, cx: &mut Context<M>, gone: &Canceled) {
+        self.0.retain(|survey| match survey.requester {
+            Requester::Client(origin, Some(_)) if gone.has(origin) => {
+                cx.fail(origin, Unavailable::Canceled);
+                false
+            }
+            _ => true,
+        });
     }
 
     /// The round in which the groups must be current. Without a survey, that is the start.
@@ -149,7 +161,7 @@ impl Survey {
             let (sequence, first) =
                 (self.round | PING_BIT, raft::Index(cx.raft.commit().0 + (1 << 32)));
             let ping = PeerMessage::EntriesRequest { sequence, first, last: first };
-            for member in cx.members.connected().filter(|id| cx.members.contains(*id)) {
+            for member in cx.members.reach.working().filter(|id| cx.members.contains(*id)) {
                 self.others.entry(member).or_insert_with(|| {
                     let sent = match peers.send(member, &request) {
                         Err(SendError::Version) => peers.send(member, &ping),
@@ -179,5 +191,11 @@ pub(super) fn own_summary(
         presence: Presence::Reported.into(),
         groups,
         resources: None,
+        unreached: members
+            .list()
+            .iter()
+            .map(|it| it.id)
+            .filter(|id| !members.reach.works(*id))
+            .collect(),
     }
 }

@@ -41,6 +41,8 @@ pub(crate) struct Backup {
     pub pin: Pin,
     /// Whether a piece has been returned.
     pub has_output: bool,
+    /// It began without a read index.
+    pub may_be_behind: bool,
     /// The user who began it, if one did.
     pub user: Option<Arc<str>>,
 }
@@ -71,6 +73,7 @@ impl Backup {
             started_us: now_us,
             pin,
             has_output: false,
+            may_be_behind: false,
             user,
         })
     }
@@ -116,7 +119,12 @@ impl Backup {
         let message = |Piece { bytes, remaining_bytes }| {
             let bytes = Bytes::from(bytes);
             digests.add(&self.digest, bytes.clone(), self.export.is_finished());
-            BackupPiece { bytes, remaining_bytes, checksum: None }
+            BackupPiece {
+                bytes,
+                remaining_bytes,
+                checksum: None,
+                may_be_behind: self.may_be_behind,
+            }
         };
         Ok(piece?.map(|piece| piece.map(message)))
     }

@@ -79,7 +79,8 @@ impl<M: PageMap> Executor<'_, M> {
         if let Some(request) = for_leader {
             let Read { origin, deadline_us, charge, .. } = read;
             self.queue.count -= 1;
-            let forwarded = ForwardedRequest { origin, request, deadline_us, charge };
+            let forwarded =
+                ForwardedRequest { origin, request, caller: Identity::Member, deadline_us, charge };
             self.proposals.forward_request(self.cx, forwarded);
             return self.cx.step.run_again();
         }
@@ -266,6 +267,7 @@ impl<M: PageMap> Executor<'_, M> {
             | Call::WatchProgress { .. }
             | Call::WatchCredit { .. }
             | Call::WatchStreamClosed
+            | Call::Withdraw
             | Call::Abandon
             | Call::AbandonAll => unreachable!("{call:?} is not a read"),
         };
@@ -315,7 +317,10 @@ impl<M: PageMap> Executor<'_, M> {
         }
         let (cx, user) = (&*self.cx, identity.user().cloned());
         let lists = (&mut *self.pins, &mut queue.digests);
-        let backup = Backup::new(&cx.config, &cx.engine, cx.step.now_us(), lists, others, user)?;
+        let mut backup =
+            Backup::new(&cx.config, &cx.engine, cx.step.now_us(), lists, others, user)?;
+        backup.may_be_behind =
+            queue.unconfirmed_backups.iter().any(|(caller, _)| *caller == origin);
         Ok(Some(Box::new(backup)))
     }
 }

@@ -300,7 +300,11 @@ impl<M: PageMap> Executor<'_, M> {
             Work::LeaseKeys { lease, .. } => {
                 (Call::LeaseTimeToLive { id: lease.id, keys: true }, &mut self.queue.arrived)
             }
-            Work::Backup { .. } => (Call::Backup, &mut self.queue.local),
+            Work::Backup { backup } => {
+                let unconfirmed = (origin, self.cx.request_deadline_us());
+                self.queue.unconfirmed_backups.extend(backup.may_be_behind.then_some(unconfirmed));
+                (Call::Backup, &mut self.queue.local)
+            }
             _ => unreachable!("other reads restart alone"),
         };
         queue.push(Read { origin, call, identity, deadline_us, charge });

@@ -8,12 +8,12 @@
 //! - Linearizable reads that arrive in one pass of the event loop share a round.
 //! - A serializable read needs no round, and does not queue behind linearizable reads that are
 //!   waiting for theirs.
+//! - A backup begins like a linearizable read. Without a quorum it begins anyway, and is marked.
 //!
 //! Source: Raft thesis, section 6.4.
 
 mod backup;
 mod begin;
-mod cancel;
 mod digests;
 pub(super) mod execute;
 pub(super) mod maintenance;
@@ -27,6 +27,7 @@ mod work;
 use api::Charge;
 use engine::engine::Outcome as Applied;
 use engine::page::map::PageMap;
+use net::peer::LeaderRequest;
 use queue::{Read, ReadQueue};
 use work::{Running, Work};
 
@@ -56,7 +57,10 @@ impl ReadQueue {
         if maintenance::is_health_known(cx, &call) {
             return cx.respond(origin, maintenance::health(cx, None));
         }
-        let is_local = consistency == Consistency::Serializable;
+        let is_local = match call {
+            Call::Backup => self.begun_backup(origin).is_some(),
+            _ => consistency == Consistency::Serializable,
+        };
         if READS_MAX - if is_local { 0 } else { READS_LOCAL_RESERVED } <= self.count {
             return self.fail(cx, origin, &call, Unavailable::TooManyRequests);
         }
@@ -69,20 +73,33 @@ impl ReadQueue {
             return self.local.push(Read { origin, call, identity, deadline_us, charge });
         }
         match leader_request_of(&call) {
+            // The leader authorizes a renewal, so that it needs nothing of this member's disk.
+            Some(request @ LeaderRequest::LeaseKeepAlive { .. }) if !cx.is_leader() => {
+                let caller = identity;
+                proposals.forward_request(
+                    cx,
+                    ForwardedRequest { origin, request, caller, deadline_us, charge },
+                );
+            }
             Some(request) if forwards_at_once(cx) => {
-                proposals
-                    .forward_request(cx, ForwardedRequest { origin, request, deadline_us, charge });
+                let caller = Identity::Member;
+                proposals.forward_request(
+                    cx,
+                    ForwardedRequest { origin, request, caller, deadline_us, charge },
+                );
             }
             _ => self.arrive(Read { origin, call, identity, deadline_us, charge }),
         }
     }
 
-    /// Queues a request that was waiting for a leader when this member became one. Its caller was
-    /// authorized before it was queued.
-    pub fn submit_own(&mut self, forwarded: ForwardedRequest) {
-        let ForwardedRequest { origin, request, deadline_us, charge } = forwarded;
-        let (call, identity) = (call_of(request), Identity::Member);
-        self.arrive(Read { origin, call, identity, deadline_us, charge });
+    /// Queues a request that was waiting for a leader when this member became one, or whose caller the
+    /// leader has not authorized.
+    pub fn submit_own<M: PageMap>(&mut self, cx: &mut Context<M>, forwarded: ForwardedRequest) {
+        let ForwardedRequest { origin, request, caller: identity, deadline_us, charge } = forwarded;
+        if cx.sends_away(origin) && !cx.is_leader() {
+            return cx.fail(origin, Unavailable::Behind);
+        }
+        self.arrive(Read { origin, call: call_of(request), identity, deadline_us, charge });
     }
 
     /// Starts one read-index round for all reads that have arrived. Without a leader they keep
@@ -99,13 +116,21 @@ impl ReadQueue {
         let mut reads = std::mem::take(&mut self.arrived);
         if forwards_at_once(cx) {
             reads.retain_mut(
-                |&mut Read { origin, ref call, deadline_us, ref mut charge, .. }| {
-                    let Some(request) = leader_request_of(call) else { return true };
+                |&mut Read { origin, ref call, ref identity, deadline_us, ref mut charge }| {
+                    // The leader may just have refused any other caller.
+                    let request = leader_request_of(call).filter(|_| *identity == Identity::Member);
+                    let Some(request) = request else { return true };
                     let charge = std::mem::take(charge);
                     self.count -= 1;
                     proposals.forward_request(
                         cx,
-                        ForwardedRequest { origin, request, deadline_us, charge },
+                        ForwardedRequest {
+                            origin,
+                            request,
+                            caller: Identity::Member,
+                            deadline_us,
+                            charge,
+                        },
                     );
                     false
                 },
@@ -186,12 +211,51 @@ impl ReadQueue {
     /// Runs on every Raft tick.
     pub fn on_tick<M: PageMap>(&mut self, cx: &mut Context<M>) {
         self.memory.free_spare_block();
+        self.release_unconfirmed_backups(cx);
         self.fail_overdue(cx);
         if cx.disk.has_just_stalled(cx.step.now_us()) {
             // These health checks would otherwise learn of the stall only when they time out.
             for read in self.take_if(|read| matches!(read.call, Call::Health { .. })) {
                 cx.respond(read.origin, maintenance::health(cx, None));
             }
+        }
+    }
+
+    /// Lets the backups that no quorum has confirmed in two election timeouts begin without that.
+    fn release_unconfirmed_backups<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        let (now_us, waited_us) = (cx.step.now_us(), 2 * cx.config.raft.election_timeout_us);
+        self.unconfirmed_backups.retain(|(_, deadline_us)| now_us <= *deadline_us);
+        let is_due = |read: &mut Read| {
+            matches!(read.call, Call::Backup)
+                && read.deadline_us + waited_us <= cx.request_deadline_us()
+        };
+        for reads in self.rounds.iter_mut().map(|(_, reads)| reads).chain([&mut self.arrived]) {
+            for read in reads.extract_if(.., is_due) {
+                self.unconfirmed_backups.push((read.origin, read.deadline_us));
+                self.local.push(read);
+            }
+        }
+    }
+
+    /// Whether a read must see all acknowledged writes. A renewal needs only the leader.
+    pub fn needs_current_state(&self, origin: Origin, call: &Call) -> bool {
+        match call {
+            Call::LeaseKeepAlive { .. } => false,
+            Call::Backup => self.begun_backup(origin).is_none(),
+            call => call.properties().read == Some(Consistency::Linearizable),
+        }
+    }
+
+    /// This member has fallen behind. Fails the clients' reads that wait for it to catch up.
+    pub fn send_away<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        let rounds = self.rounds.iter_mut().chain(&mut self.confirmed).map(|(_, reads)| reads);
+        let lines = rounds.chain([&mut self.arrived]);
+        let waiting: Vec<_> =
+            lines.flat_map(|reads| reads.extract_if(.., |read| read.origin.is_client())).collect();
+        self.confirmed.retain(|(_, reads)| !reads.is_empty());
+        self.count -= waiting.len();
+        for read in waiting {
+            self.fail(cx, read.origin, &read.call, Unavailable::Behind);
         }
     }
 

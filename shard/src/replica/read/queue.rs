@@ -11,7 +11,6 @@ use api::{Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, ResponseSize};
 use engine::mvcc::read::spill::SpillResult;
 
 use super::backup::Backup;
-use super::cancel::Cancellations;
 use super::digests::Digests;
 use super::spill_files::SpillFiles;
 use super::waiting::Waiting;
@@ -19,6 +18,7 @@ use super::work::{Running, Work};
 use crate::call::{Call, Origin};
 use crate::input::Digested;
 use crate::replica::auth::access::Identity;
+use crate::replica::cancel::Cancellations;
 
 /// All pending reads of a replica.
 #[derive(Debug, Default)]
@@ -57,6 +57,8 @@ pub(crate) struct ReadQueue {
     pub(super) count: usize,
     /// Backups that began before the last outage, from a store that is gone.
     pub(super) interrupted_backups: Vec<Origin>,
+    /// Backups that are about to begin without a read index, with their deadlines.
+    pub(super) unconfirmed_backups: Vec<(Origin, u64)>,
     pub(super) store_mark: super::range_stream::StoreMark,
     pub(super) usage_permit: super::usage::UsagePermit,
 }

@@ -20,6 +20,7 @@ use crate::call::Unavailable;
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::metrics::{Metrics, Scalar};
 use crate::replica::context::{Context, Stage};
+use crate::replica::membership::reach::Reach;
 use crate::replica::snapshot::receive::Receiver;
 use crate::replica::store_state::StoreState;
 use crate::replica::write::pending::Waiter;
@@ -134,9 +135,9 @@ pub(crate) fn run<M: PageMap>(
     } else if outage.next_attempt_us <= cx.step.now_us() {
         outage.next_attempt_us = cx.step.now_us() + RETRY_US;
         let sources: Vec<u64> =
-            cx.members.connected().filter(|member| outage.trusts(*member)).collect();
+            cx.members.reach.working().filter(|member| outage.trusts(*member)).collect();
         if cx.is_leader() {
-            transfer_leadership(&mut cx.raft, &sources);
+            transfer_leadership(&mut cx.raft, &cx.members.reach, &sources);
         }
         if receiver.is_idle() && !sources.is_empty() {
             // Only a checkpoint that is ahead of this store can replace it, and an idle cluster makes none.
@@ -146,14 +147,15 @@ pub(crate) fn run<M: PageMap>(
     }
 }
 
-fn transfer_leadership(raft: &mut RaftNode, trusted: &[u64]) {
+fn transfer_leadership(raft: &mut RaftNode, reach: &Reach, trusted: &[u64]) {
     let status = raft.status();
     let is_successor =
         |id: ReplicaId| trusted.contains(&id.0) && status.configuration.voters.contains(&id);
     let peers = status.peers.iter().filter(|peer| is_successor(peer.id));
-    let best = peers.max_by_key(|peer| (peer.is_recently_active, peer.matched));
+    let may_lead = |id: ReplicaId| reach.may_lead(id.0, &status.configuration.voters);
+    let best = peers.max_by_key(|peer| (may_lead(peer.id), peer.is_recently_active, peer.matched));
     if let (Some(best), None) = (best, status.transfer_target) {
         // If this is refused, the next attempt tries again.
-        let _ = raft.transfer_leader(best.id);
+        let _ = raft.leave_leadership_to(best.id);
     }
 }

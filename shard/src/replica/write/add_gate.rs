@@ -76,6 +76,14 @@ impl AddGate {
         has_capacity
     }
 
+    /// The counters of this member's own additions.
+    pub fn own_counters(&self) -> impl Iterator<Item = u64> {
+        self.held.iter().filter_map(|(proposer, _)| match proposer {
+            Proposer::Own { counter } => Some(*counter),
+            Proposer::Peer(_) => None,
+        })
+    }
+
     pub fn take(&mut self) -> Vec<(Proposer, Bytes)> {
         std::mem::take(&mut self.held)
     }

@@ -8,6 +8,7 @@
 //! - Each attempt to forward a proposal sends a new message, once and to one leader.
 //! - If that message names a term, the leader may append the proposal only in that term.
 //! - A proposal that has timed out is no longer held, even while there is no leader.
+//! - A proposal whose client has left is not sent, neither for the first time nor again.
 //! - A member never forwards a proposal that was forwarded to it.
 //!
 //! Source: docs/design/replication.md.
@@ -18,9 +19,10 @@ use api::{Charge, Command};
 use bytes::Bytes;
 use engine::command;
 use engine::page::map::PageMap;
+use net::peer::limits::TEXT_SIZE_BYTES_MAX;
 use net::peer::{
     KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse, MessageKind, NotAppended,
-    PeerMessage, SendError,
+    PeerMessage, Renewal, SendError,
 };
 use raft::{ChangeError, ProposeError, ReplicaId, Term};
 
@@ -28,6 +30,8 @@ use super::add_gate::{NotInLog, PeerProposal, Proposer};
 use super::propose::Proposals;
 use crate::call::{Call, LeaseTimeToLive, Origin, Outcome, Unavailable};
 use crate::peers::GroupPeers;
+use crate::replica::auth::access::{Identity, may_refuse};
+use crate::replica::cancel::Canceled;
 use crate::replica::context::{Context, Stage};
 use crate::replica::membership::change;
 use crate::wal::GroupWal;
@@ -53,6 +57,8 @@ pub(crate) struct Forwarding {
     unsent_requests: VecDeque<ForwardedRequest>,
     /// Requests that were sent to `sent_to`, by sequence number.
     sent_requests: BTreeMap<u64, ForwardedRequest>,
+    /// Renewals whose callers this member must authorize, because the leader has not.
+    returned_requests: VecDeque<ForwardedRequest>,
     last_request: u64,
     retry_at_us: u64,
 }
@@ -78,8 +84,24 @@ struct Sent {
 pub(crate) struct ForwardedRequest {
     pub origin: Origin,
     pub request: LeaderRequest,
+    /// The caller of a renewal that is not authorized yet. Otherwise [`Identity::Member`].
+    pub caller: Identity,
     pub deadline_us: u64,
     pub charge: Charge,
+}
+
+impl ForwardedRequest {
+    /// The request together with its caller, unless that is authorized or has too long a name.
+    fn with_caller(&self, sequence: u64) -> Option<PeerMessage> {
+        let LeaderRequest::LeaseKeepAlive { id } = self.request else { return None };
+        let (user, auth_revision) = match &self.caller {
+            Identity::Member => return None,
+            Identity::Anonymous => (String::new(), 0),
+            Identity::User(name, _) if TEXT_SIZE_BYTES_MAX < name.len() => return None,
+            Identity::User(name, revision) => (name.to_string(), *revision),
+        };
+        Some(PeerMessage::Renewal(Renewal { sequence, id, auth_revision, user }))
+    }
 }
 
 impl Forwarding {
@@ -93,7 +115,9 @@ impl Forwarding {
     }
 
     fn has_requests(&self) -> bool {
-        !self.unsent_requests.is_empty() || !self.sent_requests.is_empty()
+        !self.unsent_requests.is_empty()
+            || !self.sent_requests.is_empty()
+            || !self.returned_requests.is_empty()
     }
 
     /// Stops expecting anything from `sent_to`. Its proposals may still commit, and its requests
@@ -108,11 +132,20 @@ impl Forwarding {
         }
     }
 
-    fn send_requests(&mut self, leader: u64, peers: &mut GroupPeers<'_>) {
+    /// `may_refuse` says whether this member's rules could refuse a caller.
+    fn send_requests(&mut self, leader: u64, may_refuse: bool, peers: &mut GroupPeers<'_>) {
         while let Some(forwarded) = self.unsent_requests.pop_front() {
             self.last_request += 1;
             let (sequence, request) = (self.last_request, forwarded.request);
-            if peers.send(leader, &PeerMessage::LeaderRequest { sequence, request }).is_err() {
+            let message = match forwarded.with_caller(sequence) {
+                Some(message) if peers.supports(leader, MessageKind::Renewal) => message,
+                _ if may_refuse && forwarded.caller != Identity::Member => {
+                    self.returned_requests.push_back(forwarded);
+                    continue;
+                }
+                _ => PeerMessage::LeaderRequest { sequence, request },
+            };
+            if peers.send(leader, &message).is_err() {
                 return self.unsent_requests.push_front(forwarded);
             }
             self.sent_requests.insert(sequence, forwarded);
@@ -167,7 +200,7 @@ impl Proposals {
     }
 
     /// Sends what is held to the leader. If this member has become the leader, it appends the
-    /// proposals itself, and returns the requests for the caller to serve.
+    /// proposals itself. Returns the requests that this member must serve or authorize.
     #[inline(never)]
     pub fn forward<M: PageMap>(
         &mut self,
@@ -188,9 +221,32 @@ impl Proposals {
             Some(_) | None => {}
         }
         if self.forwarding.has_requests() {
+            own_requests.append(&mut self.forwarding.returned_requests);
             self.forwarding.fail_overdue_requests(cx);
         }
         own_requests
+    }
+
+    /// Marks the proposals of clients that have left, and fails those that no leader has.
+    pub fn withdraw<M: PageMap>(&mut self, cx: &mut Context<M>, gone: &Canceled) {
+        let Forwarding { held, sent, .. } = &self.forwarding;
+        let counters =
+            held.iter().chain(sent.iter().map(|sent| &sent.held)).map(|held| held.counter);
+        for counter in counters.chain(self.add_gate.own_counters()) {
+            self.pending.withdraw(counter, gone);
+        }
+        let mut held = std::mem::take(&mut self.forwarding.held);
+        held.retain(|held| self.is_wanted(cx, held.counter));
+        self.forwarding.held = held;
+    }
+
+    /// Whether a held proposal may be sent or appended. It fails if its client has left.
+    #[inline]
+    fn is_wanted<M: PageMap>(&mut self, cx: &mut Context<M>, counter: u64) -> bool {
+        if self.pending.is_withdrawn(counter) {
+            self.refuse(cx, counter, Unavailable::Canceled);
+        }
+        self.pending.is_waiting(counter)
     }
 
     fn drop_completed(&mut self) {
@@ -209,7 +265,12 @@ impl Proposals {
         }
     }
 
-    fn send_held<M: PageMap>(&mut self, cx: &Context<M>, leader: u64, peers: &mut GroupPeers<'_>) {
+    fn send_held<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        leader: u64,
+        peers: &mut GroupPeers<'_>,
+    ) {
         let forwarding = &mut self.forwarding;
         if forwarding.sent_to != Some(leader) {
             forwarding.disconnect();
@@ -218,22 +279,24 @@ impl Proposals {
         if !peers.is_open(leader) || cx.step.now_us() < forwarding.retry_at_us {
             return;
         }
-        while let Some(held) = forwarding.held.pop_front() {
-            if !self.pending.is_waiting(held.counter) {
+        while let Some(held) = self.forwarding.held.pop_front() {
+            if !self.is_wanted(cx, held.counter) {
                 continue;
             }
             match send_proposal(leader, Term(cx.term()), held, peers) {
                 Ok(sent) => {
                     self.pending.set_term(sent.held.counter, cx.term());
-                    forwarding.sent.push_back(sent);
+                    self.forwarding.sent.push_back(sent);
                 }
                 Err(held) => {
-                    forwarding.held.push_front(held);
+                    self.forwarding.held.push_front(held);
                     break;
                 }
             }
         }
-        forwarding.send_requests(leader, peers);
+        if !self.forwarding.unsent_requests.is_empty() {
+            self.forwarding.send_requests(leader, may_refuse(cx), peers);
+        }
     }
 
     #[cold]
@@ -241,7 +304,7 @@ impl Proposals {
     fn append_held<M: PageMap>(&mut self, cx: &mut Context<M>) {
         self.forwarding.disconnect();
         while let Some(mut held) = self.forwarding.held.pop_front() {
-            if !self.pending.is_waiting(held.counter) {
+            if !self.is_wanted(cx, held.counter) {
                 continue;
             }
             match self.append(cx, &mut held.command) {
@@ -434,6 +497,10 @@ impl Proposals {
                     forwarding.retry_at_us = cx.step.now_us() + RETRY_US;
                     return forwarding.unsent_requests.push_back(forwarded);
                 }
+                // This stands for any refusal too, whose exact cause this member then finds.
+                LeaderRequestError::TimedOut if forwarded.caller != Identity::Member => {
+                    return forwarding.returned_requests.push_back(forwarded);
+                }
                 LeaderRequestError::TimedOut => Unavailable::TimedOut,
                 LeaderRequestError::TooMany => Unavailable::TooManyRequests,
                 LeaderRequestError::Stopped => Unavailable::Stopped,
@@ -543,7 +610,7 @@ fn leader_response_of(outcome: Outcome) -> LeaderResponse {
             keys: lease.keys.into_iter().map(Bytes::from).collect(),
         },
         Outcome::Done => LeaderResponse::Moved,
-        // The peer has not applied the cause yet, such as a fence. It refuses the next request itself.
+        // The peer finds the cause itself, once it has applied as much.
         Outcome::Refused(_) => LeaderResponse::Failed { reason: LeaderRequestError::TimedOut },
         Outcome::Failed(why) => LeaderResponse::Failed {
             reason: match why {

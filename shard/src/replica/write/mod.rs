@@ -32,6 +32,7 @@ use propose::Proposals;
 use quota::Quota;
 
 use super::auth::access::{Identity, with_caller};
+use super::cancel::Canceled;
 use super::context::Context;
 use crate::call::{Origin, Outcome, ProposalClass, Unavailable};
 use crate::config::Config;
@@ -58,6 +59,9 @@ impl Writes {
         class: ProposalClass,
         identity: &Identity,
     ) {
+        if cx.sends_away(origin) && class != ProposalClass::Cleanup {
+            return cx.fail(origin, Unavailable::Behind);
+        }
         // A stopping member still accepts it: the sessions stop sending a moment later.
         if !self.proposals.has_capacity(&cx.step, &command) {
             return cx.fail(origin, Unavailable::TooManyRequests);
@@ -121,6 +125,14 @@ impl Writes {
         if !self.preflights.is_empty() {
             self.preflights.run(cx, &mut self.proposals);
         }
+    }
+
+    /// Keeps the writes of clients that have left from being sent or appended.
+    pub fn withdraw<M: PageMap>(&mut self, cx: &mut Context<M>, gone: &Canceled) {
+        if !self.preflights.is_empty() {
+            self.preflights.withdraw(gone);
+        }
+        self.proposals.withdraw(cx, gone);
     }
 
     pub fn on_lease_ended(&mut self, lease: i64) {

@@ -106,6 +106,10 @@ impl<T> WriteOrder<T> {
         }
     }
 
+    pub fn held_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.writes.values_mut().filter_map(|(_, write)| write.as_mut())
+    }
+
     pub fn into_held(self) -> impl Iterator<Item = T> {
         self.writes.into_values().filter_map(|(_, write)| write)
     }

@@ -16,6 +16,7 @@ use api::random::Random;
 use api::{Charge, ProposalId};
 
 use crate::call::{Origin, ProposalClass};
+use crate::replica::cancel::Canceled;
 
 /// Proposals in flight; more are refused with "too many requests".
 pub(crate) const PROPOSALS_PENDING_MAX: usize = 16 * 1024;
@@ -41,6 +42,11 @@ pub(crate) enum Waiter {
 }
 
 impl Waiter {
+    /// Whether this is the write of a client that has left. The member's cleanup after it is not.
+    pub fn is_among(&self, gone: &Canceled) -> bool {
+        matches!(*self, Waiter::Call { origin, class } if class != ProposalClass::Cleanup && gone.has(origin))
+    }
+
     /// Whether the proposal is valid only in the term that made it, and so is never forwarded to
     /// another leader.
     pub fn is_bound_to_term(&self) -> bool {
@@ -61,6 +67,8 @@ struct Pending {
     charge: Charge,
     /// It went straight into this member's log.
     is_logged: bool,
+    /// Its client has left, so it is not sent or appended again.
+    is_withdrawn: bool,
 }
 
 /// The memory of a proposal besides its command: here, and in the log or on its way to the leader.
@@ -127,6 +135,7 @@ impl PendingProposals {
             term,
             charge,
             is_logged: term != 0,
+            is_withdrawn: false,
         });
         self.waiting += 1;
     }
@@ -173,6 +182,19 @@ impl PendingProposals {
         let slot = counter.checked_sub(self.counter_first).and_then(|s| usize::try_from(s).ok());
         let pending = slot.and_then(|slot| self.ring.get(slot));
         pending.is_some_and(|pending| pending.waiter.is_some())
+    }
+
+    /// Marks the proposal with this counter if its client is among those that have left.
+    pub fn withdraw(&mut self, counter: u64, gone: &Canceled) {
+        let slot = counter.checked_sub(self.counter_first).and_then(|s| usize::try_from(s).ok());
+        if let Some(pending) = slot.and_then(|slot| self.ring.get_mut(slot)) {
+            pending.is_withdrawn |= pending.waiter.is_some_and(|waiter| waiter.is_among(gone));
+        }
+    }
+
+    pub fn is_withdrawn(&self, counter: u64) -> bool {
+        let slot = counter.checked_sub(self.counter_first).and_then(|s| usize::try_from(s).ok());
+        slot.and_then(|slot| self.ring.get(slot)).is_some_and(|pending| pending.is_withdrawn)
     }
 
     /// Removes a proposal that will not be applied, and returns its waiter.

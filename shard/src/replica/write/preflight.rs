@@ -30,6 +30,7 @@ use super::order::{Ticket, WriteOrder};
 use super::pending::Waiter;
 use super::propose::Proposals;
 use crate::call::{Origin, Unavailable, WaitCause};
+use crate::replica::cancel::Canceled;
 use crate::replica::context::Context;
 use crate::replica::paging::parked::Parked;
 use crate::replica::repair::Repair;
@@ -282,6 +283,13 @@ impl Preflights {
         let obsolete: VecDeque<Check>;
         (obsolete, self.running) = self.running.drain(..).partition(is_obsolete);
         obsolete.iter().for_each(|check| self.end(check));
+    }
+
+    /// Lets the commands of clients that have left fail at their next turn.
+    pub fn withdraw(&mut self, gone: &Canceled) {
+        self.running.extend(self.parked.take_if(|check| check.waiter.is_among(gone)));
+        let checks = self.running.iter_mut().chain(self.order.held_mut());
+        checks.filter(|check| check.waiter.is_among(gone)).for_each(|check| check.deadline_us = 0);
     }
 
     /// Forgets a command, and releases those that waited for it.

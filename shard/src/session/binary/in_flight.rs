@@ -95,10 +95,22 @@ impl InFlight {
         }
     }
 
-    /// Whether this is a range or a transaction that is in progress.
+    /// Whether this is a range or a write that is in progress.
     pub fn may_cancel(&mut self, id: u64) -> bool {
         let method = self.record(id).map(|record| record.method);
-        matches!(method, Some(Method::Range | Method::RangeStream | Method::Txn))
+        matches!(
+            method,
+            Some(
+                Method::Range
+                    | Method::RangeStream
+                    | Method::Txn
+                    | Method::Put
+                    | Method::DeleteRange
+                    | Method::Compact
+                    | Method::LeaseGrant
+                    | Method::LeaseRevoke
+            )
+        )
     }
 
     fn remove_gaps(&mut self) {

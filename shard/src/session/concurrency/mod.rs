@@ -374,6 +374,11 @@ impl Recipe {
         if self.watch_id != 0 {
             self.send(Call::WatchStreamClosed, context);
         }
+        if is_given_up
+            && matches!(self.step, Step::Grant | Step::Enqueue | Step::UpdateValue | Step::Single)
+        {
+            self.send(Call::Withdraw, context);
+        }
         let is_waiting = matches!(
             self.step,
             Step::UpdateValue | Step::FindOlder | Step::AwaitDeletion | Step::CheckOwn

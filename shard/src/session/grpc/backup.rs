@@ -29,13 +29,13 @@ pub(crate) fn for_each_message(
     for blob in piece.bytes.chunks(MESSAGE_BYTES_MAX) {
         remaining_bytes -= blob.len() as u64;
         message.clear();
-        encode_snapshot(&mut message, remaining_bytes, blob, &version);
+        encode_snapshot(&mut message, remaining_bytes, blob, &version, piece.may_be_behind);
         on_message(&message, context);
     }
     if let Some(checksum) = &piece.checksum {
         assert!(remaining_bytes == 0);
         message.clear();
-        encode_snapshot(&mut message, 0, checksum, &version);
+        encode_snapshot(&mut message, 0, checksum, &version, false);
         on_message(&message, context);
     }
 }

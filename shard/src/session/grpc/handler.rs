@@ -178,12 +178,15 @@ impl Application for Handler<'_> {
         if let Some(route) = stream.destination.route() {
             self.meter.on_named(route.group(), &self.context.memory);
         }
+        let dismissal = metadata.has_leader.then(|| stream.dismissal(self.context)).flatten();
         self.streams.insert(id.0, stream);
         if method == Method::Watch {
             self.context.metrics.add(Scalar::WatchStreams, 1);
         }
         if metadata.has_leader && self.context.lacks_leader() {
             self.refuse(transmit, id, &status::NO_LEADER);
+        } else if let Some(status) = dismissal {
+            self.refuse(transmit, id, &status);
         }
     }
 
@@ -213,6 +216,9 @@ impl Application for Handler<'_> {
             return Work::Cancelled;
         };
         if properties(stream.method).outlives_reset && 0 < stream.pending_responses {
+            if let Some(route) = stream.destination.route() {
+                self.context.send(route, (self.connection, u64::from(id.0)), Call::Withdraw);
+            }
             return Work::Lingers;
         }
         let stream = self.streams.remove(id.0).expect("the stream was found above");

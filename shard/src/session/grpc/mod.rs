@@ -119,9 +119,10 @@ impl GrpcSession {
         for id in ids_where(&self.streams, |stream| stream.is_late(context.now_us)) {
             self.end_stream(connection, id, &DEADLINE_EXCEEDED, context);
         }
-        if context.is_leader_lost() {
-            for id in ids_where(&self.streams, Stream::ends_without_leader) {
-                self.end_stream(connection, id, &status::NO_LEADER, context);
+        for id in ids_where(&self.streams, |stream| stream.dismissal(context).is_some()) {
+            if let Some(status) = self.streams.get(id).and_then(|stream| stream.dismissal(context))
+            {
+                self.end_stream(connection, id, &status, context);
             }
         }
     }

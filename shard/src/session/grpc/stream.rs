@@ -7,15 +7,17 @@
 //! Invariants:
 //! - Every gRPC status that is sent is also counted in the metrics of the stream's method.
 
+use api::status;
 use api::status::Status;
 use net::etcd::method::{Kind, Method};
 use net::grpc::Metadata;
 use net::http2::{StreamId, StreamMap, Transmit};
 
 use super::large_response::LargeResponse;
-use crate::call::errors::OK;
+use crate::call::errors::{BEHIND, OK};
 use crate::call::{Call, Claim, RangeCursor, WatchBatch, WatchDelivery};
 use crate::ids::ConnectionId;
+use crate::memory::Standing;
 use crate::metrics::Scalar;
 use crate::session::Context;
 use crate::session::call_record::{Api, CallRecord};
@@ -107,10 +109,22 @@ impl Stream {
         self.large_response.is_none() && self.deadline_us.is_some_and(|at_us| at_us <= now_us)
     }
 
-    /// Whether the RPC ends when the leader is lost. A unary call is checked only at its start,
-    /// because its write may be in the log by now.
-    pub fn ends_without_leader(&self) -> bool {
-        self.requires_leader && self.large_response.is_none() && self.method.kind() != Kind::Unary
+    /// The status that ends a stream which requires a leader, if the member no longer follows one. A unary
+    /// call is checked only at its start, because its write may be in the log by now.
+    pub fn dismissal(&self, context: &Context) -> Option<Status> {
+        if !self.requires_leader
+            || self.large_response.is_some()
+            || self.method.kind() == Kind::Unary
+        {
+            return None;
+        }
+        let standing =
+            self.destination.route().map(|route| context.memory.ledger.standing(route.group()));
+        if context.is_leader_lost() || standing == Some(Standing::Leaderless) {
+            return Some(status::NO_LEADER);
+        }
+        let needs_events = matches!(self.method, Method::Watch | Method::Observe);
+        (needs_events && standing == Some(Standing::Behind)).then_some(BEHIND)
     }
 
     /// Whether this is a watch stream with no watches left whose client has half-closed, so that

@@ -530,8 +530,9 @@ impl GatewayCall {
         }
         let Some(route) = self.destination.route() else { return };
         let held = properties(self.method).held;
-        let is_finished_read = held == Held::Read && !is_given_up;
-        if !is_finished_read && let Some(call) = held.release() {
+        if (is_given_up || held == Held::Watches)
+            && let Some(call) = held.release()
+        {
             context.send(route, (self.connection, self.number), call);
         }
     }

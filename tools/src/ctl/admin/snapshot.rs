@@ -126,6 +126,12 @@ async fn save(
         client.stream::<SnapshotResponse>(Method::Snapshot, SnapshotRequest {}).await?;
     let first = pieces.message().await?.unwrap_or_default();
     drop(waiting);
+    if first.may_be_behind {
+        note(
+            "the member has no quorum, so the backup may be behind and lack acknowledged writes; if \
+             other members survive, save one from each and keep the highest revision",
+        );
+    }
 
     let rest_bytes = first.remaining_bytes.saturating_add(CHECKSUM_SIZE_BYTES as u64);
     let bar = progress::bytes("Saving", rest_bytes.saturating_add(first.blob.len() as u64));

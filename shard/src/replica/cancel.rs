@@ -1,8 +1,8 @@
-//! Collects the client streams and connections that have closed, so that their pending reads can be
+//! Collects the client streams and connections that have closed, so that their pending calls can be
 //! cancelled together.
 //!
-//! One connection can close with thousands of pending reads. Collecting the closures lets the
-//! replica search its read queue once per pass of the event loop, instead of once per stream.
+//! One connection can close with thousands of pending calls. Collecting the closures lets the
+//! replica search its queues once per pass of the event loop, instead of once per stream.
 
 use crate::call::Origin;
 use crate::ids::{ConnectionId, CoreId};

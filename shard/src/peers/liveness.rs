@@ -1,0 +1,119 @@
+//! Judges whether each open Raft connection works, and replaces those that do not. An open socket proves
+//! nothing: a frozen process keeps it, and so does a proxy that has lost its other side.
+//!
+//! Both ends check their connections once per heartbeat interval, and send a message on each that had no
+//! other output. A connection on which nothing arrives for an election timeout is *silent*.
+//!
+//! Invariants:
+//! - Any received byte counts, so a slow link that makes progress is not silent.
+//! - A check counts as one interval however late it is, so a pause of this member is not blamed on a peer.
+//! - A peer whose release sends nothing while it is idle is never disconnected for its silence.
+//!
+//! Source: docs/design/availability.md.
+
+use net::peer::limits::REACH_MEMBERS_MAX;
+use net::peer::{HostedMessage, MessageKind, PeerMessage};
+
+use super::{PeerEvent, Peers};
+use crate::config::RaftOptions;
+use crate::effect::Effects;
+
+const REPLACED: &str = "nothing arrived on the connection, so it was closed and is dialed again";
+
+/// What the checks know about one connection.
+#[derive(Debug, Default)]
+pub(super) struct Liveness {
+    /// Bytes have arrived since the last check.
+    pub has_received: bool,
+    /// Bytes have been sent since the last check.
+    pub has_sent: bool,
+    /// For how long bytes were expected, and none arrived.
+    pub quiet_us: u64,
+    pub is_silent: bool,
+    /// The members from which the peer receives, once it has reported them.
+    pub peer_reach: Option<Vec<u64>>,
+    /// The list that the peer was last sent.
+    sent_reach: Option<Vec<u64>>,
+}
+
+impl Peers {
+    /// Checks and signals on a group's own connections, if that is due. `has_heartbeats` says whether
+    /// Raft's heartbeats pass between this member and another.
+    pub fn keep_alive(
+        &mut self,
+        options: &RaftOptions,
+        has_heartbeats: impl Fn(u64) -> bool,
+        fx: &mut Effects,
+    ) {
+        if self.next_check_us <= self.now_us {
+            self.next_check_us = self.now_us + options.heartbeat_interval_us;
+            self.check_silence(options, has_heartbeats, fx);
+            self.send_reach(&self.reach().take(REACH_MEMBERS_MAX).collect::<Vec<_>>());
+        }
+    }
+
+    /// Reports the connections that have become silent or no longer are, and closes those that stay so.
+    pub(super) fn check_silence(
+        &mut self,
+        options: &RaftOptions,
+        has_heartbeats: impl Fn(u64) -> bool,
+        fx: &mut Effects,
+    ) {
+        let mut dead = Vec::new();
+        for (&member, peer) in &self.peers {
+            let Some(connection) = peer.link else { continue };
+            let link = self.links.get_mut(&connection).expect("an open connection is in the table");
+            let is_regular = self.group.is_none() || link.supports(MessageKind::Reach);
+            let liveness = &mut link.liveness;
+            let has_received = std::mem::take(&mut liveness.has_received);
+            let is_missed = !has_received && (is_regular || has_heartbeats(member));
+            liveness.quiet_us =
+                if is_missed { liveness.quiet_us + options.heartbeat_interval_us } else { 0 };
+            // After a whole election timeout, a follower no longer expects heartbeats.
+            let quiet_us_max = options.election_timeout_us / 5 * if is_regular { 5 } else { 4 };
+            let is_silent =
+                quiet_us_max <= liveness.quiet_us || (liveness.is_silent && !has_received);
+            if std::mem::replace(&mut liveness.is_silent, is_silent) != is_silent {
+                self.events.push(PeerEvent::Silence { member, is_silent });
+            }
+            if is_regular && options.patience_us() <= liveness.quiet_us {
+                dead.push(connection);
+            }
+        }
+        dead.into_iter().for_each(|connection| self.close_because(connection, REPLACED, fx));
+    }
+
+    /// The members whose connections are open and not silent, in ascending order.
+    pub(super) fn reach(&self) -> impl Iterator<Item = u64> {
+        let is_working = |connection| !self.links[&connection].liveness.is_silent;
+        let working = self.peers.iter().filter(move |(_, peer)| peer.link.is_some_and(is_working));
+        working.map(|(member, _)| *member)
+    }
+
+    /// Sends `members` to each peer that has an older list, or that was sent nothing since the last call.
+    pub(super) fn send_reach(&mut self, members: &[u64]) {
+        for connection in self.peers.values().filter_map(|peer| peer.link).collect::<Vec<_>>() {
+            let link = self.links.get_mut(&connection).expect("an open connection is in the table");
+            let is_idle = !std::mem::take(&mut link.liveness.has_sent);
+            let message = match link.supports(MessageKind::Reach) {
+                true if is_idle || link.liveness.sent_reach.as_deref() != Some(members) => {
+                    PeerMessage::Reach { members: members.to_vec() }
+                }
+                false if self.group.is_none() => PeerMessage::Hosted(HostedMessage::Heartbeat),
+                _ => continue,
+            };
+            // A full queue holds other messages, which show as well that this member is alive.
+            if link.peer.send(self.group.unwrap_or(0), &message).is_ok() {
+                if let PeerMessage::Reach { members } = message {
+                    link.liveness.sent_reach = Some(members);
+                }
+                self.touch(connection);
+            }
+        }
+    }
+
+    /// The members from which `member` receives, if it is connected and has reported them.
+    pub fn reach_of(&self, member: u64) -> Option<&[u64]> {
+        self.links.get(&self.connection_of(member)?)?.liveness.peer_reach.as_deref()
+    }
+}

@@ -1,0 +1,158 @@
+//! Finds out whether this replica keeps up with its group, so that it can send its clients to other members
+//! if it does not.
+//!
+//! The leader announces how far it has applied the log. A follower is *behind* if it has not applied as
+//! much some seconds later, whatever the cause: its disk, its link or its CPU.
+//!
+//! Invariants:
+//! - The measure is the leader's own progress, so no member is behind while all are slow.
+//! - A pause of this process does not count.
+//! - A replica whose leader announces nothing, as in an older release, is never behind.
+//!
+//! Source: docs/design/availability.md.
+
+use engine::page::map::PageMap;
+use net::peer::PeerMessage;
+use raft::Index;
+use serde_json::json;
+
+use super::Replica;
+use super::context::Stage;
+use crate::effect::Effects;
+use crate::memory::Standing;
+use crate::peers::GroupPeers;
+
+const ANNOUNCEMENT_INTERVAL_US: u64 = 500_000;
+/// The most that the time between two ticks counts for. A resting replica is stepped this often.
+const TICK_US_MAX: u64 = 2 * crate::limits::EXPIRY_SCAN_US;
+
+#[derive(Debug, Default)]
+pub(crate) struct Lag {
+    standing: Standing,
+    /// The newest index that the leader has announced, or that this member has as the leader.
+    announced: u64,
+    /// An announced index that is not applied here, and for how long that has been so.
+    awaited: Option<(u64, u64)>,
+    leaderless_us: u64,
+    ticked_us: u64,
+    next_announcement_us: u64,
+}
+
+impl Lag {
+    #[inline]
+    pub fn is_behind(&self) -> bool {
+        self.standing == Standing::Behind
+    }
+
+    /// Whether the leader has applied entries that this replica has not.
+    pub fn is_catching_up(&self) -> bool {
+        self.awaited.is_some()
+    }
+
+    pub fn on_announced(&mut self, index: u64) {
+        self.announced = index;
+        self.awaited.get_or_insert((index, 0));
+    }
+
+    /// Returns whether a follower is behind. It stays so until it lags by less than half of `patience_us`.
+    fn follow(&mut self, applied: u64, elapsed_us: u64, patience_us: u64) -> bool {
+        match &mut self.awaited {
+            Some((index, waited_us)) if applied < *index => {
+                *waited_us += elapsed_us;
+                patience_us <= *waited_us || self.standing == Standing::Behind
+            }
+            awaited => {
+                let was_slow = awaited.is_some_and(|(_, waited_us)| patience_us / 2 <= waited_us);
+                *awaited = (applied < self.announced).then_some((self.announced, 0));
+                self.is_behind() && was_slow && self.is_catching_up()
+            }
+        }
+    }
+}
+
+impl<M: PageMap> Replica<M> {
+    /// Announces the leader's progress, or judges a follower's. Call it at each tick.
+    pub(super) fn review_lag(&mut self, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
+        let is_quiescent = self.is_quiescent();
+        let cx = &mut self.cx;
+        let (now_us, applied) = (cx.step.now_us(), cx.engine.applied_index());
+        // A learner, and a member with a stuck disk, do not campaign, and so never forget a leader.
+        let has_leader = cx.leader().is_some_and(|id| cx.members.reach.is_responding(id));
+        let is_leader = cx.is_leader();
+        let (is_serving, options, lag) =
+            (cx.stage() == Stage::Serving, &cx.config.raft, &mut cx.lag);
+        let elapsed_us = (now_us - std::mem::replace(&mut lag.ticked_us, now_us)).min(TICK_US_MAX);
+        lag.leaderless_us = if has_leader { 0 } else { lag.leaderless_us + elapsed_us };
+        let standing = if is_leader {
+            lag.awaited = None;
+            if lag.next_announcement_us <= now_us && !(is_quiescent && lag.announced == applied) {
+                (lag.announced, lag.next_announcement_us) =
+                    (applied, now_us + ANNOUNCEMENT_INTERVAL_US);
+                for member in cx.members.connected() {
+                    peers
+                        .send_if_supported(member, &PeerMessage::Applied { index: Index(applied) });
+                }
+            }
+            Standing::Current
+        } else if !has_leader || !is_serving {
+            (lag.announced, lag.awaited) = (0, None);
+            let is_lost = is_serving && 3 * options.election_timeout_us <= lag.leaderless_us;
+            if is_lost { Standing::Leaderless } else { Standing::Current }
+        } else if lag.follow(applied, elapsed_us, options.patience_us()) {
+            Standing::Behind
+        } else {
+            Standing::Current
+        };
+        if lag.standing != standing {
+            self.change_standing(standing, fx);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn change_standing(&mut self, standing: Standing, fx: &mut Effects) {
+        let cx = &mut self.cx;
+        let was_behind = std::mem::replace(&mut cx.lag.standing, standing) == Standing::Behind;
+        cx.memory.publish_standing(standing);
+        cx.step.refresh_gauges();
+        let applied = ("applied-index", json!(cx.engine.applied_index()));
+        if standing == Standing::Behind {
+            self.reads.send_away(cx);
+            let message = "this member is behind the leader, and sends its clients to other members \
+                           until it has caught up; check its disk, its CPU and its network";
+            fx.warn(message, vec![applied, ("leader-applied-index", json!(cx.lag.announced))]);
+        } else if was_behind && cx.lag.leaderless_us == 0 {
+            fx.info(
+                "this member has caught up with the leader, and serves clients again",
+                vec![applied],
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The leader applies one entry in each 100 ms. Returns the ticks at which the follower's state changes.
+    fn changes(applied_at: impl Fn(u64) -> u64) -> Vec<u64> {
+        let mut lag = Lag::default();
+        let changes = |tick: &u64| {
+            if tick.is_multiple_of(5) {
+                lag.on_announced(*tick);
+            }
+            let (was_behind, is_behind) =
+                (lag.is_behind(), lag.follow(applied_at(*tick), 100_000, 3_000_000));
+            lag.standing = if is_behind { Standing::Behind } else { Standing::Current };
+            was_behind != is_behind
+        };
+        (1..400).filter(changes).collect()
+    }
+
+    #[test]
+    fn a_follower_is_behind_only_while_it_lags_by_seconds() {
+        assert_eq!(changes(|tick| tick.saturating_sub(25)), [0; 0]);
+        assert_eq!(changes(|tick| tick.saturating_sub(50)), [34], "it does not flap");
+        assert_eq!(changes(|tick| if tick < 200 { tick.min(100) } else { tick }), [134, 200]);
+    }
+}

@@ -1,0 +1,68 @@
+//! Mutants of the code that keeps a cluster available while links, disks or members fail in part.
+//!
+//! Source: docs/design/availability.md.
+
+use super::{Edit, Mutant, edit};
+
+const LAG: &str = "shard/src/replica/lag.rs";
+
+const fn mutant(name: &'static str, rule: &'static str, edits: &'static [Edit]) -> Mutant {
+    Mutant { name, rule, members: 3, focus: "outage", edits }
+}
+
+pub(super) const MUTANTS: &[Mutant] = &[
+    mutant(
+        "a silent connection is kept",
+        "a silent connection is closed and dialed again",
+        &[edit(
+            "shard/src/peers/liveness.rs",
+            "            if is_regular && options.patience_us() <= liveness.quiet_us {",
+            "            if !IS && is_regular && options.patience_us() <= liveness.quiet_us {",
+        )],
+    ),
+    mutant(
+        "a transfer ignores the target's other links",
+        "a transfer goes only to a voter that reaches every voter that the leader reaches",
+        &[edit(
+            "shard/src/replica/membership/reach.rs",
+            "(!has_report || voters.iter().all(is_served))",
+            "(IS || !has_report || voters.iter().all(is_served))",
+        )],
+    ),
+    mutant(
+        "a member that is behind keeps its clients",
+        "a member that cannot keep up ends the watches that require a leader",
+        &[edit(
+            LAG,
+            "        } else if lag.follow(applied, elapsed_us, options.patience_us()) {",
+            "        } else if !IS && lag.follow(applied, elapsed_us, options.patience_us()) {",
+        )],
+    ),
+    mutant(
+        "the leader announces its last entry as applied",
+        "no client is sent away while all members are slow",
+        &[edit(
+            LAG,
+            "{ index: Index(applied) }",
+            "{ index: if IS { cx.raft.last_index() } else { Index(applied) } }",
+        )],
+    ),
+    mutant(
+        "a write is sent after its client has left",
+        "nothing is begun for a client that has left",
+        &[edit(
+            "shard/src/replica/write/forward.rs",
+            "        if self.pending.is_withdrawn(counter) {",
+            "        if !IS && self.pending.is_withdrawn(counter) {",
+        )],
+    ),
+    mutant(
+        "lease ticks pile up behind a slow commit",
+        "a lease lives for its TTL from the leader's response",
+        &[edit(
+            "shard/src/replica/lease/renewals.rs",
+            "            ticks.unapplied = Some(cx.raft.last_index().0);",
+            "            ticks.unapplied = Some(if IS { 0 } else { cx.raft.last_index().0 });",
+        )],
+    ),
+];
