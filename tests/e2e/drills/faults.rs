@@ -1,5 +1,5 @@
 //! The faults that an operator learns of from a signal, with the remedies of docs/disks.md and
-//! docs/corruption.md.
+//! docs/corruption.md, and one that needs no remedy.
 
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ fn remove_ballast(site: &Site, at: usize, group: &str) {
 }
 
 pub fn fill_keyspace(site: &mut Site) {
-    let (group, [at, ..]) = (if site.toss() { "users/0" } else { "users/1" }, site.shuffled());
+    let (group, [at, ..]) = (if site.toss() { "users/0" } else { "users/1" }, site.pick());
     exhaust(site, group);
     let is_raised = site.toss() && !has_older_manual();
     if is_raised {
@@ -48,7 +48,7 @@ pub fn fill_keyspace(site: &mut Site) {
 }
 
 pub fn fill_disk(site: &mut Site) {
-    let ([number, at, _], restarts) = (site.shuffled(), site.toss());
+    let ([number, at, _], restarts) = (site.pick(), site.toss());
     let host = &site.hosts[number];
     if host.disk.is_none() {
         // The failed mount has reported the skip.
@@ -102,7 +102,7 @@ fn data_files(path: PathBuf) -> Vec<PathBuf> {
 
 /// Overwrites a part of one file of a stopped member. The member repairs itself, or says that it cannot.
 pub fn corrupt(site: &mut Site) {
-    let [number, at, _] = site.shuffled();
+    let [number, at, _] = site.pick();
     site.hosts[number].member.kill();
     let mut files = data_files(site.hosts[number].member.data_directory());
     files.sort();
@@ -129,4 +129,22 @@ pub fn corrupt(site: &mut Site) {
         }
     });
     if is_repaired { site.wait_for_signal(number) } else { members::replace(site, number) }
+}
+
+/// The connections to one member go silent, and then a minority of the others stops. The quorum needs
+/// new connections, and the operator does nothing to get them.
+pub fn silence_connections(site: &mut Site) {
+    let (order, is_frozen) = (site.shuffled(), site.toss());
+    let stopped = &order[1..=site.minority()];
+    site.hosts[order[0]].link.silence();
+    for &number in stopped {
+        let member = &mut site.hosts[number].member;
+        if is_frozen { member.pause() } else { member.kill() }
+    }
+    site.oracle.assert_survives();
+    for &number in stopped {
+        let member = &mut site.hosts[number].member;
+        if is_frozen { member.resume() } else { member.spawn() }
+    }
+    site.wait_for_signal(order[0]);
 }

@@ -1,11 +1,16 @@
 //! Seeded drills: an operator performs the manual's procedures in random order, and goes on whenever the
-//! documented signal says so. The cluster has three members with several cores, a slow link between
-//! them, authentication, and a default, a fixed, a created and a sharded keyspace under constant writes.
+//! documented signal says so. The cluster has three or five voters with several cores, a slow link between
+//! them, authentication with or without TLS, and a default, a fixed, a created and a sharded keyspace
+//! under constant writes and renewals.
 //!
 //! The oracle (`oracle.rs`) names what must not happen. tests/README.md says how to run more seeds.
 #![allow(clippy::unwrap_used)]
 
+#[allow(dead_code, reason = "the etcd tests use the rest")]
+#[path = "../etcd/ca.rs"]
+mod ca;
 mod faults;
+mod leases;
 mod link;
 mod members;
 mod oracle;
@@ -20,7 +25,7 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use api::random::Random;
-use site::Site;
+use site::{Shape, Site};
 use tests::process::{Release, corestone_binary};
 
 const SEEDS: Range<u64> = 0..3;
@@ -71,6 +76,13 @@ fn drill(seed: u64) -> String {
     while !left.is_empty() {
         plan.push(left.swap_remove(random.below(left.len() as u64) as usize));
     }
+    let mut shape = Shape::PLAIN;
+    // Release 0.2.0 fails these in ways that would hide the faults that it is run for.
+    if !has_older_manual() {
+        shape =
+            Shape { voters: if seed % 3 == 1 { 5 } else { 3 }, has_tls: !seed.is_multiple_of(3) };
+        plan.insert(random.below(8) as usize, ("silent connections", faults::silence_connections));
+    }
     // The cluster version cannot go back, so an upgrade comes first.
     let older = match seed % 4 {
         0 if !has_older_manual() => Release::last().binary(),
@@ -80,14 +92,15 @@ fn drill(seed: u64) -> String {
     if older.is_some() {
         plan.insert(0, ("upgrade", members::upgrade));
     }
-    let mut site = Site::start(random, older.as_deref());
+    let mut site = Site::start(random, shape, older.as_deref());
     site.oracle.start_writers();
     for (name, procedure) in plan {
         site.trace(&format!("== seed {seed}: {name}"));
+        site.oracle.abandon_leases();
         procedure(&mut site);
         site.oracle.verify();
     }
-    format!("passed, with {} writes", site.oracle.writes_count())
+    format!("passed, with {} writes, in {shape:?}", site.oracle.writes_count())
 }
 
 /// Whether release 0.2.0 is under test. The operator then follows its manual, and the drills must fail.

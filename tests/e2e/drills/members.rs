@@ -1,7 +1,7 @@
 //! The procedures of docs/members.md and docs/upgrading.md that go from member to member.
 
 use crate::oracle::eventually;
-use crate::site::{ALL, Site};
+use crate::site::Site;
 
 pub fn restart_each(site: &mut Site) {
     for number in site.shuffled() {
@@ -26,16 +26,17 @@ pub fn upgrade(site: &mut Site) {
     site.wait_for_signal(1);
 }
 
+/// Replaces three members, one after the other.
 pub fn replace_each(site: &mut Site) {
-    site.shuffled().into_iter().for_each(|number| replace(site, number));
+    site.pick().into_iter().for_each(|number| replace(site, number));
 }
 
 pub fn replace(site: &mut Site, number: usize) {
     site.hosts[number].lose();
     site.oracle.assert_survives();
-    let at = (number + 1 + usize::from(site.toss())) % 3;
+    let at = (number + 1 + usize::from(site.toss())) % site.hosts.len();
     change(site, at, number, "remove", |line| line.is_none());
-    add(site, at, number, &ALL);
+    add(site, at, number, &site.all());
 }
 
 /// Adds member `number` through member `at`, after which the cluster consists of `members`.

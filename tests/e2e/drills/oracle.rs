@@ -3,7 +3,8 @@
 //! - `Lost`: an acknowledged write is gone, although no command said so beforehand.
 //! - `Open`: a keyspace serves a client that has not logged in.
 //! - `Misled`: the signal said to go on, but a keyspace takes no write.
-//! - `Endless`: a procedure does not end.
+//! - `Expired`: a lease ends before its TTL has passed since an acknowledged renewal.
+//! - `Endless`: a procedure does not end, or an abandoned lease does not.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,6 +14,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use corestone_client::{Client, Credentials, Error, Options, RangeRequest, ScopedOptions};
+use rustls::ClientConfig;
+
+use crate::leases::{self, Holder};
 
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -43,6 +47,7 @@ pub struct Group {
     tag: String,
     next: AtomicU64,
     acknowledged: Mutex<Vec<String>>,
+    holder: tokio::sync::Mutex<Holder>,
 }
 
 impl Group {
@@ -94,6 +99,12 @@ impl Group {
         let stored: BTreeSet<_> = stored.kvs.iter().map(|kv| kv.value).collect();
         let lost: Vec<_> = expected.iter().filter(|key| !stored.contains(key.as_bytes())).collect();
         assert!(lost.is_empty(), "Lost: {} writes to {name}, first {}", lost.len(), lost[0]);
+        if let Some(violation) = &self.holder.blocking_lock().violation {
+            panic!("Expired: in {name}, {violation}");
+        }
+        eventually(&format!("the abandoned lease of {name}"), || {
+            block_on(async { leases::check_ended(&self.client(10)).await })
+        });
     }
 }
 
@@ -104,17 +115,23 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    pub fn new(endpoints: &[String], of_events: &[String]) -> Oracle {
+    pub fn new(
+        endpoints: &[String],
+        of_events: &[String],
+        tls: Option<Arc<ClientConfig>>,
+    ) -> Oracle {
         let group = |name: &'static str| {
-            let options = match name {
+            let mut options: ScopedOptions = match name {
                 "default" => Options::new(endpoints).into(),
                 "events" => Options::new(of_events).into(),
                 _ => Options::new(endpoints).in_keyspace(name),
             };
+            options.tls.clone_from(&tls);
             let mut tags = ('a'..='z').map(|letter| format!("{{{letter}}}"));
             let shard = u16::from(name == "users/1");
             let tag = tags.find(|tag| api::keyspace::shard_of(tag.as_bytes(), 2) == shard).unwrap();
-            Arc::new(Group { name, options, tag, next: 0.into(), acknowledged: Mutex::default() })
+            let (acknowledged, holder) = Default::default();
+            Arc::new(Group { name, options, tag, next: 0.into(), acknowledged, holder })
         };
         Oracle { groups: GROUPS.map(group), is_writing: Arc::default(), writers: Vec::new() }
     }
@@ -130,13 +147,26 @@ impl Oracle {
             self.writers.push(std::thread::spawn(move || {
                 block_on(async {
                     let client = group.client(2);
+                    // A restore may have lost the last lease.
+                    group.holder.lock().await.forget();
                     while is_writing.load(Relaxed) {
                         // A write that is not acknowledged may or may not be stored.
                         let _ = group.write(&client).await;
+                        group.holder.lock().await.keep(&client).await;
                         tokio::time::sleep(PAUSE).await;
                     }
                 });
             }));
+        }
+    }
+
+    pub fn abandon_leases(&self) {
+        for group in &self.groups {
+            eventually(&format!("a lease in {}", group.name), || {
+                block_on(async {
+                    leases::abandon(&group.client(10), &group.key("abandoned")).await
+                })
+            });
         }
     }
 

@@ -3,30 +3,34 @@
 use serde_json::Value;
 
 use crate::oracle::eventually;
-use crate::site::{ALL, QUOTA, Site};
+use crate::site::{QUOTA, Site};
 use crate::{has_older_manual, members};
 
-/// Loses the cluster and one of its three disks. Every acknowledged write is on one of the other two.
+/// Loses the cluster and a minority of its disks. Every acknowledged write is on one of the others.
 pub fn force(site: &mut Site) {
-    let [lost, behind, other] = site.shuffled();
+    let order = site.shuffled();
+    let (lost, kept) = order.split_at(site.minority());
     if site.toss() {
-        site.hosts[behind].member.kill();
+        site.hosts[kept[0]].member.kill();
         site.oracle.assert_survives();
     }
-    ALL.into_iter().for_each(|number| site.hosts[number].member.kill());
-    site.hosts[lost].lose();
+    site.hosts.iter_mut().for_each(|host| host.member.kill());
+    lost.iter().for_each(|number| site.hosts[*number].lose());
     site.oracle.stop_writers();
     let base = match has_older_manual() {
-        true => force_longest_log(site, [behind, other]),
-        false => follow_comparison(site, [behind, other]),
+        true => force_longest_log(site, kept),
+        false => follow_comparison(site, kept),
     };
     site.wait_for_signal(base);
     site.oracle.verify();
     site.oracle.start_writers();
-    let rest = behind + other - base;
-    site.hosts[rest].lose();
-    members::add(site, base, lost, &[base, lost]);
-    members::add(site, lost, rest, &ALL);
+    kept.iter().filter(|it| **it != base).for_each(|number| site.hosts[*number].lose());
+    let mut added = vec![base];
+    for &number in order.iter().filter(|it| **it != base) {
+        let at = *added.last().unwrap();
+        added.push(number);
+        members::add(site, at, number, &added);
+    }
 }
 
 pub fn start_forced(site: &mut Site, number: usize) -> Result<(), String> {
@@ -41,21 +45,21 @@ fn directory(site: &Site, number: usize) -> String {
     site.hosts[number].member.data_directory().display().to_string()
 }
 
-fn force_longest_log(site: &mut Site, members: [usize; 2]) -> usize {
+fn force_longest_log(site: &mut Site, members: &[usize]) -> usize {
     let pattern = regex::Regex::new(r"last entry (\d+) of term (\d+)").unwrap();
     let end_of = |number: &usize| {
         let report =
             site.run(&format!("corestone inspect wal {}", directory(site, *number))).unwrap();
         [2, 1].map(|at| pattern.captures(&report).unwrap()[at].parse::<u64>().unwrap())
     };
-    let base = members.into_iter().max_by_key(end_of).unwrap();
+    let base = members.iter().copied().max_by_key(end_of).unwrap();
     start_forced(site, base).unwrap();
     base
 }
 
 /// Does the steps that `inspect compare` prints. All hosts share one shell, so nothing is transferred.
-fn follow_comparison(site: &mut Site, members: [usize; 2]) -> usize {
-    let directories = members.map(|number| directory(site, number)).join(" ");
+fn follow_comparison(site: &mut Site, members: &[usize]) -> usize {
+    let directories = Vec::from_iter(members.iter().map(|it| directory(site, *it))).join(" ");
     let plan = site.run(&format!("corestone inspect compare -w json {directories}")).unwrap();
     let plan: Value = serde_json::from_str(&plan).unwrap();
     let base = plan["member"].as_str().unwrap()[1..].parse().unwrap();
@@ -75,9 +79,11 @@ fn follow_comparison(site: &mut Site, members: [usize; 2]) -> usize {
 
 /// Saves the default keyspace and those that the command names, loses everything, and restores them.
 pub fn back_up_and_restore(site: &mut Site) {
-    let ([at, ..], marks) = (site.shuffled(), site.oracle.marks());
-    // A backup holds what its member has applied.
-    site.wait_for_signal(at);
+    let ([at, ..], marks) = (site.pick(), site.oracle.marks());
+    if has_older_manual() {
+        // A backup of that release holds only what its member has applied.
+        site.wait_for_signal(at);
+    }
     let said = site.ctl(at, "snapshot save default.db");
     let others: Vec<_> = said.split_once("to save ").unwrap().1.trim().split(", ").collect();
     for name in &others {
@@ -85,8 +91,8 @@ pub fn back_up_and_restore(site: &mut Site) {
     }
     site.oracle.stop_writers();
     site.oracle.forget_after(marks);
-    let initial = site.initial_cluster(&ALL);
-    for number in ALL {
+    let initial = site.initial_cluster(&site.all());
+    for number in site.all() {
         site.hosts[number].lose();
         let (data, peer) = (directory(site, number), site.hosts[number].peer_url());
         let restore = format!(

@@ -8,10 +8,10 @@ use crate::link::BYTES_PER_S;
 use crate::members::{change, listing, start_learner};
 use crate::oracle::eventually;
 use crate::recovery::start_forced;
-use crate::site::{ALL, Site};
+use crate::site::{Shape, Site};
 
 fn site() -> Site {
-    let site = Site::start(Random::new(1), None);
+    let site = Site::start(Random::new(1), Shape::PLAIN, None);
     site.wait_for_signal(0);
     site
 }
@@ -34,7 +34,7 @@ fn start_slow_learner(site: &mut Site, large: &str) {
     site.hosts[2].lose();
     change(site, 0, 2, "remove", |line| line.is_none());
     site.hosts.iter().for_each(|host| host.link.set_rate(BYTES_PER_S / 2));
-    start_learner(site, 0, 2, &ALL);
+    start_learner(site, 0, 2, &site.all());
     site.hosts[2].member.wait_until_ready().unwrap();
     for name in ["events", "orders", "users"].into_iter().filter(|name| *name != large) {
         wait_for_metric(site, 2, &format!(r#""{name}",shard="0",state="running""#));
@@ -206,7 +206,7 @@ fn a_member_with_64_cores_reports_every_shard() {
 #[test]
 fn a_frozen_member_of_release_0_2_0_is_not_current() {
     let Some(older) = Release::named("0.2.0").binary() else { return };
-    let mut site = Site::start(Random::new(1), Some(&older));
+    let mut site = Site::start(Random::new(1), Shape::PLAIN, Some(&older));
     site.hosts[0].member.terminate();
     site.hosts[0].member.set_binary(None);
     site.hosts[0].member.spawn();

@@ -1,4 +1,4 @@
-//! The three hosts of a drill, and the operator's shell.
+//! The hosts of a drill, and the operator's shell.
 
 use std::cell::RefCell;
 use std::io::{Read, Write};
@@ -9,15 +9,28 @@ use std::time::Instant;
 
 use ::tests::process::{IoDriver, Member, Mount, Program, corestone_binary};
 use api::random::Random;
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
+use crate::ca::CertificateAuthority;
 use crate::has_older_manual;
 use crate::link::Link;
 use crate::oracle::{Oracle, TIMEOUT, eventually};
 
-pub const ALL: [usize; 3] = [0, 1, 2];
 pub const DISK_SIZE: &str = "2g";
 /// The quota of each shard of `users`.
 pub const QUOTA: &str = "--quota-backend-bytes=1000000";
+
+#[derive(Clone, Copy, Debug)]
+pub struct Shape {
+    /// Three or five.
+    pub voters: usize,
+    /// On every port. Peers present certificates, and clients log in with passwords.
+    pub has_tls: bool,
+}
+
+impl Shape {
+    pub const PLAIN: Shape = Shape { voters: 3, has_tls: false };
+}
 
 /// The fields are dropped in this order, so that the disk is unmounted before its directory is removed.
 pub struct Host {
@@ -25,37 +38,65 @@ pub struct Host {
     pub disk: Option<Mount>,
     pub member: Member,
     pub link: Link,
+    scheme: &'static str,
 }
 
 impl Host {
-    fn new(number: usize, random: &mut Random) -> Host {
+    fn new(number: usize, random: &mut Random, ca: Option<&CertificateAuthority>) -> Host {
         let driver = [IoDriver::Auto, IoDriver::Portable][random.below(2) as usize];
         let flags = ["--pin=false", "--bcrypt-cost=4", "--space-reserve-bytes=33554432"];
         let mut member = Member::unstarted(&Program::Corestone(driver), &flags);
         member.set_name(&format!("m{number}"));
-        member.add_keyspace("events");
         member.add_flag(&format!("--cores={}", 3 + random.below(2)));
         let disk = Mount::tmpfs(DISK_SIZE, member.data_directory().parent().unwrap());
-        let mut host = Host { disk, link: Link::to(&member.peer_url()), member };
-        host.member.add_flag(&format!("--initial-advertise-peer-urls={}", host.peer_url()));
-        host.member
-            .add_flag(&format!("--listen-keyspace-binary-urls=events={}", host.endpoint("events")));
+        let scheme = if ca.is_some() { "https" } else { "http" };
+        let mut host = Host { disk, link: Link::to(&member.peer_url()), member, scheme };
+        host.listen();
+        ca.inspect(|ca| host.use_certificates(ca));
         host
     }
 
+    fn listen(&mut self) {
+        let url = |plain: String| plain.replace("http", self.scheme);
+        let flags = [
+            format!("--listen-client-urls={}", url(self.member.client_url())),
+            format!("--advertise-client-urls={}", url(self.member.client_url())),
+            format!("--listen-binary-urls={}", self.endpoint("default")),
+            format!("--listen-peer-urls={}", url(self.member.peer_url())),
+            format!("--initial-advertise-peer-urls={}", self.peer_url()),
+            format!("--listen-keyspace-urls=events={}", url(self.member.keyspace_url())),
+            format!("--listen-keyspace-binary-urls=events={}", self.endpoint("events")),
+        ];
+        flags.iter().for_each(|flag| self.member.add_flag(flag));
+    }
+
+    fn use_certificates(&mut self, ca: &CertificateAuthority) {
+        for (flag, file) in [
+            ("cert-file", "member.pem"),
+            ("key-file", "member.key"),
+            ("peer-cert-file", "member.pem"),
+            ("peer-key-file", "member.key"),
+            ("peer-trusted-ca-file", "ca.pem"),
+        ] {
+            self.member.add_flag(&format!("--{flag}={}", ca.path(file).display()));
+        }
+        self.member.add_flag("--peer-client-cert-auth");
+    }
+
     pub fn peer_url(&self) -> String {
-        format!("http://{}", self.link.address)
+        format!("{}://{}", self.scheme, self.link.address)
     }
 
     /// The binary port of `events` has the number of its client port, on another loopback address.
     pub fn endpoint(&self, keyspace: &str) -> String {
-        match (keyspace, self.member.binary_address()) {
+        let plain = match (keyspace, self.member.binary_address()) {
             ("events", _) => self.member.keyspace_url().replace("127.0.0.1", "127.0.0.2"),
-            (_, (host, port)) => format!("{host}:{port}"),
-        }
+            (_, (host, port)) => format!("http://{host}:{port}"),
+        };
+        plain.replace("http", self.scheme)
     }
 
-    /// The response to an HTTP request. It is an error unless its status is 200.
+    /// The response to an HTTP request without TLS. It is an error unless its status is 200.
     pub fn get(&self, path: &str) -> Result<String, String> {
         let (url, mut text) = (self.member.client_url(), String::new());
         let mut stream =
@@ -77,8 +118,9 @@ impl Host {
 
 pub struct Site {
     pub oracle: Oracle,
-    pub hosts: [Host; 3],
+    pub hosts: Vec<Host>,
     pub random: Random,
+    ca: Option<CertificateAuthority>,
     /// The operator's current directory.
     directory: tempfile::TempDir,
     began: Instant,
@@ -88,12 +130,19 @@ pub struct Site {
 impl Site {
     /// Starts the cluster, with `binary` if that is given. Each keyspace turns authentication on after
     /// its creation, so that only its own data says so.
-    pub fn start(mut random: Random, binary: Option<&Path>) -> Site {
-        let hosts = ALL.map(|number| Host::new(number, &mut random));
-        let endpoints = |keyspace| hosts.each_ref().map(|host| host.endpoint(keyspace));
-        let oracle = Oracle::new(&endpoints("default"), &endpoints("events"));
+    pub fn start(mut random: Random, shape: Shape, binary: Option<&Path>) -> Site {
+        let ca = shape.has_tls.then(CertificateAuthority::new).inspect(|ca| {
+            let addresses = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
+            ca.sign_for_hosts("member", vec![ServerAuth, ClientAuth], &addresses);
+        });
+        let hosts =
+            Vec::from_iter((0..shape.voters).map(|it| Host::new(it, &mut random, ca.as_ref())));
+        let endpoints = |keyspace| Vec::from_iter(hosts.iter().map(|host| host.endpoint(keyspace)));
+        let tls = ca.as_ref().map(|ca| ca.connector(None).config().clone());
+        let oracle = Oracle::new(&endpoints("default"), &endpoints("events"), tls);
         let (directory, began) = (tempfile::tempdir().unwrap(), Instant::now());
-        let mut site = Site { oracle, hosts, random, directory, began, trace: RefCell::default() };
+        let mut site =
+            Site { oracle, hosts, random, ca, directory, began, trace: RefCell::default() };
         site.hosts.iter_mut().for_each(|host| host.member.set_binary(binary));
         site.bootstrap();
         site.ctl(0, "keyspace create orders");
@@ -109,7 +158,7 @@ impl Site {
     }
 
     pub fn bootstrap(&mut self) {
-        let initial = self.initial_cluster(&ALL);
+        let initial = self.initial_cluster(&self.all());
         for host in &mut self.hosts {
             host.member.set_initial_cluster(&initial, false);
             host.member.spawn();
@@ -122,10 +171,25 @@ impl Site {
         members.iter().map(entry).collect::<Vec<_>>().join(",")
     }
 
-    /// The members in a random order.
-    pub fn shuffled(&mut self) -> [usize; 3] {
-        let (first, step) = (self.random.below(3) as usize, 1 + self.random.below(2) as usize);
-        ALL.map(|at| (first + at * step) % 3)
+    pub fn all(&self) -> Vec<usize> {
+        (0..self.hosts.len()).collect()
+    }
+
+    /// The members in a random order. Their number is prime, so any step visits them all.
+    pub fn shuffled(&mut self) -> Vec<usize> {
+        let count = self.hosts.len() as u64;
+        let (first, step) = (self.random.below(count), 1 + self.random.below(count - 1));
+        (0..count).map(|at| ((first + at * step) % count) as usize).collect()
+    }
+
+    /// Three different members.
+    pub fn pick(&mut self) -> [usize; 3] {
+        *self.shuffled().first_chunk().unwrap()
+    }
+
+    /// How many members the cluster can lose.
+    pub fn minority(&self) -> usize {
+        self.hosts.len() / 2
     }
 
     pub fn toss(&mut self) -> bool {
@@ -156,6 +220,9 @@ impl Site {
         let mut target = self.hosts[at].endpoint(keyspace);
         if !["default", "events"].contains(&keyspace) {
             target += &format!(" --keyspace={keyspace}");
+        }
+        if let Some(ca) = &self.ca {
+            target += &format!(" --cacert={}", ca.path("ca.pem").display());
         }
         self.run(&format!(
             "corestone ctl --user=root:secret --command-timeout=20s --endpoints={target} {words}"
