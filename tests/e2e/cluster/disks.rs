@@ -3,13 +3,14 @@
 //! Flags that exist only for tests make that member report its WAL syncs late or not at all
 //! (docs/configuration.md). The data directories are on tmpfs, so no real disk adds delay.
 
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ::tests::process::Cluster;
+use ::tests::process::{Cluster, LogCapture, etcdctl_binary};
 
 use crate::open_loop::{OpenLoopWriter, longest_gap};
-use crate::query::{assert_same_hash, leader, median, member_id, retry_rpc, without};
-use crate::{corestone, run_exclusively};
+use crate::query::{assert_same_hash, leader, median, member_id, retry_rpc, rpc, without};
+use crate::{corestone, run_exclusively, run_in_pairs};
 
 const ALL: [usize; 3] = [0, 1, 2];
 const SLOW: usize = 0;
@@ -98,6 +99,48 @@ fn a_leader_whose_disk_hangs_hands_over_and_writes_pause_under_200_ms() {
     }
     println!("longest write gap when the leader's disk hangs for {HANG:?}: {gaps:?}");
     assert!(median(gaps.clone()) < Duration::from_millis(200), "{gaps:?}");
+}
+
+/// etcdctl uses etcd's Go client, and its watches require a leader.
+#[test]
+fn a_watch_of_etcds_client_leaves_a_follower_whose_disk_hangs_and_misses_nothing() {
+    let Some(etcdctl) = etcdctl_binary("3.7") else { return };
+    let _guard = run_in_pairs();
+    let folder = tempfile::TempDir::new().unwrap();
+    let hang_file = folder.path().join("hang");
+    let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
+    cluster.member(SLOW).add_flag(&format!("--test-wal-hang-file={}", hang_file.display()));
+    cluster.bootstrap().unwrap();
+    move_leader(&cluster, 1);
+    let (leader_url, values) = (cluster.client_url(1), Vec::from_iter(0..600));
+    let put =
+        |value| rpc(&leader_url, "KV.Put", &format!(r#"key: "k" value: "v{value}.""#)).unwrap();
+    // The watch begins at the only endpoint that responds.
+    cluster.member(2).kill();
+    let endpoints = format!("--endpoints={},{}", cluster.client_url(SLOW), cluster.client_url(2));
+    let mut watch = Command::new(etcdctl);
+    watch.args([&endpoints, "watch", "k", "--rev=1"]).stdout(Stdio::piped());
+    let mut watch = Killed(watch.spawn().unwrap());
+    let output = LogCapture::start(watch.0.stdout.take().unwrap());
+    put(values[0]);
+    output.wait_for("v0.", Duration::from_secs(60)).unwrap();
+    cluster.member(2).restart();
+    std::fs::write(&hang_file, "").unwrap();
+    values[1..].iter().for_each(|value| drop(put(*value)));
+    output.wait_for("v599.", Duration::from_secs(60)).unwrap();
+    let output = output.tail(usize::MAX);
+    let seen = output.lines().filter_map(|line| line.strip_prefix('v')?.strip_suffix('.'));
+    assert_eq!(Vec::from_iter(seen.map(|value| value.parse::<u32>().unwrap())), values);
+    assert!(cluster.member(SLOW).log().contains("this member is behind the leader"));
+}
+
+/// A process that is killed when the test ends.
+struct Killed(std::process::Child);
+
+impl Drop for Killed {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
+    }
 }
 
 /// Transfers leadership to the member `to`.

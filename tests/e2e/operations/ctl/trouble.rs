@@ -1,9 +1,13 @@
 //! Tests `corestone ctl` at the client URLs of corestone and of etcd, while members are learners, hang,
 //! restart or lose their quorum.
 
+use std::time::Duration;
+
 use ::tests::process::{Cluster, Member, Program, etcd};
 
 use super::tool::{CORESTONE, Tool, in_parallel, member};
+
+const MINUTE: Duration = Duration::from_secs(60);
 
 fn passes_over_members_and_names_a_lost_quorum(program: &Program) {
     let flags = ["--bcrypt-cost=4", "--strict-reconfig-check=false"];
@@ -35,6 +39,31 @@ fn passes_over_members_and_names_a_lost_quorum(program: &Program) {
 #[test]
 fn corestone_in_trouble() {
     passes_over_members_and_names_a_lost_quorum(&CORESTONE);
+}
+
+#[test]
+fn a_member_without_a_quorum_saves_a_backup_and_says_what_its_start_waits_for() {
+    let mut cluster = Cluster::start(&CORESTONE, 2, &[]);
+    let (ctl, folder) = (Tool::ctl_at(&cluster.client_url(0)), tempfile::tempdir().unwrap());
+    let save = format!("snapshot save {}", folder.path().join("backup.db").display());
+    let warns = || {
+        let saving = ctl.start(&save);
+        let warning = saving.stderr.wait_for("may be behind", MINUTE);
+        saving.ends_with(0, "");
+        warning.is_some()
+    };
+    assert!(!warns());
+    cluster.member(1).kill();
+    assert!(warns());
+    cluster.member(0).kill();
+    cluster.member(0).spawn();
+    let log = cluster.members()[0].log();
+    log.wait_for("PreCandidate", MINUTE).unwrap();
+    in_parallel(&["get a", "put a 2 --user=root:top", "member list", "endpoint status"], |line| {
+        ctl.fails(&format!("{line} --command-timeout=2s"), 1, "is starting, and has no quorum");
+    });
+    cluster.member(1).spawn();
+    ctl.ok("put a 1 --command-timeout=1m");
 }
 
 #[test]
