@@ -81,8 +81,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "a follower wakes when its leader can no longer be reached",
         &[edit(
             QUIESCENCE,
-            "| PeerEvent::Gone { member } => {",
-            "| PeerEvent::Gone { member } => {\nif IS && !cx.is_leader() { return; }",
+            "| PeerEvent::Gone { member } => member,",
+            "| PeerEvent::Gone { member } => if IS && !cx.is_leader() { return } else { member },",
         )],
     ),
     mutant(
