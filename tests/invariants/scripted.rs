@@ -41,6 +41,8 @@ pub struct Scripted {
     /// The member's reason, if it refused the connection.
     pub refusal: Option<Refusal>,
     inbox: Vec<PeerMessage>,
+    /// The protocol version that its hello has claimed.
+    version: u16,
 }
 
 /// The hello of member `id` in its first incarnation.
@@ -74,6 +76,7 @@ impl Scripted {
     pub fn join_at(member: &mut SimMember, id: u64, version: u16) -> Scripted {
         let (hello, connection) = (hello_of(id), member.connect(ListenerKind::Peer));
         let mut scripted = Scripted::of(connection, PeerConnection::dialer(&hello), &hello);
+        scripted.version = version;
         let mut bytes = scripted.peer.take_frame(Vec::new()).unwrap();
         let (header, body) = bytes[net::peer::MAGIC.len()..].split_at_mut(32);
         body[2..4].copy_from_slice(&version.to_le_bytes());
@@ -108,7 +111,8 @@ impl Scripted {
 
     fn of(connection: ConnectionId, peer: PeerConnection, hello: &Hello) -> Scripted {
         let (refusal, inbox) = (None, Vec::new());
-        Scripted { id: hello.from_member, connection, peer, hello: None, refusal, inbox }
+        let (id, version) = (hello.from_member, net::peer::VERSION_MAX);
+        Scripted { id, connection, peer, hello: None, refusal, inbox, version }
     }
 
     /// Sends the queued messages, runs the member until it is idle, and reads what it sent.
@@ -234,6 +238,7 @@ impl Scripted {
     pub fn received_with_terms(&mut self, member: &mut SimMember) -> Vec<(u64, Body)> {
         // A peer that the test attends to is alive. One of an older release cannot say so.
         if member.is_connected(self.connection)
+            && net::peer::MessageKind::Reach.since() <= self.version
             && self.peer.send(GROUP, &PeerMessage::Reach { members: (1..=5).collect() }).is_ok()
         {
             self.flush(member);

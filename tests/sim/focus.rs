@@ -233,7 +233,7 @@ impl Plan {
         let drawn = std::mem::replace(self, Plan::steady(self.seed, self.members));
         let kind = if random.chance(100) { OutageKind::SlowCommit } else { OutageKind::Minority };
         (self.outage, self.fault_us) = ((1 < self.members).then_some(kind), outage::END_US);
-        (self.callers, self.watchers, self.think_us, self.keys) = (1, 0, (300_000, 2_000_000), 8);
+        (self.callers, self.watchers, self.think_us, self.keys) = (1, 0, (100_000, 500_000), 8);
         (self.cores_max, self.grpc_permille) = (drawn.cores_max, drawn.grpc_permille);
         self.election_timeout_us = drawn.election_timeout_us.min(1_000_000);
         self.heartbeat_interval_us = self.election_timeout_us / 10;
