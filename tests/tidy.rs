@@ -82,6 +82,16 @@ const UNSAFE_FILES: &[&str] = &[
     "tests/e2e/hostile/threads.rs",
 ];
 
+/// The files of the pure crates that may hold state that threads share.
+const ATOMIC_FILES: &[&str] = &[
+    "api/src/memory/mod.rs",
+    "shard/src/cross_core.rs",
+    "shard/src/memory/groups.rs",
+    "shard/src/memory/pages.rs",
+    "shard/src/metrics/counters.rs",
+    "shard/src/placement/census.rs",
+];
+
 struct File {
     /// The path from the repository's root.
     path: String,
@@ -276,6 +286,17 @@ fn only_the_listed_files_use_unsafe() {
     let mut found: Vec<_> = FILES.iter().filter(uses_unsafe).map(|file| &file.path).collect();
     found.sort();
     assert_eq!(found, UNSAFE_FILES);
+}
+
+/// The simulator runs the cores one after the other, so it cannot find a race between them.
+#[test]
+fn only_the_listed_files_of_the_pure_crates_hold_atomics() {
+    let pure = regex(r"^(api|raft|engine|net|shard)/src/.*\.rs$");
+    let has_atomics =
+        |file: &&File| pure.is_match(&file.path) && file.text.contains("sync::atomic");
+    let mut found: Vec<_> = FILES.iter().filter(has_atomics).map(|file| &file.path).collect();
+    found.sort();
+    assert_eq!(found, ATOMIC_FILES);
 }
 
 #[test]

@@ -23,8 +23,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use shard::config::MemberOrigin;
+use shard::cross_core::MemberWide;
 use shard::input::CoreId;
-use shard::shared_budget::SharedBudget;
 use shard::start_wait::StartWait;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -183,7 +183,7 @@ impl Member {
         };
         let plan = Arc::new(Plan {
             config: shard_config(settings, &directory, origin, cores)?,
-            budget: SharedBudget::of(resources),
+            budget: MemberWide::new(resources),
             keyspaces,
             hosted_files: directory.hosted_files(),
             hosted_urls: hosted_urls(settings, &directory.identity),

@@ -56,8 +56,8 @@ pub use watch::{WatchBatch, WatchCreate, WatchDelivery, WatchNotice, WatchNotice
 
 use crate::catalog::{Catalog, HostReport};
 use crate::config::Config;
+use crate::cross_core::CrossCore;
 use crate::ids::{ConnectionId, CoreId};
-use crate::memory::Ledger;
 use crate::metrics::refusals::Refusals;
 use crate::turns::KeyspaceId;
 
@@ -92,7 +92,7 @@ pub enum Message {
     Leader(LeaderState),
     /// The pools of memory for clients. The owner sends this once to the other cores of its
     /// keyspace.
-    Budget(Ledger),
+    Budget(CrossCore),
     /// The default keyspace's members may have changed. Its owner sends this to the owners of the
     /// named keyspaces.
     MembersChanged {

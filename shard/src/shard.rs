@@ -43,7 +43,6 @@ use crate::publisher::Publisher;
 use crate::replica::Replica;
 use crate::session::counted::Counted;
 use crate::session::{Context, SessionLayer};
-use crate::shared_budget::SharedBudget;
 use crate::turns::KeyspaceId;
 use crate::wal::{GroupLog, GroupWal, ShardWal};
 
@@ -82,18 +81,6 @@ struct LocalReplica<M> {
 }
 
 impl<M: PageMap> Shard<M> {
-    /// Lets this core share memory and disk space with the other cores. Without this, its keyspace
-    /// has a whole share of the budget, and its hosted groups together have another.
-    pub fn share_budget(&mut self, shared: SharedBudget) {
-        self.wal.share_budget(&shared, &self.sessions.context.config);
-        if let Some(hosted) = &mut self.hosted {
-            hosted.share_budget(shared.clone());
-        }
-        if let Some(local) = &mut self.local {
-            local.replica.share_budget(shared);
-        }
-    }
-
     /// Consumes `inputs`, and appends the I/O that the driver must perform to `fx`.
     pub fn step(&mut self, now_us: u64, inputs: &mut Vec<Input>, fx: &mut Effects) {
         if self.is_stopped {
@@ -173,7 +160,7 @@ impl<M: PageMap> Shard<M> {
         }
         let mut is_write_first = false;
         if let Some(hosted) = self.hosted.as_mut().filter(|hosted| hosted.is_in_use()) {
-            is_write_first = hosted.run(wal, &memory.ledger, contention, metrics, fx);
+            is_write_first = hosted.run(wal, &memory.shared, contention, metrics, fx);
             hosted.clean(wal, self.local.as_mut().map(|it| (&mut it.replica, &mut it.log)));
         }
         if let Some(local) = &mut self.local {
@@ -248,13 +235,13 @@ impl<M: PageMap> Shard<M> {
         let context = &mut self.sessions.context;
         context.metrics.end_step(us);
         if let Some(until_us) = self.busy.on_step(context.now_us, us) {
-            context.memory.ledger.census.set_busy_until(self.core, until_us);
+            context.memory.shared.census.set_busy_until(self.core, until_us);
         }
     }
 
     /// Whether one of the cores that serve this core's keyspace has lately had little idle time.
     pub fn is_core_busy(&self, core: CoreId, now_us: u64) -> bool {
-        self.sessions.context.memory.ledger.census.is_busy(core, now_us)
+        self.sessions.context.memory.shared.census.is_busy(core, now_us)
     }
 }
 

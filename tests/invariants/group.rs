@@ -93,11 +93,15 @@ impl Group {
     pub fn serving_with(count: usize, configure: impl Fn(&mut Config)) -> Group {
         let mut group = Group::new(count);
         group.configs.iter_mut().for_each(configure);
-        for slot in 0..count {
-            group.start(slot);
-        }
-        group.run_until("all serve", |group| (0..count).all(|slot| group.member(slot).is_serving));
+        group.start_all();
         group
+    }
+
+    /// Starts all members, and waits until they serve.
+    pub fn start_all(&mut self) {
+        let count = self.members.len();
+        (0..count).for_each(|slot| self.start(slot));
+        self.run_until("all serve", |group| (0..count).all(|slot| group.member(slot).is_serving));
     }
 
     pub fn start(&mut self, slot: usize) {

@@ -315,16 +315,19 @@ fn slow_writes_fill_no_segment_early_and_then_recycle_all() {
 #[test]
 fn a_wal_keeps_to_its_share_of_a_small_volume() {
     const SHARE_BYTES: u64 = 1 << 20;
-    for places_after_leader in [0, 1] {
-        let mut group = Group::serving_with(3, |config| {
+    for (leader, small) in [(0, 0), (0, 1)] {
+        let mut group = Group::new(3);
+        for config in &mut group.configs {
             (config.storage.interval_bytes_max, config.storage.interval_pages_max) =
                 (64 << 20, 24_576);
             config.storage.wal_segment_sizes =
                 SegmentSizes { first_bytes: 256 << 10, other_bytes: 4 << 20 };
-        });
-        let leader = group.leader().expect("it serves");
-        let (small, mut client) = ((leader + places_after_leader) % 3, group.connect(leader));
-        group.member(small).set_volume_bytes(4 * SHARE_BYTES);
+        }
+        group.configs[leader].raft.leader_priority = 1;
+        group.restore(small, Storage { volume_bytes: Some(4 * SHARE_BYTES), ..Storage::default() });
+        group.start_all();
+        group.run_until("the preferred member leads", |group| group.leader() == Some(leader));
+        let mut client = group.connect(leader);
         let put = PutRequest { key: b"key", value: &[7; 6_000], ..PutRequest::default() };
         for _ in 0..300 {
             group.call(leader, &mut client, &Request::Put(put)).expect("no write is refused");

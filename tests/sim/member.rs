@@ -17,6 +17,7 @@ use shard::call::Message;
 use shard::config::{
     AutoCompaction, ClientOptions, Config, InitialMember, MemberOrigin, RaftOptions, StorageOptions,
 };
+use shard::cross_core::MemberWide;
 use shard::effect::{DigestJob, Effect, Effects, LogLevel, PasswordJob, SegmentOrigin};
 use shard::input::{
     ConnectionId, CoreId, DialFailure, DialId, Digested, Input, ListenerKind, PasswordOutcome,
@@ -24,9 +25,8 @@ use shard::input::{
 use shard::io_policy::IoHint;
 use shard::keyspace::Keyspace;
 use shard::metrics::Scalar;
-use shard::shared_budget::SharedBudget;
-use shard::shared_budget::plan::ResourcePlan;
-use shard::{DEFAULT_GROUP, Shard, StartError};
+use shard::resource_plan::ResourcePlan;
+use shard::{DEFAULT_GROUP, HostOptions, RecoveredWal, Shard, StartError};
 
 use super::page_reads::{IssuedFetch, IssuedRead, PageReads};
 use super::world::disk::WalDisk;
@@ -40,6 +40,8 @@ pub struct Storage {
     pub pages: HeapPages,
     /// The staging file for a snapshot that is being received.
     pub staging: HeapPages,
+    /// The size of the volume, from which the WAL's budget follows. Without it, the WAL has no bound.
+    pub volume_bytes: Option<u64>,
 }
 
 /// A running member, or one core of it.
@@ -270,7 +272,11 @@ impl SimMember {
         storage.finish_install();
         let slots = storage.pages.meta_slots().map(Some);
         let map = storage.pages.clone();
-        let shard = Shard::open(config, &storage.wal, map, &slots, now_us)?;
+        let plan = |volume_bytes| ResourcePlan { volume_bytes, ..ResourcePlan::of_cores(1) };
+        let member = storage.volume_bytes.map(plan).map(MemberWide::new);
+        let options = HostOptions { member, ..HostOptions::default() };
+        let wal = RecoveredWal::read(&config, &storage.wal, Some(&slots))?;
+        let shard = Shard::open_with(config, (wal, options), map, &slots, now_us)?;
         // Opening the store may wait for the disk.
         shard.store().map(|store| store.map().take_faults());
         let mut member = SimMember {
@@ -489,14 +495,6 @@ impl SimMember {
     /// Requests a clean stop.
     pub fn shut_down(&mut self) {
         self.inputs.push(Input::ShutdownRequested);
-    }
-
-    /// Sets the size of the volume, from which the WAL's budget follows, until the next start.
-    pub fn set_volume_bytes(&mut self, volume_bytes: u64) {
-        self.shard.share_budget(SharedBudget::of(ResourcePlan {
-            volume_bytes,
-            ..ResourcePlan::of_cores(1)
-        }));
     }
 
     /// Notifies the member that its disk is full except for the reserve, or no longer is.

@@ -15,11 +15,11 @@ use net::http2::Limits;
 use shard::config::{
     AutoCompaction, ClientOptions, Config, InitialMember, MemberOrigin, RaftOptions, StorageOptions,
 };
+use shard::cross_core::MemberWide;
 use shard::effect::{Effect, Effects};
 use shard::input::{ConnectionId, CoreId, Input};
 use shard::keyspace::Keyspace;
-use shard::shared_budget::SharedBudget;
-use shard::{DEFAULT_GROUP, Shard};
+use shard::{DEFAULT_GROUP, HostOptions, RecoveredWal, Shard};
 
 /// What one core shares with the other cores of its member.
 pub struct Mesh {
@@ -27,14 +27,14 @@ pub struct Mesh {
     pub core: CoreId,
     senders: Vec<Sender<Input>>,
     receiver: Receiver<Input>,
-    budget: SharedBudget,
+    budget: MemberWide,
 }
 
 impl Mesh {
     /// Connects `cores` cores.
     pub fn of_member(cores: u16) -> Vec<Mesh> {
         let (senders, receivers): (Vec<_>, Vec<_>) = (0..cores).map(|_| mpsc::channel()).unzip();
-        let budget = SharedBudget::new(1);
+        let budget = MemberWide::unlimited(1);
         let mesh = |(core, receiver)| Mesh {
             core: CoreId(core),
             senders: senders.clone(),
@@ -90,12 +90,16 @@ impl Driver {
 
     fn start(mesh: Mesh, config: Config) -> Driver {
         let is_owner = config.is_owner();
-        let mut shard = match is_owner {
-            true => Shard::open(config, &NoSegments, Pages::default(), &[None, None], 0)
-                .expect("an empty store opens"),
-            false => Shard::without_groups(config),
+        let options = HostOptions { member: Some(mesh.budget.clone()), ..HostOptions::default() };
+        let shard = if is_owner {
+            let wal = RecoveredWal::read(&config, &NoSegments, Some(&[None, None]));
+            let wal = wal.expect("an empty WAL is read");
+            Shard::open_with(config, (wal, options), Pages::default(), &[None, None], 0)
+                .expect("an empty store opens")
+        } else {
+            let wal = RecoveredWal::fresh(&config);
+            Shard::host(config, wal, options)
         };
-        shard.share_budget(mesh.budget.clone());
         let mut driver = Driver {
             shard,
             mesh,

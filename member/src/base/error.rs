@@ -6,7 +6,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use shard::shared_budget::plan::Shortage;
+use shard::resource_plan::Shortage;
 use thiserror::Error;
 
 use crate::base::config_error::ConfigError;

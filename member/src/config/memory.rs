@@ -5,7 +5,7 @@
 //!
 //! Source: docs/memory-reference.md.
 
-use shard::shared_budget::plan::ResourcePlan;
+use shard::resource_plan::ResourcePlan;
 
 use super::CORES_MAX;
 use super::checks::number;

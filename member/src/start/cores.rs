@@ -19,9 +19,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 use rustls::ClientConfig;
 use serde_json::json;
 use shard::config::Config;
+use shard::cross_core::MemberWide;
 use shard::effect::LogLevel;
 use shard::input::CoreId;
-use shard::shared_budget::SharedBudget;
 use shard::{HostOptions, RecoveredWal, Shard, pending_install};
 
 use crate::base::error::{Fault, StartError, system};
@@ -72,7 +72,7 @@ pub struct Plan {
     /// The queues between the cores.
     pub mesh: Arc<Mesh>,
     /// The memory that the keyspaces lend each other.
-    pub budget: SharedBudget,
+    pub budget: MemberWide,
     /// The space reserve on the data directory's file system.
     pub space_reserve: Arc<SpaceReserve>,
     /// The CPUs of the cores.
@@ -154,7 +154,7 @@ pub fn run_core(
         logger,
         audit: plan.audit.clone(),
     };
-    let mut shard = match own {
+    let shard = match own {
         Some(keyspace) => {
             open_owner(plan, keyspace, config, &mut parts).map_err(CoreError::Start)?
         }
@@ -163,7 +163,6 @@ pub fn run_core(
             Shard::host(config, recovered, options)
         }
     };
-    shard.share_budget(plan.budget.clone());
     // This pins the thread. The threads that read the WALs would have inherited that.
     let rings = prepare_threads(plan, &parts).map_err(CoreError::Start)?;
     if own.is_some() {
@@ -263,7 +262,8 @@ fn open_owner(
         |error: shard::StartError| StartError::Shard(format!("{place}{}", error.with_remedy()));
     let recovered = if config.follows_default() {
         parts.segments = Some(wal.worker(wal_reserve));
-        (RecoveredWal::read(&config, &wal, Some(&meta)).map_err(refused)?, HostOptions::default())
+        let options = HostOptions { member: Some(plan.budget.clone()), ..HostOptions::default() };
+        (RecoveredWal::read(&config, &wal, Some(&meta)).map_err(refused)?, options)
     } else {
         let reader = HostWalReader {
             config: &config,
@@ -285,7 +285,8 @@ fn take_host_wal(plan: &Plan, parts: &mut CoreParts) -> (RecoveredWal, HostOptio
     let wal = plan.host_wals.wait().lock().expect("a panic ends the process").remove(&parts.core);
     let HostWal { recovered, stored_groups, segments } = wal.expect("every host has a WAL");
     parts.segments = Some(segments);
-    (recovered, HostOptions { urls: plan.hosted_urls.clone(), stored_groups })
+    let (urls, member) = (plan.hosted_urls.clone(), Some(plan.budget.clone()));
+    (recovered, HostOptions { urls, stored_groups, member })
 }
 
 /// Waits until every keyspace has opened its files and any identity change is durable.

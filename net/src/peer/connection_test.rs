@@ -271,7 +271,7 @@ fn an_older_peer_is_not_sent_newer_messages() {
 
 #[test]
 fn a_version_refusal_names_the_supported_range() {
-    let first = hello_of_versions(VERSION_MAX + 1, VERSION_MAX + 2);
+    let first = hello_of_versions(VERSION_MAX as u8 + 1, VERSION_MAX as u8 + 2);
     let mut acceptor = PeerConnection::acceptor();
     assert_eq!(refused(&mut acceptor, &first), PeerError::Version);
     let refusal = Refusal::Version { min: VERSION_MIN, max: VERSION_MAX };

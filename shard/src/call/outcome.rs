@@ -214,7 +214,7 @@ pub enum Unavailable {
     /// The storage quota is exhausted.
     NoSpace,
     /// This member's machine cannot hold a new keyspace.
-    Shortage(crate::shared_budget::plan::Shortage),
+    Shortage(crate::resource_plan::Shortage),
     /// The call needs a page that is corrupt.
     Corrupt,
     /// The response is larger than the memory budget for responses.

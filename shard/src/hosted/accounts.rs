@@ -6,17 +6,17 @@
 use api::Member;
 
 use crate::config::Config;
+use crate::cross_core::MemberWide;
+use crate::memory::GroupShare;
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::shared::SharedPeers;
-use crate::shared_budget::{SharedBudget, Tenant};
 use crate::wal::ShardWal;
 
 const SAMPLE_INTERVAL_US: u64 = 20_000;
 
 #[derive(Debug)]
 pub(super) struct Accounts {
-    pub budget: SharedBudget,
-    tenant: Tenant,
+    share: GroupShare,
     /// The core owns a keyspace, which counts the WAL and decides which peers have metrics.
     is_owner: bool,
     /// The other members, until they have their slots in the metrics.
@@ -27,10 +27,9 @@ pub(super) struct Accounts {
 }
 
 impl Accounts {
-    pub fn new(budget: SharedBudget, config: &Config) -> Accounts {
+    pub fn new(member: &MemberWide, config: &Config) -> Accounts {
         Accounts {
-            tenant: Tenant::new(budget.clone(), config),
-            budget,
+            share: member.join(config),
             is_owner: config.is_owner(),
             new_peers: None,
             next_sample_us: 0,
@@ -61,8 +60,8 @@ impl Accounts {
         }
         peers.publish(metrics);
         let used_bytes = peers.unsent_bytes() + if self.is_owner { 0 } else { wal.memory_bytes() };
-        self.tenant.set_uses(used_bytes, 0);
-        self.tenant.set_heap(used_bytes);
+        self.share.set_uses(used_bytes, 0);
+        self.share.set_heap(used_bytes);
         metrics.set(Scalar::MemoryHostedBuffers, used_bytes);
     }
 }

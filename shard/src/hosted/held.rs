@@ -13,7 +13,7 @@ use api::Charge;
 use api::keyspace::GroupKey;
 
 use crate::call::{Call, Message, Origin, Outcome, Unavailable, WatchNotice, WatchNoticeKind};
-use crate::memory::CoreMemory;
+use crate::core_memory::CoreMemory;
 
 const CALLS_MAX: usize = 16 * 1024;
 

@@ -41,12 +41,13 @@ use stopped::{Stage, Stopped, StoppedGroup};
 use crate::call::{Call, CallResponse, Message, Origin, Unavailable};
 use crate::catalog::{Catalog, HostReport};
 use crate::config::{Config, DEFAULT_OWNER, HostedShard};
+use crate::core_memory::CoreMemory;
+use crate::cross_core::{CrossCore, MemberWide};
 use crate::effect::Effects;
 use crate::ids::CoreId;
 use crate::input::Input;
 use crate::limits::REQUEST_TIMEOUT_BASE_US;
 use crate::log_fields;
-use crate::memory::{CoreMemory, Ledger};
 use crate::metrics::Metrics;
 use crate::metrics::hosted::GroupMetrics;
 use crate::peers::PeerEvent;
@@ -54,7 +55,6 @@ use crate::peers::shared::{Attachments, SharedEvent, SharedPeers};
 use crate::replica::{
     CheckpointChoice, RecoveredGroup, RecoveredWal, Replica, StartError, choose_checkpoint,
 };
-use crate::shared_budget::SharedBudget;
 use crate::turns::{Contention, Shares};
 use crate::wal::{GroupLog, GroupWal, ShardWal};
 
@@ -63,13 +63,15 @@ const INQUIRY_INTERVAL_US: u64 = 1_000_000;
 /// The most groups that one step of the core starts.
 const STARTS_PER_STEP_MAX: usize = 16;
 
-/// What a core needs to run hosted groups, besides its configuration.
+/// What a core needs besides its configuration.
 #[derive(Clone, Debug, Default)]
 pub struct HostOptions {
     /// The advertised client and binary URLs of the keyspaces that have ports of their own, by name.
     pub urls: BTreeMap<String, (Vec<String>, Vec<String>)>,
     /// This core's groups that have files. Those of a dropped keyspace are removed.
     pub stored_groups: Vec<HostedId>,
+    /// What the core shares with the others. Without it, the machine has no limits.
+    pub member: Option<MemberWide>,
 }
 
 /// A view of a running hosted group, for the driver and the simulator.
@@ -140,7 +142,12 @@ pub(crate) struct HostedGroups<M> {
 
 impl<M: PageMap> HostedGroups<M> {
     /// Takes the hosted groups out of `wal`. They start when a catalog lists them.
-    pub fn new(config: &Config, wal: &mut RecoveredWal, options: HostOptions) -> HostedGroups<M> {
+    pub fn new(
+        config: &Config,
+        member: &MemberWide,
+        wal: &mut RecoveredWal,
+        options: HostOptions,
+    ) -> HostedGroups<M> {
         let stopped = Stopped::new(wal, &options.stored_groups);
         let is_placed = |(id, _): (HostedId, Stage)| config.core_of(id.key()) == config.core;
         assert!(stopped.stages().all(is_placed), "groups are moved to their cores before a start");
@@ -160,7 +167,7 @@ impl<M: PageMap> HostedGroups<M> {
             uncommitted: BTreeSet::new(),
             cleaning: Cleaning::default(),
             disk: DiskState::default(),
-            accounts: Accounts::new(SharedBudget::new(config.keyspaces.len()), config),
+            accounts: Accounts::new(member, config),
             log_gate: LogGate::default(),
             report: HostReport::default(),
             is_report_due: false,
@@ -200,11 +207,6 @@ impl<M: PageMap> HostedGroups<M> {
             metrics,
             replica,
         })
-    }
-
-    /// Lets the groups draw on the member's memory budget. Call this before any of them starts.
-    pub fn share_budget(&mut self, shared: SharedBudget) {
-        self.accounts = Accounts::new(shared, &self.config);
     }
 
     /// The metrics of all running groups, if one has started or stopped since the last call.
@@ -295,7 +297,7 @@ impl<M: PageMap> HostedGroups<M> {
     fn start_opened(
         &mut self,
         wal: &mut ShardWal,
-        memory: &Ledger,
+        shared: &CrossCore,
         metrics: &Metrics,
         fx: &mut Effects,
     ) {
@@ -303,11 +305,9 @@ impl<M: PageMap> HostedGroups<M> {
         for store in self.opened.drain(..count).collect::<Vec<_>>() {
             let id = store.0;
             let Some(stopped) = self.stopped.take_opened(id) else { continue };
-            match self.recover(store, &stopped, wal, metrics) {
+            match self.recover(store, &stopped, wal, shared, metrics) {
                 Ok(mut group) => {
                     wal.start();
-                    group.replica.charge_to(memory);
-                    group.replica.share_budget(self.accounts.budget.clone());
                     self.accounts.have_groups_changed = true;
                     follow_catalog(&mut group.replica, &self.catalog);
                     if self.is_stopping {
@@ -337,6 +337,7 @@ impl<M: PageMap> HostedGroups<M> {
         (id, map, meta_pages): OpenedStore<M>,
         stopped: &StoppedGroup,
         wal: &mut ShardWal,
+        shared: &CrossCore,
         core_metrics: &Metrics,
     ) -> Result<Box<Group<M>>, StartError> {
         let (hosted, chosen) = (self.listed[&id].clone(), choose_checkpoint(&meta_pages));
@@ -354,7 +355,7 @@ impl<M: PageMap> HostedGroups<M> {
             ((group.last_index, group.hard_state), group.install.is_some());
         let mut log = GroupLog::new(wal, id.group(), position, stopped.metadata.clone());
         let mut wal = GroupWal { wal, log: &mut log };
-        let replica = Replica::recover(config, map, chosen, group, &wal, self.now_us)
+        let replica = Replica::recover((config, shared), map, chosen, group, &wal, self.now_us)
             .map_err(|error| error.explained(None, &meta_pages))?;
         if is_installing {
             // `Replica::recover` fails unless the snapshot's pages are in the page file.
@@ -465,13 +466,13 @@ impl<M: PageMap> HostedGroups<M> {
     pub fn run(
         &mut self,
         wal: &mut ShardWal,
-        memory: &Ledger,
+        shared: &CrossCore,
         contention: &mut Contention,
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) -> bool {
         if !self.opened.is_empty() {
-            self.start_opened(wal, memory, metrics, fx);
+            self.start_opened(wal, shared, metrics, fx);
         }
         if !self.peers.is_unused() {
             self.run_peers(fx);

@@ -257,7 +257,7 @@ impl<M: PageMap> Replica<M> {
             cx.step.run_again();
         }
         if index.is_multiple_of(LOG_TRIM_STRIDE) {
-            cx.durable.trim_log(&mut cx.raft, index, &cx.config, &cx.tenant);
+            cx.durable.trim_log(&mut cx.raft, index, &cx.config, &cx.share);
         }
     }
 

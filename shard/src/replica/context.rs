@@ -27,9 +27,10 @@ use super::store_state::StoreState;
 use super::waits::WaitLog;
 use crate::call::{Message, Origin, Outcome, Unavailable};
 use crate::config::Config;
+use crate::cross_core::CrossCore;
 use crate::limits::REQUEST_TIMEOUT_BASE_US;
+use crate::memory::GroupShare;
 use crate::memory::Pool;
-use crate::shared_budget::{SharedBudget, Tenant};
 use crate::summary::Summary;
 
 /// Whether the replica serves clients.
@@ -82,7 +83,7 @@ pub(crate) struct Context<M> {
     pub counters: PendingCounters,
     pub waits: WaitLog,
     /// The replica's part in the member's memory budget and scrub rate.
-    pub tenant: Tenant,
+    pub share: GroupShare,
     pub memory: Memory,
     stage: Stage,
     /// The last term in which this member, as leader, loaded the lease deadlines.
@@ -94,7 +95,7 @@ pub(crate) struct Context<M> {
 impl<M: PageMap> Context<M> {
     /// The context of a replica that is starting.
     pub fn new(
-        config: Config,
+        (config, shared): (Config, &CrossCore),
         raft: RaftNode,
         (engine, store): (Engine<M>, StoreState),
         durable: Durable,
@@ -104,7 +105,8 @@ impl<M: PageMap> Context<M> {
     ) -> Context<M> {
         Context {
             summary: Summary::new(&config),
-            tenant: Tenant::new(SharedBudget::new(config.keyspaces.len()), &config),
+            share: shared.member.join(&config),
+            memory: Memory::new(shared, &config),
             config: ReplicaConfig(config),
             step: Step::new(now_us),
             recovered_index: raft.status().last.index.0,
@@ -121,7 +123,6 @@ impl<M: PageMap> Context<M> {
             lag: Lag::default(),
             counters: PendingCounters::default(),
             waits: WaitLog::default(),
-            memory: Memory::default(),
             stage: Stage::Starting,
             lease_term: 0,
         }

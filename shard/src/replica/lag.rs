@@ -18,8 +18,8 @@ use serde_json::json;
 
 use super::Replica;
 use super::context::Stage;
+use crate::cross_core::Standing;
 use crate::effect::Effects;
-use crate::memory::Standing;
 use crate::peers::GroupPeers;
 
 const ANNOUNCEMENT_INTERVAL_US: u64 = 500_000;
@@ -113,7 +113,7 @@ impl<M: PageMap> Replica<M> {
     fn change_standing(&mut self, standing: Standing, fx: &mut Effects) {
         let cx = &mut self.cx;
         let was_behind = std::mem::replace(&mut cx.lag.standing, standing) == Standing::Behind;
-        cx.memory.publish_standing(standing);
+        cx.memory.flags().set_standing(standing);
         cx.step.refresh_gauges();
         let applied = ("applied-index", json!(cx.engine.applied_index()));
         if standing == Standing::Behind {

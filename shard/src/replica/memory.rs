@@ -15,17 +15,18 @@ use serde_json::json;
 use super::auth::access::Identity;
 use super::context::Context;
 use crate::config::Config;
+use crate::cross_core::{CrossCore, GroupFlags, Standing};
 use crate::effect::Effects;
-use crate::memory::{Budgets, Ledger, Pool, SMALL_CALL_BYTES_MAX, Standing};
+use crate::memory::{Budgets, Pool, SMALL_CALL_BYTES_MAX};
 
 const WARNING_INTERVAL_US: u64 = 10_000_000;
 
-/// A replica's budgets. The default has no limits.
-#[derive(Debug, Default)]
+/// A replica's budgets.
+#[derive(Debug)]
 pub(crate) struct Memory {
     budgets: Budgets,
-    /// With the group's slot.
-    ledger: Option<(Ledger, u16)>,
+    pub shared: CrossCore,
+    slot: u16,
     records: Charge,
     /// The pool of the latest refusal, and the number of refusals since the last log line.
     refused: Option<(Pool, u64)>,
@@ -33,13 +34,12 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    pub fn new(ledger: &Ledger, config: &Config) -> Memory {
+    pub fn new(shared: &CrossCore, config: &Config) -> Memory {
         let (first_slot, shard) =
             config.hosted.as_ref().map_or((0, 0), |it| (it.keyspace.first_slot, it.shard));
-        let budgets = ledger.budgets(first_slot);
-        let (records, ledger) = (budgets[Pool::Records].charge(0), ledger.clone());
-        let ledger = Some((ledger, first_slot + shard));
-        Memory { budgets, records, ledger, refused: None, next_warning_us: 0 }
+        let budgets = shared.pools.budgets(first_slot);
+        let (records, slot) = (budgets[Pool::Records].charge(0), first_slot + shard);
+        Memory { budgets, shared: shared.clone(), slot, records, refused: None, next_warning_us: 0 }
     }
 
     #[inline]
@@ -75,22 +75,13 @@ impl Memory {
             };
             *total += self.budgets[pool].pool_used_bytes() + self.budgets[pool].spare_bytes();
         }
-        let windows = self.ledger.as_ref().map_or(0, |(ledger, _)| ledger.windows.used_bytes());
+        let windows = self.shared.pools.windows.used_bytes();
         [requests.saturating_sub(windows), responses, clients].map(|bytes| bytes as u64)
     }
 
-    /// Lets the sessions of all cores see whether this replica serves.
-    pub fn publish_condition(&self, condition: Condition) {
-        if let Some((ledger, slot)) = &self.ledger {
-            ledger.set_condition(*slot, condition);
-        }
-    }
-
-    /// Lets the sessions of all cores see whether this replica follows its group.
-    pub fn publish_standing(&self, standing: Standing) {
-        if let Some((ledger, slot)) = &self.ledger {
-            ledger.set_standing(*slot, standing);
-        }
+    /// What the sessions of all cores see of this replica.
+    pub fn flags(&self) -> &GroupFlags {
+        self.shared.flags_in(self.slot)
     }
 
     /// Logs the refusals, at a limited rate.
@@ -107,8 +98,8 @@ impl Memory {
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        self.publish_condition(Condition::Impaired);
-        self.publish_standing(Standing::Current);
+        self.flags().set_condition(Condition::Impaired);
+        self.flags().set_standing(Standing::Current);
     }
 }
 
@@ -144,8 +135,6 @@ impl<M: PageMap> Context<M> {
         let alarms_bytes = size_of_val(self.engine.alarms());
         let size_bytes = self.engine.auth().size_bytes() + kept_bytes + alarms_bytes + leases_bytes;
         self.memory.records.resize(size_bytes);
-        if let Some((ledger, slot)) = &self.memory.ledger {
-            ledger.set_protected(*slot, self.rules().is_enabled());
-        }
+        self.memory.flags().set_protected(self.rules().is_enabled());
     }
 }

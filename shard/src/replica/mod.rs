@@ -25,7 +25,8 @@
 //! - The watch events of a revision are sent before any progress notification that covers it.
 //! - One checkpoint (a write of the store's changed pages) runs at a time. If the next one becomes
 //!   due meanwhile, no further entry is applied until the running one is durable.
-//! - Every decision is a function of the inputs and of the time that the caller passes in.
+//! - Every decision is a function of the inputs, of the time that the caller passes in, and of what
+//!   cores share (`cross_core.rs` and `memory/`).
 
 mod apply;
 mod apply_queue;
@@ -86,7 +87,6 @@ use lease::Leases;
 use limiter::Limiter;
 use membership::bootstrap::{self, Progress};
 use membership::{Membership, force};
-use memory::Memory;
 use messages::Messages;
 use oversight::Oversight;
 use paging::Paging;
@@ -111,12 +111,12 @@ use write::Writes;
 pub(crate) use write::forward::respond_to_peer;
 
 use crate::config::Config;
+use crate::cross_core::CrossCore;
 use crate::effect::{Effect, Effects};
 use crate::io_policy::{Overlap, Thrifty};
-use crate::memory::{Ledger, Pool};
+use crate::memory::Pool;
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::GroupPeers;
-use crate::shared_budget::{SharedBudget, Tenant};
 use crate::wal::GroupWal;
 
 /// One replica of a Raft group.
@@ -166,7 +166,7 @@ struct Consensus {
 impl<M: PageMap> Replica<M> {
     /// Recovers a replica from the chosen checkpoint and from what the WAL holds of its group.
     pub fn recover(
-        config: Config,
+        (config, shared): (Config, &CrossCore),
         map: M,
         chosen: CheckpointChoice,
         group: RecoveredGroup,
@@ -174,14 +174,16 @@ impl<M: PageMap> Replica<M> {
         now_us: u64,
     ) -> Result<Replica<M>, StartError> {
         let (recovered, incarnation) = ((group.last_index, group.last_term), wal.incarnation());
-        let mut cx = start::open(config, map, chosen, group, incarnation, wal, now_us)?;
+        let mut cx = start::open((config, shared), map, chosen, group, incarnation, wal, now_us)?;
         if cx.config.hosted.is_some() {
             // A shared WAL may need the entries again, even from a single member.
             cx.durable.keep_log();
         }
+        let responses = cx.memory.budget(Pool::Responses).clone();
+        cx.engine.limit_responses(responses.clone());
         let config = &cx.config;
         let tick_us = start::tick_us(config);
-        let mut watches = Watches::new(config.clients.watch_progress_interval_us, now_us);
+        let mut watches = Watches::new(config, &cx.memory, now_us);
         if cx.store.is_open() {
             watches.reset(&cx.engine);
         }
@@ -197,10 +199,10 @@ impl<M: PageMap> Replica<M> {
                 handover: priority::Handover::default(),
             },
             overlap: Overlap::default(),
-            auth: Authenticator::default(),
+            auth: Authenticator::new(&cx.memory),
             limiter: Limiter::default(),
             writes: Writes::new(config, incarnation),
-            reads: ReadQueue::default(),
+            reads: ReadQueue::new(responses),
             withdrawn: Cancellations::default(),
             leases: Leases::default(),
             watches,
@@ -213,7 +215,7 @@ impl<M: PageMap> Replica<M> {
             schedule: Schedule::new(config),
             comparison: Comparison::new(now_us),
             paging: Paging::default(),
-            budget: Budget::new(config),
+            budget: Budget::default(),
             sender: Sender::default(),
             receiver: Receiver::default(),
             event_log: EventLog::new(&cx.engine, recovered),
@@ -221,21 +223,6 @@ impl<M: PageMap> Replica<M> {
             hosting: config.hosted.as_ref().map(|_| Box::default()),
             cx,
         })
-    }
-
-    /// Charges all that the replica holds for its clients to `ledger`.
-    pub fn charge_to(&mut self, ledger: &Ledger) {
-        self.cx.memory = Memory::new(ledger, &self.cx.config);
-        let Context { engine, memory, config, .. } = &mut self.cx;
-        engine.limit_responses(memory.budget(Pool::Responses).clone());
-        self.reads.limit_responses(memory.budget(Pool::Responses).clone());
-        self.watches.charge_to(memory, config.clients.max_request_bytes);
-        self.auth.charge_to(memory);
-    }
-
-    /// Lends memory to the member's other keyspaces, and borrows from them.
-    pub fn share_budget(&mut self, shared: SharedBudget) {
-        self.cx.tenant = Tenant::new(shared, &self.cx.config);
     }
 
     /// Begins a step. Peer messages and calls are dispatched between this and [`Replica::step`].

@@ -19,10 +19,11 @@ use super::route::Route;
 use super::sampler::Sampler;
 use crate::call::{Call, Claim, InsightCall, LeaderState, ObservedCall, Origin, Sample};
 use crate::config::Config;
+use crate::core_memory::CoreMemory;
+use crate::cross_core::CrossCore;
 use crate::effect::{Effect, Effects};
 use crate::ids::{ConnectionId, CoreId};
 use crate::limits::{STEP_CALLS_MAX, STEP_INFLATED_BYTES_MAX};
-use crate::memory::{CoreMemory, Ledger};
 use crate::metrics::Metrics;
 use crate::observer::is_audited;
 
@@ -83,11 +84,11 @@ pub(crate) struct Context {
 
 impl Context {
     /// Creates the context, with metrics for `methods` gRPC methods.
-    pub fn new(config: Config, methods: usize) -> Context {
+    pub fn new(config: Config, shared: CrossCore, methods: usize) -> Context {
         let random = Random::new(config.seed ^ u64::from(config.core.0).rotate_left(32));
         let ids = Ids::new(config.cluster_id, config.member_id);
         Context {
-            memory: CoreMemory::new(Ledger::new(&config)),
+            memory: CoreMemory::new(shared),
             cors: match config.clients.console_files {
                 [] => Cors::new(&config.clients.cors_origins),
                 _ => Cors::for_console(&config.clients.cors_origins),

@@ -13,7 +13,8 @@ use api::{Charge, MemoryBudget, Response};
 use net::http2::InputPurpose;
 
 use crate::call::{AuthResponse, Outcome};
-use crate::memory::{CoreMemory, Pool};
+use crate::core_memory::CoreMemory;
+use crate::memory::Pool;
 
 /// Small responses are never refused. Connections are closed for them only once all responses take
 /// twice their pool, and at least this much.
@@ -49,7 +50,7 @@ impl Meter {
         let group = GroupKey::OWN;
         let payer = Payer { keyspace: 0, is_anonymous: memory.is_protected(group) };
         let (state, input, output) = Default::default();
-        let window = memory.ledger.windows.charge(0);
+        let window = memory.shared.pools.windows.charge(0);
         let mut meter = Meter {
             payer,
             group,

@@ -55,11 +55,11 @@ use crate::call::{
     WatchNotice, WatchNoticeKind,
 };
 use crate::catalog::Catalog;
+use crate::core_memory::CoreMemory;
 use crate::effect::{Effects, MovedSession};
 use crate::ids::ConnectionId;
 use crate::input::{ConnectionName, ListenerKind};
 use crate::limits::{MEMORY_POLL_US, SESSIONS_MAX};
-use crate::memory::CoreMemory;
 use crate::metrics::Scalar;
 use crate::turns::{Contention, KeyspaceId};
 
@@ -274,8 +274,8 @@ impl SessionLayer {
             Message::Events(batch) => self.on_events(batch),
             Message::Watch(notice) => self.on_notice(notice),
             Message::Leader(state) => self.context.observe_leader(*state),
-            Message::Budget(ledger) => {
-                self.context.memory = CoreMemory::new(ledger.clone());
+            Message::Budget(shared) => {
+                self.context.memory = CoreMemory::new(self.context.memory.shared.adopt(shared));
                 self.sessions
                     .values_mut()
                     .for_each(|it| it.meter.move_charges(&self.context.memory));
@@ -516,7 +516,7 @@ impl SessionLayer {
     pub fn has_clients(&self) -> bool {
         !self.sessions.is_empty()
             || !self.inbox.is_empty()
-            || self.context.memory.ledger.census.has_clients_of(self.context.core())
+            || self.context.memory.shared.census.has_clients_of(self.context.core())
     }
 
     /// Charges the marked sessions, and closes connections if that overdraws a pool.

@@ -65,7 +65,7 @@ pub(super) fn depart(
         let footprint = may_leave.then(|| session.codec.footprint()).flatten();
         let to = footprint.map_or(from, |_| destination(group, context));
         session.registration =
-            Some(context.memory.ledger.census.register(group, to, &context.config));
+            Some(context.memory.shared.census.register(group, to, &context.config));
         let Some(footprint) = footprint.filter(|_| to != from) else { continue };
         let session = sessions.remove(&connection).expect("the session was found above");
         context.metrics.subtract(Scalar::WatchStreams, footprint.watch_streams);
@@ -96,7 +96,7 @@ fn destination(
     Context { directory, memory, config, now_us, .. }: &Context,
 ) -> CoreId {
     match directory.route_to(group) {
-        Some(route) if !route.is_sharded() => memory.ledger.census.core_for(group, config, *now_us),
+        Some(route) if !route.is_sharded() => memory.shared.census.core_for(group, config, *now_us),
         _ => config.core_of(group),
     }
 }

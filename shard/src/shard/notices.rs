@@ -64,7 +64,7 @@ impl<M: PageMap> Shard<M> {
         let is_budget_shared = std::mem::replace(&mut self.is_budget_shared, true);
         for core in (owners..config.cores).map(CoreId) {
             if !is_budget_shared {
-                let message = Message::Budget(self.sessions.context.memory.ledger.clone());
+                let message = Message::Budget(self.sessions.context.memory.shared.clone());
                 fx.forward(core, message);
             }
             fx.forward(core, Message::Leader(leader));

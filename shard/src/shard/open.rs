@@ -12,6 +12,7 @@ use net::etcd::method::Method;
 use super::{LocalReplica, Shard};
 use crate::call::LeaderState;
 use crate::config::{Config, DEFAULT_OWNER};
+use crate::cross_core::{CrossCore, MemberWide};
 use crate::hosted::{HostOptions, HostedGroups};
 use crate::io_policy::Coalescing;
 use crate::observer::Observer;
@@ -72,9 +73,9 @@ impl<M: PageMap> Shard<M> {
             .then(|| Publisher::new(config.hosting_cores().len(), group.hard_state.commit.0));
         let peers = Peers::new(&config, &wal, is_metadata_lost);
         let chosen = choose_checkpoint(meta_pages);
-        let mut replica =
-            Replica::recover(config, map, chosen, group, &wal, now_us).map_err(explain)?;
-        replica.charge_to(&shard.sessions.context.memory.ledger);
+        let shared = &shard.sessions.context.memory.shared;
+        let replica = Replica::recover((config, shared), map, chosen, group, &wal, now_us)
+            .map_err(explain)?;
         shard.local = Some(LocalReplica { replica, log, peers, publisher });
         Ok(shard)
     }
@@ -93,14 +94,20 @@ impl<M: PageMap> Shard<M> {
     }
 
     fn new(config: Config, mut recovered: RecoveredWal, options: HostOptions) -> Shard<M> {
+        let given = options.member.clone();
+        let member = given.clone().unwrap_or_else(|| MemberWide::unlimited(config.keyspaces.len()));
         let hosted = (!config.follows_default())
-            .then(|| Box::new(HostedGroups::new(&config, &mut recovered, options)));
+            .then(|| Box::new(HostedGroups::new(&config, &member, &mut recovered, options)));
         let hosted_records = hosted.as_ref().map_or(0, |hosted| hosted.metadata_count());
-        let wal = ShardWal::new(recovered.start, &config, hosted_records);
+        let mut wal = ShardWal::new(recovered.start, &config, hosted_records);
+        if let Some(member) = &given {
+            wal.share_budget(member, &config);
+        }
         let core = config.core;
         let without_keyspace = usize::from(config.cores) - config.keyspaces.len();
         let forwarding_cores = if core == DEFAULT_OWNER { without_keyspace } else { 0 };
-        let sessions = SessionLayer::new(Context::new(config, Method::ALL.len()));
+        let shared = CrossCore::new(member, &config);
+        let sessions = SessionLayer::new(Context::new(config, shared, Method::ALL.len()));
         let (sent_leader, removed_from) = (LeaderState::default(), BTreeSet::new());
         Shard {
             sessions,

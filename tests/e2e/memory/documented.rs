@@ -89,7 +89,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ]),
     ("raft/src/quorum.rs", &[("MEMBERS_COUNT_MAX", Count, "Members")]),
     ("member/src/driver/workers/password.rs", &[("PASSWORD_SIZE_BYTES_MAX", Count, "Password")]),
-    ("shard/src/shared_budget/plan.rs", &[
+    ("shard/src/resource_plan.rs", &[
         ("FILES_RESERVED", Count, "Client connections"),
         ("PEER_FILES", Count, "Client connections"),
     ]),
@@ -154,7 +154,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ("shard/src/replica/watch/streams.rs", &[
         ("COMPACTED_MAX", Count, "Compacted watches whose ids a stream keeps"),
     ]),
-    ("shard/src/memory.rs", &[
+    ("shard/src/memory/clients.rs", &[
         ("INPUT_BYTES_PER_CORE_MAX", Bytes, "`input`"),
         ("CALLS_BYTES_PER_CORE_MAX", Bytes, "`calls`"),
     ]),

@@ -11,10 +11,10 @@ use engine::wal::position::{GroupId, LogId, RunNumber};
 use engine::wal::record::{EntryRecord, HardState};
 use engine::wal::writer::{Start, Writer};
 use shard::config::{Config, MemberOrigin};
+use shard::cross_core::MemberWide;
 use shard::input::CoreId;
 use shard::relocation::{HostWals, Task, WalStep};
-use shard::shared_budget::SharedBudget;
-use shard::shared_budget::plan::ResourcePlan;
+use shard::resource_plan::ResourcePlan;
 use shard::{HostOptions, RecoveredWal, Shard, StartError, bootstrap};
 
 use super::World;
@@ -71,18 +71,18 @@ pub(super) fn start(world: &mut World, slot: usize) -> Result<(), Failure> {
         volume_bytes: if is_tight { 0 } else { u64::MAX },
         ..ResourcePlan::of_cores(config.cores.into())
     };
-    let (mut cores, budget) = (Vec::new(), SharedBudget::of(plan));
+    let (mut cores, budget) = (Vec::new(), MemberWide::new(plan));
     for (core, (wal, stored_groups)) in (0..).map(CoreId).zip(wals) {
         let config = config.clone().on_core(core);
-        let options = HostOptions { stored_groups, ..HostOptions::default() };
-        let mut shard = if let Some(group) = owners.get(usize::from(core.0)) {
+        let options =
+            HostOptions { stored_groups, member: Some(budget.clone()), ..HostOptions::default() };
+        let shard = if let Some(group) = owners.get(usize::from(core.0)) {
             let (map, meta_pages) = map_store(member, *group);
             let local_us = member.clock.local_us(world.now_us);
             Shard::open_with(config, (wal, options), map, &meta_pages, local_us)?
         } else {
             Shard::host(config, wal, options)
         };
-        shard.share_budget(budget.clone());
         // Opening the store may wait for the disk.
         shard.store().map(|store| store.map().take_faults());
         cores.push(Core::new(shard));

@@ -8,7 +8,7 @@ use api::keyspace::{HostedId, SHARDS_MAX};
 use corestone_client::ScopedOptions;
 use member::config::CORES_MAX;
 use net::etcd::proto::corestonepb::MemberSummary;
-use shard::shared_budget::plan::ResourcePlan;
+use shard::resource_plan::ResourcePlan;
 
 use super::admin::client::AdminClient;
 use super::admin::others::{note, survey};

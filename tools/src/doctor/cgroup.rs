@@ -7,7 +7,7 @@ use member::base::machine::cgroup::Cgroup;
 use member::base::machine::cpu_quota::{self, CpuQuota};
 use member::base::machine::memory_limit::{lowest_limit, value_of};
 use member::config::memory::MemorySettings;
-use shard::shared_budget::plan::ResourcePlan;
+use shard::resource_plan::ResourcePlan;
 
 use super::finding::{Check, Finding};
 use super::host::{Host, text_of};

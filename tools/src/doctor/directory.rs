@@ -19,7 +19,7 @@ use member::files::reading::paths::KeyspacePaths;
 use member::files::wal_base;
 use rustix::fs::{Access, AtFlags, CWD, accessat, major, minor, statvfs};
 use serde::{Deserialize, Serialize};
-use shard::shared_budget::plan::ResourcePlan;
+use shard::resource_plan::ResourcePlan;
 
 use super::finding::{Check, Finding};
 use super::host::{entries, name_of, text_of};

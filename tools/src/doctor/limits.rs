@@ -6,7 +6,7 @@
 use member::config::IoDriver;
 use member::driver::threads::TaskLimit;
 use member::driver::uring::probe::MEMLOCK_BYTES_MIN;
-use shard::shared_budget::plan::ResourcePlan;
+use shard::resource_plan::ResourcePlan;
 
 use super::finding::{Check, Finding};
 use super::host::{Host, text_of};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use member::base::machine::mounts::Mount;
 use member::config::Settings;
 use shard::limits::QUOTA_DEFAULT_BYTES;
-use shard::shared_budget::plan::ResourcePlan;
+use shard::resource_plan::ResourcePlan;
 
 use super::directory::{Directory, Needs};
 use super::disk::{self, Disk, Stack};

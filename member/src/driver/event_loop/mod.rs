@@ -24,7 +24,7 @@ use rustix::event::epoll::{self, Event, EventData, EventFlags};
 use shard::call::Message;
 use shard::effect::Effects;
 use shard::input::{CoreId, Input};
-use shard::shared_budget::plan::ResourcePlan;
+use shard::resource_plan::ResourcePlan;
 use workers::Workers;
 
 use super::clock::Clock;

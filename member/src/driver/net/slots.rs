@@ -14,7 +14,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use shard::shared_budget::plan::{CLIENT_FILES_MIN, FILES_PER_STORE, PEER_FILES, PROBE_FILES};
+use shard::resource_plan::{CLIENT_FILES_MIN, FILES_PER_STORE, PEER_FILES, PROBE_FILES};
 
 /// The client connection slots of a process, shared by all its cores.
 #[derive(Debug)]

@@ -24,7 +24,7 @@ use std::time::Duration;
 use engine::wal::limits::SEGMENT_SIZE_BYTES;
 use rustix::fs::{FallocateFlags, StatVfs, fallocate, fstatvfs};
 use shard::input::Input;
-use shard::shared_budget::plan::HEADROOM_BYTES_PER_WAL;
+use shard::resource_plan::HEADROOM_BYTES_PER_WAL;
 
 pub use self::extension::ReserveExtension;
 use super::spill_file::SpillSpace;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use engine::wal::limits::SEGMENT_SIZE_BYTES;
 use serde_json::json;
 use shard::config::MemberOrigin;
-use shard::shared_budget::plan::{Resource, ResourcePlan, Shortage};
+use shard::resource_plan::{Resource, ResourcePlan, Shortage};
 
 use crate::base::error::StartError;
 use crate::base::log::Logger;

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
-use shard::shared_budget::SharedBudget;
+use shard::cross_core::MemberWide;
 
 use crate::start::cores::Plan;
 
@@ -46,7 +46,7 @@ pub(crate) fn start(plan: &Plan, budget_bytes: u64) -> std::io::Result<()> {
     thread.spawn(move || run(&budget, budget_bytes, start_bytes, &wal_base)).map(drop)
 }
 
-fn run(budget: &SharedBudget, budget_bytes: u64, start_bytes: Option<u64>, wal_base: &Path) {
+fn run(budget: &MemberWide, budget_bytes: u64, start_bytes: Option<u64>, wal_base: &Path) {
     let mut trims = Trims::new(budget_bytes);
     let measure = || {
         budget.set_heap_bytes(heap_bytes()?.saturating_sub(start_bytes?));

@@ -79,11 +79,13 @@ pub(super) struct Authenticator {
 }
 
 impl Authenticator {
-    pub fn charge_to(&mut self, memory: &Memory) {
+    pub fn new(memory: &Memory) -> Authenticator {
         let [valid, unchecked] =
             [Pool::Tokens, Pool::AnonymousCalls].map(|pool| memory.budget(pool));
-        (self.tokens.memory, self.held.memory) = (valid.clone(), unchecked.clone());
-        (self.signed.memory, self.signed.unchecked_memory) = (valid.clone(), unchecked.clone());
+        let mut new = Authenticator::default();
+        (new.tokens.memory, new.held.memory) = (valid.clone(), unchecked.clone());
+        (new.signed.memory, new.signed.unchecked_memory) = (valid.clone(), unchecked.clone());
+        new
     }
 
     /// Frees the tokens that have expired, if that is due.

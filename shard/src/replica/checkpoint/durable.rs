@@ -11,7 +11,7 @@ use engine::wal::record::EntryId;
 use raft::{Configuration, Index, RaftNode};
 
 use crate::config::Config;
-use crate::shared_budget::Tenant;
+use crate::memory::GroupShare;
 
 #[derive(Debug, Default)]
 pub(crate) struct Durable {
@@ -95,9 +95,9 @@ impl Durable {
         raft: &mut RaftNode,
         applied: u64,
         config: &Config,
-        tenant: &Tenant,
+        share: &GroupShare,
     ) {
-        self.trim_log_to_tail(raft, (applied, config.storage.log_tail_entries), config, tenant);
+        self.trim_log_to_tail(raft, (applied, config.storage.log_tail_entries), config, share);
     }
 
     /// Like [`Durable::trim_log`], with a tail of `tail_entries`.
@@ -106,14 +106,14 @@ impl Durable {
         raft: &mut RaftNode,
         (applied, tail_entries): (u64, u64),
         config: &Config,
-        tenant: &Tenant,
+        share: &GroupShare,
     ) {
         let mut up_to = applied;
         // A single member needs none: what it replays after a crash is in the WAL.
         if 1 < raft.configuration().members_count() || self.is_log_kept {
             let size_bytes = raft.log_size_bytes();
             let tail = applied.saturating_sub(tail_entries);
-            let is_large = tenant.load_max.log_bytes < size_bytes as u64;
+            let is_large = share.load_max.log_bytes < size_bytes as u64;
             up_to = up_to.min(if is_large { self.last.index } else { self.older_index.min(tail) });
             if size_bytes <= config.storage.snapshot_log_bytes_max()
                 && let Some(needed) = raft.first_index_needed_after_snapshot()

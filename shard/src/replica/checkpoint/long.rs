@@ -76,7 +76,7 @@ pub(super) fn extend_reserve<M: PageMap>(cx: &mut Context<M>, began_us: u64, fx:
         return;
     }
     let usual_bytes = engine.usual_interval_pages() * PAGE_BYTES;
-    let most_bytes = cx.tenant.load_max.dirty_bytes.min(usual_bytes * LONG_INTERVAL_PAGES_FACTOR);
+    let most_bytes = cx.share.load_max.dirty_bytes.min(usual_bytes * LONG_INTERVAL_PAGES_FACTOR);
     // A limit that keyspaces share moves a little all the time.
     if covered_bytes + covered_bytes / 8 <= most_bytes
         && cx.extension.refused_interval != engine.store().interval()
@@ -108,7 +108,7 @@ pub(super) fn shrink_reserve<M: PageMap>(cx: &mut Context<M>, pages: u64, fx: &m
 /// waits for that.
 #[inline]
 pub(super) fn unwritten_limits<M: PageMap>(cx: &Context<M>) -> (u64, u64) {
-    let bytes = cx.tenant.load_max.dirty_bytes.min(cx.extension.covered_bytes(&cx.engine));
+    let bytes = cx.share.load_max.dirty_bytes.min(cx.extension.covered_bytes(&cx.engine));
     let pages = bytes / PAGE_BYTES;
     // The margin lets a leader's checkpoint entry arrive first. If none comes, the log needs the memory.
     let early = if cx.engine.store().written_pages() == 0 { pages + pages / 8 } else { pages / 2 };

@@ -356,7 +356,7 @@ impl Checkpoints {
         self.space.on_checkpoint(&cx.engine, newest.index == older.index + 1);
         let last = raft::EntryId { index: Index(newest.index), term: Term(newest.term) };
         cx.raft.checkpointed(Snapshot { last, configuration: flight.configuration });
-        cx.durable.trim_log(&mut cx.raft, cx.engine.applied_index(), &cx.config, &cx.tenant);
+        cx.durable.trim_log(&mut cx.raft, cx.engine.applied_index(), &cx.config, &cx.share);
         cx.step.run_again();
     }
 }

@@ -24,10 +24,10 @@ use engine::wal::limits::SEGMENTS_MAX;
 use super::space::QUIET_CHECKPOINTS;
 use super::{Checkpoints, long};
 use crate::config::Config;
+use crate::memory::GroupShare;
 use crate::replica::context::{Context, Stage};
 use crate::replica::write::propose::Proposals;
 use crate::replica::write::quota::has_any_alarm;
-use crate::shared_budget::Tenant;
 use crate::wal::GroupWal;
 
 /// A store is idle when nothing has changed it for this long.
@@ -100,13 +100,13 @@ impl Schedule {
         let share_max = wal.interval_bytes_max();
         let grown_bytes = wal.size_bytes() - self.interval_start.1;
         let grown_bytes = if share_max <= grown_bytes
-            && has_entries_to_drop(&cx.config, &cx.engine, &cx.tenant, share_max)
+            && has_entries_to_drop(&cx.config, &cx.engine, &cx.share, share_max)
         {
             grown_bytes
         } else {
             0
         };
-        cx.tenant.wal_interval_bytes_max = share_max;
+        cx.share.wal_interval_bytes_max = share_max;
         let may_propose = !proposals.is_task_pending() && !cx.engine.interval_is_full();
         if !cx.is_settled_leader() {
             // The margin lets a leader with the same share go first.
@@ -156,11 +156,11 @@ impl Schedule {
 fn has_entries_to_drop<M: PageMap>(
     config: &Config,
     engine: &Engine<M>,
-    tenant: &Tenant,
+    share: &GroupShare,
     share_max: u64,
 ) -> bool {
     let bytes_min =
-        if config.hosted.is_some() { share_max / 2 / tenant.writers().max(1) } else { 0 };
+        if config.hosted.is_some() { share_max / 2 / share.writers().max(1) } else { 0 };
     bytes_min < engine.interval_bytes()
 }
 
@@ -175,7 +175,7 @@ fn is_following<M: PageMap>(cx: &Context<M>) -> bool {
 
 /// How near the next checkpoint is, in thousandths, if the leader's budgets are like this member's.
 pub(super) fn used_permille<M: PageMap>(cx: &Context<M>) -> u64 {
-    let of_wal = (cx.engine.interval_bytes(), cx.tenant.wal_interval_bytes_max);
+    let of_wal = (cx.engine.interval_bytes(), cx.share.wal_interval_bytes_max);
     let uses = memory_uses(cx).into_iter().chain([of_wal]);
     uses.map(|(used, max)| (used * 1_000 / max).min(1_000))
         .fold(cx.engine.interval_used_permille(), u64::max)
@@ -191,7 +191,7 @@ fn memory_uses<M: PageMap>(cx: &Context<M>) -> [(u64, u64); 2] {
         false => u64::MAX,
     };
     [
-        (dirty_bytes, cx.tenant.load_max.dirty_bytes.min(covered_bytes)),
-        (cx.engine.interval_bytes(), cx.tenant.load_max.interval_bytes),
+        (dirty_bytes, cx.share.load_max.dirty_bytes.min(covered_bytes)),
+        (cx.engine.interval_bytes(), cx.share.load_max.interval_bytes),
     ]
 }

@@ -26,8 +26,7 @@ use crate::replica::auth::access::Identity;
 use crate::replica::context::Context;
 use crate::replica::write::Writes;
 use crate::replica::write::propose::encoded;
-use crate::shared_budget::Tenant;
-use crate::shared_budget::plan::{ResourcePlan, Shortage};
+use crate::resource_plan::{ResourcePlan, Shortage};
 
 /// The most responses that wait for a catalog. Further ones are sent at once.
 const HELD_MAX: usize = 4_096;
@@ -108,7 +107,7 @@ fn command_of<'c, M: PageMap>(
     if cx.engine.cluster_version() < command.first_version() {
         return failed(Unavailable::ClusterVersionTooOld);
     }
-    shortage_of(&cx.engine, &cx.members, &cx.tenant, call)
+    shortage_of(&cx.engine, &cx.members, cx.memory.shared.member.plan(), call)
         .map_or(Ok(command), |shortage| failed(Unavailable::Shortage(shortage)))
 }
 
@@ -116,7 +115,7 @@ fn command_of<'c, M: PageMap>(
 fn shortage_of<M: PageMap>(
     engine: &Engine<M>,
     members: &Members,
-    tenant: &Tenant,
+    plan: ResourcePlan,
     call: &KeyspaceCall,
 ) -> Option<Shortage> {
     let (name, options) = match call {
@@ -128,7 +127,7 @@ fn shortage_of<M: PageMap>(
         _ => return None,
     };
     let groups = engine.keyspaces().map(|it| u64::from(it.options.shards)).sum();
-    let plan = ResourcePlan { groups, ..tenant.budget.plan() };
+    let plan = ResourcePlan { groups, ..plan };
     let peers = vec![plan.hosts(); members.list().len().saturating_sub(1)];
     // A request that no machine could serve gets its own error when it is applied.
     let is_valid = options.shards <= SHARDS_MAX && engine.keyspace(name).is_none();

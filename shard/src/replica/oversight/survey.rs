@@ -127,7 +127,8 @@ impl Surveys {
                 &cx.members,
                 own.expect("a survey ends after this member's part"),
             );
-            let own = MemberSummary { resources: Some(cx.tenant.budget.plan().into()), ..own };
+            let own =
+                MemberSummary { resources: Some(cx.memory.shared.member.plan().into()), ..own };
             match requester {
                 Requester::Peer(connection, sequence) => {
                     let summary = encode::message_bytes(&own).into();

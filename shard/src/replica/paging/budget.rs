@@ -14,11 +14,10 @@
 
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 
-use crate::config::Config;
+use crate::memory::Load;
 use crate::metrics::{Metrics, Scalar};
 use crate::replica::context::Context;
-use crate::shared_budget::Load;
-use crate::shared_budget::plan::{CORE_BYTES, GROUP_BYTES, PROCESS_BYTES};
+use crate::resource_plan::{CORE_BYTES, GROUP_BYTES, PROCESS_BYTES};
 
 /// Beyond this size, a hosted store gives up its copies of hot pages when the budget is used up.
 const HOSTED_COPIES_BYTES_MIN: u64 = 1 << 20;
@@ -51,8 +50,6 @@ pub(in crate::replica) struct ComponentBytes {
 
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Budget {
-    /// The cores that this replica pays for.
-    cores: u64,
     /// The largest size of the heap in the current period, and in the one before.
     heap_peak_bytes: [u64; 2],
     period_ends_us: u64,
@@ -61,11 +58,6 @@ pub(in crate::replica) struct Budget {
 }
 
 impl Budget {
-    pub fn new(config: &Config) -> Budget {
-        let cores = if config.hosted.is_some() { 0 } else { config.serving_cores().len() as u64 };
-        Budget { cores, ..Budget::default() }
-    }
-
     /// Sets the number of pages that may be resident, and publishes the uses as metrics.
     #[inline(never)]
     pub fn update<M: PageMap>(
@@ -80,13 +72,13 @@ impl Budget {
             interval_bytes: cx.engine.interval_bytes(),
             log_bytes: cx.raft.log_size_bytes() as u64,
         };
-        cx.tenant.set_load(load, &cx.config);
+        cx.share.set_load(load, &cx.config);
         let (options, store) = (&cx.config.storage, cx.engine.store_mut());
         let resident_bytes = store.pager().resident_bytes();
         // A store is loaded as a whole only if there is memory to spare.
         let store_bytes = store.pages_in_use() * PAGE_SIZE_BYTES as u64 / 4 * 5;
-        cx.tenant.set_uses(used_bytes, store_bytes.max(resident_bytes));
-        let grant = cx.tenant.claim(options.memory_budget_bytes, options.resident_bytes_min);
+        cx.share.set_uses(used_bytes, store_bytes.max(resident_bytes));
+        let grant = cx.share.claim(options.memory_budget_bytes, options.resident_bytes_min);
         let left_bytes = grant.resident_bytes.max(match cx.config.hosted {
             Some(_) => options.resident_bytes_min.min(HOSTED_RESIDENT_BYTES_MIN),
             None => options.resident_bytes_min,
@@ -97,16 +89,19 @@ impl Budget {
             self.excess_since_us.is_none_or(|since| cx.step.now_us() < since + EXCESS_US_MAX);
         let is_tolerant = store.pager().is_complete() && is_brief;
         // The excesses of all hosted groups together must be as small as that of one keyspace.
-        let own_bytes =
-            if self.cores == 0 { used_bytes.saturating_add(left_bytes) } else { u64::MAX };
+        let own_bytes = if cx.config.hosted.is_some() {
+            used_bytes.saturating_add(left_bytes)
+        } else {
+            u64::MAX
+        };
         let excess_bytes =
             if is_tolerant { own_bytes.min(grant.budget_bytes) / EXCESS_SHARE } else { 0 };
         let capacity_bytes = left_bytes.saturating_add(excess_bytes);
         store.pager_mut().set_capacity(capacity_bytes / PAGE_SIZE_BYTES as u64);
         let spare_bytes = options.spare_bytes_max().max(cx.extension.spare_bytes());
-        store.limit_spare_bytes(spare_bytes.min(cx.tenant.load_max.dirty_bytes));
-        if self.cores == 0
-            && grant.budget_bytes < cx.tenant.pool_used_bytes()
+        store.limit_spare_bytes(spare_bytes.min(cx.share.load_max.dirty_bytes));
+        if cx.config.hosted.is_some()
+            && grant.budget_bytes < cx.share.total_used_bytes()
             && HOSTED_COPIES_BYTES_MIN < store.pager().overhead_bytes()
         {
             store.release_spare_memory();
@@ -124,15 +119,16 @@ impl Budget {
     ) -> u64 {
         let (store, pager) = (cx.engine.store(), cx.engine.store().pager());
         let [requests_bytes, responses_bytes, clients_bytes] =
-            if self.cores == 0 { [0; 3] } else { cx.memory.totals_bytes() };
+            if cx.config.hosted.is_some() { [0; 3] } else { cx.memory.totals_bytes() };
         let log_bytes = (cx.raft.log_memory_bytes() as u64).saturating_sub(components.logged_calls);
         let cache_nodes =
             (store.pages() / CACHE_NODE_PAGES).min(pager.resident_bytes() / PAGE_SIZE_BYTES as u64);
         let kernel_bytes = store.pages() * PAGE_TABLE_ENTRY_BYTES + cache_nodes * CACHE_NODE_BYTES;
+        let cores_bytes = || cx.config.serving_cores().len() as u64 * CORE_BYTES;
         let base_bytes = match (&cx.config.hosted, cx.config.follows_default()) {
             (Some(_), _) => GROUP_BYTES,
-            (None, true) => self.cores * CORE_BYTES,
-            (None, false) => self.cores * CORE_BYTES + PROCESS_BYTES,
+            (None, true) => cores_bytes(),
+            (None, false) => cores_bytes() + PROCESS_BYTES,
         };
         let mut publish = |uses: &[(Scalar, u64)]| {
             uses.iter().for_each(|(scalar, bytes)| metrics.set(*scalar, *bytes));
@@ -148,7 +144,7 @@ impl Budget {
             (Scalar::MemoryClients, clients_bytes),
             (Scalar::MemoryPageTables, pager.overhead_bytes() + store.freelist_bytes()),
         ]);
-        let freed_bytes = match cx.tenant.set_heap(heap_bytes) {
+        let freed_bytes = match cx.share.set_heap(heap_bytes) {
             Some(_) if cx.config.follows_default() => 0,
             Some(uncounted_bytes) => uncounted_bytes,
             None => self.heap_peak_bytes(heap_bytes, cx.step.now_us()) - heap_bytes,

@@ -84,6 +84,11 @@ pub(crate) struct Census {
 }
 
 impl ReadQueue {
+    /// A queue that counts responses against `memory`.
+    pub fn new(memory: MemoryBudget) -> ReadQueue {
+        ReadQueue { memory, backup_windows: MemoryBudget::new(0, 0), ..ReadQueue::default() }
+    }
+
     /// Records the read index of a round, and returns the round's reads.
     #[inline(never)]
     pub fn confirm(&mut self, context: u64, index: u64) -> &[Read] {
@@ -91,11 +96,6 @@ impl ReadQueue {
         let (_, reads) = self.rounds.remove(slot.expect("rounds are known")).expect("just found");
         self.confirmed.push_back((index, reads));
         &self.confirmed.back().expect("just pushed").1
-    }
-
-    /// Counts responses against `memory`.
-    pub fn limit_responses(&mut self, memory: MemoryBudget) {
-        (self.memory, self.backup_windows) = (memory, MemoryBudget::new(0, 0));
     }
 
     /// Queues the waiting renewals again, after a lease was revoked or the leader changed.

@@ -200,8 +200,11 @@ fn advance<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &mut Effe
             cx.step.on_job(WaitCause::Scrub, BATCH_PAGES);
             // A step over modified pages reads nothing, but takes time too.
             let duration_us = scrub.duration_us(&cx.config, pages.max(1));
-            cx.tenant.book_scrub(scrub.is_verifying, cx.step.now_us(), duration_us)
-                - cx.step.now_us()
+            cx.memory.shared.member.book_scrub(
+                (&cx.share, scrub.is_verifying),
+                cx.step.now_us(),
+                duration_us,
+            ) - cx.step.now_us()
         }
         // The interval ends first, because a repair would hold it up.
         ScrubStep::Corrupt(_) if cx.engine.interval_is_full() => RETRY_US,

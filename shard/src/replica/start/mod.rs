@@ -34,6 +34,7 @@ use super::repair::opening::{Missing, Opening, open_store};
 use super::repair::scrub::PageScrub;
 use super::store_state::StoreState;
 use crate::config::{Config, MemberOrigin};
+use crate::cross_core::CrossCore;
 use crate::wal::{GroupWal, kind_from_number};
 
 /// The longest Raft tick.
@@ -202,7 +203,7 @@ impl RecoveredRaft {
 /// Opens the store at the chosen checkpoint, and restores Raft from `group`. If the store is corrupt
 /// and there are peers to repair it from, the result is in the state `Opening`.
 pub(super) fn open<M: PageMap>(
-    config: Config,
+    (config, shared): (Config, &CrossCore),
     map: M,
     mut chosen: CheckpointChoice,
     group: RecoveredGroup,
@@ -266,7 +267,7 @@ pub(super) fn open<M: PageMap>(
     let scrub = PageScrub::new(&config, meta.is_none(), now_us);
     let RecoveredRaft { raft, log_repair, durable } = recovered;
     let repair = Repair::new(log_repair, scrub, rebuilt);
-    Ok(Context::new(config, raft, (engine, store), durable, members, repair, now_us))
+    Ok(Context::new((config, shared), raft, (engine, store), durable, members, repair, now_us))
 }
 
 /// Restores Raft for a start that waited for its peers, now that the store is open.

@@ -41,6 +41,7 @@ use super::context::Context;
 use super::memory::Memory;
 use super::repair::pages::Need;
 use crate::call::{Origin, WatchCreate, WatchNotice, WatchNoticeKind};
+use crate::config::Config;
 use crate::effect::Effects;
 use crate::limits::WATCH_CREDIT_BYTES;
 use crate::memory::Pool;
@@ -85,14 +86,20 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub fn new(progress_interval_us: u64, now_us: u64) -> Watches {
+    pub fn new(config: &Config, memory: &Memory, now_us: u64) -> Watches {
+        let progress_interval_us = config.clients.watch_progress_interval_us;
         assert!(0 < progress_interval_us);
+        let (responses, mut catch_up) = (memory.budget(Pool::Responses), CatchUp::new());
+        let share_bytes = responses.pool_size().limit_bytes / REVISION_SHARE;
+        catch_up.limit_revisions(
+            share_bytes.max(REVISION_REQUESTS_MIN * config.clients.max_request_bytes),
+        );
         Watches {
             registry: Registry::default(),
-            registry_charge: Charge::default(),
-            catch_up: CatchUp::new(),
+            registry_charge: memory.budget(Pool::Watches).charge(0),
+            catch_up,
             waiting: WaitingScans::default(),
-            memory: MemoryBudget::default(),
+            memory: responses.clone(),
             scan_charge: Charge::default(),
             waits_for_memory: false,
             streams: Streams::default(),
@@ -104,14 +111,6 @@ impl Watches {
             events: EventList::default(),
             are_events_listed: false,
         }
-    }
-
-    pub fn charge_to(&mut self, memory: &Memory, max_request_bytes: usize) {
-        self.registry_charge = memory.budget(Pool::Watches).charge(0);
-        let memory = memory.budget(Pool::Responses).clone();
-        let share_bytes = memory.pool_size().limit_bytes / REVISION_SHARE;
-        self.catch_up.limit_revisions(share_bytes.max(REVISION_REQUESTS_MIN * max_request_bytes));
-        self.memory = memory;
     }
 
     pub fn waits_for_memory(&self) -> bool {

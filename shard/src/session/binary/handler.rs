@@ -110,7 +110,7 @@ impl WireApplication for Handler<'_> {
                 let conditions =
                     self.calls.selection.routes().map(|route| match self.context.is_learner {
                         true => Condition::Learner,
-                        false => self.context.memory.ledger.condition(route.group()),
+                        false => self.context.memory.shared.flags(route.group()).condition(),
                     });
                 outbox.respond_with_conditions(id, conditions);
                 Ok(())

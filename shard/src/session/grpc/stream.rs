@@ -16,8 +16,8 @@ use net::http2::{StreamId, StreamMap, Transmit};
 use super::large_response::LargeResponse;
 use crate::call::errors::{BEHIND, OK};
 use crate::call::{Call, Claim, RangeCursor, WatchBatch, WatchDelivery};
+use crate::cross_core::Standing;
 use crate::ids::ConnectionId;
-use crate::memory::Standing;
 use crate::metrics::Scalar;
 use crate::session::Context;
 use crate::session::call_record::{Api, CallRecord};
@@ -118,8 +118,10 @@ impl Stream {
         {
             return None;
         }
-        let standing =
-            self.destination.route().map(|route| context.memory.ledger.standing(route.group()));
+        let standing = self
+            .destination
+            .route()
+            .map(|route| context.memory.shared.flags(route.group()).standing());
         if context.is_leader_lost() || standing == Some(Standing::Leaderless) {
             return Some(status::NO_LEADER);
         }

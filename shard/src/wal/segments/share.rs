@@ -8,8 +8,8 @@
 use engine::wal::writer::{SegmentSizes, Writer};
 
 use crate::config::Config;
-use crate::shared_budget::SharedBudget;
-use crate::shared_budget::plan::{LARGE_SEGMENTS_MIN, READY_CORES_MAX, WAL_SEGMENTS_MIN};
+use crate::cross_core::MemberWide;
+use crate::resource_plan::{LARGE_SEGMENTS_MIN, READY_CORES_MAX, WAL_SEGMENTS_MIN};
 use crate::wal::ShardWal;
 
 /// A WAL is idle if it appends less than half a small segment in this time.
@@ -21,7 +21,7 @@ const INTERVALS_PER_SHARE: u64 = 4;
 #[derive(Debug)]
 pub(super) struct Share {
     sizes: SegmentSizes,
-    budget: Option<SharedBudget>,
+    budget: Option<MemberWide>,
     /// The number of WALs in use, or 0 before this one is.
     wals: u64,
     pub bytes: u64,
@@ -101,7 +101,7 @@ impl Share {
 
 impl ShardWal {
     /// Makes this one of the WALs that divide `budget`. A log that is retained has no bound.
-    pub fn share_budget(&mut self, budget: &SharedBudget, config: &Config) {
+    pub fn share_budget(&mut self, budget: &MemberWide, config: &Config) {
         self.writer.limit_spare_buffers(budget.plan().spare_bytes_per_core());
         if !config.storage.is_log_retained {
             let share = &mut self.segments.share;

@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use shard::shared_budget::plan::ResourcePlan;
+use shard::resource_plan::ResourcePlan;
 use site::{KEYS, PASS_BYTES, Site, Usage, count_keys, wait_until};
 use tests::process::corestone_binary;
 

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use corestone_client::{Error, RangeRequest, ShardedClient};
-use shard::shared_budget::plan::ResourcePlan;
+use shard::resource_plan::ResourcePlan;
 use tests::process::{IoDriver, Member, Mount, Program, corestone_binary};
 
 use crate::TIMEOUT;

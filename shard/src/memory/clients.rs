@@ -1,29 +1,20 @@
 //! The pools from which clients' connections, calls, watches and responses take their memory, and the
 //! size of each. `api::MemoryBudget` divides a pool among the keyspaces.
 //!
-//! The default keyspace and those that were created at run time share one [`Ledger`]. A keyspace with a
-//! core to itself has its own.
+//! The default keyspace and those that were created at run time share one [`ClientPools`]. A keyspace
+//! with a core to itself has its own.
 //!
-//! Invariants:
-//! - In a keyspace with authentication, a caller that has not been authenticated takes memory only from
-//!   the anonymous pools.
-//! - The shards of a keyspace count as one.
+//! Invariant: in a keyspace with authentication, a caller that has not been authenticated takes memory only
+//! from the anonymous pools.
 //!
 //! Source: docs/design/memory.md.
 
-use std::cell::OnceCell;
 use std::ops::Index;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU8};
 
-use api::keyspace::{GROUPS_MAX, GroupKey};
-use api::wire::Condition;
 use api::{MemoryBudget, PoolSize, Pools};
 
-use crate::catalog::Catalog;
 use crate::config::Config;
-use crate::placement::Census;
 
 const MIB: usize = 1 << 20;
 /// More memory for requests that are partly received makes a core no faster.
@@ -138,79 +129,40 @@ fn share_bytes(config: &Config) -> usize {
     config.storage.memory_budget_bytes.try_into().unwrap_or(usize::MAX)
 }
 
-/// Whether a replica follows its group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Standing {
-    #[default]
-    Current,
-    /// The leader has been ahead of it for seconds.
-    Behind,
-    /// It has had no leader for three election timeouts.
-    Leaderless,
-}
-
 /// The pools of one share of the member's budget. Clones refer to the same pools.
 #[derive(Clone, Debug)]
-pub struct Ledger {
+pub(crate) struct ClientPools {
     pools: Arc<Pools>,
-    /// Whether authentication is on, by the slot of each group.
-    protected: Arc<[AtomicBool]>,
-    /// The [`Condition`] of each group, so that a client can ask any core without waking the group.
-    conditions: Arc<[AtomicU8]>,
-    /// The [`Standing`] of each group, for the streams that require a leader.
-    standings: Arc<[AtomicU8]>,
     /// Counts the reservations for flow-control windows, which are not allocated.
-    pub(crate) windows: MemoryBudget,
-    pub(crate) census: Arc<Census>,
+    pub windows: MemoryBudget,
 }
 
-impl Ledger {
-    pub(crate) fn new(config: &Config) -> Ledger {
+impl ClientPools {
+    /// Creates the pools for groups in `slots` slots.
+    pub fn new(config: &Config, slots: usize) -> ClientPools {
         let sizes = Pool::ALL.map(|pool| pool.size(config));
-        let slots = if config.follows_default() { 1 } else { 1 + usize::from(GROUPS_MAX) };
         // However small the budget is, a request can pass through while responses fill their pool.
         let passage = [Pool::Responses, Pool::Input, Pool::Calls].map(|it| sizes[it as usize]);
         let passage_bytes =
             passage.iter().fold(0, |sum, it| it.ceiling_bytes().saturating_add(sum));
-        Ledger {
+        ClientPools {
             pools: Pools::new(&sizes, (share_bytes(config) / 2).max(passage_bytes), slots),
-            protected: (0..slots).map(|_| AtomicBool::new(false)).collect(),
-            conditions: (0..slots).map(|_| AtomicU8::new(Condition::Impaired as u8)).collect(),
-            standings: (0..slots).map(|_| AtomicU8::new(Standing::Current as u8)).collect(),
             windows: MemoryBudget::new(0, 0),
-            census: Arc::new(Census::new(config.cores, slots)),
         }
     }
 
     /// Opens accounts for the keyspace whose first shard has this slot, which is 0 for a core's own.
-    pub(crate) fn budgets(&self, first_slot: u16) -> Budgets {
+    pub fn budgets(&self, first_slot: u16) -> Budgets {
         Budgets(Pool::ALL.map(|pool| self.pools.budget(pool as usize, first_slot.into())))
     }
 
-    pub(crate) fn set_protected(&self, slot: u16, is_protected: bool) {
-        self.protected[usize::from(slot)].store(is_protected, Relaxed);
-    }
-
-    pub(crate) fn set_condition(&self, slot: u16, condition: Condition) {
-        self.conditions[usize::from(slot)].store(condition as u8, Relaxed);
-    }
-
-    pub(crate) fn condition(&self, group: GroupKey) -> Condition {
-        self.conditions[usize::from(group.slot())].load(Relaxed).into()
-    }
-
-    pub(crate) fn set_standing(&self, slot: u16, standing: Standing) {
-        self.standings[usize::from(slot)].store(standing as u8, Relaxed);
-    }
-
-    pub(crate) fn standing(&self, group: GroupKey) -> Standing {
-        let number = self.standings[usize::from(group.slot())].load(Relaxed);
-        [Standing::Current, Standing::Behind, Standing::Leaderless][usize::from(number)]
+    pub fn set_keyspaces(&self, count: usize) {
+        self.pools.set_keyspaces(count);
     }
 }
 
-/// One keyspace's budget in each pool. The default has no limits.
-#[derive(Debug, Default)]
+/// One keyspace's budget in each pool.
+#[derive(Debug)]
 pub(crate) struct Budgets([MemoryBudget; Pool::ALL.len()]);
 
 impl Index<Pool> for Budgets {
@@ -219,59 +171,5 @@ impl Index<Pool> for Budgets {
     #[inline]
     fn index(&self, pool: Pool) -> &MemoryBudget {
         &self.0[pool as usize]
-    }
-}
-
-/// The budgets through which one core charges each keyspace, outside the replicas.
-#[derive(Debug)]
-pub(crate) struct CoreMemory {
-    pub ledger: Ledger,
-    /// For each slot, the first slot of its keyspace.
-    first_slots: Vec<u16>,
-    by_first_slot: Vec<OnceCell<Box<Budgets>>>,
-}
-
-impl CoreMemory {
-    pub fn new(ledger: Ledger) -> CoreMemory {
-        CoreMemory { ledger, first_slots: vec![0], by_first_slot: vec![OnceCell::new()] }
-    }
-
-    pub fn on_catalog(&mut self, catalog: &Catalog) {
-        self.ledger.pools.set_keyspaces(1 + catalog.keyspaces.len());
-        for (id, keyspace, _) in catalog.groups() {
-            let slot = usize::from(id.slot());
-            self.first_slots.resize(self.first_slots.len().max(slot + 1), 0);
-            self.first_slots[slot] = keyspace.first_slot;
-        }
-        self.by_first_slot.resize_with(self.first_slots.len(), OnceCell::new);
-    }
-
-    /// The number of the keyspace that pays for a group. The core's own pays for an unknown group.
-    #[inline]
-    pub fn keyspace_of(&self, group: GroupKey) -> u16 {
-        self.first_slots.get(usize::from(group.slot())).copied().unwrap_or(0)
-    }
-
-    #[inline]
-    pub fn of(&self, group: GroupKey) -> &Budgets {
-        let keyspace = self.keyspace_of(group);
-        let open = || Box::new(self.ledger.budgets(keyspace));
-        self.by_first_slot[usize::from(keyspace)].get_or_init(open)
-    }
-
-    #[inline]
-    pub fn responses(&self, group: GroupKey) -> &MemoryBudget {
-        &self.of(group)[Pool::Responses]
-    }
-
-    /// Whether authentication is on in a group.
-    #[inline]
-    pub fn is_protected(&self, group: GroupKey) -> bool {
-        self.ledger.protected[usize::from(group.slot())].load(Relaxed)
-    }
-
-    /// The budget for a call whose credentials no replica has checked yet.
-    pub fn unchecked_calls(&self, group: GroupKey) -> &MemoryBudget {
-        &self.of(group)[if self.is_protected(group) { Pool::AnonymousCalls } else { Pool::Calls }]
     }
 }

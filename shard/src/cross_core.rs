@@ -1,0 +1,217 @@
+//! The state that cores read and write during a step. All else passes between them in messages.
+//!
+//! Every value is a relaxed atomic, so a reader may see an old one. None decides what is replicated or stored.
+//! The memory budget is in `memory/`; this is the rest:
+//!
+//! | Value | Written by | An old value is safe because |
+//! |---|---|---|
+//! | Free disk space | The server's monitor | It is only a sample, and a full disk is handled when a write fails |
+//! | Number of WALs | Each WAL, when it comes into use | A WAL's share is too large only until its next step |
+//! | The scrub's clock | Each scrubbing replica | It only paces reads |
+//! | Whether authentication is on | The group's replica | It only selects a pool; the replica checks the caller |
+//! | Condition, standing | The group's replica | They only advise clients, who ask again |
+//! | Census of connections | Each core's sessions | It only affects the balance between cores |
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
+
+use api::keyspace::{GROUPS_MAX, GroupKey};
+use api::wire::Condition;
+
+use crate::config::Config;
+use crate::memory::{ClientPools, GroupShare, PageBudget};
+use crate::placement::Census;
+use crate::resource_plan::{IDLE_CORE_BYTES, ResourcePlan};
+
+/// The handle through which a core, and each of its replicas, reaches what is shared. The default keyspace
+/// and those that were created at run time have one. A keyspace with a core to itself has its own.
+#[derive(Clone, Debug)]
+pub struct CrossCore {
+    pub(crate) member: MemberWide,
+    pub(crate) pools: ClientPools,
+    pub(crate) census: Arc<Census>,
+    /// By slot.
+    groups: Arc<[GroupFlags]>,
+}
+
+/// What the sessions of any core can learn of a group without waking it.
+#[derive(Debug)]
+pub(crate) struct GroupFlags {
+    is_protected: AtomicBool,
+    condition: AtomicU8,
+    standing: AtomicU8,
+}
+
+/// Whether a replica follows its group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Standing {
+    #[default]
+    Current,
+    /// The leader has been ahead of it for seconds.
+    Behind,
+    /// It has had no leader for three election timeouts.
+    Leaderless,
+}
+
+/// What all keyspaces of a member share. Clones refer to the same values.
+#[derive(Clone, Debug)]
+pub struct MemberWide(Arc<Machine>);
+
+#[derive(Debug)]
+struct Machine {
+    plan: ResourcePlan,
+    pages: PageBudget,
+    free_bytes: AtomicU64,
+    wals: AtomicU64,
+    /// For each share of the budget, until when its continuous and its verifying passes have used up their rate.
+    scrubbed_until_us: Box<[[AtomicU64; 2]]>,
+}
+
+impl CrossCore {
+    pub(crate) fn new(member: MemberWide, config: &Config) -> CrossCore {
+        let slots = if config.follows_default() { 1 } else { 1 + usize::from(GROUPS_MAX) };
+        let flags = |_| GroupFlags {
+            is_protected: AtomicBool::new(false),
+            condition: AtomicU8::new(Condition::Impaired as u8),
+            standing: AtomicU8::new(Standing::Current as u8),
+        };
+        CrossCore {
+            member,
+            pools: ClientPools::new(config, slots),
+            census: Arc::new(Census::new(config.cores, slots)),
+            groups: (0..slots).map(flags).collect(),
+        }
+    }
+
+    /// The handle of a core that takes over core 0's pools and flags. Its driver has given it the rest.
+    pub(crate) fn adopt(&self, first: &CrossCore) -> CrossCore {
+        CrossCore { member: self.member.clone(), ..first.clone() }
+    }
+
+    #[inline]
+    pub(crate) fn flags(&self, group: GroupKey) -> &GroupFlags {
+        self.flags_in(group.slot())
+    }
+
+    #[inline]
+    pub(crate) fn flags_in(&self, slot: u16) -> &GroupFlags {
+        &self.groups[usize::from(slot)]
+    }
+}
+
+impl GroupFlags {
+    /// Whether authentication is on.
+    #[inline]
+    pub fn is_protected(&self) -> bool {
+        self.is_protected.load(Relaxed)
+    }
+
+    pub fn set_protected(&self, is_protected: bool) {
+        self.is_protected.store(is_protected, Relaxed);
+    }
+
+    pub fn condition(&self) -> Condition {
+        self.condition.load(Relaxed).into()
+    }
+
+    pub fn set_condition(&self, condition: Condition) {
+        self.condition.store(condition as u8, Relaxed);
+    }
+
+    pub fn standing(&self) -> Standing {
+        let number = self.standing.load(Relaxed);
+        [Standing::Current, Standing::Behind, Standing::Leaderless][usize::from(number)]
+    }
+
+    pub fn set_standing(&self, standing: Standing) {
+        self.standing.store(standing as u8, Relaxed);
+    }
+}
+
+impl MemberWide {
+    /// The state of a member whose machine is as `plan` describes.
+    pub fn new(plan: ResourcePlan) -> MemberWide {
+        let shares = plan.fixed as usize + 1;
+        MemberWide(Arc::new(Machine {
+            plan,
+            pages: PageBudget::new(shares),
+            free_bytes: AtomicU64::new(plan.free_bytes),
+            wals: AtomicU64::new(0),
+            scrubbed_until_us: (0..shares).map(|_| Default::default()).collect(),
+        }))
+    }
+
+    /// The state of a member with one core for each of `keyspaces`, on a machine without limits.
+    pub fn unlimited(keyspaces: usize) -> MemberWide {
+        let cores = keyspaces as u64;
+        MemberWide::new(ResourcePlan { fixed: cores - 1, ..ResourcePlan::of_cores(cores) })
+    }
+
+    /// Records the free space on the volume of the WALs.
+    pub fn set_free_bytes(&self, bytes: u64) {
+        self.0.free_bytes.store(bytes, Relaxed);
+    }
+
+    /// Records how much the process's heap has grown since before the cores started. Their own part of
+    /// that is counted already.
+    pub fn set_heap_bytes(&self, bytes: u64) {
+        self.0.pages.set_heap_bytes(bytes.saturating_sub(self.0.plan.cores * IDLE_CORE_BYTES));
+    }
+
+    /// The part of that growth that no use accounts for, if it is measured.
+    pub fn uncounted_bytes(&self) -> Option<u64> {
+        self.0.pages.uncounted_bytes()
+    }
+
+    /// The plan of the start, with the present free space.
+    pub(crate) fn plan(&self) -> ResourcePlan {
+        ResourcePlan { free_bytes: self.0.free_bytes.load(Relaxed), ..self.0.plan }
+    }
+
+    /// Gives the group or core that `config` describes its part in the budget for pages.
+    pub(crate) fn join(&self, config: &Config) -> GroupShare {
+        GroupShare::new(self.0.pages.clone(), config)
+    }
+
+    /// The number of WALs in use.
+    #[inline]
+    pub(crate) fn wals(&self) -> u64 {
+        self.0.wals.load(Relaxed)
+    }
+
+    /// Counts one more WAL as being in use, and returns their number.
+    pub(crate) fn add_wal(&self) -> u64 {
+        self.0.wals.fetch_add(1, Relaxed) + 1
+    }
+
+    /// Records reads of a group's scrub that take `duration_us` at the rate of its share. Returns when the
+    /// group may read again, which is after the reads that the others have made.
+    pub(crate) fn book_scrub(
+        &self,
+        (group, is_verifying): (&GroupShare, bool),
+        now_us: u64,
+        duration_us: u64,
+    ) -> u64 {
+        let clocks = &self.0.scrubbed_until_us[usize::from(group.owner().0)];
+        let until_us = &clocks[usize::from(is_verifying)];
+        until_us.fetch_max(now_us, Relaxed);
+        until_us.fetch_add(duration_us, Relaxed) + duration_us
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::DEFAULT_OWNER;
+
+    #[test]
+    fn the_scrubs_of_all_groups_keep_to_one_rate() {
+        let member = MemberWide::unlimited(1);
+        let all = [(); 3].map(|()| GroupShare::of(member.0.pages.clone(), DEFAULT_OWNER));
+        let next_us = all.each_ref().map(|it| member.book_scrub((it, true), 1_000, 100));
+        assert_eq!(next_us, [1_100, 1_200, 1_300]);
+        assert_eq!(member.book_scrub((&all[0], false), 1_000, 7), 1_007);
+        assert_eq!(member.book_scrub((&all[0], true), 5_000, 100), 5_100);
+    }
+}
