@@ -28,6 +28,18 @@ pub fn escaped_controls(text: &str) -> String {
     text.chars().map(escape).collect()
 }
 
+/// Escapes the control characters that JSON lets through, which does not change its value. Line feeds and
+/// tabs stay, since JSON has them only between values.
+pub fn escaped_json(json: String) -> String {
+    let is_raw = |c: char| is_control(c) && !matches!(c, '\n' | '\t');
+    if !json.contains(is_raw) {
+        return json;
+    }
+    let escape =
+        |c: char| if is_raw(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
+    json.chars().map(escape).collect()
+}
+
 /// Whether a character controls the terminal, separates lines or reverses the direction of text.
 pub fn is_control(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -101,6 +113,13 @@ mod tests {
     fn only_printable_characters_reach_the_terminal() {
         let bytes = [HOSTILE.as_bytes(), b"\xff"].concat();
         assert_eq!(escaped(&bytes), r"a\u{1b}[2J\n\u{7f}\u{9b}\u{202e}\\'é😀\xff");
+    }
+
+    #[test]
+    fn json_keeps_its_value_without_a_control_character() {
+        let json = escaped_json(serde_json::to_string(HOSTILE).unwrap());
+        assert!(!json.contains(is_control), "{json}");
+        assert_eq!(serde_json::from_str::<String>(&json).unwrap(), HOSTILE);
     }
 
     #[test]

@@ -70,7 +70,7 @@ impl Follow {
     pub(crate) fn load(&self) -> Result<SourceAddress, ConfigError> {
         let mut credentials = self.credentials.clone();
         if let (Some(credentials), Some(path)) = (&mut credentials, &self.password_file) {
-            let text = std::fs::read_to_string(path).map_err(|error| {
+            let text = crate::base::text_file::read(path.as_ref()).map_err(|error| {
                 let path = shown_path(path);
                 ConfigError::Invalid(format!("cannot read --follow-password-file {path}: {error}"))
             })?;

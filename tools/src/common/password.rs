@@ -30,7 +30,7 @@ pub(crate) fn from_stdin(prompt: &str) -> io::Result<String> {
 
 /// Reads the first line of a file.
 pub(crate) fn from_file(path: &std::path::Path) -> io::Result<String> {
-    read_line(BufReader::new(File::open(path)?), None)
+    read_line(member::base::text_file::read(path)?.as_bytes(), None)
 }
 
 fn ask(

@@ -77,7 +77,7 @@ pub(super) fn show(
 }
 
 fn line(out: &mut Vec<u8>, value: &impl Serialize) -> io::Result<()> {
-    serde_json::to_writer(&mut *out, value)?;
+    out.extend(member::base::safe_text::escaped_json(serde_json::to_string(value)?).bytes());
     out.push(b'\n');
     Ok(())
 }

@@ -122,7 +122,7 @@ impl<W: Write> Printer<W> {
 
     /// Prints a value as one line of JSON, whatever the output format.
     pub(super) fn show_json(&mut self, value: &impl Serialize) -> io::Result<()> {
-        self.show_line(&serde_json::to_string(value)?)
+        self.show_line(&member::base::safe_text::escaped_json(serde_json::to_string(value)?))
     }
 
     /// Prints bytes verbatim, whatever the output format.

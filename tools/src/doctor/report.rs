@@ -6,7 +6,7 @@
 
 use std::fmt::Write;
 
-use member::base::safe_text::{escaped_controls, is_control};
+use member::base::safe_text::{escaped_controls, escaped_json};
 use member::base::secrets::redact;
 use member::config::Settings;
 use serde::Serialize;
@@ -52,15 +52,7 @@ impl Report {
 
     pub(super) fn to_json(&self) -> String {
         let json = serde_json::to_string_pretty(self).expect("a report is numbers and text");
-        let mut text = String::new();
-        // JSON escapes only the first 32 control characters by itself.
-        for c in redact(&json).chars() {
-            match c {
-                _ if c != '\n' && is_control(c) => text += &format!("\\u{:04x}", u32::from(c)),
-                _ => text.push(c),
-            }
-        }
-        text + "\n"
+        escaped_json(redact(&json).into_owned()) + "\n"
     }
 
     pub(super) fn to_text(&self, has_colour: bool) -> String {

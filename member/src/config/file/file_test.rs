@@ -47,7 +47,7 @@ fn unreadable_files_are_refused_with_the_place_and_the_remedy() {
         (b"name: {a: b}\n", "name must be a string"),
         (b"socket-options: yes\n", "socket-options must be a mapping"),
         (b"<<: 1\n", "<< must name a mapping"),
-        (&vec![b' '; SIZE_BYTES_MAX + 1], "larger than 16 MiB"),
+        (&vec![b' '; (16 << 20) + 1], "larger than 16 MiB"),
     ] {
         let error = values_of(content).unwrap_err();
         assert!(error.contains(part), "{part}: {error}");

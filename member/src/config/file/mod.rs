@@ -13,14 +13,13 @@
 mod file_test;
 mod yaml;
 
-use std::io::Read;
-
 use yaml::{Mapping, Node};
 
 use super::flags::{self, Syntax};
 use super::values::{MAIN_LISTEN_FLAGS, Origin, Values};
 use super::{duration, number, size};
 use crate::base::config_error::ConfigError;
+use crate::base::text_file;
 
 /// The keys inside sections, in lower case, each with the flag that it sets.
 const NESTED_KEYS: &[(&str, &str)] = &[
@@ -71,19 +70,14 @@ const NESTED_KEYS: &[(&str, &str)] = &[
 
 /// Reads the file at `path` into `values`.
 pub(super) fn read(values: &mut Values, path: &str) -> Result<(), ConfigError> {
-    let mut bytes = Vec::new();
-    let file = std::fs::File::open(path);
-    file.and_then(|file| file.take(SIZE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)).map_err(
-        |error| ConfigError::Invalid(format!("cannot read the configuration file {path}: {error}")),
-    )?;
+    let bytes = text_file::read_bytes(path.as_ref()).map_err(|error| {
+        ConfigError::Invalid(format!("cannot read the configuration file {path}: {error}"))
+    })?;
     read_bytes(values, &bytes)
         .map_err(|reason| ConfigError::Invalid(format!("configuration file {path}: {reason}")))
 }
 
 fn read_bytes(values: &mut Values, bytes: &[u8]) -> Result<(), String> {
-    if SIZE_BYTES_MAX < bytes.len() {
-        return Err(format!("it is larger than {} MiB", SIZE_BYTES_MAX >> 20));
-    }
     match yaml::parse(bytes)? {
         Node::Null => Ok(()),
         Node::Mapping(mapping) => read_mapping(values, "", &mapping),
@@ -254,5 +248,3 @@ fn parse_boolean(text: &str) -> Option<bool> {
         _ => None,
     }
 }
-
-const SIZE_BYTES_MAX: usize = 16 << 20;

@@ -28,8 +28,7 @@ pub(super) struct Mapping {
 
 /// Parses the content of a file. An error names the line.
 pub(super) fn parse(bytes: &[u8]) -> Result<Node, String> {
-    let text = decode(bytes)?;
-    let text = text.trim_start_matches('\u{feff}');
+    let text = &crate::base::text_file::decode(bytes)?;
     let Some(document) = serde_yaml_ng::Deserializer::from_str(text).next() else {
         return Ok(Node::Null);
     };
@@ -56,28 +55,6 @@ fn likely_cause(text: &str) -> Option<String> {
         };
         Some(format!("line {number} {mistake}"))
     })
-}
-
-fn decode(bytes: &[u8]) -> Result<String, String> {
-    let unit_of = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return decode_utf8(bytes),
-    };
-    let units: Vec<_> = bytes.chunks_exact(2).map(|pair| unit_of([pair[0], pair[1]])).collect();
-    let text = String::from_utf16(&units).ok().filter(|_| 2 * units.len() == bytes.len());
-    text.ok_or_else(|| "the text is not valid UTF-16; save the file as UTF-8".to_owned())
-}
-
-fn decode_utf8(bytes: &[u8]) -> Result<String, String> {
-    let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-    // A zero byte means UTF-16 without a byte order mark.
-    let valid = valid.split('\0').next().unwrap_or_default();
-    if valid.len() < bytes.len() {
-        let line = 1 + valid.matches('\n').count();
-        return Err(format!("line {line} is not UTF-8 text; save the file as UTF-8"));
-    }
-    Ok(valid.to_owned())
 }
 
 impl Mapping {

@@ -93,7 +93,7 @@ fn named_endpoint(text: &str) -> Result<(String, Endpoint), String> {
 /// Reads the file of `--keyspace-users`. An error never quotes it.
 pub(super) fn read_users(path: &Path) -> Result<BTreeMap<String, Credentials>, ArchiveError> {
     let unusable = |cause: String| failed(format_args!("cannot use {}", path.display()), cause);
-    let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
+    let text = member::base::text_file::read(path).map_err(|error| unusable(error.to_string()))?;
     parse_users(&text).map_err(|line| unusable(format!("line {line} is not NAME=USER:PASSWORD")))
 }
 
@@ -106,7 +106,7 @@ fn parse_users(text: &str) -> Result<BTreeMap<String, Credentials>, usize> {
             Credentials { name: name.trim().to_owned(), password: password.to_owned() };
         Some((keyspace_name(keyspace.trim()).ok()?, credentials))
     };
-    let lines = text.trim_start_matches('\u{feff}').lines().zip(1..);
+    let lines = text.lines().zip(1..);
     let lines = lines.filter(|(line, _)| !line.trim().is_empty() && !line.starts_with('#'));
     lines.map(|(line, number)| parse(line).ok_or(number)).collect()
 }
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_file_of_users_may_have_comments_and_windows_line_ends() {
-        let users = parse_users("\u{feff}# users\r\n\r\norders = root:a=b:c\r\n").unwrap();
+        let users = parse_users("# users\r\n\r\norders = root:a=b:c\r\n").unwrap();
         let expected = Credentials { name: "root".to_owned(), password: "a=b:c".to_owned() };
         assert_eq!(users, BTreeMap::from([("orders".to_owned(), expected)]));
         assert_eq!(parse_users("orders=root:x\nroot:secret\n"), Err(2));

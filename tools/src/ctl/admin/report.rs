@@ -64,6 +64,7 @@ impl Report {
     /// Adds a member to the JSON object. As in Go, a zero value is left out.
     pub(super) fn json(&mut self, name: &str, value: impl Serialize) -> &mut Report {
         let value = serde_json::to_string(&value).expect("responses have no maps");
+        let value = member::base::safe_text::escaped_json(value);
         if !matches!(&value[..], "0" | "false" | "[]") {
             self.json.push(format!("\"{name}\":{value}"));
         }
