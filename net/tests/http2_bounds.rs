@@ -20,16 +20,18 @@ fn server() -> Server {
 }
 
 /// Feeds `unit(0)`, `unit(1)` and so on until the server closes the connection. Returns the number
-/// of units fed.
+/// of units after which it no longer wanted input.
 #[track_caller]
 fn flood(server: &mut Server, limit: u32, unit: impl Fn(u32) -> Vec<u8>) -> u32 {
-    for number in 0..limit {
+    let mut slowed = None;
+    for number in 0..4 * limit {
         server.feed(&unit(number));
         if server.connection.is_finished() {
             assert_eq!(server.goaway().unwrap().0, CALM);
             assert_eq!(server.connection.stream_count(), 0);
-            return number + 1;
+            return slowed.expect("the connection is slowed before it is ended");
         }
+        slowed = slowed.or((!server.connection.wants_input()).then_some(number + 1));
     }
     panic!("{limit} were let through");
 }
@@ -45,7 +47,33 @@ fn rapid_reset_ends_soon() {
     let taken =
         flood(&mut server, 5000, |n| [headers(2 * n + 1, &block), reset(2 * n + 1)].concat());
     assert!((1970..=2002).contains(&taken), "{taken}");
-    assert_eq!(server.app.gone as u32, taken);
+    assert!((3 * taken..5 * taken).contains(&(server.app.gone as u32)));
+}
+
+#[test]
+fn a_connection_that_is_slowed_is_read_again_after_a_refill() {
+    let (mut server, block) = (server(), call_block(LATER_PATH, &[]));
+    server.tick(0);
+    for n in 0..2_200 {
+        server.feed(&[headers(2 * n + 1, &block), reset(2 * n + 1)].concat());
+    }
+    assert!(!server.tick(500).connection.wants_input());
+    assert!(server.tick(1_500).connection.wants_input());
+}
+
+#[test]
+fn a_reset_is_free_at_the_deadline_of_its_call_but_not_at_once() {
+    for (timeout, age_ms, is_free) in [("50m", 45, true), ("50m", 1, false), ("1n", 0, false)] {
+        let (mut server, block) = (server(), call_block(LATER_PATH, &[("grpc-timeout", timeout)]));
+        server.tick(0);
+        for round in 0..5 {
+            let streams = (600 * round..600 * (round + 1)).map(|n| 2 * n + 1);
+            server.feed(&Vec::from_iter(streams.clone().flat_map(|it| headers(it, &block))));
+            server.tick(u64::from(round + 1) * age_ms);
+            server.feed(&Vec::from_iter(streams.flat_map(reset)));
+        }
+        assert_eq!(server.connection.wants_input(), is_free, "{timeout} after {age_ms} ms");
+    }
 }
 
 #[test]
@@ -72,7 +100,7 @@ fn the_frame_budget_refills_over_time() {
         }
     }
     assert!(!server.connection.is_finished());
-    for second in 20..60u32 {
+    for second in 20..80u32 {
         server.tick(u64::from(second) * 1000);
         for n in 0..300 {
             let stream = 2 * (second * 300 + n) + 1;

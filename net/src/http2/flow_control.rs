@@ -16,7 +16,7 @@
 //! Source: RFC 9113, section 5.2.
 
 use super::frame::{ConnectionError, ErrorCode};
-use super::limits::{BUDGET_MAX, BUDGET_PER_MESSAGE, WINDOW_BYTES_MAX};
+use super::limits::{BUDGET_MAX, BUDGET_OVERDRAWN_MAX, BUDGET_PER_MESSAGE, WINDOW_BYTES_MAX};
 
 /// The receive window of a stream or of the connection. All fields are in bytes.
 ///
@@ -199,23 +199,26 @@ impl InputBudget {
 }
 
 /// A token bucket that limits frames which are cheap for the client to send but make work for the
-/// server.
+/// server. While it is overdrawn, the connection is not read.
 #[derive(Debug)]
 pub struct FrameBudget {
     left: i32,
+    /// What was spent beyond the budget since it was last full.
+    overdrawn: i32,
 }
 
 impl FrameBudget {
     /// A full budget.
     pub fn new() -> FrameBudget {
-        FrameBudget { left: BUDGET_MAX }
+        FrameBudget { left: BUDGET_MAX, overdrawn: 0 }
     }
 
-    /// Charges `cost`. Fails with a connection error if the budget is overdrawn.
+    /// Charges `cost`. Fails with a connection error if slowing the connection has not stopped the flood.
     pub fn spend(&mut self, cost: i32) -> Result<(), ConnectionError> {
         assert!(0 <= cost);
         self.left -= cost;
-        if self.left < 0 {
+        self.overdrawn += (-self.left).clamp(0, cost);
+        if BUDGET_OVERDRAWN_MAX < self.overdrawn {
             let text = "too many frames that do no useful work";
             return Err(ConnectionError::new(ErrorCode::EnhanceYourCalm, text));
         }
@@ -226,6 +229,14 @@ impl FrameBudget {
     pub fn refill(&mut self, count: u64) {
         let count = i32::try_from(count).unwrap_or(BUDGET_MAX);
         self.left = self.left.saturating_add(count).min(BUDGET_MAX);
+        if self.left == BUDGET_MAX {
+            self.overdrawn = 0;
+        }
+    }
+
+    /// Whether the connection must wait for a refill.
+    pub fn is_spent(&self) -> bool {
+        self.left < 0
     }
 
     /// Refills the budget for `count` messages or statuses that the server has sent.
@@ -304,6 +315,8 @@ mod tests {
         let mut budget = FrameBudget::new();
         budget.refill(1 << 40);
         assert_eq!(budget.spend(BUDGET_MAX), Ok(()));
-        assert!(budget.spend(1).is_err());
+        assert!(!budget.is_spent());
+        assert_eq!(budget.spend(BUDGET_OVERDRAWN_MAX), Ok(()));
+        assert!(budget.is_spent() && budget.spend(1).is_err());
     }
 }

@@ -120,6 +120,8 @@ pub const STREAMS_SIZE_BYTES_FREE: usize = 1 << 20;
 pub const REFUSAL_SIZE_BYTES_FREE: usize = 32;
 /// The capacity of the frame budget.
 pub const BUDGET_MAX: i32 = 20_000;
+/// A connection that has spent this much beyond its budget is ended. It is the refill of 30 s.
+pub const BUDGET_OVERDRAWN_MAX: i32 = 60_000;
 /// The amount added to the frame budget per second.
 pub const BUDGET_PER_SECOND: u64 = 2_000;
 /// The amount added to the frame budget per message or status sent. gRPC's C core sends two window
@@ -131,6 +133,8 @@ pub const COST_RESET: i32 = 10;
 /// A stream counts as new for this long. Later resets are cheap: many calls that time out together
 /// are not an attack, and a rapid-reset attacker would have to keep its streams open meanwhile.
 pub const STREAM_YOUNG_MS_MAX: u64 = 100;
+/// A shorter `grpc-timeout` counts as this long, so that it cannot excuse a rapid reset.
+pub const TIMEOUT_MS_MIN: u64 = 10;
 /// Cost of opening a stream beyond the announced limit. A stream refused for lack of input budget
 /// is cheap, because the client could not have known.
 pub const COST_REFUSED: i32 = 10;

@@ -69,6 +69,8 @@ pub struct Stream {
     pub method: u32,
     /// The time of the last tick before the stream was opened.
     pub opened_ms: u64,
+    /// The call's `grpc-timeout`.
+    pub timeout_ms: Option<u64>,
     /// Size of the auth token that the application stores for the stream.
     pub token_size_bytes: usize,
     pub exchange: Exchange,
@@ -138,6 +140,7 @@ impl Stream {
             id,
             method,
             opened_ms,
+            timeout_ms,
             token_size_bytes,
             exchange,
             app_state,
@@ -165,7 +168,7 @@ impl Stream {
         }
         pending.clear();
         *ending = None;
-        (*id, *method, *opened_ms, *token_size_bytes) = Default::default();
+        (*id, *method, *opened_ms, *timeout_ms, *token_size_bytes) = Default::default();
         (*receive_window, *send_window) = Default::default();
         (*reserved_bytes, *message_left_bytes) = Default::default();
         (*exchange, *app_state, *encoding) = Default::default();

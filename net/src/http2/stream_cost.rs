@@ -11,7 +11,9 @@
 
 use super::application::Application;
 use super::flow_control::InputPurpose;
-use super::limits::{COST_CHEAP, COST_RESET, STREAM_YOUNG_MS_MAX, STREAMS_SIZE_BYTES_FREE};
+use super::limits::{
+    COST_CHEAP, COST_RESET, STREAM_YOUNG_MS_MAX, STREAMS_SIZE_BYTES_FREE, TIMEOUT_MS_MIN,
+};
 use super::stream::{Stream, Streams};
 
 /// The part of the core's input budget that a connection has reserved for its streams.
@@ -63,8 +65,12 @@ impl StreamReservation {
 /// The charge to the frame budget when the client resets a stream that has been open for `age_ms`.
 ///
 /// Resetting a new stream before any response is expensive, because a client could repeat that to
-/// create unbounded work. Resetting an older stream that has had a response is free.
+/// create unbounded work. Resetting an older stream that has had a response is free. So is a reset at the
+/// call's deadline, which the client counts from before the request was sent.
 pub(super) fn reset_cost(stream: &Stream, age_ms: u64) -> i32 {
+    if stream.timeout_ms.is_some_and(|timeout_ms| timeout_ms.max(TIMEOUT_MS_MIN) / 2 <= age_ms) {
+        return 0;
+    }
     let is_young = age_ms < STREAM_YOUNG_MS_MAX;
     let has_response = stream.headers_sent || stream.local_closed;
     match (is_young, has_response) {

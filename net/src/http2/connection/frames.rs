@@ -230,7 +230,8 @@ impl Connection {
         if self.drain == Drain::Final || is_over_limit {
             return self.refuse_stream(id, COST_REFUSED);
         }
-        let token_size_bytes = self.request.metadata().token.len();
+        let metadata = self.request.metadata();
+        let (token_size_bytes, timeout_us) = (metadata.token.len(), metadata.timeout_us);
         if !self.stream_reservation.grow(&self.transmit.streams, token_size_bytes, app) {
             return self.refuse_stream(id, COST_CHEAP);
         }
@@ -239,6 +240,7 @@ impl Connection {
         let slot = self.transmit.streams.insert(id, token_size_bytes);
         let stream = &mut self.transmit.streams[slot];
         stream.opened_ms = self.clock.now_ms();
+        stream.timeout_ms = timeout_us.map(|it| it / 1_000);
         stream.receive_window = ReceiveWindow::new(window_bytes, window_bytes);
         stream.send_window = send_window;
         stream.peer_closed = ends;

@@ -282,7 +282,9 @@ impl Connection {
         // Responses stop at `output_bytes_max`, but input such as keep-alives must still be read
         // then. Output beyond that limit is triggered by the client's own frames, so stop reading
         // at twice the limit.
-        !self.is_closed() && self.transmit.output.len() < 2 * self.transmit.limits.output_bytes_max
+        !self.is_closed()
+            && !self.transmit.budget.is_spent()
+            && self.transmit.output.len() < 2 * self.transmit.limits.output_bytes_max
     }
 
     /// Starts a graceful shutdown. The server sends one GOAWAY now and a second once the client has
@@ -380,6 +382,7 @@ impl Connection {
             let is_drained = self.drain == Drain::Final;
             let last = if is_drained { self.drained_last } else { self.last_stream };
             frame::write_goaway(last, error, &mut self.transmit.output);
+            app.ended(error.text);
         }
         self.stage = Stage::Finished;
         self.closed(app);

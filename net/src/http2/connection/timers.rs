@@ -193,6 +193,11 @@ impl Connection {
         let timeout_ms = self.transmit.limits.keep_alive_timeout_ms;
         let is_silent = self.clock.ping_sent_ms.is_some_and(|sent| timeout_ms <= self.since(sent));
         if is_stalled || is_silent {
+            app.ended(if is_stalled {
+                "the client has stopped reading"
+            } else {
+                "no response to a ping"
+            });
             self.stage = Stage::Aborted;
             self.transmit.output.clear();
             self.transmit.freeze_output();

@@ -210,6 +210,11 @@ impl Application for Handler<'_> {
         }
     }
 
+    fn ended(&mut self, reason: &'static str) {
+        let line = ("ended a client's connection; check the client at the remote address", reason);
+        self.context.log.on_refused(self.connection, line, Vec::new(), self.context.now_us);
+    }
+
     fn aborted(&mut self, id: StreamId, _method: u32) -> Work {
         let Some(stream) = self.streams.get_mut(id.0) else {
             self.plain.forget(id.0, self.context);
