@@ -43,7 +43,11 @@ const NO_USER: &str = "user name is empty";
 
 /// Three members with authentication disabled, and a user `ann` with full access to the key `a`.
 pub fn group() -> Group {
-    let mut group = Group::serving(3);
+    with_users(Group::serving(3))
+}
+
+/// Adds the users of [`group`].
+pub fn with_users(mut group: Group) -> Group {
     let leader = group.leader().expect("it serves");
     for (call, body) in [
         ("auth/user/add", r#"{"name":"root","password":"pw"}"#),

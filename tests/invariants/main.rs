@@ -11,6 +11,7 @@
 
 mod auth;
 mod binary_shards;
+mod bursts;
 mod catalog;
 mod cold_reads;
 mod cold_writes;
@@ -51,6 +52,7 @@ mod reconfiguration;
 mod relocation;
 mod repacking;
 mod reseed;
+mod revocations;
 mod round_trips;
 mod routing;
 mod runtime;

@@ -108,13 +108,13 @@ fn waiting_reads_are_bounded_and_health_reports_the_overload() {
         client.fetch(group.member(leader));
         for (_, outcome) in client.outcomes.drain(..) {
             let message = outcome.expect_err("no round was confirmed").message;
-            assert_eq!(message, "etcdserver: too many requests");
+            assert!(message.contains("no memory left"), "{message}");
             refused += 1;
         }
     }
     assert_eq!(refused, clients.len() * CALLS_OF_ONE - capacity);
     let health = group.http_get(leader, ListenerKind::Client, "/health");
-    assert!(health.contains("RANGE ERROR:etcdserver: too many requests"), "{health}");
+    assert!(health.contains("RANGE ERROR:corestone: this member has no memory left"), "{health}");
     let members = group.http_get(leader, ListenerKind::Peer, "/members");
     assert!(members.starts_with("HTTP/1.1 200 "), "local reads have reserved capacity");
     group.hold_inbound(leader, false);

@@ -228,13 +228,16 @@ fn unread_responses_leave_capacity_for_small_responses_only() {
         stalled.send(&list(300));
     }
     stalled.exchange(&mut member);
-    let refused = client.call(&mut member, &list(300)).expect_err("900,000 bytes are held");
-    assert_eq!(refused.message, "etcdserver: too many requests");
+    let waiting = client.send(&list(300));
+    client.exchange(&mut member);
     client.call(&mut member, &list(10)).expect("a small range fits");
     let put = PutRequest { key: b"key", value: b"value", ..PutRequest::default() };
     client.call(&mut member, &Request::Put(put)).expect("writes are taken");
+    assert!(client.outcome(waiting).is_none(), "900,000 bytes are held");
     member.disconnect(stalled.connection);
-    client.call(&mut member, &list(300)).expect("nothing is held any more");
+    member.advance(10_000);
+    client.exchange(&mut member);
+    client.outcome(waiting).unwrap().expect("nothing is held any more");
 }
 
 #[test]
@@ -317,11 +320,13 @@ fn lease_lists_count_against_the_response_budget() {
     }
     assert!(steps < 10, "a write waited for lists during {steps} steps");
     member.settle();
-    let refused = client.call(&mut member, &Request::Leases).expect_err("a million bytes are held");
-    assert_eq!(refused.message, "etcdserver: too many requests");
+    let waiting = client.send(&Request::Leases);
+    client.exchange(&mut member);
+    assert!(client.outcome(waiting).is_none(), "a million bytes are held");
     member.disconnect(stalled.connection);
-    let (_, response) =
-        client.call(&mut member, &Request::Leases).expect("nothing is held any more");
+    member.advance(10_000);
+    client.exchange(&mut member);
+    let (_, response) = client.outcome(waiting).unwrap().expect("nothing is held any more");
     let Answer::Leases(ids) = response else { panic!("not a list of leases: {response:?}") };
     assert_eq!(ids.len(), 24_000);
 }

@@ -87,6 +87,8 @@ pub struct SimMember {
     pub extension_bytes_max: u64,
     /// The shard is ready for clients.
     pub is_serving: bool,
+    /// The number of passwords that it has hashed or compared.
+    pub password_jobs: usize,
     /// The shard has completed a clean stop.
     pub is_stopped: bool,
     /// The shard asked to end the process, because it was removed or cannot continue.
@@ -305,6 +307,7 @@ impl SimMember {
             disk_ops: Vec::new(),
             filled_bytes: 0,
             is_serving: false,
+            password_jobs: 0,
             is_stopped: false,
             has_exited: false,
             has_failed: false,
@@ -706,6 +709,7 @@ impl SimMember {
             }
             Effect::Token { .. } => unreachable!("no token is signed here"),
             Effect::Password { number, job } => {
+                self.password_jobs += 1;
                 let outcome = password_outcome(job);
                 self.inputs.push(Input::PasswordDone { number, outcome });
             }

@@ -117,6 +117,11 @@ impl Auth {
         Ok(edits)
     }
 
+    /// The auth revision from which on credentials can be valid.
+    pub fn enabled_since(&self) -> u64 {
+        self.enabled_since
+    }
+
     /// Continues from the auth revision of a backup, unless this one is higher already.
     ///
     /// A backup does not say when each password last changed, so every token from before its

@@ -294,6 +294,7 @@ impl<M: PageMap> Engine<M> {
             followed: None,
             alarms_changed: false,
             auth_changed: false,
+            password_change: None,
             members_changed: false,
             catalog_changed: false,
         }

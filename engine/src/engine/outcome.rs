@@ -44,6 +44,8 @@ pub struct Outcome {
     pub followed: Option<Box<Followed>>,
     /// Whether the authentication state may have changed.
     pub auth_changed: bool,
+    /// For a change of a password: the user, and the auth revision since which the old one was valid.
+    pub password_change: Option<Box<(String, u64)>>,
     /// Whether alarms may have changed.
     pub alarms_changed: bool,
     /// Whether the member list may have changed.

@@ -361,6 +361,11 @@ impl Registry {
         }
     }
 
+    /// A watcher's key and range end.
+    pub fn range_of(&self, id: WatcherId) -> Option<(&[u8], &[u8])> {
+        self.watcher(id).map(|watcher| self.index.range(watcher.target))
+    }
+
     /// A watcher's owner and tag.
     pub fn owner(&self, id: WatcherId) -> Option<(WatchOwner, i64)> {
         self.watcher(id).map(|watcher| (watcher.owner, watcher.tag))

@@ -4,7 +4,7 @@
 //! - An error that etcd also has keeps etcd's code and text, because clients match on both.
 
 use api::status::{Code, Status};
-use api::{Response, status};
+use api::{Reject, Response, status};
 
 use super::{Outcome, PinLoss, StandbyResponse, Unavailable};
 
@@ -18,6 +18,19 @@ pub(crate) const BEHIND: Status = Status::fixed(
     Code::Unavailable,
     "corestone: this member is behind the leader, and did not run the request; use another member",
 );
+
+/// etcd's clients repeat a read or a login with this code, but not with that of `too many requests`.
+const BUSY: Status = Status::fixed(
+    Code::Unavailable,
+    "corestone: this member has no memory left for the request; try again, or use another member",
+);
+
+/// The status that ends a stream for `reject`, if logging in again may help. etcd's clients then do that.
+pub(crate) fn login_needed(reject: Reject) -> Option<Status> {
+    let text = "corestone: authentication was turned on or the user was changed; log in again";
+    matches!(reject, Reject::UserEmpty | Reject::AuthOldRevision)
+        .then_some(Status::fixed(Code::Unavailable, text))
+}
 
 const TRANSFEREE_CUT_OFF: Status = Status::fixed(
     Code::FailedPrecondition,
@@ -149,6 +162,7 @@ pub fn error_status(outcome: &Outcome) -> Option<Status> {
 pub(crate) fn status_of(why: Unavailable) -> Status {
     match why {
         Unavailable::TooManyRequests => status::TOO_MANY_REQUESTS,
+        Unavailable::Busy => BUSY,
         Unavailable::KeyspaceFailed => KEYSPACE_FAILED,
         Unavailable::NoSource => NO_SOURCE,
         Unavailable::TimedOut => status::TIMEOUT,

@@ -179,6 +179,14 @@ impl LeaseTimeToLive {
 }
 
 impl Unavailable {
+    /// The refusal of a call that the member has no memory to hold.
+    pub(crate) fn for_lack_of_memory(call: &super::Call) -> Unavailable {
+        match call.properties().read {
+            Some(_) => Unavailable::Busy,
+            None => Unavailable::TooManyRequests,
+        }
+    }
+
     /// Whether a change that failed for this reason may have been made, or may still be.
     pub(crate) fn may_have_effect(self) -> bool {
         use Unavailable::{Corrupt, PrevKvLost, ResponseLost, Stopped, TimedOut, TransferTimedOut};
@@ -197,8 +205,10 @@ impl Unavailable {
 /// Why a call failed, or why its result is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unavailable {
-    /// Too many calls are in flight. This one had no effect.
+    /// A write cannot be held, or a call is beyond a limit. It had no effect.
     TooManyRequests,
+    /// A read or a login cannot be held, or has waited too long for memory.
+    Busy,
     /// The call timed out. A write may still be applied.
     TimedOut,
     /// No leader is known.

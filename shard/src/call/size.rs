@@ -46,7 +46,9 @@ impl Call {
             Call::NextChunk(_) => 0,
             Call::ReadTxn { command, .. } => allocated_bytes(command.capacity()),
             Call::WatchCreate(watch) => {
-                allocated_bytes(watch.key.capacity()) + allocated_bytes(watch.range_end.capacity())
+                allocated_bytes(watch.key.capacity())
+                    + allocated_bytes(watch.range_end.capacity())
+                    + allocated_bytes(watch.recipe_key.as_ref().map_or(0, |key| key.len()))
             }
             Call::Claimed(claim, call) => {
                 claim.heap_bytes() + size_of::<Call>() + call.heap_bytes()

@@ -32,6 +32,9 @@ pub struct WatchCreate {
     pub shares_events: bool,
     /// The client's address.
     pub client: Option<Arc<str>>,
+    /// Set if a lock, an election or an observer waits on this watch: the key that its caller must be allowed
+    /// to write, which is empty for an observer.
+    pub recipe_key: Option<Box<[u8]>>,
 }
 
 /// Events for the watches on one core. Each event is sent once, with a list of the watches that
@@ -129,4 +132,6 @@ pub enum WatchNoticeKind {
     RefusedStopped,
     /// Not created: the caller may not read the range.
     RefusedAuth(api::Reject),
+    /// The watch ended because its caller has lost the access, or must log in.
+    Revoked(api::Reject),
 }

@@ -61,7 +61,8 @@ impl HeldCalls {
         let charge =
             memory.unchecked_calls(origin.group).try_charge(size_of::<Held>() + call.heap_bytes());
         let Some(charge) = charge.filter(|_| self.calls.len() < CALLS_MAX) else {
-            return refusal(origin, call, Unavailable::TooManyRequests);
+            let why = Unavailable::for_lack_of_memory(&call);
+            return refusal(origin, call, why);
         };
         self.calls.push_back((deadline_us, origin, call, charge));
         None

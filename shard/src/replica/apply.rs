@@ -264,6 +264,12 @@ impl<M: PageMap> Replica<M> {
     fn on_entry_done(&mut self, outcome: EntryOutcome, metrics: &mut Metrics, fx: &mut Effects) {
         if outcome.auth_changed {
             self.auth.on_rules_changed(&mut self.cx, &outcome.response);
+            if !matches!(outcome.response, Response::Authenticated { .. }) {
+                self.cx
+                    .grants
+                    .on_rules_changed(self.cx.engine.auth(), outcome.password_change.as_deref());
+                self.watches.review_access(&mut self.cx);
+            }
             self.cx.charge_records(
                 self.leases.clock.size_bytes() + self.limiter.size_bytes() as usize,
             );
@@ -327,6 +333,7 @@ impl<M: PageMap> Replica<M> {
         // Root's password may have changed, and the other members should serve without a delay.
         let revision = self.cx.engine.revision();
         self.auth.on_rules_changed(&mut self.cx, &Response::Done { revision });
+        self.watches.review_access(&mut self.cx);
         self.restart_leases();
         if self.cx.stage() != Stage::Starting {
             let keys = self.cx.engine.keys_count();

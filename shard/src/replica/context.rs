@@ -14,6 +14,7 @@ use engine::page::map::PageMap;
 use raft::{RaftNode, ReplicaId, Role};
 
 use super::apply_queue::ApplyQueue;
+use super::auth::grants::Grants;
 use super::checkpoint::durable::Durable;
 use super::checkpoint::long::Extension;
 use super::counters::PendingCounters;
@@ -80,6 +81,7 @@ pub(crate) struct Context<M> {
     pub repair: Repair,
     pub disk: DiskMonitor,
     pub lag: Lag,
+    pub grants: Grants,
     pub counters: PendingCounters,
     pub waits: WaitLog,
     /// The replica's part in the member's memory budget and scrub rate.
@@ -121,6 +123,7 @@ impl<M: PageMap> Context<M> {
             repair,
             disk: DiskMonitor::default(),
             lag: Lag::default(),
+            grants: Grants::default(),
             counters: PendingCounters::default(),
             waits: WaitLog::default(),
             stage: Stage::Starting,
@@ -277,7 +280,7 @@ impl<M: PageMap> Context<M> {
             (Charge::default(), ResponseSize { bytes: outcome.listing_bytes(), items: 1 });
         match self.memory.budget(Pool::Responses).admit(&mut charge, size) {
             Ok(()) => self.respond_charged(origin, outcome, charge),
-            Err(_) => self.fail(origin, Unavailable::TooManyRequests),
+            Err(_) => self.fail(origin, Unavailable::Busy),
         }
     }
 

@@ -26,8 +26,8 @@ use super::write::add_gate::PeerProposal;
 use super::write::forward::call_of;
 use super::{Replica, insight, messages, oversight, repair, standby};
 use crate::call::{
-    Call, CallResponse, InsightCall, KeyspaceCall, Need, Origin, Outcome, REMOTE_CORE, Unavailable,
-    WatchNoticeKind,
+    Call, CallResponse, Claim, InsightCall, KeyspaceCall, Need, Origin, Outcome, REMOTE_CORE,
+    Unavailable, WatchNoticeKind,
 };
 use crate::config::Config;
 use crate::effect::Effects;
@@ -64,6 +64,17 @@ impl<M: PageMap> Replica<M> {
                 return self.watches.refuse(&mut self.cx, origin, WatchNoticeKind::RefusedStopped);
             }
         }
+        // A lock or an election may wait for longer than its token lives.
+        if matches!(claim, Claim::Token(_) | Claim::LoggedIn(_))
+            && matches!(call, Call::Range(_) | Call::WatchCreate(_))
+            && let Some(admitted) = self.watches.recipe_identity(origin)
+        {
+            let admission = match self.cx.grants.current(self.cx.rules(), admitted) {
+                Ok(identity) => Admission::Admitted(call, identity),
+                Err(reject) => Admission::Refused(call, reject),
+            };
+            return self.on_admission(origin, admission);
+        }
         let admission = self.auth.admit(&mut self.cx, &self.reads, origin, claim, call);
         self.on_admission(origin, admission);
     }
@@ -96,15 +107,21 @@ impl<M: PageMap> Replica<M> {
             Admission::Admitted(call, identity) => self.run_call(origin, call, identity),
             Admission::Held => {}
             Admission::Refused(call, reject) => self.refuse(origin, &call, reject),
-            Admission::Busy(Call::WatchCreate(_)) => {
-                self.watches.refuse(&mut self.cx, origin, WatchNoticeKind::RefusedTooMany);
-            }
             Admission::Busy(call) => {
-                self.reads.drop_backup(origin, &call);
-                if call.has_response() {
-                    self.cx.fail(origin, Unavailable::TooManyRequests);
-                }
+                self.turn_down(origin, &call, Unavailable::for_lack_of_memory(&call));
             }
+            Admission::Limited(call) => {
+                self.turn_down(origin, &call, Unavailable::TooManyRequests);
+            }
+        }
+    }
+
+    fn turn_down(&mut self, origin: Origin, call: &Call, why: Unavailable) {
+        self.reads.drop_backup(origin, call);
+        if let Call::WatchCreate(_) = call {
+            self.watches.refuse(&mut self.cx, origin, WatchNoticeKind::RefusedTooMany);
+        } else if call.has_response() {
+            self.cx.fail(origin, why);
         }
     }
 
@@ -196,7 +213,7 @@ impl<M: PageMap> Replica<M> {
                     policy,
                 );
             }
-            Call::WatchCreate(create) => self.watches.create(cx, origin, &create, identity.user()),
+            Call::WatchCreate(create) => self.watches.create(cx, origin, &create, &identity),
             Call::WatchCancel { watch_id } => self.watches.cancel(cx, origin, watch_id),
             Call::WatchProgress { waits } => self.watches.request_progress(cx, origin, waits),
             Call::WatchCredit { size_bytes } => self.watches.on_credit(origin, size_bytes),

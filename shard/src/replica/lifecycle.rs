@@ -288,6 +288,7 @@ impl<M: PageMap> Replica<M> {
         } else {
             self.continue_after_snapshot(installed, corruption.is_none(), wal);
         }
+        self.watches.review_access(&mut self.cx);
         let cx = &mut self.cx;
         cx.disk.report(&mut cx.raft, corruption.is_some());
         cx.step.run_again();

@@ -58,7 +58,7 @@ impl Memory {
     }
 
     #[cold]
-    fn on_refused(&mut self, pool: Pool) {
+    pub fn on_refused(&mut self, pool: Pool) {
         self.refused = Some((pool, self.refused.map_or(1, |(_, count)| count + 1)));
     }
 

@@ -299,7 +299,7 @@ impl<M: PageMap> Replica<M> {
     fn withdraw(&mut self) {
         let gone = self.withdrawn.take();
         self.writes.withdraw(&mut self.cx, &gone);
-        self.auth.withdraw(&gone);
+        self.auth.withdraw(&mut self.cx, &gone);
         self.membership.moves.withdraw(&mut self.cx, &gone);
         self.withdraw_changes(&gone);
     }

@@ -51,7 +51,7 @@ pub(super) fn divert_read<M: PageMap>(
     }
     let size_bytes = size_of::<(Message, Call)>() + call.heap_bytes();
     let Some(charge) = cx.charge_call(&identity, size_bytes, |_| None) else {
-        return cx.fail(origin, Unavailable::TooManyRequests);
+        return cx.fail(origin, Unavailable::Busy);
     };
     let claim = match identity {
         Identity::Member => Claim::Member,

@@ -29,7 +29,7 @@ impl SessionLayer {
         let may_refuse =
             SMALL_CALL_BYTES_MAX < size_bytes && call.has_response() && session().is_some();
         if may_refuse && !budget.fits(size_bytes) {
-            let refusal = Outcome::Failed(Unavailable::TooManyRequests);
+            let refusal = Outcome::Failed(Unavailable::for_lack_of_memory(&call));
             self.on_message(&mut Message::response(origin, self.context.raft_term, refusal));
             return fx.step_again();
         }

@@ -350,9 +350,7 @@ impl SessionLayer {
                 Err(OverBudget::TooLarge) => {
                     response.outcome = Outcome::Failed(Unavailable::ResponseTooLarge)
                 }
-                Err(OverBudget::Busy) => {
-                    response.outcome = Outcome::Failed(Unavailable::TooManyRequests)
-                }
+                Err(OverBudget::Busy) => response.outcome = Outcome::Failed(Unavailable::Busy),
             }
         }
         let connection = response.origin.connection;

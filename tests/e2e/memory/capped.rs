@@ -18,6 +18,7 @@ pub const VALUE_BYTES: usize = 256 << 10;
 
 pub const TOO_LARGE: &str = "exceeds the response memory limit";
 pub const TOO_MANY: &str = "too many requests";
+pub const BUSY: &str = "no memory left";
 
 pub struct Capped {
     pub member: Member,

@@ -65,6 +65,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("INFLATED_RATIO_FREE", Count, "Free gzip expansion"),
         ("INFLATED_SIZE_BYTES_FREE", Bytes, "Gzip excess per flood point"),
         ("BUDGET_MAX", Count, "Flood points"),
+        ("BUDGET_OVERDRAWN_MAX", Count, "Flood points spent beyond those"),
         ("BUDGET_PER_SECOND", Count, "Flood points regained"),
         ("BUDGET_PER_MESSAGE", Count, "Flood points regained"),
         ("STREAMS_SIZE_BYTES_FREE", Bytes, "Memory of open streams"),
@@ -104,12 +105,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("SHARED_EVENTS_BYTES_MIN", Bytes, "Events while memory is short"),
         ("WATCH_CREDIT_BYTES", Bytes, "Unread events per stream"),
     ]),
-    ("shard/src/replica/auth/held.rs", &[
-        ("CALLS_MAX", Count, "Requests that wait for their token to reach this member"),
-    ]),
-    ("shard/src/replica/auth/passwords.rs", &[("PASSWORDS_MAX", Count, "Password checks in progress")]),
     ("shard/src/replica/auth/signed.rs", &[
-        ("JOBS_MAX", Count, "Signed tokens being signed or verified"),
         ("TOKEN_SIZE_BYTES_MAX", Bytes, "Signed token"),
     ]),
     ("shard/src/replica/auth/tokens.rs", &[("TOKENS_MAX", Count, "Simple tokens")]),

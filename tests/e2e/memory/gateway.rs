@@ -9,7 +9,7 @@ use corestone_client::{PutRequest, Txn, WatchRequest};
 use net::etcd::proto::etcdserverpb as pb;
 use tungstenite::{Message, WebSocket};
 
-use crate::capped::{Capped, GROWTH_BYTES_MAX, TOO_LARGE, TOO_MANY, VALUE_BYTES};
+use crate::capped::{BUSY, Capped, GROWTH_BYTES_MAX, TOO_LARGE, VALUE_BYTES};
 use crate::grpc::Grpc;
 use crate::{MIB, TIMEOUT, block_on};
 
@@ -61,9 +61,10 @@ fn json_responses_count_against_the_budget() {
         assert!(response(send(&capped, "kv/range", PREFIX)).contains(TOO_LARGE));
         let page = format!(r#"{PREFIX},"limit":12"#);
         let sockets: Vec<_> = (0..60).map(|_| send(&capped, "kv/range", &page)).collect();
-        let responses = sockets.into_iter().map(response);
-        let (refused, served): (Vec<_>, Vec<_>) =
-            responses.partition(|text| text.contains(TOO_MANY));
+        // Each client reads by itself, since the member chooses the order.
+        let readers = sockets.into_iter().map(|it| std::thread::spawn(|| response(it)));
+        let responses = Vec::from_iter(readers).into_iter().map(|it| it.join().unwrap());
+        let (refused, served): (Vec<_>, Vec<_>) = responses.partition(|text| text.contains(BUSY));
         assert!(!served.is_empty(), "all {} were refused", refused.len());
         assert!(served.iter().all(|text| as_base64(12 * VALUE_BYTES) < text.len()));
         let deleted = send(&capped, "kv/deleterange", &format!(r#"{PREFIX},"prev_kv":true"#));

@@ -7,10 +7,10 @@ use corestone_client::{
 use net::etcd::proto::etcdserverpb as pb;
 
 use crate::capped::{
-    BUDGET_BYTES, Capped, GROWTH_BYTES_MAX, TOO_LARGE, TOO_MANY, VALUE_BYTES, assert_fails,
-    connect, key, list,
+    BUDGET_BYTES, BUSY, Capped, GROWTH_BYTES_MAX, TOO_LARGE, VALUE_BYTES, assert_fails, connect,
+    key, list,
 };
-use crate::grpc::Grpc;
+use crate::grpc::{Call, Grpc};
 use crate::{MIB, TIMEOUT, all, block_on};
 
 fn by_value(limit: i64) -> RangeRequest<'static> {
@@ -87,14 +87,14 @@ fn many_lists_at_once_share_the_budget() {
                 calls.push(grpc.send("KV/Range", &request).await);
             }
         }
-        let mut served = Vec::new();
-        for mut call in calls {
-            match call.begun().await {
-                Ok(()) => served.push(call),
-                refused => assert_fails(refused, TOO_MANY),
-            }
-        }
-        assert!(!served.is_empty());
+        // The budget holds one list. A slow machine may not serve all of them in the time for a request.
+        let read = |mut call: Call| async move {
+            call.next::<pb::RangeResponse>().await.map(|it| it.count)
+        };
+        let (served, refused): (Vec<_>, _) =
+            all(calls.into_iter().map(read)).await.into_iter().partition(Result::is_ok);
+        assert!(5 <= served.len(), "{}", served.len());
+        refused.into_iter().for_each(|refusal| assert_fails(refusal, BUSY));
         assert_eq!(capped.client.get(key(0)).await.unwrap().kvs.len(), 1);
         capped.assert_grew_at_most(GROWTH_BYTES_MAX).await;
     });
@@ -166,7 +166,8 @@ fn the_keys_of_a_lease_count_against_the_budget() {
         for _ in 0..100 {
             calls.push(grpc.send("Lease/LeaseTimeToLive", &request).await);
         }
-        assert_fails(calls[10].begun().await, TOO_MANY);
+        // The lists wait for memory that their own client holds, until it loses its connection.
+        assert!(calls[99].begun().await.is_err());
         capped.assert_grew_at_most(GROWTH_BYTES_MAX).await;
     });
 }

@@ -161,6 +161,11 @@ impl<M: PageMap> Engine<M> {
                 outcome.auth_changed = true;
                 outcome.catalog_changed =
                     matches!(change, AuthChange::Enable | AuthChange::Disable);
+                if let AuthChange::UserChangePassword { name, .. } = change
+                    && let Some(user) = self.auth.users().get(*name)
+                {
+                    outcome.password_change = Some(Box::new(((*name).to_owned(), user.since)));
+                }
                 self.apply_auth(change)?
             }
             Command::AsUser { .. } => unreachable!("the caller was split from its command"),

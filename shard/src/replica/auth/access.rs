@@ -50,7 +50,8 @@ impl Identity {
     }
 }
 
-/// Adds the caller's name to an encoded command, if authentication is on.
+/// Adds the caller's name to an encoded command, if authentication is on. A caller that is no user is
+/// refused.
 #[inline]
 pub(crate) fn with_caller<M: PageMap>(
     cx: &Context<M>,
@@ -61,6 +62,15 @@ pub(crate) fn with_caller<M: PageMap>(
         return Ok(command);
     }
     let caller = identity.caller().ok_or(Reject::UserEmpty)?;
+    if is_stranger(cx, identity) {
+        // These are the texts that the entry would get. In the log, it could raise NOSPACE or take a lease.
+        return Err(match command::decode(&command) {
+            Ok((_, Command::Compact { .. } | Command::Auth(_) | Command::Alarm { .. })) => {
+                Reject::UserNotFound
+            }
+            _ => Reject::PermissionDenied,
+        });
+    }
     let mut bytes = Vec::with_capacity(command.len() + caller.name.len() + 16);
     command::encode_with_caller(&caller, &command, &mut bytes);
     Ok(Bytes::from(bytes).into())
@@ -70,6 +80,11 @@ pub(crate) fn with_caller<M: PageMap>(
 #[inline]
 fn is_restricted<M: PageMap>(cx: &Context<M>, identity: &Identity) -> bool {
     cx.rules().is_enabled() && *identity != Identity::Member
+}
+
+/// Whether the caller has a name, as from a certificate, but is no user.
+fn is_stranger<M: PageMap>(cx: &Context<M>, identity: &Identity) -> bool {
+    identity.user().is_some_and(|name| !cx.rules().users().contains_key(&**name))
 }
 
 /// Whether [`authorize`] refuses any call in the store's current state.
@@ -114,6 +129,7 @@ pub(crate) fn authorize<M: PageMap>(
         Call::WatchCreate(watch) => {
             auth.check_range(caller, Access::Read, (&watch.key, &watch.range_end))
         }
+        Call::LeaseKeepAlive { .. } if is_stranger(cx, identity) => Err(Reject::PermissionDenied),
         Call::LeaseKeepAlive { id } => check_lease(Access::Write, *id)?,
         Call::LeaseTimeToLive { id, keys: true } => check_lease(Access::Read, *id)?,
         Call::LeaseLeases if auth.check_root(caller).is_err() => {

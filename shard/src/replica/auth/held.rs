@@ -8,22 +8,26 @@
 //! - The calls of one stream are released in the order in which they arrived.
 //! - No call waits past its deadline. When a call times out, the calls behind it on its stream fail
 //!   too.
-//! - The queue is bounded in calls and in bytes.
+//! - The queue is bounded in bytes.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use api::{Charge, MemoryBudget};
+use api::{Charge, MemoryBudget, tree_entry_bytes};
 
 use super::signed::SignedTokens;
 use crate::call::{Call, Claim, Origin, ProposalClass};
 use crate::replica::cancel::Canceled;
 
-/// Maximum number of held calls. Further calls are refused.
-const CALLS_MAX: usize = 1_024;
+/// The queue may have twice the capacity that it needs.
+const HELD_BYTES: usize = 2 * size_of::<Held>() + tree_entry_bytes::<Origin>();
 
 #[derive(Debug, Default)]
 pub(crate) struct HeldCalls {
     calls: VecDeque<Held>,
+    /// The streams of those calls.
+    streams: BTreeSet<Origin>,
+    /// The streams that have closed. Their calls are dropped together, so that many closures cost one search.
+    closed: BTreeSet<Origin>,
     pub memory: MemoryBudget,
 }
 
@@ -77,7 +81,7 @@ impl HeldCalls {
 
     /// Whether a call of this stream is held.
     pub fn has(&self, origin: Origin) -> bool {
-        self.calls.iter().any(|held| held.origin == origin)
+        self.streams.contains(&origin)
     }
 
     /// Holds a call, or returns it if the queue is full.
@@ -88,24 +92,39 @@ impl HeldCalls {
         claim: Claim,
         call: Call,
     ) -> Result<(), Call> {
-        let charge =
-            self.memory.try_charge(size_of::<Held>() + claim.heap_bytes() + call.heap_bytes());
-        let Some(charge) = charge.filter(|_| self.calls.len() < CALLS_MAX) else {
-            return Err(call);
-        };
+        if self.closed.contains(&origin) {
+            self.drop_closed();
+        }
+        let size_bytes = HELD_BYTES + claim.heap_bytes() + call.heap_bytes();
+        let Some(charge) = self.memory.try_charge(size_bytes) else { return Err(call) };
+        self.streams.insert(origin);
         self.calls.push_back(Held { awaited, deadline_us, origin, claim, call, _charge: charge });
         Ok(())
     }
 
     /// Drops the calls of a closed stream.
     pub fn forget(&mut self, origin: Origin) {
-        self.calls.retain(|held| held.origin != origin);
+        if self.streams.remove(&origin) {
+            self.closed.insert(origin);
+        }
+    }
+
+    fn drop_closed(&mut self) {
+        let closed = std::mem::take(&mut self.closed);
+        if !closed.is_empty() {
+            self.calls.retain(|held| !closed.contains(&held.origin));
+        }
     }
 
     /// Drops the writes of closed connections. Those of a single stream are followed by their withdrawal.
     pub fn withdraw(&mut self, gone: &Canceled) {
         let is_write = |call: &Call| matches!(call, Call::Propose { class, .. } if *class != ProposalClass::Cleanup);
+        self.drop_closed();
+        let count = self.calls.len();
         self.calls.retain(|held| !(is_write(&held.call) && gone.has(held.origin)));
+        if self.calls.len() < count {
+            self.streams = self.calls.iter().map(|held| held.origin).collect();
+        }
     }
 
     /// The earliest deadline of a held call.
@@ -115,6 +134,7 @@ impl HeldCalls {
 
     /// Removes the calls that are ready or have timed out, in arrival order.
     pub fn take_due(&mut self, applied_index: u64, signed: &SignedTokens, now_us: u64) -> Vec<Due> {
+        self.drop_closed();
         let is_brought =
             |held: &Held| held.awaited != Awaited::Turn && held.is_ready(applied_index, signed);
         if !self.calls.iter().any(|held| is_brought(held) || held.deadline_us <= now_us) {
@@ -139,6 +159,7 @@ impl HeldCalls {
             let Held { origin, claim, call, .. } = held;
             due.push(Due { origin, claim, call, is_ready });
         }
+        self.streams = waiting;
         due
     }
 }
@@ -193,6 +214,8 @@ mod tests {
         });
         assert_eq!(accepted.count(), 7);
         held.forget(origin(1));
-        assert_eq!((0..2 * CALLS_MAX).filter(|_| hold(&mut held, 9, 9, 1)).count(), CALLS_MAX);
+        assert!(
+            (4_000..100_000).contains(&(0..100_000).filter(|_| hold(&mut held, 9, 9, 1)).count())
+        );
     }
 }

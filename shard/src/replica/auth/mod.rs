@@ -20,6 +20,8 @@
 //! Source: docs/design/security.md.
 
 pub(super) mod access;
+pub(super) mod grants;
+mod hash_queue;
 mod held;
 pub(super) mod isolation;
 pub(super) mod open_keyspace;
@@ -63,8 +65,10 @@ pub(super) enum Admission {
     /// It waits until its token is known.
     Held,
     Refused(Call, Reject),
-    /// Too many calls wait for their tokens, or the call is beyond a limit. The client may retry.
+    /// No memory is left to hold it while its token is checked.
     Busy(Call),
+    /// It is beyond a limit that the operator has set.
+    Limited(Call),
 }
 
 #[derive(Debug, Default)]
@@ -146,10 +150,10 @@ impl Authenticator {
         self.held.take_due(applied_index, &self.signed, cx.step.now_us())
     }
 
-    /// Keeps the writes of clients that have left from being proposed.
-    pub fn withdraw(&mut self, gone: &Canceled) {
+    /// Keeps the writes of clients that have left from being proposed, and their logins from being checked.
+    pub fn withdraw<M: PageMap>(&mut self, cx: &mut Context<M>, gone: &Canceled) {
         self.held.withdraw(gone);
-        self.passwords.withdraw(gone);
+        self.passwords.withdraw(cx, gone);
     }
 
     pub fn resume<M: PageMap>(
@@ -175,13 +179,15 @@ impl Authenticator {
         let rules = cx.rules();
         let needed =
             if rules.is_enabled() { call.properties().credentials } else { Credentials::Ignored };
-        // A backup may take longer than a token lives, so after its first piece it needs only its role.
+        // After its first piece, a backup needs no token.
         if let Call::Backup = call
             && let Some(backup) = reads.begun_backup(origin)
         {
-            let check =
-                |name| rules.check_root(Some(&api::Caller { name, revision: rules.revision() }));
-            return match backup.user.as_deref().map_or(Ok(()), check) {
+            let check = |identity: Identity| match identity {
+                Identity::Member => Ok(()),
+                identity => rules.check_root(identity.caller().as_ref()),
+            };
+            return match cx.grants.current(rules, &backup.identity).and_then(check) {
                 Ok(()) => Admission::Admitted(call, Identity::Member),
                 Err(reject) => Admission::Refused(call, reject),
             };
@@ -247,7 +253,7 @@ impl Authenticator {
 
     /// Hands the queued password and token jobs to the driver.
     pub fn start_jobs(&mut self, fx: &mut Effects) {
-        for (number, job) in self.passwords.take_jobs() {
+        while let Some((number, job)) = self.passwords.take_job() {
             fx.push(Effect::Password { number, job });
         }
         for (number, job) in self.signed.take_jobs() {

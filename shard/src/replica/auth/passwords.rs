@@ -1,19 +1,16 @@
-//! Hashes and compares passwords. One bcrypt operation takes as long as thousands of puts, so it is
-//! handed as a job to the driver (the server's I/O layer), which runs it on another thread.
+//! Serves logins and changes of passwords. Their bcrypt jobs wait in `hash_queue.rs`, and the driver runs
+//! them on another thread.
 //!
-//! Invariants:
-//! - A password is handed to the driver once, is kept no longer than its job runs, and is never
-//!   printed.
-//! - The number of jobs in progress is bounded.
+//! Invariant: a call waits for its job until its client leaves. Only its memory can make it be refused.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::{AuthChange, Charge, Command, Reject};
+use api::{AuthChange, Charge, Command, Reject, tree_entry_bytes};
 use engine::command;
 use engine::page::map::PageMap;
 
 use super::access::{Identity, is_current_password};
+use super::hash_queue::{Attempt, HashQueue, Job};
 use super::isolation::hash_to_compare;
 use super::signed::SignedTokens;
 use crate::call::{AuthCall, AuthResponse, Login, Origin, Outcome, ProposalClass, Unavailable};
@@ -27,61 +24,28 @@ use crate::replica::write::propose::encoded;
 
 /// A hash that no password matches. An empty hash would mean a user without a password.
 const UNMATCHABLE_HASH: &str = "!";
-/// The memory of a job besides its user's name: two copies each of a password and of a hash.
-const JOB_BYTES: usize = size_of::<(Waiting, PasswordJob)>() + 4 * 96;
-/// Maximum number of pending logins, and of pending changes. Each takes up to 100 ms of CPU.
-const PASSWORDS_MAX: usize = 64;
-/// Maximum number of connections that share one comparison.
-const CONNECTIONS_MAX: usize = 4_096;
+/// The memory of a job besides its texts.
+const JOB_BYTES: usize = tree_entry_bytes::<Job<Waiter>>() + size_of::<Attempt>() + 4 * 64;
+const WAITER_BYTES: usize = 4 * size_of::<Waiter>();
 
 #[derive(Debug, Default)]
 pub(crate) struct Passwords {
-    next_number: u64,
-    jobs: Vec<(u64, PasswordJob)>,
-    waiting: BTreeMap<u64, (Waiting, Charge)>,
+    queue: HashQueue<Waiter>,
 }
 
-#[derive(Debug)]
-struct Waiting {
+struct Waiter {
     origin: Origin,
-    name: String,
     purpose: Purpose,
+    _charge: Charge,
 }
 
 /// What the password is for.
-#[derive(Debug)]
 enum Purpose {
-    /// Hash it for a new user.
-    Add(Identity),
-    /// Hash it to replace a user's password.
-    Change(Identity),
-    /// It was to be hashed for one of these, but the client has left.
-    Withdrawn(Identity),
-    /// Compare it with this hash, then issue a token.
-    Login { password_hash: String },
-    /// Compare it with this hash, then authenticate every connection that sent the same password.
-    Connections { password_hash: String, password: Secret, others: Vec<Origin> },
-}
-
-impl Purpose {
-    /// The caller, unless this is a login.
-    fn administrator(&self) -> Option<&Identity> {
-        match self {
-            Purpose::Add(identity) | Purpose::Change(identity) | Purpose::Withdrawn(identity) => {
-                Some(identity)
-            }
-            Purpose::Login { .. } | Purpose::Connections { .. } => None,
-        }
-    }
-}
-
-/// A password that is being compared. It is never printed.
-struct Secret(String);
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Given")
-    }
+    /// Hash it for the new user of this name.
+    Add(String, Identity),
+    /// Hash it to replace that user's password.
+    Change(String, Identity),
+    Login(LoginFor),
 }
 
 /// What a login produces.
@@ -94,62 +58,21 @@ pub(crate) enum LoginFor {
 }
 
 impl Passwords {
-    /// Whether jobs are waiting for the driver.
+    /// Whether a job is ready for the driver.
     pub fn has_jobs(&self) -> bool {
-        !self.jobs.is_empty()
+        self.queue.has_next()
     }
 
-    /// Takes the jobs for the driver, each with the number that identifies its result.
-    pub fn take_jobs(&mut self) -> Vec<(u64, PasswordJob)> {
-        std::mem::take(&mut self.jobs)
+    /// Takes a job for the driver, with the number that identifies its result.
+    pub fn take_job(&mut self) -> Option<(u64, PasswordJob)> {
+        self.queue.begin_next()
     }
 
-    /// Keeps the changes of clients that have left from being proposed.
-    pub fn withdraw(&mut self, gone: &Canceled) {
-        for (waiting, _) in self.waiting.values_mut().filter(|(it, _)| gone.has(it.origin)) {
-            if let Some(identity) = waiting.purpose.administrator() {
-                waiting.purpose = Purpose::Withdrawn(identity.clone());
-            }
+    /// Ends the calls of clients that have left.
+    pub fn withdraw<M: PageMap>(&mut self, cx: &mut Context<M>, gone: &Canceled) {
+        for waiter in self.queue.withdraw(|waiter| gone.has(waiter.origin)) {
+            cx.fail(waiter.origin, Unavailable::Canceled);
         }
-    }
-
-    /// Queues a job, or refuses its call. Logins cannot take the places of changes.
-    fn begin<M: PageMap>(&mut self, cx: &mut Context<M>, job: PasswordJob, waiting: Waiting) {
-        let payer = waiting.purpose.administrator();
-        let is_alike = |other: &Waiting| other.purpose.administrator().is_some() == payer.is_some();
-        let alike = self.waiting.values().filter(|(other, _)| is_alike(other)).count();
-        let fallback = match waiting.purpose {
-            Purpose::Add(_) => None,
-            Purpose::Change(_) => Some(Pool::Revocations),
-            _ => Some(Pool::Logins),
-        };
-        let size_bytes = JOB_BYTES + waiting.name.capacity();
-        let charge =
-            cx.charge_call(payer.unwrap_or(&Identity::Anonymous), size_bytes, |_| fallback);
-        let Some(charge) = charge.filter(|_| alike < PASSWORDS_MAX) else {
-            return cx.fail(waiting.origin, Unavailable::TooManyRequests);
-        };
-        self.next_number += 1;
-        self.jobs.push((self.next_number, job));
-        self.waiting.insert(self.next_number, (waiting, charge));
-    }
-
-    /// Adds a connection to a running comparison of the same password, so that many clients of one
-    /// user that reconnect together cost one hash.
-    fn join(&mut self, origin: Origin, (name, hash): (&str, &str), password: &str) -> bool {
-        for (waiting, charge) in self.waiting.values_mut().filter(|(it, _)| it.name == name) {
-            if let Purpose::Connections { password_hash, password: given, others } =
-                &mut waiting.purpose
-                && *password_hash == hash
-                && given.0 == password
-                && others.len() < CONNECTIONS_MAX
-                && charge.try_resize(charge.size_bytes() + size_of::<Origin>())
-            {
-                others.push(origin);
-                return true;
-            }
-        }
-        false
     }
 
     /// Hashes the password of a new user, or a user's new password.
@@ -161,13 +84,13 @@ impl Passwords {
         call: AuthCall,
         identity: Identity,
     ) {
-        let (name, password, purpose) = match call {
+        let (password, purpose, fallback) = match call {
             AuthCall::UserAdd { name, password: None } => {
                 let change = AuthChange::UserAdd { name: &name, password_hash: "" };
                 return propose(cx, writes, origin, change, &identity);
             }
             AuthCall::UserAdd { name, password: Some(password) } => {
-                (name, password, Purpose::Add(identity))
+                (password, Purpose::Add(name, identity.clone()), None)
             }
             // As in etcd, an empty password locks the user out until it gets another.
             AuthCall::UserChangePassword { name, password } if password.is_empty() => {
@@ -176,7 +99,7 @@ impl Passwords {
                 return propose(cx, writes, origin, change, &identity);
             }
             AuthCall::UserChangePassword { name, password } => {
-                (name, password, Purpose::Change(identity))
+                (password, Purpose::Change(name, identity.clone()), Some(Pool::Revocations))
             }
             AuthCall::Status
             | AuthCall::UserList
@@ -186,7 +109,19 @@ impl Passwords {
             | AuthCall::Authenticate { .. }
             | AuthCall::Login { .. } => unreachable!("{call:?} is a read"),
         };
-        self.begin(cx, PasswordJob::Hash { password }, Waiting { origin, name, purpose });
+        let (Purpose::Add(name, _) | Purpose::Change(name, _)) = &purpose else {
+            unreachable!("it is a change")
+        };
+        let size_bytes = JOB_BYTES + WAITER_BYTES + name.capacity() + password.capacity();
+        let Some(_charge) = cx.charge_call(&identity, size_bytes, |_| fallback) else {
+            return cx.fail(origin, Unavailable::TooManyRequests);
+        };
+        self.queue.push(
+            origin,
+            None,
+            PasswordJob::Hash { password },
+            Waiter { origin, purpose, _charge },
+        );
         cx.step.run_again();
     }
 
@@ -207,28 +142,31 @@ impl Passwords {
         if user.password_hash.is_empty() {
             return Err(Reject::NoPasswordUser);
         }
-        let password_hash = user.password_hash.clone();
-        let is_for_connection = login_for == LoginFor::Connection;
-        if is_for_connection && self.join(origin, (&name, &password_hash), &password) {
+        let attempt = Attempt { name, password_hash: user.password_hash.clone(), password };
+        // Each waiter pays for the job, because the others may leave. The driver gets a copy of the texts.
+        let texts = [&attempt.name, &attempt.password_hash, &attempt.password];
+        let size_bytes =
+            JOB_BYTES + WAITER_BYTES + 2 * texts.map(String::capacity).iter().sum::<usize>();
+        let Some(_charge) =
+            cx.charge_call(&Identity::Anonymous, size_bytes, |_| Some(Pool::Logins))
+        else {
+            cx.fail(origin, Unavailable::Busy);
+            return Ok(());
+        };
+        let waiter = Waiter { origin, purpose: Purpose::Login(login_for), _charge };
+        if let Some(waiters) = self.queue.waiters_of(&attempt) {
+            waiters.push(waiter);
             return Ok(());
         }
-        let purpose = if is_for_connection {
-            let (password, others) = (Secret(password.clone()), Vec::new());
-            Purpose::Connections { password_hash: password_hash.clone(), password, others }
-        } else {
-            Purpose::Login { password_hash: password_hash.clone() }
-        };
-        let password_hash = hash_to_compare(&cx.config, &name, password_hash);
-        self.begin(
-            cx,
-            PasswordJob::Compare { password, password_hash },
-            Waiting { origin, name, purpose },
-        );
+        let password_hash =
+            hash_to_compare(&cx.config, &attempt.name, attempt.password_hash.clone());
+        let job = PasswordJob::Compare { password: attempt.password.clone(), password_hash };
+        self.queue.push(origin, Some(attempt), job, waiter);
         cx.step.run_again();
         Ok(())
     }
 
-    /// Continues the call whose job has finished.
+    /// Continues the calls whose job has finished.
     pub fn on_done<M: PageMap>(
         &mut self,
         cx: &mut Context<M>,
@@ -237,70 +175,61 @@ impl Passwords {
         number: u64,
         outcome: PasswordOutcome,
     ) {
-        let Waiting { origin, name, purpose } =
-            self.waiting.remove(&number).expect("a job finishes once").0;
-        let name = name.as_str();
-        match (purpose, outcome) {
-            (Purpose::Withdrawn(_), _) => cx.fail(origin, Unavailable::Canceled),
-            (Purpose::Add(identity), PasswordOutcome::Hashed(hash)) => {
-                propose(
-                    cx,
-                    writes,
-                    origin,
-                    AuthChange::UserAdd { name, password_hash: &hash },
-                    &identity,
-                );
-            }
-            (Purpose::Change(identity), PasswordOutcome::Hashed(hash)) => {
-                let change = AuthChange::UserChangePassword { name, password_hash: &hash };
-                propose(cx, writes, origin, change, &identity);
-            }
-            (Purpose::Connections { password_hash, others, .. }, outcome) => {
-                let login = Arc::new(Login { name: name.into(), password_hash });
-                for origin in std::iter::once(origin).chain(others) {
-                    cx.respond(origin, login_outcome(cx, &login, &outcome));
+        let Job { attempt, waiters, .. } = self.queue.remove(number);
+        let login = attempt.map(|it| {
+            Arc::new(Login { name: it.name[..].into(), password_hash: it.password_hash.clone() })
+        });
+        for Waiter { origin, purpose, .. } in waiters {
+            match (purpose, &outcome, &login) {
+                (_, PasswordOutcome::TooLong, _) => cx.fail(origin, Unavailable::PasswordTooLong),
+                (_, PasswordOutcome::Mismatch, _) => {
+                    cx.respond(origin, Outcome::Refused(Reject::AuthFailed))
                 }
-            }
-            (Purpose::Login { password_hash }, PasswordOutcome::Match { .. })
-                if cx.config.clients.has_signed_tokens =>
-            {
-                signed.begin_signature(cx, origin, name.to_string(), &password_hash);
-            }
-            (Purpose::Login { password_hash }, PasswordOutcome::Match { secret }) => {
-                let nonce: String = secret.into_iter().map(letter).collect();
-                let change =
-                    AuthChange::Authenticate { name, password_hash: &password_hash, nonce: &nonce };
-                propose(cx, writes, origin, change, &Identity::Member);
-            }
-            (_, PasswordOutcome::TooLong) => cx.fail(origin, Unavailable::PasswordTooLong),
-            (_, PasswordOutcome::Mismatch) => {
-                cx.respond(origin, Outcome::Refused(Reject::AuthFailed))
-            }
-            (purpose, outcome) => {
-                unreachable!("the job for {purpose:?} cannot end with {outcome:?}")
+                (Purpose::Add(name, identity), PasswordOutcome::Hashed(password_hash), _) => {
+                    let change = AuthChange::UserAdd { name: &name, password_hash };
+                    propose(cx, writes, origin, change, &identity);
+                }
+                (Purpose::Change(name, identity), PasswordOutcome::Hashed(password_hash), _) => {
+                    let change = AuthChange::UserChangePassword { name: &name, password_hash };
+                    propose(cx, writes, origin, change, &identity);
+                }
+                (
+                    Purpose::Login(LoginFor::Connection),
+                    PasswordOutcome::Match { .. },
+                    Some(login),
+                ) => {
+                    cx.respond(origin, login_outcome(cx, login));
+                }
+                (
+                    Purpose::Login(LoginFor::Token),
+                    PasswordOutcome::Match { secret },
+                    Some(login),
+                ) => {
+                    let (name, password_hash) = (&*login.name, &login.password_hash);
+                    if cx.config.clients.has_signed_tokens {
+                        signed.begin_signature(cx, origin, name.to_owned(), password_hash);
+                        continue;
+                    }
+                    // The tokens of one job differ in the index of their entries. Their holders all know the password.
+                    let nonce: String = secret.map(letter).iter().collect();
+                    let change = AuthChange::Authenticate { name, password_hash, nonce: &nonce };
+                    propose(cx, writes, origin, change, &Identity::Member);
+                }
+                _ => unreachable!("the outcome is that of another kind of job"),
             }
         }
     }
 }
 
-/// A connection is logged in if its password matched and has not been changed since.
-fn login_outcome<M: PageMap>(
-    cx: &Context<M>,
-    login: &Arc<Login>,
-    outcome: &PasswordOutcome,
-) -> Outcome {
-    match outcome {
-        PasswordOutcome::Match { .. }
-            if is_current_password(cx.rules(), &login.name, &login.password_hash) =>
-        {
-            Outcome::Auth(AuthResponse::LoggedIn {
-                revision: cx.engine.revision(),
-                login: Arc::clone(login),
-            })
-        }
-        PasswordOutcome::TooLong => Outcome::Failed(Unavailable::PasswordTooLong),
-        _ => Outcome::Refused(Reject::AuthFailed),
+/// A connection whose password matched is logged in, unless that has been changed since.
+fn login_outcome<M: PageMap>(cx: &Context<M>, login: &Arc<Login>) -> Outcome {
+    if !is_current_password(cx.rules(), &login.name, &login.password_hash) {
+        return Outcome::Refused(Reject::AuthFailed);
     }
+    Outcome::Auth(AuthResponse::LoggedIn {
+        revision: cx.engine.revision(),
+        login: Arc::clone(login),
+    })
 }
 
 fn propose<M: PageMap>(
@@ -322,40 +251,4 @@ fn propose<M: PageMap>(
 fn letter(random: u8) -> char {
     let number = random % 52;
     char::from(if number < 26 { b'a' + number } else { b'A' + number - 26 })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::input::{ConnectionId, CoreId};
-
-    fn origin(connection: u64) -> Origin {
-        Origin {
-            core: CoreId(0),
-            group: Default::default(),
-            connection: ConnectionId(connection),
-            stream: 1,
-        }
-    }
-
-    #[test]
-    fn connections_with_the_same_password_share_one_hash() {
-        let mut passwords = Passwords::default();
-        let (password_hash, password) = ("hash".to_owned(), "pw".to_owned());
-        let (given, others) = (Secret(password), Vec::new());
-        let purpose = Purpose::Connections { password_hash, password: given, others };
-        let waiting = Waiting { origin: origin(0), name: "ann".to_owned(), purpose };
-        passwords.waiting.insert(1, (waiting, Charge::default()));
-        assert!(passwords.join(origin(1), ("ann", "hash"), "pw"));
-        for (name, hash, password) in
-            [("eve", "hash", "pw"), ("ann", "new", "pw"), ("ann", "hash", "guess")]
-        {
-            assert!(!passwords.join(origin(2), (name, hash), password));
-        }
-        let joined = (0..2 * CONNECTIONS_MAX as u64)
-            .filter(|number| passwords.join(origin(*number), ("ann", "hash"), "pw"));
-        assert_eq!(joined.count(), CONNECTIONS_MAX - 1);
-        assert!(!passwords.has_jobs(), "joining starts no job");
-        assert!(!format!("{passwords:?}").contains("pw"), "the password is never logged");
-    }
 }

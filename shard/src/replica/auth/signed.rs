@@ -37,8 +37,8 @@ const TOKENS_MAX: usize = 64 << 10;
 const INVALID_TOKENS_MAX: usize = 1_024;
 /// A longer token is invalid. The largest signature, of 16,384 bits, takes 2,731 characters.
 const TOKEN_SIZE_BYTES_MAX: usize = 4 << 10;
-/// Maximum number of tokens being verified or signed. Further calls are refused.
-const JOBS_MAX: usize = 1_024;
+/// The memory of a job besides its texts.
+const JOB_BYTES: usize = tree_entry_bytes::<(u64, (Waiting, Charge))>() + size_of::<TokenJob>();
 /// How long an invalid token is refused without being verified again.
 const INVALID_US: u64 = 1_000_000;
 const ENTRY_BYTES: usize = tree_entry_bytes::<(Box<[u8]>, State)>();
@@ -93,7 +93,7 @@ pub(crate) enum Signed {
     /// The token is being verified.
     Verifying,
     Invalid,
-    /// Too many tokens are being verified.
+    /// No memory is left to verify it.
     Busy,
 }
 
@@ -121,10 +121,9 @@ impl SignedTokens {
             Some(State::Invalid { .. }) | None => {}
         }
         // The cache, the job and the waiter each have a copy.
-        let size_bytes = ENTRY_BYTES + 3 * token.len();
+        let size_bytes = ENTRY_BYTES + JOB_BYTES + 3 * token.len();
         self.evict_invalid(size_bytes, now_us);
-        let charge = self.unchecked_memory.try_charge(size_bytes);
-        let Some(charge) = charge.filter(|_| self.waiting.len() < JOBS_MAX) else {
+        let Some(charge) = self.unchecked_memory.try_charge(size_bytes) else {
             return Signed::Busy;
         };
         if let Some(State::Invalid { .. }) = self.by_text.insert(token.into(), State::Verifying) {
@@ -230,11 +229,10 @@ impl SignedTokens {
         if !is_current_password(cx.rules(), &name, password_hash) {
             return cx.respond(origin, Outcome::Refused(Reject::AuthFailed));
         }
-        let charge = cx.charge_call(&Identity::Anonymous, ENTRY_BYTES + 2 * name.len(), |_| {
-            Some(Pool::Logins)
-        });
-        let Some(charge) = charge.filter(|_| self.waiting.len() < JOBS_MAX) else {
-            return cx.fail(origin, Unavailable::TooManyRequests);
+        let charge = cx
+            .charge_call(&Identity::Anonymous, JOB_BYTES + 2 * name.len(), |_| Some(Pool::Logins));
+        let Some(charge) = charge else {
+            return cx.fail(origin, Unavailable::Busy);
         };
         let group = HostedId::from_group(cx.config.group);
         let job = TokenJob::Sign {
@@ -333,10 +331,10 @@ mod tests {
 
     #[test]
     fn pending_verifications_are_bounded() {
-        let mut tokens = SignedTokens::default();
-        let mut find = |number: usize| tokens.find(&number.to_le_bytes(), 0);
-        assert!((0..JOBS_MAX).all(|number| find(number) == Signed::Verifying));
-        assert_eq!(find(JOBS_MAX), Signed::Busy);
+        let unchecked_memory = MemoryBudget::new(1 << 20, 0);
+        let mut tokens = SignedTokens { unchecked_memory, ..SignedTokens::default() };
+        let is_busy = |number: &usize| tokens.find(&number.to_le_bytes(), 0) == Signed::Busy;
+        assert!((0..10_000).find(is_busy).is_some_and(|first| 1_000 < first));
     }
 
     #[test]

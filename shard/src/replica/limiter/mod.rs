@@ -123,7 +123,7 @@ impl<M: PageMap> Replica<M> {
         }
         match self.judge(origin, &call, &identity) {
             Verdict::Serve => Admission::Admitted(call, identity),
-            Verdict::TooMany => Admission::Busy(call),
+            Verdict::TooMany => Admission::Limited(call),
             Verdict::NeedsAuth => Admission::Refused(call, Reject::AuthRequired),
         }
     }

@@ -6,8 +6,6 @@
 //! - The checksum comes in a last piece of its own, once all others are hashed.
 //! - A backup pins its revision for as long as it exists.
 
-use std::sync::Arc;
-
 use api::{Charge, MemoryBudget, Reject};
 use bytes::Bytes;
 use engine::engine::Engine;
@@ -19,6 +17,7 @@ use super::digests::{DigestHandle, Digests};
 use super::spill_files::{SpillFiles, SpillHandle};
 use crate::call::BackupPiece;
 use crate::config::Config;
+use crate::replica::auth::access::Identity;
 use crate::replica::pins::{Pin, Pins};
 
 /// Maximum number of concurrent backups.
@@ -43,8 +42,8 @@ pub(crate) struct Backup {
     pub has_output: bool,
     /// It began without a read index.
     pub may_be_behind: bool,
-    /// The user who began it, if one did.
-    pub user: Option<Arc<str>>,
+    /// The caller that began it.
+    pub identity: Identity,
 }
 
 impl Backup {
@@ -55,7 +54,7 @@ impl Backup {
         now_us: u64,
         (pins, digests): (&mut Pins, &mut Digests),
         others: usize,
-        user: Option<Arc<str>>,
+        identity: Identity,
     ) -> Result<Backup, PageError> {
         let share_bytes = (config.storage.memory_budget_bytes / WINDOW_SHARE) >> others;
         let window_bytes =
@@ -74,7 +73,7 @@ impl Backup {
             pin,
             has_output: false,
             may_be_behind: false,
-            user,
+            identity,
         })
     }
 

@@ -315,10 +315,10 @@ impl<M: PageMap> Executor<'_, M> {
         if BACKUPS_MAX <= others || queue.digests.is_full() {
             return Ok(None);
         }
-        let (cx, user) = (&*self.cx, identity.user().cloned());
+        let (cx, identity) = (&*self.cx, identity.clone());
         let lists = (&mut *self.pins, &mut queue.digests);
         let mut backup =
-            Backup::new(&cx.config, &cx.engine, cx.step.now_us(), lists, others, user)?;
+            Backup::new(&cx.config, &cx.engine, cx.step.now_us(), lists, others, identity)?;
         backup.may_be_behind =
             queue.unconfirmed_backups.iter().any(|(caller, _)| *caller == origin);
         Ok(Some(Box::new(backup)))

@@ -26,6 +26,7 @@ use super::range_stream;
 use super::work::{Running, Work};
 use crate::call::{Call, HashKv, LeaseTimeToLive, Origin, Outcome, Unavailable, WaitCause};
 use crate::limits::{STEP_GATHERED_BYTES_MAX, TURN_WORK_UNITS};
+use crate::memory::Pool;
 use crate::metrics::{Histogram, Metrics, Series};
 use crate::replica::auth::Authenticator;
 use crate::replica::auth::access::{authorize, authorize_range, authorize_txn, txn_of};
@@ -174,7 +175,8 @@ impl<M: PageMap> Executor<'_, M> {
             self.run_slice(running, allowance, Turn::First, metrics);
         }
         for running in self.queue.take_overdue_parked(self.cx.step.now_us()) {
-            self.fail(&running, Unavailable::TooManyRequests, metrics);
+            self.cx.memory.on_refused(Pool::Responses);
+            self.fail(&running, Unavailable::Busy, metrics);
         }
     }
 
@@ -250,6 +252,9 @@ impl<M: PageMap> Executor<'_, M> {
         };
         if matches!(turn, Turn::First | Turn::Resumed) {
             allowance.new_bytes += size.bytes.saturating_sub(before_bytes);
+        }
+        if size.is_large_list() && self.queue.is_behind_a_list(&running) {
+            return self.queue.park(running, size);
         }
         if let Err(why) = running.admit(&self.queue.memory, size) {
             return self.on_over_budget(running, size, why, metrics);
@@ -435,8 +440,7 @@ impl<M: PageMap> Executor<'_, M> {
         })
     }
 
-    /// Fails a read whose response does not fit the budget, or parks it if the client could not have
-    /// requested less.
+    /// Parks a read whose response does not fit the budget now, or fails it if it never will.
     #[cold]
     fn on_over_budget(
         &mut self,
@@ -448,7 +452,6 @@ impl<M: PageMap> Executor<'_, M> {
         let why = match (&running.work, why) {
             (Work::OpenTxn { .. }, _) => Unavailable::ResponseLost,
             (_, OverBudget::TooLarge) => Unavailable::ResponseTooLarge,
-            (_, OverBudget::Busy) if size.is_large_list() => Unavailable::TooManyRequests,
             (_, OverBudget::Busy) => return self.queue.park(running, size),
         };
         self.fail(&running, why, metrics);

@@ -62,10 +62,10 @@ impl ReadQueue {
             _ => consistency == Consistency::Serializable,
         };
         if READS_MAX - if is_local { 0 } else { READS_LOCAL_RESERVED } <= self.count {
-            return self.fail(cx, origin, &call, Unavailable::TooManyRequests);
+            return self.fail(cx, origin, &call, Unavailable::Busy);
         }
         let Some(charge) = charge_read(cx, &call, &identity) else {
-            return self.fail(cx, origin, &call, Unavailable::TooManyRequests);
+            return self.fail(cx, origin, &call, Unavailable::Busy);
         };
         let deadline_us = cx.request_deadline_us();
         if is_local {

@@ -20,6 +20,9 @@ use crate::input::Digested;
 use crate::replica::auth::access::Identity;
 use crate::replica::cancel::Cancellations;
 
+/// The place of the large lists among the parked reads.
+const LISTS: usize = 2;
+
 /// All pending reads of a replica.
 #[derive(Debug, Default)]
 pub(crate) struct ReadQueue {
@@ -35,9 +38,9 @@ pub(crate) struct ReadQueue {
     pub(super) running: VecDeque<Running>,
     /// Reads that wait for a page.
     pub(super) waiting: Waiting,
-    /// Reads that wait for memory, oldest first: those with small responses, and those with one
-    /// large item.
-    parked: [VecDeque<Running>; 2],
+    /// Reads that wait for memory, oldest first: those with small responses, those with one
+    /// large item, and those with large lists.
+    parked: [VecDeque<Running>; 3],
     /// The budget that responses are charged to.
     pub(super) memory: MemoryBudget,
     /// Counts the windows of backups, and limits nothing.
@@ -166,7 +169,19 @@ impl ReadQueue {
     pub(super) fn park(&mut self, mut running: Running, size: ResponseSize) {
         running.restart();
         running.charge_work();
-        self.parked[usize::from(LARGE_RESPONSE_BYTES_MIN <= size.bytes)].push_back(running);
+        // A list starts over, so waiting for twice as much bounds the work that is wasted.
+        running.awaited_bytes =
+            (2 * size.bytes).min(self.memory.high_water_bytes()).max(size.bytes);
+        let is_large = LARGE_RESPONSE_BYTES_MIN <= size.bytes;
+        let parked = &mut self.parked[usize::from(is_large) + usize::from(size.is_large_list())];
+        parked.insert(parked.partition_point(|it| it.deadline_us <= running.deadline_us), running);
+    }
+
+    /// Whether a read that has just become a large list would overtake one that waits for memory.
+    pub(super) fn is_behind_a_list(&self, running: &Running) -> bool {
+        self.parked[LISTS].front().is_some_and(|first| first.deadline_us < running.deadline_us)
+            && running.charge.size_bytes() < LARGE_RESPONSE_BYTES_MIN
+            && matches!(running.work, Work::Range { .. } | Work::Txn { .. })
     }
 
     pub fn has_parked(&self) -> bool {
@@ -178,7 +193,14 @@ impl ReadQueue {
         let bounds = [self.memory.ceiling_bytes(), self.memory.limit_bytes()];
         let used_bytes = self.memory.used_bytes();
         let queues = self.parked.iter_mut().zip(bounds);
-        queues.filter(|(_, bound)| used_bytes < *bound).find_map(|(parked, _)| parked.pop_front())
+        let mut free = queues.filter(|(_, bound)| used_bytes < *bound);
+        free.find_map(|(parked, _)| parked.pop_front()).or_else(|| {
+            // The lists in progress have yet to charge most of their memory.
+            let is_waited = |it: &Running| 0 < it.awaited_bytes && it.work.job().is_none();
+            let is_turn = !self.running.iter().any(is_waited);
+            let fits = self.memory.fits(self.parked[LISTS].front()?.awaited_bytes);
+            (is_turn && fits).then(|| self.parked[LISTS].pop_front())?
+        })
     }
 
     pub(super) fn take_overdue_parked(&mut self, now_us: u64) -> Vec<Running> {

@@ -87,7 +87,9 @@ impl<M: PageMap> Executor<'_, M> {
             *state.downcast().expect("only `send_chunk` makes cursors");
         let refusal = match Arc::ptr_eq(&stream.store.0, &self.queue.store_mark.0) {
             true => {
-                authorize_range(self.cx, &identity, read.key_range()).err().map(Outcome::Refused)
+                let current = self.cx.grants.current(self.cx.rules(), &identity);
+                let check = |current| authorize_range(self.cx, &current, read.key_range());
+                current.and_then(check).err().map(Outcome::Refused)
             }
             false => Some(Outcome::Failed(Unavailable::TimedOut)),
         };

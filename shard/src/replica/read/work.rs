@@ -35,6 +35,8 @@ pub(super) struct Running {
     pub wait: Option<Box<Wait>>,
     /// Whether it is the one long read that continues while memory is short.
     pub is_exclusive: bool,
+    /// The free memory that it has last waited for, or 0.
+    pub awaited_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -91,6 +93,7 @@ impl Running {
             started_us,
             wait,
             is_exclusive,
+            awaited_bytes: 0,
         }
     }
 

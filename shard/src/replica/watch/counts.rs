@@ -8,7 +8,7 @@ impl Watches {
         if user.is_none() {
             return self.registry.len();
         }
-        let own = self.streams.iter().filter(|stream| stream.user.as_deref() == user);
+        let own = self.streams.iter().filter(|stream| stream.user() == user);
         own.map(|stream| stream.watches.len()).sum()
     }
 }

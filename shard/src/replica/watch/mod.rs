@@ -11,6 +11,7 @@
 //!   it covers.
 //! - A scan of history never blocks. While it waits for a page, the scans of other watches run.
 
+mod access;
 mod batches;
 mod counts;
 mod parts;
@@ -20,7 +21,6 @@ mod waiting;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Arc;
 
 use api::{Charge, EventList, KeyRange, MemoryBudget};
 use batches::Batches;
@@ -37,6 +37,7 @@ use serde_json::json;
 use streams::Streams;
 use waiting::{LOST_RETRY_US, WaitingScans};
 
+use super::auth::access::Identity;
 use super::context::Context;
 use super::memory::Memory;
 use super::repair::pages::Need;
@@ -130,7 +131,7 @@ impl Watches {
         cx: &mut Context<M>,
         origin: Origin,
         create: &WatchCreate,
-        user: Option<&Arc<str>>,
+        identity: &Identity,
     ) {
         let added_bytes = Registry::added_bytes(&create.key, &create.range_end);
         if cx.memory.try_charge(Pool::Watches, added_bytes).is_none() {
@@ -138,7 +139,8 @@ impl Watches {
         }
         let owner = self.streams.find_or_add(origin, self.registry_charge.budget());
         let stream = &mut self.streams[owner];
-        (stream.client, stream.user) = (create.client.clone(), user.cloned());
+        (stream.client, stream.identity) = (create.client.clone(), identity.clone());
+        stream.recipe_key.clone_from(&create.recipe_key);
         let watch_id = if create.watch_id == 0 {
             while stream.has_id(stream.next_watch_id) {
                 stream.next_watch_id += 1;

@@ -44,8 +44,12 @@ impl Watches {
         self.registry_charge.resize(self.registry.size_bytes());
         let Some(unfinished) = &mut stream.unfinished else { return send(notice, step) };
         let Unfinished { watch_id, revision, .. } = **unfinished;
-        let is_end =
-            matches!(notice.kind, WatchNoticeKind::Canceled | WatchNoticeKind::Compacted { .. });
+        let is_end = matches!(
+            notice.kind,
+            WatchNoticeKind::Canceled
+                | WatchNoticeKind::Compacted { .. }
+                | WatchNoticeKind::Revoked(_)
+        );
         if is_end && notice.watch_id == watch_id {
             send(notice, step);
             return self.release_stream(owner, step);

@@ -21,7 +21,7 @@ pub(super) fn slowest(
     count_max: usize,
     is_listed: WatchFilter<'_>,
 ) -> Vec<SlowWatcher> {
-    let user_of = |owner| streams[owner].user.as_deref().unwrap_or_default();
+    let user_of = |owner| streams[owner].user().unwrap_or_default();
     let unsynced = registry.unsynced().take(EXAMINED_MAX);
     let mut all: Vec<_> = unsynced.filter(|it| is_listed(user_of(it.owner), it.range)).collect();
     all.sort_by_key(|watcher| Reverse(watcher.revisions_behind));

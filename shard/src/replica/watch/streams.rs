@@ -15,6 +15,7 @@ use slab::Slab;
 
 use crate::call::{Origin, WatchNotice};
 use crate::limits::WATCH_CREDIT_BYTES;
+use crate::replica::auth::access::Identity;
 
 /// The most watches of a stream that are remembered after compaction ended them. A client that never
 /// cancels them gets no response to cancelling the oldest.
@@ -31,9 +32,11 @@ pub(super) struct Streams {
 #[derive(Debug)]
 pub(super) struct Stream {
     pub origin: Origin,
-    /// The address and the user that created the latest watch.
+    /// The address and the caller that created the latest watch.
     pub client: Option<Arc<str>>,
-    pub user: Option<Arc<str>>,
+    pub identity: Identity,
+    /// See [`crate::call::WatchCreate::recipe_key`].
+    pub recipe_key: Option<Box<[u8]>>,
     pub watches: BTreeMap<i64, WatcherId>,
     /// Those that compaction ended: as in etcd they keep their ids until the client cancels them too.
     pub compacted: BTreeSet<i64>,
@@ -63,7 +66,8 @@ impl Streams {
             WatchOwner(self.slots.insert(Stream {
                 origin,
                 client: None,
-                user: None,
+                identity: Identity::Anonymous,
+                recipe_key: None,
                 watches: BTreeMap::new(),
                 compacted: BTreeSet::new(),
                 next_watch_id: 0,
@@ -108,6 +112,10 @@ impl IndexMut<WatchOwner> for Streams {
 }
 
 impl Stream {
+    pub fn user(&self) -> Option<&str> {
+        self.identity.user().map(|user| &**user)
+    }
+
     /// Charges the stream as it is now.
     pub fn update_charge(&mut self) {
         let watches_bytes = self.watches.len() * tree_entry_bytes::<(i64, WatcherId)>();
@@ -116,7 +124,8 @@ impl Stream {
                 + tree_entry_bytes::<(Origin, WatchOwner)>()
                 + watches_bytes.max(tree_root_bytes::<(i64, WatcherId)>())
                 + self.compacted.len() * tree_entry_bytes::<i64>()
-                + self.user.as_ref().map_or(0, |user| user.len())
+                + self.user().map_or(0, str::len)
+                + self.recipe_key.as_ref().map_or(0, |key| key.len())
                 + self.unfinished.as_ref().map_or(0, |it| size_of_val(&it.notices[..])),
         );
     }

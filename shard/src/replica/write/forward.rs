@@ -614,9 +614,9 @@ fn leader_response_of(outcome: Outcome) -> LeaderResponse {
         Outcome::Refused(_) => LeaderResponse::Failed { reason: LeaderRequestError::TimedOut },
         Outcome::Failed(why) => LeaderResponse::Failed {
             reason: match why {
-                Unavailable::TooManyRequests | Unavailable::ResponseTooLarge => {
-                    LeaderRequestError::TooMany
-                }
+                Unavailable::TooManyRequests
+                | Unavailable::Busy
+                | Unavailable::ResponseTooLarge => LeaderRequestError::TooMany,
                 Unavailable::NoLeader => LeaderRequestError::NoLeader,
                 Unavailable::LeaderChanged => LeaderRequestError::LeaderChanged,
                 Unavailable::NotLeader => LeaderRequestError::NotLeader,

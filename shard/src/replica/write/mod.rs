@@ -21,8 +21,11 @@ pub(super) mod preflight;
 pub(super) mod propose;
 pub(super) mod quota;
 
+use std::borrow::Cow;
+
 use api::{Charge, ClusterVersion, Command, RequestOp, TxnRequest};
 use bytes::BytesMut;
+use engine::auth::ROOT;
 use engine::command;
 use engine::page::limits::VALUE_SIZE_BYTES_MAX_OF_V1;
 use engine::page::map::PageMap;
@@ -42,6 +45,18 @@ pub(crate) struct Writes {
     pub proposals: Proposals,
     pub quota: Quota,
     preflights: Preflights,
+}
+
+/// The caller that an entry names. The rules for applying entries know no member, so its cleanup of a client's
+/// key runs as root, whichever password that has.
+#[inline]
+fn authority(class: ProposalClass, identity: &Identity) -> Cow<'_, Identity> {
+    match (class, identity) {
+        (ProposalClass::Cleanup, Identity::Member) => {
+            Cow::Owned(Identity::User(ROOT.into(), u64::MAX))
+        }
+        _ => Cow::Borrowed(identity),
+    }
 }
 
 impl Writes {
@@ -66,7 +81,7 @@ impl Writes {
         if !self.proposals.has_capacity(&cx.step, &command) {
             return cx.fail(origin, Unavailable::TooManyRequests);
         }
-        let command = match with_caller(cx, command, identity) {
+        let command = match with_caller(cx, command, &authority(class, identity)) {
             Ok(command) => command,
             Err(reject) => return cx.respond(origin, Outcome::Refused(reject)),
         };

@@ -454,6 +454,7 @@ fn watch_call(create: &WatchCreateRequest<'_>) -> Call {
         fragment: false,
         shares_events: false,
         client: None,
+        recipe_key: None,
     })
 }
 

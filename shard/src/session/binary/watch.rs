@@ -67,7 +67,7 @@ impl Backlog {
             WatchNoticeKind::RefusedEmptyRange => cancel_reason::RANGE_EMPTY,
             WatchNoticeKind::RefusedTooMany => TOO_MANY,
             WatchNoticeKind::RefusedStopped => cancel_reason::SERVER_STOPPED,
-            WatchNoticeKind::RefusedAuth(reject) => {
+            WatchNoticeKind::RefusedAuth(reject) | WatchNoticeKind::Revoked(reject) => {
                 let reason = status::from_reject(reject).to_string().into();
                 return Some(Backlog::Canceled { header, compact_revision, reason });
             }

@@ -28,7 +28,7 @@ use parts::{
 
 use super::route::Route;
 use super::{Context, admission};
-use crate::call::errors::error_status;
+use crate::call::errors::{error_status, login_needed};
 use crate::call::{Call, Claim, Outcome, ProposalClass, WatchCreate, WatchNoticeKind};
 use crate::ids::ConnectionId;
 use crate::memory::{Pool, SMALL_CALL_BYTES_MAX};
@@ -355,6 +355,10 @@ impl Recipe {
             WatchNoticeKind::RefusedStopped => {
                 RecipeOutput::Failure(with_unknown_code(status::STOPPED))
             }
+            WatchNoticeKind::Revoked(reject) => RecipeOutput::Failure(
+                login_needed(reject)
+                    .unwrap_or_else(|| with_unknown_code(status::from_reject(reject))),
+            ),
             WatchNoticeKind::RefusedAuth(reject) => {
                 RecipeOutput::Failure(with_unknown_code(status::from_reject(reject)))
             }
@@ -391,7 +395,8 @@ impl Recipe {
             }
             // A read may still be outstanding, and the audit log must not take its response for this one.
             let request_id = (self.connection, self.stream | 1 << 63);
-            context.send_as(self.route, request_id, &self.claim, call);
+            // The client's credentials may have ended. It was allowed to put the key.
+            context.send_as(self.route, request_id, &Claim::Member, call);
         }
     }
 
@@ -490,6 +495,7 @@ impl Recipe {
             start_revision,
             watch_id: self.watch_id,
             no_put: step == Step::AwaitDeletion,
+            recipe_key: Some(self.key[..].into()),
             ..WatchCreate::default()
         };
         let call = Call::WatchCreate(create);

@@ -38,7 +38,7 @@ use super::http::http2_streams::PlainStreams;
 use super::meter::Meter;
 use super::moving::Footprint;
 use super::output_buffer::next_output_buffer;
-use crate::call::errors::{DEADLINE_EXCEEDED, OK};
+use crate::call::errors::{DEADLINE_EXCEEDED, OK, login_needed};
 use crate::call::{
     CallResponse, Origin, PutAck, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
 };
@@ -339,6 +339,11 @@ impl GrpcSession {
             return self.plain.on_notice(transmit, notice, context);
         };
         let Some(recipe) = &mut stream.recipe else {
+            if let WatchNoticeKind::Revoked(reject) = notice.kind
+                && let Some(status) = login_needed(reject)
+            {
+                return self.end_stream(notice.origin.connection, id, &status, context);
+            }
             response::send_notice(transmit, id, notice, context);
             let is_end = !matches!(
                 notice.kind,

@@ -260,6 +260,7 @@ fn watch(request: WatchRequest<'_>) -> Action {
                 fragment: create.fragment,
                 shares_events: false,
                 client: None,
+                recipe_key: None,
             }))
         }
     }

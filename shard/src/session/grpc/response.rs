@@ -365,7 +365,9 @@ pub(crate) fn encode_notice(out: &mut Vec<u8>, notice: &WatchNotice, context: &C
     };
     let watch_id = notice.watch_id;
     let reason = match notice.kind {
-        WatchNoticeKind::RefusedAuth(reject) => status::from_reject(reject).to_string(),
+        WatchNoticeKind::RefusedAuth(reject) | WatchNoticeKind::Revoked(reject) => {
+            status::from_reject(reject).to_string()
+        }
         _ => String::new(),
     };
     let head = match notice.kind {
@@ -376,8 +378,10 @@ pub(crate) fn encode_notice(out: &mut Vec<u8>, notice: &WatchNotice, context: &C
         WatchNoticeKind::RefusedTooMany => refused(TOO_MANY),
         WatchNoticeKind::RefusedStopped => refused(cancel_reason::SERVER_STOPPED),
         WatchNoticeKind::RefusedAuth(_) => refused(&reason),
-        WatchNoticeKind::Canceled | WatchNoticeKind::CanceledCompacted => {
-            WatchHead { watch_id, canceled: true, ..WatchHead::default() }
+        WatchNoticeKind::Canceled
+        | WatchNoticeKind::CanceledCompacted
+        | WatchNoticeKind::Revoked(_) => {
+            WatchHead { watch_id, canceled: true, cancel_reason: &reason, ..WatchHead::default() }
         }
         WatchNoticeKind::Compacted { compact_revision, is_too_large } => {
             let cancel_reason = if is_too_large { cancel_reason::REVISION_TOO_LARGE } else { "" };

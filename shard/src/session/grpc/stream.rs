@@ -149,6 +149,17 @@ pub(super) fn finish(
     context: &mut Context,
 ) {
     context.on_call_ended(&stream.record, &stream.claim, status);
+    // etcd's Go client logs in for each watch stream, and gives the watch up on any of etcd's texts.
+    if stream.method == Method::Authenticate
+        && status.code == status::Code::Unavailable
+        && let Some(cause) = status.message.strip_prefix("etcdserver: ")
+    {
+        return transmit.finish(
+            StreamId(id),
+            status.code,
+            &format!("corestone: try the login again: {cause}"),
+        );
+    }
     transmit.finish(StreamId(id), status.code, &status.message);
 }
 

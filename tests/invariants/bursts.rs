@@ -1,0 +1,65 @@
+//! Tests that calls which arrive together wait for their turn, instead of being refused.
+
+use shard::input::{ConnectionId, ListenerKind};
+
+use super::auth::{self, call_now, received};
+use super::group::Group;
+
+/// Sends the requests, each on a connection of its own, before the member runs.
+fn send_together(
+    group: &mut Group,
+    slot: usize,
+    path: &str,
+    bodies: impl Iterator<Item = String>,
+) -> Vec<ConnectionId> {
+    let member = group.member(slot);
+    let send = |body: String| {
+        let connection = member.connect(ListenerKind::Client);
+        let head =
+            format!("POST /v3/{path} HTTP/1.1\r\nHost: sim\r\nContent-Length: {}", body.len());
+        member.receive(connection, format!("{head}\r\n\r\n{body}").into_bytes());
+        connection
+    };
+    bodies.map(send).collect()
+}
+
+#[test]
+fn a_thousand_logins_are_checked_and_equal_ones_share_a_hash() {
+    let mut group = auth::group();
+    let leader = group.leader().unwrap();
+    call_now(&mut group, leader, "", "auth/enable", "{}");
+    let (follower, is_right) = ((leader + 1) % 3, |number: usize| !number.is_multiple_of(5));
+    let bodies = (0..1_000).map(|number| {
+        let password = if is_right(number) { "pw".to_owned() } else { number.to_string() };
+        format!(r#"{{"name":"ann","password":"{password}"}}"#)
+    });
+    let logins = send_together(&mut group, follower, "auth/authenticate", bodies);
+    group.advance(2_000_000);
+    let mut tokens = std::collections::BTreeSet::new();
+    for (number, login) in logins.into_iter().enumerate() {
+        let response = received(&mut group, follower, login);
+        let token = response.split_once(r#""token":"#).map(|(_, token)| token.to_owned());
+        assert!(response.contains("authentication failed") != is_right(number), "{response}");
+        tokens.extend(token);
+    }
+    assert_eq!(tokens.len(), 800);
+    let hashes = group.member(follower).password_jobs;
+    assert!((201..220).contains(&hashes), "{hashes}");
+}
+
+#[test]
+fn lists_that_fit_only_one_after_the_other_are_all_served() {
+    let mut group = Group::serving_with(1, |config| config.clients.response_memory_bytes = 4 << 20);
+    let value = "AAAA".repeat(10_000);
+    for number in 0..80 {
+        let put = format!(r#"{{"key":"YW{number:02}","value":"{value}"}}"#);
+        assert!(call_now(&mut group, 0, "", "kv/put", &put).starts_with("HTTP/1.1 200 "));
+    }
+    let bodies = (0..12).map(|_| r#"{"key":"YQ==","range_end":"Yg=="}"#.to_owned());
+    let lists = send_together(&mut group, 0, "kv/range", bodies);
+    group.advance(1_000_000);
+    for list in lists {
+        let response = received(&mut group, 0, list);
+        assert!(response.contains(r#""count":"80""#), "{response:.200}");
+    }
+}
