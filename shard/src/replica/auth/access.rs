@@ -83,7 +83,7 @@ fn is_restricted<M: PageMap>(cx: &Context<M>, identity: &Identity) -> bool {
 }
 
 /// Whether the caller has a name, as from a certificate, but is no user.
-fn is_stranger<M: PageMap>(cx: &Context<M>, identity: &Identity) -> bool {
+pub(super) fn is_stranger<M: PageMap>(cx: &Context<M>, identity: &Identity) -> bool {
     identity.user().is_some_and(|name| !cx.rules().users().contains_key(&**name))
 }
 

@@ -32,7 +32,7 @@ mod tokens;
 
 use std::sync::Arc;
 
-use access::{Identity, is_current_password};
+use access::{Identity, is_current_password, is_stranger};
 use api::{Access, Reject, Response};
 use engine::auth::ROOT;
 use engine::engine::Engine;
@@ -189,6 +189,10 @@ impl Authenticator {
             };
             return match cx.grants.current(rules, &backup.identity).and_then(check) {
                 Ok(()) => Admission::Admitted(call, Identity::Member),
+                // As in any call that needs root.
+                Err(_) if is_stranger(cx, &backup.identity) => {
+                    Admission::Refused(call, Reject::UserNotFound)
+                }
                 Err(reject) => Admission::Refused(call, reject),
             };
         }

@@ -128,11 +128,16 @@ fn an_unread_list_holds_its_memory_until_the_client_leaves() {
         };
         let unread = list().await;
         assert_eq!(unread.status(), 200);
-        assert_eq!(list().await.status(), 429);
-        // This resets the stream, before the next request on the same connection.
+        let mut waiting = std::pin::pin!(list());
+        let later =
+            http2.send(http::Request::post("http://member/v3/kv/range"), r#"{"key":"AA=="}"#);
+        tokio::select! {
+            biased;
+            early = &mut waiting => panic!("the list did not wait: {}", early.status()),
+            small = later => assert_eq!(small.status(), 200),
+        }
+        // This resets the stream.
         drop(unread);
-        let version = http::Request::get("http://member/version");
-        assert_eq!(http2.send(version, "").await.status(), 200);
-        assert_range(&parsed(body_of(list().await).await));
+        assert_range(&parsed(body_of(waiting.await).await));
     });
 }
