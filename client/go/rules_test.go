@@ -67,21 +67,26 @@ func TestReconnectKeepsTheCallsInFlight(t *testing.T) {
 	tc.Must(put())(t)
 }
 
-func TestGivingUpCancelsAReadAndSaysWhetherAWriteWasSent(t *testing.T) {
+func TestGivingUpCancelsACallAndSaysWhetherAWriteWasSent(t *testing.T) {
 	ctx, c, m := oneFake(t)
 	short, cancel := context.WithCancel(ctx)
 	get, read := begin(short, c.Get, "k"), m.expect(wire.Range)
 	var sent func() (PutResponse, error)
+	inFlight := map[uint64]bool{read.id: true}
 	for range fakeInFlightMax / 2 {
 		sent = begin(short, c.Put, PutRequest{Key: "sent"})
-		m.expect(wire.Put)
+		inFlight[m.expect(wire.Put).id] = true
 	}
 	unsent, patient := begin(short, c.Put, PutRequest{Key: "unsent"}), begin(ctx, c.Revoke, 1)
 	tc.Until(t, c.home.current().isCongested)
 	cancel()
 	tc.Same(t, []error{tc.ErrorOf(get()), tc.ErrorOf(unsent())}, []error{context.Canceled, context.Canceled})
 	tc.Same(t, tc.ErrorOf(sent()), outcomeUnknown(context.Canceled))
-	tc.Same(t, m.expect(wire.Cancel).id, read.id)
+	canceled := map[uint64]bool{}
+	for range inFlight {
+		canceled[m.expect(wire.Cancel).id] = true
+	}
+	tc.Same(t, canceled, inFlight)
 	read.refuse(&Error{codeCanceled, "canceled"})
 	m.expect(wire.LeaseRevoke).reply(2, 1)
 	tc.Must(patient())(t)
