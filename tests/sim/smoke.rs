@@ -92,7 +92,8 @@ fn pages_that_rot_are_repaired_and_stores_that_diverge_are_reseeded() {
 #[test]
 fn clients_are_served_during_an_outage() {
     let mut coverage = Coverage::default();
-    for (seed, members) in [(0, 3), (1, 3), (2, 3), (3, 5)] {
+    // In the last, leadership keeps moving while a follower's disk hangs.
+    for (seed, members) in [(0, 3), (2, 3), (3, 5), (1_798_700_752, 3)] {
         let report = run(Plan::focused(seed, members, Focus::Outage), Level::Silent, false);
         assert_eq!(report.violation, None, "seed {seed}");
         coverage.merge(&report.coverage);

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - The measure is the leader's own progress, so no member is behind while all are slow.
-//! - A pause of this process does not count.
+//! - A pause of this process does not count. A change of leader does not begin the count again.
 //! - A replica whose leader announces nothing, as in an older release, is never behind.
 //!
 //! Source: docs/design/availability.md.
@@ -94,10 +94,9 @@ impl<M: PageMap> Replica<M> {
                 }
             }
             Standing::Current
-        } else if !has_leader || !is_serving {
+        } else if !is_serving || 3 * options.election_timeout_us <= lag.leaderless_us {
             (lag.announced, lag.awaited) = (0, None);
-            let is_lost = is_serving && 3 * options.election_timeout_us <= lag.leaderless_us;
-            if is_lost { Standing::Leaderless } else { Standing::Current }
+            if is_serving { Standing::Leaderless } else { Standing::Current }
         } else if lag.follow(applied, elapsed_us, options.patience_us()) {
             Standing::Behind
         } else {
