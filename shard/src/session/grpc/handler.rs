@@ -55,6 +55,22 @@ impl Handler<'_> {
         }
     }
 
+    /// Ends a call that names no usable keyspace. Inlined, its second `Stream` makes every call build the
+    /// first one byte by byte.
+    #[cold]
+    #[inline(never)]
+    fn refuse_unrouted(
+        &mut self,
+        transmit: &mut Transmit,
+        id: StreamId,
+        (method, claim, metadata): (Method, Claim, &Metadata<'_>),
+        status: &Status,
+    ) {
+        let (own, now_us) = (Destination::Known(Route::OWN), self.context.now_us);
+        let stream = Stream::new(self.connection, method, own, claim, metadata, now_us);
+        finish(transmit, id.0, &stream, status, self.context);
+    }
+
     /// Ends a stream whose keyspace is gone, or continues one whose keyspace has appeared.
     pub fn review(&mut self, transmit: &mut Transmit, id: StreamId) {
         let Some(stream) = self.streams.get_mut(id.0) else { return };
@@ -166,26 +182,27 @@ impl Application for Handler<'_> {
             claim => claim,
         };
         let (connection, now_us) = (self.connection, self.context.now_us);
-        let new =
-            |destination| Stream::new(connection, method, destination, claim, metadata, now_us);
-        let stream = match Destination::of(&self.client.keyspace, metadata.keyspace, self.context) {
-            Ok(destination) => new(destination),
-            Err(status) => {
-                let stream = new(Destination::Known(Route::OWN));
-                return finish(transmit, id.0, &stream, &status, self.context);
-            }
-        };
-        if let Some(route) = stream.destination.route() {
+        let destination =
+            match Destination::of(&self.client.keyspace, metadata.keyspace, self.context) {
+                Ok(destination) => destination,
+                Err(status) => {
+                    return self.refuse_unrouted(transmit, id, (method, claim, metadata), &status);
+                }
+            };
+        if let Some(route) = destination.route() {
             self.meter.on_named(route.group(), &self.context.memory);
         }
-        let dismissal = metadata.has_leader.then(|| stream.dismissal(self.context)).flatten();
-        self.streams.insert(id.0, stream);
+        self.streams
+            .insert(id.0, Stream::new(connection, method, destination, claim, metadata, now_us));
         if method == Method::Watch {
             self.context.metrics.add(Scalar::WatchStreams, 1);
         }
         if metadata.has_leader && self.context.lacks_leader() {
             self.refuse(transmit, id, &status::NO_LEADER);
-        } else if let Some(status) = dismissal {
+        } else if metadata.has_leader
+            && !is_unary
+            && let Some(status) = self.streams.get(id.0).and_then(|it| it.dismissal(self.context))
+        {
             self.refuse(transmit, id, &status);
         }
     }
