@@ -4,7 +4,7 @@
 #   client/go/check.sh [lints] [tests] [nightly]
 #
 # The default is lints and tests. The lints need no server. The stage nightly runs the adapter under the race
-# detector, tests against release 0.2.0, fuzzes, runs the seeds in CORESTONE_TEST_SEEDS, and tries the benchmarks.
+# detector and fleets of etcd's client, tests against release 0.2.0, fuzzes, runs the seeds in CORESTONE_TEST_SEEDS, and tries the benchmarks.
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=tests/skip.sh
@@ -33,12 +33,12 @@ stage_lints() {
 
 stage_tests() {
     run_tests -race -parallel=4 . ./internal/wire ./internal/manual
-    (cd etcdadapter && run_tests .)
+    (cd etcdadapter && run_tests -skip=TestFleet .)
 }
 
 stage_nightly() {
     local older=${CORESTONE_TEST_RELEASES:-}/corestone-0.2.0
-    (cd etcdadapter && run_tests -race .)
+    (cd etcdadapter && run_tests -race -skip=TestFleet . && run_tests -run=TestFleet .)
     run_tests -race -run=Linearizable -count=3 . -kills=10
     if [ -f "$older" ]; then
         # That release has no history IDs, without which a client can miss a restore.

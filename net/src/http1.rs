@@ -93,6 +93,8 @@ pub struct Http1 {
     scanned_bytes: usize,
     output: Vec<u8>,
     stage: Stage,
+    /// The status with which the connection was ended, until it is taken.
+    refusal: Option<u16>,
     head: Head,
     body: Vec<u8>,
     now_ms: u64,
@@ -386,6 +388,11 @@ impl Http1 {
         self.stage == Stage::Closed
     }
 
+    /// Returns the status, once, if the connection has ended with an error.
+    pub fn take_refusal(&mut self) -> Option<u16> {
+        self.refusal.take()
+    }
+
     /// Closes the connection after the current request.
     pub fn drain(&mut self) {
         match self.stage {
@@ -474,6 +481,7 @@ impl Http1 {
 
     /// Responds with the error `status` and closes the connection.
     pub fn refuse(&mut self, status: u16) {
+        self.refusal = Some(status);
         if self.is_upgraded {
             return self.close_socket(status);
         }

@@ -189,6 +189,12 @@ pub enum Effect {
         /// The connection.
         connection: ConnectionId,
     },
+    /// Close at once, and discard the output that the client has not received. It may follow `Close`.
+    /// Completed by `Closed`.
+    Abort {
+        /// The connection.
+        connection: ConnectionId,
+    },
     /// Connect to a URL's host and port. Completed by `Dialed` or `DialFailed` within
     /// `DIAL_TIMEOUT_US`.
     Dial {

@@ -24,6 +24,15 @@ use crate::call::Message;
 use crate::effect::{MovedSession, ReadId};
 pub use crate::ids::{ConnectionId, CoreId, DialId};
 
+/// The bytes in the kernel's buffers of one socket.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SocketBytes {
+    /// Output that the other end has not acknowledged.
+    pub output: usize,
+    /// Input that the driver has not read.
+    pub input: usize,
+}
+
 /// The kind of listener that accepted a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenerKind {
@@ -208,7 +217,14 @@ pub enum Input {
         /// The number of bytes accepted since the previous `Transmitted`.
         size_bytes: usize,
     },
-    /// The connection was closed by the other end, by an error, or by a `Close` effect.
+    /// The memory that the kernel holds for a client's connection has changed.
+    Buffered {
+        /// The connection.
+        connection: ConnectionId,
+        /// What it holds now.
+        socket: SocketBytes,
+    },
+    /// The connection was closed by the other end, by an error, or by a `Close` or `Abort` effect.
     Closed {
         /// The connection.
         connection: ConnectionId,

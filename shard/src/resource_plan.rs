@@ -43,6 +43,8 @@ const CORES_PER_SHARE: u64 = 4;
 const BUSY_CORE_BYTES: u64 = 6 << 20;
 /// The spare buffers of one kind that all cores keep together.
 const SPARE_BYTES: u64 = 64 << 20;
+/// Their spare receive buffers also take at most the memory budget divided by this.
+const SPARE_INPUT_SHARE: u64 = 48;
 
 /// The descriptors of standard streams, locks, logs and the reserve, and those held for a moment.
 const PROCESS_FILES: u64 = 20;
@@ -196,7 +198,13 @@ impl ResourcePlan {
         (1 + self.fixed) * BUSY_SHARE_BYTES + further_cores * BUSY_CORE_BYTES
     }
 
-    /// The memory that a core keeps in spare WAL buffers, and again in spare receive buffers.
+    /// The memory that a core keeps in spare receive buffers, which no pool counts.
+    pub fn spare_input_bytes_per_core(&self, budget_bytes: u64) -> usize {
+        let part_bytes = (budget_bytes / SPARE_INPUT_SHARE / self.cores).max(MIB);
+        self.spare_bytes_per_core().min(part_bytes.try_into().unwrap_or(usize::MAX))
+    }
+
+    /// The memory that a core keeps in spare WAL buffers.
     pub fn spare_bytes_per_core(&self) -> usize {
         (SPARE_BYTES / self.cores.max(CORES_PER_SHARE)) as usize
     }

@@ -63,3 +63,37 @@ fn lists_that_fit_only_one_after_the_other_are_all_served() {
         assert!(response.contains(r#""count":"80""#), "{response:.200}");
     }
 }
+
+#[test]
+fn large_writes_beyond_the_leaders_bound_wait_at_every_member() {
+    // This allows 16 MiB of uncommitted writes, and each member 18 MiB of calls.
+    let mut group = Group::serving_with(3, |config| config.storage.memory_budget_bytes = 128 << 20);
+    let put = format!(r#"{{"key":"YQ==","value":"{}"}}"#, "AAAA".repeat(100_000));
+    let slots = group.slots();
+    slots.iter().for_each(|slot| group.member(*slot).hold_disk(true));
+    let mut puts = Vec::new();
+    for slot in slots.iter().copied().cycle().take(90) {
+        puts.push((slot, send_together(&mut group, slot, "kv/put", [put.clone()].into_iter())[0]));
+        group.pump();
+    }
+    slots.iter().for_each(|slot| group.member(*slot).hold_disk(false));
+    group.advance(100_000);
+    for (slot, put) in puts {
+        let response = received(&mut group, slot, put);
+        assert!(response.starts_with("HTTP/1.1 200 "), "{response:.200}");
+    }
+}
+
+#[test]
+fn a_refusal_and_an_ended_connection_are_logged() {
+    let mut group = Group::serving(1);
+    super::limits::set(&mut group, "", api::policy::Limit::Reads, 1);
+    send_together(&mut group, 0, "kv/range", (0..5).map(|_| r#"{"key":"YQ=="}"#.to_owned()));
+    let member = group.member(0);
+    let connection = member.connect(ListenerKind::Client);
+    member.receive(connection, "GET / HTTP/9\r\n\r\n".into());
+    group.advance(100_000);
+    let logs = format!("{:?}", group.member(0).log);
+    assert_eq!(logs.matches("KV/Range: etcdserver: too many requests").count(), 1, "{logs}");
+    assert!(logs.contains("refused with HTTP status"), "{logs}");
+}

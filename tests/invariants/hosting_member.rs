@@ -279,7 +279,9 @@ impl HostingMember {
                 self.socket(core, connection).is_paused = true
             }
             Effect::ResumeReceive { connection } => self.socket(core, connection).is_paused = false,
-            Effect::Close { connection } => return Some(Input::Closed { connection }),
+            Effect::Close { connection } | Effect::Abort { connection } => {
+                return Some(Input::Closed { connection });
+            }
             Effect::Log { message, fields, .. } => {
                 let (_, keyspace) = fields.iter().find(|(name, _)| *name == "keyspace")?;
                 self.log.push(format!("{message}: {}", keyspace.as_str()?));

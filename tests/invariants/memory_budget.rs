@@ -9,7 +9,7 @@ use super::group::Group;
 
 const MIB: u64 = 1 << 20;
 const VALUE_BYTES: usize = 128 << 10;
-const OTHER_USES: [Scalar; 11] = [
+const OTHER_USES: [Scalar; 12] = [
     Scalar::MemoryDirtyPages,
     Scalar::MemoryCheckpoint,
     Scalar::MemoryLog,
@@ -19,6 +19,7 @@ const OTHER_USES: [Scalar; 11] = [
     Scalar::MemoryClients,
     Scalar::MemoryPageTables,
     Scalar::MemoryKernel,
+    Scalar::MemorySockets,
     Scalar::MemoryFreed,
     Scalar::MemoryBase,
 ];

@@ -600,7 +600,7 @@ impl SimMember {
                 }
             }
             Effect::PauseReceive { .. } | Effect::ResumeReceive { .. } => {}
-            Effect::Close { connection } => {
+            Effect::Close { connection } | Effect::Abort { connection } => {
                 self.closed.insert(connection);
                 self.inputs.push(Input::Closed { connection });
             }

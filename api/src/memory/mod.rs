@@ -68,6 +68,8 @@ pub struct Pools {
     pools: Box<[Pool]>,
     /// While all pools together hold this much, each lends only half of its size.
     total_bytes_max: usize,
+    /// What the other uses of memory leave to the pools. It replaces that bound if it is lower.
+    left_bytes: AtomicUsize,
     keyspaces: AtomicUsize,
 }
 
@@ -98,7 +100,17 @@ impl Pools {
             by_keyspace: (0..keyspaces_max).map(|_| Sum::default()).collect(),
             spare: Arc::new(SpareBlocks::new(size.limit_bytes / SPARE_SHARE)),
         });
-        Arc::new(Pools { pools: pools.collect(), total_bytes_max, keyspaces: AtomicUsize::new(1) })
+        let [left_bytes, keyspaces] = [usize::MAX, 1].map(AtomicUsize::new);
+        Arc::new(Pools { pools: pools.collect(), total_bytes_max, left_bytes, keyspaces })
+    }
+
+    /// Sets how much the other uses of memory leave to the pools.
+    pub fn set_left_bytes(&self, left_bytes: usize) {
+        self.left_bytes.store(left_bytes, Relaxed);
+    }
+
+    fn total_bytes(&self) -> usize {
+        self.pools.iter().map(|pool| pool.used.bytes()).sum()
     }
 
     /// Sets the number of keyspaces that have a guaranteed part.
@@ -240,6 +252,11 @@ impl MemoryBudget {
             && self.high_water_bytes() <= self.used_bytes()
     }
 
+    /// Whether all pools together hold more than the other uses of memory leave to them.
+    pub fn is_over_budget(&self) -> bool {
+        self.0.as_ref().is_some_and(|it| it.pools.left_bytes.load(Relaxed) < it.pools.total_bytes())
+    }
+
     /// Whether the keyspace may take `more_bytes`. An account may always have its first few KiB.
     #[inline]
     pub fn fits(&self, more_bytes: usize) -> bool {
@@ -253,10 +270,10 @@ impl MemoryBudget {
     fn fits_pool(&self, account: &Account, more_bytes: usize) -> bool {
         let (wanted_bytes, pools) = (self.used_bytes() + more_bytes, &account.pools);
         let (full_bytes, limit_bytes) = (account.pool().size.limit_bytes, self.limit_bytes());
-        let total_bytes = || pools.pools.iter().map(|pool| pool.used.bytes()).sum::<usize>();
+        let total_bytes_max = pools.total_bytes_max.min(pools.left_bytes.load(Relaxed));
         wanted_bytes + full_bytes / 2 <= limit_bytes
             || wanted_bytes as f64 <= full_bytes as f64 * account.guaranteed_fraction()
-            || (wanted_bytes <= limit_bytes && total_bytes() + more_bytes <= pools.total_bytes_max)
+            || (wanted_bytes <= limit_bytes && pools.total_bytes() + more_bytes <= total_bytes_max)
     }
 
     /// Charges memory if it [fits](MemoryBudget::fits).

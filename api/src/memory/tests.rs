@@ -59,6 +59,16 @@ fn a_pool_lends_half_while_the_pools_together_are_full() {
 }
 
 #[test]
+fn the_pools_give_way_to_other_uses_of_memory() {
+    let pools = Pools::new(&[SIZE; 2], 100 * MIB, 1);
+    pools.set_left_bytes(40 * MIB);
+    let first = fill(&pools.budget(0, 0));
+    assert!(first.size_bytes() == 40 * MIB && !first.budget().is_over_budget());
+    let second = fill(&pools.budget(1, 0));
+    assert!(second.size_bytes() == 32 * MIB && first.budget().is_over_budget());
+}
+
+#[test]
 fn large_values_of_many_keyspaces_stay_within_twice_the_pool() {
     let all = keyspaces(1_000);
     let mut held = vec![Charge::default(); all.len()];

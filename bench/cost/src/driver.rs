@@ -221,7 +221,9 @@ impl Driver {
                 let _ = senders[usize::from(to.0)].send(Input::Forwarded { from: *core, messages });
             }
             Effect::Serve => self.serves = true,
-            Effect::Close { .. } => panic!("the shard closed a client's connection"),
+            Effect::Close { .. } | Effect::Abort { .. } => {
+                panic!("the shard closed a client's connection")
+            }
             Effect::MoveSession { .. } => panic!("a client connected to the wrong core"),
             _ => {}
         }

@@ -122,6 +122,8 @@ pub struct CoreParts {
     pub wal_faults: Option<WalFaults>,
     /// The bcrypt cost factor for password hashes.
     pub password_cost: u32,
+    /// The most memory that the core keeps in receive buffers for reuse.
+    pub spare_input_bytes: usize,
     /// The JWT keys, if tokens are signed.
     pub token_keys: Option<Arc<TokenKeys>>,
     /// Renders the text of `/metrics`.

@@ -22,6 +22,7 @@ use shard::config::Config;
 use shard::cross_core::MemberWide;
 use shard::effect::LogLevel;
 use shard::input::CoreId;
+use shard::resource_plan::ResourcePlan;
 use shard::{HostOptions, RecoveredWal, Shard, pending_install};
 
 use crate::base::error::{Fault, StartError, system};
@@ -138,6 +139,8 @@ pub fn run_core(
         wal_faults: plan.wal_faults.clone(),
         peer_tls: plan.peer_tls.clone(),
         password_cost: plan.password_cost,
+        spare_input_bytes: ResourcePlan::of_cores(config.cores.into())
+            .spare_input_bytes_per_core(config.storage.memory_budget_bytes),
         token_keys: plan.token_keys.clone(),
         render_metrics: metrics_renderer(
             config.member_id,

@@ -94,6 +94,7 @@ impl Host {
             groups_directory: Some(groups_directory.to_path_buf()),
             peer_tls: None,
             password_cost: 4,
+            spare_input_bytes: 1 << 20,
             token_keys: None,
             space_reserve: None,
             wal_faults: None,

@@ -365,6 +365,7 @@ fn connections_are_spread(driver: Driver) {
                 groups_directory: None,
                 peer_tls: None,
                 password_cost: 4,
+                spare_input_bytes: 1 << 20,
                 token_keys: None,
                 space_reserve: None,
                 wal_faults: None,

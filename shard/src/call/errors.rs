@@ -20,7 +20,7 @@ pub(crate) const BEHIND: Status = Status::fixed(
 );
 
 /// etcd's clients repeat a read or a login with this code, but not with that of `too many requests`.
-const BUSY: Status = Status::fixed(
+pub(crate) const BUSY: Status = Status::fixed(
     Code::Unavailable,
     "corestone: this member has no memory left for the request; try again, or use another member",
 );
@@ -161,7 +161,7 @@ pub fn error_status(outcome: &Outcome) -> Option<Status> {
 /// The gRPC status for a failed call, with etcd's text where etcd has the same error.
 pub(crate) fn status_of(why: Unavailable) -> Status {
     match why {
-        Unavailable::TooManyRequests => status::TOO_MANY_REQUESTS,
+        Unavailable::TooManyRequests | Unavailable::Limited => status::TOO_MANY_REQUESTS,
         Unavailable::Busy => BUSY,
         Unavailable::KeyspaceFailed => KEYSPACE_FAILED,
         Unavailable::NoSource => NO_SOURCE,

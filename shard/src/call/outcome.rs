@@ -205,8 +205,10 @@ impl Unavailable {
 /// Why a call failed, or why its result is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unavailable {
-    /// A write cannot be held, or a call is beyond a limit. It had no effect.
+    /// A write cannot be held, or a call is beyond a bound. It had no effect.
     TooManyRequests,
+    /// The call is beyond a limit that the operator has set. It had no effect.
+    Limited,
     /// A read or a login cannot be held, or has waited too long for memory.
     Busy,
     /// The call timed out. A write may still be applied.

@@ -133,8 +133,20 @@ fn share_bytes(config: &Config) -> usize {
 #[derive(Clone, Debug)]
 pub(crate) struct ClientPools {
     pools: Arc<Pools>,
-    /// Counts the reservations for flow-control windows, which are not allocated.
+    /// The pools may always hold this much together, so that a list which fills its pool can be served.
+    total_bytes_min: usize,
+    pub off_heap: OffHeap,
+}
+
+/// Counts the parts of the pools' charges that are not on the heap.
+#[derive(Clone, Debug)]
+pub(crate) struct OffHeap {
+    /// The reservations for flow-control windows, which are not allocated.
     pub windows: MemoryBudget,
+    /// The socket buffers that are charged to [`Pool::Responses`].
+    pub responses: MemoryBudget,
+    /// Those that are charged to the pools of connections.
+    pub connections: MemoryBudget,
 }
 
 impl ClientPools {
@@ -145,10 +157,19 @@ impl ClientPools {
         let passage = [Pool::Responses, Pool::Input, Pool::Calls].map(|it| sizes[it as usize]);
         let passage_bytes =
             passage.iter().fold(0, |sum, it| it.ceiling_bytes().saturating_add(sum));
+        let [windows, responses, connections] = [(); 3].map(|()| MemoryBudget::new(0, 0));
+        let request_bytes = sizes[Pool::AnonymousCalls as usize].limit_bytes;
         ClientPools {
             pools: Pools::new(&sizes, (share_bytes(config) / 2).max(passage_bytes), slots),
-            windows: MemoryBudget::new(0, 0),
+            total_bytes_min: passage[0].ceiling_bytes().saturating_add(2 * request_bytes),
+            off_heap: OffHeap { windows, responses, connections },
         }
+    }
+
+    /// Sets how much of the budget the other uses of memory leave to the pools.
+    pub fn set_left_bytes(&self, left_bytes: u64) {
+        let left_bytes = usize::try_from(left_bytes).unwrap_or(usize::MAX);
+        self.pools.set_left_bytes(left_bytes.max(self.total_bytes_min));
     }
 
     /// Opens accounts for the keyspace whose first shard has this slot, which is 0 for a core's own.

@@ -12,6 +12,6 @@ mod clients;
 mod groups;
 mod pages;
 
-pub(crate) use clients::{Budgets, ClientPools, Pool, SMALL_CALL_BYTES_MAX};
+pub(crate) use clients::{Budgets, ClientPools, OffHeap, Pool, SMALL_CALL_BYTES_MAX};
 pub(crate) use groups::{GroupShare, Load};
 pub(crate) use pages::PageBudget;

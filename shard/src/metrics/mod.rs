@@ -279,6 +279,7 @@ scalars! {
     MemoryPageTables, OwnerGauge, "corestone_memory_used_bytes{kind=\"page_tables\"}",
         MEMORY_USED;
     MemoryKernel, OwnerGauge, "corestone_memory_used_bytes{kind=\"kernel\"}", MEMORY_USED;
+    MemorySockets, OwnerGauge, "corestone_memory_used_bytes{kind=\"sockets\"}", MEMORY_USED;
     MemoryFreed, OwnerGauge, "corestone_memory_used_bytes{kind=\"freed\"}", MEMORY_USED;
     MemoryBase, OwnerGauge, "corestone_memory_used_bytes{kind=\"base\"}", MEMORY_USED;
     PageHits, Counter, "corestone_page_cache_hits_total",

@@ -110,9 +110,7 @@ impl<M: PageMap> Replica<M> {
             Admission::Busy(call) => {
                 self.turn_down(origin, &call, Unavailable::for_lack_of_memory(&call));
             }
-            Admission::Limited(call) => {
-                self.turn_down(origin, &call, Unavailable::TooManyRequests);
-            }
+            Admission::Limited(call) => self.turn_down(origin, &call, Unavailable::Limited),
         }
     }
 

@@ -17,7 +17,7 @@ use super::context::Context;
 use crate::config::Config;
 use crate::cross_core::{CrossCore, GroupFlags, Standing};
 use crate::effect::Effects;
-use crate::memory::{Budgets, Pool, SMALL_CALL_BYTES_MAX};
+use crate::memory::{Budgets, OffHeap, Pool, SMALL_CALL_BYTES_MAX};
 
 const WARNING_INTERVAL_US: u64 = 10_000_000;
 
@@ -62,8 +62,9 @@ impl Memory {
         self.refused = Some((pool, self.refused.map_or(1, |(_, count)| count + 1)));
     }
 
-    /// What all keyspaces hold for requests, for responses, and for the rest of their clients' state.
-    pub fn totals_bytes(&self) -> [u64; 3] {
+    /// What all keyspaces hold for requests, for responses, for the rest of their clients' state, and in
+    /// their sockets.
+    pub fn totals_bytes(&self) -> [u64; 4] {
         let [mut requests, mut responses, mut clients] = [0; 3];
         for pool in Pool::ALL {
             let total = match pool {
@@ -75,8 +76,14 @@ impl Memory {
             };
             *total += self.budgets[pool].pool_used_bytes() + self.budgets[pool].spare_bytes();
         }
-        let windows = self.shared.pools.windows.used_bytes();
-        [requests.saturating_sub(windows), responses, clients].map(|bytes| bytes as u64)
+        let OffHeap { windows, responses: sent, connections } = &self.shared.pools.off_heap;
+        [
+            requests.saturating_sub(windows.used_bytes()),
+            responses.saturating_sub(sent.used_bytes()),
+            clients.saturating_sub(connections.used_bytes()),
+            sent.used_bytes() + connections.used_bytes(),
+        ]
+        .map(|bytes| bytes as u64)
     }
 
     /// What the sessions of all cores see of this replica.

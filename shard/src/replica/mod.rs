@@ -109,6 +109,7 @@ pub(crate) use step::STEP_WORK_UNITS;
 use watch::Watches;
 use write::Writes;
 pub(crate) use write::forward::respond_to_peer;
+pub(crate) use write::propose::encoded;
 
 use crate::config::Config;
 use crate::cross_core::CrossCore;

@@ -13,7 +13,7 @@ use api::{
     AlarmAction, AlarmType, AuthChange, Command, DeleteRangeRequest, ProposalId, PutRequest,
     RangeRequest, RequestOp, RevokeCause, TxnRequest, status,
 };
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use engine::command;
 use engine::limits::{LEASE_TTL_S_MAX, PUT_KEY_SIZE_BYTES_MAX, TXN_DEPTH_MAX};
 use engine::page::limits::VALUE_SIZE_BYTES_MAX;
@@ -23,6 +23,7 @@ use super::Context;
 use super::route::Route;
 use crate::call::{Call, OwnedRange, ProposalClass, Unavailable, errors};
 use crate::ids::ConnectionId;
+use crate::replica::encoded;
 
 /// The quota cost of a put besides its key and value, as in etcd.
 const PUT_COST_BYTES: u64 = 256;
@@ -166,15 +167,9 @@ fn encode(context: &Context, command: &Command<'_>, class: ProposalClass) -> Res
     if context.cluster_version < command.first_version() {
         return Err(errors::status_of(Unavailable::ClusterVersionTooOld));
     }
-    let mut bytes = Vec::new();
-    command::encode(command, ProposalId::default(), &mut bytes);
-    propose(context, bytes, class)
-}
-
-fn propose(context: &Context, command: Vec<u8>, class: ProposalClass) -> Result<Call, Status> {
+    let command = encoded(command);
     check_size(context, command.len())?;
-    // The buffer has a single owner, so this conversion does not copy.
-    Ok(Call::Propose { command: Bytes::from(command).into(), class })
+    Ok(Call::Propose { command, class })
 }
 
 /// Bounds the size of the log entry. etcd's limit applies to the protobuf message, which omits

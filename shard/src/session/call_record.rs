@@ -13,7 +13,7 @@ use api::{PutRequest, RequestOp, Response, TxnRequest};
 use net::etcd::method::Method;
 use serde_json::json;
 
-use crate::call::{Outcome, Waits};
+use crate::call::{Outcome, Unavailable, Waits};
 use crate::ids::ConnectionId;
 
 /// The bytes of a request's key and range end together that are kept.
@@ -41,6 +41,8 @@ pub(crate) struct CallRecord {
     pub response_bytes: usize,
     /// What it waited for in its replica, if that took long.
     pub waits: Option<Box<Waits>>,
+    /// A limit of the operator has refused it, which the replica logs.
+    pub is_limited: bool,
     api: Api,
     /// The number of operations, which for a transaction is that of the branch that ran.
     request_count: u32,
@@ -65,6 +67,7 @@ impl CallRecord {
             request_bytes: 0,
             response_bytes: 0,
             waits: None,
+            is_limited: false,
             api,
             request_count: 0,
             response_count: 0,
@@ -120,6 +123,7 @@ impl CallRecord {
             Outcome::ReadTxn(Ok(txn)) | Outcome::Applied(Response::Txn(txn)) => {
                 self.request_count = txn.responses.len() as u32;
             }
+            Outcome::Failed(Unavailable::Limited) => self.is_limited = true,
             _ => {}
         }
     }

@@ -1,5 +1,5 @@
-//! Collects the log lines about what clients do: slow requests, failed logins, and connections or
-//! requests that are refused because a client is misconfigured.
+//! Collects the log lines about what clients do: slow requests, failed logins, refused requests,
+//! and connections that the member ends.
 //!
 //! Invariants:
 //! - Every line names the client's address, if the I/O layer has reported it.
@@ -9,13 +9,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::keyspace::GroupKey;
-use api::status::{AUTH_FAILED, NO_PASSWORD_USER, PASSWORD_TOO_LONG, Status};
-use net::etcd::method::Kind;
+use api::status::{AUTH_FAILED, NO_PASSWORD_USER, PASSWORD_TOO_LONG, Status, TOO_MANY_REQUESTS};
+use net::etcd::method::{Kind, Method};
 use serde_json::json;
 
 use super::by_connection::ByConnection;
 use super::call_record::CallRecord;
 use super::method::properties;
+use crate::call::errors::BUSY;
 use crate::call::{Claim, SlowCall};
 use crate::catalog::Catalog;
 use crate::config::HostedShard;
@@ -98,10 +99,31 @@ impl ClientLog {
         self.slow_calls.push(SlowCall { claim, fields });
     }
 
-    /// Queues a line if a login ended because its credentials are wrong.
+    /// Queues a line if a call was refused for the load, or a login for its credentials.
     #[cold]
     #[inline(never)]
-    pub fn on_login_ended(
+    pub fn on_failed_call(
+        &mut self,
+        call: &CallRecord,
+        status: &Status,
+        catalog: Option<&Arc<Catalog>>,
+        now_us: u64,
+    ) {
+        let is_load = |it: &Status| it.message == status.message;
+        if [TOO_MANY_REQUESTS, BUSY].iter().any(is_load) && !call.is_limited {
+            let message = "refused a call at a bound on work in progress; reduce the load, or see Limits in the manual";
+            let reason = format!("{}: {}", call.method.path(), status.message);
+            if let Some(left_out) = self.take_line(&reason, now_us) {
+                let mut fields = keyspace_fields(call.group, catalog);
+                fields.extend([("api", json!(call.api_name())), ("reason", json!(reason))]);
+                self.warnings.push((message, self.complete(fields, call.connection, left_out)));
+            }
+        } else if call.method == Method::Authenticate {
+            self.on_login_failed(call, status, catalog, now_us);
+        }
+    }
+
+    fn on_login_failed(
         &mut self,
         call: &CallRecord,
         status: &Status,
@@ -133,16 +155,27 @@ impl ClientLog {
         mut details: Fields,
         now_us: u64,
     ) {
-        let refusals = self.refusals.entry(reason.to_owned()).or_default();
-        if now_us < refusals.next_line_us {
-            refusals.left_out += 1;
-            return;
-        }
-        refusals.next_line_us = now_us + REFUSAL_INTERVAL_US;
-        let left_out = std::mem::take(&mut refusals.left_out);
+        let Some(left_out) = self.take_line(reason, now_us) else { return };
         details.push(("reason", json!(reason)));
         let fields = self.complete(details, connection, left_out);
         self.warnings.push((message, fields));
+    }
+
+    /// Queues a line about a connection that the member ends for its client's conduct.
+    pub fn on_ended(&mut self, connection: ConnectionId, reason: &str, now_us: u64) {
+        let message = "ended a client's connection; check the client at the remote address";
+        self.on_refused(connection, (message, reason), Vec::new(), now_us);
+    }
+
+    /// If a line with this reason is due, returns how many were left out since the last.
+    fn take_line(&mut self, reason: &str, now_us: u64) -> Option<u64> {
+        let refusals = self.refusals.entry(reason.to_owned()).or_default();
+        if now_us < refusals.next_line_us {
+            refusals.left_out += 1;
+            return None;
+        }
+        refusals.next_line_us = now_us + REFUSAL_INTERVAL_US;
+        Some(std::mem::take(&mut refusals.left_out))
     }
 
     /// Adds the fields that every line has.
@@ -181,8 +214,6 @@ fn keyspace_fields(group: GroupKey, catalog: Option<&Arc<Catalog>>) -> Fields {
 
 #[cfg(test)]
 mod tests {
-    use net::etcd::method::Method;
-
     use super::*;
     use crate::call::errors::OK;
     use crate::session::call_record::Api;

@@ -131,7 +131,7 @@ impl Session {
             Codec::Http(http) => http.held_bytes(),
             Codec::Binary(binary) => binary.held_bytes(),
         };
-        self.unsent_bytes + held_bytes
+        self.meter.socket_output.size_bytes() + self.unsent_bytes + held_bytes
     }
 
     /// Charges the connection's own buffers. Lists and shared events carry their charges themselves.
@@ -143,7 +143,8 @@ impl Session {
             Codec::Http(http) => http.held_bytes(),
             Codec::Binary(binary) => binary.buffered_bytes(),
         };
-        self.meter.output.resize(self.output.size_bytes(self.unsent_bytes, buffered_bytes));
+        let heap_bytes = self.output.size_bytes(self.unsent_bytes, buffered_bytes);
+        self.meter.output.resize(heap_bytes + self.meter.socket_output.size_bytes());
     }
 
     /// Charges the connection's state and its buffered input.
@@ -156,7 +157,8 @@ impl Session {
             Codec::Binary(binary) => binary.reserve(&mut self.meter, context),
         };
         let tls_bytes = if self.client.is_tls { TLS_BYTES } else { 0 };
-        self.meter.state.resize(size_of::<Session>() + TRANSPORT_BYTES + tls_bytes + codec_bytes);
+        let heap_bytes = size_of::<Session>() + TRANSPORT_BYTES + tls_bytes + codec_bytes;
+        self.meter.state.resize(heap_bytes + self.meter.socket_input.size_bytes());
     }
 
     /// Whose turns the connection uses.

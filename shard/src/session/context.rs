@@ -245,7 +245,7 @@ impl Context {
         self.log_call(call, claim, status);
     }
 
-    /// Samples a finished request, and queues a log line if it was slow or a failed login.
+    /// Samples a finished request, and queues a log line if it was slow, refused or a failed login.
     #[inline]
     pub fn log_call(&mut self, call: &CallRecord, claim: &Claim, status: &Status) {
         let latency_us = self.now_us - call.begun_us;
@@ -258,8 +258,8 @@ impl Context {
             self.sample(call, claim, status, None);
             self.log.on_slow_call(call, claim, status, self.directory.catalog(), self.now_us);
         }
-        if call.method == Method::Authenticate {
-            self.log.on_login_ended(call, status, self.directory.catalog(), self.now_us);
+        if status.code != Code::Ok {
+            self.log.on_failed_call(call, status, self.directory.catalog(), self.now_us);
         }
     }
 

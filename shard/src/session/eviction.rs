@@ -15,12 +15,10 @@ use serde_json::json;
 use super::SessionLayer;
 use super::by_connection::connections_of;
 use super::connection::Codec;
+use super::meter::{Overdraft, SMALL_CONNECTION_BYTES};
 use crate::effect::{Effect, Effects};
 use crate::ids::ConnectionId;
-use crate::memory::Pool;
 
-/// A core with only a few connections of this size leaves the closing to the other cores.
-const SMALL_CONNECTION_BYTES: usize = 64 << 10;
 const CLOSED: &str = "closed a client's connection to free memory";
 
 impl SessionLayer {
@@ -37,17 +35,7 @@ impl SessionLayer {
     /// Each core gives up the same fraction of what it holds.
     fn evict_beside(&mut self, connection: ConnectionId, fx: &mut Effects) {
         let meter = &self.sessions[&connection].meter;
-        let Some((pool, budget)) = meter.overdrawn() else { return };
-        let leaving = self
-            .evicted
-            .values()
-            .filter(|(payer, _)| *payer == meter.payer && pool != Pool::Connections);
-        let staying_bytes =
-            budget.used_bytes().saturating_sub(leaving.map(|(_, it)| it.size_bytes()).sum());
-        if staying_bytes <= budget.ceiling_bytes() {
-            return;
-        }
-        let excess = 1.0 - budget.limit_bytes() as f64 / staying_bytes as f64;
+        let Some(Overdraft { pool, excess, spared_bytes }) = meter.overdrawn() else { return };
         let (keyspace, _) = self.context.directory.name_of(meter.group);
         let of_payer = self.sessions.iter().filter(|(_, it)| it.meter.payer == meter.payer);
         let mut ranked: Vec<_> = of_payer
@@ -56,7 +44,10 @@ impl SessionLayer {
         ranked.sort_unstable();
         let mut due_bytes = ranked.iter().map(|(held, ..)| held.0).sum::<usize>() as f64 * excess;
         for (Reverse(held_bytes), _, connection) in ranked {
-            if due_bytes <= held_bytes.min(SMALL_CONNECTION_BYTES) as f64 {
+            // A core with only a few small connections leaves the closing to the other cores.
+            if held_bytes < spared_bytes
+                || due_bytes <= held_bytes.min(SMALL_CONNECTION_BYTES) as f64
+            {
                 break;
             }
             due_bytes -= held_bytes as f64;
@@ -72,15 +63,16 @@ impl SessionLayer {
     /// reading their responses or finishing their requests.
     #[inline(never)]
     pub(super) fn close_stalled(&mut self, fx: &mut Effects) {
-        let (mut closed, mut overdrawn) = (0, Vec::new());
+        let mut overdrawn = Vec::new();
         for connection in connections_of(&self.sessions) {
             let session = self.sessions.get_mut(&connection).expect("the key was listed above");
-            let memory = session.meter.output.budget();
-            let is_short = memory.limit_bytes() / 2 <= memory.used_bytes();
-            let waiting_bytes = if is_short { session.waiting_bytes() } else { 0 };
-            if session.output.is_stalled(waiting_bytes, self.context.now_us) {
+            let (waiting_bytes, now_us) = (session.waiting_bytes(), self.context.now_us);
+            if session.output.must_close(waiting_bytes, session.meter.output.budget(), now_us) {
+                let message = "closed connections whose clients stopped reading while response memory \
+                               was low; fix the clients or raise --response-memory-bytes";
+                let reason = "the client has read almost nothing for 4 s";
+                self.context.log.on_refused(connection, (message, reason), Vec::new(), now_us);
                 self.evict(connection, fx);
-                closed += 1;
             } else if matches!(&session.codec, Codec::Binary(it) if it.is_overdue(&session.meter, self.context.now_us))
             {
                 let reason = "the client has not finished a large request in 30 s while memory for input is low";
@@ -96,22 +88,11 @@ impl SessionLayer {
             }
         }
         self.evict_overdrawn(&overdrawn, fx);
-        if 0 < closed {
-            let message = "closed connections whose clients stopped reading while response memory \
-                           was low; fix the clients or raise --response-memory-bytes";
-            fx.warn(message, vec![("connections", json!(closed))]);
-        }
     }
 
-    /// Frees a session at once, without waiting for the driver to close its socket.
+    /// Frees a session at once. The driver frees the rest at the end of the step.
     fn evict(&mut self, connection: ConnectionId, fx: &mut Effects) {
-        let session = &self.sessions[&connection];
-        let unsent =
-            (session.meter.payer, session.meter.output.budget().charge(session.unsent_bytes));
-        if !session.is_close_sent {
-            fx.push(Effect::Close { connection });
-        }
+        fx.push(Effect::Abort { connection });
         self.on_closed(connection);
-        self.evicted.insert(connection, unsent);
     }
 }

@@ -14,11 +14,13 @@ use net::http2::InputPurpose;
 
 use crate::call::{AuthResponse, Outcome};
 use crate::core_memory::CoreMemory;
-use crate::memory::Pool;
+use crate::memory::{OffHeap, Pool};
 
 /// Small responses are never refused. Connections are closed for them only once all responses take
 /// twice their pool, and at least this much.
 const OVERDRAWN_OUTPUT_BYTES_MIN: usize = 64 << 20;
+/// An idle connection holds less.
+pub(super) const SMALL_CONNECTION_BYTES: usize = 64 << 10;
 
 /// The keyspace that pays for a connection, and from which pools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,14 +45,26 @@ pub(crate) struct Meter {
     pub(super) window: Charge,
     /// Its encoded output.
     pub(super) output: Charge,
+    /// The part of `output` that the kernel holds.
+    pub(super) socket_output: Charge,
+    /// The part of `state` that the kernel holds.
+    pub(super) socket_input: Charge,
+}
+
+/// A pool in which a payer holds so much that some of its connections must close.
+pub(super) struct Overdraft {
+    pub pool: Pool,
+    /// The fraction of its memory in that pool that the payer must give up.
+    pub excess: f64,
+    /// Connections that hold less stay open.
+    pub spared_bytes: usize,
 }
 
 impl Meter {
     pub fn new(memory: &CoreMemory) -> Meter {
         let group = GroupKey::OWN;
         let payer = Payer { keyspace: 0, is_anonymous: memory.is_protected(group) };
-        let (state, input, output) = Default::default();
-        let window = memory.shared.pools.windows.charge(0);
+        let (state, input, window, output, socket_output, socket_input) = Default::default();
         let mut meter = Meter {
             payer,
             group,
@@ -60,6 +74,8 @@ impl Meter {
             input,
             window,
             output,
+            socket_output,
+            socket_input,
         };
         meter.move_charges(memory);
         meter
@@ -135,6 +151,10 @@ impl Meter {
         {
             charge.move_to(&memory.of(self.group)[pool]);
         }
+        let OffHeap { windows, responses, connections } = &memory.shared.pools.off_heap;
+        self.window.move_to(windows);
+        self.socket_input.move_to(connections);
+        self.socket_output.move_to(if self.payer.is_anonymous { connections } else { responses });
     }
 
     /// Whether the connection counts as an authenticated client of the keyspace of `group`.
@@ -159,19 +179,30 @@ impl Meter {
         self.input.resize(left_bytes.expect("only what was reserved is released"));
     }
 
-    /// The pool in which the payer holds so much that some of its connections must close.
+    /// Whether some connections of the payer must close. While the member is over its budget, the pools
+    /// hold only half as much before that.
     #[inline(never)]
-    pub(super) fn overdrawn(&self) -> Option<(Pool, &MemoryBudget)> {
+    pub(super) fn overdrawn(&self) -> Option<Overdraft> {
         let (state, output) = (self.state.budget(), self.output.budget());
+        let overdraft = |pool, budget: &MemoryBudget, divisor, spared_bytes| {
+            let excess = 1.0 - (budget.limit_bytes() / divisor) as f64 / budget.used_bytes() as f64;
+            Some(Overdraft { pool, excess, spared_bytes })
+        };
+        let is_anonymous = self.payer.is_anonymous;
+        let pool = if is_anonymous { Pool::AnonymousConnections } else { Pool::Connections };
         if state.ceiling_bytes() < state.used_bytes() {
-            let is_anonymous = self.payer.is_anonymous;
-            let pool = if is_anonymous { Pool::AnonymousConnections } else { Pool::Connections };
-            return Some((pool, state));
+            return overdraft(pool, state, 1, 0);
         }
-        let is_overdrawn = OVERDRAWN_OUTPUT_BYTES_MIN < output.pool_used_bytes()
-            && output.is_overdrawn()
-            && output.ceiling_bytes() < output.used_bytes();
-        is_overdrawn.then_some((Pool::Responses, output))
+        if SMALL_CONNECTION_BYTES <= self.held_bytes(pool)
+            && state.ceiling_bytes() / 2 < state.used_bytes()
+            && state.is_over_budget()
+        {
+            return overdraft(pool, state, 2, SMALL_CONNECTION_BYTES);
+        }
+        let is_overdrawn = output.ceiling_bytes() < output.used_bytes()
+            && OVERDRAWN_OUTPUT_BYTES_MIN < output.pool_used_bytes()
+            && (output.is_overdrawn() || output.is_over_budget());
+        if is_overdrawn { overdraft(Pool::Responses, output, 1, 0) } else { None }
     }
 
     /// What the connection holds in a pool that [`Meter::overdrawn`] has named.

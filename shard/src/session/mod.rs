@@ -41,7 +41,7 @@ mod waiting;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use api::{Charge, OverBudget};
+use api::OverBudget;
 use by_connection::{ByConnection, connections_of};
 use connection::{Codec, Session, Touched};
 pub(crate) use context::Context;
@@ -58,7 +58,7 @@ use crate::catalog::Catalog;
 use crate::core_memory::CoreMemory;
 use crate::effect::{Effects, MovedSession};
 use crate::ids::ConnectionId;
-use crate::input::{ConnectionName, ListenerKind};
+use crate::input::{ConnectionName, ListenerKind, SocketBytes};
 use crate::limits::{MEMORY_POLL_US, SESSIONS_MAX};
 use crate::metrics::Scalar;
 use crate::turns::{Contention, KeyspaceId};
@@ -90,8 +90,6 @@ pub(crate) struct SessionLayer {
     next_tick_us: u64,
     /// The connections that wait for memory for their next request, oldest first.
     awaiting_memory: Vec<ConnectionId>,
-    /// The charges for the output that the driver still has of evicted sessions.
-    evicted: ByConnection<(meter::Payer, Charge)>,
 }
 
 impl SessionLayer {
@@ -109,7 +107,6 @@ impl SessionLayer {
             peer_port_remotes: VecDeque::new(),
             next_tick_us: 0,
             awaiting_memory: Vec::new(),
-            evicted: ByConnection::default(),
         }
     }
 
@@ -117,7 +114,15 @@ impl SessionLayer {
     /// is stopping.
     pub fn on_accepted(&mut self, connection: ConnectionId, listener: ListenerKind) {
         let mut session = Session::new(listener, &self.context);
-        session.is_closing = SESSIONS_MAX <= self.sessions.len() || self.context.is_stopping;
+        let is_full = SESSIONS_MAX <= self.sessions.len();
+        if is_full {
+            self.context.log.on_ended(
+                connection,
+                "its core has 100,000 connections",
+                self.context.now_us,
+            );
+        }
+        session.is_closing = is_full || self.context.is_stopping;
         let known = self.sessions.insert(connection, session);
         assert!(known.is_none(), "connection IDs are never reused");
         self.context.metrics.add(Scalar::Connections, 1);
@@ -251,8 +256,18 @@ impl SessionLayer {
         session.touch(connection, &mut self.touched);
     }
 
+    /// Charges what the kernel holds for a connection.
+    pub fn on_buffered(&mut self, connection: ConnectionId, socket: SocketBytes) {
+        let Some(session) = self.sessions.get_mut(&connection) else { return };
+        let read_bytes = session.meter.socket_output.size_bytes().saturating_sub(socket.output);
+        session.output.on_transmitted(read_bytes);
+        session.meter.socket_output.resize(socket.output);
+        session.meter.socket_input.resize(socket.input);
+        session.charge_output();
+        session.touch(connection, &mut self.touched);
+    }
+
     pub fn on_closed(&mut self, connection: ConnectionId) {
-        self.evicted.remove(&connection);
         let Some(mut session) = self.sessions.remove(&connection) else { return };
         self.context.metrics.subtract(Scalar::Connections, 1);
         match &mut session.codec {
@@ -473,7 +488,13 @@ impl SessionLayer {
                 Codec::Grpc(_) | Codec::Http(_) | Codec::Refused(_) => false,
             };
             if is_silent && session.opened_us + SILENCE_US_MAX <= now_us {
-                session.is_closing = true;
+                if !std::mem::replace(&mut session.is_closing, true) {
+                    self.context.log.on_ended(
+                        connection,
+                        "it has begun no protocol in 20 s",
+                        now_us,
+                    );
+                }
             } else if let Codec::Binary(_) | Codec::Unknown(_) = session.codec
                 && !session.is_closing
                 // A session that waited for its keyspace may have output now.

@@ -171,6 +171,7 @@ impl<M: PageMap> Shard<M> {
             Input::SessionMoved { connection, session } => {
                 self.sessions.on_moved(connection, *session, fx)
             }
+            Input::Buffered { connection, socket } => self.sessions.on_buffered(connection, socket),
             Input::Closed { connection } => {
                 self.sessions.on_closed(connection);
                 self.counted.on_closed(connection, &mut self.sessions);

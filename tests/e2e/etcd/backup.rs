@@ -8,7 +8,6 @@ use ::tests::process::{
     Cluster, IoDriver, Member, Mount, Program, corestone_binary, etcd_binary, etcdutl_binary,
 };
 use prost_reflect::DynamicMessage;
-use tonic::Code;
 
 use crate::client::{Client, Metadata, Method, Stream};
 use crate::fields::{list, number, text, value};
@@ -163,7 +162,7 @@ pub fn check_mounted() {
     restored.kill();
 }
 
-/// Backups to slow readers are streamed piece by piece. A fifth concurrent backup is refused, and a
+/// Backups to slow readers are streamed piece by piece. A fifth concurrent backup waits, and a
 /// compaction past a backup's revision does not end that backup.
 pub fn check_bounds() {
     let member = Member::start(&Program::Corestone(IoDriver::Auto), &[]);
@@ -183,17 +182,12 @@ pub fn check_bounds() {
             clients.push(client);
             backups.push(backup);
         }
-        let refused = with_timeout(begin(&client, &Metadata::new()).await.receive())
-            .await
-            .unwrap()
-            .unwrap_err();
-        assert_eq!(refused.code(), Code::ResourceExhausted);
-        assert_eq!(refused.message(), "etcdserver: too many requests");
+        let mut fifth = begin(&client, &Metadata::new()).await;
+        let early = tokio::time::timeout(std::time::Duration::from_secs(1), fifth.receive()).await;
+        assert!(early.is_err(), "the fifth backup waits");
         drop(backups.pop());
-        // The member sees the cancellation slightly later.
-        while with_timeout(begin(&client, &Metadata::new()).await.receive()).await.unwrap().is_err()
-        {
-        }
+        with_timeout(fifth.receive()).await.unwrap().unwrap();
+        drop(fifth);
 
         let put = client.rpc("KV.Put", r#"key: "k0""#).await.unwrap();
         let compact = format!("revision: {} physical: true", number(&put, "header.revision"));

@@ -1,5 +1,8 @@
 //! A test fixture that starts a member with a small memory budget and several keyspaces, and compares
 //! its heap with the memory that it counts.
+//!
+//! `tests/large_host/memory.sh` gives each member a cgroup, and sets `CORESTONE_TEST_CGROUP_MIB` to its
+//! limit. The member then has the default budget and cores.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -15,17 +18,33 @@ use crate::capped::status_bytes;
 use crate::grpc::Grpc;
 use crate::{MIB, TIMEOUT};
 
-/// The member's `--memory-budget-bytes`.
+/// The member's `--memory-budget-bytes`, unless it runs in a cgroup.
 const BUDGET_BYTES: usize = 192 * MIB;
-/// A larger heap fails a test.
-pub const HEAP_BYTES_MAX: usize = BUDGET_BYTES * 6 / 5;
-/// The heap at which a flood stops in any case, to spare the machine.
-pub const HEAP_BYTES_STOP: usize = BUDGET_BYTES * 3 / 2;
 /// The password of every user.
 pub const PASSWORD: &str = "secret";
 
 /// The kinds of `corestone_memory_used_bytes` that the kernel holds.
-const NOT_HEAP: [&str; 3] = ["resident_pages", "kernel", "checkpoint"];
+const NOT_HEAP: [&str; 4] = ["resident_pages", "kernel", "checkpoint", "sockets"];
+
+/// The limit of the member's cgroup, if it has one.
+pub fn cgroup_bytes() -> Option<usize> {
+    std::env::var("CORESTONE_TEST_CGROUP_MIB").ok().map(|mib| mib.parse::<usize>().unwrap() * MIB)
+}
+
+/// The memory limit that the member's budget stands for.
+pub fn limit_bytes() -> usize {
+    cgroup_bytes().unwrap_or(BUDGET_BYTES / 3 * 4)
+}
+
+/// A heap of more than 1.2 times the budget fails a test.
+pub fn heap_bytes_max() -> usize {
+    limit_bytes() / 4 * 3 * 6 / 5
+}
+
+/// The heap at which a flood stops in any case, to spare the machine.
+pub fn heap_bytes_stop() -> usize {
+    limit_bytes() / 4 * 3 * 3 / 2
+}
 
 /// A cluster whose first member is tested.
 pub struct Host {
@@ -43,9 +62,14 @@ impl Host {
     /// Later flags override earlier ones, so `flags` can change the cores.
     pub fn start(members: usize, flags: &[&str]) -> Host {
         let budget = format!("--memory-budget-bytes={BUDGET_BYTES}");
-        let flags = [&[&budget, "--cores=1", "--pin=false", "--bcrypt-cost=4"], flags].concat();
+        let small = [&budget, "--cores=1", "--pin=false"];
+        let small = if cgroup_bytes().is_some() { &[][..] } else { &small };
+        let flags = [small, &["--bcrypt-cost=4"], flags].concat();
         let mut cluster = Cluster::unstarted(&Program::Corestone(IoDriver::Auto), members, &flags);
-        cluster.use_tmpfs();
+        // A cgroup is charged for files in memory.
+        if cgroup_bytes().is_none() {
+            cluster.use_tmpfs();
+        }
         cluster.bootstrap().unwrap();
         Host { cluster }
     }
@@ -76,6 +100,22 @@ impl Host {
         status_bytes(self.member(), "RssAnon:")
     }
 
+    /// The data in the kernel's buffers at the member's end of its clients' connections, closed ones too.
+    pub fn socket_bytes(&self) -> usize {
+        let client_port = self.address().rsplit_once(':').unwrap().1.parse().unwrap();
+        let ports = [client_port, self.member().binary_address().1].map(|it| format!(":{it:04X}"));
+        let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
+        let rows = table.lines().skip(1).map(|line| line.split_whitespace().collect::<Vec<_>>());
+        let queues = rows.filter(|row| ports.iter().any(|port| row[1].ends_with(port)));
+        let sizes = queues.flat_map(|row| row[4].split(':'));
+        sizes.map(|size| usize::from_str_radix(size, 16).unwrap()).sum()
+    }
+
+    /// What the member counts for its sockets.
+    pub fn counted_socket_bytes(&self) -> usize {
+        self.counted_by_kind()["sockets"] as usize
+    }
+
     /// The CPU time that the member has used.
     pub fn cpu_time(&self) -> Duration {
         let stat =
@@ -88,19 +128,23 @@ impl Host {
     #[track_caller]
     pub fn assert_within_budget(&self) {
         let heap_bytes = self.heap_bytes();
-        assert!(heap_bytes <= HEAP_BYTES_MAX, "the heap has {} MiB", heap_bytes / MIB);
+        assert!(heap_bytes <= heap_bytes_max(), "the heap has {} MiB", heap_bytes / MIB);
     }
 
     /// The bytes of heap that the member counts, by kind.
     pub fn counted(&self) -> BTreeMap<String, i64> {
+        let mut counted = self.counted_by_kind();
+        counted.retain(|kind, _| !NOT_HEAP.contains(&kind.as_str()));
+        counted
+    }
+
+    fn counted_by_kind(&self) -> BTreeMap<String, i64> {
         let metrics = exchange(&self.address(), "GET /metrics HTTP/1.0\r\n\r\n").unwrap();
         let mut counted = BTreeMap::new();
         for line in metrics.lines().filter(|line| line.starts_with("corestone_memory_used_bytes")) {
             let kind = line.split_once("kind=\"").unwrap().1.split_once('"').unwrap().0;
             let size_bytes: f64 = line.rsplit_once(' ').unwrap().1.parse().unwrap();
-            if !NOT_HEAP.contains(&kind) {
-                *counted.entry(kind.to_owned()).or_default() += size_bytes as i64;
-            }
+            *counted.entry(kind.to_owned()).or_default() += size_bytes as i64;
         }
         counted
     }

@@ -3,8 +3,8 @@
 //! Most tests start a real member with a kernel limit on its heap and a small budget for the memory
 //! that all responses share (`--response-memory-bytes`). They request many times more data
 //! than that budget, and check the responses and the member's peak resident memory.
-//! `large_store` tests the budget for the store's pages instead. `flood`, `tenants` and `accounts` test
-//! the whole budget (`--memory-budget-bytes`) and how keyspaces share it.
+//! `large_store` tests the budget for the store's pages instead. `flood`, `sockets`, `tenants` and
+//! `accounts` test the whole budget (`--memory-budget-bytes`) and how keyspaces share it.
 
 #![allow(clippy::unwrap_used)]
 
@@ -19,6 +19,7 @@ mod host;
 mod large_store;
 mod reads;
 mod sizing;
+mod sockets;
 mod tenants;
 mod watches;
 mod writes;

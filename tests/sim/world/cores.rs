@@ -165,8 +165,9 @@ fn reads_clients(hint: IoHint, now_us: u64) -> bool {
 /// Moves the sends and closes that precede a step's WAL write to just after it.
 fn send_after_wal_write(effects: &mut [Effect]) {
     if let Some(write) = effects.iter().position(|effect| matches!(effect, Effect::WalWrite(_))) {
-        effects[..=write]
-            .sort_by_key(|effect| matches!(effect, Effect::Transmit { .. } | Effect::Close { .. }));
+        effects[..=write].sort_by_key(|effect| {
+            matches!(effect, Effect::Transmit { .. } | Effect::Close { .. } | Effect::Abort { .. })
+        });
     }
 }
 

@@ -27,7 +27,9 @@ pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usiz
         Effect::Transmit { connection, bytes } => links::transmit(world, slot, connection, bytes),
         Effect::PauseReceive { connection, .. } => links::pause(world, slot, connection, true),
         Effect::ResumeReceive { connection } => links::pause(world, slot, connection, false),
-        Effect::Close { connection } => links::close(world, slot, connection),
+        Effect::Close { connection } | Effect::Abort { connection } => {
+            links::close(world, slot, connection)
+        }
         Effect::Dial { dial, url } => {
             let at_us = world.now_us + 2 * world.network.latency_us();
             let ends = Event::DialEnds { member: slot, generation, core, dial, url };

@@ -39,6 +39,8 @@ type Options struct {
 	Voters int  // 1 by default
 	Secure bool // clients need TLS, and the password of root
 	Shards int  // if it is not 0, the keyspace "wide" has this many
+
+	DefaultBcryptCost bool // otherwise passwords are hashed at the lowest cost
 }
 
 // A Cluster ends with its test.
@@ -133,6 +135,14 @@ func (c *Cluster) Endpoints() (endpoints []string) {
 	return endpoints
 }
 
+// GRPCEndpoints returns the addresses at which etcd's client reaches all members, without a relay or TLS.
+func (c *Cluster) GRPCEndpoints() (endpoints []string) {
+	for _, m := range c.Members {
+		endpoints = append(endpoints, m.at(grpcPort))
+	}
+	return endpoints
+}
+
 // Groups returns the names of the Raft groups that the clients use.
 func (c *Cluster) Groups() (groups []string) {
 	if c.Keyspace == "" {
@@ -199,8 +209,11 @@ func (m *Member) Start() {
 		"--listen-client-urls=http://"+m.at(grpcPort), "--advertise-client-urls=http://"+m.at(grpcPort),
 		"--listen-binary-urls="+scheme+m.at(clientPort)+",http://"+m.at(operatorPort),
 		"--advertise-binary-urls=http://"+m.Address(Client),
-		fmt.Sprint("--cores=", min(max(c.options.Shards, 1), 2)), "--pin=false", "--bcrypt-cost=4",
+		fmt.Sprint("--cores=", min(max(c.options.Shards, 1), 2)), "--pin=false",
 		"--max-learners=2", "--strict-reconfig-check=false")
+	if !c.options.DefaultBcryptCost {
+		flags = append(flags, "--bcrypt-cost=4")
+	}
 	log, err := os.OpenFile(m.path()+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	Check(c.t, err)
 	defer log.Close()

@@ -77,6 +77,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
         let core = self.context.core;
         if self.context.mesh.is_shutdown_requested() && !self.is_shutdown_reported {
             self.is_shutdown_reported = true;
+            self.connections.on_shutdown();
             self.inputs.push(Input::ShutdownRequested);
         }
         self.workers.collect_reports(

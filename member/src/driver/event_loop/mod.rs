@@ -24,7 +24,6 @@ use rustix::event::epoll::{self, Event, EventData, EventFlags};
 use shard::call::Message;
 use shard::effect::Effects;
 use shard::input::{CoreId, Input};
-use shard::resource_plan::ResourcePlan;
 use workers::Workers;
 
 use super::clock::Clock;
@@ -151,7 +150,6 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             acceptor.open_at_start(&epoll)?;
         }
         parts.mesh.publish_counters(parts.core, program.counters().clone());
-        let plan = ResourcePlan::of_cores(parts.mesh.core_count().into());
         let dialer = Dialer::new(waker.clone(), parts.peer_tls.clone());
         let page_file = parts.pages.as_ref().map(PageWorker::shared);
         let major_faults = MajorFaults::new(page_file.is_some());
@@ -171,7 +169,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             epoll,
             events: Vec::with_capacity(EVENTS_PER_WAIT_MAX),
             empty_polls: 0,
-            connections: Connections::new(plan.spare_bytes_per_core()),
+            connections: Connections::new(parts.spare_input_bytes),
             fair_polling: FairPolling::default(),
             rejections: RejectionLog::default(),
             dialer,

@@ -90,6 +90,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             Effect::Close { connection } => {
                 self.connections.close(&self.epoll, connection, now_us);
             }
+            Effect::Abort { connection } => self.connections.abort(&self.epoll, connection),
             Effect::HandOver { connection, to, bytes } => {
                 if let Some(moved) = self.connections.release(&self.epoll, connection, bytes) {
                     self.context.mesh.move_to(to, moved);

@@ -271,6 +271,9 @@ impl Acceptor {
                 let _ = socket.set_tcp_keepalive(&KEEPALIVE);
                 if listener.kind == ListenerKind::Peer {
                     set_peer_timeouts(&socket);
+                } else {
+                    // Without it, a client that stops reading is closed sooner.
+                    let _ = socket.set_tcp_notsent_lowat(UNSENT_SOCKET_BYTES);
                 }
             }
             arrivals.extend(self.place(socket, client_slot, (here, mesh), is_busy, index));
@@ -372,6 +375,9 @@ pub fn set_peer_timeouts(socket: &Socket) {
 pub const PEERS_CORE: CoreId = shard::config::DEFAULT_OWNER;
 /// The first epoll key for listening sockets. Connection IDs are lower.
 pub const KEY_FIRST: u64 = 1 << 63;
+/// A client's socket takes no more output while it has this much that it could not send yet. Data in
+/// flight does not count, so a long link keeps its rate.
+const UNSENT_SOCKET_BYTES: u32 = 128 << 10;
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(KEEPALIVE_TIME);
 const KEEPALIVE_TIME: Duration = Duration::from_secs(15);

@@ -28,7 +28,8 @@ const FREED_BYTES_MIN: u64 = 4 << 20;
 /// A light load touches the trimmed memory again, and pays for its page faults. The pause between such
 /// trims therefore doubles, up to this many rounds.
 const PAUSE_ROUNDS_MAX: u64 = 8;
-/// A busy member trims when the uncounted part has grown by the budget divided by this.
+/// A busy member trims when the uncounted part has grown by the budget divided by this, or by what the heap
+/// leaves of the budget.
 const FREED_SHARE_MAX: u64 = 12;
 /// The free memory that each heap may keep at its end, until a larger block has been freed.
 const KEPT_HEAP_BYTES_MAX: u64 = 4 << 20;
@@ -49,23 +50,27 @@ pub(crate) fn start(plan: &Plan, budget_bytes: u64) -> std::io::Result<()> {
 fn run(budget: &MemberWide, budget_bytes: u64, start_bytes: Option<u64>, wal_base: &Path) {
     let mut trims = Trims::new(budget_bytes);
     let measure = || {
-        budget.set_heap_bytes(heap_bytes()?.saturating_sub(start_bytes?));
-        budget.uncounted_bytes()
+        let heap_bytes = heap_bytes()?;
+        budget.set_heap_bytes(heap_bytes.saturating_sub(start_bytes?));
+        Some((heap_bytes, budget.uncounted_bytes()?))
     };
+    let excess_bytes = || measure().map_or(0, |(_, excess_bytes)| excess_bytes);
     let trim = |trims: &mut Trims| {
         trim_heap();
-        trims.least_bytes = measure().unwrap_or(0);
+        trims.least_bytes = excess_bytes();
     };
     loop {
         let before = cpu_time();
         for _ in 0..SAMPLES_PER_ROUND {
-            if measure().is_some_and(|excess_bytes| trims.is_urgent(excess_bytes)) {
+            if measure()
+                .is_some_and(|(heap_bytes, excess_bytes)| trims.is_urgent(heap_bytes, excess_bytes))
+            {
                 trim(&mut trims);
             }
             std::thread::sleep(ROUND / SAMPLES_PER_ROUND);
         }
         let is_quiet = cpu_time().saturating_sub(before) < QUIET_CPU_TIME;
-        if trims.is_due(measure().unwrap_or(0), is_quiet) {
+        if trims.is_due(excess_bytes(), is_quiet) {
             trim(&mut trims);
         }
         budget.set_free_bytes(super::space_of(wal_base).1);
@@ -74,7 +79,7 @@ fn run(budget: &MemberWide, budget_bytes: u64, start_bytes: Option<u64>, wal_bas
 
 /// Decides on trims by the *excess*: the size of the heap less the counted uses of memory.
 struct Trims {
-    busy_bytes_max: u64,
+    budget_bytes: u64,
     /// The least excess since the last trim.
     least_bytes: u64,
     quiet_rounds: u64,
@@ -85,19 +90,14 @@ struct Trims {
 
 impl Trims {
     fn new(budget_bytes: u64) -> Trims {
-        Trims {
-            busy_bytes_max: budget_bytes / FREED_SHARE_MAX,
-            least_bytes: 0,
-            quiet_rounds: 0,
-            pause_rounds: 0,
-            pause_end: 0,
-        }
+        Trims { budget_bytes, least_bytes: 0, quiet_rounds: 0, pause_rounds: 0, pause_end: 0 }
     }
 
     /// Whether the budget needs a trim, however busy the member is.
-    fn is_urgent(&mut self, excess_bytes: u64) -> bool {
+    fn is_urgent(&mut self, heap_bytes: u64, excess_bytes: u64) -> bool {
         self.least_bytes = self.least_bytes.min(excess_bytes);
-        self.busy_bytes_max <= excess_bytes - self.least_bytes
+        let left_bytes = self.budget_bytes.saturating_sub(heap_bytes).max(FREED_BYTES_MIN);
+        left_bytes.min(self.budget_bytes / FREED_SHARE_MAX) <= excess_bytes - self.least_bytes
     }
 
     /// Whether a round ends with a trim.
@@ -165,8 +165,9 @@ mod tests {
     fn a_busy_member_trims_its_heap_only_to_keep_its_budget() {
         let mut trims = Trims::new(1200 << 20);
         let busy = [0, 50, 99, 100]
-            .map(|mib| trims.is_urgent(mib << 20) || trims.is_due(mib << 20, false));
+            .map(|mib| trims.is_urgent(0, mib << 20) || trims.is_due(mib << 20, false));
         assert_eq!(busy, [false, false, false, true]);
+        assert_eq!([1100, 1190].map(|mib| trims.is_urgent(mib << 20, 10 << 20)), [false, true]);
         let quiet = [0, 0, 0, 3, 4].map(|mib| trims.is_due(mib << 20, true));
         assert_eq!(quiet, [false, false, true, false, true]);
     }

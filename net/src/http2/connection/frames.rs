@@ -72,6 +72,7 @@ impl Connection {
     ) -> Result<&'a [u8], ConnectionError> {
         let missing = self.partial_frame_size_bytes()? - self.partial_frame.len();
         let (more, behind) = bytes.split_at(missing.min(bytes.len()));
+        self.partial_frame.reserve_exact(missing);
         self.partial_frame.extend_from_slice(more);
         if self.partial_frame.len() < self.partial_frame_size_bytes()? {
             return Ok(behind);

@@ -66,7 +66,8 @@ impl Budget {
         components: ComponentBytes,
         metrics: &mut Metrics,
     ) {
-        let used_bytes = self.count_uses(cx, components, metrics);
+        let pools = if cx.config.hosted.is_some() { [0; 4] } else { cx.memory.totals_bytes() };
+        let used_bytes = self.count_uses(cx, components, pools, metrics);
         let load = Load {
             dirty_bytes: cx.engine.store().dirty_pages() * PAGE_SIZE_BYTES as u64,
             interval_bytes: cx.engine.interval_bytes(),
@@ -79,6 +80,10 @@ impl Budget {
         let store_bytes = store.pages_in_use() * PAGE_SIZE_BYTES as u64 / 4 * 5;
         cx.share.set_uses(used_bytes, store_bytes.max(resident_bytes));
         let grant = cx.share.claim(options.memory_budget_bytes, options.resident_bytes_min);
+        if cx.config.hosted.is_none() {
+            let others_bytes = cx.share.total_used_bytes().saturating_sub(pools.iter().sum());
+            cx.memory.shared.pools.set_left_bytes(grant.budget_bytes.saturating_sub(others_bytes));
+        }
         let left_bytes = grant.resident_bytes.max(match cx.config.hosted {
             Some(_) => options.resident_bytes_min.min(HOSTED_RESIDENT_BYTES_MIN),
             None => options.resident_bytes_min,
@@ -115,11 +120,10 @@ impl Budget {
         &mut self,
         cx: &mut Context<M>,
         components: ComponentBytes,
+        [requests_bytes, responses_bytes, clients_bytes, sockets_bytes]: [u64; 4],
         metrics: &mut Metrics,
     ) -> u64 {
         let (store, pager) = (cx.engine.store(), cx.engine.store().pager());
-        let [requests_bytes, responses_bytes, clients_bytes] =
-            if cx.config.hosted.is_some() { [0; 3] } else { cx.memory.totals_bytes() };
         let log_bytes = (cx.raft.log_memory_bytes() as u64).saturating_sub(components.logged_calls);
         let cache_nodes =
             (store.pages() / CACHE_NODE_PAGES).min(pager.resident_bytes() / PAGE_SIZE_BYTES as u64);
@@ -153,6 +157,7 @@ impl Budget {
             + publish(&[
                 (Scalar::MemoryFreed, freed_bytes),
                 (Scalar::MemoryCheckpoint, components.checkpoint),
+                (Scalar::MemorySockets, sockets_bytes),
                 (Scalar::MemoryKernel, kernel_bytes),
                 (Scalar::MemoryBase, base_bytes),
             ])

@@ -8,7 +8,7 @@ use engine::mvcc::read::point::{Found, Lookups};
 use engine::page::map::{PageError, PageMap};
 use engine::tree::PREFETCH_KEYS_MAX;
 
-use super::backup::{BACKUPS_MAX, Backup};
+use super::backup::Backup;
 use super::execute::{Allowance, Executor, Turn};
 use super::maintenance;
 use super::queue::Read;
@@ -16,7 +16,7 @@ use super::range_stream::CHUNK_LIMIT_BYTES;
 use super::usage::Measurement;
 use super::waiting::Wait;
 use super::work::{Running, Work};
-use crate::call::{Call, InsightCall, Origin, Outcome, OwnedRange, Unavailable};
+use crate::call::{Call, InsightCall, Origin, Outcome, OwnedRange};
 use crate::metrics::{Metrics, Scalar, Series};
 use crate::replica::auth::access::{Identity, authorize};
 use crate::replica::lease;
@@ -189,20 +189,29 @@ impl<M: PageMap> Executor<'_, M> {
             Call::Backup => match self.backup_of(origin, &identity) {
                 Ok(Some(backup)) => Work::Backup { backup },
                 Ok(None) => {
-                    return self.finish(origin, Outcome::Failed(Unavailable::TooManyRequests));
+                    return self.queue.await_slot(Read {
+                        origin,
+                        call,
+                        identity,
+                        deadline_us,
+                        charge,
+                    });
                 }
                 Err(error) => {
                     let read = Read { origin, call, identity, deadline_us, charge };
                     return self.defer(read, wait, &error, metrics);
                 }
             },
+            Call::Insight(_) if self.queue.usage_permit.free_count() == 0 => {
+                return self.queue.await_slot(Read { origin, call, identity, deadline_us, charge });
+            }
             Call::Insight(call) => {
                 let InsightCall::Usage { options, .. } = *call else {
                     unreachable!("{call:?} is not a read")
                 };
                 match Measurement::begin(self.cx, &identity, options, &self.queue.usage_permit) {
                     Ok(measurement) => Work::Usage(Box::new(measurement)),
-                    Err(refusal) => return self.finish(origin, *refusal),
+                    Err(reject) => return self.finish(origin, Outcome::Refused(reject)),
                 }
             }
             Call::LeaseLeases => Work::LeaseLeases,
@@ -311,10 +320,10 @@ impl<M: PageMap> Executor<'_, M> {
         if let Some(slot) = queue.backups.iter().position(|(caller, _)| *caller == origin) {
             return Ok(Some(queue.backups.swap_remove(slot).1));
         }
-        let others = queue.backup_count();
-        if BACKUPS_MAX <= others || queue.digests.is_full() {
+        if queue.free_backups() == 0 {
             return Ok(None);
         }
+        let others = queue.backup_count();
         let (cx, identity) = (&*self.cx, identity.clone());
         let lists = (&mut *self.pins, &mut queue.digests);
         let mut backup =

@@ -212,6 +212,10 @@ impl ReadQueue {
     pub fn on_tick<M: PageMap>(&mut self, cx: &mut Context<M>) {
         self.memory.free_spare_block();
         self.release_unconfirmed_backups(cx);
+        if !self.awaiting_slot.is_empty() {
+            self.fill_slots(cx.request_deadline_us());
+            cx.step.run_again_if(!self.local.is_empty());
+        }
         self.fail_overdue(cx);
         if cx.disk.has_just_stalled(cx.step.now_us()) {
             // These health checks would otherwise learn of the stall only when they time out.
@@ -224,7 +228,9 @@ impl ReadQueue {
     /// Lets the backups that no quorum has confirmed in two election timeouts begin without that.
     fn release_unconfirmed_backups<M: PageMap>(&mut self, cx: &mut Context<M>) {
         let (now_us, waited_us) = (cx.step.now_us(), 2 * cx.config.raft.election_timeout_us);
-        self.unconfirmed_backups.retain(|(_, deadline_us)| now_us <= *deadline_us);
+        self.unconfirmed_backups.retain(|(origin, deadline_us)| {
+            now_us <= *deadline_us || self.awaiting_slot.iter().any(|read| read.origin == *origin)
+        });
         let is_due = |read: &mut Read| {
             matches!(read.call, Call::Backup)
                 && read.deadline_us + waited_us <= cx.request_deadline_us()

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use api::{Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, ResponseSize};
 use engine::mvcc::read::spill::SpillResult;
 
-use super::backup::Backup;
+use super::backup::{BACKUPS_MAX, Backup};
 use super::digests::Digests;
 use super::spill_files::SpillFiles;
 use super::waiting::Waiting;
@@ -50,6 +50,8 @@ pub(crate) struct ReadQueue {
     /// Renewals of expired leases, which wait for the outcome of the revocation, and calls that wait
     /// for a new leader to load the leases.
     pub(super) renewals: Vec<Read>,
+    /// Backups and runs of `usage` that wait for an earlier one to end, oldest first. They have no deadline.
+    pub(super) awaiting_slot: Vec<Read>,
     /// Backups whose next piece has not been requested.
     pub(super) backups: Vec<(Origin, Box<Backup>)>,
     /// Callers that closed their stream or connection.
@@ -147,7 +149,9 @@ impl ReadQueue {
     pub fn take_if(&mut self, is_taken: impl Fn(&Read) -> bool) -> Vec<Read> {
         let mut overdue = Vec::new();
         let rounds = self.rounds.iter_mut().chain(&mut self.confirmed).map(|(_, reads)| reads);
-        for reads in rounds.chain([&mut self.arrived, &mut self.local, &mut self.renewals]) {
+        let lines =
+            [&mut self.arrived, &mut self.local, &mut self.renewals, &mut self.awaiting_slot];
+        for reads in rounds.chain(lines) {
             overdue.extend(reads.extract_if(.., |read| is_taken(read)));
         }
         self.confirmed.retain(|(_, reads)| !reads.is_empty());
@@ -278,7 +282,7 @@ impl ReadQueue {
             parked.retain(|running| is_wanted(running.origin));
         }
         let rounds = self.rounds.iter_mut().chain(&mut self.confirmed).map(|(_, reads)| reads);
-        for reads in rounds.chain([&mut self.arrived, &mut self.local]) {
+        for reads in rounds.chain([&mut self.arrived, &mut self.local, &mut self.awaiting_slot]) {
             reads.retain(|read| is_renewal(&read.call) || is_wanted(read.origin));
         }
         self.count -= dropped;
@@ -287,6 +291,26 @@ impl ReadQueue {
     /// The backup of which the caller has received a part.
     pub fn begun_backup(&self, origin: Origin) -> Option<&Backup> {
         self.backups.iter().find(|(caller, _)| *caller == origin).map(|(_, backup)| &**backup)
+    }
+
+    /// The number of backups that may begin.
+    pub(super) fn free_backups(&self) -> usize {
+        if self.digests.is_full() { 0 } else { BACKUPS_MAX.saturating_sub(self.backup_count()) }
+    }
+
+    pub(super) fn await_slot(&mut self, read: Read) {
+        self.awaiting_slot.push(Read { deadline_us: u64::MAX, ..read });
+    }
+
+    /// Queues as many of the reads that wait for a slot as can begin.
+    pub(super) fn fill_slots(&mut self, deadline_us: u64) {
+        let mut free = [self.usage_permit.free_count(), self.free_backups()];
+        let takes_slot = |read: &mut Read| {
+            let free = &mut free[usize::from(matches!(read.call, Call::Backup))];
+            0 < std::mem::replace(free, free.saturating_sub(1))
+        };
+        let admitted = self.awaiting_slot.extract_if(.., takes_slot);
+        self.local.extend(admitted.map(|read| Read { deadline_us, ..read }));
     }
 
     /// The number of backups in progress.
@@ -334,7 +358,8 @@ impl ReadQueue {
                 - self.running.len()
                 - self.waiting.len()
                 - parked
-                - self.renewals.len(),
+                - self.renewals.len()
+                - self.awaiting_slot.len(),
             running: self.running.len(),
             paging,
             first_deadline_us: lines.find_map(|reads| reads.first()).map(|read| read.deadline_us),

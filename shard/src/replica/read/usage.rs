@@ -14,7 +14,7 @@ use engine::mvcc::read::usage::{KeyUsage, Sizes, Usage, UsageOptions, UsageRead}
 use engine::page::map::{PageError, PageMap};
 use net::etcd::proto::corestonepb::{self, UsageResponse};
 
-use crate::call::{InsightResponse, Outcome, Unavailable};
+use crate::call::{InsightResponse, Outcome};
 use crate::replica::auth::access::{Identity, readable};
 use crate::replica::context::Context;
 
@@ -27,6 +27,13 @@ const SLICE_WORK_UNITS: u32 = 24;
 #[derive(Clone, Debug, Default)]
 pub(super) struct UsagePermit(Arc<()>);
 
+impl UsagePermit {
+    /// The number of measurements that may begin.
+    pub fn free_count(&self) -> usize {
+        (RUNNING_MAX + 1).saturating_sub(Arc::strong_count(&self.0))
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Measurement {
     read: UsageRead,
@@ -34,17 +41,13 @@ pub(super) struct Measurement {
 }
 
 impl Measurement {
-    /// Fails with the outcome that refuses the call.
     pub fn begin<M: PageMap>(
         cx: &Context<M>,
         identity: &Identity,
         mut options: UsageOptions,
         permit: &UsagePermit,
-    ) -> Result<Measurement, Box<Outcome>> {
-        options.intervals = intervals(cx, identity, &options).map_err(Outcome::Refused)?;
-        if RUNNING_MAX < Arc::strong_count(&permit.0) {
-            return Err(Outcome::Failed(Unavailable::TooManyRequests).into());
-        }
+    ) -> Result<Measurement, Reject> {
+        options.intervals = intervals(cx, identity, &options)?;
         Ok(Measurement { read: cx.engine.usage_start(options), _permit: permit.clone() })
     }
 

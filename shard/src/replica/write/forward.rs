@@ -1,8 +1,9 @@
 //! Forwards proposals and lease requests to the leader, and accepts forwarded proposals on the
 //! leader.
 //!
-//! A proposal is held and sent later if it could not be sent, if the leader refused it, or if the
-//! leader's term ended without committing it. Clients then see a pause rather than an error.
+//! A proposal is held and sent later if too much is in flight, if it could not be sent, if the leader
+//! refused it, or if the leader's term ended without committing it. Clients then see a pause rather than
+//! an error.
 //!
 //! Invariants:
 //! - Each attempt to forward a proposal sends a new message, once and to one leader.
@@ -61,6 +62,8 @@ pub(crate) struct Forwarding {
     returned_requests: VecDeque<ForwardedRequest>,
     last_request: u64,
     retry_at_us: u64,
+    /// The bytes in flight that kept the first held proposal back in the last round.
+    blocked_at_bytes: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -187,7 +190,11 @@ impl Proposals {
 
     #[inline]
     pub fn next_forwarding_us(&self, now_us: u64) -> Option<u64> {
-        if self.is_forwarding() { self.forwarding.next_wake_us(now_us) } else { None }
+        if !self.is_forwarding() {
+            return None;
+        }
+        let is_unblocked = self.pending.in_flight_bytes() < self.forwarding.blocked_at_bytes;
+        if is_unblocked { Some(now_us) } else { self.forwarding.next_wake_us(now_us) }
     }
 
     /// Queues a request for the leader.
@@ -209,6 +216,7 @@ impl Proposals {
         peers: &mut GroupPeers<'_>,
     ) -> VecDeque<ForwardedRequest> {
         self.drop_completed();
+        self.forwarding.blocked_at_bytes = 0;
         let mut own_requests = VecDeque::new();
         match cx.leader() {
             Some(_) if cx.is_leader() => {
@@ -249,6 +257,22 @@ impl Proposals {
         self.pending.is_waiting(counter)
     }
 
+    /// Takes the next held proposal that is still wanted, if it is its turn.
+    fn next_held<M: PageMap>(&mut self, cx: &mut Context<M>) -> Option<Held> {
+        let held = loop {
+            let held = self.forwarding.held.pop_front()?;
+            if self.is_wanted(cx, held.counter) {
+                break held;
+            }
+        };
+        if self.fits_in_flight(cx, held.command.len()) {
+            return Some(held);
+        }
+        self.forwarding.blocked_at_bytes = self.pending.in_flight_bytes();
+        self.forwarding.held.push_front(held);
+        None
+    }
+
     fn drop_completed(&mut self) {
         let Forwarding { held, sent, sent_swept, .. } = &mut self.forwarding;
         while held.front().is_some_and(|held| !self.pending.is_waiting(held.counter)) {
@@ -279,10 +303,7 @@ impl Proposals {
         if !peers.is_open(leader) || cx.step.now_us() < forwarding.retry_at_us {
             return;
         }
-        while let Some(held) = self.forwarding.held.pop_front() {
-            if !self.is_wanted(cx, held.counter) {
-                continue;
-            }
+        while let Some(held) = self.next_held(cx) {
             match send_proposal(leader, Term(cx.term()), held, peers) {
                 Ok(sent) => {
                     self.pending.set_term(sent.held.counter, cx.term());
@@ -303,10 +324,7 @@ impl Proposals {
     #[inline(never)]
     fn append_held<M: PageMap>(&mut self, cx: &mut Context<M>) {
         self.forwarding.disconnect();
-        while let Some(mut held) = self.forwarding.held.pop_front() {
-            if !self.is_wanted(cx, held.counter) {
-                continue;
-            }
+        while let Some(mut held) = self.next_held(cx) {
             match self.append(cx, &mut held.command) {
                 Ok(()) => self.pending.set_term(held.counter, cx.term()),
                 Err(NotInLog::Refused(ProposeError::Change(error))) => {
@@ -615,6 +633,7 @@ fn leader_response_of(outcome: Outcome) -> LeaderResponse {
         Outcome::Failed(why) => LeaderResponse::Failed {
             reason: match why {
                 Unavailable::TooManyRequests
+                | Unavailable::Limited
                 | Unavailable::Busy
                 | Unavailable::ResponseTooLarge => LeaderRequestError::TooMany,
                 Unavailable::NoLeader => LeaderRequestError::NoLeader,

@@ -19,7 +19,7 @@ use crate::call::{Origin, ProposalClass};
 use crate::replica::cancel::Canceled;
 
 /// Proposals in flight; more are refused with "too many requests".
-pub(crate) const PROPOSALS_PENDING_MAX: usize = 16 * 1024;
+pub(crate) const PROPOSALS_PENDING_MAX: usize = 64 * 1024;
 /// Maximum distance between the oldest pending counter and the newest. A core cannot propose more
 /// before the oldest one's deadline.
 const SPAN_MAX: usize = 1 << 20;
@@ -65,6 +65,7 @@ struct Pending {
     /// The term of the leader that has the proposal, or 0 if no leader has it.
     term: u64,
     charge: Charge,
+    command_bytes: u32,
     /// It went straight into this member's log.
     is_logged: bool,
     /// Its client has left, so it is not sent or appended again.
@@ -75,8 +76,16 @@ struct Pending {
 pub(super) const PENDING_BYTES: usize = size_of::<Pending>() + size_of::<raft::Entry>();
 
 impl Pending {
+    /// What it adds to the bytes in flight.
     #[inline]
-    fn end(&mut self) -> Option<Waiter> {
+    fn in_flight_bytes(&self) -> usize {
+        if self.term == 0 { 0 } else { self.command_bytes as usize }
+    }
+
+    #[inline]
+    fn end(&mut self, in_flight_bytes: &mut usize) -> Option<Waiter> {
+        *in_flight_bytes -= self.in_flight_bytes();
+        self.command_bytes = 0;
         self.charge.resize(0);
         self.waiter.take()
     }
@@ -92,6 +101,8 @@ pub(crate) struct PendingProposals {
     ring: VecDeque<Pending>,
     /// The number of elements that still have a waiter.
     waiting: usize,
+    /// The size of the commands that a leader has.
+    in_flight_bytes: usize,
 }
 
 impl PendingProposals {
@@ -99,8 +110,8 @@ impl PendingProposals {
     /// incarnation, and must not mistake an old entry for its own.
     pub fn new(member_id: u64, incarnation: u64, seed: u64) -> PendingProposals {
         let counter_first = 1 + (Random::new(seed).bits() >> 2);
-        let (ring, waiting) = (VecDeque::new(), 0);
-        PendingProposals { member_id, incarnation, counter_first, ring, waiting }
+        let (ring, waiting, in_flight_bytes) = (VecDeque::new(), 0, 0);
+        PendingProposals { member_id, incarnation, counter_first, ring, waiting, in_flight_bytes }
     }
 
     /// The number of pending proposals.
@@ -112,6 +123,12 @@ impl PendingProposals {
     /// their number is bounded.
     pub fn has_capacity(&self) -> bool {
         self.waiting < PROPOSALS_PENDING_MAX && self.ring.len() < SPAN_MAX
+    }
+
+    /// The size of the commands that were appended or sent, and are not applied yet.
+    #[inline]
+    pub fn in_flight_bytes(&self) -> usize {
+        self.in_flight_bytes
     }
 
     /// What is charged for the commands and entries of those that went straight into the log.
@@ -127,16 +144,25 @@ impl PendingProposals {
     }
 
     /// Records the waiter of the proposal with `next_id`.
-    pub fn insert(&mut self, waiter: Waiter, charge: Charge, deadline_us: u64, term: u64) {
+    pub fn insert(
+        &mut self,
+        waiter: Waiter,
+        (command_bytes, charge): (usize, Charge),
+        deadline_us: u64,
+        term: u64,
+    ) {
         let earlier = self.ring.back().map_or(0, |pending| pending.deadline_us);
-        self.ring.push_back(Pending {
+        let pending = Pending {
             waiter: Some(waiter),
             deadline_us: deadline_us.max(earlier),
             term,
             charge,
+            command_bytes: u32::try_from(command_bytes).expect("requests are bounded"),
             is_logged: term != 0,
             is_withdrawn: false,
-        });
+        };
+        self.in_flight_bytes += pending.in_flight_bytes();
+        self.ring.push_back(pending);
         self.waiting += 1;
     }
 
@@ -147,7 +173,7 @@ impl PendingProposals {
             return None;
         }
         let slot = usize::try_from(id.counter.checked_sub(self.counter_first)?).ok()?;
-        let waiter = self.ring.get_mut(slot)?.end();
+        let waiter = self.ring.get_mut(slot)?.end(&mut self.in_flight_bytes);
         self.waiting -= usize::from(waiter.is_some());
         self.pop_completed();
         waiter
@@ -157,7 +183,9 @@ impl PendingProposals {
     pub fn set_term(&mut self, counter: u64, term: u64) {
         let slot = counter.checked_sub(self.counter_first).and_then(|s| usize::try_from(s).ok());
         if let Some(pending) = slot.and_then(|slot| self.ring.get_mut(slot)) {
+            self.in_flight_bytes -= pending.in_flight_bytes();
             pending.term = term;
+            self.in_flight_bytes += pending.in_flight_bytes();
         }
     }
 
@@ -166,7 +194,8 @@ impl PendingProposals {
     pub fn take_lost(&mut self, term: u64) -> Vec<Waiter> {
         let is_lost = |pending: &&mut Pending| 0 < pending.term && pending.term < term;
         let lost = self.ring.iter_mut().filter(is_lost);
-        let lost: Vec<Waiter> = lost.filter_map(|pending| pending.end()).collect();
+        let lost: Vec<Waiter> =
+            lost.filter_map(|pending| pending.end(&mut self.in_flight_bytes)).collect();
         self.waiting -= lost.len();
         self.pop_completed();
         lost
@@ -210,7 +239,7 @@ impl PendingProposals {
         if now_us < first.deadline_us {
             return None;
         }
-        let waiter = first.end();
+        let waiter = first.end(&mut self.in_flight_bytes);
         self.waiting -= usize::from(waiter.is_some());
         self.pop_completed();
         waiter
@@ -255,7 +284,7 @@ mod tests {
         let mut pending = from_one();
         for lease in 0..3 {
             assert_eq!(pending.next_id().counter, 1 + lease as u64);
-            pending.insert(Waiter::Expiry { lease }, Charge::default(), 100, 0);
+            pending.insert(Waiter::Expiry { lease }, (9, Charge::default()), 100, 0);
         }
         assert_eq!(pending.complete(id(2)), Some(Waiter::Expiry { lease: 1 }));
         assert_eq!(pending.complete(id(2)), None);
@@ -268,7 +297,7 @@ mod tests {
     #[test]
     fn an_entry_of_an_earlier_incarnation_completes_nothing() {
         let mut pending = from_one();
-        pending.insert(Waiter::Background, Charge::default(), 100, 0);
+        pending.insert(Waiter::Background, (9, Charge::default()), 100, 0);
         assert_eq!(pending.complete(ProposalId { incarnation: 3, ..id(1) }), None);
         assert_eq!(pending.complete(ProposalId { member_id: 2, ..id(1) }), None);
         assert_eq!(pending.complete(id(1)), Some(Waiter::Background));
@@ -277,8 +306,8 @@ mod tests {
     #[test]
     fn overdue_ones_are_taken_and_their_entries_then_complete_nothing() {
         let mut pending = from_one();
-        pending.insert(Waiter::Expiry { lease: 7 }, Charge::default(), 100, 0);
-        pending.insert(Waiter::Background, Charge::default(), 50, 0);
+        pending.insert(Waiter::Expiry { lease: 7 }, (9, Charge::default()), 100, 0);
+        pending.insert(Waiter::Background, (9, Charge::default()), 50, 0);
         assert_eq!(pending.take_overdue(99), None);
         assert_eq!(pending.take_overdue(100), Some(Waiter::Expiry { lease: 7 }));
         assert_eq!(pending.complete(id(1)), None);
@@ -290,14 +319,14 @@ mod tests {
     #[test]
     fn a_slow_proposal_does_not_block_later_ones() {
         let mut pending = from_one();
-        pending.insert(Waiter::Background, Charge::default(), 100, 0);
+        pending.insert(Waiter::Background, (9, Charge::default()), 100, 0);
         for counter in 2..PROPOSALS_PENDING_MAX as u64 + 10 {
-            pending.insert(Waiter::Mirror, Charge::default(), 100, 0);
+            pending.insert(Waiter::Mirror, (9, Charge::default()), 100, 0);
             assert_eq!(pending.complete(id(counter)), Some(Waiter::Mirror));
         }
         assert!(pending.has_capacity() && pending.len() == 1);
         for _ in 1..PROPOSALS_PENDING_MAX {
-            pending.insert(Waiter::Mirror, Charge::default(), 100, 0);
+            pending.insert(Waiter::Mirror, (9, Charge::default()), 100, 0);
         }
         assert!(!pending.has_capacity());
         assert_eq!(pending.complete(id(1)), Some(Waiter::Background));
@@ -308,14 +337,15 @@ mod tests {
     fn proposals_of_earlier_terms_are_lost_when_a_term_begins() {
         let mut pending = from_one();
         for lease in 1..=3 {
-            pending.insert(Waiter::Expiry { lease }, Charge::default(), 100, lease as u64);
+            pending.insert(Waiter::Expiry { lease }, (9, Charge::default()), 100, lease as u64);
         }
-        pending.insert(Waiter::Background, Charge::default(), 100, 0);
+        pending.insert(Waiter::Background, (9, Charge::default()), 100, 0);
         pending.set_term(2, 0);
         assert_eq!(pending.take_lost(3), [Waiter::Expiry { lease: 1 }]);
         assert!(pending.take_lost(3).is_empty(), "one is held again, one is the new leader's");
         assert_eq!(pending.take_lost(4), [Waiter::Expiry { lease: 3 }]);
         assert!(pending.is_waiting(2) && pending.is_waiting(4));
+        assert_eq!(pending.in_flight_bytes(), 0);
         assert_eq!(pending.complete(id(3)), None);
     }
 }

@@ -8,7 +8,8 @@
 //! - A proposal is appended at most once.
 //! - A client's command is never re-encoded. This module only writes the proposal ID into the bytes
 //!   that it is given.
-//! - A proposal does not overtake an earlier proposal that is waiting for a leader.
+//! - A proposal does not overtake an earlier proposal that is waiting for a leader or for its turn.
+//! - The members' commands in flight together fit the leader's bounds, so a burst waits where it arrives.
 
 use std::collections::VecDeque;
 
@@ -29,6 +30,11 @@ use crate::replica::context::Context;
 use crate::replica::membership::change;
 use crate::replica::step::Step;
 use crate::replica::waits::Line;
+
+/// The commands that all members have in flight together. The WAL refuses writes only above this.
+const IN_FLIGHT_BYTES_MAX: usize = 40 << 20;
+/// A member may always have this much in flight.
+const IN_FLIGHT_BYTES_MIN: usize = 1 << 20;
 
 /// This member's proposals. The methods that involve another member are in `forward.rs`.
 #[derive(Debug)]
@@ -83,6 +89,17 @@ impl Proposals {
             && !step.is_wal_full()
     }
 
+    /// Whether a command may be appended or sent now, or must wait until earlier ones are applied.
+    #[inline]
+    pub(super) fn fits_in_flight<M: PageMap>(&self, cx: &Context<M>, command_bytes: usize) -> bool {
+        let in_flight_bytes = self.pending.in_flight_bytes();
+        let part_bytes = || {
+            let total_bytes = cx.config.storage.uncommitted_bytes_max().min(IN_FLIGHT_BYTES_MAX);
+            total_bytes / cx.raft.configuration().voters.len().max(1)
+        };
+        in_flight_bytes < IN_FLIGHT_BYTES_MIN || in_flight_bytes + command_bytes <= part_bytes()
+    }
+
     /// Proposes an encoded command. Only a client's command is refused for lack of capacity,
     /// because the replica bounds its own.
     pub fn propose_within_capacity<M: PageMap>(
@@ -109,17 +126,18 @@ impl Proposals {
         command::set_proposal_id(&mut command, id);
         let mut command = command.freeze();
         let may_wait = !waiter.is_bound_to_term();
-        if !self.forwarding.is_holding() || !may_wait {
+        let cost = (command.len(), charge);
+        if !may_wait || (!self.forwarding.is_holding() && self.fits_in_flight(cx, command.len())) {
             match self.append(cx, &mut command) {
                 Ok(()) => {
-                    self.pending.insert(waiter, charge, cx.request_deadline_us(), cx.term());
+                    self.pending.insert(waiter, cost, cx.request_deadline_us(), cx.term());
                     return Ok(());
                 }
                 Err(NotInLog::TooEarly) if may_wait => {
                     if !self.add_gate.hold(Proposer::Own { counter: id.counter }, command) {
                         return Err(Unavailable::TooManyRequests);
                     }
-                    self.pending.insert(waiter, charge, cx.request_deadline_us(), 0);
+                    self.pending.insert(waiter, cost, cx.request_deadline_us(), 0);
                     return Ok(());
                 }
                 Err(NotInLog::Refused(ProposeError::TooManyUncommitted)) => {
@@ -136,7 +154,7 @@ impl Proposals {
             return Err(Unavailable::NoLeader);
         }
         self.forwarding.hold(id.counter, command);
-        self.pending.insert(waiter, charge, cx.request_deadline_us(), 0);
+        self.pending.insert(waiter, cost, cx.request_deadline_us(), 0);
         cx.step.run_again();
         Ok(())
     }
@@ -298,5 +316,7 @@ fn append_change<M: PageMap>(cx: &mut Context<M>, command: Bytes) -> Result<(), 
 pub(crate) fn encoded(command: &Command<'_>) -> BytesMut {
     let mut bytes = Vec::new();
     command::encode(command, ProposalId::default(), &mut bytes);
+    // A field after a large one doubles the buffer, and the log counts only what is used.
+    bytes.shrink_to_fit();
     Bytes::from(bytes).into()
 }

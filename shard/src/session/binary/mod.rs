@@ -100,8 +100,13 @@ impl BinarySession {
 
     pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) {
         let (session, mut handler) = self.handler(connection, context);
+        let was_closed = session.is_closed();
         let outcome = session.feed(bytes, &mut handler);
         self.is_input_paused = outcome == FeedOutcome::Paused;
+        if outcome == FeedOutcome::Closed && !was_closed {
+            let reason = "its input broke a rule or a bound of the binary protocol, which the client's error names";
+            context.log.on_ended(connection, reason, context.now_us);
+        }
     }
 
     /// Ends the reservation of a request that `received_bytes` complete, so that a connection with one

@@ -228,8 +228,7 @@ impl Application for Handler<'_> {
     }
 
     fn ended(&mut self, reason: &'static str) {
-        let line = ("ended a client's connection; check the client at the remote address", reason);
-        self.context.log.on_refused(self.connection, line, Vec::new(), self.context.now_us);
+        self.context.log.on_ended(self.connection, reason, self.context.now_us);
     }
 
     fn aborted(&mut self, id: StreamId, _method: u32) -> Work {

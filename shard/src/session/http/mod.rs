@@ -314,6 +314,10 @@ impl HttpSession {
 
     #[inline(never)]
     pub fn take_output(&mut self, connection: ConnectionId, context: &mut Context) -> Vec<u8> {
+        if let Some(status) = self.http.take_refusal() {
+            let reason = format!("its request was refused with HTTP status {status}");
+            context.log.on_ended(connection, &reason, context.now_us);
+        }
         let bytes = std::mem::take(self.http.output());
         if !bytes.is_empty() {
             self.with_call((connection, self.number), context, |call, http, context| {

@@ -13,13 +13,15 @@ use super::opcodes::frame;
 use super::plan::{Condition, Flood};
 use super::site::LEASES;
 use super::template::Filling;
-use crate::host::{HEAP_BYTES_STOP, Host};
+use crate::host::{Host, cgroup_bytes, heap_bytes_stop};
 use crate::{MIB, TIMEOUT};
 
 const CONNECTIONS_PER_CALL: usize = 16;
 const CONNECTIONS_MAX: usize = 1500;
 /// The bound is on the member's CPU time, so that a flood is as large on a busy machine.
 const CPU_TIME_MAX: Duration = Duration::from_secs(3);
+/// An emulated host needs about this many times as long.
+const EMULATION_FACTOR: u32 = 15;
 const SENT_BYTES_MAX: usize = 1024 * MIB;
 /// A flood ends after this many rounds that together add less than [`GROWTH_BYTES_MIN`] to the heap.
 const IDLE_ROUNDS_MAX: usize = 2;
@@ -38,10 +40,14 @@ pub struct Clients {
     pub heap_bytes_max: usize,
 }
 
+pub fn allow_many_files() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+}
+
 impl Clients {
     pub fn flood(host: &Host, keyspaces: &[&str], flood: &Flood) -> Clients {
-        let maximum = getrlimit(Resource::Nofile).maximum;
-        setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+        allow_many_files();
         let mut control = TcpStream::connect(host.member().binary_address()).unwrap();
         greet(&mut control, "default").unwrap();
         let calls = flood.calls.len();
@@ -54,7 +60,9 @@ impl Clients {
             heap_bytes_max: host.heap_bytes(),
         };
         let (mut numbers, mut idle_rounds, mut level_bytes) = (0.., 0, clients.heap_bytes_max);
-        let (deadline, cpu_time_max) = (Instant::now() + TIMEOUT, host.cpu_time() + CPU_TIME_MAX);
+        let factor = if cgroup_bytes().is_some() { EMULATION_FACTOR } else { 1 };
+        let deadline = Instant::now() + TIMEOUT * factor;
+        let cpu_time_max = host.cpu_time() + CPU_TIME_MAX * factor;
         while idle_rounds < IDLE_ROUNDS_MAX {
             // The first three connections of a call cover every transport.
             for number in numbers.by_ref().take((CONNECTIONS_PER_CALL / calls).max(3)) {
@@ -79,7 +87,7 @@ impl Clients {
     }
 
     fn is_at_bound(&self) -> bool {
-        HEAP_BYTES_STOP <= self.heap_bytes_max
+        heap_bytes_stop() <= self.heap_bytes_max
             || SENT_BYTES_MAX <= self.sent_bytes
             || CONNECTIONS_MAX <= self.current.iter().flatten().count() + self.replaced.len()
     }
@@ -105,7 +113,7 @@ impl Clients {
     /// Sends until the member has taken all requests, or takes no more.
     fn send(&mut self, host: &Host) {
         let (mut buffer, mut idle_turns) = (vec![0; MIB], 0);
-        while idle_turns < IDLE_TURNS_MAX && self.heap_bytes_max < HEAP_BYTES_STOP {
+        while idle_turns < IDLE_TURNS_MAX && self.heap_bytes_max < heap_bytes_stop() {
             self.replaced.retain(|link| !link.is_closed);
             let links = self.current.iter_mut().flatten().chain(&mut self.replaced);
             // The others read their responses once the sending pauses.

@@ -240,7 +240,7 @@ fn http1_head(verb: &str, path: &str, headers: &[(&str, &str)]) -> String {
     format!("{verb} {path} HTTP/1.1\r\nhost: member\r\n{}", lines.concat())
 }
 
-fn http2_head(path: &str, headers: &[(&str, &str)], is_grpc: bool) -> Vec<u8> {
+pub fn http2_head(path: &str, headers: &[(&str, &str)], is_grpc: bool) -> Vec<u8> {
     let fixed = [
         (":method", "POST"),
         (":scheme", "http"),

@@ -15,6 +15,7 @@ mod methods;
 mod opcodes;
 mod plan;
 mod site;
+mod stalled;
 mod template;
 
 use std::sync::Mutex;
@@ -23,6 +24,9 @@ pub use clients::Clients;
 pub use plan::{Call, Condition, Flood, Shape};
 use regex::Regex;
 use site::Site;
+pub use stalled::stalled_watchers;
+
+use crate::host::cgroup_bytes;
 
 /// The floods that run at a time. Much of their time is spent waiting for elections and gauges.
 const WORKERS: usize = 3;
@@ -39,8 +43,10 @@ fn no_call_takes_the_heap_beyond_the_budget_or_the_count() {
     let queue = Mutex::new(floods.iter());
     let next = || queue.lock().unwrap().next();
     let violations = std::thread::scope(|scope| {
-        let workers = [(); WORKERS].map(|()| scope.spawn(|| run(next)));
-        workers.map(|worker| worker.join().unwrap()).concat()
+        // The emulated host has one CPU.
+        let count = if cgroup_bytes().is_some() { 1 } else { WORKERS };
+        let workers: Vec<_> = (0..count).map(|_| scope.spawn(|| run(next))).collect();
+        workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect::<Vec<_>>()
     });
     let (count, lines) = (violations.len(), violations.join("\n"));
     assert!(violations.is_empty(), "{count} violations in {} floods:\n{lines}", floods.len());

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::clients::Clients;
 use super::plan::{Condition, Flood};
-use crate::host::{HEAP_BYTES_MAX, Host, PASSWORD, poll};
+use crate::host::{Host, PASSWORD, heap_bytes_max, poll};
 use crate::{MIB, TIMEOUT};
 
 /// The leases of each keyspace.
@@ -84,7 +84,7 @@ impl Site {
             return Ok(());
         }
         let growth = poll(SAMPLE_TIMEOUT, || self.compare_growth(&mut peak_bytes));
-        let verdict = match (peak_bytes <= HEAP_BYTES_MAX, growth.is_ok()) {
+        let verdict = match (peak_bytes <= heap_bytes_max(), growth.is_ok()) {
             (true, true) => Ok("ok"),
             (true, false) => Err("MISCOUNTED"),
             (false, true) => Err("OVER BUDGET"),
@@ -92,7 +92,9 @@ impl Site {
         };
         let (Ok(word) | Err(word), Ok(growth) | Err(growth)) = (verdict, growth);
         let (sent, peak) = (clients.sent_bytes / MIB, peak_bytes / MIB);
-        let line = format!("{flood}: {word}: sent {sent} MiB, peak {peak}, {growth}");
+        let sockets = self.host.socket_bytes() / MIB;
+        let line =
+            format!("{flood}: {word}: sent {sent} MiB, peak {peak}, sockets {sockets}, {growth}");
         println!("{line}");
         verdict.map(drop).or(Err(line))
     }

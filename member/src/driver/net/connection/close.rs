@@ -3,8 +3,13 @@
 //!
 //! While the remote end keeps sending, the wait is extended a second at a time, up to
 //! `LINGER_ROUNDS_MAX` seconds in total.
+//!
+//! Invariant: while the member runs, a client's socket is not dropped with much output in it. The kernel
+//! would keep that for minutes, and the shard could no longer count it.
 
+use std::net::Shutdown;
 use std::os::fd::OwnedFd;
+use std::time::Duration;
 
 use rustix::event::epoll;
 use shard::input::{ConnectionId, Input, ListenerKind};
@@ -32,6 +37,18 @@ impl Connections {
         }
     }
 
+    /// Closes a connection at once, and frees its output.
+    pub fn abort(&mut self, epoll: &OwnedFd, id: ConnectionId) {
+        let mut pending = std::mem::take(&mut self.pending);
+        self.discard(epoll, id, &mut pending);
+        self.pending = pending;
+    }
+
+    /// Stops waiting for clients to read what the kernel holds for their ended connections.
+    pub fn on_shutdown(&mut self) {
+        self.is_stopping = true;
+    }
+
     /// Connections to the peer listener take no client slot, so the number that may linger is
     /// limited here.
     #[cold]
@@ -41,22 +58,25 @@ impl Connections {
         if CLOSING_PEERS_MAX < self.closing_peers.len()
             && let Some(oldest) = self.closing_peers.pop_front()
         {
-            let mut pending = std::mem::take(&mut self.pending);
-            self.end(epoll, oldest, &mut pending);
-            self.pending = pending;
+            self.abort(epoll, oldest);
         }
     }
 
-    /// The earliest deadline of a closing connection.
+    /// The earliest deadline of a closing connection or of a measurement.
     pub fn deadline_us(&self) -> Option<u64> {
-        self.deadlines.front().map(|(at_us, _)| *at_us)
+        let closing_us = self.deadlines.front().map(|(at_us, _)| *at_us);
+        closing_us.into_iter().chain(self.measurement_us()).min()
     }
 
-    /// Drops the closing connections whose deadline has passed.
+    /// Makes the measurements that are due, and ends the closing connections whose deadline has passed.
     ///
     /// A remote end that is still sending is probably still reading, and gets more time. Closing
     /// its socket would make the kernel discard the data in flight and send a reset.
     pub fn on_deadline(&mut self, epoll: &OwnedFd, now_us: u64, inputs: &mut Vec<Input>) {
+        self.now_us = now_us;
+        while self.measurement_us().is_some_and(|at_us| at_us <= now_us) {
+            self.measure_next(epoll, inputs);
+        }
         while let Some((at_us, id)) = self.deadlines.front().copied() {
             if now_us < at_us {
                 break;
@@ -70,10 +90,49 @@ impl Connections {
         }
     }
 
+    /// Stops all reading and sending. The connection is closed once the kernel has sent its output.
     pub(super) fn end(&mut self, epoll: &OwnedFd, id: ConnectionId, inputs: &mut Vec<Input>) {
-        if self.find(id).is_none() {
-            return;
+        let (is_stopping, until_us) = (self.is_stopping, self.now_us + DRAIN_US_MAX);
+        let Some(connection) = self.find(id) else { return };
+        if is_stopping || !connection.holds_output() {
+            self.remove(epoll, id, inputs);
+        } else if !matches!(connection.state, State::Draining { .. }) {
+            connection.state = State::Draining { until_us };
+            connection.unsent.clear();
+            // An error means that the connection is already gone, which the measurement will show.
+            let _ = connection.socket.shutdown(Shutdown::Write);
+            let _ = epoll::delete(epoll, &connection.socket);
+            self.measure_soon(id);
         }
+    }
+
+    /// Closes a draining connection if the client has read its output, or has taken too long.
+    pub(super) fn review_draining(
+        &mut self,
+        epoll: &OwnedFd,
+        id: ConnectionId,
+        output_bytes: usize,
+        inputs: &mut Vec<Input>,
+    ) {
+        let Some(State::Draining { until_us }) = self.find(id).map(|it| it.state) else { return };
+        if output_bytes == 0 || self.is_stopping {
+            self.remove(epoll, id, inputs);
+        } else if until_us <= self.now_us {
+            self.discard(epoll, id, inputs);
+        }
+    }
+
+    /// Closes a connection at once, with a reset if the kernel holds output for it.
+    pub(super) fn discard(&mut self, epoll: &OwnedFd, id: ConnectionId, inputs: &mut Vec<Input>) {
+        let Some(connection) = self.find(id) else { return };
+        if connection.holds_output() {
+            // An error means that the connection is already gone.
+            let _ = connection.socket.set_linger(Some(Duration::ZERO));
+        }
+        self.remove(epoll, id, inputs);
+    }
+
+    fn remove(&mut self, epoll: &OwnedFd, id: ConnectionId, inputs: &mut Vec<Input>) {
         let connection = self.vacate(slot_of(id));
         // Closing the socket removes it from epoll only if no duplicate of the descriptor exists.
         let _ = epoll::delete(epoll, &connection.socket);
@@ -97,6 +156,8 @@ impl Connection {
 
 /// The time between two deadlines of a closing connection.
 pub(super) const CLOSE_WAIT_US_MAX: u64 = 1_000_000;
+/// The time for a client to read what the kernel holds of an ended connection.
+pub(super) const DRAIN_US_MAX: u64 = 20_000_000;
 /// The most connections of the peer listener that may be closing at once.
 const CLOSING_PEERS_MAX: usize = 32;
 /// The most deadlines that a closing connection can reach before it is dropped.

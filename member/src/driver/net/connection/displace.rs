@@ -37,7 +37,7 @@ impl Connections {
         for slot in (0..self.slots.len()).rev().take_while(|_| slots.is_overdrawn()) {
             let id = id_of(slot as u32, self.slots[slot].generation);
             if self.is_client(id) {
-                self.end(epoll, id, inputs);
+                self.discard(epoll, id, inputs);
                 closed += 1;
             }
         }

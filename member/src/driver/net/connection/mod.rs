@@ -13,13 +13,15 @@
 //! - `Transmitted` counts only data that the kernel has accepted. With TLS, it counts the bytes
 //!   before encryption.
 
+mod buffers;
 mod close;
 mod displace;
 mod moving;
 mod receive;
 mod send;
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
 use std::io;
 use std::os::fd::OwnedFd;
 
@@ -28,6 +30,7 @@ use rustix::event::{PollFd, PollFlags};
 use shard::input::{ConnectionId, ConnectionName, DialFailure, Input, ListenerKind};
 use socket2::Socket;
 
+use self::buffers::Buffers;
 pub use self::moving::{MovedClient, MovedConnection};
 use super::address_check::Check;
 use super::dialer::Connected;
@@ -60,6 +63,12 @@ pub struct Connections {
     unreported: Vec<u32>,
     /// Closing connections, ordered by deadline.
     deadlines: VecDeque<(u64, ConnectionId)>,
+    /// When sockets are to be measured. An entry may have been replaced by an earlier one.
+    measurements: BinaryHeap<Reverse<(u64, ConnectionId)>>,
+    /// The time of the current turn.
+    now_us: u64,
+    /// The member shuts down, so the kernel may keep what the clients have not read.
+    is_stopping: bool,
     /// Closing connections of the peer listener, oldest first. Some may already be closed.
     closing_peers: VecDeque<ConnectionId>,
     /// Inputs for the next step, which must run without waiting.
@@ -101,6 +110,7 @@ struct Connection {
     head_sent_bytes: usize,
     /// Plaintext bytes sent but not yet reported to the shard.
     transmitted_bytes: usize,
+    buffers: Buffers,
     interest: EventFlags,
     state: State,
     /// The remote end has sent something since the last close deadline.
@@ -127,6 +137,10 @@ enum State {
     /// Everything is sent and the sending side is shut down. The remote end has until the deadline
     /// to read it.
     Lingering,
+    /// The connection has ended, but the kernel still holds output for it. It is not polled.
+    Draining {
+        until_us: u64,
+    },
 }
 
 /// A newly accepted connection on its way to the core that will serve it.
@@ -216,6 +230,7 @@ impl Connections {
                 unsent: VecDeque::new(),
                 head_sent_bytes: 0,
                 transmitted_bytes: 0,
+                buffers: Buffers::default(),
                 interest: EventFlags::IN,
                 state: State::Open,
                 has_new_input: false,
@@ -342,7 +357,7 @@ impl Connection {
         // Detect a hang-up even while reading is paused.
         interest.set(EventFlags::RDHUP, self.is_paused && !self.allows_half_close);
         interest.set(EventFlags::OUT, !self.unsent.is_empty());
-        if interest != self.interest {
+        if interest != self.interest && !matches!(self.state, State::Draining { .. }) {
             self.interest = interest;
             let data = EventData::new_u64(id.0);
             let modified = epoll::modify(epoll, &self.socket, data, interest);

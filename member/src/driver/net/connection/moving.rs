@@ -88,9 +88,11 @@ impl Connections {
     /// # Errors
     /// The kernel's limit on epoll watches is reached. The connection is closed.
     pub fn adopt_client(&mut self, epoll: &OwnedFd, moved: MovedClient) -> io::Result<()> {
-        let MovedClient { connection, session } = moved;
+        let MovedClient { mut connection, session } = moved;
+        connection.buffers.on_moved();
         let id = self.register(epoll, connection)?;
         self.mark_dirty(id);
+        self.measure_soon(id);
         self.pending.push(Input::SessionMoved { connection: id, session });
         Ok(())
     }

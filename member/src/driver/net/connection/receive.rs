@@ -96,6 +96,7 @@ impl Connections {
                     if size < RECEIVE_BUFFER_BYTES {
                         break;
                     }
+                    self.measure_soon(id);
                 }
                 // Input that arrives after the shard closed the connection is discarded.
                 ReadOutcome::Bytes(size) => {
@@ -234,6 +235,7 @@ impl Connections {
     /// meanwhile.
     pub fn pause(&mut self, epoll: &OwnedFd, id: ConnectionId, allows_half_close: bool) {
         self.set_paused(epoll, id, true, allows_half_close);
+        self.measure_soon(id);
     }
 
     /// Resumes reading from a connection.

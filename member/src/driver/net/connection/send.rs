@@ -21,7 +21,7 @@ impl Connections {
     pub fn transmit(&mut self, epoll: &OwnedFd, id: ConnectionId, bytes: Vec<u8>, now_us: u64) {
         assert!(!bytes.is_empty());
         let Some(connection) = self.find(id) else { return };
-        if connection.is_tls_exhausted {
+        if connection.is_tls_exhausted || matches!(connection.state, State::Draining { .. }) {
             return;
         }
         assert!(connection.state == State::Open, "nothing is sent after Close");
@@ -78,6 +78,9 @@ impl Connections {
             connection.state = State::Lingering;
             // An error means that the connection is already gone.
             let _ = connection.socket.shutdown(Shutdown::Write);
+        }
+        if connection.buffers.on_sent(sent) {
+            self.measure_soon(id);
         }
         Ok(())
     }
