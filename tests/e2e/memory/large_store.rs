@@ -127,8 +127,7 @@ impl Store {
         wait_until("the pages are written", || metric(&url, name) < MIB as u64).await;
     }
 
-    /// An idle store takes three checkpoints after its last write. Each discards the verified copies
-    /// of the hot pages, so a count of misses must begin after them.
+    /// An idle store takes three checkpoints after its last write.
     async fn wait_for_idle_checkpoints(&mut self) {
         let (url, name) = (self.member.client_url(), "corestone_checkpoints_total");
         let before = self.current_metric(name).await;
@@ -199,11 +198,14 @@ fn serves_a_store_larger_than_its_resident_pages(driver: IoDriver) {
         store.client = connect(&store.member).await;
         let stalls = store.current_metric(STALLS).await;
         store.get((0..KEYS).step_by(97)).await;
+        // Reading a dirty page does not make it hot.
         store.wait_for_idle_checkpoints().await;
 
         for _ in 0..3 {
             store.misses_of_set(10).await;
         }
+        // Hot pages stay hot through a checkpoint and through scans.
+        store.wait_for_idle_checkpoints().await;
         store.check_list().await;
         store.check_backup().await;
         let misses = [store.misses_of_set(10).await, store.misses_of_set(70).await];
