@@ -28,6 +28,7 @@ echo +memory >"$groups/cgroup.subtree_control"
 ip link set lo up
 # As on a large host, the limit for all sockets must not step in first.
 echo 1000000 1000000 1000000 >/proc/sys/net/ipv4/tcp_mem
+# shellcheck disable=SC3045 # BusyBox has it.
 ulimit -n 20000
 until [ -b /dev/nvme0n1 ]; do sleep 0.5; done
 mount -t ext4 /dev/nvme0n1 /tmp

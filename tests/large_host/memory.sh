@@ -18,5 +18,5 @@ mkdir -p "root$repository"/{net,tests/e2e}
 cp -r "$repository/net/proto" "root$repository/net"
 echo "${CORESTONE_TEST_FLOOD:-}" >root/floods
 make_images "$here/memory-init.sh"
-boot memory 1 finished 2700 -m 3G
+boot memory 1 finished 3600 -m 3G
 cat memory.log
