@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::clients::Clients;
 use super::plan::{Condition, Flood};
-use crate::host::{Host, PASSWORD, cgroup_bytes, heap_bytes_max, poll};
+use crate::host::{Host, PASSWORD, heap_bytes_max, poll};
 use crate::{MIB, TIMEOUT};
 
 /// The leases of each keyspace.
@@ -84,9 +84,7 @@ impl Site {
             return Ok(());
         }
         let growth = poll(SAMPLE_TIMEOUT, || self.compare_growth(&mut peak_bytes));
-        // An emulated host tests the limit. Its floods end with too little growth for a comparison.
-        let is_counted = growth.is_ok() || cgroup_bytes().is_some();
-        let verdict = match (peak_bytes <= heap_bytes_max(), is_counted) {
+        let verdict = match (peak_bytes <= heap_bytes_max(), growth.is_ok()) {
             (true, true) => Ok("ok"),
             (true, false) => Err("MISCOUNTED"),
             (false, true) => Err("OVER BUDGET"),
