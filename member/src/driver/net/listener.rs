@@ -272,7 +272,7 @@ impl Acceptor {
                 if listener.kind == ListenerKind::Peer {
                     set_peer_timeouts(&socket);
                 } else {
-                    // Without it, a client that stops reading is closed sooner.
+                    // If this fails, the socket holds more output, which is still counted.
                     let _ = socket.set_tcp_notsent_lowat(UNSENT_SOCKET_BYTES);
                 }
             }
