@@ -2,7 +2,7 @@
 //! pausing, closing and assigning connections to event-loop threads.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpStream};
 use std::path::PathBuf;
 use std::sync::mpsc::{Sender, channel};
@@ -141,7 +141,8 @@ fn pause_resume_and_close(driver: Driver) {
     running.stop().unwrap();
 }
 
-/// A client that neither reads nor disconnects is dropped at the close deadline.
+/// A client that neither reads nor disconnects is reset after the close deadline and the 20 s for reading
+/// what its socket holds.
 fn a_close_does_not_wait_for_ever(driver: Driver) {
     let (closed, took) = channel();
     let running = Running::start(driver, move |_| {
@@ -166,10 +167,12 @@ fn a_close_does_not_wait_for_ever(driver: Driver) {
         }
     });
     running.await_serving();
-    let stream = running.connect();
-    let took = took.recv_timeout(TIMEOUT).unwrap();
-    assert!(Duration::from_millis(900) <= took, "{took:?}");
-    drop(stream);
+    let mut stream = running.connect();
+    let drain = Duration::from_secs(20);
+    let took = took.recv_timeout(drain + TIMEOUT).unwrap();
+    assert!(drain + Duration::from_millis(900) <= took, "{took:?}");
+    let read = stream.read_to_end(&mut Vec::new());
+    assert_eq!(read.map_err(|error| error.kind()), Err(ErrorKind::ConnectionReset));
     running.stop().unwrap();
 }
 
