@@ -295,10 +295,15 @@ impl Streams {
         self.index.count()
     }
 
-    /// The memory of all slots and tokens. Free slots count too, because they are kept until the
-    /// last stream ends.
+    /// The memory that all slots and tokens may take without another reservation. Free slots count in
+    /// full, because a new stream takes one without asking.
     pub fn size_bytes(&self) -> usize {
         self.slots.len() * STREAM_SIZE_BYTES + self.tokens_size_bytes
+    }
+
+    /// The part of that memory which they take now.
+    pub fn used_bytes(&self) -> usize {
+        self.size_bytes() - self.free.len() * (STREAM_SIZE_BYTES - size_of::<Stream>())
     }
 
     /// The memory of the empty buffers that are kept for reuse.
@@ -411,6 +416,15 @@ mod tests {
         assert_eq!(streams.free.capacity(), RECYCLED_STREAMS_MAX);
         let slot = streams.insert(StreamId(9999), 0);
         assert!(slot < RECYCLED_STREAMS_MAX);
+    }
+
+    #[test]
+    fn a_free_slot_uses_only_its_own_size() {
+        let mut streams = Streams::default();
+        let slots = [1, 3, 5].map(|id| streams.insert(StreamId(id), 10));
+        assert_eq!(streams.used_bytes(), 3 * (STREAM_SIZE_BYTES + 10));
+        slots.into_iter().for_each(|slot| streams.remove(slot));
+        assert_eq!(streams.used_bytes(), 3 * size_of::<Stream>());
     }
 
     #[test]

@@ -146,6 +146,12 @@ impl<T> Default for StreamMap<T> {
 }
 
 impl<T> StreamMap<T> {
+    /// The memory of the slots that are kept for reuse.
+    #[inline]
+    pub fn spare_bytes(&self) -> usize {
+        self.free.len() * size_of::<Option<T>>()
+    }
+
     /// Returns a stream's value.
     #[inline]
     pub fn get(&self, id: u32) -> Option<&T> {

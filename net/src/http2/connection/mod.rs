@@ -344,7 +344,7 @@ impl Connection {
     #[inline]
     pub fn unreserved_bytes(&self) -> usize {
         let Transmit { streams, receive_window, .. } = &self.transmit;
-        streams.size_bytes().saturating_sub(self.stream_reservation.size_bytes())
+        streams.used_bytes().saturating_sub(self.stream_reservation.size_bytes())
             + streams.spare_bytes()
             + receive_window.ungranted_bytes() as usize
             + self.block_bytes.capacity()

@@ -165,7 +165,7 @@ impl GrpcSession {
     #[inline]
     pub fn unreserved_bytes(&self, meter: &mut Meter) -> usize {
         meter.window.resize(self.connection.window_reserved_bytes());
-        size_of::<GrpcSession>() + self.connection.unreserved_bytes()
+        size_of::<GrpcSession>() + self.streams.spare_bytes() + self.connection.unreserved_bytes()
     }
 
     #[inline]
