@@ -34,11 +34,14 @@ pub enum ClusterVersion {
     V8 = 8,
     /// Lets a checkpoint interval grow while most of its pages are copies.
     V9 = 9,
+    /// Keeps long keys in their leaves, repacks no inline value, and lets a full store drop the events of its
+    /// compact revision.
+    V10 = 10,
 }
 
 impl ClusterVersion {
     /// The highest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V9;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V10;
 
     /// The version with this number, if this release supports it.
     pub fn from_number(number: u16) -> Option<ClusterVersion> {
@@ -57,7 +60,8 @@ impl ClusterVersion {
             ClusterVersion::V6 => Some(ClusterVersion::V7),
             ClusterVersion::V7 => Some(ClusterVersion::V8),
             ClusterVersion::V8 => Some(ClusterVersion::V9),
-            ClusterVersion::V9 => None,
+            ClusterVersion::V9 => Some(ClusterVersion::V10),
+            ClusterVersion::V10 => None,
         }
     }
 

@@ -15,6 +15,7 @@
 
 mod apply;
 mod changed_ranges;
+mod dropped_events;
 mod error;
 mod import;
 mod interval;
@@ -30,6 +31,7 @@ mod standby;
 
 use api::{AlarmType, ClusterVersion};
 use apply::LongEntry;
+pub use dropped_events::EventsWeight;
 pub use error::{ApplyError, OpenError};
 use interval::Interval;
 pub use outcome::{Applied, EventsState, Followed, Imported, Outcome};
@@ -94,6 +96,7 @@ impl CompactMark {
     const PURGE: i64 = -2;
     const SKIP: i64 = -3;
     const BEGIN_PURGE: i64 = -4;
+    const DROP_EVENTS: i64 = -5;
 
     /// The command that runs the step at this mark.
     pub fn step(&self) -> api::Command<'static> {
@@ -130,6 +133,7 @@ impl<M: PageMap> Engine<M> {
         engine.load_catalog()?;
         engine.load_import()?;
         engine.load_standby()?;
+        engine.bound_deletions();
         Ok(engine)
     }
 
@@ -175,7 +179,15 @@ impl<M: PageMap> Engine<M> {
         self.long_entry = None;
         self.load_import()?;
         self.load_standby()?;
+        self.bound_deletions();
         Ok(self.load_catalog()?)
+    }
+
+    /// A checkpoint does not record the last deletion, so it may be the last change. That is beyond the
+    /// revision if a standby has a part of the next ones.
+    fn bound_deletions(&mut self) {
+        let written = self.standby.as_ref().map_or(0, |standby| standby.last.main);
+        self.trees.last_deletion = self.revision.max(written);
     }
 
     fn load_catalog(&mut self) -> Result<(), PageError> {
@@ -289,6 +301,17 @@ impl<M: PageMap> Engine<M> {
         self.trees.keys.weight
     }
 
+    /// The number of stored events, with the keys that large deletions have cut out.
+    pub fn history_count(&self) -> u64 {
+        let deleted = self.trees.range_tombstones.iter().map(|tombstone| tombstone.keys.entries);
+        self.trees.settled_history().entries + deleted.sum::<u64>()
+    }
+
+    /// The number of records for leases, their keys, users, roles, members and keyspaces.
+    pub fn records_count(&self) -> u64 {
+        self.trees.system.entries
+    }
+
     /// The bytes of keys and values that were put since the last call.
     pub fn take_put_bytes(&mut self) -> u64 {
         std::mem::take(&mut self.trees.put_bytes)
@@ -322,8 +345,8 @@ impl<M: PageMap> Engine<M> {
 fn range_tombstones_of(state: &GroupState, meta: &Meta) -> Result<Vec<RangeTombstone>, OpenError> {
     let range_tombstones = state.range_tombstones.iter().zip(&meta.range_tombstones);
     // Only a tree that compaction is already removing may be without live keys.
-    let is_dead =
-        |(revision, tree): (&i64, &Tree)| state.compact_revision <= *revision && tree.weight == 0;
+    let is_kept = |it: i64| state.compact_revision <= it && state.dropped_revision != Some(it);
+    let is_dead = |(revision, tree): (&i64, &Tree)| is_kept(*revision) && tree.weight == 0;
     if state.range_tombstones.len() != meta.range_tombstones.len()
         || range_tombstones.clone().any(is_dead)
     {

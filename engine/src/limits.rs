@@ -55,10 +55,6 @@ pub const REPACK_STEP_BYTES_MAX: usize = 128 << 10;
 /// The inline limit in groups with full (not bare) events, where a history record holds two values.
 pub const FULL_EVENT_VALUE_INLINE_BYTES_MAX: usize = 640;
 
-/// Largest key stored inline in a history record. For a longer key, the record refers to the
-/// overflow run that the keys tree owns.
-pub const KEY_INLINE_BYTES_MAX: usize = 512;
-
 /// Longest key that can be put. A lease attachment is a tree key of 9 bytes plus this key.
 pub const PUT_KEY_SIZE_BYTES_MAX: usize = KEY_SIZE_BYTES_MAX - 9;
 

@@ -31,11 +31,12 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::common::naive::Naive;
 use crate::common::random::Pool;
 use crate::common::{
-    GENESIS, PACK, Random, Replica, genesis_with_range_tombstones, next_repack_step, with_layout,
+    GENESIS, PACK, Random, Replica, WIDEN, genesis_with_range_tombstones, next_repack_step,
+    with_layout,
 };
 
 /// The logs, each with the checksum of the pages that it produces.
-const RECORDED: [(&[u8], u64); 11] = [
+const RECORDED: [(&[u8], u64); 12] = [
     // Full events, as in the oldest groups.
     (include_bytes!("../testdata/apply-1.log"), 0xc42c803ce25b28c6),
     // Bare events, and compaction of replaced versions.
@@ -58,6 +59,8 @@ const RECORDED: [(&[u8], u64); 11] = [
     (include_bytes!("../testdata/apply-10.log"), 0xddf4f62bbb6a2122),
     // The switch to cluster version 9, and long intervals that end for each of their reasons.
     (include_bytes!("../testdata/apply-11.log"), 0xd563541538a6314d),
+    // The switch to cluster version 10, long keys, repacking and dropped events.
+    (include_bytes!("../testdata/apply-12.log"), 0x14507551c39b8438),
 ];
 
 #[test]
@@ -114,15 +117,61 @@ fn a_log_can_be_recorded() {
     let logs = logs.chain([ClusterVersion::V4, ClusterVersion::V5].map(record_standby));
     let genesis = with_layout(genesis_with_range_tombstones(3), VersionLayout::NEWEST);
     let later = [ClusterVersion::V6, ClusterVersion::V7].map(|it| record(&genesis, it, it as u64));
-    for (number, log) in
-        logs.chain(later).chain([record_packing(&genesis), record_long_intervals()]).enumerate()
-    {
+    let last = [record_packing(&genesis), record_long_intervals(), record_space(&genesis)];
+    for (number, log) in logs.chain(later).chain(last).enumerate() {
         assert!(1_000 < decode(&log).len());
         if let Some(directory) = std::env::var_os("RECORD_LOGS") {
             let name = format!("apply-{}.log", number + 1);
             std::fs::write(Path::new(&directory).join(name), log).unwrap();
         }
     }
+}
+
+/// Records long keys before and after the switch to cluster version 10, repacking, and dropped events.
+fn record_space(genesis: &Command<'_>) -> Vec<u8> {
+    const KEY_SIZES: [usize; 10] = [8, 503, 504, 512, 513, 961, 1_991, 1_992, 2_000, 2_001];
+    let mut random = Random::new(10);
+    let mut replica = Replica { verifies: false, ..Replica::with_genesis(genesis, 100) };
+    let (mut revisions, mut drops) = (vec![replica.engine.revision()], 0);
+    let alarm = |action| Command::Alarm { action, member_id: 1, alarm: api::AlarmType::NoSpace };
+    // The keys of one size differ only at their end.
+    let key_of = |number: u64| {
+        let size_bytes = KEY_SIZES[number as usize / 40];
+        [&vec![(number / 40) as u8; size_bytes - 2][..], &(number as u16).to_be_bytes()].concat()
+    };
+    for step in 0..3_000 {
+        let (engine, number) = (&replica.engine, random.below(392));
+        let [key, range_end] = &[number, number + 1 + random.below(8)].map(key_of);
+        let value = &vec![step as u8; *random.pick(&[8, 8, 256, 600, 1_024, 1_100])];
+        let from = next_repack_step(engine).filter(|_| random.chance(10));
+        let deletion =
+            Command::DeleteRange(api::DeleteRangeRequest { key, range_end, prev_kv: false });
+        let command = match (step % 250, engine.compact_pending(), &from) {
+            _ if step == 0 => Command::LeaseGrant { id: 1, ttl_s: 60 },
+            _ if step == 1_000 => WIDEN,
+            (240, ..) => alarm(AlarmAction::Activate),
+            (241, ..) => deletion,
+            (242, ..) => Command::Compact { revision: engine.revision() },
+            // Before the switch, this changes nothing.
+            (245, ..) => {
+                Command::CompactStep { mark_main: -5, mark_sub: engine.compact_revision() }
+            }
+            (249, ..) => alarm(AlarmAction::Deactivate),
+            (_, Some(mark), _) if random.chance(50) => mark.step(),
+            (.., Some(from)) => Command::RepackStep { from },
+            _ if random.chance(5) => deletion,
+            _ => {
+                let lease = i64::from(random.chance(30));
+                Command::Put(PutRequest { key, value, lease, ..PutRequest::default() })
+            }
+        };
+        drops += u32::from(engine.drop_events_command().as_ref() == Some(&command));
+        replica.apply(&command);
+        revisions.push(replica.engine.revision());
+    }
+    replica.engine.verify().unwrap();
+    assert!(drops == 8 && !replica.engine.needs_repack());
+    encode(&replica.log, &revisions)
 }
 
 /// Records puts that are scattered over a store of 1,000 leaves, over a part of it, and over a few keys,

@@ -13,7 +13,8 @@ use engine::page::pager::OnMiss;
 use crate::common::naive::Naive;
 use crate::common::random::Pool;
 use crate::common::{
-    GENESIS, PACK, Random, Replica, genesis_with_range_tombstones, next_repack_step, with_layout,
+    GENESIS, PACK, Random, Replica, WIDEN, genesis_with_range_tombstones, next_repack_step,
+    with_layout,
 };
 
 /// An engine that applies without blocking, and whose fetches complete whenever it waits.
@@ -236,6 +237,12 @@ fn run_random_log(seed: u64) {
     for step in 0..200 {
         if step == 80 {
             pair.apply(&PACK);
+        }
+        if step == 130 {
+            pair.apply(&WIDEN);
+        }
+        if let Some(command) = pair.warm.engine.drop_events_command() {
+            pair.apply(&command);
         }
         if let Some(from) = next_repack_step(&pair.warm.engine) {
             pair.apply(&Command::RepackStep { from: &from });

@@ -14,7 +14,7 @@ use engine::page::meta::choose_meta;
 
 use crate::common::naive::Naive;
 use crate::common::random::Pool;
-use crate::common::{PACK, Random, Replica, genesis_with_range_tombstones, with_layout};
+use crate::common::{PACK, Random, Replica, WIDEN, genesis_with_range_tombstones, with_layout};
 
 #[test]
 fn any_window_gives_the_naive_hash_while_the_store_changes() {
@@ -28,6 +28,12 @@ fn any_window_gives_the_naive_hash_while_the_store_changes() {
         for step in 0..200 {
             if step == seed * 8 {
                 replica.apply(&PACK);
+            }
+            if step == seed * 12 {
+                replica.apply(&WIDEN);
+            }
+            if let Some(command) = replica.engine.drop_events_command() {
+                replica.apply(&command);
             }
             let lowest = naive.compacted.max(1);
             let revision = lowest + random.below((naive.revision - lowest + 1) as u64) as i64;

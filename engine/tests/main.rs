@@ -33,6 +33,7 @@ mod salvage;
 mod scrub;
 mod semantics;
 mod snapshot;
+mod space;
 mod standby;
 mod swap;
 mod tree_cut;

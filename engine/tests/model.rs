@@ -13,7 +13,8 @@ use engine::page::heap::HeapPages;
 use crate::common::naive::{Naive, NaiveEvent, as_kv};
 use crate::common::random::Pool;
 use crate::common::{
-    PACK, Random, Replica, buffer, genesis_with_range_tombstones, next_repack_step, with_layout,
+    PACK, Random, Replica, WIDEN, buffer, genesis_with_range_tombstones, next_repack_step,
+    with_layout,
 };
 
 type Store = Engine<HeapPages>;
@@ -78,7 +79,8 @@ fn expected_events(naive: &Naive, events: &[NaiveEvent]) -> EventList {
 }
 
 fn check_watches(engine: &Store, naive: &Naive, random: &mut Random) {
-    let lowest = naive.compacted.max(0);
+    let lowest = naive.compacted.max(0) + i64::from(naive.dropped == Some(naive.compacted));
+    assert_eq!(engine.first_event_revision().max(0), lowest);
     for start in lowest..=naive.revision + 1 {
         let units = 1 + random.below(20) as u32;
         let mut list = EventList::default();
@@ -105,7 +107,7 @@ fn check_watches(engine: &Store, naive: &Naive, random: &mut Random) {
         assert_eq!(list, expected_events(naive, &live), "watch from {start}");
     }
     if 0 < naive.compacted {
-        let before = Position::first_of(naive.compacted - 1);
+        let before = Position::first_of(lowest - 1);
         let mut sink = |_: Event<'_>| SinkState::Ready;
         let refused = engine.history(before, i64::MAX, &mut WorkBudget::new(9), &mut sink);
         assert_eq!(refused.unwrap(), Err(Reject::Compacted));
@@ -170,7 +172,9 @@ fn compact_steps(replica: &mut Replica, steps: u64) {
 
 fn run(seed: u64, commands: u64) -> Replica {
     let mut random = Random::new(seed);
-    let pool = Pool::new();
+    let mut pool = Pool::new();
+    // Their separator needs a run, and the second has one at any cluster version.
+    pool.keys.extend([vec![b'e'; 1_990], vec![b'e'; 2_001]]);
     let mut naive = Naive::new();
     let slices = [1, 3, 17, 1000];
     // Depending on the seed, range tombstones are used never, always, or from two or three keys on.
@@ -189,6 +193,13 @@ fn run(seed: u64, commands: u64) -> Replica {
         // A third of the stores pack their values from the start, and a third from the middle.
         if step == seed % 3 * commands / 2 {
             replica.apply(&PACK);
+        }
+        if step == seed % 5 * commands / 4 {
+            replica.apply(&WIDEN);
+        }
+        if let Some(command) = replica.engine.drop_events_command().filter(|_| random.chance(20)) {
+            replica.apply(&command);
+            naive.dropped = Some(naive.compacted);
         }
         if let Some(from) = next_repack_step(&replica.engine).filter(|_| random.chance(30)) {
             replica.apply(&Command::RepackStep { from: &from });

@@ -12,7 +12,7 @@ use engine::page::heap::HeapPages;
 use engine::page::holds::Hold;
 use engine::page::map::{Cause, PageError};
 
-use crate::common::{PACK, Random, Replica, genesis_with_range_tombstones, with_layout};
+use crate::common::{PACK, Random, Replica, WIDEN, genesis_with_range_tombstones, with_layout};
 
 type Store = Engine<HeapPages>;
 type Sliced<T> = Result<Result<Step<T>, Reject>, PageError>;
@@ -103,7 +103,7 @@ impl Busy {
         let mut busy =
             Busy { replica, random: Random::new(seed), disk: Disk::default(), misses: 0 };
         (0..KEYS).for_each(|_| busy.write());
-        busy.replica.apply(&PACK);
+        busy.replica.apply(if seed % 4 < 2 { &WIDEN } else { &PACK });
         (0..KEYS).for_each(|_| busy.write());
         busy
     }

@@ -15,7 +15,7 @@ use engine::page::heap::HeapPages;
 use engine::page::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
 use engine::page::meta::{Meta, choose_meta};
 
-use crate::common::{PACK, Random, Replica, genesis_with_range_tombstones};
+use crate::common::{PACK, Random, Replica, WIDEN, genesis_with_range_tombstones};
 
 const LEASE: i64 = 77;
 const KEYS: u64 = 1_500;
@@ -62,6 +62,8 @@ fn store() -> (HeapPages, Meta) {
     for round in 0..6_000 {
         if round == 3_000 {
             replica.apply(&PACK);
+        } else if round == 4_000 {
+            replica.apply(&WIDEN);
         }
         let (key, value, lease) = put(&mut random);
         let put = PutRequest { key: &key, value: &value, lease, ..Default::default() };

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use engine::page::heap::HeapPages;
-use engine::page::limits::{RANGE_TOMBSTONES_MAX, TREES};
+use engine::page::limits::{InlineKeys, RANGE_TOMBSTONES_MAX, TREES};
 use engine::page::meta::choose_meta;
 use engine::page::store::Store;
 use engine::tree::verify::verify;
@@ -123,7 +123,10 @@ fn cuts_leave_valid_trees() {
         let mut random = Random::new(seed);
         let mut world = World::new();
         let mut height = 0;
-        for _ in 0..30 {
+        for round in 0..30 {
+            if seed % 2 == 1 && 10 <= round {
+                world.store.inline_keys = InlineKeys::WIDE;
+            }
             for _ in 0..random.below(700) {
                 let value = vec![7; random.below(400) as usize];
                 world.insert(key(&mut random), value);

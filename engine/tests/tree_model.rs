@@ -11,7 +11,7 @@ use api::random::Random;
 use engine::page::checkpoint::CheckpointPlan;
 use engine::page::heap::HeapPages;
 use engine::page::layout::{RUN_REF_BYTES, RunRef};
-use engine::page::limits::{TREES, VALUE_INLINE_BYTES_MAX};
+use engine::page::limits::{InlineKeys, TREES, VALUE_INLINE_BYTES_MAX};
 use engine::page::map::PageMap;
 use engine::page::meta::{Meta, choose_meta};
 use engine::page::store::Store;
@@ -285,8 +285,16 @@ impl Pair {
             assert!(on_entry);
             assert_eq!(cursor.key().unwrap(), key);
             assert_eq!((cursor.value(), cursor.flags()), (&entry.value[..], entry.flags));
-            assert_eq!(cursor.key_run().is_some(), 512 < key.len());
+            if store.inline_keys.entry_bytes_max < key.len() || key.len() <= 512 {
+                assert_eq!(cursor.key_run().is_some(), 512 < key.len());
+            }
             on_entry = cursor.next().unwrap();
+        }
+        on_entry = cursor.seek_at_or_after(key).unwrap();
+        let later = model.range(key.to_vec()..).skip(1);
+        for (key, _) in later.filter(|(_, entry)| entry.flags.has_weight).take(30) {
+            assert!(on_entry && cursor.next_weighted(None).unwrap());
+            assert_eq!(cursor.key().unwrap(), key);
         }
         on_entry = cursor.seek_at_or_before(key).unwrap();
         for (key, entry) in model.range(..=key.to_vec()).rev().take(30) {
@@ -346,6 +354,10 @@ fn run_history(seed: u64, shape: Shape, steps: u64) -> u8 {
     let mut pair = Pair::new(seed, shape);
     let mut height = 0;
     for step in 0..steps {
+        // Odd seeds keep longer keys inline in their second half. A reopened store has forgotten that.
+        if seed % 2 == 1 && steps / 2 <= step {
+            pair.replicas.iter_mut().for_each(|it| it.store.inline_keys = InlineKeys::WIDE);
+        }
         match pair.random.below(1_000) {
             0..=2 => pair.trim(),
             3..=9 => pair.end_interval(),
@@ -361,6 +373,7 @@ fn run_history(seed: u64, shape: Shape, steps: u64) -> u8 {
     }
     pair.end_interval();
     pair.check_equal();
+    pair.replicas[1].store.inline_keys = pair.replicas[0].store.inline_keys;
     // Empty the trees: only the freelist may remain.
     for slot in 0..TREES {
         while let Some((key, entry)) = pair.models[slot].pop_last() {

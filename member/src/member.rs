@@ -181,8 +181,10 @@ impl Member {
             true => bootstrap::first_peer_tls(settings)?,
             false => settings.peer_tls.clone(),
         };
+        let mut config = shard_config(settings, &directory, origin, cores)?;
+        config.storage.space_reserve_bytes = space_reserve.size_bytes();
         let plan = Arc::new(Plan {
-            config: shard_config(settings, &directory, origin, cores)?,
+            config,
             budget: MemberWide::new(resources),
             keyspaces,
             hosted_files: directory.hosted_files(),
@@ -201,7 +203,7 @@ impl Member {
             logger: logger.clone(),
             audit: audit.clone(),
         });
-        resources::monitor::start(&plan, settings.memory.budget_bytes())
+        resources::monitor::start(&plan, directory.path(), settings.memory.budget_bytes())
             .map_err(system("start a thread"))?;
         if let Some(source) = source {
             standby::start(source, &mesh, directory.path().to_owned(), logger.clone())

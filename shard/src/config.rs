@@ -215,6 +215,8 @@ pub struct StorageOptions {
     /// Keep every log entry since the first start, for checkers (`--log-retention=all`). Only the
     /// WAL's maximum size then bounds disk use.
     pub is_log_retained: bool,
+    /// The usual size of the member's space reserve, or 0 if it has none.
+    pub space_reserve_bytes: u64,
     /// A checkpoint interval ends after this many bytes of log entries.
     pub interval_bytes_max: u64,
     /// A checkpoint interval ends after this many dirty pages.

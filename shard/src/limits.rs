@@ -3,6 +3,8 @@
 
 /// The storage quota when the flag is 0, as in etcd.
 pub const QUOTA_DEFAULT_BYTES: u64 = 2 << 30;
+/// While a store is full, each member still accepts this much of root's additions to the users and roles.
+pub const FULL_STORE_ACCOUNTS_BYTES: usize = 64 << 10;
 /// A request times out after this plus two election timeouts, as in etcd.
 pub const REQUEST_TIMEOUT_BASE_US: u64 = 5_000_000;
 /// A connection with this many unsent bytes in the driver is given no more output.

@@ -25,6 +25,7 @@ mod durability;
 mod elections;
 mod filled;
 mod fragments;
+mod full_store;
 mod group;
 mod half_failures;
 mod hosted_cluster;

@@ -1,9 +1,9 @@
 //! Tests how the leader repacks the values of an upgraded store, and sweeps compacted ones.
 
 use api::wire::{Request, VersionRequest};
-use api::{DeleteRangeRequest, PutRequest};
+use api::{ClusterVersion, Command, DeleteRangeRequest, PutRequest};
 use engine::page::map::PAGE_SIZE_BYTES;
-use net::peer::Hello;
+use net::peer::{Hello, PeerMessage};
 use tests::check::trees;
 use tests::sim::clients::binary::SimClient;
 use tests::sim::member::{SimMember, Storage};
@@ -39,6 +39,17 @@ impl Leader {
         Scripted::dial(&mut self.member, &Hello { incarnation: 2, ..hello_of(3) });
         self.client.send(&VersionRequest::Upgrade);
         self.client.exchange(&mut self.member);
+        self.peer.follow(&mut self.member);
+    }
+
+    /// Lets the follower propose the switch, as a member of an earlier release does.
+    fn upgrade_to_version_9(&mut self) {
+        let mut command = Vec::new();
+        let upgrade = Command::ClusterUpgrade(ClusterVersion::V9);
+        engine::command::encode(&upgrade, Default::default(), &mut command);
+        let sequence = self.peer.next_sequence();
+        self.peer.send(&PeerMessage::Propose { sequence, term: None, command: command.into() });
+        self.peer.exchange(&mut self.member);
         self.peer.follow(&mut self.member);
     }
 
@@ -106,11 +117,21 @@ fn a_nearly_full_store_is_repacked_if_that_frees_space() {
 }
 
 #[test]
-fn repacking_that_may_take_space_waits_until_the_quota_has_capacity() {
+fn repacking_takes_nothing_of_a_nearly_full_quota() {
+    let mut leader = Leader::new(1_000_000);
+    leader.fill(400, 880_000);
+    let before = leader.in_use_bytes();
+    leader.upgrade();
+    leader.run_for_s(1);
+    assert!(leader.has_logged(FINISHED) && leader.in_use_bytes() <= before);
+}
+
+#[test]
+fn before_version_10_repacking_that_may_take_space_leaves_the_clients_their_headroom() {
     let mut leader = Leader::new(1_000_000);
     // These values fill their leaves exactly.
-    let keys = leader.fill(960, 990_000);
-    leader.upgrade();
+    let keys = leader.fill(960, 700_000);
+    leader.upgrade_to_version_9();
     leader.run_for_s(1);
     assert!(leader.has_logged(WAITS) && !leader.has_logged(FINISHED));
     leader.delete(keys, 100..keys);
@@ -119,8 +140,8 @@ fn repacking_that_may_take_space_waits_until_the_quota_has_capacity() {
 }
 
 #[test]
-fn repacking_that_takes_space_continues_while_it_fits_in_the_quota() {
-    let mut leader = Leader::new(1_000_000);
+fn before_version_10_repacking_that_takes_space_continues_below_the_headroom() {
+    let mut leader = Leader::new(2_000_000);
     leader.fill(1_100, 905_000);
     // The first step finds only this value among its keys.
     for number in 0..300_u16 {
@@ -129,7 +150,7 @@ fn repacking_that_takes_space_continues_while_it_fits_in_the_quota() {
         leader.call(&Request::Put(PutRequest { key, value, ..PutRequest::default() }));
     }
     leader.call(&Request::Put(PutRequest { key: &[0; 4], ..PutRequest::default() }));
-    leader.upgrade();
+    leader.upgrade_to_version_9();
     leader.run_for_s(1);
     assert!(leader.has_logged(FINISHED) && !leader.has_logged(WAITS));
 }

@@ -172,6 +172,7 @@ pub fn config() -> Config {
             resident_bytes_min: 0,
             backup_window_bytes_max: 1 << 30,
             seal_units_max: u32::MAX,
+            space_reserve_bytes: 0,
             scrub_bytes_per_s: 0,
             scrub_interval_us: 600_000_000,
             quota_backend_bytes: 0,

@@ -296,6 +296,7 @@ fn config(core: CoreId, cores: u16) -> Config {
             resident_bytes_min: 16 << 20,
             backup_window_bytes_max: 1 << 30,
             seal_units_max: u32::MAX,
+            space_reserve_bytes: 0,
             scrub_bytes_per_s: 4 << 20,
             scrub_interval_us: 600_000_000,
             quota_backend_bytes: -1,

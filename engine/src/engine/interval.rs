@@ -151,6 +151,7 @@ impl<M: PageMap> Engine<M> {
             lease_clock_ms: self.lease_clock_ms,
             history_ids: self.history_ids.clone(),
             packing: self.trees.packing,
+            dropped_revision: self.trees.dropped_revision,
             range_tombstones: self
                 .trees
                 .range_tombstones

@@ -76,6 +76,7 @@ impl<M: PageMap> Engine<M> {
         self.auth = Auth::load(store, system)?;
         self.load_revision(state.revision);
         self.trees.compact_revision = state.compact_revision;
+        self.trees.dropped_revision = state.dropped_revision;
         (self.applied_index, self.applied_term) = (applied_index, state.applied_term);
         self.lease_clock_ms = state.lease_clock_ms;
         self.load_import()?;

@@ -17,6 +17,7 @@ impl<M: PageMap> Engine<M> {
     pub(super) fn upgrade(&mut self, version: ClusterVersion) {
         self.cluster_version = self.cluster_version.max(version);
         let trees = &mut self.trees;
+        trees.adopt_version(self.cluster_version);
         if ClusterVersion::V8 <= version && !trees.is_packing {
             trees.enable_packing();
             // A full event borrows the run of its value, which therefore cannot move.
@@ -45,10 +46,11 @@ impl<M: PageMap> Engine<M> {
 
     /// Applies a `CompactStep` that does not name the pending mark.
     #[cold]
-    pub(super) fn steer_sweep(&mut self, mark_main: i64, mark_sub: i64) {
+    pub(super) fn steer_compaction(&mut self, mark_main: i64, mark_sub: i64) {
         match mark_main {
             CompactMark::SKIP => sweep::advance(&mut self.trees, mark_sub as u64),
             CompactMark::BEGIN_PURGE => sweep::begin_purge(&mut self.trees),
+            CompactMark::DROP_EVENTS => self.drop_events(mark_sub),
             _ => {}
         }
     }

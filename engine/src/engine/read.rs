@@ -149,8 +149,8 @@ impl<M: PageMap> Engine<M> {
     }
 
     /// Passes the published events from `from` through main revision `to` to `sink`, in order, with
-    /// the previous key-values if the sink wants them. Rejects a `from` before the compact
-    /// revision.
+    /// the previous key-values if the sink wants them. Rejects a `from` before
+    /// [`Engine::first_event_revision`].
     pub fn history(
         &self,
         from: Position,
@@ -158,7 +158,7 @@ impl<M: PageMap> Engine<M> {
         budget: &mut WorkBudget,
         sink: &mut dyn EventSink,
     ) -> Result<Result<HistoryProgress, Reject>, PageError> {
-        if from.main < self.compact_revision() {
+        if from.main < self.first_event_revision() {
             return Ok(Err(Reject::Compacted));
         }
         let from = from.max(Position::first_of(0));
@@ -166,14 +166,14 @@ impl<M: PageMap> Engine<M> {
     }
 
     /// Like [`Engine::history`] for the rest of one revision, which may have been compacted since
-    /// the caller began to read it. Rejects a revision that is no longer intact.
+    /// the caller began to read it. Rejects a revision that is no longer intact, or has lost its events.
     pub fn revision_events(
         &self,
         from: Position,
         budget: &mut WorkBudget,
         sink: &mut dyn EventSink,
     ) -> Result<Result<HistoryProgress, Reject>, PageError> {
-        if !self.is_intact(from.main)? {
+        if Some(from.main) <= self.trees.dropped_revision || !self.is_intact(from.main)? {
             return Ok(Err(Reject::Compacted));
         }
         history::scan(&self.trees, from, from.main, budget, sink).map(Ok)

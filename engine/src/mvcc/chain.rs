@@ -74,7 +74,8 @@ impl<M: PageMap> Trees<M> {
     /// may be in flight. Returns the work units spent.
     pub(super) fn preflight_chain(&self, newest: &Version<'_>) -> Result<u32, PageError> {
         if self.version_layout < VersionLayout::SparseJumps {
-            let far = newest.chain.next_jump.filter(|far| self.compact_revision <= far.at.main);
+            let far =
+                newest.chain.next_jump.filter(|far| self.first_event_revision() <= far.at.main);
             return far.map_or(Ok(0), |far| self.record(far.at).map(|_| 1));
         }
         last_anchor(newest).map_or(Ok(0), |anchor| self.jump_of_anchor_after(anchor).map(|_| 1))
@@ -88,7 +89,7 @@ impl<M: PageMap> Trees<M> {
         }
         let newest = self.keys.get(&self.store, key)?.map(Version::decode);
         let mut jump = newest.as_ref().and_then(last_anchor);
-        while let Some(link) = jump.filter(|link| self.compact_revision <= link.at.main) {
+        while let Some(link) = jump.filter(|link| self.first_event_revision() <= link.at.main) {
             jump = self.record(link.at)?.jump;
         }
         Ok(())
@@ -98,7 +99,7 @@ impl<M: PageMap> Trees<M> {
     /// or reaches `CHAIN_DEPTH_MAX`; undo records still lead back across that point.
     #[inline]
     fn continues_chain(&self, version: &Version<'_>) -> bool {
-        self.compact_revision <= version.at.main && version.chain.depth < CHAIN_DEPTH_MAX
+        self.first_event_revision() <= version.at.main && version.chain.depth < CHAIN_DEPTH_MAX
     }
 
     /// The jump target of the anchor after `anchor`: either `anchor` itself, or the start of the
@@ -110,7 +111,7 @@ impl<M: PageMap> Trees<M> {
         let mut jump = (0 < depth).then_some(anchor);
         while let Some(link) = jump
             && depth < link.depth
-            && self.compact_revision <= link.at.main
+            && self.first_event_revision() <= link.at.main
         {
             jump = self.record(link.at)?.jump;
             assert!(jump.is_none_or(|next| next.depth < link.depth));
@@ -128,7 +129,7 @@ impl<M: PageMap> Trees<M> {
             return Ok(Chain { depth, jump: None, next_jump: None });
         }
         if let Some(far) = before.equal_spans() {
-            let compacted = far.at.main < self.compact_revision;
+            let compacted = far.at.main < self.first_event_revision();
             let next_jump = if compacted { None } else { self.record(far.at)?.jump };
             return Ok(Chain { depth, jump: Some(far), next_jump });
         }

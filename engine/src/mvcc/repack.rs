@@ -1,5 +1,6 @@
 //! *Repacking*: moves the values that live keys had before cluster version 8 into the values tree, in
 //! bounded steps and in key order. Replaced values stay where they are until compaction drops them.
+//! From cluster version 10 on inline values stay too, because packing would make them larger.
 //!
 //! The leader looks for the next such value, and proposes a step that begins at its key. The store
 //! records only whether a step has reached the last key.
@@ -104,8 +105,12 @@ impl RepackStep {
 /// The size of a version's value, if that belongs in the values tree and is elsewhere.
 fn unpacked_size<M: PageMap>(trees: &Trees<M>, version: &Version<'_>) -> Option<usize> {
     let value = version.content?.value;
-    let is_packed = matches!(value, ValueRef::Packed(_));
-    Some(value.size_bytes()).filter(|size| !is_packed && trees.packs(*size))
+    let stays = match value {
+        ValueRef::Packed(_) => true,
+        ValueRef::Inline(_) => trees.keeps_inline_values,
+        ValueRef::Run(_) | ValueRef::RunWithCrc(..) => false,
+    };
+    Some(value.size_bytes()).filter(|size| !stays && trees.packs(*size))
 }
 
 fn preflight_key<M: PageMap>(trees: &Trees<M>, key: &[u8]) -> Result<(), PageError> {

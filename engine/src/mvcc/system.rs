@@ -103,6 +103,8 @@ pub(crate) struct GroupState {
     pub(crate) lease_clock_ms: u64,
     pub(crate) history_ids: HistoryIds,
     pub(crate) packing: Packing,
+    /// The last compact revision whose own events were dropped.
+    pub(crate) dropped_revision: Option<i64>,
 }
 
 impl GroupState {
@@ -119,6 +121,7 @@ impl GroupState {
             lease_clock_ms: 0,
             history_ids: HistoryIds::default(),
             packing: Packing::default(),
+            dropped_revision: None,
         }
     }
 
@@ -170,6 +173,9 @@ impl GroupState {
         if ClusterVersion::V8 <= self.cluster_version {
             self.packing.encode(&mut out);
         }
+        if ClusterVersion::V10 <= self.cluster_version {
+            out.extend_from_slice(&self.dropped_revision.unwrap_or(0).to_le_bytes());
+        }
         out
     }
 
@@ -217,6 +223,7 @@ impl GroupState {
             lease_clock_ms: 0,
             history_ids: HistoryIds::default(),
             packing: Packing::default(),
+            dropped_revision: None,
         };
         if RANGE_TOMBSTONES <= features {
             let [count] = take(&mut rest)?;
@@ -233,7 +240,12 @@ impl GroupState {
         if ClusterVersion::V8 <= cluster_version {
             state.packing = Packing::decode(take(&mut rest)?)?;
         }
+        if ClusterVersion::V10 <= cluster_version {
+            state.dropped_revision =
+                Some(i64::from_le_bytes(take(&mut rest)?)).filter(|it| *it != 0);
+        }
         let is_valid = rest.is_empty()
+            && state.dropped_revision.is_none_or(|it| (1..=state.compact_revision).contains(&it))
             && 1 <= state.revision
             && -1 <= state.compact_revision
             && state.compact_revision <= state.revision
@@ -306,6 +318,7 @@ mod tests {
         let spans = vec![Span { id: 8, after_revision: 3 }; SPANS_MAX];
         let largest = GroupState {
             revision: 99,
+            dropped_revision: Some(4),
             cluster_version: ClusterVersion::NEWEST,
             packing: Packing {
                 next_address: 9,

@@ -28,10 +28,10 @@ use super::write::check::Checks;
 use super::write::prefetch::{HintCache, HintQueue};
 use super::write::range_tombstone::RangeTombstone;
 use crate::lease;
-use crate::limits::{KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
+use crate::limits::{VALUE_INLINE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
 use crate::page::cells::CellList;
 use crate::page::checkpoint::CheckpointPlan;
-use crate::page::limits::TREES;
+use crate::page::limits::{InlineKeys, KEY_INLINE_BYTES_MAX, TREES};
 use crate::page::map::{PageError, PageMap};
 use crate::page::store::Store;
 use crate::tree::{Edge, EntryFlags, Location, PathHint, Tree};
@@ -56,12 +56,18 @@ pub(crate) struct Trees<M> {
     pub(crate) packing: Packing,
     /// Whether new values are packed.
     pub(crate) is_packing: bool,
+    /// Whether repacking leaves inline values alone, which would take more space if packed.
+    pub(crate) keeps_inline_values: bool,
     /// The range tombstones, oldest first.
     pub(crate) range_tombstones: Vec<RangeTombstone>,
     /// Events before this main revision may be gone, so no read begins below it.
     pub(crate) compact_revision: i64,
+    /// The last compact revision whose own events were dropped to free space.
+    pub(crate) dropped_revision: Option<i64>,
     /// The position up to which compaction has removed old versions.
     pub(crate) compact_mark: Position,
+    /// No key was deleted after this revision, so a read at or after it may skip all tombstones unread.
+    pub(crate) last_deletion: i64,
     /// Longest new value that is kept inline.
     pub(crate) value_inline_bytes_max: usize,
     /// The version layout, from the group's first entry.
@@ -149,9 +155,12 @@ impl<M: PageMap> Trees<M> {
             garbage,
             packing: Packing::default(),
             is_packing: false,
+            keeps_inline_values: false,
             range_tombstones: Vec::new(),
             compact_revision,
+            dropped_revision: None,
             compact_mark: Position::default(),
+            last_deletion: 0,
             value_inline_bytes_max: VALUE_INLINE_BYTES_MAX,
             version_layout: VersionLayout::FullEvents,
             memory: MemoryBudget::default(),
@@ -180,6 +189,15 @@ impl<M: PageMap> Trees<M> {
         if ClusterVersion::V8 <= state.cluster_version {
             self.enable_packing();
         }
+        self.dropped_revision = state.dropped_revision;
+        self.adopt_version(state.cluster_version);
+    }
+
+    /// Adopts the rules of a cluster version that need no stored state.
+    pub(crate) fn adopt_version(&mut self, version: ClusterVersion) {
+        let is_v10 = ClusterVersion::V10 <= version;
+        self.store.inline_keys = if is_v10 { InlineKeys::WIDE } else { InlineKeys::NARROW };
+        self.keeps_inline_values = is_v10;
     }
 
     /// All trees, in the order of the meta page.
@@ -234,6 +252,12 @@ impl<M: PageMap> Trees<M> {
     #[inline]
     pub(crate) fn is_intact(&self, revision: i64) -> bool {
         self.compact_revision <= revision || self.compact_mark <= Position::first_of(revision)
+    }
+
+    /// The oldest revision whose events compaction keeps.
+    #[inline]
+    pub(crate) fn first_event_revision(&self) -> i64 {
+        self.compact_revision + i64::from(self.dropped_revision == Some(self.compact_revision))
     }
 
     /// The newest version of a key, which may be a tombstone.
@@ -466,7 +490,17 @@ impl<M: PageMap> Trees<M> {
         }
         Version { at, chain, content }.encode(version_bytes);
         let flags = EntryFlags { has_weight: content.is_some(), visit: false };
-        self.keys.insert_at(&mut self.store, location, key, version_bytes, flags)?;
+        // A key's events borrow its run, so that can be freed only once they are all removed.
+        if KEY_INLINE_BYTES_MAX < key.len()
+            && replaced.is_some_and(|version| version.at.main < self.compact_mark.main)
+        {
+            self.keys.replace_and_inline(&mut self.store, location, key, version_bytes, flags)?;
+        } else {
+            self.keys.insert_at(&mut self.store, location, key, version_bytes, flags)?;
+        }
+        if content.is_none() {
+            self.last_deletion = at.main;
+        }
         let record = Record {
             key: self.borrowed_key(key)?,
             depth: chain.depth,
@@ -541,7 +575,7 @@ impl<M: PageMap> Trees<M> {
         let mut cursor = self.keys.cursor(&self.store);
         let found = cursor.seek_at_or_after(key)?;
         assert!(found);
-        let run = cursor.key_run().expect("the keys tree keeps a long key in a run");
+        let Some(run) = cursor.key_run() else { return Ok(KeyRef::Inline(key)) };
         assert!(run.size_bytes() == key.len());
         Ok(KeyRef::Run(run))
     }

@@ -57,7 +57,7 @@ pub(crate) fn verify<M: PageMap>(trees: &Trees<M>) -> Result<(), PageError> {
     let mut newest = BTreeMap::new();
     let mut last_revision = 0;
     for tombstone in &trees.range_tombstones {
-        let is_going = tombstone.revision < trees.compact_revision;
+        let is_going = tombstone.revision < trees.first_event_revision();
         assert!(last_revision < tombstone.revision && (is_going || 0 < tombstone.keys.weight));
         last_revision = tombstone.revision;
         verify_keys(trees, &tombstone.keys, Some(tombstone.revision), &mut long_keys, &mut newest)?;
@@ -131,7 +131,7 @@ fn verify_keys<M: PageMap>(
         if let Some(run) = cursor.key_run() {
             long_keys.insert(run.first().0, run);
         }
-        if trees.compact_revision <= version.at.main {
+        if trees.first_event_revision() <= version.at.main {
             let record = trees.record(version.at)?;
             assert!(trees.event_key(record.key)? == key);
         } else if version.is_tombstone() && deleted_at.is_none() {
@@ -243,7 +243,7 @@ fn verify_history<M: PageMap>(
                 record.content.is_some() || record.is_deletion || trees.is_packing,
             _ => record.content.is_none(),
         });
-        if !record.is_deletion && trees.compact_revision <= at.main {
+        if !record.is_deletion && trees.first_event_revision() <= at.main {
             let content = trees.content_of(key, at)?;
             assert!(record.content.is_none_or(|repeated| repeated == content));
         }

@@ -17,11 +17,9 @@ mod value_ref;
 
 pub use value_ref::{PackedRef, ValueRef};
 
-use crate::limits::{
-    FULL_EVENT_VALUE_INLINE_BYTES_MAX, KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX,
-};
+use crate::limits::{FULL_EVENT_VALUE_INLINE_BYTES_MAX, PACKED_BYTES_MIN, VALUE_INLINE_BYTES_MAX};
 use crate::page::layout::{RUN_REF_BYTES, RunRef};
-use crate::page::limits as page_limits;
+use crate::page::limits::{EVENT_BYTES_MAX, InlineKeys, KEY_INLINE_BYTES_MAX};
 
 /// Identifies a version: the main revision and the index of the change within it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -254,7 +252,7 @@ impl<'a> Record<'a> {
         let undo_flag = if undo.is_empty() { 0 } else { UNDO };
         out.push(content_flags | jump_flag(self.jump) | key_flag | undo_flag);
         match self.key {
-            KeyRef::Inline(key) => put_short(key, KEY_INLINE_BYTES_MAX, out),
+            KeyRef::Inline(key) => put_short(key, InlineKeys::WIDE.entry_bytes_max, out),
             KeyRef::Run(run) => out.extend_from_slice(&run.encode()),
         }
         out.extend_from_slice(&self.depth.to_le_bytes());
@@ -269,7 +267,7 @@ impl<'a> Record<'a> {
                 _ => panic!("from cluster version 8 on, the event of a long value is bare"),
             }
         }
-        assert!(out.len() + undo.len() <= page_limits::VALUE_INLINE_BYTES_MAX);
+        assert!(out.len() + undo.len() <= EVENT_BYTES_MAX);
     }
 
     /// Reads what [`Record::encode`] wrote.
@@ -473,20 +471,19 @@ const CONTENT_SIZE_BYTES: usize = 24;
 const VERSION_FIXED_BYTES: usize =
     1 + POSITION_SIZE_BYTES + 4 + 2 * LINK_SIZE_BYTES + CONTENT_SIZE_BYTES;
 const VERSION_SIZE_BYTES_MAX: usize = VERSION_FIXED_BYTES + VALUE_INLINE_BYTES_MAX;
-/// The largest size of a bare record, excluding its undo record.
-const RECORD_FIXED_BYTES: usize = 1 + 2 + KEY_INLINE_BYTES_MAX + 4 + LINK_SIZE_BYTES;
-const RECORD_SIZE_BYTES_MAX: usize = RECORD_FIXED_BYTES + VERSION_SIZE_BYTES_MAX;
-const FULL_RECORD_SIZE_BYTES_MAX: usize = RECORD_FIXED_BYTES
-    + CONTENT_SIZE_BYTES
-    + 2
-    + VERSION_FIXED_BYTES
-    + 2 * FULL_EVENT_VALUE_INLINE_BYTES_MAX;
+
+/// The largest size of a record with a key and values of these sizes. That of a bare event is 0.
+const fn record_bytes_max(key_bytes: usize, put_bytes: usize, replaced_bytes: usize) -> usize {
+    let event_bytes = 1 + 2 + key_bytes + 4 + LINK_SIZE_BYTES + CONTENT_SIZE_BYTES + 2 + put_bytes;
+    event_bytes + VERSION_FIXED_BYTES + replaced_bytes
+}
 
 const _: () = {
-    assert!(RECORD_SIZE_BYTES_MAX <= page_limits::VALUE_INLINE_BYTES_MAX);
-    assert!(FULL_RECORD_SIZE_BYTES_MAX <= page_limits::VALUE_INLINE_BYTES_MAX);
-    // A key that is too long for a record is one that the keys tree keeps in a run.
-    assert!(KEY_INLINE_BYTES_MAX == page_limits::KEY_INLINE_BYTES_MAX);
+    let (wide, full) = (InlineKeys::WIDE.entry_bytes_max, FULL_EVENT_VALUE_INLINE_BYTES_MAX);
+    assert!(record_bytes_max(KEY_INLINE_BYTES_MAX, full, full) <= EVENT_BYTES_MAX);
+    // A key that moves into its leaf may replace a value from before cluster version 8.
+    assert!(record_bytes_max(wide, 0, VALUE_INLINE_BYTES_MAX) <= EVENT_BYTES_MAX);
+    assert!(record_bytes_max(wide, PACKED_BYTES_MIN, full) <= EVENT_BYTES_MAX);
     assert!(RUN_REF_BYTES <= VALUE_INLINE_BYTES_MAX);
 };
 

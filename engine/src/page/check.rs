@@ -17,7 +17,7 @@ use super::layout::{
     BRANCH_CELL_FIXED_BYTES, LEAF_CELL_FIXED_BYTES, PAGE_HEADER_BYTES, PageKind, RUN_REF_BYTES,
     RunRef, SLOT_BYTES, header,
 };
-use super::limits::{KEY_INLINE_BYTES_MAX, PREFIX_BYTES_MAX, VALUE_INLINE_BYTES_MAX};
+use super::limits::{EVENT_BYTES_MAX, InlineKeys, PREFIX_BYTES_MAX};
 use super::map::PAGE_SIZE_BYTES;
 use super::node::{BRANCH_KEY_AT, BRANCH_LONG, BRANCH_VISIT, FLAG_LONG, Node};
 
@@ -94,7 +94,9 @@ fn leaf_cell(bytes: &[u8]) -> Option<Cell<'_>> {
     let value_size = usize::from(u16::from_le_bytes([fixed[2], fixed[3]]));
     let (key, run_size) = checked_key(rest, key_size, fixed[4] & FLAG_LONG != 0)?;
     let content_size = key_size + run_size + value_size;
-    let is_valid = value_size <= VALUE_INLINE_BYTES_MAX && content_size <= rest.len();
+    let is_valid = key_size <= InlineKeys::WIDE.entry_bytes_max
+        && value_size <= EVENT_BYTES_MAX
+        && content_size <= rest.len();
     is_valid.then_some(Cell { key, size_bytes: LEAF_CELL_FIXED_BYTES + content_size })
 }
 
@@ -103,15 +105,13 @@ fn branch_cell(bytes: &[u8]) -> Option<Cell<'_>> {
     let word = usize::from(u16::from_le_bytes([fixed[BRANCH_KEY_AT], fixed[BRANCH_KEY_AT + 1]]));
     let key_size = word & !(BRANCH_VISIT | BRANCH_LONG);
     let (key, run_size) = checked_key(rest, key_size, word & BRANCH_LONG != 0)?;
-    Some(Cell { key, size_bytes: BRANCH_CELL_FIXED_BYTES + key_size + run_size })
+    let cell = Cell { key, size_bytes: BRANCH_CELL_FIXED_BYTES + key_size + run_size };
+    (key_size <= InlineKeys::WIDE.separator_bytes_max).then_some(cell)
 }
 
 /// The inline bytes of a key, and the size of the reference to its overflow run.
 fn checked_key(bytes: &[u8], key_size: usize, is_long: bool) -> Option<(&[u8], usize)> {
     let (key, rest) = bytes.split_at_checked(key_size)?;
-    if KEY_INLINE_BYTES_MAX < key_size {
-        return None;
-    }
     if !is_long {
         return Some((key, 0));
     }

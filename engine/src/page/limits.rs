@@ -28,9 +28,29 @@ pub const CUT_HEIGHT_MAX: usize = 16;
 /// Longest key of any tree.
 pub const KEY_SIZE_BYTES_MAX: usize = 2 << 20;
 
-/// A key up to this length is stored inline. A longer one is stored as an inline prefix and an
-/// overflow run.
+/// A key up to this length is always stored inline.
 pub const KEY_INLINE_BYTES_MAX: usize = 512;
+
+/// The longest new keys that a store keeps inline. A longer one is a *long key*, which is stored as an inline
+/// prefix and an overflow run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InlineKeys {
+    /// The limit for the key of an entry.
+    pub entry_bytes_max: usize,
+    /// The limit for a separator.
+    pub separator_bytes_max: usize,
+}
+
+impl InlineKeys {
+    /// The limits before cluster version 10.
+    pub const NARROW: InlineKeys = InlineKeys {
+        entry_bytes_max: KEY_INLINE_BYTES_MAX,
+        separator_bytes_max: KEY_INLINE_BYTES_MAX,
+    };
+
+    /// The limits from that version on. Two longer keys would not share a leaf, so a run costs them no more.
+    pub const WIDE: InlineKeys = InlineKeys { entry_bytes_max: 2_000, separator_bytes_max: 960 };
+}
 
 /// The length of a long key's inline prefix.
 pub const LONG_KEY_PREFIX_BYTES: usize = 64;
@@ -47,6 +67,10 @@ pub const PREFIX_BYTES_MAX: usize = LONG_KEY_PREFIX_BYTES - 2;
 
 /// The longest value in a tree entry. The caller stores a longer one in an overflow run.
 pub const VALUE_INLINE_BYTES_MAX: usize = 1_960;
+
+/// The longest value that a leaf may hold. Only an event that contains a key of over 512 bytes exceeds
+/// [`VALUE_INLINE_BYTES_MAX`].
+pub const EVENT_BYTES_MAX: usize = 3_448;
 
 /// Longest overflow run: the longest value with up to a page of its owner's own header.
 pub const RUN_SIZE_BYTES_MAX: usize = VALUE_SIZE_BYTES_MAX + PAGE_SIZE_BYTES;
@@ -85,14 +109,14 @@ const _: () = {
     assert!(LONG_KEY_PREFIX_BYTES + RUN_REF_BYTES <= KEY_INLINE_BYTES_MAX);
     // Two entries with short keys, or any single entry, fit a leaf.
     assert!(2 * (VALUE_INLINE_BYTES_MAX + 32) <= PAGE_CONTENT_BYTES);
-    assert!(VALUE_INLINE_BYTES_MAX + KEY_INLINE_BYTES_MAX + 16 <= PAGE_CONTENT_BYTES);
-    // A branch has at least four children whatever its separators are.
-    assert!(
-        4 * (BRANCH_CELL_FIXED_BYTES + KEY_INLINE_BYTES_MAX + SLOT_BYTES) <= PAGE_CONTENT_BYTES
-    );
+    assert!(VALUE_INLINE_BYTES_MAX + InlineKeys::WIDE.entry_bytes_max + 16 <= PAGE_CONTENT_BYTES);
+    assert!(EVENT_BYTES_MAX + KEY_INLINE_BYTES_MAX + 16 <= PAGE_CONTENT_BYTES);
+    // A branch holds at least five children whatever its separators are. The first has none.
+    let child_bytes = BRANCH_CELL_FIXED_BYTES + SLOT_BYTES;
+    assert!(5 * child_bytes + 4 * InlineKeys::WIDE.separator_bytes_max <= PAGE_CONTENT_BYTES);
     assert!(PREFIX_BYTES_MAX <= u8::MAX as usize);
     // A key's size leaves two bits of its word in a branch cell for flags.
-    assert!(KEY_INLINE_BYTES_MAX < 1 << 14);
+    assert!(InlineKeys::WIDE.entry_bytes_max < 1 << 14);
     // A page number fits 48 bits.
     assert!(PAGES_MAX < 1 << 48);
     // A run never spans more than two bitmap pages.

@@ -385,6 +385,15 @@ impl<'p> Node<'p> {
         read_u16(cell, BRANCH_KEY_AT) & BRANCH_VISIT != 0
     }
 
+    /// Whether a leaf's entry, or any entry below a branch's child, has weight.
+    #[inline]
+    pub fn has_weight(&self, slot: usize) -> bool {
+        if self.level() == 0 {
+            return self.front::<LEAF_CELL_FIXED_BYTES>(slot).1[4] & FLAG_WEIGHT != 0;
+        }
+        0 < read_u48(self.front::<BRANCH_CELL_FIXED_BYTES>(slot).1, BRANCH_WEIGHT_AT)
+    }
+
     /// The bytes of a cell of either kind.
     pub fn cell_bytes(&self, slot: usize) -> &'p [u8] {
         let start = self.cell_start(slot);

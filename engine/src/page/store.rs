@@ -22,7 +22,7 @@ use super::early::EarlyWrites;
 use super::freelist::Freelist;
 use super::freelist_pages::{read_freelist, write_freelist};
 use super::layout::{PAGE_HEADER_BYTES, PageKind, PageRef, RunRef, renew_header, start_page};
-use super::limits::{META_INDEXES_MAX, META_STATE_BYTES_MAX, RUN_SIZE_BYTES_MAX};
+use super::limits::{InlineKeys, META_INDEXES_MAX, META_STATE_BYTES_MAX, RUN_SIZE_BYTES_MAX};
 use super::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum};
 use super::meta::{Meta, Tree};
 use super::pager::Pager;
@@ -52,6 +52,8 @@ pub struct Store<M> {
     to_release: Vec<PageNumber>,
     /// Buffers of the trees' operations, kept so that they are not allocated for each.
     pub(crate) scratch: [CellList; 2],
+    /// Which new keys the trees keep inline. All replicas must change this at the same entry.
+    pub inline_keys: InlineKeys,
 }
 
 /// Page counts and memory use of a store.
@@ -88,6 +90,7 @@ impl<M: PageMap> Store<M> {
             in_flight: Vec::new(),
             to_release: Vec::new(),
             scratch: Default::default(),
+            inline_keys: InlineKeys::NARROW,
         }
     }
 

@@ -16,7 +16,7 @@ use super::regroup::{self, Edit};
 use super::search::{Path, compare_bytes, descend_right};
 use super::{EntryFlags, Summary, Tree};
 use crate::page::layout::PageKind;
-use crate::page::limits::{KEY_INLINE_BYTES_MAX, VALUE_INLINE_BYTES_MAX};
+use crate::page::limits::{EVENT_BYTES_MAX, KEY_INLINE_BYTES_MAX};
 use crate::page::map::{Checksum, PageError, PageMap};
 use crate::page::node::{
     BranchCell, LeafCell, Node, StoredKey, common_prefix, maybe_insert_joined,
@@ -64,7 +64,7 @@ impl Edge {
         flags: EntryFlags,
     ) -> Result<(), PageError> {
         let value_size = value.len() + more.len();
-        assert!(key.len() <= KEY_INLINE_BYTES_MAX && value_size <= VALUE_INLINE_BYTES_MAX);
+        assert!(key.len() <= KEY_INLINE_BYTES_MAX && value_size <= EVENT_BYTES_MAX);
         if !self.is_open() {
             if tree.height < 2 {
                 let was_there = tree.insert(store, key, &[value, more].concat(), flags)?;

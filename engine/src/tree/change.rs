@@ -14,10 +14,9 @@ use super::regroup::{self, Edit};
 use super::search::{Location, Path, Step, descend};
 use super::{EntryFlags, Summary, Tree};
 use crate::page::cells::CellList;
-use crate::page::layout::{PageKind, RunRef};
+use crate::page::layout::PageKind;
 use crate::page::limits::{
-    KEY_INLINE_BYTES_MAX, KEY_SIZE_BYTES_MAX, LONG_KEY_PREFIX_BYTES, MERGE_BELOW_BYTES,
-    VALUE_INLINE_BYTES_MAX,
+    EVENT_BYTES_MAX, KEY_SIZE_BYTES_MAX, LONG_KEY_PREFIX_BYTES, MERGE_BELOW_BYTES,
 };
 use crate::page::map::{PageError, PageMap};
 use crate::page::node::{
@@ -109,7 +108,7 @@ impl Tree {
         value: &[u8],
         flags: EntryFlags,
     ) -> Result<bool, PageError> {
-        assert!(key.len() <= KEY_SIZE_BYTES_MAX && value.len() <= VALUE_INLINE_BYTES_MAX);
+        assert!(key.len() <= KEY_SIZE_BYTES_MAX && value.len() <= EVENT_BYTES_MAX);
         let path = &mut location.path;
         assert!(path.height == self.height as usize);
         if self.height == 0 {
@@ -120,9 +119,8 @@ impl Tree {
             return Ok(true);
         }
         self.touch_path(store, path)?;
-        let run = write_long_key(store, key);
-        let inline = if run.is_some() { &key[..LONG_KEY_PREFIX_BYTES] } else { key };
-        let cell = LeafCell { key: StoredKey { inline, run }, value, flags };
+        let key = store_key(store, key, store.inline_keys.entry_bytes_max);
+        let cell = LeafCell { key, value, flags };
         let leaf = path.leaf();
         let delta = Delta::between(Summary::default(), cell.summary());
         if maybe_insert_leaf(store.image_mut(leaf.page), leaf.slot, &cell) {
@@ -135,6 +133,35 @@ impl Tree {
         let edit = Edit { depth: leaf_depth(path), at: leaf.slot, drop: 0 };
         regroup::apply_edit(self, store, path, edit, given, delta)?;
         Ok(false)
+    }
+
+    /// Like [`Tree::insert_at`] for a key that exists. If it has a run that a new key would not get, it moves
+    /// into its leaf, and the run is freed.
+    #[cold]
+    pub fn replace_and_inline<M: PageMap>(
+        &mut self,
+        store: &mut Store<M>,
+        location: &mut Location,
+        key: &[u8],
+        value: &[u8],
+        flags: EntryFlags,
+    ) -> Result<(), PageError> {
+        let path = &mut location.path;
+        assert!(path.found && path.height == self.height as usize);
+        self.touch_path(store, path)?;
+        let (leaf, fits) = (path.leaf(), key.len() <= store.inline_keys.entry_bytes_max);
+        let before = Node::new(store.image_mut(leaf.page)).leaf_cell(leaf.slot);
+        let Some(run) = before.key.run.filter(|_| fits) else {
+            return self.replace(store, path, value, flags);
+        };
+        let cell = LeafCell { key: StoredKey { inline: key, run: None }, value, flags };
+        let delta = Delta::between(before.summary(), cell.summary());
+        store.free_run(&run);
+        let mut given = std::mem::take(&mut store.scratch[0]);
+        given.clear();
+        given.push_leaf(&cell);
+        let edit = Edit { depth: leaf_depth(path), at: leaf.slot, drop: 1 };
+        regroup::apply_edit(self, store, path, edit, given, delta)
     }
 
     /// Gives an empty tree its first leaf.
@@ -345,7 +372,15 @@ pub(super) fn leaf_depth(path: &Path) -> usize {
     path.height - 1
 }
 
-/// Writes the run of a long key.
-fn write_long_key<M: PageMap>(store: &mut Store<M>, key: &[u8]) -> Option<RunRef> {
-    (KEY_INLINE_BYTES_MAX < key.len()).then(|| store.write_run(key))
+/// A new key as its cell holds it. A key that exceeds `inline_bytes_max` is written to a run.
+#[inline]
+pub(super) fn store_key<'k, M: PageMap>(
+    store: &mut Store<M>,
+    key: &'k [u8],
+    inline_bytes_max: usize,
+) -> StoredKey<'k> {
+    if key.len() <= inline_bytes_max {
+        return StoredKey { inline: key, run: None };
+    }
+    StoredKey { inline: &key[..LONG_KEY_PREFIX_BYTES], run: Some(store.write_run(key)) }
 }

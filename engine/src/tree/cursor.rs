@@ -165,6 +165,37 @@ impl<'s, M: PageMap> Cursor<'s, M> {
         self.step(Direction::Right)
     }
 
+    /// Goes to the next entry that has weight, without reading the subtrees that have none. Returns false (and
+    /// is off the tree) if there is none, or if its leaf lies wholly at or after `end`.
+    pub fn next_weighted(&mut self, end: Option<&[u8]>) -> Result<bool, PageError> {
+        assert!(self.on_entry, "a cursor off the tree must seek");
+        self.on_entry = false;
+        let mut depth = self.height() - 1;
+        let mut from = self.steps[depth].slot + 1;
+        loop {
+            let node = Node::new(self.steps[depth].page);
+            let Some(slot) = (from..node.count()).find(|slot| node.has_weight(*slot)) else {
+                let Some(above) = depth.checked_sub(1) else { return Ok(false) };
+                (depth, from) = (above, self.steps[above].slot + 1);
+                continue;
+            };
+            self.steps[depth].slot = slot;
+            if node.level() == 0 {
+                self.on_entry = true;
+                return Ok(true);
+            }
+            if let Some(end) = end
+                && 0 < slot
+                && compare(self.store, node.branch_key(slot), end)?.is_ge()
+            {
+                return Ok(false);
+            }
+            let (child, checksum) = node.child(slot);
+            (depth, from) = (depth + 1, 0);
+            self.steps[depth].page = self.store.page(child, checksum)?;
+        }
+    }
+
     /// Goes to the entry before; false (and off the tree) before the first.
     pub fn prev(&mut self) -> Result<bool, PageError> {
         self.step(Direction::Left)

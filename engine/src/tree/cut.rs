@@ -10,13 +10,13 @@
 //!
 //! Source: splitting and concatenation of balanced trees (Knuth, volume 3, 6.2.3).
 
-use super::change::Delta;
+use super::change::{Delta, store_key};
 use super::regroup::{self, Edit};
 use super::search::{Path, descend, descend_right};
 use super::{Summary, Tree, trim};
 use crate::page::cells::CellList;
 use crate::page::layout::{PAGE_CONTENT_BYTES, PageKind};
-use crate::page::limits::{CUT_HEIGHT_MAX, KEY_INLINE_BYTES_MAX, LONG_KEY_PREFIX_BYTES};
+use crate::page::limits::CUT_HEIGHT_MAX;
 use crate::page::map::{Checksum, PageError, PageMap, PageNumber};
 use crate::page::node::{
     BranchCell, Node, StoredKey, common_prefix, fill_cells, maybe_insert_bytes, remove_cell,
@@ -124,9 +124,7 @@ fn join<M: PageMap>(
         *tree = right;
         return Ok(());
     }
-    let run = (KEY_INLINE_BYTES_MAX < separator.len()).then(|| store.write_run(separator));
-    let inline = if run.is_some() { &separator[..LONG_KEY_PREFIX_BYTES] } else { separator };
-    let separator = StoredKey { inline, run };
+    let separator = store_key(store, separator, store.inline_keys.separator_bytes_max);
     let mut given = std::mem::take(&mut store.scratch[0]);
     given.clear();
     if tree.height == right.height {

@@ -18,14 +18,11 @@
 //! Source: B*-trees (Knuth, volume 3, 6.2.4).
 
 use super::Tree;
-use super::change::Delta;
+use super::change::{Delta, store_key};
 use super::search::{Path, full_key};
 use crate::page::cells::CellList;
 use crate::page::layout::{PAGE_CONTENT_BYTES, PageKind, SLOT_BYTES};
-use crate::page::limits::{
-    KEY_INLINE_BYTES_MAX, LONG_KEY_PREFIX_BYTES, MERGE_BELOW_BYTES, SPREAD_FREE_BYTES_MIN,
-    TREE_HEIGHT_MAX,
-};
+use crate::page::limits::{MERGE_BELOW_BYTES, SPREAD_FREE_BYTES_MIN, TREE_HEIGHT_MAX};
 use crate::page::map::{Checksum, PageError, PageMap, PageNumber};
 use crate::page::node::{
     BranchCell, LeafCell, Node, StoredKey, clear_cells, common_prefix, fill_cells,
@@ -542,22 +539,15 @@ fn push_separated<M: PageMap>(
 ) -> Result<(), PageError> {
     let common = common_prefix(below.inline, above.inline);
     let below_ends = common == below.inline.len();
-    if common < above.inline.len() && (!below_ends || below.run.is_none()) {
-        let key = StoredKey { inline: &above.inline[..common + 1], run: None };
-        parents.push_branch(&BranchCell { key, ..*cell });
-        return Ok(());
-    }
-    let above = full_key(store, above)?;
-    let size = common_prefix(full_key(store, below)?, above) + 1;
-    let separator = &above[..size];
-    if size <= KEY_INLINE_BYTES_MAX {
-        let key = StoredKey { inline: separator, run: None };
-        parents.push_branch(&BranchCell { key, ..*cell });
-        return Ok(());
-    }
-    let separator = separator.to_vec();
-    let run = Some(store.write_run(&separator));
-    let key = StoredKey { inline: &separator[..LONG_KEY_PREFIX_BYTES], run };
+    let copy;
+    let separator = if common < above.inline.len() && (!below_ends || below.run.is_none()) {
+        &above.inline[..common + 1]
+    } else {
+        let above = full_key(store, above)?;
+        copy = above[..common_prefix(full_key(store, below)?, above) + 1].to_vec();
+        &copy
+    };
+    let key = store_key(store, separator, store.inline_keys.separator_bytes_max);
     parents.push_branch(&BranchCell { key, ..*cell });
     Ok(())
 }

@@ -266,6 +266,9 @@ impl Replica {
 /// The switch to packed values.
 pub const PACK: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::V8);
 
+/// The switch to long keys in their leaves.
+pub const WIDEN: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::V10);
+
 /// The key of the repack step that a new leader would propose.
 pub fn next_repack_step(engine: &Engine<HeapPages>) -> Option<Vec<u8>> {
     let mut from = engine.needs_repack().then(Vec::new)?;

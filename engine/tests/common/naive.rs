@@ -28,6 +28,8 @@ pub struct NaiveEvent {
 pub struct Naive {
     pub revision: i64,
     pub compacted: i64,
+    /// The last compact revision whose events were dropped.
+    pub dropped: Option<i64>,
     /// State at each revision.
     pub states: Vec<State>,
     pub events: Vec<NaiveEvent>,
@@ -57,6 +59,7 @@ impl Naive {
         Naive {
             revision: 1,
             compacted: -1,
+            dropped: None,
             states: vec![State::new(); 2],
             events: Vec::new(),
             leases: BTreeMap::new(),

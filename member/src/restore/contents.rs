@@ -39,6 +39,8 @@ pub struct Contents {
     /// Whether the file may lack the deletions at the compact revision. If so, no watch may start
     /// there.
     pub may_lack_deletions: bool,
+    /// Whether a full store had dropped the events of the file's revision. A later backup has its own again.
+    pub has_dropped_events: bool,
     /// The revision of the newest marker that `etcdutl snapshot restore --bump-revision` wrote. A
     /// marker is a version without a key, which etcd's HashKV covers and no store here holds.
     pub bumped_to: Option<i64>,
@@ -85,9 +87,12 @@ impl Contents {
     pub fn read(backup: &BackupFile) -> Result<Contents, SnapshotError> {
         let _spinner = progress::spinner("Reading the backup");
         let (mut compact_revision, mut keeps_deletions, mut term) = (0, false, 0);
+        let mut dropped_revision = None;
         backup.for_each(record::META, |key, value| {
             keeps_deletions |= key == record::KEEPS_DELETIONS;
-            if key == record::APPLIED_TERM {
+            if key == record::LACKS_DELETIONS {
+                dropped_revision = value.first_chunk().map(|main| i64::from_be_bytes(*main));
+            } else if key == record::APPLIED_TERM {
                 term = value.try_into().map_or(0, u64::from_be_bytes);
             } else if key == record::COMPACTED || key == record::COMPACTING {
                 let main = value.first_chunk().map(|main| i64::from_be_bytes(*main));
@@ -130,7 +135,9 @@ impl Contents {
             revision,
             term,
             compact_revision,
-            may_lack_deletions: is_from_corestone && !keeps_deletions && 1 < compact_revision,
+            may_lack_deletions: dropped_revision == Some(compact_revision)
+                || (is_from_corestone && !keeps_deletions && 1 < compact_revision),
+            has_dropped_events: dropped_revision == Some(revision),
             bumped_to,
             versions_count,
             leases: read_leases(backup)?,
@@ -146,9 +153,9 @@ impl Contents {
             compact_revision = revision;
         } else if self.may_lack_deletions {
             warnings.push(format!(
-                "an earlier release wrote this backup without the deletions of revision \
-                 {compact_revision}; the store is compacted at the next revision, so that no watch \
-                 misses them unnoticed"
+                "an earlier release or a full store wrote this backup without the deletions of \
+                 revision {compact_revision}; the store is compacted at the next revision, so that no \
+                 watch misses them unnoticed"
             ));
             compact_revision += 1;
         }

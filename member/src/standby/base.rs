@@ -47,6 +47,12 @@ pub(super) async fn load(
         let message = "the source's member sent a snapshot that is older than the standby's data";
         return Err(Status::unavailable(message));
     }
+    // A watch of the standby from that revision would miss its deletions unnoticed.
+    if contents.has_dropped_events {
+        let message = "the source was full and has dropped the events of its newest revision; the \
+                       standby can load a snapshot after the source's next write";
+        return Err(Status::failed_precondition(message));
+    }
     let (accounts, accounts_version) = snapshot::accounts_step(cx, &file)?;
     let written = standby.last.max(Position::last_of(published));
     let is_bumped = contents.bumped_to.is_some_and(|bumped_to| written.main < bumped_to);

@@ -79,6 +79,7 @@ pub(crate) fn shard_config(
             resident_bytes_min,
             backup_window_bytes_max: 1 << 30,
             seal_units_max: u32::MAX,
+            space_reserve_bytes: 0,
             scrub_bytes_per_s: settings.scrub_bytes_per_s,
             scrub_interval_us: settings.scrub_interval_us,
             quota_backend_bytes: settings.quota_backend_bytes,

@@ -55,7 +55,7 @@ impl<M: PageMap> Replica<M> {
                 cx.engine.store_mut().pager_mut().refresh();
             }
             (Input::MetaSynced { interval }, _) => {
-                self.checkpoints.on_meta_synced(cx, *interval, wal, metrics, fx);
+                self.checkpoints.on_meta_synced(cx, *interval, &self.schedule, wal, metrics, fx);
             }
             (Input::StagingSynced { number }, _) => {
                 self.receiver.on_synced(*number, cx.step.now_us())

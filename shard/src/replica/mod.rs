@@ -343,6 +343,13 @@ impl<M: PageMap> Replica<M> {
             // the pages that the others modify.
             self.schedule.run(cx, &mut self.checkpoints, proposals, wal);
             self.compaction.purge.run(cx, proposals);
+            if cx.engine.alarms().is_empty() {
+                self.compaction.kept_events.on_no_alarm();
+            } else if cx.store.is_open() {
+                let is_disk_full =
+                    self.writes.quota.is_disk_full() && !self.checkpoints.space.is_releasing();
+                self.compaction.kept_events.run(cx, proposals, is_disk_full, fx);
+            }
             if cx.is_settled_leader() {
                 self.compaction.run(cx, proposals, self.pins.oldest(), fx);
                 self.repacking.run(cx, proposals, fx);
@@ -460,6 +467,10 @@ impl<M: PageMap> Replica<M> {
             }
             let (pending, rollback) = (self.writes.proposals.len(), &self.consensus.rollback);
             gauges::publish(cx, &self.checkpoints, pending, rollback.is_recovering(), metrics);
+            if cx.stage() == Stage::Serving {
+                self.schedule.observe(&cx.engine, cx.step.now_us());
+                self.writes.quota.review(cx, fx);
+            }
             let components = ComponentBytes {
                 checkpoint: self.checkpoints.written_bytes(),
                 // The core's own keyspace pays for what hosted groups share with it.

@@ -5,7 +5,7 @@
 //! - The leader passes a key only when its own store shows that the key needs no step. A proposal that
 //!   is lost is therefore made again, and a new leader can begin at the first key.
 //! - No step is proposed during an alarm, which a full disk raises too. Nor is one whose growth would
-//!   reach the quota.
+//!   reach the part of the quota that is left to clients.
 //!
 //! Source: `docs/design/storage.md`.
 
@@ -100,7 +100,7 @@ impl Repacking {
             || proposals.is_alarm_pending()
             || plan
                 .growth_bytes()
-                .is_some_and(|bytes| quota::is_exceeded(&cx.config, engine, bytes))
+                .is_some_and(|bytes| quota::reaches_headroom(&cx.config, engine, bytes))
         {
             self.log(
                 cx,

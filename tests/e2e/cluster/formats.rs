@@ -131,6 +131,14 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
             let all = ["--command-timeout=30s", "--keyspace=packed", "get", "--prefix", ""];
             assert!(ctl(&member, &all).unwrap() == (1_000..1_040).map(row).collect::<String>());
         }
+        if 10 <= format {
+            let wide = ["--command-timeout=30s", "--keyspace=wide"];
+            let row = |size: usize| format!("{}\n{size}\n", "0".repeat(size));
+            let all = ctl(&member, &[&wide[..], &["get", "--prefix", ""]].concat()).unwrap();
+            assert!(all == [600, 1_500, 1_900, 2_500].map(row).concat());
+            // The dropped events would leave the quota no space for this.
+            ctl(&member, &[&wide[..], &["put", "new", &"v".repeat(100_000)]].concat()).unwrap();
+        }
         ctl(&member, &["--command-timeout=30s", "keyspace", "create", "added"]).unwrap();
         let status = ctl(&member, &["endpoint", "status"]).unwrap();
         assert!(

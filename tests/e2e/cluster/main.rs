@@ -42,6 +42,7 @@ mod round_trips;
 mod schedule;
 mod sharded;
 mod snapshot;
+mod space;
 mod spill;
 mod standby;
 mod tenants;

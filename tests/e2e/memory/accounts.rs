@@ -80,12 +80,16 @@ fn accounts_count_toward_the_quota() {
 }
 
 #[test]
-fn under_nospace_accounts_can_shrink_but_not_grow() {
+fn under_nospace_accounts_can_shrink_and_root_can_add_only_a_few() {
     let host = Host::start(1, &[]);
     let root = create(&host, "full", &[QUOTA]);
     assert_fails((0..40).try_for_each(|_| root.put("v", 250_000).map(drop)), NO_SPACE);
     assert_eq!(root.call("maintenance/alarm", json!({})).unwrap()["alarms"][0]["alarm"], "NOSPACE");
-    let results = [add_role, add_user, add_permission].map(|add| add(&root, &numbered(0, 1000)));
+    let app = root.log_in("app", PASSWORD).unwrap();
+    assert_fails(add_role(&app, &numbered(0, 60_000)), NO_SPACE);
+    let additions = [add_role, add_user, add_permission];
+    additions.iter().for_each(|add| drop(add(&root, &numbered(0, 20_000)).unwrap()));
+    let results = additions.map(|add| add(&root, &numbered(1, 20_000)));
     assert_access_can_be_taken_away(&root);
     for result in results {
         assert_fails(result, NO_SPACE);

@@ -96,6 +96,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ]),
     ("shard/src/limits.rs", &[
         ("QUOTA_DEFAULT_BYTES", Bytes, "Size of the store"),
+        ("FULL_STORE_ACCOUNTS_BYTES", Bytes, "Additions to users and roles in a full store"),
         ("REQUEST_TIMEOUT_BASE_US", Microseconds, "Time for a request"),
         ("SESSIONS_MAX", Count, "Connections per core"),
         ("READS_MAX", Count, "Reads in progress"),

@@ -84,7 +84,14 @@ impl Workload {
     }
 
     fn key(&self, random: &mut Random) -> Vec<u8> {
-        format!("{}key-{:03}", self.key_prefix, random.slot(self.keys)).into_bytes()
+        let number = random.slot(self.keys);
+        // These are in their leaves from cluster version 10 on, or always in overflow runs.
+        let padding = match number % 32 {
+            11 => 600,
+            27 => 2_100,
+            _ => 0,
+        };
+        format!("{}key-{number:03}{:-<padding$}", self.key_prefix, "").into_bytes()
     }
 
     /// Draws a key and a range end: usually one key, sometimes a range or all keys.

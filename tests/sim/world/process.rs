@@ -364,6 +364,7 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
             quota_backend_bytes,
             backup_window_bytes_max: [1 << 10, 4 << 10, 1 << 30][own.id as usize % 3],
             seal_units_max: [1, 8, u32::MAX][(birth_id >> 16) as usize % 3],
+            space_reserve_bytes: 0,
             scrub_bytes_per_s: plan.paging.scrub_bytes_per_s,
             scrub_interval_us: plan.paging.scrub_interval_us,
             interval_bytes_max: plan.interval_bytes_max + random.between(0, 4) * 4_096,

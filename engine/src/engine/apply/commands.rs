@@ -94,7 +94,7 @@ impl<M: PageMap> Engine<M> {
                 return Ok(Some(Box::new(Stage::Repack(self.plan_repack(from)?))));
             }
             Command::CompactStep { mark_main, mark_sub } => {
-                self.steer_sweep(*mark_main, *mark_sub);
+                self.steer_compaction(*mark_main, *mark_sub);
                 self.done()
             }
             Command::RepackStep { .. } => self.done(),

@@ -8,7 +8,7 @@
 //!
 //! Invariants:
 //! - Events at the compact revision stay, so that a watch can start there. The old values that
-//!   those events overwrote or deleted are freed (see `replaced`).
+//!   those events overwrote or deleted are freed (see `replaced`). Only a full store may drop the events too.
 //! - A large deletion leaves a *range tombstone*, a subtree cut out of the keys tree. That subtree
 //!   is freed only after all earlier events are removed, because those events may refer to long
 //!   keys and values that it owns.
@@ -72,7 +72,7 @@ impl Phase {
         if let Some(address) = sweep::position(trees) {
             return Phase::Sweep(address);
         }
-        if Position::first_of(trees.compact_revision) <= mark {
+        if Position::first_of(trees.first_event_revision()) <= mark {
             assert!(VersionLayout::CompactsReplaced <= trees.version_layout);
             return Phase::Replaced;
         }
@@ -80,15 +80,16 @@ impl Phase {
         {
             Some(tombstone) if tombstone <= mark => Phase::RangeTombstone,
             Some(tombstone) => Phase::History(tombstone),
-            None => Phase::History(Position::first_of(trees.compact_revision.max(0))),
+            None => Phase::History(Position::first_of(trees.first_event_revision().max(0))),
         }
     }
 }
 
 /// The value of the mark when nothing is left to remove.
 pub(crate) fn end<M: PageMap>(trees: &Trees<M>) -> Position {
-    let revision = trees.compact_revision.max(0);
-    match VersionLayout::CompactsReplaced <= trees.version_layout && 0 < revision {
+    let revision = trees.first_event_revision().max(0);
+    let has_replaced = 0 < revision && revision == trees.compact_revision;
+    match VersionLayout::CompactsReplaced <= trees.version_layout && has_replaced {
         true => Position::last_of(revision),
         false => Position::first_of(revision),
     }
@@ -284,9 +285,10 @@ fn trim_history<M: PageMap>(
 fn first_event_up_to<M: PageMap>(trees: &Trees<M>, bound: Position) -> Result<Position, PageError> {
     let mut cursor = trees.history.cursor(&trees.store);
     if !cursor.seek_first()? {
-        // Only range tombstones are left, and the last one is at or after the bound.
+        // The last range tombstone is at or after the bound, or the newest events are being dropped.
         let last = trees.range_tombstones.last().map(|last| last.revision);
-        assert!(last.is_some_and(|last| bound.main <= last), "the bound has an event");
+        let is_dropping = trees.dropped_revision == Some(bound.main - 1);
+        assert!(is_dropping || Some(bound.main) <= last, "the bound has an event");
         return Ok(bound);
     }
     // If the budget ended exactly at the last leaf below the bound, this was the last step.

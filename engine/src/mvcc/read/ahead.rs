@@ -69,7 +69,7 @@ impl EventsAhead {
         self.run_with(trees, from, to, None, &mut |at, entry| {
             let (at, record) = (Position::from_key(at), Record::decode(entry));
             let key = trees.event_key(record.key)?;
-            if record.is_deletion || at.main < trees.compact_revision || !wants(key) {
+            if record.is_deletion || at.main < trees.first_event_revision() || !wants(key) {
                 return Ok(0);
             }
             Ok(match record.content {
@@ -109,7 +109,7 @@ impl EventsAhead {
         on_event: &mut Visit<'_>,
     ) {
         let store = &trees.store;
-        if store.pager().is_complete() || from.main < trees.compact_revision.max(0) {
+        if store.pager().is_complete() || from.main < trees.first_event_revision().max(0) {
             return;
         }
         if let Some(tombstone) = trees.range_tombstones.iter().find(|it| it.revision == from.main) {

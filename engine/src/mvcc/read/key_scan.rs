@@ -1,8 +1,11 @@
 //! A scan over the versions that are live at a revision, in key order. It runs in slices, and
 //! remembers only the key at which it continues.
 //!
-//! Invariant: each version is visited successfully once, however often the scan is paused or
-//! interrupted by a page that it cannot read yet.
+//! Invariants:
+//! - Each version is visited successfully once, however often the scan is paused or interrupted by a page that
+//!   it cannot read yet.
+//! - Unless a key was deleted after its revision, the scan reads no leaf that has only tombstones, apart from
+//!   the one in which a slice begins.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -21,7 +24,7 @@ pub(super) const ENTRIES_PER_UNIT: u32 = 8;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyScan {
     next_key: Vec<u8>,
-    /// The entries before `next_key`, whether live or not.
+    /// The entries before `next_key` that were read, whether live or not.
     passed: u64,
     /// Whether an earlier slice has been here. Only the first counts as a use of its pages.
     is_resumed: bool,
@@ -68,18 +71,19 @@ impl KeyScan {
         xxh3_64(&self.next_key)
     }
 
-    /// Visits versions while `is_in_range` holds for their keys, until the budget is spent. If
+    /// Visits the versions of the keys before `end`, until the budget is spent. If
     /// `visit` fails, the next slice visits that version again.
     pub(crate) fn slice<M: PageMap>(
         &mut self,
         trees: &Trees<M>,
         revision: i64,
         budget: &mut WorkBudget,
-        is_in_range: impl Fn(&[u8]) -> bool,
+        end: Option<&[u8]>,
         mut visit: impl FnMut(&[u8], &Version<'_>, &mut WorkBudget) -> Result<Next, PageError>,
     ) -> Result<SliceEnd, PageError> {
         // The last key reached, and whether it is passed.
         let mut reached = None;
+        let skips_tombstones = trees.last_deletion <= revision;
         let mut advance = || {
             let mut cursor = KeysAt::new(trees, revision);
             let mut on_entry = cursor.seek_at_or_after(&self.next_key)?;
@@ -87,7 +91,7 @@ impl KeyScan {
             let (mut steps, mut is_pausing) = (0_u32, false);
             while on_entry {
                 let key = cursor.key()?;
-                if !is_in_range(key) {
+                if end.is_some_and(|end| end <= key) {
                     break;
                 }
                 reached = Some((key, false));
@@ -109,12 +113,12 @@ impl KeyScan {
                 is_pausing = next == Next::Pause || budget.is_spent();
                 reached = Some((key, true));
                 self.passed += 1;
-                on_entry = cursor.next()?;
+                on_entry = if skips_tombstones { cursor.next_live(end)? } else { cursor.next()? };
             }
             Ok(SliceEnd::EndOfRange)
         };
-        let end = if self.is_resumed { trees.store.pager().scanning(advance) } else { advance() };
-        if end != Ok(SliceEnd::EndOfRange) {
+        let ended = if self.is_resumed { trees.store.pager().scanning(advance) } else { advance() };
+        if ended != Ok(SliceEnd::EndOfRange) {
             self.is_resumed = true;
             if let Some((key, is_passed)) = reached {
                 self.next_key.clear();
@@ -122,7 +126,7 @@ impl KeyScan {
                 self.next_key.extend(is_passed.then_some(0));
             }
         }
-        end
+        ended
     }
 
     /// Requests the pages of up to `entries_max` coming entries before `end`, and those of the values

@@ -67,6 +67,13 @@ impl<'s, M: PageMap> KeysAt<'s, M> {
         self.choose()
     }
 
+    /// Goes to the next key that is live now, or off the tree if none is near `end` or before it. No range
+    /// tombstone may be newer than the revision.
+    pub(crate) fn next_live(&mut self, end: Option<&[u8]>) -> Result<bool, PageError> {
+        assert!(self.tombstones.is_empty());
+        self.current.next_weighted(end)
+    }
+
     /// The current key.
     pub(crate) fn key(&self) -> Result<&'s [u8], PageError> {
         self.cursor().key()

@@ -109,7 +109,7 @@ pub(super) fn scan_slice<M: PageMap>(
 ) -> Result<(), PageError> {
     assert!(trees.is_intact(revision));
     let scan = place.as_mut().expect("the scan has not ended");
-    let end = trees.store.pager().scanning(|| scan.slice(trees, revision, budget, |_| true, visit));
+    let end = trees.store.pager().scanning(|| scan.slice(trees, revision, budget, None, visit));
     match end {
         Ok(SliceEnd::EndOfRange) => *place = None,
         _ => scan.read_ahead(trees, revision, None, u64::MAX, needs_value),

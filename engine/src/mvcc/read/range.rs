@@ -358,10 +358,9 @@ impl RangeRead {
         }
         // The scan and the range are lent out, so that the visits may change the rest.
         let (mut scan, end) = (take(&mut self.scan), take(&mut self.request.range_end));
-        let first = take(&mut self.request.key);
-        let is_in_range = |key: &[u8]| range_contains(&first, &end, key);
+        let bound = (end != [0]).then_some(end.as_slice());
         let mut reader = Default::default();
-        let ended = scan.slice(trees, self.at, budget, is_in_range, |key, version, budget| {
+        let ended = scan.slice(trees, self.at, budget, bound, |key, version, budget| {
             if !self.keep(trees, key, version, &mut reader, budget)? {
                 return Ok(Next::Stop);
             }
@@ -369,7 +368,7 @@ impl RangeRead {
             let needs_cut = self.sorter.as_ref().is_some_and(|sorter| sorter.needs_cut());
             Ok(if needs_cut { Next::Pause } else { Next::Continue })
         });
-        (self.scan, self.request.key, self.request.range_end) = (scan, first, end);
+        (self.scan, self.request.range_end) = (scan, end);
         match ended? {
             SliceEnd::Paused => {}
             SliceEnd::Stopped if !self.more => self.phase = Phase::ChunkFull,
@@ -545,9 +544,8 @@ impl RangeRead {
         trees: &Trees<M>,
         budget: &mut WorkBudget,
     ) -> Result<(), PageError> {
-        let OwnedRange { key: first, range_end: end, .. } = &self.request;
-        let is_in_range = |key: &[u8]| range_contains(first, end, key);
-        let ended = self.scan.slice(trees, self.at, budget, is_in_range, |_, _, _| {
+        let end = upper_bound(&self.request.key, &self.request.range_end);
+        let ended = self.scan.slice(trees, self.at, budget, end.as_deref(), |_, _, _| {
             self.matched += 1;
             Ok(Next::Continue)
         })?;

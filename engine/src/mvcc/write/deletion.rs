@@ -9,8 +9,6 @@
 
 use api::DeleteRangeRequest;
 
-use crate::mvcc::budget::WorkBudget;
-use crate::mvcc::read::range::successor;
 use crate::mvcc::trees::{ChangeSink, Scratch, Trees};
 use crate::mvcc::version::{KeyRef, Position, Record, Version};
 use crate::page::map::{PageError, PageMap};
@@ -27,66 +25,25 @@ pub(crate) struct LeafDeletion {
     pub(crate) entries: u32,
 }
 
-/// The result of a search for the next key to delete.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
-    Live,
-    /// The budget was spent on tombstones.
-    Unknown,
-    None,
-}
-
-/// Advances `key` to the next live key of a deletion that ends at `end`. After an error, or if the
-/// budget is spent, `key` is where the search continues.
+/// Advances `key` to the next live key of a deletion that ends at `end`, and returns whether there is one.
 pub(crate) fn next_live_key<M: PageMap>(
     trees: &Trees<M>,
     delete: &DeleteRangeRequest<'_>,
     key: &mut Vec<u8>,
     end: Option<&[u8]>,
-    budget: &mut WorkBudget,
-) -> Result<Found, PageError> {
+) -> Result<bool, PageError> {
     if delete.range_end.is_empty() {
-        return Ok(trees.live(key)?.map_or(Found::None, |_| Found::Live));
+        return Ok(trees.live(key)?.is_some());
     }
-    let mut last_tombstone = None;
-    let mut search = || -> Result<_, PageError> {
+    let search = || {
         let mut cursor = trees.keys.cursor(&trees.store);
-        let mut on_entry = cursor.seek_at_or_after(key)?;
-        let mut steps = 0_u32;
-        while on_entry {
-            let key = cursor.key()?;
-            if end.is_some_and(|end| end <= key) {
-                break;
-            }
-            if !Version::decode(cursor.value()).is_tombstone() {
-                return Ok(Some((Found::Live, key)));
-            }
-            last_tombstone = Some(key);
-            on_entry = cursor.next()?;
-            steps += 1;
-            if steps.is_multiple_of(ENTRIES_PER_UNIT) {
-                budget.spend(1);
-                if budget.is_spent() && on_entry {
-                    return Ok(Some((Found::Unknown, cursor.key()?)));
-                }
-            }
-        }
-        Ok(None)
+        let is_found = cursor.seek_at_or_after(key)?
+            && (cursor.flags().has_weight || cursor.next_weighted(end)?);
+        is_found.then(|| cursor.key()).transpose()
     };
-    match search() {
-        Ok(None) => Ok(Found::None),
-        Ok(Some((found, next))) => {
-            next.clone_into(key);
-            Ok(found)
-        }
-        Err(error) => {
-            if let Some(last) = last_tombstone {
-                *key = successor(last);
-            }
-            read_ahead(trees, key, end);
-            Err(error)
-        }
-    }
+    let next = search().inspect_err(|_| read_ahead(trees, key, end))?;
+    let next = next.filter(|next| end.is_none_or(|end| *next < end));
+    Ok(next.inspect(|next| (*next).clone_into(key)).is_some())
 }
 
 /// Requests the next leaves of a deletion that has missed a page.
@@ -151,6 +108,7 @@ fn delete_leaf_with<M: PageMap>(
         deleted += 1;
     }
     assert!(0 < deleted, "the first key is live");
+    trees.last_deletion = from.main;
     let entries = cells.len() as u32;
     trees.keys.replace_run(&mut trees.store, location, cells, -i64::from(deleted))?;
     Ok(LeafDeletion { deleted, entries })
@@ -187,5 +145,3 @@ fn record_deletion<M: PageMap>(
 
 /// A tombstone has weight 0.
 const TOMBSTONE_FLAGS: EntryFlags = EntryFlags { has_weight: false, visit: false };
-/// Adjacent entries read per work unit.
-const ENTRIES_PER_UNIT: u32 = 8;

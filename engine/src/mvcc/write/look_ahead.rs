@@ -8,7 +8,7 @@
 use api::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 use super::check::LOOK_AHEAD_CHANGES;
-use super::deletion::{Found, next_live_key};
+use super::deletion::next_live_key;
 use super::needs::{self, Outputs};
 use crate::lease;
 use crate::mvcc::budget::WorkBudget;
@@ -81,9 +81,9 @@ impl<'t, M: PageMap> LookAhead<'t, M> {
             return;
         }
         let (trees, end) = (self.trees, upper_bound(delete.key, delete.range_end));
-        let (mut start, mut budget) = (delete.key.to_vec(), WorkBudget::new(16));
-        let found = next_live_key(trees, delete, &mut start, end.as_deref(), &mut budget);
-        if let Some(Found::Live) = self.misses.note(found) {
+        let mut start = delete.key.to_vec();
+        if self.misses.note(next_live_key(trees, delete, &mut start, end.as_deref())) == Some(true)
+        {
             let outputs = self.outputs(delete.prev_kv);
             self.misses.note(needs::deleted_leaf(trees, self.at, &start, end.as_deref(), outputs));
         }

@@ -116,7 +116,7 @@ pub(crate) fn prefetch_puts<M: PageMap>(trees: &mut Trees<M>, keys: &[&[u8]]) {
     for value in newest.into_iter().flatten().filter(|value| Version::has_next_jump(value)) {
         let chain = Version::decode(value).chain;
         let far = chain.equal_spans().filter(|_| CHAIN_JUMP_DEPTH_MIN <= chain.depth + 1);
-        if let Some(far) = far.filter(|far| trees.compact_revision <= far.at.main) {
+        if let Some(far) = far.filter(|far| trees.first_event_revision() <= far.at.main) {
             events[count] = far.at.to_key();
             count += 1;
         }

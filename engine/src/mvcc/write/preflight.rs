@@ -166,12 +166,14 @@ impl<'w, M: PageMap> Walk<'w, M> {
             return Ok(true);
         }
         let trees = self.trees;
+        let end = upper_bound(key, range_end);
         if self.progress.next_key.is_empty() {
             // This also reads the neighbours that an underfull page may merge with.
             trees.preflight_change(key, 0)?;
+            // A skip over tombstones may compare the end with any long key on the path to it.
+            end.iter().try_for_each(|end| trees.keys.preflight(&trees.store, end).map(drop))?;
             self.progress.next_key.extend_from_slice(key);
         }
-        let end = upper_bound(key, range_end);
         let mut reached = None;
         let is_done = self.entries(end.as_deref(), &mut reached);
         if is_done != Ok(true)

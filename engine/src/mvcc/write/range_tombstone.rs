@@ -64,16 +64,17 @@ impl<M: PageMap> Trees<M> {
         assert!(self.range_tombstones.last().is_none_or(|last| last.revision < revision));
         let keys = cut::cut_range(&mut self.keys, &mut self.store, key, end)?;
         assert!(0 < keys.weight && self.range_tombstones.len() < RANGE_TOMBSTONES_MAX);
+        self.last_deletion = revision;
         self.range_tombstones.push(RangeTombstone { revision, keys });
         Ok(u32::try_from(keys.weight).expect("fewer than 2^32 changes"))
     }
 
-    /// The oldest range tombstone, if it is before the compact revision.
+    /// The oldest range tombstone, if compaction is to remove it.
     pub(crate) fn compactable_range_tombstone(&self) -> Option<RangeTombstone> {
         self.range_tombstones
             .first()
             .copied()
-            .filter(|oldest| oldest.revision < self.compact_revision)
+            .filter(|oldest| oldest.revision < self.first_event_revision())
     }
 
     /// Whether `key` is live and its newest version names `lease`.

@@ -18,7 +18,7 @@ use api::{
 };
 
 use super::check::{LookAheadPace, WriteError};
-use super::deletion::{self, Found};
+use super::deletion;
 use super::look_ahead::LookAhead;
 use super::metered::ResponseMeter;
 use super::needs::{self, Outputs};
@@ -278,43 +278,30 @@ impl OpExecutor {
             self.next_key.extend_from_slice(delete.key);
         }
         let end = upper_bound(delete.key, delete.range_end);
-        loop {
-            let found = trees.scan_or_wait(budget, |budget| {
-                deletion::next_live_key(trees, delete, &mut self.next_key, end.as_deref(), budget)
+        while trees.read_or_wait(|| {
+            deletion::next_live_key(trees, delete, &mut self.next_key, end.as_deref())
+        })? {
+            let (at, key) = (self.next_position(context), self.next_key.clone());
+            let wanted = delete.prev_kv && context.wants_response;
+            trees.check(|| {
+                needs::deleted_leaf(trees, at, &key, end.as_deref(), feed.outputs(wanted))
+                    .inspect_err(|_| deletion::read_ahead(trees, &key, end.as_deref()))
             })?;
-            match found {
-                Found::Live => {
-                    let (at, key) = (self.next_position(context), self.next_key.clone());
-                    let wanted = delete.prev_kv && context.wants_response;
-                    trees.check(|| {
-                        needs::deleted_leaf(trees, at, &key, end.as_deref(), feed.outputs(wanted))
-                            .inspect_err(|_| deletion::read_ahead(trees, &key, end.as_deref()))
-                    })?;
-                    let previous = wanted.then(|| PrevKvCollector {
-                        list: &mut self.prev_kvs,
-                        meter: &mut self.meter,
-                        memory: trees.memory.clone(),
-                    });
-                    let mut collector = ChangeCollector { previous, feed };
-                    let next_key = &mut self.next_key;
-                    let done = deletion::delete_leaf(
-                        trees,
-                        at,
-                        &key,
-                        end.as_deref(),
-                        &mut collector,
-                        next_key,
-                    )?;
-                    // Continue at the successor of the last key examined.
-                    next_key.push(0);
-                    let changes = self.changes.checked_add(done.deleted);
-                    self.changes = changes.expect("fewer than 2^32 changes");
-                    self.deleted += i64::from(done.deleted);
-                    budget.spend(LEAF_UNITS + done.entries);
-                }
-                Found::Unknown => {}
-                Found::None => break,
-            }
+            let previous = wanted.then(|| PrevKvCollector {
+                list: &mut self.prev_kvs,
+                meter: &mut self.meter,
+                memory: trees.memory.clone(),
+            });
+            let mut collector = ChangeCollector { previous, feed };
+            let next_key = &mut self.next_key;
+            let done =
+                deletion::delete_leaf(trees, at, &key, end.as_deref(), &mut collector, next_key)?;
+            // Continue at the successor of the last key examined.
+            next_key.push(0);
+            let changes = self.changes.checked_add(done.deleted);
+            self.changes = changes.expect("fewer than 2^32 changes");
+            self.deleted += i64::from(done.deleted);
+            budget.spend(LEAF_UNITS + done.entries);
             if delete.range_end.is_empty() {
                 // Stop here: the next key may be in a leaf that the preflight did not read.
                 break;

@@ -14,7 +14,7 @@ use std::cmp::Ordering;
 
 use api::{
     Compare, CompareResult, CompareTarget, KeyValue, Operand, RequestOp, ResponseOp, TxnRequest,
-    TxnResponse, range_contains,
+    TxnResponse,
 };
 
 use crate::mvcc::budget::WorkBudget;
@@ -128,8 +128,8 @@ impl PathResolver {
             scan.start_at(compare.key);
             scan
         });
-        let is_in_range = |key: &[u8]| range_contains(compare.key, compare.range_end, key);
-        let ended = scan.slice(trees, at, budget, is_in_range, |_, version, _| {
+        let end = upper_bound(compare.key, compare.range_end);
+        let ended = scan.slice(trees, at, budget, end.as_deref(), |_, version, _| {
             self.has_seen_key = true;
             Ok(if holds_for(trees, compare, version)? { Next::Continue } else { Next::Stop })
         });
@@ -137,7 +137,6 @@ impl PathResolver {
             Ok(SliceEnd::Stopped) => Ok(Some(false)),
             Ok(SliceEnd::EndOfRange) => Ok(Some(self.has_seen_key || holds_for_absent(compare))),
             Ok(SliceEnd::Paused) | Err(_) => {
-                let end = upper_bound(compare.key, compare.range_end);
                 let needs_values = compare.target == CompareTarget::Value;
                 scan.read_ahead(trees, at, end.as_deref(), u64::MAX, &|_| needs_values);
                 ended.map(|_| None)

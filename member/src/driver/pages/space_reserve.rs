@@ -168,6 +168,11 @@ impl SpaceReserve {
         is_one_disk.then(|| Arc::clone(self))
     }
 
+    /// The usual size, or 0 if the reserve is disabled.
+    pub fn size_bytes(&self) -> u64 {
+        self.size_bytes
+    }
+
     /// Whether the reserve holds any space when it is complete.
     pub fn is_enabled(&self) -> bool {
         0 < self.size_bytes

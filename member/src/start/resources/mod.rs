@@ -5,6 +5,7 @@
 //!
 //! Source: docs/sizing.md.
 
+mod disk_level;
 pub(crate) mod monitor;
 
 use std::os::unix::fs::MetadataExt;

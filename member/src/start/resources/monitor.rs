@@ -1,5 +1,5 @@
 //! One thread for the work that concerns the whole process. It measures the heap and the free disk space
-//! for the cores, and returns free heap memory to the kernel.
+//! for the cores, warns of a disk that is filling up, and returns free heap memory to the kernel.
 //!
 //! Invariant: a *trim* of the heap blocks each thread's allocations in turn. It therefore happens only
 //! while the whole member is quiet, or when free memory takes much of the budget.
@@ -12,6 +12,7 @@ use std::time::Duration;
 use rustix::time::{ClockId, clock_gettime};
 use shard::cross_core::MemberWide;
 
+use super::disk_level::Disk;
 use crate::start::cores::Plan;
 
 const ROUND: Duration = Duration::from_secs(1);
@@ -37,17 +38,27 @@ const KEPT_HEAP_BYTES_MAX: u64 = 4 << 20;
 const KEPT_HEAP_SHARE: u64 = 128;
 
 /// Starts the thread, which runs until the process ends.
-pub(crate) fn start(plan: &Plan, budget_bytes: u64) -> std::io::Result<()> {
+pub(crate) fn start(plan: &Plan, data_directory: &Path, budget_bytes: u64) -> std::io::Result<()> {
     let (budget, wal_base) = (plan.budget.clone(), plan.hosted_files.wal_base().to_owned());
     keep_freed_buffers(
         KEPT_HEAP_BYTES_MAX.min(budget_bytes / KEPT_HEAP_SHARE / u64::from(plan.config.cores)),
     );
     let start_bytes = heap_bytes();
+    let (mut disks, logger) = (Disk::all_of(data_directory, &wal_base), plan.logger.clone());
+    let review_disks = move |budget: &MemberWide| {
+        budget.set_free_bytes(super::space_of(&wal_base).1);
+        disks.iter_mut().for_each(|disk| disk.review(&logger));
+    };
     let thread = std::thread::Builder::new().name("monitor".to_owned());
-    thread.spawn(move || run(&budget, budget_bytes, start_bytes, &wal_base)).map(drop)
+    thread.spawn(move || run(&budget, budget_bytes, start_bytes, review_disks)).map(drop)
 }
 
-fn run(budget: &MemberWide, budget_bytes: u64, start_bytes: Option<u64>, wal_base: &Path) {
+fn run(
+    budget: &MemberWide,
+    budget_bytes: u64,
+    start_bytes: Option<u64>,
+    mut review_disks: impl FnMut(&MemberWide),
+) {
     let mut trims = Trims::new(budget_bytes);
     let measure = || {
         let heap_bytes = heap_bytes()?;
@@ -73,7 +84,7 @@ fn run(budget: &MemberWide, budget_bytes: u64, start_bytes: Option<u64>, wal_bas
         if trims.is_due(excess_bytes(), is_quiet) {
             trim(&mut trims);
         }
-        budget.set_free_bytes(super::space_of(wal_base).1);
+        review_disks(budget);
     }
 }
 

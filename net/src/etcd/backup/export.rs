@@ -57,6 +57,8 @@ struct Metadata {
     auth: Auth,
     applied_index: u64,
     applied_term: u64,
+    /// Whether the store has kept the events of the revision.
+    has_events: bool,
 }
 
 /// The output of one pass.
@@ -66,6 +68,8 @@ struct Output {
     /// What the first pass measured; `None` during that pass, whose bytes are discarded.
     plan: Option<Plan>,
     bytes: Vec<u8>,
+    /// Whether a record of the backup's own revision was written.
+    has_newest: bool,
     /// Buffer for one encoded record.
     value: Vec<u8>,
 }
@@ -102,6 +106,7 @@ impl Export {
             auth: engine.auth().clone(),
             applied_index: engine.applied_index(),
             applied_term: engine.applied_term(),
+            has_events: engine.first_event_revision() <= engine.revision(),
         };
         Ok(Export {
             metadata,
@@ -168,25 +173,28 @@ impl Export {
     /// The bucket holds the older key versions that are still current, then every put and deletion
     /// of the backup's revision. Deletions are included because a watch may start at that revision.
     /// If the revision has no put or deletion, a deletion without a key is written instead, because
-    /// etcd's tools read the store's revision from the last record.
+    /// etcd's tools read the store's revision from the last record. If the store has dropped the revision's
+    /// events, its puts come from the versions, and its deletions are missing.
     fn write_keys<M: PageMap>(
         &mut self,
         engine: &Engine<M>,
         budget: &mut WorkBudget,
     ) -> Result<Result<bool, Reject>, PageError> {
-        let revision = self.versions.revision();
+        let (revision, has_events) = (self.versions.revision(), self.metadata.has_events);
         let output = self.output.as_mut().expect("a finished export is not stepped");
         let Some(events) = &mut self.events else {
             let key_of = |at: Position| RevisionKey { main: at.main, sub: at.sub.into() }.encode();
             let (versions, size_of) = (&mut self.versions, record::key_value_size_bytes);
             let step = match output.plan {
                 None => engine.sizes_step(versions, budget, size_of, &mut |at, size_bytes| {
-                    if at.main < revision {
+                    if at.main < revision || !has_events {
+                        output.has_newest = at.main == revision;
                         output.measure(&key_of(at), size_bytes);
                     }
                 })?,
                 Some(_) => engine.versions_step(versions, budget, &mut |at, kv| {
-                    if at.main < revision {
+                    if at.main < revision || !has_events {
+                        output.has_newest = at.main == revision;
                         output.put(&key_of(at), &kv);
                     }
                     output.state()
@@ -196,7 +204,7 @@ impl Export {
                 let (from, ahead) = (Position::first_of(revision), EventsAhead::default());
                 self.events = Some(EventsRead { from, scanned: 0, written: 0, ahead });
             }
-            return Ok(step.map(|_| false));
+            return Ok(step.map(|step| step == Step::Done(()) && !has_events));
         };
         let next = RevisionKey { main: revision, sub: events.scanned };
         let mut sink = EventWriter { output, next, written: &mut events.written };
@@ -214,10 +222,10 @@ impl Export {
 
     /// Writes the other buckets. Starts the second pass, or returns the last piece after it.
     fn end_pass(&mut self) -> Option<Piece> {
-        let Output { mut writer, plan, mut bytes, .. } =
+        let Output { mut writer, plan, mut bytes, has_newest, .. } =
             self.output.take().expect("a pass is in progress");
         let newest = RevisionKey { main: self.versions.revision(), sub: 0 };
-        if self.events.take().expect("a pass ends with the events").written == 0 {
+        if self.events.take().expect("a pass ends with the events").written == 0 && !has_newest {
             writer.put(&newest.encode_deletion(), &[], &mut bytes);
         }
         writer.end_bucket(record::KEYS, &mut bytes);
@@ -245,9 +253,13 @@ impl Metadata {
         }
         writer.end_bucket(record::LEASES, bytes);
         let compacted = compacted.encode();
+        let deletions: (&[u8], &[u8]) = match self.has_events {
+            true => (record::KEEPS_DELETIONS, &[1]),
+            false => (record::LACKS_DELETIONS, &compacted),
+        };
         let meta: [(&[u8], &[u8]); 6] = [
             (record::APPLIED_INDEX, &self.applied_index.to_be_bytes()),
-            (record::KEEPS_DELETIONS, &[1]),
+            deletions,
             (record::COMPACTED, &compacted),
             (record::COMPACTING, &compacted),
             (record::STORAGE_VERSION, SCHEMA_VERSION),
@@ -268,7 +280,13 @@ impl Metadata {
 impl Output {
     fn new(plan: Option<Plan>) -> Output {
         let mut bytes = Vec::new();
-        Output { writer: Writer::new(plan, &mut bytes), plan, bytes, value: Vec::new() }
+        Output {
+            writer: Writer::new(plan, &mut bytes),
+            plan,
+            bytes,
+            has_newest: false,
+            value: Vec::new(),
+        }
     }
 
     fn put(&mut self, key: &[u8], kv: &KeyValue<'_>) {

@@ -219,3 +219,47 @@ fn compactions_do_not_change_the_file_until_their_removal_reaches_its_revision()
         assert_eq!(third.step(&engine, &mut WorkBudget::new(100)), Ok(Err(Reject::Compacted)));
     }
 }
+
+#[test]
+fn a_backup_has_the_puts_of_a_revision_whose_events_were_dropped() {
+    use api::{AlarmAction, AlarmType, ClusterVersion, RequestOp, TxnRequest};
+    let put = |key| RequestOp::Put(PutRequest { key, ..PutRequest::default() });
+    let delete = RequestOp::DeleteRange(DeleteRangeRequest { key: b"k0000", ..Default::default() });
+    let last = |sub, is_deletion| (RevisionKey { main: KEYS + 3, sub }, is_deletion);
+    for (success, expected) in [
+        (vec![delete.clone()], vec![last(0, true)]),
+        (vec![put(b"a"), delete, put(b"b")], vec![last(0, false), last(2, false)]),
+    ] {
+        let mut engine = open(pages_after_deletion(0));
+        let alarm = AlarmType::NoSpace;
+        for command in [
+            Command::ClusterUpgrade(ClusterVersion::V10),
+            Command::Txn(TxnRequest { success, ..TxnRequest::default() }),
+            Command::Compact { revision: KEYS + 3 },
+            Command::Alarm { action: AlarmAction::Activate, member_id: 1, alarm },
+        ] {
+            apply(&mut engine, &command);
+        }
+        let mut earlier = Export::new(&engine).unwrap();
+        let drop = engine.drop_events_command().unwrap();
+        apply(&mut engine, &drop);
+        remove_while(&mut engine, |_| true);
+        let step = earlier.step(&engine, &mut WorkBudget::unlimited());
+        assert_eq!(step, Ok(Err(Reject::Compacted)));
+
+        let started = Export::new(&engine).unwrap();
+        let (file, _) = export(&mut engine, started, 7);
+        let (reader, mut records, mut names) = (Reader::open(&file[..]).unwrap(), vec![], vec![]);
+        let visit = |key: &[u8], _: &[u8]| {
+            records.push(RevisionKey::decode(key).unwrap());
+            ControlFlow::Continue(())
+        };
+        reader.for_each(record::KEYS, visit).unwrap();
+        let visit = |key: &[u8], _: &[u8]| {
+            names.push(key.to_vec());
+            ControlFlow::Continue(())
+        };
+        reader.for_each(record::META, visit).unwrap();
+        assert_eq!((records, &names[1][..]), (expected, record::LACKS_DELETIONS));
+    }
+}

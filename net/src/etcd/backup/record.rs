@@ -33,6 +33,8 @@ pub const APPLIED_TERM: &[u8] = b"term";
 /// Corestone's own record. Its presence means that the deletions of the compact revision are in the
 /// file.
 pub const KEEPS_DELETIONS: &[u8] = b"corestoneKeepsDeletions";
+/// Takes the place of that record if the store had dropped the events of the file's revision, which it names.
+pub const LACKS_DELETIONS: &[u8] = b"corestoneLacksDeletions";
 /// Key in [`META`]: the version of the storage schema.
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
 

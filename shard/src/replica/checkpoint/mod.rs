@@ -22,6 +22,7 @@ mod holes;
 pub(super) mod long;
 pub(super) mod schedule;
 mod sealing;
+mod shrinkage;
 mod space;
 
 use api::Command;
@@ -31,6 +32,7 @@ use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 use engine::wal::record::EntryId;
 use flight::{Flight, FlightStage, PAGES_PER_MS, PAGES_PER_MS_AWAITED, PIECE_DISTANCE_US, Parts};
 use raft::{Index, Snapshot, Term};
+use schedule::Schedule;
 use sealing::Sealing;
 use space::FreeSpace;
 
@@ -334,6 +336,7 @@ impl Checkpoints {
         &mut self,
         cx: &mut Context<M>,
         interval: u64,
+        schedule: &Schedule,
         wal: &mut GroupWal<'_>,
         metrics: &mut Metrics,
         fx: &mut Effects,
@@ -353,7 +356,9 @@ impl Checkpoints {
         self.wal_size_bytes = wal.size_bytes();
         metrics.add(Scalar::Checkpoints, 1);
         metrics.observe(Histogram::Checkpoint, cx.step.now_us() - self.ended_us);
-        self.space.on_checkpoint(&cx.engine, newest.index == older.index + 1);
+        // If the next interval is full, the schedule has already counted its checkpoint.
+        let is_settled = schedule.is_settled() && !cx.engine.interval_is_full();
+        self.space.on_checkpoint(&cx.engine, is_settled, self.changed_pages);
         let last = raft::EntryId { index: Index(newest.index), term: Term(newest.term) };
         cx.raft.checkpointed(Snapshot { last, configuration: flight.configuration });
         cx.durable.trim_log(&mut cx.raft, cx.engine.applied_index(), &cx.config, &cx.share);

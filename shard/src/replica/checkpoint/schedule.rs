@@ -1,9 +1,10 @@
 //! Decides when the leader proposes an early checkpoint. A checkpoint writes the store's changed
 //! pages to disk, and normally waits until enough changes have accumulated.
 //!
-//! The leader proposes a checkpoint sooner in five cases:
+//! The leader proposes a checkpoint sooner in six cases:
 //! - The store is idle. A checkpoint then lets the changed pages leave memory, leaves a restart
 //!   nothing to replay, and allows free space to be released.
+//! - The store has shrunk. Its space must return even if it is never idle.
 //! - NOSPACE is raised. The space of deleted keys must return even if requests that are retried
 //!   keep the store from becoming idle.
 //! - The WAL has grown long. Each small write takes a whole WAL block, so the WAL can grow large
@@ -21,7 +22,7 @@ use engine::engine::Engine;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 use engine::wal::limits::SEGMENTS_MAX;
 
-use super::space::QUIET_CHECKPOINTS;
+use super::shrinkage::Shrinkage;
 use super::{Checkpoints, long};
 use crate::config::Config;
 use crate::memory::GroupShare;
@@ -32,8 +33,10 @@ use crate::wal::GroupWal;
 
 /// A store is idle when nothing has changed it for this long.
 const IDLE_US: u64 = 1_000_000;
-/// An idle store gets one checkpoint with its last changes, and then the quiet ones.
-const IDLE_CHECKPOINTS: u32 = QUIET_CHECKPOINTS + 1;
+/// One checkpoint has the last changes. After two more, neither meta page refers to the pages that they freed.
+const IDLE_CHECKPOINTS: u32 = 3;
+/// A store that has shrunk gets as many, with this time between them.
+const SHRUNK_PAUSE_US: u64 = 2_000_000;
 /// The WAL segments that one interval may fill. Two intervals are kept, and other members' WALs
 /// differ a little.
 const SEGMENTS_PER_INTERVAL_MAX: u64 = SEGMENTS_MAX as u64 / 16;
@@ -47,6 +50,9 @@ pub(crate) struct Schedule {
     active_us: u64,
     /// The checkpoints applied since then. Every member counts them, so a new leader adds none.
     idle_checkpoints: u32,
+    shrinkage: Option<Shrinkage>,
+    /// The checkpoints that are still due because the store has shrunk.
+    shrunk_checkpoints: u32,
     /// When the last checkpoint entry was applied.
     checkpoint_us: u64,
     /// When the last interval ended, and the size of the WAL at that time.
@@ -59,6 +65,7 @@ impl Schedule {
     pub fn on_entry(&mut self, entry: &[u8], now_us: u64) {
         if command::is_checkpoint(entry) {
             self.idle_checkpoints = self.idle_checkpoints.saturating_add(1);
+            self.shrunk_checkpoints = self.shrunk_checkpoints.saturating_sub(1);
             self.checkpoint_us = now_us;
         } else if !command::is_lease_time(entry) {
             self.on_activity(now_us);
@@ -84,6 +91,19 @@ impl Schedule {
 
     pub fn is_idle(&self, now_us: u64) -> bool {
         self.active_us + IDLE_US <= now_us
+    }
+
+    /// Whether the store has had all its checkpoints since the last change.
+    pub(super) fn is_settled(&self) -> bool {
+        IDLE_CHECKPOINTS <= self.idle_checkpoints
+    }
+
+    /// Takes a sample of the store's size.
+    pub fn observe<M: PageMap>(&mut self, engine: &Engine<M>, now_us: u64) {
+        let shrinkage = self.shrinkage.get_or_insert(Shrinkage::of_file(engine.db_size_bytes()));
+        if shrinkage.observe(engine.in_use_size_bytes(), now_us) && !self.is_settled() {
+            self.shrunk_checkpoints = IDLE_CHECKPOINTS;
+        }
     }
 
     /// Proposes a checkpoint if one is due.
@@ -123,9 +143,11 @@ impl Schedule {
             return;
         }
         let has_alarm = has_any_alarm(&cx.engine);
-        let may_free_space = self.idle_checkpoints < IDLE_CHECKPOINTS
+        let is_after = |pause_us| self.checkpoint_us + pause_us <= cx.step.now_us();
+        let may_free_space = !self.is_settled()
             && (self.is_idle(cx.step.now_us())
-                || (has_alarm && self.checkpoint_us + IDLE_US <= cx.step.now_us()));
+                || (has_alarm && is_after(IDLE_US))
+                || (0 < self.shrunk_checkpoints && is_after(SHRUNK_PAUSE_US)));
         let is_full = has_alarm || wal.is_space_short();
         let segments_max =
             if is_full { SEGMENTS_PER_INTERVAL_MAX_FULL } else { SEGMENTS_PER_INTERVAL_MAX };
@@ -145,7 +167,7 @@ impl Schedule {
             cx.engine.interval_is_long() && !long::is_quick(cx, checkpoints.began_us(cx));
         let is_due = (may_free_space || is_wal_long || is_at_limit || is_light) && may_propose;
         // Such a limit ends the interval even if applying then waits for the last checkpoint.
-        if is_due && (is_at_limit || !checkpoints.is_busy()) {
+        if is_due && (is_at_limit || !checkpoints.is_under_way()) {
             proposals.propose_task(cx, &Command::Checkpoint);
         }
     }

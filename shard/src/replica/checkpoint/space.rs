@@ -1,8 +1,9 @@
 //! Returns the space of free pages to the file system, by punching holes in the file that holds the
 //! store's pages.
 //!
-//! Any of four conditions starts a release: the store is idle, most of the file is free, NOSPACE is
-//! raised, or an operator runs `etcdctl defrag`.
+//! Any of four conditions starts a release: the store is idle, the file has a *surplus* of free pages, NOSPACE
+//! is raised, or an operator runs `etcdctl defrag`. Short runs are costly, so the first two conditions release
+//! them last, slowly, and only while there is a surplus.
 //!
 //! Invariant: the file holds the two newest checkpoints (durable versions of the store), and a page
 //! is released only when neither checkpoint uses it.
@@ -24,11 +25,11 @@ use crate::replica::counters::PendingCounters;
 use crate::replica::step::Step;
 use crate::replica::write::quota::has_any_alarm;
 
-/// Space is released after this many checkpoints without a change, when neither meta page refers to
-/// the pages that were freed last.
-pub(super) const QUIET_CHECKPOINTS: u32 = 2;
-/// A store that is never idle releases space if this much more is free, and more than is in use.
-const FREE_BYTES_MIN: u64 = 64 << 20;
+/// Free pages are no surplus up to this fraction of the pages in use, and this much besides.
+const KEPT_SHARE: u64 = 4;
+const KEPT_BYTES_MIN: u64 = 1 << 20;
+/// Nor are as many as this number of intervals change, which they would soon take again.
+const KEPT_INTERVALS: u64 = 3;
 /// The most free runs that one step examines.
 const RUNS_PER_STEP_MAX: usize = 256;
 /// A run leaves the memory in aligned pieces of this many pages, so that no large folio is split.
@@ -39,6 +40,8 @@ const EVICTED_PER_UNIT: u64 = 2;
 /// Short runs are released this many at a time, with a pause between. Each takes the file system
 /// 0.2 to 0.8 ms, during which no page is written.
 const SHORT_RUNS_PER_STEP_MAX: u32 = 8;
+/// The number for a surplus, for which no one waits.
+const SURPLUS_RUNS_PER_STEP_MAX: u32 = 2;
 const SHORT_RUNS_PAUSE_US: u64 = 5_000;
 
 #[derive(Debug, Default)]
@@ -46,6 +49,12 @@ pub(crate) struct FreeSpace {
     pub(super) holes: Holes,
     /// The page from which releasing continues, while it runs.
     next_page: Option<PageNumber>,
+    runs: Runs,
+    /// Where a checkpoint last interrupted the release of a surplus. The next one begins there, because new
+    /// free pages at the front would otherwise keep it from reaching the rest.
+    surplus_page: u64,
+    /// A checkpoint has freed more pages since the release began.
+    is_outdated: bool,
     /// Its free pages before this one have left the memory.
     evicted_to: u64,
     paused_until_us: u64,
@@ -53,10 +62,20 @@ pub(crate) struct FreeSpace {
     is_thorough: bool,
     defragmentation: Defragmentation,
     log_limiter: LogLimiter,
-    /// The number of consecutive checkpoints without a change.
-    quiet_checkpoints: u32,
-    /// The free space that was left after the last release, because its runs were too short.
-    unreleased_bytes: u64,
+    /// The last checkpoint was the last of an idle store.
+    is_settled: bool,
+    /// The pages that its interval changed.
+    changed_pages: u64,
+}
+
+/// Which free runs one pass over the file releases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Runs {
+    #[default]
+    Long,
+    /// Any, until the surplus is gone.
+    Surplus,
+    All,
 }
 
 /// The progress of the release that an operator requested.
@@ -81,11 +100,20 @@ impl FreeSpace {
     /// Releases all free pages, so that the file takes as much space as the pages in use.
     pub fn release_all(&mut self) {
         // The purge that comes with the request frees more pages, even in a store that was idle.
-        (self.is_thorough, self.quiet_checkpoints) = (true, 0);
-        (self.next_page, self.evicted_to) = (Some(PageNumber(0)), 0);
+        (self.is_thorough, self.is_settled) = (true, false);
+        self.begin(Runs::All);
         if !self.is_defragmenting() {
             self.defragmentation = Defragmentation::Requested;
         }
+    }
+
+    fn begin(&mut self, runs: Runs) {
+        if let Some(page) = self.next_page.filter(|_| self.runs == Runs::Surplus) {
+            self.surplus_page = page.0;
+        }
+        let first = if runs == Runs::Surplus { self.surplus_page } else { 0 };
+        (self.next_page, self.evicted_to) = (Some(PageNumber(first)), 0);
+        (self.runs, self.is_outdated) = (runs, false);
     }
 
     /// Whether the release that an operator requested is still running.
@@ -95,7 +123,7 @@ impl FreeSpace {
 
     pub fn stop(&mut self) {
         self.defragmentation = Defragmentation::None;
-        (self.next_page, self.evicted_to) = (None, 0);
+        self.next_page = None;
     }
 
     /// The store went back to a checkpoint with this many pages.
@@ -111,18 +139,48 @@ impl FreeSpace {
         (engine.db_size_bytes() - holes_bytes).max(engine.in_use_size_bytes())
     }
 
-    fn free_size_bytes<M: PageMap>(&self, engine: &Engine<M>) -> u64 {
-        self.db_size_bytes(engine).saturating_sub(engine.in_use_size_bytes())
+    fn has_surplus<M: PageMap>(&self, engine: &Engine<M>) -> bool {
+        let in_use_bytes = engine.in_use_size_bytes();
+        let changed_bytes = self.changed_pages * PAGE_SIZE_BYTES as u64;
+        let kept_bytes =
+            in_use_bytes / KEPT_SHARE + KEPT_BYTES_MIN + KEPT_INTERVALS * changed_bytes;
+        in_use_bytes + kept_bytes < self.db_size_bytes(engine)
     }
 
-    /// A checkpoint is durable. It `is_quiet` if it adds only its own command to the one before.
-    pub(super) fn on_checkpoint<M: PageMap>(&mut self, engine: &Engine<M>, is_quiet: bool) {
-        self.quiet_checkpoints = if is_quiet { self.quiet_checkpoints + 1 } else { 0 };
-        let free_bytes = self.free_size_bytes(engine);
-        let is_mostly_free = engine.in_use_size_bytes() <= free_bytes
-            && self.unreleased_bytes + FREE_BYTES_MIN <= free_bytes;
-        if QUIET_CHECKPOINTS <= self.quiet_checkpoints || is_mostly_free || has_any_alarm(engine) {
-            self.next_page.get_or_insert(PageNumber(0));
+    /// The checkpoint of an interval that changed `changed_pages` is durable.
+    pub(super) fn on_checkpoint<M: PageMap>(
+        &mut self,
+        engine: &Engine<M>,
+        is_settled: bool,
+        changed_pages: u64,
+    ) {
+        (self.is_settled, self.changed_pages) = (is_settled, changed_pages);
+        let is_full = has_any_alarm(engine);
+        if !is_settled && !is_full && !self.has_surplus(engine) {
+            return;
+        }
+        // Beginning again could keep the operator waiting for ever.
+        if self.is_defragmenting() {
+            self.is_outdated = true;
+        } else {
+            self.begin(if is_full || self.is_thorough { Runs::All } else { Runs::Long });
+        }
+    }
+
+    /// A pass has reached the end of the file.
+    fn on_passed<M: PageMap>(&mut self, engine: &Engine<M>) {
+        if self.is_outdated {
+            return self.begin(Runs::All);
+        }
+        // The pages that were freed last can be released once the store is idle.
+        self.is_thorough &= !self.is_settled;
+        let has_short_runs = match self.runs {
+            Runs::Long => true,
+            Runs::Surplus => std::mem::take(&mut self.surplus_page) != 0,
+            Runs::All => false,
+        };
+        if has_short_runs && self.has_surplus(engine) {
+            self.begin(Runs::Surplus);
         }
     }
 
@@ -144,14 +202,19 @@ impl FreeSpace {
             return fx.wake_at(self.paused_until_us);
         }
         self.next_page = None;
+        if self.runs == Runs::Surplus && !self.has_surplus(engine) {
+            return;
+        }
         let (mut short_runs, mut is_first) = (0, true);
-        let pages_min = if self.is_thorough { 1 } else { u64::from(PUNCH_PAGES_MIN) };
+        let (pages_min, short_runs_max) = match self.runs {
+            Runs::Long => (u64::from(PUNCH_PAGES_MIN), u32::MAX),
+            Runs::Surplus => (1, SURPLUS_RUNS_PER_STEP_MAX),
+            Runs::All => (1, SHORT_RUNS_PER_STEP_MAX),
+        };
         for _ in 0..RUNS_PER_STEP_MAX {
             let Some((first, pages)) = engine.store().free_run_from(from) else {
-                self.evicted_to = 0;
-                self.unreleased_bytes = self.free_size_bytes(engine);
-                // The pages that were freed last can be released once the store is idle.
-                self.is_thorough &= self.quiet_checkpoints < QUIET_CHECKPOINTS;
+                self.on_passed(engine);
+                step.run_again_if(self.is_releasing());
                 return self.end_defragmentation(engine, counters, step.now_us(), fx);
             };
             let is_hole = self.holes.has(first.0, pages);
@@ -169,7 +232,7 @@ impl FreeSpace {
                 self.holes.add(first.0, pages);
             }
             from = PageNumber(first.0 + pages);
-            if short_runs == SHORT_RUNS_PER_STEP_MAX {
+            if short_runs == short_runs_max {
                 self.paused_until_us = step.now_us() + SHORT_RUNS_PAUSE_US;
                 break;
             }

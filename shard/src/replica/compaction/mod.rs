@@ -8,8 +8,10 @@
 //!   would outpace them (`pipeline.rs`).
 //! - No step is proposed that could remove a revision which an export has pinned (`pins.rs`).
 //! - A compaction request with etcd's `physical` flag gets its response when the removal is
-//!   complete or has to wait for an export, or an error if the removal stalls.
+//!   complete or has to wait for an export, or an error if the removal stalls. In a store over its quota, the
+//!   removal includes any events that are dropped (`kept_events.rs`).
 
+mod kept_events;
 mod pipeline;
 
 use std::collections::VecDeque;
@@ -20,6 +22,7 @@ use engine::command::{self, Operation};
 use engine::engine::{CompactMark, Engine};
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{PageError, PageMap};
+use kept_events::KeptEvents;
 use pipeline::Pipeline;
 use serde_json::json;
 
@@ -59,6 +62,7 @@ const FULL_SWEEP_PAGES_MAX: u64 = 512;
 #[derive(Debug, Default)]
 pub(super) struct Compaction {
     pub purge: PurgeRequest,
+    pub kept_events: KeptEvents,
     /// The check of the next removal step, and whether that waits for a page.
     check: PageCheck,
     parked: Parked<()>,
@@ -381,7 +385,8 @@ impl Compaction {
         if self.held_mark != mark {
             (self.held_mark, self.held_deadline_us) = (mark, cx.request_deadline_us());
         }
-        if mark.is_some() && cx.step.now_us() < self.held_deadline_us {
+        let is_unfinished = mark.is_some() || self.kept_events.is_undecided(cx);
+        if is_unfinished && cx.step.now_us() < self.held_deadline_us {
             return;
         }
         for (origin, response) in std::mem::take(&mut self.held) {

@@ -541,7 +541,7 @@ impl Watches {
     }
 }
 
-/// The compact revision, or 0 before the first compaction.
+/// The compact revision as watches see it, or 0 before the first compaction.
 fn compact_revision<M: PageMap>(engine: &Engine<M>) -> i64 {
-    engine.compact_revision().max(0)
+    engine.first_event_revision().max(0)
 }

@@ -26,7 +26,7 @@ use std::borrow::Cow;
 use api::{Charge, ClusterVersion, Command, RequestOp, TxnRequest};
 use bytes::BytesMut;
 use engine::auth::ROOT;
-use engine::command;
+use engine::command::{self, Operation};
 use engine::page::limits::VALUE_SIZE_BYTES_MAX_OF_V1;
 use engine::page::map::PageMap;
 use pending::Waiter;
@@ -34,7 +34,7 @@ use preflight::Preflights;
 use propose::Proposals;
 use quota::Quota;
 
-use super::auth::access::{Identity, with_caller};
+use super::auth::access::{Identity, is_root, with_caller};
 use super::cancel::Canceled;
 use super::context::Context;
 use crate::call::{Origin, Outcome, ProposalClass, Unavailable};
@@ -91,7 +91,12 @@ impl Writes {
         let operation = command::operation(&command);
         let cost_bytes = match class {
             ProposalClass::Write { cost_bytes } => Some(cost_bytes),
+            ProposalClass::Other if may_delete(operation) && self.quota.refuses_deletions(cx) => {
+                return cx.fail(origin, Unavailable::NoSpace);
+            }
             _ if !cost::adds_account(operation) => None,
+            // Emptying a full store may take another user or permission.
+            _ if is_root(cx, identity) && self.quota.spend_allowance(cx, command.len()) => None,
             // The store refuses other writes under this alarm when it applies them, but not these.
             _ if quota::has_any_alarm(&cx.engine) => return cx.fail(origin, Unavailable::NoSpace),
             _ => Some(command.len() as u64),
@@ -189,6 +194,10 @@ impl Writes {
     pub fn is_idle(&self) -> bool {
         self.proposals.len() == 0 && self.preflights.is_empty()
     }
+}
+
+fn may_delete(operation: Option<Operation>) -> bool {
+    matches!(operation, Some(Operation::DeleteRange | Operation::Txn | Operation::LeaseRevoke))
 }
 
 /// Whether an entry may put a value that a member of cluster version 1 cannot store.

@@ -9,27 +9,38 @@
 use api::AlarmType;
 use engine::engine::Engine;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
+use serde_json::json;
 
 use super::propose::Proposals;
 use crate::call::{Origin, Unavailable};
 use crate::config::Config;
 use crate::effect::Effects;
-use crate::limits::QUOTA_DEFAULT_BYTES;
+use crate::fill_level::FillLevel;
+use crate::limits::{FULL_STORE_ACCOUNTS_BYTES, QUOTA_DEFAULT_BYTES};
 use crate::replica::context::Context;
 
 /// The most refusals that wait for the alarm. Further ones are sent at once.
 const REFUSED_MAX: usize = 4096;
 /// Space is short when the quota leaves less than this many of the largest requests.
 const MARGIN_REQUESTS_MIN: u64 = 4;
+/// Deletions may take this fraction of the space reserve. Their compaction and its checkpoints need the rest.
+const DELETIONS_RESERVE_SHARE: u64 = 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct Quota {
     /// The disk is full except for the space reserve.
     is_disk_full: bool,
+    /// The store's smallest size since the disk became full.
+    least_bytes: Option<u64>,
+    /// Whether deletions waited for a compaction at the last review.
+    were_deletions_refused: bool,
     /// A write was applied since the quota was last checked.
     has_grown: bool,
     /// The clients whose refusals wait for the alarm.
     refused: Vec<Origin>,
+    /// The additions to users and roles that were accepted since the store became full.
+    accounts_bytes: usize,
+    level: FillLevel,
 }
 
 impl Quota {
@@ -40,6 +51,55 @@ impl Quota {
     /// Whether even a small write would be refused, or would raise the alarm.
     pub fn is_full<M: PageMap>(&self, config: &Config, engine: &Engine<M>) -> bool {
         self.is_disk_full || is_exceeded(config, engine, PAGE_SIZE_BYTES as u64)
+    }
+
+    /// Whether an addition to the users and roles finds no space, and fits the allowance for that case. If so,
+    /// it is counted.
+    pub fn spend_allowance<M: PageMap>(&mut self, cx: &Context<M>, size_bytes: usize) -> bool {
+        let is_allowed = self.lacks_space(cx, size_bytes)
+            && self.accounts_bytes + size_bytes <= FULL_STORE_ACCOUNTS_BYTES;
+        self.accounts_bytes += if is_allowed { size_bytes } else { 0 };
+        is_allowed
+    }
+
+    fn lacks_space<M: PageMap>(&self, cx: &Context<M>, size_bytes: usize) -> bool {
+        self.is_disk_full
+            || has_any_alarm(&cx.engine)
+            || is_exceeded(&cx.config, &cx.engine, size_bytes as u64)
+    }
+
+    /// Whether a deletion must wait for a compaction. A deleted key takes more space until then, and a store
+    /// that has used up the reserve cannot write the checkpoints that free any.
+    #[inline]
+    pub fn refuses_deletions<M: PageMap>(&mut self, cx: &Context<M>) -> bool {
+        let reserve_bytes = cx.config.storage.space_reserve_bytes;
+        if !self.is_disk_full || reserve_bytes == 0 {
+            return false;
+        }
+        let in_use_bytes = cx.engine.in_use_size_bytes();
+        let least_bytes = self.least_bytes.map_or(in_use_bytes, |least| least.min(in_use_bytes));
+        self.least_bytes = Some(least_bytes);
+        // Every compaction admits one more deletion, whatever it frees.
+        reserve_bytes / DELETIONS_RESERVE_SHARE < in_use_bytes - least_bytes
+            && cx.engine.compact_revision() < cx.engine.revision()
+    }
+
+    /// Renews the allowance, and warns if the store is filling up. Call it several times per second.
+    pub fn review<M: PageMap>(&mut self, cx: &Context<M>, fx: &mut Effects) {
+        let are_refused = self.refuses_deletions(cx);
+        if !std::mem::replace(&mut self.were_deletions_refused, are_refused) && are_refused {
+            let message = "deletions have taken their part of the space reserve, so further ones are \
+                           refused; run `corestone ctl compaction` at the current revision";
+            fx.warn(message, vec![("current-revision", json!(cx.engine.revision()))]);
+        }
+        if !self.lacks_space(cx, FULL_STORE_ACCOUNTS_BYTES) {
+            self.accounts_bytes = 0;
+        }
+        if let Some(quota) = quota_bytes(&cx.config)
+            && let Some(percent) = self.level.observe(cx.engine.in_use_size_bytes(), quota)
+        {
+            warn_of_level(&cx.engine, percent, quota, fx);
+        }
     }
 
     #[inline]
@@ -56,7 +116,7 @@ impl Quota {
     #[inline(never)]
     pub fn on_disk_space(&mut self, is_low: bool, fx: &mut Effects) {
         assert!(is_low != self.is_disk_full, "the driver reports changes only");
-        self.is_disk_full = is_low;
+        (self.is_disk_full, self.least_bytes) = (is_low, None);
         if is_low {
             let message = "the disk is full and the member is using its space reserve; free some \
                            space, then run `corestone ctl alarm disarm`";
@@ -109,6 +169,32 @@ impl Quota {
     }
 }
 
+#[cold]
+fn warn_of_level<M: PageMap>(engine: &Engine<M>, percent: u64, quota: u64, fx: &mut Effects) {
+    let (keys, events, records) =
+        (engine.keys_count(), engine.history_count(), engine.records_count());
+    // Each live key can account for one event, and for one record that attaches it to a lease.
+    let (old_versions, other_records) = (events.saturating_sub(keys), records.saturating_sub(keys));
+    let advice = if keys.max(other_records) < old_versions {
+        "most of its entries are old versions, which `corestone ctl compaction` frees"
+    } else if keys < other_records {
+        "most of its entries are leases, users or roles; `corestone ctl lease revoke`, `user delete` \
+         and `role delete` free them"
+    } else {
+        "most of its entries are live keys; `corestone ctl usage` shows the largest prefixes, and \
+         `corestone ctl del` and then `compaction` free them"
+    };
+    let fields = vec![
+        ("current-db-size-in-use-bytes", json!(engine.in_use_size_bytes())),
+        ("quota-size-bytes", json!(quota)),
+        ("live-keys", json!(keys)),
+        ("history-events", json!(events)),
+        ("other-records", json!(records)),
+        ("current-revision", json!(engine.revision())),
+    ];
+    fx.warn(&format!("the store has reached {percent} % of its quota; {advice}"), fields);
+}
+
 /// The quota, or `None` if there is none.
 #[inline]
 pub(crate) fn quota_bytes(config: &Config) -> Option<u64> {
@@ -128,13 +214,29 @@ pub(crate) fn is_exceeded<M: PageMap>(
     quota_bytes(config).is_some_and(|quota| quota <= in_use.saturating_add(cost_bytes))
 }
 
-/// Whether NOSPACE is raised, or so near that compacted versions must go at once. The margin is a
-/// tenth of the quota, or a few of the largest requests if that is more, but at most half.
+/// The space that must be freed for the quota to accept a small write or, if it does, the largest request.
+pub(crate) fn excess_bytes<M: PageMap>(config: &Config, engine: &Engine<M>) -> Option<u64> {
+    let (quota, in_use) = (quota_bytes(config)?, engine.in_use_size_bytes());
+    let costs = [PAGE_SIZE_BYTES as u64, (config.clients.max_request_bytes as u64).min(quota / 2)];
+    costs.into_iter().find_map(|cost| Some((in_use + cost).checked_sub(quota)? + 1))
+}
+
+/// Whether NOSPACE is raised, or so near that compacted versions must go at once.
 pub(crate) fn is_space_short<M: PageMap>(config: &Config, engine: &Engine<M>) -> bool {
+    reaches_headroom(config, engine, 0) || has_any_alarm(engine)
+}
+
+/// Whether `growth_bytes` more would reach the part of the quota that is left to clients. That is a tenth, or a
+/// few of the largest requests if that is more, but at most half.
+pub(crate) fn reaches_headroom<M: PageMap>(
+    config: &Config,
+    engine: &Engine<M>,
+    growth_bytes: u64,
+) -> bool {
     let requests_bytes = MARGIN_REQUESTS_MIN * config.clients.max_request_bytes as u64;
-    let is_near =
-        |quota: u64| is_exceeded(config, engine, requests_bytes.clamp(quota / 10, quota / 2));
-    quota_bytes(config).is_some_and(is_near) || has_any_alarm(engine)
+    let headroom_bytes = |quota: u64| requests_bytes.clamp(quota / 10, quota / 2);
+    quota_bytes(config)
+        .is_some_and(|it| is_exceeded(config, engine, headroom_bytes(it) + growth_bytes))
 }
 
 /// Whether any member has raised NOSPACE.

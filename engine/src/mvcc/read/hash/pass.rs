@@ -229,7 +229,7 @@ impl Versions {
             Ok(if self.are_complete() { Next::Stop } else { Next::Continue })
         };
         let pager = trees.store.pager();
-        let end = pager.scanning(|| scan.slice(trees, revision, budget, |_| true, visit));
+        let end = pager.scanning(|| scan.slice(trees, revision, budget, None, visit));
         let is_done = end.map(|end| end != SliceEnd::Paused);
         if is_done != Ok(true) {
             scan.read_ahead(trees, revision, None, u64::MAX, &|it| self.needs_value(it));

@@ -1,0 +1,104 @@
+//! Decides whether the events of the compact revision keep this member's store full, and then proposes to
+//! drop them. Each member decides for itself, because quotas and disks differ.
+//!
+//! Invariant: the events stay until their compaction is complete, and then unless dropping them can end NOSPACE.
+//!
+//! Source: docs/design/storage.md.
+
+use engine::engine::EventsWeight;
+use engine::mvcc::budget::WorkBudget;
+use engine::page::map::PageMap;
+use serde_json::json;
+
+use super::unfinished;
+use crate::effect::Effects;
+use crate::replica::context::Context;
+use crate::replica::repair::pages::Need;
+use crate::replica::write::propose::Proposals;
+use crate::replica::write::quota;
+
+/// The events that one step weighs.
+const WEIGHED_PER_STEP: u32 = 512;
+/// The delay after a page that cannot be read.
+const RETRY_US: u64 = 50_000;
+/// The delay before a proposal that had no effect is made again.
+const REPEAT_US: u64 = 1_000_000;
+/// A full disk gets this long to recover through the space that the compaction has freed.
+const DISK_WAIT_US: u64 = 10_000_000;
+/// It is unknown how much a full disk lacks. Less than this is not worth the events.
+const DISK_BYTES_MIN: u64 = 1 << 20;
+
+#[derive(Debug, Default)]
+pub(in crate::replica) struct KeptEvents {
+    weight: EventsWeight,
+    next_us: u64,
+    /// The compact revision with which the disk has stayed full, and since when.
+    disk_full_since: Option<(i64, u64)>,
+}
+
+impl KeptEvents {
+    /// Whether the events may still be dropped for the quota's sake.
+    pub(super) fn is_undecided<M: PageMap>(&self, cx: &Context<M>) -> bool {
+        cx.engine.drop_events_command().is_some()
+            && quota::excess_bytes(&cx.config, &cx.engine).is_some_and(|it| !self.is_below(cx, it))
+    }
+
+    fn is_below<M: PageMap>(&self, cx: &Context<M>, size_bytes: u64) -> bool {
+        self.weight.is_complete_for(cx.engine.compact_revision())
+            && self.weight.size_bytes() < size_bytes
+    }
+
+    /// A disk that becomes full again gets its time anew.
+    #[inline]
+    pub fn on_no_alarm(&mut self) {
+        self.disk_full_since = None;
+    }
+
+    /// `is_disk_full` means that the disk is full, and that no free pages are being returned to it.
+    #[cold]
+    #[inline(never)]
+    pub fn run<M: PageMap>(
+        &mut self,
+        cx: &mut Context<M>,
+        proposals: &mut Proposals,
+        is_disk_full: bool,
+        fx: &mut Effects,
+    ) {
+        let command = cx.engine.drop_events_command();
+        let Some(command) = command.filter(|_| unfinished(&cx.engine).is_none()) else { return };
+        let of_disk = is_disk_full.then(|| self.disk_excess_bytes(cx, fx)).flatten();
+        let excess = quota::excess_bytes(&cx.config, &cx.engine).into_iter().chain(of_disk).min();
+        let Some(excess_bytes) = excess.filter(|it| !self.is_below(cx, *it)) else { return };
+        if cx.step.now_us() < self.next_us {
+            return fx.wake_at(self.next_us);
+        }
+        let (engine, mut budget) = (&cx.engine, WorkBudget::new(WEIGHED_PER_STEP));
+        let weigh = || engine.weigh_events(&mut self.weight, &mut budget);
+        if let Err(error) = engine.store().pager().without_blocking(weigh) {
+            cx.await_page(&error, Need::Read);
+            self.next_us = cx.step.now_us() + RETRY_US;
+            return fx.wake_at(self.next_us);
+        }
+        if self.weight.size_bytes() < excess_bytes {
+            return cx.step.run_again();
+        }
+        if !proposals.is_task_pending() && cx.leader().is_some() {
+            let message = "the events of the compact revision keep the store full, so they are \
+                           dropped; watches must start after that revision";
+            fx.warn(message, vec![("compact-revision", json!(cx.engine.compact_revision()))]);
+            proposals.propose_task(cx, &command);
+            self.next_us = cx.step.now_us() + REPEAT_US;
+        }
+    }
+
+    /// What must be freed for a full disk's sake, once that has had its time.
+    fn disk_excess_bytes<M: PageMap>(&mut self, cx: &Context<M>, fx: &mut Effects) -> Option<u64> {
+        let (revision, now_us) = (cx.engine.compact_revision(), cx.step.now_us());
+        self.disk_full_since.take_if(|(earlier, _)| *earlier != revision);
+        let until_us = self.disk_full_since.get_or_insert((revision, now_us)).1 + DISK_WAIT_US;
+        if now_us < until_us {
+            fx.wake_at(until_us);
+        }
+        (until_us <= now_us).then_some(DISK_BYTES_MIN)
+    }
+}

@@ -1,0 +1,25 @@
+//! Tests a store's space with real members: what keys take, and the way out of NOSPACE.
+
+mod emptied;
+mod recovery;
+mod sizes;
+
+use ::tests::process::Member;
+use corestone_client::{Client, Options};
+
+use crate::TIMEOUT;
+use crate::formats::ctl;
+
+fn connect(member: &Member) -> Client {
+    let (host, port) = member.binary_address();
+    let options = Options::new([format!("{host}:{port}")]);
+    Client::lazy(Options { request_timeout: 4 * TIMEOUT, ..options }).unwrap()
+}
+
+/// Compacts at the current revision as docs/disks.md says, and returns that revision.
+fn compact(member: &Member) -> i64 {
+    let status = ctl(member, &["endpoint", "status", "-w", "fields"]).unwrap();
+    let revision = status.lines().find_map(|line| line.strip_prefix(r#""Revision" : "#)).unwrap();
+    ctl(member, &["--command-timeout=10m", "compaction", "--physical", revision]).unwrap();
+    revision.parse().unwrap()
+}
