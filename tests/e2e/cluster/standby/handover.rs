@@ -143,8 +143,9 @@ fn a_standby_follows_beyond_the_sources_quota_but_is_not_promoted_there() {
     let source =
         Cluster::start(&Program::Etcd(etcd), 1, &[&QUICK_ELECTIONS[..], &[quota]].concat());
     let (mut standby, url) = (start_standby(&source, 1, &[quota]), source.client_url(0));
-    // A key of this size takes a page of its own here, and a sixth of a page in etcd.
-    put_hundreds(&url, &"k".repeat(600), 20, r#"value: "v""#);
+    // With its lease, a key of this size takes two pages here, and one in etcd.
+    grant(&url, 1, 3_600);
+    put_hundreds(&url, &"k".repeat(2_010), 10, r#"value: "v" lease: 1"#);
     assert_eq!(head(&standby.client_url(0)), head(&url));
     standby.members()[0].log().wait_for("has reached its quota", TIMEOUT).unwrap();
     assert_refused(ctl(&standby.members()[0], "follow promote --fence"), "--quota-backend-bytes");
