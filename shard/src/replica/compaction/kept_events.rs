@@ -48,7 +48,7 @@ impl KeptEvents {
             && self.weight.size_bytes() < size_bytes
     }
 
-    /// A disk that becomes full again gets its time anew.
+    /// A disk that becomes full later gets its whole time again.
     #[inline]
     pub fn on_no_alarm(&mut self) {
         self.disk_full_since = None;

@@ -180,8 +180,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "watches",
         edits: &[edit(
             COMPACTION,
-            "Position::first_of(trees.compact_revision.max(0))",
-            "Position::first_of(trees.compact_revision.max(0) + i64::from(IS))",
+            "Position::first_of(trees.first_event_revision().max(0))",
+            "Position::first_of(trees.first_event_revision().max(0) + i64::from(IS))",
         )],
     },
     Mutant {
