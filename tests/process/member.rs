@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tempfile::TempDir;
 
 use super::{LogCapture, corestone_binary};
@@ -259,15 +259,20 @@ impl Member {
         }
     }
 
-    fn signal(&self, signal: Signal) {
+    fn pid(&self) -> Pid {
         let id = i32::try_from(self.process_id()).expect("process ids are small");
-        let pid = Pid::from_raw(id).expect("process ids are not zero");
-        kill_process(pid, signal).expect("a child that was not waited for takes signals");
+        Pid::from_raw(id).expect("process ids are not zero")
     }
 
-    /// Suspends the process with SIGSTOP.
+    fn signal(&self, signal: Signal) {
+        kill_process(self.pid(), signal).expect("a child that was not waited for takes signals");
+    }
+
+    /// Suspends the process with SIGSTOP, and waits until all its threads have stopped.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(self.pid()), options).expect("a child can be waited for");
     }
 
     /// Resumes the process with SIGCONT.
