@@ -76,3 +76,23 @@ pub enum AuthChange<'a> {
         nonce: &'a str,
     },
 }
+
+/// The secret with which a group makes and checks each [`LoginProof`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct LoginKey(pub [u8; 16]);
+
+/// Shows that a group has compared a user's password with the user's present hash. The default proves nothing.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct LoginProof(pub [u8; 32]);
+
+impl std::fmt::Debug for LoginKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LoginKey")
+    }
+}
+
+impl std::fmt::Debug for LoginProof {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LoginProof")
+    }
+}

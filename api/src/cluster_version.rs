@@ -37,11 +37,13 @@ pub enum ClusterVersion {
     /// Keeps long keys in their leaves, repacks no inline value, and lets a full store drop the events of its
     /// compact revision.
     V10 = 10,
+    /// Applies a stamped write at most once, and accepts the proof of a login in place of a password hash.
+    V11 = 11,
 }
 
 impl ClusterVersion {
     /// The highest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V10;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V11;
 
     /// The version with this number, if this release supports it.
     pub fn from_number(number: u16) -> Option<ClusterVersion> {
@@ -61,7 +63,8 @@ impl ClusterVersion {
             ClusterVersion::V7 => Some(ClusterVersion::V8),
             ClusterVersion::V8 => Some(ClusterVersion::V9),
             ClusterVersion::V9 => Some(ClusterVersion::V10),
-            ClusterVersion::V10 => None,
+            ClusterVersion::V10 => Some(ClusterVersion::V11),
+            ClusterVersion::V11 => None,
         }
     }
 
@@ -106,6 +109,7 @@ impl Command<'_> {
             Command::KeyspaceUpdate { .. } => ClusterVersion::V6,
             Command::KeyspaceConfigure(_) | Command::RootReset(_) => ClusterVersion::V7,
             Command::RepackStep { .. } => ClusterVersion::V8,
+            Command::TrimWriters { .. } | Command::LoginKey(_) => ClusterVersion::V11,
         }
     }
 }

@@ -19,16 +19,18 @@ mod packed;
 pub mod policy;
 pub mod random;
 pub mod routing;
+mod stamp;
 pub mod status;
 pub mod wire;
 
-pub use auth::{Access, AuthChange, Caller};
+pub use auth::{Access, AuthChange, Caller, LoginKey, LoginProof};
 pub use cluster_version::ClusterVersion;
 pub use memory::{
     Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, OverBudget, PoolSize, Pools, ResponseSize,
     UNCHARGED_RESPONSE_BYTES_MAX, allocated_bytes, tree_entry_bytes, tree_root_bytes,
 };
 pub use packed::{EventList, EventListMark, KvList, KvQueue, varint_size_bytes};
+pub use stamp::{STAMP_SIZE_BYTES, Stamp, Stamper, WRITE_WINDOW};
 
 /// A member of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -425,6 +427,13 @@ pub enum Command<'a> {
         /// The first key to examine. No key before it has such a value.
         from: &'a [u8],
     },
+    /// Forgets writers. Since cluster version 11.
+    TrimWriters {
+        /// The size to which the table shrinks. 0 forgets those that were idle since the last such entry.
+        size_bytes_max: u32,
+    },
+    /// Sets the key of the proofs of logins, unless the group has one. Since cluster version 11.
+    LoginKey(LoginKey),
     /// Ends the checkpoint interval after this entry. A member proposes it when it needs a
     /// checkpoint.
     Checkpoint,
@@ -533,6 +542,10 @@ pub enum Reject {
     TooManyGroups,
     /// There are enough free slots for the shards of a new keyspace, but not in a row.
     NoAdjacentSlots,
+    /// This copy of a stamped write had no effect, and the group no longer knows whether another had.
+    WriteForgotten,
+    /// An earlier copy of a stamped write was applied, but its key-values cannot be read again.
+    ResultGone,
 }
 
 /// The result of a [`RangeRequest`].

@@ -190,6 +190,8 @@ pub fn from_reject(reject: Reject) -> Status {
         Reject::RetentionInvalid => RETENTION_INVALID,
         Reject::TooManyGroups => TOO_MANY_GROUPS,
         Reject::NoAdjacentSlots => NO_ADJACENT_SLOTS,
+        Reject::WriteForgotten => WRITE_FORGOTTEN,
+        Reject::ResultGone => RESULT_GONE,
     }
 }
 
@@ -317,6 +319,11 @@ statuses! {
     STANDBY_STEP_OUTDATED = Aborted, "corestone: another member has changed the standby meanwhile";
     STANDBY_STEP_INVALID = InvalidArgument,
         "corestone: the source's data is invalid or does not continue the standby's";
+    WRITE_FORGOTTEN = Unavailable,
+        "corestone: the cluster no longer knows whether this write was applied; read the keys to find out";
+    RESULT_GONE = Unavailable,
+        "corestone: the write was applied, but its results were compacted or may no longer be read; do \
+         not retry it, and read the keys again";
     GATEWAY_NOT_FOUND = NotFound, "Not Found";
     GATEWAY_METHOD_NOT_ALLOWED = Unimplemented, "Method Not Allowed";
     HEALTH_UNKNOWN_SERVICE = NotFound, "unknown service";

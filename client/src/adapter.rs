@@ -12,6 +12,9 @@ pub trait Adapter: Sync {
     /// Whether to use the adapter without trying the server's own binary protocol.
     fn is_required(&self) -> bool;
 
+    /// Whether all clients try their endpoints in the given order.
+    fn keeps_order(&self) -> bool;
+
     /// Connects to `url`. With `only_etcd`, this must fail if the server is corestone.
     fn open<'a>(
         &self,

@@ -26,10 +26,17 @@ impl Backoff {
     pub(crate) fn next_delay(&mut self) -> Duration {
         let bound = self.next;
         self.next = (bound * 2).min(self.max);
-        let random = RandomState::new().build_hasher().finish();
-        let part = u32::try_from(random % 1024).expect("below 1024");
-        bound / 2 + bound / 2 * part / 1024
+        up_to_twice(bound / 2)
     }
+}
+
+pub(crate) fn random_bits() -> u64 {
+    RandomState::new().build_hasher().finish()
+}
+
+/// A random time between `least` and twice that.
+pub(crate) fn up_to_twice(least: Duration) -> Duration {
+    least + least / 1024 * u32::try_from(random_bits() % 1024).expect("below 1024")
 }
 
 #[cfg(test)]

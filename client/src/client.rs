@@ -10,8 +10,9 @@ use api::{
     DeleteRangeRequest, DeleteRangeResponse, Member, PutRequest, PutResponse, RangeRequest,
     RangeResponse, TxnResponse,
 };
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
+use crate::attempts::Attempts;
 use crate::connection::Body;
 use crate::destination::{Destination, Purpose};
 use crate::error::Error;
@@ -20,7 +21,7 @@ use crate::range_stream::RangeStream;
 use crate::response::{Granted, MemberAdded, Response, ResponseHeader};
 use crate::sharded::router::Router;
 use crate::shared::{Handle, Shared};
-use crate::txn::Txn;
+use crate::txn::{Txn, with_first_key};
 use crate::watch::WatchRequest;
 use crate::watch_stream::WatchStream;
 
@@ -35,11 +36,12 @@ use crate::watch_stream::WatchStream;
 /// - [`Error::Status`]: the server returned an error.
 /// - [`Error::Unreachable`]: the request could not be sent within [`Options::request_timeout`].
 /// - [`Error::Timeout`]: the request may have been sent, but no response arrived in time.
-/// - [`Error::Disconnected`]: the connection failed after a write may have been sent.
+/// - [`Error::Disconnected`]: the connection failed after a write may have been sent, and it cannot be repeated.
 /// - [`Error::LoginRefused`]: the server rejected [`Options::credentials`].
 /// - [`Error::Protocol`]: the server's response was invalid.
 ///
-/// A write that failed may still have taken effect; check [`Error::is_outcome_unknown`]. A request
+/// A put, deletion, transaction, grant or revocation is repeated until it has a result or its time is up, and
+/// takes effect at most once. A write that failed may still have taken effect; check [`Error::is_outcome_unknown`]. A request
 /// may also take effect after its future has been dropped.
 #[derive(Clone)]
 pub struct Client {
@@ -70,7 +72,8 @@ impl Client {
         Client::connect_with(Options::new(endpoints)).await
     }
 
-    /// Connects to the first endpoint in `options` whose member can serve, or else to any that responds.
+    /// Connects to a random endpoint in `options` whose member can serve, or else to any that responds. See
+    /// also [`Options::in_order`].
     ///
     /// # Errors
     /// - [`Error::InvalidEndpoint`] if an endpoint cannot be parsed or the list is empty.
@@ -85,9 +88,12 @@ impl Client {
     /// # Errors
     /// Also [`Error::Status`] if the keyspace does not exist, or is sharded.
     pub async fn connect_scoped(options: ScopedOptions) -> Result<Client, Error> {
-        let client = Client::lazy_scoped(options)?;
-        client.handle.wait_for_first_connection().await?;
-        Ok(client)
+        Client::lazy_scoped(options)?.once_connected().await
+    }
+
+    pub(crate) async fn once_connected(self) -> Result<Client, Error> {
+        self.handle.wait_for_first_connection().await?;
+        Ok(self)
     }
 
     /// Creates a client that connects in the background. Requests wait for the connection until
@@ -108,8 +114,11 @@ impl Client {
     /// # Errors
     /// As for [`Client::lazy`].
     pub fn lazy_scoped(options: ScopedOptions) -> Result<Client, Error> {
-        let handle = Arc::new(Handle::start(Destination::new(options, Purpose::Unsharded)?));
-        Ok(Client { handle, route: None })
+        Destination::new(options, Purpose::Unsharded).map(Client::start)
+    }
+
+    pub(crate) fn start(destination: Destination) -> Client {
+        Client { handle: Arc::new(Handle::start_main(destination)), route: None }
     }
 
     pub(crate) fn routed(router: &Arc<Router>, shard: u16) -> Client {
@@ -161,12 +170,12 @@ impl Client {
     }
 
     /// Reads a range of keys. To read all keys with a prefix, compute `range_end` with
-    /// [`prefix_end`](crate::prefix_end).
+    /// [`prefix_end`](crate::prefix_end). The prefix may be empty.
     ///
     /// # Errors
     /// See [`Client`](Client#errors).
     pub async fn range(&self, range: RangeRequest<'_>) -> Result<Response<RangeResponse>, Error> {
-        expect_response!(self.call(Request::Range(range)).await, Answer::Range(range) => range)
+        expect_response!(self.call(Request::Range(with_first_key(range))).await, Answer::Range(range) => range)
     }
 
     /// Reads a range of any size at one revision, in parts and as fast as the caller takes them. A sorted
@@ -175,7 +184,8 @@ impl Client {
     /// # Errors
     /// See [`Client`](Client#errors). The stream ends with [`Error::Disconnected`] if its connection fails.
     pub async fn range_stream(&self, range: RangeRequest<'_>) -> Result<RangeStream, Error> {
-        RangeStream::open(Arc::clone(&self.handle), self.shard_number(), range).await
+        RangeStream::open(Arc::clone(&self.handle), self.shard_number(), with_first_key(range))
+            .await
     }
 
     /// Deletes one key. Deleting a key that does not exist succeeds, with `deleted` equal to 0.
@@ -208,7 +218,7 @@ impl Client {
     /// # Errors
     /// See [`Client`](Client#errors).
     pub async fn txn(&self, txn: &Txn<'_>) -> Result<Response<TxnResponse>, Error> {
-        let outcome = self.call(Request::Txn(txn.request().clone())).await;
+        let outcome = self.call(Request::Txn(txn.checked_request()?)).await;
         expect_response!(outcome, Answer::Txn(txn) => txn)
     }
 
@@ -260,7 +270,8 @@ impl Client {
 
     /// Grants a lease with a time to live of `ttl_s` seconds. The server chooses the ID.
     ///
-    /// The lease expires unless it is renewed; see [`Client::keep_lease`].
+    /// If the grant was slow, it renews the lease before it returns. The lease expires unless it is renewed
+    /// again; see [`Client::keep_lease`].
     ///
     /// # Errors
     /// See [`Client`](Client#errors).
@@ -273,22 +284,7 @@ impl Client {
     /// # Errors
     /// See [`Client`](Client#errors).
     pub async fn lease_grant_with(&self, id: i64, ttl_s: i64) -> Result<Response<Granted>, Error> {
-        if id == 0 && self.has_siblings() {
-            return crate::sharded::lease::grant_local(self, ttl_s).await;
-        }
-        self.request_lease(id, ttl_s).await
-    }
-
-    /// Grants a lease. If `id` is 0, the server chooses one.
-    pub(crate) async fn request_lease(
-        &self,
-        id: i64,
-        ttl_s: i64,
-    ) -> Result<Response<Granted>, Error> {
-        let sent_at = Instant::now();
-        let outcome = self.call(Request::LeaseGrant { id, ttl_s }).await;
-        expect_response!(outcome, Answer::LeaseGrant { id, ttl_s } => Granted { id, ttl_s })
-            .inspect(|granted| self.handle.renewals.on_granted(granted.body, sent_at))
+        Ok(self.grant(id, ttl_s).await?.0)
     }
 
     /// Revokes a lease and deletes all keys attached to it.
@@ -296,8 +292,7 @@ impl Client {
     /// # Errors
     /// See [`Client`](Client#errors).
     pub async fn lease_revoke(&self, id: i64) -> Result<Response<()>, Error> {
-        let outcome = self.call(Request::LeaseRevoke { id }).await;
-        expect_response!(outcome, Answer::LeaseRevoke => ())
+        self.revoke(id).await
     }
 
     /// Renews a lease once. If the lease does not exist, the response's `ttl_s` is 0.
@@ -450,10 +445,20 @@ impl Client {
         &self,
         request: impl ClientRequest + Sync,
     ) -> Result<(ResponseHeader, Body), Error> {
+        let mut attempts = Attempts::new(&self.handle.stampers, self.shard_number(), &request);
+        self.call_with(&request, &mut attempts).await.map_err(|error| attempts.conclude(error))
+    }
+
+    /// See [`Shared::call_with`].
+    pub(crate) async fn call_with(
+        &self,
+        request: &(impl ClientRequest + Sync),
+        attempts: &mut Attempts<'_>,
+    ) -> Result<(ResponseHeader, Body), Error> {
         match &self.route {
-            None => self.handle.call(None, &request).await,
+            None => self.handle.call_with(None, request, attempts).await,
             // The box keeps the future of an ordinary call small.
-            Some((router, shard)) => Box::pin(router.call(*shard, &request)).await,
+            Some((router, shard)) => Box::pin(router.call_with(*shard, request, attempts)).await,
         }
     }
 }

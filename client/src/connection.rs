@@ -9,20 +9,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::RangeResponse;
 use api::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, USER_EMPTY};
 use api::wire::{
     Answer, ClientRequest, ClientSession, Condition, FailoverRequest, HistoryReply, KeyspaceReply,
-    Malformed, Message, Opcode, Request, Versions, WireResponseHeader,
+    Malformed, Message, Opcode, Request, ShardReport, Versions, WireResponseHeader,
 };
+use api::{RangeResponse, Stamp};
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 
-use crate::destination::Target;
+use crate::destination::{Destination, Target};
 use crate::dial::Greeting;
 use crate::error::Error;
 use crate::health::Health;
 use crate::logins::{Login, Logins};
-use crate::options::Credentials;
 use crate::range_stream::Rest;
 use crate::response::ResponseHeader;
 use crate::watch_table::{Opened, WatchTable};
@@ -77,8 +76,8 @@ struct Waiter {
 /// Why an attempt at a call failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// The server returned an error.
-    Status { code: u32, message: String },
+    /// The server returned an error. It has the shard's epoch if the write has been through the log.
+    Status { code: u32, message: String, epoch: Option<u64> },
     /// The connection failed, and the request may have been executed.
     LostSent,
     /// The connection failed or is shutting down, and the request was not executed.
@@ -107,7 +106,7 @@ pub(crate) enum Notice {
     /// The server has responded to the login to a shard, with an error's code and text if it failed.
     Login { shard: u16, error: Option<(u32, String)> },
     /// The server has responded to a probe.
-    Report,
+    Report(Vec<ShardReport>),
     /// The server closes the connection with this error.
     Refused(Error),
 }
@@ -136,16 +135,16 @@ pub(crate) struct Connection {
 impl Connection {
     pub(crate) fn new(
         generation: u64,
-        Greeting { target, session, member_id, conditions, .. }: Greeting,
-        credentials: Option<Credentials>,
+        Greeting { target, session, member_id, reports, .. }: Greeting,
+        destination: &Destination,
     ) -> Connection {
         let server = session.server().expect("dialing completes the handshake");
         Connection {
             generation,
             target,
-            logins: Logins::new(credentials),
+            logins: Logins::new(destination),
             outgoing: Arc::new(Notify::new()),
-            health: Health::new(conditions),
+            health: Health::new(&reports),
             retired: false,
             waiters: BTreeMap::new(),
             streams: BTreeMap::new(),
@@ -162,8 +161,9 @@ impl Connection {
     /// [`Logins::require`].
     pub(crate) fn log_in(&mut self, shard: Option<u16>, refusals: u64) -> Login {
         let Some(shard) = shard else { return Login::Done };
-        self.logins.require(shard, refusals, |request| {
-            let id = self.session.request_to(Some(shard), request);
+        self.logins.require(shard, refusals, |request, proof| {
+            let proof = self.session.has_repeats().then_some(proof.0);
+            let id = self.session.request_with(Some(shard), request, proof);
             self.opened_id_last = id.expect("two truncated strings fit in a frame");
             self.outgoing.notify_one();
             self.opened_id_last
@@ -175,10 +175,12 @@ impl Connection {
         &mut self,
         shard: Option<u16>,
         request: &impl ClientRequest,
+        stamp: Option<Stamp>,
         sender: oneshot::Sender<Outcome>,
     ) -> Option<()> {
         assert!(!self.retired);
-        let id = self.session.request_to(shard, request).ok()?;
+        let id =
+            self.session.request_with(shard, request, stamp.map(|stamp| stamp.encode())).ok()?;
         self.opened_id_last = id;
         let before = self.waiters.insert(id, Waiter { sender, may_cancel: true });
         assert!(before.is_none());
@@ -198,9 +200,17 @@ impl Connection {
     }
 
     /// Creates every detached watch on this connection.
-    pub(crate) fn attach_watches(&mut self, watches: &mut WatchTable, window_bytes: i64) {
+    pub(crate) fn attach_watches(
+        &mut self,
+        watches: &mut WatchTable,
+        window_bytes: i64,
+        may_find_voter: bool,
+    ) {
         // A learner would end them. They wait for a voter instead.
         let may_resume = self.health.condition(None) != Condition::Learner;
+        if !may_resume && may_find_voter {
+            return;
+        }
         watches.attach_all(self.generation, window_bytes, may_resume, |shard, request, key| {
             self.open_watch(shard, request, key)
         });
@@ -268,8 +278,8 @@ impl Connection {
         notices: &mut Vec<Notice>,
     ) -> Result<(), Malformed> {
         self.health.silent_ticks = 0;
-        let mut executed_id_last = None;
-        let generation = self.generation;
+        let (mut executed_id_last, unsent_bytes) = (None, self.session.output().len());
+        let (generation, has_epochs) = (self.generation, self.session.has_repeats());
         let (waiters, watch_keys) = (&mut self.waiters, &mut self.watch_keys);
         let (cluster_id, member_id, logins) = (self.cluster_id, self.member_id, &mut self.logins);
         let header_of = |header: WireResponseHeader| ResponseHeader {
@@ -299,11 +309,13 @@ impl Connection {
             Message::Hello(_) => {}
             Message::Response { opcode: Opcode::PingReply, .. } => self.health.on_report(&[]),
             Message::Response { opcode: Opcode::ConditionsReply, body, .. } => {
-                self.health.on_report(body);
-                notices.push(Notice::Report);
+                let reports = ShardReport::decode_all(body, has_epochs);
+                self.health.on_report(&reports);
+                notices.push(Notice::Report(reports));
             }
-            Message::Response { request_id, opcode: Opcode::AuthenticateReply, .. } => {
+            Message::Response { request_id, opcode: Opcode::AuthenticateReply, body } => {
                 let shard = logins.take_shard_of(request_id);
+                shard.inspect(|shard| logins.proofs.on_logged_in(*shard, body));
                 notices.extend(shard.map(|shard| Notice::Login { shard, error: None }));
             }
             Message::Response { request_id, opcode, body } => {
@@ -323,8 +335,16 @@ impl Connection {
                 }
                 match watch_keys.remove(&request_id) {
                     Some(key) => watches.on_error(key, code, message),
-                    None => complete(waiters, request_id, Err(Failure::Status { code, message })),
+                    None => complete(
+                        waiters,
+                        request_id,
+                        Err(Failure::Status { code, message, epoch: None }),
+                    ),
                 }
+            }
+            Message::Settled { request_id, epoch, code, message } => {
+                let (message, epoch) = (message.to_owned(), Some(epoch));
+                complete(waiters, request_id, Err(Failure::Status { code, message, epoch }));
             }
             Message::WatchCreated { watch_id, header } => {
                 if let Some(key) = watch_keys.get(&watch_id) {
@@ -358,6 +378,9 @@ impl Connection {
                 notices.push(Notice::GoAway);
             }
         })?;
+        if self.session.output().len() != unsent_bytes {
+            self.outgoing.notify_one();
+        }
         if let Some(last) = executed_id_last {
             let dropped = self.waiters.split_off(&(last.saturating_add(1)));
             fail_all(dropped, permits, |_| Failure::LostUnsent);

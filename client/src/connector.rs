@@ -1,7 +1,7 @@
 //! The background task that gives a client a connection whenever it has none, and a better one when its
 //! member cannot serve it.
 //!
-//! Invariant: the client leaves a member only for one that serves it better. A member that is silent on
+//! Invariant: this task leaves a member only for one that serves it better. A member that is silent on
 //! one connection but greets a new one is busy, and keeps its clients.
 //!
 //! Source: docs/format/wire.md.
@@ -78,12 +78,18 @@ async fn connect(shared: &Arc<Shared>, need: &Need) -> Option<()> {
             return None;
         }
     }
+    let target = dialed.greeting.target.clone();
     let login = log_in(&mut dialed, &destination).await;
-    let Dialed { stream, greeting } = dialed;
-    login
-        .map_err(|failure| shared.on_dial_failed(failure, Some(greeting.target.clone()), epoch))
-        .ok()?;
-    shared.accepts(need, &greeting).then_some(())?;
+    login.map_err(|failure| shared.on_dial_failed(failure, Some(target), epoch)).ok()?;
+    shared.accepts(need, &dialed.greeting).then(|| adopt(shared, dialed, epoch))?
+}
+
+/// Makes a connection the current one, unless the client was reconfigured since `epoch`.
+pub(crate) fn adopt(
+    shared: &Arc<Shared>,
+    Dialed { stream, greeting }: Dialed,
+    epoch: u64,
+) -> Option<()> {
     let (generation, outgoing) = shared.install(greeting, epoch)?;
     tokio::spawn(run_connection(Arc::clone(shared), generation, stream, outgoing));
     Some(())

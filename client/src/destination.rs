@@ -1,11 +1,14 @@
 //! Where a client connects, as whom, and what it expects to find there.
 
+use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 
 use api::wire::{ClientSession, ShardMap};
 
+use crate::adapter::ADAPTER;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
+use crate::logins::Proofs;
 use crate::options::ScopedOptions;
 
 /// What a connection is for.
@@ -25,6 +28,9 @@ pub(crate) struct Destination {
     /// With the credentials that were set last.
     pub(crate) options: ScopedOptions,
     pub(crate) endpoints: Vec<Endpoint>,
+    /// Gives the client its own random order of endpoints and addresses, unless it keeps the given one.
+    pub(crate) shuffle: Option<RandomState>,
+    pub(crate) proofs: Proofs,
     pub(crate) purpose: Purpose,
     /// The cluster of the latest connection.
     pub(crate) cluster: Option<Cluster>,
@@ -53,7 +59,33 @@ pub(crate) struct Cluster {
 impl Destination {
     pub(crate) fn new(options: ScopedOptions, purpose: Purpose) -> Result<Destination, Error> {
         let endpoints = Endpoint::parse_all(&options)?;
-        Ok(Destination { options, endpoints, purpose, cluster: None, shard_map: None, last: None })
+        let shuffle =
+            ADAPTER.get().is_none_or(|adapter| !adapter.keeps_order()).then(RandomState::new);
+        let (proofs, cluster, shard_map, last) = Default::default();
+        Ok(Destination { options, endpoints, shuffle, proofs, purpose, cluster, shard_map, last })
+    }
+
+    /// The endpoints, with the one that the client prefers first.
+    pub(crate) fn ranked_endpoints(&self) -> Vec<Endpoint> {
+        let mut endpoints = self.endpoints.clone();
+        if let Some(shuffle) = &self.shuffle {
+            endpoints.sort_by_key(|endpoint| shuffle.hash_one(&endpoint.address));
+        }
+        endpoints
+    }
+
+    /// Ranks the addresses of one endpoint likewise. The family that the resolver prefers stays first.
+    pub(crate) fn rank(&self, targets: &mut [Target]) {
+        let family = |target: &Target| target.address.map(|address| address.is_ipv6());
+        if let Some((shuffle, first)) = self.shuffle.as_ref().zip(targets.first().map(family)) {
+            targets
+                .sort_by_key(|target| (family(target) != first, shuffle.hash_one(target.address)));
+        }
+    }
+
+    /// Whether a client at a learner, which it chose because the others were slow, can expect to move.
+    pub(crate) fn may_find_voter(&self) -> bool {
+        1 < self.endpoints.len()
     }
 
     /// Parses the URLs that a member advertises. A client that was given TLS endpoints uses none without.

@@ -11,9 +11,9 @@ use std::io;
 use api::RangeRequest;
 use api::status::{AUTH_NOT_ENABLED, RESTORING};
 use api::wire::{
-    ClientHello, ClientSession, Condition, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_STREAMS,
-    FEATURES, FailoverRequest, KeyspaceReply, KeyspaceRequest, Malformed, Message, Opcode,
-    Password, Request, ShardMap,
+    ClientHello, ClientSession, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_REPEATS,
+    FEATURE_STREAMS, FEATURES, FailoverRequest, KeyspaceReply, KeyspaceRequest, Malformed, Message,
+    Opcode, Password, Request, ShardMap, ShardReport,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, ToSocketAddrs};
@@ -23,7 +23,8 @@ use crate::adapter::ADAPTER;
 use crate::destination::{Cluster, Destination, Purpose, Target};
 use crate::endpoint::Endpoint;
 use crate::error::{Error, FAILED_PRECONDITION, NOT_FOUND, UNAVAILABLE, is_temporary};
-use crate::health::{Trouble, conditions_of};
+use crate::health::Trouble;
+use crate::logins::Proofs;
 use crate::options::{Credentials, Options};
 
 /// A connection that has its keyspace.
@@ -39,12 +40,12 @@ pub(crate) struct Greeting {
     pub(crate) member_id: u64,
     /// Set if the connection has selected a keyspace.
     pub(crate) shard_map: Option<ShardMap>,
-    pub(crate) conditions: Vec<Condition>,
+    pub(crate) reports: Vec<ShardReport>,
 }
 
 impl Greeting {
     pub(crate) fn trouble(&self) -> Trouble {
-        Trouble::of(&self.conditions)
+        Trouble::of(&self.reports)
     }
 }
 
@@ -139,12 +140,34 @@ pub(crate) async fn dial(target: Target, destination: &Destination) -> Result<Di
         }
         shard_map = Some(map);
     }
-    let probed = timeout(options.connect_timeout, probe(&mut stream, &mut session, endpoint));
-    let conditions = probed.await.map_err(timed_out)??;
-    Ok(Dialed { stream, greeting: Greeting { target, session, member_id, shard_map, conditions } })
+    let greeting = Greeting { target, session, member_id, shard_map, reports: Vec::new() };
+    let mut dialed = Dialed { stream, greeting };
+    dialed.probe(options).await.map(|()| dialed)
 }
 
 impl Dialed {
+    /// Asks whether the member can serve the keyspace, unless its release is too old to say.
+    pub(crate) async fn probe(&mut self, options: &Options) -> Result<(), DialError> {
+        let Greeting { session, target: Target { endpoint, .. }, reports, .. } = &mut self.greeting;
+        if !session.has_failover() {
+            return Ok(());
+        }
+        session.request(&FailoverRequest::Conditions).expect("an empty request fits in a frame");
+        let has_epochs = session.has_repeats();
+        let find_response = |message: &Message<'_>| match message {
+            Message::Response { opcode: Opcode::ConditionsReply, body, .. } => {
+                Some(ShardReport::decode_all(body, has_epochs))
+            }
+            _ => None,
+        };
+        let probed = timeout(
+            options.connect_timeout,
+            exchange(&mut self.stream, session, endpoint, find_response),
+        );
+        *reports = probed.await.map_err(|_elapsed| endpoint.unreachable("timed out"))??;
+        Ok(())
+    }
+
     /// Fails while any shard is missing or is still being filled. A member checks that before the login.
     pub(crate) async fn check_readable(&mut self, options: &Options) -> Result<(), DialError> {
         let Greeting { session, target: Target { endpoint, .. }, shard_map, .. } =
@@ -177,36 +200,18 @@ impl Dialed {
 
     /// Authenticates an unsharded connection. The others do so for each shard when they first use it.
     pub(crate) async fn log_in(&mut self, destination: &Destination) -> Result<(), DialError> {
-        let Destination { options, purpose, .. } = destination;
+        let Destination { options, purpose, proofs, .. } = destination;
         let (Some(credentials), Purpose::Unsharded) = (&options.credentials, purpose) else {
             return Ok(());
         };
         let Greeting { session, target: Target { endpoint, .. }, .. } = &mut self.greeting;
         // Checking a password is slow and the server may have others queued, so this uses the longer
         // timeout.
-        let login = log_in(&mut self.stream, session, endpoint, credentials);
+        let login = log_in(&mut self.stream, session, endpoint, credentials, proofs);
         timeout(options.request_timeout, login)
             .await
             .map_err(|_elapsed| endpoint.unreachable("timed out"))?
     }
-}
-
-async fn probe(
-    stream: &mut impl Stream,
-    session: &mut ClientSession,
-    endpoint: &Endpoint,
-) -> Result<Vec<Condition>, DialError> {
-    if !session.has_failover() {
-        return Ok(Vec::new());
-    }
-    session.request(&FailoverRequest::Conditions).expect("an empty request fits in a frame");
-    let find_response = |message: &Message<'_>| match message {
-        Message::Response { opcode: Opcode::ConditionsReply, body, .. } => {
-            Some(conditions_of(body))
-        }
-        _ => None,
-    };
-    exchange(stream, session, endpoint, find_response).await
 }
 
 fn sharded(name: &str, shards: u16) -> Error {
@@ -284,7 +289,7 @@ async fn greet(
     endpoint: &Endpoint,
     options: &Options,
 ) -> Result<(Box<dyn Stream>, ClientSession), DialError> {
-    let features = FEATURES | FEATURE_FAILOVER | FEATURE_STREAMS;
+    let features = FEATURES | FEATURE_FAILOVER | FEATURE_STREAMS | FEATURE_REPEATS;
     let session = exchange_hellos(&mut stream, endpoint, &options.client_name, features).await?;
     Ok((stream, session))
 }
@@ -377,14 +382,18 @@ async fn log_in(
     session: &mut ClientSession,
     endpoint: &Endpoint,
     credentials: &Credentials,
+    proofs: &Proofs,
 ) -> Result<(), DialError> {
     let Credentials { name, password } = credentials;
     let request = Request::Authenticate { name, password: Password(password) };
-    let id = session.request(&request).expect("two truncated strings fit in a frame");
+    let proof = session.has_repeats().then(|| proofs.of(0).0);
+    let id =
+        session.request_with(None, &request, proof).expect("two truncated strings fit in a frame");
     let find_response = |message: &Message<'_>| match message {
-        Message::Response { request_id, opcode: Opcode::AuthenticateReply, .. }
+        Message::Response { request_id, opcode: Opcode::AuthenticateReply, body }
             if *request_id == id =>
         {
+            proofs.on_logged_in(0, body);
             Some(Ok(()))
         }
         Message::Error { request_id, message, .. }

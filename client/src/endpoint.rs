@@ -55,12 +55,17 @@ impl Endpoint {
         Ok(Endpoint { address, is_unix: false, uses_tls })
     }
 
-    /// Parses the endpoints in `options`, of which there must be at least one.
+    /// Parses the endpoints in `options`, of which there must be at least one. Splitting a list may leave
+    /// spaces and empty ones, which are ignored.
     pub(crate) fn parse_all(options: &Options) -> Result<Vec<Endpoint>, Error> {
-        if options.endpoints.is_empty() {
-            return Err(Error::InvalidEndpoint { endpoint: String::new() });
+        let given = options.endpoints.iter().map(|it| it.trim()).filter(|it| !it.is_empty());
+        let parsed: Vec<_> =
+            given.map(|endpoint| Endpoint::parse(endpoint, options)).collect::<Result<_, _>>()?;
+        if parsed.is_empty() {
+            Err(Error::InvalidEndpoint { endpoint: String::new() })
+        } else {
+            Ok(parsed)
         }
-        options.endpoints.iter().map(|endpoint| Endpoint::parse(endpoint, options)).collect()
     }
 
     /// The name that the server's certificate must have. For a Unix socket, it is the file's name

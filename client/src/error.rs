@@ -15,8 +15,8 @@ pub enum Error {
         /// The error message. For errors that etcd also has, it equals etcd's.
         message: String,
     },
-    /// The connection failed after the request may have been sent. A write may or may not have
-    /// taken effect.
+    /// The connection failed after a request may have been sent that cannot be repeated, such as a write to a
+    /// cluster before version 11. A write may or may not have taken effect.
     #[error("connection lost; the request may or may not have taken effect")]
     Disconnected,
     /// The request timed out after it may have been sent. A write may or may not have taken effect.
@@ -135,6 +135,6 @@ pub(crate) const UNKNOWN: u32 = 2;
 const INVALID_ARGUMENT: u32 = 3;
 const DEADLINE_EXCEEDED: u32 = 4;
 pub(crate) const NOT_FOUND: u32 = 5;
-const RESOURCE_EXHAUSTED: u32 = 8;
+pub(crate) const RESOURCE_EXHAUSTED: u32 = 8;
 pub(crate) const FAILED_PRECONDITION: u32 = 9;
 pub(crate) const UNAVAILABLE: u32 = 14;

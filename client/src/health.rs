@@ -5,7 +5,7 @@
 //!
 //! Source: docs/format/wire.md.
 
-use api::wire::Condition;
+use api::wire::{Condition, ShardReport};
 
 /// The ticks between two probes of a member that serves.
 pub(crate) const PROBE_TICKS: u32 = 2;
@@ -23,19 +23,19 @@ impl Trouble {
     pub(crate) const SILENT: Trouble = Trouble(u32::MAX);
 
     /// A voter is better than a learner even without a leader, because it serves once there is one.
-    pub(crate) fn of(conditions: &[Condition]) -> Trouble {
-        let weight = |condition: &Condition| match condition {
+    pub(crate) fn of(shards: &[ShardReport]) -> Trouble {
+        let weight = |shard: &ShardReport| match shard.condition {
             Condition::Serving => 0,
             Condition::NoLeader | Condition::Impaired => 1,
             Condition::Learner => 2,
         };
-        Trouble(conditions.iter().map(weight).sum())
+        Trouble(shards.iter().map(weight).sum())
     }
 }
 
 pub(crate) struct Health {
-    /// By shard. An older release reports none, and counts as serving.
-    conditions: Vec<Condition>,
+    /// An older release reports none, and counts as serving.
+    shards: Vec<ShardReport>,
     /// The reports of trouble in a row.
     reports: u32,
     is_probing: bool,
@@ -45,9 +45,15 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    pub(crate) fn new(conditions: Vec<Condition>) -> Health {
-        let reports = u32::from(Trouble::of(&conditions) != Trouble::NONE);
-        Health { conditions, reports, is_probing: false, ticks_since_probe: 0, silent_ticks: 0 }
+    pub(crate) fn new(shards: &[ShardReport]) -> Health {
+        let reports = u32::from(Trouble::of(shards) != Trouble::NONE);
+        Health {
+            shards: shards.to_vec(),
+            reports,
+            is_probing: false,
+            ticks_since_probe: 0,
+            silent_ticks: 0,
+        }
     }
 
     /// Returns whether to send a probe.
@@ -61,9 +67,9 @@ impl Health {
         self.is_probing
     }
 
-    pub(crate) fn on_report(&mut self, body: &[u8]) {
+    pub(crate) fn on_report(&mut self, shards: &[ShardReport]) {
         let earlier = self.reports;
-        *self = Health::new(conditions_of(body));
+        *self = Health::new(shards);
         if 0 < self.reports {
             self.reports = earlier.saturating_add(1);
         }
@@ -73,14 +79,16 @@ impl Health {
         if SILENT_TICKS <= self.silent_ticks {
             Trouble::SILENT
         } else if REPORTS_MIN <= self.reports {
-            Trouble::of(&self.conditions)
+            Trouble::of(&self.shards)
         } else {
             Trouble::NONE
         }
     }
 
     pub(crate) fn condition(&self, shard: Option<u16>) -> Condition {
-        self.conditions.get(usize::from(shard.unwrap_or(0))).copied().unwrap_or(Condition::Serving)
+        self.shards
+            .get(usize::from(shard.unwrap_or(0)))
+            .map_or(Condition::Serving, |it| it.condition)
     }
 
     /// Whether the member is silent, or has said for a while that it cannot serve this shard.
@@ -90,20 +98,15 @@ impl Health {
     }
 }
 
-/// Decodes the response to a probe.
-pub(crate) fn conditions_of(body: &[u8]) -> Vec<Condition> {
-    body.iter().map(|number| Condition::from(*number)).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_short_election_is_no_trouble() {
-        let mut health = Health::new(Vec::new());
+        let mut health = Health::new(&[]);
         let fails = [1, 0, 1, 1, 1, 0].map(|condition| {
-            health.on_report(&[0, condition]);
+            health.on_report(&ShardReport::decode_all(&[0, condition], false));
             (health.fails(Some(0)), health.fails(Some(1)))
         });
         assert_eq!(fails, [false, false, false, true, true, false].map(|it| (false, it)));
@@ -111,7 +114,7 @@ mod tests {
 
     #[test]
     fn a_member_is_silent_two_ticks_after_a_probe() {
-        let mut health = Health::new(Vec::new());
+        let mut health = Health::new(&[]);
         let ticks = [(); 4].map(|()| (health.on_tick(), health.trouble() == Trouble::SILENT));
         assert_eq!(ticks, [(false, false), (true, false), (false, false), (false, true)]);
     }

@@ -44,13 +44,13 @@ async fn greet_best(options: &ScopedOptions) -> Result<Greeting, DialError> {
 
 /// The address of the best member among the endpoints, if it has a leader but cannot serve some shard.
 pub async fn impaired_member(options: &ScopedOptions) -> Option<String> {
-    let Greeting { target, conditions, .. } = greet_best(options).await.ok()?;
-    conditions.contains(&Condition::Impaired).then_some(target.endpoint.address)
+    let Greeting { target, reports, .. } = greet_best(options).await.ok()?;
+    reports.iter().any(|it| it.condition == Condition::Impaired).then_some(target.endpoint.address)
 }
 
 /// Tries each endpoint, without waiting for one that is down.
 pub async fn identify(options: &ScopedOptions) -> Result<Identity, Unidentified> {
-    let Greeting { target, session, shard_map, conditions, .. } = greet_best(options)
+    let Greeting { target, session, shard_map, reports, .. } = greet_best(options)
         .await
         .map_err(|DialError { error, is_mismatch, .. }| Unidentified { error, is_mismatch })?;
     let cluster = Cluster::of(&session);
@@ -59,6 +59,6 @@ pub async fn identify(options: &ScopedOptions) -> Result<Identity, Unidentified>
         cluster_id: cluster.id,
         cluster_identity: cluster.identity,
         keyspace_id: shard_map.map(|map| map.id),
-        lacks_leader: conditions.contains(&Condition::NoLeader),
+        lacks_leader: reports.iter().any(|it| it.condition == Condition::NoLeader),
     })
 }

@@ -101,7 +101,7 @@ pub async fn shard_count(options: &ScopedOptions) -> Result<u16, Error> {
 pub(crate) async fn connect_to_shards(
     destination: Destination,
 ) -> Result<(Handle, ShardMap), Error> {
-    let handle = Handle::start(destination);
+    let handle = Handle::start_main(destination);
     handle.wait_for_connection().await?;
     let map = handle.shard_map().expect("a connection to shards selects a keyspace");
     Ok((handle, map))

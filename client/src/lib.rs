@@ -38,8 +38,8 @@
 //! one write and may complete in any order. When the connection fails, or its member is silent, has no
 //! leader or is a learner, the client moves to another member of the same cluster, and:
 //! - reads, and requests that had not been sent, are retried;
-//! - a write that may have been sent fails with [`Error::Disconnected`], because it may or may not
-//!   have taken effect;
+//! - writes are repeated too, and take effect at most once. Before cluster version 11, one that may have been
+//!   sent fails with [`Error::Disconnected`] instead;
 //! - watches resume after the last revision that they delivered, or end with [`Error::Compacted`] if the
 //!   cluster no longer has that history.
 //!
@@ -56,6 +56,7 @@
 
 #[doc(hidden)]
 pub mod adapter;
+mod attempts;
 mod backoff;
 mod client;
 mod concurrency;
@@ -63,12 +64,15 @@ mod connection;
 mod connector;
 mod destination;
 mod dial;
+mod drift;
 mod endpoint;
 mod error;
+mod grants;
 mod health;
 mod history;
 #[doc(hidden)]
 pub mod identity;
+mod in_order;
 mod keeper;
 mod keyspaces;
 mod logins;
@@ -104,6 +108,7 @@ pub use api::{
 pub use client::Client;
 pub use concurrency::{Holder, LockGuard, Observer, Session};
 pub use error::Error;
+pub use in_order::InOrder;
 pub use keeper::{LeaseKeeper, LeaseState};
 pub use keyspaces::shard_count;
 pub use options::{Credentials, Options, ScopedOptions};

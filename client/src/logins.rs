@@ -1,19 +1,43 @@
-//! The logins of one connection to the shards of a keyspace. Each shard has its own users, and each
-//! login costs the server about 100 ms, so a connection logs in to a shard when it first uses it.
+//! The logins of one connection to the shards of a keyspace. Each shard has its own users, and a
+//! client's first login there costs the server about 100 ms, so a connection logs in to a shard when it first uses it.
 //!
 //! Invariants:
 //! - At most one login per shard is under way.
 //! - A refused login is tried again only for a call that began after the refusal.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use api::LoginProof;
 use api::status::AUTH_NOT_ENABLED;
 use api::wire::{Password, Request};
 
+use crate::destination::Destination;
 use crate::error::{Error, is_temporary};
 use crate::options::Credentials;
 
+/// The proofs of a client's last logins, by shard. With one, any member accepts the same password at once.
+/// Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Proofs(Arc<Mutex<BTreeMap<u16, LoginProof>>>);
+
+impl Proofs {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u16, LoginProof>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn of(&self, shard: u16) -> LoginProof {
+        self.lock().get(&shard).copied().unwrap_or_default()
+    }
+
+    /// Keeps the proof that may follow the header in the body of a response.
+    pub(crate) fn on_logged_in(&self, shard: u16, body: &[u8]) {
+        self.lock().extend(body.last_chunk().map(|proof| (shard, LoginProof(*proof))));
+    }
+}
+
 pub(crate) struct Logins {
+    pub(crate) proofs: Proofs,
     credentials: Option<Credentials>,
     shards: BTreeMap<u16, Attempt>,
     /// The shard of each login that is under way, by request ID.
@@ -40,8 +64,10 @@ enum Attempt {
 }
 
 impl Logins {
-    pub(crate) fn new(credentials: Option<Credentials>) -> Logins {
-        Logins { credentials, shards: BTreeMap::new(), requests: BTreeMap::new() }
+    pub(crate) fn new(destination: &Destination) -> Logins {
+        let (proofs, credentials) =
+            (destination.proofs.clone(), destination.options.credentials.clone());
+        Logins { proofs, credentials, shards: BTreeMap::new(), requests: BTreeMap::new() }
     }
 
     pub(crate) fn has_credentials(&self) -> bool {
@@ -54,7 +80,7 @@ impl Logins {
         &mut self,
         shard: u16,
         refusals: u64,
-        send: impl FnOnce(&Request<'_>) -> u64,
+        send: impl FnOnce(&Request<'_>, LoginProof) -> u64,
     ) -> Login {
         let Some(Credentials { name, password }) = &self.credentials else { return Login::Done };
         match self.shards.get(&shard) {
@@ -64,7 +90,10 @@ impl Logins {
                 Login::Refused(error.clone())
             }
             Some(Attempt::Refused { .. }) | None => {
-                let id = send(&Request::Authenticate { name, password: Password(password) });
+                let id = send(
+                    &Request::Authenticate { name, password: Password(password) },
+                    self.proofs.of(shard),
+                );
                 self.requests.insert(id, shard);
                 self.shards.insert(shard, Attempt::Sent);
                 Login::Pending

@@ -25,7 +25,8 @@ impl fmt::Debug for Credentials {
 /// Start from [`Options::new`] and override fields with struct update syntax.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The members' client URLs or binary URLs, tried in turn.
+    /// The members' client URLs or binary URLs. Each client tries them in its own random order, unless it is
+    /// made [in order](Options::in_order).
     ///
     /// Each endpoint is `host:port`, `http://host:port`, `https://host:port`, `unix://path` or
     /// `unixs://path`. The port defaults to 2378. `https` and `unixs` need a TLS configuration; if

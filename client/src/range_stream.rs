@@ -85,7 +85,9 @@ impl Rest {
         let outcome = timeout(shared.options.request_timeout, self.outcomes.recv()).await;
         match outcome.map_err(|_elapsed| Error::Timeout)? {
             Some(Ok(message)) => Ok(message),
-            Some(Err(Failure::Status { code, message })) => Err(Error::Status { code, message }),
+            Some(Err(Failure::Status { code, message, .. })) => {
+                Err(Error::Status { code, message })
+            }
             Some(Err(Failure::Malformed(malformed))) => Err(Error::Protocol(malformed)),
             Some(Err(Failure::LostSent | Failure::LostUnsent)) | None => Err(Error::Disconnected),
         }

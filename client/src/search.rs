@@ -1,6 +1,6 @@
 //! Looks among a client's endpoints for the member that serves it best.
 //!
-//! The addresses are tried in turn. The next attempt starts when one has ended or has taken
+//! The addresses are tried in turn, in the client's own order. The next attempt starts when one has ended or has taken
 //! [`PATIENCE`], so a silent address delays the search only briefly.
 //!
 //! Invariant: another cluster is chosen only if most endpoints lead to it, it has the client's keyspace,
@@ -75,7 +75,7 @@ enum Finding {
 }
 
 async fn find_best(destination: &Destination, census: &mut Census) -> Result<Dialed, DialError> {
-    let (endpoints, last) = (&destination.endpoints, destination.last.as_ref());
+    let (endpoints, last) = (destination.ranked_endpoints(), destination.last.as_ref());
     let mut steps: VecDeque<_> = endpoints.iter().cloned().map(Step::Resolve).collect();
     let used = last.and_then(|last| endpoints.iter().position(|it| *it == last.endpoint));
     steps.rotate_left(used.map_or(0, |position| position + 1));
@@ -132,12 +132,10 @@ async fn find_best(destination: &Destination, census: &mut Census) -> Result<Dia
 impl Step {
     async fn run(self, destination: &Destination) -> Finding {
         match self {
-            Step::Resolve(endpoint) => {
-                match resolve(&endpoint, destination.options.connect_timeout).await {
-                    Ok(targets) => Finding::Targets(targets),
-                    Err(error) => Finding::Failure(None, error.into()),
-                }
-            }
+            Step::Resolve(endpoint) => match resolve(&endpoint, destination).await {
+                Ok(targets) => Finding::Targets(targets),
+                Err(error) => Finding::Failure(None, error.into()),
+            },
             Step::Dial(target) => match dial(target.clone(), destination).await {
                 Ok(dialed) => Finding::Member(Box::new(dialed)),
                 Err(failure) => Finding::Failure(Some(target), failure),
@@ -146,17 +144,21 @@ impl Step {
     }
 }
 
-/// Returns at least one target.
-async fn resolve(endpoint: &Endpoint, limit: Duration) -> Result<Vec<Target>, Error> {
+/// Returns at least one target, with the one that the client prefers first.
+pub(crate) async fn resolve(
+    endpoint: &Endpoint,
+    destination: &Destination,
+) -> Result<Vec<Target>, Error> {
     let target = |address| Target { endpoint: endpoint.clone(), address };
     if endpoint.is_unix {
         return Ok(vec![target(None)]);
     }
-    let found = timeout(limit, lookup_host(&endpoint.address))
+    let found = timeout(destination.options.connect_timeout, lookup_host(&endpoint.address))
         .await
         .map_err(|_elapsed| endpoint.unreachable("timed out"))?;
-    let targets: Vec<_> =
+    let mut targets: Vec<_> =
         found.map_err(|error| endpoint.unreachable(error))?.map(Some).map(target).collect();
+    destination.rank(&mut targets);
     if targets.is_empty() {
         Err(endpoint.unreachable("the name has no address"))
     } else {

@@ -6,6 +6,8 @@ use api::{
     RangeRequest, RequestOp, TxnRequest,
 };
 
+use crate::error::{Error, invalid_argument};
+
 /// Builds a transaction for [`Client::txn`](crate::Client::txn).
 ///
 /// If all comparisons are true, the `then` operations run. Otherwise the `or_else` operations run.
@@ -195,6 +197,40 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
             end
         }
         None => vec![0],
+    }
+}
+
+/// Gives the range of the empty prefix the first key that a member accepts.
+pub(crate) fn with_first_key(range: RangeRequest<'_>) -> RangeRequest<'_> {
+    match (range.key, range.range_end) {
+        ([], [0]) => RangeRequest { key: &[0], ..range },
+        _ => range,
+    }
+}
+
+impl<'a> Txn<'a> {
+    /// The request to send. A member would ignore a value that is compared with another field.
+    pub(crate) fn checked_request(&self) -> Result<TxnRequest<'a>, Error> {
+        fn check(txn: &mut TxnRequest<'_>) -> Result<(), Error> {
+            let is_misplaced = |it: &api::Compare<'_>| {
+                matches!(it.operand, Operand::Value(_)) && it.target != CompareTarget::Value
+            };
+            if txn.compare.iter().any(is_misplaced) {
+                return Err(invalid_argument(
+                    "a comparison with a value needs the target CompareTarget::Value",
+                ));
+            }
+            for op in txn.success.iter_mut().chain(&mut txn.failure) {
+                match op {
+                    RequestOp::Range(range) => *range = with_first_key(*range),
+                    RequestOp::Txn(nested) => check(nested)?,
+                    RequestOp::Put(_) | RequestOp::DeleteRange(_) => {}
+                }
+            }
+            Ok(())
+        }
+        let mut request = self.request().clone();
+        check(&mut request).map(|()| request)
     }
 }
 

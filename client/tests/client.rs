@@ -236,7 +236,7 @@ async fn garbage_from_the_server_causes_a_reconnect() {
 #[tokio::test]
 async fn after_go_away_new_calls_use_another_server_and_old_ones_finish() {
     let (first, second) = (FakeServer::start(1).await, FakeServer::start(2).await);
-    let client = Client::connect_with(options(&[&first, &second])).await.unwrap();
+    let client = options(&[&first, &second]).in_order().connect().await.unwrap();
     assert_eq!(client.put("k", "v").await.unwrap().header.member_id, 1);
     first.change(|state| state.hold = true);
     let writer = client.clone();
@@ -277,7 +277,7 @@ async fn the_client_leaves_a_server_that_stops_responding() {
     let relay = Relay::start(&first.address).await;
     let options =
         Options { endpoints: vec![relay.address.clone(), second.address.clone()], ..options };
-    let client = Client::connect_with(options).await.unwrap();
+    let client = options.in_order().connect().await.unwrap();
     assert_eq!(client.put("k", "v").await.unwrap().header.member_id, 1);
     relay.silence();
     let lost = client.put("k", "w").await.unwrap_err();
@@ -289,7 +289,7 @@ async fn the_client_leaves_a_server_that_stops_responding() {
 async fn the_end_of_a_long_election_moves_no_client() {
     let (first, second) = (FakeServer::start(1).await, FakeServer::start(2).await);
     first.change(|state| state.condition = Some(Condition::Serving));
-    let client = Client::connect_with(options(&[&first, &second])).await.unwrap();
+    let client = options(&[&first, &second]).in_order().connect().await.unwrap();
     first.change(|state| state.condition = Some(Condition::NoLeader));
     // The election ends between the first member's last report and the greeting of the second.
     second.until(|state| state.connections == 1).await;
@@ -603,7 +603,7 @@ async fn the_wrong_port_fails_at_once_unless_another_endpoint_works() {
         let Err(Error::Unreachable { reason }) = failed else { panic!("{failed:?}") };
         assert!(reason.starts_with(&wrong) && reason.contains(expected), "{reason}");
 
-        let endpoints = vec![wrong, server.address.clone()];
-        Client::lazy(Options { endpoints, ..patient }).unwrap().get("a").await.unwrap();
+        let endpoints = vec![wrong, String::new(), format!(" {}", server.address)];
+        Options { endpoints, ..patient }.in_order().lazy().unwrap().get("a").await.unwrap();
     }
 }

@@ -5,6 +5,8 @@
 //! once, when it is proposed. The same bytes are logged, replicated and applied, and a decoded
 //! command borrows from them.
 //!
+//! A client's write may end with a [`Stamp`]. It is no part of the command, and [`stamp()`] reads it.
+//!
 //! Invariants:
 //! - Passing the output of [`encode()`] to [`decode()`] returns the original command.
 //! - Decoding rejects malformed input, including trailing bytes, with [`Malformed`]. It never
@@ -24,7 +26,8 @@ pub(crate) mod properties;
 mod reader;
 pub mod standby;
 
-use api::ProposalId;
+use api::{ProposalId, STAMP_SIZE_BYTES, Stamp};
+use bytes::BytesMut;
 pub use decode::decode;
 pub(crate) use decode::swap_key;
 use decode::take_header;
@@ -33,8 +36,11 @@ use kind::*;
 pub use operation::{Operation, operation};
 use reader::Reader;
 
-/// Version of the layout, the first byte of every entry.
+/// Version of the layout, the first byte of an entry.
 pub const COMMAND_VERSION: u8 = 1;
+
+/// The first byte of an entry that ends with a stamp. Since cluster version 11.
+const STAMPED_VERSION: u8 = 2;
 
 /// Size of the header that precedes a command's fields: version, kind and proposal ID.
 pub const COMMAND_HEADER_SIZE_BYTES: usize = 26;
@@ -74,10 +80,30 @@ pub fn proposal_id(entry: &[u8]) -> Result<ProposalId, Malformed> {
     take_header(&mut reader).map(|(_, proposal)| proposal)
 }
 
+/// Ends the entry of a put, a deletion, a transaction, a grant or a revocation with a stamp.
+#[inline]
+pub fn add_stamp(entry: &mut BytesMut, stamp: &Stamp) {
+    assert!(entry[0] == COMMAND_VERSION);
+    entry[0] = STAMPED_VERSION;
+    entry.extend_from_slice(&stamp.encode());
+}
+
+/// Returns an entry's stamp, if it has a valid one, without decoding the rest.
+#[inline]
+pub fn stamp(entry: &[u8]) -> Option<Stamp> {
+    let [STAMPED_VERSION, rest @ ..] = entry else { return None };
+    Stamp::decode(rest.last_chunk::<STAMP_SIZE_BYTES>()?)
+}
+
+#[inline]
+fn is_known_version(version: u8) -> bool {
+    matches!(version, COMMAND_VERSION | STAMPED_VERSION)
+}
+
 /// Returns the key if the entry is a put, without decoding the rest.
 pub fn put_key(entry: &[u8]) -> Option<&[u8]> {
     let (front, rest) = entry.split_first_chunk::<PUT_HEAD_SIZE_BYTES>()?;
-    let is_put = front[0] == COMMAND_VERSION && front[1] == KIND_PUT;
+    let is_put = is_known_version(front[0]) && front[1] == KIND_PUT;
     let size = u32::from_le_bytes(*front.last_chunk()?);
     rest.get(..size as usize).filter(|_| is_put)
 }
@@ -103,7 +129,7 @@ pub fn is_lease_time(entry: &[u8]) -> bool {
 /// the replica that proposes it assigns the ID.
 pub fn set_proposal_id(entry: &mut [u8], proposal: ProposalId) {
     assert!(COMMAND_HEADER_SIZE_BYTES <= entry.len());
-    assert!(entry[0] == COMMAND_VERSION);
+    assert!(is_known_version(entry[0]));
     let fields = [proposal.member_id, proposal.incarnation, proposal.counter];
     for (bytes, field) in entry[2..COMMAND_HEADER_SIZE_BYTES].chunks_exact_mut(8).zip(fields) {
         bytes.copy_from_slice(&field.to_le_bytes());

@@ -98,6 +98,8 @@ fn samples() -> Vec<Command<'static>> {
         Command::Import { batch: b"opaque" },
         Command::Standby { step: b"opaque" },
         Command::RepackStep { from: b"key" },
+        Command::TrimWriters { size_bytes_max: 7 },
+        Command::LoginKey(api::LoginKey([7; 16])),
         Command::ClusterUpgrade(api::ClusterVersion::V2),
         Command::LeaseTick { elapsed_ms: 1_001 },
         Command::LeaseRenew { ids: vec![8, -1] },
@@ -188,6 +190,35 @@ fn adding_a_caller_keeps_the_proposal_id() {
         encode_with_caller(&caller, &encoded(&command), &mut bytes);
         assert_eq!(bytes, encoded(&Command::AsUser { caller, command: Box::new(command) }));
     }
+}
+
+#[test]
+fn only_a_clients_write_takes_a_stamp() {
+    let stamp = api::Stamp { writer: 1, epoch: 2, sequence: 4, floor: 3, is_repeat: true };
+    let (caller, mut stamped_kinds) = (Caller { name: "ann", revision: 3 }, Vec::new());
+    for command in samples() {
+        let mut entry = encoded(&command)[..].into();
+        add_stamp(&mut entry, &stamp);
+        let Ok(decoded) = decode(&entry) else { continue };
+        assert_eq!((decoded.1, crate::command::stamp(&entry)), (command.clone(), Some(stamp)));
+        assert!((0..entry.len()).all(|size_bytes| decode(&entry[..size_bytes]).is_err()));
+        if !matches!(command, Command::AsUser { .. }) {
+            let mut bytes = Vec::new();
+            encode_with_caller(&caller, &entry, &mut bytes);
+            assert_eq!(
+                decode(&bytes).unwrap().1,
+                Command::AsUser { caller, command: Box::new(command) }
+            );
+            assert_eq!(crate::command::stamp(&bytes), Some(stamp));
+            stamped_kinds.push(entry[1]);
+        }
+    }
+    stamped_kinds.sort_unstable();
+    stamped_kinds.dedup();
+    assert_eq!(
+        stamped_kinds,
+        [KIND_PUT, KIND_DELETE_RANGE, KIND_TXN, KIND_LEASE_GRANT, KIND_LEASE_REVOKE]
+    );
 }
 
 #[test]
@@ -312,8 +343,8 @@ fn unknown_versions_kinds_and_depths_are_refused() {
     let mut bytes = encoded(&Command::Checkpoint);
     bytes[1] = 200;
     assert_eq!(decode(&bytes), Err(Malformed::Kind(200)));
-    bytes[0] = 2;
-    assert_eq!(decode(&bytes), Err(Malformed::Version(2)));
+    bytes[0] = 3;
+    assert_eq!(decode(&bytes), Err(Malformed::Version(3)));
 
     let nest = |depth: usize| {
         let mut txn = TxnRequest::default();

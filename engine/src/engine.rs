@@ -27,9 +27,10 @@ mod preload;
 mod read;
 mod removal;
 mod root;
+mod stamps;
 mod standby;
 
-use api::{AlarmType, ClusterVersion};
+use api::{AlarmType, ClusterVersion, LoginKey};
 use apply::LongEntry;
 pub use dropped_events::EventsWeight;
 pub use error::{ApplyError, OpenError};
@@ -51,6 +52,7 @@ use crate::page::map::{PAGE_SIZE_BYTES, PageError, PageMap};
 use crate::page::meta::Meta;
 use crate::page::store::Store;
 use crate::tree::Tree;
+use crate::writers::Writers;
 
 /// The key-value store of one Raft group.
 #[derive(Debug)]
@@ -73,6 +75,10 @@ pub struct Engine<M> {
     import: Option<import::Progress>,
     /// Present in a store that is or was a standby. Mirrored from the system tree.
     standby: Option<Standby>,
+    writers: Writers,
+    /// In a store that is being salvaged: the identity of the one whose log it applies.
+    salvaged_identity: Option<u64>,
+    login_key: Option<LoginKey>,
     interval: Interval,
     /// The member ID and incarnation whose proposals get responses with key-values; `None` means
     /// all proposals.
@@ -133,6 +139,7 @@ impl<M: PageMap> Engine<M> {
         engine.load_catalog()?;
         engine.load_import()?;
         engine.load_standby()?;
+        engine.load_writers()?;
         engine.bound_deletions();
         Ok(engine)
     }
@@ -175,10 +182,12 @@ impl<M: PageMap> Engine<M> {
         self.cluster_version = state.cluster_version;
         self.lease_clock_ms = state.lease_clock_ms;
         self.history_ids = state.history_ids;
+        self.login_key = state.login_key;
         self.interval = Interval::default();
         self.long_entry = None;
         self.load_import()?;
         self.load_standby()?;
+        self.load_writers()?;
         self.bound_deletions();
         Ok(self.load_catalog()?)
     }
@@ -219,6 +228,9 @@ impl<M: PageMap> Engine<M> {
             catalog: Catalog::default(),
             import: None,
             standby: None,
+            writers: Writers::default(),
+            salvaged_identity: None,
+            login_key: state.login_key,
             interval: Interval::default(),
             local_proposer: None,
             long_entry: None,

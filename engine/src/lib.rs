@@ -4,7 +4,7 @@
 //! The crate does no I/O. It reads durable pages through [`page::map::PageMap`] and returns the
 //! writes that the caller must perform.
 //!
-//! The layers, from the top: [`engine`]; [`mvcc`], [`lease`], [`auth`], `catalog` and [`watch`];
+//! The layers, from the top: [`engine`]; [`mvcc`], [`lease`], [`auth`], `catalog`, `writers` and [`watch`];
 //! [`tree`]; [`page`]. [`wal`] is independent of them, and [`snapshot`] and [`salvage`] build on
 //! them.
 //!
@@ -28,3 +28,4 @@ pub mod snapshot;
 pub mod tree;
 pub mod wal;
 pub mod watch;
+mod writers;

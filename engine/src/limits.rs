@@ -126,3 +126,19 @@ pub const WORK_UNIT_SIZE_BYTES: usize = 16 << 10;
 
 /// The same for a backup or a hash, which verifies each byte and then copies or sums it.
 pub const SCAN_UNIT_SIZE_BYTES: usize = 1 << 10;
+
+/// The size of a group's table of writers, counted with the next three values. All five are part of the log's
+/// meaning.
+pub const WRITERS_SIZE_BYTES_MAX: usize = 4 << 20;
+
+/// What a writer counts for.
+pub const WRITER_BYTES: usize = 256;
+
+/// What a receipt counts for.
+pub const RECEIPT_BYTES: usize = 64;
+
+/// What each number of a receipt counts for besides, if it has several.
+pub const RECEIPT_NUMBER_BYTES: usize = 16;
+
+/// The most users that have a horizon of their own.
+pub const USER_HORIZONS_MAX: usize = 1_024;

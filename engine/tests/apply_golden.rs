@@ -36,7 +36,7 @@ use crate::common::{
 };
 
 /// The logs, each with the checksum of the pages that it produces.
-const RECORDED: [(&[u8], u64); 12] = [
+const RECORDED: [(&[u8], u64); 13] = [
     // Full events, as in the oldest groups.
     (include_bytes!("../testdata/apply-1.log"), 0xc42c803ce25b28c6),
     // Bare events, and compaction of replaced versions.
@@ -61,6 +61,8 @@ const RECORDED: [(&[u8], u64); 12] = [
     (include_bytes!("../testdata/apply-11.log"), 0xd563541538a6314d),
     // The switch to cluster version 10, long keys, repacking and dropped events.
     (include_bytes!("../testdata/apply-12.log"), 0x14507551c39b8438),
+    // The switch to cluster version 11, stamped writes and their copies, trims and a login key.
+    (include_bytes!("../testdata/apply-13.log"), 0x909f342f8333df70),
 ];
 
 #[test]
@@ -117,7 +119,9 @@ fn a_log_can_be_recorded() {
     let logs = logs.chain([ClusterVersion::V4, ClusterVersion::V5].map(record_standby));
     let genesis = with_layout(genesis_with_range_tombstones(3), VersionLayout::NEWEST);
     let later = [ClusterVersion::V6, ClusterVersion::V7].map(|it| record(&genesis, it, it as u64));
-    let last = [record_packing(&genesis), record_long_intervals(), record_space(&genesis)];
+    let (stamped, revisions) = crate::repeats::random_copies(11, 2_200);
+    let stamps = encode(&stamped.log, &revisions);
+    let last = [record_packing(&genesis), record_long_intervals(), record_space(&genesis), stamps];
     for (number, log) in logs.chain(later).chain(last).enumerate() {
         assert!(1_000 < decode(&log).len());
         if let Some(directory) = std::env::var_os("RECORD_LOGS") {

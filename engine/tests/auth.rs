@@ -29,7 +29,7 @@ fn call(replica: &mut Replica, name: &str, command: Command<'_>) -> Option<Rejec
 }
 
 /// A replica with authentication enabled, in which `ann` may write `[a, c)` and read `b`.
-fn with_auth_enabled() -> Replica {
+pub fn with_auth_enabled() -> Replica {
     let mut replica = Replica::new(100);
     for name in ["root", "ann"] {
         assert_eq!(change(&mut replica, AuthChange::UserAdd { name, password_hash: HASH }), None);

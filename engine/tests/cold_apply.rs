@@ -98,7 +98,7 @@ impl Cold {
         if let Some(mut open) = outcome.open.take() {
             let read = self.engine.open_txn_step(&mut open, &mut WorkBudget::unlimited());
             let Step::Done(response) = read.unwrap().unwrap() else { panic!("no budget is spent") };
-            outcome.response = Response::Txn(response);
+            outcome.response = response;
             self.engine.store().map().take_faults();
         }
         if self.engine.interval_is_full() {

@@ -125,7 +125,7 @@ fn long_ranges_of_a_transaction_are_read_while_others_write() {
     let mut open = outcome.open.expect("its ranges are long");
     let response = loop {
         let step = engine.open_txn_step(&mut open, &mut WorkBudget::new(512)).unwrap();
-        if let Step::Done(response) = step.unwrap() {
+        if let Step::Done(api::Response::Txn(response)) = step.unwrap() {
             break response;
         }
     };

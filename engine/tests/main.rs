@@ -28,6 +28,7 @@ mod point_reads;
 mod preflight;
 mod range_tombstone;
 mod repair;
+mod repeats;
 mod response_memory;
 mod salvage;
 mod scrub;

@@ -238,7 +238,7 @@ impl Busy {
         };
         let expected = ResponseOp::Range(engine.range(&ALL).unwrap().unwrap());
         let response = self.run(&mut open, |it| it.place(), Store::open_txn_step).unwrap();
-        assert!(response.responses[1] == expected);
+        assert!(matches!(response, api::Response::Txn(txn) if txn.responses[1] == expected));
     }
 
     fn check_hash(&mut self) {

@@ -252,3 +252,22 @@ fn a_standbys_part_of_a_revision_is_reported_and_stops_the_log() {
         assert_eq!(losses.affect(replica.log.last().unwrap()), is_partial);
     }
 }
+
+#[test]
+fn a_copy_in_the_log_is_recognised_or_stops_the_log() {
+    let mut replica = crate::repeats::with_stamps(Replica::new(1_000));
+    let (write, stamp) = (Command::Put(put(b"key", b"", 0)), crate::repeats::stamp(&replica, 1, 0));
+    replica.apply_stamped(&write, &stamp);
+    let (copy, mut outcomes) = (crate::common::stamped(&write, &stamp), [0, 0]);
+    for_each_corrupt_page(&mut replica, |engine, losses| {
+        outcomes[usize::from(losses.affect(&copy))] += 1;
+        if !losses.affect(&copy) {
+            let outcome = Replica { engine, ..Replica::empty(100) }.apply_entry(&copy, |_| {});
+            assert!(
+                outcome.is_copy && matches!(outcome.response, api::Response::Put(_)),
+                "{outcome:?}"
+            );
+        }
+    });
+    assert!(!outcomes.contains(&0), "{outcomes:?}");
+}

@@ -84,6 +84,8 @@ pub enum Message {
     Put(PutAck),
     /// What a call that took long has waited for. Its response follows.
     Waits(Origin, Box<Waits>),
+    /// For the audit log: a stamped write was not executed, and its response is about an earlier copy.
+    Copy(Origin),
     /// Watch events for a session layer.
     Events(Box<WatchBatch>),
     /// A watch notification other than events, for a session layer.

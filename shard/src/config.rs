@@ -230,8 +230,25 @@ pub struct StorageOptions {
     /// The number of applied entries kept in memory for lagging followers
     /// (`--snapshot-catchup-entries`). A follower that lags further receives a snapshot.
     pub log_tail_entries: u64,
+    /// How long the clients that stamp their writes are remembered.
+    pub writer_retention: WriterRetention,
     /// The sizes of WAL segments. The member refuses to start on files of another size.
     pub wal_segment_sizes: SegmentSizes,
+}
+
+/// When a leader trims the table of writers. Only tests depart from the default.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriterRetention {
+    /// A writer is remembered for at least this long after its last write, unless space is short.
+    pub idle_us: u64,
+    /// No trim is worth a log entry for a smaller table, and none for lack of memory goes below it.
+    pub size_bytes_min: usize,
+}
+
+impl Default for WriterRetention {
+    fn default() -> WriterRetention {
+        WriterRetention { idle_us: 600_000_000, size_bytes_min: 16 << 10 }
+    }
 }
 
 /// Bounds on the uses of memory that grow with the load. Each is a fraction of the keyspace's share

@@ -10,6 +10,7 @@
 //! | The scrub's clock | Each scrubbing replica | It only paces reads |
 //! | Whether authentication is on | The group's replica | It only selects a pool; the replica checks the caller |
 //! | Condition, standing | The group's replica | They only advise clients, who ask again |
+//! | The epoch of stamps | The group's replica | The log refuses a stamp whose epoch is too old |
 //! | Census of connections | Each core's sessions | It only affects the balance between cores |
 
 use std::sync::Arc;
@@ -41,6 +42,7 @@ pub(crate) struct GroupFlags {
     is_protected: AtomicBool,
     condition: AtomicU8,
     standing: AtomicU8,
+    epoch: AtomicU64,
 }
 
 /// Whether a replica follows its group.
@@ -75,6 +77,7 @@ impl CrossCore {
             is_protected: AtomicBool::new(false),
             condition: AtomicU8::new(Condition::Impaired as u8),
             standing: AtomicU8::new(Standing::Current as u8),
+            epoch: AtomicU64::new(0),
         };
         CrossCore {
             member,
@@ -117,6 +120,14 @@ impl GroupFlags {
 
     pub fn set_condition(&self, condition: Condition) {
         self.condition.store(condition as u8, Relaxed);
+    }
+
+    pub fn epoch(&self) -> u64 {
+        self.epoch.load(Relaxed)
+    }
+
+    pub fn set_epoch(&self, epoch: u64) {
+        self.epoch.store(epoch, Relaxed);
     }
 
     pub fn standing(&self) -> Standing {

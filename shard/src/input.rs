@@ -74,6 +74,8 @@ pub enum PasswordOutcome {
     Match {
         /// Cryptographically random bytes from which to make a token.
         secret: [u8; 16],
+        /// Other random bytes, which become the group's login key if it needs one.
+        login_key: [u8; 16],
     },
     /// The password does not match the hash.
     Mismatch,

@@ -127,6 +127,7 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
         &[
             "etcd_mvcc_",
             "etcd_debugging_mvcc_",
+            "corestone_writes_",
             "etcd_debugging_lease_",
             "etcd_debugging_server_lease_",
             "etcd_debugging_auth_",

@@ -244,7 +244,9 @@ fn decode(message: wire::Message<'_>) -> Option<Received> {
             Ok((_, reply)) => Received::Keyspace(request_id, reply),
             Err(_) => Received::Other(request_id),
         },
-        Error { request_id, code, message } => Received::Error(request_id, code, message.into()),
+        Error { request_id, code, message } | Settled { request_id, code, message, .. } => {
+            Received::Error(request_id, code, message.into())
+        }
         WatchCreated { watch_id, .. }
         | WatchEvents { watch_id, .. }
         | WatchProgressed { watch_id, .. }
@@ -396,7 +398,8 @@ fn a_login_holds_for_one_shard_until_the_next_selection() {
     let (origin, _) =
         fixture.call(Some(1), &Request::Authenticate { name: "ann", password: Password("pw") });
     let login = Arc::new(Login { name: "ann".into(), password_hash: "hash".into() });
-    let outcome = Outcome::Auth(AuthResponse::LoggedIn { revision: 1, login: login.clone() });
+    let outcome =
+        Outcome::Auth(AuthResponse::LoggedIn { revision: 1, login: login.clone(), proof: None });
     fixture.deliver(Message::response(origin, 1, outcome));
     let claim_of = |fixture: &mut Fixture, shard| {
         let (origin, call) = fixture.call(Some(shard), &put(&key_of(shard)));

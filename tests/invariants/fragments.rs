@@ -9,6 +9,7 @@ use net::etcd::proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use shard::metrics::Scalar;
+use tests::sim::clients::binary::WatchUpdate;
 use tests::sim::member::keep_resident;
 
 use super::group::Group;
@@ -208,4 +209,28 @@ fn the_gateway_marks_the_fragments_too() {
     let responses = text.split(r#"{"result":"#).skip(2);
     let flags: Vec<_> = responses.map(|it| it.contains(r#""fragment":true"#)).collect();
     assert!(matches!(&flags[..], [true, rest @ .., false] if !rest.contains(&false)), "{flags:?}");
+}
+
+#[test]
+fn a_watch_of_the_binary_protocol_gets_a_large_revision_as_one_message() {
+    let mut group = filled();
+    let mut client = super::repeats::connect(&mut group, 0);
+    let create = api::wire::WatchCreateRequest {
+        key: b"k",
+        range_end: b"l",
+        credit_bytes: 64 << 10,
+        prev_kv: true,
+        ..Default::default()
+    };
+    group.send(0, &mut client, &Request::WatchCreate(create));
+    call(&mut group, &DELETE);
+    for _ in 0..1_000 {
+        client.exchange(group.member(0));
+        group.advance(1_000);
+        assert!(group.member(0).metric(Scalar::MemoryResponses) < MEMORY_BYTES as u64);
+    }
+    let deleted = (0..KEYS).map(|number| (true, key_of(number), LARGE)).collect();
+    assert!(
+        matches!(&client.watch_updates[..], [_, (_, events)] if *events == WatchUpdate::Events(deleted))
+    );
 }

@@ -183,6 +183,7 @@ pub fn config() -> Config {
             interval_pages_max: 64,
             range_tombstone_keys_min: 8,
             log_tail_entries: shard::limits::LOG_TAIL_ENTRIES,
+            writer_retention: Default::default(),
             wal_segment_sizes: SegmentSizes::default(),
         },
     }
@@ -252,7 +253,7 @@ pub fn password_outcome(job: PasswordJob) -> PasswordOutcome {
         PasswordJob::Hash { password } => PasswordOutcome::Hashed(hash(&password)),
         PasswordJob::Compare { password, password_hash } => {
             match hash(&password) == password_hash {
-                true => PasswordOutcome::Match { secret: [7; 16] },
+                true => PasswordOutcome::Match { secret: [7; 16], login_key: [8; 16] },
                 false => PasswordOutcome::Mismatch,
             }
         }

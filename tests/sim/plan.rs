@@ -7,6 +7,7 @@
 //! Source: Groce et al., "Swarm Testing" (2012).
 
 use api::ClusterVersion;
+use shard::config::WriterRetention;
 
 use super::faults::outage::OutageKind;
 use super::random::Random;
@@ -285,6 +286,8 @@ pub struct Plan {
     /// The number of applied entries kept for followers. It is small, so that a member that was
     /// down needs a snapshot.
     pub log_tail_entries: u64,
+    /// When writers are forgotten. By default, no run lasts long enough for that.
+    pub writer_retention: WriterRetention,
     /// The size of a WAL segment. It is small, so that segments are filled and recycled within a
     /// run.
     pub wal_segment_size_bytes: u64,
@@ -375,12 +378,23 @@ impl Plan {
             range_tombstone_keys_min: *random.pick(&[0, 1, 3, 20]),
             log_tail_entries: *random.pick(&[10, 100, 1_000, 5_000]),
             wal_segment_size_bytes: *random.pick(&[2 << 20, 2 << 20, 4 << 20]),
+            writer_retention: match Random::new(seed ^ 0x57a3_9000).chance(400) {
+                true => WriterRetention { idle_us: 100_000, size_bytes_min: 0 },
+                false => WriterRetention::default(),
+            },
         };
         if Random::new(seed ^ 0x6b65_7900).chance(KEYSPACES_PERMILLE) {
             plan.add_keyspaces();
         }
         plan.drop_impossible_disasters();
         plan
+    }
+
+    /// Whether a group may rightly forget a write that its client still repeats.
+    pub fn may_forget_writers(&self) -> bool {
+        self.writer_retention != WriterRetention::default()
+            || self.has(FaultKind::Force)
+            || self.keyspaces.as_ref().is_some_and(|it| it.has_auth)
     }
 
     /// Has clients create, use and drop keyspaces.

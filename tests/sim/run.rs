@@ -160,6 +160,14 @@ fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
     for slot in world.clients.slots.iter_mut().filter(|slot| slot.tenant == tenant) {
         match &mut slot.program {
             Program::Watcher(watcher) => verify_watcher(watcher, &replayed, &compactions)?,
+            Program::Caller(caller) if !world.plan.may_forget_writers() => {
+                if let Some(slot) = caller.repeats.forgotten.first() {
+                    return Err(Violation::new(
+                        "repeats",
+                        format!("call {slot} was forgotten without a cause"),
+                    ));
+                }
+            }
             Program::Maintainer(maintainer) => maintainer.check()?,
             Program::Downloader(downloader) => downloader.check(&replayed.store)?,
             _ => {}

@@ -2,6 +2,7 @@
 //! twice must give the same hash of all simulated events.
 
 use api::ClusterVersion;
+use shard::config::WriterRetention;
 use tests::sim::coverage::{Counter, Coverage};
 use tests::sim::focus::Focus;
 use tests::sim::plan::{Churn, FaultKind, KeyspacePlan, Paging, Plan, Shares};
@@ -86,6 +87,24 @@ fn pages_that_rot_are_repaired_and_stores_that_diverge_are_reseeded() {
             coverage.merge(&report.coverage);
         }
         assert!(0 < coverage.count(counter), "{focus:?}: {coverage}");
+    }
+}
+
+#[test]
+fn repeated_writes_apply_once_also_when_their_writers_are_forgotten() {
+    let mut coverage = Coverage::default();
+    for (seed, focus) in [(0, Focus::Duels), (1, Focus::Power), (2, Focus::Rot)] {
+        let mut plan = Plan::focused(seed, 3, focus);
+        (plan.grpc_permille, plan.keyspaces) = (0, None);
+        if seed == 0 {
+            plan.writer_retention = WriterRetention { idle_us: 100_000, size_bytes_min: 0 };
+        }
+        let report = run(plan, Level::Silent, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        coverage.merge(&report.coverage);
+    }
+    for counter in [Counter::WriteRepeated, Counter::WriteForgotten, Counter::PowerCut] {
+        assert!(0 < coverage.count(counter), "no {counter:?}: {coverage}");
     }
 }
 

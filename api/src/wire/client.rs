@@ -13,8 +13,11 @@ use zerocopy::little_endian::{U32, U64};
 
 use super::cluster::ClusterRequest;
 use super::error::Malformed;
-use super::frame::{Frame, begin_frame, check_frame, end_frame, end_request, push_frame};
-use super::hello::{ClientHello, FEATURE_FAILOVER, ServerHello};
+use super::fragments::{Added, Fragments};
+use super::frame::{
+    FLAG_TRAILER, Frame, Trailer, begin_frame, check_frame, end_frame, end_request, push_frame,
+};
+use super::hello::{ClientHello, FEATURE_FAILOVER, FEATURE_REPEATS, ServerHello};
 use super::limits;
 use super::opcode::Opcode;
 use super::reader::Reader;
@@ -43,6 +46,17 @@ pub enum Message<'a> {
     Error {
         /// The ID of the request, or 0.
         request_id: u64,
+        /// The gRPC status code.
+        code: u32,
+        /// The error message.
+        message: &'a str,
+    },
+    /// A write has been through the log and has failed. No other copy will fare differently.
+    Settled {
+        /// The ID of the request.
+        request_id: u64,
+        /// The shard's present epoch.
+        epoch: u64,
         /// The gRPC status code.
         code: u32,
         /// The error message.
@@ -157,6 +171,7 @@ pub struct ClientSession {
     /// Partly received bodies, by request ID.
     partial: BTreeMap<u64, (Opcode, Vec<u8>)>,
     partial_size_bytes: usize,
+    fragments: Fragments,
 }
 
 impl ClientSession {
@@ -177,6 +192,7 @@ impl ClientSession {
             frame_size_bytes_max: hello.frame_size_bytes_max as usize,
             partial: BTreeMap::new(),
             partial_size_bytes: 0,
+            fragments: Fragments::default(),
         }
     }
 
@@ -188,6 +204,12 @@ impl ClientSession {
     /// Whether both sides support [`FEATURE_FAILOVER`].
     pub fn has_failover(&self) -> bool {
         self.server.as_ref().is_some_and(|server| server.features & FEATURE_FAILOVER != 0)
+    }
+
+    /// Whether both sides support [`FEATURE_REPEATS`].
+    #[inline]
+    pub fn has_repeats(&self) -> bool {
+        self.server.as_ref().is_some_and(|server| server.features & FEATURE_REPEATS != 0)
     }
 
     /// The random number that distinguishes clusters with the same ID, or 0 if the server sent none.
@@ -219,18 +241,36 @@ impl ClientSession {
         shard: Option<u16>,
         request: &impl ClientRequest,
     ) -> Result<u64, RequestTooLarge> {
+        self.request_with(shard, request, None)
+    }
+
+    /// Like [`ClientSession::request_to`]. Only a server with [`FEATURE_REPEATS`] accepts a trailer.
+    ///
+    /// # Errors
+    /// As for [`ClientSession::request`].
+    #[inline]
+    pub fn request_with(
+        &mut self,
+        shard: Option<u16>,
+        request: &impl ClientRequest,
+        trailer: Option<Trailer>,
+    ) -> Result<u64, RequestTooLarge> {
         assert!(shard.is_none_or(|shard| shard < SHARDS_MAX));
         assert!(request.opcode().opens_request());
         let request_id = self.request_id_last + 1;
         self.output.reserve(REQUEST_SIZE_BYTES_EXPECTED);
         let start = begin_frame(&mut self.output);
         request.encode(&mut self.output);
+        let flags = trailer.map_or(0, |trailer| {
+            self.output.extend_from_slice(&trailer);
+            FLAG_TRAILER
+        });
         if self.request_size_bytes_max() < self.output.len() - start {
             self.output.truncate(start);
             return Err(RequestTooLarge);
         }
         let shard = shard.map_or(0, |shard| shard + 1);
-        end_request(&mut self.output, start, (request.opcode(), shard), request_id);
+        end_request(&mut self.output, start, (request.opcode(), flags, shard), request_id);
         self.request_id_last = request_id;
         Ok(request_id)
     }
@@ -259,6 +299,7 @@ impl ClientSession {
 
     /// Allows a watch to send another `credit_bytes` of events.
     pub fn watch_credit(&mut self, watch_id: u64, credit_bytes: i64) {
+        let credit_bytes = self.fragments.settle(watch_id, credit_bytes);
         self.push_credit(Opcode::WatchCredit, watch_id, credit_bytes);
     }
 
@@ -286,7 +327,8 @@ impl ClientSession {
         std::mem::replace(&mut self.output, empty)
     }
 
-    /// Processes received bytes and calls `on_message` for each complete message.
+    /// Processes received bytes and calls `on_message` for each complete message. This may add to the
+    /// output.
     ///
     /// # Errors
     /// [`Malformed`] if the bytes violate the protocol. The connection must then be closed.
@@ -328,7 +370,7 @@ impl ClientSession {
         frame: Frame<'_>,
         on_message: &mut impl FnMut(Message<'_>),
     ) -> Result<(), Malformed> {
-        if frame.shard != 0 {
+        if frame.shard != 0 || frame.has_trailer {
             return Err(Malformed::Reserved);
         }
         let partial = self.partial.remove(&frame.request_id);
@@ -340,7 +382,10 @@ impl ClientSession {
             return self.on_message(frame, on_message);
         }
         if !frame.opcode.is_reply()
-            && !matches!(frame.opcode, Opcode::WatchEvents | Opcode::RangeChunk)
+            && !matches!(
+                frame.opcode,
+                Opcode::WatchEvents | Opcode::WatchFragment | Opcode::RangeChunk
+            )
         {
             return Err(Malformed::Flags);
         }
@@ -375,8 +420,10 @@ impl ClientSession {
         {
             return Err(Malformed::Hello);
         }
-        let of_connection =
-            matches!(frame.opcode, Opcode::HelloReply | Opcode::Reconnect | Opcode::GoAway);
+        let of_connection = matches!(
+            frame.opcode,
+            Opcode::HelloReply | Opcode::Reconnect | Opcode::GoAway | Opcode::Receiving
+        );
         if frame.opcode != Opcode::Error && of_connection != (request_id == 0) {
             return Err(Malformed::RequestId);
         }
@@ -389,7 +436,40 @@ impl ClientSession {
             on_message(Message::Hello(hello));
             return Ok(());
         }
-        on_message(decode_message(frame)?);
+        match frame.opcode {
+            Opcode::Receiving => Reader::new(frame.body).finish()?,
+            Opcode::WatchFragment => self.on_fragment(frame, on_message)?,
+            Opcode::WatchEvents => {
+                let (header, last) = decode_events(frame.body)?;
+                if let Some(events) = self.fragments.complete(request_id, last) {
+                    on_message(Message::WatchEvents { watch_id: request_id, header, events });
+                }
+            }
+            Opcode::WatchCanceled | Opcode::Error if self.fragments.end(request_id) => {}
+            _ => on_message(decode_message(frame)?),
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn on_fragment(
+        &mut self,
+        frame: Frame<'_>,
+        on_message: &mut impl FnMut(Message<'_>),
+    ) -> Result<(), Malformed> {
+        let (watch_id, (header, events)) = (frame.request_id, decode_events(frame.body)?);
+        match self.fragments.add(watch_id, &events) {
+            Added::Kept(cost_bytes) => self.push_credit(Opcode::WatchCredit, watch_id, cost_bytes),
+            Added::TooLarge => {
+                self.watch_cancel(watch_id);
+                let revision = events.iter().next().map_or(0, |event| event.kv.mod_revision);
+                let reason = "corestone: the unread events of large revisions exceed 1 GiB; read the keys again";
+                let canceled =
+                    WatchCanceled { compact_revision: revision.saturating_add(1), reason };
+                on_message(Message::WatchCanceled { watch_id, header, canceled });
+            }
+            Added::Dropped => {}
+        }
         Ok(())
     }
 
@@ -419,15 +499,15 @@ fn decode_message(frame: Frame<'_>) -> Result<Message<'_>, Malformed> {
             let code = reader.fixed::<U32>()?.get();
             Message::Error { request_id: frame.request_id, code, message: reader.text()? }
         }
+        Opcode::Settled => {
+            let (epoch, code) = (reader.fixed::<U64>()?.get(), reader.fixed::<U32>()?.get());
+            Message::Settled { request_id: frame.request_id, epoch, code, message: reader.text()? }
+        }
         Opcode::WatchCreated => {
             Message::WatchCreated { watch_id, header: WireResponseHeader::decode(&mut reader)? }
         }
         Opcode::WatchProgressed => {
             Message::WatchProgressed { watch_id, header: WireResponseHeader::decode(&mut reader)? }
-        }
-        Opcode::WatchEvents => {
-            let (header, events) = decode_events(frame.body)?;
-            return Ok(Message::WatchEvents { watch_id, header, events });
         }
         Opcode::WatchCanceled => {
             let (header, canceled) = WatchCanceled::decode(frame.body)?;

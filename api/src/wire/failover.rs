@@ -37,6 +37,31 @@ pub enum Condition {
     Impaired = 3,
 }
 
+/// What a member says about one shard in response to [`FailoverRequest::Conditions`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardReport {
+    /// Whether it can serve the shard.
+    pub condition: Condition,
+    /// The epoch for new [stamps](crate::Stamp), or 0 if it knows of none.
+    pub epoch: u64,
+}
+
+impl ShardReport {
+    pub(super) fn encode(&self, has_epoch: bool, output: &mut Vec<u8>) {
+        output.push(self.condition as u8);
+        output.extend(has_epoch.then(|| self.epoch.to_le_bytes()).into_iter().flatten());
+    }
+
+    /// Decodes the body of a response on a connection with or without [`super::FEATURE_REPEATS`].
+    pub fn decode_all(body: &[u8], has_epochs: bool) -> Vec<ShardReport> {
+        let report = |bytes: &[u8]| ShardReport {
+            condition: bytes[0].into(),
+            epoch: bytes[1..].try_into().map_or(0, u64::from_le_bytes),
+        };
+        body.chunks_exact(if has_epochs { 9 } else { 1 }).map(report).collect()
+    }
+}
+
 /// A revision, with the history ID of the leader's term that wrote it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistoryPoint {

@@ -24,7 +24,8 @@ impl WireApplication for Member {
     ) -> Flow {
         match request {
             FailoverRequest::Conditions => {
-                outbox.respond_with_conditions(id, (0..4).map(Condition::from))
+                let report = |number: u8| ShardReport { condition: number.into(), epoch: 7 };
+                outbox.respond_with_conditions(id, (0..4).map(report))
             }
             FailoverRequest::History(point) => outbox.respond_with_history(
                 id,

@@ -30,7 +30,7 @@ pub struct FrameHeader {
     pub size_bytes: U32,
     /// An [`Opcode`].
     pub opcode: u8,
-    /// [`FLAG_MORE`] or 0.
+    /// [`FLAG_MORE`], [`FLAG_TRAILER`] or 0.
     pub flags: u8,
     /// In a request, the number of its shard plus 1, or 0 if it names none. Otherwise 0.
     pub shard: U16,
@@ -50,6 +50,12 @@ impl FrameHeader {
 /// The message continues in the next frame with the same opcode and request ID.
 pub const FLAG_MORE: u8 = 1;
 
+/// The request's body ends with a [`Trailer`].
+pub const FLAG_TRAILER: u8 = 2;
+
+/// The stamp of a write, or the proof of a login.
+pub type Trailer = [u8; 32];
+
 /// A frame whose checksums have been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
@@ -57,6 +63,8 @@ pub struct Frame<'a> {
     pub opcode: Opcode,
     /// Whether the message continues in a later frame.
     pub more: bool,
+    /// Whether the body ends with a [`Trailer`]. The receiver checks whether it may.
+    pub has_trailer: bool,
     /// As [`FrameHeader::shard`]. The receiver checks whether the frame may have one.
     pub shard: u16,
     /// The ID of the request that the frame belongs to.
@@ -85,7 +93,7 @@ pub fn check_frame(
     if size < FRAME_HEADER_SIZE_BYTES || size_bytes_max < size {
         return Err(Malformed::FrameSize);
     }
-    if header.flags & !FLAG_MORE != 0 {
+    if FLAG_TRAILER < header.flags {
         return Err(Malformed::Flags);
     }
     let opcode = Opcode::try_from(header.opcode)?;
@@ -95,9 +103,9 @@ pub fn check_frame(
     if header.body_checksum.get() != xxh3_64(body) {
         return Err(Malformed::BodyChecksum);
     }
-    let more = header.flags & FLAG_MORE != 0;
+    let (more, has_trailer) = (header.flags == FLAG_MORE, header.flags == FLAG_TRAILER);
     let (shard, request_id) = (header.shard.get(), header.request_id.get());
-    Ok(Some((Frame { opcode, more, shard, request_id, body }, size)))
+    Ok(Some((Frame { opcode, more, has_trailer, shard, request_id, body }, size)))
 }
 
 /// The size that the frame at the start of `bytes` declares, if its header is complete.
@@ -118,14 +126,14 @@ pub(super) fn end_frame(output: &mut [u8], start: usize, opcode: Opcode, request
     write_header(&mut output[start..], opcode, (0, 0), request_id);
 }
 
-/// Like [`end_frame`], for a request with this [`FrameHeader::shard`].
+/// Like [`end_frame`], for a request with these flags and this [`FrameHeader::shard`].
 pub(super) fn end_request(
     output: &mut [u8],
     start: usize,
-    (opcode, shard): (Opcode, u16),
+    (opcode, flags, shard): (Opcode, u8, u16),
     request_id: u64,
 ) {
-    write_header(&mut output[start..], opcode, (0, shard), request_id);
+    write_header(&mut output[start..], opcode, (flags, shard), request_id);
 }
 
 /// Like [`end_frame`], but splits the body into frames of at most `chunk_size_bytes`. All but the

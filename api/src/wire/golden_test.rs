@@ -348,9 +348,12 @@ fn version_1_matches_the_golden_bytes() {
     let keyspaces = lines(&super::keyspace_test::checked_conversation());
     let failover = lines(&super::failover_test::checked_conversation());
     let streams = lines(&super::range_stream_test::checked_conversation());
+    let repeats = lines(&super::repeats_test::checked_conversation());
+    let golden = include_str!("../../testdata/wire-v1-repeats.txt");
+    assert_eq!(repeats, golden, "the bytes of the protocol changed; now they are:\n{repeats}");
     for opcode in Opcode::ALL {
         let line = format!("{opcode:?} ");
-        let mut found = [&actual, &cluster, &versions, &keyspaces, &failover, &streams]
+        let mut found = [&actual, &cluster, &versions, &keyspaces, &failover, &streams, &repeats]
             .into_iter()
             .flat_map(|it| it.lines());
         assert!(found.any(|found| found.starts_with(&line)), "no golden {line}");

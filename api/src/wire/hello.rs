@@ -40,6 +40,11 @@ pub const FEATURE_FAILOVER: u64 = 8;
 /// [`FEATURE_FAILOVER`].
 pub const FEATURE_STREAMS: u64 = 16;
 
+/// Feature: requests may have a [`Trailer`](super::Trailer), conditions come with epochs, and the server
+/// may send [`Settled`](super::Opcode::Settled), [`Receiving`](super::Opcode::Receiving) and
+/// [`WatchFragment`](super::Opcode::WatchFragment). It requires [`FEATURE_FAILOVER`].
+pub const FEATURE_REPEATS: u64 = 32;
+
 /// The features that a session has by default. The others need its owner's support.
 pub const FEATURES: u64 = FEATURE_RECONNECT | FEATURE_VERSIONS | FEATURE_KEYSPACES;
 

@@ -133,7 +133,7 @@ fn only_the_requests_of_a_client_with_the_feature_name_a_shard() {
     let frame = |opcode, shard, id| {
         let mut bytes = Vec::new();
         let start = begin_frame(&mut bytes);
-        end_request(&mut bytes, start, (opcode, shard), id);
+        end_request(&mut bytes, start, (opcode, 0, shard), id);
         bytes
     };
     let serve = |features, frames: &[Vec<u8>]| {

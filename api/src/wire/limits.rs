@@ -44,7 +44,7 @@ pub const REQUESTS_IN_FLIGHT_MAX: usize = 4096;
 /// that the session keeps reading their credit.
 pub const RANGE_STREAMS_MAX: usize = REQUESTS_IN_FLIGHT_MAX / 4;
 
-/// The number of watches per connection. Further watches fail with RESOURCE_EXHAUSTED.
+/// The number of watches per connection, for each shard of its keyspace. Further watches fail with RESOURCE_EXHAUSTED.
 pub const WATCHES_MAX: usize = 65_536;
 
 /// The most credit that one watch or streamed range can hold. Larger grants are clamped.

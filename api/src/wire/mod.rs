@@ -19,6 +19,7 @@ mod client;
 mod cluster;
 mod error;
 mod failover;
+mod fragments;
 mod frame;
 mod hello;
 mod keyspace;
@@ -39,12 +40,12 @@ pub use crate::keyspace::{KeyspaceInfo, KeyspaceKind};
 pub use client::{ClientRequest, ClientSession, Message, RequestTooLarge};
 pub use cluster::ClusterRequest;
 pub use error::Malformed;
-pub use failover::{Condition, FailoverRequest, HistoryPoint, HistoryReply};
-pub use frame::{FLAG_MORE, Frame, FrameHeader, check_frame};
+pub use failover::{Condition, FailoverRequest, HistoryPoint, HistoryReply, ShardReport};
+pub use frame::{FLAG_MORE, FLAG_TRAILER, Frame, FrameHeader, Trailer, check_frame};
 pub use hello::{
-    ClientHello, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_RECONNECT, FEATURE_STREAMS,
-    FEATURE_VERSIONS, FEATURES, MAGIC, ServerHello, ServerIdentity, ServerLimits, VERSION_MAX,
-    VERSION_MIN,
+    ClientHello, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_RECONNECT, FEATURE_REPEATS,
+    FEATURE_STREAMS, FEATURE_VERSIONS, FEATURES, MAGIC, ServerHello, ServerIdentity, ServerLimits,
+    VERSION_MAX, VERSION_MIN,
 };
 pub use keyspace::{KeyspaceReply, KeyspaceRequest, ShardMap};
 pub use opcode::Opcode;
@@ -52,7 +53,7 @@ pub use outbox::{Delivery, Outbox, events_cost_bytes, refusal};
 pub use range_stream::RangeStreamRequest;
 pub use request::{Password, Request};
 pub use response::{Answer, LeaseTimeToLive, MemberStatus, WireResponse, WireResponseHeader};
-pub use session::{FeedOutcome, Flow, WireApplication, WireSession};
+pub use session::{FeedOutcome, Flow, TOO_MANY_WATCHES, WireApplication, WireSession};
 pub use versions::{VersionRequest, Versions};
 pub use watch::{EventsMessage, WatchCanceled, WatchCreateRequest, WatchFilter};
 
@@ -66,6 +67,8 @@ mod golden_test;
 mod keyspace_test;
 #[cfg(test)]
 mod range_stream_test;
+#[cfg(test)]
+mod repeats_test;
 #[cfg(test)]
 mod sample;
 #[cfg(test)]

@@ -125,6 +125,8 @@ opcodes! {
     WatchProgressed = 0xa2,
     /// Server: events of a watch.
     WatchEvents = 0xa4,
+    /// Server: events of a revision that the watch's next message continues.
+    WatchFragment = 0xa5,
     /// Server: the response to `LeaseGrant`.
     LeaseGrantReply = 0xb0,
     /// Server: the response to `LeaseRevoke`.
@@ -171,6 +173,10 @@ opcodes! {
     Reconnect = 0xf1,
     /// Server: no request above the given ID will be executed on this connection.
     GoAway = 0xf2,
+    /// Server: like `Error`, for a write that has been through the log. No other copy will fare differently.
+    Settled = 0xf3,
+    /// Server: a part of a request has arrived.
+    Receiving = 0xf4,
 }
 
 /// A lookup table from number to opcode. It is used for every frame.
@@ -207,6 +213,19 @@ impl Opcode {
                 | Opcode::WatchProgress
                 | Opcode::WatchCredit
         ) && (self as u8) & SERVER_BIT == 0
+    }
+
+    /// Whether a request with this opcode may have a [stamp](crate::Stamp).
+    #[inline]
+    pub fn takes_stamp(self) -> bool {
+        matches!(
+            self,
+            Opcode::Put
+                | Opcode::DeleteRange
+                | Opcode::Txn
+                | Opcode::LeaseGrant
+                | Opcode::LeaseRevoke
+        )
     }
 
     /// Whether this opcode is the response to a request.

@@ -11,9 +11,9 @@
 
 use std::collections::BTreeMap;
 
-use super::failover::{Condition, HistoryReply};
+use super::failover::{HistoryReply, ShardReport};
 use super::frame::{begin_frame, end_frames, push_copy, push_frame};
-use super::hello::FEATURE_FAILOVER;
+use super::hello::{FEATURE_FAILOVER, FEATURE_REPEATS};
 use super::limits;
 use super::long_responses::LongResponses;
 use super::opcode::Opcode;
@@ -21,7 +21,7 @@ use super::reader::push_text;
 use super::response::{WireResponse, WireResponseHeader, encode_range_fields, plain_put_body};
 use super::watch::{EventsMessage, WatchCanceled};
 use crate::status::{CANCELED, Status, from_reject};
-use crate::{EventList, KvList, RangeResponse, Response};
+use crate::{EventList, KvList, LoginProof, RangeResponse, Response, Stamp};
 
 /// The result of [`Outbox::watch_events`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,17 +47,27 @@ pub struct Outbox {
     pub(super) request_size_bytes: usize,
     /// The latest request's [`super::FrameHeader::shard`].
     pub(super) request_shard: u16,
+    /// What the latest request's trailer holds.
+    pub(super) request_trailer: Option<Attached>,
     chunk_size_bytes: usize,
     in_flight: usize,
     in_flight_max: usize,
     watches: BTreeMap<u64, Watch>,
+    /// For each shard.
     watches_max: usize,
+    shards: usize,
     request_id_last: u64,
     features: u64,
     /// Whether `GoAway` was sent. Requests above `request_id_last` are then dropped.
     going_away: bool,
     closed: bool,
     is_input_held: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Attached {
+    Stamp(Stamp),
+    Proof(LoginProof),
 }
 
 #[derive(Debug)]
@@ -80,11 +90,13 @@ impl Outbox {
             long_responses: LongResponses::default(),
             request_size_bytes: 0,
             request_shard: 0,
+            request_trailer: None,
             chunk_size_bytes: limits::FRAME_SIZE_BYTES_MIN,
             in_flight: 0,
             in_flight_max,
             watches: BTreeMap::new(),
             watches_max,
+            shards: 1,
             request_id_last: 0,
             features: 0,
             going_away: false,
@@ -103,6 +115,27 @@ impl Outbox {
     #[inline]
     pub fn request_shard(&self) -> Option<u16> {
         self.request_shard.checked_sub(1)
+    }
+
+    /// The stamp of the write that the application is handling, if it has one.
+    #[inline]
+    pub fn request_stamp(&self) -> Option<&Stamp> {
+        if let Some(Attached::Stamp(stamp)) = &self.request_trailer { Some(stamp) } else { None }
+    }
+
+    /// The proof of the login that the application is handling, if its client wants one in return.
+    pub fn request_proof(&self) -> Option<LoginProof> {
+        if let Some(Attached::Proof(proof)) = self.request_trailer { Some(proof) } else { None }
+    }
+
+    /// Whether both sides support [`FEATURE_REPEATS`].
+    pub fn has_repeats(&self) -> bool {
+        self.has_feature(FEATURE_REPEATS)
+    }
+
+    /// The connection has selected a keyspace, in which a watch of a range may need a watch in each shard.
+    pub fn set_shards(&mut self, shards: u16) {
+        self.shards = shards.into();
     }
 
     /// Sends the response to a request.
@@ -165,16 +198,50 @@ impl Outbox {
         }
     }
 
-    /// Sends the condition of each shard.
+    /// Fails a write that has been through the log, in a shard with this epoch.
+    pub fn settle(&mut self, request_id: u64, epoch: u64, status: &Status) {
+        if !self.has_repeats() {
+            return self.error(request_id, status);
+        }
+        self.finish_request(request_id);
+        self.send(Opcode::Settled, request_id, |output| {
+            output.extend_from_slice(&epoch.to_le_bytes());
+            push_status(output, status);
+        });
+    }
+
+    /// Confirms a login.
+    pub fn respond_to_login(
+        &mut self,
+        request_id: u64,
+        header: WireResponseHeader,
+        proof: Option<&LoginProof>,
+    ) {
+        self.finish_request(request_id);
+        self.send(Opcode::AuthenticateReply, request_id, |output| {
+            header.encode(output);
+            output.extend(proof.into_iter().flat_map(|proof| proof.0));
+        });
+    }
+
+    /// Sends the state of each shard.
     pub fn respond_with_conditions(
         &mut self,
         request_id: u64,
-        conditions: impl Iterator<Item = Condition>,
+        reports: impl Iterator<Item = ShardReport>,
     ) {
         self.finish_request(request_id);
+        let has_epochs = self.has_repeats();
         self.send(Opcode::ConditionsReply, request_id, |output| {
-            output.extend(conditions.map(|it| it as u8))
+            reports.for_each(|report| report.encode(has_epochs, output))
         });
+    }
+
+    /// Shows a client that a request is arriving, unless other output does so or it would not understand.
+    pub fn note_receiving(&mut self) {
+        if self.has_repeats() && !self.has_output() {
+            self.send(Opcode::Receiving, 0, |_| {});
+        }
     }
 
     /// Sends what the member knows about a shard's history.
@@ -285,8 +352,7 @@ impl Outbox {
         let request_id_last = self.request_id_last;
         self.send(Opcode::GoAway, 0, |output| {
             output.extend_from_slice(&request_id_last.to_le_bytes());
-            output.extend_from_slice(&(status.code as u32).to_le_bytes());
-            push_text(output, &status.message);
+            push_status(output, status);
         });
     }
 
@@ -355,8 +421,7 @@ impl Outbox {
 
     fn push_error(&mut self, request_id: u64, status: &Status) {
         self.send(Opcode::Error, request_id, |output| {
-            output.extend_from_slice(&(status.code as u32).to_le_bytes());
-            push_text(output, &status.message);
+            push_status(output, status);
         });
     }
 
@@ -401,7 +466,7 @@ impl Outbox {
 
     /// Registers a watch. Returns false if the connection has too many.
     pub(super) fn maybe_open_watch(&mut self, watch_id: u64, credit_bytes: i64) -> bool {
-        if self.watches_max <= self.watches.len() {
+        if self.watches_max * self.shards <= self.watches.len() {
             return false;
         }
         let watch = Watch { credit_bytes, state: WatchState::Requested };
@@ -452,6 +517,11 @@ impl Outbox {
         assert!(0 < request_id && request_id <= self.request_id_last);
         self.in_flight -= 1;
     }
+}
+
+fn push_status(output: &mut Vec<u8>, status: &Status) {
+    output.extend_from_slice(&(status.code as u32).to_le_bytes());
+    push_text(output, &status.message);
 }
 
 /// Returns the bytes that refuse a whole connection before its handshake: an error with request

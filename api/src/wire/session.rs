@@ -15,18 +15,19 @@ use super::error::Malformed;
 use super::failover::FailoverRequest;
 use super::frame::{Frame, check_frame, declared_size_bytes};
 use super::hello::{
-    ClientHello, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_STREAMS, FEATURES, ServerHello,
-    ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
+    ClientHello, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_REPEATS, FEATURE_STREAMS, FEATURES,
+    ServerHello, ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
 };
 use super::keyspace::KeyspaceRequest;
 use super::limits;
 use super::opcode::Opcode;
-use super::outbox::Outbox;
+use super::outbox::{Attached, Outbox};
 use super::range_stream::RangeStreamRequest;
 use super::request::{Request, decode_put_body, decode_range_body};
 use super::versions::VersionRequest;
 use super::watch::decode_credit;
 use crate::status::{Code, Status, TOO_MANY_OPS};
+use crate::{LoginProof, Stamp};
 
 /// Whether the session may continue with the next request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,7 +180,13 @@ impl WireSession {
     /// Offers [`FEATURE_STREAMS`] to the clients that get failover.
     #[must_use]
     pub fn with_streams(self) -> WireSession {
-        WireSession { failover_features: FEATURE_FAILOVER | FEATURE_STREAMS, ..self }
+        WireSession { failover_features: self.failover_features | FEATURE_STREAMS, ..self }
+    }
+
+    /// Offers [`FEATURE_REPEATS`] to the clients that get failover.
+    #[must_use]
+    pub fn with_repeats(self) -> WireSession {
+        WireSession { failover_features: self.failover_features | FEATURE_REPEATS, ..self }
     }
 
     /// Whether both sides support [`FEATURE_FAILOVER`].
@@ -297,12 +304,14 @@ impl WireSession {
 
     fn on_frame(
         &mut self,
-        frame: Frame<'_>,
+        mut frame: Frame<'_>,
         app: &mut impl WireApplication,
     ) -> Result<Flow, Status> {
         if frame.more {
             return Err(Malformed::Flags.into());
         }
+        self.outbox.request_trailer =
+            if frame.has_trailer { Some(self.take_trailer(&mut frame)?) } else { None };
         if (frame.opcode == Opcode::Hello) != (self.state == State::AwaitHello) {
             return Err(Malformed::Hello.into());
         }
@@ -323,6 +332,22 @@ impl WireSession {
             }
             opcode if opcode.opens_request() => self.on_request_frame(frame, app),
             _ => Err(Malformed::Opcode.into()),
+        }
+    }
+
+    #[inline]
+    fn take_trailer(&self, frame: &mut Frame<'_>) -> Result<Attached, Malformed> {
+        if !self.outbox.has_repeats() {
+            return Err(Malformed::Flags);
+        }
+        let (body, trailer) = frame.body.split_last_chunk().ok_or(Malformed::Truncated)?;
+        frame.body = body;
+        match frame.opcode {
+            Opcode::Authenticate => Ok(Attached::Proof(LoginProof(*trailer))),
+            opcode if opcode.takes_stamp() => {
+                Stamp::decode(trailer).map(Attached::Stamp).ok_or(Malformed::Field("stamp"))
+            }
+            _ => Err(Malformed::Flags),
         }
     }
 
@@ -539,7 +564,8 @@ const SELECTED_WHILE_BUSY: Status = Status::fixed(
     "wire: a keyspace can be selected only while no request is in flight and no watch is open",
 );
 
-const TOO_MANY_WATCHES: Status =
+/// The refusal of a watch beyond [`ServerLimits::watches_max`].
+pub const TOO_MANY_WATCHES: Status =
     Status::fixed(Code::ResourceExhausted, "wire: too many watches on one connection");
 
 const TOO_MUCH_INPUT: Status =

@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! - `WatchCreated` comes before any event.
-//! - The events of one revision are in one message, which may span several frames.
+//! - The events of one revision are in one message, which may span several frames. Only with
+//!   `FEATURE_REPEATS` may fragments precede it.
 //! - `WatchCanceled` is the last message for its ID.
 
 use zerocopy::little_endian::{I64, U32};
@@ -169,15 +170,24 @@ pub struct EventsMessage {
 }
 
 impl EventsMessage {
-    /// The events of one revision must be in one message.
+    /// The events of one revision must be in one message, apart from the fragments before it.
     pub fn new(header: WireResponseHeader, events: &EventList) -> EventsMessage {
+        EventsMessage::of(Opcode::WatchEvents, header, events)
+    }
+
+    /// Events whose revision the next message continues. It needs [`super::FEATURE_REPEATS`].
+    pub fn fragment(header: WireResponseHeader, events: &EventList) -> EventsMessage {
+        EventsMessage::of(Opcode::WatchFragment, header, events)
+    }
+
+    fn of(opcode: Opcode, header: WireResponseHeader, events: &EventList) -> EventsMessage {
         assert!(!events.is_empty());
         let headers = 3 + events.size_bytes() / limits::FRAME_SIZE_BYTES_MIN;
         let mut frames =
             Vec::with_capacity(events.size_bytes() + headers * limits::FRAME_HEADER_SIZE_BYTES);
         let start = begin_frame(&mut frames);
         encode_events(header, events, &mut frames);
-        end_frames(&mut frames, start, Opcode::WatchEvents, 0, limits::FRAME_SIZE_BYTES_MIN);
+        end_frames(&mut frames, start, opcode, 0, limits::FRAME_SIZE_BYTES_MIN);
         EventsMessage { frames, cost_bytes: events_cost_bytes(events) }
     }
 }

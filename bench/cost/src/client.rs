@@ -1,12 +1,17 @@
 //! A simulated client: one connection, held in memory. It encodes calls for gRPC or the binary protocol,
 //! and counts the responses. It decodes only those of lists and watches.
 
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use api::wire::limits::WATCH_CREDIT_BYTES_MAX;
 use api::wire::{
-    Answer, ClientHello, ClientRequest, ClientSession, Message, Request, WatchCreateRequest,
+    Answer, ClientHello, ClientRequest, ClientSession, FEATURE_FAILOVER, FEATURE_REPEATS, FEATURES,
+    FailoverRequest, Message, Opcode, Request, ShardReport, WatchCreateRequest,
 };
 use api::{
-    Compare, CompareResult, CompareTarget, Operand, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Compare, CompareResult, CompareTarget, Operand, PutRequest, RangeRequest, RequestOp, Stamp,
+    Stamper, TxnRequest,
 };
 use net::etcd::protobuf::writer::{bytes, message, uint64};
 
@@ -35,9 +40,29 @@ pub struct Client {
 }
 
 enum Session {
-    /// The session, and the IDs of its lists in flight.
-    Binary(Box<ClientSession>, Vec<u64>),
+    Binary(Box<ClientSession>, InFlight),
     Grpc(Http2),
+}
+
+/// The requests of the binary protocol whose responses are more than counted.
+#[derive(Default)]
+struct InFlight {
+    lists: Vec<u64>,
+    stamper: Stamper,
+    stamps: BTreeMap<u64, Stamp>,
+}
+
+impl InFlight {
+    /// Queues a write with a stamp, as corestone's clients do.
+    fn write(&mut self, session: &mut ClientSession, request: &Request<'_>) {
+        static WRITERS: AtomicU64 = AtomicU64::new(0);
+        let stamp = self.stamper.begin(|| WRITERS.fetch_add(1, Ordering::Relaxed));
+        let stamp = stamp.expect("the member has reported an epoch");
+        let id = session
+            .request_with(None, request, Some(stamp.encode()))
+            .expect("a small request fits");
+        self.stamps.insert(id, stamp);
+    }
 }
 
 /// What a session found in the bytes that it received.
@@ -56,7 +81,11 @@ impl Client {
     pub fn new(protocol: Protocol) -> Client {
         let session = match protocol {
             Protocol::Binary => {
-                Session::Binary(Box::new(ClientSession::new(&ClientHello::default())), Vec::new())
+                let features = FEATURES | FEATURE_FAILOVER | FEATURE_REPEATS;
+                let mut session =
+                    ClientSession::new(&ClientHello { features, ..ClientHello::default() });
+                session.request(&FailoverRequest::Conditions).expect("an empty request fits");
+                Session::Binary(Box::new(session), InFlight::default())
             }
             Protocol::Grpc => Session::Grpc(Http2::new()),
         };
@@ -84,9 +113,11 @@ impl Client {
     pub fn put(&mut self, key: &[u8], value: &[u8]) {
         self.outstanding += 1;
         match &mut self.session {
-            Session::Binary(session, _) => {
-                let put = PutRequest { key, value, ..PutRequest::default() };
-                session.request(&Request::Put(put)).expect("a small request fits");
+            Session::Binary(session, in_flight) => {
+                in_flight.write(
+                    session,
+                    &Request::Put(PutRequest { key, value, ..PutRequest::default() }),
+                );
             }
             Session::Grpc(http) => {
                 http.call(b"/etcdserverpb.KV/Put", &put_message(key, value));
@@ -113,7 +144,7 @@ impl Client {
     pub fn swap(&mut self, key: &[u8], value: &[u8]) {
         self.outstanding += 1;
         match &mut self.session {
-            Session::Binary(session, _) => {
+            Session::Binary(session, in_flight) => {
                 let (result, target) = (CompareResult::Greater, CompareTarget::Mod);
                 let operand = Operand::ModRevision(1);
                 let txn = TxnRequest {
@@ -121,7 +152,7 @@ impl Client {
                     success: vec![RequestOp::Put(PutRequest { key, value, ..Default::default() })],
                     failure: vec![RequestOp::Range(RangeRequest { key, ..Default::default() })],
                 };
-                session.request(&Request::Txn(txn)).expect("a small request fits");
+                in_flight.write(session, &Request::Txn(txn));
             }
             Session::Grpc(http) => {
                 let mut txn = Vec::new();
@@ -142,7 +173,7 @@ impl Client {
     pub fn list(&mut self, key: &[u8], range_end: &[u8]) {
         self.outstanding += 1;
         match &mut self.session {
-            Session::Binary(session, lists) => {
+            Session::Binary(session, InFlight { lists, .. }) => {
                 let range = RangeRequest { key, range_end, ..RangeRequest::default() };
                 lists.push(session.request(&Request::Range(range)).expect("a small request fits"));
             }
@@ -181,9 +212,9 @@ impl Client {
             Received::Events(count) => self.key_values += count,
         };
         match &mut self.session {
-            Session::Binary(session, lists) => {
+            Session::Binary(session, in_flight) => {
                 let mut on_message =
-                    |message: Message<'_>| read_binary(message, lists, &mut on_received);
+                    |message: Message<'_>| read_binary(message, in_flight, &mut on_received);
                 session.feed(bytes, &mut on_message).expect("the shard speaks the protocol");
             }
             Session::Grpc(http) => http.feed(bytes, &mut on_received),
@@ -193,9 +224,19 @@ impl Client {
     }
 }
 
-fn read_binary(message: Message<'_>, lists: &mut Vec<u64>, on_received: &mut impl FnMut(Received)) {
+fn read_binary(
+    message: Message<'_>,
+    in_flight: &mut InFlight,
+    on_received: &mut impl FnMut(Received),
+) {
+    let InFlight { lists, stamper, stamps } = in_flight;
     match message {
+        Message::Response { opcode: Opcode::ConditionsReply, body, .. } => {
+            stamper.epoch =
+                ShardReport::decode_all(body, true).first().map_or(0, |report| report.epoch);
+        }
         Message::Response { request_id, opcode, body } => {
+            stamps.remove(&request_id).inspect(|stamp| stamper.end(stamp));
             if let Some(slot) = lists.iter().position(|id| *id == request_id) {
                 lists.swap_remove(slot);
                 let Ok((_, Answer::Range(range))) = Answer::decode(opcode, body) else {
@@ -208,7 +249,9 @@ fn read_binary(message: Message<'_>, lists: &mut Vec<u64>, on_received: &mut imp
         }
         Message::WatchCreated { .. } => on_received(Received::Response),
         Message::WatchEvents { events, .. } => on_received(Received::Events(events.len() as u64)),
-        Message::Error { message, .. } => panic!("a call was refused: {message}"),
+        Message::Error { message, .. } | Message::Settled { message, .. } => {
+            panic!("a call was refused: {message}")
+        }
         _ => {}
     }
 }

@@ -307,6 +307,7 @@ fn config(core: CoreId, cores: u16) -> Config {
             interval_pages_max: 24_576,
             range_tombstone_keys_min: 4_096,
             log_tail_entries: 5_000,
+            writer_retention: Default::default(),
             wal_segment_sizes: SegmentSizes::default(),
         },
     }

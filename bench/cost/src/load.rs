@@ -14,7 +14,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Opens the connections. Their handshakes are sent with the first exchange.
+    /// Opens the connections, and exchanges their handshakes.
     pub fn connected(mut driver: Driver, protocol: Protocol, connections: usize) -> Load {
         let listener = match protocol {
             Protocol::Binary => ListenerKind::Binary,
@@ -23,7 +23,10 @@ impl Load {
         for connection in (0..connections as u64).map(ConnectionId) {
             driver.inputs.push(Input::Accepted { connection, listener });
         }
-        Load { driver, clients: (0..connections).map(|_| Client::new(protocol)).collect() }
+        let clients = (0..connections).map(|_| Client::new(protocol)).collect();
+        let mut load = Load { driver, clients };
+        load.exchange(Driver::step);
+        load
     }
 
     /// Runs `step` on the clients' requests, and returns the number of responses.

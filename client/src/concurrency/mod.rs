@@ -12,6 +12,7 @@ mod session;
 
 use std::time::Duration;
 
+use api::wire::TOO_MANY_WATCHES;
 pub use guard::LockGuard;
 pub use observer::Observer;
 pub use queue::Holder;
@@ -22,9 +23,12 @@ use crate::error::Error;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Whether starting again may succeed, as after an election or a compaction.
+/// Whether starting again may succeed, as after an election or a compaction. A lock that gets no watch is polled in
+/// this way.
 fn may_retry(error: &Error) -> bool {
-    error.is_transient() || matches!(error, Error::Compacted { .. })
+    error.is_transient()
+        || matches!(error, Error::Compacted { .. })
+        || *error == Error::from_status(&TOO_MANY_WATCHES)
 }
 
 /// Repeats an attempt for as long as that may help. The caller bounds the time.

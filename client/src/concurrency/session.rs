@@ -41,7 +41,7 @@ impl Client {
     /// # Errors
     /// See [`Client`](Client#errors).
     pub async fn session(&self, ttl_s: i64) -> Result<Session, Error> {
-        let (sent_at, lease) = (tokio::time::Instant::now(), self.lease_grant(ttl_s).await?);
+        let (lease, sent_at) = self.grant(0, ttl_s).await?;
         let keeper = self.keep_lease(lease.id, lease.ttl_s);
         keeper.enforce(deadline_of(sent_at, lease.ttl_s));
         Ok(Session::new(Scope::OneShard(self.clone()), keeper))
@@ -54,7 +54,7 @@ impl ShardedClient {
     /// # Errors
     /// See [`ShardedClient::lease_grant`].
     pub async fn session(&self, ttl_s: i64) -> Result<Session, Error> {
-        let (sent_at, lease) = (tokio::time::Instant::now(), self.lease_grant(ttl_s).await?);
+        let (lease, sent_at) = self.grant(0, ttl_s).await?;
         let keeper = self.keep_lease(lease.id, lease.ttl_s);
         keeper.enforce(deadline_of(sent_at, lease.ttl_s));
         Ok(Session::new(Scope::AllShards(self.clone()), keeper))

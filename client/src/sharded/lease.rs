@@ -8,18 +8,19 @@
 //! - A lease counts as alive only while every shard has it, unless it is local.
 //! - A grant that fails revokes only what it granted itself.
 
-use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::Duration;
 
 use api::Reject;
 use api::status::{LEASE_NOT_FOUND, from_reject};
 use api::wire::LeaseTimeToLive;
 use futures_util::future::{join_all, try_join_all};
-use tokio::time::Instant;
 
 use super::merge;
+use crate::backoff::random_bits;
 use crate::client::Client;
 use crate::error::Error;
+use crate::grants::{Chooser, Dated};
+use crate::renewals::PATIENCE;
 use crate::response::{Granted, Response};
 
 /// The upper bits of a local lease's ID. Clients of all releases must agree on them.
@@ -28,29 +29,39 @@ const LOCAL_MARK: i64 = 0x10_ca11;
 const LOCAL_RANDOM_BITS: u32 = 40;
 
 /// Grants a lease in one shard alone, under a new ID that says so.
-pub(crate) async fn grant_local(shard: &Client, ttl_s: i64) -> Result<Response<Granted>, Error> {
+pub(crate) async fn grant_local(shard: &Client, ttl_s: i64) -> Result<Dated, Error> {
     let taken = Error::from_status(&from_reject(Reject::LeaseExists));
     loop {
-        let random = RandomState::new().build_hasher().finish() >> (u64::BITS - LOCAL_RANDOM_BITS);
+        let random = random_bits() >> (u64::BITS - LOCAL_RANDOM_BITS);
         let id = (LOCAL_MARK << LOCAL_RANDOM_BITS) | random as i64;
-        match shard.request_lease(id, ttl_s).await {
+        match shard.request_lease((id, Chooser::Client), ttl_s).await {
             Err(error) if error == taken => {}
             outcome => return outcome,
         }
     }
 }
 
+/// Like [`Client::grant`], in every shard.
+pub(crate) async fn grant(shards: &[Client], id: i64, ttl_s: i64) -> Result<Dated, Error> {
+    let renew = |id| async move {
+        let renewed = keep_alive(shards, id, PATIENCE).await?;
+        if renewed.ttl_s <= 0 {
+            // The next grant may need the ID. It reports a part that is left.
+            let _ = revoke(shards, id).await;
+        }
+        Ok(renewed)
+    };
+    shards[0].grant_fresh(|| grant_parts(shards, id, ttl_s), renew).await
+}
+
 /// Grants the lease in the first shard, which chooses the ID or finds it taken, and then in the
 /// others.
-pub(super) async fn grant(
-    shards: &[Client],
-    id: i64,
-    ttl_s: i64,
-) -> Result<Response<Granted>, Error> {
-    let sent_at = Instant::now();
-    let first = shards[0].request_lease(id, ttl_s).await?;
+async fn grant_parts(shards: &[Client], id: i64, ttl_s: i64) -> Result<Dated, Error> {
+    let (first, sent_at) = shards[0].request_lease((id, Chooser::Caller), ttl_s).await?;
     let id = first.id;
-    let others = join_all(shards[1..].iter().map(|shard| shard.request_lease(id, ttl_s))).await;
+    let others =
+        join_all(shards[1..].iter().map(|shard| shard.request_lease((id, Chooser::Client), ttl_s)));
+    let others = others.await.into_iter().map(|outcome| outcome.map(|(lease, _)| lease));
     let outcomes: Vec<_> = std::iter::once(Ok(first)).chain(others).collect();
     if outcomes.iter().any(Result::is_err) {
         let granted = shards.iter().zip(&outcomes).filter(|(_, outcome)| outcome.is_ok());
@@ -58,8 +69,7 @@ pub(super) async fn grant(
         join_all(granted.map(|(shard, _)| shard.lease_revoke(id))).await;
     }
     let granted = shortest(outcomes.into_iter().collect::<Result<_, _>>()?, |lease| lease.ttl_s);
-    shards[0].shared().renewals.on_granted(granted.body, sent_at);
-    Ok(granted)
+    Ok((granted, sent_at))
 }
 
 /// Renews the lease in every shard that can be reached, even if another fails.

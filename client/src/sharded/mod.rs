@@ -31,7 +31,9 @@ use router::Router;
 pub use watch::ShardedWatch;
 
 use crate::client::Client;
+use crate::destination::{Destination, Purpose};
 use crate::error::{Error, invalid_argument};
+use crate::grants::Dated;
 use crate::keeper::LeaseKeeper;
 use crate::options::{Credentials, ScopedOptions};
 use crate::response::{Granted, Response, ResponseHeader};
@@ -63,7 +65,11 @@ impl ShardedClient {
     /// # Errors
     /// [`Error::Status`] if the keyspace does not exist. See also [`Client`](Client#errors).
     pub async fn connect(options: ScopedOptions) -> Result<ShardedClient, Error> {
-        let router = Router::connect(options).await?;
+        ShardedClient::connect_to(Destination::new(options, Purpose::AnyShard)?).await
+    }
+
+    pub(crate) async fn connect_to(destination: Destination) -> Result<ShardedClient, Error> {
+        let router = Router::connect(destination).await?;
         let shards = (0..router.shard_count()).map(|shard| Client::routed(&router, shard));
         Ok(ShardedClient { shards: shards.collect() })
     }
@@ -299,6 +305,10 @@ impl ShardedClient {
     /// # Errors
     /// See [`ShardedClient::lease_grant`].
     pub async fn lease_grant_with(&self, id: i64, ttl_s: i64) -> Result<Response<Granted>, Error> {
+        Ok(self.grant(id, ttl_s).await?.0)
+    }
+
+    pub(crate) async fn grant(&self, id: i64, ttl_s: i64) -> Result<Dated, Error> {
         lease::grant(&self.shards, id, ttl_s).await
     }
 

@@ -5,8 +5,6 @@
 //! watches and the questions about leaders. It also carries the calls of a shard whose leader is
 //! unknown or cannot be reached, which the member then forwards. A route that is out of date
 //! therefore costs a hop, and never a wrong result.
-//!
-//! Invariant: a write is tried again only if it has certainly not been sent.
 
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,11 +17,11 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::routes::Routes;
+use crate::attempts::Attempts;
 use crate::connection::Body;
-use crate::destination::{Destination, Purpose};
+use crate::destination::Destination;
 use crate::error::{Error, UNAVAILABLE};
 use crate::keyspaces::{connect_to_shards, leader_of};
-use crate::options::ScopedOptions;
 use crate::response::ResponseHeader;
 use crate::shared::{Handle, Readiness};
 
@@ -44,8 +42,8 @@ struct Tracker {
 }
 
 impl Router {
-    pub(super) async fn connect(options: ScopedOptions) -> Result<Arc<Router>, Error> {
-        let (seed, map) = connect_to_shards(Destination::new(options, Purpose::AnyShard)?).await?;
+    pub(super) async fn connect(destination: Destination) -> Result<Arc<Router>, Error> {
+        let (seed, map) = connect_to_shards(destination).await?;
         let tracker = Arc::new(Tracker {
             seed: Arc::new(seed),
             moved: map.cores.iter().map(|_| Notify::new()).collect(),
@@ -68,17 +66,17 @@ impl Router {
         &self.tracker.seed
     }
 
-    /// Runs a call within the request timeout.
-    pub(crate) async fn call(
+    /// Like [`Shared::call_with`](crate::shared::Shared::call_with).
+    pub(crate) async fn call_with(
         &self,
         shard: u16,
         request: &(impl ClientRequest + Sync),
+        attempts: &mut Attempts<'_>,
     ) -> Result<(ResponseHeader, Body), Error> {
         let (tracker, now) = (&*self.tracker, Instant::now());
-        let (mut sent, mut error_last) = (false, Error::Timeout);
-        let attempts = async {
+        let calling = async {
             loop {
-                let error = match tracker.attempt(shard, request, now, &mut sent).await {
+                let error = match tracker.attempt(shard, request, now, attempts).await {
                     Ok((header, body)) => {
                         if tracker.routes().on_response(shard, header.raft_term) {
                             tracker.doubt(shard);
@@ -95,15 +93,13 @@ impl Router {
                 if request.is_write() || !matches!(error, Error::Status { code: UNAVAILABLE, .. }) {
                     return Err(error);
                 }
-                error_last = error;
                 sleep(RETRY_DELAY).await;
             }
         };
-        match timeout_at(now + tracker.seed.options.request_timeout, attempts).await {
-            Ok(outcome) => outcome,
-            Err(_elapsed) if sent => Err(error_last),
-            Err(_elapsed) => Err(tracker.seed.unreachable()),
-        }
+        let outcome = timeout_at(now + tracker.seed.options.request_timeout, calling).await;
+        outcome.unwrap_or_else(|_elapsed| {
+            Err(attempts.timeout().unwrap_or_else(|| tracker.seed.unreachable()))
+        })
     }
 }
 
@@ -131,7 +127,7 @@ impl Tracker {
         shard: u16,
         request: &(impl ClientRequest + Sync),
         now: Instant,
-        sent: &mut bool,
+        attempts: &mut Attempts<'_>,
     ) -> Result<(ResponseHeader, Body), Error> {
         loop {
             let moved = pin!(self.moved[usize::from(shard)].notified());
@@ -145,11 +141,11 @@ impl Tracker {
             };
             let outcome = tokio::select! {
                 biased;
-                outcome = lane.call_without_deadline(Some(shard), request, sent) => outcome,
-                () = deposed => match request.is_write() && *sent {
-                    true => Err(Error::Disconnected),
-                    false => continue,
-                },
+                outcome = lane.call_without_deadline(Some(shard), request, attempts) => outcome,
+                () = deposed => {
+                    attempts.on_lost()?;
+                    continue;
+                }
             };
             match outcome {
                 Err(Error::Unreachable { .. }) => break,
@@ -157,7 +153,7 @@ impl Tracker {
             }
         }
         self.doubt(shard);
-        self.seed.call_without_deadline(Some(shard), request, sent).await
+        self.seed.call_without_deadline(Some(shard), request, attempts).await
     }
 
     /// Returns the connection to the shard's leader. Waits briefly for one that is new.

@@ -91,6 +91,7 @@ impl Routes {
     fn open(&self, member_id: u64, shard: u16, seed: &Shared) -> Lane {
         let mut destination = Destination {
             purpose: Purpose::Core { member_id, shard },
+            shuffle: None,
             last: None,
             ..seed.destination()
         };

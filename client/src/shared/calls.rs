@@ -1,17 +1,25 @@
 //! Runs a call on the current connection, and repeats it on the next one when that is safe.
 
-use api::status::Code;
+use std::time::Duration;
+
+use api::status::{Code, NOT_SUPPORTED_FOR_LEARNER};
 use api::wire::limits::CHUNK_SIZE_BYTES;
 use api::wire::{ClientRequest, Opcode};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{sleep, timeout};
 
 use super::{Shared, State};
+use crate::attempts::Attempts;
+use crate::backoff::up_to_twice;
 use crate::connection::{Body, Failure, Outcome, is_login_expired};
 use crate::error::{Error, request_too_large};
 use crate::logins::Login;
 use crate::range_stream::Rest;
 use crate::response::ResponseHeader;
+
+/// The bounds of the growing pause before a refused request is sent again. The first repeat has none.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(125);
 
 enum Submitted {
     /// The request was queued on the connection with this generation.
@@ -21,59 +29,93 @@ enum Submitted {
 }
 
 impl Shared {
-    /// Runs a call within the request timeout: waits for a permit and a connection, sends the
-    /// request and waits for the response. It retries only when the earlier attempt cannot have
-    /// changed anything.
+    /// Runs a call within the request timeout.
     pub(crate) async fn call(
         &self,
         shard: Option<u16>,
         request: &(impl ClientRequest + Sync),
     ) -> Result<(ResponseHeader, Body), Error> {
-        let deadline = Instant::now() + self.options.request_timeout;
-        let mut sent = false;
-        match timeout_at(deadline, self.call_without_deadline(shard, request, &mut sent)).await {
-            Ok(outcome) => outcome,
-            Err(_elapsed) if sent => Err(Error::Timeout),
-            Err(_elapsed) => Err(self.unreachable()),
-        }
+        let mut attempts = Attempts::new(&self.stampers, shard, request);
+        self.call_with(shard, request, &mut attempts)
+            .await
+            .map_err(|error| attempts.conclude(error))
     }
 
-    /// Sets `sent` while the server may have executed the request. Fails with
-    /// [`Error::Unreachable`] only if a write has not been sent.
+    /// Like [`Shared::call`], but leaves [`Attempts::conclude`] to the caller.
+    pub(crate) async fn call_with(
+        &self,
+        shard: Option<u16>,
+        request: &(impl ClientRequest + Sync),
+        attempts: &mut Attempts<'_>,
+    ) -> Result<(ResponseHeader, Body), Error> {
+        let calling = self.call_without_deadline(shard, request, attempts);
+        let outcome = timeout(self.options.request_timeout, calling).await;
+        outcome.unwrap_or_else(|_elapsed| {
+            Err(attempts.timeout().unwrap_or_else(|| self.unreachable()))
+        })
+    }
+
+    /// Waits for a permit and a connection, sends the request and waits for the response. It does so again
+    /// for as long as that is safe and may help.
     pub(crate) async fn call_without_deadline(
         &self,
         shard: Option<u16>,
         request: &(impl ClientRequest + Sync),
-        sent: &mut bool,
+        attempts: &mut Attempts<'_>,
     ) -> Result<(ResponseHeader, Body), Error> {
         let refusals = self.begin_call(&mut self.lock());
-        let mut may_log_in = true;
+        let (mut may_log_in, mut pause) = (true, Duration::ZERO);
         loop {
             let permit = self.permits.acquire().await.map_err(|_closed| Error::Closed)?;
-            let (receiver, generation) = self.submit(shard, request, refusals).await?;
+            let (receiver, generation) = self.submit(shard, request, refusals, attempts).await?;
             // The permit is returned when the response arrives, even if the caller has stopped
             // waiting.
             permit.forget();
-            *sent = true;
-            match receiver.await.unwrap_or(Err(Failure::LostSent)) {
+            attempts.on_sent();
+            let (error, epoch) = match receiver.await.unwrap_or(Err(Failure::LostSent)) {
                 Ok(response) => return Ok(response),
-                Err(Failure::Status { message, .. })
-                    if may_log_in
-                        && is_login_expired(&message)
-                        && self.lock().destination.options.credentials.is_some() =>
-                {
-                    (*sent, may_log_in) = (false, false);
-                    self.retire(&mut self.lock(), generation);
-                }
-                Err(Failure::Status { code, message }) => {
-                    return Err(Error::Status { code, message });
+                Err(Failure::Status { code, message, epoch }) => {
+                    (Error::Status { code, message }, epoch)
                 }
                 Err(Failure::Malformed(malformed)) => return Err(Error::Protocol(malformed)),
-                Err(Failure::LostSent) if request.is_write() => return Err(Error::Disconnected),
-                Err(Failure::LostSent) => {}
-                Err(Failure::LostUnsent) => *sent = false,
+                Err(Failure::LostSent) => {
+                    attempts.on_lost()?;
+                    continue;
+                }
+                Err(Failure::LostUnsent) => {
+                    attempts.on_not_executed(None);
+                    continue;
+                }
+            };
+            let repeats = match epoch {
+                Some(epoch) => attempts.on_settled(&error, epoch),
+                None => attempts.on_refused(&error),
+            };
+            if !repeats && !self.finds_better_connection(&error, generation, &mut may_log_in) {
+                return Err(error);
             }
+            // The box keeps the future of an ordinary call small.
+            Box::pin(sleep(up_to_twice(pause))).await;
+            pause = (2 * pause).clamp(PAUSE_MIN, PAUSE_MAX);
         }
+    }
+
+    /// Whether a request was refused only for its connection, which the client is going to replace.
+    fn finds_better_connection(
+        &self,
+        refusal: &Error,
+        generation: u64,
+        may_log_in: &mut bool,
+    ) -> bool {
+        let (state, Error::Status { message, .. }) = (&mut *self.lock(), refusal) else {
+            return false;
+        };
+        let has_login = state.destination.options.credentials.is_some();
+        if has_login && is_login_expired(message) && std::mem::take(may_log_in) {
+            self.retire(state, generation);
+            return true;
+        }
+        *message == NOT_SUPPORTED_FOR_LEARNER.message && state.destination.may_find_voter()
     }
 
     async fn submit(
@@ -81,11 +123,12 @@ impl Shared {
         shard: Option<u16>,
         request: &(impl ClientRequest + Sync),
         refusals: u64,
+        attempts: &mut Attempts<'_>,
     ) -> Result<(oneshot::Receiver<Outcome>, u64), Error> {
         loop {
             // It sees every `notify_waiters` from here on, without the cost of registering.
             let changed = self.changed.notified();
-            match self.maybe_submit(shard, request, refusals) {
+            match self.maybe_submit(shard, request, refusals, attempts) {
                 Submitted::Waiting(receiver, generation) => return Ok((receiver, generation)),
                 Submitted::Failed(error) => return Err(error),
                 Submitted::NotNow => changed.await,
@@ -100,6 +143,7 @@ impl Shared {
         shard: Option<u16>,
         request: &impl ClientRequest,
         refusals: u64,
+        attempts: &mut Attempts<'_>,
     ) -> Submitted {
         let mut state = self.lock();
         if state.closed {
@@ -128,8 +172,12 @@ impl Shared {
             Login::Pending => return Submitted::NotNow,
             Login::Refused(error) => return Submitted::Failed(error),
         }
+        let stamp = match attempts.next_stamp(connection.session.has_repeats()) {
+            Ok(stamp) => stamp,
+            Err(error) => return Submitted::Failed(error),
+        };
         let (waiter, receiver) = oneshot::channel();
-        match connection.submit(shard, request, waiter) {
+        match connection.submit(shard, request, stamp, waiter) {
             Some(()) => Submitted::Waiting(receiver, connection.generation),
             None => Submitted::Failed(request_too_large()),
         }

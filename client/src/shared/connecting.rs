@@ -177,11 +177,11 @@ impl Shared {
         (destination.shard_map, destination.last) =
             (greeting.shard_map.take(), Some(greeting.target.clone()));
         state.generation_last += 1;
-        let connection = Connection::new(
-            state.generation_last,
-            greeting,
-            destination.options.credentials.clone(),
-        );
+        if is_other_cluster {
+            self.stampers.on_other_identity();
+        }
+        self.stampers.on_reports(&greeting.reports);
+        let connection = Connection::new(state.generation_last, greeting, destination);
         let before = state.current.take();
         for mut retired in before.into_iter().chain(std::mem::take(&mut state.retired)) {
             retired.retired = true;

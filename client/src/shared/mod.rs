@@ -23,12 +23,15 @@ use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, Weak};
 
 pub(crate) use connecting::{Need, Readiness};
 use tokio::sync::{Notify, Semaphore};
+use tokio::task::AbortHandle;
 use tokio::time::Instant;
 pub(crate) use traffic::Outgoing;
 
+use crate::attempts::Stampers;
 use crate::connection::Connection;
 use crate::connector::maintain_connection;
 use crate::destination::Destination;
+use crate::drift::drift;
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::options::Options;
@@ -39,6 +42,7 @@ pub(crate) struct Shared {
     /// The limits. The endpoints and credentials in force are those of the destination.
     pub(crate) options: Options,
     pub(crate) renewals: Renewals,
+    pub(crate) stampers: Stampers,
     /// Starts the task that follows the membership.
     pub(crate) follower: Once,
     this: Weak<Shared>,
@@ -56,14 +60,24 @@ pub(crate) struct Shared {
 
 /// A user's reference to the shared state. Dropping it closes the client, which ends the background
 /// tasks.
-pub(crate) struct Handle(Arc<Shared>);
+pub(crate) struct Handle {
+    shared: Arc<Shared>,
+    drift: Option<AbortHandle>,
+}
 
 impl Handle {
     /// Starts to connect in the background.
     pub(crate) fn start(destination: Destination) -> Handle {
         let shared = Arc::new_cyclic(|this| Shared::new(this.clone(), destination));
         tokio::spawn(maintain_connection(Arc::clone(&shared)));
-        Handle(shared)
+        Handle { shared, drift: None }
+    }
+
+    /// Like [`Handle::start`], for a client's main connection, which returns to the member that it prefers.
+    pub(crate) fn start_main(destination: Destination) -> Handle {
+        let mut handle = Handle::start(destination);
+        handle.drift = Some(tokio::spawn(drift(handle.for_task())).abort_handle());
+        handle
     }
 }
 
@@ -71,13 +85,14 @@ impl Deref for Handle {
     type Target = Shared;
 
     fn deref(&self) -> &Shared {
-        &self.0
+        &self.shared
     }
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.0.close();
+        self.drift.iter().for_each(AbortHandle::abort);
+        self.shared.close();
     }
 }
 
@@ -127,6 +142,7 @@ impl Shared {
         Shared {
             options,
             renewals: Renewals::default(),
+            stampers: Stampers::default(),
             follower: Once::new(),
             this,
             epoch: AtomicU64::new(0),
@@ -173,6 +189,10 @@ impl Shared {
         change(&mut state.destination);
         let Destination { options, endpoints, .. } = &state.destination;
         let is_other_user = options.credentials != before.options.credentials;
+        let names = [options, &before.options].map(|it| it.credentials.as_ref().map(|it| &it.name));
+        if names[0] != names[1] {
+            self.stampers.on_other_identity();
+        }
         // A program may set the same values again and again, which must not cost it any connection.
         if is_other_user || *endpoints != before.endpoints {
             self.epoch.fetch_add(1, Ordering::Release);

@@ -89,7 +89,12 @@ impl Shared {
                 self.attach_watches(state);
                 self.changed.notify_waiters();
             }
-            Notice::Report => self.review_health(state),
+            Notice::Report(reports) => {
+                if state.current.as_ref().is_some_and(|it| it.generation == generation) {
+                    self.stampers.on_reports(&reports);
+                }
+                self.review_health(state);
+            }
             Notice::GoAway | Notice::LoginExpired => self.retire(state, generation),
         }
         Ok(())

@@ -84,7 +84,11 @@ impl Shared {
             let shards = state.destination.shard_map.as_ref().map_or(1, |map| map.cores.len());
             let window_bytes = self.options.watch_window_bytes.div_ceil(shards);
             let window_bytes = i64::try_from(window_bytes).unwrap_or(i64::MAX);
-            connection.attach_watches(&mut state.watches, window_bytes);
+            connection.attach_watches(
+                &mut state.watches,
+                window_bytes,
+                state.destination.may_find_voter(),
+            );
         }
     }
 }

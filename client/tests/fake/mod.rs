@@ -14,8 +14,8 @@ use api::status::{
 };
 use api::wire::{
     ClusterRequest, Condition, Delivery, FailoverRequest, FeedOutcome, Flow, LeaseTimeToLive,
-    MemberStatus, Outbox, Request, ServerIdentity, ServerLimits, WatchCanceled, WireApplication,
-    WireResponse, WireResponseHeader, WireSession,
+    MemberStatus, Outbox, Request, ServerIdentity, ServerLimits, ShardReport, WatchCanceled,
+    WireApplication, WireResponse, WireResponseHeader, WireSession,
 };
 use api::{
     DeleteRangeResponse, Event, EventList, EventType, KeyValue, Member, PutResponse, RangeResponse,
@@ -254,7 +254,8 @@ impl WireApplication for App {
         assert_eq!(it, FailoverRequest::Conditions);
         let mut state = self.state.lock().unwrap();
         state.probes += 1;
-        outbox.respond_with_conditions(id, state.condition.into_iter());
+        let report = state.condition.map(|condition| ShardReport { condition, epoch: 0 });
+        outbox.respond_with_conditions(id, report.into_iter());
         Flow::Continue
     }
 

@@ -5,15 +5,16 @@
 
 use api::{
     AlarmAction, AlarmType, BootstrapMember, Caller, ClusterVersion, Command, Compare,
-    CompareResult, CompareTarget, DeleteRangeRequest, Operand, ProposalId, PutRequest,
-    RangeRequest, RequestOp, RevokeCause, SortOrder, SortTarget, TxnRequest, VersionLayout,
+    CompareResult, CompareTarget, DeleteRangeRequest, LoginKey, Operand, ProposalId, PutRequest,
+    RangeRequest, RequestOp, RevokeCause, STAMP_SIZE_BYTES, SortOrder, SortTarget, TxnRequest,
+    VersionLayout,
 };
 
 use super::kind::*;
 use super::reader::Reader;
 use super::{
-    COMMAND_HEADER_SIZE_BYTES, COMMAND_VERSION, Malformed, PUT_FIXED_SIZE_BYTES, auth, keyspace,
-    policy,
+    COMMAND_HEADER_SIZE_BYTES, Malformed, PUT_FIXED_SIZE_BYTES, STAMPED_VERSION, auth,
+    is_known_version, keyspace, policy, stamp,
 };
 use crate::limits::{LEASE_RENEWALS_MAX, TXN_DEPTH_MAX};
 
@@ -21,6 +22,12 @@ use crate::limits::{LEASE_RENEWALS_MAX, TXN_DEPTH_MAX};
 pub fn decode(entry: &[u8]) -> Result<(ProposalId, Command<'_>), Malformed> {
     let mut reader = Reader { rest: entry };
     let (kind, proposal) = take_header(&mut reader)?;
+    let is_stamped = entry[0] == STAMPED_VERSION;
+    if is_stamped {
+        let size_bytes = reader.rest.len().checked_sub(STAMP_SIZE_BYTES);
+        reader.rest = &reader.rest[..size_bytes.ok_or(Malformed::Truncated)?];
+        stamp(entry).ok_or(Malformed::Field("stamp"))?;
+    }
     // Fast path: most entries are puts.
     if let Some(put) = (kind == KIND_PUT).then(|| parse_single_put(reader.rest)).flatten() {
         return Ok((proposal, Command::Put(put)));
@@ -33,7 +40,19 @@ pub fn decode(entry: &[u8]) -> Result<(ProposalId, Command<'_>), Malformed> {
         }
         kind => take_fields(kind, &mut reader)?,
     };
+    if is_stamped && !takes_stamp(&command) {
+        return Err(Malformed::Field("stamp"));
+    }
     if reader.rest.is_empty() { Ok((proposal, command)) } else { Err(Malformed::TrailingBytes) }
+}
+
+fn takes_stamp(command: &Command<'_>) -> bool {
+    match command {
+        Command::AsUser { command, .. } => takes_stamp(command),
+        Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => true,
+        Command::LeaseGrant { .. } | Command::LeaseRevoke { .. } => true,
+        _ => false,
+    }
 }
 
 /// Returns the compared key if the entry is a transaction with one guard, without decoding the rest.
@@ -41,7 +60,7 @@ pub fn decode(entry: &[u8]) -> Result<(ProposalId, Command<'_>), Malformed> {
 pub(crate) fn swap_key(entry: &[u8]) -> Option<&[u8]> {
     let (header, rest) = entry.split_first_chunk::<COMMAND_HEADER_SIZE_BYTES>()?;
     let mut reader = Reader { rest };
-    if header[..2] != [COMMAND_VERSION, KIND_TXN] || reader.u32() != Ok(1) {
+    if !is_known_version(header[0]) || header[1] != KIND_TXN || reader.u32() != Ok(1) {
         return None;
     }
     let [_result, _target] = reader.array().ok()?;
@@ -105,6 +124,8 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
         },
         KIND_IMPORT_BEGIN => Command::ImportBegin,
         KIND_REPACK_STEP => Command::RepackStep { from: reader.bytes()? },
+        KIND_TRIM_WRITERS => Command::TrimWriters { size_bytes_max: reader.u32()? },
+        KIND_LOGIN_KEY => Command::LoginKey(LoginKey(reader.array()?)),
         KIND_STANDBY => Command::Standby { step: reader.bytes()? },
         KIND_IMPORT => Command::Import { batch: reader.bytes()? },
         KIND_CHECKPOINT => Command::Checkpoint,
@@ -163,7 +184,7 @@ fn take_genesis<'a>(
 
 pub(super) fn take_header(reader: &mut Reader<'_>) -> Result<(u8, ProposalId), Malformed> {
     let version = *reader.rest.first().ok_or(Malformed::Truncated)?;
-    if version != COMMAND_VERSION {
+    if !is_known_version(version) {
         return Err(Malformed::Version(version));
     }
     let header: [u8; COMMAND_HEADER_SIZE_BYTES] = reader.array()?;

@@ -25,10 +25,10 @@ pub fn encode(command: &Command<'_>, proposal: ProposalId, out: &mut Vec<u8>) {
     assert!(out.len() >= start + COMMAND_HEADER_SIZE_BYTES);
 }
 
-/// Appends a copy of `entry` that also names its caller. The proposal ID stays the same.
+/// Appends a copy of `entry` that also names its caller. The proposal ID and the stamp stay the same.
 pub fn encode_with_caller(caller: &Caller<'_>, entry: &[u8], out: &mut Vec<u8>) {
     assert!(COMMAND_HEADER_SIZE_BYTES <= entry.len() && entry[1] != KIND_AS_USER);
-    out.extend_from_slice(&[COMMAND_VERSION, KIND_AS_USER]);
+    out.extend_from_slice(&[entry[0], KIND_AS_USER]);
     out.extend_from_slice(&entry[2..COMMAND_HEADER_SIZE_BYTES]);
     put_caller(caller, out);
     out.push(entry[1]);
@@ -119,6 +119,10 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
         Command::KeyspaceConfigure(configuration) => policy::put_configuration(configuration, out),
         Command::RootReset(root) => policy::put_root(root, out),
         Command::KeyspaceDrop { name } => put_bytes(name.as_bytes(), out),
+        Command::TrimWriters { size_bytes_max } => {
+            out.extend_from_slice(&size_bytes_max.to_le_bytes())
+        }
+        Command::LoginKey(key) => out.extend_from_slice(&key.0),
         Command::Checkpoint => {}
         Command::Auth(change) => auth::put(change, out),
         Command::AsUser { caller, command } => {
@@ -217,6 +221,8 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::KeyspaceConfigure(_) => KIND_KEYSPACE_CONFIGURE,
         Command::RootReset(_) => KIND_ROOT_RESET,
         Command::RepackStep { .. } => KIND_REPACK_STEP,
+        Command::TrimWriters { .. } => KIND_TRIM_WRITERS,
+        Command::LoginKey(_) => KIND_LOGIN_KEY,
         Command::Auth(_) => KIND_AUTH,
         Command::AsUser { .. } => KIND_AS_USER,
     }

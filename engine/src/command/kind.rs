@@ -63,6 +63,10 @@ pub(super) const KIND_ROOT_RESET: u8 = 35;
 // Cluster version 8.
 pub(super) const KIND_REPACK_STEP: u8 = 36;
 
+// Cluster version 11.
+pub(super) const KIND_TRIM_WRITERS: u8 = 37;
+pub(super) const KIND_LOGIN_KEY: u8 = 38;
+
 pub(super) const OP_RANGE: u8 = 1;
 pub(super) const OP_PUT: u8 = 2;
 pub(super) const OP_DELETE_RANGE: u8 = 3;

@@ -80,6 +80,8 @@ pub(crate) fn properties<'c>(command: &'c Command<'c>) -> Properties<'c> {
         | Command::MemberUpdate { .. }
         | Command::MembersReset(_)
         | Command::ClusterUpgrade(_)
+        | Command::TrimWriters { .. }
+        | Command::LoginKey(_)
         | Command::Checkpoint
         | Command::AsUser { .. } => (Unchecked, Neither, false),
     };

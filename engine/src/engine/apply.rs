@@ -15,7 +15,7 @@ mod swap;
 
 use api::{
     Caller, Charge, ClusterVersion, Command, EventList, EventListMark, MemoryBudget, ProposalId,
-    Reject, Response,
+    Reject, Response, Stamp,
 };
 
 use super::{Applied, ApplyError, Engine, EventsState, Outcome};
@@ -208,18 +208,25 @@ impl<M: PageMap> Engine<M> {
         let start = events.as_deref().map_or(EventListMark::default(), EventList::mark);
         let mut feed = EventFeed::new(events, start, false);
         let mut outcome = self.outcome(proposal, self.done());
+        let stamp = command::stamp(entry);
+        if let Some(stamp) = &stamp
+            && !self.admit(stamp, (caller, command), &mut outcome)?
+        {
+            return Ok(self.finish(index, term, None, outcome));
+        }
+        let stamp = stamp.as_ref();
         if let Some(reject) = self.auth_reject(caller, command)? {
             outcome.response = self.rejected(reject);
-            return Ok(self.finish(index, term, outcome));
+            return Ok(self.finish(index, term, stamp, outcome));
         }
         // Using `?` here would copy the space for a stage even for short commands.
         let mut stage = match self.start_command(command, &mut outcome, &mut feed, budget) {
-            Ok(None) => return Ok(self.finish(index, term, outcome)),
+            Ok(None) => return Ok(self.finish(index, term, stamp, outcome)),
             Ok(Some(stage)) => stage,
             Err(error) => return Err(error),
         };
         let applied = match self.advance(command, &mut stage, &mut outcome, &mut feed, budget) {
-            Ok(true) => return Ok(self.finish(index, term, outcome)),
+            Ok(true) => return Ok(self.finish(index, term, stamp, outcome)),
             Ok(false) => Ok(Applied::More),
             Err(WriteError::Corruption(corruption)) => return Err(corruption.into()),
             Err(WriteError::Waiting(error)) => {
@@ -257,7 +264,15 @@ impl<M: PageMap> Engine<M> {
         let mut outcome = self.outcome(proposal, self.done());
         let applied =
             match self.advance(command, &mut long_entry.stage, &mut outcome, &mut feed, budget) {
-                Ok(true) => return Ok(self.finish(long_entry.index, long_entry.term, outcome)),
+                Ok(true) => {
+                    let stamp = command::stamp(&long_entry.entry);
+                    return Ok(self.finish(
+                        long_entry.index,
+                        long_entry.term,
+                        stamp.as_ref(),
+                        outcome,
+                    ));
+                }
                 Ok(false) => Ok(Applied::More),
                 Err(WriteError::Corruption(corruption)) => return Err(corruption.into()),
                 Err(WriteError::Waiting(error)) => Err(ApplyError::Waiting(error)),
@@ -277,7 +292,7 @@ impl<M: PageMap> Engine<M> {
         Response::Done { revision: self.revision }
     }
 
-    fn rejected(&self, reject: Reject) -> Response {
+    pub(super) fn rejected(&self, reject: Reject) -> Response {
         Response::Rejected { revision: self.revision, reject }
     }
 
@@ -292,6 +307,7 @@ impl<M: PageMap> Engine<M> {
             lease_change: None,
             imported: None,
             followed: None,
+            is_copy: false,
             alarms_changed: false,
             auth_changed: false,
             password_change: None,
@@ -300,7 +316,18 @@ impl<M: PageMap> Engine<M> {
         }
     }
 
-    fn finish(&mut self, index: u64, term: u64, outcome: Outcome) -> Applied {
+    /// `stamp` is that of a first copy.
+    #[inline(always)]
+    fn finish(
+        &mut self,
+        index: u64,
+        term: u64,
+        stamp: Option<&Stamp>,
+        outcome: Outcome,
+    ) -> Applied {
+        if let Some(stamp) = stamp {
+            self.record(stamp, &outcome);
+        }
         (self.applied_index, self.applied_term) = (index, term);
         Applied::Done(outcome)
     }

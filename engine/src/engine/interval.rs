@@ -138,9 +138,9 @@ impl<M: PageMap> Engine<M> {
     }
 
     /// Ends the interval. Entries may be applied at once, while [`Engine::seal_some`] builds its plan.
-    /// Panics unless [`Engine::may_end_interval`].
+    /// Panics unless [`Engine::may_end_interval`] and the writers are [saved](Engine::save_writers).
     pub fn freeze_interval(&mut self) {
-        assert!(self.may_end_interval());
+        assert!(self.may_end_interval() && !self.writers.is_unsaved());
         let state = GroupState {
             revision: self.revision,
             compact_revision: self.compact_revision(),
@@ -152,6 +152,7 @@ impl<M: PageMap> Engine<M> {
             history_ids: self.history_ids.clone(),
             packing: self.trees.packing,
             dropped_revision: self.trees.dropped_revision,
+            login_key: self.login_key,
             range_tombstones: self
                 .trees
                 .range_tombstones
@@ -169,8 +170,9 @@ impl<M: PageMap> Engine<M> {
         self.trees.seal_some(units_max)
     }
 
-    /// Ends and seals the interval in one call.
+    /// Ends and seals the interval in one call, in a store whose pages this process has just written.
     pub fn end_interval(&mut self) -> CheckpointPlan {
+        self.save_writers().expect("the pages are intact");
         self.freeze_interval();
         self.seal_some(u32::MAX).expect("no file has this many pages")
     }

@@ -20,6 +20,7 @@ use crate::mvcc::trees::{Change, NullSink, Trees};
 use crate::mvcc::version::Position;
 use crate::page::map::{PageError, PageMap};
 use crate::tree::EntryFlags;
+use crate::writers::Writers;
 
 impl<M: PageMap> Engine<M> {
     /// Writes a version from another store: a put or a deletion. A deletion becomes an event even
@@ -81,6 +82,9 @@ impl<M: PageMap> Engine<M> {
         self.lease_clock_ms = state.lease_clock_ms;
         self.load_import()?;
         self.load_standby()?;
+        let Trees { store, system, .. } = &self.trees;
+        self.writers = Writers::load(store, system)?.unwrap_or_default();
+        self.salvaged_identity = Some(state.history_ids.identity).filter(|it| *it != 0);
         Ok(())
     }
 

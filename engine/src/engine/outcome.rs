@@ -29,7 +29,7 @@ pub struct Outcome {
     /// For an entry with too many events: ranges that contain all changed keys. `None` means that
     /// any key may have changed.
     pub changed_ranges: Option<Vec<KeyRange>>,
-    /// For a transaction with long ranges: the reads that remain. `open_txn_step`
+    /// For a transaction with long ranges, or a repeated write: the reads that remain. `open_txn_step`
     /// finishes them and returns the full response, which `response` is not. Set only if a response
     /// is wanted.
     pub open: Option<Box<OpenTxn>>,
@@ -42,6 +42,8 @@ pub struct Outcome {
     pub imported: Option<Imported>,
     /// What a step of a standby did. It may publish several revisions, and has no events.
     pub followed: Option<Box<Followed>>,
+    /// The entry is a stamped write that was not executed, because another copy was or may have been.
+    pub is_copy: bool,
     /// Whether the authentication state may have changed.
     pub auth_changed: bool,
     /// For a change of a password: the user, and the auth revision since which the old one was valid.

@@ -190,6 +190,8 @@ impl<M: PageMap> Engine<M> {
             | Command::Compact { .. }
             | Command::ClusterUpgrade(_)
             | Command::LeaseTick { .. }
+            | Command::TrimWriters { .. }
+            | Command::LoginKey(_)
             | Command::Checkpoint
             | Command::AsUser { .. } => {}
             Command::Auth(change) => {

@@ -144,7 +144,7 @@ impl<M: PageMap> Engine<M> {
         &self,
         txn: &mut OpenTxn,
         budget: &mut WorkBudget,
-    ) -> Result<Result<Step<TxnResponse>, Reject>, PageError> {
+    ) -> Result<Result<Step<api::Response>, Reject>, PageError> {
         txn.step(&self.trees, budget)
     }
 

@@ -8,7 +8,7 @@
 //!
 //! Source: `docs/format/versions.md`.
 
-use api::{AlarmType, ClusterVersion, VersionLayout};
+use api::{AlarmType, ClusterVersion, LoginKey, VersionLayout};
 
 use super::values::Packing;
 use super::version::Position;
@@ -105,6 +105,7 @@ pub(crate) struct GroupState {
     pub(crate) packing: Packing,
     /// The last compact revision whose own events were dropped.
     pub(crate) dropped_revision: Option<i64>,
+    pub(crate) login_key: Option<LoginKey>,
 }
 
 impl GroupState {
@@ -122,6 +123,7 @@ impl GroupState {
             history_ids: HistoryIds::default(),
             packing: Packing::default(),
             dropped_revision: None,
+            login_key: None,
         }
     }
 
@@ -176,6 +178,10 @@ impl GroupState {
         if ClusterVersion::V10 <= self.cluster_version {
             out.extend_from_slice(&self.dropped_revision.unwrap_or(0).to_le_bytes());
         }
+        if ClusterVersion::V11 <= self.cluster_version {
+            out.push(self.login_key.is_some().into());
+            out.extend(self.login_key.iter().flat_map(|key| key.0));
+        }
         out
     }
 
@@ -224,6 +230,7 @@ impl GroupState {
             history_ids: HistoryIds::default(),
             packing: Packing::default(),
             dropped_revision: None,
+            login_key: None,
         };
         if RANGE_TOMBSTONES <= features {
             let [count] = take(&mut rest)?;
@@ -243,6 +250,13 @@ impl GroupState {
         if ClusterVersion::V10 <= cluster_version {
             state.dropped_revision =
                 Some(i64::from_le_bytes(take(&mut rest)?)).filter(|it| *it != 0);
+        }
+        if ClusterVersion::V11 <= cluster_version {
+            state.login_key = match take(&mut rest)? {
+                [0] => None,
+                [1] => Some(LoginKey(take(&mut rest)?)),
+                _ => return None,
+            };
         }
         let is_valid = rest.is_empty()
             && state.dropped_revision.is_none_or(|it| (1..=state.compact_revision).contains(&it))
@@ -319,6 +333,7 @@ mod tests {
         let largest = GroupState {
             revision: 99,
             dropped_revision: Some(4),
+            login_key: Some(LoginKey([7; 16])),
             cluster_version: ClusterVersion::NEWEST,
             packing: Packing {
                 next_address: 9,

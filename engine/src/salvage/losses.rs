@@ -9,6 +9,7 @@ use api::{Command, PutRequest, RequestOp, TxnRequest};
 use super::{ATTACHMENT_PREFIX, Gap};
 use crate::command;
 use crate::mvcc::read::range::upper_bound;
+use crate::writers::WRITERS_PREFIX;
 
 /// A kind of record in the system tree, by the first byte of its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +70,8 @@ pub struct Losses {
     leases_of_lost_keys: BTreeSet<i64>,
     /// Any lease may hold a lost key.
     are_attachments_lost: bool,
+    /// Any stamped write may be a repeat.
+    pub(super) are_writers_lost: bool,
 }
 
 impl Losses {
@@ -94,6 +97,7 @@ impl Losses {
         for gap in gaps {
             let has_prefix = |prefix: u8| gap.overlaps(&[prefix], Some(&[prefix + 1]));
             self.are_attachments_lost |= has_prefix(ATTACHMENT_PREFIX);
+            self.are_writers_lost |= has_prefix(WRITERS_PREFIX);
             for kind in RecordKind::ALL.into_iter().filter(|kind| has_prefix(*kind as u8)) {
                 let within = |key: &Vec<u8>| key.strip_prefix(&[kind as u8]).map(<[u8]>::to_vec);
                 let start = within(&gap.start).unwrap_or_default();
@@ -112,7 +116,10 @@ impl Losses {
     /// Such an entry must not be applied, nor any after it: it could write what the cluster refused.
     pub fn affect(&self, entry: &[u8]) -> bool {
         // An entry that cannot be decoded changes nothing.
-        command::decode(entry).is_ok_and(|(_, command)| self.affect_command(&command, false))
+        command::decode(entry).is_ok_and(|(_, command)| {
+            self.affect_command(&command, false)
+                || self.are_writers_lost && command::stamp(entry).is_some()
+        })
     }
 
     fn affect_command(&self, command: &Command<'_>, has_caller: bool) -> bool {
@@ -153,6 +160,8 @@ impl Losses {
             | Command::KeyspaceUpdate { .. }
             | Command::KeyspaceConfigure(_)
             | Command::KeyspaceDrop { .. }
+            | Command::TrimWriters { .. }
+            | Command::LoginKey(_)
             | Command::Checkpoint => false,
         }
     }

@@ -30,6 +30,7 @@ use crate::page::map::{PageError, PageMap};
 use crate::page::meta::Meta;
 use crate::page::node::Node;
 use crate::tree::{Tree, extents};
+use crate::writers::WRITERS_PREFIX;
 
 /// TTL of a lease that is granted again because its record is lost and keys still name it: long
 /// enough for its holder to return, and finite, so that a dead holder does not keep a lock.
@@ -111,6 +112,7 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
             }
         });
         losses.record_system_gaps(&gaps);
+        records.retain(|key, _| !losses.are_writers_lost || key.first() != Some(&WRITERS_PREFIX));
         crate::auth::reconcile_records(&mut records);
         target.load_checkpoint(&records, &self.state, self.meta.applied_index)?;
         let revision = self.state.revision;

@@ -6,7 +6,7 @@ pub mod naive;
 pub mod random;
 pub mod watched;
 
-use api::{Command, EventList, ProposalId, Response, VersionLayout};
+use api::{Command, EventList, ProposalId, Stamp, VersionLayout};
 use engine::command;
 use engine::engine::{Applied, Engine, EventsState, Outcome, Step};
 use engine::limits::VALUE_INLINE_BYTES_MAX;
@@ -113,6 +113,14 @@ impl Replica {
         outcome
     }
 
+    /// Applies a copy of a stamped write.
+    pub fn apply_stamped(&mut self, command: &Command<'_>, stamp: &Stamp) -> Outcome {
+        let entry = stamped(command, stamp);
+        let outcome = self.apply_entry(&entry, |_| {});
+        self.log.push(entry);
+        outcome
+    }
+
     /// Compacts and removes all that lies before; returns the number of steps.
     pub fn compact(&mut self, revision: i64) -> u32 {
         self.apply(&Command::Compact { revision });
@@ -161,7 +169,7 @@ impl Replica {
             let mut budget = WorkBudget::new(self.slice_units);
             let read = self.engine.open_txn_step(open, &mut budget).unwrap();
             if let Step::Done(response) = read.unwrap() {
-                (outcome.response, outcome.open) = (Response::Txn(response), None);
+                (outcome.response, outcome.open) = (response, None);
             }
         }
         self.end_early_writes();
@@ -193,6 +201,7 @@ impl Replica {
     fn checkpoint(&mut self) {
         self.seal_some(u32::MAX);
         self.verify();
+        self.engine.save_writers().unwrap();
         self.engine.freeze_interval();
         self.is_sealing = true;
         if !self.seals_late {
@@ -268,6 +277,18 @@ pub const PACK: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::
 
 /// The switch to long keys in their leaves.
 pub const WIDEN: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::V10);
+
+/// The switch to stamped writes.
+pub const STAMPS: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::V11);
+
+/// The entry of a stamped write.
+pub fn stamped(command: &Command<'_>, stamp: &Stamp) -> Vec<u8> {
+    let mut entry = Vec::new();
+    command::encode(command, ProposalId { member_id: 1, incarnation: 1, counter: 1 }, &mut entry);
+    let mut entry = entry[..].into();
+    command::add_stamp(&mut entry, stamp);
+    entry.into()
+}
 
 /// The key of the repack step that a new leader would propose.
 pub fn next_repack_step(engine: &Engine<HeapPages>) -> Option<Vec<u8>> {

@@ -90,6 +90,7 @@ pub(crate) fn shard_config(
             interval_pages_max: INTERVAL_PAGES_MAX,
             range_tombstone_keys_min: RANGE_TOMBSTONE_KEYS_MIN,
             log_tail_entries: LOG_TAIL_ENTRIES,
+            writer_retention: Default::default(),
             wal_segment_sizes: SegmentSizes::default(),
         },
     })

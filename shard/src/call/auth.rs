@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use api::Access;
+use api::{Access, LoginProof};
 use engine::auth::KeyRange;
 
 /// The credentials that a caller presents. The replica verifies them.
@@ -98,6 +98,8 @@ pub enum AuthCall {
         name: String,
         /// The password in plain text.
         password: String,
+        /// The proof of an earlier login, if the client wants one in return.
+        proof: Option<Box<LoginProof>>,
     },
     /// Add a user.
     UserAdd {
@@ -156,5 +158,6 @@ pub enum AuthResponse {
     LoggedIn {
         revision: i64,
         login: Arc<Login>,
+        proof: Option<Box<LoginProof>>,
     },
 }

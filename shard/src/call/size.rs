@@ -98,8 +98,10 @@ impl AuthCall {
                 text_bytes(name) + password.as_ref().map_or(0, text_bytes)
             }
             AuthCall::UserChangePassword { name, password }
-            | AuthCall::Authenticate { name, password }
-            | AuthCall::Login { name, password } => text_bytes(name) + text_bytes(password),
+            | AuthCall::Authenticate { name, password } => text_bytes(name) + text_bytes(password),
+            AuthCall::Login { name, password, proof } => {
+                text_bytes(name) + text_bytes(password) + proof.as_deref().map_or(0, size_of_val)
+            }
         }
     }
 
@@ -187,7 +189,11 @@ mod tests {
     #[test]
     fn a_long_password_is_cut_after_what_bcrypt_reads() {
         for (given, kept) in [(36, 36), (37, 37), (500_000, 37)] {
-            let login = |count| AuthCall::Login { name: "a".into(), password: "é".repeat(count) };
+            let login = |count| AuthCall::Login {
+                name: "a".into(),
+                password: "é".repeat(count),
+                proof: None,
+            };
             let mut call = login(given);
             call.trim_password();
             assert!(call == login(kept) && call.heap_bytes() <= 128, "{given}");

@@ -139,6 +139,11 @@ scalars! {
         "The size in bytes of the pages in use.";
     Puts, Counter, "etcd_mvcc_put_total",
         "Puts applied, including those in transactions.";
+    WritesRepeated, Counter, "corestone_writes_repeated_total",
+        "Copies of a write that got the first copy's result instead of being applied again.";
+    WritesForgotten, Counter, "corestone_writes_forgotten_total",
+        "Copies of a write that were refused because its writer was forgotten. Clients send a first \
+        copy again, and report the outcome of any other as unknown.";
     PutBytes, OwnerGauge, "etcd_debugging_mvcc_total_put_size_in_bytes",
         "The bytes of keys and values that were put since this member started.";
     Deletes, Counter, "etcd_mvcc_delete_total",

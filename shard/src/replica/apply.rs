@@ -27,7 +27,9 @@ use super::repair::pages::Need;
 use super::step::JOB_UNITS_MIN;
 use super::waits::Line;
 use super::write::pending::Waiter;
-use crate::call::{MemberChangeKind, Origin, Outcome, ProposalClass, Unavailable, WaitCause};
+use crate::call::{
+    MemberChangeKind, Message, Origin, Outcome, ProposalClass, Unavailable, WaitCause,
+};
 use crate::effect::Effects;
 use crate::metrics::{Histogram, Metrics, Scalar, Series};
 use crate::wal::GroupWal;
@@ -91,10 +93,10 @@ impl<M: PageMap> Replica<M> {
                     Attempt::WaitsForPage => break,
                 }
             }
-            let cx = &mut self.cx;
-            if !self.checkpoints.end_full_interval(cx, self.receiver.holds_pages(), metrics) {
+            if !self.end_full_interval(metrics) {
                 break;
             }
+            let cx = &mut self.cx;
             let operation = command::operation(&cx.apply.front().expect("checked above").data);
             if operation == Some(Operation::Compaction) && self.reads.has_open_txn() {
                 // The transaction is still reading versions that the compaction would remove.
@@ -119,8 +121,33 @@ impl<M: PageMap> Replica<M> {
         cx.step.on_applied(&budget);
         if cx.store.is_open() && !cx.engine.is_applying() && cx.apply.is_empty() {
             // A full interval ends even if no entry follows.
-            self.checkpoints.end_full_interval(cx, self.receiver.holds_pages(), metrics);
+            self.end_full_interval(metrics);
         }
+    }
+
+    /// Ends the interval if it is full. Returns false while applying has to wait.
+    #[inline]
+    fn end_full_interval(&mut self, metrics: &mut Metrics) -> bool {
+        (!self.cx.engine.must_save_writers() || self.save_writers())
+            && self.checkpoints.end_full_interval(
+                &mut self.cx,
+                self.receiver.holds_pages(),
+                metrics,
+            )
+    }
+
+    /// This waits for pages as an entry does. Returns whether it has succeeded.
+    #[inline(never)]
+    fn save_writers(&mut self) -> bool {
+        let saved = match self.cx.engine.try_save_writers() {
+            Err(ApplyError::Waiting(error)) if self.wait_for(&error) => return false,
+            Err(ApplyError::Waiting(_)) => self.cx.engine.save_writers(),
+            Err(ApplyError::Corruption(corruption)) => Err(corruption),
+            Err(error) => unreachable!("no entry is decoded: {error}"),
+            Ok(()) => Ok(()),
+        };
+        self.cx.apply.on_progress();
+        saved.inspect_err(|corruption| self.begin_replay(None, corruption)).is_ok()
     }
 
     fn apply_entry(
@@ -183,7 +210,7 @@ impl<M: PageMap> Replica<M> {
         if let Ok(Applied::Done(EntryOutcome { members_changed: true, .. })) = &applied
             && let Err(corruption) = verify_records(&cx.engine)
         {
-            self.begin_replay(last_applied, &corruption);
+            self.begin_replay(Some(last_applied + 1), &corruption);
             return Attempt::Made;
         }
         match applied {
@@ -205,7 +232,7 @@ impl<M: PageMap> Replica<M> {
             Ok(Applied::More) => metrics.add(Scalar::SlowApply, u64::from(entry.is_some())),
             Err(ApplyError::Corruption(corruption)) => {
                 self.watches.end_entry();
-                self.begin_replay(last_applied, &corruption);
+                self.begin_replay(Some(last_applied + 1), &corruption);
             }
             Err(ApplyError::Waiting(_)) => unreachable!("an unchecked entry does not wait"),
             // Skipping the entry would make this store differ from the others.
@@ -286,8 +313,12 @@ impl<M: PageMap> Replica<M> {
         if let Some(followed) = &outcome.followed {
             self.on_followed(followed, fx);
         }
-        self.record_entry(&outcome, metrics, fx);
-        self.writes.quota.on_applied(takes_space(&outcome.response));
+        if outcome.is_copy {
+            self.on_copy(&outcome.response, metrics);
+        } else {
+            self.record_entry(&outcome, metrics, fx);
+            self.writes.quota.on_applied(takes_space(&outcome.response));
+        }
         if outcome.members_changed && is_done(&outcome.response) {
             self.membership.reload(&self.cx.config, &self.cx.engine, &mut self.cx.members);
         }
@@ -311,6 +342,9 @@ impl<M: PageMap> Replica<M> {
         }
         match self.writes.proposals.complete(outcome.proposal) {
             Some((Waiter::Call { origin, class }, deadline_us)) => {
+                if outcome.is_copy {
+                    self.cx.step.send(origin.core, Message::Copy(origin));
+                }
                 self.respond_to_write(origin, class, outcome);
                 let cx = &mut self.cx;
                 if cx.waits.is_notable(deadline_us) {
@@ -319,6 +353,18 @@ impl<M: PageMap> Replica<M> {
             }
             Some((waiter, _)) => self.on_own_applied(waiter, &outcome.response, metrics),
             None => {}
+        }
+    }
+
+    /// A stamped write was not executed.
+    #[cold]
+    fn on_copy(&self, response: &Response, metrics: &mut Metrics) {
+        if let Response::Rejected { reject: Reject::WriteForgotten, .. } = response {
+            // The refusal takes it to the client.
+            self.cx.memory.flags().set_epoch(self.cx.engine.writers_epoch());
+            metrics.add(Scalar::WritesForgotten, 1);
+        } else {
+            metrics.add(Scalar::WritesRepeated, 1);
         }
     }
 
@@ -435,6 +481,7 @@ impl<M: PageMap> Replica<M> {
                 }
                 cx.step.run_again();
             }
+            Waiter::LoginKey => self.auth.release_logins(cx),
             Waiter::Unattended => {}
         }
     }
@@ -460,6 +507,7 @@ impl<M: PageMap> Replica<M> {
                 self.compaction.purge.on_task_lost();
                 self.writes.quota.fail_refused(cx);
             }
+            Waiter::LoginKey => self.auth.release_logins(cx),
             Waiter::Unattended => {}
         }
     }
@@ -481,12 +529,11 @@ impl<M: PageMap> Replica<M> {
             );
         }
         let mut is_success = true;
-        match &outcome.response {
+        match outcome.open.as_ref().map_or(&outcome.response, |open| open.partial_response()) {
             Response::Put(_) => metrics.add(Scalar::Puts, 1),
             Response::DeleteRange(_) => metrics.add(Scalar::Deletes, 1),
             Response::Txn(txn) => {
                 metrics.add(Scalar::Txns, 1);
-                let txn = outcome.open.as_ref().map_or(txn, |open| open.partial_response());
                 count_operations(txn, metrics);
             }
             Response::Compact { .. } => self.compaction.on_compacted(cx, metrics, fx),

@@ -139,11 +139,11 @@ impl<M: PageMap> Replica<M> {
         outage::run(&mut self.cx, &mut self.writes.proposals, &mut self.receiver, metrics, fx);
     }
 
-    /// Applying the entry after `last_applied` hit a corrupt page.
+    /// Applying the entry at the index `failed`, or else ending an interval, hit a corrupt page.
     #[cold]
     #[inline(never)]
-    pub(super) fn begin_replay(&mut self, last_applied: u64, corruption: &PageError) {
-        if !replay::begin(&mut self.cx, last_applied, corruption) {
+    pub(super) fn begin_replay(&mut self, failed: Option<u64>, corruption: &PageError) {
+        if !replay::begin(&mut self.cx, failed, corruption) {
             self.abandon_corrupt_store(corruption);
         }
     }

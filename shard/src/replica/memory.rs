@@ -107,6 +107,7 @@ impl Drop for Memory {
     fn drop(&mut self) {
         self.flags().set_condition(Condition::Impaired);
         self.flags().set_standing(Standing::Current);
+        self.flags().set_epoch(0);
     }
 }
 
@@ -136,12 +137,12 @@ impl<M: PageMap> Context<M> {
         self.memory.try_charge(pool, size_bytes)
     }
 
-    /// Charges the users, roles, alarms and leases as they are now.
+    /// Charges the users, roles, alarms, writers and leases as they are now.
     pub fn charge_records(&mut self, leases_bytes: usize) {
         let kept_bytes = self.repair.kept_rules().map_or(0, |rules| rules.size_bytes());
         let alarms_bytes = size_of_val(self.engine.alarms());
-        let size_bytes = self.engine.auth().size_bytes() + kept_bytes + alarms_bytes + leases_bytes;
-        self.memory.records.resize(size_bytes);
+        let stored_bytes = self.engine.auth().size_bytes() + self.engine.writers_size_bytes();
+        self.memory.records.resize(stored_bytes + kept_bytes + alarms_bytes + leases_bytes);
         self.memory.flags().set_protected(self.rules().is_enabled());
     }
 }

@@ -470,6 +470,7 @@ impl<M: PageMap> Replica<M> {
             if cx.stage() == Stage::Serving {
                 self.schedule.observe(&cx.engine, cx.step.now_us());
                 self.writes.quota.review(cx, fx);
+                self.writes.review_writers(cx);
             }
             let components = ComponentBytes {
                 checkpoint: self.checkpoints.written_bytes(),

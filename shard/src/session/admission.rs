@@ -11,7 +11,7 @@
 use api::status::Status;
 use api::{
     AlarmAction, AlarmType, AuthChange, Command, DeleteRangeRequest, ProposalId, PutRequest,
-    RangeRequest, RequestOp, RevokeCause, TxnRequest, status,
+    RangeRequest, RequestOp, RevokeCause, STAMP_SIZE_BYTES, Stamp, TxnRequest, status,
 };
 use bytes::BytesMut;
 use engine::command;
@@ -36,7 +36,7 @@ pub(super) fn range(request: &RangeRequest<'_>) -> Result<Call, Status> {
 }
 
 pub(super) fn put(context: &mut Context, request: &PutRequest<'_>) -> Result<Call, Status> {
-    let (command, class) = proposal_of_put(context, request)?;
+    let (command, class) = proposal_of_put(context, request, None)?;
     Ok(Call::Propose { command, class })
 }
 
@@ -47,9 +47,10 @@ pub(super) fn send_put(
     route: Route,
     request_id: (ConnectionId, u64),
     request: &PutRequest<'_>,
+    stamp: Option<&Stamp>,
 ) -> Result<(), Status> {
     route.check_key(request.key, b"")?;
-    let (command, class) = proposal_of_put(context, request)?;
+    let (command, class) = proposal_of_put(context, request, stamp)?;
     context.send(route, request_id, Call::Propose { command, class });
     Ok(())
 }
@@ -58,14 +59,30 @@ pub(super) fn send_put(
 fn proposal_of_put(
     context: &mut Context,
     request: &PutRequest<'_>,
+    stamp: Option<&Stamp>,
 ) -> Result<(BytesMut, ProposalClass), Status> {
     check::check_put(request)?;
     check_storable(request)?;
     let size_bytes = command::put_size_bytes(request);
     check_size(context, size_bytes)?;
-    let encode = |out: &mut BytesMut| command::encode_put(request, ProposalId::default(), out);
-    let command = context.entries.allocate(size_bytes, encode);
+    let command =
+        context.entries.allocate(size_bytes + stamp.map_or(0, |_| STAMP_SIZE_BYTES), |out| {
+            command::encode_put(request, ProposalId::default(), out);
+            if let Some(stamp) = stamp {
+                command::add_stamp(out, stamp);
+            }
+        });
     Ok((command, ProposalClass::Write { cost_bytes: put_cost_bytes(request) }))
+}
+
+/// Adds a stamp to a call's command. A transaction that only reads has none, and needs none.
+pub(super) fn add_stamp(context: &mut Context, call: &mut Call, stamp: &Stamp) {
+    if let Call::Propose { command, .. } = call {
+        *command = context.entries.allocate(command.len() + STAMP_SIZE_BYTES, |out| {
+            out.extend_from_slice(command);
+            command::add_stamp(out, stamp);
+        });
+    }
 }
 
 #[inline(never)]

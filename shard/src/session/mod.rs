@@ -286,6 +286,7 @@ impl SessionLayer {
             Message::Response(response) => self.on_response(response),
             Message::Put(response) => self.on_put(response),
             Message::Waits(origin, waits) => self.on_waits(*origin, waits),
+            Message::Copy(_) => {}
             Message::Events(batch) => self.on_events(batch),
             Message::Watch(notice) => self.on_notice(notice),
             Message::Leader(state) => self.context.observe_leader(*state),

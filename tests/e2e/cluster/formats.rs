@@ -139,6 +139,16 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
             // The dropped events would leave the quota no space for this.
             ctl(&member, &[&wide[..], &["put", "new", &"v".repeat(100_000)]].concat()).unwrap();
         }
+        if 11 <= format {
+            let get = [
+                "--command-timeout=30s",
+                "--keyspace=guarded",
+                "--user=root:secret",
+                "get",
+                "stamped",
+            ];
+            assert_eq!(ctl(&member, &get).unwrap(), "stamped\nonce\n");
+        }
         ctl(&member, &["--command-timeout=30s", "keyspace", "create", "added"]).unwrap();
         let status = ctl(&member, &["endpoint", "status"]).unwrap();
         assert!(

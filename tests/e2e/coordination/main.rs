@@ -18,6 +18,7 @@ mod services;
 mod site;
 mod store;
 
+use corestone_client::{Client, Error, ScopedOptions, ShardedClient};
 use std::ops::Range;
 
 use faults::Fault;
@@ -25,6 +26,14 @@ use run::{Plan, run_all};
 use tests::process::Release;
 
 const SEEDS: Range<u64> = 0..4;
+
+fn lazy_in_order(options: ScopedOptions) -> Result<Client, Error> {
+    options.in_order().lazy()
+}
+
+async fn sharded_in_order(options: ScopedOptions) -> Result<ShardedClient, Error> {
+    options.in_order().connect_sharded().await
+}
 
 #[test]
 fn locks_leases_and_caches_outlast_the_faults_of_one_member() {

@@ -20,10 +20,20 @@ mod site;
 mod skip;
 mod store;
 
+use corestone_client::{Client, Error, ScopedOptions, ShardedClient};
 use faults::Fault;
 use oracle::Violation;
 use run::{Plan, run_all, show};
 use skip::skip;
+
+// This release always keeps the order of the endpoints.
+fn lazy_in_order(options: ScopedOptions) -> Result<Client, Error> {
+    Client::lazy_scoped(options)
+}
+
+async fn sharded_in_order(options: ScopedOptions) -> Result<ShardedClient, Error> {
+    ShardedClient::connect(options).await
+}
 
 fn main() {
     let calm = (0..2).map(|seed| Plan {

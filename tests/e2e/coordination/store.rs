@@ -22,8 +22,8 @@ pub enum Watch {
 impl Store {
     pub async fn connect(options: ScopedOptions) -> Result<Store, Error> {
         match options.keyspace {
-            None => Client::lazy_scoped(options).map(Store::Unsharded),
-            Some(_) => ShardedClient::connect(options).await.map(Store::Sharded),
+            None => crate::lazy_in_order(options).map(Store::Unsharded),
+            Some(_) => crate::sharded_in_order(options).await.map(Store::Sharded),
         }
     }
 

@@ -10,6 +10,7 @@ mod members;
 mod older_release;
 mod protocol;
 mod relay;
+mod repeats;
 mod settings;
 mod streams;
 mod support;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ::tests::process::Member;
 use corestone_client::{Client, Error, Options, ShardedClient, WatchRequest};
 use tokio::time::timeout;
 
@@ -14,15 +15,20 @@ use crate::support::{
 use crate::tool::{Tool, binary_endpoint};
 use crate::trio::Trio;
 
+async fn with_learner() -> (Member, Member) {
+    let (voter, mut learner) = (start(&[]), unstarted(&[]));
+    connect(options([&voter])).await.member_add(&[&learner.peer_url()], true).await.unwrap();
+    learner.set_name("learner");
+    let initial = [&voter, &learner].map(|it| it.initial_cluster_entry()).join(",");
+    learner.set_initial_cluster(&initial, true);
+    learner.restart();
+    (voter, learner)
+}
+
 #[test]
 fn a_learner_is_used_only_while_no_voter_responds() {
     run(async {
-        let (mut voter, mut learner) = (start(&[]), unstarted(&[]));
-        connect(options([&voter])).await.member_add(&[&learner.peer_url()], true).await.unwrap();
-        learner.set_name("learner");
-        let initial = [&voter, &learner].map(|it| it.initial_cluster_entry()).join(",");
-        learner.set_initial_cluster(&initial, true);
-        learner.restart();
+        let (mut voter, learner) = with_learner().await;
         let mut clients = Vec::new();
         for (name, credentials) in
             [("open", None), ("plain", user("ann")), ("sharded", user("ann"))]
@@ -38,7 +44,7 @@ fn a_learner_is_used_only_while_no_voter_responds() {
             };
             let client = match name {
                 "sharded" => connect_sharded(both, name).await,
-                _ => Client::connect_scoped(both.in_keyspace(name)).await.unwrap(),
+                _ => both.in_keyspace(name).in_order().connect().await.unwrap(),
             };
             clients.push((name, running_watch(&client).await, client, relay));
         }
@@ -60,6 +66,73 @@ fn a_learner_is_used_only_while_no_voter_responds() {
             assert_delivers(&writer, watch).await;
             assert_delivers(client, watch).await;
         }
+    });
+}
+
+#[test]
+fn a_client_that_starts_at_a_learner_waits_for_a_slow_voter() {
+    run(async {
+        let (voter, learner) = with_learner().await;
+        let relay = Relay::to(&binary_endpoint(&voter));
+        relay.with(|it| it.held = [ALL, ALL]);
+        let client = connect(patient([binary_endpoint(&learner), relay.address.clone()])).await;
+        let (put, watch, ()) =
+            tokio::join!(client.put(KEY, ""), client.watch(WatchRequest::key(KEY)), async {
+                // The learner has refused the others by the time that it responds to this.
+                member_of(&client).await;
+                relay.with(|it| it.held = [0, 0]);
+            });
+        put.unwrap();
+        watch.unwrap();
+    });
+}
+
+#[test]
+fn clients_spread_and_drift_back_to_a_member_that_has_returned() {
+    run(async {
+        let mut trio = Trio::start().await;
+        let keep_alive_interval = Duration::from_millis(200);
+        let mut clients = Vec::new();
+        for _ in 0..45 {
+            clients.push(
+                Client::connect_with(Options { keep_alive_interval, ..trio.options(0) })
+                    .await
+                    .unwrap(),
+            );
+        }
+        let counts = async |ids: &[u64]| {
+            let mut counts = [0; 3];
+            for client in &clients {
+                let id = member_of(client).await;
+                counts[ids.iter().position(|it| *it == id).unwrap()] += 1;
+            }
+            counts
+        };
+        let before = counts(&trio.ids).await;
+        assert!(!before.contains(&0), "{before:?}");
+        trio.members[0].kill();
+        assert_eq!(counts(&trio.ids).await[0], 0);
+        trio.members[0].restart();
+        until(async || before[0] <= counts(&trio.ids).await[0]).await;
+    });
+}
+
+#[test]
+fn a_slow_upload_is_not_taken_for_silence() {
+    run(async {
+        let member = start(&[]);
+        let relay = Relay::to(&binary_endpoint(&member));
+        let (keep_alive_interval, keep_alive_timeout) =
+            (Duration::from_millis(400), Duration::from_secs(2));
+        let client = connect(Options {
+            keep_alive_interval,
+            keep_alive_timeout,
+            ..patient([relay.address.clone()])
+        })
+        .await;
+        relay.with(|it| it.bytes_per_s = 250_000);
+        client.put(KEY, vec![7; 1_200_000]).await.unwrap();
+        assert_eq!(relay.with(|it| it.connections), 1);
     });
 }
 
@@ -139,7 +212,11 @@ fn a_cut_off_member_of_an_idle_shard_is_left() {
             let trio = Trio::start().await;
             create(&trio.members[0], "jobs", 2).await;
             let roles = trio.roles(&connect_sharded(trio.options(0), "jobs").await).await;
-            let whole = ShardedClient::connect(trio.options(roles[role]).in_keyspace("jobs"))
+            let whole = trio
+                .options(roles[role])
+                .in_keyspace("jobs")
+                .in_order()
+                .connect_sharded()
                 .await
                 .unwrap();
             // The other shard cannot give this client a reason to move.

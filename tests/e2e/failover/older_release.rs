@@ -1,4 +1,5 @@
-//! The client with a member of release 0.2.0, which has neither conditions nor history IDs to give.
+//! The client with members of older releases. 0.2.0 has neither conditions nor history IDs to give, and 0.2.1
+//! takes no stamps.
 
 use corestone_client::Options;
 use tests::process::Release;
@@ -8,7 +9,7 @@ use crate::support::{
     KEY, assert_compacted, assert_delivers, connect, connect_sharded, create, enable_auth, options,
     run, running_watch, unstarted, user,
 };
-use crate::tool::Tool;
+use crate::tool::{Tool, binary_endpoint};
 
 #[test]
 fn watches_and_locks_outlast_a_restart_and_an_upgrade() {
@@ -42,6 +43,39 @@ fn watches_and_locks_outlast_a_restart_and_an_upgrade() {
             assert_delivers(&client, &mut watch).await;
             assert!(guard.is_held());
             guard.release().await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn the_last_release_and_this_one_serve_each_others_clients() {
+    let Some(released) = Release::named("0.2.1").binary() else { return };
+    run(async {
+        let mut member = unstarted(&[]);
+        member.set_binary(Some(&released));
+        member.restart();
+        enable_auth(&Tool::ctl(&member));
+        let client = connect(Options { credentials: user("ann"), ..options([&member]) }).await;
+        let guard = client.session(600).await.unwrap().lock("lock").await.unwrap();
+        let mut watch = running_watch(&client).await;
+        member.terminate();
+        member.set_binary(None);
+        member.restart();
+        client.get(KEY).await.unwrap();
+        assert_delivers(&client, &mut watch).await;
+        Tool::ctl(&member).ok("cluster upgrade --user=root:secret");
+        assert_delivers(&client, &mut watch).await;
+        guard.release().await.unwrap();
+
+        let endpoints = format!("--endpoints={}", binary_endpoint(&member));
+        for words in ["put key old", "get key", "lease grant 60", "lock lock true", "del key"] {
+            let mut ctl = std::process::Command::new(&released);
+            let output = ctl
+                .args(["ctl", &endpoints, "--user=ann:secret"])
+                .args(words.split(' '))
+                .output()
+                .unwrap();
+            assert!(output.status.success(), "{words}: {output:?}");
         }
     });
 }

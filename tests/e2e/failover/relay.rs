@@ -1,5 +1,6 @@
 //! A TCP relay on loopback that holds back or throttles what passes through it.
 
+use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};
@@ -16,6 +17,8 @@ pub struct State {
     pub bytes_per_s: usize,
     pub connections: usize,
     pub received_bytes: [usize; 2],
+    /// Both ends of each open connection, by its number.
+    sockets: BTreeMap<usize, [TcpStream; 2]>,
     is_dropped: bool,
 }
 
@@ -42,11 +45,25 @@ impl Relay {
             for (number, near) in listener.incoming().flatten().take_while(is_open).enumerate() {
                 shared.0.lock().unwrap().connections += 1;
                 let Ok(far) = TcpStream::connect(&target) else { continue };
+                let sockets = [&near, &far].map(|it| it.try_clone().unwrap());
+                shared.0.lock().unwrap().sockets.insert(number, sockets);
                 let shared = Arc::clone(&shared);
                 std::thread::spawn(move || serve([near, far], number, &shared));
             }
         });
         relay
+    }
+
+    /// Breaks all connections. What is held back is lost.
+    pub fn reset(&self) {
+        self.with(|state| {
+            state
+                .sockets
+                .values()
+                .flatten()
+                .for_each(|socket| drop(socket.shutdown(Shutdown::Both)));
+            state.held = [0, 0];
+        });
     }
 
     /// Reads or changes the state.
@@ -91,4 +108,5 @@ fn serve(ends: [TcpStream; 2], number: usize, (state, changed): &Shared) {
         scope.spawn(|| pump(0));
         pump(1);
     });
+    state.lock().unwrap().sockets.remove(&number);
 }

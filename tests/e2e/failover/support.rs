@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ::tests::process::Member;
 use corestone_client::{
-    Client, Credentials, Error, KeyspaceOptions, Options, ShardedClient, WatchRequest, WatchStream,
+    Client, Credentials, Error, KeyspaceOptions, Options, WatchRequest, WatchStream,
 };
 use tokio::time::{sleep, timeout};
 
@@ -16,12 +16,15 @@ pub const KEY: &str = "key";
 
 /// Runs a test within the timeout. The clients' tasks have another thread, so the test may block.
 pub fn run(test: impl Future<Output = ()>) {
+    run_within(TIMEOUT, test);
+}
+
+pub fn run_within(limit: Duration, test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (handle, (_running, ended)) =
         (runtime.handle().clone(), tokio::sync::oneshot::channel::<()>());
     std::thread::spawn(move || runtime.block_on(ended));
-    handle
-        .block_on(async { timeout(TIMEOUT, Box::pin(test)).await.expect("the test ends in time") });
+    handle.block_on(async { timeout(limit, Box::pin(test)).await.expect("the test ends in time") });
 }
 
 pub async fn until(mut condition: impl AsyncFnMut() -> bool) {
@@ -55,7 +58,7 @@ pub fn patient(endpoints: impl IntoIterator<Item = String>) -> Options {
 }
 
 pub async fn connect(options: Options) -> Client {
-    Client::connect_with(options).await.unwrap()
+    options.in_order().connect().await.unwrap()
 }
 
 pub async fn create(member: &Member, name: &str, shards: u16) {
@@ -65,7 +68,7 @@ pub async fn create(member: &Member, name: &str, shards: u16) {
 
 /// The shard of a sharded client that has [`KEY`].
 pub async fn connect_sharded(options: Options, name: &str) -> Client {
-    let client = ShardedClient::connect(options.in_keyspace(name)).await.unwrap();
+    let client = options.in_keyspace(name).in_order().connect_sharded().await.unwrap();
     client.shard(client.shard_of(KEY)).clone()
 }
 

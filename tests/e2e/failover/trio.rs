@@ -9,7 +9,7 @@ use crate::support::{connect, member_of, options, unstarted};
 pub struct Trio {
     pub members: [Member; 3],
     pub ids: Vec<u64>,
-    relays: [Relay; 3],
+    pub relays: [Relay; 3],
 }
 
 impl Trio {

@@ -1,9 +1,10 @@
 //! A client with which a test sends requests to a single simulated member ([`SimMember`]). It
 //! speaks corestone's own binary protocol, using the production codec and no sockets.
 
+use api::LoginProof;
 use api::wire::{
-    Answer, ClientHello, ClientRequest, ClientSession, Message, Opcode, Request, Versions,
-    WireResponseHeader,
+    Answer, ClientHello, ClientRequest, ClientSession, Message, Opcode, Request, ShardReport,
+    Versions, WireResponseHeader,
 };
 use shard::input::{ConnectionId, ListenerKind};
 
@@ -46,6 +47,10 @@ pub struct SimClient {
     pub watch_updates: Vec<(u64, WatchUpdate)>,
     /// Responses to version requests, in order of arrival.
     pub versions: Vec<Versions>,
+    /// The epoch in the last report of conditions.
+    pub epoch: u64,
+    /// The proof of the last login.
+    pub proof: LoginProof,
 }
 
 impl SimClient {
@@ -59,9 +64,9 @@ impl SimClient {
         let connection = member.connect(ListenerKind::Binary);
         let session =
             ClientSession::new(&ClientHello { client: "sim", features, ..ClientHello::default() });
-        let (outcomes, watch_updates) = (Vec::new(), Vec::new());
+        let (outcomes, watch_updates, versions, epoch, proof) = Default::default();
         let mut client =
-            SimClient { session, connection, outcomes, watch_updates, versions: Vec::new() };
+            SimClient { session, connection, outcomes, watch_updates, versions, epoch, proof };
         client.exchange(member);
         assert!(client.session.server().is_some(), "the handshake completed");
         client
@@ -99,11 +104,20 @@ impl SimClient {
                 self.versions
                     .push(Versions::decode(body).expect("the server's responses decode").1);
             }
-            Message::Response { request_id, opcode, body } => {
+            Message::Response { opcode: Opcode::ConditionsReply, body, .. } => {
+                self.epoch = ShardReport::decode_all(body, true)[0].epoch;
+            }
+            Message::Response { request_id, opcode, mut body } => {
+                if let (Opcode::AuthenticateReply, Some((header, proof))) =
+                    (opcode, body.split_last_chunk())
+                {
+                    (body, self.proof) = (header, LoginProof(*proof));
+                }
                 let response = Answer::decode(opcode, body).expect("the server's responses decode");
                 outcomes.push((request_id, Ok(response)));
             }
-            Message::Error { request_id, code, message } => {
+            Message::Error { request_id, code, message }
+            | Message::Settled { request_id, code, message, .. } => {
                 let message = message.to_string();
                 outcomes.push((request_id, Err(Failure { code, message })));
             }

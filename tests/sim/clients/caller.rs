@@ -4,11 +4,12 @@
 //! Invariants:
 //! - A call enters the history before its bytes are sent, with an unknown outcome until a response
 //!   arrives.
-//! - A request is never retried.
+//! - Only a stamped write is sent again.
 
 use std::collections::BTreeMap;
 
 use super::protocol::{Incoming, ProtocolKind, ProtocolSession};
+use super::repeats::Repeats;
 use super::session::{Client, Connection, Context, Phase, WorldRequest, soon_us};
 use super::workload::Workload;
 use crate::check::history::NEVER_US;
@@ -16,6 +17,7 @@ use crate::check::{Call, Outcome};
 use crate::model::failure::LEARNER;
 use crate::model::{Failure, Range, Request, Response};
 use crate::sim::coverage::Counter;
+use crate::sim::plan::Plan;
 use crate::sim::random::Random;
 use crate::sim::trace::Level;
 
@@ -31,8 +33,14 @@ pub struct Caller {
     /// The member that the client is connected to.
     member: usize,
     next_us: u64,
-    /// For each outstanding request ID, the call's index in the history.
-    pending: BTreeMap<u64, usize>,
+    /// For each outstanding request ID, the call's index in the history and when it was last sent.
+    pending: BTreeMap<u64, (usize, u64)>,
+    /// The stamps of its writes.
+    pub repeats: Repeats,
+    /// Set if it adds faults of its own: after this long without a response, it tries another connection.
+    patience_us: Option<u64>,
+    /// No write is sent again before this time.
+    repeat_us: u64,
     /// The number of final probes that have completed.
     probed: usize,
 }
@@ -45,6 +53,8 @@ const DEADLINE_PERMILLE: u64 = 50;
 const TIMEOUT_MS_MAX: u64 = 2_000;
 /// The chance, per timer tick, of canceling the oldest call, if the protocol can cancel calls.
 const ABANDONED_PERMILLE: u64 = 10;
+/// The chance that a caller who stamps its writes loses the responses of one read.
+const LOST_PERMILLE: u64 = 10;
 /// The number of final probes: a read of all keys, then the list of leases.
 const PROBES: usize = 2;
 
@@ -52,22 +62,32 @@ impl Caller {
     /// Creates the caller with this number.
     pub fn new(
         number: usize,
-        random: Random,
+        mut random: Random,
         protocol: &ProtocolKind,
         workload: Workload,
         think_us: (u64, u64),
-        pipeline: usize,
+        plan: &Plan,
     ) -> Caller {
+        let mut session = ProtocolSession::new(protocol);
+        let patience_us =
+            *random.pick(&[None, Some(200_000), Some(2_000_000), Some(CALL_TIMEOUT_US)]);
+        let patience_us = patience_us.filter(|_| matches!(protocol, ProtocolKind::Binary(_)));
+        if patience_us.is_some() {
+            session.allow_stamps();
+        }
         Caller {
             number,
             random,
             workload,
             think_us,
-            pipeline,
-            connection: Connection::new(ProtocolSession::new(protocol)),
+            pipeline: plan.pipeline,
+            connection: Connection::new(session),
             member: 0,
             next_us: 0,
             pending: BTreeMap::new(),
+            repeats: Repeats::default(),
+            patience_us: patience_us.filter(|_| !plan.faults.is_empty()),
+            repeat_us: 0,
             probed: 0,
         }
     }
@@ -76,11 +96,13 @@ impl Caller {
         // The final probes must succeed, so they carry no deadline.
         let has_deadline = context.phase < Phase::Quiet && self.random.chance(DEADLINE_PERMILLE);
         let timeout_ms = has_deadline.then(|| self.random.between(1, TIMEOUT_MS_MAX));
-        let request_id = self.connection.protocol().call(&request, timeout_ms);
+        let slot = context.history.calls.len();
+        let stamp = self.repeats.begin(slot, &request, &mut self.random);
+        let request_id = self.connection.protocol().call(&request, stamp.as_ref(), timeout_ms);
         if let ProtocolSession::Grpc(_) = self.connection.protocol() {
             context.coverage.add(Counter::GrpcCall);
         }
-        self.pending.insert(request_id, context.history.calls.len());
+        self.pending.insert(request_id, (slot, context.now_us));
         let number = self.number;
         context
             .trace
@@ -94,8 +116,35 @@ impl Caller {
         });
     }
 
+    /// Sends the writes again whose outcome is open. Late in a run, and now and then, it gives them up.
+    fn repeat(&mut self, context: &mut Context<'_>) {
+        while self.repeat_us <= context.now_us
+            && let Some((slot, stamp)) = self.repeats.next_due()
+        {
+            let call = &mut context.history.calls[slot];
+            if Phase::Quiet <= context.phase || self.random.chance(ABANDONED_PERMILLE) {
+                self.repeats.end(slot);
+                continue;
+            }
+            call.connection = self.connection.number;
+            let request_id = self.connection.protocol().call(&call.request, Some(&stamp), None);
+            self.pending.insert(request_id, (slot, context.now_us));
+        }
+        if context.phase == Phase::Faults
+            && self.patience_us.is_some()
+            && let Some((slot, stamp)) = self.repeats.straggler(&mut self.random)
+        {
+            self.connection.protocol().call(
+                &context.history.calls[slot].request,
+                Some(&stamp),
+                None,
+            );
+        }
+    }
+
     fn can_call(&mut self) -> bool {
-        self.pending.len() < self.pipeline && self.connection.protocol().accepts_calls()
+        self.pending.len() + self.repeats.due_count() < self.pipeline
+            && self.connection.protocol().accepts_calls()
     }
 
     /// Occasionally cancels the oldest call.
@@ -110,6 +159,7 @@ impl Caller {
 
     /// Makes the calls that are due.
     fn make_calls(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
+        self.repeat(context);
         match context.phase {
             Phase::Faults | Phase::Calm => {
                 while self.next_us <= context.now_us && self.can_call() {
@@ -138,10 +188,25 @@ impl Caller {
     }
 
     fn on_outcome(&mut self, id: u64, result: CallResult, context: &mut Context<'_>) {
-        let Some(slot) = self.pending.remove(&id) else { return };
-        let call = &mut context.history.calls[slot];
-        match result {
+        let Some((slot, _)) = self.pending.remove(&id) else { return };
+        let (call, is_repeated) =
+            (&mut context.history.calls[slot], self.repeats.is_repeated(slot));
+        let is_open = match &result {
+            Ok(_) => false,
+            Err((failure, Some(epoch))) => self.repeats.on_settled(slot, failure, *epoch),
+            Err((failure, None)) => self.repeats.on_refused(slot, failure),
+        };
+        match result.map_err(|(failure, _)| failure) {
+            Err(failure) if is_open => {
+                self.repeat_us = context.now_us + WAKE_US;
+                if failure.message == api::status::WRITE_FORGOTTEN.message {
+                    context.coverage.add(Counter::WriteForgotten);
+                }
+                return;
+            }
             Ok((revision, response)) => {
+                self.repeats.on_done(slot);
+                context.coverage.add_many(Counter::WriteRepeated, is_repeated.into());
                 context.seen.revision = context.seen.revision.max(revision);
                 call.outcome = Outcome::Done { revision, response };
                 call.returned_us = context.now_us;
@@ -173,7 +238,9 @@ impl Caller {
     }
 
     fn reconnect_soon(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
-        self.pending.clear();
+        for (slot, _) in std::mem::take(&mut self.pending).into_values() {
+            self.repeats.on_lost(slot);
+        }
         requests.push(WorldRequest::Wake(soon_us(context.now_us, &mut self.random)));
     }
 }
@@ -186,13 +253,14 @@ fn is_about_access(failure: &Failure) -> bool {
         .any(|status| failure.message == status.message)
 }
 
-type CallResult = Result<(i64, Response), Failure>;
+/// A failure in the log comes with the epoch.
+type CallResult = Result<(i64, Response), (Failure, Option<u64>)>;
 
 impl Client for Caller {
     fn on_wake(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
-        let oldest = self.pending.values().next();
-        let is_late = oldest.is_some_and(|slot| {
-            context.history.calls[*slot].invoked_us + CALL_TIMEOUT_US < context.now_us
+        let patience_us = self.patience_us.filter(|_| context.phase == Phase::Faults);
+        let is_late = self.pending.values().next().is_some_and(|(_, sent_us)| {
+            sent_us + patience_us.unwrap_or(CALL_TIMEOUT_US) < context.now_us
         });
         // At the end of a run every member is probed by some caller.
         let own = context.present[self.number % context.present.len()];
@@ -245,11 +313,22 @@ impl Client for Caller {
             Incoming::Failed { id, failure } => {
                 // A removed member may keep running for seconds, and serves no further call.
                 is_over |= failure.message == api::status::STOPPED.message;
-                outcomes.push((id, Err(failure)));
+                outcomes.push((id, Err((failure, None))));
             }
+            Incoming::Settled { id, epoch, failure } => {
+                outcomes.push((id, Err((failure, Some(epoch)))))
+            }
+            Incoming::Epoch(epoch) => self.repeats.on_epoch(epoch),
             Incoming::Finished => is_over = true,
             Incoming::Watch(_) => panic!("unexpected {incoming:?}"),
         });
+        // The connection breaks just before these responses arrive.
+        if self.patience_us.is_some()
+            && context.phase == Phase::Faults
+            && self.random.chance(LOST_PERMILLE)
+        {
+            (outcomes, is_over) = (Vec::new(), true);
+        }
         for (id, result) in outcomes {
             self.on_outcome(id, result, context);
         }

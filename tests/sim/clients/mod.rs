@@ -26,6 +26,7 @@ pub mod maintainer;
 pub mod operator;
 pub mod peer_port;
 pub mod protocol;
+pub mod repeats;
 pub mod roamer;
 pub mod session;
 pub mod tenant;
@@ -294,8 +295,7 @@ fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {
             true => (least_us, SLOW_FACTOR * most_us),
             false => (least_us, most_us),
         };
-        let pipeline = plan.pipeline;
-        let caller = Caller::new(caller, random.fork(), &protocol(), workload, think_us, pipeline);
+        let caller = Caller::new(caller, random.fork(), &protocol(), workload, think_us, plan);
         clients.push(slot(Program::Caller(Box::new(caller))));
     }
     // A forced cluster may lose writes, and then gives their revisions to others.

@@ -4,11 +4,12 @@
 //! Invariants:
 //! - A call is recorded for the correctness checks in the same form whichever protocol carried it.
 
-use api::wire;
 use api::wire::{
-    ClientHello, ClientSession, KeyspaceRequest, Message, Password, WatchCreateRequest,
-    WatchFilter, events_cost_bytes,
+    ClientHello, ClientSession, FEATURE_FAILOVER, FEATURE_REPEATS, FEATURES, FailoverRequest,
+    KeyspaceRequest, Message, Opcode, Password, ShardReport, WatchCreateRequest, WatchFilter,
+    events_cost_bytes,
 };
+use api::{Stamp, wire};
 use shard::input::ListenerKind;
 
 use super::grpc;
@@ -38,6 +39,17 @@ pub enum Incoming {
         /// The error.
         failure: Failure,
     },
+    /// A write failed in the log, so that no other copy will fare differently.
+    Settled {
+        /// The call's ID.
+        id: u64,
+        /// The group's epoch.
+        epoch: u64,
+        /// The error.
+        failure: Failure,
+    },
+    /// The member has reported the group's epoch.
+    Epoch(u64),
     /// The connection's watch received a message.
     Watch(WatchMessage),
     /// The connection is no longer usable.
@@ -101,11 +113,15 @@ pub struct BinarySession {
     awaited: usize,
     /// The ID of the connection's watch.
     watch: Option<u64>,
+    /// The client stamps its writes.
+    repeats: bool,
 }
 
 impl BinarySession {
-    fn new(selection: Option<Selection>) -> BinarySession {
-        let (mut session, mut awaited) = (new_session(), 0);
+    fn new(selection: Option<Selection>, repeats: bool) -> BinarySession {
+        let features = FEATURES | if repeats { FEATURE_FAILOVER | FEATURE_REPEATS } else { 0 };
+        let hello = ClientHello { client: "simulated", features, ..ClientHello::default() };
+        let (mut session, mut awaited) = (ClientSession::new(&hello), 0);
         if let Some(Selection { name, shard, logs_in }) = &selection {
             let select = KeyspaceRequest::Select { name, id: 0 };
             session.request_to(*shard, &select).expect("it is small");
@@ -114,17 +130,32 @@ impl BinarySession {
                 session.request_to(*shard, &LOGIN).expect("it is small");
             }
         }
-        BinarySession { session, selection, awaited, watch: None }
+        if repeats {
+            session.request(&FailoverRequest::Conditions).expect("it is small");
+            awaited += 1;
+        }
+        BinarySession { session, selection, awaited, watch: None, repeats }
     }
 
-    fn request(&mut self, request: &wire::Request<'_>) -> u64 {
-        let shard = self.selection.as_ref().and_then(|selection| selection.shard);
-        self.session.request_to(shard, request).expect("drawn requests fit")
+    fn shard(&self) -> Option<u16> {
+        self.selection.as_ref().and_then(|selection| selection.shard)
+    }
+
+    fn request(&mut self, request: &wire::Request<'_>, stamp: Option<&Stamp>) -> u64 {
+        self.session
+            .request_with(self.shard(), request, stamp.map(Stamp::encode))
+            .expect("drawn requests fit")
     }
 
     fn feed(&mut self, bytes: &[u8], on_incoming: &mut dyn FnMut(Incoming)) -> bool {
+        let shard = usize::from(self.shard().unwrap_or(0));
         let (mut taken_bytes, awaited) = (0, &mut self.awaited);
         let is_valid = Protocol::feed(&mut self.session, bytes, &mut |message| match message {
+            Message::Response { opcode: Opcode::ConditionsReply, body, .. } => {
+                *awaited -= 1;
+                let reports = ShardReport::decode_all(body, true);
+                on_incoming(Incoming::Epoch(reports.get(shard).map_or(0, |report| report.epoch)));
+            }
             Message::Response { .. } if 0 < *awaited => *awaited -= 1,
             Message::Error { .. } if 0 < *awaited => on_incoming(Incoming::Finished),
             message => {
@@ -168,7 +199,7 @@ impl ProtocolSession {
     pub fn new(protocol: &ProtocolKind) -> ProtocolSession {
         match protocol {
             ProtocolKind::Binary(selection) => {
-                ProtocolSession::Binary(Box::new(BinarySession::new(selection.clone())))
+                ProtocolSession::Binary(Box::new(BinarySession::new(selection.clone(), false)))
             }
             ProtocolKind::Grpc(options) => {
                 ProtocolSession::Grpc(Box::new(grpc::Session::new(options.clone())))
@@ -176,10 +207,22 @@ impl ProtocolSession {
         }
     }
 
+    /// Has later connections ask for the epoch, if the protocol has stamps.
+    pub fn allow_stamps(&mut self) {
+        if let ProtocolSession::Binary(binary) = self {
+            binary.repeats = true;
+        }
+    }
+
     /// Starts a call and returns its ID. Only gRPC uses `timeout_ms`.
-    pub fn call(&mut self, request: &Request, timeout_ms: Option<u64>) -> u64 {
+    pub fn call(
+        &mut self,
+        request: &Request,
+        stamp: Option<&Stamp>,
+        timeout_ms: Option<u64>,
+    ) -> u64 {
         match self {
-            ProtocolSession::Binary(binary) => binary.request(&request.wire()),
+            ProtocolSession::Binary(binary) => binary.request(&request.wire(), stamp),
             ProtocolSession::Grpc(session) => session.call(request, timeout_ms),
         }
     }
@@ -228,7 +271,7 @@ impl ProtocolSession {
             prev_kv: spec.wants_previous,
             filter,
         };
-        binary.watch = Some(binary.request(&wire::Request::WatchCreate(create)));
+        binary.watch = Some(binary.request(&wire::Request::WatchCreate(create), None));
     }
 
     /// Requests a progress notification for the watch.
@@ -264,7 +307,7 @@ impl Protocol for ProtocolSession {
     fn restart(&mut self) {
         match self {
             ProtocolSession::Binary(binary) => {
-                **binary = BinarySession::new(binary.selection.take())
+                **binary = BinarySession::new(binary.selection.take(), binary.repeats)
             }
             ProtocolSession::Grpc(session) => {
                 **session = grpc::Session::new(session.options().clone())
@@ -304,6 +347,9 @@ fn translate(message: Message<'_>, on_incoming: &mut dyn FnMut(Incoming)) {
         }
         Message::Error { request_id: id, code, message } => {
             on_incoming(Incoming::Failed { id, failure: Failure::new(code, message) });
+        }
+        Message::Settled { request_id: id, epoch, code, message } => {
+            on_incoming(Incoming::Settled { id, epoch, failure: Failure::new(code, message) });
         }
         Message::WatchCreated { header, .. } => {
             on_incoming(Incoming::Watch(WatchMessage::Created(header.revision)))

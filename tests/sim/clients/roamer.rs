@@ -88,7 +88,7 @@ impl Roamer {
         // Without this deadline, the client ends the call itself.
         let has_deadline = self.errand != Errand::Hold && self.random.chance(500);
         let timeout_ms = has_deadline.then_some(TIMEOUT_US / 2_000);
-        self.pending = Some(self.connection.protocol().call(&request, timeout_ms));
+        self.pending = Some(self.connection.protocol().call(&request, None, timeout_ms));
         self.calls.push(context.history.calls.len());
         context.history.calls.push(Call {
             connection: self.connection.number,

@@ -138,8 +138,7 @@ impl Tenant {
         let mut workload = Workload::new(number as u64 + 1, plan.keys, size_max, shares);
         workload.key_prefix.clone_from(&self.key_prefix);
         let protocol = self.protocol(plan, random);
-        let caller =
-            Caller::new(number, random.fork(), &protocol, workload, think_us, plan.pipeline);
+        let caller = Caller::new(number, random.fork(), &protocol, workload, think_us, plan);
         Program::Caller(Box::new(caller))
     }
 

@@ -227,7 +227,9 @@ impl Client for Watcher {
         let is_valid = self.connection.feed(bytes, &mut |incoming| match incoming {
             Incoming::Watch(incoming) => messages.push(incoming),
             Incoming::Failed { .. } | Incoming::Finished => is_over = true,
-            Incoming::Done { .. } => panic!("unexpected {incoming:?}"),
+            Incoming::Done { .. } | Incoming::Settled { .. } | Incoming::Epoch(_) => {
+                panic!("unexpected {incoming:?}")
+            }
         });
         for message in messages {
             self.on_message(message, context);

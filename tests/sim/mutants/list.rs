@@ -19,6 +19,7 @@ mod members;
 mod outage;
 mod paging;
 mod recovery;
+mod repeats;
 mod round_trips;
 mod semantics;
 mod standby;
@@ -96,6 +97,7 @@ pub fn all() -> Vec<&'static Mutant> {
         interleavings::MUTANTS,
         round_trips::MUTANTS,
         outage::MUTANTS,
+        repeats::MUTANTS,
     ];
     lists.into_iter().flatten().collect()
 }

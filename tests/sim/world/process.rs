@@ -371,6 +371,7 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
             interval_pages_max: plan.interval_pages_max + random.between(0, 4) as u32,
             range_tombstone_keys_min: plan.range_tombstone_keys_min,
             log_tail_entries: plan.log_tail_entries,
+            writer_retention: plan.writer_retention,
             wal_segment_sizes: SegmentSizes {
                 first_bytes: plan.wal_segment_size_bytes,
                 other_bytes: plan.wal_segment_size_bytes + (birth_id >> 62 & 1) * (64 << 10),

@@ -153,6 +153,14 @@ impl<M: PageMap> Engine<M> {
                 (outcome.auth_changed, outcome.catalog_changed) = (true, true);
                 self.reset_root(root).map(|()| self.done())?
             }
+            Command::TrimWriters { size_bytes_max } => {
+                self.writers.trim(*size_bytes_max as usize, self.applied_index + 1);
+                self.done()
+            }
+            Command::LoginKey(key) => {
+                self.login_key.get_or_insert(*key);
+                self.done()
+            }
             Command::Checkpoint => {
                 self.interval.is_end_requested = true;
                 self.done()

@@ -116,7 +116,7 @@ impl<M: PageMap> Engine<M> {
         if !open.is_empty() {
             let succeeded = response.succeeded;
             let partial = std::mem::take(&mut response);
-            outcome.open = Some(Box::new(OpenTxn::new(partial, open)));
+            outcome.open = Some(Box::new(OpenTxn::new(Response::Txn(partial), open)));
             response = TxnResponse { revision, succeeded, responses: Vec::new() };
         }
         outcome.response = Response::Txn(response);

@@ -13,7 +13,7 @@ use super::ahead::KeysAhead;
 use super::keys_at::KeysAt;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
-use crate::mvcc::version::Version;
+use crate::mvcc::version::{Position, Version};
 use crate::page::map::{PageError, PageMap};
 use crate::tree::read_ahead::Scan;
 
@@ -29,6 +29,8 @@ pub(crate) struct KeyScan {
     /// Whether an earlier slice has been here. Only the first counts as a use of its pages.
     is_resumed: bool,
     ahead: KeysAhead,
+    /// The scan also sees this many changes of the next revision.
+    pub(super) later_changes: u32,
 }
 
 /// What a scan does after it has visited a version.
@@ -58,6 +60,15 @@ impl KeyScan {
         (self.passed, self.is_resumed) = (0, false);
     }
 
+    /// The last change that a scan at `revision` sees.
+    #[inline]
+    pub(super) fn last_seen(&self, revision: i64) -> Position {
+        match self.later_changes.checked_sub(1) {
+            None => Position::last_of(revision),
+            Some(sub) => Position { main: revision + 1, sub },
+        }
+    }
+
     pub(crate) fn next_key(&self) -> &[u8] {
         &self.next_key
     }
@@ -84,6 +95,7 @@ impl KeyScan {
         // The last key reached, and whether it is passed.
         let mut reached = None;
         let skips_tombstones = trees.last_deletion <= revision;
+        let last = self.last_seen(revision);
         let mut advance = || {
             let mut cursor = KeysAt::new(trees, revision);
             let mut on_entry = cursor.seek_at_or_after(&self.next_key)?;
@@ -103,7 +115,7 @@ impl KeyScan {
                 if revision < newest.at.main || steps.is_multiple_of(ENTRIES_PER_UNIT) {
                     budget.spend(1);
                 }
-                let next = match trees.version_at(newest, revision)? {
+                let next = match trees.version_up_to(newest, last)? {
                     Some(version) => visit(key, &version, budget)?,
                     None => Next::Continue,
                 };

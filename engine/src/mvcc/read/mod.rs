@@ -19,6 +19,7 @@ mod passes;
 pub mod point;
 pub mod range;
 mod repacked;
+pub(crate) mod repeated;
 pub(crate) mod sort;
 pub mod spill;
 pub mod txn_read;

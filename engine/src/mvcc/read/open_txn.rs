@@ -1,6 +1,7 @@
 //! Finishes the response of a write transaction that contains long range reads. Those ranges are
 //! read after the transaction's log entry has been applied, so that later entries do not wait for
-//! them. Until they have been read, the transaction is *open*.
+//! them. Until they have been read, the transaction is *open*. A repeated write of any kind reads its
+//! key-values in the same way.
 //!
 //! Invariants:
 //! - Each range is read at the revision that it would have seen during the transaction.
@@ -9,7 +10,7 @@
 
 use std::collections::VecDeque;
 
-use api::{RangeResponse, Reject, ResponseOp, ResponseSize, TxnResponse};
+use api::{RangeResponse, Reject, Response, ResponseOp, ResponseSize, TxnResponse};
 
 use super::range::RangeRead;
 use crate::mvcc::budget::{Step, WorkBudget};
@@ -20,7 +21,7 @@ use crate::page::map::{PageError, PageMap};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenTxn {
     /// The response so far, with empty placeholders for `ranges`.
-    response: TxnResponse,
+    response: Response,
     /// The unread ranges, each with its index among the flattened responses, ascending.
     ranges: VecDeque<(usize, RangeRead)>,
     read: VecDeque<(usize, RangeResponse)>,
@@ -30,14 +31,29 @@ pub struct OpenTxn {
 
 impl OpenTxn {
     /// Wraps a response that still lacks the results of `ranges`.
-    pub(crate) fn new(response: TxnResponse, ranges: VecDeque<(usize, RangeRead)>) -> OpenTxn {
+    pub(crate) fn new(response: Response, ranges: VecDeque<(usize, RangeRead)>) -> OpenTxn {
         assert!(ranges.iter().is_sorted_by(|(index, _), (next, _)| index < next));
-        OpenTxn { size: response.size(), response, ranges, read: VecDeque::new() }
+        let size =
+            if let Response::Txn(txn) = &response { txn.size() } else { ResponseSize::default() };
+        OpenTxn { size, response, ranges, read: VecDeque::new() }
     }
 
     /// The response so far. The ranges that were left open are empty in it.
-    pub fn partial_response(&self) -> &TxnResponse {
+    pub fn partial_response(&self) -> &Response {
         &self.response
+    }
+
+    pub(crate) fn into_partial(self) -> Response {
+        self.response
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.ranges.is_empty()
+    }
+
+    /// The oldest revision that is still to be read.
+    pub(crate) fn oldest_revision(&self) -> i64 {
+        self.ranges.iter().map(|(_, range)| range.revision()).fold(i64::MAX, i64::min)
     }
 
     /// The rows that are held for the response.
@@ -60,7 +76,7 @@ impl OpenTxn {
         &mut self,
         trees: &Trees<M>,
         budget: &mut WorkBudget,
-    ) -> Result<Result<Step<TxnResponse>, Reject>, PageError> {
+    ) -> Result<Result<Step<Response>, Reject>, PageError> {
         while let Some((index, range)) = self.ranges.front_mut() {
             let at = range.revision();
             match range.step(trees, at, budget)? {
@@ -76,8 +92,14 @@ impl OpenTxn {
                 return Ok(Ok(Step::More));
             }
         }
-        let mut response = std::mem::take(&mut self.response);
-        fill(&mut response, &mut 0, &mut self.read);
+        let mut response = std::mem::replace(&mut self.response, Response::Done { revision: 0 });
+        let mut only_read = || self.read.pop_front().map(|(_, read)| read.kvs).unwrap_or_default();
+        match &mut response {
+            Response::Put(put) => put.prev_kv = only_read(),
+            Response::DeleteRange(delete) => delete.prev_kvs = only_read(),
+            Response::Txn(txn) => fill(txn, &mut 0, &mut self.read),
+            _ => {}
+        }
         assert!(self.read.is_empty(), "every deferred range has a placeholder");
         Ok(Ok(Step::Done(response)))
     }
@@ -98,8 +120,12 @@ fn fill(
         if read.front().is_some_and(|(next, _)| next == index)
             && let Some((_, result)) = read.pop_front()
         {
-            assert!(matches!(op, ResponseOp::Range(empty) if empty.kvs.is_empty()));
-            *op = ResponseOp::Range(result);
+            match op {
+                ResponseOp::Range(range) => *range = result,
+                ResponseOp::Put(put) => put.prev_kv = result.kvs,
+                ResponseOp::DeleteRange(delete) => delete.prev_kvs = result.kvs,
+                ResponseOp::Txn(_) => unreachable!("it has no index"),
+            }
         }
         *index += 1;
     }

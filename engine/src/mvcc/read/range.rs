@@ -197,6 +197,13 @@ impl RangeRead {
         RangeRead { pinned: true, ..self }
     }
 
+    /// Lets a pinned read also see the first `count` changes of the next revision.
+    pub(crate) fn with_changes(mut self, count: u32) -> RangeRead {
+        self.scan.later_changes = count;
+        self.start();
+        self
+    }
+
     /// The revision read at.
     pub fn revision(&self) -> i64 {
         self.at
@@ -256,8 +263,12 @@ impl RangeRead {
             sorter.clear();
         }
         (self.kept, self.matched, self.more, self.later_delta) = (0, 0, false, 0);
-        (self.next_event, self.has_reached_last_event) = (Position::first_of(self.at + 1), false);
+        (self.next_event, self.has_reached_last_event) = (self.first_unseen(), false);
         self.skip_taken_chunks();
+    }
+
+    fn first_unseen(&self) -> Position {
+        Position { main: self.at + 1, sub: self.scan.later_changes }
     }
 
     /// Reads one slice. `current` is the newest revision, used if the read restarts.
@@ -398,7 +409,7 @@ impl RangeRead {
         key: &[u8],
         budget: &mut WorkBudget,
     ) -> Result<(), PageError> {
-        if let Some(version) = trees.get_at(key, self.at)? {
+        if let Some(version) = trees.get_up_to(key, self.scan.last_seen(self.at))? {
             let kept = self.keep(trees, key, &version, &mut Default::default(), budget)?;
             assert!(kept);
             self.matched = 1;
@@ -474,7 +485,7 @@ impl RangeRead {
             self.phase = self.phase_after_scan();
             return Ok(());
         }
-        let from = Position::first_of(self.at + 1).to_key();
+        let from = self.first_unseen().to_key();
         let events = trees.settled_history().count_range(&trees.store, &from, None)?;
         let mut keys =
             trees.keys.count_range(&trees.store, self.scan.next_key(), end.as_deref())?;

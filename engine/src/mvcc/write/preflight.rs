@@ -92,6 +92,8 @@ impl Preflight {
             | Command::KeyspaceConfigure(_)
             | Command::RootReset(_)
             | Command::KeyspaceDrop { .. }
+            | Command::TrimWriters { .. }
+            | Command::LoginKey(_)
             | Command::Checkpoint
             | Command::Auth(_)
             | Command::AsUser { .. } => Ok(true),

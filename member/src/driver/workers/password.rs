@@ -44,7 +44,7 @@ impl Worker for PasswordWorker {
             // A malformed hash matches no password.
             PasswordJob::Compare { password, password_hash } => {
                 match bcrypt::verify(password, &password_hash) {
-                    Ok(true) => PasswordOutcome::Match { secret: secret()? },
+                    Ok(true) => PasswordOutcome::Match { secret: secret()?, login_key: secret()? },
                     Ok(false) | Err(_) => PasswordOutcome::Mismatch,
                 }
             }

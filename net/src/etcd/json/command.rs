@@ -67,6 +67,8 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
         | Command::KeyspaceConfigure(_)
         | Command::RootReset(_)
         | Command::KeyspaceDrop { .. }
+        | Command::TrimWriters { .. }
+        | Command::LoginKey(_)
         | Command::Checkpoint
         | Command::Auth(_) => return false,
     }

@@ -10,7 +10,7 @@ mod describe;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::Response;
+use api::{Reject, Response};
 pub(crate) use describe::is_audited;
 use serde_json::json;
 
@@ -89,14 +89,18 @@ impl AuditTrail {
     pub fn on_message(&mut self, message: &Message, users: UserOfToken<'_>, fx: &mut Effects) {
         let origin = match message {
             Message::Put(ack) => ack.origin,
+            Message::Copy(origin) => *origin,
             Message::Response(response) => match &response.outcome {
                 Outcome::Backup(Ok(piece)) if piece.checksum.is_none() => return,
                 _ => response.origin,
             },
             _ => return,
         };
-        let oldest = self.pending.range((origin, 0)..=(origin, u64::MAX)).next();
-        let Some((&id, _)) = oldest else { return };
+        let oldest = self.pending.range_mut((origin, 0)..=(origin, u64::MAX)).next();
+        let Some((&id, pending)) = oldest else { return };
+        if let Message::Copy(_) = message {
+            return pending.line.details.push(("copy", json!(true)));
+        }
         let mut pending = self.pending.remove(&id).expect("it was found above");
         pending.find_user(origin, users);
         match message {
@@ -145,6 +149,9 @@ impl Pending {
             Outcome::Failed(why) => why.may_have_effect() && !self.is_read,
             // The promotion may have fenced the source, or its last step may still be committed.
             Outcome::Standby(_) => true,
+            Outcome::Applied(Response::Rejected { reject, .. }) => {
+                matches!(reject, Reject::WriteForgotten | Reject::ResultGone)
+            }
             _ => false,
         };
         if !may_have_effect {

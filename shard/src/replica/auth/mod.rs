@@ -4,7 +4,7 @@
 //! A client identifies itself in one of four ways:
 //! - a simple token: an opaque string that members learn from a Raft log entry (`tokens.rs`);
 //! - a signed token, or JWT (`signed.rs`);
-//! - a password given on its connection (`passwords.rs`);
+//! - a password given on its connection (`passwords.rs`), perhaps with the proof of an earlier login (`proofs.rs`);
 //! - its TLS certificate.
 //!
 //! The cluster's operator may also have a ticket (`tickets.rs`).
@@ -26,6 +26,7 @@ mod held;
 pub(super) mod isolation;
 pub(super) mod open_keyspace;
 mod passwords;
+mod proofs;
 mod signed;
 mod tickets;
 mod tokens;
@@ -287,6 +288,11 @@ impl Authenticator {
         self.passwords.on_done(cx, writes, &mut self.signed, number, outcome);
     }
 
+    /// The proposal of a login key was applied or lost.
+    pub fn release_logins<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        self.passwords.release_logins(cx);
+    }
+
     pub fn on_token<M: PageMap>(
         &mut self,
         cx: &mut Context<M>,
@@ -362,9 +368,9 @@ impl Authenticator {
                 let begun = self.passwords.begin_login(cx, origin, name, password, LoginFor::Token);
                 return begun.err().map(Outcome::Refused);
             }
-            AuthCall::Login { name, password } => {
-                let begun =
-                    self.passwords.begin_login(cx, origin, name, password, LoginFor::Connection);
+            AuthCall::Login { name, password, proof } => {
+                let login_for = LoginFor::Connection(proof.map(|proof| *proof));
+                let begun = self.passwords.begin_login(cx, origin, name, password, login_for);
                 return begun.err().map(Outcome::Refused);
             }
             AuthCall::UserAdd { .. } | AuthCall::UserChangePassword { .. } => {

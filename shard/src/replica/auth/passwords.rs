@@ -5,13 +5,16 @@
 
 use std::sync::Arc;
 
-use api::{AuthChange, Charge, Command, Reject, tree_entry_bytes};
+use api::{
+    AuthChange, Charge, ClusterVersion, Command, LoginKey, LoginProof, Reject, tree_entry_bytes,
+};
 use engine::command;
 use engine::page::map::PageMap;
 
 use super::access::{Identity, is_current_password};
 use super::hash_queue::{Attempt, HashQueue, Job};
 use super::isolation::hash_to_compare;
+use super::proofs;
 use super::signed::SignedTokens;
 use crate::call::{AuthCall, AuthResponse, Login, Origin, Outcome, ProposalClass, Unavailable};
 use crate::effect::PasswordJob;
@@ -20,6 +23,7 @@ use crate::memory::Pool;
 use crate::replica::cancel::Canceled;
 use crate::replica::context::Context;
 use crate::replica::write::Writes;
+use crate::replica::write::pending;
 use crate::replica::write::propose::encoded;
 
 /// A hash that no password matches. An empty hash would mean a user without a password.
@@ -28,15 +32,23 @@ const UNMATCHABLE_HASH: &str = "!";
 const JOB_BYTES: usize = tree_entry_bytes::<Job<Waiter>>() + size_of::<Attempt>() + 4 * 64;
 const WAITER_BYTES: usize = 4 * size_of::<Waiter>();
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Passwords {
     queue: HashQueue<Waiter>,
+    /// The logins whose password has matched, while the group's first login key is proposed.
+    keyless: Vec<(Origin, Arc<Attempt>, Charge)>,
+}
+
+impl std::fmt::Debug for Passwords {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Passwords").field("queue", &self.queue).finish_non_exhaustive()
+    }
 }
 
 struct Waiter {
     origin: Origin,
     purpose: Purpose,
-    _charge: Charge,
+    charge: Charge,
 }
 
 /// What the password is for.
@@ -53,8 +65,8 @@ enum Purpose {
 pub(crate) enum LoginFor {
     /// A token that every member accepts.
     Token,
-    /// An authenticated connection.
-    Connection,
+    /// An authenticated connection. A client that sends a proof, even an invalid one, gets a valid one.
+    Connection(Option<LoginProof>),
 }
 
 impl Passwords {
@@ -113,14 +125,14 @@ impl Passwords {
             unreachable!("it is a change")
         };
         let size_bytes = JOB_BYTES + WAITER_BYTES + name.capacity() + password.capacity();
-        let Some(_charge) = cx.charge_call(&identity, size_bytes, |_| fallback) else {
+        let Some(charge) = cx.charge_call(&identity, size_bytes, |_| fallback) else {
             return cx.fail(origin, Unavailable::TooManyRequests);
         };
         self.queue.push(
             origin,
             None,
             PasswordJob::Hash { password },
-            Waiter { origin, purpose, _charge },
+            Waiter { origin, purpose, charge },
         );
         cx.step.run_again();
     }
@@ -143,17 +155,22 @@ impl Passwords {
             return Err(Reject::NoPasswordUser);
         }
         let attempt = Attempt { name, password_hash: user.password_hash.clone(), password };
+        if let (LoginFor::Connection(Some(proof)), Some(key)) = (&login_for, cx.engine.login_key())
+            && proofs::holds(&cx.config, key, &attempt, proof)
+        {
+            cx.respond(origin, login_outcome(cx, &attempt, true));
+            return Ok(());
+        }
         // Each waiter pays for the job, because the others may leave. The driver gets a copy of the texts.
         let texts = [&attempt.name, &attempt.password_hash, &attempt.password];
         let size_bytes =
             JOB_BYTES + WAITER_BYTES + 2 * texts.map(String::capacity).iter().sum::<usize>();
-        let Some(_charge) =
-            cx.charge_call(&Identity::Anonymous, size_bytes, |_| Some(Pool::Logins))
+        let Some(charge) = cx.charge_call(&Identity::Anonymous, size_bytes, |_| Some(Pool::Logins))
         else {
             cx.fail(origin, Unavailable::Busy);
             return Ok(());
         };
-        let waiter = Waiter { origin, purpose: Purpose::Login(login_for), _charge };
+        let waiter = Waiter { origin, purpose: Purpose::Login(login_for), charge };
         if let Some(waiters) = self.queue.waiters_of(&attempt) {
             waiters.push(waiter);
             return Ok(());
@@ -176,11 +193,8 @@ impl Passwords {
         outcome: PasswordOutcome,
     ) {
         let Job { attempt, waiters, .. } = self.queue.remove(number);
-        let login = attempt.map(|it| {
-            Arc::new(Login { name: it.name[..].into(), password_hash: it.password_hash.clone() })
-        });
-        for Waiter { origin, purpose, .. } in waiters {
-            match (purpose, &outcome, &login) {
+        for Waiter { origin, purpose, charge } in waiters {
+            match (purpose, &outcome, &attempt) {
                 (_, PasswordOutcome::TooLong, _) => cx.fail(origin, Unavailable::PasswordTooLong),
                 (_, PasswordOutcome::Mismatch, _) => {
                     cx.respond(origin, Outcome::Refused(Reject::AuthFailed))
@@ -194,15 +208,26 @@ impl Passwords {
                     propose(cx, writes, origin, change, &identity);
                 }
                 (
-                    Purpose::Login(LoginFor::Connection),
-                    PasswordOutcome::Match { .. },
-                    Some(login),
+                    Purpose::Login(LoginFor::Connection(proof)),
+                    PasswordOutcome::Match { login_key, .. },
+                    Some(attempt),
                 ) => {
-                    cx.respond(origin, login_outcome(cx, login));
+                    let takes_key = ClusterVersion::V11 <= cx.engine.cluster_version();
+                    if proof.is_none() || !takes_key || cx.engine.login_key().is_some() {
+                        cx.respond(origin, login_outcome(cx, attempt, proof.is_some()));
+                        continue;
+                    }
+                    self.keyless.push((origin, Arc::clone(attempt), charge));
+                    let command = Command::LoginKey(LoginKey(*login_key));
+                    if self.keyless.len() == 1
+                        && !writes.proposals.propose_own(cx, &command, pending::Waiter::LoginKey)
+                    {
+                        self.release_logins(cx);
+                    }
                 }
                 (
                     Purpose::Login(LoginFor::Token),
-                    PasswordOutcome::Match { secret },
+                    PasswordOutcome::Match { secret, .. },
                     Some(login),
                 ) => {
                     let (name, password_hash) = (&*login.name, &login.password_hash);
@@ -219,16 +244,26 @@ impl Passwords {
             }
         }
     }
+
+    /// Responds to the logins that have waited for a login key, with or without one.
+    pub fn release_logins<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        for (origin, attempt, _) in std::mem::take(&mut self.keyless) {
+            cx.respond(origin, login_outcome(cx, &attempt, true));
+        }
+    }
 }
 
 /// A connection whose password matched is logged in, unless that has been changed since.
-fn login_outcome<M: PageMap>(cx: &Context<M>, login: &Arc<Login>) -> Outcome {
-    if !is_current_password(cx.rules(), &login.name, &login.password_hash) {
+fn login_outcome<M: PageMap>(cx: &Context<M>, attempt: &Attempt, wants_proof: bool) -> Outcome {
+    let Attempt { name, password_hash, .. } = attempt;
+    if !is_current_password(cx.rules(), name, password_hash) {
         return Outcome::Refused(Reject::AuthFailed);
     }
+    let key = cx.engine.login_key().filter(|_| wants_proof);
     Outcome::Auth(AuthResponse::LoggedIn {
         revision: cx.engine.revision(),
-        login: Arc::clone(login),
+        login: Arc::new(Login { name: name[..].into(), password_hash: password_hash.clone() }),
+        proof: key.map(|key| Box::new(proofs::make(&cx.config, key, attempt))),
     })
 }
 

@@ -13,7 +13,7 @@
 //!   the page arrives. One that hits a corrupt page waits for its repair in the same way, if there is
 //!   a member to repair from.
 
-use api::{LARGE_RESPONSE_BYTES_MIN, OverBudget, Reject, Response, ResponseSize};
+use api::{LARGE_RESPONSE_BYTES_MIN, OverBudget, Reject, ResponseSize};
 use engine::engine::Step;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::fetches::Priority;
@@ -373,7 +373,7 @@ impl<M: PageMap> Executor<'_, M> {
             }
             Work::OpenTxn { txn } => match engine.open_txn_step(txn, budget)? {
                 Ok(Step::More) => return Ok(Slice::More),
-                Ok(Step::Done(response)) => Outcome::Applied(Response::Txn(response)),
+                Ok(Step::Done(response)) => Outcome::Applied(response),
                 // A snapshot replaced the store: the transaction's writes are in it, but what it read is gone.
                 Err(_) => Outcome::Failed(Unavailable::TimedOut),
             },
@@ -450,7 +450,7 @@ impl<M: PageMap> Executor<'_, M> {
         metrics: &mut Metrics,
     ) {
         let why = match (&running.work, why) {
-            (Work::OpenTxn { .. }, _) => Unavailable::ResponseLost,
+            (Work::OpenTxn { txn }, _) => Unavailable::for_lost_response(txn.partial_response()),
             (_, OverBudget::TooLarge) => Unavailable::ResponseTooLarge,
             (_, OverBudget::Busy) => return self.queue.park(running, size),
         };

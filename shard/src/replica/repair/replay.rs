@@ -132,9 +132,13 @@ fn current(store: &mut StoreState) -> &mut Replay {
     replay
 }
 
-/// Begins a replay up to `target`, because the next entry failed. Returns false if none is possible.
-pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, target: u64, corruption: &PageError) -> bool {
-    close_store(cx, target, true);
+/// Begins a replay of the entries before the `failed` one, or of all. Returns false if none is possible.
+pub(crate) fn begin<M: PageMap>(
+    cx: &mut Context<M>,
+    failed: Option<u64>,
+    corruption: &PageError,
+) -> bool {
+    close_store(cx, failed.map_or(cx.engine.applied_index(), |index| index - 1), failed.is_some());
     has_entries(cx) && cx.await_page(corruption, Need::Apply)
 }
 

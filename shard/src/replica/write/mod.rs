@@ -20,10 +20,11 @@ pub(super) mod pending;
 pub(super) mod preflight;
 pub(super) mod propose;
 pub(super) mod quota;
+mod trimming;
 
 use std::borrow::Cow;
 
-use api::{Charge, ClusterVersion, Command, RequestOp, TxnRequest};
+use api::{Charge, ClusterVersion, Command, Reject, RequestOp, Response, TxnRequest};
 use bytes::BytesMut;
 use engine::auth::ROOT;
 use engine::command::{self, Operation};
@@ -33,6 +34,7 @@ use pending::Waiter;
 use preflight::Preflights;
 use propose::Proposals;
 use quota::Quota;
+use trimming::Trimming;
 
 use super::auth::access::{Identity, is_root, with_caller};
 use super::cancel::Canceled;
@@ -45,6 +47,7 @@ pub(crate) struct Writes {
     pub proposals: Proposals,
     pub quota: Quota,
     preflights: Preflights,
+    trimming: Trimming,
 }
 
 /// The caller that an entry names. The rules for applying entries know no member, so its cleanup of a client's
@@ -62,7 +65,8 @@ fn authority(class: ProposalClass, identity: &Identity) -> Cow<'_, Identity> {
 impl Writes {
     pub fn new(config: &Config, incarnation: u64) -> Writes {
         let proposals = Proposals::new(config, incarnation);
-        Writes { proposals, quota: Quota::default(), preflights: Preflights::default() }
+        let (quota, preflights, trimming) = Default::default();
+        Writes { proposals, quota, preflights, trimming }
     }
 
     /// Proposes a client's encoded command, or sends the client a refusal.
@@ -85,8 +89,10 @@ impl Writes {
             Ok(command) => command,
             Err(reject) => return cx.respond(origin, Outcome::Refused(reject)),
         };
-        if cx.engine.cluster_version() < ClusterVersion::V2 && has_value_beyond_v1(&command) {
-            return cx.fail(origin, Unavailable::ClusterVersionTooOld);
+        if cx.engine.cluster_version() < ClusterVersion::V11
+            && let Some(refusal) = refusal_by_version(cx, &command)
+        {
+            return cx.respond(origin, refusal);
         }
         let operation = command::operation(&command);
         let cost_bytes = match class {
@@ -103,6 +109,8 @@ impl Writes {
         };
         if let Some(cost_bytes) = cost_bytes
             && (self.quota.is_disk_full() || quota::is_exceeded(&cx.config, &cx.engine, cost_bytes))
+            // Only the log knows what became of an earlier copy, and the alarm lets this one add nothing.
+            && !(quota::has_any_alarm(&cx.engine) && is_repeat(&command))
         {
             return self.quota.refuse(cx, &mut self.proposals, origin);
         }
@@ -155,6 +163,11 @@ impl Writes {
         self.proposals.withdraw(cx, gone);
     }
 
+    /// Runs a few times a second.
+    pub fn review_writers<M: PageMap>(&mut self, cx: &mut Context<M>) {
+        self.trimming.review(cx, &mut self.proposals);
+    }
+
     pub fn on_lease_ended(&mut self, lease: i64) {
         self.preflights.cancel_expiry(lease);
     }
@@ -194,6 +207,25 @@ impl Writes {
     pub fn is_idle(&self) -> bool {
         self.proposals.len() == 0 && self.preflights.is_empty()
     }
+}
+
+fn is_repeat(entry: &[u8]) -> bool {
+    command::stamp(entry).is_some_and(|stamp| stamp.is_repeat)
+}
+
+/// Why an entry must not enter the log of a cluster version before 11, if it must not.
+fn refusal_by_version<M: PageMap>(cx: &Context<M>, entry: &[u8]) -> Option<Outcome> {
+    if is_repeat(entry) {
+        // Another member has applied the switch.
+        return Some(Outcome::Failed(Unavailable::Behind));
+    }
+    if command::stamp(entry).is_some() {
+        let (revision, reject) = (cx.revision(), Reject::WriteForgotten);
+        return Some(Outcome::Applied(Response::Rejected { revision, reject }));
+    }
+    let is_too_large =
+        cx.engine.cluster_version() < ClusterVersion::V2 && has_value_beyond_v1(entry);
+    is_too_large.then_some(Outcome::Failed(Unavailable::ClusterVersionTooOld))
 }
 
 fn may_delete(operation: Option<Operation>) -> bool {

@@ -33,10 +33,12 @@ pub(crate) enum Waiter {
     Expiry { lease: i64 },
     /// A batch of lease renewals, by its number.
     Renewals { batch: u64 },
-    /// Nothing waits for a tick of the lease clock, or for a pipelined step of a compaction.
+    /// Nothing waits for a tick of the lease clock, for a pipelined step of a compaction, or for a trim.
     Unattended,
     /// A background task.
     Background,
+    /// The logins that wait for the key of their proofs.
+    LoginKey,
     /// A membership change copied from the default keyspace.
     Mirror,
 }

@@ -15,8 +15,8 @@ use api::status::KEYSPACE_NOT_FOUND;
 use api::status::{self, Status};
 use api::wire::{
     ClusterRequest, Condition, FailoverRequest, Flow, KeyspaceReply, KeyspaceRequest, Outbox,
-    RangeStreamRequest, Request, VersionRequest, WatchCreateRequest, WatchFilter, WireApplication,
-    WireResponse,
+    RangeStreamRequest, Request, ShardReport, VersionRequest, WatchCreateRequest, WatchFilter,
+    WireApplication, WireResponse,
 };
 use api::{PutRequest, RangeRequest};
 use net::etcd::check::check_range;
@@ -107,12 +107,16 @@ impl WireApplication for Handler<'_> {
     ) -> Flow {
         let called = match request {
             FailoverRequest::Conditions => {
-                let conditions =
-                    self.calls.selection.routes().map(|route| match self.context.is_learner {
-                        true => Condition::Learner,
-                        false => self.context.memory.shared.flags(route.group()).condition(),
-                    });
-                outbox.respond_with_conditions(id, conditions);
+                let reports = self.calls.selection.routes().map(|route| {
+                    let flags = self.context.memory.shared.flags(route.group());
+                    let condition = if self.context.is_learner {
+                        Condition::Learner
+                    } else {
+                        flags.condition()
+                    };
+                    ShardReport { condition, epoch: flags.epoch() }
+                });
+                outbox.respond_with_conditions(id, reports);
                 Ok(())
             }
             FailoverRequest::History(point) => self
@@ -187,6 +191,7 @@ impl Handler<'_> {
     }
 
     fn on_selected(&mut self, id: u64, Bound { map, home }: Bound, outbox: &mut Outbox) {
+        outbox.set_shards(map.shards());
         let reply = &KeyspaceReply::Select(map);
         outbox.respond(id, 0, WireResponse::Keyspace { revision: 0, reply });
         // A queued call closes a watch, which its replica knows by this core and connection.
@@ -266,7 +271,13 @@ impl Handler<'_> {
         if self.context.is_learner || self.context.is_stopping || !target.caller.is_anonymous() {
             return self.call(id, Request::Put(*put), outbox);
         }
-        admission::send_put(self.context, target.route, (self.connection, id), put)?;
+        admission::send_put(
+            self.context,
+            target.route,
+            (self.connection, id),
+            put,
+            outbox.request_stamp(),
+        )?;
         let (group, record) = (target.route.group(), self.record(Method::Put, outbox));
         let record = self.calls.in_flight.begin_logged(id, shard, record);
         record.on_put(put);
@@ -318,7 +329,10 @@ impl Handler<'_> {
         self.check_running()?;
         let route = self.calls.selection.target(shard)?.route;
         let record = in_flight::record_of(&request, self.connection, self.context.now_us);
-        let call = call_of(request, route, self.context)?;
+        let mut call = call_of(request, route, outbox, self.context)?;
+        if let Some(stamp) = outbox.request_stamp() {
+            admission::add_stamp(self.context, &mut call, stamp);
+        }
         self.check_learner(&call)?;
         let kind = match record {
             Some(mut record) => {
@@ -403,7 +417,12 @@ impl Handler<'_> {
 }
 
 /// Validates a request for the shard of `route`.
-fn call_of(request: Request<'_>, route: Route, context: &mut Context) -> Result<Call, Status> {
+fn call_of(
+    request: Request<'_>,
+    route: Route,
+    outbox: &Outbox,
+    context: &mut Context,
+) -> Result<Call, Status> {
     match request {
         Request::Range(_) => unreachable!("a range has its own path"),
         Request::Put(put) => {
@@ -420,11 +439,15 @@ fn call_of(request: Request<'_>, route: Route, context: &mut Context) -> Result<
         }
         Request::WatchCreate(create) => {
             route.check_key(create.key, create.range_end)?;
-            Ok(watch_call(&create))
+            Ok(watch_call(&create, outbox.has_repeats()))
         }
         Request::Authenticate { name, password } => {
             let (name, password) = (name.to_owned(), password.0.to_owned());
-            Ok(Call::Auth(AuthCall::Login { name, password }))
+            Ok(Call::Auth(AuthCall::Login {
+                name,
+                password,
+                proof: outbox.request_proof().map(Box::new),
+            }))
         }
         Request::Compact { revision, physical } => admission::compact(context, revision, physical),
         Request::LeaseGrant { id, ttl_s } => admission::lease_grant(context, id, ttl_s),
@@ -440,7 +463,7 @@ fn call_of(request: Request<'_>, route: Route, context: &mut Context) -> Result<
 }
 
 #[inline(never)]
-fn watch_call(create: &WatchCreateRequest<'_>) -> Call {
+fn watch_call(create: &WatchCreateRequest<'_>, fragment: bool) -> Call {
     let key = if create.key.is_empty() { vec![0] } else { create.key.to_vec() };
     Call::WatchCreate(WatchCreate {
         key,
@@ -451,7 +474,7 @@ fn watch_call(create: &WatchCreateRequest<'_>) -> Call {
         no_put: matches!(create.filter, WatchFilter::NoPut | WatchFilter::Nothing),
         no_delete: matches!(create.filter, WatchFilter::NoDelete | WatchFilter::Nothing),
         prev_kv: create.prev_kv,
-        fragment: false,
+        fragment,
         shares_events: false,
         client: None,
         recipe_key: None,

@@ -55,6 +55,8 @@ use crate::session::call_record::CallRecord;
 
 /// A larger request needs a reservation.
 const UNRESERVED_BYTES_MAX: usize = 64 << 10;
+/// While a request is arriving, its client gets a sign of life this often. Its probes wait behind the request.
+const RECEIVING_INTERVAL_US: u64 = 250_000;
 /// A watch here and in the outbox, and the smallest queue for its backlog.
 const WATCH_BYTES: usize = tree_entry_bytes::<(u64, Watch, [u64; 3])>() + size_of::<Backlog>();
 
@@ -68,6 +70,8 @@ pub(super) struct BinarySession {
     pub awaits_memory: bool,
     /// When the current reservation was made.
     reserved_us: u64,
+    /// Set while a request is incomplete.
+    receiving_due_us: Option<u64>,
 }
 
 impl BinarySession {
@@ -84,8 +88,10 @@ impl BinarySession {
             ..ServerLimits::default()
         };
         let selection = Selection::new(client.keyspace.clone(), client.caller.clone(), context);
-        let mut session =
-            WireSession::new(identity, limits).with_failover(context.identity).with_streams();
+        let mut session = WireSession::new(identity, limits)
+            .with_failover(context.identity)
+            .with_streams()
+            .with_repeats();
         session.outbox().hold_input(selection.is_waiting());
         let (in_flight, streams, watches, backlogged) = Default::default();
         let calls = Calls { selection, in_flight, streams, watches, backlogged };
@@ -95,6 +101,7 @@ impl BinarySession {
             is_input_paused: false,
             awaits_memory: false,
             reserved_us: 0,
+            receiving_due_us: None,
         }
     }
 
@@ -103,6 +110,13 @@ impl BinarySession {
         let was_closed = session.is_closed();
         let outcome = session.feed(bytes, &mut handler);
         self.is_input_paused = outcome == FeedOutcome::Paused;
+        if outcome != FeedOutcome::Drained || !self.session.has_pending_input() {
+            self.receiving_due_us = None;
+        } else if self.receiving_due_us.is_none_or(|due_us| due_us <= context.now_us)
+            && self.receiving_due_us.replace(context.now_us + RECEIVING_INTERVAL_US).is_some()
+        {
+            self.session.outbox().note_receiving();
+        }
         if outcome == FeedOutcome::Closed && !was_closed {
             let reason = "its input broke a rule or a bound of the binary protocol, which the client's error names";
             context.log.on_ended(connection, reason, context.now_us);

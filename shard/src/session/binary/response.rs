@@ -7,7 +7,7 @@
 
 use api::wire::{
     KeyspaceReply, LeaseTimeToLive, MemberStatus, Opcode, Outbox, VersionRequest, Versions,
-    WireResponse,
+    WireResponse, WireResponseHeader,
 };
 use api::{ClusterVersion, Response, status};
 use net::etcd::method::Method;
@@ -16,6 +16,7 @@ use super::in_flight::Kind;
 use crate::call::errors::status_of;
 use crate::call::{
     AuthResponse, CallResponse, KeyspaceResponse, MemberChangeKind, Outcome, StandbyResponse,
+    Unavailable,
 };
 use crate::session::Context;
 
@@ -28,10 +29,17 @@ pub(super) fn send(
     context: &Context,
 ) {
     let (id, term) = (response.origin.stream, response.raft_term);
+    let epoch = || context.memory.shared.flags(response.origin.group).epoch();
     match &mut response.outcome {
         Outcome::Applied(Response::Done { revision }) if matches!(kind, Kind::Import) => {
             let reply = &KeyspaceReply::Import;
             outbox.respond(id, term, WireResponse::Keyspace { revision: *revision, reply });
+        }
+        Outcome::Applied(Response::Rejected { reject, .. }) => {
+            outbox.settle(id, epoch(), &status::from_reject(*reject));
+        }
+        Outcome::Failed(why @ (Unavailable::ResponseLost | Unavailable::PrevKvLost)) => {
+            outbox.settle(id, epoch(), &status_of(*why));
         }
         Outcome::Applied(applied) => outbox.respond_with_applied(id, term, applied),
         Outcome::Range(Ok(range)) => {
@@ -117,8 +125,9 @@ pub(super) fn send(
             _ => unreachable!("the binary protocol has only reads, which a standby may refuse"),
         },
         Outcome::Refused(reject) => outbox.error(id, &status::from_reject(*reject)),
-        Outcome::Auth(AuthResponse::LoggedIn { revision, .. }) => {
-            outbox.respond(id, term, WireResponse::Authenticate { revision: *revision });
+        Outcome::Auth(AuthResponse::LoggedIn { revision, proof, .. }) => {
+            let header = WireResponseHeader { revision: *revision, raft_term: term };
+            outbox.respond_to_login(id, header, proof.as_deref());
         }
         Outcome::Auth(_)
         | Outcome::Hash { .. }

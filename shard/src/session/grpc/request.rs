@@ -79,7 +79,7 @@ pub(crate) fn call_put(
         // An invalid put is reported as invalid, even if it is also too large.
         return Err(check::check_put(&request).err().unwrap_or(status));
     }
-    admission::send_put(context, route, request_id, &request)
+    admission::send_put(context, route, request_id, &request, None)
 }
 
 /// Applies etcd's request size limit to the protobuf message.

@@ -79,7 +79,8 @@ impl SharedEvents {
         self.binary[usize::from(delivery.prev_kv)].get_or_insert_with(|| {
             let header =
                 WireResponseHeader { revision: batch.header_revision, raft_term: batch.raft_term };
-            Arc::new(EventsMessage::new(header, &events_of(batch, delivery).collect()))
+            let encode = if batch.has_more { EventsMessage::fragment } else { EventsMessage::new };
+            Arc::new(encode(header, &events_of(batch, delivery).collect()))
         })
     }
 

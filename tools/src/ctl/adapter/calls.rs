@@ -6,7 +6,7 @@ use std::sync::Arc;
 use api::status::Code;
 use api::wire::{
     ClusterRequest, FailoverRequest, Flow, HistoryReply, KeyspaceReply, KeyspaceRequest, Outbox,
-    Request, ShardMap, VersionRequest, Versions, WireApplication, WireResponse,
+    Request, ShardMap, ShardReport, VersionRequest, Versions, WireApplication, WireResponse,
 };
 use futures_util::future::BoxFuture;
 use member::remote::grpc_client::Connection;
@@ -203,7 +203,8 @@ impl WireApplication for Calls {
                 // etcd writes each AuthStatus to its log.
                 let method = if link.is_etcd { Method::MemberList } else { Method::AuthStatus };
                 let condition = grpc::condition(&server, method).await?;
-                link.send(|outbox| outbox.respond_with_conditions(id, [condition].into_iter()));
+                let report = ShardReport { condition, epoch: 0 };
+                link.send(|outbox| outbox.respond_with_conditions(id, [report].into_iter()));
             } else {
                 let header = convert::header(Some(current_header(&server).await?));
                 let unknown = HistoryReply { next_term: header.raft_term, ..Default::default() };

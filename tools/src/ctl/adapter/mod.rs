@@ -39,6 +39,10 @@ const BUFFER_BYTES: usize = 64 * 1024;
 pub(super) struct GrpcAdapter;
 
 impl Adapter for GrpcAdapter {
+    fn keeps_order(&self) -> bool {
+        true
+    }
+
     fn is_required(&self) -> bool {
         grpc::SETTINGS.with_borrow(|settings| settings.is_required)
     }

@@ -1,0 +1,40 @@
+//! Makes and checks *proofs* of logins, with which a client logs in again without the cost of a password hash.
+//!
+//! A proof is an HMAC under the group's login key, which is replicated and stored but is in no backup. So each
+//! member accepts it at any time, and a stolen hash is not enough to make one.
+//!
+//! Invariant: a proof holds only together with its password, and while the user has the hash that this matched.
+//!
+//! Source: docs/design/security.md.
+
+use api::{LoginKey, LoginProof};
+use hmac::{Hmac, KeyInit, Mac};
+use sha2::Sha256;
+
+use super::hash_queue::Attempt;
+use super::isolation::hash_to_compare;
+use crate::config::Config;
+
+fn mac(config: &Config, key: &LoginKey, attempt: &Attempt) -> Hmac<Sha256> {
+    let Attempt { name, password_hash, password } = attempt;
+    let mut mac = Hmac::new_from_slice(&key.0).expect("HMAC takes any key");
+    for text in [name, &hash_to_compare(config, name, password_hash.clone()), password] {
+        mac.update(&(text.len() as u64).to_le_bytes());
+        mac.update(text.as_bytes());
+    }
+    mac
+}
+
+/// The proof for an attempt whose password has matched.
+pub(super) fn make(config: &Config, key: &LoginKey, attempt: &Attempt) -> LoginProof {
+    LoginProof(mac(config, key, attempt).finalize().into_bytes().into())
+}
+
+pub(super) fn holds(
+    config: &Config,
+    key: &LoginKey,
+    attempt: &Attempt,
+    proof: &LoginProof,
+) -> bool {
+    mac(config, key, attempt).verify_slice(&proof.0).is_ok()
+}

@@ -1,0 +1,255 @@
+//! A client repeats a write until it has a result, and the write is applied once.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use api::random::Random;
+use corestone_client::{
+    Client, Compare, Error, Options, PutRequest, RangeRequest, ShardedClient, Txn,
+};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::relay::{ALL, Relay};
+use crate::support::{
+    KEY, connect, create, enable_auth, options, patient, run, run_within, start, until, user,
+};
+use crate::tool::{TIMEOUT, Tool, binary_endpoint};
+use crate::trio::Trio;
+
+/// Runs a write whose response is lost once `is_applied`.
+async fn losing<T>(
+    relay: &Relay,
+    write: impl Future<Output = T>,
+    is_applied: impl AsyncFnMut() -> bool,
+) -> T {
+    relay.with(|it| it.held = [0, ALL]);
+    let breaking = async {
+        until(is_applied).await;
+        relay.reset();
+    };
+    tokio::join!(write, breaking).0
+}
+
+async fn version_of(client: &Client, key: &str) -> i64 {
+    client.get(key).await.unwrap().kvs.first().map_or(0, |kv| kv.version)
+}
+
+#[test]
+fn every_kind_of_write_gets_its_first_result() {
+    run(async {
+        let audit_log = tempfile::NamedTempFile::new().unwrap();
+        let mut member = start(&[&format!("--audit-log={}", audit_log.path().display())]);
+        let (relay, direct) =
+            (Relay::to(&binary_endpoint(&member)), connect(options([&member])).await);
+        let client = connect(patient([relay.address.clone()])).await;
+        let has_version = async |version| version_of(&direct, KEY).await == version;
+        let leases = async || direct.leases().await.unwrap().body;
+
+        let create = Txn::new().when(Compare::version(KEY).equal(0)).then_put(KEY, "a");
+        assert!(
+            losing(&relay, client.txn(&create), async || has_version(1).await)
+                .await
+                .unwrap()
+                .succeeded
+        );
+        let put = PutRequest { key: KEY.as_bytes(), prev_kv: true, ..PutRequest::default() };
+        let replaced =
+            losing(&relay, client.put_with(put), async || has_version(2).await).await.unwrap();
+        assert_eq!(
+            (replaced.header.revision, replaced.prev_kv.first().unwrap().value),
+            (3, &b"a"[..])
+        );
+
+        let pipelined = async {
+            let put =
+                |client: Client| async move { client.put(KEY, "").await.unwrap().header.revision };
+            let mut revisions =
+                JoinSet::from_iter((0..100).map(|_| put(client.clone()))).join_all().await;
+            revisions.sort_unstable();
+            assert_eq!(revisions, Vec::from_iter(4..104));
+        };
+        losing(&relay, pipelined, async || has_version(102).await).await;
+        assert!(has_version(102).await);
+        assert_eq!(
+            losing(&relay, client.delete(KEY), async || has_version(0).await)
+                .await
+                .unwrap()
+                .deleted,
+            1
+        );
+
+        let lease = losing(&relay, client.lease_grant(60), async || !leases().await.is_empty())
+            .await
+            .unwrap();
+        assert_eq!(leases().await, [lease.id]);
+        losing(&relay, client.lease_revoke(lease.id), async || leases().await.is_empty())
+            .await
+            .unwrap();
+
+        member.terminate();
+        let lines = std::fs::read_to_string(audit_log.path()).unwrap();
+        let copies = lines.lines().filter(|line| line.contains(r#""copy":true"#)).count();
+        assert_eq!((lines.lines().count(), copies), (210, 105));
+    });
+}
+
+#[test]
+fn ctl_repeats_a_write() {
+    run(async {
+        let mut trio = Trio::start().await;
+        let client = connect(trio.options(0)).await;
+        let [leader, follower, other] = trio.roles(&client).await;
+        // The follower takes the write, but cannot pass it on.
+        trio.members[leader].pause();
+        trio.members[other].pause();
+        let relay = Relay::to(&binary_endpoint(&trio.members[follower]));
+        let endpoints =
+            format!("--endpoints={},{}", relay.address, binary_endpoint(&trio.members[other]));
+        let mut ctl = std::process::Command::new(tests::process::corestone_binary());
+        let value = "v".repeat(10_000);
+        let mut put = ctl
+            .args(["ctl", &endpoints, "--command-timeout=50s", "put", KEY, &value])
+            .spawn()
+            .unwrap();
+        until(async || value.len() < relay.with(|it| it.received_bytes[0])).await;
+        relay.reset();
+        trio.members[other].resume();
+        trio.members[leader].kill();
+        assert!(put.wait().unwrap().success());
+        assert_eq!(version_of(&client, KEY).await, 1);
+    });
+}
+
+#[test]
+fn a_write_is_not_repeated_as_another_user() {
+    run(async {
+        let member = start(&[]);
+        enable_auth(&Tool::ctl(&member));
+        let relay = Relay::to(&binary_endpoint(&member));
+        let direct = connect(Options { credentials: user("bob"), ..options([&member]) }).await;
+        let client =
+            connect(Options { credentials: user("ann"), ..patient([relay.address.clone()]) }).await;
+        let changes_user = async || {
+            let is_applied = version_of(&direct, KEY).await == 1;
+            is_applied.then(|| client.set_credentials(user("root"))).is_some()
+        };
+        assert_eq!(
+            losing(&relay, client.put(KEY, ""), changes_user).await,
+            Err(Error::Disconnected)
+        );
+        assert_eq!(client.put(KEY, "").await.unwrap().header.revision, 3);
+    });
+}
+
+#[test]
+fn only_the_first_login_in_each_shard_costs_a_hash() {
+    run(async {
+        let mut member = start(&["--bcrypt-cost=11"]);
+        Tool::ctl(&member).ok("user add root:secret");
+        Tool::ctl(&member).ok("auth enable");
+        Tool::ctl(&member).ok("keyspace create jobs --shards=3 --user=root:secret");
+        let ticks_of = |member: &tests::process::Member| -> u64 {
+            let stat =
+                std::fs::read_to_string(format!("/proc/{}/stat", member.process_id())).unwrap();
+            stat.split(' ').skip(13).take(2).map(|field| field.parse::<u64>().unwrap()).sum()
+        };
+        let (before, options) =
+            (ticks_of(&member), Options { credentials: user("root"), ..options([&member]) });
+        let client = ShardedClient::connect(options.in_keyspace("jobs")).await.unwrap();
+        let everything = RangeRequest { range_end: b"\0", ..RangeRequest::default() };
+        client.range(everything).await.unwrap();
+        let first = ticks_of(&member) - before;
+        member.kill();
+        member.restart();
+        let before = ticks_of(&member);
+        client.range(everything).await.unwrap();
+        let again = ticks_of(&member) - before;
+        assert!(3 * again < first, "{again} ticks after {first}");
+    });
+}
+
+/// Raises a key's version until `is_over`, and checks each response.
+async fn write(
+    client: Client,
+    key: String,
+    done: Arc<AtomicU64>,
+    is_over: Arc<AtomicBool>,
+) -> Result<(), Error> {
+    let mut version = 0;
+    while !is_over.load(Relaxed) {
+        let response = client.txn(&Txn::new().then_get(&key).then_put(&key, "")).await?;
+        let api::ResponseOp::Range(before) = &response.responses[0] else { panic!("{response:?}") };
+        assert_eq!(before.kvs.first().map_or(0, |kv| kv.version), version, "{key}");
+        version += 1;
+        done.fetch_add(1, Relaxed);
+    }
+    assert_eq!(version_of(&client, &key).await, version, "{key}");
+    Ok(())
+}
+
+/// Half of the writers have a password, and the others a sharded keyspace. `CORESTONE_TEST_FAULTS` sets the length.
+#[test]
+fn writes_apply_exactly_once_through_kills_freezes_and_resets() {
+    const WRITERS: u64 = 256;
+    let faults = std::env::var("CORESTONE_TEST_FAULTS").map_or(6, |it| it.parse().unwrap());
+    run_within(TIMEOUT * (1 + faults / 3), async {
+        let (mut trio, mut random) = (Trio::start().await, Random::new(faults.into()));
+        create(&trio.members[0], "jobs", 2).await;
+        enable_auth(&Tool::ctl(&trio.members[0]));
+        let relays = trio.members.each_ref().map(|it| Relay::to(&binary_endpoint(it)));
+        let anonymous = patient(relays.iter().map(|it| it.address.clone()));
+        let (done, is_over, mut writers) =
+            (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default(), JoinSet::new());
+        for number in 0..4 {
+            let plain =
+                Client::connect_with(Options { credentials: user("ann"), ..anonymous.clone() })
+                    .await
+                    .unwrap();
+            let sharded =
+                ShardedClient::connect(anonymous.clone().in_keyspace("jobs")).await.unwrap();
+            for key in (0..WRITERS / 8).map(|writer| format!("key/{number}/{writer}")) {
+                for client in [&plain, sharded.shard(sharded.shard_of(&key))] {
+                    writers.spawn(write(
+                        client.clone(),
+                        key.clone(),
+                        Arc::clone(&done),
+                        Arc::clone(&is_over),
+                    ));
+                }
+            }
+        }
+        let operator = connect(Options { credentials: user("root"), ..trio.options(0) }).await;
+        for fault in 0..faults {
+            operator.get(KEY).await.unwrap();
+            let goal = done.load(Relaxed) + 4 * WRITERS;
+            until(async || {
+                goal < done.load(Relaxed)
+                    || writers.try_join_next().is_some_and(|it| panic!("{it:?}"))
+            })
+            .await;
+            let leader = operator.status().await.unwrap().leader;
+            let leader = trio.ids.iter().position(|id| *id == leader).filter(|_| fault % 2 == 0);
+            let number = leader.unwrap_or(random.below(3) as usize);
+            let member = &mut trio.members[number];
+            match fault % 3 {
+                0 => {
+                    member.kill();
+                    operator.put(KEY, "").await.unwrap();
+                    member.restart();
+                }
+                1 => {
+                    member.pause();
+                    sleep(Duration::from_millis(random.below(3_000))).await;
+                    member.resume();
+                }
+                _ => [&relays[number], &trio.relays[number]].into_iter().for_each(Relay::reset),
+            }
+        }
+        is_over.store(true, Relaxed);
+        assert_eq!(writers.join_all().await, vec![Ok(()); WRITERS as usize]);
+        println!("{faults} faults: {} writes, each applied once, and no error", done.load(Relaxed));
+    });
+}

@@ -1,0 +1,126 @@
+//! Tests what members do with stamped writes besides applying them: under a quota, before the version
+//! switch, and when writers are idle.
+
+use api::status::WRITE_FORGOTTEN;
+use api::wire::{
+    FEATURE_FAILOVER, FEATURE_REPEATS, FEATURES, FailoverRequest, Opcode, Request, Trailer,
+    check_frame,
+};
+use api::{PutRequest, Stamp};
+use shard::config::WriterRetention;
+use shard::metrics::Scalar;
+use tests::sim::clients::binary::SimClient;
+
+use super::group::Group;
+
+/// A client with the feature for repeats, which knows the epoch.
+pub fn connect(group: &mut Group, slot: usize) -> SimClient {
+    let mut client =
+        SimClient::connect_with(group.member(slot), FEATURES | FEATURE_FAILOVER | FEATURE_REPEATS);
+    client.send(&FailoverRequest::Conditions);
+    client.exchange(group.member(slot));
+    client
+}
+
+/// Returns the revision, or the text of the refusal.
+pub fn call(
+    group: &mut Group,
+    (slot, client): (usize, &mut SimClient),
+    request: &Request<'_>,
+    trailer: Trailer,
+) -> Result<i64, String> {
+    let id = client.session.request_with(None, request, Some(trailer)).unwrap();
+    client.flush(group.member(slot));
+    group.pump();
+    group
+        .wait(slot, client, id)
+        .map(|(header, _)| header.revision)
+        .map_err(|failure| failure.message)
+}
+
+fn put(value: &[u8]) -> Request<'_> {
+    Request::Put(PutRequest { key: b"a", value, ..PutRequest::default() })
+}
+
+fn write(group: &mut Group, slot: usize, value: &[u8], stamp: Stamp) -> Result<i64, String> {
+    let client = &mut connect(group, slot);
+    call(group, (slot, client), &put(value), stamp.encode())
+}
+
+fn first_of(group: &mut Group, writer: u64) -> Stamp {
+    Stamp { writer, epoch: connect(group, 0).epoch, sequence: 0, floor: 0, is_repeat: false }
+}
+
+#[test]
+fn a_repeat_gets_its_result_from_a_full_store_and_adds_nothing() {
+    let mut group = Group::serving_with(3, |config| config.storage.quota_backend_bytes = 1 << 20);
+    let (value, stamp) = (&[7; 50_000], first_of(&mut group, 1));
+    let no_space = Err("etcdserver: mvcc: database space exceeded".to_owned());
+    assert!(
+        (0..30)
+            .any(|sequence| write(&mut group, 0, value, Stamp { sequence, ..stamp }) == no_space)
+    );
+    group.advance(200_000);
+    let repeat = Stamp { is_repeat: true, ..stamp };
+    assert_eq!(write(&mut group, 1, value, repeat), Ok(2));
+    assert_eq!(write(&mut group, 1, value, Stamp { sequence: 99, ..repeat }), no_space);
+    assert_eq!(group.member(1).metric(Scalar::WritesRepeated), 1);
+}
+
+#[test]
+fn no_stamp_enters_the_log_of_an_older_cluster_version() {
+    let mut member = super::scripted::start(Default::default(), 1_000_000);
+    let mut peer = super::scripted::Scripted::join(&mut member, 2);
+    super::scripted::Scripted::dial(&mut member, &super::versions::old_release(3));
+    peer.elect(&mut member);
+    let mut client = SimClient::connect_with(&mut member, FEATURE_FAILOVER | FEATURE_REPEATS);
+    client.send(&FailoverRequest::Conditions);
+    let last = member.raft_status().last;
+    for is_repeat in [false, true] {
+        let stamp = Stamp { writer: 1, epoch: 1, sequence: 0, floor: 0, is_repeat };
+        let id = client.session.request_with(None, &put(b""), Some(stamp.encode())).unwrap();
+        client.exchange(&mut member);
+        let refusal = client.outcome(id).unwrap().unwrap_err();
+        assert_eq!((refusal.code, refusal.message == WRITE_FORGOTTEN.message), (14, !is_repeat));
+    }
+    assert_eq!((client.epoch, member.raft_status().last), (0, last));
+}
+
+#[test]
+fn idle_writers_are_forgotten_only_while_others_write() {
+    const IDLE_US: u64 = 2_000_000;
+    let retention = WriterRetention { idle_us: IDLE_US, size_bytes_min: 0 };
+    let mut group = Group::serving_with(3, |config| config.storage.writer_retention = retention);
+    let [idle, busy] = [1, 2].map(|writer| first_of(&mut group, writer));
+    assert_eq!(write(&mut group, 0, b"", idle), Ok(2));
+    group.advance(IDLE_US);
+    let last = group.member(0).raft_status().last;
+    group.advance(3 * IDLE_US);
+    assert_eq!(group.member(0).raft_status().last, last);
+    for sequence in 0..6 {
+        write(&mut group, 1, b"", Stamp { sequence, ..busy }).unwrap();
+        group.advance(IDLE_US / 2);
+    }
+    assert_eq!(write(&mut group, 2, b"", busy), Ok(3));
+    assert_eq!(write(&mut group, 2, b"", idle), Err(WRITE_FORGOTTEN.message.into_owned()));
+    assert_eq!(group.member(2).metric(Scalar::WritesForgotten), 1);
+}
+
+#[test]
+fn a_member_shows_that_a_slow_request_is_arriving() {
+    let mut group = Group::serving(1);
+    for (mut client, expected) in [(connect(&mut group, 0), 3), (group.connect(0), 0)] {
+        client.send(&put(&[7; 10_000]));
+        let (request, mut signs) = (client.session.take_output(Vec::new()), 0);
+        for piece in request.chunks(100).take(10) {
+            group.member(0).receive(client.connection, piece.to_vec());
+            group.advance(100_000);
+            let sent = group.member(0).take_sent(client.connection);
+            if let Some((frame, _)) = check_frame(&sent, 1 << 20).unwrap() {
+                assert_eq!(frame.opcode, Opcode::Receiving);
+                signs += 1;
+            }
+        }
+        assert_eq!(signs, expected);
+    }
+}
