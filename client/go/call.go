@@ -12,7 +12,7 @@ import (
 type kind uint8
 
 const (
-	write     kind = iota // is never repeated once it may have been sent
+	write     kind = iota // is repeated only by the rules of attempts
 	read                  // can be repeated
 	localRead             // can be repeated, and may succeed at a member without a leader
 	control               // needs no login, and does not wait behind other calls
@@ -28,6 +28,10 @@ type call struct {
 	response decoder
 	done     chan error
 	stream   *stream // nil unless the call is part of a scan
+
+	trailer    wire.Trailer
+	hasTrailer bool
+	attempts
 }
 
 var callPool = sync.Pool{New: func() any { return &call{done: make(chan error, 1)} }}
@@ -45,11 +49,14 @@ func finish[T any](k *call, err error, decode func(*decoder) T) (result T, _ err
 		decoded := decode(&k.response)
 		if err = k.response.Finish(); err == nil {
 			result = decoded
-		} else if k.kind == write {
-			err = outcomeUnknown(err)
+		} else {
+			k.isInDoubt = k.kind == write
 		}
 	}
-	if k.response, k.stream = (decoder{}), nil; cap(k.request) <= bulkSize {
+	if k.endStamp(); err != nil {
+		err = k.conclude(err)
+	}
+	if k.response, k.stream, k.hasTrailer, k.attempts = (decoder{}), nil, false, (attempts{}); cap(k.request) <= bulkSize {
 		callPool.Put(k)
 	}
 	return result, err
@@ -70,7 +77,14 @@ func (c *Client) run(ctx context.Context, via *link, k *call) error {
 	var pauses backoff
 	// Both a shard's lane and the home connection may have a login that has expired.
 	loginsLeft, isRouted := min(c.shards, 2), c.shards > 1 && via == c.home
+	if k.kind == write && k.opcode.TakesStamp() {
+		k.stamper = &c.stampers[k.shard]
+	}
 	for {
+		if k.isInDoubt && requiresLeader(ctx) {
+			// Programs take ErrNoLeader to mean that nothing has changed.
+			ctx = withoutRequireLeader(ctx)
+		}
 		var conn *conn
 		var err error
 		if isRouted {
@@ -93,12 +107,16 @@ func (c *Client) run(ctx context.Context, via *link, k *call) error {
 			if err == nil || k.stream != nil && k.stream.hasBegun() {
 				return err
 			}
+			if k.kind == write {
+				mayRepeat = k.onFailure(err)
+			} else {
+				mayRepeat = errors.Is(err, errLost) || refusalIn(err).Code == codeUnavailable
+			}
 			// A learner has executed nothing, and the client leaves it once a voter responds.
-			mayRepeat = err == errNotSent || errors.Is(err, errLearner) && len(*c.endpoints.Load()) > 1 ||
-				k.kind != write && (errors.Is(err, errLost) || refusalIn(err).Code == codeUnavailable)
+			mayRepeat = mayRepeat || err == errNotSent || errors.Is(err, errLearner) && len(*c.endpoints.Load()) > 1
 		}
 		switch {
-		case c.config.Username != "" && loginsLeft > 0 && isLoginExpired(err):
+		case c.config.hasCredentials() && loginsLeft > 0 && isLoginExpired(err):
 			loginsLeft--
 			conn.retire()
 		case !mayRepeat, errors.Is(err, ErrNoLeader) && requiresLeader(ctx):
@@ -121,48 +139,4 @@ func (c *conn) prepare(ctx context.Context, shard int, kind kind) (mayRepeat boo
 		}
 	}
 	return c.logIn(ctx, shard)
-}
-
-// A login is one attempt to authenticate in a shard, which all waiting calls share.
-type login struct {
-	done chan struct{}
-	err  error
-}
-
-// logIn authenticates when a shard is first used, because each login costs the member about 100 ms.
-func (c *conn) logIn(ctx context.Context, shard int) (mayRepeat bool, err error) {
-	if c.config.Username == "" {
-		return false, nil
-	}
-	l := c.logins[shard].Load()
-	for l == nil {
-		if l = (&login{done: make(chan struct{})}); c.logins[shard].CompareAndSwap(nil, l) {
-			go c.authenticate(shard, l)
-		} else {
-			l = c.logins[shard].Load()
-		}
-	}
-	if l == loggedIn {
-		return false, nil
-	}
-	select {
-	case <-l.done:
-		return isTransient(l.err), l.err
-	case <-ctx.Done():
-		return false, ctx.Err()
-	}
-}
-
-var loggedIn = new(login)
-
-func (c *conn) authenticate(shard int, l *login) {
-	defer close(l.done)
-	k := newCall(wire.Authenticate, read, shard)
-	k.request = wire.AppendText(wire.AppendText(k.request, c.config.Username), c.config.Password)
-	if _, err := ask(context.Background(), c, k, (*decoder).header); err == nil || errors.Is(err, errAuthNotEnabled) {
-		c.logins[shard].Store(loggedIn)
-	} else {
-		l.err = err
-		c.logins[shard].Store(nil)
-	}
 }

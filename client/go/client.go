@@ -1,9 +1,9 @@
 // Package corestone is a client for corestone's binary protocol. Keys, revisions, transactions,
 // watches and leases mean the same as in etcd. The manual is docs/go-client.md.
 //
-// A call waits for a member that can serve it until its context ends. The client repeats reads,
-// and requests that it has not sent. It never repeats a write that may have been sent: such a
-// write fails with an error that matches [ErrOutcomeUnknown].
+// A call waits for a member that can serve it until its context ends. The client repeats it after a
+// failure, and a write is applied at most once. If the context ends before a write has its result, the
+// error matches [ErrOutcomeUnknown].
 //
 // Structs may gain fields, so name the fields in their literals.
 package corestone
@@ -11,7 +11,10 @@ package corestone
 import (
 	"context"
 	"crypto/tls"
+	"hash/maphash"
 	"slices"
+	"strings"
+	"sync"
 	"sync/atomic"
 
 	"corestone.example/corestone/internal/wire"
@@ -22,6 +25,9 @@ type Config struct {
 	// Endpoints are the members' client or binary URLs, each as HOST:PORT or with the scheme
 	// http, https, unix or unixs. List every member, or a name that has all their addresses.
 	Endpoints []string
+	// KeepEndpointOrder prefers the endpoints in the given order, as when the first is the nearest.
+	// Otherwise each client draws its own order, which spreads a fleet over the members.
+	KeepEndpointOrder bool
 	// Keyspace is NAME, or NAME/NUMBER for one shard alone. If it is empty, the port or the TLS
 	// server name decides, and otherwise the default keyspace is used.
 	Keyspace string
@@ -30,6 +36,8 @@ type Config struct {
 	TLS *tls.Config
 	// Username and Password are accepted also while the cluster has authentication disabled.
 	Username, Password string
+	// Credentials takes their place if they can change. It is called for each login, on any goroutine.
+	Credentials func() (user, password string)
 }
 
 // A Client uses one keyspace, with any number of shards. It is safe for concurrent use. Share one
@@ -42,6 +50,9 @@ type Client struct {
 	endpoints atomic.Pointer[[]endpoint]
 	site      atomic.Pointer[site]
 	shards    int
+	order     maphash.Seed
+	stampers  []stamper // by shard
+	proofs    sync.Map  // the wire.Trailer of each shard's last login
 
 	// home carries the watches, and every call for which the router has no connection.
 	home      *link
@@ -59,7 +70,7 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 		return nil, invalid("the keyspace, the user name and the password must be UTF-8 of at most 4096 bytes")
 	}
 	config.TLS = config.TLS.Clone()
-	c := &Client{config: config}
+	c := &Client{config: config, order: maphash.MakeSeed()}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	c.home = newLink(c.ctx, c)
 	if err := c.start(ctx); err != nil {
@@ -78,7 +89,7 @@ func (c *Client) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.shards = len(first.cores)
+	c.shards, c.stampers = len(first.cores), make([]stamper, len(first.cores))
 	c.streams = newQuota(max(first.hello.InFlightMax/4, c.shards))
 	c.router = router{client: c, routes: make([]route, c.shards), members: map[uint64]*lanes{}}
 	for shard := range c.shards {
@@ -86,6 +97,7 @@ func (c *Client) start(ctx context.Context) error {
 	}
 	c.home.install(first)
 	go c.home.maintain(first.target)
+	go c.drift(driftObservation)
 	if first.trouble() == noTrouble {
 		if _, err := first.logIn(ctx, 0); err != nil && !isTransient(err) {
 			return err
@@ -102,12 +114,13 @@ func (c *Client) Close() error {
 }
 
 // SetEndpoints replaces the endpoints. The client leaves an endpoint that is no longer listed.
+// It ignores empty ones, and spaces around the others.
 func (c *Client) SetEndpoints(endpoints ...string) error {
-	if len(endpoints) == 0 {
-		return invalid("no endpoint is given")
-	}
 	var parsed []endpoint
 	for _, text := range endpoints {
+		if text = strings.TrimSpace(text); text == "" {
+			continue
+		}
 		e, err := parseEndpoint(text, c.config.TLS != nil)
 		if err != nil {
 			return err
@@ -116,6 +129,10 @@ func (c *Client) SetEndpoints(endpoints ...string) error {
 			parsed = append(parsed, e)
 		}
 	}
+	if len(parsed) == 0 {
+		return invalid("no endpoint is given")
+	}
+	slices.SortStableFunc(parsed, func(a, b endpoint) int { return c.prefers(a.name, b.name) })
 	c.endpoints.Store(&parsed)
 	if conn := c.home.current(); conn != nil && !slices.Contains(parsed, conn.target.endpoint) {
 		conn.retire()

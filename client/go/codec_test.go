@@ -18,7 +18,7 @@ import (
 // vectors returns the recorded frames by name, followed by their file's suffix.
 func vectors(t testing.TB) map[string][]byte {
 	frames := map[string][]byte{}
-	for _, suffix := range []string{"", "-failover", "-keyspaces", "-streams", "-versions"} {
+	for _, suffix := range []string{"", "-failover", "-keyspaces", "-repeats", "-streams", "-versions"} {
 		text := tc.Must(os.ReadFile(filepath.Join("../../api/testdata", "wire-v1"+suffix+".txt")))(t)
 		for line := range strings.Lines(string(text)) {
 			fields := strings.Fields(line)
@@ -31,7 +31,11 @@ func vectors(t testing.TB) map[string][]byte {
 func TestEveryRecordedFrameIsReproduced(t *testing.T) {
 	for _, frame := range vectors(t) {
 		shard, id := binary.LittleEndian.Uint16(frame[22:]), binary.LittleEndian.Uint64(frame[24:])
-		tc.Same(t, wire.AppendFrame(nil, wire.Opcode(frame[20]), shard, id, frame[32:]), frame)
+		body, trailer := frame[32:], (*wire.Trailer)(nil)
+		if frame[21] != 0 {
+			body, trailer = body[:len(body)-32], (*wire.Trailer)(body[len(body)-32:])
+		}
+		tc.Same(t, wire.AppendFrame(nil, wire.Opcode(frame[20]), shard, id, body, trailer), frame)
 	}
 }
 
@@ -65,7 +69,7 @@ func TestRequestsMatchTheVectors(t *testing.T) {
 		"Compact":                func() { c.Compact(ctx, CompactRequest{Before: Cursor{99}, Physical: true}) },
 		"LeaseGrant":             func() { c.Grant(ctx, time.Minute) },
 		"LeaseRevoke":            func() { c.Revoke(ctx, 77) },
-		"LeaseKeepAlive":         func() { c.renew(ctx, 77, time.Hour) },
+		"LeaseKeepAlive":         func() { c.renew(ctx, Lease{ID: 77}, time.Hour) },
 		"LeaseTimeToLive":        func() { c.LeaseStatus(ctx, LeaseStatusRequest{ID: 77, Keys: true}) },
 		"Leases":                 func() { c.Leases(ctx) },
 		"KeyspaceList-keyspaces": func() { c.Keyspaces(ctx) },
@@ -103,6 +107,7 @@ func untyped[T any](decode func(*decoder) T) func(*decoder) any {
 var decoders = map[wire.Opcode]func(*decoder) any{
 	wire.Hello.Reply():           untyped((*decoder).HelloReply),
 	wire.Conditions.Reply():      func(d *decoder) any { return d.conditions(4) },
+	wire.Authenticate.Reply():    untyped((*decoder).proof),
 	wire.History.Reply():         untyped((*decoder).evidence),
 	wire.Range.Reply():           untyped((*decoder).rangeResponse),
 	wire.RangeStream.Reply():     untyped((*decoder).rangeResponse),
@@ -156,7 +161,7 @@ func TestResponsesMatchTheVectors(t *testing.T) {
 		"RangeStreamReply-streams": RangeResponse{Header: Header{Revision: 7, Term: 3}, KVs: []KeyValue{{Key: "b", Value: []byte("v")}}, Count: 2},
 
 		"WatchEvents":                   WatchResponse{h, 0, []Event{{true, KeyValue{Key: "k", ModRevision: 9}, &kv}}},
-		"WatchCanceled":                 &CompactedError{Revision: 4},
+		"WatchCanceled":                 &CompactedError{Revision: 4, Reason: "why"},
 		"LeaseTimeToLiveReply":          LeaseStatus{h, 77, time.Minute, 50 * time.Second, []string{"key", "k2"}},
 		"LeasesReply":                   LeasesResponse{h, []LeaseID{77, 78}},
 		"Error":                         ErrNoLeader,

@@ -27,7 +27,7 @@ var errLeft = errors.New("the client has left this member")
 //   - A call fails with errNotSent only if the member cannot execute it.
 type conn struct {
 	// These do not change after dial.
-	config     *Config
+	client     *Client
 	socket     net.Conn
 	target     target
 	stay       *stay
@@ -35,6 +35,7 @@ type conn struct {
 	keyspaceID uint64
 	cores      []uint16 // by shard
 	logins     []atomic.Pointer[login]
+	user       atomic.Pointer[string]
 
 	// open ends with the connection, and active once it takes no new calls.
 	open, active       context.Context
@@ -62,9 +63,9 @@ type conn struct {
 	retired, isEnding bool
 }
 
-func newConn(config *Config, socket net.Conn, t target, s *stay) *conn {
+func newConn(client *Client, socket net.Conn, t target, s *stay) *conn {
 	c := &conn{
-		config: config, socket: socket, target: t, stay: s, queue: newTurn(),
+		client: client, socket: socket, target: t, stay: s, queue: newTurn(),
 		hasOutput: make(signal, 1), hasSpace: make(signal, 1), attention: make(signal, 1),
 		calls: map[uint64]*call{}, watches: map[uint64]*attachment{},
 	}
@@ -76,8 +77,9 @@ func newConn(config *Config, socket net.Conn, t target, s *stay) *conn {
 
 // exchange sends a request once, and waits for its response.
 func (c *conn) exchange(ctx context.Context, k *call) error {
+	k.isSettled = false
 	id, err := c.submit(ctx, k)
-	if err != nil {
+	if k.isSent = err == nil; !k.isSent {
 		return err
 	}
 	if ended := ctx.Done(); ended == nil {
@@ -91,9 +93,6 @@ func (c *conn) exchange(ctx context.Context, k *call) error {
 			c.mu.Unlock()
 			err = <-k.done
 		}
-	}
-	if err != nil && k.kind == write && err != errNotSent && leavesOutcomeOpen(err) {
-		return outcomeUnknown(err)
 	}
 	return err
 }
@@ -115,12 +114,23 @@ func (c *conn) submit(ctx context.Context, k *call) (uint64, error) {
 	if c.isEnding || c.retired && k.kind != control {
 		return 0, errNotSent
 	}
-	id := c.requestLocked(k.opcode, k.shard, k.request)
+	if k.stamper != nil {
+		if err := k.stampFor(c); err != nil {
+			return 0, err
+		}
+	}
+	var trailer *wire.Trailer
+	if k.hasTrailer {
+		trailer = &k.trailer
+	}
+	id := c.requestLocked(k.opcode, k.shard, k.request, trailer)
 	c.calls[id] = k
 	return id, nil
 }
 
-func (c *conn) fits(body []byte) bool { return wire.HeaderSize+len(body) <= c.hello.FrameSizeMax }
+func (c *conn) fits(body []byte) bool {
+	return wire.HeaderSize+len(body)+len(wire.Trailer{}) <= c.hello.FrameSizeMax
+}
 
 // isFullLocked leaves half of the member's limit unused, so that it still reads probes.
 func (c *conn) isFullLocked() bool {
@@ -155,17 +165,17 @@ func (c *conn) isCongested() bool {
 	return c.queued > 0 || len(c.output) >= bulkSize || c.joining.Load()
 }
 
-func (c *conn) requestLocked(opcode wire.Opcode, shard int, body []byte) uint64 {
+func (c *conn) requestLocked(opcode wire.Opcode, shard int, body []byte, trailer *wire.Trailer) uint64 {
 	c.lastID++
-	c.appendLocked(opcode, uint16(shard+1), c.lastID, body)
+	c.appendLocked(opcode, uint16(shard+1), c.lastID, body, trailer)
 	return c.lastID
 }
 
-func (c *conn) appendLocked(opcode wire.Opcode, shard uint16, id uint64, body []byte) {
+func (c *conn) appendLocked(opcode wire.Opcode, shard uint16, id uint64, body []byte, trailer *wire.Trailer) {
 	if len(c.output) == 0 {
 		c.hasOutput.raise()
 	}
-	c.output = wire.AppendFrame(c.output, opcode, shard, id, body)
+	c.output = wire.AppendFrame(c.output, opcode, shard, id, body, trailer)
 }
 
 // openWatch sends a WatchCreate, and passes the watch's messages to a.
@@ -178,7 +188,7 @@ func (c *conn) openWatch(a *attachment, shard int, body []byte) (uint64, error) 
 	case c.retired:
 		return 0, errNotSent
 	}
-	id := c.requestLocked(wire.WatchCreate, shard, body)
+	id := c.requestLocked(wire.WatchCreate, shard, body, nil)
 	c.watches[id] = a
 	return id, nil
 }
@@ -188,7 +198,7 @@ func (c *conn) sendToWatch(id uint64, opcode wire.Opcode, body []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.watches[id] != nil {
-		c.appendLocked(opcode, 0, id, body)
+		c.appendLocked(opcode, 0, id, body, nil)
 	}
 	if opcode == wire.WatchCancel {
 		delete(c.watches, id)
@@ -201,7 +211,7 @@ func (c *conn) giveUpLocked(id uint64, err error) {
 		return
 	}
 	if (k.kind == write || k.opcode == wire.Range || k.opcode == wire.RangeStream || k.opcode == wire.Txn) && c.hasFailover() {
-		c.appendLocked(wire.Cancel, 0, id, nil)
+		c.appendLocked(wire.Cancel, 0, id, nil, nil)
 	}
 	c.calls[id] = nil
 	k.done <- err
@@ -286,3 +296,4 @@ func (c *conn) lost(cause error) error {
 }
 
 func (c *conn) hasFailover() bool { return c.hello.Features&wire.FeatureFailover != 0 }
+func (c *conn) hasRepeats() bool  { return c.hello.Features&wire.FeatureRepeats != 0 }

@@ -1,6 +1,7 @@
 package corestone
 
 import (
+	"errors"
 	"io"
 	"runtime"
 	"sync/atomic"
@@ -74,6 +75,13 @@ func (c *conn) dispatch(m wire.Message) error {
 		// The call was given up, or the watch was closed.
 	case m.Opcode == wire.Error:
 		k.done <- c.decoder(m.Body).refusal()
+	case m.Opcode == wire.Settled:
+		d := c.decoder(m.Body)
+		epoch, err := d.Uint(8), d.refusal()
+		if k.isSettled = refusalIn(err).Code != 0; errors.Is(err, errForgotten) && k.stamper != nil {
+			c.stay.epochs[k.shard].Store(epoch)
+		}
+		k.done <- err
 	case m.Opcode != k.opcode.Reply():
 		k.done <- wire.Malformed("a response does not match its request")
 	default:
@@ -108,6 +116,8 @@ func (c *conn) onNotice(m wire.Message) error {
 			c.redirect.Store(&to)
 			c.attention.raise()
 		}
+	case wire.Receiving:
+		// Like any input, it shows that the member is alive.
 	default:
 		return wire.Malformed("a response has no request ID")
 	}

@@ -2,6 +2,7 @@ package corestone
 
 import (
 	"cmp"
+	"sync/atomic"
 
 	"corestone.example/corestone/internal/wire"
 )
@@ -132,7 +133,7 @@ func (d *decoder) watchEvents() WatchResponse {
 func (d *decoder) watchCanceled(shard int) error {
 	_, compacted, reason := d.header(), d.Int(), d.Text()
 	if compacted > 0 {
-		return &CompactedError{shard, compacted}
+		return &CompactedError{shard, compacted, reason}
 	}
 	return &Error{codeFailedPrecondition, cmp.Or(reason, "etcdserver: watch canceled")}
 }
@@ -164,6 +165,26 @@ func (d *decoder) conditions(shards int) []byte {
 	return conditions
 }
 
+// reports is like conditions, and also stores each shard's epoch. A member that is starting has none.
+func (d *decoder) reports(epochs []atomic.Uint64) []byte {
+	conditions := make([]byte, len(epochs))
+	for shard := 0; shard < len(epochs) && d.Len() > 0; shard++ {
+		conditions[shard] = byte(d.Uint(1))
+		if epoch := d.Uint(8); epoch != 0 {
+			epochs[shard].Store(epoch)
+		}
+	}
+	return conditions
+}
+
+// proof reads the response to a login.
+func (d *decoder) proof() (proof wire.Trailer) {
+	if d.header(); d.Len() > 0 {
+		copy(proof[:], d.Bytes(uint64(len(proof))))
+	}
+	return proof
+}
+
 func (d *decoder) evidence() evidence {
 	return evidence{
 		point:  point{d.header().Revision, d.Uint(8)},
@@ -178,7 +199,7 @@ type shardMap struct {
 
 func (d *decoder) shardMap() (m shardMap) {
 	_, m.id = d.header(), d.Uint(8)
-	for range d.AtMost(uint64(d.Len()/2), 2) {
+	for range d.AtMost(min(uint64(d.Len()/2), shardsMax), 2) {
 		m.cores = append(m.cores, uint16(d.Uint(2)))
 	}
 	d.Require(len(m.cores) > 0, "a keyspace has no shards")

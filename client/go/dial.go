@@ -28,11 +28,13 @@ func (c cluster) matches(other cluster) bool {
 type stay struct {
 	ctx context.Context
 	end context.CancelFunc
+	// epochs has the last that a member has reported for each shard, or 0 while its writes take no stamps.
+	epochs [shardsMax]atomic.Uint64
 }
 
 func newStay(ctx context.Context) *stay {
 	ctx, end := context.WithCancel(ctx)
-	return &stay{ctx, end}
+	return &stay{ctx: ctx, end: end}
 }
 
 // A site is what a connection must lead to. A number that is 0 is not known yet, or does not matter.
@@ -68,7 +70,7 @@ func (c *Client) dial(ctx context.Context, t target, s site) (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	conn := newConn(&c.config, socket, t, s.stay)
+	conn := newConn(c, socket, t, s.stay)
 	stop := context.AfterFunc(ctx, conn.close)
 	if err = conn.greet(greetBy); err == nil {
 		err = conn.enter(ctx, s)
@@ -88,15 +90,15 @@ func (c *Client) dial(ctx context.Context, t target, s site) (*conn, error) {
 func (c *conn) greet(deadline time.Time) error {
 	stream := c.socket
 	if c.target.secure {
-		config := cmp.Or(c.config.TLS.Clone(), &tls.Config{})
+		config := cmp.Or(c.client.config.TLS.Clone(), &tls.Config{})
 		// A configuration that is shared with a gRPC client may announce HTTP/2.
 		config.ServerName, config.NextProtos = cmp.Or(config.ServerName, c.target.host()), nil
 		stream = tls.Client(stream, config)
 	}
 	c.socket.SetDeadline(deadline)
-	const features = wire.FeatureReconnect | wire.FeatureKeyspaces | wire.FeatureFailover | wire.FeatureStreams
+	const features = wire.FeatureReconnect | wire.FeatureKeyspaces | wire.FeatureFailover | wire.FeatureStreams | wire.FeatureRepeats
 	hello := wire.AppendHello(nil, wire.FrameSizeMax, features, "corestone-go")
-	if _, err := stream.Write(wire.AppendFrame(nil, wire.Hello, 0, 0, hello)); err != nil {
+	if _, err := stream.Write(wire.AppendFrame(nil, wire.Hello, 0, 0, hello, nil)); err != nil {
 		return err
 	}
 	input := &observedInput{stream: stream, received: &c.received, joining: &c.joining}

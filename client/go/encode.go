@@ -86,6 +86,9 @@ func appendPair[T string | []byte](b []byte, key string, second T, flags int64) 
 }
 
 func (r RangeRequest) appendBody(b []byte, shard int) []byte {
+	if r.Key == "" && r.End == noEnd {
+		r.Key = "\x00"
+	}
 	b = wire.AppendInts(b, r.Limit, r.revisionIn(shard),
 		r.MinModRevision, r.MaxModRevision, r.MinCreateRevision, r.MaxCreateRevision)
 	flags := wire.Flags(r.Serializable, r.KeysOnly, r.CountOnly)
@@ -111,8 +114,6 @@ func (r TxnRequest) appendBody(b []byte, shard int) []byte {
 	for _, c := range r.If {
 		if c.Field == FieldValue {
 			c.Number = 0
-		} else {
-			c.Value = nil
 		}
 		b = wire.AppendSizes(wire.AppendInts(b, c.Number), len(c.Key), len(c.End), len(c.Value))
 		b = append(b, byte(c.Is), byte(c.Field), byte(c.Field)+1, 0)

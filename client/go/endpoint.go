@@ -3,11 +3,15 @@ package corestone
 import (
 	"cmp"
 	"context"
+	"hash/maphash"
 	"net"
 	"net/url"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
+
+	"corestone.example/corestone/internal/wire"
 )
 
 type endpoint struct {
@@ -59,7 +63,16 @@ func (e endpoint) host() string {
 	return name
 }
 
-func (e endpoint) resolve(ctx context.Context) (targets []target, err error) {
+// prefers compares two names or addresses in the client's own order.
+func (c *Client) prefers(a, b string) int {
+	if c.config.KeepEndpointOrder {
+		return 0
+	}
+	return cmp.Compare(maphash.String(c.order, a), maphash.String(c.order, b))
+}
+
+// resolve returns an endpoint's addresses in the client's order. The family that the resolver prefers stays first.
+func (c *Client) resolve(ctx context.Context, e endpoint) (targets []target, err error) {
 	if e.network == "unix" {
 		return []target{{e, e.name}}, nil
 	}
@@ -67,6 +80,11 @@ func (e endpoint) resolve(ctx context.Context) (targets []target, err error) {
 	defer cancel()
 	host, port, _ := net.SplitHostPort(e.name)
 	addresses, err := net.DefaultResolver.LookupHost(ctx, host)
+	if len(addresses) > 0 && !c.config.KeepEndpointOrder {
+		isV6 := strings.Contains(addresses[0], ":")
+		family := func(address string) int64 { return wire.Flags(strings.Contains(address, ":") != isV6) }
+		slices.SortFunc(addresses, func(a, b string) int { return cmp.Or(cmp.Compare(family(a), family(b)), c.prefers(a, b)) })
+	}
 	for _, address := range addresses {
 		targets = append(targets, target{e, net.JoinHostPort(address, port)})
 	}

@@ -36,6 +36,11 @@ var (
 	errLearner        = &Error{codeFailedPrecondition, "etcdserver: rpc not supported for learner"}
 	errAuthNotEnabled = &Error{codeFailedPrecondition, "etcdserver: authentication is not enabled"}
 	errTooMany        = &Error{codeResourceExhausted, "etcdserver: too many requests"}
+	errTooManyWatches = &Error{codeResourceExhausted, "wire: too many watches on one connection"}
+	errLeaseExists    = &Error{codeFailedPrecondition, "etcdserver: lease already exists"}
+	errAuthFailed     = &Error{codeInvalidArgument, "etcdserver: authentication failed, invalid user ID or password"}
+	errForgotten      = &Error{codeUnavailable,
+		"corestone: the cluster no longer knows whether this write was applied; read the keys to find out"}
 
 	// errNotSent says that a connection has ended without executing the request.
 	errNotSent = errors.New("corestone: the connection ended before the request was sent")
@@ -73,10 +78,17 @@ func (e *Error) Is(target error) bool {
 // keys again, and watch from there. It matches [ErrCompacted].
 type CompactedError struct {
 	Shard    int
-	Revision int64 // a revision from which the shard can be watched
+	Revision int64  // a revision from which the shard can be watched
+	Reason   string // empty unless the cause is another, such as a revision that is too large to send
 }
 
-func (e *CompactedError) Error() string { return ErrCompacted.Error() }
+func (e *CompactedError) Error() string {
+	if e.Reason != "" {
+		return ErrCompacted.Error() + ": " + e.Reason
+	}
+	return ErrCompacted.Error()
+}
+
 func (e *CompactedError) Unwrap() error { return ErrCompacted }
 
 func invalid(format string, args ...any) error {

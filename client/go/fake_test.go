@@ -22,6 +22,7 @@ type fake struct {
 	requests  chan request
 	condition atomic.Uint32
 	lacks     atomic.Int64 // the features that it does not announce
+	epoch     atomic.Int64 // if it is not 0, the member takes stamps
 	hellos    atomic.Int32
 	selects   atomic.Int32
 	probes    atomic.Int32
@@ -59,7 +60,11 @@ func (m *fake) serve(socket net.Conn, of cluster) {
 			r.send(r.opcode.Reply(), wire.AppendSizes(wire.AppendInts(nil, 0, 0, 1), 1))
 		case wire.Conditions:
 			m.probes.Add(1)
-			r.send(r.opcode.Reply(), []byte{byte(m.condition.Load())})
+			report := []byte{byte(m.condition.Load())}
+			if epoch := m.epoch.Load(); epoch != 0 {
+				report = wire.AppendInts(report, epoch)
+			}
+			r.send(r.opcode.Reply(), report)
 		default:
 			m.requests <- r
 		}
@@ -68,7 +73,7 @@ func (m *fake) serve(socket net.Conn, of cluster) {
 
 func (m *fake) hello(of cluster) []byte {
 	b := wire.AppendSizes([]byte("corestne"), 1, 2<<20)
-	b = wire.AppendInts(b, 31&^m.lacks.Load(), int64(of.id), int64(m.listener.Addr().(*net.TCPAddr).Port))
+	b = wire.AppendInts(b, 31&^m.lacks.Load()|wire.FeatureRepeats*min(m.epoch.Load(), 1), int64(of.id), int64(m.listener.Addr().(*net.TCPAddr).Port))
 	return wire.AppendInts(wire.AppendSizes(b, 0, 0, fakeInFlightMax, 0, 0), int64(of.identity))
 }
 
@@ -77,7 +82,7 @@ func (m *fake) address() string { return m.listener.Addr().String() }
 // connect returns a client at this member, which also lists the others.
 func (m *fake) connect(others ...*fake) *Client {
 	endpoints := []string{m.address()}
-	c := open(m.t, Config{Endpoints: endpoints})
+	c := open(m.t, Config{Endpoints: endpoints, KeepEndpointOrder: true})
 	for _, other := range others {
 		endpoints = append(endpoints, other.address())
 	}
@@ -96,7 +101,7 @@ func (m *fake) expect(opcode wire.Opcode) (r request) {
 }
 
 func (r request) send(opcode wire.Opcode, body []byte) {
-	r.socket.Write(wire.AppendFrame(nil, opcode, 0, r.id, body))
+	r.socket.Write(wire.AppendFrame(nil, opcode, 0, r.id, body, nil))
 }
 
 func (r request) reply(numbers ...int64) { r.send(r.opcode.Reply(), wire.AppendInts(nil, numbers...)) }

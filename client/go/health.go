@@ -83,6 +83,9 @@ func (c *conn) serves(shard int) bool {
 func (c *conn) probe(ctx context.Context) ([]byte, error) {
 	if c.hasFailover() {
 		return ask(ctx, c, newCall(wire.Conditions, control, noShard), func(d *decoder) []byte {
+			if c.hasRepeats() {
+				return d.reports(c.stay.epochs[:len(c.cores)])
+			}
 			return d.conditions(len(c.cores))
 		})
 	}

@@ -82,7 +82,7 @@ func (h *history) prove(ctx context.Context, c *conn) (*CompactedError, error) {
 			return nil, err
 		}
 		if !h.continuesIn(e, isAbroad) {
-			h.gap = &CompactedError{h.shard, e.revision}
+			h.gap = &CompactedError{Shard: h.shard, Revision: e.revision}
 		}
 		h.seen, h.known = e.revision, e
 	}

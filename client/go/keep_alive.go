@@ -24,7 +24,8 @@ func (c *Client) KeepAlive(ctx context.Context, lease Lease, renewed func(Lease)
 	ctx, cancel := within(ctx, c.ctx)
 	defer cancel(nil)
 	if requiresLeader(ctx) {
-		go c.endWithoutLeader(ctx, cancel, 0, c.shards)
+		first, end := c.shardsOfLease(lease)
+		go c.endWithoutLeader(ctx, cancel, first, end)
 	}
 	for {
 		var err error
@@ -53,7 +54,7 @@ func (c *Client) extend(ctx context.Context, lease Lease) (Lease, error) {
 		case <-due:
 			due = time.After(max(lease.TTL, time.Second) / 6)
 			go func() {
-				next, err := c.renew(ctx, lease.ID, min(lease.TTL/10, stepTimeout/2))
+				next, err := c.renew(ctx, lease, min(lease.TTL/10, stepTimeout/2))
 				select {
 				case outcomes <- renewal{next, err}:
 				case <-ctx.Done():

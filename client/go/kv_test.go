@@ -102,3 +102,17 @@ func TestAWatchDeliversEachChangeOnce(t *testing.T) {
 		tc.Is(t, tc.ErrorOf(tc.Must(c.Watch(ctx, request))(t).Next()), ErrCompacted)
 	})
 }
+
+func TestTheEmptyPrefixIsOnlyForReadsAndAValueNeedsItsField(t *testing.T) {
+	inBothKinds(t, 1, func(ctx context.Context, t *testing.T, _ *tc.Cluster, c *Client) {
+		putMany(ctx, t, c, 5, PutRequest{})
+		mentions(t, tc.ErrorOf(c.Delete(ctx, DeleteRequest{End: PrefixEnd("")})), "key is not provided")
+		everything := RangeRequest{End: PrefixEnd("")}
+		tc.Same(t, tc.Must(c.Range(ctx, everything))(t).Count, 5)
+		for part, err := range c.Scan(ctx, everything) {
+			tc.Same(t, tc.Must(part, err)(t).Count, 5)
+		}
+		tc.Same(t, tc.ErrorOf(c.Txn(ctx, TxnRequest{Then: []Op{everything}})) == nil, c.Shards() == 1)
+		mentions(t, tc.ErrorOf(c.Txn(ctx, TxnRequest{If: []Compare{{Key: "k", Value: []byte("v")}}})), "FieldValue")
+	})
+}

@@ -15,8 +15,13 @@ import (
 // counts as alive while all have it.
 type LeaseID int64
 
-// isLocal recognises the mark of a lease that the Rust client has granted in one shard alone.
-func (id LeaseID) isLocal() bool { return id>>40 == 0x10ca11 }
+// The ID of a local lease, which is granted in one shard alone, has a mark above its random bits.
+const (
+	localMark       = 0x10ca11
+	localRandomBits = 40
+)
+
+func (id LeaseID) isLocal() bool { return id>>localRandomBits == localMark }
 
 // A Lease is the result of a grant or a renewal.
 type Lease struct {
@@ -26,6 +31,8 @@ type Lease struct {
 	// Deadline is the earliest moment at which the lease can expire. It counts from when the
 	// request was sent, and allows for the drift of clocks.
 	Deadline time.Time
+
+	home *int // the shard of a local lease, if that is known
 }
 
 // A LeaseStatusRequest asks about a lease.
@@ -49,68 +56,57 @@ type LeasesResponse struct {
 	IDs []LeaseID
 }
 
-// Grant creates a lease. Its time to live is rounded up to whole seconds, and to the cluster's minimum.
-func (c *Client) Grant(ctx context.Context, ttl time.Duration) (Lease, error) {
-	grant := func(shard int, id LeaseID) (Lease, error) {
-		return invoke(ctx, c, newCall(wire.LeaseGrant, write, shard, int64(id), wholeSeconds(ttl)), (*decoder).lease)
-	}
-	sentAt := time.Now()
-	first, err := grant(0, 0)
-	if err != nil {
-		return Lease{}, err
-	}
-	parts, errs := inShards(0, c.shards, func(shard int) (Lease, error) {
-		if shard == 0 {
-			return first, nil
-		}
-		return grant(shard, first.ID)
-	})
-	if err := cmp.Or(errs...); err != nil {
-		// A part that cannot be revoked has no keys, and expires by itself.
-		inShards(0, c.shards, func(shard int) (Header, error) {
-			if errs[shard] != nil {
-				return Header{}, nil
-			}
-			return c.revokeIn(ctx, shard, first.ID)
-		})
-		return Lease{}, err
-	}
-	return shortest(parts, sentAt), nil
-}
-
 // Renew gives a lease its whole time to live again, or fails with [ErrLeaseNotFound].
 func (c *Client) Renew(ctx context.Context, id LeaseID) (Lease, error) {
-	return c.renew(ctx, id, patience)
+	return c.renew(ctx, Lease{ID: id}, patience)
 }
 
-func (c *Client) renew(ctx context.Context, id LeaseID, late time.Duration) (Lease, error) {
+func (c *Client) renew(ctx context.Context, lease Lease, late time.Duration) (Lease, error) {
 	sentAt := time.Now()
-	parts, err := inShardsOfLease(ctx, c, id, func(ctx context.Context, shard int) (Lease, error) {
-		lease, err := c.renewIn(ctx, shard, id, late)
-		if err == nil && lease.TTL <= 0 {
+	parts, err := inShardsOfLease(ctx, c, lease, func(ctx context.Context, shard int) (Lease, error) {
+		part, err := c.renewIn(ctx, shard, lease.ID, late)
+		if part.home = lease.home; err == nil && part.TTL <= 0 {
 			err = ErrLeaseNotFound
 		}
-		return lease, err
+		return part, err
 	})
 	if err != nil {
 		return Lease{}, err
 	}
 	return shortest(parts, sentAt), nil
+}
+
+// shardsOfLease returns the shards that may have a lease, which are one or all.
+func (c *Client) shardsOfLease(lease Lease) (first, end int) {
+	if lease.home != nil {
+		return *lease.home, *lease.home + 1
+	}
+	return 0, c.shards
 }
 
 // Revoke ends a lease, and deletes its keys.
 func (c *Client) Revoke(ctx context.Context, id LeaseID) (Header, error) {
-	headers, errs := inShards(0, c.shards, func(shard int) (Header, error) { return c.revokeIn(ctx, shard, id) })
-	return headerOf(headers[0], c.shards), writeError(errs, ErrLeaseNotFound)
+	return c.revoke(ctx, Lease{ID: id})
+}
+
+func (c *Client) revoke(ctx context.Context, lease Lease) (Header, error) {
+	first, end := c.shardsOfLease(lease)
+	headers, errs := inShards(first, end, func(shard int) (Header, error) { return c.revokeIn(ctx, shard, lease.ID) })
+	return headerOf(headers[0], end-first), writeError(errs, ErrLeaseNotFound)
 }
 
 func (c *Client) revokeIn(ctx context.Context, shard int, id LeaseID) (Header, error) {
-	return invoke(ctx, c, newCall(wire.LeaseRevoke, write, shard, int64(id)), (*decoder).header)
+	k := newCall(wire.LeaseRevoke, write, shard, int64(id))
+	err := c.run(ctx, c.home, k)
+	if k.mayHaveMetItself() && errors.Is(err, ErrLeaseNotFound) {
+		return Header{ClusterID: k.first.hello.ClusterID}, nil
+	}
+	return finish(k, err, (*decoder).header)
 }
 
 // LeaseStatus returns how long a lease still lives.
 func (c *Client) LeaseStatus(ctx context.Context, r LeaseStatusRequest) (LeaseStatus, error) {
-	parts, err := inShardsOfLease(ctx, c, r.ID, func(ctx context.Context, shard int) (LeaseStatus, error) {
+	parts, err := inShardsOfLease(ctx, c, Lease{ID: r.ID}, func(ctx context.Context, shard int) (LeaseStatus, error) {
 		k := newCall(wire.LeaseTimeToLive, read, shard, int64(r.ID), wire.Flags(r.Keys))
 		status, err := invoke(ctx, c, k, (*decoder).leaseStatus)
 		if status.Remaining < 0 {
@@ -145,14 +141,16 @@ func (c *Client) Leases(ctx context.Context) (sum LeasesResponse, err error) {
 	return sum, err
 }
 
-// inShardsOfLease asks all shards, but stops at a response that decides alone: from a shard that
+// inShardsOfLease asks the shards that may have a lease, but stops at a response that decides alone: from a shard that
 // has lost the lease, or from the one that has a local lease. With ErrLeaseNotFound, it returns
 // the response of a shard that lacks the lease.
-func inShardsOfLease[T any](ctx context.Context, c *Client, id LeaseID, f func(context.Context, int) (T, error)) ([]T, error) {
+func inShardsOfLease[T any](ctx context.Context, c *Client, lease Lease, f func(context.Context, int) (T, error)) ([]T, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	decides := func(err error) bool { return id.isLocal() && err == nil || !id.isLocal() && err == ErrLeaseNotFound }
-	parts, errs := inShards(0, c.shards, func(shard int) (T, error) {
+	isLocal := lease.ID.isLocal()
+	decides := func(err error) bool { return isLocal && err == nil || !isLocal && err == ErrLeaseNotFound }
+	first, end := c.shardsOfLease(lease)
+	parts, errs := inShards(first, end, func(shard int) (T, error) {
 		part, err := f(ctx, shard)
 		if decides(err) {
 			cancel()

@@ -114,7 +114,7 @@ func TestHistoriesAreLinearizableThroughLeaderKills(t *testing.T) {
 			var workers sync.WaitGroup
 			for _, endpoint := range cluster.Endpoints() {
 				config := configOf(cluster)
-				config.Endpoints = startAfter(config.Endpoints, endpoint)
+				config.Endpoints, config.KeepEndpointOrder = startAfter(config.Endpoints, endpoint), true
 				client := open(t, config)
 				context.AfterFunc(working, func() { client.Close() })
 				for range 4 {

@@ -11,7 +11,7 @@ import (
 // A link keeps a connection to any member, by the rules for clients in docs/format/wire.md.
 //
 // Invariants:
-//   - It leaves a working connection only for a better member, or when it is asked to.
+//   - It leaves a working connection only for a better or a preferred member, or when it is asked to.
 //   - A connection takes no more calls by the time that its successor is published.
 //   - Only the client's home link moves to another cluster.
 type link struct {
@@ -20,6 +20,8 @@ type link struct {
 	state  atomic.Pointer[linkState]
 	// redirected is the connection that a member has asked for, whose endpoint need not be listed.
 	redirected *conn
+	// offers has connections to a member that the client prefers.
+	offers chan *conn
 }
 
 // A linkState is replaced when the connection or its member's health changes.
@@ -30,7 +32,7 @@ type linkState struct {
 }
 
 func newLink(ctx context.Context, c *Client) *link {
-	l := &link{client: c, ctx: ctx}
+	l := &link{client: c, ctx: ctx, offers: make(chan *conn)}
 	l.state.Store(&linkState{replaced: make(chan struct{})})
 	return l
 }
@@ -107,6 +109,10 @@ func (l *link) tend(conn *conn) {
 		select {
 		case <-conn.attention:
 		case <-conn.active.Done():
+		case found := <-l.offers:
+			if found.stay == conn.stay {
+				l.install(found)
+			}
 		case <-l.ctx.Done():
 			return
 		}

@@ -53,6 +53,9 @@ func (s *Session) acquire(ctx context.Context, name string, value []byte, m mann
 	if err = cmp.Or(err, s.Err()); err != nil {
 		return nil, err
 	}
+	if s.home != nil && *s.home != s.client.ShardOf(q.prefix) {
+		return nil, invalid("the session is in another shard than %q; give both names the same {tag}, or start another session", name)
+	}
 	ctx, cancel := within(ctx, s.ctx)
 	defer cancel(nil)
 	p, err := s.occupy(ctx, q, m)

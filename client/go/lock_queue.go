@@ -59,7 +59,10 @@ func (q queue) awaitEvent(ctx context.Context, r WatchRequest, after int64) erro
 }
 
 // mayPersist reports whether starting again may succeed, as after an election or a compaction.
-func mayPersist(err error) bool { return isTransient(err) || errors.Is(err, ErrCompacted) }
+// A lock that gets no watch is polled in this way.
+func mayPersist(err error) bool {
+	return isTransient(err) || errors.Is(err, ErrCompacted) || errors.Is(err, errTooManyWatches)
+}
 
 // persist repeats an attempt for as long as that may help.
 func persist[T any](ctx context.Context, attempt func() (T, error)) (T, error) {

@@ -99,3 +99,25 @@ func testElections(ctx context.Context, t *testing.T, a, b *Session) {
 	tc.Is(t, first.Proclaim(ctx, nil), ErrExpired)
 	tc.Is(t, tc.ErrorOf(a.Lock(ctx, "election")), ErrExpired)
 }
+
+func TestASessionForOneNameIsInOneShard(t *testing.T) {
+	ctx, cluster, c := start(t, tc.Options{Shards: 4})
+	s := tc.Must(c.NewSessionFor(ctx, "report", 2*time.Second))(t)
+	lock := tc.Must(s.Lock(ctx, "locks/{report}"))(t)
+	tc.Must(c.Put(ctx, PutRequest{Key: "report", Lease: s.Lease()}))(t)
+	granted := s.Deadline()
+	tc.Until(t, func() bool { return s.Deadline().After(granted) })
+	for shard, group := range cluster.Groups() {
+		alone := open(t, Config{Endpoints: cluster.Endpoints(), Keyspace: group})
+		tc.Same(t, len(tc.Must(alone.Leases(ctx))(t).IDs) == 1, shard == c.ShardOf("report"))
+	}
+	tc.Same(t, tc.Must(c.Renew(ctx, s.Lease()))(t).ID, s.Lease())
+	other := "a"
+	for c.ShardOf(other) == c.ShardOf("report") {
+		other += "a"
+	}
+	mentions(t, tc.ErrorOf(s.Lock(ctx, other)), "another shard")
+	tc.Check(t, lock.Err())
+	tc.Check(t, s.Close(ctx))
+	tc.Same(t, tc.Must(c.Get(ctx, "report"))(t).Exists(), false)
+}

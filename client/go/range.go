@@ -48,7 +48,8 @@ const (
 // except in At.
 type RangeRequest struct {
 	// Key is the first key, and End the key after the last; see [PrefixEnd]. An empty End selects
-	// Key alone, and "\x00" all keys from it. If both are "\x00", the range has every key.
+	// Key alone, and "\x00" all keys from it. A read accepts the empty prefix, but a deletion of
+	// every key needs "\x00" for both.
 	Key, End string
 	Limit    int64 // 0 for none
 	// Revision or At reads the keys as they were.

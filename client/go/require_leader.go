@@ -13,7 +13,7 @@ type requireLeaderKey struct{}
 // WithRequireLeader returns a context whose calls fail with [ErrNoLeader] at a member that has no
 // leader, instead of waiting or reading stale data. It costs a serializable read one more round
 // trip. [Client.Watch] and [Client.KeepAlive] end with that error a few seconds after the client
-// has lost the last member that serves them.
+// has lost the last member that serves them. A write that was lost with its member waits for its result.
 func WithRequireLeader(ctx context.Context) context.Context {
 	return context.WithValue(ctx, requireLeaderKey{}, true)
 }

@@ -32,5 +32,5 @@ func TestARenewalPassesACongestedLane(t *testing.T) {
 	lane.mu.Lock()
 	lane.queued++
 	lane.mu.Unlock()
-	tc.Must(c.renew(ctx, lease.ID, time.Hour))(t)
+	tc.Must(c.renew(ctx, lease, time.Hour))(t)
 }

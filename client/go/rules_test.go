@@ -24,7 +24,7 @@ func oneFake(t *testing.T) (context.Context, *Client, *fake) {
 	return m.ctx, m.connect(), m
 }
 
-func TestAReadIsRepeatedAndAWriteIsNot(t *testing.T) {
+func TestAnOlderMemberGetsAReadAgainButNoWrite(t *testing.T) {
 	for name, fail := range map[string]func(put, get request){
 		"closed":      func(put, _ request) { put.socket.Close() },
 		"unavailable": func(put, get request) { put.refuse(ErrNoLeader); get.refuse(ErrNoLeader) },

@@ -84,7 +84,7 @@ func (s *search) run(ctx context.Context) (*conn, error) {
 func (s *search) take(ctx context.Context, step target, findings chan<- finding) {
 	f := finding{step: step}
 	if step.address == "" {
-		f.targets, f.err = step.resolve(ctx)
+		f.targets, f.err = s.client.resolve(ctx, step.endpoint)
 	} else {
 		f.conn, f.err = s.client.dial(ctx, step, s.site)
 	}

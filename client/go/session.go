@@ -12,6 +12,7 @@ import (
 type Session struct {
 	client *Client
 	id     LeaseID
+	home   *int // the only shard that has the lease, or nil
 	ctx    context.Context
 	end    context.CancelCauseFunc
 
@@ -22,12 +23,28 @@ type Session struct {
 
 // NewSession starts a session, which lasts until it expires or is closed. The context bounds only
 // this call. If the process dies or is cut off, its locks are released after ttl.
+//
+// Its lease is in every shard, and each renewal is a write in each. For a lock, use [Client.NewSessionFor].
 func (c *Client) NewSession(ctx context.Context, ttl time.Duration) (*Session, error) {
-	lease, err := c.Grant(ctx, ttl)
+	return c.startSession(c.Grant(ctx, ttl))
+}
+
+// NewSessionFor is like [Client.NewSession], but only in the shard of the lock, election or key with
+// this name. So it costs the same with any number of shards, and no other shard's failure ends it. It
+// also serves the other names and keys with the same tag.
+func (c *Client) NewSessionFor(ctx context.Context, name string, ttl time.Duration) (*Session, error) {
+	q, err := c.queueOf(name)
 	if err != nil {
 		return nil, err
 	}
-	s := &Session{client: c, id: lease.ID, deadline: lease.Deadline, places: map[string]*place{}}
+	return c.startSession(c.grantFresh(ctx, func() (Lease, error) { return c.grantLocal(ctx, c.ShardOf(q.prefix), ttl) }))
+}
+
+func (c *Client) startSession(lease Lease, err error) (*Session, error) {
+	if err != nil {
+		return nil, err
+	}
+	s := &Session{client: c, id: lease.ID, home: lease.home, deadline: lease.Deadline, places: map[string]*place{}}
 	s.ctx, s.end = context.WithCancelCause(c.ctx)
 	go func() { s.end(c.KeepAlive(s.ctx, lease, s.onRenewed)) }()
 	return s, nil
@@ -77,7 +94,7 @@ func (s *Session) errLocked() error {
 // may stay until the lease expires.
 func (s *Session) Close(ctx context.Context) error {
 	s.end(ErrExpired)
-	if _, err := s.client.Revoke(ctx, s.id); !errors.Is(err, ErrLeaseNotFound) {
+	if _, err := s.client.revoke(ctx, Lease{ID: s.id, home: s.home}); !errors.Is(err, ErrLeaseNotFound) {
 		return err
 	}
 	return nil

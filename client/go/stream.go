@@ -119,6 +119,6 @@ func (c *conn) creditStream(id uint64, credit int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.calls[id] != nil {
-		c.appendLocked(wire.RangeCredit, 0, id, wire.AppendInts(nil, credit))
+		c.appendLocked(wire.RangeCredit, 0, id, wire.AppendInts(nil, credit), nil)
 	}
 }

@@ -92,6 +92,8 @@ func (p *txnPlan) add(r TxnRequest, depth int) {
 	for _, compare := range r.If {
 		if p.addRange(compare.Key, compare.End); compare.Field > FieldLease || compare.Is > NotEqual {
 			p.err = invalid("a comparison has an unknown field or relation")
+		} else if compare.Value != nil && compare.Field != FieldValue {
+			p.err = invalid("a comparison with a Value needs Field: FieldValue")
 		}
 	}
 	for _, ops := range [][]Op{r.Then, r.Else} {
@@ -117,7 +119,7 @@ func (p *txnPlan) add(r TxnRequest, depth int) {
 
 // addRange leaves an empty key for the member to refuse.
 func (p *txnPlan) addRange(key, rangeEnd string) {
-	if key == "" {
+	if key == "" && rangeEnd != noEnd {
 		return
 	}
 	first, end := p.client.shardsOf(key, rangeEnd)

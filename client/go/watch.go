@@ -52,7 +52,8 @@ type Watch struct {
 	header  Header
 	cursor  Cursor
 	unread  []*delivery
-	err     error // follows the unread responses
+	err     error         // follows the unread responses
+	ready   chan struct{} // nil unless Ready has returned it, and it is open
 }
 
 // A delivery is a response that Next has not returned yet.
@@ -61,6 +62,7 @@ type delivery struct {
 	feed     *feed
 	through  int64 // the last revision that it covers
 	cost     int64 // in credit
+	joined   int64 // the size of the fragments before it, whose credit was returned at once
 }
 
 // Watch returns once the watch exists in each of its shards. The watch lasts until the context
@@ -84,6 +86,11 @@ func (c *Client) Watch(ctx context.Context, r WatchRequest) (*Watch, error) {
 		}
 		w.feeds = append(w.feeds, f)
 	}
+	context.AfterFunc(w.ctx, func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.wakeLocked()
+	})
 	for _, f := range w.feeds {
 		go func() { w.fail(f.run()) }()
 	}
@@ -109,6 +116,25 @@ func (w *Watch) waitLocked() {
 	case <-w.changed:
 	case <-w.ctx.Done():
 	}
+}
+
+func (w *Watch) wakeLocked() {
+	if w.changed.raise(); w.ready != nil && (len(w.unread) > 0 || w.ctx.Err() != nil) {
+		close(w.ready)
+		w.ready = nil
+	}
+}
+
+// Ready returns a channel that is closed once Next would not wait, so that a watch can stand in a select.
+// Call it again after each Next.
+func (w *Watch) Ready() <-chan struct{} {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.ready == nil {
+		w.ready = make(chan struct{})
+	}
+	defer w.wakeLocked()
+	return w.ready
 }
 
 func (w *Watch) fail(err error) {

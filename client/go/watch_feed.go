@@ -9,6 +9,13 @@ import (
 	"corestone.example/corestone/internal/wire"
 )
 
+const (
+	// joinedSizeMax bounds a feed's unread fragments, which no window holds back.
+	joinedSizeMax = 1 << 30
+	// passwordPatience is how long a watch waits for Config.Credentials to learn of a changed password.
+	passwordPatience = time.Minute
+)
+
 // A feed is the part of a watch in one shard. It outlives connections.
 //
 // Invariants:
@@ -25,6 +32,7 @@ type feed struct {
 	isCreated    bool
 	current      *attachment
 	unread, owed int64
+	joined       int64     // of the unread responses
 	progress     *delivery // the last unread response, if it has no events
 }
 
@@ -34,6 +42,10 @@ type attachment struct {
 	conn  *conn
 	id    uint64
 	ended chan error
+
+	// The fragments of a revision that is not complete yet, and their size.
+	fragments []Event
+	joined    int64
 }
 
 // run returns the error that ends the watch.
@@ -41,7 +53,7 @@ func (f *feed) run() error {
 	w, c := f.watch, f.watch.client
 	f.gap = c.histories[f.shard].join(c.site.Load().stay)
 	defer c.histories[f.shard].leave()
-	ctx, pauses, hasLoggedIn := w.ctx, backoff{}, false
+	ctx, pauses, hasLoggedIn, acceptedAt := w.ctx, backoff{}, false, time.Now()
 	for {
 		conn, err := c.home.await(ctx)
 		if err != nil {
@@ -52,6 +64,10 @@ func (f *feed) run() error {
 		if time.Since(since) > time.Second {
 			pauses, hasLoggedIn = backoff{}, false
 		}
+		isRefused := errors.Is(err, errAuthFailed)
+		if !isRefused {
+			acceptedAt = time.Now()
+		}
 		w.mu.Lock()
 		isCreated := f.isCreated
 		w.mu.Unlock()
@@ -59,9 +75,12 @@ func (f *feed) run() error {
 			ctx = withoutRequireLeader(ctx)
 		}
 		switch {
-		case c.config.Username != "" && isLoginExpired(err) && !hasLoggedIn:
+		case c.config.hasCredentials() && isLoginExpired(err) && !hasLoggedIn:
 			hasLoggedIn = true
 			conn.retire()
+		case isRefused && isCreated && c.config.Credentials != nil && time.Since(acceptedAt) < passwordPatience:
+			// Each attempt costs the member a hash.
+			sleep(ctx, 4*pauses.next())
 		case !isTransient(err), errors.Is(err, ErrNoLeader) && requiresLeader(ctx), errors.Is(err, errTooMany) && !isCreated:
 			return err
 		case !sleep(ctx, pauses.next()):
@@ -120,7 +139,7 @@ func (a *attachment) receive(m wire.Message) {
 	switch m.Opcode {
 	case wire.WatchCreated, wire.WatchProgressed:
 		next.response.Header = d.header()
-	case wire.WatchEvents:
+	case wire.WatchEvents, wire.WatchFragment:
 		// The header and the count of events are free.
 		next.response, next.cost = d.watchEvents(), int64(len(m.Body)-headerSize-4)
 	case wire.WatchCanceled:
@@ -142,6 +161,12 @@ func (a *attachment) receive(m wire.Message) {
 		err = errLost
 	case m.Opcode == wire.WatchCreated:
 		f.onCreatedLocked(next.response.Header)
+	case m.Opcode == wire.WatchFragment:
+		err = a.keepLocked(next)
+	case m.Opcode == wire.WatchEvents && len(a.fragments) > 0:
+		next.response.Events, next.joined = append(a.fragments, next.response.Events...), a.joined
+		a.fragments, a.joined = nil, 0
+		err = f.queueLocked(next)
 	case m.Opcode == wire.WatchProgressed || len(next.response.Events) > 0:
 		err = f.queueLocked(next)
 	}
@@ -149,7 +174,18 @@ func (a *attachment) receive(m wire.Message) {
 		f.current = nil
 		a.ended <- err
 	}
-	w.changed.raise()
+	w.wakeLocked()
+}
+
+// keepLocked returns a fragment's credit at once, because its revision may exceed the window.
+func (a *attachment) keepLocked(fragment *delivery) error {
+	a.fragments, a.joined = append(a.fragments, fragment.response.Events...), a.joined+fragment.cost
+	if a.feed.joined+a.joined > joinedSizeMax && len(a.fragments) > 0 {
+		const reason = "corestone: the unread events of large revisions exceed 1 GiB; read the keys again"
+		return &CompactedError{a.feed.shard, a.fragments[0].KV.ModRevision + 1, reason}
+	}
+	a.conn.sendToWatch(a.id, wire.WatchCredit, wire.AppendInts(nil, fragment.cost))
+	return nil
 }
 
 func (f *feed) onCreatedLocked(h Header) {
@@ -168,7 +204,7 @@ func (f *feed) queueLocked(d *delivery) error {
 		if first := events[0].KV.ModRevision; first < f.next || d.through < first {
 			return wire.Malformed("a watch's events are out of order")
 		}
-		f.next, f.unread, f.progress = d.through+1, f.unread+d.cost, nil
+		f.next, f.unread, f.joined, f.progress = d.through+1, f.unread+d.cost, f.joined+d.joined, nil
 	} else {
 		d.through = max(f.next-1, d.response.Revision)
 		f.next = d.through + 1
@@ -187,7 +223,7 @@ func (f *feed) onReadLocked(d *delivery) {
 	if f.progress == d {
 		f.progress = nil
 	}
-	f.unread, f.owed = f.unread-d.cost, f.owed+d.cost
+	f.unread, f.owed, f.joined = f.unread-d.cost, f.owed+d.cost, f.joined-d.joined
 	if a := f.current; a != nil && f.owed >= f.window/4 {
 		a.conn.sendToWatch(a.id, wire.WatchCredit, wire.AppendInts(nil, f.owed))
 		f.owed = 0

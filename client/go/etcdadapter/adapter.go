@@ -21,10 +21,13 @@ import (
 // Maintenance still use gRPC.
 //
 // Like clientv3.New, it waits for a member only to log in, and calls wait for the connection.
-// Token and DialOptions are refused, because they would not apply to most calls.
+// It refuses Token, and the DialOptions whose effect most calls would lose.
 func New(config clientv3.Config) (*clientv3.Client, error) {
-	if config.Token != "" || len(config.DialOptions) > 0 {
-		return nil, errors.New("etcdadapter: Token and DialOptions apply only to gRPC; remove them, or use clientv3.New")
+	if config.Token != "" {
+		return nil, errors.New("etcdadapter: Token applies only to gRPC; use Username and Password, or clientv3.New")
+	}
+	if err := checkDialOptions(config.DialOptions); err != nil {
+		return nil, err
 	}
 	client, err := clientv3.New(config)
 	if err != nil {

@@ -31,9 +31,9 @@ type backend struct {
 func newBackend(etcd *clientv3.Client, config clientv3.Config) *backend {
 	ctx, cancel := context.WithCancel(context.Background())
 	b := &backend{etcd: etcd, ctx: ctx, config: corestone.Config{TLS: tlsOf(config)}, ready: make(chan struct{})}
-	// etcd's client ignores a name without a password.
-	if config.Password != "" {
-		b.config.Username, b.config.Password = config.Username, config.Password
+	// etcd's client ignores a name without a password, and logs in from its own fields.
+	if etcd.Password != "" {
+		b.config.Credentials = func() (string, string) { return etcd.Username, etcd.Password }
 	}
 	context.AfterFunc(etcd.Ctx(), func() {
 		defer cancel()
@@ -53,8 +53,8 @@ func (b *backend) isClosed() bool {
 
 // tlsOf follows etcd's client, in which the first endpoint decides for all, including later ones.
 func tlsOf(config clientv3.Config) *tls.Config {
-	switch first := strings.ToLower(config.Endpoints[0]); {
-	case strings.HasPrefix(first, "http://"):
+	switch first := strings.ToLower(strings.TrimSpace(strings.Join(config.Endpoints, " "))); {
+	case strings.HasPrefix(strings.ToLower(config.Endpoints[0]), "http://"):
 		return nil
 	case strings.HasPrefix(first, "https://"), strings.HasPrefix(first, "unixs:"):
 		return cmp.Or(config.TLS.Clone(), &tls.Config{})
@@ -65,7 +65,7 @@ func tlsOf(config clientv3.Config) *tls.Config {
 // endpoints returns those of etcd's client, without a scheme that would turn TLS off.
 func (b *backend) endpoints() []string {
 	return each(b.etcd.Endpoints(), func(endpoint string) string {
-		if scheme, rest, ok := strings.Cut(endpoint, "://"); ok && strings.EqualFold(scheme, "http") && b.config.TLS != nil {
+		if scheme, rest, ok := strings.Cut(strings.TrimSpace(endpoint), "://"); ok && strings.EqualFold(scheme, "http") && b.config.TLS != nil {
 			return "https://" + rest
 		}
 		return endpoint

@@ -3,14 +3,18 @@ package etcdadapter
 import (
 	"context"
 	"crypto/tls"
+	"fmt"
 	"io"
 	"net"
+	"strings"
 	"testing"
 	"time"
 
 	tc "corestone.example/corestone/internal/testcluster"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	v3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+	"google.golang.org/grpc"
 )
 
 // besideEtcdsClient shows that a test expects what etcd's own client does.
@@ -71,3 +75,48 @@ func TestNoLaterEndpointTurnsTLSOff(t *testing.T) {
 		}
 	})
 }
+
+func TestUntidyEndpointsAndHarmlessDialOptionsAreAccepted(t *testing.T) {
+	besideEtcdsClient(t, func(t *testing.T, newClient func(v3.Config) (*v3.Client, error)) {
+		config := configOf(tc.Start(t, tc.Options{}))
+		config.Endpoints = append(config.Endpoints, "", " "+config.Endpoints[0])
+		//lint:ignore SA1019 Many programs still use it.
+		config.DialOptions = []grpc.DialOption{grpc.WithBlock(), grpc.WithUserAgent("a"), grpc.WithDefaultCallOptions()}
+		c := tc.Must(newClient(config))(t)
+		defer c.Close()
+		tc.Must(c.Get(tc.Context(t), "k"))(t)
+	})
+}
+
+func TestADialOptionThatWouldBeLostIsRefusedByName(t *testing.T) {
+	for name, option := range map[string]grpc.DialOption{
+		"WithChainUnaryInterceptor": grpc.WithChainUnaryInterceptor(),
+		"WithTransportCredentials":  grpc.WithTransportCredentials(nil),
+		"grpc.EmptyDialOption":      grpc.EmptyDialOption{},
+	} {
+		_, err := New(v3.Config{Endpoints: []string{"unix:///missing"}, DialOptions: []grpc.DialOption{option}})
+		tc.Same(t, strings.Contains(fmt.Sprint(err), name), true)
+	}
+}
+
+func TestAWatchOutlastsAChangeOfPasswordThatTheProgramLearnsLate(t *testing.T) {
+	t.Parallel()
+	cluster := tc.Start(t, tc.Options{Secure: true})
+	cluster.Ensure("user add app:old")
+	cluster.Ensure("user grant-role app root")
+	ctx, config := tc.Context(t), configOf(cluster)
+	config.Endpoints, config.TLS, config.Username, config.Password = cluster.GRPCEndpoints(), nil, "app", "old"
+	c := tc.Must(New(config))(t)
+	defer c.Close()
+	watch := c.Watch(ctx, "k")
+	tc.Must(c.UserChangePassword(ctx, "app", "new"))(t)
+	tc.Is(t, tc.ErrorOf(c.Put(ctx, "k", "")), rpctypes.ErrAuthFailed)
+	setPassword(c, "new")
+	tc.Eventually(t, func() error { return tc.ErrorOf(c.Put(ctx, "k", "")) })
+	tc.Same(t, len((<-watch).Events), 1)
+}
+
+// setPassword is a race in etcd's client too, whose field has no lock.
+//
+//go:norace
+func setPassword(c *v3.Client, password string) { c.Password = password }

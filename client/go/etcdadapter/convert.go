@@ -36,7 +36,7 @@ func txnRequest(r *pb.TxnRequest) corestone.TxnRequest {
 
 func compare(c *pb.Compare) corestone.Compare {
 	own := corestone.Compare{
-		Key: string(c.GetKey()), End: string(c.GetRangeEnd()), Value: c.GetValue(),
+		Key: string(c.GetKey()), End: string(c.GetRangeEnd()),
 		Field: enum[corestone.Field](c.GetTarget()), Is: enum[corestone.Relation](c.GetResult()),
 	}
 	switch c.GetTarget() {
@@ -46,6 +46,8 @@ func compare(c *pb.Compare) corestone.Compare {
 		own.Number = c.GetCreateRevision()
 	case pb.Compare_MOD:
 		own.Number = c.GetModRevision()
+	case pb.Compare_VALUE:
+		own.Value = c.GetValue()
 	case pb.Compare_LEASE:
 		own.Number = c.GetLease()
 	}

@@ -72,7 +72,7 @@ func (w *watcher) Watch(ctx context.Context, key string, options ...clientv3.OpO
 func lastResponse(err error) clientv3.WatchResponse {
 	response := clientv3.WatchResponse{Header: &pb.ResponseHeader{}, Canceled: true}
 	if compacted, ok := errors.AsType[*corestone.CompactedError](err); ok {
-		response.CompactRevision = compacted.Revision
+		response.CompactRevision, response.CancelReason = compacted.Revision, compacted.Reason
 	} else {
 		response.CancelReason = status.Convert(err).Message()
 	}

@@ -77,7 +77,7 @@ func Start(t *testing.T, options Options) *Cluster {
 	port := claim.Addr().(*net.TCPAddr).Port
 	options.Voters = max(options.Voters, 1)
 	c := &Cluster{t: t, options: options, block: fmt.Sprintf("127.%d.%d.", port>>8, port&255), directory: t.TempDir()}
-	c.changed.L = &c.mu
+	c.changed.L, c.sockets = &c.mu, map[net.Conn]link{}
 	t.Cleanup(c.stop)
 	if options.Secure {
 		c.TLS = writeCertificate(t, c.directory, c.block)
@@ -118,7 +118,7 @@ func (c *Cluster) stop() {
 func (c *Cluster) NewMember() *Member {
 	m := &Member{cluster: c, name: fmt.Sprint("m", len(c.Members)), host: fmt.Sprint(c.block, len(c.Members)+1), state: "new"}
 	c.Members = append(c.Members, m)
-	for caller, port := range map[Caller]int{Peer: peerPort, Client: clientPort, Stranded: clientPort} {
+	for caller, port := range map[Caller]int{Peer: peerPort, Client: clientPort, Stranded: clientPort, Etcd: grpcPort} {
 		listener, err := net.Listen("tcp", m.Address(caller))
 		Check(c.t, err)
 		c.t.Cleanup(func() { listener.Close() })

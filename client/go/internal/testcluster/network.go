@@ -18,11 +18,12 @@ const callerIDOffset = 64
 // A Caller is who opens a connection.
 type Caller int
 
-// The callers. Stranded is a client that can be cut off from all members.
+// The callers. Stranded is a client that can be cut off from all members, and Etcd one that reaches the client URL.
 const (
 	Peer Caller = iota
 	Client
 	Stranded
+	Etcd
 )
 
 // A Flow is the state of a link. A cut one is silent, and delivers its data once it is repaired.
@@ -46,6 +47,7 @@ type Network struct {
 	impairment Impairment
 	stranded   Flow
 	inUse      []*Member
+	sockets    map[net.Conn]link
 }
 
 type link struct {
@@ -64,6 +66,18 @@ func (n *Network) Strand(f Flow) { n.change(func() { n.stranded = f }) }
 func (n *Network) InUse() (members []*Member) {
 	n.change(func() { members = slices.Clone(n.inUse) })
 	return members
+}
+
+// Reset breaks all connections to and from a member.
+func (n *Network) Reset(m *Member, id uint64) {
+	n.change(func() {
+		for socket, l := range n.sockets {
+			if l.member == m || l.callerID == id {
+				socket.(*net.TCPConn).SetLinger(0)
+				socket.Close()
+			}
+		}
+	})
 }
 
 func (n *Network) change(f func()) {
@@ -93,6 +107,8 @@ func (n *Network) relay(near net.Conn, l link, target string) {
 	if err != nil {
 		return
 	}
+	n.change(func() { n.sockets[near] = l })
+	defer n.change(func() { delete(n.sockets, near) })
 	if l.caller == Client {
 		n.change(func() { n.inUse = append(n.inUse, l.member) })
 		defer n.change(func() {

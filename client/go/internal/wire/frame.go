@@ -22,6 +22,7 @@ const (
 	// piecesSizeMax bounds the frames of all incomplete messages together.
 	piecesSizeMax = 1 << 30
 	flagMore      = 1
+	flagTrailer   = 2
 )
 
 // ErrMalformed is the cause of every error that this package finds in its input.
@@ -32,18 +33,25 @@ var le = binary.LittleEndian
 // Malformed returns an error that wraps ErrMalformed.
 func Malformed(what string) error { return fmt.Errorf("%w: %s", ErrMalformed, what) }
 
-// AppendFrame appends a whole message. The shard is its number plus 1, or 0 for none.
-func AppendFrame(b []byte, opcode Opcode, shard uint16, id uint64, body []byte) []byte {
+// A Trailer ends a request. It is a write's stamp, or the proof of an earlier login.
+type Trailer [32]byte
+
+// AppendFrame appends a whole message. The shard is its number plus 1, or 0 for none. The trailer may be nil.
+func AppendFrame(b []byte, opcode Opcode, shard uint16, id uint64, body []byte, trailer *Trailer) []byte {
 	start := len(b)
-	b = append(b, make([]byte, HeaderSize)...)
-	header := b[start:]
-	le.PutUint64(header[8:], xxh3.Hash(body))
-	le.PutUint32(header[16:], uint32(HeaderSize+len(body)))
-	header[20] = byte(opcode)
-	le.PutUint16(header[22:], shard)
-	le.PutUint64(header[24:], id)
-	le.PutUint64(header, xxh3.Hash(header[8:]))
-	return append(b, body...)
+	b = append(append(b, make([]byte, HeaderSize)...), body...)
+	if trailer != nil {
+		b = append(b, trailer[:]...)
+		b[start+21] = flagTrailer
+	}
+	frame := b[start:]
+	le.PutUint64(frame[8:], xxh3.Hash(frame[HeaderSize:]))
+	le.PutUint32(frame[16:], uint32(len(frame)))
+	frame[20] = byte(opcode)
+	le.PutUint16(frame[22:], shard)
+	le.PutUint64(frame[24:], id)
+	le.PutUint64(frame, xxh3.Hash(frame[8:HeaderSize]))
+	return b
 }
 
 // A Message is a complete message from a member.

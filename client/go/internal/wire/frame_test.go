@@ -24,7 +24,7 @@ func seal(stream []byte) []byte {
 }
 
 func piece(opcode Opcode, id uint64, flags byte, body string) []byte {
-	frame := AppendFrame(nil, opcode, 0, id, []byte(body))
+	frame := AppendFrame(nil, opcode, 0, id, []byte(body), nil)
 	frame[21] = flags
 	return seal(frame)
 }

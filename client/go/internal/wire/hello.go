@@ -6,6 +6,7 @@ const (
 	FeatureKeyspaces = 1 << 2
 	FeatureFailover  = 1 << 3
 	FeatureStreams   = 1 << 4
+	FeatureRepeats   = 1 << 5
 )
 
 const (

@@ -42,10 +42,18 @@ const (
 	WatchCanceled   Opcode = 0xa1
 	WatchProgressed Opcode = 0xa2
 	WatchEvents     Opcode = 0xa4
+	WatchFragment   Opcode = 0xa5
 	Error           Opcode = 0xf0
 	Reconnect       Opcode = 0xf1
 	GoAway          Opcode = 0xf2
+	Settled         Opcode = 0xf3
+	Receiving       Opcode = 0xf4
 )
 
 // Reply returns the opcode of a request's response.
 func (o Opcode) Reply() Opcode { return o | 0x80 }
+
+// TakesStamp reports whether a request may have a stamp as its trailer.
+func (o Opcode) TakesStamp() bool {
+	return o == Put || o == DeleteRange || o == Txn || o == LeaseGrant || o == LeaseRevoke
+}
