@@ -440,6 +440,7 @@ impl Plan {
         let mut plan = Plan::draw(seed, members);
         plan.faults.clear();
         plan.move_leader_us = None;
+        plan.writer_retention = WriterRetention::default();
         plan.maintenance_us = None;
         plan.churn = None;
         plan.keyspaces = None;
