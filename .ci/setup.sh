@@ -172,9 +172,14 @@ prepare_suites() {
     once prepare_etcd
 }
 
-# Runs a command beside an S3 server, if one can be installed. Its flags differ between versions.
+# SeaweedFS's flags differ between versions. Without it, the tests of S3 record a skip.
+install_s3() {
+    has weed || install_conda seaweedfs=4.18 weed
+}
+
+# Runs a command beside an S3 server, if one can be installed.
 with_s3() {
-    if has weed || install_conda seaweedfs=4.18 weed; then
+    if install_s3; then
         tests/e2e/archive/with-s3.sh weed "$@"
     else
         "$@"
