@@ -18,13 +18,13 @@ fn backup_path(member: &Member, keyspace: &str) -> String {
     member.data_directory().with_file_name(keyspace).display().to_string()
 }
 
-fn save(member: &Member, keyspace: &str) {
+pub fn save(member: &Member, keyspace: &str) {
     let path = backup_path(member, keyspace);
     Tool::ctl(member).ok(&format!("--keyspace={keyspace} snapshot save {path}"));
 }
 
 /// The default token gives the cluster its old ID.
-fn restore(member: &mut Member, token: &str) {
+pub fn restore(member: &mut Member, token: &str) {
     member.kill();
     std::fs::remove_dir_all(member.data_directory()).unwrap();
     Tool { words: vec![corestone_binary().display().to_string()] }.ok(&format!(

@@ -12,6 +12,7 @@ use corestone_client::{
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::history::{restore, save};
 use crate::relay::{ALL, Relay};
 use crate::support::{
     KEY, connect, create, enable_auth, options, patient, run, run_within, start, until, user,
@@ -141,6 +142,60 @@ fn a_write_is_not_repeated_as_another_user() {
             Err(Error::Disconnected)
         );
         assert_eq!(client.put(KEY, "").await.unwrap().header.revision, 3);
+    });
+}
+
+#[test]
+fn a_write_that_a_backup_holds_is_not_repeated_in_the_restored_cluster() {
+    run(async {
+        let mut member = start(&[]);
+        let (relay, direct) =
+            (Relay::to(&binary_endpoint(&member)), connect(options([&member])).await);
+        let keep_alive_interval = TIMEOUT;
+        let client =
+            connect(Options { keep_alive_interval, ..patient([relay.address.clone()]) }).await;
+        let restores = async || {
+            until(async || version_of(&direct, KEY).await == 1).await;
+            save(&member, "default");
+            restore(&mut member, "etcd-cluster");
+            true
+        };
+        assert!(
+            losing(&relay, client.put(KEY, ""), restores).await.unwrap_err().is_outcome_unknown()
+        );
+        assert_eq!(version_of(&client, KEY).await, 1);
+        assert_eq!(client.put(KEY, "").await.unwrap().header.revision, 3);
+    });
+}
+
+#[test]
+fn a_thousand_clients_of_a_large_member_write_through_its_restart() {
+    run_within(3 * TIMEOUT, async {
+        let mut member = start(&["--cores=64"]);
+        create(&member, "wide", 64).await;
+        let options = Options {
+            request_timeout: 2 * TIMEOUT,
+            backoff_max: Duration::from_secs(2),
+            ..options([&member])
+        };
+        let (done, is_over, mut writers) =
+            (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default(), JoinSet::new());
+        let mut clients = Vec::new();
+        for key in (0..1_000).map(|number| format!("key/{number}")) {
+            let shard = format!("wide/{}", api::keyspace::shard_of(key.as_bytes(), 64));
+            clients.push((
+                Client::connect_scoped(options.clone().in_keyspace(&shard)).await.unwrap(),
+                key,
+            ));
+        }
+        for (client, key) in clients {
+            writers.spawn(write(client, key, Arc::clone(&done), Arc::clone(&is_over)));
+        }
+        until(async || 3_000 < done.load(Relaxed)).await;
+        member.kill();
+        is_over.store(true, Relaxed);
+        member.restart();
+        assert_eq!(writers.join_all().await, vec![Ok(()); 1_000]);
     });
 }
 

@@ -52,8 +52,10 @@ fn frames(mut input: Input<'_>) -> Vec<u8> {
 /// connection is still open.
 fn serve(bytes: &[u8], pattern: u8, checks_round_trip: bool) -> (Vec<String>, bool) {
     let limits = ServerLimits { watches_max: 2, ..ServerLimits::default() };
-    let mut session =
-        WireSession::new(ServerIdentity::default(), limits).with_failover(1).with_streams();
+    let mut session = WireSession::new(ServerIdentity::default(), limits)
+        .with_failover(1)
+        .with_streams()
+        .with_repeats();
     let mut recorder = Recorder { requests: Vec::new(), checks_round_trip };
     let mut is_open = false;
     for chunk in chunks(bytes, pattern) {
