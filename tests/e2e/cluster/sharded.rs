@@ -105,7 +105,7 @@ fn a_sharded_keyspace_matches_a_model_through_a_killed_leader() {
         let name = &members.iter().find(|member| member.id == leaders[0]).unwrap().name;
         let victim = cluster.members().iter().position(|member| member.name() == name).unwrap();
         options.endpoints.rotate_left(victim);
-        let client = ShardedClient::connect(options.clone()).await.unwrap();
+        let client = options.clone().in_order().connect_sharded().await.unwrap();
         let request = WatchRequest { prev_kv: true, ..WatchRequest::prefix("") };
         let mut watch = client.watch(request.clone()).await.unwrap();
         let (mut model, mut mirror, mut random) =

@@ -1,7 +1,7 @@
 //! Runs one round of the crash test: loads a member with pipelined writers, readers and a watch,
 //! kills the member, and returns what the clients observed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -48,6 +48,8 @@ pub struct Start {
 struct Shared {
     round: Mutex<Round>,
     leases: Mutex<Vec<i64>>,
+    /// The change that each writer waits for.
+    in_flight: Mutex<HashMap<tokio::task::Id, Operation>>,
     is_stopped: AtomicBool,
     weight: Weight,
 }
@@ -57,6 +59,7 @@ pub async fn run(start: Start, random: &mut Random, life: Duration, kill: impl F
     let shared = Arc::new(Shared {
         round: Mutex::new(Round::default()),
         leases: Mutex::new(start.leases),
+        in_flight: Mutex::default(),
         is_stopped: AtomicBool::new(false),
         weight: start.weight,
     });
@@ -82,6 +85,7 @@ pub async fn run(start: Start, random: &mut Random, life: Duration, kill: impl F
     let _ = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
     tasks.shutdown().await;
     let mut round = shared.round.lock().unwrap();
+    round.requests.unacknowledged.extend(shared.in_flight.lock().unwrap().values().cloned());
     std::mem::take(&mut round)
 }
 
@@ -131,6 +135,9 @@ async fn change(client: &Client, shared: &Shared, operation: Operation) -> Resul
     let Operation::Changes(changes) = &operation else {
         unreachable!("revokes are sent by `revoke`")
     };
+    // The client repeats a write that the kill interrupts, until the test aborts this task.
+    let id = tokio::task::id();
+    shared.in_flight.lock().unwrap().insert(id, operation.clone());
     let outcome = match changes.as_slice() {
         [Change::Put { key, value, lease }] => {
             let put = PutRequest { key, value, lease: *lease, ..PutRequest::default() };
@@ -147,6 +154,7 @@ async fn change(client: &Client, shared: &Shared, operation: Operation) -> Resul
             response.map(|response| (response.header.revision, changed(&response.body)))
         }
     };
+    shared.in_flight.lock().unwrap().remove(&id);
     match outcome {
         Ok((revision, 0)) => shared.round().requests.without_effect.push((revision, operation)),
         Ok((revision, _)) => {
@@ -190,10 +198,10 @@ async fn grant(client: &Client, shared: &Shared, random: &mut Random) -> Result<
 async fn revoke(client: &Client, shared: &Shared, lease: i64) -> Result<(), Error> {
     shared.leases.lock().unwrap().retain(|other| *other != lease);
     shared.round().revokes_pending.insert(lease);
+    // A revoke creates a revision only if the lease had keys, so leave it to the history to match.
+    shared.round().requests.unacknowledged.push(Operation::Revoke { lease });
     let outcome = client.lease_revoke(lease).await;
     let mut round = shared.round();
-    // A revoke creates a revision only if the lease had keys, so leave it to the history to match.
-    round.requests.unacknowledged.push(Operation::Revoke { lease });
     match outcome {
         Ok(_) => {}
         Err(Error::Status { message, .. }) if message == LEASE_NOT_FOUND => {}

@@ -29,7 +29,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[edit(
             "engine/src/mvcc/read/key_scan.rs",
             "is_passed.then_some(0)",
-            "(is_passed && !(IS && end.is_err())).then_some(0)",
+            "(is_passed && !(IS && ended.is_err())).then_some(0)",
         )],
     },
     Mutant {
