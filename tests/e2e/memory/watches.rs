@@ -1,7 +1,7 @@
 //! Tests that watches stay within a member's memory budget for responses when an event goes to many
 //! watches, a revision has many events, or clients stop reading.
 
-use corestone_client::{DeleteRangeRequest, Error, WatchRequest};
+use corestone_client::{DeleteRangeRequest, WatchRequest};
 use net::etcd::proto::etcdserverpb::{self as pb, WatchCreateRequest, WatchResponse};
 use tests::process::CommandHook;
 
@@ -125,7 +125,9 @@ fn a_revision_too_large_to_hold_cancels_only_the_watches_that_need_all_of_it() {
         let canceled: WatchResponse = everything.next().await.unwrap();
         assert_eq!((canceled.canceled, canceled.compact_revision), (true, compact_revision));
         assert!(canceled.cancel_reason.contains("exceed the memory"), "{canceled:?}");
-        assert_eq!(binary.next().await.unwrap(), Err(Error::Compacted { compact_revision }));
+        // This client joins fragments.
+        let joined = binary.next().await.unwrap().unwrap().events;
+        assert_eq!(joined.iter().filter(|event| event.prev_kv.is_some()).count(), 200);
         assert_eq!(value_sizes(keys_only, 200).await, [0; 200]);
         assert_eq!(value_sizes(few, 3).await, [0; 3]);
         capped.client.put("k", "again").await.unwrap();
