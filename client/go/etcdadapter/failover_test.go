@@ -21,17 +21,19 @@ var faults = flag.Int("faults", 6, "the number of kills, freezes and resets in t
 
 // A team is the writers that use one kind of client.
 type team struct {
-	name          string
-	clients       []*v3.Client
-	writes        []int64 // by writer
+	name    string
+	clients []*v3.Client
+	writes  []int64 // by writer
+	// allowed rations the writes, or each restart would replay a longer log.
+	allowed       chan struct{}
 	done, unknown atomic.Int64
 	wrong         atomic.Pointer[string]
 }
 
 // write runs transactions that each raise a key's version, and return the one before.
-func (team *team) write(ctx context.Context, writer int, stop *atomic.Bool) {
+func (team *team) write(ctx context.Context, writer int) {
 	c, key := team.clients[writer%len(team.clients)], fmt.Sprint(team.name, "/", writer)
-	for !stop.Load() && ctx.Err() == nil {
+	for range team.allowed {
 		r, err := c.Txn(ctx).Then(v3.OpPut(key, "", v3.WithPrevKV())).Commit()
 		if err != nil {
 			team.unknown.Add(1)
@@ -48,7 +50,7 @@ func (team *team) write(ctx context.Context, writer int, stop *atomic.Bool) {
 
 // The same program runs with the Go client, through the adapter, and with etcd's client.
 func TestWritesApplyExactlyOnceThroughKillsFreezesAndResets(t *testing.T) {
-	const writers, clients = 256, 8
+	const writers, clients, round = 256, 8, 3 * 256
 	cluster := tc.Start(t, tc.Options{Voters: 3})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute+time.Duration(*faults)*20*time.Second)
 	config, ids := v3.Config{Logger: zap.NewNop()}, map[*tc.Member]uint64{}
@@ -56,9 +58,14 @@ func TestWritesApplyExactlyOnceThroughKillsFreezesAndResets(t *testing.T) {
 		config.Endpoints, ids[m] = append(config.Endpoints, m.Address(tc.Etcd)), m.ID()
 	}
 	own, etcds := &team{name: "own"}, &team{name: "etcd"}
-	var stop atomic.Bool
 	var running sync.WaitGroup
-	defer running.Wait()
+	finish := sync.OnceFunc(func() {
+		close(own.allowed)
+		close(etcds.allowed)
+		running.Wait()
+	})
+	own.allowed, etcds.allowed = make(chan struct{}, *faults*round), make(chan struct{}, *faults*round)
+	defer finish()
 	defer cancel()
 	for team, newClient := range map[*team]func(v3.Config) (*v3.Client, error){own: New, etcds: v3.New} {
 		team.writes = make([]int64, writers)
@@ -68,19 +75,25 @@ func TestWritesApplyExactlyOnceThroughKillsFreezesAndResets(t *testing.T) {
 			team.clients = append(team.clients, c)
 		}
 		for writer := range writers {
-			running.Go(func() { team.write(ctx, writer, &stop) })
+			running.Go(func() { team.write(ctx, writer) })
 		}
 	}
-	awaitWrites := func() {
-		goal := own.done.Load() + 2*writers
-		tc.Until(t, func() bool { return own.done.Load() > goal })
+	awaitCalls := func(count int) {
+		for ; own.done.Load()+own.unknown.Load() < int64(count); time.Sleep(time.Millisecond) {
+			tc.Check(t, ctx.Err())
+		}
 	}
 	for fault := range *faults {
-		awaitWrites()
+		awaitCalls(fault * round)
 		m := cluster.Members[rand.IntN(3)]
 		if fault%2 == 0 {
 			m = cluster.Leader("default")
 		}
+		for range round {
+			own.allowed <- struct{}{}
+			etcds.allowed <- struct{}{}
+		}
+		awaitCalls(fault*round + 1)
 		switch fault % 3 {
 		case 0:
 			m.Kill()
@@ -95,8 +108,7 @@ func TestWritesApplyExactlyOnceThroughKillsFreezesAndResets(t *testing.T) {
 		}
 		cluster.AwaitVoters()
 	}
-	stop.Store(true)
-	running.Wait()
+	finish()
 	applied := map[*team]int64{}
 	for _, team := range []*team{own, etcds} {
 		for _, kv := range tc.Must(own.clients[0].Get(ctx, team.name+"/", v3.WithPrefix()))(t).Kvs {

@@ -1,14 +1,15 @@
 //! A client repeats a write until it has a result, and the write is applied once.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use api::random::Random;
 use corestone_client::{
     Client, Compare, Error, Options, PutRequest, RangeRequest, ShardedClient, Txn,
 };
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -178,8 +179,7 @@ fn a_thousand_clients_of_a_large_member_write_through_its_restart() {
             backoff_max: Duration::from_secs(2),
             ..options([&member])
         };
-        let (done, is_over, mut writers) =
-            (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default(), JoinSet::new());
+        let (load, mut writers) = (Load::new(100_000), JoinSet::new());
         let mut clients = Vec::new();
         for key in (0..1_000).map(|number| format!("key/{number}")) {
             let shard = format!("wide/{}", api::keyspace::shard_of(key.as_bytes(), 64));
@@ -189,11 +189,11 @@ fn a_thousand_clients_of_a_large_member_write_through_its_restart() {
             ));
         }
         for (client, key) in clients {
-            writers.spawn(write(client, key, Arc::clone(&done), Arc::clone(&is_over)));
+            writers.spawn(write(client, key, Arc::clone(&load)));
         }
-        until(async || 3_000 < done.load(Relaxed)).await;
+        until(async || 3_000 < load.done.load(Relaxed)).await;
         member.kill();
-        is_over.store(true, Relaxed);
+        load.allowed.close();
         member.restart();
         assert_eq!(writers.join_all().await, vec![Ok(()); 1_000]);
     });
@@ -226,20 +226,28 @@ fn only_the_first_login_in_each_shard_costs_a_hash() {
     });
 }
 
-/// Raises a key's version until `is_over`, and checks each response.
-async fn write(
-    client: Client,
-    key: String,
-    done: Arc<AtomicU64>,
-    is_over: Arc<AtomicBool>,
-) -> Result<(), Error> {
+/// The writers' common state. Their writes are rationed, or each restart would replay a longer log.
+struct Load {
+    allowed: Semaphore,
+    done: AtomicU64,
+}
+
+impl Load {
+    fn new(allowed: usize) -> Arc<Load> {
+        Arc::new(Load { allowed: Semaphore::new(allowed), done: AtomicU64::new(0) })
+    }
+}
+
+/// Raises a key's version until the semaphore is closed, and checks each response.
+async fn write(client: Client, key: String, load: Arc<Load>) -> Result<(), Error> {
     let mut version = 0;
-    while !is_over.load(Relaxed) {
+    while let Ok(permit) = load.allowed.acquire().await {
+        permit.forget();
         let response = client.txn(&Txn::new().then_get(&key).then_put(&key, "")).await?;
         let api::ResponseOp::Range(before) = &response.responses[0] else { panic!("{response:?}") };
         assert_eq!(before.kvs.first().map_or(0, |kv| kv.version), version, "{key}");
         version += 1;
-        done.fetch_add(1, Relaxed);
+        load.done.fetch_add(1, Relaxed);
     }
     assert_eq!(version_of(&client, &key).await, version, "{key}");
     Ok(())
@@ -249,6 +257,7 @@ async fn write(
 #[test]
 fn writes_apply_exactly_once_through_kills_freezes_and_resets() {
     const WRITERS: u64 = 256;
+    const ROUND: u64 = 3 * WRITERS;
     let faults = std::env::var("CORESTONE_TEST_FAULTS").map_or(6, |it| it.parse().unwrap());
     run_within(TIMEOUT * (1 + faults / 3), async {
         let (mut trio, mut random) = (Trio::start().await, Random::new(faults.into()));
@@ -256,8 +265,7 @@ fn writes_apply_exactly_once_through_kills_freezes_and_resets() {
         enable_auth(&Tool::ctl(&trio.members[0]));
         let relays = trio.members.each_ref().map(|it| Relay::to(&binary_endpoint(it)));
         let anonymous = patient(relays.iter().map(|it| it.address.clone()));
-        let (done, is_over, mut writers) =
-            (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default(), JoinSet::new());
+        let (load, mut writers) = (Load::new(0), JoinSet::new());
         for number in 0..4 {
             let plain =
                 Client::connect_with(Options { credentials: user("ann"), ..anonymous.clone() })
@@ -267,27 +275,27 @@ fn writes_apply_exactly_once_through_kills_freezes_and_resets() {
                 ShardedClient::connect(anonymous.clone().in_keyspace("jobs")).await.unwrap();
             for key in (0..WRITERS / 8).map(|writer| format!("key/{number}/{writer}")) {
                 for client in [&plain, sharded.shard(sharded.shard_of(&key))] {
-                    writers.spawn(write(
-                        client.clone(),
-                        key.clone(),
-                        Arc::clone(&done),
-                        Arc::clone(&is_over),
-                    ));
+                    writers.spawn(write(client.clone(), key.clone(), Arc::clone(&load)));
                 }
             }
         }
         let operator = connect(Options { credentials: user("root"), ..trio.options(0) }).await;
         for fault in 0..faults {
-            operator.get(KEY).await.unwrap();
-            let goal = done.load(Relaxed) + 4 * WRITERS;
-            until(async || {
-                goal < done.load(Relaxed)
-                    || writers.try_join_next().is_some_and(|it| panic!("{it:?}"))
-            })
-            .await;
+            let total = u64::from(fault) * ROUND;
+            let mut until_done = async |goal| {
+                let has_failed = |ended| panic!("{ended:?}");
+                until(async || {
+                    goal <= load.done.load(Relaxed)
+                        || writers.try_join_next().is_some_and(has_failed)
+                })
+                .await;
+            };
+            until_done(total).await;
             let leader = operator.status().await.unwrap().leader;
             let leader = trio.ids.iter().position(|id| *id == leader).filter(|_| fault % 2 == 0);
             let number = leader.unwrap_or(random.below(3) as usize);
+            load.allowed.add_permits(ROUND as usize);
+            until_done(total + 1).await;
             let member = &mut trio.members[number];
             match fault % 3 {
                 0 => {
@@ -303,8 +311,11 @@ fn writes_apply_exactly_once_through_kills_freezes_and_resets() {
                 _ => [&relays[number], &trio.relays[number]].into_iter().for_each(Relay::reset),
             }
         }
-        is_over.store(true, Relaxed);
+        load.allowed.close();
         assert_eq!(writers.join_all().await, vec![Ok(()); WRITERS as usize]);
-        println!("{faults} faults: {} writes, each applied once, and no error", done.load(Relaxed));
+        println!(
+            "{faults} faults: {} writes, each applied once, and no error",
+            load.done.load(Relaxed)
+        );
     });
 }

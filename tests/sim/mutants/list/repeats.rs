@@ -35,7 +35,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
                 "|| stamp.sequence < writer.floor {",
                 "|| !IS && stamp.sequence < writer.floor {",
             ),
-            edit(RECORDS, "(sequence - floor) |", "sequence.saturating_sub(*floor) |"),
+            edit(
+                RECORDS,
+                "(sequence - floor) |",
+                "(sequence - if IS { floor.min(sequence) } else { floor }) |",
+            ),
         ],
     },
     Mutant {
