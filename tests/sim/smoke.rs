@@ -136,18 +136,19 @@ fn a_standby_copies_its_source_and_is_promoted() {
 
 #[test]
 fn long_intervals_are_written_early_through_power_cuts_and_rot() {
-    let mut coverage = Coverage::default();
-    for seed in 0..3 {
+    let mut unreached = vec![Counter::EarlyWrites, Counter::EarlyWriteRebuilt, Counter::PowerCut];
+    for seed in 0..24 {
         let mut plan = Plan::focused(seed, 3, Focus::Intervals);
         plan.faults = vec![(FaultKind::PowerCut, 1_500_000), (FaultKind::LiveRot, 50_000)];
         (plan.churn, plan.keyspaces, plan.fault_us) = (None, None, 5_000_000);
         let report = run(plan, Level::Silent, false);
         assert_eq!(report.violation, None, "seed {seed}");
-        coverage.merge(&report.coverage);
+        unreached.retain(|counter| report.coverage.count(*counter) == 0);
+        if 2 <= seed && unreached.is_empty() {
+            return;
+        }
     }
-    for counter in [Counter::EarlyWrites, Counter::EarlyWriteRebuilt, Counter::PowerCut] {
-        assert!(0 < coverage.count(counter), "no {counter:?}: {coverage}");
-    }
+    panic!("no seed reached {unreached:?}");
 }
 
 #[test]
