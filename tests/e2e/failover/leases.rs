@@ -89,7 +89,7 @@ fn a_late_response_does_not_extend_a_deadline() {
 }
 
 #[test]
-fn a_session_counts_from_its_grant_however_late_the_response() {
+fn a_session_whose_lease_ended_before_the_response_gets_another() {
     run(async {
         let member = start(&[]);
         let relay = Relay::to(&binary_endpoint(&member));
@@ -100,9 +100,11 @@ fn a_session_counts_from_its_grant_however_late_the_response() {
             for count in [1, 0] {
                 until(async || direct.leases().await.unwrap().len() == count).await;
             }
-            relay.with(|it| it.held = [ALL, 0]);
+            relay.with(|it| it.held = [0, 0]);
         });
-        assert!(session.unwrap().is_expired());
+        let session = session.unwrap();
+        assert!(!session.is_expired());
+        assert_eq!(direct.leases().await.unwrap().len(), 1);
     });
 }
 

@@ -13,7 +13,8 @@ use tokio_stream::StreamExt;
 
 use crate::relay::{ALL, Relay};
 use crate::support::{
-    KEY, connect, connect_sharded, create, enable_auth, options, patient, run, start, until, user,
+    KEY, connect, connect_sharded, create, enable_auth, options, patient, run, start, unstarted,
+    until, user,
 };
 use crate::tool::{Tool, binary_endpoint};
 
@@ -95,8 +96,13 @@ fn clones_of_a_session_exclude_each_other() {
 
 #[test]
 fn a_key_that_is_created_after_its_release_is_deleted() {
+    // A member that takes stamps refuses the late copy.
+    let Some(released) = tests::process::Release::named("0.2.1").binary() else { return };
     run(async {
-        let (member, direct) = one_member().await;
+        let mut member = unstarted(&[]);
+        member.set_binary(Some(&released));
+        member.restart();
+        let direct = connect(options([&member])).await;
         let relay = Relay::to(&binary_endpoint(&member));
         let keep_alive_timeout = Duration::from_millis(500);
         let client =

@@ -131,8 +131,9 @@ fn a_slow_upload_is_not_taken_for_silence() {
         })
         .await;
         relay.with(|it| it.bytes_per_s = 250_000);
+        // This takes twice as long as the client waits for a silent member.
         client.put(KEY, vec![7; 1_200_000]).await.unwrap();
-        assert_eq!(relay.with(|it| it.connections), 1);
+        assert!(relay.with(|it| it.received_bytes[0]) < 1_300_000, "it was sent again");
     });
 }
 
