@@ -257,7 +257,10 @@ fn a_standbys_part_of_a_revision_is_reported_and_stops_the_log() {
 fn a_copy_in_the_log_is_recognised_or_stops_the_log() {
     let mut replica = crate::repeats::with_stamps(Replica::new(1_000));
     let (write, stamp) = (Command::Put(put(b"key", b"", 0)), crate::repeats::stamp(&replica, 1, 0));
-    replica.apply_stamped(&write, &stamp);
+    // Enough writers for leaves of their own, whose loss affects no other entry.
+    for writer in 1..300 {
+        replica.apply_stamped(&write, &api::Stamp { writer, ..stamp });
+    }
     let (copy, mut outcomes) = (crate::common::stamped(&write, &stamp), [0, 0]);
     for_each_corrupt_page(&mut replica, |engine, losses| {
         outcomes[usize::from(losses.affect(&copy))] += 1;
