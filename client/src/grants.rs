@@ -22,7 +22,7 @@ use crate::sharded::lease::grant_local;
 /// A lease, and the time from which its deadline counts.
 pub(crate) type Dated = (Response<Granted>, Instant);
 
-/// Who has chosen the ID of a grant.
+/// The source of the lease ID in a grant.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Chooser {
     /// Another client may have a lease with this ID.
@@ -35,7 +35,7 @@ pub(crate) enum Chooser {
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Client {
-    /// Like [`Client::lease_grant_with`].
+    /// Like [`Client::lease_grant_with`], and also returns the time from which the deadline counts.
     pub(crate) async fn grant(&self, id: i64, ttl_s: i64) -> Result<Dated, Error> {
         let grant = || async move {
             match id == 0 && self.has_siblings() {
