@@ -13,7 +13,7 @@ use protox::prost_reflect::prost_types::{
     FileDescriptorSet,
 };
 
-const PROTO_FILES: [&str; 9] = [
+const PROTO_FILES: [&str; 10] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
@@ -22,6 +22,7 @@ const PROTO_FILES: [&str; 9] = [
     "standby.proto",
     "insight.proto",
     "keyspaces.proto",
+    "coordination.proto",
     "health.proto",
 ];
 

@@ -39,11 +39,13 @@ pub enum ClusterVersion {
     V10 = 10,
     /// Applies a stamped write at most once, and accepts the proof of a login in place of a password hash.
     V11 = 11,
+    /// Adds extended transactions, fences, and a keyspace's own limit on the operations of a transaction.
+    V12 = 12,
 }
 
 impl ClusterVersion {
     /// The highest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V11;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V12;
 
     /// The version with this number, if this release supports it.
     pub fn from_number(number: u16) -> Option<ClusterVersion> {
@@ -64,7 +66,8 @@ impl ClusterVersion {
             ClusterVersion::V8 => Some(ClusterVersion::V9),
             ClusterVersion::V9 => Some(ClusterVersion::V10),
             ClusterVersion::V10 => Some(ClusterVersion::V11),
-            ClusterVersion::V11 => None,
+            ClusterVersion::V11 => Some(ClusterVersion::V12),
+            ClusterVersion::V12 => None,
         }
     }
 
@@ -107,9 +110,13 @@ impl Command<'_> {
             }
             Command::KeyspaceCreate { .. } | Command::KeyspaceDrop { .. } => ClusterVersion::V3,
             Command::KeyspaceUpdate { .. } => ClusterVersion::V6,
+            Command::KeyspaceConfigure(it) if it.policy.txn_ops_max.is_some() => {
+                ClusterVersion::V12
+            }
             Command::KeyspaceConfigure(_) | Command::RootReset(_) => ClusterVersion::V7,
             Command::RepackStep { .. } => ClusterVersion::V8,
             Command::TrimWriters { .. } | Command::LoginKey(_) => ClusterVersion::V11,
+            Command::Extended(_) | Command::Fence(_) => ClusterVersion::V12,
         }
     }
 }

@@ -13,7 +13,10 @@
 mod auth;
 mod blocks;
 mod cluster_version;
+pub mod extended;
+mod fence;
 pub mod keyspace;
+pub mod list;
 mod memory;
 mod packed;
 pub mod policy;
@@ -25,6 +28,9 @@ pub mod wire;
 
 pub use auth::{Access, AuthChange, Caller, LoginKey, LoginProof};
 pub use cluster_version::ClusterVersion;
+pub use extended::{Computation, Computed, ExtendedOp, ExtendedResponse, ExtendedTxn};
+pub use fence::{FENCES_REMOVED_MAX, Fence, FenceRequest};
+pub use list::{Level, ListRequest};
 pub use memory::{
     Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, OverBudget, PoolSize, Pools, ResponseSize,
     UNCHARGED_RESPONSE_BYTES_MAX, allocated_bytes, tree_entry_bytes, tree_root_bytes,
@@ -434,6 +440,10 @@ pub enum Command<'a> {
     },
     /// Sets the key of the proofs of logins, unless the group has one. Since cluster version 11.
     LoginKey(LoginKey),
+    /// A transaction with computed puts or a fence. Since cluster version 12.
+    Extended(Box<ExtendedTxn<'a>>),
+    /// Raises or removes fences, or prepares for that. Since cluster version 12.
+    Fence(FenceRequest<'a>),
     /// Ends the checkpoint interval after this entry. A member proposes it when it needs a
     /// checkpoint.
     Checkpoint,
@@ -546,6 +556,16 @@ pub enum Reject {
     WriteForgotten,
     /// An earlier copy of a stamped write was applied, but its key-values cannot be read again.
     ResultGone,
+    /// The value of a counter is no number.
+    NotANumber,
+    /// A counter's sum does not fit in 64 bits.
+    SumOverflows,
+    /// A counter's sum is outside the bounds of its request.
+    OutOfBounds,
+    /// Keys that were put have taken all suffixes of this revision.
+    SuffixesTaken,
+    /// The fence is not this holder's, or cannot be raised for it.
+    Fenced,
 }
 
 /// The result of a [`RangeRequest`].
@@ -614,6 +634,12 @@ pub enum Response {
     Put(PutResponse),
     DeleteRange(DeleteRangeResponse),
     Txn(TxnResponse),
+    Extended(Box<ExtendedResponse>),
+    /// `number` is what the [`FenceRequest`] returns, or 0.
+    Fence {
+        revision: i64,
+        number: u64,
+    },
     Compact {
         revision: i64,
     },
@@ -645,6 +671,28 @@ pub enum Response {
         revision: i64,
         reject: Reject,
     },
+}
+
+impl Response {
+    /// The result of a transaction, whether it was extended or not.
+    #[inline]
+    pub fn txn(&self) -> Option<&TxnResponse> {
+        match self {
+            Response::Txn(txn) => Some(txn),
+            Response::Extended(extended) => Some(&extended.txn),
+            _ => None,
+        }
+    }
+
+    /// The ID and the TTL of each lease that an extended transaction has granted.
+    #[inline]
+    pub fn computed_leases(&self) -> impl Iterator<Item = (i64, i64)> {
+        let all = if let Response::Extended(it) = self { &it.computed[..] } else { &[] };
+        all.iter().filter_map(|computed| match *computed {
+            Computed::Lease { id, ttl_s } => Some((id, ttl_s)),
+            Computed::Sum(_) | Computed::Key(_) => None,
+        })
+    }
 }
 
 /// Whether a watch event is a put or a deletion.
@@ -680,9 +728,28 @@ pub fn range_contains(start: &[u8], end: &[u8], key: &[u8]) -> bool {
     }
 }
 
+/// Returns the `range_end` that selects every key starting with `prefix`.
+///
+/// If the prefix is empty or consists only of `0xff` bytes, the result is a single zero byte, which
+/// means that the range has no end.
+pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
+    match prefix.iter().rposition(|byte| *byte < u8::MAX) {
+        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
+        None => vec![0],
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::range_contains;
+    use super::{prefix_end, range_contains};
+
+    #[test]
+    fn prefix_end_increments_the_last_byte_below_0xff() {
+        assert_eq!(prefix_end(b"ab"), b"ac");
+        assert_eq!(prefix_end(b"a\xff\xff"), b"b");
+        assert_eq!(prefix_end(b"\xff"), b"\0");
+        assert_eq!(prefix_end(b""), b"\0");
+    }
 
     #[test]
     fn range_ends_follow_etcd() {

@@ -21,8 +21,13 @@ pub const USER_SIZE_BYTES_MAX: usize = 128;
 /// What a *ticket* begins with: a token with which the operator reads a keyspace.
 pub const TICKET_PREFIX: &str = "operator-";
 
+/// The name of [`Policy::txn_ops_max`] among the limits. Its flag is `--max-` and this name.
+pub const TXN_OPS_NAME: &str = "txn-ops";
+/// The highest [`Policy::txn_ops_max`].
+pub const TXN_OPS_MAX: u32 = 10_000;
+
 /// Something whose use can be limited. The numbers are stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
 pub enum Limit {
     Reads = 0,
@@ -81,10 +86,12 @@ pub struct Policy {
     pub requires_auth: bool,
     /// The administrator that it begins with, instead of the cluster's.
     pub first_root: Option<Root>,
+    /// The most operations in each list of a transaction. 0 stands for the members' flag.
+    pub txn_ops_max: u32,
 }
 
 impl Policy {
-    /// Whether it concerns any call.
+    /// Whether a replica must check calls against it.
     pub fn restricts(&self) -> bool {
         let mut limits = self.users.values().chain([&self.limits]).flatten();
         self.is_read_only || self.requires_auth || limits.any(|max| 0 < *max)
@@ -115,6 +122,7 @@ impl Policy {
         self.is_read_only = change.is_read_only.unwrap_or(self.is_read_only);
         self.only_warns = change.only_warns.unwrap_or(self.only_warns);
         self.requires_auth = change.requires_auth.unwrap_or(self.requires_auth);
+        self.txn_ops_max = change.txn_ops_max.unwrap_or(self.txn_ops_max);
     }
 }
 
@@ -128,6 +136,7 @@ pub struct PolicyChange {
     pub is_read_only: Option<bool>,
     pub only_warns: Option<bool>,
     pub requires_auth: Option<bool>,
+    pub txn_ops_max: Option<u32>,
 }
 
 /// The credentials of a keyspace's administrator.

@@ -9,7 +9,7 @@
 
 use crate::keyspace::{shard_of, tag_of};
 use crate::status::{Code, Status};
-use crate::{RequestOp, TxnRequest};
+use crate::{Computation, ExtendedTxn, RequestOp, TxnRequest};
 
 /// A shard was sent a key, or a transaction, of another shard.
 pub const WRONG_SHARD: Status = Status::fixed(
@@ -24,6 +24,18 @@ pub const CROSS_SHARD_TXN: Status = Status::fixed(
     "corestone: a transaction must stay within one shard; give its keys the same tag in braces, as \
      in {user1}/name and {user1}/email, and keep its ranges within a prefix that includes the tag",
 );
+
+/// The keys that an append may choose are in several shards.
+pub const APPEND_WITHOUT_TAG: Status = Status::fixed(
+    Code::InvalidArgument,
+    "corestone: in a sharded keyspace, the prefix of an append needs a tag in braces, as in {jobs}/",
+);
+
+/// The upper bits of the ID of a *local* lease, which only one shard of its keyspace has. Members and clients
+/// of all releases must agree on them.
+pub const LOCAL_LEASE_MARK: i64 = 0x10_ca11;
+/// The number of random bits below the mark.
+pub const LOCAL_LEASE_RANDOM_BITS: u32 = 40;
 
 /// The one shard that stores every possible key of a range, if there is such a shard. The range has
 /// the conventions of [`crate::RangeRequest`].
@@ -69,6 +81,18 @@ pub fn shard_of_txn(txn: &TxnRequest<'_>, shards: u16) -> Result<Option<u16>, St
         next = nested.pop();
     }
     Ok(found)
+}
+
+/// Like [`shard_of_txn`]. The name of a fence is no key, and has no shard.
+///
+/// # Errors
+/// [`APPEND_WITHOUT_TAG`] or [`CROSS_SHARD_TXN`].
+pub fn shard_of_extended(extended: &ExtendedTxn<'_>, shards: u16) -> Result<Option<u16>, Status> {
+    let mut appends = extended.all_computed().filter(|(_, it)| *it == Computation::Append);
+    if 1 < shards && appends.any(|(put, _)| tag_of(put.key).is_none()) {
+        return Err(APPEND_WITHOUT_TAG);
+    }
+    shard_of_txn(extended.placeholders(), shards)
 }
 
 /// Splits `NAME` or `NAME/SHARD`. Returns `None` if what follows the slash is not a number.

@@ -173,6 +173,11 @@ pub fn from_reject(reject: Reject) -> Status {
         Reject::AuthOldRevision => AUTH_OLD_REVISION,
         Reject::InvalidAuthToken => INVALID_AUTH_TOKEN,
         Reject::NoPasswordUser => NO_PASSWORD_USER,
+        Reject::NotANumber => NOT_A_NUMBER,
+        Reject::SumOverflows => SUM_OVERFLOWS,
+        Reject::OutOfBounds => OUT_OF_BOUNDS,
+        Reject::SuffixesTaken => SUFFIXES_TAKEN,
+        Reject::Fenced => FENCED,
         Reject::KeyspaceExists => KEYSPACE_EXISTS,
         Reject::KeyspaceNotFound => KEYSPACE_NOT_FOUND,
         Reject::PolicyTooLarge => Status::fixed(
@@ -324,6 +329,17 @@ statuses! {
     RESULT_GONE = Unavailable,
         "corestone: the write was applied, but its results were compacted or may no longer be read; do \
          not retry it, and read the keys again";
+    NOT_A_NUMBER = FailedPrecondition,
+        "corestone: the counter's value is not a decimal integer of 64 bits, so nothing was changed; \
+         put a number there, or delete the key";
+    SUM_OVERFLOWS = OutOfRange, "corestone: the sum does not fit in 64 bits, so nothing was changed";
+    OUT_OF_BOUNDS = OutOfRange, "corestone: the sum is outside its bounds, so nothing was changed";
+    SUFFIXES_TAKEN = FailedPrecondition,
+        "corestone: other keys have the names that this append would use, so nothing was changed; \
+         delete them, or append under another prefix";
+    FENCED = FailedPrecondition,
+        "corestone: the lock is no longer held, or was taken before a restore or a promotion, so its \
+         fence has refused the call; release the lock, and take it again";
     GATEWAY_NOT_FOUND = NotFound, "Not Found";
     GATEWAY_METHOD_NOT_ALLOWED = Unimplemented, "Method Not Allowed";
     HEALTH_UNKNOWN_SERVICE = NotFound, "unknown service";

@@ -17,6 +17,7 @@ mod apply;
 mod changed_ranges;
 mod dropped_events;
 mod error;
+pub(crate) mod fences;
 mod import;
 mod interval;
 mod load;

@@ -30,7 +30,7 @@ pub struct AuditLine {
 /// A key or a range of keys in an [`AuditLine`].
 #[derive(Debug)]
 pub struct AuditKey {
-    /// `put`, `delete`, or the access of a permission.
+    /// `put`, `add`, `append`, `delete`, or the access of a permission.
     pub action: &'static str,
     /// The start of the key.
     pub key: Vec<u8>,

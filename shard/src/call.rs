@@ -21,6 +21,7 @@ mod observed;
 mod operator;
 mod outcome;
 mod properties;
+mod range;
 mod range_stream;
 mod size;
 mod standby;
@@ -46,6 +47,7 @@ pub use outcome::{
     PutAck, Status, Unavailable,
 };
 pub(crate) use properties::{Consistency, Credentials, Need};
+pub use range::OwnedRange;
 pub use range_stream::{RangeChunk, RangeCursor};
 pub use standby::{
     KeySummary, SOURCE_THREAD, StandbyCall, StandbyHealth, StandbyResponse, StandbyState,
@@ -324,7 +326,7 @@ impl Call {
     pub fn make_serializable(&mut self) {
         match self {
             Call::Claimed(_, call) => call.make_serializable(),
-            Call::Range(range) => range.options.serializable = true,
+            Call::Range(range) => range.make_serializable(),
             Call::ReadTxn { serializable, .. } => *serializable = true,
             _ => {}
         }
@@ -404,92 +406,6 @@ pub enum ProposalClass {
     ClusterUpgrade,
     /// The creation, update or drop of a keyspace. Its outcome is `Keyspace`.
     Keyspace,
-}
-
-/// A range request that owns its keys.
-#[derive(Clone, Debug, Default)]
-pub struct OwnedRange {
-    /// The key followed by the range end.
-    keys: Vec<u8>,
-    key_size_bytes: usize,
-    options: RangeOptions,
-}
-
-/// The fields of [`api::RangeRequest`] other than its keys, and how the response is sent.
-#[derive(Clone, Copy, Debug, Default)]
-struct RangeOptions {
-    limit: i64,
-    revision: i64,
-    sort_order: api::SortOrder,
-    sort_target: api::SortTarget,
-    serializable: bool,
-    keys_only: bool,
-    count_only: bool,
-    is_streamed: bool,
-    min_mod_revision: i64,
-    max_mod_revision: i64,
-    min_create_revision: i64,
-    max_create_revision: i64,
-}
-
-impl OwnedRange {
-    /// Copies the keys of a request.
-    pub fn new(request: &api::RangeRequest<'_>) -> OwnedRange {
-        let mut keys = Vec::with_capacity(request.key.len() + request.range_end.len());
-        keys.extend_from_slice(request.key);
-        keys.extend_from_slice(request.range_end);
-        let options = RangeOptions {
-            limit: request.limit,
-            revision: request.revision,
-            sort_order: request.sort_order,
-            sort_target: request.sort_target,
-            serializable: request.serializable,
-            keys_only: request.keys_only,
-            count_only: request.count_only,
-            is_streamed: false,
-            min_mod_revision: request.min_mod_revision,
-            max_mod_revision: request.max_mod_revision,
-            min_create_revision: request.min_create_revision,
-            max_create_revision: request.max_create_revision,
-        };
-        OwnedRange { keys, key_size_bytes: request.key.len(), options }
-    }
-
-    /// Like [`OwnedRange::new`], for a caller that accepts [`Outcome::RangeChunk`].
-    pub(crate) fn streamed(request: &api::RangeRequest<'_>) -> OwnedRange {
-        let mut range = OwnedRange::new(request);
-        range.options.is_streamed = true;
-        range
-    }
-
-    pub(crate) fn is_streamed(&self) -> bool {
-        self.options.is_streamed
-    }
-
-    /// Borrows the request.
-    pub fn request(&self) -> api::RangeRequest<'_> {
-        let (key, range_end) = self.keys.split_at(self.key_size_bytes);
-        api::RangeRequest {
-            key,
-            range_end,
-            limit: self.options.limit,
-            revision: self.options.revision,
-            sort_order: self.options.sort_order,
-            sort_target: self.options.sort_target,
-            serializable: self.options.serializable,
-            keys_only: self.options.keys_only,
-            count_only: self.options.count_only,
-            min_mod_revision: self.options.min_mod_revision,
-            max_mod_revision: self.options.max_mod_revision,
-            min_create_revision: self.options.min_create_revision,
-            max_create_revision: self.options.max_create_revision,
-        }
-    }
-
-    /// Whether a local, possibly stale read is acceptable.
-    pub fn is_serializable(&self) -> bool {
-        self.options.serializable
-    }
 }
 
 /// The `core` in the origin of a call forwarded by another member. The origin's `connection` is

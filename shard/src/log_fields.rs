@@ -2,7 +2,7 @@
 //!
 //! Invariant: such text is cut to a bounded length, so that no request makes a log line large.
 
-use api::policy::{Limit, PolicyChange};
+use api::policy::{Limit, PolicyChange, TXN_OPS_NAME};
 use serde_json::{Value, json};
 
 use crate::config::HostedShard;
@@ -38,6 +38,7 @@ pub(crate) fn policy_change(change: &PolicyChange) -> Value {
     let limits = Limit::ALL.map(|it| (it.name(), change.limits[it as usize].map(Value::from)));
     let others = [
         ("for-user", (!change.user.is_empty()).then(|| text(&change.user))),
+        (TXN_OPS_NAME, change.txn_ops_max.map(Value::from)),
         ("read-only", change.is_read_only.map(Value::from)),
         ("only-warn", change.only_warns.map(Value::from)),
         ("require-auth", change.requires_auth.map(Value::from)),

@@ -154,7 +154,9 @@ impl Response {
             Response::Put(put) => put.prev_kv.size(),
             Response::DeleteRange(delete) => delete.prev_kvs.size(),
             Response::Txn(txn) => txn.size(),
+            Response::Extended(extended) => extended.txn.size(),
             Response::Compact { .. }
+            | Response::Fence { .. }
             | Response::LeaseGrant { .. }
             | Response::LeaseRevoke { .. }
             | Response::Alarm { .. }

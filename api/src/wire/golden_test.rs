@@ -351,11 +351,26 @@ fn version_1_matches_the_golden_bytes() {
     let repeats = lines(&super::repeats_test::checked_conversation());
     let golden = include_str!("../../testdata/wire-v1-repeats.txt");
     assert_eq!(repeats, golden, "the bytes of the protocol changed; now they are:\n{repeats}");
+    let coordination = lines(&super::coordination_test::checked_conversation());
+    let golden = include_str!("../../testdata/wire-v1-coordination.txt");
+    assert_eq!(
+        coordination, golden,
+        "the bytes of the protocol changed; now they are:\n{coordination}"
+    );
     for opcode in Opcode::ALL {
         let line = format!("{opcode:?} ");
-        let mut found = [&actual, &cluster, &versions, &keyspaces, &failover, &streams, &repeats]
-            .into_iter()
-            .flat_map(|it| it.lines());
+        let mut found = [
+            &actual,
+            &cluster,
+            &versions,
+            &keyspaces,
+            &failover,
+            &streams,
+            &repeats,
+            &coordination,
+        ]
+        .into_iter()
+        .flat_map(|it| it.lines());
         assert!(found.any(|found| found.starts_with(&line)), "no golden {line}");
     }
     assert_eq!(actual, GOLDEN, "the bytes of the protocol changed; now they are:\n{actual}");

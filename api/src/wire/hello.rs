@@ -45,6 +45,10 @@ pub const FEATURE_STREAMS: u64 = 16;
 /// [`WatchFragment`](super::Opcode::WatchFragment). It requires [`FEATURE_FAILOVER`].
 pub const FEATURE_REPEATS: u64 = 32;
 
+/// Feature: the server accepts a [`CoordinationRequest`](super::CoordinationRequest). It requires
+/// [`FEATURE_FAILOVER`].
+pub const FEATURE_COORDINATION: u64 = 64;
+
 /// The features that a session has by default. The others need its owner's support.
 pub const FEATURES: u64 = FEATURE_RECONNECT | FEATURE_VERSIONS | FEATURE_KEYSPACES;
 

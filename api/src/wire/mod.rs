@@ -17,6 +17,7 @@
 
 mod client;
 mod cluster;
+mod coordination;
 mod error;
 mod failover;
 mod fragments;
@@ -39,13 +40,14 @@ mod watch;
 pub use crate::keyspace::{KeyspaceInfo, KeyspaceKind};
 pub use client::{ClientRequest, ClientSession, Message, RequestTooLarge};
 pub use cluster::ClusterRequest;
+pub use coordination::{CoordinationRequest, decode_extended_reply, decode_fence_reply};
 pub use error::Malformed;
 pub use failover::{Condition, FailoverRequest, HistoryPoint, HistoryReply, ShardReport};
 pub use frame::{FLAG_MORE, FLAG_TRAILER, Frame, FrameHeader, Trailer, check_frame};
 pub use hello::{
-    ClientHello, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_RECONNECT, FEATURE_REPEATS,
-    FEATURE_STREAMS, FEATURE_VERSIONS, FEATURES, MAGIC, ServerHello, ServerIdentity, ServerLimits,
-    VERSION_MAX, VERSION_MIN,
+    ClientHello, FEATURE_COORDINATION, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_RECONNECT,
+    FEATURE_REPEATS, FEATURE_STREAMS, FEATURE_VERSIONS, FEATURES, MAGIC, ServerHello,
+    ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
 };
 pub use keyspace::{KeyspaceReply, KeyspaceRequest, ShardMap};
 pub use opcode::Opcode;
@@ -59,6 +61,8 @@ pub use watch::{EventsMessage, WatchCanceled, WatchCreateRequest, WatchFilter};
 
 #[cfg(test)]
 mod codec_test;
+#[cfg(test)]
+mod coordination_test;
 #[cfg(test)]
 mod failover_test;
 #[cfg(test)]

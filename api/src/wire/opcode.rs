@@ -45,6 +45,12 @@ opcodes! {
     RangeStream = 0x15,
     /// Client: allows a streamed range to send more bytes.
     RangeCredit = 0x16,
+    /// Client: runs a transaction with computed puts or a fence.
+    ExtendedTxn = 0x17,
+    /// Client: lists one level of keys.
+    List = 0x18,
+    /// Client: takes a step towards raising a fence, or removes fences.
+    Fence = 0x19,
     /// Client: creates a watch. The request's ID becomes the watch's ID.
     WatchCreate = 0x20,
     /// Client: cancels a watch.
@@ -117,6 +123,12 @@ opcodes! {
     RangeStreamReply = 0x95,
     /// Server: key-values of a streamed range, after which more follow.
     RangeChunk = 0x96,
+    /// Server: the response to `ExtendedTxn`.
+    ExtendedTxnReply = 0x97,
+    /// Server: the response to `List`.
+    ListReply = 0x98,
+    /// Server: the response to `Fence`.
+    FenceReply = 0x99,
     /// Server: a watch was created.
     WatchCreated = 0xa0,
     /// Server: a watch has ended.
@@ -223,6 +235,7 @@ impl Opcode {
             Opcode::Put
                 | Opcode::DeleteRange
                 | Opcode::Txn
+                | Opcode::ExtendedTxn
                 | Opcode::LeaseGrant
                 | Opcode::LeaseRevoke
         )

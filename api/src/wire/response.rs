@@ -17,7 +17,8 @@ use super::reader::{Reader, check_flags, check_reserved, flag, push_text, size_f
 use super::txn;
 use super::versions::{VersionRequest, Versions};
 use crate::{
-    DeleteRangeResponse, KvList, Member, PutResponse, RangeResponse, Response, TxnResponse,
+    DeleteRangeResponse, ExtendedResponse, KvList, Member, PutResponse, RangeResponse, Response,
+    TxnResponse,
 };
 
 /// The start of every response and every watch message.
@@ -76,6 +77,8 @@ pub enum WireResponse<'a> {
     Put(&'a PutResponse),
     DeleteRange(&'a DeleteRangeResponse),
     Txn(&'a TxnResponse),
+    Extended(&'a ExtendedResponse),
+    Fence { revision: i64, number: u64 },
     Compact { revision: i64 },
     LeaseGrant { revision: i64, id: i64, ttl_s: i64 },
     LeaseRevoke { revision: i64 },
@@ -101,6 +104,8 @@ impl<'a> WireResponse<'a> {
             Response::Put(put) => WireResponse::Put(put),
             Response::DeleteRange(delete) => WireResponse::DeleteRange(delete),
             Response::Txn(txn) => WireResponse::Txn(txn),
+            Response::Extended(extended) => WireResponse::Extended(extended),
+            &Response::Fence { revision, number } => WireResponse::Fence { revision, number },
             Response::Compact { revision } => WireResponse::Compact { revision: *revision },
             Response::LeaseGrant { revision, id, ttl_s } => {
                 WireResponse::LeaseGrant { revision: *revision, id: *id, ttl_s: *ttl_s }
@@ -122,6 +127,8 @@ impl<'a> WireResponse<'a> {
             WireResponse::Put(_) => Opcode::PutReply,
             WireResponse::DeleteRange(_) => Opcode::DeleteRangeReply,
             WireResponse::Txn(_) => Opcode::TxnReply,
+            WireResponse::Extended(_) => Opcode::ExtendedTxnReply,
+            WireResponse::Fence { .. } => Opcode::FenceReply,
             WireResponse::Compact { .. } => Opcode::CompactReply,
             WireResponse::LeaseGrant { .. } => Opcode::LeaseGrantReply,
             WireResponse::LeaseRevoke { .. } => Opcode::LeaseRevokeReply,
@@ -146,7 +153,9 @@ impl<'a> WireResponse<'a> {
             WireResponse::Put(put) => put.revision,
             WireResponse::DeleteRange(delete) => delete.revision,
             WireResponse::Txn(txn) => txn.revision,
+            WireResponse::Extended(extended) => extended.txn.revision,
             WireResponse::Authenticate { revision }
+            | WireResponse::Fence { revision, .. }
             | WireResponse::Compact { revision }
             | WireResponse::LeaseGrant { revision, .. }
             | WireResponse::LeaseRevoke { revision }
@@ -173,6 +182,8 @@ impl<'a> WireResponse<'a> {
             WireResponse::Put(put) => encode_put(put, output),
             WireResponse::DeleteRange(delete) => encode_delete_range(delete, output),
             WireResponse::Txn(txn) => txn::encode_response(txn, output),
+            WireResponse::Extended(extended) => extended.encode(output),
+            WireResponse::Fence { number, .. } => output.extend_from_slice(&number.to_le_bytes()),
             WireResponse::Authenticate { .. }
             | WireResponse::Compact { .. }
             | WireResponse::LeaseRevoke { .. } => {}
@@ -253,9 +264,10 @@ impl Answer {
         let response = match opcode {
             Opcode::PingReply => Answer::Ping,
             Opcode::AuthenticateReply => Answer::Authenticate,
-            Opcode::RangeReply | Opcode::RangeStreamReply | Opcode::RangeChunk => {
-                Answer::Range(decode_range(&mut reader, revision)?)
-            }
+            Opcode::RangeReply
+            | Opcode::RangeStreamReply
+            | Opcode::RangeChunk
+            | Opcode::ListReply => Answer::Range(decode_range(&mut reader, revision)?),
             Opcode::PutReply => Answer::Put(decode_put(&mut reader, revision)?),
             Opcode::DeleteRangeReply => {
                 Answer::DeleteRange(decode_delete_range(&mut reader, revision)?)

@@ -11,12 +11,13 @@
 //! Source: docs/format/wire.md.
 
 use super::cluster::ClusterRequest;
+use super::coordination::CoordinationRequest;
 use super::error::Malformed;
 use super::failover::FailoverRequest;
 use super::frame::{Frame, check_frame, declared_size_bytes};
 use super::hello::{
-    ClientHello, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_REPEATS, FEATURE_STREAMS, FEATURES,
-    ServerHello, ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
+    ClientHello, FEATURE_COORDINATION, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_REPEATS,
+    FEATURE_STREAMS, FEATURES, ServerHello, ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
 };
 use super::keyspace::KeyspaceRequest;
 use super::limits;
@@ -116,6 +117,16 @@ pub trait WireApplication {
         unreachable!("an application that offers streams handles them")
     }
 
+    /// Handles a request of a session [with coordination](WireSession::with_coordination).
+    fn on_coordination_request(
+        &mut self,
+        _: &mut Outbox,
+        _request_id: u64,
+        _: CoordinationRequest<'_>,
+    ) -> Flow {
+        unreachable!("an application that offers coordination handles it")
+    }
+
     /// The client has granted more credit. The ID may be any number.
     fn on_range_credit(&mut self, _request_id: u64, _granted_bytes: i64) {}
 
@@ -187,6 +198,12 @@ impl WireSession {
     #[must_use]
     pub fn with_repeats(self) -> WireSession {
         WireSession { failover_features: self.failover_features | FEATURE_REPEATS, ..self }
+    }
+
+    /// Offers [`FEATURE_COORDINATION`] to the clients that get failover.
+    #[must_use]
+    pub fn with_coordination(self) -> WireSession {
+        WireSession { failover_features: self.failover_features | FEATURE_COORDINATION, ..self }
     }
 
     /// Whether both sides support [`FEATURE_FAILOVER`].
@@ -481,11 +498,7 @@ impl WireSession {
         }
         let request = match Request::decode(frame.opcode, frame.body) {
             Ok(request) => request,
-            Err(Malformed::TxnDepth) => {
-                self.outbox.begin_request(request_id);
-                self.outbox.error(request_id, &TOO_MANY_OPS);
-                return Ok(Flow::Continue);
-            }
+            Err(Malformed::TxnDepth) => return Ok(self.refuse_deep_txn(request_id)),
             Err(Malformed::Opcode) => return self.on_other_frame(frame, app),
             Err(malformed) => return Err(malformed.into()),
         };
@@ -500,12 +513,32 @@ impl WireSession {
     }
 
     #[cold]
+    fn refuse_deep_txn(&mut self, request_id: u64) -> Flow {
+        self.outbox.begin_request(request_id);
+        self.outbox.error(request_id, &TOO_MANY_OPS);
+        Flow::Continue
+    }
+
     #[inline(never)]
     fn on_other_frame(
         &mut self,
         frame: Frame<'_>,
         app: &mut impl WireApplication,
     ) -> Result<Flow, Status> {
+        if self.outbox.has_feature(FEATURE_COORDINATION) {
+            let request = match CoordinationRequest::decode(frame.opcode, frame.body) {
+                Err(Malformed::TxnDepth) => return Ok(self.refuse_deep_txn(frame.request_id)),
+                decoded => decoded?,
+            };
+            if let Some(request) = request {
+                self.outbox.begin_request(frame.request_id);
+                return Ok(app.on_coordination_request(
+                    &mut self.outbox,
+                    frame.request_id,
+                    request,
+                ));
+            }
+        }
         if frame.opcode == Opcode::RangeStream && self.outbox.has_feature(FEATURE_STREAMS) {
             let request = RangeStreamRequest::decode(frame.body)?;
             self.outbox.begin_request(frame.request_id);

@@ -6,7 +6,10 @@
 //!
 //! Source: etcd's `server/etcdserver/apply/auth.go` and `server/auth/store.go`.
 
-use api::{Access, Caller, Command, DeleteRangeRequest, PutRequest, Reject, RequestOp, TxnRequest};
+use api::{
+    Access, Caller, Command, Computation, DeleteRangeRequest, ExtendedTxn, FenceRequest,
+    PutRequest, Reject, RequestOp, TxnRequest, prefix_end,
+};
 
 use super::{Auth, Interval, ROOT, User};
 use crate::command::properties::{Keys, Permission, properties};
@@ -151,22 +154,46 @@ impl Auth {
                 outcome => outcome,
             },
             Permission::On(Keys::Delete(delete)) => self.check_delete(caller, delete),
-            Permission::On(Keys::Txn(txn)) => match self.check_txn(caller, txn) {
-                Ok(()) => {
-                    for lease in leases_of(txn) {
-                        if let Err(reject) = under_lease(lease)? {
-                            return Ok(Err(reject));
-                        }
-                    }
-                    Ok(())
-                }
-                refused => refused,
-            },
+            Permission::On(Keys::Txn(txn)) => {
+                under_leases_of(txn, self.check_txn(caller, txn), under_lease)?
+            }
+            Permission::On(Keys::Extended(extended)) => {
+                let checked = self.check_extended(caller, extended);
+                under_leases_of(extended.placeholders(), checked, under_lease)?
+            }
+            Permission::On(Keys::Fence(FenceRequest::Verify { key, .. })) => {
+                let check = |wanted| self.check_range(caller, wanted, (key, b""));
+                check(Access::Read).and_then(|()| check(Access::Write))
+            }
+            Permission::On(Keys::Fence(step)) => self.check_prefix(caller, step.subject()),
             Permission::On(Keys::OfLease(id)) => under_lease(id)?,
             Permission::Root => self.check_root(caller),
             Permission::Login => self.check_authenticated(caller),
             Permission::Unchecked => Ok(()),
         })
+    }
+
+    fn check_extended(
+        &self,
+        caller: Option<&Caller<'_>>,
+        extended: &ExtendedTxn<'_>,
+    ) -> Result<(), Reject> {
+        self.check_txn(caller, extended.placeholders())?;
+        for (put, computation) in extended.all_computed() {
+            match computation {
+                Computation::Add { .. } => {
+                    self.check_range(caller, Access::Read, (put.key, b""))?
+                }
+                Computation::Append => self.check_prefix(caller, put.key)?,
+                Computation::Grant { .. } => {}
+            }
+        }
+        extended.fence.map_or(Ok(()), |fence| self.check_prefix(caller, fence.name))
+    }
+
+    /// Checks that the caller may write every key that begins with `prefix`.
+    fn check_prefix(&self, caller: Option<&Caller<'_>>, prefix: &[u8]) -> Result<(), Reject> {
+        self.check_range(caller, Access::Write, (prefix.max(&[0]), &prefix_end(prefix)))
     }
 
     fn check_put(&self, caller: Option<&Caller<'_>>, put: &PutRequest<'_>) -> Result<(), Reject> {
@@ -213,6 +240,22 @@ impl Auth {
         }
         Ok(())
     }
+}
+
+/// If a transaction's keys were `checked` with success, checks each of its leases.
+fn under_leases_of<E>(
+    txn: &TxnRequest<'_>,
+    checked: Result<(), Reject>,
+    mut under_lease: impl FnMut(i64) -> Result<Result<(), Reject>, E>,
+) -> Result<Result<(), Reject>, E> {
+    if checked.is_ok() {
+        for lease in leases_of(txn) {
+            if let Err(reject) = under_lease(lease)? {
+                return Ok(Err(reject));
+            }
+        }
+    }
+    Ok(checked)
 }
 
 /// The leases that a transaction may put keys under.

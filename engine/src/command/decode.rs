@@ -5,9 +5,9 @@
 
 use api::{
     AlarmAction, AlarmType, BootstrapMember, Caller, ClusterVersion, Command, Compare,
-    CompareResult, CompareTarget, DeleteRangeRequest, LoginKey, Operand, ProposalId, PutRequest,
-    RangeRequest, RequestOp, RevokeCause, STAMP_SIZE_BYTES, SortOrder, SortTarget, TxnRequest,
-    VersionLayout,
+    CompareResult, CompareTarget, DeleteRangeRequest, ExtendedTxn, FenceRequest, LoginKey, Operand,
+    ProposalId, PutRequest, RangeRequest, RequestOp, RevokeCause, STAMP_SIZE_BYTES, SortOrder,
+    SortTarget, TxnRequest, VersionLayout,
 };
 
 use super::kind::*;
@@ -50,6 +50,7 @@ fn takes_stamp(command: &Command<'_>) -> bool {
     match command {
         Command::AsUser { command, .. } => takes_stamp(command),
         Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => true,
+        Command::Extended(_) => true,
         Command::LeaseGrant { .. } | Command::LeaseRevoke { .. } => true,
         _ => false,
     }
@@ -80,6 +81,10 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
         KIND_PUT => Command::Put(take_put(reader)?),
         KIND_DELETE_RANGE => Command::DeleteRange(take_delete_range(reader)?),
         KIND_TXN => Command::Txn(take_txn(reader, 1)?),
+        KIND_EXTENDED => Command::Extended(take_extended(reader)?),
+        KIND_FENCE => {
+            Command::Fence(FenceRequest::decode(reader.bytes()?).ok_or(Malformed::Field("fence"))?)
+        }
         KIND_COMPACT => Command::Compact { revision: reader.i64()? },
         KIND_COMPACT_STEP => {
             Command::CompactStep { mark_main: reader.i64()?, mark_sub: reader.i64()? }
@@ -151,6 +156,11 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
             change: keyspace::take_change(reader)?,
         },
         KIND_KEYSPACE_CONFIGURE => Command::KeyspaceConfigure(policy::take_configuration(reader)?),
+        KIND_KEYSPACE_CONFIGURE_TXN_OPS => {
+            let mut configuration = policy::take_configuration(reader)?;
+            configuration.policy.txn_ops_max = Some(reader.u32()?);
+            Command::KeyspaceConfigure(configuration)
+        }
         KIND_ROOT_RESET => Command::RootReset(Box::new(policy::take_root(reader)?)),
         KIND_KEYSPACE_DROP => Command::KeyspaceDrop { name: reader.text("name")? },
         KIND_AUTH => Command::Auth(auth::take(reader)?),
@@ -272,6 +282,15 @@ fn take_txn<'a>(reader: &mut Reader<'a>, depth: usize) -> Result<TxnRequest<'a>,
     }
     let (success, failure) = (take_branch(reader, depth)?, take_branch(reader, depth)?);
     Ok(TxnRequest { compare, success, failure })
+}
+
+#[inline(never)]
+fn take_extended<'a>(reader: &mut Reader<'a>) -> Result<Box<ExtendedTxn<'a>>, Malformed> {
+    let (first_lease, txn) = (reader.i64()?, take_txn(reader, 1)?);
+    let mut extended =
+        ExtendedTxn::decode(txn, reader.bytes()?).ok_or(Malformed::Field("extension"))?;
+    extended.first_lease = first_lease;
+    Ok(Box::new(extended))
 }
 
 fn take_branch<'a>(reader: &mut Reader<'a>, depth: usize) -> Result<Vec<RequestOp<'a>>, Malformed> {

@@ -13,12 +13,18 @@ use super::{
     set_proposal_id,
 };
 
+/// Enough for what most extended transactions add to an ordinary one.
+const EXTENSION_SIZE_BYTES_EXPECTED: usize = 128;
+
 /// Appends the entry for `command` to `out`. Fields longer than `u32::MAX` are the caller's error.
 pub fn encode(command: &Command<'_>, proposal: ProposalId, out: &mut Vec<u8>) {
     let start = out.len();
     if let Command::Txn(txn) = command {
         // Growing past a large value would copy it again, and double the memory that the log holds.
         out.reserve(COMMAND_HEADER_SIZE_BYTES + txn_size_bytes(txn));
+    } else if let Command::Extended(extended) = command {
+        let txn_bytes = txn_size_bytes(extended.placeholders());
+        out.reserve(COMMAND_HEADER_SIZE_BYTES + txn_bytes + EXTENSION_SIZE_BYTES_EXPECTED);
     }
     put_header(kind_of(command), proposal, out);
     put_fields(command, out);
@@ -61,6 +67,12 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
         Command::Put(put) => put_put(put, out),
         Command::DeleteRange(delete) => put_delete_range(delete, out),
         Command::Txn(txn) => put_txn(txn, out),
+        Command::Extended(extended) => {
+            put_i64s(&[extended.first_lease], out);
+            put_txn(extended.placeholders(), out);
+            put_written(out, |out| extended.encode_extension(out));
+        }
+        Command::Fence(request) => put_written(out, |out| request.encode(out)),
         Command::Compact { revision } => put_i64s(&[*revision], out),
         Command::CompactStep { mark_main, mark_sub } => put_i64s(&[*mark_main, *mark_sub], out),
         Command::LeaseGrant { id, ttl_s } => put_i64s(&[*id, *ttl_s], out),
@@ -193,6 +205,8 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::Put(_) => KIND_PUT,
         Command::DeleteRange(_) => KIND_DELETE_RANGE,
         Command::Txn(_) => KIND_TXN,
+        Command::Extended(_) => KIND_EXTENDED,
+        Command::Fence(_) => KIND_FENCE,
         Command::Compact { .. } => KIND_COMPACT,
         Command::CompactStep { .. } => KIND_COMPACT_STEP,
         Command::LeaseGrant { .. } => KIND_LEASE_GRANT,
@@ -218,6 +232,9 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::KeyspaceCreate { .. } => KIND_KEYSPACE_CREATE,
         Command::KeyspaceUpdate { .. } => KIND_KEYSPACE_UPDATE,
         Command::KeyspaceDrop { .. } => KIND_KEYSPACE_DROP,
+        Command::KeyspaceConfigure(it) if it.policy.txn_ops_max.is_some() => {
+            KIND_KEYSPACE_CONFIGURE_TXN_OPS
+        }
         Command::KeyspaceConfigure(_) => KIND_KEYSPACE_CONFIGURE,
         Command::RootReset(_) => KIND_ROOT_RESET,
         Command::RepackStep { .. } => KIND_REPACK_STEP,
@@ -246,6 +263,15 @@ fn put_size(size: usize, out: &mut Vec<u8>) {
 pub(super) fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     put_size(bytes.len(), out);
     out.extend_from_slice(bytes);
+}
+
+/// Makes a byte string of what `write` appends.
+fn put_written(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
+    put_size(0, out);
+    let start = out.len();
+    write(out);
+    let size = size_field(out.len() - start);
+    out[start - size.len()..start].copy_from_slice(&size);
 }
 
 fn put_texts(texts: &[&str], out: &mut Vec<u8>) {

@@ -67,6 +67,12 @@ pub(super) const KIND_REPACK_STEP: u8 = 36;
 pub(super) const KIND_TRIM_WRITERS: u8 = 37;
 pub(super) const KIND_LOGIN_KEY: u8 = 38;
 
+// Cluster version 12.
+pub(super) const KIND_EXTENDED: u8 = 39;
+pub(super) const KIND_FENCE: u8 = 40;
+/// A keyspace configure that sets the limit on operations. One that does not uses the older kind.
+pub(super) const KIND_KEYSPACE_CONFIGURE_TXN_OPS: u8 = 41;
+
 pub(super) const OP_RANGE: u8 = 1;
 pub(super) const OP_PUT: u8 = 2;
 pub(super) const OP_DELETE_RANGE: u8 = 3;

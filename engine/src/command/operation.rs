@@ -33,17 +33,11 @@ operations! {
 /// group: its genesis, membership, keyspaces, checkpoints and lease time.
 #[inline]
 pub fn operation(entry: &[u8]) -> Option<Operation> {
-    let mut reader = Reader { rest: entry };
-    let (mut kind, _) = take_header(&mut reader).ok()?;
-    if kind == KIND_AS_USER {
-        reader.u64().ok()?;
-        reader.bytes().ok()?;
-        kind = reader.u8().ok()?;
-    }
+    let (kind, mut reader) = kind_and_fields(entry)?;
     Some(match kind {
         KIND_PUT => Operation::Put,
         KIND_DELETE_RANGE => Operation::DeleteRange,
-        KIND_TXN => Operation::Txn,
+        KIND_TXN | KIND_EXTENDED | KIND_FENCE => Operation::Txn,
         KIND_COMPACT => Operation::Compaction,
         KIND_COMPACT_STEP => Operation::CompactStep,
         KIND_LEASE_GRANT => Operation::LeaseGrant,
@@ -54,6 +48,31 @@ pub fn operation(entry: &[u8]) -> Option<Operation> {
         KIND_AUTH => return auth_operation(&mut reader),
         _ => return None,
     })
+}
+
+/// Whether an entry is an extended transaction or a step of a fence.
+pub fn is_coordination(entry: &[u8]) -> bool {
+    matches!(kind_and_fields(entry), Some((KIND_EXTENDED | KIND_FENCE, _)))
+}
+
+/// Whether an entry is an extended transaction that may grant a lease.
+#[inline]
+pub fn computes_lease(entry: &[u8]) -> bool {
+    let Some((KIND_EXTENDED, mut fields)) = kind_and_fields(entry) else { return false };
+    fields.i64().is_ok_and(|first_lease| first_lease != 0)
+}
+
+/// The kind of an entry's command, whether it has a caller or not, and the command's fields.
+#[inline(always)]
+fn kind_and_fields(entry: &[u8]) -> Option<(u8, Reader<'_>)> {
+    let mut reader = Reader { rest: entry };
+    let (mut kind, _) = take_header(&mut reader).ok()?;
+    if kind == KIND_AS_USER {
+        reader.u64().ok()?;
+        reader.bytes().ok()?;
+        kind = reader.u8().ok()?;
+    }
+    Some((kind, reader))
 }
 
 #[cold]

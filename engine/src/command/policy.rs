@@ -34,6 +34,7 @@ pub(super) fn put_configuration(configuration: &Configuration, out: &mut Vec<u8>
     put_limits(policy.limits, out);
     let switches = [policy.is_read_only, policy.only_warns, policy.requires_auth];
     out.extend(switches.map(|switch| switch.map_or(0, |is_on| 1 + u8::from(is_on))));
+    policy.txn_ops_max.into_iter().for_each(|max| out.put_u32_le(max));
 }
 
 #[cold]
@@ -51,7 +52,8 @@ pub(super) fn take_configuration(reader: &mut Reader<'_>) -> Result<Box<Configur
     let switches: [u8; 3] = reader.array()?;
     require(switches.iter().all(|switch| *switch <= 2), "policy switch")?;
     let [is_read_only, only_warns, requires_auth] = switches.map(|it| (it != 0).then_some(it == 2));
-    let policy = PolicyChange { user, limits, is_read_only, only_warns, requires_auth };
+    let policy =
+        PolicyChange { user, limits, is_read_only, only_warns, requires_auth, txn_ops_max: None };
     Ok(Box::new(Configuration { name, record, policy }))
 }
 
@@ -93,7 +95,11 @@ fn take_limits(reader: &mut Reader<'_>) -> Result<PerLimit<Option<i64>>, Malform
 pub(crate) fn encode_policy(policy: &Policy) -> Vec<u8> {
     let given = |limits: &Limits| limits.map(|max| (max != 0).then_some(max));
     let (mut out, has_root) = (Vec::new(), policy.first_root.is_some());
-    put_flags(&[policy.is_read_only, policy.only_warns, policy.requires_auth, has_root], &mut out);
+    let Policy { is_read_only, only_warns, requires_auth, txn_ops_max, .. } = *policy;
+    put_flags(&[is_read_only, only_warns, requires_auth, has_root, txn_ops_max != 0], &mut out);
+    if txn_ops_max != 0 {
+        out.put_u32_le(txn_ops_max);
+    }
     policy.first_root.iter().for_each(|root| put_root(root, &mut out));
     put_limits(given(&policy.limits), &mut out);
     for (user, limits) in &policy.users {
@@ -105,7 +111,9 @@ pub(crate) fn encode_policy(policy: &Policy) -> Vec<u8> {
 
 pub(crate) fn decode_policy(value: &[u8]) -> Result<Policy, Malformed> {
     let reader = &mut Reader { rest: value };
-    let [is_read_only, only_warns, requires_auth, has_root] = reader.flags("policy flags")?;
+    let [is_read_only, only_warns, requires_auth, has_root, has_txn_ops] =
+        reader.flags("policy flags")?;
+    let txn_ops_max = if has_txn_ops { reader.u32()? } else { 0 };
     let first_root = has_root.then(|| take_root(reader)).transpose()?;
     let limits = take_limits(reader)?.map(Option::unwrap_or_default);
     let mut users = std::collections::BTreeMap::new();
@@ -115,5 +123,5 @@ pub(crate) fn decode_policy(value: &[u8]) -> Result<Policy, Malformed> {
             take_limits(reader)?.map(Option::unwrap_or_default),
         );
     }
-    Ok(Policy { limits, users, is_read_only, only_warns, requires_auth, first_root })
+    Ok(Policy { limits, users, is_read_only, only_warns, requires_auth, first_root, txn_ops_max })
 }

@@ -2,7 +2,10 @@
 //!
 //! Invariant: the table is part of the log's meaning, so a released command's row never changes.
 
-use api::{AuthChange, Command, DeleteRangeRequest, PutRequest, RevokeCause, TxnRequest};
+use api::{
+    AuthChange, Command, DeleteRangeRequest, ExtendedTxn, FenceRequest, PutRequest, RevokeCause,
+    TxnRequest,
+};
 
 use super::standby;
 
@@ -28,6 +31,8 @@ pub(crate) enum Keys<'c> {
     Put(&'c PutRequest<'c>),
     Delete(&'c DeleteRangeRequest<'c>),
     Txn(&'c TxnRequest<'c>),
+    Extended(&'c ExtendedTxn<'c>),
+    Fence(&'c FenceRequest<'c>),
     OfLease(i64),
 }
 
@@ -49,6 +54,9 @@ pub(crate) fn properties<'c>(command: &'c Command<'c>) -> Properties<'c> {
         Command::Put(put) => (On(Keys::Put(put)), Both, true),
         Command::DeleteRange(delete) => (On(Keys::Delete(delete)), Corrupt, true),
         Command::Txn(txn) => (On(Keys::Txn(txn)), BothIfPut(txn), true),
+        Command::Extended(it) => (On(Keys::Extended(it)), BothIfPut(it.placeholders()), true),
+        Command::Fence(step @ FenceRequest::Raise { .. }) => (On(Keys::Fence(step)), Both, true),
+        Command::Fence(step) => (On(Keys::Fence(step)), Corrupt, true),
         Command::Compact { .. } => (Root, Corrupt, true),
         Command::LeaseGrant { .. } => (Login, Both, true),
         Command::LeaseRevoke { id, cause: RevokeCause::Client } => {

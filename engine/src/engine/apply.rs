@@ -24,6 +24,7 @@ use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::compaction::StepInProgress;
 use crate::mvcc::repack::RepackStep;
 use crate::mvcc::write::check::WriteError;
+use crate::mvcc::write::computed::ComputedPuts;
 use crate::mvcc::write::look_ahead::LookAhead;
 use crate::mvcc::write::prefetch;
 use crate::mvcc::write::run::{EventFeed, OpExecutor, WriteContext};
@@ -49,8 +50,10 @@ enum Stage {
     Path(PathResolver),
     /// Validating the operations of the chosen branches, starting at `slot`.
     Check { path: Vec<bool>, slot: usize },
-    /// Executing the operations.
-    Ops { path: Vec<bool>, executor: OpExecutor },
+    /// Completing the computed puts of an extended transaction.
+    Compute { path: Vec<bool>, puts: Box<ComputedPuts> },
+    /// Executing the operations. Only an extended transaction has `puts`.
+    Ops { path: Vec<bool>, executor: OpExecutor, puts: Option<Box<ComputedPuts>> },
     /// Deleting the keys of a lease.
     Revoke { executor: OpExecutor },
     /// Cleaning up after a compaction step.
@@ -230,10 +233,10 @@ impl<M: PageMap> Engine<M> {
             Ok(false) => Ok(Applied::More),
             Err(WriteError::Corruption(corruption)) => return Err(corruption.into()),
             Err(WriteError::Waiting(error)) => {
-                if let Command::Txn(txn) = command {
+                if let Command::Txn(_) | Command::Extended(_) = command {
                     let mut ahead = LookAhead::new(&self.trees, self.context(proposal).position(0));
                     self.trees.request_pages(|| {
-                        ahead.txn(txn);
+                        ahead.txn_of(command);
                         ahead.finish(budget)
                     });
                 }

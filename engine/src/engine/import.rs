@@ -36,7 +36,7 @@ pub(super) struct Progress {
     /// The number of batches applied.
     batches: u64,
     /// The position of the last version written.
-    last: Position,
+    pub last: Position,
 }
 
 impl Progress {

@@ -36,7 +36,7 @@ pub struct Outcome {
     /// The charge for the key-values of the response. After an error the entry is applied in full, but
     /// `response` lacks key-values and must not be sent.
     pub memory: Result<Charge, OverBudget>,
-    /// The lease that the entry granted or revoked.
+    /// The lease that the entry granted or revoked. An extended transaction has its leases in `response`.
     pub lease_change: Option<LeaseChange>,
     /// What the entry imported. It has no events and no `lease_change` for that.
     pub imported: Option<Imported>,

@@ -58,6 +58,9 @@ impl<M: PageMap> Engine<M> {
         if let Command::Standby { step } = command {
             return self.check_standby(step).map(|()| true);
         }
+        if let Command::Extended(_) | Command::Fence(_) = command {
+            self.check_command(command, Outputs { previous: false, event: false })?;
+        }
         let range_tombstone_keys_min = self.range_tombstone_keys_min();
         let context = PreflightContext { revision: self.revision, range_tombstone_keys_min };
         preflight.step(&self.trees, command, context, budget)
@@ -88,7 +91,11 @@ impl<M: PageMap> Engine<M> {
         let mut ahead = LookAhead::new(&self.trees, Position::first_of(self.revision + 1));
         match command {
             Command::Put(put) => ahead.put(put),
-            Command::Txn(txn) => ahead.txn(txn),
+            Command::Txn(_) => ahead.txn_of(command),
+            Command::Extended(_) => {
+                ahead.txn_of(command);
+                self.check_command(command, Outputs { previous: false, event: false })?;
+            }
             Command::DeleteRange(delete)
                 if !self.trees.uses_range_tombstone(delete, self.range_tombstone_keys_min())? =>
             {
@@ -135,6 +142,10 @@ impl<M: PageMap> Engine<M> {
                     cut::preflight_cut(&trees.keys, &trees.store, delete.key, end.as_deref())?;
                 }
             }
+            Command::Extended(extended) => {
+                misses.note(extended.fence.map_or(Ok(true), |fence| self.is_raised(&fence)));
+            }
+            Command::Fence(request) => self.check_fence(request)?,
             Command::LeaseGrant { id, .. } => needs::lease_record(trees, *id)?,
             Command::LeaseRevoke { id, .. } => self.lease(*id).map(drop)?,
             Command::LeaseRenew { ids } => {

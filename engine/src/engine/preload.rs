@@ -10,6 +10,7 @@
 //! - The pages stay pinned until the store is reopened, so repeated calls must succeed however
 //!   little memory there is.
 
+use super::fences::FENCE_PREFIX;
 use super::{Engine, OpenError};
 use crate::page::map::{Checksum, PageError, PageMap, PageNumber};
 use crate::page::meta::Meta;
@@ -59,7 +60,7 @@ fn request_all(map: &impl PageMap, meta: &Meta) -> Result<(), PageError> {
     missing.map_or(Ok(()), Err)
 }
 
-/// Reads a subtree of the system tree, except for the parts that hold only attachments. `bounds` are
+/// Reads a subtree of the system tree, except for the parts that hold only attachments or fences. `bounds` are
 /// the first bytes of the separators on either side of it.
 fn request_records<'m>(
     page: PageNumber,
@@ -67,7 +68,7 @@ fn request_records<'m>(
     bounds: [Option<u8>; 2],
     read: &mut impl FnMut(PageNumber, Checksum) -> Option<&'m [u8]>,
 ) {
-    if bounds == [Some(ATTACHMENT_PREFIX); 2] {
+    if bounds == [Some(ATTACHMENT_PREFIX); 2] || bounds == [Some(FENCE_PREFIX); 2] {
         return;
     }
     let Some(node) = read(page, checksum).map(Node::new).filter(|node| 0 < node.level()) else {

@@ -27,7 +27,7 @@ impl<M: PageMap> Engine<M> {
     }
 
     #[inline]
-    fn epoch_base(&self) -> u64 {
+    pub(super) fn epoch_base(&self) -> u64 {
         let identity = self.salvaged_identity.unwrap_or(self.history_ids.identity);
         if ClusterVersion::V11 <= self.cluster_version { identity } else { 0 }
     }

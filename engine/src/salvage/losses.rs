@@ -4,10 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use api::{Command, PutRequest, RequestOp, TxnRequest};
+use api::{Command, Computation, ExtendedTxn, PutRequest, RequestOp, TxnRequest, prefix_end};
 
 use super::{ATTACHMENT_PREFIX, Gap};
 use crate::command;
+use crate::engine::fences::FENCE_PREFIX;
 use crate::mvcc::read::range::upper_bound;
 use crate::writers::WRITERS_PREFIX;
 
@@ -70,6 +71,8 @@ pub struct Losses {
     leases_of_lost_keys: BTreeSet<i64>,
     /// Any lease may hold a lost key.
     are_attachments_lost: bool,
+    /// Any fence may belong to another holder.
+    are_fences_lost: bool,
     /// Any stamped write may be a repeat.
     pub(super) are_writers_lost: bool,
 }
@@ -97,6 +100,7 @@ impl Losses {
         for gap in gaps {
             let has_prefix = |prefix: u8| gap.overlaps(&[prefix], Some(&[prefix + 1]));
             self.are_attachments_lost |= has_prefix(ATTACHMENT_PREFIX);
+            self.are_fences_lost |= has_prefix(FENCE_PREFIX);
             self.are_writers_lost |= has_prefix(WRITERS_PREFIX);
             for kind in RecordKind::ALL.into_iter().filter(|kind| has_prefix(*kind as u8)) {
                 let within = |key: &Vec<u8>| key.strip_prefix(&[kind as u8]).map(<[u8]>::to_vec);
@@ -132,6 +136,7 @@ impl Losses {
                 are_rules_lost || self.has_keys_in(delete.key, delete.range_end)
             }
             Command::Txn(txn) => are_rules_lost || self.affect_txn(txn, has_caller),
+            Command::Extended(it) => are_rules_lost || self.affect_extended(it, has_caller),
             Command::Import { .. } | Command::Standby { .. } => {
                 are_rules_lost || !self.keys.is_empty() || self.partial_after.is_some()
             }
@@ -142,6 +147,7 @@ impl Losses {
             | Command::RootReset(_) => are_rules_lost,
             // These change nothing that a backup holds.
             Command::Genesis { .. }
+            | Command::Fence(_)
             | Command::ImportBegin
             | Command::CompactStep { .. }
             | Command::RepackStep { .. }
@@ -182,6 +188,16 @@ impl Losses {
                 RequestOp::Put(put) => self.affect_put(put, has_caller),
                 RequestOp::DeleteRange(delete) => self.has_keys_in(delete.key, delete.range_end),
                 RequestOp::Txn(nested) => self.affect_txn(nested, has_caller),
+            })
+    }
+
+    fn affect_extended(&self, extended: &ExtendedTxn<'_>, has_caller: bool) -> bool {
+        (self.are_fences_lost && extended.fence.is_some())
+            || self.affect_txn(extended.placeholders(), has_caller)
+            || extended.all_computed().any(|(put, computation)| match computation {
+                Computation::Add { .. } => self.has_keys_in(put.key, &[]),
+                Computation::Append => self.has_keys_in(put.key, &prefix_end(put.key)),
+                Computation::Grant { .. } => false,
             })
     }
 

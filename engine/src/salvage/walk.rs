@@ -130,6 +130,5 @@ impl<S: PageMap> Walk<'_, '_, S> {
 
 /// The first key after all that begin with `prefix`; `None` if there is none.
 fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
-    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
-    Some([&prefix[..last], &[prefix[last] + 1]].concat())
+    Some(api::prefix_end(prefix)).filter(|end| *end != [0])
 }

@@ -3,12 +3,13 @@
 //!
 //! Invariant: it is the same on a member that builds the response's key-values and on one that does not.
 
-use api::{Reject, Response, ResponseOp, TxnResponse};
+use api::extended::suffix_of;
+use api::{Computed, ExtendedResponse, Reject, Response, ResponseOp, TxnResponse};
 
 use crate::limits::{RECEIPT_BYTES, RECEIPT_NUMBER_BYTES};
 
 /// The refusals of a stamped write. A record has the position in this list, so new ones go at its end.
-pub(super) const REJECTS: [Reject; 13] = [
+pub(super) const REJECTS: [Reject; 18] = [
     Reject::PermissionDenied,
     Reject::UserEmpty,
     Reject::AuthOldRevision,
@@ -22,6 +23,11 @@ pub(super) const REJECTS: [Reject; 13] = [
     Reject::Corrupt,
     Reject::Restoring,
     Reject::Standby,
+    Reject::NotANumber,
+    Reject::SumOverflows,
+    Reject::OutOfBounds,
+    Reject::SuffixesTaken,
+    Reject::Fenced,
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +39,8 @@ pub(crate) struct Receipt {
 }
 
 /// The numbers of a response. A deletion has its count, and a grant its lease and TTL. A transaction has 1
-/// if it succeeded and otherwise 0, and then the numbers of its operations. Any other write has one 0.
+/// if it succeeded and otherwise 0, and then the numbers of its operations. An extended one adds each sum,
+/// the index of each appended key, and each lease and its TTL. Any other write has one 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Summary {
     Rejected(Reject),
@@ -57,6 +64,7 @@ impl Summary {
         match response {
             Response::DeleteRange(delete) => Summary::One(delete.deleted),
             Response::Txn(txn) => Summary::of_txn(txn),
+            Response::Extended(extended) => Summary::of_extended(extended),
             Response::LeaseGrant { id, ttl_s, .. } => Summary::Several(Box::new([*id, *ttl_s])),
             Response::Rejected { reject, .. } if REJECTS.contains(reject) => {
                 Summary::Rejected(*reject)
@@ -83,6 +91,25 @@ impl Summary {
         }
         let mut numbers = Vec::new();
         collect(txn, &mut numbers);
+        Summary::Several(numbers.into())
+    }
+
+    #[inline(never)]
+    fn of_extended(extended: &ExtendedResponse) -> Summary {
+        let summary = Summary::of_txn(&extended.txn);
+        if extended.computed.is_empty() {
+            return summary;
+        }
+        let mut numbers = summary.numbers().expect("it was not refused").to_vec();
+        for computed in &extended.computed {
+            match computed {
+                Computed::Sum(sum) => numbers.push(*sum),
+                Computed::Key(key) => {
+                    numbers.push(suffix_of(key).expect("it was appended").1.into())
+                }
+                Computed::Lease { id, ttl_s } => numbers.extend([id, ttl_s]),
+            }
+        }
         Summary::Several(numbers.into())
     }
 

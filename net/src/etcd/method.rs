@@ -151,9 +151,14 @@ methods! {
     KeyspacesStatus = 60, "corestonepb.Keyspaces", "Status", Unary;
     KeyspacesResetRoot = 61, "corestonepb.Keyspaces", "ResetRoot", Unary;
     KeyspacesAccess = 62, "corestonepb.Keyspaces", "Access", Unary;
-    HealthCheck = 63, "grpc.health.v1.Health", "Check", Unary;
-    HealthWatch = 64, "grpc.health.v1.Health", "Watch", ServerStream;
-    HealthList = 65, "grpc.health.v1.Health", "List", Unary;
+    Add = 63, "corestonepb.Coordination", "Add", Unary;
+    Append = 64, "corestonepb.Coordination", "Append", Unary;
+    PutWithTtl = 65, "corestonepb.Coordination", "PutWithTTL", Unary;
+    ExtendedTxn = 66, "corestonepb.Coordination", "Txn", Unary;
+    List = 67, "corestonepb.Coordination", "List", Unary;
+    HealthCheck = 68, "grpc.health.v1.Health", "Check", Unary;
+    HealthWatch = 69, "grpc.health.v1.Health", "Watch", ServerStream;
+    HealthList = 70, "grpc.health.v1.Health", "List", Unary;
 }
 
 impl Method {

@@ -128,6 +128,8 @@ pub fn error_status(outcome: &Outcome) -> Option<Status> {
             Response::Put(_)
             | Response::DeleteRange(_)
             | Response::Txn(_)
+            | Response::Extended(_)
+            | Response::Fence { .. }
             | Response::Compact { .. }
             | Response::LeaseGrant { .. }
             | Response::LeaseRevoke { .. }

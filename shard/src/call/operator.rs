@@ -7,7 +7,7 @@
 use api::keyspace::{DEFAULT_NAME, KeyspaceOptions, is_valid_name};
 use api::policy::{
     Configuration, LOCKED_HASH, Limit, PolicyChange, RecordChange, Root, TICKET_PREFIX,
-    USER_SIZE_BYTES_MAX,
+    TXN_OPS_MAX, TXN_OPS_NAME, USER_SIZE_BYTES_MAX,
 };
 use api::status::{self, Code, Status};
 use net::etcd::proto::corestonepb::configure_request::Switch;
@@ -66,10 +66,15 @@ impl KeyspaceCall {
             ..PolicyChange::default()
         };
         for given in &request.limits {
+            if given.limit == TXN_OPS_NAME {
+                policy.txn_ops_max = Some(txn_ops_max(given.max, &policy.user)?);
+                continue;
+            }
             let at = Limit::ALL.iter().position(|limit| limit.name() == given.limit);
             let names = || Limit::ALL.map(Limit::name).join(", ");
-            let at =
-                at.ok_or_else(|| invalid(&format!("unknown limit; use one of {}", names())))?;
+            let at = at.ok_or_else(|| {
+                invalid(&format!("unknown limit; use one of {}, {TXN_OPS_NAME}", names()))
+            })?;
             policy.limits[at] = Some(given.max);
         }
         let settings = request.settings.unwrap_or_default();
@@ -124,6 +129,14 @@ fn root_of(given: &RootCredentials) -> Result<Root, Status> {
         password_hash: password_hash.to_owned(),
         common_name: user_name(&given.common_name)?,
     })
+}
+
+fn txn_ops_max(given: i64, user: &str) -> Result<u32, Status> {
+    let rule = format!(
+        "--max-{TXN_OPS_NAME} is at most {TXN_OPS_MAX}, or 0 for the members' flag, and is not for one user"
+    );
+    let max = u32::try_from(given).ok().filter(|max| *max <= TXN_OPS_MAX && user.is_empty());
+    max.ok_or_else(|| invalid(&rule))
 }
 
 fn switch(number: i32) -> Result<Option<bool>, Status> {

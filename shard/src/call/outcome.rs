@@ -196,7 +196,7 @@ impl Unavailable {
     /// The error for a write that was applied but whose response does not fit in the memory budget.
     pub fn for_lost_response(response: &api::Response) -> Unavailable {
         match response {
-            api::Response::Txn(_) => Unavailable::ResponseLost,
+            api::Response::Txn(_) | api::Response::Extended(_) => Unavailable::ResponseLost,
             _ => Unavailable::PrevKvLost,
         }
     }

@@ -13,7 +13,7 @@ use engine::command::{self, Operation};
 use engine::engine::{
     Applied, ApplyError, EventsState, Followed, Imported, Outcome as EntryOutcome,
 };
-use engine::lease::LeaseChange;
+use engine::lease::{Lease, LeaseChange};
 use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{PageError, PageMap};
 use raft::{Entry, EntryKind, Index};
@@ -318,6 +318,9 @@ impl<M: PageMap> Replica<M> {
         } else {
             self.record_entry(&outcome, metrics, fx);
             self.writes.quota.on_applied(takes_space(&outcome.response));
+            for (id, ttl_s) in outcome.response.computed_leases() {
+                self.on_granted(Lease { id, ttl_s }, metrics);
+            }
         }
         if outcome.members_changed && is_done(&outcome.response) {
             self.membership.reload(&self.cx.config, &self.cx.engine, &mut self.cx.members);
@@ -326,11 +329,7 @@ impl<M: PageMap> Replica<M> {
         let is_complete = outcome.events == EventsState::Complete;
         self.watches.publish(cx, is_complete, outcome.changed_ranges.as_deref());
         match outcome.lease_change {
-            Some(LeaseChange::Granted(lease)) => {
-                metrics.add(Scalar::LeasesGranted, 1);
-                metrics.observe(Histogram::LeaseTtl, lease.ttl_s.max(0) as u64);
-                self.leases.clock.start(lease.id, lease.ttl_s, cx.step.now_us());
-            }
+            Some(LeaseChange::Granted(lease)) => self.on_granted(lease, metrics),
             Some(LeaseChange::Revoked(id)) => {
                 metrics.add(Scalar::LeasesRevoked, 1);
                 self.limiter.on_lease_ended(id);
@@ -354,6 +353,12 @@ impl<M: PageMap> Replica<M> {
             Some((waiter, _)) => self.on_own_applied(waiter, &outcome.response, metrics),
             None => {}
         }
+    }
+
+    fn on_granted(&mut self, lease: Lease, metrics: &mut Metrics) {
+        metrics.add(Scalar::LeasesGranted, 1);
+        metrics.observe(Histogram::LeaseTtl, lease.ttl_s.max(0) as u64);
+        self.leases.clock.start(lease.id, lease.ttl_s, self.cx.step.now_us());
     }
 
     /// A stamped write was not executed.
@@ -532,10 +537,8 @@ impl<M: PageMap> Replica<M> {
         match outcome.open.as_ref().map_or(&outcome.response, |open| open.partial_response()) {
             Response::Put(_) => metrics.add(Scalar::Puts, 1),
             Response::DeleteRange(_) => metrics.add(Scalar::Deletes, 1),
-            Response::Txn(txn) => {
-                metrics.add(Scalar::Txns, 1);
-                count_operations(txn, metrics);
-            }
+            Response::Txn(txn) => count_txn(txn, metrics),
+            Response::Extended(extended) => count_txn(&extended.txn, metrics),
             Response::Compact { .. } => self.compaction.on_compacted(cx, metrics, fx),
             // As in etcd, naming a compacted revision is no failure.
             Response::Rejected { reject, .. } => is_success = *reject == Reject::Compacted,
@@ -543,6 +546,12 @@ impl<M: PageMap> Replica<M> {
         }
         metrics.observe_work(Series::apply(operation, is_success), cx.step.now_us() - started_us);
     }
+}
+
+#[inline]
+fn count_txn(txn: &TxnResponse, metrics: &mut Metrics) {
+    metrics.add(Scalar::Txns, 1);
+    count_operations(txn, metrics);
 }
 
 fn is_done(response: &Response) -> bool {
@@ -560,7 +569,6 @@ fn takes_space(response: &Response) -> bool {
     }
     match response {
         Response::Put(_) | Response::LeaseGrant { .. } => true,
-        Response::Txn(txn) => has_put(txn),
-        _ => false,
+        response => response.txn().is_some_and(has_put),
     }
 }

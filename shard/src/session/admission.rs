@@ -26,9 +26,9 @@ use crate::ids::ConnectionId;
 use crate::replica::encoded;
 
 /// The quota cost of a put besides its key and value, as in etcd.
-const PUT_COST_BYTES: u64 = 256;
+pub(super) const PUT_COST_BYTES: u64 = 256;
 /// The quota cost of a lease.
-const LEASE_COST_BYTES: u64 = 64;
+pub(super) const LEASE_COST_BYTES: u64 = 64;
 
 pub(super) fn range(request: &RangeRequest<'_>) -> Result<Call, Status> {
     check::check_range(request)?;
@@ -104,8 +104,7 @@ pub(super) fn txn(
     route: Route,
     request: TxnRequest<'_>,
 ) -> Result<Call, Status> {
-    check::check_txn(&request, context.config.clients.max_txn_ops)?;
-    check_txn_storable(&request, 1)?;
+    check::check_txn(&request, context.txn_ops_max(route))?;
     if is_read_only(&request) {
         let ranges = || request.success.iter().chain(&request.failure);
         // A transaction with only comparisons may be stale in etcd. Here it is linearizable.
@@ -116,17 +115,28 @@ pub(super) fn txn(
         check_size(context, bytes.len())?;
         return Ok(Call::ReadTxn { command: bytes, serializable });
     }
-    if has_list(&request) && context.is_response_memory_low(route) {
+    let class = class_of_txn(context, route, &request, 0)?;
+    encode(context, &Command::Txn(request), class)
+}
+
+/// Checks that a transaction may be proposed. It takes `extra_cost_bytes` of the quota besides its puts.
+#[inline]
+pub(super) fn class_of_txn(
+    context: &Context,
+    route: Route,
+    request: &TxnRequest<'_>,
+    extra_cost_bytes: u64,
+) -> Result<ProposalClass, Status> {
+    check_txn_storable(request, 1)?;
+    if has_list(request) && context.is_response_memory_low(route) {
         // Refuse now, because an applied transaction cannot be refused for the size of its
         // response.
         return Err(status::TOO_MANY_REQUESTS);
     }
-    let cost_bytes = txn_cost_bytes(&request);
-    let class = match cost_bytes {
+    Ok(match txn_cost_bytes(request) + extra_cost_bytes {
         0 => ProposalClass::Other,
-        _ => ProposalClass::Write { cost_bytes },
-    };
-    encode(context, &Command::Txn(request), class)
+        cost_bytes => ProposalClass::Write { cost_bytes },
+    })
 }
 
 #[inline(never)]
@@ -141,12 +151,17 @@ fn ttl_s_min(election_timeout_us: u64) -> i64 {
     i64::try_from(us.div_ceil(1_000_000)).expect("an election timeout is at most minutes")
 }
 
-#[inline(never)]
-pub(super) fn lease_grant(context: &mut Context, id: i64, ttl_s: i64) -> Result<Call, Status> {
+/// The TTL of a lease for which a client has requested `ttl_s`.
+pub(super) fn granted_ttl_s(context: &Context, ttl_s: i64) -> Result<i64, Status> {
     if LEASE_TTL_S_MAX < ttl_s {
         return Err(status::LEASE_TTL_TOO_LARGE);
     }
-    let ttl_s = ttl_s.max(ttl_s_min(context.config.raft.election_timeout_us));
+    Ok(ttl_s.max(ttl_s_min(context.config.raft.election_timeout_us)))
+}
+
+#[inline(never)]
+pub(super) fn lease_grant(context: &mut Context, id: i64, ttl_s: i64) -> Result<Call, Status> {
+    let ttl_s = granted_ttl_s(context, ttl_s)?;
     let id = if id == 0 { context.random_lease_id() } else { id };
     let class = ProposalClass::Write { cost_bytes: LEASE_COST_BYTES };
     encode(context, &Command::LeaseGrant { id, ttl_s }, class)
@@ -180,7 +195,11 @@ pub(super) fn auth_change(context: &Context, change: AuthChange<'_>) -> Result<C
     encode(context, &Command::Auth(change), ProposalClass::Other)
 }
 
-fn encode(context: &Context, command: &Command<'_>, class: ProposalClass) -> Result<Call, Status> {
+pub(super) fn encode(
+    context: &Context,
+    command: &Command<'_>,
+    class: ProposalClass,
+) -> Result<Call, Status> {
     if context.cluster_version < command.first_version() {
         return Err(errors::status_of(Unavailable::ClusterVersionTooOld));
     }

@@ -123,6 +123,9 @@ impl CallRecord {
             Outcome::ReadTxn(Ok(txn)) | Outcome::Applied(Response::Txn(txn)) => {
                 self.request_count = txn.responses.len() as u32;
             }
+            Outcome::Applied(Response::Extended(it)) => {
+                self.request_count = it.txn.responses.len() as u32
+            }
             Outcome::Failed(Unavailable::Limited) => self.is_limited = true,
             _ => {}
         }

@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::keyspace::GroupKey;
-use api::status::{AUTH_FAILED, NO_PASSWORD_USER, PASSWORD_TOO_LONG, Status, TOO_MANY_REQUESTS};
+use api::status::{
+    AUTH_FAILED, NO_PASSWORD_USER, PASSWORD_TOO_LONG, Status, TOO_MANY_OPS, TOO_MANY_REQUESTS,
+};
 use net::etcd::method::{Kind, Method};
 use serde_json::json;
 
@@ -104,7 +106,7 @@ impl ClientLog {
     #[inline(never)]
     pub fn on_failed_call(
         &mut self,
-        call: &CallRecord,
+        (call, group): (&CallRecord, GroupKey),
         status: &Status,
         catalog: Option<&Arc<Catalog>>,
         now_us: u64,
@@ -114,10 +116,15 @@ impl ClientLog {
             let message = "refused a call at a bound on work in progress; reduce the load, or see Limits in the manual";
             let reason = format!("{}: {}", call.method.path(), status.message);
             if let Some(left_out) = self.take_line(&reason, now_us) {
-                let mut fields = keyspace_fields(call.group, catalog);
+                let mut fields = keyspace_fields(group, catalog);
                 fields.extend([("api", json!(call.api_name())), ("reason", json!(reason))]);
                 self.warnings.push((message, self.complete(fields, call.connection, left_out)));
             }
+        } else if *status == TOO_MANY_OPS {
+            let message = "refused a transaction with too many operations; split it, or raise the limit with \
+                           `corestone ctl keyspace update --max-txn-ops`";
+            let fields = keyspace_fields(group, catalog);
+            self.on_refused(call.connection, (message, &status.message), fields, now_us);
         } else if call.method == Method::Authenticate {
             self.on_login_failed(call, status, catalog, now_us);
         }

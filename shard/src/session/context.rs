@@ -220,6 +220,12 @@ impl Context {
         self.memory.responses(route.group()).is_low()
     }
 
+    /// The most operations in each list of a transaction.
+    #[inline]
+    pub fn txn_ops_max(&self, route: Route) -> usize {
+        self.directory.txn_ops_max(route).unwrap_or(self.config.clients.max_txn_ops)
+    }
+
     /// The cluster ID, member ID and term for response headers.
     #[inline]
     pub fn responder(&self, raft_term: u64) -> Responder {
@@ -259,8 +265,23 @@ impl Context {
             self.log.on_slow_call(call, claim, status, self.directory.catalog(), self.now_us);
         }
         if status.code != Code::Ok {
-            self.log.on_failed_call(call, status, self.directory.catalog(), self.now_us);
+            self.log.on_failed_call(
+                (call, call.group),
+                status,
+                self.directory.catalog(),
+                self.now_us,
+            );
         }
+    }
+
+    /// Queues a log line, if one is due, about a request for `route` that was refused before it was sent.
+    pub fn log_failure(&mut self, call: &CallRecord, route: Route, status: &Status) {
+        self.log.on_failed_call(
+            (call, route.group()),
+            status,
+            self.directory.catalog(),
+            self.now_us,
+        );
     }
 
     /// Keeps a request with this priority, or else as a slow one. A stream's duration is no latency, and

@@ -9,6 +9,7 @@
 //!   member's cores may differ for a moment.
 
 use core::net::IpAddr;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -199,6 +200,8 @@ pub(crate) struct Directory {
     created: Vec<u64>,
     /// By slot. A free slot has the route of the core's own keyspace.
     routes: Vec<Route>,
+    /// The keyspaces that have their own limit on a transaction's operations, by [`Route::created_index`].
+    txn_ops_max: BTreeMap<u64, usize>,
 }
 
 impl Directory {
@@ -206,7 +209,14 @@ impl Directory {
         let own = config.keyspaces.iter().find(|keyspace| keyspace.group == config.group);
         let own = own.expect("a core serves one of the member's keyspaces").name.clone();
         let fixed = config.keyspaces.iter().map(|keyspace| keyspace.name.clone()).collect();
-        Directory { own, fixed, catalog: None, created: Vec::new(), routes: vec![Route::OWN] }
+        Directory {
+            own,
+            fixed,
+            catalog: None,
+            created: Vec::new(),
+            routes: vec![Route::OWN],
+            txn_ops_max: BTreeMap::new(),
+        }
     }
 
     /// The newest catalog, once this core has been sent one.
@@ -223,7 +233,24 @@ impl Directory {
             self.routes.resize(self.routes.len().max(slot + 1), Route::OWN);
             self.routes[slot] = Route::to_shard(Some(record), shard).expect("the shard is listed");
         }
+        self.adopt_policies_of(&catalog);
         self.catalog = Some(catalog);
+    }
+
+    /// Takes from a catalog only what a fixed keyspace's core needs.
+    pub fn adopt_policies_of(&mut self, catalog: &Catalog) {
+        let given = catalog.policies.iter().filter(|(_, policy)| policy.txn_ops_max != 0);
+        let limits = given.filter_map(|(name, policy)| {
+            let index = if *name == self.own { 0 } else { catalog.find(name)?.created_index };
+            Some((index, policy.txn_ops_max as usize))
+        });
+        self.txn_ops_max = limits.collect();
+    }
+
+    /// The keyspace's own limit on the operations in each list of a transaction.
+    #[inline]
+    pub fn txn_ops_max(&self, route: Route) -> Option<usize> {
+        self.txn_ops_max.get(&route.created_index()).copied()
     }
 
     /// The route to a group, if this core knows it.

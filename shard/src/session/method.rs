@@ -58,13 +58,20 @@ pub(super) fn properties(method: Method) -> MethodProperties {
     match method {
         Method::Range
         | Method::RangeStream
+        | Method::List
         | Method::Hash
         | Method::HashKv
         | Method::Usage
         | Method::LeaseLeases
         | Method::LeaseTimeToLive
         | Method::Snapshot => MethodProperties { held: Held::Read, ..plain },
-        Method::Put | Method::DeleteRange | Method::Compact => {
+        Method::Put
+        | Method::DeleteRange
+        | Method::Compact
+        | Method::Add
+        | Method::Append
+        | Method::PutWithTtl
+        | Method::ExtendedTxn => {
             MethodProperties { held: Held::Write, outlives_reset: true, ..plain }
         }
         // A transaction is a read or a write, depending on its operations.

@@ -18,6 +18,7 @@ mod client_log;
 mod concurrency;
 mod connection;
 mod context;
+mod coordination;
 pub(crate) mod counted;
 mod deferred;
 mod directory;
@@ -200,6 +201,11 @@ impl SessionLayer {
         assert!(known.is_none(), "connection IDs are never reused");
         self.touch(connection);
         unread.into_iter().for_each(|bytes| self.on_received(connection, bytes, fx));
+    }
+
+    /// Puts in force what the sessions of a fixed keyspace check of its policy.
+    pub fn adopt_policies_of(&mut self, catalog: &Catalog) {
+        self.context.directory.adopt_policies_of(catalog);
     }
 
     #[cold]

@@ -5,10 +5,13 @@
 //! - No write puts a key into a shard other than its own.
 //! - A keyspace with one shard admits every request, without hashing a key.
 
-use api::TxnRequest;
 use api::keyspace::{GroupKey, HostedId, KeyspaceRecord, shard_of};
-use api::routing::{CROSS_SHARD_TXN, WRONG_SHARD, shard_of_range, shard_of_txn};
+use api::routing::{
+    CROSS_SHARD_TXN, LOCAL_LEASE_MARK, LOCAL_LEASE_RANDOM_BITS, WRONG_SHARD, shard_of_extended,
+    shard_of_range, shard_of_txn,
+};
 use api::status::{Code, Status};
+use api::{ExtendedTxn, TxnRequest};
 
 /// One shard of one keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +46,21 @@ impl Route {
         self.group
     }
 
+    /// The same for all shards of a keyspace.
+    #[inline]
+    pub fn created_index(self) -> u64 {
+        self.created_index
+    }
+
+    /// Makes a lease ID of a `random` one. In a sharded keyspace it has the mark of a local lease, and its
+    /// lowest bits are the shard's number.
+    pub fn local_lease_id(self, random: i64) -> i64 {
+        let bits = (1 << LOCAL_LEASE_RANDOM_BITS) - i64::from(self.shards.next_power_of_two());
+        let local =
+            LOCAL_LEASE_MARK << LOCAL_LEASE_RANDOM_BITS | random & bits | i64::from(self.shard);
+        if self.is_sharded() { local } else { random }
+    }
+
     pub fn is_sharded(self) -> bool {
         1 < self.shards
     }
@@ -73,6 +91,13 @@ impl Route {
             return Ok(());
         }
         shard_of_txn(txn, self.shards)?.map_or(Ok(()), |shard| self.check_shard(shard))
+    }
+
+    pub fn check_extended(self, extended: &ExtendedTxn<'_>) -> Result<(), Status> {
+        if self.shards == 1 {
+            return Ok(());
+        }
+        shard_of_extended(extended, self.shards)?.map_or(Ok(()), |shard| self.check_shard(shard))
     }
 
     fn check_shard(self, shard: u16) -> Result<(), Status> {

@@ -33,6 +33,7 @@ impl<M: PageMap> Shard<M> {
                 self.route_call(origin, call, fx);
             }
             (Message::Catalog(catalog), Some(local)) if self.hosted.is_none() => {
+                self.sessions.adopt_policies_of(&catalog);
                 local.replica.adopt_policy_of(&catalog)
             }
             (Message::Catalog(catalog), _) => self.on_catalog(catalog, fx),

@@ -70,11 +70,20 @@ impl<M: PageMap> Engine<M> {
                 Response::DeleteRange(response)
             }
             Command::DeleteRange(_) => {
-                let stage = Stage::Ops { path: Vec::new(), executor: OpExecutor::default() };
+                let stage =
+                    Stage::Ops { path: Vec::new(), executor: OpExecutor::default(), puts: None };
                 return Ok(Some(Box::new(stage)));
             }
             Command::Txn(_) if self.maybe_swap(command, outcome, feed, budget)? => return Ok(None),
-            Command::Txn(_) => return Ok(Some(Box::new(Stage::Path(PathResolver::default())))),
+            Command::Extended(extended)
+                if !extended.fence.map_or(Ok(true), |fence| self.is_raised(&fence))? =>
+            {
+                self.rejected(Reject::Fenced)
+            }
+            Command::Txn(_) | Command::Extended(_) => {
+                return Ok(Some(Box::new(Stage::Path(PathResolver::default()))));
+            }
+            Command::Fence(request) => self.apply_fence(request, budget)?,
             Command::LeaseRevoke { id, .. } => {
                 if self.lease(*id)?.is_some() {
                     return Ok(Some(Box::new(Stage::Revoke { executor: OpExecutor::default() })));

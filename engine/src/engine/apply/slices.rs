@@ -2,16 +2,17 @@
 //!
 //! Invariant: the command's revision is published only with its last slice.
 
-use api::{Command, Reject, RequestOp, Response, ResponseOp, TxnResponse};
+use api::{Command, ExtendedResponse, Reject, RequestOp, Response, ResponseOp, TxnResponse};
 
 use super::Stage;
 use crate::engine::changed_ranges::changed_ranges;
 use crate::engine::{Engine, EventsState, Outcome};
 use crate::lease::LeaseChange;
-use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::read::open_txn::OpenTxn;
 use crate::mvcc::read::range::check_in_txn;
 use crate::mvcc::write::check::WriteError;
+use crate::mvcc::write::computed::ComputedPuts;
 use crate::mvcc::write::run::{EventFeed, OpExecutor};
 use crate::mvcc::write::txn::{assemble, flatten};
 use crate::page::map::{PageError, PageMap};
@@ -81,7 +82,11 @@ impl<M: PageMap> Engine<M> {
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
     ) -> Result<bool, WriteError> {
-        let Command::Txn(txn) = command else { panic!("a transaction is in progress") };
+        let (txn, extended) = match command {
+            Command::Txn(txn) => (txn, None),
+            Command::Extended(extended) => (extended.placeholders(), Some(&**extended)),
+            _ => panic!("a transaction is in progress"),
+        };
         if let Stage::Path(resolver) = stage {
             let (trees, at) = (&self.trees, self.revision);
             if !trees.scan_or_wait(budget, |budget| resolver.step(trees, txn, at, budget))? {
@@ -102,24 +107,60 @@ impl<M: PageMap> Engine<M> {
                     return Ok(false);
                 }
             }
-            *stage = Stage::Ops { path: std::mem::take(path), executor: OpExecutor::default() };
+            let path = std::mem::take(path);
+            *stage = match extended.map(|it| Box::new(ComputedPuts::new(it, &path, self.revision)))
+            {
+                Some(puts) => Stage::Compute { path, puts },
+                None => Stage::Ops { path, executor: OpExecutor::default(), puts: None },
+            };
         }
-        let Stage::Ops { path, executor } = stage else { panic!("a checked transaction runs") };
+        if let (Stage::Compute { path, puts }, Some(extended)) = (&mut *stage, extended) {
+            let trees = &self.trees;
+            match trees
+                .scan_or_wait(budget, |budget| puts.step(trees, (extended, path[0]), budget))?
+            {
+                Ok(Step::Done(())) => {}
+                Ok(Step::More) => return Ok(false),
+                Err(reject) => {
+                    outcome.response = self.rejected(reject);
+                    return Ok(true);
+                }
+            }
+            let (path, puts) = (std::mem::take(path), Some(std::mem::take(puts)));
+            *stage = Stage::Ops { path, executor: OpExecutor::default(), puts };
+        }
+        let Stage::Ops { path, executor, puts } = stage else {
+            panic!("a checked transaction runs")
+        };
         let context = self.context(outcome.proposal);
-        if !executor.step(&mut self.trees, &flatten(txn, path), context, feed, budget)? {
+        let is_done = match (puts.as_mut(), extended) {
+            (Some(puts), Some(extended)) => {
+                puts.grant(&mut self.trees, self.lease_clock_ms, budget)? && {
+                    let txn = puts.complete(extended, path[0]);
+                    executor.step(&mut self.trees, &flatten(&txn, path), context, feed, budget)?
+                }
+            }
+            _ => executor.step(&mut self.trees, &flatten(txn, path), context, feed, budget)?,
+        };
+        if !is_done {
             return Ok(false);
         }
         let (responses, open) =
             (std::mem::take(&mut executor.responses), std::mem::take(&mut executor.open));
         let revision = self.publish(executor, context);
         let mut response = assemble(txn, path, responses, revision);
+        let computed = puts.as_mut().map(|puts| puts.take_results());
+        let respond = |txn, computed: Option<_>| match computed {
+            Some(computed) => Response::Extended(Box::new(ExtendedResponse::new(txn, computed))),
+            None => Response::Txn(txn),
+        };
         if !open.is_empty() {
             let succeeded = response.succeeded;
-            let partial = std::mem::take(&mut response);
-            outcome.open = Some(Box::new(OpenTxn::new(Response::Txn(partial), open)));
+            let partial = respond(std::mem::take(&mut response), computed.clone());
+            outcome.open = Some(Box::new(OpenTxn::new(partial, open)));
             response = TxnResponse { revision, succeeded, responses: Vec::new() };
         }
-        outcome.response = Response::Txn(response);
+        outcome.response = respond(response, computed);
         outcome.memory = executor.meter.finish();
         Ok(true)
     }

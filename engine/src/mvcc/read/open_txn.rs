@@ -33,8 +33,7 @@ impl OpenTxn {
     /// Wraps a response that still lacks the results of `ranges`.
     pub(crate) fn new(response: Response, ranges: VecDeque<(usize, RangeRead)>) -> OpenTxn {
         assert!(ranges.iter().is_sorted_by(|(index, _), (next, _)| index < next));
-        let size =
-            if let Response::Txn(txn) = &response { txn.size() } else { ResponseSize::default() };
+        let size = response.txn().map(TxnResponse::size).unwrap_or_default();
         OpenTxn { size, response, ranges, read: VecDeque::new() }
     }
 
@@ -98,6 +97,7 @@ impl OpenTxn {
             Response::Put(put) => put.prev_kv = only_read(),
             Response::DeleteRange(delete) => delete.prev_kvs = only_read(),
             Response::Txn(txn) => fill(txn, &mut 0, &mut self.read),
+            Response::Extended(extended) => fill(&mut extended.txn, &mut 0, &mut self.read),
             _ => {}
         }
         assert!(self.read.is_empty(), "every deferred range has a placeholder");

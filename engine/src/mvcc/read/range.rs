@@ -12,6 +12,7 @@
 //! Source: etcd's `server/etcdserver/txn/range.go`.
 
 mod chunks;
+mod level;
 
 use std::mem::take;
 
@@ -20,6 +21,7 @@ use api::{
     range_contains,
 };
 use chunks::Chunks;
+use level::OwnedLevel;
 
 use super::ahead::EventsAhead;
 use super::key_scan::{ENTRIES_PER_UNIT, KeyScan, Next, SliceEnd};
@@ -46,6 +48,8 @@ pub struct RangeRead {
     has_sent_chunk: bool,
     /// Set if the response is streamed.
     chunks: Option<Box<Chunks>>,
+    /// Set if it lists one level.
+    level: Option<Box<OwnedLevel>>,
     phase: Phase,
     /// Where gathering, and later counting, continues.
     scan: KeyScan,
@@ -173,6 +177,7 @@ impl RangeRead {
             pinned: 0 < request.revision,
             has_sent_chunk: false,
             chunks: None,
+            level: None,
             request: owned,
             at,
             header_revision: current,
@@ -308,6 +313,12 @@ impl RangeRead {
         let request = &self.request;
         let end = upper_bound(&request.key, &request.range_end);
         match self.phase {
+            // The next leaves may all belong to one folder. Only as many as have followed the last are requested.
+            Phase::Gather if self.level.is_some() => {
+                let (entries_max, needs_values) = (self.scan.passed(), request.needs_values());
+                self.scan
+                    .read_ahead(trees, self.at, end.as_deref(), entries_max, &|_| needs_values);
+            }
             Phase::Gather | Phase::ChunkFull => {
                 // One more row shows that there are more. As many entries as were skipped so far
                 // may be skipped again.
@@ -367,6 +378,9 @@ impl RangeRead {
         if self.request.range_end.is_empty() {
             return self.gather_single(trees, budget);
         }
+        if self.level.is_some() {
+            return self.gather_level(trees, budget);
+        }
         // The scan and the range are lent out, so that the visits may change the rest.
         let (mut scan, end) = (take(&mut self.scan), take(&mut self.request.range_end));
         let bound = (end != [0]).then_some(end.as_slice());
@@ -417,6 +431,11 @@ impl RangeRead {
         Ok(())
     }
 
+    #[inline]
+    fn is_full(&self) -> bool {
+        self.request.kept_max.is_some_and(|max| max <= self.kept)
+    }
+
     /// Keeps a row if it passes the filters. Returns false if the row exceeds the limit, or belongs
     /// to the next chunk.
     fn keep<'s, M: PageMap>(
@@ -432,7 +451,7 @@ impl RangeRead {
         if !request.passes(version) {
             return Ok(true);
         }
-        if request.kept_max.is_some_and(|max| max <= self.kept) {
+        if self.is_full() {
             self.more = true;
             return Ok(false);
         }

@@ -5,9 +5,11 @@
 
 use std::collections::VecDeque;
 
+use api::extended::appended_key;
 use api::{
-    Command, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
-    RequestOp, Response, ResponseOp, TxnRequest, TxnResponse,
+    Command, Computation, Computed, DeleteRangeRequest, DeleteRangeResponse, ExtendedResponse,
+    ExtendedTxn, PutRequest, PutResponse, RangeRequest, RequestOp, Response, ResponseOp,
+    TxnRequest, TxnResponse,
 };
 
 use super::open_txn::OpenTxn;
@@ -50,11 +52,28 @@ impl<'n> Walk<'n> {
             Command::Put(put) => self.number().and(self.put(put)).map(Response::Put)?,
             Command::DeleteRange(delete) => Response::DeleteRange(self.delete(delete)?),
             Command::Txn(txn) => Response::Txn(TxnResponse { revision, ..self.txn(txn)? }),
+            Command::Extended(extended) => Response::Extended(Box::new(self.extended(extended)?)),
             Command::LeaseGrant { .. } => {
                 Response::LeaseGrant { revision, id: self.number()?, ttl_s: self.number()? }
             }
             _ => self.number().map(|_| Response::LeaseRevoke { revision })?,
         })
+    }
+
+    fn extended(&mut self, extended: &ExtendedTxn<'_>) -> Option<ExtendedResponse> {
+        let txn = TxnResponse { revision: self.revision, ..self.txn(extended.placeholders())? };
+        let computed = extended.computed(txn.succeeded).map(|(_, put, computation)| {
+            let number = self.number()?;
+            Some(match computation {
+                Computation::Add { .. } => Computed::Sum(number),
+                Computation::Append => {
+                    Computed::Key(appended_key(put.key, txn.revision, number.try_into().ok()?))
+                }
+                Computation::Grant { .. } => Computed::Lease { id: number, ttl_s: self.number()? },
+            })
+        });
+        let computed = computed.collect::<Option<_>>()?;
+        Some(ExtendedResponse::new(txn, computed))
     }
 
     fn txn(&mut self, txn: &TxnRequest<'_>) -> Option<TxnResponse> {

@@ -5,9 +5,10 @@
 //! - Nothing is changed, and no result depends on what is requested.
 //! - The work is bounded: only the beginning of a long write is covered.
 
-use api::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use api::{Command, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 use super::check::LOOK_AHEAD_CHANGES;
+use super::computed::with_likely_puts;
 use super::deletion::next_live_key;
 use super::needs::{self, Outputs};
 use crate::lease;
@@ -49,7 +50,16 @@ impl<'t, M: PageMap> LookAhead<'t, M> {
         Outputs { previous, event: self.trees.checks.had_events }
     }
 
-    pub(crate) fn txn(&mut self, txn: &TxnRequest<'_>) {
+    /// Covers a transaction, whether it is extended or not.
+    pub(crate) fn txn_of(&mut self, command: &Command<'_>) {
+        match command {
+            Command::Txn(txn) => self.txn(txn),
+            Command::Extended(it) => with_likely_puts(it, self.at.main - 1, |txn| self.txn(txn)),
+            _ => panic!("the command is a transaction"),
+        }
+    }
+
+    fn txn(&mut self, txn: &TxnRequest<'_>) {
         for compare in &txn.compare {
             let is_value_read = compare.target == api::CompareTarget::Value;
             self.read(compare.key, compare.range_end, is_value_read);

@@ -8,6 +8,7 @@
 //!   names.
 
 pub(crate) mod check;
+pub(crate) mod computed;
 pub(crate) mod deletion;
 pub(crate) mod look_ahead;
 pub(crate) mod metered;

@@ -15,6 +15,7 @@
 
 use api::{Command, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
+use super::computed::with_likely_puts;
 use super::deletion;
 use crate::lease;
 use crate::mvcc::budget::{Step, WorkBudget};
@@ -66,9 +67,13 @@ impl Preflight {
                 walk.deletion(delete.key, delete.range_end)
             }
             Command::Txn(txn) => walk.txn(txn),
+            Command::Extended(extended) => {
+                with_likely_puts(extended, revision, |txn| walk.txn(txn))
+            }
             Command::LeaseRevoke { id, .. } => walk.lease(*id),
-            // Background steps and import batches have preflights of their own.
+            // Background steps, fences and import batches have preflights of their own.
             Command::CompactStep { .. }
+            | Command::Fence(_)
             | Command::RepackStep { .. }
             | Command::Import { .. }
             | Command::Standby { .. }

@@ -6,10 +6,12 @@
 //!
 //! Source: etcd's server/etcdserver/api/v3rpc/key.go.
 
-use api::status::Status;
+use std::borrow::Cow;
+
+use api::status::{Code, Status};
 use api::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
-    status,
+    Computation, DeleteRangeRequest, ExtendedTxn, PutRequest, RangeRequest, RequestOp, SortOrder,
+    SortTarget, TxnRequest, status,
 };
 
 mod overlap;
@@ -119,6 +121,28 @@ pub fn check_delete(request: &DeleteRangeRequest<'_>) -> Result<(), Status> {
 pub fn check_txn(txn: &TxnRequest<'_>, ops_max: usize) -> Result<(), Status> {
     check_ops(txn, ops_max, Placeholders::None)?;
     overlap::check_overlap(txn)
+}
+
+/// Like [`check_txn`]. An append chooses a key that no other operation puts, so it conflicts with none.
+pub fn check_extended(extended: &ExtendedTxn<'_>, ops_max: usize) -> Result<(), Status> {
+    let txn = extended.placeholders();
+    check_ops(txn, ops_max, Placeholders::None)?;
+    if extended
+        .all_computed()
+        .any(|(_, it)| matches!(it, Computation::Add { min, max, .. } if max < min))
+    {
+        let rule = "corestone: the lower bound of a sum must not be above its upper bound";
+        return Err(Status::fixed(Code::InvalidArgument, rule));
+    }
+    for (succeeded, ops) in [(true, &txn.success), (false, &txn.failure)] {
+        let mut ops = Cow::Borrowed(&ops[..]);
+        for (position, ..) in extended.computed(succeeded).filter(|it| it.2 == Computation::Append)
+        {
+            ops.to_mut()[position] = RequestOp::Range(RangeRequest::default());
+        }
+        overlap::check_branch(&ops)?;
+    }
+    Ok(())
 }
 
 /// Whether a range without a key may be a placeholder.

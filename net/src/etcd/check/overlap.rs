@@ -31,7 +31,7 @@ pub(super) fn check_overlap(txn: &TxnRequest<'_>) -> Result<(), Status> {
 
 /// Checks one branch. A short branch without nested transactions is compared pairwise, without
 /// allocating.
-fn check_branch(branch: &[RequestOp<'_>]) -> Result<(), Status> {
+pub(super) fn check_branch(branch: &[RequestOp<'_>]) -> Result<(), Status> {
     let is_nested = branch.iter().any(|op| matches!(op, RequestOp::Txn(_)));
     if is_nested || SHORT_OPS_MAX < branch.len() {
         return changes_of(branch).map(|_| ());

@@ -9,6 +9,7 @@
 //! - Decoding follows the protobuf rules: fields may come in any order, the last value of a scalar
 //!   wins, an embedded message that appears twice is merged, and unknown fields are skipped.
 
+mod coordination;
 mod kv;
 mod lease;
 mod txn;
@@ -18,6 +19,9 @@ mod watch;
 mod differential_test;
 
 use api::status::{Code, Status};
+pub use coordination::{
+    decode_add, decode_append, decode_extended_txn, decode_list, decode_put_with_ttl,
+};
 pub use kv::{CompactionRequest, decode_compaction, decode_delete_range, decode_put, decode_range};
 pub use lease::{
     LeaseGrantRequest, LeaseTimeToLiveRequest, decode_lease_grant, decode_lease_keep_alive,

@@ -39,23 +39,13 @@ const _: () = assert!(TXN_ELEMENTS_MAX * size_of::<RequestOp<'_>>() <= 4 << 20);
 /// - It contains something that the result cannot represent. The error is then the first one in
 ///   etcd's order.
 pub fn decode_txn(message: &[u8], ops_max: usize) -> Result<TxnRequest<'_>, Status> {
-    let elements_left = TXN_ELEMENTS_MAX.max(ops_max.saturating_mul(LISTS));
-    let mut decoder =
-        TxnDecoder { ops_max, elements_left, has_deferred_error: false, is_too_large: false };
-    let mut txn = TxnRequest::default();
-    if let Err(malformed) = decoder.merge_txn(&mut txn, message, TXN_DEPTH_MAX) {
-        return Err(match malformed {
-            Malformed::TooDeep if decoder.is_too_large => status::TOO_MANY_OPS,
-            _ => malformed.into(),
-        });
-    }
-    if decoder.has_deferred_error {
-        check::check_with_placeholders(&txn, ops_max)?;
-    }
+    let (mut decoder, mut txn) = (TxnDecoder::new(ops_max), TxnRequest::default());
+    decoder.merge_txn(&mut txn, message, TXN_DEPTH_MAX).map_err(|it| decoder.refusal(it))?;
+    decoder.finish(&txn)?;
     Ok(txn)
 }
 
-struct TxnDecoder {
+pub(super) struct TxnDecoder {
     ops_max: usize,
     /// Whether a placeholder or an overlong list was decoded, so that validation must run.
     has_deferred_error: bool,
@@ -77,6 +67,27 @@ enum OpDraft<'a> {
 }
 
 impl TxnDecoder {
+    pub(super) fn new(ops_max: usize) -> TxnDecoder {
+        let elements_left = TXN_ELEMENTS_MAX.max(ops_max.saturating_mul(LISTS));
+        TxnDecoder { ops_max, elements_left, has_deferred_error: false, is_too_large: false }
+    }
+
+    pub(super) fn refusal(&self, malformed: Malformed) -> Status {
+        match malformed {
+            Malformed::TooDeep if self.is_too_large => status::TOO_MANY_OPS,
+            _ => malformed.into(),
+        }
+    }
+
+    /// Refuses the decoded transaction if it has a placeholder or an overlong list.
+    pub(super) fn finish(&self, txn: &TxnRequest<'_>) -> Result<(), Status> {
+        if self.has_deferred_error {
+            check::check_with_placeholders(txn, self.ops_max)
+        } else {
+            Ok(())
+        }
+    }
+
     fn merge_txn<'a>(
         &mut self,
         txn: &mut TxnRequest<'a>,
@@ -126,7 +137,7 @@ impl TxnDecoder {
         Ok(())
     }
 
-    fn read_op<'a>(
+    pub(super) fn read_op<'a>(
         &mut self,
         message: &'a [u8],
         depth_left: usize,
@@ -192,7 +203,7 @@ impl TxnDecoder {
     }
 }
 
-fn read_compare(message: &[u8]) -> Result<Compare<'_>, Malformed> {
+pub(super) fn read_compare(message: &[u8]) -> Result<Compare<'_>, Malformed> {
     let mut compare = Compare::default();
     let mut fields = Fields::new(message);
     while let Some((number, value)) = fields.next_field()? {

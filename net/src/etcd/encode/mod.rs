@@ -8,6 +8,7 @@
 //!   exception is the `fragment` field of a watch response.
 
 mod cluster;
+mod coordination;
 mod kv;
 mod lease;
 mod pieces;
@@ -21,6 +22,7 @@ pub use cluster::{
     AlarmMember, encode_alarms, encode_hash, encode_hash_kv, encode_header_only,
     encode_health_check, encode_health_unknown_service, encode_snapshot,
 };
+pub use coordination::{encode_extended, encode_list};
 pub use kv::{
     encode_compaction, encode_delete_range, encode_key_value, encode_put, encode_range,
     encode_range_stream,

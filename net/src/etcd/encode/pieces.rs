@@ -11,8 +11,11 @@
 
 use std::collections::VecDeque;
 
-use api::{DeleteRangeResponse, KvList, KvQueue, RangeResponse, ResponseOp, TxnResponse};
+use api::{
+    DeleteRangeResponse, ExtendedResponse, KvList, KvQueue, RangeResponse, ResponseOp, TxnResponse,
+};
 
+use super::coordination::{extended_tail, list_tail};
 use super::kv::{delete_range_body, key_value, key_value_field_size_bytes, put_body};
 use super::{Header, Responder};
 use crate::etcd::protobuf::writer;
@@ -48,6 +51,22 @@ impl ResponsePieces {
     /// An `etcdserverpb.TxnResponse`.
     pub fn of_txn(responder: &Responder, response: TxnResponse) -> ResponsePieces {
         txn(&responder.at(response.revision), response)
+    }
+
+    /// A `corestonepb.ExtendedTxnResponse`.
+    pub fn of_extended(responder: &Responder, response: ExtendedResponse) -> ResponsePieces {
+        let mut pieces = ResponsePieces::of_txn(responder, response.txn);
+        pieces.bytes(|out| extended_tail(out, &response.computed));
+        pieces
+    }
+
+    /// A `corestonepb.ListResponse`.
+    pub fn of_list(responder: &Responder, response: RangeResponse) -> ResponsePieces {
+        let mut tail = Vec::new();
+        list_tail(&mut tail, &response);
+        let mut pieces = ResponsePieces::of_range(responder, response);
+        pieces.bytes(|out| *out = tail);
+        pieces
     }
 
     /// Bytes that are left.

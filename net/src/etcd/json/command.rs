@@ -46,6 +46,8 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
         }),
         Command::AsUser { command, .. } => return write_command(out, command),
         Command::Genesis { .. }
+        | Command::Extended(_)
+        | Command::Fence(_)
         | Command::ImportBegin
         | Command::Standby { .. }
         | Command::Import { .. }

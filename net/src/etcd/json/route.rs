@@ -73,6 +73,11 @@ fn paths_of(method: Method) -> &'static [&'static str] {
         Method::KeyspacesStatus => &["keyspaces/status"],
         Method::KeyspacesResetRoot => &["keyspaces/reset-root"],
         Method::KeyspacesAccess => &["keyspaces/access"],
+        Method::Add => &["coordination/add"],
+        Method::Append => &["coordination/append"],
+        Method::PutWithTtl => &["coordination/put-with-ttl"],
+        Method::ExtendedTxn => &["coordination/txn"],
+        Method::List => &["coordination/list"],
         Method::RangeStream | Method::HealthCheck | Method::HealthWatch | Method::HealthList => &[],
     }
 }

@@ -761,6 +761,80 @@ pub(super) static CORESTONEPB_ACCESSRESPONSE: Message = Message { fields: &[
     Field { number: 1, name: "shards", json_name: "shards", kind: Kind::Uint32, is_repeated: false, union: None },
     Field { number: 2, name: "fixed_urls", json_name: "fixedUrls", kind: Kind::String, is_repeated: true, union: None },
 ] };
+pub(super) static CORESTONEPB_ADDREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "key", json_name: "key", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 2, name: "delta", json_name: "delta", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 3, name: "min", json_name: "min", kind: Kind::Int64, is_repeated: false, union: Some("corestonepb.AddRequest._min") },
+    Field { number: 4, name: "max", json_name: "max", kind: Kind::Int64, is_repeated: false, union: Some("corestonepb.AddRequest._max") },
+] };
+pub(super) static CORESTONEPB_ADDRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&ETCDSERVERPB_RESPONSEHEADER), is_repeated: false, union: None },
+    Field { number: 2, name: "value", json_name: "value", kind: Kind::Int64, is_repeated: false, union: Some("corestonepb.AddResponse._value") },
+] };
+pub(super) static CORESTONEPB_APPENDREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 2, name: "value", json_name: "value", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 3, name: "lease", json_name: "lease", kind: Kind::Int64, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_APPENDRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&ETCDSERVERPB_RESPONSEHEADER), is_repeated: false, union: None },
+    Field { number: 3, name: "key", json_name: "key", kind: Kind::Bytes, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_PUTWITHTTLREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "key", json_name: "key", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 2, name: "value", json_name: "value", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 3, name: "TTL", json_name: "TTL", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 4, name: "if_absent", json_name: "ifAbsent", kind: Kind::Bool, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_PUTWITHTTLRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&ETCDSERVERPB_RESPONSEHEADER), is_repeated: false, union: None },
+    Field { number: 4, name: "lease", json_name: "lease", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 5, name: "TTL", json_name: "TTL", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 6, name: "written", json_name: "written", kind: Kind::Bool, is_repeated: false, union: Some("corestonepb.PutWithTTLResponse._written") },
+] };
+pub(super) static CORESTONEPB_EXTENDEDOP: Message = Message { fields: &[
+    Field { number: 1, name: "request_range", json_name: "requestRange", kind: Kind::Message(&ETCDSERVERPB_RANGEREQUEST), is_repeated: false, union: Some("corestonepb.ExtendedOp.request") },
+    Field { number: 2, name: "request_put", json_name: "requestPut", kind: Kind::Message(&ETCDSERVERPB_PUTREQUEST), is_repeated: false, union: Some("corestonepb.ExtendedOp.request") },
+    Field { number: 3, name: "request_delete_range", json_name: "requestDeleteRange", kind: Kind::Message(&ETCDSERVERPB_DELETERANGEREQUEST), is_repeated: false, union: Some("corestonepb.ExtendedOp.request") },
+    Field { number: 4, name: "request_txn", json_name: "requestTxn", kind: Kind::Message(&ETCDSERVERPB_TXNREQUEST), is_repeated: false, union: Some("corestonepb.ExtendedOp.request") },
+    Field { number: 5, name: "request_add", json_name: "requestAdd", kind: Kind::Message(&CORESTONEPB_ADDREQUEST), is_repeated: false, union: Some("corestonepb.ExtendedOp.request") },
+    Field { number: 6, name: "request_append", json_name: "requestAppend", kind: Kind::Message(&CORESTONEPB_APPENDREQUEST), is_repeated: false, union: Some("corestonepb.ExtendedOp.request") },
+    Field { number: 7, name: "request_put_with_ttl", json_name: "requestPutWithTtl", kind: Kind::Message(&CORESTONEPB_PUTWITHTTLREQUEST), is_repeated: false, union: Some("corestonepb.ExtendedOp.request") },
+] };
+pub(super) static CORESTONEPB_EXTENDEDTXNREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "compare", json_name: "compare", kind: Kind::Message(&ETCDSERVERPB_COMPARE), is_repeated: true, union: None },
+    Field { number: 2, name: "success", json_name: "success", kind: Kind::Message(&CORESTONEPB_EXTENDEDOP), is_repeated: true, union: None },
+    Field { number: 3, name: "failure", json_name: "failure", kind: Kind::Message(&CORESTONEPB_EXTENDEDOP), is_repeated: true, union: None },
+] };
+pub(super) static CORESTONEPB_EXTENDEDTXNRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&ETCDSERVERPB_RESPONSEHEADER), is_repeated: false, union: None },
+    Field { number: 2, name: "succeeded", json_name: "succeeded", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 3, name: "responses", json_name: "responses", kind: Kind::Message(&ETCDSERVERPB_RESPONSEOP), is_repeated: true, union: None },
+    Field { number: 4, name: "computed", json_name: "computed", kind: Kind::Message(&CORESTONEPB_COMPUTED), is_repeated: true, union: None },
+] };
+pub(super) static CORESTONEPB_COMPUTED: Message = Message { fields: &[
+    Field { number: 2, name: "value", json_name: "value", kind: Kind::Int64, is_repeated: false, union: Some("corestonepb.Computed._value") },
+    Field { number: 3, name: "key", json_name: "key", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 4, name: "lease", json_name: "lease", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 5, name: "TTL", json_name: "TTL", kind: Kind::Int64, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_LISTREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 2, name: "delimiter", json_name: "delimiter", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 3, name: "start", json_name: "start", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 4, name: "end", json_name: "end", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 5, name: "limit", json_name: "limit", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 6, name: "revision", json_name: "revision", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 7, name: "serializable", json_name: "serializable", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 8, name: "keys_only", json_name: "keysOnly", kind: Kind::Bool, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_LISTRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&ETCDSERVERPB_RESPONSEHEADER), is_repeated: false, union: None },
+    Field { number: 2, name: "kvs", json_name: "kvs", kind: Kind::Message(&MVCCPB_KEYVALUE), is_repeated: true, union: None },
+    Field { number: 3, name: "more", json_name: "more", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 4, name: "count", json_name: "count", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 5, name: "next", json_name: "next", kind: Kind::Bytes, is_repeated: false, union: None },
+] };
 pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/etcdserverpb.KV/Range", request: &ETCDSERVERPB_RANGEREQUEST, response: &ETCDSERVERPB_RANGERESPONSE },
     MethodMessages { path: "/etcdserverpb.KV/RangeStream", request: &ETCDSERVERPB_RANGEREQUEST, response: &ETCDSERVERPB_RANGESTREAMRESPONSE },
@@ -824,4 +898,9 @@ pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/corestonepb.Keyspaces/Status", request: &CORESTONEPB_KEYSPACESTATUSREQUEST, response: &CORESTONEPB_KEYSPACESTATUSRESPONSE },
     MethodMessages { path: "/corestonepb.Keyspaces/ResetRoot", request: &CORESTONEPB_RESETROOTREQUEST, response: &CORESTONEPB_RESETROOTRESPONSE },
     MethodMessages { path: "/corestonepb.Keyspaces/Access", request: &CORESTONEPB_ACCESSREQUEST, response: &CORESTONEPB_ACCESSRESPONSE },
+    MethodMessages { path: "/corestonepb.Coordination/Add", request: &CORESTONEPB_ADDREQUEST, response: &CORESTONEPB_ADDRESPONSE },
+    MethodMessages { path: "/corestonepb.Coordination/Append", request: &CORESTONEPB_APPENDREQUEST, response: &CORESTONEPB_APPENDRESPONSE },
+    MethodMessages { path: "/corestonepb.Coordination/PutWithTTL", request: &CORESTONEPB_PUTWITHTTLREQUEST, response: &CORESTONEPB_PUTWITHTTLRESPONSE },
+    MethodMessages { path: "/corestonepb.Coordination/Txn", request: &CORESTONEPB_EXTENDEDTXNREQUEST, response: &CORESTONEPB_EXTENDEDTXNRESPONSE },
+    MethodMessages { path: "/corestonepb.Coordination/List", request: &CORESTONEPB_LISTREQUEST, response: &CORESTONEPB_LISTRESPONSE },
 ];

@@ -760,3 +760,147 @@ pub struct AccessResponse {
     #[prost(string, repeated, tag = "2")]
     pub fixed_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "2")]
+    pub delta: i64,
+    #[prost(int64, optional, tag = "3")]
+    pub min: ::core::option::Option<i64>,
+    #[prost(int64, optional, tag = "4")]
+    pub max: ::core::option::Option<i64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(int64, optional, tag = "2")]
+    pub value: ::core::option::Option<i64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "3")]
+    pub lease: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub key: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutWithTtlRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "3")]
+    pub ttl: i64,
+    #[prost(bool, tag = "4")]
+    pub if_absent: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PutWithTtlResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(int64, tag = "4")]
+    pub lease: i64,
+    #[prost(int64, tag = "5")]
+    pub ttl: i64,
+    #[prost(bool, optional, tag = "6")]
+    pub written: ::core::option::Option<bool>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExtendedOp {
+    #[prost(oneof = "extended_op::Request", tags = "1, 2, 3, 4, 5, 6, 7")]
+    pub request: ::core::option::Option<extended_op::Request>,
+}
+/// Nested message and enum types in `ExtendedOp`.
+pub mod extended_op {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Request {
+        #[prost(message, tag = "1")]
+        RequestRange(super::super::etcdserverpb::RangeRequest),
+        #[prost(message, tag = "2")]
+        RequestPut(super::super::etcdserverpb::PutRequest),
+        #[prost(message, tag = "3")]
+        RequestDeleteRange(super::super::etcdserverpb::DeleteRangeRequest),
+        #[prost(message, tag = "4")]
+        RequestTxn(super::super::etcdserverpb::TxnRequest),
+        #[prost(message, tag = "5")]
+        RequestAdd(super::AddRequest),
+        #[prost(message, tag = "6")]
+        RequestAppend(super::AppendRequest),
+        #[prost(message, tag = "7")]
+        RequestPutWithTtl(super::PutWithTtlRequest),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExtendedTxnRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub compare: ::prost::alloc::vec::Vec<super::etcdserverpb::Compare>,
+    #[prost(message, repeated, tag = "2")]
+    pub success: ::prost::alloc::vec::Vec<ExtendedOp>,
+    #[prost(message, repeated, tag = "3")]
+    pub failure: ::prost::alloc::vec::Vec<ExtendedOp>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExtendedTxnResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(bool, tag = "2")]
+    pub succeeded: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub responses: ::prost::alloc::vec::Vec<super::etcdserverpb::ResponseOp>,
+    #[prost(message, repeated, tag = "4")]
+    pub computed: ::prost::alloc::vec::Vec<Computed>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Computed {
+    #[prost(int64, optional, tag = "2")]
+    pub value: ::core::option::Option<i64>,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "4")]
+    pub lease: i64,
+    #[prost(int64, tag = "5")]
+    pub ttl: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub delimiter: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub start: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub end: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "5")]
+    pub limit: i64,
+    #[prost(int64, tag = "6")]
+    pub revision: i64,
+    #[prost(bool, tag = "7")]
+    pub serializable: bool,
+    #[prost(bool, tag = "8")]
+    pub keys_only: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub kvs: ::prost::alloc::vec::Vec<super::mvccpb::KeyValue>,
+    #[prost(bool, tag = "3")]
+    pub more: bool,
+    #[prost(int64, tag = "4")]
+    pub count: i64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub next: ::prost::bytes::Bytes,
+}

@@ -4,7 +4,12 @@
 //! - A description has no value, password or password hash.
 //! - Its size is bounded, however large the request is.
 
-use api::{Access, AlarmAction, AlarmType, AuthChange, Command, RequestOp};
+use std::collections::BTreeMap;
+
+use api::{
+    Access, AlarmAction, AlarmType, AuthChange, Command, Computation, Computed, FenceRequest,
+    RequestOp, TxnRequest,
+};
 use engine::command;
 use serde_json::{Value, json};
 
@@ -17,6 +22,7 @@ const KEYS_MAX: usize = 1_024;
 const KEY_BYTES_MAX: usize = 1_024;
 /// The most bytes of the name in a login.
 const NAME_BYTES_MAX: usize = 256;
+const APPEND: &str = "append";
 
 /// Whether the audit trail must see a call, to begin a line or to end one.
 pub(crate) fn is_audited(call: &Call) -> bool {
@@ -140,12 +146,24 @@ fn of_command(command: &Command<'_>) -> AuditLine {
         Command::DeleteRange(delete) => {
             with_key(line("delete", []), key("delete", delete.key, delete.range_end))
         }
-        Command::Txn(txn) => {
-            let mut line = line("txn", []);
-            for (branch, ops) in [(true, &txn.success), (false, &txn.failure)] {
-                add_writes(ops, branch, &mut line);
-            }
+        Command::Txn(txn) => of_txn(txn, |_, _| None),
+        Command::Extended(extended) => {
+            let computations = [false, true].map(|branch| {
+                extended.computed(branch).map(|(at, _, it)| (at, it)).collect::<BTreeMap<_, _>>()
+            });
+            let computation = |branch, at| computations[usize::from(branch)].get(&at).copied();
+            let mut line = of_txn(extended.placeholders(), computation);
+            line.details.extend(extended.fence.map(|fence| ("fence", fence_name(fence.name))));
             line
+        }
+        Command::Fence(step) => {
+            let operation = match step {
+                FenceRequest::Begin { .. } => "fence-begin",
+                FenceRequest::Verify { .. } => "fence-verify",
+                FenceRequest::Raise { .. } => "fence-raise",
+                FenceRequest::Remove { .. } => "fence-remove",
+            };
+            line(operation, [("fence", fence_name(step.subject()))])
         }
         Command::Compact { revision } => line("compact", [("compact_revision", json!(revision))]),
         Command::LeaseGrant { id, ttl_s } => {
@@ -164,18 +182,43 @@ fn of_command(command: &Command<'_>) -> AuditLine {
     }
 }
 
+fn fence_name(name: &[u8]) -> Value {
+    json!(String::from_utf8_lossy(&name[..name.len().min(KEY_BYTES_MAX)]))
+}
+
+/// `computation` gives that of the put at a position of a branch, if it has one.
+fn of_txn(
+    txn: &TxnRequest<'_>,
+    computation: impl Fn(bool, usize) -> Option<Computation>,
+) -> AuditLine {
+    let mut line = line("txn", []);
+    for (branch, ops) in [(true, &txn.success), (false, &txn.failure)] {
+        add_writes(ops, branch, &|at| computation(branch, at), &mut line);
+    }
+    line
+}
+
 /// Lists the writes of a branch. Each branch has its own bound, so that the one that does not run cannot
 /// displace the other.
-fn add_writes(ops: &[RequestOp<'_>], branch: bool, line: &mut AuditLine) {
-    for op in ops {
+fn add_writes(
+    ops: &[RequestOp<'_>],
+    branch: bool,
+    computation: &dyn Fn(usize) -> Option<Computation>,
+    line: &mut AuditLine,
+) {
+    for (at, op) in ops.iter().enumerate() {
         let (action, start, range_end) = match op {
             RequestOp::Range(_) => continue,
             RequestOp::Txn(nested) => {
-                add_writes(&nested.success, branch, line);
-                add_writes(&nested.failure, branch, line);
+                add_writes(&nested.success, branch, &|_| None, line);
+                add_writes(&nested.failure, branch, &|_| None, line);
                 continue;
             }
-            RequestOp::Put(put) => ("put", put.key, &[][..]),
+            RequestOp::Put(put) => match computation(at) {
+                Some(Computation::Add { .. }) => ("add", put.key, &[][..]),
+                Some(Computation::Append) => (APPEND, put.key, &[][..]),
+                Some(Computation::Grant { .. }) | None => ("put", put.key, &[][..]),
+            },
             RequestOp::DeleteRange(delete) => ("delete", delete.key, delete.range_end),
         };
         let count = &mut line.writes_by_branch[usize::from(branch)];
@@ -184,6 +227,25 @@ fn add_writes(ops: &[RequestOp<'_>], branch: bool, line: &mut AuditLine) {
             line.keys.push(AuditKey { branch: Some(branch), ..key(action, start, range_end) });
         }
     }
+}
+
+/// Adds what a transaction has computed to its line, which lists only the branch that ran: the appended keys
+/// in place of their prefixes, and the new leases. A sum is a value, and is left out.
+pub(super) fn add_computed(line: &mut AuditLine, all: &[Computed]) {
+    let (mut appends, mut leases) =
+        (line.keys.iter_mut().filter(|it| it.action == APPEND), Vec::new());
+    for computed in all.iter().take(KEYS_MAX) {
+        match computed {
+            Computed::Key(chosen) => {
+                appends.next().into_iter().for_each(|it| *it = key(APPEND, chosen, b""))
+            }
+            Computed::Lease { id, ttl_s } => {
+                leases.push(json!({"lease": hex_id(*id as u64), "ttl": ttl_s}))
+            }
+            Computed::Sum(_) => {}
+        }
+    }
+    line.details.extend((!leases.is_empty()).then(|| ("leases", leases.into())));
 }
 
 /// A peer URL without its `user:password@`, which has no effect.

@@ -10,7 +10,7 @@ mod describe;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use api::{Reject, Response};
+use api::{Reject, Response, TxnResponse};
 pub(crate) use describe::is_audited;
 use serde_json::json;
 
@@ -182,11 +182,11 @@ fn add_result(line: &mut AuditLine, outcome: &Outcome) {
             line.details.push(("deleted", json!(delete.deleted)));
             delete.revision
         }
-        Outcome::Applied(Response::Txn(txn)) => {
-            line.keys.retain(|key| key.branch == Some(txn.succeeded));
-            line.writes_by_branch[usize::from(!txn.succeeded)] = 0;
-            line.details.push(("succeeded", json!(txn.succeeded)));
-            txn.revision
+        Outcome::Applied(Response::Txn(txn)) => add_branch(line, txn),
+        Outcome::Applied(Response::Extended(extended)) => {
+            let revision = add_branch(line, &extended.txn);
+            describe::add_computed(line, &extended.computed);
+            revision
         }
         Outcome::Applied(Response::LeaseRevoke { revision }) => *revision,
         Outcome::MembersChanged { kind: MemberChangeKind::Added { id }, .. } => {
@@ -195,4 +195,12 @@ fn add_result(line: &mut AuditLine, outcome: &Outcome) {
         _ => return,
     };
     line.details.push(("revision", json!(revision)));
+}
+
+/// Keeps only the keys of the branch that ran, and returns the revision.
+fn add_branch(line: &mut AuditLine, txn: &TxnResponse) -> i64 {
+    line.keys.retain(|key| key.branch == Some(txn.succeeded));
+    line.writes_by_branch[usize::from(!txn.succeeded)] = 0;
+    line.details.push(("succeeded", json!(txn.succeeded)));
+    txn.revision
 }

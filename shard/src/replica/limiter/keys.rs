@@ -3,7 +3,7 @@
 //! Invariant: no count waits for the disk. Where a page is missing, it is requested, and the count errs
 //! towards a refusal.
 
-use api::{Access, Command, PutRequest, RequestOp, TxnRequest};
+use api::{Access, Command, Computation, PutRequest, RequestOp, TxnRequest};
 use engine::auth::ROOT;
 use engine::page::map::PageMap;
 
@@ -25,6 +25,13 @@ pub(super) fn growth<M: PageMap>(cx: &Context<M>, command: &Command<'_>) -> Grow
     match command {
         Command::Put(put) => of_put(cx, put),
         Command::Txn(txn) => of_txn(cx, txn),
+        Command::Extended(extended) => {
+            // An append creates a key even if its placeholder's exists.
+            let appends = extended.all_computed().filter(|(_, it)| *it == Computation::Append);
+            let missed = appends.filter(|(put, _)| of_put(cx, put).created == 0).count() as u64;
+            let Growth { created, net } = of_txn(cx, extended.placeholders());
+            Growth { created: created + missed, net: net + missed }
+        }
         _ => Growth::default(),
     }
 }

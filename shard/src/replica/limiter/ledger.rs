@@ -42,18 +42,19 @@ pub(super) struct Account {
     pub watches_max: Option<u64>,
 }
 
-/// The keys or the lease that a write in flight may add.
+/// The keys or the leases that a write in flight may add.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reservation {
-    pub limit: Limit,
     pub amount: u64,
     pub deadline_us: u64,
 }
 
+type ReservationKey = (Origin, AccountId, Limit);
+
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     accounts: BTreeMap<AccountId, Account>,
-    reservations: BTreeMap<(Origin, AccountId), Reservation>,
+    reservations: BTreeMap<ReservationKey, Reservation>,
     connections: BTreeSet<(CoreId, ConnectionId, AccountId)>,
     /// The users that were granted leases through this member.
     owners: BTreeMap<i64, AccountId>,
@@ -63,7 +64,7 @@ impl Ledger {
     pub fn size_bytes(&self) -> usize {
         // The nodes of a B-tree are about half full.
         2 * (self.accounts.len() * size_of::<(AccountId, Account)>()
-            + self.reservations.len() * size_of::<(Origin, AccountId, Reservation)>()
+            + self.reservations.len() * size_of::<(ReservationKey, Reservation)>()
             + self.connections.len() * size_of::<(CoreId, ConnectionId, AccountId)>()
             + self.owners.len() * size_of::<(i64, AccountId)>())
     }
@@ -106,34 +107,38 @@ impl Ledger {
         }
     }
 
-    pub fn reserve(&mut self, origin: Origin, id: AccountId, reservation: Reservation) {
-        self.release((origin, id));
-        *self.held(id, reservation.limit) += reservation.amount;
-        self.reservations.insert((origin, id), reservation);
+    pub fn reserve(&mut self, key: ReservationKey, reservation: Reservation) {
+        self.release(key);
+        *self.held(key.1, key.2) += reservation.amount;
+        self.reservations.insert(key, reservation);
     }
 
-    fn release(&mut self, key: (Origin, AccountId)) {
-        if let Some(Reservation { limit, amount, .. }) = self.reservations.remove(&key) {
-            *self.held(key.1, limit) -= amount;
+    fn release(&mut self, key: ReservationKey) {
+        if let Some(Reservation { amount, .. }) = self.reservations.remove(&key) {
+            *self.held(key.1, key.2) -= amount;
         }
     }
 
     /// Ends the reservations of the write that `message` responds to.
     pub fn on_message(&mut self, message: &Message) {
-        let (origin, lease) = match message {
-            Message::Put(ack) => (ack.origin, None),
+        let (origin, leases) = match message {
+            Message::Put(ack) => (ack.origin, Vec::new()),
             Message::Response(CallResponse { origin, outcome, .. }) => match outcome {
-                Outcome::Applied(Response::LeaseGrant { id, .. }) => (*origin, Some(*id)),
-                _ => (*origin, None),
+                Outcome::Applied(Response::LeaseGrant { id, .. }) => (*origin, vec![*id]),
+                Outcome::Applied(it) => (*origin, it.computed_leases().map(|(id, _)| id).collect()),
+                _ => (*origin, Vec::new()),
             },
             _ => return,
         };
-        let [first, last] = [0, u64::MAX].map(|id| (origin, AccountId(id)));
-        while let Some((&(_, id), _)) = self.reservations.range(first..=last).next() {
-            self.release((origin, id));
-            if let Some(lease) = lease.filter(|_| AccountId::STRANGERS < id) {
-                self.on_lease_ended(lease);
-                self.owners.insert(lease, id);
+        let [first, last] = [(0, Limit::Keys), (u64::MAX, Limit::Leases)]
+            .map(|(id, limit)| (origin, AccountId(id), limit));
+        while let Some((&(_, id, limit), _)) = self.reservations.range(first..=last).next() {
+            self.release((origin, id, limit));
+            for lease in
+                leases.iter().filter(|_| limit == Limit::Leases && AccountId::STRANGERS < id)
+            {
+                self.on_lease_ended(*lease);
+                self.owners.insert(*lease, id);
                 *self.held(id, Limit::Leases) += 1;
             }
         }

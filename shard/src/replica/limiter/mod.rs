@@ -191,12 +191,17 @@ impl<M: PageMap> Replica<M> {
             }
             _ => keys::Growth::default(),
         };
+        let grants = match demand {
+            Demand::Write(Some(Command::LeaseGrant { .. })) => 1,
+            Demand::Write(Some(Command::Extended(extended))) => extended.grants_max() as u64,
+            _ => 0,
+        };
         let applies = |ledger: &Ledger, scope: &Scope<'_>, limit| match limit {
             Limit::Reads => matches!(demand, Demand::Read | Demand::Watch),
             Limit::Writes => matches!(demand, Demand::Write(_)),
             Limit::Logins => matches!(demand, Demand::Login(_)),
             Limit::Keys => 0 < growth.created,
-            Limit::Leases => matches!(demand, Demand::Write(Some(Command::LeaseGrant { .. }))),
+            Limit::Leases => 0 < grants,
             Limit::Watches => matches!(demand, Demand::Watch),
             // A client that fails to log in must not take a user's place.
             Limit::Connections => {
@@ -206,7 +211,11 @@ impl<M: PageMap> Replica<M> {
         let pairs = || scopes.iter().flat_map(|scope| Limit::ALL.map(|limit| (scope, limit)));
         let is_full = self.limiter.ledger.is_full();
         for (scope, limit) in pairs() {
-            let added = if limit == Limit::Keys { growth.net } else { 1 };
+            let added = match limit {
+                Limit::Keys => growth.net,
+                Limit::Leases => grants,
+                _ => 1,
+            };
             if let Some(max) = scope.limits[limit as usize]
                 && applies(&self.limiter.ledger, scope, limit)
                 && (is_full || self.would_exceed(scope, limit, (added, max)))
@@ -230,8 +239,9 @@ impl<M: PageMap> Replica<M> {
                     account.watches_max = account.watches_max.map(|count| count + 1);
                 }
                 (Limit::Keys | Limit::Leases, Some(_)) => {
-                    let (amount, deadline_us) = (growth.created.max(1), cx.request_deadline_us());
-                    ledger.reserve(origin, scope.id, Reservation { limit, amount, deadline_us });
+                    let amount = if limit == Limit::Keys { growth.created } else { grants };
+                    let deadline_us = cx.request_deadline_us();
+                    ledger.reserve((origin, scope.id, limit), Reservation { amount, deadline_us });
                 }
                 (Limit::Connections, Some(_)) => {
                     ledger.add_connection(origin, scope.id);

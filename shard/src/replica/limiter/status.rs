@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::policy::{EACH_USER, Limit, USER_SIZE_BYTES_MAX};
+use api::policy::{EACH_USER, Limit, TXN_OPS_NAME, USER_SIZE_BYTES_MAX};
 use engine::page::map::PageMap;
 use net::etcd::proto::corestonepb::{LimitUse, PolicyStatus};
 
@@ -37,6 +37,10 @@ impl<M: PageMap> Replica<M> {
             is_measured: true,
             ..LimitUse::default()
         }];
+        if policy.txn_ops_max != 0 {
+            let (limit, max) = (TXN_OPS_NAME.to_owned(), policy.txn_ops_max.into());
+            limits.push(LimitUse { limit, max, ..LimitUse::default() });
+        }
         for user in std::iter::once(None).chain(users.into_iter().map(Some)) {
             let scope = Scope::of(&policy, user);
             let all = Limit::ALL.into_iter().zip(scope.limits);

@@ -163,6 +163,8 @@ impl<M: PageMap> Executor<'_, M> {
                     let mut read = Box::new(started);
                     if range.is_streamed() {
                         read.cut_into_chunks(CHUNK_LIMIT_BYTES);
+                    } else if let Some(level) = range.level() {
+                        read.list(level);
                     }
                     Work::Range { read, stream: None }
                 }

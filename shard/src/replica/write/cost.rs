@@ -33,6 +33,10 @@ pub(super) fn charge<M: PageMap>(
     identity: &Identity,
 ) -> Option<Charge> {
     let size_bytes = PENDING_BYTES + entry.len();
+    if operation == Some(Operation::Txn) && command::computes_lease(entry) {
+        // Most of the entry is no record, so it is charged as a call if its leases have space.
+        drop(cx.memory.try_charge(Pool::Records, PENDING_BYTES)?);
+    }
     let adds_record = match operation {
         Some(Operation::LeaseGrant) => true,
         Some(Operation::Alarm) => command::decode(entry).is_ok_and(|(_, it)| raises_alarm(&it)),

@@ -536,6 +536,8 @@ fn is_data_write(command: &Command<'_>) -> bool {
         Command::Put(_)
         | Command::DeleteRange(_)
         | Command::Txn(_)
+        | Command::Extended(_)
+        | Command::Fence(_)
         | Command::LeaseGrant { .. }
         | Command::LeaseRevoke { .. } => true,
         _ => false,

@@ -89,7 +89,7 @@ impl Writes {
             Ok(command) => command,
             Err(reject) => return cx.respond(origin, Outcome::Refused(reject)),
         };
-        if cx.engine.cluster_version() < ClusterVersion::V11
+        if cx.engine.cluster_version() < ClusterVersion::V12
             && let Some(refusal) = refusal_by_version(cx, &command)
         {
             return cx.respond(origin, refusal);
@@ -213,8 +213,15 @@ fn is_repeat(entry: &[u8]) -> bool {
     command::stamp(entry).is_some_and(|stamp| stamp.is_repeat)
 }
 
-/// Why an entry must not enter the log of a cluster version before 11, if it must not.
+/// Why an entry must not enter the log of a cluster version before 12, if it must not.
 fn refusal_by_version<M: PageMap>(cx: &Context<M>, entry: &[u8]) -> Option<Outcome> {
+    if command::is_coordination(entry) {
+        // The session has seen the default keyspace's switch, which this group is about to follow.
+        return Some(Outcome::Failed(Unavailable::Behind));
+    }
+    if ClusterVersion::V11 <= cx.engine.cluster_version() {
+        return None;
+    }
     if is_repeat(entry) {
         // Another member has applied the switch.
         return Some(Outcome::Failed(Unavailable::Behind));

@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::status::KEYSPACE_NOT_FOUND;
 use api::status::{self, Status};
 use api::wire::{
-    ClusterRequest, Condition, FailoverRequest, Flow, KeyspaceReply, KeyspaceRequest, Outbox,
-    RangeStreamRequest, Request, ShardReport, VersionRequest, WatchCreateRequest, WatchFilter,
-    WireApplication, WireResponse,
+    ClusterRequest, Condition, CoordinationRequest, FailoverRequest, Flow, KeyspaceReply,
+    KeyspaceRequest, Outbox, RangeStreamRequest, Request, ShardReport, VersionRequest,
+    WatchCreateRequest, WatchFilter, WireApplication, WireResponse,
 };
 use api::{PutRequest, RangeRequest};
 use net::etcd::check::check_range;
@@ -32,7 +32,7 @@ use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::call_record::{Api, CallRecord};
 use crate::session::route::Route;
-use crate::session::{Context, admission};
+use crate::session::{Context, admission, coordination};
 
 /// What a connection has asked of its keyspace.
 pub(super) struct Calls {
@@ -134,6 +134,16 @@ impl WireApplication for Handler<'_> {
         request: RangeStreamRequest<'_>,
     ) -> Flow {
         let called = self.range(id, &request.range, Some(request.credit_bytes), outbox);
+        self.finish(id, called, outbox)
+    }
+
+    fn on_coordination_request(
+        &mut self,
+        outbox: &mut Outbox,
+        id: u64,
+        request: CoordinationRequest<'_>,
+    ) -> Flow {
+        let called = self.call_coordination(id, request, outbox);
         self.finish(id, called, outbox)
     }
 
@@ -329,7 +339,8 @@ impl Handler<'_> {
         self.check_running()?;
         let route = self.calls.selection.target(shard)?.route;
         let record = in_flight::record_of(&request, self.connection, self.context.now_us);
-        let mut call = call_of(request, route, outbox, self.context)?;
+        let called = call_of(request, route, outbox, self.context);
+        let mut call = called.inspect_err(|why| self.log_refusal(record.as_ref(), route, why))?;
         if let Some(stamp) = outbox.request_stamp() {
             admission::add_stamp(self.context, &mut call, stamp);
         }
@@ -346,6 +357,48 @@ impl Handler<'_> {
             }
         };
         self.send(id, shard, call, kind)
+    }
+
+    /// Logs a request that is refused before it becomes a call, as gRPC does.
+    #[cold]
+    fn log_refusal(&mut self, record: Option<&CallRecord>, route: Route, why: &Status) {
+        if let Some(record) = record {
+            self.context.log_failure(record, route, why);
+        }
+    }
+
+    fn call_coordination(
+        &mut self,
+        id: u64,
+        request: CoordinationRequest<'_>,
+        outbox: &Outbox,
+    ) -> Result<(), Status> {
+        let shard = self.calls.selection.number_for_data(outbox.request_shard())?;
+        self.check_running()?;
+        let route = self.calls.selection.target(shard)?.route;
+        let is_list = matches!(request, CoordinationRequest::List(_));
+        let mut record =
+            self.record(if is_list { Method::List } else { Method::ExtendedTxn }, outbox);
+        let called = match request {
+            CoordinationRequest::Txn(extended) => {
+                record.on_txn(extended.placeholders());
+                coordination::txn(self.context, route, extended)
+            }
+            CoordinationRequest::List(list) => {
+                record.on_keys(list.prefix, b"");
+                coordination::list(&list)
+            }
+            CoordinationRequest::Fence(step) => {
+                record.on_keys(step.subject(), b"");
+                coordination::fence(self.context, route, step)
+            }
+        };
+        let mut call = called.inspect_err(|why| self.log_refusal(Some(&record), route, why))?;
+        if let Some(stamp) = outbox.request_stamp() {
+            admission::add_stamp(self.context, &mut call, stamp);
+        }
+        self.check_learner(&call)?;
+        self.send(id, shard, call, Kind::Logged(record))
     }
 
     #[inline(never)]

@@ -103,7 +103,9 @@ impl InFlight {
             Some(
                 Method::Range
                     | Method::RangeStream
+                    | Method::List
                     | Method::Txn
+                    | Method::ExtendedTxn
                     | Method::Put
                     | Method::DeleteRange
                     | Method::Compact

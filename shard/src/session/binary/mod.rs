@@ -91,7 +91,8 @@ impl BinarySession {
         let mut session = WireSession::new(identity, limits)
             .with_failover(context.identity)
             .with_streams()
-            .with_repeats();
+            .with_repeats()
+            .with_coordination();
         session.outbox().hold_input(selection.is_waiting());
         let (in_flight, streams, watches, backlogged) = Default::default();
         let calls = Calls { selection, in_flight, streams, watches, backlogged };

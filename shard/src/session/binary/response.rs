@@ -43,8 +43,11 @@ pub(super) fn send(
         }
         Outcome::Applied(applied) => outbox.respond_with_applied(id, term, applied),
         Outcome::Range(Ok(range)) => {
-            let is_streamed = matches!(kind, Kind::Logged(it) if it.method == Method::RangeStream);
-            let opcode = if is_streamed { Opcode::RangeStreamReply } else { Opcode::RangeReply };
+            let opcode = match kind {
+                Kind::Logged(it) if it.method == Method::RangeStream => Opcode::RangeStreamReply,
+                Kind::Logged(it) if it.method == Method::List => Opcode::ListReply,
+                _ => Opcode::RangeReply,
+            };
             outbox.send_range((opcode, id), term, range);
         }
         Outcome::RangeChunk(_) => unreachable!("a chunk does not end its request"),

@@ -18,13 +18,11 @@ mod request;
 use api::status::{Code, Status};
 use api::{
     Charge, DeleteRangeRequest, Event, EventType, KeyValue, PutRequest, RangeRequest,
-    RangeResponse, RequestOp, Response, SortOrder, TxnRequest, TxnResponse, status,
+    RangeResponse, RequestOp, Response, SortOrder, TxnRequest, TxnResponse, prefix_end, status,
 };
 use net::etcd::encode::message_bytes;
 use net::etcd::proto::{v3electionpb, v3lockpb};
-use parts::{
-    first_of, header, is_created, leader_message, oldest_of, prefix_end, with_unknown_code,
-};
+use parts::{first_of, header, is_created, leader_message, oldest_of, with_unknown_code};
 
 use super::route::Route;
 use super::{Context, admission};

@@ -10,13 +10,6 @@ use net::etcd::proto::{etcdserverpb, mvccpb, v3electionpb};
 
 use crate::session::Context;
 
-/// The range end that selects all keys with `prefix`, which must end with a slash.
-pub(super) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
-    let (slash, name) = prefix.split_last().expect("a prefix ends with a slash");
-    assert!(*slash == b'/');
-    [name, &[slash + 1]].concat()
-}
-
 /// A read of the oldest key in a range.
 pub(super) fn oldest_of<'a>(prefix: &'a [u8], end: &'a [u8]) -> RangeRequest<'a> {
     RangeRequest {

@@ -54,6 +54,12 @@ impl LargeResponse {
                 let kvs = std::mem::take(&mut range.kvs).into();
                 Body::Messages(RangeMessages { header, range, kvs })
             }
+            Outcome::Range(Ok(range)) if method == Method::List => {
+                Body::Message(ResponsePieces::of_list(&responder, range))
+            }
+            Outcome::Applied(Response::Extended(extended)) => {
+                Body::Message(ResponsePieces::of_extended(&responder, *extended))
+            }
             Outcome::Range(Ok(range)) => Body::Message(ResponsePieces::of_range(&responder, range)),
             Outcome::Applied(Response::DeleteRange(delete)) => {
                 Body::Message(ResponsePieces::of_delete_range(&responder, delete))
@@ -64,6 +70,7 @@ impl LargeResponse {
             // These have no encoder that works in pieces.
             Outcome::Applied(
                 Response::Put(_)
+                | Response::Fence { .. }
                 | Response::Compact { .. }
                 | Response::LeaseGrant { .. }
                 | Response::LeaseRevoke { .. }

@@ -25,7 +25,7 @@ use crate::ids::ConnectionId;
 use crate::session::call_record::CallRecord;
 use crate::session::concurrency::{Goal, Recipe};
 use crate::session::route::Route;
-use crate::session::{Context, admission};
+use crate::session::{Context, admission, coordination};
 
 /// What to do with a request message.
 pub(crate) enum Action {
@@ -54,7 +54,7 @@ pub(crate) fn action_of(
     let is_for_learners = match &action {
         Ok(Action::Call(call)) => call.is_served_by_learners(),
         Ok(_) => false,
-        Err(_) => record.method == Method::Range,
+        Err(_) => matches!(record.method, Method::Range | Method::List),
     };
     if context.is_learner && !is_for_learners {
         return Err(status::NOT_SUPPORTED_FOR_LEARNER);
@@ -122,10 +122,25 @@ fn decode_action(
             admission::delete_range(context, route, &request)?
         }
         Method::Txn => {
-            let request = decode::decode_txn(body, context.config.clients.max_txn_ops)?;
+            let request = decode::decode_txn(body, context.txn_ops_max(route))?;
             record.on_txn(&request);
             route.check_txn(&request)?;
             admission::txn(context, route, request)?
+        }
+        Method::Add | Method::Append | Method::PutWithTtl | Method::ExtendedTxn => {
+            let request = match method {
+                Method::Add => decode::decode_add(body),
+                Method::Append => decode::decode_append(body),
+                Method::PutWithTtl => decode::decode_put_with_ttl(body),
+                _ => decode::decode_extended_txn(body, context.txn_ops_max(route)),
+            }?;
+            record.on_txn(request.placeholders());
+            coordination::txn(context, route, request)?
+        }
+        Method::List => {
+            let request = decode::decode_list(body)?;
+            record.on_keys(request.prefix, b"");
+            coordination::list(&request)?
         }
         Method::Compact => {
             let request = decode::decode_compaction(body)?;

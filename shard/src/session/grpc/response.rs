@@ -62,7 +62,7 @@ pub(super) fn send(
         Outcome::Range(Ok(range)) if method == Method::RangeStream => {
             encode::encode_range_stream(out, Some(&responder.at(range.revision)), range);
         }
-        outcome => encode(out, &responder, outcome, context),
+        outcome => encode(out, &responder, (method, outcome), context),
     };
     if method == Method::LeaseKeepAlive {
         context.metrics.grpc_sent(method.id() as usize - 1);
@@ -77,11 +77,14 @@ pub(super) fn send(
 pub(crate) fn encode(
     out: &mut Vec<u8>,
     responder: &Responder,
-    outcome: &Outcome,
+    (method, outcome): (Method, &Outcome),
     context: &Context,
 ) {
     match outcome {
-        Outcome::Applied(response) => encode_applied(out, responder, response),
+        Outcome::Applied(response) => encode_applied(out, responder, method, response),
+        Outcome::Range(Ok(response)) if method == Method::List => {
+            encode::encode_list(out, responder, response)
+        }
         Outcome::Range(Ok(response)) => encode::encode_range(out, responder, response),
         Outcome::ReadTxn(Ok(response)) => encode::encode_txn(out, responder, response),
         Outcome::LeaseKeepAlive { revision, id, ttl_s } => {
@@ -174,11 +177,13 @@ pub(crate) fn encode(
     }
 }
 
-fn encode_applied(out: &mut Vec<u8>, responder: &Responder, response: &Response) {
+fn encode_applied(out: &mut Vec<u8>, responder: &Responder, method: Method, response: &Response) {
     match response {
         Response::Put(put) => encode::encode_put(out, responder, put),
         Response::DeleteRange(delete) => encode::encode_delete_range(out, responder, delete),
         Response::Txn(txn) => encode::encode_txn(out, responder, txn),
+        Response::Extended(extended) => encode::encode_extended(out, responder, method, extended),
+        Response::Fence { .. } => unreachable!("only the binary protocol has this request"),
         Response::Compact { revision } => {
             encode::encode_compaction(out, &responder.at(*revision));
         }

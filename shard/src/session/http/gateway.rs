@@ -334,7 +334,7 @@ impl GatewayCall {
         }
         let mut message = Vec::new();
         let responder = context.responder(response.raft_term);
-        response::encode(&mut message, &responder, &response.outcome, context);
+        response::encode(&mut message, &responder, (self.method, &response.outcome), context);
         self.send_message(message, http, context);
         self.pending_responses = self.pending_responses.saturating_sub(1);
         self.end_if_complete(http, context);
