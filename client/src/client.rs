@@ -40,7 +40,7 @@ use crate::watch_stream::WatchStream;
 /// - [`Error::LoginRefused`]: the server rejected [`Options::credentials`].
 /// - [`Error::Protocol`]: the server's response was invalid.
 ///
-/// A put, deletion, transaction, grant or revocation is repeated until it has a result or its time is up, and
+/// A write of keys, a grant or a revocation is repeated until it has a result or its time is up, and
 /// takes effect at most once. A write that failed may still have taken effect; check [`Error::is_outcome_unknown`]. A request
 /// may also take effect after its future has been dropped.
 #[derive(Clone)]

@@ -13,8 +13,9 @@ use api::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, USER_EMPTY};
 use api::wire::{
     Answer, ClientRequest, ClientSession, Condition, FailoverRequest, HistoryReply, KeyspaceReply,
     Malformed, Message, Opcode, Request, ShardReport, Versions, WireResponseHeader,
+    decode_extended_reply, decode_fence_reply,
 };
-use api::{RangeResponse, Stamp};
+use api::{ExtendedResponse, RangeResponse, Stamp};
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 
 use crate::destination::{Destination, Target};
@@ -37,6 +38,8 @@ pub(crate) enum Body {
     Versions(Versions),
     Keyspace(KeyspaceReply),
     History(HistoryReply),
+    Extended(ExtendedResponse),
+    Fence(u64),
     /// A chunk of a streamed range. The first one has the way to the rest.
     Chunk(RangeResponse, Option<Box<Rest>>),
 }
@@ -49,6 +52,12 @@ impl Body {
             }
             Opcode::HistoryReply => {
                 HistoryReply::decode(bytes).map(|(header, reply)| (header, Body::History(reply)))
+            }
+            Opcode::ExtendedTxnReply => {
+                decode_extended_reply(bytes).map(|(header, it)| (header, Body::Extended(it)))
+            }
+            Opcode::FenceReply => {
+                decode_fence_reply(bytes).map(|(header, number)| (header, Body::Fence(number)))
             }
             Opcode::KeyspaceLeaderReply
             | Opcode::KeyspaceCreateReply

@@ -1,6 +1,8 @@
 //! The client's error type, and what each error implies about whether a write took effect.
 
-use api::status::{NOT_SUPPORTED_FOR_LEARNER, STOPPED, Status, TOO_MANY_REQUESTS};
+use api::status::{
+    FENCED, NOT_SUPPORTED_FOR_LEARNER, OUT_OF_BOUNDS, STOPPED, Status, TOO_MANY_REQUESTS,
+};
 use api::wire::Malformed;
 
 /// Why a request, a watch or a lease renewal failed.
@@ -107,6 +109,21 @@ impl Error {
             }
             _ => false,
         }
+    }
+
+    /// Whether a counter's sum was outside the bounds of the request, which has then changed nothing.
+    pub fn is_out_of_bounds(&self) -> bool {
+        self.is_status(&OUT_OF_BOUNDS)
+    }
+
+    /// Whether a fence has refused a call of [`Fenced`](crate::Fenced), which has then changed nothing.
+    /// Release the lock, and take it again.
+    pub fn is_fenced(&self) -> bool {
+        self.is_status(&FENCED)
+    }
+
+    fn is_status(&self, status: &Status) -> bool {
+        matches!(self, Error::Status { message, .. } if *message == status.message)
     }
 
     pub(crate) fn from_status(status: &Status) -> Error {

@@ -46,8 +46,13 @@
 //! Every request ends within [`Options::request_timeout`]. [`Options`] also bounds the requests in
 //! flight, the unsent bytes and the unread events of each watch.
 //!
+//! # Counters, queues and listings
+//! [`Client::add`], [`Client::append`], [`Client::put_with_ttl`] and [`Client::list`] each take one call.
+//! An [`ExtendedTxn`] combines the first three with other operations.
+//!
 //! # Locks and elections
-//! A [`Session`] takes locks and joins elections, which it can share with etcd's clients.
+//! A [`Session`] takes locks and joins elections, which it can share with etcd's clients. With [`Fenced`], a
+//! lock guards writes in all shards.
 //!
 //! # Authentication and TLS
 //! Set [`Options::credentials`] if the cluster has authentication enabled. The `tls` feature adds
@@ -62,11 +67,13 @@ mod client;
 mod concurrency;
 mod connection;
 mod connector;
+mod coordination;
 mod destination;
 mod dial;
 mod drift;
 mod endpoint;
 mod error;
+mod extended_txn;
 mod grants;
 mod health;
 mod history;
@@ -95,19 +102,21 @@ mod watch_table;
 /// One comparison of a transaction, as plain fields. [`Compare`] builds the common ones.
 pub use api::Compare as Guard;
 pub use api::keyspace::{KeyspaceOptions, Retention};
+pub use api::list::{is_folder, next_start};
 pub use api::wire::{
     Answer, ClusterRequest, KeyspaceInfo, KeyspaceKind, LeaseTimeToLive, MemberStatus, Password,
     Request, ServerHello, ShardMap, Versions, WatchFilter,
 };
 pub use api::{
-    CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Event, EventList,
-    EventType, KeyValue, KvList, Member as ClusterMember, Operand, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest,
-    TxnResponse,
+    CompareResult, CompareTarget, Computed, DeleteRangeRequest, DeleteRangeResponse, Event,
+    EventList, EventType, ExtendedOp, ExtendedResponse, KeyValue, KvList, ListRequest,
+    Member as ClusterMember, Operand, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
 };
 pub use client::Client;
-pub use concurrency::{Holder, LockGuard, Observer, Session};
+pub use concurrency::{Fenced, Holder, LockGuard, Observer, Session};
 pub use error::Error;
+pub use extended_txn::ExtendedTxn;
 pub use in_order::InOrder;
 pub use keeper::{LeaseKeeper, LeaseState};
 pub use keyspaces::shard_count;

@@ -61,15 +61,13 @@ impl<'a> Txn<'a> {
         key: &'a (impl AsRef<[u8]> + ?Sized),
         value: &'a (impl AsRef<[u8]> + ?Sized),
     ) -> Txn<'a> {
-        let (key, value) = (key.as_ref(), value.as_ref());
-        self.then(RequestOp::Put(PutRequest { key, value, ..PutRequest::default() }))
+        self.then(put(key.as_ref(), value.as_ref()))
     }
 
     /// Adds a deletion of one key that runs if all comparisons are true.
     #[must_use]
     pub fn then_delete(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> Txn<'a> {
-        let key = key.as_ref();
-        self.then(RequestOp::DeleteRange(DeleteRangeRequest { key, ..Default::default() }))
+        self.then(delete(key.as_ref()))
     }
 
     /// Adds a read of one key that runs if all comparisons are true.
@@ -96,7 +94,15 @@ impl<'a> From<TxnRequest<'a>> for Txn<'a> {
     }
 }
 
-fn get(key: &[u8]) -> RequestOp<'_> {
+pub(crate) fn put<'a>(key: &'a [u8], value: &'a [u8]) -> RequestOp<'a> {
+    RequestOp::Put(PutRequest { key, value, ..PutRequest::default() })
+}
+
+pub(crate) fn delete(key: &[u8]) -> RequestOp<'_> {
+    RequestOp::DeleteRange(DeleteRangeRequest { key, ..DeleteRangeRequest::default() })
+}
+
+pub(crate) fn get(key: &[u8]) -> RequestOp<'_> {
     RequestOp::Range(RangeRequest { key, ..RangeRequest::default() })
 }
 
@@ -189,15 +195,7 @@ impl<'a> CompareColumn<'a> {
 /// assert_eq!(corestone_client::prefix_end(b"jobs/"), b"jobs0");
 /// ```
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
-    let kept = prefix.iter().rposition(|byte| *byte < 0xff);
-    match kept {
-        Some(slot) => {
-            let mut end = prefix[..=slot].to_vec();
-            end[slot] += 1;
-            end
-        }
-        None => vec![0],
-    }
+    api::prefix_end(prefix)
 }
 
 /// Gives the range of the empty prefix the first key that a member accepts.
@@ -209,42 +207,40 @@ pub(crate) fn with_first_key(range: RangeRequest<'_>) -> RangeRequest<'_> {
 }
 
 impl<'a> Txn<'a> {
-    /// The request to send. A member would ignore a value that is compared with another field.
+    /// The request to send.
     pub(crate) fn checked_request(&self) -> Result<TxnRequest<'a>, Error> {
-        fn check(txn: &mut TxnRequest<'_>) -> Result<(), Error> {
-            let is_misplaced = |it: &api::Compare<'_>| {
-                matches!(it.operand, Operand::Value(_)) && it.target != CompareTarget::Value
-            };
-            if txn.compare.iter().any(is_misplaced) {
-                return Err(invalid_argument(
-                    "a comparison with a value needs the target CompareTarget::Value",
-                ));
-            }
-            for op in txn.success.iter_mut().chain(&mut txn.failure) {
-                match op {
-                    RequestOp::Range(range) => *range = with_first_key(*range),
-                    RequestOp::Txn(nested) => check(nested)?,
-                    RequestOp::Put(_) | RequestOp::DeleteRange(_) => {}
-                }
-            }
-            Ok(())
-        }
         let mut request = self.request().clone();
         check(&mut request).map(|()| request)
     }
+
+    pub(crate) fn into_request(self) -> TxnRequest<'a> {
+        self.request
+    }
+}
+
+/// Prepares a transaction for a member, which would ignore a value that is compared with another field.
+pub(crate) fn check(txn: &mut TxnRequest<'_>) -> Result<(), Error> {
+    let is_misplaced = |it: &api::Compare<'_>| {
+        matches!(it.operand, Operand::Value(_)) && it.target != CompareTarget::Value
+    };
+    if txn.compare.iter().any(is_misplaced) {
+        return Err(invalid_argument(
+            "a comparison with a value needs the target CompareTarget::Value",
+        ));
+    }
+    for op in txn.success.iter_mut().chain(&mut txn.failure) {
+        match op {
+            RequestOp::Range(range) => *range = with_first_key(*range),
+            RequestOp::Txn(nested) => check(nested)?,
+            RequestOp::Put(_) | RequestOp::DeleteRange(_) => {}
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn prefix_end_increments_the_last_byte_below_0xff() {
-        assert_eq!(prefix_end(b"ab"), b"ac");
-        assert_eq!(prefix_end(b"a\xff\xff"), b"b");
-        assert_eq!(prefix_end(b"\xff"), b"\0");
-        assert_eq!(prefix_end(b""), b"\0");
-    }
 
     #[test]
     fn the_builder_produces_the_expected_request() {

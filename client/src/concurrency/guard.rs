@@ -21,7 +21,8 @@ use crate::txn::Compare;
 /// A held lock, or the leadership of an election. Dropping the guard releases it in the background.
 ///
 /// A process can be paused just after it has checked its guard. Protect writes to the store with
-/// [`LockGuard::comparison`], and writes elsewhere with [`LockGuard::fencing_token`].
+/// [`LockGuard::comparison`], or with [`ShardedClient::fenced`](crate::ShardedClient::fenced) outside the
+/// lock's shard. Protect writes to other systems with [`LockGuard::fencing_token`].
 #[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
     session: Session,
@@ -46,6 +47,11 @@ impl LockGuard {
     /// The guard's key, as it was when it got the lock.
     pub fn holder(&self) -> &Holder {
         &self.holder
+    }
+
+    /// What all keys of the lock begin with.
+    pub(super) fn prefix(&self) -> &[u8] {
+        &self.ticket.place.queue.prefix
     }
 
     /// A number that is higher for each later holder of this lock: the create revision of its key.

@@ -1,9 +1,10 @@
-//! Sessions, locks and elections.
+//! Sessions, locks, elections and fences.
 //!
 //! Each participant creates the key `NAME/LEASE_ID` under its session's lease. The oldest key holds the
 //! lock or leads the election. etcd's clients and its Lock and Election services use the same keys, so
 //! they can all take part together.
 
+mod fenced;
 mod guard;
 mod observer;
 mod place;
@@ -13,6 +14,7 @@ mod session;
 use std::time::Duration;
 
 use api::wire::TOO_MANY_WATCHES;
+pub use fenced::Fenced;
 pub use guard::LockGuard;
 pub use observer::Observer;
 pub use queue::Holder;

@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use api::Reject;
+use api::routing::{LOCAL_LEASE_MARK, LOCAL_LEASE_RANDOM_BITS};
 use api::status::{LEASE_NOT_FOUND, from_reject};
 use api::wire::LeaseTimeToLive;
 use futures_util::future::{join_all, try_join_all};
@@ -23,17 +24,12 @@ use crate::grants::{Chooser, Dated};
 use crate::renewals::PATIENCE;
 use crate::response::{Granted, Response};
 
-/// The upper bits of a local lease's ID. Clients of all releases must agree on them.
-const LOCAL_MARK: i64 = 0x10_ca11;
-/// The number of random bits below the mark.
-const LOCAL_RANDOM_BITS: u32 = 40;
-
 /// Grants a lease in one shard alone, under a new ID that says so.
 pub(crate) async fn grant_local(shard: &Client, ttl_s: i64) -> Result<Dated, Error> {
     let taken = Error::from_status(&from_reject(Reject::LeaseExists));
     loop {
-        let random = random_bits() >> (u64::BITS - LOCAL_RANDOM_BITS);
-        let id = (LOCAL_MARK << LOCAL_RANDOM_BITS) | random as i64;
+        let random = random_bits() >> (u64::BITS - LOCAL_LEASE_RANDOM_BITS);
+        let id = (LOCAL_LEASE_MARK << LOCAL_LEASE_RANDOM_BITS) | random as i64;
         match shard.request_lease((id, Chooser::Client), ttl_s).await {
             Err(error) if error == taken => {}
             outcome => return outcome,
@@ -125,7 +121,7 @@ fn deciding<T>(
 ) -> Result<Vec<Response<T>>, Error> {
     let responses = || outcomes.iter().flatten();
     let holders = responses().filter(|part| is_held(part)).count();
-    let is_local = id >> LOCAL_RANDOM_BITS == LOCAL_MARK && holders <= 1;
+    let is_local = id >> LOCAL_LEASE_RANDOM_BITS == LOCAL_LEASE_MARK && holders <= 1;
     if is_local && holders == 1 {
         Ok(outcomes.into_iter().flatten().filter(|part| is_held(part)).collect())
     } else if !is_local && holders < responses().count() {

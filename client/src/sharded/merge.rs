@@ -2,7 +2,7 @@
 //! keys would give.
 //!
 //! Invariants:
-//! - A key is in only one shard, so no response is a duplicate.
+//! - A key is in only one shard, so only a folder can be in several responses.
 //! - As in one store, rows that are equal in the sort column are in ascending key order.
 
 use std::cmp::Ordering;
@@ -46,11 +46,25 @@ pub(super) fn ranges(range: &RangeRequest<'_>, parts: &[RangeResponse]) -> Range
     let mut rows: Vec<KeyValue<'_>> = parts.iter().flat_map(|part| part.kvs.iter()).collect();
     // The stable sort merges runs that are already in order.
     rows.sort_by(|one, other| compare(range, one, other));
-    let limit = usize::try_from(range.limit).ok().filter(|limit| 0 < *limit).unwrap_or(usize::MAX);
+    let limit = rows_max(range.limit);
     let more = limit < rows.len() || parts.iter().any(|part| part.more);
     let strip = |kv| if range.keys_only { KeyValue { value: b"", ..kv } } else { kv };
     let kvs = rows.into_iter().take(limit).map(strip).collect();
     RangeResponse { revision: 0, kvs, more, count: sum(parts.iter().map(|part| part.count)) }
+}
+
+/// Merges the responses to a listing.
+pub(super) fn listings(limit: i64, parts: &[RangeResponse]) -> RangeResponse {
+    let mut rows: Vec<KeyValue<'_>> = parts.iter().flat_map(|part| part.kvs.iter()).collect();
+    rows.sort_by_key(|kv| kv.key);
+    rows.dedup_by_key(|kv| kv.key);
+    let more = rows_max(limit) < rows.len() || parts.iter().any(|part| part.more);
+    rows.truncate(rows_max(limit));
+    RangeResponse { revision: 0, count: rows.len() as i64, kvs: KvList::from_iter(rows), more }
+}
+
+fn rows_max(limit: i64) -> usize {
+    usize::try_from(limit).ok().filter(|limit| 0 < *limit).unwrap_or(usize::MAX)
 }
 
 fn compare(range: &RangeRequest<'_>, one: &KeyValue<'_>, other: &KeyValue<'_>) -> Ordering {
@@ -78,7 +92,7 @@ fn sum(counts: impl Iterator<Item = i64>) -> i64 {
 
 /// Returns every shard's response to a write, or one error for all of them. The error has a known
 /// outcome only if no shard can have changed.
-pub(super) fn writes<T>(action: &str, outcomes: Vec<Result<T, Error>>) -> Result<Vec<T>, Error> {
+pub(crate) fn writes<T>(action: &str, outcomes: Vec<Result<T, Error>>) -> Result<Vec<T>, Error> {
     let errors = || {
         let errors = outcomes.iter().map(|outcome| outcome.as_ref().err());
         errors.enumerate().filter_map(|(shard, error)| Some((shard, error?)))
@@ -119,6 +133,20 @@ pub(super) fn repeatable_writes<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_folder_of_several_shards_is_listed_and_counted_once() {
+        let part = |keys: &[&str], more| {
+            let rows =
+                keys.iter().map(|key| KeyValue { key: key.as_bytes(), ..Default::default() });
+            RangeResponse { kvs: rows.collect(), more, ..RangeResponse::default() }
+        };
+        let parts = [part(&["a/", "c"], false), part(&["a/", "b/"], false), part(&[], false)];
+        let all = RangeResponse { count: 3, ..part(&["a/", "b/", "c"], false) };
+        assert_eq!([listings(0, &parts), listings(3, &parts)], [all.clone(), all]);
+        assert_eq!(listings(2, &parts), RangeResponse { count: 2, ..part(&["a/", "b/"], true) });
+        assert!(listings(1, &[part(&["a/"], false), part(&["a/"], true)]).more);
+    }
 
     #[test]
     fn a_write_has_a_known_outcome_only_if_no_shard_can_have_changed() {

@@ -7,9 +7,10 @@
 //! - A transaction is never split: it goes to one shard, or is refused.
 //! - Revisions of different shards are never compared.
 
+mod coordination;
 mod cursor;
 pub(crate) mod lease;
-mod merge;
+pub(crate) mod merge;
 pub(crate) mod router;
 mod routes;
 mod watch;
@@ -26,7 +27,7 @@ use api::{
     TxnResponse,
 };
 pub use cursor::{Cursor, InvalidCursor, Merged};
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{TryFutureExt, join_all, try_join_all};
 use router::Router;
 pub use watch::ShardedWatch;
 
@@ -120,7 +121,7 @@ impl ShardedClient {
         shard_of_range(key, range_end, self.shard_count())
     }
 
-    fn shards_of_range(&self, key: &[u8], range_end: &[u8]) -> Range<u16> {
+    pub(crate) fn shards_of_range(&self, key: &[u8], range_end: &[u8]) -> Range<u16> {
         self.shard_of_range(key, range_end).map_or(0..self.shard_count(), |shard| shard..shard + 1)
     }
 
@@ -199,18 +200,8 @@ impl ShardedClient {
         cursor.check(self.shard_count())?;
         let shards = self.shards_of_range(range.key, range.range_end);
         let part = if shards.len() == 1 { range } else { merge::part_of(range)? };
-        let responses = try_join_all(shards.clone().map(|shard| async move {
-            let revision = match cursor.revision(shard) {
-                0 => part.revision,
-                revision => revision,
-            };
-            let response = self.shard(shard).range(RangeRequest { revision, ..part }).await?;
-            let read_at = if 0 < revision { revision } else { response.header.revision };
-            Ok::<_, Error>((read_at, response))
-        }))
-        .await?;
-        let cursor = cursor.clone();
-        Ok(merged(cursor, shards, responses, |parts| merge::ranges(&range, parts)))
+        let read = |shard, revision| self.shard(shard).range(RangeRequest { revision, ..part });
+        read_at(cursor, shards, part.revision, read, |parts| merge::ranges(&range, parts)).await
     }
 
     /// Deletes a range of keys from all shards that can have some. This is atomic in each shard,
@@ -366,6 +357,24 @@ impl ShardedClient {
     pub async fn leases(&self) -> Result<Response<Vec<i64>>, Error> {
         lease::list(&self.shards).await
     }
+}
+
+/// Reads each shard at its revision in `cursor`, or at `revision` if it has none there.
+async fn read_at<T, F: Future<Output = Result<Response<T>, Error>>>(
+    cursor: &Cursor,
+    shards: Range<u16>,
+    revision: i64,
+    read: impl Fn(u16, i64) -> F,
+    merge: impl FnOnce(&[T]) -> T,
+) -> Result<Merged<T>, Error> {
+    let responses = try_join_all(shards.clone().map(|shard| {
+        let revision = Some(cursor.revision(shard)).filter(|it| *it != 0).unwrap_or(revision);
+        read(shard, revision).map_ok(move |response| {
+            (if 0 < revision { revision } else { response.header.revision }, response)
+        })
+    }));
+    let responses = responses.await?;
+    Ok(merged(cursor.clone(), shards, responses, merge))
 }
 
 /// Combines each shard's revision and response. A single response is returned as it is.
