@@ -6,6 +6,7 @@
 //!   methods are in ID order.
 //! - Metric names, labels and histogram buckets are the same as in etcd.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use crate::metrics::counters::Counters;
@@ -82,6 +83,8 @@ impl MethodLabels {
     fn request_type(&self) -> Option<&'static str> {
         match self.method {
             "Compact" => Some("Compaction"),
+            "Add" | "Append" | "PutWithTTL" => Some("Txn"),
+            "List" if self.service == "corestonepb.Coordination" => Some("Range"),
             "Range" | "Put" | "DeleteRange" | "Txn" | "LeaseGrant" | "LeaseRevoke" => {
                 Some(self.method)
             }
@@ -186,11 +189,17 @@ pub(crate) fn render(text: &mut String, tables: &[&[u64]], methods: &[MethodLabe
     let name = "etcd_server_request_duration_seconds";
     let help = "The duration of key-value requests, lease grants and lease revocations.";
     let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} histogram\n");
+    let mut slots_by_type = BTreeMap::<_, Vec<_>>::new();
     for (slot, method) in methods.iter().enumerate() {
-        let Some(request_type) = method.request_type() else { continue };
+        if let Some(request_type) = method.request_type() {
+            slots_by_type.entry(request_type).or_default().push(slot);
+        }
+    }
+    for (request_type, slots) in slots_by_type {
         for (at, is_success) in [(SUCCEEDED_AT, true), (FAILED_AT, false)] {
             let labels = format!("success=\"{is_success}\",type=\"{request_type}\"");
-            render_observed(text, name, &labels, &REQUEST_US, |offset| counter(slot, at + offset));
+            let sum = |offset| slots.iter().map(|slot| counter(*slot, at + offset)).sum();
+            render_observed(text, name, &labels, &REQUEST_US, sum);
         }
     }
 }
@@ -212,9 +221,11 @@ fn render_observed(
 mod tests {
     use super::*;
 
-    const METHODS: [MethodLabels; 2] = [
+    const METHODS: [MethodLabels; 4] = [
         MethodLabels { grpc_type: "unary", service: "etcdserverpb.KV", method: "Compact" },
         MethodLabels { grpc_type: "unary", service: "etcdserverpb.KV", method: "Put" },
+        MethodLabels { grpc_type: "unary", service: "etcdserverpb.KV", method: "Txn" },
+        MethodLabels { grpc_type: "unary", service: "corestonepb.Coordination", method: "Txn" },
     ];
 
     fn rendered(count: impl Fn(&Counters)) -> String {
@@ -233,6 +244,16 @@ mod tests {
         let name = "grpc_server_handled_total";
         assert!(text.contains(&format!("{name}{{grpc_code=\"NotFound\",{put}}} 2\n")), "{text}");
         assert!(text.contains(&format!("{name}{{grpc_code=\"Unavailable\",{put}}} 0\n")));
+    }
+
+    #[test]
+    fn methods_of_one_request_type_share_a_series() {
+        let text = rendered(|counters| {
+            (2..4).for_each(|slot| MethodCounters::new(counters, 3, slot).handled(0, 10));
+        });
+        let name = "etcd_server_request_duration_seconds_count";
+        let lines: Vec<_> = text.lines().filter(|line| line.starts_with(name)).collect();
+        assert_eq!(lines, [format!("{name}{{success=\"true\",type=\"Txn\"}} 4")]);
     }
 
     #[test]

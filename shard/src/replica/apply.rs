@@ -344,6 +344,9 @@ impl<M: PageMap> Replica<M> {
                 if outcome.is_copy {
                     self.cx.step.send(origin.core, Message::Copy(origin));
                 }
+                if matches!(outcome.response, Response::Extended(_)) {
+                    self.limiter.on_extended(origin, &outcome.response);
+                }
                 self.respond_to_write(origin, class, outcome);
                 let cx = &mut self.cx;
                 if cx.waits.is_notable(deadline_us) {

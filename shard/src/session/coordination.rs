@@ -4,7 +4,7 @@
 //! Invariant: the log entry has the final TTLs, and a lease ID that no other shard of the keyspace chooses.
 
 use api::extended::SUFFIX_SIZE_BYTES;
-use api::status::{self, Status};
+use api::status::{self, Code, Status};
 use api::{Command, Computation, ExtendedTxn, FenceRequest, ListRequest};
 use engine::limits::PUT_KEY_SIZE_BYTES_MAX;
 use net::etcd::check;
@@ -14,6 +14,9 @@ use super::admission::{LEASE_COST_BYTES, PUT_COST_BYTES, class_of_txn, encode, g
 use super::route::Route;
 use crate::call::{Call, OwnedRange, ProposalClass};
 
+/// A removal reads many names in one step.
+const FENCE_NAME_BYTES_MAX: usize = 1024;
+
 #[inline(never)]
 pub(super) fn txn(
     context: &mut Context,
@@ -22,10 +25,12 @@ pub(super) fn txn(
 ) -> Result<Call, Status> {
     route.check_extended(&extended)?;
     check::check_extended(&extended, context.txn_ops_max(route))?;
-    for (put, _) in extended.all_computed().filter(|(_, it)| *it == Computation::Append) {
-        check_key_size(put.key.len() + SUFFIX_SIZE_BYTES)?;
+    let mut appends = extended.all_computed().filter(|(_, it)| *it == Computation::Append);
+    if appends.any(|(put, _)| PUT_KEY_SIZE_BYTES_MAX < put.key.len() + SUFFIX_SIZE_BYTES) {
+        return Err(status::REQUEST_TOO_LARGE);
     }
-    check_key_size(extended.fence.map_or(0, |fence| fence.name.len()))?;
+    drop(appends);
+    check_name(extended.fence.map_or(b"", |fence| fence.name))?;
     for ttl_s in extended.ttls_mut() {
         *ttl_s = granted_ttl_s(context, *ttl_s)?;
     }
@@ -50,19 +55,24 @@ pub(super) fn fence(
     route: Route,
     request: FenceRequest<'_>,
 ) -> Result<Call, Status> {
-    check_key_size(request.subject().len())?;
     let class = match request {
         FenceRequest::Verify { key, .. } => {
             route.check_key(key, b"").map(|()| ProposalClass::Other)?
         }
         FenceRequest::Raise { fence, .. } => {
+            check_name(fence.name)?;
             ProposalClass::Write { cost_bytes: PUT_COST_BYTES + fence.name.len() as u64 }
         }
-        FenceRequest::Begin { .. } | FenceRequest::Remove { .. } => ProposalClass::Other,
+        FenceRequest::Begin { name } | FenceRequest::Remove { prefix: name } => {
+            check_name(name).map(|()| ProposalClass::Other)?
+        }
     };
     encode(context, &Command::Fence(request), class)
 }
 
-fn check_key_size(size_bytes: usize) -> Result<(), Status> {
-    if size_bytes <= PUT_KEY_SIZE_BYTES_MAX { Ok(()) } else { Err(status::REQUEST_TOO_LARGE) }
+fn check_name(name: &[u8]) -> Result<(), Status> {
+    let rule = "corestone: the name of a fenced lock must be shorter than 1,024 bytes";
+    (name.len() <= FENCE_NAME_BYTES_MAX)
+        .then_some(())
+        .ok_or(Status::fixed(Code::InvalidArgument, rule))
 }

@@ -8,6 +8,7 @@
 
 use std::borrow::Cow;
 
+use api::extended::appended_key;
 use api::status::{Code, Status};
 use api::{
     Computation, DeleteRangeRequest, ExtendedTxn, PutRequest, RangeRequest, RequestOp, SortOrder,
@@ -123,7 +124,7 @@ pub fn check_txn(txn: &TxnRequest<'_>, ops_max: usize) -> Result<(), Status> {
     overlap::check_overlap(txn)
 }
 
-/// Like [`check_txn`]. An append chooses a key that no other operation puts, so it conflicts with none.
+/// Like [`check_txn`]. An append counts as a put of a key of its own after all that were appended.
 pub fn check_extended(extended: &ExtendedTxn<'_>, ops_max: usize) -> Result<(), Status> {
     let txn = extended.placeholders();
     check_ops(txn, ops_max, Placeholders::None)?;
@@ -135,10 +136,12 @@ pub fn check_extended(extended: &ExtendedTxn<'_>, ops_max: usize) -> Result<(), 
         return Err(Status::fixed(Code::InvalidArgument, rule));
     }
     for (succeeded, ops) in [(true, &txn.success), (false, &txn.failure)] {
+        let appends = extended.computed(succeeded).filter(|it| it.2 == Computation::Append);
+        let keys: Vec<_> =
+            appends.map(|(at, put, _)| (at, appended_key(put.key, i64::MAX, at as u32))).collect();
         let mut ops = Cow::Borrowed(&ops[..]);
-        for (position, ..) in extended.computed(succeeded).filter(|it| it.2 == Computation::Append)
-        {
-            ops.to_mut()[position] = RequestOp::Range(RangeRequest::default());
+        for (position, key) in &keys {
+            ops.to_mut()[*position] = RequestOp::Put(PutRequest { key, ..PutRequest::default() });
         }
         overlap::check_branch(&ops)?;
     }
@@ -209,6 +212,19 @@ mod tests {
 
     fn txn_of(success: Vec<RequestOp<'static>>) -> TxnRequest<'static> {
         TxnRequest { success, ..TxnRequest::default() }
+    }
+
+    #[test]
+    fn a_transaction_may_delete_items_of_the_queue_that_it_appends_to_but_not_all() {
+        let check = |key: &'static [u8], range_end: &'static [u8]| {
+            let mut extended = ExtendedTxn::from(api::ExtendedOp::append("q/", "1", 0));
+            extended.push(true, api::ExtendedOp::append("q/", "2", 0));
+            let op = RequestOp::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false });
+            extended.push(true, op.into());
+            check_extended(&extended, TXN_OPS_MAX)
+        };
+        assert_eq!(check(b"q/", b"q/0000000000000000009-00000"), Ok(()));
+        assert_eq!(check(b"q/", b"q0"), Err(status::DUPLICATE_KEY));
     }
 
     #[test]

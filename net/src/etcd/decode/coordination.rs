@@ -11,6 +11,9 @@ const IF_ABSENT_IN_TXN: Status = Status::fixed(
     "corestone: if_absent is not allowed in a transaction; compare the key's create revision with 0",
 );
 
+const TWO_REQUESTS: Status =
+    Status::fixed(Code::InvalidArgument, "corestone: an operation must have only one request");
+
 /// Decodes a `corestonepb.AddRequest`.
 pub fn decode_add(message: &[u8]) -> Result<ExtendedTxn<'_>, Status> {
     Ok(read_add(message)?.into())
@@ -51,6 +54,10 @@ fn read_op<'a>(decoder: &mut TxnDecoder, message: &'a [u8]) -> Result<ExtendedOp
     let (mut fields, mut chosen) = (Fields::new(message), None);
     while let Some((number, value)) = fields.next_field()? {
         if let 1..=7 = number {
+            // Protobuf would merge the parts, which no client relies on.
+            if chosen.is_some_and(|(earlier, _)| 5 <= number.max(earlier)) {
+                return Err(TWO_REQUESTS);
+            }
             chosen = Some((number, value.bytes()?));
         }
     }

@@ -4,7 +4,8 @@
 //! The output is one line of proto3 JSON, keyed by the request's name: `put`, `delete_range`,
 //! `txn`, `compaction`, `lease_grant` (with the granted ID) or `lease_revoke` (also for an expiry).
 //! Field names are etcd's. Optional fields are omitted when zero, but a put always has its key,
-//! value and lease. Commands that match no etcd request are not rendered.
+//! value and lease. An extended transaction is `extended_txn`, with its placeholders as `txn`. Other
+//! commands are not rendered.
 //!
 //! Source: the proto3 JSON mapping.
 
@@ -12,15 +13,15 @@ use std::fmt::Display;
 use std::io::Write;
 
 use api::{
-    Command, Compare, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest,
-    RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
+    Command, Compare, CompareResult, CompareTarget, Computation, DeleteRangeRequest, ExtendedTxn,
+    Operand, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
 
 use super::base64;
 use super::response::write_string;
 
 /// Writes the command, for example as `{"put":{...}}`. Returns false and writes nothing if the
-/// command matches no etcd request.
+/// command is not rendered.
 pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
     match command {
         Command::Put(put) => named(out, "put", |out| write_put(out, put)),
@@ -28,6 +29,7 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
             named(out, "delete_range", |out| write_delete_range(out, delete))
         }
         Command::Txn(txn) => named(out, "txn", |out| write_txn(out, txn)),
+        Command::Extended(it) => named(out, "extended_txn", |out| write_extended(out, it)),
         Command::Compact { revision } => named(out, "compaction", |out| {
             let mut object = Object::begin(out);
             object.integer("revision", *revision);
@@ -46,7 +48,6 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
         }),
         Command::AsUser { command, .. } => return write_command(out, command),
         Command::Genesis { .. }
-        | Command::Extended(_)
         | Command::Fence(_)
         | Command::ImportBegin
         | Command::Standby { .. }
@@ -214,6 +215,31 @@ fn write_txn(out: &mut Vec<u8>, txn: &TxnRequest<'_>) {
     object.list("compare", &txn.compare, write_compare);
     object.list("success", &txn.success, write_op);
     object.list("failure", &txn.failure, write_op);
+    object.end();
+}
+
+fn write_extended(out: &mut Vec<u8>, extended: &ExtendedTxn<'_>) {
+    let mut object = Object::begin(out);
+    write_txn(object.name("txn"), extended.placeholders());
+    for (name, succeeded) in [("success", true), ("failure", false)] {
+        let computed: Vec<_> = extended.computed(succeeded).collect();
+        object.list(name, &computed, |out, &(position, _, computation)| {
+            let (name, numbers): (_, &[_]) = match computation {
+                Computation::Add { delta, min, max } => {
+                    ("add", &[("delta", delta), ("min", min), ("max", max)])
+                }
+                Computation::Append => ("append", &[]),
+                Computation::Grant { ttl_s } => ("put_with_ttl", &[("TTL", ttl_s)]),
+            };
+            named(out, name, |out| {
+                let mut object = Object::begin(out);
+                object.integer("position", position as i64);
+                numbers.iter().for_each(|(name, number)| object.integer(name, *number));
+                object.end();
+            });
+        });
+    }
+    object.maybe_bytes("fence", extended.fence.map_or(b"", |fence| fence.name));
     object.end();
 }
 

@@ -35,6 +35,16 @@ fn put(key: &'static [u8]) -> PutRequest<'static> {
     PutRequest { key, value: b"bar", ..PutRequest::default() }
 }
 
+#[test]
+fn an_extended_transaction_shows_its_placeholders_and_computations() {
+    let extended = api::ExtendedTxn::from(api::ExtendedOp::put_with_ttl("k", "v", 9));
+    let put = r#"{"request_put":{"key":"aw==","value":"dg==","lease":"0"}}"#;
+    let txn = format!(r#"{{"compare":[],"success":[{put}],"failure":[]}}"#);
+    let computed = r#""success":[{"put_with_ttl":{"position":"0","TTL":"9"}}],"failure":[]"#;
+    let expected = format!(r#"{{"extended_txn":{{"txn":{txn},{computed}}}}}"#);
+    assert_eq!(text(&Command::Extended(Box::new(extended))), Some(expected));
+}
+
 fn all_compares() -> Vec<Compare<'static>> {
     let operands = [
         Operand::Missing,

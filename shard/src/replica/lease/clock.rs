@@ -84,14 +84,14 @@ impl LeaseClock {
         self.leases.len() - self.deadlines.len()
     }
 
-    /// A lease was granted.
+    /// A lease was granted. A load may have found it already, between two slices of its entry.
     pub fn start(&mut self, id: i64, ttl_s: i64, now_us: u64) {
+        self.forget(id);
         self.insert(id, ttl_s, deadline_us(self.time_us(now_us), ttl_s));
     }
 
     fn insert(&mut self, id: i64, ttl_s: i64, deadline_us: u64) {
-        let replaced = self.leases.insert(id, Lease { ttl_s, deadline_us, is_revoking: false });
-        assert!(replaced.is_none(), "a lease id is granted once");
+        self.leases.insert(id, Lease { ttl_s, deadline_us, is_revoking: false });
         self.deadlines.insert((deadline_us, id));
     }
 
@@ -184,6 +184,17 @@ mod tests {
     use super::*;
 
     const SECOND_US: u64 = 1_000_000;
+
+    #[test]
+    fn a_lease_that_was_loaded_before_its_entry_ended_has_one_deadline() {
+        let mut clock = LeaseClock::default();
+        clock.begin_load();
+        clock.load((7, 5, 0), 0);
+        clock.finish_load(0);
+        clock.start(7, 5, SECOND_US);
+        assert!(clock.take_expired(6 * SECOND_US - 1, 10).is_empty());
+        assert_eq!(clock.take_expired(6 * SECOND_US, 10), [7]);
+    }
 
     #[test]
     fn a_lease_runs_out_after_its_ttl_and_not_before() {

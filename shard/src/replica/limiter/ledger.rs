@@ -121,15 +121,20 @@ impl Ledger {
 
     /// Ends the reservations of the write that `message` responds to.
     pub fn on_message(&mut self, message: &Message) {
-        let (origin, leases) = match message {
-            Message::Put(ack) => (ack.origin, Vec::new()),
+        match message {
+            Message::Put(ack) => self.on_write_ended(ack.origin, &[]),
             Message::Response(CallResponse { origin, outcome, .. }) => match outcome {
-                Outcome::Applied(Response::LeaseGrant { id, .. }) => (*origin, vec![*id]),
-                Outcome::Applied(it) => (*origin, it.computed_leases().map(|(id, _)| id).collect()),
-                _ => (*origin, Vec::new()),
+                Outcome::Applied(Response::LeaseGrant { id, .. }) => {
+                    self.on_write_ended(*origin, &[*id])
+                }
+                _ => self.on_write_ended(*origin, &[]),
             },
-            _ => return,
-        };
+            _ => {}
+        }
+    }
+
+    /// Ends the reservations of a write, and counts the leases that it has granted.
+    pub fn on_write_ended(&mut self, origin: Origin, leases: &[i64]) {
         let [first, last] = [(0, Limit::Keys), (u64::MAX, Limit::Leases)]
             .map(|(id, limit)| (origin, AccountId(id), limit));
         while let Some((&(_, id, limit), _)) = self.reservations.range(first..=last).next() {

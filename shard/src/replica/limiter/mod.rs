@@ -18,7 +18,7 @@ mod status;
 use std::sync::Arc;
 
 use api::policy::{Limit, PerLimit, Policy};
-use api::{AuthChange, Command, Reject};
+use api::{AuthChange, Command, Reject, Response};
 use demand::Demand;
 use engine::auth::ROOT;
 use engine::page::map::PageMap;
@@ -83,6 +83,13 @@ impl Limiter {
 
     pub fn size_bytes(&self) -> u64 {
         self.ledger.size_bytes() as u64
+    }
+
+    /// An extended transaction was applied. Its response may be lost, so its leases are counted now.
+    #[cold]
+    pub fn on_extended(&mut self, origin: Origin, response: &Response) {
+        let leases: Vec<_> = response.computed_leases().map(|(id, _)| id).collect();
+        self.ledger.on_write_ended(origin, &leases);
     }
 
     pub fn on_lease_ended(&mut self, lease: i64) {

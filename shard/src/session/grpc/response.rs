@@ -428,7 +428,7 @@ mod tests {
                 unreachable!()
             };
             let (mut like_others, mut short) = (Vec::new(), Vec::new());
-            encode_applied(&mut like_others, &responder, &response);
+            encode_applied(&mut like_others, &responder, Method::Put, &response);
             encode::encode_header_only(&mut short, Some(&responder.at(revision)));
             assert_eq!(like_others, short);
         }
