@@ -11,9 +11,12 @@ use corestone_client::Cursor;
 use member::config::parse_size;
 
 use super::admin::AdminCommand;
+use super::computed::{AddArguments, AppendArguments};
 use super::concurrency::elect::ElectArguments;
+use super::concurrency::fence::FenceCommand;
 use super::concurrency::lock::LockArguments;
 use super::keyspace::KeyspaceCommand;
+use super::listing::LsArguments;
 use super::local::LocalCommand;
 use super::program::Program;
 use crate::common::security::SecurityArguments;
@@ -105,11 +108,17 @@ pub(super) enum CtlCommand {
     Get(GetArguments),
     /// Delete a key or a range of keys
     Del(DelArguments),
+    /// List the keys and folders directly under a prefix
+    Ls(LsArguments),
+    /// Add a number to a counter, and print the sum
+    Add(AddArguments),
+    /// Store a value under a new key that sorts after those appended before, and print the key
+    Append(AppendArguments),
     /// Run a transaction that is read from standard input
     ///
     /// The input has three sections, each ended by an empty line: comparisons such as mod("key") >
     /// "0", the requests to run if all comparisons hold, and the requests to run otherwise. A
-    /// request is a get, put or del command.
+    /// request is a get, put, del, add or append command.
     Txn(TxnArguments),
     /// Print changes to a key or a range of keys as they happen
     Watch(WatchArguments),
@@ -144,6 +153,9 @@ pub(super) enum CtlCommand {
     Lock(LockArguments),
     /// Campaign in a named election and lead until this command is stopped, or observe it
     Elect(ElectArguments),
+    /// Remove the fences with which locks guard writes in other shards
+    #[command(subcommand)]
+    Fence(FenceCommand),
     #[command(flatten)]
     Local(LocalCommand),
 }
@@ -158,6 +170,9 @@ pub(super) enum ClusterCommand {
     /// Switch to the newest cluster version once all members support it; this cannot be undone
     Upgrade,
 }
+
+/// `--if-absent` needs these too, because clap does not require a flag that conflicts with a given one.
+const NOT_WITH_TTL: [&str; 4] = ["lease", "prev_kv", "ignore_value", "ignore_lease"];
 
 #[derive(Debug, Args)]
 pub(super) struct PutArguments {
@@ -176,6 +191,13 @@ pub(super) struct PutArguments {
     /// Keep the key's current lease
     #[arg(long)]
     pub(super) ignore_lease: bool,
+    /// Attach the key to a new lease with this time to live, and print the lease
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(i64).range(1..))]
+    #[arg(conflicts_with_all = NOT_WITH_TTL)]
+    pub(super) ttl: Option<i64>,
+    /// With --ttl, fail without a change if the key exists
+    #[arg(long, requires = "ttl", conflicts_with_all = NOT_WITH_TTL)]
+    pub(super) if_absent: bool,
 }
 
 #[derive(Debug, Args)]
@@ -417,6 +439,8 @@ pub(super) enum TxnOp {
     Put(PutArguments),
     Get(GetArguments),
     Del(DelArguments),
+    Add(AddArguments),
+    Append(AppendArguments),
 }
 
 /// Parses a Boolean in one of Go's spellings.

@@ -12,7 +12,8 @@ use super::arguments::{
     ClusterCommand, CompactionArguments, CtlArguments, CtlCommand, GetArguments, LeaseCommand,
     MemberCommand, TxnArguments,
 };
-use super::concurrency::{elect, lock};
+use super::computed::{self, OwnedComputed};
+use super::concurrency::{elect, fence, lock};
 use super::connection::{UNREACHABLE, connect, shards_of, without_keyspace};
 use super::keyspace::{self, KeyspaceCommand};
 use super::printable::Printable;
@@ -21,7 +22,9 @@ use super::program::Program;
 use super::requests::{OwnedDelete, OwnedPut, OwnedRange, check_like_etcdctl};
 use super::store::Store;
 use super::txn_text::TxnText;
-use super::{admin, lease, local, membership, options, quorum, status, streamed_get, watch};
+use super::{
+    admin, lease, listing, local, membership, options, quorum, status, streamed_get, watch,
+};
 use crate::common::failure::{
     EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_BAD_FEATURE, EXIT_ERROR, Failure,
 };
@@ -77,8 +80,13 @@ async fn dispatch<W: Write>(
             // For etcdctl, empty input is a missing value.
             let reads_value = put.words.len() == 1 && !put.ignore_value;
             let has_input = !(is_etcdctl && reads_value && input.fill_buf()?.is_empty());
+            let (ttl_s, if_absent) = (put.ttl, put.if_absent);
             let put =
                 OwnedPut::from_arguments(put, has_input.then_some(&mut input as &mut dyn Read))?;
+            if let Some(ttl_s) = ttl_s {
+                let write = OwnedComputed::PutWithTtl { put, ttl_s };
+                return computed::run(write, if_absent, options, &mut printer).await;
+            }
             let response = Store::connect(options).await?.put(put.request()).await?;
             printer.show(&response.header, &Printable::Put(&response.body))?;
         }
@@ -90,6 +98,14 @@ async fn dispatch<W: Write>(
             let store = Store::connect(options).await?;
             let (response, cursor) = store.delete_range(del.request()).await?;
             printer.show_at(&response.header, &Printable::Del(&response.body), cursor.as_ref())?;
+        }
+        CtlCommand::Ls(ls) => listing::run(ls, options, &mut printer).await?,
+        CtlCommand::Add(add) => {
+            computed::run(OwnedComputed::add(add)?, false, options, &mut printer).await?
+        }
+        CtlCommand::Append(append) => {
+            let write = OwnedComputed::append(append, Some(&mut io::stdin()))?;
+            computed::run(write, false, options, &mut printer).await?
         }
         CtlCommand::Txn(txn) => run_txn(&txn, options, &mut printer).await?,
         CtlCommand::Watch(watch) => watch::run(watch, options, &mut printer).await?,
@@ -118,6 +134,7 @@ async fn dispatch<W: Write>(
         }
         CtlCommand::Lock(lock) => lock::run(lock, options, &mut printer).await?,
         CtlCommand::Elect(elect) => elect::run(elect, options, &mut printer).await?,
+        CtlCommand::Fence(command) => fence::run(command, options, &mut printer).await?,
     }
     Ok(())
 }
@@ -128,6 +145,11 @@ fn check_format(format: Format, command: &CtlCommand) -> Result<(), Failure> {
     let is_supported = match (format, command) {
         (Format::Simple | Format::Json, _) => true,
         (_, CtlCommand::Get(get)) if get.summary => format == Format::Table,
+        (_, CtlCommand::Put(put)) if put.ttl.is_some() => false,
+        (
+            _,
+            CtlCommand::Ls(_) | CtlCommand::Add(_) | CtlCommand::Append(_) | CtlCommand::Fence(_),
+        ) => false,
         (_, CtlCommand::Admin(command)) => command.supports(format),
         (Format::Table, CtlCommand::Keyspace(command)) => {
             matches!(**command, KeyspaceCommand::List | KeyspaceCommand::Status { .. })
@@ -146,11 +168,11 @@ fn check_format(format: Format, command: &CtlCommand) -> Result<(), Failure> {
         (_, CtlCommand::Member(_)) => false,
         (format, _) => format == Format::Fields,
     };
-    if is_supported {
-        return Ok(());
-    }
-    let message = format!("{} not supported as output format", format.name());
-    Err(Failure::new(EXIT_BAD_FEATURE, message))
+    if is_supported { Ok(()) } else { Err(unsupported(format)) }
+}
+
+fn unsupported(format: Format) -> Failure {
+    Failure::new(EXIT_BAD_FEATURE, format!("{} not supported as output format", format.name()))
 }
 
 async fn run_get<W: Write>(
@@ -199,8 +221,15 @@ async fn run_txn<W: Write>(
     let mut prompts = io::stdout();
     let prompts: Option<&mut dyn Write> = if txn.interactive { Some(&mut prompts) } else { None };
     let text = TxnText::read(&mut io::stdin().lock(), prompts)?;
-    let response = Store::connect(options).await?.txn(&Txn::from(text.request())).await?;
-    Ok(printer.show(&response.header, &Printable::Txn(&response.body))?)
+    if let Some(request) = text.request() {
+        let response = Store::connect(options).await?.txn(&Txn::from(request)).await?;
+        return Ok(printer.show(&response.header, &Printable::Txn(&response.body))?);
+    }
+    if !matches!(printer.format(), Format::Simple | Format::Json) {
+        return Err(unsupported(printer.format()));
+    }
+    let response = Store::connect(options).await?.extended_txn(&text.extended()).await?;
+    computed::show_txn(&response, text.are_computed(response.txn.succeeded), printer)
 }
 
 async fn run_compaction<W: Write>(

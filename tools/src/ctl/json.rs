@@ -201,7 +201,7 @@ impl Delete {
 }
 
 #[derive(Serialize)]
-struct Txn {
+pub(super) struct Txn {
     header: Header,
     #[serde(skip_serializing_if = "is_false")]
     succeeded: bool,
@@ -228,7 +228,7 @@ enum OpKind {
 }
 
 impl Txn {
-    fn of(header: Header, txn: &TxnResponse) -> Txn {
+    pub(super) fn of(header: Header, txn: &TxnResponse) -> Txn {
         let op = |op: &ResponseOp| Op {
             response: match op {
                 ResponseOp::Range(range) => {

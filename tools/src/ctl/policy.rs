@@ -1,7 +1,7 @@
 //! The flags with which `corestone ctl keyspace` sets a keyspace's limits, its state and its need for
 //! authentication.
 
-use api::policy::{Limit, PerLimit};
+use api::policy::{Limit, PerLimit, TXN_OPS_MAX, TXN_OPS_NAME};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgGroup, Args, ValueEnum};
 use net::etcd::proto::corestonepb::configure_request::Switch;
@@ -41,6 +41,10 @@ pub(super) struct PolicyArguments {
     /// Whether a call beyond a limit is refused or only reported; a new keyspace enforces
     #[arg(long, value_name = "MODE", help_heading = LIMITS)]
     limit_mode: Option<LimitMode>,
+    /// The most comparisons in a transaction, and operations in each branch; 0 means the members' setting
+    #[arg(long, conflicts_with = "for_user", allow_negative_numbers = true, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(i64).range(0..=i64::from(TXN_OPS_MAX)))]
+    max_txn_ops: Option<i64>,
     /// Whether the keyspace takes writes
     #[arg(long)]
     state: Option<State>,
@@ -76,6 +80,8 @@ impl PolicyArguments {
         let setting = |limit: Limit| {
             Some(LimitSetting { limit: limit.name().to_owned(), max: given[limit as usize]? })
         };
+        let txn_ops =
+            self.max_txn_ops.map(|max| LimitSetting { limit: TXN_OPS_NAME.to_owned(), max });
         let switch = |is_on| {
             i32::from(match is_on {
                 None => Switch::Unchanged,
@@ -84,7 +90,7 @@ impl PolicyArguments {
             })
         };
         ConfigureRequest {
-            limits: Limit::ALL.into_iter().filter_map(setting).collect(),
+            limits: Limit::ALL.into_iter().filter_map(setting).chain(txn_ops).collect(),
             user: self.for_user.clone().unwrap_or_default(),
             read_only: switch(self.state.map(|state| state == State::ReadOnly)),
             only_warn: switch(self.limit_mode.map(|mode| mode == LimitMode::Warn)),

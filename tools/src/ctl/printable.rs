@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use corestone_client::{
     ClusterMember, DeleteRangeResponse, Granted, LeaseTimeToLive, MemberAdded, MemberStatus,
-    PutResponse, RangeResponse, ResponseHeader, TxnResponse, Versions, WatchMessage,
+    PutResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse, Versions, WatchMessage,
 };
+use member::base::safe_text::escaped;
 use net::etcd::proto::etcdserverpb::DowngradeInfo;
 
 use super::program::Program;
@@ -80,6 +81,18 @@ pub(super) enum Printable<'a> {
     MemberChange { id: u64, change: MemberChange, members: &'a [ClusterMember] },
 }
 
+impl Printable<'_> {
+    /// The response to one request of a transaction.
+    pub(super) fn of_op(op: &ResponseOp) -> Printable<'_> {
+        match op {
+            ResponseOp::Range(range) => Printable::Get(range),
+            ResponseOp::Put(put) => Printable::Put(put),
+            ResponseOp::DeleteRange(delete) => Printable::Del(delete),
+            ResponseOp::Txn(txn) => Printable::Txn(txn),
+        }
+    }
+}
+
 /// Options for printing keys and values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Style {
@@ -87,4 +100,15 @@ pub(super) struct Style {
     pub(super) values_only: bool,
     pub(super) summaries: bool,
     pub(super) program: Program,
+}
+
+impl Style {
+    /// A key as one line that cannot control the terminal, for the commands that etcdctl lacks.
+    pub(super) fn key_text(self, key: &[u8]) -> String {
+        if self.hex {
+            key.iter().map(|byte| format!("\\x{byte:02x}")).collect()
+        } else {
+            escaped(key)
+        }
+    }
 }

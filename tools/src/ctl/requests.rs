@@ -31,10 +31,7 @@ impl OwnedPut {
         input: Option<&mut dyn Read>,
     ) -> Result<OwnedPut, Failure> {
         let needs = "put command needs 1 argument and input from stdin or 2 arguments";
-        let lease = parse_lease_id(&put.lease).map_err(|why| {
-            let message = format!("bad lease ID ({why}), expecting ID in Hex");
-            Failure::new(EXIT_BAD_ARGUMENTS, message)
-        })?;
+        let lease = lease_flag(&put.lease)?;
         let mut words = put.words.into_iter().map(OsString::into_vec);
         let key = words.next().ok_or_else(|| Failure::new(EXIT_BAD_ARGUMENTS, needs))?;
         let value = match words.next() {
@@ -44,12 +41,7 @@ impl OwnedPut {
             }
             Some(value) => value,
             None if put.ignore_value => Vec::new(),
-            None => {
-                let input = input.ok_or_else(|| Failure::new(EXIT_BAD_ARGUMENTS, needs))?;
-                let mut value = Vec::new();
-                input.read_to_end(&mut value)?;
-                value
-            }
+            None => read_value(input, needs)?,
         };
         Ok(OwnedPut {
             key,
@@ -96,11 +88,7 @@ impl OwnedRange {
         let words = std::mem::take(&mut get.words);
         let needs = "get command needs one argument as key and an optional argument as range_end";
         let (key, range_end) = key_range(words, get.prefix, get.from_key, needs)?;
-        let serializable = match &get.consistency[..] {
-            "l" => false,
-            "s" => true,
-            other => return Err(bad_feature(format!("unknown consistency flag {other:?}"))),
-        };
+        let serializable = is_serializable(&get.consistency)?;
         let sort_order = match &get.order.to_uppercase()[..] {
             "" => SortOrder::None,
             "ASCEND" => SortOrder::Ascend,
@@ -209,6 +197,29 @@ pub(super) fn key_range(
         None if from_key => Ok((key, vec![0])),
         None => Ok((key, Vec::new())),
     }
+}
+
+/// Reads a value that the arguments lack. `needs` is the error text if there is no input.
+pub(super) fn read_value(input: Option<&mut dyn Read>, needs: &str) -> Result<Vec<u8>, Failure> {
+    let mut value = Vec::new();
+    input.ok_or_else(|| Failure::new(EXIT_BAD_ARGUMENTS, needs))?.read_to_end(&mut value)?;
+    Ok(value)
+}
+
+/// Parses the value of `--consistency`.
+pub(super) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
+    match consistency {
+        "l" => Ok(false),
+        "s" => Ok(true),
+        other => Err(Failure::new(EXIT_BAD_FEATURE, format!("unknown consistency flag {other:?}"))),
+    }
+}
+
+/// Parses the value of `--lease`.
+pub(super) fn lease_flag(text: &str) -> Result<i64, Failure> {
+    parse_lease_id(text).map_err(|why| {
+        Failure::new(EXIT_BAD_ARGUMENTS, format!("bad lease ID ({why}), expecting ID in Hex"))
+    })
 }
 
 /// Parses a lease ID in hexadecimal, the form in which it is printed.

@@ -3,9 +3,7 @@
 
 use std::io::{self, Write};
 
-use corestone_client::{
-    EventType, KeyValue, LeaseTimeToLive, ResponseHeader, ResponseOp, TxnResponse,
-};
+use corestone_client::{EventType, KeyValue, LeaseTimeToLive, ResponseHeader, TxnResponse};
 
 use super::printable::{MemberChange, Printable, Style};
 use super::table::{hash_row, member_row, status_row};
@@ -98,18 +96,16 @@ fn show_txn(
     txn: &TxnResponse,
     style: Style,
 ) -> io::Result<()> {
-    writeln!(out, "{}", if txn.succeeded { "SUCCESS" } else { "FAILURE" })?;
+    writeln!(out, "{}", outcome_of(txn))?;
     for op in &txn.responses {
         writeln!(out)?;
-        let printable = match op {
-            ResponseOp::Range(range) => Printable::Get(range),
-            ResponseOp::Put(put) => Printable::Put(put),
-            ResponseOp::DeleteRange(delete) => Printable::Del(delete),
-            ResponseOp::Txn(txn) => Printable::Txn(txn),
-        };
-        show(out, header, &printable, style)?;
+        show(out, header, &Printable::of_op(op), style)?;
     }
     Ok(())
+}
+
+pub(super) fn outcome_of(txn: &TxnResponse) -> &'static str {
+    if txn.succeeded { "SUCCESS" } else { "FAILURE" }
 }
 
 fn show_kv(out: &mut Vec<u8>, kv: KeyValue<'_>, style: Style) -> io::Result<()> {

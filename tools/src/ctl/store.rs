@@ -5,9 +5,9 @@
 //! responses have no cursor.
 
 use corestone_client::{
-    Client, Cursor, DeleteRangeRequest, DeleteRangeResponse, Error, Granted, LeaseTimeToLive,
-    Merged, PutRequest, PutResponse, RangeRequest, RangeResponse, Response, ScopedOptions,
-    ShardedClient, Txn, TxnResponse,
+    Client, Cursor, DeleteRangeRequest, DeleteRangeResponse, Error, ExtendedResponse, ExtendedTxn,
+    Granted, LeaseTimeToLive, ListRequest, Merged, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, Response, ScopedOptions, ShardedClient, Txn, TxnResponse,
 };
 
 use super::connection::{connect, shards_of};
@@ -45,6 +45,30 @@ impl Store {
 
     pub(super) async fn txn(&self, txn: &Txn<'_>) -> Result<Response<TxnResponse>, Error> {
         either!(self, client => client.txn(txn))
+    }
+
+    pub(super) async fn extended_txn(
+        &self,
+        txn: &ExtendedTxn<'_>,
+    ) -> Result<Response<ExtendedResponse>, Error> {
+        either!(self, client => client.extended_txn(txn))
+    }
+
+    pub(super) async fn remove_fences(&self, prefix: &[u8]) -> Result<u64, Error> {
+        either!(self, client => client.remove_fences(prefix))
+    }
+
+    pub(super) async fn list(
+        &self,
+        list: ListRequest<'_>,
+        cursor: Option<&Cursor>,
+    ) -> Result<Located<RangeResponse>, Failure> {
+        Ok(match (self, cursor) {
+            (Store::Unsharded(client), None) => (client.list(list).await?, None),
+            (Store::Unsharded(_), Some(_)) => return Err(cursor_needs_shards()),
+            (Store::Sharded(client), None) => locate(client.list(list).await?),
+            (Store::Sharded(client), Some(cursor)) => locate(client.list_at(list, cursor).await?),
+        })
     }
 
     pub(super) async fn range(

@@ -14,15 +14,20 @@
 //! A comparison is `target("key") op "value"`. The targets are `c`/`create`, `m`/`mod`,
 //! `ver`/`version`, `val`/`value` and `lease` (in hexadecimal). The operators are `=`, `!=`, `<`
 //! and `>`.
+//!
+//! A request `add`, `append` or `put --ttl` makes it an extended transaction, which etcd lacks.
 
 use std::ffi::OsString;
 use std::io::{BufRead, Write};
 use std::os::unix::ffi::OsStringExt;
 
 use clap::{CommandFactory, FromArgMatches};
-use corestone_client::{CompareResult, CompareTarget, Guard, Operand, RequestOp, TxnRequest};
+use corestone_client::{
+    CompareResult, CompareTarget, ExtendedOp, ExtendedTxn, Guard, Operand, RequestOp, TxnRequest,
+};
 
 use super::arguments::{TxnLine, TxnOp};
+use super::computed::OwnedComputed;
 use super::parsing::matches_like_go;
 use super::quoted::{unquote, words};
 use super::requests::{OwnedDelete, OwnedPut, OwnedRange};
@@ -54,6 +59,12 @@ enum OwnedOperand {
 
 #[derive(Debug)]
 enum OwnedOp {
+    Plain(PlainOp),
+    Computed(OwnedComputed),
+}
+
+#[derive(Debug)]
+enum PlainOp {
     Put(OwnedPut),
     Get(OwnedRange),
     Del(OwnedDelete),
@@ -86,13 +97,26 @@ impl TxnText {
         Ok(text)
     }
 
-    /// Returns the request to send.
-    pub(super) fn request(&self) -> TxnRequest<'_> {
-        TxnRequest {
+    /// Returns the request to send, unless the transaction is an extended one.
+    pub(super) fn request(&self) -> Option<TxnRequest<'_>> {
+        Some(TxnRequest {
             compare: self.compares.iter().map(OwnedCompare::request).collect(),
-            success: self.success.iter().map(OwnedOp::request).collect(),
-            failure: self.failure.iter().map(OwnedOp::request).collect(),
-        }
+            success: self.success.iter().map(OwnedOp::plain).collect::<Option<_>>()?,
+            failure: self.failure.iter().map(OwnedOp::plain).collect::<Option<_>>()?,
+        })
+    }
+
+    /// Returns the request for an extended transaction.
+    pub(super) fn extended(&self) -> ExtendedTxn<'_> {
+        let txn = self.compares.iter().fold(ExtendedTxn::new(), |txn, it| txn.when(it.request()));
+        let txn = self.success.iter().fold(txn, |txn, op| txn.then(op.extended()));
+        self.failure.iter().fold(txn, |txn, op| txn.or_else(op.extended()))
+    }
+
+    /// For each request of a branch, whether it has a computed result.
+    pub(super) fn are_computed(&self, succeeded: bool) -> impl Iterator<Item = bool> {
+        let ops = if succeeded { &self.success } else { &self.failure };
+        ops.iter().map(|op| matches!(op, OwnedOp::Computed(_)))
     }
 }
 
@@ -112,11 +136,27 @@ impl OwnedCompare {
 }
 
 impl OwnedOp {
+    fn plain(&self) -> Option<RequestOp<'_>> {
+        match self {
+            OwnedOp::Plain(op) => Some(op.request()),
+            OwnedOp::Computed(_) => None,
+        }
+    }
+
+    fn extended(&self) -> ExtendedOp<'_> {
+        match self {
+            OwnedOp::Plain(op) => op.request().into(),
+            OwnedOp::Computed(write) => write.request(),
+        }
+    }
+}
+
+impl PlainOp {
     fn request(&self) -> RequestOp<'_> {
         match self {
-            OwnedOp::Put(put) => RequestOp::Put(put.request()),
-            OwnedOp::Get(range) => RequestOp::Range(range.request()),
-            OwnedOp::Del(delete) => RequestOp::DeleteRange(delete.request()),
+            PlainOp::Put(put) => RequestOp::Put(put.request()),
+            PlainOp::Get(range) => RequestOp::Range(range.request()),
+            PlainOp::Del(delete) => RequestOp::DeleteRange(delete.request()),
         }
     }
 }
@@ -184,10 +224,19 @@ fn op(line: &str) -> Result<OwnedOp, Failure> {
         Failure::new(EXIT_INVALID_INPUT, format!("invalid txn request: {line}"))
     })?;
     Ok(match parsed.op {
+        TxnOp::Put(put) if put.if_absent => {
+            let message = "a transaction cannot use --if-absent; compare create(\"KEY\") = \"0\"";
+            return Err(Failure::new(EXIT_INVALID_INPUT, message));
+        }
         // Standard input holds the transaction, so a missing value cannot be read from it.
-        TxnOp::Put(put) => OwnedOp::Put(OwnedPut::from_arguments(put, None)?),
-        TxnOp::Get(get) => OwnedOp::Get(OwnedRange::from_arguments(get)?),
-        TxnOp::Del(del) => OwnedOp::Del(OwnedDelete::from_arguments(del)?),
+        TxnOp::Put(put) => match (put.ttl, OwnedPut::from_arguments(put, None)?) {
+            (None, put) => OwnedOp::Plain(PlainOp::Put(put)),
+            (Some(ttl_s), put) => OwnedOp::Computed(OwnedComputed::PutWithTtl { put, ttl_s }),
+        },
+        TxnOp::Get(get) => OwnedOp::Plain(PlainOp::Get(OwnedRange::from_arguments(get)?)),
+        TxnOp::Del(del) => OwnedOp::Plain(PlainOp::Del(OwnedDelete::from_arguments(del)?)),
+        TxnOp::Add(add) => OwnedOp::Computed(OwnedComputed::add(add)?),
+        TxnOp::Append(append) => OwnedOp::Computed(OwnedComputed::append(append, None)?),
     })
 }
 
@@ -205,7 +254,7 @@ mod tests {
         let text = "value(\"a\") = \"1\"\nm(\"a b\")>\"0\"\nlease(\"k\") != \"1f\"\n\n\
                     put x 'y z' --lease=10\nget x --prefix --limit 3\n\ndel k --prev-kv\n\n";
         let text = read(text).unwrap();
-        let request = text.request();
+        let request = text.request().unwrap();
         assert_eq!(request.compare.len(), 3);
         assert_eq!(request.compare[0].operand, Operand::Value(b"1"));
         assert_eq!(request.compare[1].key, b"a b");
@@ -217,6 +266,30 @@ mod tests {
         assert_eq!((range.range_end, range.limit), (&b"y"[..], 3));
         let RequestOp::DeleteRange(delete) = &request.failure[0] else { panic!("a del") };
         assert!(delete.prev_kv);
+    }
+
+    #[test]
+    fn a_computed_put_makes_the_transaction_extended() {
+        let text = "\nadd n -2 --min -5\ndel k\nappend q/ v --lease=1f\n\nput k v --ttl 9\n\n";
+        let text = read(text).unwrap();
+        let expected = ExtendedTxn::new()
+            .then(ExtendedOp::add_within("n", -2, -5..=i64::MAX))
+            .then_delete("k")
+            .then(ExtendedOp::append("q/", "v", 0x1f))
+            .or_else(ExtendedOp::put_with_ttl("k", "v", 9));
+        assert_eq!((text.request(), text.extended()), (None, expected));
+        assert!(text.are_computed(true).eq([true, false, true]));
+        for (line, code) in [
+            ("add n", EXIT_INVALID_INPUT),
+            ("add n 1.5", EXIT_INVALID_INPUT),
+            ("add n 1 --min=2 --max=1", EXIT_BAD_ARGUMENTS),
+            ("append q/", EXIT_BAD_ARGUMENTS),
+            ("put k v --ttl=0", EXIT_INVALID_INPUT),
+            ("put k v --ttl=9 --lease=1", EXIT_INVALID_INPUT),
+            ("put k v --ttl=9 --if-absent", EXIT_INVALID_INPUT),
+        ] {
+            assert_eq!(read(&format!("\n{line}\n\n\n")).err(), Some(code), "{line}");
+        }
     }
 
     #[test]

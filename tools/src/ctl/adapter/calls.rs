@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use api::status::Code;
 use api::wire::{
-    ClusterRequest, FailoverRequest, Flow, HistoryReply, KeyspaceReply, KeyspaceRequest, Outbox,
-    Request, ShardMap, ShardReport, VersionRequest, Versions, WireApplication, WireResponse,
+    ClusterRequest, CoordinationRequest, FailoverRequest, Flow, HistoryReply, KeyspaceReply,
+    KeyspaceRequest, Outbox, Request, ShardMap, ShardReport, VersionRequest, Versions,
+    WireApplication, WireResponse,
 };
 use futures_util::future::BoxFuture;
 use member::remote::grpc_client::Connection;
@@ -18,9 +19,12 @@ use tonic::Status;
 
 use super::link::Link;
 use super::watch::{self, Watch};
-use super::{UNKNOWN_KEYSPACE, convert};
+use super::{UNKNOWN_KEYSPACE, convert, coordination};
 use crate::ctl::admin::client::LACKS_COMMAND;
 use crate::ctl::grpc;
+
+const NOT_IN_ETCD: &str = "the endpoint is etcd or an older release of corestone, which has no call \
+    for add, append, put --ttl, ls or fence; check --endpoints";
 
 pub(super) struct Calls {
     link: Arc<Link>,
@@ -159,6 +163,32 @@ impl WireApplication for Calls {
             }
         };
         self.forward(id, method, request)
+    }
+
+    /// etcd has none of these calls, and gRPC has no fences.
+    fn on_coordination_request(
+        &mut self,
+        outbox: &mut Outbox,
+        id: u64,
+        request: CoordinationRequest<'_>,
+    ) -> Flow {
+        match request {
+            _ if self.link.is_etcd => {
+                outbox.error(id, &api::status::Status::fixed(Code::Unimplemented, NOT_IN_ETCD));
+                Flow::Continue
+            }
+            CoordinationRequest::Txn(txn) if txn.fence.is_none() => {
+                let request = coordination::txn_request(&txn).encode_to_vec();
+                self.forward(id, Method::ExtendedTxn, request)
+            }
+            CoordinationRequest::List(list) => {
+                self.forward(id, Method::List, coordination::list_request(&list).encode_to_vec())
+            }
+            CoordinationRequest::Txn(_) | CoordinationRequest::Fence(_) => {
+                self.refuse(outbox, id);
+                Flow::Continue
+            }
+        }
     }
 
     /// gRPC does not report the versions, so they are empty.

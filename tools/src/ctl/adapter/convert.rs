@@ -84,10 +84,15 @@ pub(super) fn respond(
     let list = |bytes| pb::MemberListResponse::decode(bytes).map(|it| members(it.members));
     let mut send = |response: WireResponse<'_>| outbox.respond(request_id, raft_term, response);
     match method {
-        Method::Range => send(WireResponse::Range(&range(Message::decode(bytes)?))),
+        // A listing's response begins like a range's, and an extended transaction's like etcd's.
+        Method::Range | Method::List => send(WireResponse::Range(&range(Message::decode(bytes)?))),
         Method::Put => send(WireResponse::Put(&put(Message::decode(bytes)?))),
         Method::DeleteRange => send(WireResponse::DeleteRange(&delete(Message::decode(bytes)?))),
         Method::Txn => send(WireResponse::Txn(&txn(Message::decode(bytes)?))),
+        Method::ExtendedTxn => {
+            let (common, all) = (txn(Message::decode(bytes.clone())?), Message::decode(bytes)?);
+            send(WireResponse::Extended(&super::coordination::txn_response(common, all)));
+        }
         Method::Compact => send(WireResponse::Compact { revision }),
         Method::LeaseRevoke => send(WireResponse::LeaseRevoke { revision }),
         Method::LeaseGrant => {

@@ -12,6 +12,7 @@
 
 mod calls;
 pub(super) mod convert;
+mod coordination;
 mod link;
 mod watch;
 
@@ -76,7 +77,8 @@ async fn connect(url: &str, options: &Options) -> Result<Link, Status> {
     let request_size_bytes_max = (limits::FRAME_SIZE_BYTES_MAX - limits::FRAME_SLACK_BYTES) as u32;
     let limits = ServerLimits { request_size_bytes_max, ..ServerLimits::default() };
     let cluster_identity = if is_etcd { ETCD_IDENTITY } else { 0 };
-    let session = WireSession::new(identity, limits).with_failover(cluster_identity);
+    let session =
+        WireSession::new(identity, limits).with_failover(cluster_identity).with_coordination();
     Ok(Link::new(session, server, is_etcd))
 }
 

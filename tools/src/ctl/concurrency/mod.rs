@@ -1,9 +1,10 @@
-//! What the `corestone ctl lock` and `elect` commands share: a session that signals interrupt.
+//! The `corestone ctl` commands for locks. `lock` and `elect` share a session that signals interrupt.
 //!
 //! Invariant: a participant that ends revokes its lease, which deletes its key. If it cannot, the lease
 //! expires.
 
 pub(super) mod elect;
+pub(super) mod fence;
 pub(super) mod lock;
 
 use std::io::{self, Write};
