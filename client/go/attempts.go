@@ -28,7 +28,7 @@ type attempts struct {
 func (k *call) stampFor(c *conn) error {
 	if !k.isInDoubt {
 		k.endStamp()
-		if k.first = c; k.opcode == wire.LeaseGrant {
+		if k.first = c; k.opcode == wire.LeaseGrant || k.opcode == wire.ExtendedTxn {
 			k.sentAt = time.Now()
 		}
 		if epoch := c.stay.epochs[k.shard].Load(); epoch != 0 && c.hasRepeats() {

@@ -38,11 +38,11 @@ stage_tests() {
 
 # Runs this client's tests with the server of the last release, and that release's tests with this server.
 beside_last_release() {
-    local name commit server tree
-    read -r name commit _ < <(tail -n 1 ../../tests/releases.txt)
+    local name commit version server tree
+    read -r name commit version < <(tail -n 1 ../../tests/releases.txt)
     server=${CORESTONE_TEST_RELEASES:-}/corestone-$name
     [ -f "$server" ] || { skip "release $name is not built" && return; }
-    CORESTONE_TEST_BINARY=$server run_tests .
+    CORESTONE_TEST_BINARY=$server run_tests . -cluster-version="$version"
     tree=$(mktemp -d)
     git -C ../.. archive "$commit" client/go api/testdata | tar -x -C "$tree"
     (cd "$tree/client/go" && run_tests . && cd etcdadapter && run_tests .)
@@ -56,7 +56,7 @@ stage_nightly() {
     run_tests -race -run=Linearizable -count=3 . -kills=10
     if [ -f "$older" ]; then
         # That release has no history IDs, without which a client can miss a restore.
-        CORESTONE_TEST_BINARY=$older run_tests -skip=TestARestoreEnds .
+        CORESTONE_TEST_BINARY=$older run_tests -skip=TestARestoreEnds . -cluster-version=4
     else
         skip "release 0.2.0 is not built"
     fi

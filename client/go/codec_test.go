@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"encoding/hex"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -15,14 +16,19 @@ import (
 	"corestone.example/corestone/internal/wire"
 )
 
-// vectors returns the recorded frames by name, followed by their file's suffix.
+// vectors returns the recorded frames by name, followed by their file's suffix. If a file has several
+// of one name, each earlier one also has its request's ID.
 func vectors(t testing.TB) map[string][]byte {
 	frames := map[string][]byte{}
-	for _, suffix := range []string{"", "-failover", "-keyspaces", "-repeats", "-streams", "-versions"} {
+	for _, suffix := range []string{"", "-coordination", "-failover", "-keyspaces", "-repeats", "-streams", "-versions"} {
 		text := tc.Must(os.ReadFile(filepath.Join("../../api/testdata", "wire-v1"+suffix+".txt")))(t)
 		for line := range strings.Lines(string(text)) {
 			fields := strings.Fields(line)
-			frames[fields[0]+suffix] = tc.Must(hex.DecodeString(fields[1]))(t)
+			name := fields[0] + suffix
+			if earlier := frames[name]; earlier != nil {
+				frames[fmt.Sprint(name, "-", earlier[24])] = earlier
+			}
+			frames[name] = tc.Must(hex.DecodeString(fields[1]))(t)
 		}
 	}
 	return frames
@@ -115,6 +121,9 @@ var decoders = map[wire.Opcode]func(*decoder) any{
 	wire.Put.Reply():             untyped((*decoder).putResponse),
 	wire.DeleteRange.Reply():     untyped((*decoder).deleteResponse),
 	wire.Txn.Reply():             untyped((*decoder).txnResponse),
+	wire.ExtendedTxn.Reply():     func(d *decoder) any { return d.extendedResponse(recordedTxn, 0, time.Time{}) },
+	wire.List.Reply():            untyped((*decoder).rangeResponse),
+	wire.Fence.Reply():           untyped((*decoder).stepResponse),
 	wire.LeaseGrant.Reply():      untyped((*decoder).lease),
 	wire.LeaseKeepAlive.Reply():  untyped((*decoder).lease),
 	wire.LeaseTimeToLive.Reply(): untyped((*decoder).leaseStatus),

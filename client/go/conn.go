@@ -101,6 +101,9 @@ func (c *conn) submit(ctx context.Context, k *call) (uint64, error) {
 	if !c.fits(k.request) {
 		return 0, errTooLarge
 	}
+	if k.opcode.IsCoordination() && c.hello.Features&wire.FeatureCoordination == 0 {
+		return 0, ErrMemberTooOld
+	}
 	if err := ctx.Err(); err != nil {
 		return 0, err
 	}
@@ -210,7 +213,7 @@ func (c *conn) giveUpLocked(id uint64, err error) {
 	if k == nil {
 		return
 	}
-	if (k.kind == write || k.opcode == wire.Range || k.opcode == wire.RangeStream || k.opcode == wire.Txn) && c.hasFailover() {
+	if (k.kind == write || k.opcode.IsCancelable()) && c.hasFailover() {
 		c.appendLocked(wire.Cancel, 0, id, nil, nil)
 	}
 	c.calls[id] = nil

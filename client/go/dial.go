@@ -96,7 +96,8 @@ func (c *conn) greet(deadline time.Time) error {
 		stream = tls.Client(stream, config)
 	}
 	c.socket.SetDeadline(deadline)
-	const features = wire.FeatureReconnect | wire.FeatureKeyspaces | wire.FeatureFailover | wire.FeatureStreams | wire.FeatureRepeats
+	const features = wire.FeatureReconnect | wire.FeatureKeyspaces | wire.FeatureFailover | wire.FeatureStreams |
+		wire.FeatureRepeats | wire.FeatureCoordination
 	hello := wire.AppendHello(nil, wire.FrameSizeMax, features, "corestone-go")
 	if _, err := stream.Write(wire.AppendFrame(nil, wire.Hello, 0, 0, hello, nil)); err != nil {
 		return err

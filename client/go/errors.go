@@ -27,6 +27,23 @@ var (
 	ErrLeaseNotFound error = &Error{codeNotFound, "etcdserver: requested lease not found"}
 	// ErrNoLeader says that the member has no leader. See [WithRequireLeader].
 	ErrNoLeader error = &Error{codeUnavailable, "etcdserver: no leader"}
+
+	// ErrOutOfBounds says that a sum would be outside its [Bounds].
+	ErrOutOfBounds error = &Error{codeOutOfRange, "corestone: the sum is outside its bounds, so nothing was changed"}
+	// ErrOverflow says that a sum would not fit in an int64.
+	ErrOverflow error = &Error{codeOutOfRange, "corestone: the sum does not fit in 64 bits, so nothing was changed"}
+	// ErrNotANumber says that the key of an [AddRequest] has a value that is no decimal int64.
+	ErrNotANumber error = &Error{codeFailedPrecondition, "corestone: the counter's value is not a decimal integer " +
+		"of 64 bits, so nothing was changed; put a number there, or delete the key"}
+	// ErrSuffixesTaken says that all keys exist which an [AppendRequest] could create.
+	ErrSuffixesTaken error = &Error{codeFailedPrecondition, "corestone: other keys have the names that this append " +
+		"would use, so nothing was changed; delete them, or append under another prefix"}
+	// ErrFenced says that the store has refused a call of a [Fenced], whose lock must be taken again.
+	ErrFenced error = &Error{codeFailedPrecondition, "corestone: the lock is no longer held, or was taken before a " +
+		"restore or a promotion, so its fence has refused the call; release the lock, and take it again"}
+	// ErrMemberTooOld says that the member's release lacks a call.
+	ErrMemberTooOld error = &Error{codeUnimplemented, "corestone: this member's release has no adds, appends, puts " +
+		"with a TTL, listings or fences; upgrade all members"}
 )
 
 var (
@@ -57,6 +74,7 @@ const (
 	codeResourceExhausted  = 8
 	codeFailedPrecondition = 9
 	codeOutOfRange         = 11
+	codeUnimplemented      = 12
 	codeUnavailable        = 14
 )
 

@@ -73,7 +73,8 @@ func (m *fake) serve(socket net.Conn, of cluster) {
 
 func (m *fake) hello(of cluster) []byte {
 	b := wire.AppendSizes([]byte("corestne"), 1, 2<<20)
-	b = wire.AppendInts(b, 31&^m.lacks.Load()|wire.FeatureRepeats*min(m.epoch.Load(), 1), int64(of.id), int64(m.listener.Addr().(*net.TCPAddr).Port))
+	features := (31|wire.FeatureCoordination)&^m.lacks.Load() | wire.FeatureRepeats*min(m.epoch.Load(), 1)
+	b = wire.AppendInts(b, features, int64(of.id), int64(m.listener.Addr().(*net.TCPAddr).Port))
 	return wire.AppendInts(wire.AppendSizes(b, 0, 0, fakeInFlightMax, 0, 0), int64(of.identity))
 }
 

@@ -15,9 +15,9 @@ type renewal struct {
 	err   error
 }
 
-// KeepAlive renews a lease from Grant or Renew after each third of its time to live, until the
-// context ends or the lease is lost. It returns [ErrExpired] when the lease is gone or its deadline
-// has passed. It calls renewed, which may be nil and must not block, after each renewal.
+// KeepAlive renews a lease from Grant, PutWithTTL or Renew after each third of its time to live,
+// until the context ends or the lease is lost. It returns [ErrExpired] when the lease is gone or its
+// deadline has passed. It calls renewed, which may be nil and must not block, after each renewal.
 //
 // A [Session] does this in the background.
 func (c *Client) KeepAlive(ctx context.Context, lease Lease, renewed func(Lease)) error {

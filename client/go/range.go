@@ -105,13 +105,24 @@ func (c *Client) checkRange(r RangeRequest) error {
 
 // Range reads keys. Each shard is read atomically, at its own moment during the call.
 func (c *Client) Range(ctx context.Context, r RangeRequest) (RangeResponse, error) {
+	return c.gather(ctx, r, nil)
+}
+
+// gather reads a range in each of its shards. If list is not nil, it lists that level of the range.
+func (c *Client) gather(ctx context.Context, r RangeRequest, list *ListRequest) (RangeResponse, error) {
 	if err := c.checkRange(r); err != nil {
 		return RangeResponse{}, err
 	}
 	first, end := c.shardsOf(r.Key, r.End)
 	cursor := make(Cursor, c.shards)
 	parts, err := all(inShards(first, end, func(shard int) (RangeResponse, error) {
-		response, err := invoke(ctx, c, rangeCall(shard, r.forOneOf(end-first)), (*decoder).rangeResponse)
+		var k *call
+		if list == nil {
+			k = rangeCall(shard, r.forOneOf(end-first))
+		} else {
+			k = listCall(shard, *list)
+		}
+		response, err := invoke(ctx, c, k, (*decoder).rangeResponse)
 		cursor[shard] = cmp.Or(max(r.revisionIn(shard), 0), response.Revision)
 		return response, err
 	}))
@@ -119,6 +130,10 @@ func (c *Client) Range(ctx context.Context, r RangeRequest) (RangeResponse, erro
 		return RangeResponse{}, err
 	}
 	sum := merge(r, parts)
+	if list != nil {
+		// A folder may have keys in several shards.
+		sum.KVs = slices.CompactFunc(sum.KVs, func(a, b KeyValue) bool { return a.Key == b.Key })
+	}
 	if sum.Cursor = cursor; 0 < r.Limit && r.Limit < int64(len(sum.KVs)) {
 		clear(sum.KVs[r.Limit:])
 		sum.KVs, sum.More = sum.KVs[:r.Limit], true

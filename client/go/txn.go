@@ -15,6 +15,7 @@ type TxnRequest struct {
 }
 
 // An Op is a [RangeRequest], [PutRequest], [DeleteRequest] or [TxnRequest], and not a pointer to one.
+// The outermost transaction also takes an [AddRequest], [AppendRequest] or [PutWithTTLRequest].
 type Op interface {
 	appendOp(b []byte, shard int) []byte
 }
@@ -65,24 +66,39 @@ type OpResponse struct {
 	Put    *PutResponse
 	Delete *DeleteResponse
 	Txn    *TxnResponse
+
+	Add        *AddResponse
+	Append     *AppendResponse
+	PutWithTTL *Lease
 }
 
 // Txn runs a transaction. A false comparison is not an error.
 func (c *Client) Txn(ctx context.Context, r TxnRequest) (TxnResponse, error) {
-	plan := txnPlan{client: c, shard: noShard, kind: localRead}
-	if plan.add(r, 1); plan.err != nil {
+	plan := c.planOf(r)
+	switch {
+	case plan.err != nil:
 		return TxnResponse{}, plan.err
+	case plan.isExtended:
+		return c.extendedTxn(ctx, plan.shard, r, nil)
 	}
-	return invoke(ctx, c, txnCall(max(plan.shard, 0), plan.kind, r), (*decoder).txnResponse)
+	return invoke(ctx, c, txnCall(plan.shard, plan.kind, r), (*decoder).txnResponse)
 }
 
 // A txnPlan finds a transaction's shard and kind. It also refuses what a member would take for
 // malformed input, because that would close the connection of all callers.
 type txnPlan struct {
-	client *Client
-	shard  int
-	kind   kind
-	err    error
+	client     *Client
+	shard      int
+	kind       kind
+	isExtended bool // it has a computed put
+	err        error
+}
+
+func (c *Client) planOf(r TxnRequest) txnPlan {
+	p := txnPlan{client: c, shard: noShard, kind: localRead}
+	p.add(r, 1)
+	p.shard = max(p.shard, 0)
+	return p
 }
 
 func (p *txnPlan) add(r TxnRequest, depth int) {
@@ -110,10 +126,26 @@ func (p *txnPlan) add(r TxnRequest, depth int) {
 				p.kind = write
 			case TxnRequest:
 				p.add(op, depth+1)
+			case AddRequest:
+				p.addComputed(op.Key, depth)
+			case AppendRequest:
+				p.addComputed(op.Prefix, depth)
+				if tag, _ := tagOf(op.Prefix); tag == "" && p.client.shards > 1 {
+					p.err = invalid("in a sharded keyspace, the prefix of an append needs a tag in braces, as in {jobs}/")
+				}
+			case PutWithTTLRequest:
+				p.addComputed(op.Key, depth)
 			default:
 				p.err = invalid("an operation of a transaction is %T; pass a request by value", op)
 			}
 		}
+	}
+}
+
+func (p *txnPlan) addComputed(key string, depth int) {
+	p.addRange(key, "")
+	if p.kind, p.isExtended = write, true; depth > 1 {
+		p.err = invalid("a nested transaction cannot have an add, an append or a put with a TTL")
 	}
 }
 

@@ -1,4 +1,5 @@
-// Package manual tests the examples of docs/go-client.md and docs/go-client-reference.md.
+// Package manual tests the examples of docs/go-client.md and docs/go-client-reference.md, and the Go
+// recipes of docs/coordination.md.
 package manual
 
 import (

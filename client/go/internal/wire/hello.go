@@ -2,11 +2,12 @@ package wire
 
 // The feature bits that the client knows.
 const (
-	FeatureReconnect = 1 << 0
-	FeatureKeyspaces = 1 << 2
-	FeatureFailover  = 1 << 3
-	FeatureStreams   = 1 << 4
-	FeatureRepeats   = 1 << 5
+	FeatureReconnect    = 1 << 0
+	FeatureKeyspaces    = 1 << 2
+	FeatureFailover     = 1 << 3
+	FeatureStreams      = 1 << 4
+	FeatureRepeats      = 1 << 5
+	FeatureCoordination = 1 << 6
 )
 
 const (

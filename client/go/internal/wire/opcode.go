@@ -17,6 +17,9 @@ const (
 	Compact         Opcode = 0x14
 	RangeStream     Opcode = 0x15
 	RangeCredit     Opcode = 0x16
+	ExtendedTxn     Opcode = 0x17
+	List            Opcode = 0x18
+	Fence           Opcode = 0x19
 	WatchCreate     Opcode = 0x20
 	WatchCancel     Opcode = 0x21
 	WatchProgress   Opcode = 0x22
@@ -55,5 +58,13 @@ func (o Opcode) Reply() Opcode { return o | 0x80 }
 
 // TakesStamp reports whether a request may have a stamp as its trailer.
 func (o Opcode) TakesStamp() bool {
-	return o == Put || o == DeleteRange || o == Txn || o == LeaseGrant || o == LeaseRevoke
+	return o == Put || o == DeleteRange || o == Txn || o == ExtendedTxn || o == LeaseGrant || o == LeaseRevoke
+}
+
+// IsCoordination reports whether a request needs FeatureCoordination. A member without that closes the connection.
+func (o Opcode) IsCoordination() bool { return o == ExtendedTxn || o == List || o == Fence }
+
+// IsCancelable reports whether a member can give up a request, even if that is not treated as a write.
+func (o Opcode) IsCancelable() bool {
+	return o == Range || o == RangeStream || o == Txn || o.IsCoordination()
 }
