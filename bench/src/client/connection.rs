@@ -10,6 +10,8 @@ use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::Duration;
 
+use net::etcd::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use net::etcd::proto::etcdserverpb::{Compare, RequestOp, TxnRequest, TxnResponse, request_op};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::binary::BinarySession;
@@ -19,7 +21,7 @@ use super::error::{CallError, printable};
 use super::grpc::GrpcSession;
 use super::link::Link;
 use super::model::{
-    Consistency, Deleted, Event, Got, List, Member, Page, Reply, Request, Status, Swapped,
+    Consistency, Deleted, Event, Got, List, Member, Page, Reply, Request, Status, Swapped, Taken,
     WatchOptions,
 };
 use super::security::{Login, Security};
@@ -198,6 +200,40 @@ impl Connection {
     /// Deletes `[key, range_end)`, or `key` alone if `range_end` is empty.
     pub async fn delete(&self, key: &[u8], range_end: &[u8]) -> Result<Deleted, CallError> {
         call!(self, Request::Delete { key, range_end }, Deleted)
+    }
+
+    /// Like [`Connection::delete`], and returns the deleted keys with their values.
+    pub async fn take(&self, key: &[u8], range_end: &[u8]) -> Result<Taken, CallError> {
+        call!(self, Request::Take { key, range_end }, Taken).map(|taken| *taken)
+    }
+
+    /// Adds to a counter and returns the new revision. Needs corestone.
+    pub async fn add(&self, key: &[u8], delta: i64) -> Result<i64, CallError> {
+        call!(self, Request::Add { key, delta }, Number)
+    }
+
+    /// Creates a key at the end of `prefix` and returns the new revision. Needs corestone.
+    pub async fn append(&self, prefix: &[u8], value: &[u8]) -> Result<i64, CallError> {
+        call!(self, Request::Append { prefix, value }, Number)
+    }
+
+    /// Runs `success` if the key's mod revision is `expected`, and otherwise `failure`. Needs gRPC.
+    pub async fn guarded(
+        &self,
+        key: &[u8],
+        expected: i64,
+        success: request_op::Request,
+        failure: Option<request_op::Request>,
+    ) -> Result<TxnResponse, CallError> {
+        let compare = vec![Compare {
+            key: key.to_vec().into(),
+            target: CompareTarget::Mod.into(),
+            target_union: Some(TargetUnion::ModRevision(expected)),
+            ..Compare::default()
+        }];
+        let op = |request| RequestOp { request: Some(request) };
+        let (success, failure) = (vec![op(success)], Vec::from_iter(failure.map(op)));
+        self.call("/etcdserverpb.KV/Txn", &TxnRequest { compare, success, failure }).await
     }
 
     /// Grants a lease and returns its ID. An `id` of 0 lets the server choose.

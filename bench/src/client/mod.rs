@@ -33,6 +33,7 @@ pub use endpoint::{Endpoint, Protocol};
 pub use error::{CallError, printable};
 pub use http::http_get;
 pub use model::{
-    Consistency, Deleted, Event, Got, List, Member, Page, Status, Swapped, WatchOptions,
+    Consistency, Deleted, Event, Got, Item, List, Member, Page, Status, Swapped, Taken,
+    WatchOptions,
 };
 pub use security::{Security, SecurityFlags};

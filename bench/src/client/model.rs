@@ -1,7 +1,7 @@
 //! The arguments and results of calls, which are the same for both protocols.
 //!
-//! A result holds sizes and revisions, never a value, so that a response can be scanned and
-//! dropped.
+//! Only [`Taken`] holds values. The other results hold sizes and revisions, so that a response can be
+//! scanned and dropped.
 
 use std::time::Instant;
 
@@ -91,6 +91,32 @@ pub struct Deleted {
     pub deleted: i64,
 }
 
+/// The result of a deletion that returns what it has deleted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Taken {
+    /// The store's revision.
+    pub revision: i64,
+    /// In the order of their keys.
+    pub items: Vec<Item>,
+}
+
+/// A key with its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Item {
+    /// The key.
+    pub key: Vec<u8>,
+    /// The value.
+    pub value: Vec<u8>,
+    /// The revision that wrote it.
+    pub mod_revision: i64,
+}
+
+impl Item {
+    pub(crate) fn new(key: &[u8], value: &[u8], mod_revision: i64) -> Item {
+        Item { key: key.to_vec(), value: value.to_vec(), mod_revision }
+    }
+}
+
 /// A member's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
@@ -178,6 +204,9 @@ pub(super) enum Request<'a> {
     Swap { key: &'a [u8], expected: i64, value: &'a [u8], lease: i64 },
     DeleteIf { key: &'a [u8], expected: i64 },
     Delete { key: &'a [u8], range_end: &'a [u8] },
+    Take { key: &'a [u8], range_end: &'a [u8] },
+    Add { key: &'a [u8], delta: i64 },
+    Append { prefix: &'a [u8], value: &'a [u8] },
     LeaseGrant { id: i64, ttl_s: i64 },
     LeaseKeepAlive { id: i64 },
     LeaseRevoke { id: i64 },
@@ -201,6 +230,7 @@ pub(super) enum Wanted {
     Swapped,
     DeletedIf,
     Deleted,
+    Taken,
     LeaseId,
     LeaseTtl,
     /// A lock's key or a login's token.
@@ -215,6 +245,8 @@ impl Request<'_> {
     pub fn wanted(&self) -> Wanted {
         match self {
             Request::Put { .. }
+            | Request::Add { .. }
+            | Request::Append { .. }
             | Request::LeaseRevoke { .. }
             | Request::Unlock { .. }
             | Request::Compact { .. } => Wanted::Revision,
@@ -223,6 +255,7 @@ impl Request<'_> {
             Request::Create { .. } | Request::Swap { .. } => Wanted::Swapped,
             Request::DeleteIf { .. } => Wanted::DeletedIf,
             Request::Delete { .. } => Wanted::Deleted,
+            Request::Take { .. } => Wanted::Taken,
             Request::LeaseGrant { .. } => Wanted::LeaseId,
             Request::LeaseKeepAlive { .. } | Request::LeaseTimeToLive { .. } => Wanted::LeaseTtl,
             Request::Lock { .. } | Request::Authenticate { .. } => Wanted::Name,
@@ -242,6 +275,7 @@ pub(super) enum Reply {
     Page(Box<Page>),
     Swapped(Swapped),
     Deleted(Deleted),
+    Taken(Box<Taken>),
     Status(Box<Status>),
     Members(Vec<Member>),
     Bytes(Vec<u8>),

@@ -96,7 +96,7 @@ pub struct Arguments {
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = count(1, 1024))]
     #[arg(help_heading = LOAD)]
     pub key_bytes: usize,
-    /// The length of a value, except in `swap-large` and `kubernetes` [default: see --list]
+    /// The length of a value, except in `swap-large`, `counter` and `kubernetes` [default: see --list]
     #[arg(long, value_name = "N", value_parser = count(16, 1 << 20), help_heading = LOAD)]
     pub value_bytes: Option<usize>,
     /// How keys are chosen

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::Arguments;
+use crate::cluster::Kind;
 use crate::load::{DataSet, KUBERNETES_OBJECT_SIZES_BYTES, Operation, Pacing};
 use crate::results::{Focus, Load};
 
@@ -111,6 +112,8 @@ pub(super) enum Data {
     Empty(&'static str, usize),
     /// Starts empty, and has values of 8 KiB.
     Swapped,
+    /// One key with a short number.
+    Counter,
 }
 
 impl Data {
@@ -122,6 +125,7 @@ impl Data {
         match (self, arguments.keys()) {
             (Data::Objects, keys) => (keys / 20).max(OBJECTS_MIN),
             (Data::Many, keys) => (10 * keys).min(1_000_000).max(keys),
+            (Data::Counter, _) => 1,
             (_, keys) => keys,
         }
     }
@@ -135,6 +139,7 @@ impl Data {
             Data::Empty(_, default) => arguments.value_bytes.unwrap_or(default),
             Data::Objects => objects.start().midpoint(*objects.end()),
             Data::Swapped => 8192,
+            Data::Counter => 8,
         }
     }
 
@@ -156,6 +161,7 @@ impl Data {
             Data::Large => "l",
             Data::Objects => "o",
             Data::Swapped => "x",
+            Data::Counter => "n",
             Data::Empty(name, _) => name,
         };
         let sizes = [arguments.key_bytes, self.value_bytes(arguments)];
@@ -211,6 +217,8 @@ impl Workload {
             Operation::Lease => "lease",
             Operation::Login => "login",
             Operation::Lock { .. } => "lock",
+            Operation::Counter { .. } => "increment",
+            Operation::Queue { .. } => "item",
             Operation::Mixed { .. } | Operation::Kubernetes { .. } => "request",
         }
     }
@@ -220,7 +228,7 @@ impl Workload {
         match self.operation {
             Operation::Get | Operation::SerializableGet | Operation::List { .. } => 0.0,
             Operation::Mixed { get_percent } => 1.0 - f64::from(get_percent) / 100.0,
-            Operation::Lease => 2.0,
+            Operation::Lease | Operation::Queue { .. } => 2.0,
             Operation::Lock { .. } => 3.0,
             _ => 1.0,
         }
@@ -245,9 +253,13 @@ impl Workload {
         arguments.round() * if arguments.quick { 1 } else { self.length }
     }
 
-    /// The operation, with compactions where they belong to the workload and are allowed.
-    pub fn operation(&self, arguments: &Arguments) -> Operation {
+    /// The operation on a server of `kind`, with compactions where they belong to the workload and are
+    /// allowed.
+    pub fn operation(&self, kind: Kind, arguments: &Arguments) -> Operation {
+        let is_computed = kind == Kind::Corestone;
         match self.operation {
+            Operation::Counter { .. } => Operation::Counter { is_computed },
+            Operation::Queue { .. } => Operation::Queue { is_computed },
             Operation::Kubernetes { .. } => {
                 let period = self.round(arguments) / 4;
                 Operation::Kubernetes { compact_every: arguments.may_compact().then_some(period) }
@@ -300,6 +312,19 @@ const LIST: Workload = Workload {
     ..PUT
 };
 
+/// The servers get different calls, so it stays out of a default run's summary.
+const COUNTER: Workload = Workload {
+    name: "counter",
+    description: "256 clients increment one key, by Add or etcd's compare-and-swap",
+    operation: Operation::Counter { is_computed: true },
+    data: Data::Counter,
+    length: 3,
+    extent: Extent::All,
+    larger_cluster: Extent::All,
+    binary: Extent::All,
+    ..PUT
+};
+
 const BACKUP: Workload = Workload {
     name: "backup",
     description: "1,000 puts/s through a backup of {keys} keys of {size}",
@@ -325,7 +350,7 @@ const STEADY: Workload = Workload {
 
 /// All workloads, in the order in which they run. Those that share a data set are neighbours, with
 /// the readers first, so that the data is written once.
-pub(super) const WORKLOADS: [Workload; 30] = [
+pub(super) const WORKLOADS: [Workload; 32] = [
     GET,
     Workload {
         name: "get-serializable",
@@ -480,6 +505,15 @@ pub(super) const WORKLOADS: [Workload; 30] = [
         larger_cluster: Extent::All,
         binary: Extent::All,
         ..PUT
+    },
+    COUNTER,
+    Workload {
+        name: "queue",
+        description: "64 producers and 8 consumers of {size}, by Append or etcd's recipe",
+        operation: Operation::Queue { is_computed: true },
+        data: Data::Empty("q", 256),
+        pacing: closed(64),
+        ..COUNTER
     },
     Workload {
         name: "kubernetes",

@@ -96,7 +96,7 @@ impl<'a> Contender<'a> {
     /// The load of `workload` on this cluster, limited to the calls that it has space for.
     pub fn plan(&self, workload: &Workload, protocol: Protocol) -> Result<Plan, BenchError> {
         let data = workload.data.under(self.cluster.prefix(), self.arguments);
-        let operation = workload.operation(self.arguments);
+        let operation = workload.operation(self.cluster.description().kind, self.arguments);
         let mut calls = None;
         if workload.writes() {
             let left = self.cluster.space_left_bytes()?;

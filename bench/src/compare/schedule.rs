@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn quick_and_default_runs_have_every_workload_but_the_long_ones() {
+    fn quick_and_default_runs_have_every_workload_but_the_long_and_the_unequal_ones() {
         for flags in ["", "--quick"] {
             let (jobs, skipped) = schedule(flags, &[3, 1]);
             assert!(skipped.is_empty());
@@ -190,7 +190,8 @@ mod tests {
                 let is_long = workload.name.starts_with("steady")
                     && workload.name != "steady-short"
                     || workload.name == "put-large-store" && flags == "--quick";
-                assert_eq!(jobs.iter().any(|job| job.workload.name == workload.name), !is_long);
+                let is_left_out = is_long || ["counter", "queue"].contains(&workload.name);
+                assert_eq!(jobs.iter().any(|job| job.workload.name == workload.name), !is_left_out);
             }
             assert_eq!(jobs.last().unwrap().title(), "kubernetes (3 members, TLS)");
         }

@@ -9,6 +9,7 @@
 //!   been revoked for `CLEANUP_SILENCE_MAX`.
 
 use std::cell::{Cell, RefCell};
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::{Arc, MutexGuard, mpsc};
 use std::time::{Duration, Instant};
@@ -25,7 +26,7 @@ use super::pacing::{Pacing, Stripe, Timer};
 use super::plan::Plan;
 use super::recorder::{Call, Done, Next, Recorder};
 use super::workloads;
-use crate::client::{CallError, Connection, Security, block_on};
+use crate::client::{CallError, Connection, Consistency, Security, block_on};
 use crate::error::{BenchError, io_error};
 use crate::interrupt;
 
@@ -50,6 +51,8 @@ pub(super) enum Failure {
     Unexpected(&'static str),
 }
 
+type Check = Pin<Box<dyn Future<Output = Result<(), BenchError>>>>;
+
 pub(super) struct Generator {
     pub control: Arc<Control>,
     pub thread: usize,
@@ -60,6 +63,7 @@ pub(super) struct Generator {
     /// Idle workers wait here, and are woken in turn.
     idle: Notify,
     background: RefCell<JoinSet<()>>,
+    check: Cell<Option<Check>>,
 }
 
 /// The body of the load's thread number `thread`.
@@ -73,6 +77,7 @@ pub(super) fn run(control: &Arc<Control>, thread: usize, preparing: mpsc::Sender
         preparing: Cell::new(Some(preparing)),
         idle: Notify::new(),
         background: RefCell::default(),
+        check: Cell::new(None),
     });
     if let Err(error) = block_on(generator.run()) {
         control.fail(error);
@@ -118,6 +123,18 @@ impl Generator {
     /// Runs `task` until the workload ends.
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         self.background.borrow_mut().spawn_local(task);
+    }
+
+    /// Runs `check` after the calls, unless the process is interrupted. Its error fails the load.
+    pub fn check_at_end(&self, check: impl Future<Output = Result<(), BenchError>> + 'static) {
+        self.check.set(Some(Box::pin(check)));
+    }
+
+    /// A prefix within the data set's, under which no earlier load has left keys or history.
+    pub async fn unused_prefix(&self) -> Result<Vec<u8>, CallError> {
+        let connection = self.link(0).connection().await;
+        let got = connection.get(&self.data().path(""), Consistency::Linearizable).await?;
+        Ok(self.data().path(&format!("{}/", got.revision)))
     }
 
     /// Runs `step` for each of `items`, several at a time and spread over the connections. Returns
@@ -182,6 +199,11 @@ impl Generator {
         tokio::select! {
             result = workload => result.unwrap_or_else(|error| self.control.fail(error)),
             () = self.supervise() => {}
+        }
+        if let Some(check) = self.check.take().filter(|_| !interrupt::requested()) {
+            let late = |_| Err(BenchError::Call("the load's final check timed out".to_owned()));
+            let checked = timeout(CHECK_TIME_MAX, check).await.unwrap_or_else(late);
+            checked.unwrap_or_else(|error| self.control.fail(error));
         }
         self.background.take().shutdown().await;
         tokio::select! {
@@ -347,5 +369,6 @@ const SUPERVISION_PERIOD: Duration = Duration::from_millis(100);
 /// The load fails if it waits for the server and receives nothing for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 const STOP_GRACE: Duration = Duration::from_secs(2);
+const CHECK_TIME_MAX: Duration = Duration::from_secs(30);
 const CLEANUP_SILENCE_MAX: Duration = Duration::from_secs(30);
 const INTERRUPTED_CLEANUP_SILENCE_MAX: Duration = Duration::from_secs(3);

@@ -48,6 +48,16 @@ pub enum Operation {
         /// The number of locks.
         locks: usize,
     },
+    /// Adds 1 to a key that all workers share.
+    Counter {
+        /// Whether to use corestone's Add. The compare-and-swap loop needs gRPC.
+        is_computed: bool,
+    },
+    /// Adds an item to a queue, and waits until one of eight consumers has claimed it.
+    Queue {
+        /// Whether to use corestone's Append. etcd's recipe needs gRPC.
+        is_computed: bool,
+    },
     /// One request of a fixed mix that resembles those of Kubernetes' API server.
     Kubernetes {
         /// The time between compactions; `None` never compacts.
@@ -166,6 +176,10 @@ impl Plan {
 
     /// The number of generator threads.
     pub(super) fn thread_count(&self) -> usize {
+        // Their checks need the results of all workers.
+        if matches!(self.operation, Operation::Counter { .. } | Operation::Queue { .. }) {
+            return 1;
+        }
         self.threads.min(self.connections).min(self.workers().max(self.watchers()))
     }
 

@@ -28,6 +28,8 @@ pub(super) struct Done {
     pub guard_failed: bool,
     /// The call's watch events are timed instead of the call.
     pub is_untimed: bool,
+    /// A pause has ended the call's retries, so it counts neither as a success nor as a failure.
+    pub is_abandoned: bool,
 }
 
 /// What a worker does next.
@@ -133,7 +135,7 @@ impl Recorder {
         let due = self.in_flight[worker].take().expect("the worker has begun a call");
         self.in_flight_count -= 1;
         self.progress += 1;
-        let Some(done) = done else { return };
+        let Some(done) = done.filter(|done| !done.is_abandoned) else { return };
         self.tally.calls += 1;
         self.tally.last_call = Some(now);
         self.tally.received_bytes += done.received_bytes;

@@ -9,7 +9,7 @@ use bench::client::{BlockingClient, Protocol};
 use bench::cluster::{Cluster, LocalOptions, Program, Protection};
 use bench::results::Results;
 use rustix::process::{Pid, Signal, kill_process};
-use tests::process::corestone_binary;
+use tests::process::{corestone_binary, etcd_binary};
 
 /// The program with `words`, in `directory`.
 pub fn bench(directory: &Path, words: &str) -> Command {
@@ -96,6 +96,24 @@ fn a_target_keeps_its_keys_and_its_history() {
     assert!(grpc.cpu_per_operation_us.is_some() && grpc.memory_bytes.is_some());
     assert_eq!(count_keys(&mut client, 0), 1);
     assert_eq!(count_keys(&mut client, 2), 1, "the history was compacted");
+}
+
+#[test]
+fn the_counter_and_the_queue_are_measured_on_three_members() {
+    let Some(etcd) = etcd_binary() else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let words = "compare --out out --only counter,queue --members 3 --rounds 1 --quick";
+    let mut command = bench(directory.path(), words);
+    command.arg("--etcd").arg(etcd).arg("--corestone").arg(corestone_binary());
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", errors(&output));
+
+    let results = results(directory.path());
+    assert_eq!((results.scenarios.len(), &results.skipped[..]), (2, &[][..]));
+    for scenario in &results.scenarios {
+        let failures = scenario.measurements.iter().map(|measurement| measurement.failures);
+        assert_eq!(failures.collect::<Vec<_>>(), [0; 3], "{scenario:?}");
+    }
 }
 
 #[test]

@@ -105,13 +105,14 @@ fn check_conditions(results: &Results) {
     }
 }
 
-/// Every workload that `--list` prints is in the report, except for the long ones.
+/// Every workload that `--list` prints is in the report, except for the long ones and those that
+/// run only on request.
 fn check_coverage(results: &Results) {
     let list = Command::new(BENCH).args(["compare", "--list"]).output().unwrap().stdout;
     let list = String::from_utf8(list).unwrap();
     let mut listed: BTreeSet<&str> = list.lines().filter_map(|it| it.split(' ').next()).collect();
     listed.retain(|name| !name.starts_with("steady") || *name == "steady-short");
-    assert!(listed.remove("put-large-store"));
+    assert!(["put-large-store", "counter", "queue"].iter().all(|name| listed.remove(name)));
     let measured = (results.scenarios.iter().map(|scenario| &*scenario.name))
         .chain(results.sweeps.iter().map(|sweep| &*sweep.name))
         .chain(results.steady.iter().map(|steady| &*steady.name))

@@ -33,6 +33,7 @@ fn endpoint(member: &Member, protocol: Protocol) -> Endpoint {
 /// A member, and a client that inspects it.
 struct Store {
     member: Member,
+    is_corestone: bool,
     protocol: Protocol,
     client: BlockingClient,
 }
@@ -42,7 +43,8 @@ impl Store {
         let member = Member::start(options).unwrap();
         let grpc = endpoint(&member, Protocol::Grpc);
         let client = BlockingClient::open(&grpc, &Security::default()).unwrap();
-        Store { member, protocol, client }
+        let is_corestone = matches!(options.program, Program::Corestone(_));
+        Store { member, is_corestone, protocol, client }
     }
 
     /// `calls` calls on 100 keys, by eight workers on two threads.
@@ -126,6 +128,7 @@ fn run_every_workload(mut store: Store) {
     check_reads(&mut store);
     check_watches(&mut store);
     check_leases_and_locks(&mut store);
+    check_counters_and_queues(&mut store);
     check_kubernetes(&mut store);
     let everything = List { key: b"\0", range_end: b"\0", count_only: true, ..List::default() };
     let everything = store.client.run(async |connection| connection.list(&everything).await);
@@ -184,6 +187,20 @@ fn check_leases_and_locks(store: &mut Store) {
     assert_eq!(store.leases(), 8);
     drop(running);
     assert_eq!((store.count("t/lock/lock/"), store.leases()), (0, 0));
+}
+
+fn check_counters_and_queues(store: &mut Store) {
+    let forms = [(true, store.is_corestone), (false, store.protocol == Protocol::Grpc)];
+    for (is_computed, _) in forms.into_iter().filter(|(_, is_served)| *is_served) {
+        // The final check deletes the counter.
+        let counter = store.plan("t/counter/", Operation::Counter { is_computed }, 24);
+        assert_eq!((store.run(&counter).1, store.count("t/counter/")), (25, 0));
+        // Only appended items can share the revision of their claim.
+        let queue = store.plan("t/queue/", Operation::Queue { is_computed }, 24);
+        let claims = store.run(&queue).1 - 24;
+        assert!(claims == 24 || is_computed && (3..24).contains(&claims), "{claims}");
+        assert_eq!(store.count("t/queue/"), 0);
+    }
 }
 
 fn check_kubernetes(store: &mut Store) {
@@ -280,6 +297,16 @@ fn a_lock_with_two_holders_ends_the_load() {
     let plan = Plan { endpoints, ..stores[0].plan("t/", Operation::Lock { locks: 1 }, 10_000) };
     let error = plan.start().and_then(Running::join).unwrap_err();
     assert_eq!(error.to_string(), "the server gave lock 0 to two clients at once");
+}
+
+#[test]
+fn a_counter_that_lacks_increments_fails_the_load() {
+    // Two members that are not one cluster each get a part of them.
+    let stores = [(); 2].map(|()| Store::start(&corestone(), Protocol::Grpc));
+    let endpoints = stores.iter().map(|store| endpoint(&store.member, Protocol::Grpc)).collect();
+    let plan = stores[0].plan("t/", Operation::Counter { is_computed: true }, 40);
+    let error = Plan { endpoints, ..plan }.start().and_then(Running::join).unwrap_err();
+    assert!(error.to_string().ends_with(" after 40 acknowledged increments"), "{error}");
 }
 
 fn load_command(store: &Store, flags: &str) -> Command {

@@ -8,7 +8,9 @@ use api::ResponseOp;
 use api::wire::{Answer, Frame, Malformed, Opcode, ServerIdentity};
 
 use crate::client::error::{CallError, printable};
-use crate::client::model::{Deleted, Event, Got, KeyValue, Member, Page, Reply, Status, Wanted};
+use crate::client::model::{
+    Deleted, Event, Got, Item, KeyValue, Member, Page, Reply, Status, Taken, Wanted,
+};
 use crate::client::records::Records;
 
 /// The revision and the Raft term.
@@ -70,7 +72,13 @@ pub(super) fn reply(
 ) -> Result<Reply, CallError> {
     match (wanted, opcode) {
         (Wanted::Got, Opcode::RangeReply) => return got(body).map(Reply::Got).ok_or(TRUNCATED),
-        (Wanted::Revision, Opcode::PutReply | Opcode::CompactReply | Opcode::LeaseRevokeReply) => {
+        (
+            Wanted::Revision,
+            Opcode::PutReply
+            | Opcode::ExtendedTxnReply
+            | Opcode::CompactReply
+            | Opcode::LeaseRevokeReply,
+        ) => {
             return number(body, 0).map(Reply::Number).ok_or(TRUNCATED);
         }
         _ => {}
@@ -87,6 +95,11 @@ pub(super) fn reply(
         }
         (Wanted::Deleted, Answer::DeleteRange(response)) => {
             Reply::Deleted(Deleted { revision, deleted: response.deleted })
+        }
+        (Wanted::Taken, Answer::DeleteRange(response)) => {
+            let items =
+                response.prev_kvs.iter().map(|kv| Item::new(kv.key, kv.value, kv.mod_revision));
+            Reply::Taken(Box::new(Taken { revision, items: items.collect() }))
         }
         (Wanted::LeaseId, Answer::LeaseGrant { id, .. }) => Reply::Number(id),
         (Wanted::LeaseTtl, Answer::LeaseKeepAlive { ttl_s, .. }) => Reply::Number(ttl_s),

@@ -2,8 +2,8 @@
 
 use api::wire::{self, ClientSession, ClusterRequest, Password, RequestTooLarge};
 use api::{
-    Compare, CompareTarget, DeleteRangeRequest, Operand, PutRequest, RangeRequest, RequestOp,
-    TxnRequest,
+    Compare, CompareTarget, DeleteRangeRequest, ExtendedOp, ExtendedTxn, Operand, PutRequest,
+    RangeRequest, RequestOp, TxnRequest,
 };
 use net::grpc::status::INVALID_ARGUMENT;
 
@@ -31,6 +31,15 @@ pub(super) fn request(request: &Request<'_>, wire: &mut ClientSession) -> Result
             wire::Request::Txn(guarded(key, expected, RequestOp::DeleteRange(delete(key, &[]))))
         }
         Request::Delete { key, range_end } => wire::Request::DeleteRange(delete(key, range_end)),
+        Request::Take { key, range_end } => {
+            wire::Request::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: true })
+        }
+        Request::Add { key, delta } => {
+            return Ok(wire.request(&ExtendedTxn::from(ExtendedOp::add(key, delta)))?);
+        }
+        Request::Append { prefix, value } => {
+            return Ok(wire.request(&ExtendedTxn::from(ExtendedOp::append(prefix, value, 0)))?);
+        }
         Request::LeaseGrant { id, ttl_s } => wire::Request::LeaseGrant { id, ttl_s },
         Request::LeaseKeepAlive { id } => wire::Request::LeaseKeepAlive { id },
         Request::LeaseRevoke { id } => wire::Request::LeaseRevoke { id },

@@ -83,7 +83,7 @@ impl BinarySession {
     pub fn new() -> BinarySession {
         let hello = ClientHello {
             // A benchmark stays with the member that it was given, so it takes no reconnect hints.
-            features: wire::FEATURE_FAILOVER,
+            features: wire::FEATURE_FAILOVER | wire::FEATURE_COORDINATION,
             frame_size_bytes_max: FRAME_SIZE_BYTES_MAX as u32,
             client: CLIENT_NAME,
             ..ClientHello::default()

@@ -4,13 +4,15 @@
 
 use std::time::Instant;
 
-use net::etcd::proto::etcdserverpb::{MemberListResponse, StatusResponse};
+use net::etcd::proto::etcdserverpb::{DeleteRangeResponse, MemberListResponse, StatusResponse};
 use net::etcd::protobuf::reader::{Fields, Malformed, Value};
 use net::grpc::framing::{PREFIX_SIZE_BYTES, decode_prefix};
 use prost::Message;
 
 use crate::client::error::{CallError, printable};
-use crate::client::model::{Deleted, Event, Got, KeyValue, Member, Page, Reply, Status, Wanted};
+use crate::client::model::{
+    Deleted, Event, Got, Item, KeyValue, Member, Page, Reply, Status, Taken, Wanted,
+};
 use crate::client::records::Records;
 
 const INVALID: CallError = CallError::Malformed("invalid protobuf");
@@ -88,6 +90,11 @@ pub(super) fn reply(wanted: Wanted, response: &[u8]) -> Result<Reply, CallError>
         }
         Wanted::Deleted => {
             Reply::Deleted(Deleted { revision: revision(response)?, deleted: number(response, 2)? })
+        }
+        Wanted::Taken => {
+            let kvs = DeleteRangeResponse::decode(response)?.prev_kvs;
+            let items = kvs.iter().map(|kv| Item::new(&kv.key, &kv.value, kv.mod_revision));
+            Reply::Taken(Box::new(Taken { revision: revision(response)?, items: items.collect() }))
         }
         Wanted::LeaseId => Reply::Number(number(response, 2)?),
         Wanted::LeaseTtl => Reply::Number(number(response, 3)?),

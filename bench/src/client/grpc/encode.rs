@@ -21,7 +21,9 @@ pub(super) fn path<'a>(request: &Request<'a>) -> &'a str {
         Request::Create { .. } | Request::Swap { .. } | Request::DeleteIf { .. } => {
             "/etcdserverpb.KV/Txn"
         }
-        Request::Delete { .. } => "/etcdserverpb.KV/DeleteRange",
+        Request::Delete { .. } | Request::Take { .. } => "/etcdserverpb.KV/DeleteRange",
+        Request::Add { .. } => "/corestonepb.Coordination/Add",
+        Request::Append { .. } => "/corestonepb.Coordination/Append",
         Request::LeaseGrant { .. } => "/etcdserverpb.Lease/LeaseGrant",
         Request::LeaseKeepAlive { .. } => "/etcdserverpb.Lease/LeaseKeepAlive",
         Request::LeaseRevoke { .. } => "/etcdserverpb.Lease/LeaseRevoke",
@@ -63,9 +65,18 @@ pub(super) fn request(request: &Request<'_>, out: &mut Vec<u8>) {
             });
             otherwise_get(key, out);
         }
-        Request::Delete { key, range_end } => {
+        Request::Delete { key, range_end } | Request::Take { key, range_end } => {
             bytes(out, 1, key);
             bytes(out, 2, range_end);
+            boolean(out, 3, matches!(request, Request::Take { .. }));
+        }
+        Request::Add { key, delta } => {
+            bytes(out, 1, key);
+            int64(out, 2, delta);
+        }
+        Request::Append { prefix, value } => {
+            bytes(out, 1, prefix);
+            bytes(out, 2, value);
         }
         Request::LeaseGrant { id, ttl_s } => {
             int64(out, 1, ttl_s);

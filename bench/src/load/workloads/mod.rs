@@ -1,6 +1,7 @@
 //! The workloads, one in each module. A workload prepares its workers on a generator thread and
 //! hands them to the generator, which paces their calls.
 
+mod counter;
 pub(super) mod fill;
 mod get;
 pub(super) mod kubernetes;
@@ -10,6 +11,7 @@ pub(super) mod lock;
 mod login;
 mod mixed;
 mod put;
+mod queue;
 mod subscription;
 mod swap;
 pub(super) mod watch;
@@ -38,6 +40,8 @@ pub(super) async fn run(generator: &Rc<Generator>) -> Result<(), BenchError> {
         Operation::Lease => lease::run(generator).await,
         Operation::Login => login::run(generator).await,
         Operation::Lock { locks } => lock::run(generator, locks).await,
+        Operation::Counter { is_computed } => counter::run(generator, is_computed).await,
+        Operation::Queue { is_computed } => queue::run(generator, is_computed).await,
         Operation::Kubernetes { compact_every } => kubernetes::run(generator, compact_every).await,
     }
 }
