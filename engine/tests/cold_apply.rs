@@ -13,8 +13,8 @@ use engine::page::pager::OnMiss;
 use crate::common::naive::Naive;
 use crate::common::random::Pool;
 use crate::common::{
-    GENESIS, PACK, Random, Replica, WIDEN, genesis_with_range_tombstones, next_repack_step,
-    with_layout,
+    COORDINATION, GENESIS, PACK, Random, Replica, WIDEN, genesis_with_range_tombstones,
+    next_repack_step, with_layout,
 };
 
 /// An engine that applies without blocking, and whose fetches complete whenever it waits.
@@ -133,12 +133,17 @@ struct Pair {
 
 impl Pair {
     fn apply(&mut self, command: &Command<'_>) {
+        self.response_to(command);
+    }
+
+    fn response_to(&mut self, command: &Command<'_>) -> Response {
         let expected = self.warm.apply(command);
         let outcome = self.cold.apply_entry(self.warm.log.last().unwrap());
         assert_eq!((&outcome.response, outcome.events), (&expected.response, expected.events));
         assert_eq!(outcome.lease_change, expected.lease_change);
         assert_eq!(self.cold.events.as_ref(), Some(&self.warm.events));
         assert_eq!(self.cold.engine.compact_pending(), self.warm.engine.compact_pending());
+        outcome.response
     }
 
     /// Puts a run of keys in a few transactions, many of them with leases.
@@ -226,7 +231,8 @@ fn pool(padding: usize) -> Pool {
     Pool { keys, values, ..Pool::new() }
 }
 
-fn run_random_log(seed: u64) {
+/// If it `coordinates`, it also has extended transactions and fences.
+fn run_random_log(seed: u64, coordinates: bool) {
     let (mut random, mut naive) = (Random::new(seed), Naive::new());
     let pool = pool([1, 100, 400][seed as usize % 3]);
     let layout = [VersionLayout::NEWEST, VersionLayout::FullEvents][usize::from(seed % 4 == 3)];
@@ -234,6 +240,9 @@ fn run_random_log(seed: u64) {
     let cold = Cold::new(Engine::create(HeapPages::new(), 7), *random.pick(&[0, 0, 12]));
     let mut pair = Pair { warm: Replica { verifies: false, ..Replica::empty(512) }, cold };
     pair.apply(&genesis);
+    if coordinates {
+        pair.apply(&COORDINATION);
+    }
     for step in 0..200 {
         if step == 80 {
             pair.apply(&PACK);
@@ -268,6 +277,15 @@ fn run_random_log(seed: u64) {
             // A key that changes often reads history for its jumps.
             (56..66, _) => pair.apply(&Command::Put(put(&pool.keys[0], b"often"))),
             (66, _) => pair.revoke_as_user(1 + random.below(3) as i64),
+            _ if coordinates => {
+                naive.leases =
+                    engine.leases().unwrap().iter().map(|it| (it.id, it.ttl_s)).collect();
+                for _ in 0..2 {
+                    let command = pool.coordinated(&mut random, &naive);
+                    naive.fences.take_point(&command, &mut pair.response_to(&command));
+                    naive.revision = pair.warm.engine.revision();
+                }
+            }
             _ => pair.apply(&pool.command(&mut random, &naive)),
         }
         if random.chance(40) {
@@ -285,7 +303,12 @@ fn run_random_log(seed: u64) {
 
 #[test]
 fn a_random_log_gives_the_same_results_whichever_pages_are_in_memory() {
-    (0..4).for_each(run_random_log);
+    (0..4).for_each(|seed| run_random_log(seed, false));
+}
+
+#[test]
+fn computed_puts_and_fences_give_the_same_results_whichever_pages_are_in_memory() {
+    (0..2).for_each(|seed| run_random_log(seed, true));
 }
 
 #[test]

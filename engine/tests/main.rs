@@ -10,12 +10,15 @@ mod cluster_version;
 mod cold_apply;
 mod common;
 mod compaction;
+mod computed;
 #[path = "../../net/tests/counting/mod.rs"]
 mod counting;
 mod crash;
 mod device;
+mod fences;
 mod hash;
 mod import;
+mod listing;
 mod load;
 mod long;
 mod model;

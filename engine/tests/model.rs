@@ -2,19 +2,22 @@
 //! responses, events, hashes, reads at every revision, and watches from every start revision. The
 //! tests also restart the engine and vary how much work it may do per call.
 
+use std::collections::BTreeSet;
+
 use api::*;
 use engine::engine::{Engine, EventsState, Step};
 use engine::lease::Lease;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::{HistoryProgress, SinkState};
+use engine::mvcc::read::range::RangeRead;
 use engine::mvcc::version::Position;
 use engine::page::heap::HeapPages;
 
 use crate::common::naive::{Naive, NaiveEvent, as_kv};
 use crate::common::random::Pool;
 use crate::common::{
-    PACK, Random, Replica, WIDEN, buffer, genesis_with_range_tombstones, next_repack_step,
-    with_layout,
+    COORDINATION, PACK, Random, Replica, WIDEN, buffer, genesis_with_range_tombstones, list_start,
+    next_repack_step, with_layout,
 };
 
 type Store = Engine<HeapPages>;
@@ -41,7 +44,14 @@ fn range_in_slices(
     request: &RangeRequest<'_>,
     units: u32,
 ) -> Result<RangeResponse, Reject> {
-    let mut read = engine.range_start(request)?;
+    read_in_slices(engine, engine.range_start(request)?, units)
+}
+
+fn read_in_slices(
+    engine: &Store,
+    mut read: RangeRead,
+    units: u32,
+) -> Result<RangeResponse, Reject> {
     loop {
         let mut budget = WorkBudget::new(units);
         match engine.range_step(&mut read, &mut budget).unwrap()? {
@@ -143,6 +153,27 @@ fn check_reads(engine: &Store, naive: &Naive, pool: &Pool, random: &mut Random) 
     }
 }
 
+/// Compares each page of random listings, and all their pages with a listing without a limit.
+fn check_listings(engine: &Store, naive: &Naive, pool: &Pool, random: &mut Random) {
+    for _ in 0..30 {
+        let (first, units) = (pool.list(random, naive), 1 + random.below(12) as u32);
+        let (mut start, mut pages) = (first.start.to_vec(), KvList::default());
+        loop {
+            let request = ListRequest { start: &start, ..first };
+            let page =
+                list_start(engine, &request).and_then(|it| read_in_slices(engine, it, units));
+            assert_eq!(page, naive.list(&request), "{request:?}");
+            let Ok(page) = page else { break };
+            page.kvs.iter().for_each(|kv| pages.push(kv));
+            if !page.more {
+                assert_eq!(pages, naive.list(&ListRequest { limit: 0, ..first }).unwrap().kvs);
+                break;
+            }
+            start = list::next_start(&page.kvs.iter().last().unwrap());
+        }
+    }
+}
+
 fn check_leases(engine: &Store, naive: &Naive) {
     let mut leases: Vec<Lease> =
         naive.leases.iter().map(|(id, ttl_s)| Lease { id: *id, ttl_s: *ttl_s }).collect();
@@ -170,7 +201,8 @@ fn compact_steps(replica: &mut Replica, steps: u64) {
     }
 }
 
-fn run(seed: u64, commands: u64) -> Replica {
+/// If it `coordinates`, it also has extended transactions, fences and listings.
+fn run(seed: u64, commands: u64, coordinates: bool) -> (Replica, Naive) {
     let mut random = Random::new(seed);
     let mut pool = Pool::new();
     // Their separator needs a run, and the second has one at any cluster version.
@@ -189,6 +221,10 @@ fn run(seed: u64, commands: u64) -> Replica {
         forms[(seed / 4 % 4) as usize],
     );
     let mut replica = Replica::with_genesis(&genesis, *random.pick(&slices));
+    if coordinates {
+        replica.apply(&COORDINATION);
+        pool.add_folders();
+    }
     for step in 0..commands {
         // A third of the stores pack their values from the start, and a third from the middle.
         if step == seed % 3 * commands / 2 {
@@ -204,11 +240,14 @@ fn run(seed: u64, commands: u64) -> Replica {
         if let Some(from) = next_repack_step(&replica.engine).filter(|_| random.chance(30)) {
             replica.apply(&Command::RepackStep { from: &from });
         }
-        let command = pool.command(&mut random, &naive);
+        let command = match coordinates {
+            true => pool.coordinated(&mut random, &naive),
+            false => pool.command(&mut random, &naive),
+        };
         let published = naive.revision;
         let events_before = naive.events.len();
         let want = naive.apply(&command);
-        let outcome = replica.apply_with(&command, |engine| {
+        let mut outcome = replica.apply_with(&command, |engine| {
             // Between slices, every kind of read sees the last published revision.
             assert_eq!(engine.revision(), published);
             let state = &naive.states[published as usize];
@@ -221,6 +260,7 @@ fn run(seed: u64, commands: u64) -> Replica {
             let counted = RangeRequest { count_only: true, ..EVERYTHING };
             assert_eq!(engine.range(&counted).unwrap().unwrap().count, state.len() as i64);
         });
+        naive.fences.take_point(&command, &mut outcome.response);
         assert_eq!(outcome.response, want, "seed {seed}, step {step}: {command:?}");
         let fresh = naive.events[events_before..].to_vec();
         match outcome.events {
@@ -245,6 +285,9 @@ fn run(seed: u64, commands: u64) -> Replica {
             check_watches(&replica.engine, &naive, &mut random);
             replica.engine.verify().unwrap();
         }
+        if coordinates && random.chance(10) {
+            check_listings(&replica.engine, &naive, &pool, &mut random);
+        }
         check_leases(&replica.engine, &naive);
         if random.chance(2) {
             let log = replica.log.len();
@@ -254,20 +297,46 @@ fn run(seed: u64, commands: u64) -> Replica {
     }
     check_reads(&replica.engine, &naive, &pool, &mut random);
     check_watches(&replica.engine, &naive, &mut random);
-    replica
+    (replica, naive)
 }
 
 #[test]
 fn random_commands_match_the_naive_store() {
     for seed in 0..40 {
-        run(seed, 200);
+        run(seed, 200, false);
+    }
+}
+
+#[test]
+fn computed_puts_fences_and_listings_match_the_naive_store() {
+    let (mut cases, mut refusals) = (BTreeSet::new(), Vec::new());
+    for seed in 0..8 {
+        let (_, naive) = run(seed, 200, true);
+        cases.extend(naive.cases);
+        refusals.extend(naive.refusals);
+    }
+    let computed = ["sum", "kept lease", "append", "taken suffix", "grant", "taken lease"];
+    let others = ["success", "failure", "fenced write", "verified", "late raise", "removal"];
+    assert_eq!(cases, computed.into_iter().chain(others).collect());
+    for reject in [
+        Reject::NotANumber,
+        Reject::SumOverflows,
+        Reject::OutOfBounds,
+        Reject::SuffixesTaken,
+        Reject::LeaseNotFound,
+        Reject::LeaseTtlTooLarge,
+        Reject::Fenced,
+        Reject::NoSpace,
+    ] {
+        assert!(refusals.contains(&reject), "no {reject:?}");
     }
 }
 
 #[test]
 fn slices_and_restarts_leave_the_same_pages() {
-    for seed in 100..108 {
-        let mut original = run(seed, 120);
+    for seed in 100..110 {
+        let (mut original, _) =
+            if seed < 108 { run(seed, 120, false) } else { run(seed, 240, true) };
         let log = original.log.clone();
         let mut sliced = Replica::empty(1);
         sliced.seals_late = true;

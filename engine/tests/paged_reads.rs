@@ -12,7 +12,9 @@ use engine::page::heap::HeapPages;
 use engine::page::holds::Hold;
 use engine::page::map::{Cause, PageError};
 
-use crate::common::{PACK, Random, Replica, WIDEN, genesis_with_range_tombstones, with_layout};
+use crate::common::{
+    PACK, Random, Replica, WIDEN, genesis_with_range_tombstones, list_start, with_layout,
+};
 
 type Store = Engine<HeapPages>;
 type Sliced<T> = Result<Result<Step<T>, Reject>, PageError>;
@@ -203,6 +205,23 @@ impl Busy {
         assert!(self.run(&mut read, |it| it.place(), Store::range_step) == expected, "{request:?}");
     }
 
+    fn check_listing(&mut self) {
+        let bounds = self.bounds();
+        let RangeRequest { key, range_end, limit, revision, keys_only, .. } = self.range(&bounds);
+        let delimiter = *self.random.pick::<&[u8]>(&[b"1", b"5", b"0k", b"/"]);
+        let (prefix, start, end, serializable) = (b"0", key, range_end, false);
+        let request =
+            ListRequest { prefix, delimiter, start, end, limit, revision, serializable, keys_only };
+        let [mut warm, mut read] = [(); 2].map(|()| list_start(self.engine(), &request).unwrap());
+        let expected = loop {
+            let step = self.engine().range_step(&mut warm, &mut WorkBudget::unlimited());
+            if let Step::Done(expected) = step.unwrap().unwrap() {
+                break Ok(expected);
+            }
+        };
+        assert!(self.run(&mut read, |it| it.place(), Store::range_step) == expected, "{request:?}");
+    }
+
     fn check_txn(&mut self) {
         let bounds = [self.bounds(), self.bounds(), self.bounds()];
         let [guarded, success, failure] = bounds.each_ref().map(|bounds| self.range(bounds));
@@ -301,6 +320,15 @@ fn every_read_returns_what_it_returns_in_memory() {
             busy.check_hash();
         }
         assert!(1_000 < busy.misses, "{} misses", busy.misses);
+    }
+}
+
+#[test]
+fn a_listing_returns_what_it_returns_in_memory() {
+    for seed in 0..2 {
+        let mut busy = Busy::new(seed);
+        (0..30).for_each(|_| busy.check_listing());
+        assert!(30 < busy.misses, "{} misses", busy.misses);
     }
 }
 

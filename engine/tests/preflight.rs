@@ -10,8 +10,10 @@ use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
 use engine::page::meta::{Meta, choose_meta};
 
+use crate::common::naive::Naive;
+use crate::common::random::Pool;
 use crate::common::watched::WatchedPages;
-use crate::common::{GENESIS, PACK, Random, Replica};
+use crate::common::{COORDINATION, GENESIS, PACK, Random, Replica};
 
 const LEASE: i64 = 77;
 
@@ -101,15 +103,19 @@ fn passes_preflight(engine: &Engine<HeapPages>, entry: &[u8]) -> bool {
     }
 }
 
-fn apply<M: PageMap>(engine: &mut Engine<M>, entry: &[u8]) -> Result<(), ApplyError> {
+fn apply<M: PageMap>(engine: &mut Engine<M>, entry: &[u8]) -> Result<Response, ApplyError> {
     let index = engine.applied_index() + 1;
     let mut events = EventList::default();
     let mut budget = WorkBudget::new(100);
     let mut applied = engine.apply(index, 1, entry, &mut budget, Some(&mut events))?;
-    while applied == Applied::More {
-        applied = engine.apply_more(&mut WorkBudget::new(100), Some(&mut events))?;
+    loop {
+        match applied {
+            Applied::Done(outcome) => return Ok(outcome.response),
+            Applied::More => {
+                applied = engine.apply_more(&mut WorkBudget::new(100), Some(&mut events))?
+            }
+        }
     }
-    Ok(())
 }
 
 #[test]
@@ -163,17 +169,18 @@ fn end_interval(engine: &mut Engine<WatchedPages>) {
 }
 
 /// Applies a command while only the pages that its preflight read are readable.
-fn apply_after_preflight(engine: &mut Engine<WatchedPages>, command: &Command<'_>) {
+fn apply_after_preflight(engine: &mut Engine<WatchedPages>, command: &Command<'_>) -> Response {
     let mut entry = Vec::new();
     command::encode(command, ProposalId::default(), &mut entry);
     engine.store().map().forget_reads();
     engine.preflight(&entry).unwrap();
     engine.store().map().refuses.set(true);
-    apply(engine, &entry).unwrap();
+    let response = apply(engine, &entry).unwrap_or_else(|error| panic!("{error}: {command:?}"));
     engine.store().map().refuses.set(false);
     if engine.interval_is_full() {
         end_interval(engine);
     }
+    response
 }
 
 /// A key with a common prefix of `shared` bytes.
@@ -220,6 +227,40 @@ fn preflight_reads_every_long_separator_that_a_search_may_need() {
     // This range spans branches that are on the path to neither of its ends.
     let (key, range_end) = (name(600, 20), name(600, KEYS - 20));
     apply_after_preflight(&mut engine, &Command::DeleteRange(delete(&key, &range_end)));
+}
+
+#[test]
+fn preflight_reads_what_computed_puts_and_fences_need() {
+    let keys: Vec<_> = (0..300).map(|number| name(100, number)).collect();
+    let mut engine = watched_store(keys.iter().cloned());
+    apply_after_preflight(&mut engine, &COORDINATION);
+    // The leases fill several leaves.
+    for id in (1..600).map(|number| number << 30) {
+        let mut entry = Vec::new();
+        command::encode(&Command::LeaseGrant { id, ttl_s: 100 }, ProposalId::default(), &mut entry);
+        apply(&mut engine, &entry).unwrap();
+    }
+    let (pool, mut random, mut known) =
+        (Pool { keys, ..Pool::new() }, Random::new(0), Naive::new());
+    known.leases.insert(LEASE, 100);
+    let mut computed = 0;
+    for _ in 0..1_000 {
+        end_interval(&mut engine);
+        known.revision = engine.revision();
+        let mut command = pool.coordinated(&mut random, &known);
+        if let Command::Extended(extended) = &mut command
+            && extended.first_lease != 0
+        {
+            // A preflight reads only around the first ID, which a member draws at random.
+            extended.first_lease = 1 + random.below(600 << 30) as i64;
+        }
+        if let Command::Extended(_) | Command::Fence(_) | Command::Put(_) = command {
+            let mut response = apply_after_preflight(&mut engine, &command);
+            known.fences.take_point(&command, &mut response);
+            computed += if let Response::Extended(it) = response { it.computed.len() } else { 0 };
+        }
+    }
+    assert!(50 < computed, "{computed}");
 }
 
 #[test]

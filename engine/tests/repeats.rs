@@ -9,7 +9,7 @@ use engine::limits::{USER_HORIZONS_MAX, WRITERS_SIZE_BYTES_MAX};
 use crate::auth::with_auth_enabled;
 use crate::common::naive::Naive;
 use crate::common::random::Pool;
-use crate::common::{Random, Replica, STAMPS, genesis_with_range_tombstones};
+use crate::common::{COORDINATION, Random, Replica, STAMPS, genesis_with_range_tombstones};
 
 const TRIM: Command<'static> = Command::TrimWriters { size_bytes_max: 0 };
 
@@ -50,13 +50,21 @@ fn send_as(replica: &mut Replica, name: &str, stamp: &Stamp) -> Result<i64, Reje
 /// Applies random writes of three writers and their copies, and checks each copy's response. Returns the
 /// revision after each entry.
 pub fn random_copies(seed: u64, steps: usize) -> (Replica, Vec<i64>) {
+    random_copies_of(seed, steps, false)
+}
+
+/// Like [`random_copies`]. If it `coordinates`, it also has extended transactions and fences.
+pub fn random_copies_of(seed: u64, steps: usize, coordinates: bool) -> (Replica, Vec<i64>) {
     let (mut random, mut pool, mut known) = (Random::new(seed), Pool::new(), Naive::new());
     pool.values = [0, 1, 5, 30, 30, 30, 641, 1_025].map(|size| vec![size as u8; size]).into();
     let slice_units = *random.pick(&[3, 50, 1_000]);
     let mut replica =
         with_stamps(Replica::with_genesis(&genesis_with_range_tombstones(3), slice_units));
     replica.apply(&Command::LoginKey(LoginKey([seed as u8; 16])));
-    let (mut revisions, mut stampers) = (vec![1; 4], <[Stamper; 3]>::default());
+    if coordinates {
+        replica.apply(&COORDINATION);
+    }
+    let (mut revisions, mut stampers) = (vec![1; replica.log.len()], <[Stamper; 3]>::default());
     let mut open: Vec<(usize, Command<'_>, Stamp, Response)> = Vec::new();
     let (mut equal, mut trims) = (0, 0);
     for step in 0..steps {
@@ -90,12 +98,16 @@ pub fn random_copies(seed: u64, steps: usize) -> (Replica, Vec<i64>) {
             );
             equal += usize::from(!is_gone);
         } else {
-            let (command, client) = (pool.command(&mut random, &known), random.below(3) as usize);
+            let draw = if coordinates { Pool::coordinated } else { Pool::command };
+            let (command, client) = (draw(&pool, &mut random, &known), random.below(3) as usize);
             if matches!(
                 command,
-                Command::Compact { .. } | Command::Alarm { .. } | Command::Checkpoint
+                Command::Compact { .. }
+                    | Command::Alarm { .. }
+                    | Command::Checkpoint
+                    | Command::Fence(_)
             ) {
-                replica.apply(&command);
+                known.fences.take_point(&command, &mut replica.apply(&command).response);
             } else {
                 stampers[client].epoch = replica.engine.writers_epoch();
                 let stamp = stampers[client].begin(|| (3 * trims + client) as u64).unwrap();
@@ -117,7 +129,7 @@ pub fn random_copies(seed: u64, steps: usize) -> (Replica, Vec<i64>) {
 #[test]
 fn a_copy_gets_the_first_response_and_every_member_has_the_same_pages() {
     for seed in 0..12 {
-        let (mut replica, _) = random_copies(seed, 1_200);
+        let (mut replica, _) = random_copies_of(seed, 1_200, 7 <= seed);
         let mut follower = Replica { verifies: false, ..Replica::empty(7) };
         follower.engine.respond_only_to(2, 2);
         for entry in &replica.log {

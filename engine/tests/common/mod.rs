@@ -6,11 +6,12 @@ pub mod naive;
 pub mod random;
 pub mod watched;
 
-use api::{Command, EventList, ProposalId, Stamp, VersionLayout};
+use api::{Command, EventList, ListRequest, ProposalId, Reject, Stamp, VersionLayout};
 use engine::command;
 use engine::engine::{Applied, Engine, EventsState, Outcome, Step};
 use engine::limits::VALUE_INLINE_BYTES_MAX;
 use engine::mvcc::budget::WorkBudget;
+use engine::mvcc::read::range::RangeRead;
 use engine::page::heap::HeapPages;
 use engine::page::map::PageNumber;
 use engine::page::meta::choose_meta;
@@ -280,6 +281,21 @@ pub const WIDEN: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion:
 
 /// The switch to stamped writes.
 pub const STAMPS: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::V11);
+
+/// The switch to extended transactions and fences.
+pub const COORDINATION: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::V12);
+
+/// Begins a listing.
+pub fn list_start(
+    engine: &Engine<HeapPages>,
+    request: &ListRequest<'_>,
+) -> Result<RangeRead, Reject> {
+    let mut end = Vec::new();
+    let (range, level) = request.as_range(&mut end).unwrap();
+    let mut read = engine.range_start(&range)?;
+    read.list(level);
+    Ok(read)
+}
 
 /// The entry of a stamped write.
 pub fn stamped(command: &Command<'_>, stamp: &Stamp) -> Vec<u8> {

@@ -1,9 +1,15 @@
 //! A naive reference implementation of the store, which keeps a full copy of the state at every
 //! revision and a list of all events.
 
-use std::collections::BTreeMap;
+mod computed;
+mod fences;
+mod list;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::*;
+pub use computed::suffixed;
+use fences::Fences;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kv {
@@ -35,6 +41,10 @@ pub struct Naive {
     pub events: Vec<NaiveEvent>,
     pub leases: BTreeMap<i64, i64>,
     pub alarms: Vec<(u64, AlarmType)>,
+    pub fences: Fences,
+    /// The cases of extended transactions and fences that have occurred, and their refusals.
+    pub cases: BTreeSet<&'static str>,
+    pub refusals: Vec<Reject>,
 }
 
 /// The changes of the entry being applied.
@@ -64,6 +74,9 @@ impl Naive {
             events: Vec::new(),
             leases: BTreeMap::new(),
             alarms: Vec::new(),
+            fences: Fences::default(),
+            cases: BTreeSet::new(),
+            refusals: Vec::new(),
         }
     }
 
@@ -78,6 +91,7 @@ impl Naive {
             Ok(response) => (self.revision + i64::from(!work.events.is_empty()), response),
             Err(reject) => {
                 assert!(work.events.is_empty());
+                self.refusals.extend(matches!(command, Command::Extended(_)).then_some(reject));
                 (self.revision, Response::Rejected { revision: self.revision, reject })
             }
         };
@@ -108,6 +122,14 @@ impl Naive {
                 let mut response = self.txn(&path, work);
                 response.revision = self.revision_of(work);
                 Response::Txn(response)
+            }
+            Command::Extended(extended) => {
+                refuse(holds_put(extended.placeholders()))?;
+                Response::Extended(Box::new(self.extended(extended, work)?))
+            }
+            Command::Fence(request) => {
+                refuse(matches!(request, FenceRequest::Raise { .. }))?;
+                Response::Fence { revision: self.revision, number: self.fence(request)? }
             }
             Command::Compact { revision } => {
                 if *revision <= self.compacted {

@@ -1,5 +1,7 @@
 //! Generates random commands and reads. They use only a few keys, so that they often interact.
 
+mod coordination;
+
 use api::*;
 
 use super::Random;
