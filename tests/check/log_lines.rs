@@ -11,6 +11,7 @@ const CHECK: &str = "log lines";
 const EXPECTED: &[(Cause, &str)] = &[
     (Cause::LostBytes, "closing a peer connection after a protocol error"),
     (Cause::LostBytes, "a peer URL does not lead to a corestone peer port"),
+    (Cause::LostBytes, "ended a client's connection"),
     // The lost bytes were the first of a connection.
     (Cause::LostBytes, "refused a client that speaks the wrong protocol for the port"),
     (Cause::Disruption, "the disk has stalled"),
