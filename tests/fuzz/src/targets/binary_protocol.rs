@@ -11,9 +11,10 @@
 
 use api::status::TOO_MANY_OPS;
 use api::wire::{
-    Answer, ClientHello, ClientRequest, ClientSession, ClusterRequest, FeedOutcome, Flow,
-    KeyspaceReply, KeyspaceRequest, Message, Outbox, RangeStreamRequest, Request, ServerIdentity,
-    ServerLimits, WireApplication, WireSession,
+    Answer, ClientHello, ClientRequest, ClientSession, ClusterRequest, CoordinationRequest,
+    FeedOutcome, Flow, KeyspaceReply, KeyspaceRequest, Message, Outbox, RangeStreamRequest,
+    Request, ServerIdentity, ServerLimits, WireApplication, WireSession, decode_extended_reply,
+    decode_fence_reply,
 };
 
 use crate::golden;
@@ -55,7 +56,8 @@ fn serve(bytes: &[u8], pattern: u8, checks_round_trip: bool) -> (Vec<String>, bo
     let mut session = WireSession::new(ServerIdentity::default(), limits)
         .with_failover(1)
         .with_streams()
-        .with_repeats();
+        .with_repeats()
+        .with_coordination();
     let mut recorder = Recorder { requests: Vec::new(), checks_round_trip };
     let mut is_open = false;
     for chunk in chunks(bytes, pattern) {
@@ -76,6 +78,8 @@ fn receive(bytes: &[u8], pattern: u8) -> (Vec<String>, bool) {
         Message::Response { opcode, body, .. } => {
             messages.push(format!("{:?}", Answer::decode(opcode, body)));
             messages.push(format!("{:?}", KeyspaceReply::decode(opcode, body)));
+            messages.push(format!("{:?}", decode_extended_reply(body)));
+            messages.push(format!("{:?}", decode_fence_reply(body)));
         }
         other => messages.push(format!("{other:?}")),
     };
@@ -127,6 +131,21 @@ impl WireApplication for Recorder {
 
     fn on_range_stream(&mut self, out: &mut Outbox, id: u64, it: RangeStreamRequest<'_>) -> Flow {
         self.record(&it);
+        out.error(id, &TOO_MANY_OPS);
+        Flow::Continue
+    }
+
+    fn on_coordination_request(
+        &mut self,
+        out: &mut Outbox,
+        id: u64,
+        it: CoordinationRequest<'_>,
+    ) -> Flow {
+        match it {
+            CoordinationRequest::Txn(extended) => self.record(&extended),
+            CoordinationRequest::List(list) => self.record(&list),
+            CoordinationRequest::Fence(step) => self.record(&step),
+        }
         out.error(id, &TOO_MANY_OPS);
         Flow::Continue
     }

@@ -49,7 +49,7 @@ fn translate_requests(method: Method, mut body: &[u8]) -> bool {
     }
 }
 
-pub const REQUESTS: [(Method, &str); 7] = [
+pub const REQUESTS: [(Method, &str); 12] = [
     (Method::Range, r#"{"key":"YQ==","range_end":"Yg==","limit":1e1,"sortOrder":"DESCEND"}"#),
     (Method::Put, r#"{"key":"YQ==","value":"dg","lease":"7","x":[null,{"\ud83d\ude00":-1.5}]}"#),
     (Method::DeleteRange, r#"{"key":"YQ==","range_end":"AA==","prev_kv":true}"#),
@@ -63,6 +63,21 @@ pub const REQUESTS: [(Method, &str); 7] = [
         {"request_txn":{"success":[{"request_put":{"key":"Yg=="}}],
         "failure":[{"request_delete_range":{"key":"Yg==","range_end":"Yw=="}}]}}]}"#,
     ),
+    (Method::Add, r#"{"key":"bg==","delta":"-1","min":0,"max":"9"}"#),
+    (Method::Append, r#"{"prefix":"cS8=","value":"dg==","lease":7}"#),
+    (Method::PutWithTtl, r#"{"key":"dA==","value":"dg==","TTL":5,"if_absent":true}"#),
+    (
+        Method::List,
+        r#"{"prefix":"YS8=","delimiter":"Ojo=","start":"YS9i","end":"YS95","limit":2,"revision":3,
+        "serializable":true,"keysOnly":true}"#,
+    ),
+    (
+        Method::ExtendedTxn,
+        r#"{"compare":[{"key":"YQ==","target":"CREATE","create_revision":0}],
+        "success":[{"request_add":{"key":"bg==","delta":1,"max":0}},{"request_put":{"key":"YQ=="}},
+        {"request_append":{"prefix":"cS8="}},{"request_txn":{"success":[{"request_put":{"key":"Yg=="}}]}}],
+        "failure":[{"request_put_with_ttl":{"key":"dA==","TTL":5}},{"request_range":{"key":"YQ=="}}]}"#,
+    ),
 ];
 
 pub fn seeds() -> Vec<Vec<u8>> {
@@ -70,8 +85,12 @@ pub fn seeds() -> Vec<Vec<u8>> {
         let selector = Method::ALL.iter().position(|it| *it == method).expect("listed") as u8;
         [&[selector], body].concat()
     };
-    // Responses: one with a key, and for each method one with only a header.
+    // Responses: one with a key, one with computed puts, and for each method one with only a header.
     let mut seeds = vec![seed(Method::Range, b"\x12\x08\x0a\x01k\x10\x02\x2a\x01v\x18\x01")];
+    seeds.push(seed(
+        Method::ExtendedTxn,
+        b"\x10\x01\x22\x02\x10\x00\x22\x03\x1a\x01k\x22\x04\x20\x07\x28\x05",
+    ));
     for (method, text) in REQUESTS {
         seeds.extend([seed(method, text.as_bytes()), seed(method, b"\x0a\x02\x18\x05")]);
     }

@@ -1,4 +1,4 @@
-//! Fuzzes corestone's zero-copy protobuf decoders for etcd requests, and the validation of the
+//! Fuzzes corestone's zero-copy protobuf decoders for the requests of etcd and of the Coordination service, and the validation of the
 //! decoded requests.
 //!
 //! Input: one protobuf message, which is passed to every decoder.
@@ -6,7 +6,7 @@
 //! If both a decoder and the prost crate accept the input, prost re-encodes the message. Decoding
 //! those new bytes must give the same request as decoding the input.
 
-use net::etcd::proto::etcdserverpb as pb;
+use net::etcd::proto::{corestonepb, etcdserverpb as pb};
 use net::etcd::{check, decode};
 use prost::Message;
 
@@ -41,12 +41,27 @@ pub fn run(data: &[u8]) -> bool {
         compare!(data, pb::LeaseRevokeRequest, decode::decode_lease_revoke).is_some(),
         compare!(data, pb::LeaseKeepAliveRequest, decode::decode_lease_keep_alive).is_some(),
         compare!(data, pb::LeaseTimeToLiveRequest, decode::decode_lease_time_to_live).is_some(),
+        compare!(data, corestonepb::AddRequest, decode::decode_add).is_some_and(is_valid),
+        compare!(data, corestonepb::AppendRequest, decode::decode_append).is_some_and(is_valid),
+        compare!(data, corestonepb::PutWithTtlRequest, decode::decode_put_with_ttl)
+            .is_some_and(is_valid),
+        compare!(data, corestonepb::ExtendedTxnRequest, decode_extended_txn).is_some_and(is_valid),
+        compare!(data, corestonepb::ListRequest, decode::decode_list)
+            .is_some_and(|list| list.as_range(&mut Vec::new()).is_ok()),
     ];
     accepted.contains(&true)
 }
 
 fn decode_txn(data: &[u8]) -> Result<api::TxnRequest<'_>, api::status::Status> {
     decode::decode_txn(data, check::TXN_OPS_MAX)
+}
+
+fn decode_extended_txn(data: &[u8]) -> Result<api::ExtendedTxn<'_>, api::status::Status> {
+    decode::decode_extended_txn(data, check::TXN_OPS_MAX)
+}
+
+fn is_valid(extended: api::ExtendedTxn<'_>) -> bool {
+    check::check_extended(&extended, check::TXN_OPS_MAX).is_ok()
 }
 
 pub fn seeds() -> Vec<Vec<u8>> {
