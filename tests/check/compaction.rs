@@ -61,6 +61,9 @@ pub fn check(history: &History, compactions: &Compactions) -> Result<(), Violati
             Request::Range(range) if 0 < range.revision => {
                 check_read(call, &[range.revision], compactions)?;
             }
+            Request::List(list) if 0 < list.revision => {
+                check_read(call, &[list.revision], compactions)?;
+            }
             Request::Txn(txn) => {
                 let named = |op: &Op| match op {
                     Op::Range(range) if 0 < range.revision => Some(range.revision),

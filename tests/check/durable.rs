@@ -14,7 +14,7 @@ use std::sync::Arc;
 use super::history::{Call, History, NEVER_US, Outcome, Violation};
 use crate::model::store::FIRST_REVISION;
 use crate::model::watch::ObservedEvent;
-use crate::model::{Evaluated, Event, Kv, Request, Response, Store};
+use crate::model::{Evaluated, Event, Failure, Kv, Request, Response, Store};
 
 const CHECK: &str = "durable";
 
@@ -74,7 +74,7 @@ pub fn replay(history: &History, observed: &[ObservedEvent<'_>]) -> Result<Repla
                 let known_us = known.range(next..).next().map_or(NEVER_US, |(_, us)| *us);
                 let makes = |slot: &usize| {
                     let call = &history.calls[*slot];
-                    let evaluated = replayed.store.evaluate(&call.request, next - 1);
+                    let evaluated = evaluate(&replayed.store, &call.request, events);
                     call.invoked_us <= known_us
                         && evaluated.is_ok_and(|evaluated| is_same(&evaluated.events, events))
                 };
@@ -126,8 +126,23 @@ fn known_times(history: &History) -> BTreeMap<i64, u64> {
     known
 }
 
-fn is_write(request: &Request) -> bool {
-    matches!(request, Request::Put(_) | Request::Delete(_) | Request::Txn(_))
+pub(super) fn is_write(request: &Request) -> bool {
+    matches!(request, Request::Put(_) | Request::Delete(_) | Request::Txn(_) | Request::Extended(_))
+}
+
+/// Evaluates a request as the cause of the next revision, whose `events` show which leases the member chose.
+fn evaluate(
+    store: &Store,
+    request: &Request,
+    events: &[ObservedEvent<'_>],
+) -> Result<Evaluated, Failure> {
+    let at = store.revision();
+    let is_new = |lease: &i64| *lease != 0 && store.keys_of_lease(*lease, at).is_empty();
+    store.evaluate_with(request, at, &|key| {
+        let kv = events.iter().find(|event| event.key == key).and_then(|event| event.kv);
+        // No event has this lease.
+        kv.map(|kv| kv.lease).filter(is_new).unwrap_or(-1)
+    })
 }
 
 /// Assigns calls with unknown outcomes to revisions: each revision gets one of its candidate calls,
@@ -179,7 +194,7 @@ fn known_author(
         [] => {}
         [slot] => {
             let call = &history.calls[*slot];
-            let evaluated = store.evaluate(&call.request, at).map_err(|failure| {
+            let evaluated = evaluate(store, &call.request, events).map_err(|failure| {
                 let revision = at + 1;
                 let what = format!("revision {revision}: {call:?} has to be refused: {failure:?}");
                 Violation::new(CHECK, what)
@@ -233,7 +248,11 @@ fn is_same(events: &[Event], observed: &[ObservedEvent<'_>]) -> bool {
 pub(super) fn is_key_value(response: &Response) -> bool {
     matches!(
         response,
-        Response::Range(_) | Response::Put { .. } | Response::Delete { .. } | Response::Txn { .. }
+        Response::Range(_)
+            | Response::Put { .. }
+            | Response::Delete { .. }
+            | Response::Txn { .. }
+            | Response::Extended { .. }
     )
 }
 
@@ -242,7 +261,7 @@ pub(super) mod tests {
     use api::{KeyValue, KvList};
 
     use super::*;
-    use crate::model::{Delete, Put};
+    use crate::model::{ComputedPut, Delete, Extended, Op, Put, Txn};
 
     pub fn put(key: &str, value: &str, times: (u64, u64), revision: Option<i64>) -> Call {
         let request = Request::Put(Put { key: key.into(), value: value.into(), ..Put::default() });
@@ -355,6 +374,32 @@ pub(super) mod tests {
         wrong[0].outcome = Outcome::Done { revision: 2, response: Response::Put { previous } };
         let right = vec![observed("a", "1", 2, 2, 1)];
         assert!(violation(wrong, right).contains("should have returned"));
+    }
+
+    /// A call of unknown outcome with one computed put.
+    fn computed(computed: ComputedPut) -> History {
+        let txn = Txn { success: vec![Op::Computed(computed)], ..Txn::default() };
+        let request = Request::Extended(Extended { txn, fence: None });
+        History { calls: vec![Call { request, ..put("", "", (0, 0), None) }] }
+    }
+
+    #[test]
+    fn an_add_explains_one_sum_within_its_bounds() {
+        let add = |max| computed(ComputedPut::Add { key: "n".into(), delta: 2, min: None, max });
+        let sums = [observed("n", "2", 2, 2, 1), observed("n", "4", 2, 3, 2)];
+        replay(&add(Some(2)), &sums[..1]).expect("nothing is wrong");
+        replay(&add(Some(1)), &sums[..1]).expect_err("it is out of bounds");
+        replay(&add(None), &sums).expect_err("it was applied twice");
+    }
+
+    #[test]
+    fn a_put_with_a_ttl_needs_a_lease() {
+        let history =
+            computed(ComputedPut::WithTtl { key: "a".into(), value: "1".into(), ttl_s: 5 });
+        let mut event = observed("a", "1", 2, 2, 1);
+        replay(&history, &[event]).expect_err("it has no lease");
+        event.kv.as_mut().expect("a put").lease = 7;
+        replay(&history, &[event]).expect("nothing is wrong");
     }
 
     #[test]

@@ -83,7 +83,9 @@ impl Call {
         match response {
             Response::Put { .. } => true,
             Response::Delete { deleted, .. } => 0 < *deleted,
-            Response::Txn { responses, .. } => responses.iter().any(has_changed),
+            Response::Txn { responses, .. } | Response::Extended { responses, .. } => {
+                responses.iter().any(has_changed)
+            }
             _ => false,
         }
     }

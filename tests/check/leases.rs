@@ -12,10 +12,12 @@
 
 use std::collections::BTreeMap;
 
+use api::Computed;
+
 use super::history::{Call, History, NEVER_US, Outcome, Violation};
 use super::search::{Timed, is_linearizable};
 use crate::model::failure::{LEASE_EXISTS, LEASE_NOT_FOUND};
-use crate::model::{Op, Request, Response, Txn};
+use crate::model::{ComputedPut, Extended, Op, Request, Response, Txn};
 
 const CHECK: &str = "leases";
 
@@ -148,9 +150,20 @@ fn lease_ops(call: &Call) -> Vec<(i64, LeaseOp)> {
         (Request::Put(put), Outcome::Refused(failure)) if failure.is(LEASE_NOT_FOUND) => {
             vec![(put.lease, LeaseOp::Missing)]
         }
-        (Request::Txn(txn), Outcome::Done { response, .. }) => {
-            let Response::Txn { is_success, .. } = response else { return Vec::new() };
-            attached(txn, *is_success).map(|lease| (lease, LeaseOp::Seen)).collect()
+        (
+            Request::Txn(txn) | Request::Extended(Extended { txn, .. }),
+            Outcome::Done { response, .. },
+        ) => {
+            let (Response::Txn { is_success, .. } | Response::Extended { is_success, .. }) =
+                response
+            else {
+                return Vec::new();
+            };
+            let granted = response.computed().iter().filter_map(|computed| match *computed {
+                Computed::Lease { id, ttl_s } => Some((id, LeaseOp::Granted { ttl_s })),
+                Computed::Sum(_) | Computed::Key(_) => None,
+            });
+            attached(txn, *is_success).map(|lease| (lease, LeaseOp::Seen)).chain(granted).collect()
         }
         _ => Vec::new(),
     }
@@ -158,9 +171,9 @@ fn lease_ops(call: &Call) -> Vec<(i64, LeaseOp)> {
 
 /// The leases that the executed branch attached keys to.
 fn attached(txn: &Txn, is_success: bool) -> impl Iterator<Item = i64> {
-    let branch = if is_success { &txn.success } else { &txn.failure };
-    branch.iter().filter_map(|op| match op {
+    txn.branch(is_success).iter().filter_map(|op| match op {
         Op::Put(put) if put.lease != 0 => Some(put.lease),
+        Op::Computed(ComputedPut::Append { lease, .. }) if *lease != 0 => Some(*lease),
         _ => None,
     })
 }

@@ -10,17 +10,19 @@
 //! - Revisions never decrease on one connection, even for stale reads.
 //! - Each error response is correct at some revision that the call could have seen.
 //!
-//! Leases and compacted revisions have their own checkers, `leases` and `compaction`.
+//! Leases, compacted revisions and fences have their own checkers: `leases`, `compaction` and `fences`.
 //!
 //! Source: Herlihy and Wing, "Linearizability: A Correctness Condition for Concurrent Objects".
 
 use std::collections::BTreeMap;
 
-use super::durable::{Author, Replay, is_key_value};
+use super::durable::{Author, Replay, is_key_value, is_write};
 use super::history::{Call, History, NEVER_US, Outcome, Violation};
-use crate::model::failure::{COMPACTED, LEARNER, LEASE_EXISTS, LEASE_NOT_FOUND, TOO_MANY_REQUESTS};
+use crate::model::failure::{
+    COMPACTED, FENCED, LEARNER, LEASE_EXISTS, LEASE_NOT_FOUND, TOO_MANY_REQUESTS,
+};
 use crate::model::store::FIRST_REVISION;
-use crate::model::{Failure, Request, Response};
+use crate::model::{Extended, Failure, Request, Response};
 
 const CHECK: &str = "linearizable";
 
@@ -154,6 +156,11 @@ fn verify_refusal(
     if others.iter().any(|known| failure.is(*known)) || !is_store_request(&call.request) {
         return Ok(());
     }
+    if failure.is(FENCED)
+        && matches!(call.request, Request::Extended(Extended { fence: Some(_), .. }))
+    {
+        return Ok(());
+    }
     let oldest = if call.request.is_serializable() { FIRST_REVISION } else { floor / 2 };
     for revision in oldest..=replayed.store.revision() {
         if let Some(Author::Call(slot)) = replayed.authors.get(&revision)
@@ -178,7 +185,7 @@ fn is_ordered(request: &Request) -> bool {
 }
 
 fn is_store_request(request: &Request) -> bool {
-    matches!(request, Request::Range(_) | Request::Put(_) | Request::Delete(_) | Request::Txn(_))
+    is_write(request) || matches!(request, Request::Range(_) | Request::List(_))
 }
 
 /// Checks that revisions never decrease on one connection, even for serializable reads.

@@ -10,6 +10,7 @@ pub mod backups;
 pub mod bounds;
 pub mod compaction;
 pub mod durable;
+pub mod fences;
 pub mod history;
 pub mod leases;
 pub mod linearizable;

@@ -61,6 +61,24 @@ pub const FUTURE_REVISION: (u32, &str) =
 pub const LEASE_NOT_FOUND: (u32, &str) = (5, "etcdserver: requested lease not found");
 /// The lease ID is in use.
 pub const LEASE_EXISTS: (u32, &str) = (9, "etcdserver: lease already exists");
+/// A counter's value is no number.
+pub const NOT_A_NUMBER: (u32, &str) = (
+    9,
+    "corestone: the counter's value is not a decimal integer of 64 bits, so nothing was changed; \
+     put a number there, or delete the key",
+);
+/// A counter's sum is too large or too small.
+pub const SUM_OVERFLOWS: (u32, &str) =
+    (11, "corestone: the sum does not fit in 64 bits, so nothing was changed");
+/// A counter's sum is outside the bounds of its request.
+pub const OUT_OF_BOUNDS: (u32, &str) =
+    (11, "corestone: the sum is outside its bounds, so nothing was changed");
+/// The fence is not this holder's, or cannot be raised for it.
+pub const FENCED: (u32, &str) = (
+    9,
+    "corestone: the lock is no longer held, or was taken before a restore or a promotion, so its \
+     fence has refused the call; release the lock, and take it again",
+);
 /// A learner does not serve this request. The request had no effect.
 pub const LEARNER: (u32, &str) = (9, "etcdserver: rpc not supported for learner");
 /// The member is overloaded. The request had no effect.

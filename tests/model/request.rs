@@ -8,6 +8,9 @@ use api::{
     self, CompareResult, CompareTarget, DeleteRangeRequest, Operand, PutRequest, RangeRequest,
     RequestOp, TxnRequest, wire,
 };
+use wire::{ClientRequest, Opcode};
+
+use super::coordination::{ComputedPut, Extended, FenceStep, Holder, List};
 
 /// A read of `[key, range_end)`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -86,6 +89,7 @@ pub enum Op {
     Put(Put),
     Delete(Delete),
     Txn(Txn),
+    Computed(ComputedPut),
 }
 
 /// A transaction: comparisons that select one of two branches.
@@ -111,6 +115,26 @@ pub enum Request {
     LeaseKeepAlive { id: i64 },
     LeaseTimeToLive { id: i64 },
     Leases,
+    Extended(Extended),
+    List(List),
+    Fence(Holder, FenceStep),
+}
+
+/// A request of the binary protocol, of any type.
+pub struct WireRequest<'a>(Box<dyn ClientRequest + 'a>);
+
+impl ClientRequest for WireRequest<'_> {
+    fn opcode(&self) -> Opcode {
+        self.0.opcode()
+    }
+
+    fn is_write(&self) -> bool {
+        self.0.is_write()
+    }
+
+    fn encode(&self, output: &mut Vec<u8>) {
+        self.0.encode(output);
+    }
 }
 
 impl Range {
@@ -168,7 +192,7 @@ impl Delete {
 }
 
 impl Compare {
-    fn wire(&self) -> api::Compare<'_> {
+    pub(super) fn wire(&self) -> api::Compare<'_> {
         let (target, operand) = match &self.value {
             Value::Version(number) => (CompareTarget::Version, Operand::Version(*number)),
             Value::Create(number) => (CompareTarget::Create, Operand::CreateRevision(*number)),
@@ -195,13 +219,23 @@ impl Txn {
         }
     }
 
+    /// The success branch, or else the failure branch.
+    pub fn branch(&self, is_success: bool) -> &[Op] {
+        if is_success { &self.success } else { &self.failure }
+    }
+
     /// Whether either branch contains a write.
     pub fn may_write(&self) -> bool {
         self.success.iter().chain(&self.failure).any(|op| match op {
             Op::Range(_) => false,
-            Op::Put(_) | Op::Delete(_) => true,
+            Op::Put(_) | Op::Delete(_) | Op::Computed(_) => true,
             Op::Txn(nested) => nested.may_write(),
         })
+    }
+
+    /// Whether it passes the checks that need no store.
+    pub fn is_valid(&self) -> bool {
+        super::txn::check(self, super::store::TXN_OPS_MAX).is_ok()
     }
 
     fn has_nested(&self) -> bool {
@@ -210,20 +244,21 @@ impl Txn {
 }
 
 impl Op {
-    fn wire(&self) -> RequestOp<'_> {
+    pub(super) fn wire(&self) -> RequestOp<'_> {
         match self {
             Op::Range(range) => RequestOp::Range(range.wire()),
             Op::Put(put) => RequestOp::Put(put.wire()),
             Op::Delete(delete) => RequestOp::DeleteRange(delete.wire()),
             Op::Txn(txn) => RequestOp::Txn(txn.wire()),
+            Op::Computed(put) => panic!("{put:?} is in an ordinary transaction"),
         }
     }
 }
 
 impl Request {
     /// Borrows the request as the binary protocol's type.
-    pub fn wire(&self) -> wire::Request<'_> {
-        match self {
+    pub fn wire(&self) -> WireRequest<'_> {
+        WireRequest(Box::new(match self {
             Request::Range(range) => wire::Request::Range(range.wire()),
             Request::Put(put) => wire::Request::Put(put.wire()),
             Request::Delete(delete) => wire::Request::DeleteRange(delete.wire()),
@@ -240,7 +275,10 @@ impl Request {
                 wire::Request::LeaseTimeToLive { id: *id, keys: false }
             }
             Request::Leases => wire::Request::Leases,
-        }
+            Request::Extended(extended) => return WireRequest(Box::new(extended.wire())),
+            Request::List(list) => return WireRequest(Box::new(list.wire())),
+            Request::Fence(holder, step) => return WireRequest(Box::new(holder.wire(*step))),
+        }))
     }
 
     /// Whether the request may change state, so that a lost response leaves its effect unknown.
@@ -251,9 +289,13 @@ impl Request {
             | Request::Compact { .. }
             | Request::LeaseGrant { .. }
             | Request::LeaseRevoke { .. }
-            | Request::LeaseKeepAlive { .. } => true,
-            Request::Txn(txn) => txn.may_write(),
-            Request::Range(_) | Request::LeaseTimeToLive { .. } | Request::Leases => false,
+            | Request::LeaseKeepAlive { .. }
+            | Request::Fence(..) => true,
+            Request::Txn(txn) | Request::Extended(Extended { txn, .. }) => txn.may_write(),
+            Request::Range(_)
+            | Request::List(_)
+            | Request::LeaseTimeToLive { .. }
+            | Request::Leases => false,
         }
     }
 
@@ -262,6 +304,7 @@ impl Request {
         let is_stale = |op: &Op| matches!(op, Op::Range(range) if range.is_serializable);
         match self {
             Request::Range(range) => range.is_serializable,
+            Request::List(list) => list.is_serializable,
             Request::Txn(txn) if !txn.may_write() && !txn.has_nested() => {
                 let mut ops = txn.success.iter().chain(&txn.failure);
                 let has_ops = 0 < txn.success.len() + txn.failure.len();

@@ -4,7 +4,7 @@
 //! A simulator run keeps every response until the run ends. To save memory, each list of key-value
 //! pairs stays packed in a single buffer (`KvList`).
 
-use api::{self, KeyValue, KvList, ResponseOp, wire};
+use api::{self, Computed, ExtendedResponse, KeyValue, KvList, ResponseOp, wire};
 
 /// One version of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,6 +51,8 @@ pub enum Response {
     LeaseKeepAlive { id: i64, ttl_s: i64 },
     LeaseTimeToLive { id: i64, ttl_s: i64, granted_ttl_s: i64 },
     Leases(Vec<i64>),
+    Extended { is_success: bool, responses: Vec<OpResponse>, computed: Vec<Computed> },
+    Fence { number: u64 },
 }
 
 impl Kv {
@@ -108,6 +110,17 @@ impl OpResponse {
 }
 
 impl Response {
+    /// Converts the response to an extended transaction.
+    pub fn of_extended(ExtendedResponse { txn, computed, .. }: ExtendedResponse) -> Response {
+        let responses = txn.responses.into_iter().map(OpResponse::of).collect();
+        Response::Extended { is_success: txn.succeeded, responses, computed }
+    }
+
+    /// The results of its computed puts.
+    pub fn computed(&self) -> &[Computed] {
+        if let Response::Extended { computed, .. } = self { computed } else { &[] }
+    }
+
     /// Converts a response of the binary protocol. Returns `None` for kinds that are not modelled.
     pub fn of(response: wire::Answer) -> Option<Response> {
         Some(match response {

@@ -14,10 +14,11 @@ use std::sync::Arc;
 
 use api::{KeyValue, KvList, range_contains};
 
+use super::coordination::Extended;
 use super::failure::{self, Failure};
 use super::request::{Delete, Put, Range, Request};
 use super::response::{Kv, RangeResponse, Response};
-use super::txn;
+use super::{computed, list, txn};
 
 /// One change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -170,6 +171,20 @@ impl Store {
     /// # Errors
     /// The error that etcd returns for this request.
     pub fn evaluate(&self, request: &Request, at: i64) -> Result<Evaluated, Failure> {
+        self.evaluate_with(request, at, &|_| 0)
+    }
+
+    /// Like [`Store::evaluate`]. `lease_of` gives the new lease of a key that is put with a TTL. Fences are
+    /// ignored too.
+    ///
+    /// # Errors
+    /// As for [`Store::evaluate`].
+    pub fn evaluate_with(
+        &self,
+        request: &Request,
+        at: i64,
+        lease_of: &dyn Fn(&[u8]) -> i64,
+    ) -> Result<Evaluated, Failure> {
         check(request)?;
         let mut view = View::new(self, at);
         let response = match request {
@@ -193,6 +208,17 @@ impl Store {
                 let (is_success, responses) = txn::run(&mut view, &path)?;
                 Response::Txn { is_success, responses }
             }
+            Request::Extended(Extended { txn, .. }) => {
+                let path = txn::choose(&view, txn);
+                txn::check_path(&view, &path)?;
+                let mut txn = txn.clone();
+                let branch = if path.is_success { &mut txn.success } else { &mut txn.failure };
+                let computed = computed::complete(&view, branch, lease_of)?;
+                let path = txn::choose(&view, &txn);
+                let (is_success, responses) = txn::run(&mut view, &path)?;
+                Response::Extended { is_success, responses, computed }
+            }
+            Request::List(request) => Response::Range(list::list(&view, request)?),
             other => panic!("{other:?} is not a key-value request"),
         };
         let revision = match request {
@@ -212,7 +238,7 @@ pub fn check(request: &Request) -> Result<(), Failure> {
         Request::Range(range) => check_key(&range.key),
         Request::Put(put) => check_put(put),
         Request::Delete(delete) => check_key(&delete.key),
-        Request::Txn(txn) => txn::check(txn, TXN_OPS_MAX),
+        Request::Txn(txn) | Request::Extended(Extended { txn, .. }) => txn::check(txn, TXN_OPS_MAX),
         _ => Ok(()),
     }
 }
@@ -374,7 +400,7 @@ impl<'a> View<'a> {
 /// The revision of an empty store.
 pub const FIRST_REVISION: i64 = 1;
 /// The maximum length of each list in a transaction. This is etcd's default.
-const TXN_OPS_MAX: usize = 128;
+pub(super) const TXN_OPS_MAX: usize = 128;
 
 #[cfg(test)]
 mod tests {

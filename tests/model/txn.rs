@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use api::range_contains;
 
+use super::coordination::ComputedPut;
 use super::failure::{self, Failure};
 use super::request::{Compare, Delete, Op, Relation, Txn, Value};
 use super::response::{Kv, OpResponse};
@@ -16,7 +17,7 @@ use super::store::{View, check_key, check_put};
 
 /// The branch that a transaction takes, and the branches of the transactions nested in it.
 pub(super) struct Path<'a> {
-    is_success: bool,
+    pub is_success: bool,
     steps: Vec<Step<'a>>,
 }
 
@@ -40,6 +41,7 @@ pub(super) fn check(txn: &Txn, ops_max: usize) -> Result<(), Failure> {
             Op::Put(put) => check_put(put)?,
             Op::Delete(delete) => check_key(&delete.key)?,
             Op::Txn(nested) => check(nested, ops_max - longest)?,
+            Op::Computed(put) => check_key(put.key())?,
         }
     }
     for branch in [&txn.success, &txn.failure] {
@@ -74,8 +76,12 @@ fn changes(branch: &[Op]) -> Result<(BTreeSet<&[u8]>, Vec<&Delete>), Failure> {
         deletes.extend(else_deletes);
     }
     for op in branch {
-        let Op::Put(put) = op else { continue };
-        if is_deleted(&deletes, &put.key) || !puts.insert(&put.key) {
+        let key: &[u8] = match op {
+            Op::Put(put) => &put.key,
+            Op::Computed(put) if !matches!(put, ComputedPut::Append { .. }) => put.key(),
+            _ => continue,
+        };
+        if is_deleted(&deletes, key) || !puts.insert(key) {
             return Err(failure::DUPLICATE_KEY.into());
         }
     }
@@ -85,8 +91,7 @@ fn changes(branch: &[Op]) -> Result<(BTreeSet<&[u8]>, Vec<&Delete>), Failure> {
 /// Evaluates the comparisons and selects the branches.
 pub(super) fn choose<'a>(view: &View<'_>, txn: &'a Txn) -> Path<'a> {
     let is_success = txn.compare.iter().all(|compare| holds(view, compare));
-    let branch = if is_success { &txn.success } else { &txn.failure };
-    let steps = branch.iter().map(|op| match op {
+    let steps = txn.branch(is_success).iter().map(|op| match op {
         Op::Txn(nested) => Step::Txn(choose(view, nested)),
         op => Step::Op(op),
     });
@@ -133,6 +138,7 @@ pub(super) fn run(
                 OpResponse::Range { revision: view.revision(), range: view.range(range)? }
             }
             Step::Op(Op::Txn(_)) => unreachable!("nested transactions are paths"),
+            Step::Op(Op::Computed(_)) => unreachable!("computed puts are completed first"),
         });
     }
     Ok((path.is_success, responses))

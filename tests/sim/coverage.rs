@@ -6,7 +6,13 @@
 
 use std::fmt;
 
+use api::Computed;
+use api::list::is_folder;
 use shard::io_policy::IoHint;
+
+use crate::check::{Call, Outcome};
+use crate::model::failure::{FENCED, OUT_OF_BOUNDS};
+use crate::model::{Extended, FenceStep, Request, Response};
 
 /// A kind of event that is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +72,17 @@ pub enum Counter {
     DeadlinePassed,
     WriteRepeated,
     WriteForgotten,
+    Added,
+    SumOutOfBounds,
+    Appended,
+    PutWithTtl,
+    ComputedRepeated,
+    ComputedOverGrpc,
+    ComputedInShard,
+    FolderListed,
+    FencedWrite,
+    FencedWriteRefused,
+    RaiseRefused,
     StepWait,
     StepCoalesce,
     StepContinue,
@@ -160,6 +177,17 @@ const NAMES: &[&str] = &[
     "deadlines exceeded",
     "repeated writes with a result",
     "writes refused as forgotten",
+    "adds",
+    "sums out of bounds",
+    "appends",
+    "puts with a TTL",
+    "computed puts that were repeated",
+    "computed puts over gRPC",
+    "computed puts in sharded keyspaces",
+    "listings with a folder",
+    "fenced writes",
+    "fenced writes refused",
+    "raises of a fence refused",
     "steps that wait",
     "steps that coalesce",
     "steps that continue",
@@ -235,6 +263,36 @@ impl Coverage {
             IoHint::WriteFirst => Counter::StepWriteFirst,
             IoHint::Backpressure => Counter::StepBackpressure,
         });
+    }
+
+    /// Counts the outcome of a call that etcd lacks.
+    pub fn on_call(&mut self, call: &Call) {
+        match (&call.request, &call.outcome) {
+            (Request::Extended(Extended { fence, .. }), Outcome::Done { response, .. }) => {
+                self.add_many(Counter::FencedWrite, fence.is_some().into());
+                for computed in response.computed() {
+                    self.add(match computed {
+                        Computed::Sum(_) => Counter::Added,
+                        Computed::Key(_) => Counter::Appended,
+                        Computed::Lease { .. } => Counter::PutWithTtl,
+                    });
+                }
+            }
+            (Request::Extended(_), Outcome::Refused(failure)) => {
+                self.add_many(Counter::SumOutOfBounds, failure.is(OUT_OF_BOUNDS).into());
+                self.add_many(Counter::FencedWriteRefused, failure.is(FENCED).into());
+            }
+            (Request::Fence(_, FenceStep::Raise { .. }), Outcome::Refused(failure)) => {
+                self.add_many(Counter::RaiseRefused, failure.is(FENCED).into());
+            }
+            (Request::List(_), Outcome::Done { response: Response::Range(listed), .. }) => {
+                self.add_many(
+                    Counter::FolderListed,
+                    listed.kvs.iter().any(|it| is_folder(&it)).into(),
+                );
+            }
+            _ => {}
+        }
     }
 
     /// Counts the event that a member's log line reports, if any.

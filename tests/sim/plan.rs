@@ -271,6 +271,8 @@ pub struct Plan {
     pub value_size_bytes_max: usize,
     /// The mix of requests.
     pub shares: Shares,
+    /// The share of requests that etcd lacks, for the callers whose connections have them.
+    pub coordination_permille: u64,
     /// The members' election timeout.
     pub election_timeout_us: u64,
     /// The members' heartbeat interval.
@@ -370,6 +372,7 @@ impl Plan {
             keys: *random.pick(&[2, 8, 40, 300]),
             value_size_bytes_max,
             shares: draw_shares(random),
+            coordination_permille: *Random::new(seed ^ 0xc00d_0000).pick(&[0, 0, 150, 500]),
             election_timeout_us,
             heartbeat_interval_us: election_timeout_us / 10,
             leader_priorities: Random::new(seed ^ 0x7072_696f).pick::<&[u16]>(&PRIORITIES),
@@ -467,6 +470,7 @@ impl Plan {
         };
         plan.shares =
             Shares { put: 40, read: 40, delete: 5, txn: 10, lease: 5, compact: 0, mistake: 0 };
+        plan.coordination_permille = 0;
         plan.election_timeout_us = 1_000_000;
         plan.heartbeat_interval_us = 100_000;
         plan.leader_priorities = &[0];

@@ -14,7 +14,7 @@ use super::world::{World, checks, hosted_checks};
 use crate::check::compaction::{self, Compactions};
 use crate::check::durable::{self, Replay};
 use crate::check::history::{Call, History, NEVER_US, Outcome};
-use crate::check::{Violation, leases, linearizable, watches};
+use crate::check::{Violation, fences, leases, linearizable, watches};
 use crate::model::failure::{CORRUPT, LEARNER};
 use crate::model::{Request, Response};
 
@@ -119,7 +119,9 @@ fn entry_bytes_max(world: &World) -> u64 {
     let calls = world.clients.tenants.iter().flat_map(|tenant| &tenant.history.calls);
     let values = calls.map(|call| match &call.request {
         Request::Put(put) => put.value.len(),
-        Request::Txn(_) => TXN_PUTS_MAX * (ENTRY_OVERHEAD_BYTES + world.plan.value_size_bytes_max),
+        Request::Txn(_) | Request::Extended(_) => {
+            TXN_PUTS_MAX * (ENTRY_OVERHEAD_BYTES + world.plan.value_size_bytes_max)
+        }
         _ => 0,
     });
     values.map(|size_bytes| (ENTRY_OVERHEAD_BYTES + size_bytes) as u64).sum()
@@ -135,9 +137,23 @@ fn excuse_lost_pages(world: &mut World, tenant: usize) {
     world.clients.tenants[tenant].history.calls = calls;
 }
 
+/// Drops the calls that were refused because their member had not switched from an old cluster version yet.
+fn excuse_old_version(world: &mut World, tenant: usize) {
+    let is_early = |call: &Call| match (&call.request, &call.outcome) {
+        (Request::Extended(_), Outcome::Refused(it)) => {
+            it.message.contains("a newer cluster version")
+        }
+        _ => false,
+    };
+    if world.plan.keyspaces.as_ref().is_some_and(|it| it.first_version.is_some()) {
+        world.clients.tenants[tenant].history.calls.retain(|call| !is_early(call));
+    }
+}
+
 /// Checks the calls and the watches of one group's clients.
 fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
     excuse_lost_pages(world, tenant);
+    excuse_old_version(world, tenant);
     let Tenant { is_anonymous, history, .. } = &world.clients.tenants[tenant];
     if *is_anonymous {
         let Some(call) = history.calls.iter().find(|call| call.revision().is_some()) else {
@@ -204,6 +220,7 @@ fn verify_history(
     }
     let replayed = durable::replay(history, &auditor.observed_events())?;
     linearizable::check(history, &replayed)?;
+    fences::check(history, &replayed)?;
     let compactions = Compactions::of(history);
     compaction::check(history, &compactions)?;
     Ok((replayed, compactions))

@@ -108,6 +108,38 @@ fn repeated_writes_apply_once_also_when_their_writers_are_forgotten() {
     }
 }
 
+/// Which seed reaches which case changes with the code, so seeds run until all cases are reached.
+#[test]
+fn computed_puts_listings_and_fences_hold_through_faults() {
+    let mut unreached = vec![
+        Counter::Added,
+        Counter::SumOutOfBounds,
+        Counter::Appended,
+        Counter::PutWithTtl,
+        Counter::ComputedRepeated,
+        Counter::ComputedOverGrpc,
+        Counter::ComputedInShard,
+        Counter::FolderListed,
+        Counter::FencedWrite,
+        Counter::FencedWriteRefused,
+        Counter::RaiseRefused,
+    ];
+    for seed in 1..=16 {
+        let mut plan = changing_keyspaces(seed);
+        let keyspaces = plan.keyspaces.as_mut().expect("they were added");
+        (keyspaces.has_auth, keyspaces.ends_with_loss) = (false, false);
+        (plan.coordination_permille, plan.grpc_permille, plan.keys) = (900, 250, 8);
+        (plan.callers, plan.think_us, plan.fault_us) = (5, (5_000, 50_000), 5_000_000);
+        let report = run(plan, Level::Silent, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        unreached.retain(|counter| report.coverage.count(*counter) == 0);
+        if unreached.is_empty() {
+            return;
+        }
+    }
+    panic!("no seed reached {unreached:?}");
+}
+
 #[test]
 fn clients_are_served_during_an_outage() {
     let mut coverage = Coverage::default();

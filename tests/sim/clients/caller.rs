@@ -8,6 +8,9 @@
 
 use std::collections::BTreeMap;
 
+use api::Computed;
+
+use super::locker::Locker;
 use super::protocol::{Incoming, ProtocolKind, ProtocolSession};
 use super::repeats::Repeats;
 use super::session::{Client, Connection, Context, Phase, WorldRequest, soon_us};
@@ -27,6 +30,10 @@ pub struct Caller {
     number: usize,
     random: Random,
     workload: Workload,
+    /// The share of its requests that etcd lacks.
+    coordination_permille: u64,
+    /// Only the binary protocol has fences.
+    locker: Option<Locker>,
     think_us: (u64, u64),
     pipeline: usize,
     connection: Connection<ProtocolSession>,
@@ -55,6 +62,8 @@ const TIMEOUT_MS_MAX: u64 = 2_000;
 const ABANDONED_PERMILLE: u64 = 10;
 /// The chance that a caller who stamps its writes loses the responses of one read.
 const LOST_PERMILLE: u64 = 10;
+/// The share of the requests that etcd lacks for which the locker has a turn.
+const LOCKER_PERMILLE: u64 = 500;
 /// The number of final probes: a read of all keys, then the list of leases.
 const PROBES: usize = 2;
 
@@ -75,10 +84,14 @@ impl Caller {
         if patience_us.is_some() {
             session.allow_stamps();
         }
+        // A connection of the binary protocol has coordination only together with failover.
+        let coordinates = patience_us.is_some() || matches!(protocol, ProtocolKind::Grpc(_));
         Caller {
             number,
             random,
             workload,
+            coordination_permille: if coordinates { plan.coordination_permille } else { 0 },
+            locker: patience_us.map(|_| Locker::default()),
             think_us,
             pipeline: plan.pipeline,
             connection: Connection::new(session),
@@ -90,6 +103,16 @@ impl Caller {
             repeat_us: 0,
             probed: 0,
         }
+    }
+
+    fn draw(&mut self, context: &Context<'_>) -> Request {
+        let Caller { random, workload, coordination_permille: permille, locker, .. } = self;
+        if *permille == 0 || context.keyspaces.is_version_old || !random.chance(*permille) {
+            return workload.draw(random, *context.seen);
+        }
+        let locker = locker.as_mut().filter(|_| random.chance(LOCKER_PERMILLE));
+        let request = locker.and_then(|locker| locker.next(context.history, workload, random));
+        request.unwrap_or_else(|| workload.draw_coordination(random, *context.seen))
     }
 
     fn call(&mut self, request: Request, context: &mut Context<'_>) {
@@ -163,7 +186,7 @@ impl Caller {
         match context.phase {
             Phase::Faults | Phase::Calm => {
                 while self.next_us <= context.now_us && self.can_call() {
-                    let request = self.workload.draw(&mut self.random, *context.seen);
+                    let request = self.draw(context);
                     self.call(request, context);
                     let (least_us, most_us) = self.think_us;
                     self.next_us = context.now_us + self.random.between(least_us, most_us + 1);
@@ -207,6 +230,16 @@ impl Caller {
             Ok((revision, response)) => {
                 self.repeats.on_done(slot);
                 context.coverage.add_many(Counter::WriteRepeated, is_repeated.into());
+                for computed in response.computed() {
+                    let is_grpc = matches!(self.connection.protocol(), ProtocolSession::Grpc(_));
+                    let is_sharded = !self.workload.key_prefix.is_empty();
+                    context.coverage.add_many(Counter::ComputedRepeated, is_repeated.into());
+                    context.coverage.add_many(Counter::ComputedOverGrpc, is_grpc.into());
+                    context.coverage.add_many(Counter::ComputedInShard, is_sharded.into());
+                    if let Computed::Lease { id, .. } = computed {
+                        self.workload.on_granted(*id);
+                    }
+                }
                 context.seen.revision = context.seen.revision.max(revision);
                 call.outcome = Outcome::Done { revision, response };
                 call.returned_us = context.now_us;
@@ -231,6 +264,7 @@ impl Caller {
                 return;
             }
         }
+        context.coverage.on_call(call);
         let (number, outcome) = (self.number, &call.outcome);
         context
             .trace

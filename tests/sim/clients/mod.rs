@@ -2,7 +2,7 @@
 //! (its plan), and holds their timers and the record of their calls.
 //!
 //! There are nine kinds of client:
-//! - `caller` sends key-value and lease requests.
+//! - `caller` sends key-value and lease requests. Its `locker` writes under a fence.
 //! - `watcher` keeps a watch open.
 //! - `roamer` repeats a write or a renewal during an outage.
 //! - `operator` changes the membership.
@@ -22,6 +22,7 @@ pub mod downloader;
 pub mod grpc;
 pub mod keyspaces;
 pub mod leader_mover;
+pub mod locker;
 pub mod maintainer;
 pub mod operator;
 pub mod peer_port;

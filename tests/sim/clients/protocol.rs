@@ -5,9 +5,9 @@
 //! - A call is recorded for the correctness checks in the same form whichever protocol carried it.
 
 use api::wire::{
-    ClientHello, ClientSession, FEATURE_FAILOVER, FEATURE_REPEATS, FEATURES, FailoverRequest,
-    KeyspaceRequest, Message, Opcode, Password, ShardReport, WatchCreateRequest, WatchFilter,
-    events_cost_bytes,
+    ClientHello, ClientRequest, ClientSession, FEATURE_COORDINATION, FEATURE_FAILOVER,
+    FEATURE_REPEATS, FEATURES, FailoverRequest, KeyspaceRequest, Message, Opcode, Password,
+    ShardReport, WatchCreateRequest, WatchFilter, events_cost_bytes,
 };
 use api::{Stamp, wire};
 use shard::input::ListenerKind;
@@ -119,7 +119,8 @@ pub struct BinarySession {
 
 impl BinarySession {
     fn new(selection: Option<Selection>, repeats: bool) -> BinarySession {
-        let features = FEATURES | if repeats { FEATURE_FAILOVER | FEATURE_REPEATS } else { 0 };
+        let features = FEATURES
+            | if repeats { FEATURE_FAILOVER | FEATURE_REPEATS | FEATURE_COORDINATION } else { 0 };
         let hello = ClientHello { client: "simulated", features, ..ClientHello::default() };
         let (mut session, mut awaited) = (ClientSession::new(&hello), 0);
         if let Some(Selection { name, shard, logs_in }) = &selection {
@@ -141,7 +142,7 @@ impl BinarySession {
         self.selection.as_ref().and_then(|selection| selection.shard)
     }
 
-    fn request(&mut self, request: &wire::Request<'_>, stamp: Option<&Stamp>) -> u64 {
+    fn request(&mut self, request: &impl ClientRequest, stamp: Option<&Stamp>) -> u64 {
         self.session
             .request_with(self.shard(), request, stamp.map(Stamp::encode))
             .expect("drawn requests fit")
@@ -337,9 +338,16 @@ impl Protocol for ProtocolSession {
 fn translate(message: Message<'_>, on_incoming: &mut dyn FnMut(Incoming)) {
     match message {
         Message::Response { request_id: id, opcode, body } => {
-            let (header, response) = wire::Answer::decode(opcode, body)
-                .expect("a response with a valid checksum decodes");
-            let response = Response::of(response).expect("only known requests are made");
+            let decoded = match opcode {
+                Opcode::ExtendedTxnReply => wire::decode_extended_reply(body)
+                    .map(|(header, response)| (header, Some(Response::of_extended(response)))),
+                Opcode::FenceReply => wire::decode_fence_reply(body)
+                    .map(|(header, number)| (header, Some(Response::Fence { number }))),
+                _ => wire::Answer::decode(opcode, body)
+                    .map(|(header, response)| (header, Response::of(response))),
+            };
+            let (header, response) = decoded.expect("a response with a valid checksum decodes");
+            let response = response.expect("only known requests are made");
             on_incoming(Incoming::Done { id, revision: header.revision, response });
         }
         Message::Error { request_id: 0, .. } | Message::GoAway { .. } => {

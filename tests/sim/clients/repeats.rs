@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use api::status::WRITE_FORGOTTEN;
+use api::wire::ClientRequest;
 use api::{Stamp, Stamper};
 
 use crate::model::{Failure, Request};

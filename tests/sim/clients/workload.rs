@@ -4,6 +4,8 @@
 //! - Every put in a simulator run writes a unique value, so the correctness checks can identify a
 //!   write whose response was lost.
 
+mod coordination;
+
 use crate::model::{Compare, Delete, Op, Put, Range, Relation, Request, Txn, Value};
 use crate::sim::plan::Shares;
 use crate::sim::random::Random;
@@ -107,7 +109,7 @@ impl Workload {
         }
     }
 
-    fn put(&mut self, random: &mut Random) -> Put {
+    pub(super) fn put(&mut self, random: &mut Random) -> Put {
         self.drawn += 1;
         let mut value = format!("{}-{}", self.client, self.drawn).into_bytes();
         let size = random.slot(self.value_size_bytes_max);

@@ -11,6 +11,7 @@
 //! - While `IS` is false, a replacement behaves like the original text.
 
 mod consensus;
+mod coordination;
 mod grpc;
 mod interleavings;
 mod keyspaces;
@@ -98,6 +99,7 @@ pub fn all() -> Vec<&'static Mutant> {
         round_trips::MUTANTS,
         outage::MUTANTS,
         repeats::MUTANTS,
+        coordination::MUTANTS,
     ];
     lists.into_iter().flatten().collect()
 }

@@ -10,6 +10,7 @@
 //!
 //! Source: RFC 9113; RFC 7541; "gRPC over HTTP2".
 
+mod coordination;
 mod headers;
 pub mod http2;
 pub mod request;

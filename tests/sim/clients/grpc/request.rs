@@ -12,6 +12,7 @@ use pb::watch_create_request::FilterType;
 use pb::watch_request::RequestUnion;
 use prost::Message;
 
+use super::coordination;
 use crate::model::watch::WatchSpec;
 use crate::model::{Compare, Delete, Op, Put, Range, Relation, Request, Txn, Value};
 
@@ -41,6 +42,9 @@ pub fn message_of(request: &Request) -> (Method, Vec<u8>) {
             (Method::LeaseTimeToLive, ask.encode_to_vec())
         }
         Request::Leases => (Method::LeaseLeases, pb::LeaseLeasesRequest {}.encode_to_vec()),
+        Request::Extended(extended) => coordination::extended_message(extended),
+        Request::List(list) => (Method::List, coordination::list_message(list)),
+        Request::Fence(..) => panic!("gRPC has no fences"),
     }
 }
 
@@ -122,18 +126,19 @@ fn txn(txn: &Txn) -> pb::TxnRequest {
     }
 }
 
-fn op(op: &Op) -> pb::RequestOp {
+pub(super) fn op(op: &Op) -> pb::RequestOp {
     pb::RequestOp {
         request: Some(match op {
             Op::Range(one) => OneOp::RequestRange(range(one)),
             Op::Put(one) => OneOp::RequestPut(put(one)),
             Op::Delete(one) => OneOp::RequestDeleteRange(delete(one)),
             Op::Txn(one) => OneOp::RequestTxn(txn(one)),
+            Op::Computed(one) => panic!("{one:?} is in an ordinary transaction"),
         }),
     }
 }
 
-fn compare(compare: &Compare) -> pb::Compare {
+pub(super) fn compare(compare: &Compare) -> pb::Compare {
     let (target, union) = match &compare.value {
         Value::Version(number) => (CompareTarget::Version, TargetUnion::Version(*number)),
         Value::Create(number) => (CompareTarget::Create, TargetUnion::CreateRevision(*number)),

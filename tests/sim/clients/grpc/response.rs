@@ -10,6 +10,7 @@ use net::etcd::proto::{etcdserverpb as pb, mvccpb};
 use pb::response_op::Response as OneOp;
 use prost::Message;
 
+use super::coordination;
 use crate::model::{OpResponse, RangeResponse, Response};
 
 /// Decodes the response to `method` into its header revision and its body.
@@ -42,6 +43,10 @@ pub fn response_of(method: Method, message: &[u8]) -> (i64, Response) {
             let decoded: pb::CompactionResponse = decode(message);
             (revision(&decoded.header), Response::Compact)
         }
+        Method::Add | Method::Append | Method::PutWithTtl | Method::ExtendedTxn => {
+            coordination::extended_response(method, message)
+        }
+        Method::List => coordination::list_response(message),
         lease => lease_response(lease, message),
     }
 }
@@ -104,7 +109,7 @@ pub fn event(event: &mvccpb::Event) -> Event<'_> {
     Event { event_type, kv, prev_kv: event.prev_kv.as_ref().map(self::kv) }
 }
 
-fn decode<M: Message + Default>(message: &[u8]) -> M {
+pub(super) fn decode<M: Message + Default>(message: &[u8]) -> M {
     M::decode(message).expect("members' messages decode")
 }
 
@@ -133,7 +138,7 @@ fn op_revision(header: &Option<pb::ResponseHeader>) -> i64 {
     header.as_ref().expect("every response has a header").revision
 }
 
-fn op(decoded: pb::ResponseOp) -> OpResponse {
+pub(super) fn op(decoded: pb::ResponseOp) -> OpResponse {
     match decoded.response.expect("the response is set") {
         OneOp::ResponseRange(decoded) => {
             OpResponse::Range { revision: op_revision(&decoded.header), range: range(decoded) }
