@@ -23,7 +23,8 @@ use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 #[derive(Debug, Args)]
 pub(super) struct AddArguments {
     /// The counter, whose value is a decimal number; a key that does not exist counts as 0
-    key: OsString,
+    #[arg(value_name = "KEY")]
+    counter: OsString,
     /// The number to add, which may be negative
     #[arg(allow_negative_numbers = true)]
     delta: i64,
@@ -60,7 +61,7 @@ impl OwnedComputed {
         if bounds.is_empty() {
             return Err(Failure::new(EXIT_BAD_ARGUMENTS, "--min must not be higher than --max"));
         }
-        Ok(OwnedComputed::Add { key: add.key.into_vec(), delta: add.delta, bounds })
+        Ok(OwnedComputed::Add { key: add.counter.into_vec(), delta: add.delta, bounds })
     }
 
     /// If the arguments have no value, reads it from `input`.
