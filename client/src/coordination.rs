@@ -107,9 +107,9 @@ impl Client {
         self.call_extended(txn.checked_request(&mut Vec::new())?).await
     }
 
-    /// Reads one page of the keys and folders directly under a prefix. [`is_folder`](crate::is_folder) tells
-    /// them apart. If the response has `more`, give the next request [`next_start`](crate::next_start) and
-    /// the first page's revision.
+    /// Reads one page of the keys and folders directly under a prefix. [`is_folder`](crate::is_folder)
+    /// distinguishes them. If the response has `more`, give the next request
+    /// [`next_start`](crate::next_start) and the first page's revision.
     ///
     /// # Errors
     /// [`Error::Status`] with code 12 (unimplemented) if the member's release lacks the call. See also

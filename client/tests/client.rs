@@ -7,6 +7,9 @@
 #[allow(dead_code, reason = "shared with the tests of the sharded client")]
 mod fake;
 
+#[path = "client/coordination.rs"]
+mod coordination;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -316,6 +319,14 @@ async fn handles_and_futures_can_be_shared_between_threads() {
         let sharded = ShardedClient::connect(options(&[]).into()).await?;
         sharded.watch(WatchRequest::key("k")).await?.next().await;
         sharded.lease_keep_alive(sharded.lease_grant(1).await?.id).await
+    });
+    check(async {
+        let sharded = ShardedClient::connect(options(&[]).into()).await?;
+        let fenced = sharded.fenced(&sharded.session(1).await?.lock("k").await?);
+        check((fenced.raise(), fenced.range(Default::default()), fenced.list(Default::default())));
+        check((fenced.delete("k"), fenced.txn(&txn), fenced.extended_txn(&Default::default())));
+        check((sharded.add("k", 1), sharded.append("k", ""), sharded.remove_fences("")));
+        sharded.put_with_ttl_if_absent("k", "v", 1).await
     });
 }
 

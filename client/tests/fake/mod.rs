@@ -4,22 +4,24 @@
 //! Tests can hold back or reorder its responses and cut its connections.
 
 pub mod cluster;
+pub mod coordination;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use api::status::{
-    AUTH_FAILED, AUTH_NOT_ENABLED, INVALID_AUTH_TOKEN, LEASE_NOT_FOUND, MEMBER_NOT_FOUND, STOPPED,
-    Status, USER_EMPTY,
+    AUTH_FAILED, AUTH_NOT_ENABLED, INVALID_AUTH_TOKEN, KEYSPACE_NOT_FOUND, LEASE_NOT_FOUND,
+    MEMBER_NOT_FOUND, STOPPED, Status, USER_EMPTY,
 };
 use api::wire::{
-    ClusterRequest, Condition, Delivery, FailoverRequest, FeedOutcome, Flow, LeaseTimeToLive,
-    MemberStatus, Outbox, Request, ServerIdentity, ServerLimits, ShardReport, WatchCanceled,
-    WireApplication, WireResponse, WireResponseHeader, WireSession,
+    ClusterRequest, Condition, CoordinationRequest, Delivery, FailoverRequest, FeedOutcome, Flow,
+    HistoryReply, KeyspaceReply, KeyspaceRequest, LeaseTimeToLive, MemberStatus, Outbox, Request,
+    ServerIdentity, ServerLimits, ShardMap, ShardReport, WatchCanceled, WireApplication,
+    WireResponse, WireResponseHeader, WireSession,
 };
 use api::{
-    DeleteRangeResponse, Event, EventList, EventType, KeyValue, Member, PutResponse, RangeResponse,
-    TxnResponse, range_contains,
+    DeleteRangeResponse, Event, EventList, EventType, ExtendedResponse, KeyValue, Member,
+    PutResponse, RangeResponse, TxnResponse, range_contains,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -63,6 +65,8 @@ pub struct ServerState {
     /// If set, new connections support failover, and report this.
     pub condition: Option<Condition>,
     pub probes: usize,
+    /// If set, connections with failover also support coordination.
+    pub coordination: Option<coordination::Coordination>,
 }
 
 pub struct FakeServer {
@@ -143,6 +147,8 @@ enum PendingResponse {
     Put(PutResponse),
     DeleteRange(DeleteRangeResponse),
     Txn(TxnResponse),
+    Extended(ExtendedResponse),
+    Fence(u64),
     Compact(i64),
     Grant(i64, i64),
     Revoke(i64),
@@ -251,11 +257,40 @@ impl WireApplication for App {
     }
 
     fn on_failover_request(&mut self, outbox: &mut Outbox, id: u64, it: FailoverRequest) -> Flow {
-        assert_eq!(it, FailoverRequest::Conditions);
         let mut state = self.state.lock().unwrap();
+        if it != FailoverRequest::Conditions {
+            let header = WireResponseHeader { revision: state.revision(), raft_term: state.term() };
+            let unknown = HistoryReply { next_term: state.term(), ..HistoryReply::default() };
+            outbox.respond_with_history(id, header, unknown);
+            return Flow::Continue;
+        }
         state.probes += 1;
         let report = state.condition.map(|condition| ShardReport { condition, epoch: 0 });
         outbox.respond_with_conditions(id, report.into_iter());
+        Flow::Continue
+    }
+
+    /// Only a server with coordination has keyspaces, each with one shard.
+    fn on_keyspace_request(&mut self, out: &mut Outbox, id: u64, it: KeyspaceRequest<'_>) -> Flow {
+        let reply = &KeyspaceReply::Select(ShardMap { id: 1, cores: vec![0] });
+        let has_keyspaces = self.state.lock().unwrap().coordination.is_some();
+        match it {
+            KeyspaceRequest::Select { .. } if has_keyspaces => {
+                out.respond(id, 0, WireResponse::Keyspace { revision: 0, reply })
+            }
+            _ => out.error(id, &KEYSPACE_NOT_FOUND),
+        }
+        Flow::Continue
+    }
+
+    fn on_coordination_request(
+        &mut self,
+        _: &mut Outbox,
+        id: u64,
+        it: CoordinationRequest<'_>,
+    ) -> Flow {
+        let mut state = self.state.lock().unwrap();
+        self.responses.push((id, coordination::execute(state.coordination.as_mut().unwrap(), it)));
         Flow::Continue
     }
 
@@ -327,6 +362,7 @@ fn execute(state: &mut ServerState, request: Request<'_>) -> PendingResponse {
             deleted: 3,
             ..DeleteRangeResponse::default()
         }),
+        Request::Txn(txn) if state.coordination.is_some() => coordination::take_lock(state, &txn),
         Request::Txn(txn) => PendingResponse::Txn(TxnResponse {
             revision: state.revision(),
             succeeded: txn.compare.is_empty(),
@@ -388,6 +424,8 @@ impl App {
                 PendingResponse::Put(put) => WireResponse::Put(put),
                 PendingResponse::DeleteRange(delete) => WireResponse::DeleteRange(delete),
                 PendingResponse::Txn(txn) => WireResponse::Txn(txn),
+                PendingResponse::Extended(extended) => WireResponse::Extended(extended),
+                &PendingResponse::Fence(number) => WireResponse::Fence { revision, number },
                 PendingResponse::Compact(revision) => WireResponse::Compact { revision: *revision },
                 PendingResponse::Grant(id, ttl_s) => {
                     WireResponse::LeaseGrant { revision, id: *id, ttl_s: *ttl_s }
@@ -463,6 +501,9 @@ async fn serve(
         state.connections += 1;
         if state.condition.is_some() {
             session = session.with_failover(1);
+        }
+        if state.coordination.is_some() {
+            session = session.with_coordination();
         }
         state.cuts
     };

@@ -1,7 +1,7 @@
 //! The client with members of older releases. 0.2.0 has neither conditions nor history IDs to give, and 0.2.1
 //! takes no stamps.
 
-use corestone_client::Options;
+use corestone_client::{ListRequest, Options};
 use tests::process::Release;
 
 use crate::history::copy_directory;
@@ -58,12 +58,18 @@ fn the_last_release_and_this_one_serve_each_others_clients() {
         let client = connect(Options { credentials: user("ann"), ..options([&member]) }).await;
         let guard = client.session(600).await.unwrap().lock("lock").await.unwrap();
         let mut watch = running_watch(&client).await;
+        let refusal = async || client.add("n", 1).await.unwrap_err().to_string();
+        assert!(refusal().await.contains("release does not support"));
         member.terminate();
         member.set_binary(None);
         member.restart();
         client.get(KEY).await.unwrap();
         assert_delivers(&client, &mut watch).await;
+        assert!(refusal().await.contains("cluster upgrade"));
+        let list = ListRequest { prefix: KEY.as_bytes(), ..ListRequest::default() };
+        assert_eq!(client.list(list).await.unwrap().count, 1);
         Tool::ctl(&member).ok("cluster upgrade --user=root:secret");
+        assert_eq!(client.add("n", 1).await.unwrap().body, 1);
         assert_delivers(&client, &mut watch).await;
         guard.release().await.unwrap();
 

@@ -99,6 +99,25 @@ fn every_kind_of_write_gets_its_first_result() {
 }
 
 #[test]
+fn a_computed_put_gets_its_first_result() {
+    run(async {
+        let member = start(&[]);
+        let (relay, direct) =
+            (Relay::to(&binary_endpoint(&member)), connect(options([&member])).await);
+        let client = connect(patient([relay.address.clone()])).await;
+        let revision = async || direct.get(KEY).await.unwrap().header.revision;
+        let sum = losing(&relay, client.add_within("n", 1, 0..=1), async || revision().await == 2);
+        assert_eq!(sum.await.unwrap().body, 1);
+        let key = losing(&relay, client.append("q/", ""), async || revision().await == 3);
+        assert_eq!(version_of(&direct, str::from_utf8(&key.await.unwrap()).unwrap()).await, 1);
+        let put = client.put_with_ttl_if_absent(KEY, "", 600);
+        let lease =
+            losing(&relay, put, async || revision().await == 4).await.unwrap().body.unwrap();
+        assert_eq!((direct.leases().await.unwrap().body, revision().await), (vec![lease.id], 4));
+    });
+}
+
+#[test]
 fn ctl_repeats_a_write() {
     run(async {
         let mut trio = Trio::start().await;

@@ -4,6 +4,7 @@
 mod accounts;
 mod concurrency;
 mod connections;
+mod coordination;
 mod differential;
 mod maintenance;
 mod snapshot;

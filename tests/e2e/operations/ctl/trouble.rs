@@ -93,7 +93,11 @@ fn a_watch_of_etcd_outlasts_its_window_and_a_restart() {
             ctl.fails(&format!("{line} --keyspace={keyspace}"), 1, "cannot select a keyspace");
         }
     }
-    ctl.fails("keyspace list", 1, "the endpoint is etcd");
+    for line in
+        ["keyspace list", "add n 1", "append q/ v", "put k v --ttl=9", "ls", "fence remove a"]
+    {
+        ctl.fails(line, 1, "the endpoint is etcd");
+    }
 }
 
 #[test]
