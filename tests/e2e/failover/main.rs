@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
+mod coordination;
 mod history;
 mod leases;
 mod locks;
