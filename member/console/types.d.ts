@@ -182,6 +182,8 @@ interface Responses {
   "auth/user/get": { roles?: string[] };
   "auth/user/list": { users?: string[] };
   "cluster/member/list": { members?: Member[] };
+  /** A folder has only a key. */
+  "coordination/list": RangeResponse;
   "insight/overview": OverviewResponse;
   "insight/top": TopResponse;
   "insight/usage": UsageResponse;

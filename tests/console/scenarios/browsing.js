@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { it } from "node:test";
 
 import { base64 } from "../support/cluster.js";
+import { eventually } from "../support/eventually.js";
 import { Tab } from "../support/tab.js";
 
 const numbered = (start, length, name) =>
@@ -19,9 +20,14 @@ export function browsing(fixture) {
     await cluster.putAll(keys.map((key) => [key, ""]));
     const tab = await Tab.open(t, fixture);
     const list = tab.region("Key list");
+    const reads = [];
     tab.page.on("request", (request) => {
-      const body = request.url().endsWith("kv/range") && request.postDataJSON();
-      if (body?.range_end && !body.count_only && !(body.keys_only && body.limit <= 100))
+      const path = request.url().match(/(kv|coordination)\/\w+$/)?.[0];
+      if (!path) return;
+      reads.push(path);
+      const body = request.postDataJSON();
+      const isRange = body.range_end || path === "coordination/list";
+      if (isRange && !body.count_only && !(body.keys_only && body.limit <= 100))
         tab.problems.push(`an unbounded read: ${request.postData()}`);
     });
 
@@ -33,6 +39,7 @@ export function browsing(fixture) {
       numbered(0, 50, (n) => `${n}/`),
     );
     await tab.expectColumn("Keys", 1, Array(50).fill("1,000 keys"));
+    reads.length = 0;
     await tab.button("Next").click();
     await tab.expectColumn(
       "Keys",
@@ -41,6 +48,8 @@ export function browsing(fixture) {
     );
     await tab.expectColumn("Keys", 1, Array(50).fill("1,000 keys"));
     assert.ok(await tab.button("Next").isDisabled());
+    // The page is read again when its watch begins.
+    assert.match(reads.join(), /^((coordination\/list|kv\/txn),?){2,4}$/);
 
     await tab.button("099/").click();
     await tab.expectColumn("Keys", 0, numbered(0, 50, String));
@@ -63,6 +72,27 @@ export function browsing(fixture) {
     await tab.page.goBack();
     await tab.expectText(list, /100,000 keys/);
   });
+
+  for (const [name, keyspace, flag] of [
+    ["narrow", "narrow", "--max-txn-ops=3"],
+    ["split", "split/1", "--shards=2"],
+  ]) {
+    it(`counts the top level's folders in a keyspace with ${flag}`, async (t) => {
+      await cluster.ctl("keyspace", "create", name, flag);
+      const token = await eventually(() => cluster.tokenOf("root", { keyspace }));
+      // This tag belongs to the second of two shards.
+      for (const path of ["-/", "/", "//", "/a/", "/a/b/", "0/", "a/", "a/b/", "a/c/", "b"])
+        await cluster.put(`${path}{a}`, "", { keyspace, token });
+      const tab = await Tab.open(t, fixture, { fragment: `key=b{a}&keyspace=${keyspace}` });
+      await tab.browse("");
+      await tab.expectColumn("Keys", 0, ["-/", "//", "/a/", "/{a}", "0/", "a/", "b{a}"]);
+      const [one, key] = ["1 key", "version 1"];
+      await tab.expectColumn("Keys", 1, [one, one, "2 keys", key, one, "3 keys", key]);
+      await tab.expectText(tab.region("Key list"), /10 keys · page 1/);
+      await tab.page.close();
+      await cluster.ctl("keyspace", "drop", name, "--yes");
+    });
+  }
 
   it("shows a value in three ways, with its history and lease", async (t) => {
     const { ID: lease } = await cluster.call("lease/grant", { ID: "255", TTL: 600 });
