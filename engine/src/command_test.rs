@@ -50,6 +50,12 @@ fn samples() -> Vec<Command<'static>> {
         success: vec![RequestOp::Range(range), RequestOp::Txn(nested)],
         failure: vec![RequestOp::DeleteRange(delete)],
     };
+    let fence = Fence { name: b"lock/", create_revision: 3, lease: 4 };
+    let mut extended = ExtendedTxn::from(txn.clone());
+    extended.push(true, ExtendedOp::add_within("n", -1, 0..=9));
+    extended.push(false, ExtendedOp::append("q/", "v", 7));
+    extended.push(false, ExtendedOp::put_with_ttl("t", "v", 5));
+    (extended.fence, extended.first_lease) = (Some(fence), 6);
     vec![
         Command::Genesis {
             page_size_bytes: 4096,
@@ -122,8 +128,17 @@ fn samples() -> Vec<Command<'static>> {
                 is_read_only: Some(true),
                 only_warns: Some(false),
                 requires_auth: None,
+                txn_ops_max: None,
             },
         })),
+        Command::KeyspaceConfigure(Box::new(api::policy::Configuration {
+            name: "events".to_owned(),
+            record: api::policy::RecordChange::Unlisted,
+            policy: api::policy::PolicyChange { txn_ops_max: Some(500), ..Default::default() },
+        })),
+        Command::Extended(Box::new(extended)),
+        Command::Fence(FenceRequest::Raise { fence, point: 5 }),
+        Command::Fence(FenceRequest::Remove { prefix: b"" }),
         Command::RootReset(Box::new(api::policy::Root {
             password_hash: "$2b$".to_owned(),
             common_name: "app".to_owned(),
@@ -217,7 +232,7 @@ fn only_a_clients_write_takes_a_stamp() {
     stamped_kinds.dedup();
     assert_eq!(
         stamped_kinds,
-        [KIND_PUT, KIND_DELETE_RANGE, KIND_TXN, KIND_LEASE_GRANT, KIND_LEASE_REVOKE]
+        [KIND_PUT, KIND_DELETE_RANGE, KIND_TXN, KIND_LEASE_GRANT, KIND_LEASE_REVOKE, KIND_EXTENDED]
     );
 }
 

@@ -13,11 +13,13 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use api::extended::appended_key;
 use api::keyspace::{KeyspaceOptions, Retention, SettingsChange};
 use api::policy::{Configuration, PolicyChange, RecordChange, Root};
 use api::{
-    Access, AlarmAction, AuthChange, BootstrapMember, Caller, ClusterVersion, Command, KeyValue,
-    PutRequest, RangeRequest, RequestOp, TxnRequest, VersionLayout,
+    Access, AlarmAction, AuthChange, BootstrapMember, Caller, ClusterVersion, Command, ExtendedOp,
+    ExtendedTxn, Fence, FenceRequest, KeyValue, PutRequest, RangeRequest, RequestOp, Response,
+    Stamper, TxnRequest, VersionLayout,
 };
 use engine::command::import::Record;
 use engine::command::standby::{AuthVersion, HistoryMark, Mismatch, Step};
@@ -36,7 +38,7 @@ use crate::common::{
 };
 
 /// The logs, each with the checksum of the pages that it produces.
-const RECORDED: [(&[u8], u64); 13] = [
+const RECORDED: [(&[u8], u64); 14] = [
     // Full events, as in the oldest groups.
     (include_bytes!("../testdata/apply-1.log"), 0xc42c803ce25b28c6),
     // Bare events, and compaction of replaced versions.
@@ -63,6 +65,8 @@ const RECORDED: [(&[u8], u64); 13] = [
     (include_bytes!("../testdata/apply-12.log"), 0x14507551c39b8438),
     // The switch to cluster version 11, stamped writes and their copies, trims and a login key.
     (include_bytes!("../testdata/apply-13.log"), 0x909f342f8333df70),
+    // The switch to cluster version 12, computed puts, fences and limits on operations.
+    (include_bytes!("../testdata/apply-14.log"), 0xdf03d8d167bb937f),
 ];
 
 #[test]
@@ -121,7 +125,13 @@ fn a_log_can_be_recorded() {
     let later = [ClusterVersion::V6, ClusterVersion::V7].map(|it| record(&genesis, it, it as u64));
     let (stamped, revisions) = crate::repeats::random_copies(11, 2_200);
     let stamps = encode(&stamped.log, &revisions);
-    let last = [record_packing(&genesis), record_long_intervals(), record_space(&genesis), stamps];
+    let last = [
+        record_packing(&genesis),
+        record_long_intervals(),
+        record_space(&genesis),
+        stamps,
+        record_coordination(&genesis),
+    ];
     for (number, log) in logs.chain(later).chain(last).enumerate() {
         assert!(1_000 < decode(&log).len());
         if let Some(directory) = std::env::var_os("RECORD_LOGS") {
@@ -129,6 +139,77 @@ fn a_log_can_be_recorded() {
             std::fs::write(Path::new(&directory).join(name), log).unwrap();
         }
     }
+}
+
+/// Records computed puts, fences and limits on operations before and after the switch to cluster version 12.
+fn record_coordination(genesis: &Command<'_>) -> Vec<u8> {
+    const TEXTS: [&str; 8] = ["", "007", "-3", "+1", "1\n", "x", "9223372036854775807", "5"];
+    let (mut random, mut stamper, mut point) = (Random::new(12), Stamper::default(), 0);
+    let mut replica = Replica { verifies: false, ..Replica::with_genesis(genesis, 100) };
+    let (mut revisions, mut outcomes) = (vec![replica.engine.revision()], BTreeSet::new());
+    for step in 0..3_000 {
+        let (key, text) = (*random.pick(&["a", "b", "c", "d/"]), *random.pick(&TEXTS));
+        let index = *random.pick(&[0, 0, 1, 7, 99_999]);
+        let taken =
+            appended_key(b"d/", replica.engine.revision() + 1 + random.below(2) as i64, index);
+        let (name, lease) = (random.pick(&["l/", "m/"]).as_bytes(), random.below(3) as i64);
+        let fence = Fence { name, create_revision: 2 + random.below(2) as i64, lease: 1 };
+        let put = |key| PutRequest { key, value: text.as_bytes(), lease, ..PutRequest::default() };
+        let mut extended = ExtendedTxn::default();
+        extended.first_lease = *random.pick(&[1, (1 << 40) - 256, 1 << 62]);
+        extended.fence = random.chance(30).then_some(fence);
+        let (operand, compared) =
+            (api::Operand::Version(0), random.pick(&["a", "none"]).as_bytes());
+        extended.push_compare(api::Compare { key: compared, operand, ..Default::default() });
+        for succeeded in [true, false] {
+            let delta = random.below(9) as i64 - 4;
+            for op in [
+                ExtendedOp::add_within(key, delta, -5..=*random.pick(&[9, i64::MAX])),
+                ExtendedOp::append("d/", text, lease),
+                RequestOp::Put(put(&taken)).into(),
+                ExtendedOp::put_with_ttl("t", text, 5 + delta),
+                ExtendedOp::append(key, text, 0),
+            ] {
+                random.chance(35).then(|| extended.push(succeeded, op));
+            }
+        }
+        let command = match (step, random.below(20)) {
+            (0, _) => crate::common::STAMPS,
+            (1 | 2, _) => Command::LeaseGrant { id: step, ttl_s: 60 },
+            (200, _) => Command::ClusterUpgrade(ClusterVersion::V12),
+            (_, 0..3) => Command::Put(put(key.as_bytes())),
+            (_, 3) => Command::Put(put(&taken)),
+            (_, 4) => Command::Fence(FenceRequest::Begin { name }),
+            (_, 5..8) => Command::Fence(FenceRequest::Raise { fence, point }),
+            (_, 8) => Command::Fence(FenceRequest::Remove { prefix: &name[..lease as usize] }),
+            (_, 9) => Command::KeyspaceConfigure(Box::new(Configuration {
+                name: "default".to_owned(),
+                record: RecordChange::Unlisted,
+                policy: PolicyChange {
+                    txn_ops_max: Some(500 * lease as u32),
+                    ..Default::default()
+                },
+            })),
+            _ => Command::Extended(Box::new(extended)),
+        };
+        stamper.epoch = replica.engine.writers_epoch();
+        let stamp = matches!(command, Command::Extended(_)).then(|| stamper.begin(|| 1)).flatten();
+        let outcome = match &stamp {
+            Some(stamp) => replica.apply_stamped(&command, stamp),
+            None => replica.apply(&command),
+        };
+        stamp.iter().filter(|_| step < 2_900).for_each(|stamp| stamper.end(stamp));
+        match outcome.response {
+            Response::Fence { number: number @ 1_000.., .. } => point = number,
+            Response::Rejected { reject, .. } => drop(outcomes.insert(format!("{reject:?}"))),
+            _ => {}
+        }
+        revisions.push(replica.engine.revision());
+    }
+    replica.engine.verify().unwrap();
+    let expected = ["Fenced", "NotANumber", "OutOfBounds", "SuffixesTaken", "SumOverflows"];
+    assert!(expected.iter().all(|it| outcomes.contains(*it)), "{outcomes:?}");
+    encode(&replica.log, &revisions)
 }
 
 /// Records long keys before and after the switch to cluster version 10, repacking, and dropped events.
@@ -371,7 +452,8 @@ fn of_version_7(random: &mut Random) -> Command<'static> {
     let limits = std::array::from_fn(|_| *random.pick(&[None, Some(-1), Some(0), Some(9)]));
     let [is_read_only, only_warns, requires_auth] =
         [(); 3].map(|()| *random.pick(&[None, Some(false), Some(true)]));
-    let policy = PolicyChange { user, limits, is_read_only, only_warns, requires_auth };
+    let policy =
+        PolicyChange { user, limits, is_read_only, only_warns, requires_auth, txn_ops_max: None };
     Command::KeyspaceConfigure(Box::new(Configuration { name: name.to_owned(), record, policy }))
 }
 

@@ -138,6 +138,7 @@ fn excuse_lost_pages(world: &mut World, tenant: usize) {
 }
 
 /// Drops the calls that were refused because their member had not switched from an old cluster version yet.
+/// Even in a new cluster, a fixed keyspace may serve before it has followed the default one's version.
 fn excuse_old_version(world: &mut World, tenant: usize) {
     let is_early = |call: &Call| match (&call.request, &call.outcome) {
         (Request::Extended(_), Outcome::Refused(it)) => {
@@ -145,7 +146,8 @@ fn excuse_old_version(world: &mut World, tenant: usize) {
         }
         _ => false,
     };
-    if world.plan.keyspaces.as_ref().is_some_and(|it| it.first_version.is_some()) {
+    let is_fixed = world.clients.tenants[tenant].group == Group::Fixed;
+    if is_fixed || world.plan.keyspaces.as_ref().is_some_and(|it| it.first_version.is_some()) {
         world.clients.tenants[tenant].history.calls.retain(|call| !is_early(call));
     }
 }

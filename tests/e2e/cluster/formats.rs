@@ -149,6 +149,17 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
             ];
             assert_eq!(ctl(&member, &get).unwrap(), "stamped\nonce\n");
         }
+        if 12 <= format {
+            let all = ["--command-timeout=30s", "--keyspace=computed", "get", "--prefix", ""];
+            let expected =
+                "counter\n42\nqueue/0000000000000000003-00000\nfirst\nregistered\nvalue\n";
+            assert_eq!(ctl(&member, &all).unwrap(), expected);
+            let status = ctl(&member, &["keyspace", "status", "computed"]).unwrap();
+            assert!(
+                status.lines().any(|it| it.contains("txn-ops") && it.contains("200")),
+                "{status}"
+            );
+        }
         ctl(&member, &["--command-timeout=30s", "keyspace", "create", "added"]).unwrap();
         let status = ctl(&member, &["endpoint", "status"]).unwrap();
         assert!(

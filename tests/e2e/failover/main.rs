@@ -3,13 +3,16 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
+mod computed;
 mod coordination;
+mod fences;
 mod history;
 mod leases;
 mod locks;
 mod members;
 mod older_release;
 mod protocol;
+mod recipes;
 mod relay;
 mod repeats;
 mod settings;

@@ -108,6 +108,14 @@ pub fn requests(method: Method) -> (&'static str, Value) {
         Method::KeyspacesResetRoot => ("keyspaces/reset-root", json!([{"name": "none", "root": {"common_name": "*"}}])),
         Method::KeyspacesAccess => ("keyspaces/access", json!([{"name": "a", "ticket": "*"}])),
         Method::KeyspacesDisarm => ("keyspaces/disarm", json!([{"alarm": {"member_id": 1}}])),
+        Method::Add => ("coordination/add", json!([{"key": "*", "delta": 1}])),
+        Method::Append => ("coordination/append", json!([{"prefix": "*"}])),
+        Method::PutWithTtl => ("coordination/put-with-ttl", json!([{"key": "p", "value": "*", "TTL": 3600}])),
+        Method::ExtendedTxn => ("coordination/txn", json!([
+            {"success": [{"request_add": {"key": "*"}}, {"request_range": list}]},
+            {"success": [{"request_append": {"prefix": "q", "value": "*"}}, "MANY"]},
+        ])),
+        Method::List => ("coordination/list", json!([{"prefix": "*"}, {"prefix": "k", "delimiter": "!"}])),
         Method::HealthCheck | Method::HealthWatch => ("", json!([{"service": "*"}])),
         Method::HealthList => ("", json!([{}])),
     }

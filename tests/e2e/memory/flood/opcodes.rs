@@ -3,11 +3,14 @@
 
 use api::keyspace::KeyspaceOptions;
 use api::wire::{
-    ClientRequest, ClusterRequest, FEATURE_FAILOVER, FEATURE_STREAMS, FEATURES, KeyspaceRequest,
-    MAGIC, Opcode, Password, RangeStreamRequest, Request, VERSION_MAX, WatchCreateRequest,
-    WatchFilter,
+    ClientRequest, ClusterRequest, FEATURE_COORDINATION, FEATURE_FAILOVER, FEATURE_STREAMS,
+    FEATURES, KeyspaceRequest, MAGIC, Opcode, Password, RangeStreamRequest, Request, VERSION_MAX,
+    WatchCreateRequest, WatchFilter,
 };
-use api::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use api::{
+    DeleteRangeRequest, ExtendedOp, ExtendedTxn, FenceRequest, ListRequest, PutRequest,
+    RangeRequest, RequestOp, TxnRequest,
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::template::Filling;
@@ -23,6 +26,7 @@ pub fn all() -> impl Iterator<Item = Opcode> {
 pub fn variants(opcode: Opcode) -> usize {
     match opcode {
         Opcode::Range | Opcode::RangeStream | Opcode::Put | Opcode::Txn | Opcode::WatchCreate => 2,
+        Opcode::ExtendedTxn | Opcode::List => 2,
         _ => 1,
     }
 }
@@ -60,6 +64,15 @@ pub fn body(opcode: Opcode, variant: usize, filling: &Filling, number: usize) ->
         Opcode::Txn => {
             encode(Request::Txn(txn(vec![RequestOp::Put(put), RequestOp::Range(list(0))])))
         }
+        Opcode::ExtendedTxn if variant == 1 => {
+            encode(ExtendedTxn::from(ExtendedOp::append(key, "", id)))
+        }
+        Opcode::ExtendedTxn => encode(ExtendedTxn::from(ExtendedOp::put_with_ttl("p", key, 3600))),
+        Opcode::List if variant == 1 => {
+            encode(ListRequest { prefix: b"k", delimiter: b"!", ..ListRequest::default() })
+        }
+        Opcode::List => encode(ListRequest { prefix: key, ..ListRequest::default() }),
+        Opcode::Fence => encode(FenceRequest::Remove { prefix: key }),
         Opcode::Compact => encode(Request::Compact { revision: 1, physical: true }),
         Opcode::WatchCreate if variant == 1 => watch(key, b"l", 1),
         Opcode::WatchCreate => watch(key, b"", 0),
@@ -100,8 +113,10 @@ pub fn body(opcode: Opcode, variant: usize, filling: &Filling, number: usize) ->
 
 pub fn hello() -> Vec<u8> {
     let (version, frame_size) = (VERSION_MAX.to_le_bytes(), (1_u32 << 20).to_le_bytes());
-    let (magic, features) =
-        (MAGIC.to_le_bytes(), (FEATURES | FEATURE_FAILOVER | FEATURE_STREAMS).to_le_bytes());
+    let (magic, features) = (
+        MAGIC.to_le_bytes(),
+        (FEATURES | FEATURE_FAILOVER | FEATURE_STREAMS | FEATURE_COORDINATION).to_le_bytes(),
+    );
     [&magic[..], &version, &version, &frame_size, &features, &[0; 4]].concat()
 }
 

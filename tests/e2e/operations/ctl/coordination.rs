@@ -21,6 +21,8 @@ fn the_commands_work_with_shards_without_them_and_over_grpc() {
         lists(ctl);
         writes(ctl);
     }
+    // `fence` must not make a released abbreviation ambiguous.
+    assert_eq!(ctl.ok("f --help"), ctl.ok("follow --help"));
     wide.fails("append q/ v", 1, "needs a tag");
     wide.fails("ls --rev=2", 1, "use a cursor");
     let cursor = json_of(&wide, "ls")["cursor"].as_str().unwrap().to_owned();
