@@ -3,7 +3,7 @@
 //!
 //! With corestone's Append, a consumer reads the first keys and deletes up to the last of them. The
 //! items that the deletion returns are its own. Otherwise both sides follow the algorithm of `Queue` in
-//! etcd's `client/v3/experimental/recipes`, which claims one item at a time.
+//! etcd's package `recipes`, which claims one item at a time.
 //!
 //! Invariant: the load fails unless each acknowledged item is claimed once, and in order. That is the
 //! order of appended keys, and otherwise that of the commits, because those keys are clock readings.

@@ -50,7 +50,7 @@ pub(super) enum AdminCommand {
     /// Each member counts only its own clients, so give all endpoints, or use --cluster.
     Top(top::TopArguments),
     /// Show the state of a standby, or promote it
-    #[command(subcommand)]
+    #[command(subcommand, alias = "f")]
     Follow(follow::FollowCommand),
     /// Prepare an etcd cluster for an older release of etcd
     #[command(subcommand)]
