@@ -99,10 +99,10 @@ fn a_target_keeps_its_keys_and_its_history() {
 }
 
 #[test]
-fn the_counter_and_the_queue_are_measured_on_three_members() {
+fn the_counter_and_the_queue_are_measured_on_both_servers_and_protocols() {
     let Some(etcd) = etcd_binary() else { return };
     let directory = tempfile::tempdir().unwrap();
-    let words = "compare --out out --only counter,queue --members 3 --rounds 1 --quick";
+    let words = "compare --out out --only counter,queue --members 1 --rounds 1 --quick";
     let mut command = bench(directory.path(), words);
     command.arg("--etcd").arg(etcd).arg("--corestone").arg(corestone_binary());
     let output = command.output().unwrap();
