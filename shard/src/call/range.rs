@@ -56,7 +56,7 @@ impl OwnedRange {
         OwnedRange { keys, key_size_bytes: request.key.len() as u32, prefix_size_bytes: 0, options }
     }
 
-    /// Like [`OwnedRange::new`], for a caller that accepts [`Outcome::RangeChunk`].
+    /// Like [`OwnedRange::new`], for a caller that accepts `Outcome::RangeChunk`.
     pub(crate) fn streamed(request: &api::RangeRequest<'_>) -> OwnedRange {
         let mut range = OwnedRange::new(request);
         range.options.is_streamed = true;
