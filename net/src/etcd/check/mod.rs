@@ -124,7 +124,7 @@ pub fn check_txn(txn: &TxnRequest<'_>, ops_max: usize) -> Result<(), Status> {
     overlap::check_overlap(txn)
 }
 
-/// Like [`check_txn`]. An append counts as a put of a key of its own after all that were appended.
+/// Like [`check_txn`]. Each append is checked as a put of a distinct key that sorts after all appended keys.
 pub fn check_extended(extended: &ExtendedTxn<'_>, ops_max: usize) -> Result<(), Status> {
     let txn = extended.placeholders();
     check_ops(txn, ops_max, Placeholders::None)?;
