@@ -3,7 +3,7 @@
 //!
 //! Invariant: a policy decides only which calls a member accepts, never how an entry is applied.
 //!
-//! Source: `docs/keyspaces-reference.md`.
+//! Source: `docs/reference/keyspaces.md`.
 
 use std::collections::BTreeMap;
 

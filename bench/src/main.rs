@@ -1,7 +1,7 @@
 //! `corestone-bench`: compares corestone with etcd, and runs single loads. This file only parses
 //! the command line and chooses the exit status.
 //!
-//! Source: docs/bench-reference.md.
+//! Source: docs/reference/bench.md.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};

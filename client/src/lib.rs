@@ -136,5 +136,5 @@ struct Manual;
 
 /// Compiles the examples in the reference.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/rust-client-reference.md")]
+#[doc = include_str!("../../docs/reference/rust-client.md")]
 struct Reference;

@@ -1,7 +1,7 @@
 //! Tests packed values: the space that they take, the sweep that removes them, and repacking.
 //!
 //! `PACKING_STORE_MIB=8 cargo test --workspace --test storage space_per_byte -- --nocapture`
-//! measures more sizes on a larger store, and prints the table of `docs/sizing.md`.
+//! measures more sizes on a larger store, and prints the table of `docs/reference/sizing.md`.
 
 use api::*;
 use engine::engine::CompactMark;

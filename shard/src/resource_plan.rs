@@ -4,7 +4,7 @@
 //!
 //! Invariant: no need grows faster than the cores or the groups.
 //!
-//! Source: docs/sizing.md.
+//! Source: docs/reference/sizing.md.
 
 use std::fmt;
 

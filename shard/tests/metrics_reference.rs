@@ -1,4 +1,4 @@
-//! Generates docs/metrics.md from the text that `/metrics` serves, and checks that the page is
+//! Generates docs/reference/metrics.md from the text that `/metrics` serves, and checks that the page is
 //! current. With `UPDATE=1` the test rewrites the page.
 
 use std::collections::BTreeSet;
@@ -16,7 +16,7 @@ use shard::metrics::refusals::{Cause, Refusals};
 use shard::metrics::states::{self, StateGauge};
 use shard::metrics::{Identity, Metrics, Series, render};
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
 const UPDATE: &str = "UPDATE=1 cargo test --workspace --test metrics_reference";
 
 const INTRODUCTION: &str = "\
@@ -40,7 +40,7 @@ curl http://127.0.0.1:2379/metrics
   load a step serves many requests and each is given its whole duration, so the `_sum` of these
   histograms is no measure of CPU time.
 
-[Monitoring](monitoring.md) describes the alerts and the dashboard.
+[Monitoring](../monitoring.md) describes the alerts and the dashboard.
 ";
 
 /// The metrics of etcd 3.7 that are not served, with the reason. A `*` ends a prefix.
@@ -327,5 +327,5 @@ fn the_metrics_reference_is_current() {
         std::fs::write(PAGE, &page).unwrap();
     }
     let committed = std::fs::read_to_string(PAGE).unwrap_or_default();
-    assert!(committed == page, "docs/metrics.md is out of date; run `{UPDATE}`");
+    assert!(committed == page, "docs/reference/metrics.md is out of date; run `{UPDATE}`");
 }

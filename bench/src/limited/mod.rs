@@ -10,7 +10,7 @@
 //! - A phase is printed and saved when it ends, so a later failure loses nothing.
 //! - No two loads of a run choose the same sequence of random keys.
 //!
-//! Source: docs/bench-reference.md.
+//! Source: docs/reference/bench.md.
 
 mod catch_up;
 pub mod large;

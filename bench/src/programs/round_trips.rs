@@ -3,7 +3,7 @@
 //!
 //! Invariant: a failed call or a change of leader fails the run.
 //!
-//! Source: docs/bench-reference.md.
+//! Source: docs/reference/bench.md.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a measurement that does not count every key fails the run.
 //!
-//! Source: docs/bench-reference.md.
+//! Source: docs/reference/bench.md.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

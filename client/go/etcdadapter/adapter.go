@@ -1,5 +1,5 @@
 // Package etcdadapter runs a program that was written for etcd's client over corestone's binary
-// protocol. Replace clientv3.New with [New]. The differences are listed in docs/go-client-reference.md.
+// protocol. Replace clientv3.New with [New]. The differences are listed in docs/reference/go-client.md.
 package etcdadapter
 
 import (

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a derived budget never keeps a member from starting.
 //!
-//! Source: docs/memory-reference.md.
+//! Source: docs/reference/memory.md.
 
 use shard::resource_plan::ResourcePlan;
 

@@ -12,7 +12,7 @@
 //!   the term of etcd's last leader, so the next leader's term is higher.
 //! - A member does not start beside etcd's data if that has changed since the import.
 //!
-//! Source: docs/import-reference.md.
+//! Source: docs/reference/import.md.
 
 mod agreement;
 mod error;

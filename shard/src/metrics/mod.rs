@@ -1,7 +1,7 @@
 //! Defines the metrics, stores their values separately for each event-loop thread, and renders the
 //! text of `/metrics`.
 //!
-//! Each metric is defined once, as a row of a table in this folder's source files. docs/metrics.md
+//! Each metric is defined once, as a row of a table in this folder's source files. docs/reference/metrics.md
 //! is generated from those tables.
 //!
 //! Invariants:

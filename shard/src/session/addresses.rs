@@ -7,7 +7,7 @@
 //! - A client of etcd's API gets an error rather than a list without any URL.
 //! - A client that speaks the binary protocol at a client URL is sent to client URLs only.
 //!
-//! Source: docs/keyspaces-reference.md.
+//! Source: docs/reference/keyspaces.md.
 
 use std::net::IpAddr;
 

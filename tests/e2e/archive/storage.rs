@@ -63,7 +63,7 @@ fn the_alerts_and_the_manual_name_the_metrics_that_are_served() {
     let names_in =
         |text: &str| name.find_iter(text).map(|it| it.as_str().to_owned()).collect::<BTreeSet<_>>();
     let served = names_in(&Archive::in_directory().spawn(&start(), &[]).metrics());
-    assert_eq!(names_in(include_str!("../../../docs/continuous-backup-reference.md")), served);
+    assert_eq!(names_in(include_str!("../../../docs/reference/continuous-backup.md")), served);
     assert!(names_in(include_str!("../../../tuning/monitoring/alerts.yml")).is_subset(&served));
 }
 

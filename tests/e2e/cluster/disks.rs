@@ -1,7 +1,7 @@
 //! Tests that a cluster keeps committing when one member's disk is slow or hangs.
 //!
 //! Flags that exist only for tests make that member report its WAL syncs late or not at all
-//! (docs/configuration.md). The data directories are on tmpfs, so no real disk adds delay.
+//! (docs/reference/configuration.md). The data directories are on tmpfs, so no real disk adds delay.
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Checks that the tables in docs/limits.md match the constants in the code.
+//! Checks that the tables in docs/reference/limits.md match the constants in the code.
 //!
 //! The constants are parsed from the source files, because many of them are private.
 
@@ -114,7 +114,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("HELD_COMPACTIONS_MAX", Count, "Physical compactions that wait"),
     ]),
     ("shard/src/replica/read/usage.rs", &[
-        ("RUNNING_MAX", Count, "Runs of [`usage`](space-and-load.md) in progress, per keyspace or shard of a member"),
+        ("RUNNING_MAX", Count, "Runs of [`usage`](../space-and-load.md) in progress, per keyspace or shard of a member"),
     ]),
     ("engine/src/mvcc/read/usage/mod.rs", &[
         ("RESTARTS_MAX", Count, "Compactions that overtake one run of `usage`"),
@@ -130,7 +130,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ]),
     ("shard/src/replica/watch/slow.rs", &[("EXAMINED_MAX", Count, "Watches that `top` examines")]),
     ("member/src/driver/audit/mod.rs", &[
-        ("QUEUE_BYTES_MAX", Bytes, "[Audit lines](audit-log.md#dropped-lines) that wait for the file"),
+        ("QUEUE_BYTES_MAX", Bytes, "[Audit lines](../audit-log.md#dropped-lines) that wait for the file"),
     ]),
     ("shard/src/observer/audit/describe.rs", &[("KEYS_MAX", Count, "Keys in an audit line")]),
     ("shard/src/replica/pins.rs", &[
@@ -197,7 +197,7 @@ fn written(value: u64, unit: Unit) -> String {
 
 #[test]
 fn the_page_of_limits_states_the_constants() {
-    let page = read("docs/limits.md").replace("; ", " ").replace(", ", " ");
+    let page = read("docs/reference/limits.md").replace("; ", " ").replace(", ", " ");
     let mut faults = Vec::new();
     for (file, bounds) in BOUNDS {
         let source = read(file);
@@ -215,5 +215,9 @@ fn the_page_of_limits_states_the_constants() {
             }
         }
     }
-    assert!(faults.is_empty(), "docs/limits.md differs from the code:\n{}", faults.join("\n"));
+    assert!(
+        faults.is_empty(),
+        "docs/reference/limits.md differs from the code:\n{}",
+        faults.join("\n")
+    );
 }

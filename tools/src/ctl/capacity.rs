@@ -2,7 +2,7 @@
 //!
 //! Invariant: a member that does not report its resources prevents no creation.
 //!
-//! Source: docs/sizing.md.
+//! Source: docs/reference/sizing.md.
 
 use api::keyspace::{HostedId, SHARDS_MAX};
 use corestone_client::ScopedOptions;

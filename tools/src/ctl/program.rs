@@ -1,7 +1,7 @@
 //! The two names under which the command-line client runs.
 
 /// Decides the few cases in which the released behaviour of `corestone ctl` differs from etcdctl's.
-/// docs/ctl-reference.md lists them.
+/// docs/reference/ctl.md lists them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Program {
     #[default]

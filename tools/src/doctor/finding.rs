@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn the_manual_lists_every_check_under_its_json_name() {
-        let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/doctor-reference.md");
+        let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/doctor.md");
         let manual = std::fs::read_to_string(manual).unwrap();
         for check in Check::value_variants() {
             assert_eq!(serde_json::json!(check), check.name());

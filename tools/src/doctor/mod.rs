@@ -10,7 +10,7 @@
 //! - Only the configured peers are contacted.
 //! - What cannot be determined is neither a pass nor a failure.
 //!
-//! Source: docs/doctor-reference.md.
+//! Source: docs/reference/doctor.md.
 
 mod cgroup;
 mod cpu;

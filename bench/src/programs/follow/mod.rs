@@ -4,7 +4,7 @@
 //!
 //! Invariant: a hash that differs, or that cannot be compared, fails the run.
 //!
-//! Source: docs/bench-reference.md.
+//! Source: docs/reference/bench.md.
 
 mod samples;
 

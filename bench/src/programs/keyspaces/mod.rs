@@ -4,7 +4,7 @@
 //!
 //! Invariant: a figure that could not be measured never meets its goal.
 //!
-//! Source: docs/bench-reference.md.
+//! Source: docs/reference/bench.md.
 
 mod calls;
 mod idle;

@@ -1,4 +1,4 @@
-// Package manual tests the examples of docs/go-client.md and docs/go-client-reference.md, and the Go
+// Package manual tests the examples of docs/go-client.md and docs/reference/go-client.md, and the Go
 // recipes of docs/coordination.md.
 package manual
 
@@ -17,7 +17,7 @@ import (
 func TestTheExampleRunsOutsideTheCheckout(t *testing.T) {
 	checkout, outside := tc.Must(filepath.Abs("../../../.."))(t), t.TempDir()
 	page, blocks := tc.Must(os.ReadFile(checkout+"/docs/go-client.md"))(t), map[string]string{}
-	page = append(page, tc.Must(os.ReadFile(checkout+"/docs/go-client-reference.md"))(t)...)
+	page = append(page, tc.Must(os.ReadFile(checkout+"/docs/reference/go-client.md"))(t)...)
 	for _, match := range regexp.MustCompile("(?s)```(\\w+)\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
 		blocks[match[1]] += match[2]
 	}

@@ -1,7 +1,7 @@
 //! Defines every server flag: its name, default, description and level of support.
 //!
 //! The command-line parser, the environment variables, the configuration file's keys, `--help` and
-//! docs/configuration.md are all derived from the table in [`SECTIONS`].
+//! docs/reference/configuration.md are all derived from the table in [`SECTIONS`].
 //!
 //! The table includes etcd flags that corestone does not implement. Setting such a flag to its
 //! default or to an empty value is accepted silently. Any other value is either ignored or refused,

@@ -1,11 +1,11 @@
-//! Generates the flag tables of docs/configuration.md, and checks that the page is current.
+//! Generates the flag tables of docs/reference/configuration.md, and checks that the page is current.
 //!
 //! The page is written by hand down to [`MARKER`] and generated below it. Running the test with
 //! `UPDATE=1` rewrites the generated part.
 
 use super::{ALIASES, Flag, GATE_PREFIX, IGNORED_GATES, OBSOLETE, SECTIONS, Support};
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
 const MARKER: &str = "<!-- Generated from member/src/config/flags/table.rs from here on. -->\n";
 
 #[test]
@@ -18,7 +18,7 @@ fn the_configuration_reference_is_current() {
     }
     assert!(
         page == expected,
-        "docs/configuration.md is out of date; run \
+        "docs/reference/configuration.md is out of date; run \
          `UPDATE=1 cargo test --workspace --lib reference`"
     );
 }

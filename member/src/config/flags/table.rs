@@ -1,4 +1,4 @@
-//! The table of all server flags, grouped as `--help` and docs/configuration.md list them.
+//! The table of all server flags, grouped as `--help` and docs/reference/configuration.md list them.
 //!
 //! Each entry gives a flag's name, default and description. After changing one, update the manual
 //! with `UPDATE=1 cargo test --workspace --lib reference`.

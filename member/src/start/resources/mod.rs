@@ -3,7 +3,7 @@
 //!
 //! Invariant: an existing member is refused only for a need that is certain. Any other gets a warning.
 //!
-//! Source: docs/sizing.md.
+//! Source: docs/reference/sizing.md.
 
 mod disk_level;
 pub(crate) mod monitor;

@@ -10,7 +10,7 @@
 //! - Clients can cause only a bounded rate of lines.
 //! - No line has a password, a password hash or a token.
 //!
-//! Source: docs/logging.md.
+//! Source: docs/reference/logging.md.
 
 mod backups;
 mod changes;

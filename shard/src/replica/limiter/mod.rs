@@ -7,7 +7,7 @@
 //! - The member's own calls and the operator's are never refused.
 //! - Without a policy, a call costs one branch.
 //!
-//! Source: docs/keyspaces-reference.md.
+//! Source: docs/reference/keyspaces.md.
 
 mod demand;
 mod keys;

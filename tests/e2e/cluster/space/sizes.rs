@@ -1,4 +1,4 @@
-//! Compares the space of compacted keys with that in etcd after a defragmentation, for docs/sizing.md.
+//! Compares the space of compacted keys with that in etcd after a defragmentation, for docs/reference/sizing.md.
 
 use std::fmt::Write;
 

@@ -1,6 +1,6 @@
 //! Compares the resource plan with what members use, and with the manual. The volumes require root.
 //!
-//! Source: docs/sizing.md.
+//! Source: docs/reference/sizing.md.
 
 mod shortages;
 mod site;
@@ -128,7 +128,12 @@ fn the_sizing_table_is_the_plan() {
         row("Most threads", |it| it.threads_max),
     ]
     .concat();
-    let page =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/sizing.md"));
-    assert!(page.unwrap().contains(&table), "docs/sizing.md must have this table:\n{table}");
+    let page = std::fs::read_to_string(concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../docs/reference/sizing.md"
+    ));
+    assert!(
+        page.unwrap().contains(&table),
+        "docs/reference/sizing.md must have this table:\n{table}"
+    );
 }

@@ -23,7 +23,7 @@ fn every_metric_of_etcd_has_the_same_shape_or_is_listed_as_absent() {
     let Some(etcd) = etcd_binary() else { return };
     let theirs = scrape_used_cluster(&Program::Etcd(etcd)).families();
     let ours = scrape_used_cluster(&CORESTONE).families();
-    let page = read("docs/metrics.md");
+    let page = read("docs/reference/metrics.md");
     let (_, table) = page.split_once("## Absent metrics of etcd").unwrap();
     let cells = table.lines().filter_map(|row| row.split('|').nth(1));
     let absent: Vec<_> = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();

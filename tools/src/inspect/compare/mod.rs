@@ -4,7 +4,7 @@
 //! Invariant: the exit status is 0 only if the steps keep every committed write that the compared
 //! members hold.
 //!
-//! Source: docs/recovery-reference.md.
+//! Source: docs/reference/recovery.md.
 
 mod choice;
 mod report;

@@ -30,7 +30,7 @@ pub(super) struct Step {
     pub commands: Vec<Command>,
 }
 
-/// docs/recovery-reference.md says what a program does for each.
+/// docs/reference/recovery.md says what a program does for each.
 #[derive(Clone, Copy, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Action {

@@ -8,7 +8,7 @@ use ::tests::process::etcdctl_binary;
 use super::script::{ANY_STATE, lines};
 use crate::ctl::tool::{Outcome, Tool};
 
-const MANUAL: &str = include_str!("../../../../../docs/ctl-reference.md");
+const MANUAL: &str = include_str!("../../../../../docs/reference/ctl.md");
 
 fn output(etcdctl: &Path, words: &str) -> String {
     Outcome::of(Command::new(etcdctl).args(words.split_whitespace()), "").stdout
@@ -54,7 +54,7 @@ fn every_command_and_flag_is_compared_or_documented() {
         !documented.contains(&format!("`{command}`"))
             && !script.iter().any(|line| line.text.starts_with(command) && has_flag(line.text))
     });
-    assert!(uses.is_empty(), "neither in any_state.txt nor in docs/ctl-reference.md: {uses:?}");
+    assert!(uses.is_empty(), "neither in any_state.txt nor in docs/reference/ctl.md: {uses:?}");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Runs the same command lines through etcdctl 3.7, through corestone under the name etcdctl, and through
 //! `corestone ctl`. Output, errors and exit codes must agree, apart from what
-//! docs/ctl-reference.md lists.
+//! docs/reference/ctl.md lists.
 
 mod coverage;
 mod script;
