@@ -12,11 +12,11 @@ use bench::client::BlockingClient;
 use bench::cluster::Certificates;
 use bench::cluster::member::{Member, MemberOptions};
 use bench::cluster::metrics::fetch_number;
+use kit::namespace::Namespace;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
 use tests::process::{IoDriver, LogCapture, Mount, Program, corestone_binary};
 
-use crate::clusters::namespace::Namespace;
 use crate::clusters::{ForeignData, client_flags, corestone, etcd, leases};
 
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -10,16 +10,11 @@ use bench::cluster::{
 };
 use bench::floor::Floors;
 use bench::host::Storage;
+use kit::namespace::Namespace;
 use net::etcd::proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseLeasesResponse, PutRequest, RequestOp, TxnRequest, request_op,
 };
 use tests::process::{Mount, corestone_binary, etcd_binary};
-
-use self::namespace::Namespace;
-
-#[allow(dead_code)]
-#[path = "../../../tests/e2e/operations/network/namespace.rs"]
-pub mod namespace;
 
 pub fn corestone() -> Program {
     Program::Corestone(corestone_binary().to_owned())

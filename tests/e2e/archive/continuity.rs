@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use ::tests::process::Cluster;
+use kit::random;
 
 use crate::archive::{Archive, revisions_in};
 use crate::client::Client;
 use crate::model::Model;
-use crate::{CORESTONE, endpoint_of, eventually, now_us, random, start, to_time};
+use crate::{CORESTONE, endpoint_of, eventually, now_us, start, to_time};
 
 #[test]
 fn a_kill_loses_at_most_five_seconds_with_the_default_settings() {

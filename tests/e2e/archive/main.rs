@@ -14,12 +14,6 @@ mod fixture;
 mod keyspaces;
 mod model;
 mod moments;
-#[allow(dead_code, reason = "the network tests use more of it")]
-#[path = "../operations/network/namespace.rs"]
-mod namespace;
-#[allow(dead_code, reason = "the crash tests use more of it")]
-#[path = "../crash/random.rs"]
-mod random;
 mod storage;
 mod timelines;
 

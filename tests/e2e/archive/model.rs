@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kit::random;
+use kit::random::Random;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb as pb;
 use net::etcd::proto::etcdserverpb::request_op::Request;
@@ -10,7 +12,6 @@ use net::etcd::proto::mvccpb::KeyValue;
 
 use crate::client::Client;
 use crate::now_us;
-use crate::random::{self, Random};
 
 /// The TTL that a restore gives a lease whose own it does not know.
 const UNKNOWN_TTL_S: i64 = 60;

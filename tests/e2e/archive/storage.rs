@@ -6,12 +6,12 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use ::tests::process::Member;
+use kit::namespace::Namespace;
 use regex::Regex;
 
 use crate::archive::{Archive, Backup, OFTEN};
 use crate::client::Client;
 use crate::model::Model;
-use crate::namespace::Namespace;
 use crate::{Outcome, ctl, eventually, start};
 
 /// The default keyspace's bases, oldest first, each with the segment that added it.

@@ -7,8 +7,8 @@
 use std::process::{Command, Output};
 
 use ::tests::process::{Cluster, corestone_binary};
+use kit::fields::list;
 
-use crate::fields::list;
 use crate::query::{leader, retry_rpc};
 use crate::{run_exclusively, three_members};
 

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ::tests::process::Cluster;
+use kit::fields::number;
 
-use crate::fields::number;
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, leader, member_id, retry_rpc, without};
 use crate::{TIMEOUT, run_in_pairs, three_members};

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use ::tests::process::{Member, corestone_binary};
+use kit::fields::{list, number, text};
 
-use crate::fields::{list, number, text};
 use crate::query::{metric, retry_rpc, rpc, wait_for_metric};
 use crate::{corestone, run_in_pairs};
 

@@ -6,8 +6,8 @@ use std::process::Command;
 use std::time::Instant;
 
 use ::tests::process::{Cluster, Member, Release, corestone_binary, etcdctl_binary};
+use kit::fields::{list, value};
 
-use crate::fields::{list, value};
 use crate::load::{Load, verify, verify_at};
 use crate::query::{RETRY_INTERVAL, member_id, retry_rpc, wait_for_metric};
 use crate::{TIMEOUT, corestone, run_exclusively};

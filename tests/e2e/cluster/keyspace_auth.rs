@@ -4,11 +4,11 @@
 use std::time::Instant;
 
 use ::tests::process::{Cluster, Member};
+use kit::fields::text;
+use kit::grpc::{Client, Method};
 use prost_reflect::DynamicMessage;
 use tonic::{Code, Status};
 
-use crate::client::{Client, Method};
-use crate::fields::text;
 use crate::formats::ctl;
 use crate::query::{RETRY_INTERVAL, retry_rpc};
 use crate::{TIMEOUT, block_on, corestone, run_in_pairs, with_timeout};

@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use ::tests::process::Cluster;
+use kit::fields::{list, number, text};
 
-use crate::fields::{list, number, text};
 use crate::load::{Load, verify_at};
 use crate::query::{RETRY_INTERVAL, member_id, metric, retry_rpc};
 use crate::{TIMEOUT, corestone, run_exclusively, run_in_pairs};

@@ -2,9 +2,9 @@
 //! metrics.
 
 use ::tests::process::Cluster;
+use kit::fields::id;
 use tonic::Code;
 
-use crate::fields::id;
 use crate::query::{RETRY_INTERVAL, retry_rpc, rpc, wait_for_metric};
 use crate::{TIMEOUT, corestone, run_in_pairs};
 

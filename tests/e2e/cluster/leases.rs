@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::client::{Client, Method, Stream};
-use crate::fields::{is_set, list, number, text};
+use kit::fields::{is_set, list, number, text};
+use kit::grpc::{Client, Method, Stream};
+
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, leader, retry_rpc, without};
 use crate::{TIMEOUT, block_on, run_exclusively, three_members, with_timeout};

@@ -12,9 +12,9 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use ::tests::process::Cluster;
+use kit::fields::{list, number, text, value};
+use kit::grpc::Client;
 
-use crate::client::Client;
-use crate::fields::{list, number, text, value};
 use crate::query::{RETRY_INTERVAL, retry_rpc, rpc};
 use crate::{TIMEOUT, block_on, with_timeout};
 

@@ -6,21 +6,12 @@
 #![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
 mod binary_shards;
-#[path = "../etcd/ca.rs"]
-#[allow(dead_code, reason = "shared with the target that uses all of it")]
-mod ca;
-#[path = "../etcd/client.rs"]
-#[allow(dead_code, reason = "shared with the target that uses all of it")]
-mod client;
 mod copies;
 mod corruption;
 mod ctl;
 mod disaster;
 mod disks;
 mod failover;
-#[path = "../etcd/fields.rs"]
-#[allow(dead_code, reason = "shared with the target that uses all of it")]
-mod fields;
 mod formats;
 mod full_disk;
 mod hosted;
@@ -37,8 +28,6 @@ mod partition;
 mod pause;
 mod pins;
 mod query;
-#[path = "../crash/random.rs"]
-mod random;
 mod round_trips;
 mod schedule;
 mod sharded;

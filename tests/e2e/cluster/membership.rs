@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use ::tests::process::{Cluster, Member};
+use kit::fields::{id, list, number};
 
-use crate::fields::{id, list, number};
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, leader, member_id, retry_rpc, rpc};
 use crate::{corestone, run_in_pairs, three_members};

@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::client::Client;
+use kit::grpc::Client;
+
 use crate::{TIMEOUT, block_on, with_timeout};
 
 /// One completed put.

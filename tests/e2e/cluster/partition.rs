@@ -9,9 +9,9 @@ use std::time::Instant;
 
 use ::tests::process::Cluster;
 use ::tests::skip;
+use kit::fields::{is_set, list, number, text};
+use kit::grpc::{Client, Method};
 
-use crate::client::{Client, Method};
-use crate::fields::{is_set, list, number, text};
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, leader, retry_rpc, rpc, without};
 use crate::{block_on, corestone, run_exclusively, with_timeout};

@@ -3,9 +3,9 @@
 //! only serializable reads.
 
 use ::tests::process::Member;
+use kit::fields::{list, number, text};
+use kit::grpc::Client;
 
-use crate::client::Client;
-use crate::fields::{list, number, text};
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, leader, retry_rpc, rpc, without};
 use crate::{block_on, run_exclusively, three_members, with_timeout};

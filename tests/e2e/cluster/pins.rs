@@ -5,11 +5,11 @@ use std::process::Command;
 
 use ::tests::check::backups::Backup;
 use ::tests::process::{Cluster, Member, Release, corestone_binary};
+use kit::fields::{number, text, value};
+use kit::grpc::{Client, Metadata, Method};
 use prost_reflect::DynamicMessage;
 use tonic::Status;
 
-use crate::client::{Client, Metadata, Method};
-use crate::fields::{number, text, value};
 use crate::query::{RETRY_INTERVAL, assert_same_hash, leader, member_id, retry_rpc};
 use crate::{block_on, corestone, run_exclusively, three_members_on_tmpfs, with_timeout};
 

@@ -6,11 +6,11 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use ::tests::process::Cluster;
+use kit::fields::{id, number, value};
+use kit::grpc::{Client, Method};
 use prost_reflect::DynamicMessage;
 use tonic::Status;
 
-use crate::client::{Client, Method};
-use crate::fields::{id, number, value};
 use crate::{TIMEOUT, block_on, with_timeout};
 
 /// Sends one request, given in protobuf text format, and waits up to [`TIMEOUT`] for the response.

@@ -2,9 +2,9 @@
 //! release 0.2.0, and leader priorities.
 
 use ::tests::process::{Cluster, Release};
+use kit::fields::number;
+use kit::grpc::Client;
 
-use crate::client::Client;
-use crate::fields::number;
 use crate::load::{Load, Record, verify};
 use crate::query::{assert_same_hash, leader, member_id, retry_rpc};
 use crate::{

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use kit::grpc::Method;
 use net::etcd::proto::etcdserverpb::request_op::Request;
 use net::etcd::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
-use crate::client::Method;
 use crate::load::{Load, verify};
 use crate::query::{
     assert_same_hash, leader, member_id, retry_call, retry_rpc, wait_for_metric, without,

@@ -4,10 +4,10 @@ use std::os::unix::fs::MetadataExt;
 
 use ::tests::check::backups::Backup;
 use ::tests::process::{Member, Mount};
+use kit::fields::value;
+use kit::grpc::{Client, Method};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-use crate::client::{Client, Method};
-use crate::fields::value;
 use crate::full_disk::{connect, ctl, start_with_shards};
 use crate::query::RETRY_INTERVAL;
 use crate::{TIMEOUT, block_on, corestone, run_in_pairs, with_timeout};

@@ -9,8 +9,8 @@ use std::time::Instant;
 use ::tests::process::{Cluster, Member, Release};
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::{Meta, choose_meta};
+use kit::fields::{id, list, number, text};
 
-use crate::fields::{id, list, number, text};
 use crate::formats::{CLUSTER_VERSION, NEWEST};
 use crate::hosted::{ctl, try_ctl};
 use crate::load::{Load, verify};

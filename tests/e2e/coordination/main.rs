@@ -6,9 +6,6 @@
 //! Except for `locks.rs`, the modules must also compile with the client that `older_client.rs` tests.
 #![allow(clippy::unwrap_used)]
 
-#[allow(dead_code, reason = "the etcd tests use the rest")]
-#[path = "../etcd/ca.rs"]
-mod ca;
 mod faults;
 mod locks;
 mod network;

@@ -4,9 +4,10 @@
 //! `older-client.sh` builds this program.
 #![allow(dead_code, reason = "the suite uses the rest")]
 
+extern crate self as kit;
 extern crate self as tests;
 
-#[path = "../etcd/ca.rs"]
+#[path = "../../kit/ca.rs"]
 mod ca;
 mod faults;
 mod network;

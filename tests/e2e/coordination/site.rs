@@ -12,12 +12,12 @@ use api::random::Random;
 use corestone_client::{
     Client, ClusterMember, Credentials, Error, Options, RangeRequest, ScopedOptions,
 };
+use kit::ca::CertificateAuthority;
 use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::ca::CertificateAuthority;
 use crate::network::{Caller, Network};
 use crate::oracle::{Oracle, POLL_INTERVAL};
 use crate::run::Plan;

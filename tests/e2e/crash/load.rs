@@ -9,11 +9,11 @@ use std::time::Duration;
 use corestone_client::{
     Client, DeleteRangeRequest, Error, PutRequest, Txn, TxnRequest, WatchRequest,
 };
+use kit::random::{Random, duration_below, fork};
 use tokio::task::JoinSet;
 
 use crate::history::{Events, Requests, collect};
 use crate::operation::{Change, KeyState, Operation, Weight, transaction};
-use crate::random::{Random, duration_below, fork};
 
 /// What the clients observed in one round.
 #[derive(Default)]

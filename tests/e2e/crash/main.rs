@@ -12,16 +12,16 @@
 mod history;
 mod load;
 mod operation;
-mod random;
 mod recover;
 
 use std::time::{Duration, Instant};
 
 use ::tests::process::{IoDriver, Member, Program, StartError, uring};
 use corestone_client::Client;
+use kit::random;
+use kit::random::{Random, chance, duration_below};
 use load::{Round, Start};
 use operation::Weight;
-use random::{Random, chance, duration_below};
 use recover::Expected;
 
 #[test]

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 
 use corestone_client::{DeleteRangeRequest, KeyValue, PutRequest, RequestOp, TxnRequest};
-
-use crate::random::{Random, chance};
+use kit::random::{Random, chance};
 
 /// A value, by size and hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

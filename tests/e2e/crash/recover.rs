@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use corestone_client::{Client, Error, RangeRequest, WatchRequest};
+use kit::random::Random;
 
 use crate::history::{Events, History, collect};
 use crate::load::{LEASE_TTL_S, Round};
 use crate::operation::{KeyState, State};
-use crate::random::Random;
 
 /// The expected state of the store, carried from round to round.
 pub struct Expected {

@@ -6,9 +6,6 @@
 //! The oracle (`oracle.rs`) names what must not happen. tests/README.md says how to run more seeds.
 #![allow(clippy::unwrap_used)]
 
-#[allow(dead_code, reason = "the etcd tests use the rest")]
-#[path = "../etcd/ca.rs"]
-mod ca;
 mod faults;
 mod leases;
 mod link;

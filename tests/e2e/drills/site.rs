@@ -9,9 +9,9 @@ use std::time::Instant;
 
 use ::tests::process::{IoDriver, Member, Mount, Program, corestone_binary};
 use api::random::Random;
+use kit::ca::CertificateAuthority;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
-use crate::ca::CertificateAuthority;
 use crate::has_older_manual;
 use crate::link::Link;
 use crate::oracle::{Oracle, TIMEOUT, eventually};

@@ -4,12 +4,12 @@
 use std::process::Command;
 
 use ::tests::process::{Cluster, IoDriver, Member, Program, etcd_binary, etcdutl_binary};
+use kit::fields::text;
+use kit::grpc::{Client, Metadata, Method};
 use tonic::{Code, Status};
 
 use crate::backup::{corestone_snapshot, restore_flags, save, stdout_of};
 use crate::block_on;
-use crate::client::{Client, Metadata, Method};
-use crate::fields::text;
 
 /// The requests that create the test users and then enable authentication.
 const USERS: [(&str, &str); 7] = [

@@ -7,10 +7,10 @@ use std::process::Command;
 use ::tests::process::{
     Cluster, IoDriver, Member, Mount, Program, corestone_binary, etcd_binary, etcdutl_binary,
 };
+use kit::fields::{list, number, text, value};
+use kit::grpc::{Client, Metadata, Method, Stream};
 use prost_reflect::DynamicMessage;
 
-use crate::client::{Client, Metadata, Method, Stream};
-use crate::fields::{list, number, text, value};
 use crate::{block_on, with_timeout};
 
 const EVERYTHING: &str = r#"key: "\000" range_end: "\000""#;

@@ -5,12 +5,12 @@ use std::process::Command;
 
 use ::tests::ports::free_port;
 use ::tests::process::{Cluster, IoDriver, Member, Program, corestone_binary};
+use kit::ca::CertificateAuthority;
+use kit::grpc::Client;
 use rcgen::ExtendedKeyUsagePurpose;
 
 use crate::auth::{enable, login, rpc_as};
 use crate::block_on;
-use crate::ca::CertificateAuthority;
-use crate::client::Client;
 
 const NO_USER: &str = "Error: etcdserver: user name is empty\n";
 const WRONG_PASSWORD: &str =

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ::tests::process::{Member, Program};
+use kit::fields::{list, number, text};
+use kit::grpc::Client;
 
-use crate::client::Client;
-use crate::fields::{list, number, text};
 use crate::{block_on, with_timeout};
 
 /// Runs several rounds of concurrent writes, each ended by a kill and a restart.

@@ -13,9 +13,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ::tests::process::{Cluster, LogCapture, Member, Program, etcdctl_binary};
+use kit::fields::id;
+use kit::grpc::Client;
 
-use crate::client::Client;
-use crate::fields::id;
 use crate::normalize::without_ports;
 use crate::script::{Script, Step, conclude, script_path};
 

@@ -3,11 +3,11 @@
 
 use ::tests::ports::free_port;
 use ::tests::process::{Cluster, Member, Program};
+use kit::fields::list;
+use kit::grpc::Client;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::client::Client;
-use crate::fields::list;
 use crate::{block_on, with_timeout};
 
 /// An HTTP request whose response is read incrementally.

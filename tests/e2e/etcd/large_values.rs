@@ -7,11 +7,11 @@ use std::sync::LazyLock;
 use ::tests::process::wal_frames::flip;
 use ::tests::process::{Cluster, IoDriver, Member, Program, corestone_binary};
 use corestone_client::{Options, WatchRequest};
+use kit::fields::{list, number, value};
+use kit::grpc::{Client, Metadata, Method};
 use prost_reflect::Value;
 
 use crate::backup::save;
-use crate::client::{Client, Metadata, Method};
-use crate::fields::{list, number, value};
 use crate::gateway::post;
 use crate::restored::restore;
 use crate::script::unchunked;

@@ -7,10 +7,10 @@
 use std::time::{Duration, Instant};
 
 use ::tests::process::{Member, Program};
+use kit::fields::{is_set, list, number, text};
+use kit::grpc::{Client, Method};
 use tonic::Code;
 
-use crate::client::{Client, Method};
-use crate::fields::{is_set, list, number, text};
 use crate::load::created;
 use crate::{block_on, with_timeout};
 
@@ -147,7 +147,7 @@ pub fn quota(program: &Program) {
             .unwrap();
         client.rpc("Maintenance.Defragment", "").await.unwrap();
         client.rpc("KV.Put", r#"key: "a" value: "1""#).await.unwrap_err();
-        let member_id = crate::fields::id(&status, "header.member_id");
+        let member_id = kit::fields::id(&status, "header.member_id");
         let clear = format!("action: DEACTIVATE memberID: {member_id} alarm: NOSPACE");
         client.rpc("Maintenance.Alarm", &clear).await.unwrap();
         client.rpc("KV.Put", r#"key: "a" value: "1""#).await.unwrap();
@@ -255,7 +255,7 @@ pub fn absent_learner(program: &Program) {
         let client = Client::connect(&member.client_url()).await;
         let request = format!("peerURLs: {:?} isLearner: true", absent.peer_url());
         let added = client.rpc("Cluster.MemberAdd", &request).await.unwrap();
-        assert!(crate::fields::is_set(&added, "member.isLearner"));
+        assert!(kit::fields::is_set(&added, "member.isLearner"));
         client.rpc("KV.Put", r#"key: "a""#).await.unwrap();
     });
 }

@@ -5,9 +5,9 @@
 //! responses only if the client allowed fragments.
 
 use ::tests::process::{Member, Program};
+use kit::fields::{is_set, list, number, text, value};
+use kit::grpc::{Client, Method, Stream};
 
-use crate::client::{Client, Method, Stream};
-use crate::fields::{is_set, list, number, text, value};
 use crate::{block_on, with_timeout};
 
 /// `LeaseTimeToLive` returns all of a lease's keys in one response, however many there are.

@@ -7,12 +7,9 @@
 mod auth;
 mod backup;
 mod binary;
-mod ca;
-mod client;
 mod crash;
 mod differential;
 mod etcdctl;
-mod fields;
 mod gateway;
 mod identity;
 mod import;

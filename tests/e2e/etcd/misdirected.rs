@@ -4,13 +4,13 @@
 use ::tests::process::{Member, Program};
 use bytes::Bytes;
 use corestone_client::{Client, KeyspaceOptions, Options};
+use kit::ca::CertificateAuthority;
 use rcgen::ExtendedKeyUsagePurpose;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 use crate::TIMEOUT;
-use crate::ca::CertificateAuthority;
 
 const RED: &str = "red.keyspace.test";
 

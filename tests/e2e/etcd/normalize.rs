@@ -5,10 +5,9 @@
 
 use std::fmt::Write;
 
+use kit::fields::{id, number};
 use prost_reflect::{DynamicMessage, FieldDescriptor, MapKey, ReflectMessage, Value};
 use tonic::{Code, Status};
-
-use crate::fields::{id, number};
 
 /// The IDs and the revision that responses are printed relative to.
 #[derive(Clone, Copy, Debug, Default)]

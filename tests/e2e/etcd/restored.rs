@@ -10,12 +10,12 @@ use std::path::Path;
 use std::process::Command;
 
 use ::tests::process::{IoDriver, Member, Program, etcdutl_binary};
+use kit::fields::{list, number, text, value};
+use kit::grpc::{Client, Metadata, Method};
 use tonic::Code;
 
 use crate::auth::{enable, login, rpc_as};
 use crate::backup::{corestone_snapshot, restore_flags, save, stdout_of};
-use crate::client::{Client, Metadata, Method};
-use crate::fields::{list, number, text, value};
 use crate::{block_on, real_etcd, with_timeout};
 
 const CORESTONE: Program = Program::Corestone(IoDriver::Auto);

@@ -9,12 +9,12 @@ use std::net::TcpStream;
 use std::process::{Command, Output, Stdio};
 
 use ::tests::process::{Member, Program, corestone_binary, etcdctl_binary};
+use kit::ca::CertificateAuthority;
 use rcgen::ExtendedKeyUsagePurpose;
 use serde_json::json;
 use shard::placement::OWNER_CONNECTIONS_FIRST;
 
 use crate::TIMEOUT;
-use crate::ca::CertificateAuthority;
 
 /// The hosts of two keyspaces on different cores, of a sharded one, and of the default keyspace.
 const HOSTS: [&str; 4] = ["a.keyspace.test", "b.keyspace.test", "wide.keyspace.test", "a.test"];

@@ -4,9 +4,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use ::tests::process::{Member, Program};
+use kit::grpc::Client;
 use tonic::Code;
 
-use crate::client::Client;
 use crate::load::created;
 use crate::{block_on, with_timeout};
 

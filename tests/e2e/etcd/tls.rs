@@ -7,6 +7,9 @@ use std::process::Command;
 use ::tests::ports::free_port;
 use ::tests::process::{Cluster, Member, Program, etcdctl_binary};
 use bytes::Bytes;
+use kit::ca::CertificateAuthority;
+use kit::fields::{list, text};
+use kit::grpc::Client;
 use rcgen::ExtendedKeyUsagePurpose;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::version::{TLS12, TLS13};
@@ -15,9 +18,6 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::ca::CertificateAuthority;
-use crate::client::Client;
-use crate::fields::{list, text};
 use crate::load::created;
 use crate::{TIMEOUT, block_on, with_timeout};
 

@@ -4,9 +4,9 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use ::tests::process::{Member, Program};
+use kit::grpc::Client;
 use tungstenite::{ClientRequestBuilder, Message, WebSocket};
 
-use crate::client::Client;
 use crate::gateway::{metric, wait_for_lock_keys};
 use crate::{block_on, with_timeout};
 

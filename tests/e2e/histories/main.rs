@@ -16,9 +16,6 @@ mod model;
 mod oracle;
 mod plan;
 mod programs;
-#[allow(dead_code, reason = "the crash tests use more of it")]
-#[path = "../crash/random.rs"]
-mod random;
 mod run;
 mod source;
 mod standby;

@@ -5,6 +5,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use api::random::Random;
+use kit::random::{chance, fork};
 
 use crate::backup::Backup;
 use crate::client::{Client, Read};
@@ -12,7 +13,6 @@ use crate::clock::{self, Clock};
 use crate::oracle::Oracle;
 use crate::plan::{Activity, Fault, Loss, Plan, Round, SourceKind, pick};
 use crate::programs::{SourceTools, freeze, start, unstarted};
-use crate::random::{chance, fork};
 use crate::source::Source;
 use crate::standby::{self, Standby};
 use crate::writes::Write;

@@ -5,10 +5,10 @@
 use std::time::{Duration, SystemTime};
 
 use ::tests::process::{Member, Program, etcd_binary};
+use kit::ca::CertificateAuthority;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::ca::CertificateAuthority;
 use crate::witness::{Witness, block_on};
 use crate::{TIMEOUT, portable};
 

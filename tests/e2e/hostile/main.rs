@@ -7,9 +7,6 @@
 #![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
 mod bytes;
-#[allow(dead_code, reason = "the etcd tests use the rest")]
-#[path = "../etcd/ca.rs"]
-mod ca;
 mod certificates;
 mod cold_store;
 mod connections;

@@ -3,13 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
-#[allow(dead_code, reason = "the etcd tests use the rest")]
-#[path = "../etcd/ca.rs"]
-mod ca;
 mod certificates;
-#[allow(dead_code, reason = "the etcd tests use the rest")]
-#[path = "../etcd/client.rs"]
-mod client;
 mod configuration;
 mod ctl;
 mod doctor;

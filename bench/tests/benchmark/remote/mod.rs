@@ -18,9 +18,9 @@ use std::time::Duration;
 use bench::client::{BlockingClient, Endpoint};
 use bench::cluster::{Certificates, Kind, Program, raise_file_limit};
 use bench::results::{FlushVerdict, Protocol, Results, ServerKind, Setup};
+use kit::namespace::Namespace;
 use tests::process::{LogCapture, Mount};
 
-use crate::clusters::namespace::Namespace;
 use crate::clusters::{ForeignData, client_flags, corestone, etcd};
 
 const ROUND_TRIP: Duration = Duration::from_millis(1);

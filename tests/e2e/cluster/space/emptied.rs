@@ -4,9 +4,9 @@ use std::process::Command;
 
 use ::tests::process::{Member, corestone_binary};
 use corestone_client::Txn;
+use kit::fields::number;
 
 use super::{compact, connect};
-use crate::fields::number;
 use crate::formats::ctl;
 use crate::query::retry_rpc;
 use crate::{TIMEOUT, block_on, corestone, run_in_pairs};

@@ -12,10 +12,10 @@ use ::tests::process::{Member, Mount};
 use api::RequestOp;
 use api::status::NO_SPACE;
 use corestone_client::{Client, DeleteRangeRequest, PutRequest, RangeRequest, Txn};
+use kit::random::Random;
 
 use super::{compact, connect};
 use crate::formats::ctl;
-use crate::random::Random;
 use crate::{block_on, corestone, run_in_pairs};
 
 const SEEDS: std::ops::Range<u64> = 0..3;

@@ -3,10 +3,10 @@
 use std::fmt::Write;
 
 use ::tests::process::{Member, Program, etcd};
+use kit::fields::number;
+use kit::random::Random;
 
-use crate::fields::number;
 use crate::query::retry_rpc;
-use crate::random::Random;
 use crate::{corestone, run_in_pairs};
 
 const KEY_SIZES: [usize; 10] = [32, 128, 500, 520, 700, 1_000, 1_400, 1_900, 2_100, 4_096];

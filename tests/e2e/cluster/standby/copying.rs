@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use ::tests::process::{Cluster, Member};
+use kit::fields::{id, list, text};
+use kit::random::{duration_below, for_this_run, fork};
 
 use super::writes::Writes;
 use super::{
@@ -11,9 +13,7 @@ use super::{
     follow_flag, for_each_source, get, grant, head, put, put_hundreds, revoke, start_source,
     start_standby, urls, wait_for_equal_hash, wait_for_refusal,
 };
-use crate::fields::{id, list, text};
 use crate::query::{leader, member_id, metric, retry_rpc, rpc};
-use crate::random::{duration_below, for_this_run, fork};
 use crate::{TIMEOUT, corestone, run_exclusively, run_in_pairs};
 
 const ALL: [usize; 3] = [0, 1, 2];

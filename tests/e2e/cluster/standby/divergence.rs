@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use ::tests::process::{Cluster, Program, corestone_binary, etcd_3_4_binary};
+use kit::fields::list;
 use prost_reflect::DynamicMessage;
 
 use super::{
@@ -12,7 +13,6 @@ use super::{
     for_each_source, get, head, put, revision_of, start_source, start_standby, urls,
     wait_for_refusal,
 };
-use crate::fields::list;
 use crate::query::{retry_rpc, rpc};
 use crate::{run_exclusively, run_in_pairs};
 

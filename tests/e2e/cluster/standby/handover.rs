@@ -1,12 +1,12 @@
 //! Tests what clients rely on across a cut-over besides keys: their leases, the Raft term and the quota.
 
 use ::tests::process::{Cluster, Program};
+use kit::fields::{id, number};
 
 use super::{
     QUICK_ELECTIONS, assert_refused, crash, ctl, eventually, follow_flag, for_each_source, get,
     grant, head, leases, put, put_hundreds, revoke, start_source, start_standby, urls,
 };
-use crate::fields::{id, number};
 use crate::query::{leader, retry_rpc, rpc};
 use crate::{TIMEOUT, corestone, run_exclusively};
 

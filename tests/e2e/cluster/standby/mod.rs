@@ -13,10 +13,10 @@ use std::process::Command;
 use std::time::Instant;
 
 use ::tests::process::{Cluster, Member, Program, corestone_binary, etcd};
+use kit::fields::{list, number, text};
 use prost_reflect::DynamicMessage;
 use serde_json::Value;
 
-use crate::fields::{list, number, text};
 use crate::query::{RETRY_INTERVAL, http_get, retry_rpc, rpc};
 use crate::{TIMEOUT, corestone};
 
@@ -178,7 +178,7 @@ fn leases(url: &str) -> Vec<(i64, i64, usize)> {
     let describe = |lease: &DynamicMessage| {
         let id = number(lease, "ID");
         let lease = retry_rpc(url, "Lease.LeaseTimeToLive", &format!("ID: {id} keys: true"));
-        let keys = crate::fields::value(&lease, "keys").as_list().unwrap().len();
+        let keys = kit::fields::value(&lease, "keys").as_list().unwrap().len();
         (id, number(&lease, "grantedTTL"), keys)
     };
     let all = list(&retry_rpc(url, "Lease.LeaseLeases", ""), "leases");
@@ -192,7 +192,7 @@ fn leases(url: &str) -> Vec<(i64, i64, usize)> {
 fn assert_same(source: &Cluster, standby: &Cluster) {
     let hash_kv = |url: &str| {
         let hash = retry_rpc(url, "Maintenance.HashKV", "");
-        (number(&hash, "compact_revision"), crate::fields::value(&hash, "hash"))
+        (number(&hash, "compact_revision"), kit::fields::value(&hash, "hash"))
     };
     let url = source.client_url(0);
     let (expected, hash, granted) = (contents(&url), hash_kv(&url), leases(&url));

@@ -4,15 +4,15 @@
 use std::process::Command;
 
 use ::tests::process::{Member, etcd, etcdutl_binary};
+use kit::fields::{id, list};
+use kit::random::for_this_run;
 
 use super::writes::Writes;
 use super::{
     READ_ONLY, assert_refused, compact, contents, crash, ctl, ctl_json, for_each_source, get,
     grant, head, leases, put, put_hundreds, start_source, start_standby, urls,
 };
-use crate::fields::{id, list};
 use crate::query::{metric, retry_rpc, rpc};
-use crate::random::for_this_run;
 use crate::run_exclusively;
 
 const PUT: &str = r#"key: "probe""#;

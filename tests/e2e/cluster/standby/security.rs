@@ -1,15 +1,15 @@
 //! Tests a standby of a source that requires a client certificate and a user.
 
 use ::tests::process::{Cluster, Member};
+use kit::ca::CertificateAuthority;
+use kit::fields::text;
+use kit::grpc::{Client, Method};
 use rcgen::ExtendedKeyUsagePurpose::ClientAuth;
 
 use super::{
     QUICK_ELECTIONS, assert_refused, ctl, eventually, follow_flag, for_each_source, put,
     start_source, wait_for_refusal,
 };
-use crate::ca::CertificateAuthority;
-use crate::client::{Client, Method};
-use crate::fields::text;
 use crate::query::retry_rpc;
 use crate::{block_on, corestone, run_in_pairs};
 

@@ -3,6 +3,9 @@
 
 use std::sync::mpsc;
 
+use kit::fields::{is_set, list, number, text};
+use kit::grpc::{Client, Metadata, Method};
+use kit::random::for_this_run;
 use prost_reflect::DynamicMessage;
 
 use super::writes::Writes;
@@ -11,10 +14,7 @@ use super::{
     for_each_source, get, grant, head, leases, put, put_hundreds, start_source, start_standby,
     urls,
 };
-use crate::client::{Client, Metadata, Method};
-use crate::fields::{is_set, list, number, text};
 use crate::query::{leader, metric, retry_rpc, rpc};
-use crate::random::for_this_run;
 use crate::{block_on, run_exclusively, with_timeout};
 
 const LAST_KEY: &str = "last";

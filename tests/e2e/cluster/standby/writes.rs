@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use kit::grpc::Client;
+use kit::random::{Random, chance};
+
 use super::{eventually, revision_of};
 use crate::block_on;
-use crate::client::Client;
 use crate::query::RETRY_INTERVAL;
-use crate::random::{Random, chance};
 
 const KEYS: u64 = 60;
 const LEASES: u64 = 4;

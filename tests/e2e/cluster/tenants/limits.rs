@@ -1,10 +1,10 @@
 //! Tests the operator's limits through all three protocols, in keyspaces of every kind.
 
 use ::tests::process::{Cluster, Member};
+use kit::fields::text;
+use kit::grpc::{Client, Method};
 
 use super::{log_in, password, post, refused, run, start, wait_for_status};
-use crate::client::{Client, Method};
-use crate::fields::text;
 use crate::query::http_get;
 use crate::{block_on, corestone, run_exclusively, run_in_pairs, with_timeout};
 

@@ -4,14 +4,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use ::tests::process::{Cluster, Member, Program, etcdutl_binary};
+use kit::fields::id;
+use kit::grpc::{Client, Metadata};
 
 use super::{
     CORESTONE, FLAGS, Session, TIMEOUT, assert_refused, call, has_key, put, releases, state_of,
     switch_to_corestone,
 };
 use crate::backup::{restore_flags, save, stdout_of};
-use crate::client::{Client, Metadata};
-use crate::fields::id;
 use crate::{block_on, real_etcd};
 
 const KEPT: &str = "imported etcd's data";

@@ -16,11 +16,11 @@ use std::time::Duration;
 use ::tests::process::{
     IoDriver, Member, Program, StartError, etcd_3_4_binary, older_etcd_binaries,
 };
+use kit::fields::{id, is_set, list, number, text, value};
+use kit::grpc::{Client, Metadata, Method};
 use prost_reflect::DynamicMessage;
 
 use crate::auth::login;
-use crate::client::{Client, Metadata, Method};
-use crate::fields::{id, is_set, list, number, text, value};
 use crate::{block_on, real_etcd};
 
 const CORESTONE: Program = Program::Corestone(IoDriver::Auto);

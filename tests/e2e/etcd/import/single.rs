@@ -7,6 +7,8 @@ use std::time::Instant;
 
 use ::tests::process::{Member, Program, StartError, etcdutl_binary};
 use api::random::Random;
+use kit::fields::{id, list};
+use kit::grpc::Metadata;
 
 use super::{
     CORESTONE, FLAGS, Session, TIMEOUT, assert_refused, call, etcd_files, has_key, put, releases,
@@ -14,8 +16,6 @@ use super::{
 };
 use crate::auth::{enable, login};
 use crate::backup::{restore_flags, save, stdout_of};
-use crate::client::Metadata;
-use crate::fields::{id, list};
 use crate::{block_on, real_etcd};
 
 /// Makes requests of every kind that reaches the log, of which etcd rejects some when it applies them.

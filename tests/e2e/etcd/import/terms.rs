@@ -1,12 +1,12 @@
 //! Tests that the term in responses does not go down in an import or a restore.
 
 use ::tests::process::{Cluster, Member};
+use kit::fields::id;
+use kit::grpc::Metadata;
 
 use super::cluster::{REPLACED, import};
 use super::{CORESTONE, FLAGS, Session, call, put, releases, switch_to_corestone};
 use crate::backup::{corestone_snapshot, restore_flags, save};
-use crate::client::Metadata;
-use crate::fields::id;
 use crate::{block_on, real_etcd};
 
 fn term_of(member: &Member) -> u64 {

@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kit::grpc::{Method, descriptors};
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, Value};
 
 use super::expand::expand;
 use super::{Script, script_path};
-use crate::client::{Method, descriptors};
 use crate::normalize::Normalizer;
 
 /// The fields whose effect a script cannot record, each with the test that sends it to both servers.

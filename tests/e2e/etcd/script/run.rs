@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kit::fields::{id, list, number, value};
+use kit::grpc::{Client, Metadata, Method, Stream};
 use tests::process::Member;
 use tokio::time::{Instant, timeout};
 
 use super::expand::expand;
 use super::http;
-use crate::client::{Client, Metadata, Method, Stream};
-use crate::fields::{id, list, number, value};
 use crate::normalize::{Normalizer, error_line};
 
 /// A connection to a member, with the streams and tokens that the script has created.

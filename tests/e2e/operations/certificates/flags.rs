@@ -1,11 +1,11 @@
 //! Tests what `--client-cert-auth` and its relatives do without a CA file.
 
+use kit::ca::CertificateAuthority;
 use rustls::version::TLS13;
 use tests::process::StartError;
 
 use super::handshake::{admits, request};
 use super::{CORESTONE, logged, programs, unstarted, use_client_tls, use_files, use_peer_tls};
-use crate::ca::CertificateAuthority;
 
 #[test]
 fn auto_tls_turns_off_client_cert_auth_with_a_warning() {

@@ -1,11 +1,11 @@
 //! Tests that a running member picks up changed certificates, CA files and CRLs, and logs it.
 
+use kit::ca::CertificateAuthority;
 use rustls::version::TLS13;
 
 use super::handshake::{admits, request};
 use super::openssl::{Openssl, Recipe};
 use super::{CORESTONE, https, logged, unstarted, use_client_tls, use_files, use_peer_tls};
-use crate::ca::CertificateAuthority;
 
 /// Makes the CAs `old` and `new`, which sign `of-old` and `of-new`. `trusted.pem` lists `old`.
 fn two_authorities() -> Option<Openssl> {

@@ -5,10 +5,10 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
 use ::tests::process::Member;
+use kit::ca::CertificateAuthority;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
 use super::tool::{CORESTONE, Tool, binary_endpoint, member};
-use crate::ca::CertificateAuthority;
 
 /// One command of each kind of connection.
 const COMMANDS: [&str; 3] = ["put a 1", "user list", "lock a true"];

@@ -8,10 +8,9 @@ use std::time::Duration;
 use ::tests::process::{IoDriver, Member, Program};
 use bytes::Bytes;
 use h2::client::SendRequest;
+use kit::ca::CertificateAuthority;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
-
-use crate::ca::CertificateAuthority;
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub const CORESTONE: Program = Program::Corestone(IoDriver::Auto);

@@ -5,13 +5,13 @@ use std::process::{Command, Stdio};
 
 use ::tests::process::{LogCapture, Member, Program, corestone_binary};
 use ::tests::skip;
+use kit::ca::CertificateAuthority;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{
     CORESTONE, TIMEOUT, assert_refused, call, etcd, logged, membership_after_replacing,
     membership_of, named,
 };
-use crate::ca::CertificateAuthority;
 
 const TOKEN: &str = "s3cr3t-token";
 

@@ -4,12 +4,12 @@
 use std::process::Command;
 
 use ::tests::process::Member;
+use kit::ca::CertificateAuthority;
 
 use super::private_dns::{Zone, with_private_dns};
 use super::{
     CORESTONE, assert_refused, call, etcd, logged, membership_after_replacing, membership_of, named,
 };
-use crate::ca::CertificateAuthority;
 
 fn host_of(member: &Member) -> String {
     format!("{}.cluster.test", member.name())

@@ -1,9 +1,9 @@
 //! Tests joining a cluster through URLs that lead elsewhere, and through Unix sockets.
 
 use ::tests::process::Member;
+use kit::ca::CertificateAuthority;
 
 use super::{CORESTONE, assert_refused, call, etcd, membership_of, named};
-use crate::ca::CertificateAuthority;
 
 /// Asserts that a new member whose only peer is at `url` gives up with `text`, without a retry.
 #[track_caller]

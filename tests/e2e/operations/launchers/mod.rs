@@ -9,11 +9,10 @@ pub mod private_dns;
 use std::time::Duration;
 
 use ::tests::process::{IoDriver, Member, Program, StartError, etcd};
+use kit::grpc::Client;
 use prost::Message;
 use prost_reflect::DynamicMessage;
 use tonic::Status;
-
-use crate::client::Client;
 
 const CORESTONE: Program = Program::Corestone(IoDriver::Portable);
 const TIMEOUT: Duration = Duration::from_secs(60);

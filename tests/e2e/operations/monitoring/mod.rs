@@ -13,10 +13,9 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use ::tests::process::{IoDriver, Program, configured_or_installed};
+use kit::grpc::Client;
 use prost_reflect::DynamicMessage;
 use tonic::Status;
-
-use crate::client::Client;
 
 const CORESTONE: Program = Program::Corestone(IoDriver::Auto);
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -3,11 +3,11 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use ::tests::process::{IoDriver, Member, Program};
+use kit::grpc::{Client, Method};
 use serde_json::Value;
 
 use super::scrape::{Scrape, get};
 use super::{CORESTONE, TIMEOUT, block_on, rpc, try_rpc};
-use crate::client::{Client, Method};
 
 fn assert_sums(scrape: &Scrape, expected: &[(&str, f64)]) {
     let found: Vec<_> = expected.iter().map(|(it, _)| (*it, scrape.sum(it))).collect();

@@ -1,7 +1,6 @@
 //! Tests the addresses that a member listens on and dials.
 
 mod names;
-mod namespace;
 mod plaintext;
 mod ports;
 mod unix;
@@ -12,11 +11,10 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use ::tests::process::{IoDriver, Member, Program, etcd};
+use kit::ca::CertificateAuthority;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rustls::{ClientConnection, StreamOwned};
 use serde_json::Value;
-
-use crate::ca::CertificateAuthority;
 
 const CORESTONE: Program = Program::Corestone(IoDriver::Portable);
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,8 +1,8 @@
 //! Tests the spellings of URLs, and peer names that resolve late or change their address.
 
+use kit::namespace::Namespace;
 use serde_json::json;
 
-use super::namespace::Namespace;
 use super::*;
 
 #[test]

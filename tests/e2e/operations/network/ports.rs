@@ -4,9 +4,10 @@ use std::net::TcpListener;
 
 use std::io::ErrorKind;
 
-use super::namespace::Namespace;
+use kit::grpc::Client;
+use kit::namespace::Namespace;
+
 use super::*;
-use crate::client::Client;
 
 #[test]
 fn requests_wait_on_the_client_port_until_there_is_a_quorum() {

@@ -2,7 +2,8 @@
 
 use std::io::Write;
 
-use super::namespace::Namespace;
+use kit::namespace::Namespace;
+
 use super::*;
 
 fn wildcard_member() -> Member {

@@ -7,11 +7,11 @@ use std::net::TcpStream;
 use std::sync::LazyLock;
 
 use ::tests::process::{Member, Program};
+use kit::ca::CertificateAuthority;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use regex::{Captures, Regex};
 
 use super::script::Line;
-use crate::ca::CertificateAuthority;
 use crate::ctl::tool::{Outcome, Tool};
 use crate::launchers::private_dns::Zone;
 

@@ -87,7 +87,6 @@ impl Client {
     }
 
     /// Creates a client that connects on first use and reconnects after losing its connection.
-    #[allow(dead_code, reason = "for tests of several members, which share this file")]
     pub fn lazy(url: &str) -> Client {
         let endpoint = Endpoint::from_shared(url.to_owned()).unwrap();
         Client { channel: endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy() }

@@ -1,5 +1,5 @@
-//! Seeded random choices for the crash tests. Set `CORESTONE_TEST_SEED` to repeat a run's choices;
-//! the exact moments at which the process dies still vary.
+//! Seeded random choices for tests. Set `CORESTONE_TEST_SEED` to repeat a run's choices; the timing of
+//! the processes still varies.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

@@ -23,6 +23,12 @@ pub struct CertificateAuthority {
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
+impl Default for CertificateAuthority {
+    fn default() -> CertificateAuthority {
+        CertificateAuthority::new()
+    }
+}
+
 impl CertificateAuthority {
     pub fn new() -> CertificateAuthority {
         CertificateAuthority::valid_until(SystemTime::now() + Duration::from_secs(86_400))
