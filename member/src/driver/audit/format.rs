@@ -1,6 +1,6 @@
 //! Formats the lines of the audit log, each a JSON object in printable ASCII.
 //!
-//! Source: docs/reference/audit-log.md.
+//! Source: docs/audit-log.md.
 
 use std::fmt::Write;
 use std::time::SystemTime;
