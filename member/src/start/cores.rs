@@ -128,6 +128,8 @@ pub fn run_core(
         _ => plan.logger.clone(),
     };
     let (is_default, serve_logger) = (!config.follows_default(), logger.clone());
+    let addresses: Vec<_> =
+        listeners.iter().flatten().filter_map(ListenSocket::client_address).collect();
     let mut forced = plan.rendezvous.clone().filter(|_| config.raft.is_force_new_cluster);
     let mut parts = CoreParts {
         core,
@@ -156,7 +158,7 @@ pub fn run_core(
             if let Some(rendezvous) = forced.take() {
                 rendezvous.wait_until_all_ready();
             }
-            announce_ready(&serve_logger, is_default);
+            announce_ready(&serve_logger, is_default, &addresses);
         }),
         logger,
         audit: plan.audit.clone(),
@@ -323,11 +325,13 @@ fn change_identity(plan: &Plan, is_default: bool) -> Result<(), StartError> {
 }
 
 /// Logs that a keyspace is ready. For the default keyspace, also notifies systemd.
-fn announce_ready(logger: &Logger, is_default: bool) {
+fn announce_ready(logger: &Logger, is_default: bool, addresses: &[String]) {
+    let fields = [("addresses", json!(addresses))];
     if !is_default {
-        return logger.log(LogLevel::Info, "ready to serve clients of the keyspace", &[]);
+        return logger.log(LogLevel::Info, "ready to serve clients of the keyspace", &fields);
     }
-    logger.log(LogLevel::Info, "ready to serve client requests", &[]);
+    // Programs that start etcd wait for exactly this message.
+    logger.log(LogLevel::Info, "ready to serve client requests", &fields);
     if let Err(error) = machine::notify_ready() {
         let fields = [("error", json!(error.to_string()))];
         logger.warn("cannot notify systemd of readiness; check NOTIFY_SOCKET", &fields);

@@ -7,7 +7,7 @@
 use clap::ValueEnum;
 use serde::Serialize;
 
-/// One check. The report lists them in this order.
+/// One check. The report lists them in this order, but its text begins with failures and warnings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Check {

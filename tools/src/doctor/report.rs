@@ -4,6 +4,7 @@
 //! - Text from the system or from flags cannot control the terminal or begin a line of its own.
 //! - Credentials in URLs are not printed.
 
+use std::cmp::Reverse;
 use std::fmt::Write;
 
 use member::base::safe_text::{escaped_controls, escaped_json};
@@ -55,6 +56,7 @@ impl Report {
         escaped_json(redact(&json).into_owned()) + "\n"
     }
 
+    /// Failures come first, and then warnings.
     pub(super) fn to_text(&self, has_colour: bool) -> String {
         let mut text = String::new();
         let mut header = |label: &str, value: &str| {
@@ -72,7 +74,9 @@ impl Report {
         }
         self.notes.iter().for_each(|note| header("Note", note));
         text.push('\n');
-        self.checks.iter().for_each(|finding| write_finding(&mut text, finding, has_colour));
+        let mut findings: Vec<_> = self.checks.iter().collect();
+        findings.sort_by_key(|finding| Reverse(finding.status.max(Status::Pass)));
+        findings.iter().for_each(|finding| write_finding(&mut text, finding, has_colour));
         let number = |status| self.checks.iter().filter(|it| it.status == status).count() as u64;
         let summary = format!(
             "\n{}, {}, {} passed, {} could not be determined\n",
@@ -155,6 +159,20 @@ mod tests {
         assert_eq!(report(checks.clone()).status(), Status::Warning);
         checks.insert(0, Check::Kernel.failure("", "", ""));
         assert_eq!(report(checks).status(), Status::Failure);
+    }
+
+    #[test]
+    fn the_text_begins_with_what_is_wrong_and_the_json_keeps_its_order() {
+        let report = report(vec![
+            Check::Kernel.unknown(""),
+            Check::Memlock.pass(""),
+            Check::Tasks.warning("", "", ""),
+            Check::Swap.failure("", "", ""),
+        ]);
+        let is_in_order =
+            |text: String, names: [&str; 4]| names.map(|name| text.find(name).unwrap()).is_sorted();
+        assert!(is_in_order(report.to_text(false), ["swap", "tasks", "kernel", "memlock"]));
+        assert!(is_in_order(report.to_json(), ["kernel", "memlock", "tasks", "swap"]));
     }
 
     #[test]

@@ -114,6 +114,19 @@ impl ListenSocket {
         self.kind
     }
 
+    /// The address at which the socket serves the clients of its core's keyspace, if it does. It has the
+    /// actual port if port 0 was requested.
+    pub(crate) fn client_address(&self) -> Option<String> {
+        use ListenAddress::{Either, Tcp, Tls};
+        let mut address = self.bound.address().clone();
+        if let (Tcp(at) | Tls(at) | Either(at), Ok(Some(bound))) =
+            (&mut address, self.local_address())
+        {
+            at.set_port(bound.port());
+        }
+        (self.kind == ListenerKind::Client && self.keyspace.is_none()).then(|| address.to_string())
+    }
+
     /// The bound address, with the actual port if port 0 was requested.
     pub fn local_address(&self) -> io::Result<Option<SocketAddr>> {
         Ok(self.bound.socket().local_addr()?.as_socket())

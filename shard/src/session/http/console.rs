@@ -18,16 +18,27 @@ use crate::session::connection::Client;
 const ORIGINS_MAX: usize = 32;
 const ORIGIN_BYTES_MAX: usize = 280;
 
-/// The response to a request under `/ui`, with its headers.
+/// The response to a request under `/ui`, with its headers, or directions to the console.
 pub(super) fn serve(
     client: &Client,
     (verb, path): (&str, &str),
     context: &Context,
 ) -> Option<(HttpResponse, HttpFields)> {
-    let name = path.strip_prefix("/ui").filter(|rest| rest.is_empty() || rest.starts_with('/'))?;
-    let files = context.config.clients.console_files;
-    if client.port != ListenerKind::Client || files.is_empty() {
+    if client.port != ListenerKind::Client {
         return None;
+    }
+    let files = context.config.clients.console_files;
+    // The status and the first line are etcd's, which has neither page.
+    let directions = |text: &str| {
+        let response = text_response(404, &format!("404 page not found\ncorestone: {text}"));
+        (verb == "GET").then(|| (response, HttpFields::default()))
+    };
+    if path == "/" && !files.is_empty() {
+        return directions("the web console is at /ui/");
+    }
+    let name = path.strip_prefix("/ui").filter(|rest| rest.is_empty() || rest.starts_with('/'))?;
+    if files.is_empty() {
+        return directions("the web console is off; with --enable-console, it is at /ui/");
     }
     let name = match name.strip_prefix('/') {
         _ if verb != "GET" => {
