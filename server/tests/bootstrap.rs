@@ -5,6 +5,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a step of a test that fails ends it")]
 
+#[path = "bootstrap/directions.rs"]
+mod directions;
 #[path = "../../tests/ports.rs"]
 mod ports;
 #[path = "../../tests/skip.rs"]

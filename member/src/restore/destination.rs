@@ -51,14 +51,22 @@ impl Destination<'_> {
             if destination.staging.exists() { destination.created_names() } else { Vec::new() };
         leftovers.extend(destination.entry_leading_to_wal());
         if !is_empty_except(data, &leftovers) {
-            let reason = format!("data-dir \"{}\" not empty or could not be read", data.display());
+            let reason = format!(
+                "data-dir \"{}\" not empty or could not be read; give --data-dir a new directory, \
+                 or stop its member and move this one away",
+                data.display()
+            );
             return Err(SnapshotError::Usage(reason));
         }
         // An existing WAL would be mistaken for the new member's.
         if let Some(wal) =
             wal.filter(|wal| !is_empty_except(wal, &destination.created_wal_names(wal)))
         {
-            let reason = format!("wal-dir \"{}\" exists and is not empty", wal.display());
+            let reason = format!(
+                "wal-dir \"{}\" exists and is not empty; give --wal-dir a new directory, or stop its \
+                 member and move this one away",
+                wal.display()
+            );
             return Err(SnapshotError::Usage(reason));
         }
         Ok(destination)

@@ -42,9 +42,8 @@ impl BackupFile {
     /// Opens a backup and verifies its checksum, unless `skips_checksum` is set.
     pub fn open(path: &Path, skips_checksum: bool) -> Result<BackupFile, SnapshotError> {
         if path.is_dir() {
-            let reason = "it is a directory; name one shard's file in it, or load a sharded \
-                          keyspace's backup with `corestone ctl keyspace restore`";
-            return Err(SnapshotError::File(path.to_path_buf(), reason.to_owned()));
+            let (path, reason) = (path.into(), "it is a directory".to_owned());
+            return Err(SnapshotError::Backup { path, reason, remedy: "name a backup file" });
         }
         let file = File::open(path)
             .map_err(|error| SnapshotError::File(path.to_path_buf(), error.to_string()))?;
@@ -67,19 +66,21 @@ impl BackupFile {
     }
 
     fn read(file: File, path: &Path, skips_checksum: bool) -> Result<BackupFile, SnapshotError> {
-        let refused = |reason: String| SnapshotError::File(path.to_path_buf(), reason);
-        let unreadable = |error: io::Error| refused(error.to_string());
+        let refused = |reason, remedy| SnapshotError::Backup { path: path.into(), reason, remedy };
+        let unreadable = |error: io::Error| SnapshotError::invalid(path, error);
         // Check the format first, so that a file of another kind is not reported as a checksum
         // mismatch.
         let reader = Reader::open(FileSource(file.try_clone().map_err(unreadable)?));
         let reader = reader.map_err(|error| match (&error, compression_of(&file)) {
             (BackupError::NoMeta | BackupError::Source(_), Some(format)) => {
-                refused(format!("the file is compressed with {format}; decompress it first"))
+                refused(format!("the file is compressed with {format}"), "decompress it first")
             }
-            _ => refused(error.to_string()),
+            _ => SnapshotError::invalid(path, error),
         })?;
-        if !skips_checksum && let Some(reason) = checksum_fault(&file).map_err(unreadable)? {
-            return Err(refused(reason));
+        if !skips_checksum
+            && let Some((reason, remedy)) = checksum_fault(&file).map_err(unreadable)?
+        {
+            return Err(refused(reason, remedy));
         }
         Ok(BackupFile { path: path.to_path_buf(), reader })
     }
@@ -91,7 +92,7 @@ impl BackupFile {
 
     /// Returns an error that rejects this file for `reason`.
     pub fn refuse(&self, reason: impl fmt::Display) -> SnapshotError {
-        SnapshotError::File(self.path.clone(), reason.to_string())
+        SnapshotError::invalid(&self.path, reason)
     }
 
     /// Visits a bucket's records in order, up to the first error. Returns whether it exists.
@@ -110,18 +111,22 @@ impl BackupFile {
     }
 }
 
-/// Verifies the checksum. Returns etcdutl's message if it is missing or wrong.
-fn checksum_fault(file: &File) -> io::Result<Option<String>> {
+/// Verifies the checksum. Returns etcdutl's message and the remedy if it is missing or wrong.
+fn checksum_fault(file: &File) -> io::Result<Option<(String, &'static str)>> {
     let size_bytes = file.metadata()?.len();
     // The database is a whole number of sectors, so the remainder is the checksum.
     if size_bytes % SECTOR_SIZE_BYTES != CHECKSUM_SIZE_BYTES as u64 {
-        return Ok(Some("snapshot missing hash but --skip-hash-check=false".to_owned()));
+        let remedy = "if the file was cut short, copy it again; if it is from etcd's data directory, \
+                      use `corestone snapshot restore --skip-hash-check`";
+        return Ok(Some(("snapshot missing hash but --skip-hash-check=false".to_owned(), remedy)));
     }
     let end = size_bytes - CHECKSUM_SIZE_BYTES as u64;
     let mut expected = [0; CHECKSUM_SIZE_BYTES];
     file.read_exact_at(&mut expected, end)?;
     let found = checksum_of(file, end)?;
-    Ok((found != expected).then(|| format!("expected sha256 {expected:02x?}, got {found:02x?}")))
+    let reason = format!("expected sha256 {expected:02x?}, got {found:02x?}");
+    Ok((found != expected)
+        .then_some((reason, "the file is corrupt, so copy it again or use another")))
 }
 
 fn checksum_of(file: &File, end: u64) -> io::Result<[u8; CHECKSUM_SIZE_BYTES]> {

@@ -21,6 +21,22 @@ pub(super) enum ArchiveError {
     Defect(#[from] Defect),
 }
 
+impl ArchiveError {
+    /// The message of a refused restore, which says what to do.
+    pub(super) fn with_remedy(&self) -> String {
+        match self {
+            ArchiveError::Refused(message) => message.clone(),
+            ArchiveError::Failed(message) | ArchiveError::Full(message) => format!(
+                "{message}; check the location, its permissions and its free space, and restore again"
+            ),
+            ArchiveError::Defect(defect) => format!(
+                "{defect}; choose another moment or --base from those that `corestone backup \
+                 verify` shows"
+            ),
+        }
+    }
+}
+
 /// A file of the archive that is missing or corrupt.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[error("{path}: {reason}")]

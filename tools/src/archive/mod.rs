@@ -101,7 +101,7 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
             ExitCode::FAILURE
         }
         Err(usage) => {
-            let _ = usage.print();
+            let _ = crate::common::directions::print_usage_error(&usage);
             ExitCode::from(u8::from(usage.use_stderr()))
         }
     }
@@ -114,7 +114,8 @@ fn execute(arguments: BackupArguments) -> Result<ExitCode, ArchiveError> {
     let done = match arguments.command {
         BackupCommand::Run(arguments) => runtime.block_on(run::run(arguments, scratch)),
         BackupCommand::Restore(arguments) => {
-            let line = restore::restore(&arguments, &scratch, &runtime)?;
+            let line = restore::restore(&arguments, &scratch, &runtime)
+                .map_err(|error| ArchiveError::Refused(error.with_remedy()))?;
             let _ = writeln!(io::stdout(), "{line}");
             Ok(ExitCode::SUCCESS)
         }

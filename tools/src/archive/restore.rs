@@ -108,9 +108,10 @@ pub(super) fn restore(
         ([group], None) => {
             let open = || {
                 let opened = rebuild(group).and_then(|rebuilt| as_backup(&rebuilt, scratch));
-                opened.map_err(|error| SnapshotError::Usage(error.to_string()))
+                opened.map_err(|error| SnapshotError::Usage(error.with_remedy()))
             };
-            Ok(snapshot::restore_member(&arguments.member, open)?)
+            snapshot::restore_member(&arguments.member, open)
+                .map_err(|error| ArchiveError::Refused(error.with_remedy()))
         }
         ([group], Some(path)) => {
             let revision = save(path, || rebuild(group))?;
@@ -158,7 +159,8 @@ fn save(
 ) -> Result<i64, ArchiveError> {
     let unwritable = |error: io::Error| SnapshotError::File(path.into(), error.to_string());
     if path.symlink_metadata().is_ok() {
-        return Err(unwritable(io::Error::other("the file exists; choose another name")).into());
+        let reason = format!("{}: the file exists; choose another name", path.display());
+        return Err(ArchiveError::Refused(reason));
     }
     // Find out before the long part whether the file can be written, and leave nothing behind if that
     // part is interrupted.

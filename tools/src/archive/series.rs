@@ -280,7 +280,7 @@ impl Series {
 
     /// The defect of a base that the reader of backup files has refused.
     pub(super) fn unusable_base(&self, base: &Base, error: SnapshotError) -> ArchiveError {
-        let SnapshotError::File(_, reason) = error else { return error.into() };
+        let SnapshotError::Backup { reason, .. } = error else { return error.into() };
         let reason = match reason.starts_with("expected sha256") {
             true => "the base fails its checksum".to_owned(),
             false => format!("the base cannot be restored: {reason}"),

@@ -21,6 +21,7 @@ use member::restore::contents::{Contents, REVISION_MAX};
 use member::restore::file::BackupFile;
 use member::restore::{SnapshotError, versions};
 
+use super::directions::{Kind, misplaced};
 use super::shards;
 
 /// The size at which a batch is sent. A larger record is a batch of its own.
@@ -55,7 +56,9 @@ impl KeyspaceBackup {
     /// Opens a backup file, which is to be split among `shards`, or the directory of a sharded
     /// backup. For a directory, `shards` must be 1 or its number of shards.
     pub(crate) fn open(path: &Path, shards: u16) -> Result<KeyspaceBackup, String> {
-        KeyspaceBackup::read(path, shards).map_err(|error| error.to_string())
+        KeyspaceBackup::read(path, shards).map_err(|error| {
+            misplaced(path, &[Kind::File, Kind::Shards]).unwrap_or_else(|| error.with_remedy())
+        })
     }
 
     fn read(path: &Path, shards: u16) -> Result<KeyspaceBackup, SnapshotError> {
@@ -68,8 +71,8 @@ impl KeyspaceBackup {
         };
         let count = files.last().map_or(0, |(_, shards)| shards.end);
         if shards != 1 && shards != count {
-            let reason = format!("the backup has {count} shards; leave out --shards");
-            return Err(SnapshotError::File(path.to_path_buf(), reason));
+            let (path, reason) = (path.into(), format!("the backup has {count} shards"));
+            return Err(SnapshotError::Backup { path, reason, remedy: "leave out --shards" });
         }
         let mut backup = KeyspaceBackup { parts: Vec::new(), shards: count, warnings: Vec::new() };
         for (file, shards) in files {

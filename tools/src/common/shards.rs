@@ -84,15 +84,17 @@ pub(crate) fn open(directory: &Path, shards: u16) -> Result<Vec<BackupFile>, Sna
     let manifest = directory.join(MANIFEST_NAME);
     if manifest.try_exists().is_ok_and(|exists| !exists) {
         if shards < 2 || file_of(directory, shards.into()).exists() {
-            let reason = "it does not exist; to restore the files without it, give their number \
-                          as --shards";
-            return Err(SnapshotError::File(manifest, reason.to_owned()));
+            return Err(SnapshotError::Backup {
+                path: manifest,
+                reason: "it does not exist".to_owned(),
+                remedy: "to restore the files without it, give their number as --shards",
+            });
         }
         let open = |shard| BackupFile::open(&file_of(directory, shard), false);
         return (0..shards.into()).map(open).collect();
     }
-    let checksums = read_manifest(&manifest)
-        .map_err(|error| SnapshotError::File(manifest, error.to_string()))?;
+    let checksums =
+        read_manifest(&manifest).map_err(|error| SnapshotError::invalid(&manifest, error))?;
     let open_shard = |(shard, expected): (usize, &Value)| {
         let path = file_of(directory, shard);
         let file = BackupFile::open(&path, false)?;
@@ -114,7 +116,7 @@ fn read_manifest(path: &Path) -> io::Result<Vec<Value>> {
     checksums.cloned().ok_or_else(|| io::Error::other("this release cannot read the manifest"))
 }
 
-fn file_of(directory: &Path, shard: usize) -> PathBuf {
+pub(super) fn file_of(directory: &Path, shard: usize) -> PathBuf {
     directory.join(format!("shard-{shard}.db"))
 }
 

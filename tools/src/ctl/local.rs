@@ -11,6 +11,7 @@ use super::admin::AdminCommand;
 use super::admin::snapshot::SnapshotCommand;
 use super::arguments::{CtlArguments, CtlCommand};
 use super::program::Program;
+use crate::common::directions::BACKUP_COMMANDS;
 use crate::common::failure::{EXIT_ERROR, Failure};
 
 #[derive(Debug, Subcommand)]
@@ -57,11 +58,12 @@ pub(super) fn run(command: &CtlCommand, program: Program) -> Result<Option<Vec<u
              and `corestone ctl cluster check` for replication"
         }
         CtlCommand::Admin(AdminCommand::Snapshot(SnapshotCommand::Status(_))) => {
-            "use `corestone snapshot status FILE`"
+            &format!("use `corestone snapshot status FILE`\n{BACKUP_COMMANDS}")
         }
-        CtlCommand::Admin(AdminCommand::Snapshot(SnapshotCommand::Restore(_))) => {
-            "use `corestone snapshot restore FILE`, which takes the same flags for the new member"
-        }
+        CtlCommand::Admin(AdminCommand::Snapshot(SnapshotCommand::Restore(_))) => &format!(
+            "use `corestone snapshot restore FILE`, which takes the same flags for the new \
+             member\n{BACKUP_COMMANDS}"
+        ),
         _ => return Ok(None),
     };
     Err(Failure::new(EXIT_ERROR, format!("this client does not have that command; {advice}")))

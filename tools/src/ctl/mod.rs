@@ -54,6 +54,7 @@ use clap::error::ErrorKind;
 use program::Program;
 pub(crate) use target::backup_endpoints;
 
+use crate::common::directions;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 
 /// Returns the syntax of `corestone ctl`, for manual pages and shell completions.
@@ -88,14 +89,26 @@ pub fn run_as_etcdctl(words: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn run_as(program: Program, words: Vec<OsString>) -> ExitCode {
-    match parsing::parse(program, words, std::env::vars_os()) {
+    match parsing::parse(program, words.clone(), std::env::vars_os()) {
         Ok(arguments) => run(arguments),
         Err(error) => {
             // If the message cannot be written, the exit code still reports the failure.
-            let _ = error.print();
+            let _ = match program {
+                Program::Ctl if is_about_backups(&words) => directions::print_usage_error(&error),
+                _ => error.print(),
+            };
             ExitCode::from(exit_code_of(error.kind()))
         }
     }
+}
+
+fn is_about_backups(words: &[OsString]) -> bool {
+    let lenient =
+        command().no_binary_name(true).ignore_errors(true).allow_external_subcommands(true);
+    lenient.try_get_matches_from(words).is_ok_and(|matches| match matches.subcommand() {
+        Some(("keyspace", rest)) => rest.subcommand_name() == Some("restore"),
+        other => matches!(other, Some(("snapshot" | "backup" | "restore", _))),
+    })
 }
 
 fn exit_code_of(kind: ErrorKind) -> u8 {

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use api::keyspace::KeyspaceOptions;
 use api::status::{
-    AUTH_OLD_REVISION, Code, KEYSPACE_EXISTS, NO_SPACE, REQUEST_TOO_LARGE, TOO_MANY_REQUESTS,
-    USER_EMPTY,
+    AUTH_OLD_REVISION, Code, KEYSPACE_EXISTS, NO_SPACE, PERMISSION_DENIED, REQUEST_TOO_LARGE,
+    TOO_MANY_REQUESTS, USER_EMPTY,
 };
 use corestone_client::{Client, Error, ResponseHeader, ScopedOptions};
 use member::files::data_directory::random_u64;
@@ -63,8 +63,11 @@ pub(super) async fn run(
     let shape = KeyspaceOptions { shards, is_restored: true, ..shape };
     let header = settings.create(name, shape, None, options).await;
     let header = header.map_err(|(Failure { message, .. }, may_exist)| match may_exist {
-        _ if message == KEYSPACE_EXISTS.message => {
-            failure(format!("{message}; if it is left from an interrupted restore, {remedy}"))
+        _ if message == KEYSPACE_EXISTS.message => failure(format!(
+            "{message}; choose another name or, if it is left from an interrupted restore, {remedy}"
+        )),
+        _ if [USER_EMPTY, PERMISSION_DENIED].iter().any(|it| it.message == message) => {
+            failure(format!("{message}; restore as the cluster's root, with --user"))
         }
         true => failure(format!("{message}; if the keyspace was created, {remedy}")),
         false => failure(message),

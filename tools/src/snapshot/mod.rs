@@ -31,6 +31,7 @@ use member::restore::file::BackupFile;
 use member::restore::{SnapshotError, build};
 use net::etcd::backup::Checksum;
 
+use crate::common::directions::{self, BACKUP_COMMANDS, Kind};
 use crate::common::root_password::{INHERITED, RootArguments};
 use crate::inspect::InspectError;
 
@@ -128,20 +129,20 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(arguments) => arguments,
         Err(_) if words.get(1).is_some_and(|word| word == "save") => {
             let hint = "`save` is a command of the client; run `corestone ctl snapshot save ...`";
-            let _ = writeln!(io::stderr(), "error: {hint}");
+            let _ = writeln!(io::stderr(), "error: {hint}\n{BACKUP_COMMANDS}");
             return ExitCode::FAILURE;
         }
         Err(error) => {
             // If the message cannot be written, the exit code still reports the failure.
-            let _ = error.print();
+            let _ = directions::print_usage_error(&error);
             let is_salvage = words.get(1).is_some_and(|word| word == "salvage");
             let failure = if is_salvage { salvage::EXIT_NO_BACKUP } else { 1 };
             return ExitCode::from(if error.use_stderr() { failure } else { 0 });
         }
     };
-    let done = match &arguments.command {
-        SnapshotCommand::Status { file, write_out } => status::describe(file, *write_out),
-        SnapshotCommand::Restore(arguments) => restore(arguments),
+    let (file, done) = match &arguments.command {
+        SnapshotCommand::Status { file, write_out } => (file, status::describe(file, *write_out)),
+        SnapshotCommand::Restore(arguments) => (&arguments.file, restore(arguments)),
         SnapshotCommand::Salvage(arguments) => return salvage::run(arguments),
     };
     // If the output cannot be written, the exit code still reports the outcome.
@@ -151,7 +152,9 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(error) => {
-            let _ = writeln!(io::stderr(), "Error: {error}");
+            let message =
+                directions::misplaced(file, &[Kind::File]).unwrap_or_else(|| error.with_remedy());
+            let _ = writeln!(io::stderr(), "Error: {message}");
             ExitCode::FAILURE
         }
     }
@@ -177,7 +180,8 @@ pub(crate) fn restore_member(
     open: impl FnOnce() -> Result<BackupFile, SnapshotError>,
 ) -> Result<String, SnapshotError> {
     if (0 < arguments.bump_revision) != arguments.mark_compacted {
-        let reason = "--mark-compacted and --bump-revision must be used together";
+        let reason =
+            "--mark-compacted and --bump-revision must be used together; give both or neither";
         return Err(SnapshotError::Usage(reason.to_owned()));
     }
     let settings = settings_of(arguments)?;
@@ -189,7 +193,7 @@ pub(crate) fn restore_member(
         .ok()
         .and_then(|bump| contents.revision.checked_add(bump))
         .filter(|revision| *revision <= REVISION_MAX)
-        .ok_or_else(|| SnapshotError::Usage("--bump-revision is too large".to_owned()))?;
+        .ok_or_else(|| SnapshotError::Usage("--bump-revision is too large; lower it".to_owned()))?;
     let destination = destination.prepare(&settings)?;
     let fill = |store: &mut _| build::fill(store, &backup, &contents, bump);
     let built = build::build_member(&settings, &destination, fill);

@@ -38,9 +38,10 @@ use tokio::task::spawn_blocking;
 use super::error::{ArchiveError, failed};
 use super::group::{GROUPS_DIRECTORY, Group, sequence_in};
 use super::segment::FORMAT;
+use crate::common::directions::{ARCHIVE_MARKER, Kind, misplaced};
 
 /// The file that identifies an archive.
-pub(super) const MARKER_PATH: &str = "corestone-archive.json";
+pub(super) const MARKER_PATH: &str = ARCHIVE_MARKER;
 const MARKER_SIZE_BYTES_MAX: u64 = 4096;
 /// How much of a large file one request carries.
 const PART_SIZE_BYTES: u64 = 8 << 20;
@@ -69,7 +70,9 @@ impl Store {
             None => {
                 let unusable =
                     |cause: String| failed(format_args!("cannot open {location}"), cause);
-                std::fs::read_dir(location).map_err(|error| unusable(error.to_string()))?;
+                std::fs::read_dir(location).map_err(|error| {
+                    other_kind(location).unwrap_or_else(|| unusable(error.to_string()))
+                })?;
                 let files = LocalFileSystem::new_with_prefix(location);
                 let files = files.map_err(|error| unusable(error.to_string()))?;
                 let directory = Directory::new(Path::new(location), &directory::NAMINGS);
@@ -86,8 +89,9 @@ impl Store {
     /// Like [`Store::open`], but creates a missing directory.
     pub(super) fn open_or_create(location: &str) -> Result<Store, ArchiveError> {
         if !location.contains("://") {
-            make_directory(Path::new(location))
-                .map_err(|error| ArchiveError::Failed(error.to_string()))?;
+            make_directory(Path::new(location)).map_err(|error| {
+                other_kind(location).unwrap_or(ArchiveError::Failed(error.to_string()))
+            })?;
         }
         Store::open(location)
     }
@@ -113,13 +117,21 @@ impl Store {
             return Err(refused("has a format that this release cannot read; use a newer release"));
         }
         let id = marker["cluster_id"].as_str().and_then(|id| u64::from_str_radix(id, 16).ok());
-        id.filter(|_| marker["format"] == FORMAT).map(Some).ok_or_else(|| refused("is corrupt"))
+        id.filter(|_| marker["format"] == FORMAT).map(Some).ok_or_else(|| {
+            refused("is corrupt; write it again as docs/format/archive.md describes")
+        })
     }
 
     /// Like [`Store::cluster_id`], for a command that needs an archive.
     pub(super) async fn expect_archive(&self) -> Result<u64, ArchiveError> {
-        let reason = format!("{} is not an archive: it has no {MARKER_PATH}", self.location);
-        self.cluster_id().await?.ok_or(ArchiveError::Refused(reason))
+        let reason = format!(
+            "{} is not an archive: it has no {MARKER_PATH}; name the place that `corestone backup \
+             run --to` wrote to (see docs/backup.md)",
+            self.location
+        );
+        self.cluster_id()
+            .await?
+            .ok_or_else(|| other_kind(&self.location).unwrap_or(ArchiveError::Refused(reason)))
     }
 
     /// Makes this the archive of a cluster, unless it is another's. Writes only to a new archive.
@@ -334,6 +346,11 @@ impl Store {
         let text = format!("cannot {verb} {}/{path}: {cause}", self.location.trim_end_matches('/'));
         if is_full { ArchiveError::Full(text) } else { ArchiveError::Failed(text) }
     }
+}
+
+/// The refusal of a location that another command takes.
+fn other_kind(location: &str) -> Option<ArchiveError> {
+    misplaced(Path::new(location), &[Kind::Archive]).map(ArchiveError::Refused)
 }
 
 fn marker(cluster_id: u64) -> Bytes {

@@ -20,6 +20,7 @@ use net::etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use super::client::{AdminClient, within};
 use super::exactly;
 use super::others::{self, note};
+use crate::common::directions::is_archive;
 use crate::common::failure::{EXIT_INTERRUPTED, Failure};
 use crate::common::part_file::PartFile;
 use crate::common::shards::PartDirectory;
@@ -106,7 +107,13 @@ async fn save_keyspace(path: &Path, options: &ScopedOptions) -> Result<String, F
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> Failure {
-    failure(format!("cannot write {}: {error}", path.display()))
+    let advice = match is_archive(path) {
+        true => {
+            "; name a local file, or fill an archive with `corestone backup run` (see docs/backup.md)"
+        }
+        false => "",
+    };
+    failure(format!("cannot write {}: {error}{advice}", path.display()))
 }
 
 /// Saves one Raft group's backup, and returns the storage version that the member reported.
