@@ -1,6 +1,7 @@
 //! Seeded random choices for tests. Set `CORESTONE_TEST_SEED` to repeat a run's choices; the timing of
 //! the processes still varies.
 
+use std::ops::Range;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub use api::random::Random;
@@ -16,6 +17,16 @@ pub fn for_this_run(test: &str) -> Random {
     };
     println!("{test}: CORESTONE_TEST_SEED={seed}");
     Random::new(seed)
+}
+
+/// The range in `CORESTONE_TEST_SEEDS`, such as `0..200`, or else `default`.
+pub fn seeds_or(default: Range<u64>) -> Range<u64> {
+    let seeds = std::env::var("CORESTONE_TEST_SEEDS").map_or(default, |text| {
+        let (first, end) = text.split_once("..").expect("CORESTONE_TEST_SEEDS is a range");
+        first.parse().unwrap()..end.parse().unwrap()
+    });
+    assert!(!seeds.is_empty(), "CORESTONE_TEST_SEEDS does not include its end");
+    seeds
 }
 
 /// Derives an independent generator for a task.

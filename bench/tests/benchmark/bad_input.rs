@@ -6,13 +6,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bench::client::BlockingClient;
 use bench::cluster::Certificates;
 use bench::cluster::member::{Member, MemberOptions};
 use bench::cluster::metrics::fetch_number;
 use kit::namespace::Namespace;
+use kit::wait::Wait;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
 use tests::process::{IoDriver, LogCapture, Mount, Program, corestone_binary};
@@ -67,11 +68,9 @@ impl Run {
     }
 
     fn wait_until(&self, what: &str, mut condition: impl FnMut() -> bool) {
-        let begin = Instant::now();
-        while !condition() {
-            assert!(begin.elapsed() < TIMEOUT, "expected that {what}\n{}", self.stderr.tail(20));
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        Wait::up_to(TIMEOUT)
+            .every_ms(20)
+            .until(what, || condition().then_some(()).ok_or_else(|| self.stderr.tail(20)));
     }
 
     /// Waits until a local member is past the puts that precede the first workload.

@@ -10,6 +10,7 @@ use bench::load::{
     DataSet, Distribution, KUBERNETES_OBJECT_SIZES_BYTES, Operation, Pacing, Plan, Protocol,
     Running, Tally,
 };
+use kit::wait::wait_for;
 use net::etcd::proto::etcdserverpb::{LeaseLeasesRequest, LeaseLeasesResponse};
 use rustix::process::{Pid, Signal, kill_process};
 use tests::process::{corestone_binary, etcd_binary};
@@ -346,10 +347,10 @@ fn an_interrupted_load_program_revokes_its_leases_and_locks() {
     let mut store = Store::start(&corestone(), Protocol::Grpc);
     let mut command = load_command(&store, "--operation=lock --clients=4 --seconds=100");
     let mut load = command.stderr(std::process::Stdio::null()).spawn().unwrap();
-    while store.count("bench/locked/") == 0 {
+    wait_for("a lock is taken", || {
         assert_eq!(load.try_wait().unwrap(), None);
-        std::thread::sleep(Duration::from_millis(5));
-    }
+        0 < store.count("bench/locked/")
+    });
     kill_process(Pid::from_child(&load), Signal::INT).unwrap();
     assert!(!load.wait().unwrap().success());
     assert_eq!((store.leases(), store.count("bench/lock/")), (0, 0));

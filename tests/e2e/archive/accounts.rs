@@ -1,9 +1,11 @@
 //! Backs up a cluster that has authentication on, and restores the users of a moment.
 
 use ::tests::process::Member;
+use kit::archive::{Archive, OFTEN, now_us};
+use kit::tool::CORESTONE;
+use kit::wait::wait_for;
 
-use crate::archive::{Archive, OFTEN};
-use crate::{CORESTONE, ctl, eventually, now_us, start, to_time};
+use crate::{ctl, start, to_time};
 
 #[test]
 fn a_restore_has_the_users_of_its_time() {
@@ -15,10 +17,10 @@ fn a_restore_has_the_users_of_its_time() {
         "keyspace create own",
         "auth enable",
     ] {
-        ctl(&member, words);
+        ctl(&member).ok(words);
     }
     for words in ["user add root:other-secret", "user grant-role root root", "auth enable"] {
-        ctl(&member, &format!("--keyspace=own {words}"));
+        ctl(&member).ok(&format!("--keyspace=own {words}"));
     }
     archive.spawn(&member, &[OFTEN]).fails_with("give --user");
     archive.spawn(&member, &[OFTEN, "--user=root:wrong"]).fails_with("authentication failed");
@@ -28,17 +30,17 @@ fn a_restore_has_the_users_of_its_time() {
     let backup = archive.follow(&member, &[root, "--keyspace-users", users.to_str().unwrap()]);
     backup.catch_up("own", 0);
     let before = to_time(now_us());
-    ctl(&member, &format!("{root} role add reader"));
+    ctl(&member).ok(&format!("{root} role add reader"));
     let changed_s = now_us() as f64 / 1e6;
     let base_time = || backup.metric("base_timestamp_seconds", "default", 0);
-    eventually("a base with the role", || base_time().filter(|time_s| changed_s < *time_s));
+    wait_for("a base with the role", || base_time().filter(|time_s| changed_s < *time_s));
     assert!(!backup.has_logged("-secret"));
     backup.stop();
 
     for (moment, roles) in [(&before[..], ""), ("--latest", "reader\n")] {
         let restored = archive.restore(&[moment]);
-        assert_eq!(ctl(&restored, &format!("{root} role list")), roles);
-        assert!(ctl(&restored, &format!("{root} auth status")).contains("true"));
+        assert_eq!(ctl(&restored).ok(&format!("{root} role list")), roles);
+        assert!(ctl(&restored).ok(&format!("{root} auth status")).contains("true"));
     }
 }
 
@@ -57,7 +59,7 @@ fn the_operator_follows_keyspaces_in_which_it_has_no_account() {
         "user grant-role root root",
         "auth enable",
     ] {
-        ctl(&member, words);
+        ctl(&member).ok(words);
     }
     let fixed = format!("--keyspace-endpoints=events={}", member.keyspace_url());
     let backup = archive.follow(&member, &[root, &fixed]);
@@ -72,5 +74,5 @@ fn the_operator_follows_keyspaces_in_which_it_has_no_account() {
     std::fs::write(&password, "secret").unwrap();
     let flag = format!("--root-password-file={}", password.display());
     let restored = archive.restore(&["--keyspace=own", "--latest", &flag]);
-    assert_eq!(ctl(&restored, &format!("{root} get key")), "key\nvalue\n");
+    assert_eq!(ctl(&restored).ok(&format!("{root} get key")), "key\nvalue\n");
 }

@@ -1,11 +1,10 @@
 //! Runs the backup with a wrong clock, which libfaketime gives it. The storage's clock stays right.
 
+use kit::archive::{Archive, Backup, now_us};
+use kit::blocking::{Client, State};
 use tests::process::faketime_library;
 
-use crate::archive::{Archive, Backup};
-use crate::client::Client;
-use crate::model::State;
-use crate::{ctl, now_us, start, to_time};
+use crate::{ctl, start, to_time};
 
 /// Longer than the default retention.
 const MONTH_S: i64 = 30 * 86_400;
@@ -57,12 +56,12 @@ fn a_start_with_a_wrong_clock_removes_nothing_and_its_times_are_refused() {
     for offset_s in [MONTH_S, -MONTH_S] {
         let Some(archive) = archive_with_clock() else { return };
         let member = start();
-        ctl(&member, "keyspace create dropped");
+        ctl(&member).ok("keyspace create dropped");
         let (client, backup) = (Client::of(&member), archive.follow(&member, &[]));
         backup.catch_up("dropped", 0);
         let before = write(&client, &backup);
         backup.stop();
-        ctl(&member, "keyspace drop --yes dropped");
+        ctl(&member).ok("keyspace drop --yes dropped");
 
         set_clock(&archive, offset_s);
         let backup = archive.follow(&member, &["--base-interval=1ms"]);

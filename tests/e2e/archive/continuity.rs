@@ -4,12 +4,14 @@
 use std::time::Duration;
 
 use ::tests::process::Cluster;
+use kit::archive::{Archive, now_us, revisions_in};
+use kit::blocking::Client;
 use kit::random;
+use kit::tool::{CORESTONE, endpoint_of};
+use kit::wait::wait_for;
 
-use crate::archive::{Archive, revisions_in};
-use crate::client::Client;
 use crate::model::Model;
-use crate::{CORESTONE, endpoint_of, eventually, now_us, start, to_time};
+use crate::{start, to_time};
 
 #[test]
 fn a_kill_loses_at_most_five_seconds_with_the_default_settings() {
@@ -112,7 +114,7 @@ fn two_processes_share(archive: &Archive) {
         second.catch_up("default", 0);
         second
     });
-    eventually("one to give way", || {
+    wait_for("one to give way", || {
         model.write(&client, 1);
         [&first, &second].iter().any(|it| it.has_logged("another process writes")).then_some(())
     });
@@ -138,7 +140,7 @@ fn retention_keeps_what_retained_moments_need(archive: &Archive) {
     let member = start();
     let (client, mut model) = (Client::of(&member), Model::new("retention"));
     let backup = archive.follow(&member, &["--base-interval=50ms", "--retention=1s"]);
-    eventually("the first bases to expire", || {
+    wait_for("the first bases to expire", || {
         model.write(&client, 3);
         let listed = &archive.survey("list")[0];
         assert!(listed["problems"][0].is_null(), "{listed}");

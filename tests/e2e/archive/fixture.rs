@@ -4,19 +4,19 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use kit::archive::{Archive, revisions_in, unstarted};
+use kit::blocking::{Client, State};
+use kit::tool::Outcome;
 use tests::process::Release;
 
-use crate::archive::{Archive, revisions_in};
-use crate::client::Client;
-use crate::model::State;
-use crate::{Outcome, ctl, unstarted};
+use crate::ctl;
 
 const GROUP: &str = "keyspaces/default.0000000000000000.0-of-1";
 
 fn copy_of_fixture(format: u32) -> Archive {
     let archive = Archive::in_directory();
     let fixture = format!("{}/../fixtures/archive-{format}", env!("CARGO_MANIFEST_DIR"));
-    Outcome::of(Command::new("cp").arg("-r").arg(fixture).arg(archive.directory())).succeeds();
+    Outcome::checked(Command::new("cp").arg("-r").arg(fixture).arg(archive.directory())).succeeds();
     archive
 }
 
@@ -53,7 +53,7 @@ fn the_first_format_is_restored() {
         assert_eq!(state.leases.into_values().collect::<Vec<_>>(), vec![86_400; leases]);
     }
     let bumped = archive.restore(&["--to-revision=6", "--bump-revision=1000", "--mark-compacted"]);
-    assert_eq!(ctl(&bumped, "role list"), "reader\n");
+    assert_eq!(ctl(&bumped).ok("role list"), "reader\n");
     assert_eq!(Client::of(&bumped).state().revision, 1006);
 }
 
@@ -76,7 +76,7 @@ fn the_first_format_is_continued_and_then_refused_by_its_release() {
     // The default flags give the cluster ID of the fixture.
     let (archive, mut member) = (copy_of_fixture(1), unstarted());
     let mut restore = archive.command("restore", &["--latest", "--data-dir"]);
-    Outcome::of(restore.arg(member.data_directory())).succeeds();
+    Outcome::checked(restore.arg(member.data_directory())).succeeds();
     member.restart();
     let client = Client::of(&member);
     client.put("tenth");
@@ -87,8 +87,10 @@ fn the_first_format_is_continued_and_then_refused_by_its_release() {
     assert_eq!(archive.state_at_revision(10), expected);
 
     let Some(released) = Release::named("0.2.0").binary() else { return };
-    Outcome::of(Command::new(released).args(["backup", "list", "--from"]).arg(archive.directory()))
-        .fails_with("use a newer release");
+    Outcome::checked(
+        Command::new(released).args(["backup", "list", "--from"]).arg(archive.directory()),
+    )
+    .fails_with("use a newer release");
 }
 
 #[test]
@@ -110,11 +112,11 @@ fn a_moment_that_the_archive_cannot_give_is_refused_with_the_reason() {
         archive.try_restore(flags).1.fails_with(reason);
     }
     std::fs::remove_dir_all(archive.directory().join("keyspaces")).unwrap();
-    Outcome::of(&mut archive.command("verify", &[])).fails_with("nothing can be restored");
+    Outcome::checked(&mut archive.command("verify", &[])).fails_with("nothing can be restored");
     let marker = archive.directory().join("corestone-archive.json");
     for (text, reason) in [(r#"{"format":3}"#, "use a newer release"), ("", "is corrupt")] {
         std::fs::write(&marker, text).unwrap();
-        Outcome::of(&mut archive.command("list", &[])).fails_with(reason);
+        Outcome::checked(&mut archive.command("list", &[])).fails_with(reason);
     }
     std::fs::remove_file(marker).unwrap();
     archive.try_restore(&["--latest"]).1.fails_with("is not an archive");
@@ -123,9 +125,9 @@ fn a_moment_that_the_archive_cannot_give_is_refused_with_the_reason() {
 /// The backup file of a revision, or the error.
 fn rebuilt(archive: &Archive, flags: &[&str]) -> Result<Vec<u8>, String> {
     let path = archive.scratch("backup.db");
-    let outcome = Outcome::of(archive.command("restore", flags).arg("--output").arg(&path));
-    let bytes = std::fs::read(&path).map_err(|_| outcome.stderr);
-    assert_eq!(outcome.is_success, std::fs::remove_file(path).is_ok());
+    let outcome = Outcome::checked(archive.command("restore", flags).arg("--output").arg(&path));
+    let bytes = std::fs::read(&path).map_err(|_| outcome.stderr.clone());
+    assert_eq!(outcome.is_success(), std::fs::remove_file(path).is_ok());
     bytes
 }
 

@@ -1,37 +1,39 @@
 //! Backs up keyspaces that are created, sharded, fixed, dropped and created again while the backup runs.
 
 use ::tests::process::Member;
+use kit::archive::{Archive, OFTEN, now_us};
+use kit::blocking::Client;
+use kit::tool::{CORESTONE, Outcome, Tool, binary_endpoint};
+use kit::wait::wait_for;
 
-use crate::archive::{Archive, OFTEN};
-use crate::client::Client;
 use crate::model::Model;
-use crate::{CORESTONE, Outcome, ctl, eventually, now_us, start, to_time};
+use crate::{ctl, start, to_time};
 
 #[test]
 fn a_sharded_keyspace_is_restored_into_a_running_cluster() {
     let (member, archive) = (start(), Archive::in_directory());
     let backup = archive.follow(&member, &[]);
-    ctl(&member, "keyspace create users --shards 3");
+    ctl(&member).ok("keyspace create users --shards 3");
     let catch_up = || (0..3).for_each(|shard| backup.catch_up("users", shard));
     catch_up();
-    (0..9).for_each(|key| drop(ctl(&member, &format!("--keyspace users put {key} before"))));
+    (0..9).for_each(|key| drop(ctl(&member).ok(&format!("--keyspace users put {key} before"))));
     catch_up();
     let states = |name: &str| {
         [0, 1, 2].map(|it| Client::at(member.client_url(), Some(&format!("{name}/{it}"))).state())
     };
     let (moment, expected) = (to_time(now_us()), states("users"));
-    ctl(&member, "--keyspace users del --from-key 0");
+    ctl(&member).ok("--keyspace users del --from-key 0");
     backup.stop();
 
     let note = archive.try_restore(&["--latest"]).1.succeeds().stderr;
     assert!(note.contains("keyspace default alone, and leaves out users;"), "{note}");
     let directory = archive.save("users", &["--keyspace=users", &moment]);
-    ctl(&member, &format!("keyspace restore copy {}", directory.display()));
+    ctl(&member).ok(&format!("keyspace restore copy {}", directory.display()));
     assert_eq!(states("copy"), expected);
     archive.try_restore(&["--keyspace=users", &moment]).1.fails_with("give --output a directory");
     let mut by_revision =
         archive.command("restore", &["--keyspace=users", "--to-revision=2", "--output"]);
-    Outcome::of(by_revision.arg(archive.scratch("x")))
+    Outcome::checked(by_revision.arg(archive.scratch("x")))
         .fails_with("each shard has its own revisions");
     let revision = format!("--to-revision={}", expected[1].revision);
     assert_eq!(
@@ -49,9 +51,9 @@ fn a_keyspace_that_is_created_again_gets_its_own_series_and_the_old_one_expires(
         // The backup does not see the moment in which the name is free.
         backup.paused(|| {
             if !is_first {
-                ctl(&member, "keyspace drop --yes orders");
+                ctl(&member).ok("keyspace drop --yes orders");
             }
-            ctl(&member, "keyspace create orders");
+            ctl(&member).ok("keyspace create orders");
         });
         if !is_first {
             backup.wait_for("the keyspace was dropped");
@@ -107,14 +109,13 @@ fn a_fixed_keyspace_is_backed_up_through_its_own_port() {
 fn a_single_backup_names_the_keyspaces_that_it_leaves_out() {
     let (member, directory) = (start(), tempfile::tempdir().unwrap());
     let save = |flags: &[&str]| {
-        let mut command = crate::corestone();
-        command.args(["ctl", "--endpoints", &crate::endpoint_of(&member)]).args(flags);
+        let mut command = Tool::plain_ctl(&binary_endpoint(&member)).command(flags.iter().copied());
         command.args(["snapshot", "save"]).arg(directory.path().join("backup.db"));
-        Outcome::of(&mut command).succeeds().stderr
+        Outcome::checked(&mut command).succeeds().stderr
     };
     assert_eq!(save(&[]), "");
-    ctl(&member, "keyspace create orders");
-    ctl(&member, "keyspace create users --shards 2");
+    ctl(&member).ok("keyspace create orders");
+    ctl(&member).ok("keyspace create users --shards 2");
     let note = "Note: the backup holds one keyspace; use --keyspace to save";
     assert_eq!(save(&[]), format!("{note} orders, users\n"));
     assert_eq!(save(&["--keyspace=orders"]), format!("{note} default, users\n"));
@@ -123,10 +124,8 @@ fn a_single_backup_names_the_keyspaces_that_it_leaves_out() {
 #[test]
 fn a_client_url_gives_every_keyspace() {
     let (member, archive) = (start(), Archive::in_directory());
-    ctl(&member, "keyspace create orders");
+    ctl(&member).ok("keyspace create orders");
     let backup = archive.spawn_at(&member.client_url(), &[OFTEN]);
-    ctl(&member, "--keyspace=orders put key value");
-    eventually("the put", || {
-        backup.metric("archived_revision", "orders", 0).filter(|it| *it == 2.0)
-    });
+    ctl(&member).ok("--keyspace=orders put key value");
+    wait_for("the put", || backup.metric("archived_revision", "orders", 0).filter(|it| *it == 2.0));
 }

@@ -1,8 +1,8 @@
 //! Makes random writes, and works out by itself what the store must hold after each revision.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use kit::archive::now_us;
+use kit::blocking::{Client, State};
 use kit::random;
 use kit::random::Random;
 use net::etcd::method::Method;
@@ -10,19 +10,8 @@ use net::etcd::proto::etcdserverpb as pb;
 use net::etcd::proto::etcdserverpb::request_op::Request;
 use net::etcd::proto::mvccpb::KeyValue;
 
-use crate::client::Client;
-use crate::now_us;
-
 /// The TTL that a restore gives a lease whose own it does not know.
 const UNKNOWN_TTL_S: i64 = 60;
-
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct State {
-    pub revision: i64,
-    pub keys: BTreeMap<Bytes, KeyValue>,
-    /// Granted TTLs by ID.
-    pub leases: BTreeMap<i64, i64>,
-}
 
 /// A revision's state, and the times between which it was written.
 struct Written {

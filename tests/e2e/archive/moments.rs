@@ -7,13 +7,15 @@ use std::path::Path;
 use std::process::Command;
 
 use ::tests::process::{Member, Program, etcd_binary, etcdutl_binary};
+use kit::archive::{Archive, OFTEN, S3_KEY, S3_SECRET, now_us};
+use kit::blocking::Client;
+use kit::tool::Outcome;
+use kit::wait::wait_for;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb as pb;
 
-use crate::archive::{Archive, OFTEN, S3_KEY, S3_SECRET};
-use crate::client::Client;
 use crate::model::Model;
-use crate::{Outcome, eventually, now_us, start, to_time};
+use crate::{ctl, start, to_time};
 
 /// Backs up a random workload, with several bases, compactions and a kill of the backup process. Then
 /// restores `count` revisions and `count` times.
@@ -37,7 +39,7 @@ fn restores_equal_the_model(archive: &Archive, member: &Member, count: usize) {
             client.compact(model.now.revision - round % 2);
         }
     }
-    eventually("a second base", || {
+    wait_for("a second base", || {
         (1 < archive.survey("list")[0]["bases"].as_array()?.len()).then_some(())
     });
     backup.stop();
@@ -59,7 +61,7 @@ fn restores_equal_the_model(archive: &Archive, member: &Member, count: usize) {
         // Writes were under way, so the backup may not have known of the latest ones.
         let time_us = model.random_between(*start_us, *end_us);
         let (mut restored, outcome) = archive.try_restore(&[&to_time(time_us)]);
-        if round == 4 && 5_000_000 < end_us - start_us && !outcome.is_success {
+        if round == 4 && 5_000_000 < end_us - start_us && !outcome.is_success() {
             outcome.fails_with("the backup was not following");
             continue;
         }
@@ -103,7 +105,7 @@ fn restores_of_etcd_equal_the_model_and_etcd_takes_them_back() {
     command.args(["snapshot", "restore"]).arg(archive.save("backup.db", &["--to-revision=200"]));
     command.args(["--initial-cluster", &member.initial_cluster_entry()]);
     command.args(["--initial-advertise-peer-urls", &member.peer_url(), "--data-dir"]);
-    Outcome::of(command.arg(member.data_directory())).succeeds();
+    Outcome::checked(command.arg(member.data_directory())).succeeds();
     member.restart();
     assert_eq!(Client::of(&member).state(), archive.state_at_revision(200));
 }
@@ -133,19 +135,19 @@ fn large_files_are_split_in_s3_and_errors_show_no_credentials() {
     large_files_are_split(&archive);
     for (secret, error) in [("x", "403"), ("\n", "AWS_SECRET_ACCESS_KEY contains a line break")] {
         archive.variables.push(("AWS_SECRET_ACCESS_KEY", format!("{S3_SECRET}{secret}")));
-        let refused = Outcome::of(&mut archive.command("list", &[])).fails_with(error);
+        let refused = Outcome::checked(&mut archive.command("list", &[])).fails_with(error);
         assert!(!refused.stderr.contains(S3_KEY) && !refused.stderr.contains(S3_SECRET));
     }
 }
 
 #[test]
 fn a_revision_that_is_larger_than_a_segment_is_restored_and_continued() {
-    let (mut member, archive) = (crate::unstarted(), Archive::in_directory());
+    let (mut member, archive) = (kit::archive::unstarted(), Archive::in_directory());
     member.restart();
     let (client, count) = (Client::of(&member), 500);
     (0..count).for_each(|number| client.put(&format!("long/{number:040000}")));
     let backup = archive.follow(&member, &[]);
-    crate::ctl(&member, "del --prefix long/");
+    ctl(&member).ok("del --prefix long/");
     backup.catch_up("default", 0);
     backup.stop();
     client.put("after");
@@ -168,7 +170,7 @@ fn a_lease_that_is_granted_again_between_two_polls_gets_its_new_ttl() {
     grant(9_000);
     let backup = archive.follow(&member, &[]);
     backup.paused(|| {
-        crate::ctl(&member, "lease revoke 7");
+        ctl(&member).ok("lease revoke 7");
         grant(600);
     });
     backup.catch_up("default", 0);
@@ -181,9 +183,9 @@ fn missing_credentials_are_not_requested_from_a_disabled_metadata_service() {
     // One listener stands for both S3 and the metadata service.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let mut command = crate::corestone();
+    let mut command = kit::archive::corestone();
     command.env("AWS_ENDPOINT_URL", &url).env("AWS_METADATA_ENDPOINT", &url);
-    Outcome::of(command.args(["backup", "list", "--from=s3://bucket/prefix"]))
+    Outcome::checked(command.args(["backup", "list", "--from=s3://bucket/prefix"]))
         .fails_with("there are no credentials for S3");
     listener.set_nonblocking(true).unwrap();
     assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
@@ -202,14 +204,14 @@ fn members_get_identical_pages_while_the_archive_grows() {
         let directory = archive.scratch(&format!("{name}{moment}"));
         let mut command = archive.command("restore", &[moment, cluster, "--name", name]);
         command.arg(format!("--initial-advertise-peer-urls=http://127.0.0.1:{port}"));
-        let outcome = Outcome::of(command.arg("--data-dir").arg(&directory));
+        let outcome = Outcome::checked(command.arg("--data-dir").arg(&directory));
         (outcome, std::fs::read(directory.join("default.pages")).ok())
     };
     let first = pages_of("a", 1, &revision).1.unwrap();
     // This changes the users of the same revision, and so adds a base with that revision.
-    crate::ctl(&member, "role add later");
+    ctl(&member).ok("role add later");
     let changed_s = now_us() as f64 / 1e6;
-    eventually("a new base", || {
+    wait_for("a new base", || {
         backup.metric("base_timestamp_seconds", "default", 0).filter(|it| changed_s < *it)
     });
     model.write(&client, 10);

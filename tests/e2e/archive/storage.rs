@@ -6,13 +6,15 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use ::tests::process::Member;
+use kit::archive::{Archive, Backup, OFTEN};
+use kit::blocking::Client;
 use kit::namespace::Namespace;
+use kit::tool::Outcome;
+use kit::wait::wait_for;
 use regex::Regex;
 
-use crate::archive::{Archive, Backup, OFTEN};
-use crate::client::Client;
 use crate::model::Model;
-use crate::{Outcome, ctl, eventually, start};
+use crate::{ctl, start};
 
 /// The default keyspace's bases, oldest first, each with the segment that added it.
 fn bases_of(archive: &Archive) -> Vec<[PathBuf; 2]> {
@@ -25,7 +27,7 @@ fn bases_of(archive: &Archive) -> Vec<[PathBuf; 2]> {
 }
 
 fn wait_for_metric(backup: &Backup, name: &str, value: f64) {
-    eventually(name, || backup.metric(name, "default", 0).filter(|it| *it == value));
+    wait_for(name, || backup.metric(name, "default", 0).filter(|it| *it == value));
 }
 
 #[test]
@@ -62,7 +64,7 @@ fn the_alerts_and_the_manual_name_the_metrics_that_are_served() {
     let name = Regex::new(r"corestone_backup_\w+").unwrap();
     let names_in =
         |text: &str| name.find_iter(text).map(|it| it.as_str().to_owned()).collect::<BTreeSet<_>>();
-    let served = names_in(&Archive::in_directory().spawn(&start(), &[]).metrics());
+    let served = names_in(&Archive::in_directory().spawn(&start(), &[]).metrics().0);
     assert_eq!(names_in(include_str!("../../../docs/reference/continuous-backup.md")), served);
     assert!(names_in(include_str!("../../../tuning/monitoring/alerts.yml")).is_subset(&served));
 }
@@ -70,7 +72,7 @@ fn the_alerts_and_the_manual_name_the_metrics_that_are_served() {
 /// Leaves an archive with two bases, and returns the path of the first.
 fn write_two_bases(archive: &Archive, member: &Member) -> PathBuf {
     archive.follow(member, &[]).stop();
-    ctl(member, "role add cause-of-a-base");
+    ctl(member).ok("role add cause-of-a-base");
     let backup = archive.follow(member, &[]);
     backup.wait_for("added a base");
     backup.stop();
@@ -83,7 +85,7 @@ fn files_expire_on_a_full_disk() {
     let (member, archive) = (start(), Archive::in_directory());
     std::fs::create_dir(archive.directory()).unwrap();
     let tmpfs = ["-t", "tmpfs", "-o", "size=8m", "tmpfs"];
-    Outcome::of(Command::new("mount").args(tmpfs).arg(archive.directory())).succeeds();
+    Outcome::checked(Command::new("mount").args(tmpfs).arg(archive.directory())).succeeds();
     let (client, mut model) = (Client::of(&member), Model::new("full_disk"));
     model.put(&client, "large", vec![1; 1 << 20]);
     let old = write_two_bases(&archive, &member);
@@ -98,7 +100,7 @@ fn files_expire_on_a_full_disk() {
     assert!(!old.exists());
     assert_eq!(archive.verified_ranges(), [(2, 7)]);
     assert_eq!(archive.state_at("--latest"), model.now);
-    Outcome::of(Command::new("umount").arg("--lazy").arg(archive.directory())).succeeds();
+    Outcome::checked(Command::new("umount").arg("--lazy").arg(archive.directory())).succeeds();
 }
 
 #[test]
@@ -107,12 +109,12 @@ fn a_file_that_cannot_be_removed_does_no_harm_and_goes_later() {
     let (member, archive) = (start(), Archive::in_directory());
     let old = write_two_bases(&archive, &member);
     // A mount point cannot be removed.
-    Outcome::of(Command::new("mount").arg("--bind").args([&old, &old])).succeeds();
+    Outcome::checked(Command::new("mount").arg("--bind").args([&old, &old])).succeeds();
     let backup = archive.follow(&member, &["--retention=100ms"]);
     backup.wait_for("cannot remove expired files");
     Client::of(&member).put("key");
     backup.catch_up("default", 0);
     assert_eq!(archive.verified_ranges()[0].1, 2);
-    Outcome::of(Command::new("umount").arg(&old)).succeeds();
-    eventually("the removal", || (!old.exists()).then_some(()));
+    Outcome::checked(Command::new("umount").arg(&old)).succeeds();
+    wait_for("the removal", || !old.exists());
 }

@@ -4,14 +4,16 @@ use std::path::Path;
 use std::process::Command;
 
 use ::tests::process::{Member, Program, etcd_binary};
+use kit::archive::{Archive, OFTEN, now_us};
+use kit::blocking::Client;
+use kit::tool::Outcome;
+use kit::wait::wait_for;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{StatusRequest, StatusResponse};
 use serde_json::json;
 
-use crate::archive::{Archive, OFTEN};
-use crate::client::Client;
 use crate::model::Model;
-use crate::{Outcome, ctl, eventually, now_us, start, to_time};
+use crate::{ctl, start, to_time};
 
 /// Stops the member, replaces the directory `to` with a copy of `from`, and starts the member.
 fn copy_while_stopped(member: &mut Member, from: &Path, to: &Path) {
@@ -19,7 +21,7 @@ fn copy_while_stopped(member: &mut Member, from: &Path, to: &Path) {
     if to.exists() {
         std::fs::remove_dir_all(to).unwrap();
     }
-    Outcome::of(Command::new("cp").arg("-a").args([from, to])).succeeds();
+    Outcome::checked(Command::new("cp").arg("-a").args([from, to])).succeeds();
     member.restart();
 }
 
@@ -61,7 +63,8 @@ fn a_fork_begins_a_timeline(mut member: Member, reason: &str) {
 
     assert_eq!(archive.verified_ranges(), [(1, 4), (4, 6)]);
     assert_eq!(archive.survey("list")[0]["timelines"], json!(["1", "2"]));
-    let listed = Outcome::of(&mut archive.command("verify", &["--timeline=1"])).succeeds().stdout;
+    let listed =
+        Outcome::checked(&mut archive.command("verify", &["--timeline=1"])).succeeds().stdout;
     assert!(listed.contains("revisions 1 to 4") && !listed.contains("4 to 6"), "{listed}");
     archive.try_restore(&["--to-revision=4"]).1.fails_with("give --timeline one of 1, 2");
     archive.try_restore(&["--latest", "--timeline=3"]).1.fails_with("has no timeline 3");
@@ -78,7 +81,7 @@ fn a_fork_begins_a_timeline(mut member: Member, reason: &str) {
     }
 
     let _backup = archive.follow(&member, &["--retention=100ms"]);
-    eventually("the old timeline to expire", || {
+    wait_for("the old timeline to expire", || {
         (archive.survey("list")[0]["timelines"] == json!(["2"])).then_some(())
     });
 }
@@ -108,7 +111,7 @@ fn a_restored_cluster_begins_a_timeline_and_another_cluster_is_refused() {
         std::fs::remove_dir_all(member.data_directory()).unwrap();
         let mut restore = archive.command("restore", flags);
         restore.args(["--initial-advertise-peer-urls", &member.peer_url(), "--data-dir"]);
-        Outcome::of(restore.arg(member.data_directory())).succeeds();
+        Outcome::checked(restore.arg(member.data_directory())).succeeds();
         member.restart();
         backup.catch_up("default", 0);
     }
@@ -128,7 +131,7 @@ fn a_shard_that_lost_nothing_changes_the_timeline_with_the_others() {
     let (mut member, archive) = (start(), Archive::in_directory());
     let write = |member: &Member, count| {
         (0..count)
-            .for_each(|key| drop(ctl(member, &format!("--keyspace users put {key} {count}"))));
+            .for_each(|key| drop(ctl(member).ok(&format!("--keyspace users put {key} {count}"))));
     };
     let back_up = |member: &Member| {
         let backup = archive.follow(member, &[]);
@@ -138,7 +141,7 @@ fn a_shard_that_lost_nothing_changes_the_timeline_with_the_others() {
     let states = |member: &Member, name: &str| {
         [0, 1].map(|it| Client::at(member.client_url(), Some(&format!("{name}/{it}"))).state())
     };
-    ctl(&member, "keyspace create users --shards 2");
+    ctl(&member).ok("keyspace create users --shards 2");
     write(&member, 6);
     set_aside(&mut member, &archive);
     write(&member, 1);
@@ -151,7 +154,7 @@ fn a_shard_that_lost_nothing_changes_the_timeline_with_the_others() {
     assert!(old[0] != new[0] && old[1] != new[1]);
     for (name, flags, expected) in [("old", &["--timeline=1"][..], old), ("new", &[], new)] {
         let directory = archive.save(name, &[&["--keyspace=users", "--latest"], flags].concat());
-        ctl(&member, &format!("keyspace restore {name} {}", directory.display()));
+        ctl(&member).ok(&format!("keyspace restore {name} {}", directory.display()));
         assert_eq!(states(&member, name), expected);
     }
 }
@@ -167,8 +170,8 @@ fn a_keyspace_that_gets_an_old_id_begins_a_timeline() {
         while client.call::<StatusResponse>(Method::Status, StatusRequest {}).raft_index < 60 {
             client.put("filler");
         }
-        ctl(&member, &format!("keyspace create orders --shards {shards}"));
-        ctl(&member, "--keyspace orders put same change");
+        ctl(&member).ok(&format!("keyspace create orders --shards {shards}"));
+        ctl(&member).ok("--keyspace orders put same change");
         let backup = archive.follow(&member, &[]);
         (0..shards).for_each(|shard| backup.catch_up("orders", shard));
         backup.stop();

@@ -3,7 +3,6 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Instant;
 
 use ::tests::process::{Cluster, Member};
 use api::keyspace::{KeyspaceOptions, shard_of};
@@ -14,7 +13,7 @@ use api::wire::{
 };
 use api::{PutRequest, status};
 
-use crate::query::{RETRY_INTERVAL, retry_rpc};
+use crate::query::{RETRY, retry_rpc};
 use crate::{TIMEOUT, corestone, run_exclusively};
 
 const SHARDS: u16 = 4;
@@ -101,11 +100,9 @@ fn a_sharded_keyspace_is_created_used_and_dropped() {
         let mut keys = (0..=u8::MAX).map(|byte| [byte]);
         let key = keys.find(|key| shard_of(key, SHARDS) == shard).unwrap();
         let put = Request::Put(PutRequest { key: &key, ..PutRequest::default() });
-        let begin = Instant::now();
-        while user.ask(Some(shard), KeyspaceRequest::Leader) == KeyspaceReply::Leader(0) {
-            assert!(begin.elapsed() < TIMEOUT, "shard {shard} has no leader");
-            std::thread::sleep(RETRY_INTERVAL);
-        }
+        RETRY.until(&format!("shard {shard} has a leader"), || {
+            user.ask(Some(shard), KeyspaceRequest::Leader) != KeyspaceReply::Leader(0)
+        });
         assert_eq!(user.call(Some(shard), &put), no_user);
         user.log_in(Some(shard));
         let (opcode, body) = user.call(Some(shard), &put).unwrap();

@@ -4,9 +4,8 @@ use std::path::Path;
 
 use ::tests::process::{Cluster, Member, Release};
 
-use crate::hosted::ctl;
 use crate::load::{Load, verify};
-use crate::query::assert_same_hash;
+use crate::query::{assert_same_hash, ctl};
 use crate::{TIMEOUT, corestone, disaster, run_in_pairs};
 
 const ALL: [usize; 3] = [0, 1, 2];
@@ -17,8 +16,8 @@ fn start_cluster(binary: Option<&Path>) -> Cluster {
     let mut cluster = Cluster::unstarted(&corestone(), 3, &["--cores=2"]);
     ALL.iter().for_each(|number| cluster.member(*number).set_binary(binary));
     cluster.bootstrap().unwrap();
-    ctl(cluster.member(0), "keyspace create orders --shards=2");
-    ctl(cluster.member(1), "--keyspace=orders put key before");
+    ctl(cluster.member(0)).ok("keyspace create orders --shards=2");
+    ctl(cluster.member(1)).ok("--keyspace=orders put key before");
     cluster
 }
 
@@ -38,7 +37,7 @@ fn assert_ends_as_copy(copy: &mut Member) {
 }
 
 fn value_at(member: &Member) -> String {
-    ctl(member, "--keyspace=orders get key --print-value-only").trim().to_owned()
+    ctl(member).ok("--keyspace=orders get key --print-value-only").trim().to_owned()
 }
 
 fn assert_undisturbed(original: &Member) {
@@ -70,7 +69,7 @@ fn a_copy_with_the_flags_of_its_original_is_refused_until_it_is_forced() {
         copy.add_flag(&format!("--force-new-cluster={flag}"));
         copy.restart();
         assert_eq!(value_at(&copy), value);
-        ctl(&copy, "--keyspace=orders put key in-the-copy");
+        ctl(&copy).ok("--keyspace=orders put key in-the-copy");
         copy.kill();
     }
     assert_undisturbed(cluster.member(1));
@@ -89,7 +88,7 @@ fn an_original_that_was_down_or_frozen_replaces_its_copy_and_no_write_is_lost() 
             original.pause();
         }
         copy.restart();
-        ctl(&copy, &format!("--keyspace=orders put key {number}"));
+        ctl(&copy).ok(&format!("--keyspace=orders put key {number}"));
         load.wait_for_new(50);
         if is_frozen {
             original.resume()
@@ -97,7 +96,7 @@ fn an_original_that_was_down_or_frozen_replaces_its_copy_and_no_write_is_lost() 
             original.restart()
         }
         assert_ends_as_copy(&mut copy);
-        ctl(cluster.member(0), "cluster check --wait=30s");
+        ctl(cluster.member(0)).ok("cluster check --wait=30s");
         assert_eq!(value_at(cluster.member(number)), number.to_string());
     }
     assert!(cluster.member(0).log().contains("does not respond at its stored peer URL"));

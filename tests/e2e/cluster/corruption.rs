@@ -12,7 +12,7 @@ use ::tests::process::{Cluster, corestone_binary};
 
 use crate::load::{Load, Record, verify};
 use crate::query::{
-    assert_same_hash, leader, member_id, metric, retry_rpc, wait_for_metric, without,
+    assert_same_hash, leader, member_id, metric_or_zero, retry_rpc, wait_for_metric, without,
 };
 use crate::{corestone, run_exclusively, three_members};
 
@@ -116,15 +116,15 @@ fn the_scrub_repairs_pages_that_go_bad_on_a_running_member() {
     write_and_checkpoint(&urls, Vec::new());
     let member = without(&ALL, leader(&cluster, &ALL))[0];
     let url = &urls[member];
-    wait_for_metric(url, PASSES, metric(url, PASSES) + 1);
-    assert_eq!(metric(url, "corestone_pages_broken_total"), 0);
+    wait_for_metric(url, PASSES, metric_or_zero(url, PASSES) + 1);
+    assert_eq!(metric_or_zero(url, "corestone_pages_broken_total"), 0);
 
     // No client reads or writes from here on.
     assert!(0 < corrupt_leaves(&mut cluster, member));
     wait_for_metric(url, "corestone_pages_repaired_total", 1);
-    wait_for_metric(url, PASSES, metric(url, PASSES) + 2);
+    wait_for_metric(url, PASSES, metric_or_zero(url, PASSES) + 2);
     assert!(cluster.member(member).log().contains("repaired a corrupt page from"));
-    assert_eq!(metric(url, "corestone_store_corrupt"), 0);
+    assert_eq!(metric_or_zero(url, "corestone_store_corrupt"), 0);
     cluster.member(member).kill();
     assert!(is_clean(&mut cluster, member), "the repaired pages are on disk");
 }
@@ -135,7 +135,7 @@ fn write_and_checkpoint(urls: &[String], records: Vec<Record>) -> Vec<Record> {
     let load = Load::start(urls, records);
     load.wait_for_new(WRITES);
     // A restarted member counts from 0, and makes no checkpoint while these writes continue.
-    let before: Vec<u64> = urls.iter().map(|url| metric(url, CHECKPOINTS)).collect();
+    let before: Vec<u64> = urls.iter().map(|url| metric_or_zero(url, CHECKPOINTS)).collect();
     let records = load.stop();
     for (url, before) in urls.iter().zip(before) {
         wait_for_metric(url, CHECKPOINTS, before + 3);

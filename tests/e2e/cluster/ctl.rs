@@ -4,29 +4,17 @@
 //! that protocol in the member list. The tests also check that those URLs are hidden from etcd
 //! clients.
 
-use std::process::{Command, Output};
-
-use ::tests::process::{Cluster, corestone_binary};
+use ::tests::process::Cluster;
 use kit::fields::list;
+use kit::tool::{Tool, binary_endpoint};
 
 use crate::query::{leader, retry_rpc};
 use crate::{run_exclusively, three_members};
 
 const ALL: [usize; 3] = [0, 1, 2];
 
-fn ctl(cluster: &Cluster, endpoint: usize, words: &[&str]) -> Output {
-    let mut command = Command::new(corestone_binary());
-    command.args(["ctl", &format!("--endpoints={}", address(cluster, endpoint))]).args(words);
-    command.output().unwrap()
-}
-
 fn address(cluster: &Cluster, member: usize) -> String {
-    let (host, port) = cluster.members()[member].binary_address();
-    format!("{host}:{port}")
-}
-
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8(bytes.to_vec()).unwrap()
+    binary_endpoint(&cluster.members()[member])
 }
 
 #[test]
@@ -35,9 +23,10 @@ fn cluster_status_and_health_query_every_member() {
     let mut cluster = three_members();
     let leads = leader(&cluster, &ALL);
     for endpoint in ALL {
-        let response = ctl(&cluster, endpoint, &["endpoint", "status", "--cluster"]);
-        assert!(response.status.success(), "{}", text(&response.stderr));
-        let lines: Vec<String> = text(&response.stdout).lines().map(str::to_owned).collect();
+        let response =
+            Tool::plain_ctl(&address(&cluster, endpoint)).run("endpoint status --cluster");
+        assert!(response.is_success(), "{}", response.stderr);
+        let lines: Vec<String> = response.stdout.lines().map(str::to_owned).collect();
         assert_eq!(lines.len(), 3, "{lines:?}");
         for member in ALL {
             let begin = format!("http://{}, ", address(&cluster, member));
@@ -48,9 +37,9 @@ fn cluster_status_and_health_query_every_member() {
             assert_eq!(columns[8], (member == leads).to_string(), "{line}");
         }
     }
-    let response = ctl(&cluster, leads, &["endpoint", "health", "--cluster"]);
-    assert!(response.status.success(), "{}", text(&response.stderr));
-    assert_eq!(text(&response.stdout).matches("is healthy").count(), 3);
+    let response = Tool::plain_ctl(&address(&cluster, leads)).run("endpoint health --cluster");
+    assert!(response.is_success(), "{}", response.stderr);
+    assert_eq!(response.stdout.matches("is healthy").count(), 3);
     // The member list that etcd clients get does not include the binary-protocol URLs.
     let members = retry_rpc(&cluster.client_url(0), "Cluster.MemberList", "linearizable: true");
     let shown = format!("{:?}", list(&members, "members"));
@@ -60,12 +49,8 @@ fn cluster_status_and_health_query_every_member() {
     // A dead member is reported as an error, and the others are still listed.
     let gone = (leads + 1) % 3;
     cluster.member(gone).kill();
-    let response = ctl(&cluster, leads, &["endpoint", "status", "--cluster"]);
-    assert_eq!(response.status.code(), Some(1));
-    assert_eq!(text(&response.stdout).lines().count(), 2, "{}", text(&response.stdout));
-    assert!(
-        text(&response.stderr).contains(&address(&cluster, gone)),
-        "{}",
-        text(&response.stderr)
-    );
+    let response = Tool::plain_ctl(&address(&cluster, leads)).run("endpoint status --cluster");
+    assert_eq!(response.code, 1);
+    assert_eq!(response.stdout.lines().count(), 2, "{}", response.stdout);
+    assert!(response.stderr.contains(&address(&cluster, gone)), "{}", response.stderr);
 }

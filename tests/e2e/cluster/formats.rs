@@ -6,7 +6,7 @@ use std::process::Command;
 use ::tests::process::{Member, corestone_binary};
 use kit::fields::{list, number, text};
 
-use crate::query::{metric, retry_rpc, rpc, wait_for_metric};
+use crate::query::{ctl, metric_or_zero, retry_rpc, rpc, wait_for_metric};
 use crate::{corestone, run_in_pairs};
 
 pub const NEWEST: u64 = api::ClusterVersion::NEWEST as u64;
@@ -57,26 +57,15 @@ fn assert_contents(url: &str) {
 
 /// Asserts that the member holds the keyspaces that `tests/fixtures/make.sh` created.
 fn assert_keyspaces(member: &Member) {
-    let list = ctl(member, &["keyspace", "list"]).unwrap();
+    let list = ctl(member).ok("keyspace list");
     assert!(
         list.contains("plain") && list.contains("sharded") && !list.contains("dropped"),
         "{list}"
     );
-    let all = |keyspace| {
-        ctl(member, &["--command-timeout=30s", "--keyspace", keyspace, "get", "--prefix", ""])
-    };
+    let all =
+        |keyspace| ctl(member).run_words(&["--keyspace", keyspace, "get", "--prefix", ""]).result();
     assert_eq!(all("plain").unwrap(), "early\nvalue\nin-the-wal\nvalue\n");
     assert_eq!(all("sharded").unwrap(), "a\n1\nb\n1\nc\n1\nd\n1\n");
-}
-
-/// Runs `corestone ctl` and returns its output, or its error text.
-pub fn ctl(member: &Member, words: &[&str]) -> Result<String, String> {
-    let (host, port) = member.binary_address();
-    let mut command = Command::new(corestone_binary());
-    let output =
-        command.args(["ctl", &format!("--endpoints={host}:{port}")]).args(words).output().unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
 #[test]
@@ -97,14 +86,14 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
         // version.
         for url in &urls {
             wait_for_metric(url, CLUSTER_VERSION, format);
-            assert_eq!(metric(url, CLUSTER_VERSION), format);
+            assert_eq!(metric_or_zero(url, CLUSTER_VERSION), format);
         }
         // Release 0.1.0 could not apply a value above 2 MiB.
         let large_put = format!(r#"key: "~" value: "{}""#, "x".repeat((2 << 20) + 1));
         let refusal = rpc(&urls[0], "KV.Put", &large_put).err().map(|status| format!("{status:?}"));
         assert_eq!(refusal.is_some(), format == 1, "{refusal:?}");
         assert!(refusal.is_none_or(|text| text.contains("needs a newer cluster version")));
-        let upgraded = ctl(&member, &["cluster", "upgrade"]).unwrap();
+        let upgraded = ctl(&member).ok("cluster upgrade");
         assert!(upgraded.ends_with(&format!("is at cluster version {NEWEST}\n")), "{upgraded}");
         urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, NEWEST));
         rpc(&urls[0], "KV.Put", &large_put).unwrap();
@@ -114,30 +103,29 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
         if 3 <= format {
             let settings =
                 if 6 <= format { "plain, 1, 200 MB, 10m" } else { "plain, 1, 100 MB, 10m" };
-            assert!(ctl(&member, &["keyspace", "list"]).unwrap().contains(settings));
+            assert!(ctl(&member).ok("keyspace list").contains(settings));
             assert_keyspaces(&member);
         }
         if 7 <= format {
-            let status = ctl(&member, &["keyspace", "status", "limited"]).unwrap();
+            let status = ctl(&member).ok("keyspace status limited");
             for row in ["on (required)", "-, keys, 0, 100,", "ann, watches, 0, 5,"] {
                 assert!(status.contains(row), "{status}");
             }
-            ctl(&member, &["--keyspace=limited", "--user=root:secret", "user", "get", "app"])
-                .unwrap();
+            ctl(&member).ok("--keyspace=limited --user=root:secret user get app");
         }
         if 8 <= format {
             let numbers: String = (1..1_000).map(|number| format!("{number},")).collect();
             let row = |key| format!("{key}\n{}{key}\n", &numbers[..3_000]);
-            let all = ["--command-timeout=30s", "--keyspace=packed", "get", "--prefix", ""];
-            assert!(ctl(&member, &all).unwrap() == (1_000..1_040).map(row).collect::<String>());
+            let all = ctl(&member).ok("--keyspace=packed get --prefix ''");
+            assert!(all == (1_000..1_040).map(row).collect::<String>());
         }
         if 10 <= format {
-            let wide = ["--command-timeout=30s", "--keyspace=wide"];
+            let wide = ctl(&member).with("--keyspace=wide");
             let row = |size: usize| format!("{}\n{size}\n", "0".repeat(size));
-            let all = ctl(&member, &[&wide[..], &["get", "--prefix", ""]].concat()).unwrap();
+            let all = wide.ok("get --prefix ''");
             assert!(all == [600, 1_500, 1_900, 2_500].map(row).concat());
             // The dropped events would leave the quota no space for this.
-            ctl(&member, &[&wide[..], &["put", "new", &"v".repeat(100_000)]].concat()).unwrap();
+            wide.ok(&format!("put new {}", "v".repeat(100_000)));
         }
         if 11 <= format {
             let get = [
@@ -147,21 +135,21 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
                 "get",
                 "stamped",
             ];
-            assert_eq!(ctl(&member, &get).unwrap(), "stamped\nonce\n");
+            assert_eq!(ctl(&member).run_words(&get).result().unwrap(), "stamped\nonce\n");
         }
         if 12 <= format {
-            let all = ["--command-timeout=30s", "--keyspace=computed", "get", "--prefix", ""];
+            let all = ctl(&member).ok("--keyspace=computed get --prefix ''");
             let expected =
                 "counter\n42\nqueue/0000000000000000003-00000\nfirst\nregistered\nvalue\n";
-            assert_eq!(ctl(&member, &all).unwrap(), expected);
-            let status = ctl(&member, &["keyspace", "status", "computed"]).unwrap();
+            assert_eq!(all, expected);
+            let status = ctl(&member).ok("keyspace status computed");
             assert!(
                 status.lines().any(|it| it.contains("txn-ops") && it.contains("200")),
                 "{status}"
             );
         }
-        ctl(&member, &["--command-timeout=30s", "keyspace", "create", "added"]).unwrap();
-        let status = ctl(&member, &["endpoint", "status"]).unwrap();
+        ctl(&member).ok("keyspace create added");
+        let status = ctl(&member).ok("endpoint status");
         assert!(
             status.ends_with(&format!(", {}, {NEWEST}, {NEWEST}\n", shard::config::RELEASE)),
             "{status}"
@@ -178,10 +166,10 @@ fn the_data_directory_of_a_standby_opens_and_is_promoted() {
         // Its source is gone. The member's own peer port stands for it.
         member.add_flag(&format!("--follow={}", member.peer_url()));
         member.restart();
-        assert!(ctl(&member, &["put", "~", "v"]).unwrap_err().contains("read-only standby"));
-        ctl(&member, &["follow", "promote", "--force"]).unwrap();
+        assert!(ctl(&member).run("put ~ v").result().unwrap_err().contains("read-only standby"));
+        ctl(&member).ok("follow promote --force");
         assert_contents(&member.client_url());
-        ctl(&member, &["put", "~", "v"]).unwrap();
+        ctl(&member).ok("put ~ v");
     }
 }
 
@@ -201,7 +189,7 @@ fn the_data_directory_of_a_standby_goes_on_following_through_upgrades() {
             let found = retry_rpc(&standby.client_url(), "KV.Range", r#"key: "~" range_end: "~~""#);
             assert_eq!(number(&found, "count"), round + 1);
             assert_contents(&standby.client_url());
-            ctl(if round == 0 { &source } else { &standby }, &["cluster", "upgrade"]).unwrap();
+            ctl(if round == 0 { &source } else { &standby }).ok("cluster upgrade");
             standby.kill();
             source.kill();
         }

@@ -5,16 +5,17 @@
 //! Source: docs/design/storage.md.
 
 use std::io::Write;
-use std::process::Command;
-use std::time::{Duration, Instant};
 
 use ::tests::process::wal_frames::flip;
-use ::tests::process::{Cluster, Member, Mount, corestone_binary};
+use ::tests::process::{Cluster, Member, Mount};
 use corestone_client::{DeleteRangeRequest, Options, RangeRequest, ShardedClient};
+use kit::runtime::block_on;
 use tonic::Code;
 
-use crate::query::{assert_same_hash, member_id, metric, retry_rpc, rpc, wait_for_metric};
-use crate::{TIMEOUT, block_on, corestone, run_exclusively};
+use crate::query::{
+    WAIT, assert_same_hash, ctl, member_id, metric_or_zero, retry_rpc, rpc, wait_for_metric,
+};
+use crate::{TIMEOUT, corestone, run_exclusively};
 
 const ALL: [usize; 3] = [0, 1, 2];
 /// The initial disk size, the space reserve, and the size to which the disk is later grown.
@@ -61,12 +62,12 @@ fn a_disk_that_runs_full_stops_writes_and_nothing_else() {
         format!("{response:?}").contains(&format!("{full}")),
         "the alarm was raised: {response:?}"
     );
-    wait_until(|| has_alarm(&urls[2]));
+    WAIT.until("the alarm", || has_alarm(&urls[2]));
     for member in ALL {
         assert!(cluster.member(member).is_running());
     }
     mount.change(LARGER_DISK);
-    wait_until(|| cluster.member(0).log().contains("the space reserve is restored"));
+    WAIT.until("the reserve", || cluster.member(0).log().contains("the space reserve is restored"));
     retry_rpc(&urls[0], "Maintenance.Alarm", &disarm);
     for url in &urls {
         retry_rpc(url, "KV.Put", "key: 'after' value: '1'");
@@ -93,7 +94,7 @@ fn a_corrupt_page_on_a_full_disk_is_repaired_using_the_reserve() {
         retry_rpc(&url, "KV.Put", &format!("key: 'corrupt/{slot}' value: '{value}'"));
     }
     // The idle checkpoints move all values into the page file.
-    wait_for_metric(&url, CHECKPOINTS, metric(&url, CHECKPOINTS) + 2);
+    wait_for_metric(&url, CHECKPOINTS, metric_or_zero(&url, CHECKPOINTS) + 2);
     cluster.member(0).kill();
     let pages = data.join("default.pages");
     let bytes = std::fs::read(&pages).unwrap();
@@ -104,7 +105,7 @@ fn a_corrupt_page_on_a_full_disk_is_repaired_using_the_reserve() {
     while rest.write_all(&[0; 4096]).is_ok() {}
     cluster.member(0).restart();
     let repaired = "repaired a corrupt page from another member";
-    wait_until(|| cluster.member(0).log().contains(repaired));
+    WAIT.until("the repair", || cluster.member(0).log().contains(repaired));
     let read = "key: 'corrupt/' range_end: 'corrupt0' serializable: true";
     assert!(format!("{:?}", retry_rpc(&url, "KV.Range", read)).contains("I64(20)"));
     assert!(cluster.member(0).is_running());
@@ -152,11 +153,11 @@ fn a_member_waits_for_space_when_its_reserve_is_used_up() {
     assert_eq!(count_keys(&member), 0);
     let data = member.data_directory();
     let has_next = |host| data.join(format!("wal-{host}/0000000000000002.wal")).exists();
-    wait_until(|| (0..4).all(has_next));
+    WAIT.until("the next segments", || (0..4).all(has_next));
     let mut filler = std::fs::File::create(data.join("lost+found")).unwrap();
     while filler.write_all(&[0; 65_536]).is_ok() {}
     let written = put_until_refused(&member, 20);
-    wait_until(|| {
+    WAIT.until("the alarm", || {
         alarms(&member.client_url()).contains(&member_id(&member.client_url()).to_string())
     });
     assert_eq!(count_keys(&member), written);
@@ -183,16 +184,8 @@ pub fn start_with_shards(member: &mut Member, disk: &str, shards: u16) -> Option
     std::fs::create_dir(member.data_directory()).unwrap();
     let mount = Mount::tmpfs(disk, &member.data_directory())?;
     member.restart();
-    ctl(member, &format!("keyspace create wide --shards={shards}"));
+    ctl(member).ok(&format!("keyspace create wide --shards={shards}"));
     Some(mount)
-}
-
-pub fn ctl(member: &Member, words: &str) {
-    let (host, port) = member.binary_address();
-    let mut command = Command::new(corestone_binary());
-    command.args(["ctl", &format!("--endpoints={host}:{port}"), "--command-timeout=30s"]);
-    let output = command.args(words.split(' ')).output().unwrap();
-    assert!(output.status.success(), "{output:?}\n{}", member.log().tail(20));
 }
 
 pub async fn connect(member: &Member) -> ShardedClient {
@@ -225,8 +218,8 @@ fn count_keys(member: &Member) -> usize {
 
 /// Disarms the alarms until they are no longer raised again.
 fn wait_until_writable(member: &Member) {
-    wait_until(|| {
-        ctl(member, "--keyspace=wide alarm disarm");
+    WAIT.until("writes succeed again", || {
+        ctl(member).ok("--keyspace=wide alarm disarm");
         put_until_refused(member, 20) == 20
     });
 }
@@ -255,16 +248,4 @@ fn is_refused(url: &str) -> bool {
 
 fn alarms(url: &str) -> String {
     format!("{:?}", retry_rpc(url, "Maintenance.Alarm", "action: GET"))
-}
-
-/// Polls `condition` until it holds.
-///
-/// # Panics
-/// If it does not hold within [`TIMEOUT`].
-fn wait_until(mut condition: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !condition() {
-        assert!(begin.elapsed() < TIMEOUT, "the condition did not hold in time");
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }

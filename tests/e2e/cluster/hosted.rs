@@ -3,38 +3,19 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Instant;
 
-use ::tests::process::{Cluster, Member, Release, corestone_binary, etcdctl_binary};
+use ::tests::process::{Cluster, Release, etcdctl_binary};
 use kit::fields::{list, value};
+use kit::tool::Outcome;
 
 use crate::load::{Load, verify, verify_at};
-use crate::query::{RETRY_INTERVAL, member_id, retry_rpc, wait_for_metric};
+use crate::query::{WAIT, ctl, member_id, retry_rpc, wait_for_metric};
 use crate::{TIMEOUT, corestone, run_exclusively};
 
 const NAME: &str = "events";
 const ALL: [usize; 3] = [0, 1, 2];
 const WRITES: usize = 20;
 const FLAGS: &[&str] = &["--heartbeat-interval=50", "--election-timeout=500"];
-
-fn output_of(command: &mut Command) -> Result<String, String> {
-    let output = command.output().unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
-}
-
-/// Runs `corestone ctl` with the space-separated `words`.
-pub fn try_ctl(member: &Member, words: &str) -> Result<String, String> {
-    let (host, port) = member.binary_address();
-    let mut command = Command::new(corestone_binary());
-    command.args(["ctl", &format!("--endpoints={host}:{port}"), "--command-timeout=30s"]);
-    output_of(command.args(words.split(' ')))
-}
-
-pub fn ctl(member: &Member, words: &str) -> String {
-    let output = try_ctl(member, words);
-    output.unwrap_or_else(|error| panic!("{words}: {error}\n{}", member.log().tail(20)))
-}
 
 fn keyspace_urls(cluster: &Cluster, members: &[usize]) -> Vec<String> {
     members.iter().map(|&member| cluster.members()[member].keyspace_url()).collect()
@@ -47,14 +28,6 @@ fn names_in(directory: PathBuf, prefix: &str) -> Vec<String> {
     let mut names: Vec<_> = names.filter(|name| name.starts_with(prefix)).collect();
     names.sort();
     names
-}
-
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !condition() {
-        assert!(begin.elapsed() < TIMEOUT, "timed out waiting until {what}");
-        std::thread::sleep(RETRY_INTERVAL);
-    }
 }
 
 #[test]
@@ -79,22 +52,22 @@ fn a_cluster_of_release_0_1_0_gains_backs_up_restores_and_drops_a_keyspace() {
         assert!(member.log().contains("names a keyspace that this member does not know"));
         assert_eq!(names_in(member.data_directory(), "wal-"), ["wal-0"]);
     }
-    let refusal = try_ctl(cluster.member(0), "keyspace create events").unwrap_err();
+    let refusal = ctl(cluster.member(0)).run("keyspace create events").result().unwrap_err();
     assert!(refusal.contains("cluster version"), "{refusal}");
-    ctl(cluster.member(0), "cluster upgrade");
+    ctl(cluster.member(0)).ok("cluster upgrade");
     wait_for_metric(&cluster.client_url(1), "corestone_cluster_version", 3);
-    ctl(cluster.member(1), "keyspace create events");
+    ctl(cluster.member(1)).ok("keyspace create events");
 
     let urls = keyspace_urls(&cluster, &ALL);
     let etcdctl = |url: &str, words: &[&str]| {
         let flags = ["--endpoints", url, "--command-timeout=30s"];
-        output_of(Command::new(&etcdctl).args(flags).args(words)).unwrap()
+        Outcome::checked(Command::new(&etcdctl).args(flags).args(words)).succeeds().stdout
     };
     etcdctl(&urls[0], &["put", "by-etcdctl", "1"]);
-    ctl(cluster.member(1), "--keyspace events put by-ctl 2");
+    ctl(cluster.member(1)).ok("--keyspace events put by-ctl 2");
     let both = "by-ctl\n2\nby-etcdctl\n1\n";
     assert_eq!(etcdctl(&urls[2], &["get", "--prefix", "by-"]), both);
-    assert_eq!(ctl(cluster.member(0), "get --prefix by-"), "");
+    assert_eq!(ctl(cluster.member(0)).ok("get --prefix by-"), "");
     let load = Load::start(&urls, Vec::new());
     for number in ALL {
         load.wait_for_new(WRITES);
@@ -106,19 +79,20 @@ fn a_cluster_of_release_0_1_0_gains_backs_up_restores_and_drops_a_keyspace() {
 
     let backup = cluster.member(0).data_directory().with_file_name("events.db");
     let backup = backup.to_str().unwrap();
-    let contents = ctl(cluster.member(0), "--keyspace events get --from-key a --write-out=fields");
-    ctl(cluster.member(0), &format!("--keyspace events snapshot save {backup}"));
-    ctl(cluster.member(1), &format!("keyspace restore copy {backup}"));
-    ctl(cluster.member(2), "keyspace drop events --yes");
+    let contents =
+        ctl(cluster.member(0)).ok("--keyspace events get --from-key a --write-out=fields");
+    ctl(cluster.member(0)).ok(&format!("--keyspace events snapshot save {backup}"));
+    ctl(cluster.member(1)).ok(&format!("keyspace restore copy {backup}"));
+    ctl(cluster.member(2)).ok("keyspace drop events --yes");
     for member in cluster.members() {
         // The lines before the first key are the response's header.
         let keys = |output: &str| output[output.find("\"Key\"").unwrap()..].to_owned();
-        let restored = ctl(member, "--keyspace copy get --from-key a --write-out=fields");
+        let restored = ctl(member).ok("--keyspace copy get --from-key a --write-out=fields");
         assert_eq!(keys(&restored), keys(&contents));
         let page_files = || names_in(member.data_directory().join("groups"), "");
-        wait_until("the dropped keyspace's files are gone", || page_files().len() == 1);
+        WAIT.until("the dropped keyspace's files are gone", || page_files().len() == 1);
     }
-    assert!(!ctl(cluster.member(2), "keyspace list").contains(NAME));
+    assert!(!ctl(cluster.member(2)).ok("keyspace list").contains(NAME));
     verify(&cluster, &ALL, &default_load.stop());
 }
 
@@ -131,10 +105,10 @@ fn members_restart_with_other_numbers_of_cores_under_load() {
     cluster.member(2).add_flag(&format!("--wal-dir={}", wal_bases[2].display()));
     ALL.iter().for_each(|at| cluster.member(*at).add_flag(&format!("--cores={}", at + 1)));
     cluster.bootstrap().unwrap();
-    ctl(cluster.member(0), "keyspace create events");
-    ctl(cluster.member(0), "keyspace create parts --shards 3");
-    (0..8).for_each(|key| _ = ctl(cluster.member(0), &format!("--keyspace parts put k{key} v")));
-    let parts = ctl(cluster.member(0), "--keyspace parts get --prefix k");
+    ctl(cluster.member(0)).ok("keyspace create events");
+    ctl(cluster.member(0)).ok("keyspace create parts --shards 3");
+    (0..8).for_each(|key| _ = ctl(cluster.member(0)).ok(&format!("--keyspace parts put k{key} v")));
+    let parts = ctl(cluster.member(0)).ok("--keyspace parts get --prefix k");
     assert_eq!(parts.lines().count(), 16);
     let urls = keyspace_urls(&cluster, &ALL);
     let load = Load::start(&urls, Vec::new());
@@ -152,7 +126,7 @@ fn members_restart_with_other_numbers_of_cores_under_load() {
     }
     verify_at(&urls, &load.stop());
     for member in cluster.members() {
-        assert_eq!(ctl(member, "--keyspace parts get --prefix k"), parts);
+        assert_eq!(ctl(member).ok("--keyspace parts get --prefix k"), parts);
         assert!(!member.log().contains("cannot open a keyspace"));
         assert!(!member.log().contains("older than a peer remembers"));
     }
@@ -170,7 +144,7 @@ fn members_restart_with_other_numbers_of_cores_under_load() {
 fn the_port_of_a_keyspace_lists_no_url_of_a_member_without_such_a_port() {
     let _guard = run_exclusively();
     let mut cluster = Cluster::start(&corestone(), 3, &["--cores=2"]);
-    ctl(cluster.member(0), "keyspace create events");
+    ctl(cluster.member(0)).ok("keyspace create events");
     for number in [0, 1] {
         cluster.member(number).terminate();
         cluster.member(number).add_keyspace(NAME);
@@ -178,7 +152,7 @@ fn the_port_of_a_keyspace_lists_no_url_of_a_member_without_such_a_port() {
     }
     // A member serves a keyspace once it has published its URLs there.
     for member in cluster.members() {
-        ctl(member, "--keyspace events get key");
+        ctl(member).ok("--keyspace events get key");
     }
     let urls = keyspace_urls(&cluster, &[0, 1]);
     let listed = retry_rpc(&urls[0], "Cluster.MemberList", "linearizable: true");
@@ -186,7 +160,7 @@ fn the_port_of_a_keyspace_lists_no_url_of_a_member_without_such_a_port() {
     let listed = format!("{listed:?}");
     assert!(urls.iter().all(|url| listed.contains(url)), "{listed}");
     assert!(ALL.iter().all(|it| !listed.contains(&cluster.client_url(*it))), "{listed}");
-    let by_name = ctl(cluster.member(0), "--keyspace events member list");
+    let by_name = ctl(cluster.member(0)).ok("--keyspace events member list");
     assert!(by_name.contains(&cluster.client_url(2)), "{by_name}");
 }
 
@@ -195,8 +169,8 @@ fn the_port_of_a_keyspace_lists_no_url_of_a_member_without_such_a_port() {
 fn a_keyspace_with_a_port_follows_the_members_and_is_forced_with_them() {
     let _guard = run_exclusively();
     let mut cluster = Cluster::start(&corestone(), 1, &[FLAGS, &["--cores=2"]].concat());
-    ctl(cluster.member(0), "keyspace create events");
-    ctl(cluster.member(0), "keyspace create parts --shards 4");
+    ctl(cluster.member(0)).ok("keyspace create events");
+    ctl(cluster.member(0)).ok("keyspace create parts --shards 4");
     cluster.member(0).kill();
     cluster.member(0).add_keyspace(NAME);
     cluster.member(0).restart();
@@ -215,12 +189,12 @@ fn a_keyspace_with_a_port_follows_the_members_and_is_forced_with_them() {
         let joiner = cluster.join(present, candidate);
         cluster.member(joiner).wait_until_ready().unwrap();
         load.wait_for_new(WRITES);
-        wait_until("the new member votes", || has_voters(&cluster, joiner + 1));
+        WAIT.until("the new member votes", || has_voters(&cluster, joiner + 1));
     }
     // The first member must ask its peers about a keyspace that was created while it was down.
     cluster.member(0).terminate();
     retry_rpc(&cluster.client_url(1), "KV.Put", r#"key: "has a leader""#);
-    ctl(cluster.member(1), "keyspace create events-late");
+    ctl(cluster.member(1)).ok("keyspace create events-late");
     let first = cluster.member(0);
     let ports = format!("events={},events-late=http://127.0.0.1:0", first.keyspace_url());
     first.add_flag(&format!("--listen-keyspace-urls={ports}"));
@@ -230,7 +204,7 @@ fn a_keyspace_with_a_port_follows_the_members_and_is_forced_with_them() {
     retry_rpc(&cluster.client_url(0), "Cluster.MemberRemove", &removed);
     let member = cluster.member(2);
     assert!(member.wait_for_exit(TIMEOUT).is_some(), "it still runs:\n{}", member.log().tail(10));
-    wait_until("the removed member is gone", || has_voters(&cluster, 2));
+    WAIT.until("the removed member is gone", || has_voters(&cluster, 2));
     load.wait_for_new(WRITES);
     let records = load.stop();
     verify_at(&keyspace_urls(&cluster, &[0, 1]), &records);
@@ -247,5 +221,5 @@ fn a_keyspace_with_a_port_follows_the_members_and_is_forced_with_them() {
     survivor.add_flag("--force-new-cluster=false");
     survivor.restart();
     verify_at(&[survivor.keyspace_url()], &records);
-    assert_eq!(ctl(survivor, "--keyspace parts get --prefix k"), "");
+    assert_eq!(ctl(survivor).ok("--keyspace parts get --prefix k"), "");
 }

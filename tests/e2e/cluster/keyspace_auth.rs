@@ -1,17 +1,15 @@
 //! Tests authentication in keyspaces that are created at run time: such a keyspace is never open if
 //! the cluster is not, and a token gives rights only in the keyspace that issued it.
 
-use std::time::Instant;
-
 use ::tests::process::{Cluster, Member};
 use kit::fields::text;
 use kit::grpc::{Client, Method};
+use kit::runtime::{block_on, with_timeout};
 use prost_reflect::DynamicMessage;
 use tonic::{Code, Status};
 
-use crate::formats::ctl;
-use crate::query::{RETRY_INTERVAL, retry_rpc};
-use crate::{TIMEOUT, block_on, corestone, run_in_pairs, with_timeout};
+use crate::query::{RETRY, WAIT, ctl, retry_rpc};
+use crate::{corestone, run_in_pairs};
 
 /// Sends a request to a keyspace, anonymously if the token is empty.
 fn call(
@@ -36,16 +34,13 @@ fn read(member: &Member, caller: (&str, &str)) -> Result<DynamicMessage, Status>
 }
 
 fn login(member: &Member, keyspace: &str) -> String {
-    let begin = Instant::now();
-    loop {
+    let request = r#"name: "root" password: "pw""#;
+    RETRY.until("a login", || match call(member, (keyspace, ""), "Auth.Authenticate", request) {
+        Ok(response) => Ok(text(&response, "token")),
         // The leader of a new keyspace may still move.
-        match call(member, (keyspace, ""), "Auth.Authenticate", r#"name: "root" password: "pw""#) {
-            Ok(response) => return text(&response, "token"),
-            Err(status) if status.code() == Code::Unavailable && begin.elapsed() < TIMEOUT => {}
-            Err(status) => panic!("{status:?}"),
-        }
-        std::thread::sleep(RETRY_INTERVAL);
-    }
+        Err(status) if status.code() == Code::Unavailable => Err(status),
+        Err(status) => panic!("{status:?}"),
+    })
 }
 
 fn protected_cluster(size: usize, flags: &[&str]) -> Cluster {
@@ -58,8 +53,7 @@ fn protected_cluster(size: usize, flags: &[&str]) -> Cluster {
 }
 
 fn as_root(member: &Member, words: &[&str]) {
-    ctl(member, &[&["--user=root:pw", "--command-timeout=30s", "keyspace"], words].concat())
-        .unwrap();
+    ctl(member).run_words(&[&["--user=root:pw", "keyspace"], words].concat()).succeeds();
 }
 
 #[test]
@@ -67,14 +61,11 @@ fn the_first_response_of_a_new_keyspace_already_asks_for_a_user() {
     let _guard = run_in_pairs();
     let cluster = protected_cluster(3, &[]);
     let first_response = |member| {
-        let begin = Instant::now();
-        loop {
+        // A pause could miss a moment at which the keyspace is open.
+        WAIT.every_ms(0).until("the keyspace asks for a user", || {
             let refusal = read(member, ("events", "")).expect_err("the keyspace is never open");
-            if refusal.message().contains("user name is empty") {
-                return;
-            }
-            assert!(begin.elapsed() < TIMEOUT, "{refusal:?}");
-        }
+            if refusal.message().contains("user name is empty") { Ok(()) } else { Err(refusal) }
+        });
     };
     std::thread::scope(|scope| {
         for member in cluster.members() {

@@ -2,15 +2,16 @@
 //! new names.
 
 use std::process::{Command, Output, Stdio};
-use std::time::Instant;
 
 use ::tests::process::{Cluster, corestone_binary};
 use api::PutRequest;
 use corestone_client::Client;
+use kit::runtime::block_on;
+use kit::tool::binary_endpoint;
 use serde_json::Value;
 
-use crate::query::RETRY_INTERVAL;
-use crate::{TIMEOUT, block_on, corestone, run_exclusively, run_in_pairs, three_members};
+use crate::query::RETRY;
+use crate::{TIMEOUT, corestone, run_exclusively, run_in_pairs, three_members};
 
 const RESTORING: &str = "the keyspace is being restored";
 const LEASE: i64 = 0x77;
@@ -23,8 +24,7 @@ struct Shell {
 
 impl Shell {
     fn new(cluster: &Cluster) -> Shell {
-        let addresses = cluster.members().iter().map(|member| member.binary_address());
-        let endpoints = addresses.map(|(host, port)| format!("{host}:{port}")).collect();
+        let endpoints = cluster.members().iter().map(binary_endpoint).collect();
         Shell { endpoints, directory: tempfile::tempdir().unwrap() }
     }
 
@@ -121,15 +121,11 @@ fn a_restore_serves_nothing_until_it_is_complete_and_outlasts_kills() {
 
     let mut restore = shell.ctl("keyspace restore copy first.db");
     let mut restore = restore.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let started_at = Instant::now();
-    while restore.try_wait().unwrap().is_none() {
+    let is_restoring = || {
         let probe = shell.ctl("--keyspace copy get k0").output().unwrap();
-        if String::from_utf8_lossy(&probe.stderr).contains(RESTORING) {
-            break;
-        }
-        assert!(started_at.elapsed() < TIMEOUT, "the restore has not begun");
-        std::thread::sleep(RETRY_INTERVAL);
-    }
+        String::from_utf8_lossy(&probe.stderr).contains(RESTORING)
+    };
+    RETRY.until("the restore begins", || restore.try_wait().unwrap().is_some() || is_restoring());
     kill_and_restart_all(&mut cluster);
     succeeded(&restore.wait_with_output().unwrap());
     assert!(shell.keys("--keyspace copy") == original);

@@ -1,14 +1,14 @@
 //! Tests clusters with two keyspaces. A keyspace is an independent key-value store with its own
 //! Raft group. All keyspaces of a cluster have the same members.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ::tests::process::Cluster;
 use kit::fields::{list, number, text};
 
 use crate::load::{Load, verify_at};
-use crate::query::{RETRY_INTERVAL, member_id, metric, retry_rpc};
-use crate::{TIMEOUT, corestone, run_exclusively, run_in_pairs};
+use crate::query::{RETRY, member_id, metric_or_zero, retry_rpc};
+use crate::{corestone, run_exclusively, run_in_pairs};
 
 const NAME: &str = "events";
 const WRITES: usize = 60;
@@ -52,7 +52,7 @@ fn keyspaces_are_independent_on_every_member() {
         assert_eq!((revision(own), revision(&default)), (6, 2));
         let current = "etcd_debugging_mvcc_current_revision";
         assert!(
-            2 < metric(own, current) && metric(&default, current) <= 2,
+            2 < metric_or_zero(own, current) && metric_or_zero(&default, current) <= 2,
             "metrics are per keyspace"
         );
     }
@@ -122,11 +122,8 @@ fn every_keyspace_has_dropped_its_peers_when_a_forced_member_is_ready() {
 
 /// Waits until the keyspace lists as many members as `present`, on each of them.
 fn wait_for_members(cluster: &Cluster, present: &[usize]) {
-    let begin = Instant::now();
     for url in urls(cluster, present) {
-        while list(&retry_rpc(&url, "Cluster.MemberList", ""), "members").len() != present.len() {
-            assert!(begin.elapsed() < TIMEOUT, "{url} lists the wrong members");
-            std::thread::sleep(RETRY_INTERVAL);
-        }
+        let count = || list(&retry_rpc(&url, "Cluster.MemberList", ""), "members").len();
+        RETRY.until(&format!("{url} lists the right members"), || count() == present.len());
     }
 }

@@ -5,8 +5,8 @@ use ::tests::process::Cluster;
 use kit::fields::id;
 use tonic::Code;
 
-use crate::query::{RETRY_INTERVAL, retry_rpc, rpc, wait_for_metric};
-use crate::{TIMEOUT, corestone, run_in_pairs};
+use crate::query::{RETRY, retry_rpc, rpc, wait_for_metric};
+use crate::{corestone, run_in_pairs};
 
 const TOO_MANY: &str = "etcdserver: too many learner members in cluster";
 const NOT_READY: &str =
@@ -20,17 +20,11 @@ fn add_learner(cluster: &Cluster, peer_url: &str) -> u64 {
 
 /// Retries the request until it fails with `FailedPrecondition`, and returns the message.
 fn refusal(url: &str, call: &str, text: &str) -> String {
-    let begin = std::time::Instant::now();
-    loop {
-        match rpc(url, call, text) {
-            Ok(response) => panic!("{call} {text} was done: {response:?}"),
-            Err(status) if status.code() == Code::FailedPrecondition => {
-                return status.message().to_owned();
-            }
-            Err(status) => assert!(begin.elapsed() < TIMEOUT, "{status:?}"),
-        }
-        std::thread::sleep(RETRY_INTERVAL);
-    }
+    RETRY.until(call, || match rpc(url, call, text) {
+        Ok(response) => panic!("{call} {text} was done: {response:?}"),
+        Err(status) if status.code() == Code::FailedPrecondition => Ok(status.message().to_owned()),
+        Err(status) => Err(status),
+    })
 }
 
 #[test]

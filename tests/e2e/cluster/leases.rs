@@ -4,10 +4,11 @@ use std::time::{Duration, Instant};
 
 use kit::fields::{is_set, list, number, text};
 use kit::grpc::{Client, Method, Stream};
+use kit::runtime::{block_on, new_runtime, with_timeout};
 
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, leader, retry_rpc, without};
-use crate::{TIMEOUT, block_on, run_exclusively, three_members, with_timeout};
+use crate::{TIMEOUT, run_exclusively, three_members};
 
 const ALL: [usize; 3] = [0, 1, 2];
 const TTL_S: u64 = 3;
@@ -74,7 +75,7 @@ fn watches_on_followers_miss_nothing_when_the_leader_is_killed() {
     load.wait_for_new(50);
     let old = leader(&cluster, &ALL);
     let others = without(&ALL, old);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = new_runtime();
     let mut watches: Vec<Stream> = runtime.block_on(async {
         let mut watches = Vec::new();
         for &member in &others {

@@ -14,9 +14,10 @@ use std::time::Instant;
 use ::tests::process::Cluster;
 use kit::fields::{list, number, text, value};
 use kit::grpc::Client;
+use kit::runtime::{block_on, with_timeout};
 
+use crate::TIMEOUT;
 use crate::query::{RETRY_INTERVAL, retry_rpc, rpc};
-use crate::{TIMEOUT, block_on, with_timeout};
 
 /// The progress of one writer.
 #[derive(Clone, Debug, Default)]

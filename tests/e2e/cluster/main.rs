@@ -38,7 +38,6 @@ mod standby;
 mod tenants;
 mod upgrades;
 
-use std::future::Future;
 use std::time::Duration;
 
 use ::tests::process::{Cluster, IoDriver, Program};
@@ -58,22 +57,6 @@ fn three_members_on_tmpfs() -> Cluster {
     cluster.use_tmpfs();
     cluster.bootstrap().unwrap();
     cluster
-}
-
-/// Runs a future on a new single-threaded runtime.
-fn block_on<T>(work: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let result = runtime.block_on(work);
-    runtime.shutdown_background();
-    result
-}
-
-/// Awaits `work`.
-///
-/// # Panics
-/// If it takes longer than [`TIMEOUT`].
-async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TIMEOUT, work).await.expect("a response before the timeout")
 }
 
 /// How long to wait for one response on a busy machine.

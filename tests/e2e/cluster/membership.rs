@@ -7,7 +7,7 @@ use ::tests::process::{Cluster, Member};
 use kit::fields::{id, list, number};
 
 use crate::load::{Load, verify};
-use crate::query::{assert_same_hash, leader, member_id, retry_rpc, rpc};
+use crate::query::{assert_same_hash, ctl, leader, member_id, retry_rpc, rpc};
 use crate::{corestone, run_in_pairs, three_members};
 
 /// Clients write through the first member while four others are added and removed. The current
@@ -110,7 +110,7 @@ fn a_forced_member_takes_its_advertised_peer_url_unless_that_is_the_default() {
         member.kill();
         member.add_flag(&format!("--initial-advertise-peer-urls={advertised}"));
         member.restart();
-        let listed = crate::hosted::ctl(member, "member list");
+        let listed = ctl(member).ok("member list");
         assert!(listed.contains(moved), "{listed}");
     }
 }

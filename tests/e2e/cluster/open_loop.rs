@@ -11,8 +11,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use kit::grpc::Client;
+use kit::runtime::{block_on, with_timeout};
 
-use crate::{TIMEOUT, block_on, with_timeout};
+use crate::TIMEOUT;
 
 /// One completed put.
 #[derive(Clone, Debug)]

@@ -11,10 +11,11 @@ use ::tests::process::Cluster;
 use ::tests::skip;
 use kit::fields::{is_set, list, number, text};
 use kit::grpc::{Client, Method};
+use kit::runtime::{block_on, new_runtime, with_timeout};
 
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, leader, retry_rpc, rpc, without};
-use crate::{block_on, corestone, run_exclusively, with_timeout};
+use crate::{corestone, run_exclusively};
 
 const ALL: [usize; 3] = [0, 1, 2];
 
@@ -129,7 +130,7 @@ fn the_minority_of_a_partition_refuses_and_heals() {
         let old = leader(&cluster, &ALL);
         let isolated = if leads { old } else { without(&ALL, old)[0] };
         retry_rpc(&urls[isolated], "KV.Put", &format!(r#"key: "p" value: "before {round}""#));
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = new_runtime();
         let mut watches = runtime.block_on(async {
             let client = Client::lazy(&urls[isolated]);
             let require_leader = vec![("hasleader".to_owned(), "true".to_owned())];

@@ -5,10 +5,11 @@
 use ::tests::process::Member;
 use kit::fields::{list, number, text};
 use kit::grpc::Client;
+use kit::runtime::{block_on, new_runtime, with_timeout};
 
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, leader, retry_rpc, rpc, without};
-use crate::{block_on, run_exclusively, three_members, with_timeout};
+use crate::{run_exclusively, three_members};
 
 const ALL: [usize; 3] = [0, 1, 2];
 
@@ -25,7 +26,7 @@ fn a_paused_leader_serves_no_stale_read_and_loses_no_write() {
         let old = leader(&cluster, &ALL);
         let others = without(&ALL, old);
         // Connect first, because a paused process cannot accept connections.
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = new_runtime();
         let client = runtime.block_on(Client::connect(&urls[old]));
         runtime.block_on(with_timeout(client.rpc("KV.Range", r#"key: "fresh""#))).unwrap();
         cluster.members()[old].pause();

@@ -1,17 +1,16 @@
 //! Tests backups that a compaction overtakes: of a shard, from a learner, from a standby, and beside
 //! members of release 0.2.0. Also tests one that a change of users overtakes.
 
-use std::process::Command;
-
 use ::tests::check::backups::Backup;
-use ::tests::process::{Cluster, Member, Release, corestone_binary};
+use ::tests::process::{Cluster, Member, Release};
 use kit::fields::{number, text, value};
 use kit::grpc::{Client, Metadata, Method};
+use kit::runtime::{block_on, with_timeout};
 use prost_reflect::DynamicMessage;
 use tonic::Status;
 
-use crate::query::{RETRY_INTERVAL, assert_same_hash, leader, member_id, retry_rpc};
-use crate::{block_on, corestone, run_exclusively, three_members_on_tmpfs, with_timeout};
+use crate::query::{RETRY, assert_same_hash, ctl, leader, member_id, retry_rpc};
+use crate::{corestone, run_exclusively, three_members_on_tmpfs};
 
 /// The keys take more than the flow-control window and what a member sends ahead of it.
 const KEYS: usize = 10;
@@ -57,23 +56,13 @@ impl Target {
             Ok(_) => !is_compacted,
             Err(error) => is_compacted && error.message().contains("compacted"),
         };
-        with_timeout(async {
-            while !is_reached().await {
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
-        })
-        .await;
+        RETRY.until_async(&range, is_reached).await;
     }
 
     async fn wait_for_removal(&self) {
         let in_use =
             async || number(&self.rpc("Maintenance.Status", "").await.unwrap(), "dbSizeInUse");
-        with_timeout(async {
-            while VALUE_BYTES as i64 <= in_use().await {
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
-        })
-        .await;
+        RETRY.until_async("the removal", async || in_use().await < VALUE_BYTES as i64).await;
     }
 }
 
@@ -114,11 +103,7 @@ fn overtaken_backup(writer: &Member, exporter: &Member, keyspace: &str) -> Resul
 fn a_backup_of_a_shard_or_from_a_learner_outlasts_a_compaction() {
     let _guard = run_exclusively();
     let mut cluster = three_members_on_tmpfs();
-    let (host, port) = cluster.members()[0].binary_address();
-    let mut create = Command::new(corestone_binary());
-    create.args(["ctl", &format!("--endpoints={host}:{port}"), "--command-timeout=30s"]);
-    let created = create.args(["keyspace", "create", "orders", "--shards=2"]).output().unwrap();
-    assert!(created.status.success(), "{created:?}");
+    ctl(&cluster.members()[0]).ok("keyspace create orders --shards=2");
     for exporter in cluster.members() {
         overtaken_backup(&cluster.members()[0], exporter, "orders/1").unwrap();
     }

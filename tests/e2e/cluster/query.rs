@@ -1,17 +1,20 @@
 //! Blocking helpers that query a running cluster: send a gRPC request, find the leader, read a
 //! metric, and check that all members hold the same data.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use ::tests::process::Cluster;
+use ::tests::process::{Cluster, Member};
 use kit::fields::{id, number, value};
 use kit::grpc::{Client, Method};
+use kit::http;
+use kit::runtime::{block_on, with_timeout};
+use kit::scrape::Scrape;
+use kit::tool::Tool;
+use kit::wait::Wait;
 use prost_reflect::DynamicMessage;
 use tonic::Status;
 
-use crate::{TIMEOUT, block_on, with_timeout};
+use crate::TIMEOUT;
 
 /// Sends one request, given in protobuf text format, and waits up to [`TIMEOUT`] for the response.
 ///
@@ -31,15 +34,10 @@ pub fn retry_rpc(url: &str, name: &str, text: &str) -> DynamicMessage {
 
 /// Like [`retry_rpc`], but takes a message.
 pub fn retry_call(url: &str, name: &str, request: &DynamicMessage) -> DynamicMessage {
-    let (begin, method) = (Instant::now(), Method::named(name));
-    loop {
-        let call = async { Client::lazy(url).call(&method, request.clone(), &Vec::new()).await };
-        match block_on(with_timeout(call)) {
-            Ok(response) => return response,
-            Err(error) => assert!(begin.elapsed() < TIMEOUT, "{name} {request}: {error:?}"),
-        }
-        std::thread::sleep(RETRY_INTERVAL);
-    }
+    let method = Method::named(name);
+    let call = async || Client::lazy(url).call(&method, request.clone(), &Vec::new()).await;
+    let response = RETRY.poll(|| block_on(with_timeout(call())));
+    response.unwrap_or_else(|error| panic!("{name} {request}: {error:?}"))
 }
 
 /// A member's id.
@@ -52,18 +50,11 @@ pub fn member_id(url: &str) -> u64 {
 /// # Panics
 /// If there is none within [`TIMEOUT`].
 pub fn leader(cluster: &Cluster, among: &[usize]) -> usize {
-    let begin = Instant::now();
-    loop {
-        let leads = |&&member: &&usize| {
-            let status = rpc(&cluster.client_url(member), "Maintenance.Status", "");
-            status.is_ok_and(|status| id(&status, "leader") == id(&status, "header.member_id"))
-        };
-        if let Some(&leader) = among.iter().find(leads) {
-            return leader;
-        }
-        assert!(begin.elapsed() < TIMEOUT, "no leader was elected");
-        std::thread::sleep(RETRY_INTERVAL);
-    }
+    let leads = |&&member: &&usize| {
+        let status = rpc(&cluster.client_url(member), "Maintenance.Status", "");
+        status.is_ok_and(|status| id(&status, "leader") == id(&status, "header.member_id"))
+    };
+    *RETRY.until("a leader is elected", || among.iter().find(leads))
 }
 
 /// Returns `all` without `one`.
@@ -76,29 +67,17 @@ pub fn without(all: &[usize], one: usize) -> Vec<usize> {
 /// # Panics
 /// If it does not within [`TIMEOUT`].
 pub fn wait_for_metric(url: &str, name: &str, at_least: u64) {
-    let begin = Instant::now();
-    while metric(url, name) < at_least {
-        assert!(begin.elapsed() < TIMEOUT, "{name} stays below {at_least}");
-        std::thread::sleep(RETRY_INTERVAL);
-    }
+    WAIT.until(&format!("{name} reaches {at_least}"), || at_least <= metric_or_zero(url, name));
 }
 
 /// The value of the metric `name`, or 0 if it is missing or the member is unreachable.
-pub fn metric(url: &str, name: &str) -> u64 {
-    let text = http_get(url, "/metrics").unwrap_or_default();
-    let values = text.lines().filter_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-    values.into_iter().next().unwrap_or(0)
+pub fn metric_or_zero(url: &str, name: &str) -> u64 {
+    let response = http::try_get(url, "/metrics").ok();
+    response.and_then(|it| Scrape(it.body()).value(name)).unwrap_or(0)
 }
 
-/// The whole response, with its status line.
-pub fn http_get(url: &str, path: &str) -> std::io::Result<String> {
-    let address = url.trim_start_matches("http://");
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text)?;
-    Ok(text)
+pub fn ctl(member: &Member) -> Tool {
+    Tool::ctl_within(member, TIMEOUT)
 }
 
 /// Asserts that all `members` have the same hash at the newest revision that any of them reports,
@@ -131,5 +110,8 @@ pub fn median(mut all: Vec<Duration>) -> Duration {
     all[all.len() / 2]
 }
 
+pub const WAIT: Wait = Wait::up_to(TIMEOUT);
+/// For a cheap step, and for one after which the test must act at once.
+pub const RETRY: Wait = WAIT.every_ms(RETRY_INTERVAL.as_millis() as u64);
 /// The delay before a failed request is retried.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(10);

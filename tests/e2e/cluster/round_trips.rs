@@ -4,12 +4,11 @@
 use ::tests::process::{Cluster, Release};
 use kit::fields::number;
 use kit::grpc::Client;
+use kit::runtime::{block_on, with_timeout};
 
 use crate::load::{Load, Record, verify};
 use crate::query::{assert_same_hash, leader, member_id, retry_rpc};
-use crate::{
-    block_on, corestone, run_exclusively, run_in_pairs, three_members_on_tmpfs, with_timeout,
-};
+use crate::{corestone, run_exclusively, run_in_pairs, three_members_on_tmpfs};
 
 const ALL: [usize; 3] = [0, 1, 2];
 

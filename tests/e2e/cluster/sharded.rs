@@ -1,16 +1,18 @@
 //! Tests a sharded keyspace on real members, through `corestone-client` and `corestone ctl`.
 
 use std::collections::BTreeMap;
-use std::process::{Command, Output, Stdio};
 
-use ::tests::process::{Cluster, corestone_binary};
+use ::tests::process::Cluster;
 use api::random::Random;
 use corestone_client::{
     Client, DeleteRangeRequest, EventType, KeyspaceOptions, Options, PutRequest, RangeRequest,
     ShardedClient, ShardedWatch, SortOrder, Txn, WatchRequest,
 };
+use kit::runtime::{block_on, with_timeout};
+use kit::tool::Outcome;
 
-use crate::{TIMEOUT, block_on, corestone, run_exclusively, run_in_pairs, with_timeout};
+use crate::query::ctl;
+use crate::{TIMEOUT, corestone, run_exclusively, run_in_pairs};
 
 const SHARDS: u16 = 4;
 
@@ -198,22 +200,12 @@ async fn until_direct(shard: &Client) -> u64 {
 fn ctl_administers_every_shard() {
     let _guard = run_in_pairs();
     let cluster = Cluster::start(&corestone(), 1, &["--bcrypt-cost=4"]);
-    let run = |line: &str| -> Output {
-        let mut command = Command::new(corestone_binary());
-        command.args(["ctl", "--command-timeout=30s", "--endpoints", &endpoints(&cluster)[0]]);
-        command.args(line.split(' ')).env("CORESTONE_KEYSPACE", "jobs");
-        command.stdin(Stdio::null()).output().unwrap()
+    let run = |line: &str| {
+        let mut command = ctl(&cluster.members()[0]).command(line.split(' '));
+        Outcome::of(command.env("CORESTONE_KEYSPACE", "jobs"), "")
     };
-    let prints = |line: &str| {
-        let output = run(line);
-        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap()
-    };
-    let fails = |line: &str, text: &str| {
-        let output = run(line);
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && error.contains(text), "{line}: {error}");
-    };
+    let prints = |line: &str| run(line).result().expect(line);
+    let fails = |line: &str, text: &str| drop(run(line).fails_with(text));
     fails("get a", "no keyspace has this name");
     let flags = "--shards=3 --quota-backend-bytes=50000000 --auto-compaction-retention=90m";
     assert_eq!(prints(&format!("keyspace create jobs {flags}")), "Keyspace jobs created\n");

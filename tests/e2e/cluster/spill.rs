@@ -6,11 +6,12 @@ use ::tests::check::backups::Backup;
 use ::tests::process::{Member, Mount};
 use kit::fields::value;
 use kit::grpc::{Client, Method};
+use kit::runtime::{block_on, with_timeout};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-use crate::full_disk::{connect, ctl, start_with_shards};
-use crate::query::RETRY_INTERVAL;
-use crate::{TIMEOUT, block_on, corestone, run_in_pairs, with_timeout};
+use crate::full_disk::{connect, start_with_shards};
+use crate::query::{RETRY, ctl};
+use crate::{TIMEOUT, corestone, run_in_pairs};
 
 /// The keys take more than the smallest window, of 16 MiB.
 const KEYS: usize = 200;
@@ -30,12 +31,7 @@ fn spill_sizes(member: &Member) -> Vec<u64> {
 }
 
 async fn wait_for_no_files(member: &Member) {
-    with_timeout(async {
-        while !spill_sizes(member).is_empty() {
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-    })
-    .await;
+    RETRY.until_async("the files are gone", async || spill_sizes(member).is_empty()).await;
 }
 
 /// Receives the first piece of a backup. The returned function receives the rest.
@@ -92,7 +88,7 @@ fn spill_files_end_with_their_backups_and_give_way_on_a_full_disk() {
         fill_disk(member, &mount);
         while spill_sizes(member).iter().any(|size_bytes| 0 < *size_bytes) {
             client.put("later", vec![7; 1 << 20]).await.unwrap();
-            ctl(member, "--keyspace=wide defrag");
+            ctl(member).ok("--keyspace=wide defrag");
         }
         assert!(first().await == expected);
         member.log().wait_for(WARNING, TIMEOUT).unwrap();
@@ -106,7 +102,7 @@ fn spill_files_end_with_their_backups_and_give_way_on_a_full_disk() {
         mount.change("remount,size=2g");
         let _unread = begin(member).await;
         assert_eq!(spill_sizes(member).len(), 1);
-        ctl(member, "keyspace drop wide --yes");
+        ctl(member).ok("keyspace drop wide --yes");
         wait_for_no_files(member).await;
     });
     member.kill();

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use ::tests::process::{Cluster, Member, Release};
 use engine::page::map::PAGE_SIZE_BYTES;
@@ -12,10 +11,9 @@ use engine::page::meta::{Meta, choose_meta};
 use kit::fields::{id, list, number, text};
 
 use crate::formats::{CLUSTER_VERSION, NEWEST};
-use crate::hosted::{ctl, try_ctl};
 use crate::load::{Load, verify};
 use crate::query::{
-    RETRY_INTERVAL, assert_same_hash, leader, member_id, retry_rpc, rpc, wait_for_metric,
+    WAIT, assert_same_hash, ctl, leader, member_id, retry_rpc, rpc, wait_for_metric,
 };
 use crate::{TIMEOUT, corestone, run_exclusively};
 
@@ -47,20 +45,20 @@ fn upgrade_from(release: Release) {
     rollout.use_mixed_cluster();
     rollout.restart_as(1, None);
     rollout.use_mixed_cluster();
-    let status = ctl(rollout.cluster.member(0), "endpoint status --cluster");
+    let status = ctl(rollout.cluster.member(0)).ok("endpoint status --cluster");
     let count = |ending: String| status.lines().filter(|line| line.ends_with(&ending)).count();
     let (name, version) = (reported_name(release), release.cluster_version);
     assert_eq!(count(format!(", {name}, {version}, {version}")), 1, "{status}");
     assert_eq!(count(format!(", {}, {version}, {NEWEST}", shard::config::RELEASE)), 2, "{status}");
     if is_switching {
-        let refusal = try_ctl(rollout.cluster.member(0), "cluster upgrade").unwrap_err();
+        let refusal = ctl(rollout.cluster.member(0)).run("cluster upgrade").result().unwrap_err();
         assert!(refusal.contains("runs an older release"), "{refusal}");
     }
     rollout.restart_as(2, None);
     // Until the version switch, a member can go back.
     rollout.restart_as(1, Some(&older));
     rollout.restart_as(1, None);
-    ctl(rollout.cluster.member(2), "cluster upgrade");
+    ctl(rollout.cluster.member(2)).ok("cluster upgrade");
     rollout.urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, NEWEST));
     rollout.wait_for_writes();
 
@@ -106,7 +104,7 @@ impl Rollout {
         retry_rpc(&urls[0], "Lease.LeaseGrant", "ID: 7 TTL: 600");
         let has_keyspaces = KEYSPACES_VERSION <= release.cluster_version;
         if has_keyspaces {
-            ctl(cluster.member(0), &format!("keyspace create parts --shards={SHARDS}"));
+            ctl(cluster.member(0)).ok(&format!("keyspace create parts --shards={SHARDS}"));
         }
         let load = Some(Load::start(&urls, Vec::new()));
         let rollout = Rollout { cluster, urls, load, older: older.to_owned(), has_keyspaces };
@@ -139,7 +137,7 @@ impl Rollout {
         let older = self.older.clone();
         for (next_leader, learner_binary) in [(0, Some(older.as_path())), (2, None)] {
             let target = format!("targetID: {}", member_id(&self.urls[next_leader]));
-            wait_until("the leadership moves", || {
+            WAIT.until("the leadership moves", || {
                 let url = &self.urls[leader(&self.cluster, &ALL)];
                 rpc(url, "Maintenance.MoveLeader", &target).map(drop)
             });
@@ -170,12 +168,12 @@ impl Rollout {
         let member = &self.cluster.members()[at];
         let backup = member.data_directory().with_file_name(format!("{revision}.db"));
         if self.has_keyspaces {
-            ctl(member, &format!("snapshot save {}", backup.display()));
-            ctl(&self.cluster.members()[0], "cluster check --wait 30s");
+            ctl(member).ok(&format!("snapshot save {}", backup.display()));
+            ctl(&self.cluster.members()[0]).ok("cluster check --wait 30s");
             for key in 0..2 * SHARDS {
-                ctl(member, &format!("--keyspace parts put k{key} {revision}"));
+                ctl(member).ok(&format!("--keyspace parts put k{key} {revision}"));
             }
-            let values = ctl(member, "--keyspace parts get --prefix k --print-value-only");
+            let values = ctl(member).ok("--keyspace parts get --prefix k --print-value-only");
             assert_eq!(values, format!("{revision}\n").repeat(2 * SHARDS));
         }
     }
@@ -193,7 +191,7 @@ impl Rollout {
         let read = r#"key: "v1100" serializable: true"#;
         let found = |url: &str| list(&retry_rpc(url, "KV.Range", read), "kvs");
         let (url, expected) = (self.cluster.client_url(learner), found(&self.urls[0]));
-        wait_until("the learner catches up", || (found(&url) == expected).then_some(()).ok_or(""));
+        WAIT.until("the learner catches up", || found(&url) == expected);
         retry_rpc(&self.urls[0], "Cluster.MemberRemove", &format!("ID: {id}"));
         self.cluster.member(learner).kill();
     }
@@ -209,7 +207,7 @@ impl Rollout {
         verify(&self.cluster, &ALL, &records);
         assert_same_hash(&self.cluster, &ALL);
         // An idle group takes a checkpoint, whose meta page depends on every other page.
-        wait_until("the members' checkpoints are equal", || {
+        WAIT.until("the members' checkpoints are equal", || {
             let all = ALL.map(|number| newest_checkpoints(&self.cluster.members()[number]));
             let is_current = |meta: &Meta| applied_index <= meta.applied_index;
             let is_equal = all[0].get("default.pages").is_some_and(is_current)
@@ -241,13 +239,5 @@ fn assert_no_complaints(member: &Member) {
     for complaint in ["protocol error", "data inconsistency", "older than a peer remembers"] {
         let log = member.log();
         assert!(!log.contains(complaint), "{}: {complaint}\n{}", member.name(), log.tail(20));
-    }
-}
-
-fn wait_until<E: std::fmt::Debug>(what: &str, mut check: impl FnMut() -> Result<(), E>) {
-    let begin = Instant::now();
-    while let Err(state) = check() {
-        assert!(begin.elapsed() < TIMEOUT, "timed out waiting until {what}: {state:#?}");
-        std::thread::sleep(RETRY_INTERVAL);
     }
 }

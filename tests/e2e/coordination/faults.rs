@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::network::{Flow, Impairment};
+use kit::relay::Flow;
+
+use crate::network::Impairment;
 use crate::oracle::TTL_S;
 use crate::services::prepare_bulk_reads;
 use crate::site::{ALL, LEARNER, Site, TIMEOUT};
@@ -86,7 +88,7 @@ impl Fault {
             Fault::CutFromClients => (Flow::Open, Flow::Cut),
             Fault::CutFromAll => (Flow::Cut, Flow::Cut),
             Fault::Throttle => {
-                let bytes_per_s = 20_000 + site.random.below(30_000) as u32;
+                let bytes_per_s = 20_000 + site.random.below(30_000);
                 let delay = Duration::from_millis(site.random.below(40));
                 let flow = Flow::Throttled { bytes_per_s, delay };
                 (flow, flow)

@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use api::random::Random;
 use corestone_client::{Error, LockGuard, Session, Txn};
+use kit::relay::Flow;
 use tokio::time::{sleep, timeout};
 
-use crate::network::{Caller, Flow, Network};
+use crate::network::{Caller, Network};
 use crate::oracle::{Oracle, POLL_INTERVAL, RECOVERY_MAX, TTL_S, Violation};
 use crate::site::{ALL, Site};
 use crate::store::{Store, prepare};

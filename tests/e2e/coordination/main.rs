@@ -34,11 +34,7 @@ async fn sharded_in_order(options: ScopedOptions) -> Result<ShardedClient, Error
 
 #[test]
 fn locks_leases_and_caches_outlast_the_faults_of_one_member() {
-    let seeds = std::env::var("CORESTONE_TEST_SEEDS").map_or(SEEDS, |text| {
-        let (first, end) = text.split_once("..").expect("CORESTONE_TEST_SEEDS is a range");
-        first.parse().unwrap()..end.parse().unwrap()
-    });
-    assert!(!seeds.is_empty(), "CORESTONE_TEST_SEEDS does not include its end");
+    let seeds = kit::random::seeds_or(SEEDS);
     assert_all_pass(seeds.map(Plan::new));
 }
 

@@ -1,7 +1,8 @@
 //! Runs the registrations, caches and writers with the client of release 0.2.0, which has no locks.
 //! They must pass without faults. With faults they must fail, or the suite has become too weak.
 //!
-//! `older-client.sh` builds this program.
+//! `older-client.sh` builds this program. It includes the parts of the kit that it needs as modules,
+//! because the whole kit depends on the crates of this release.
 #![allow(dead_code, reason = "the suite uses the rest")]
 
 extern crate self as kit;
@@ -12,14 +13,24 @@ mod ca;
 mod faults;
 mod network;
 mod oracle;
+#[path = "../../ports.rs"]
+mod ports;
 #[path = "../../process/mod.rs"]
 pub mod process;
+#[path = "../../kit/relay.rs"]
+mod relay;
 mod run;
+#[path = "../../kit/runtime.rs"]
+mod runtime;
 mod services;
 mod site;
 #[path = "../../skip.rs"]
 mod skip;
 mod store;
+#[path = "../../kit/tool.rs"]
+mod tool;
+#[path = "../../kit/wait.rs"]
+mod wait;
 
 use corestone_client::{Client, Error, ScopedOptions, ShardedClient};
 use faults::Fault;

@@ -3,23 +3,25 @@
 //! The clients reach each member's TLS port through a relay. The operator uses a port without TLS. Only
 //! that one is advertised, and a client with TLS ignores it, so no client finds a way around the relays.
 
-use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use ::tests::process::{IoDriver, Member, Program, corestone_binary};
+use ::tests::process::{IoDriver, Member, Program};
 use api::random::Random;
 use corestone_client::{
     Client, ClusterMember, Credentials, Error, Options, RangeRequest, ScopedOptions,
 };
 use kit::ca::CertificateAuthority;
+use kit::runtime::new_runtime;
+use kit::tool::Tool;
+use kit::wait::Wait;
 use rcgen::ExtendedKeyUsagePurpose::ServerAuth;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::network::{Caller, Network};
-use crate::oracle::{Oracle, POLL_INTERVAL};
+use crate::oracle::Oracle;
 use crate::run::Plan;
 use crate::store::Store;
 
@@ -49,7 +51,7 @@ pub struct Site {
 
 impl Site {
     pub fn start(plan: &Plan) -> Site {
-        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let runtime = new_runtime();
         let (running, stopped) = oneshot::channel();
         let mut site = Site {
             _running: running,
@@ -134,13 +136,8 @@ impl Site {
     }
 
     fn ctl(&self, words: &str) {
-        let output = Command::new(corestone_binary())
-            .args(["ctl", "--user=root:secret", "--endpoints", &plain_url(&self.members[0])])
-            .arg(format!("--command-timeout={TIMEOUT:?}"))
-            .args(words.split(' '))
-            .output()
-            .unwrap();
-        assert!(output.status.success(), "ctl {words}: {output:?}");
+        let flags = format!("--user=root:secret --command-timeout={TIMEOUT:?}");
+        Tool::plain_ctl(&plain_url(&self.members[0])).with(&flags).ok(words);
     }
 
     /// Repeats one of the operator's steps at a member until it has a result.
@@ -151,15 +148,13 @@ impl Site {
         group: &str,
         step: impl AsyncFn(Client) -> Result<Option<T>, Error>,
     ) -> T {
-        let began = Instant::now();
-        loop {
+        Wait::up_to(TIMEOUT).every_ms(100).until(&format!("{group} at m{at}"), || {
             let options = options([plain_url(&self.members[at])]).in_keyspace(group);
             match self.block_on(async { step(Client::connect_scoped(options).await?).await }) {
-                Ok(Some(result)) => return result,
-                other => assert!(began.elapsed() < TIMEOUT, "{group} at m{at}: {:?}", other.err()),
+                Ok(Some(result)) => Ok(result),
+                other => Err(other.err()),
             }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        })
     }
 
     /// The Raft groups that the clients use.

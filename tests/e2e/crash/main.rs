@@ -20,6 +20,8 @@ use ::tests::process::{IoDriver, Member, Program, StartError, uring};
 use corestone_client::Client;
 use kit::random;
 use kit::random::{Random, chance, duration_below};
+use kit::runtime::block_on;
+use kit::tool::binary_endpoint;
 use load::{Round, Start};
 use operation::Weight;
 use recover::Expected;
@@ -45,7 +47,7 @@ fn fifty_kills_under_load_on_one_data_directory() {
             if weight == Weight::Heavy { LIFE_HEAVY_MAX } else { LIFE_MAX },
         );
         round = block_on(async {
-            let endpoint = endpoint(&member);
+            let endpoint = binary_endpoint(&member);
             let client = Client::connect([endpoint.as_str()]).await.unwrap();
             let began = Instant::now();
             expected.check(&client, round, &mut random).await;
@@ -68,7 +70,7 @@ fn fifty_kills_under_load_on_one_data_directory() {
         }
         member.restart();
         round = block_on(async {
-            let client = Client::connect([endpoint(&member)]).await.unwrap();
+            let client = Client::connect([binary_endpoint(&member)]).await.unwrap();
             expected.check(&client, round, &mut random).await;
             expected.check_whole_history(&client).await;
             Round::default()
@@ -117,7 +119,7 @@ fn a_member_killed_during_start_up_starts_again() {
             panic!("attempt {attempt} with {program:?}: {error:?}");
         }
         block_on(async {
-            let client = Client::connect([endpoint(&member)]).await.unwrap();
+            let client = Client::connect([binary_endpoint(&member)]).await.unwrap();
             let put = client.put("key", "value").await.unwrap();
             assert_eq!(put.header.revision, 2, "a new store begins at revision 1");
         });
@@ -137,18 +139,6 @@ fn try_restart(member: &mut Member) -> Result<(), StartError> {
 /// The portable driver, and the io_uring driver if it is available.
 fn drivers() -> Vec<Program> {
     uring().into_iter().chain([Program::Corestone(IoDriver::Portable)]).collect()
-}
-
-fn endpoint(member: &Member) -> String {
-    let (host, port) = member.binary_address();
-    format!("{host}:{port}")
-}
-
-fn block_on<T>(work: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let result = runtime.block_on(work);
-    runtime.shutdown_background();
-    result
 }
 
 const KILLS: usize = 50;

@@ -43,11 +43,7 @@ const PROCEDURES: [Procedure; 7] = [
 
 #[test]
 fn the_procedures_of_the_manual_keep_every_keyspace() {
-    let seeds = std::env::var("CORESTONE_TEST_SEEDS").map_or(SEEDS, |text| {
-        let (first, end) = text.split_once("..").expect("CORESTONE_TEST_SEEDS is a range");
-        first.parse().unwrap()..end.parse().unwrap()
-    });
-    assert!(!seeds.is_empty(), "CORESTONE_TEST_SEEDS does not include its end");
+    let seeds = kit::random::seeds_or(SEEDS);
     let (seeds, failed) = (Mutex::new(seeds), Mutex::new(Vec::new()));
     let work = || {
         for seed in std::iter::from_fn(|| seeds.lock().unwrap().next()) {

@@ -14,6 +14,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use corestone_client::{Client, Credentials, Error, Options, RangeRequest, ScopedOptions};
+use kit::runtime::block_on;
+use kit::wait::Wait;
 use rustls::ClientConfig;
 
 use crate::leases::{self, Holder};
@@ -25,19 +27,11 @@ const GROUPS: [&str; 5] = ["default", "events", "orders", "users/0", "users/1"];
 
 /// Repeats a step that the manual says to repeat, or to wait for.
 #[track_caller]
-pub fn eventually<T>(what: &str, mut step: impl FnMut() -> Result<T, String>) -> T {
-    let began = Instant::now();
-    loop {
-        match step() {
-            Ok(value) => return value,
-            Err(error) => assert!(began.elapsed() < TIMEOUT, "Endless: {what}: {error}"),
-        }
-        std::thread::sleep(2 * PAUSE);
+pub fn eventually<T>(what: &str, step: impl FnMut() -> Result<T, String>) -> T {
+    match Wait::up_to(TIMEOUT).every_ms(200).poll(step) {
+        Ok(value) => value,
+        Err(error) => panic!("Endless: {what}: {error}"),
     }
-}
-
-fn block_on<T>(work: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
 }
 
 pub struct Group {

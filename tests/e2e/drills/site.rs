@@ -1,8 +1,6 @@
 //! The hosts of a drill, and the operator's shell.
 
 use std::cell::RefCell;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
@@ -10,10 +8,12 @@ use std::time::Instant;
 use ::tests::process::{IoDriver, Member, Mount, Program, corestone_binary};
 use api::random::Random;
 use kit::ca::CertificateAuthority;
+use kit::http;
+use kit::relay::Relay;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
 use crate::has_older_manual;
-use crate::link::Link;
+use crate::link;
 use crate::oracle::{Oracle, TIMEOUT, eventually};
 
 pub const DISK_SIZE: &str = "2g";
@@ -37,7 +37,7 @@ pub struct Host {
     /// `None` without the right to mount.
     pub disk: Option<Mount>,
     pub member: Member,
-    pub link: Link,
+    pub link: Relay,
     scheme: &'static str,
 }
 
@@ -50,7 +50,7 @@ impl Host {
         member.add_flag(&format!("--cores={}", 3 + random.below(2)));
         let disk = Mount::tmpfs(DISK_SIZE, member.data_directory().parent().unwrap());
         let scheme = if ca.is_some() { "https" } else { "http" };
-        let mut host = Host { disk, link: Link::to(&member.peer_url()), member, scheme };
+        let mut host = Host { disk, link: link::to(&member.peer_url()), member, scheme };
         host.listen();
         ca.inspect(|ca| host.use_certificates(ca));
         host
@@ -98,15 +98,9 @@ impl Host {
 
     /// The response to an HTTP request without TLS. It is an error unless its status is 200.
     pub fn get(&self, path: &str) -> Result<String, String> {
-        let (url, mut text) = (self.member.client_url(), String::new());
-        let mut stream =
-            TcpStream::connect(&url["http://".len()..]).map_err(|it| it.to_string())?;
-        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let request =
-            format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        let sent = stream.write_all(request.as_bytes());
-        sent.and_then(|()| stream.read_to_string(&mut text)).map_err(|it| it.to_string())?;
-        if text.starts_with("HTTP/1.1 200") { Ok(text) } else { Err(text) }
+        let response =
+            http::try_get(&self.member.client_url(), path).map_err(|it| it.to_string())?;
+        if response.status == 200 { Ok(response.text) } else { Err(response.text) }
     }
 
     /// Kills the member, and empties its disk.

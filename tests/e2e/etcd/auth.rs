@@ -6,10 +6,10 @@ use std::process::Command;
 use ::tests::process::{Cluster, IoDriver, Member, Program, etcd_binary, etcdutl_binary};
 use kit::fields::text;
 use kit::grpc::{Client, Metadata, Method};
+use kit::runtime::block_on;
 use tonic::{Code, Status};
 
 use crate::backup::{corestone_snapshot, restore_flags, save, stdout_of};
-use crate::block_on;
 
 /// The requests that create the test users and then enable authentication.
 const USERS: [(&str, &str); 7] = [

@@ -9,9 +9,8 @@ use ::tests::process::{
 };
 use kit::fields::{list, number, text, value};
 use kit::grpc::{Client, Metadata, Method, Stream};
+use kit::runtime::{block_on, with_timeout};
 use prost_reflect::DynamicMessage;
-
-use crate::{block_on, with_timeout};
 
 const EVERYTHING: &str = r#"key: "\000" range_end: "\000""#;
 const KEYS: usize = 300;

@@ -1,16 +1,15 @@
 //! Tests authentication with passwords and with TLS client certificates on the binary protocol,
 //! corestone's own alternative to gRPC.
 
-use std::process::Command;
-
 use ::tests::ports::free_port;
-use ::tests::process::{Cluster, IoDriver, Member, Program, corestone_binary};
+use ::tests::process::{Cluster, IoDriver, Member, Program};
 use kit::ca::CertificateAuthority;
 use kit::grpc::Client;
+use kit::runtime::block_on;
+use kit::tool::{Tool, binary_endpoint};
 use rcgen::ExtendedKeyUsagePurpose;
 
 use crate::auth::{enable, login, rpc_as};
-use crate::block_on;
 
 const NO_USER: &str = "Error: etcdserver: user name is empty\n";
 const WRONG_PASSWORD: &str =
@@ -19,15 +18,8 @@ const DENIED: &str = "Error: etcdserver: permission denied\n";
 
 /// Runs `corestone ctl` and returns its standard output followed by its standard error.
 fn ctl(endpoint: &str, words: &[&str]) -> String {
-    let mut command = Command::new(corestone_binary());
-    let output = command.args(["ctl", &format!("--endpoints={endpoint}")]).args(words).output();
-    let output = output.unwrap();
-    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
-}
-
-fn endpoint(member: &Member) -> String {
-    let (host, port) = member.binary_address();
-    format!("{host}:{port}")
+    let outcome = Tool::plain_ctl(endpoint).run_words(words);
+    outcome.stdout + &outcome.stderr
 }
 
 /// A password works on every member. An open connection needs it as soon as authentication is
@@ -35,7 +27,8 @@ fn endpoint(member: &Member) -> String {
 pub fn check_passwords() {
     let program = Program::Corestone(IoDriver::Auto);
     let cluster = Cluster::start(&program, 3, &["--bcrypt-cost=4"]);
-    let endpoints = [cluster.client_url(0), cluster.client_url(1), endpoint(&cluster.members()[2])];
+    let endpoints =
+        [cluster.client_url(0), cluster.client_url(1), binary_endpoint(&cluster.members()[2])];
     let ann = |password: &str| corestone_client::Credentials {
         name: "ann".to_owned(),
         password: password.to_owned(),
@@ -86,7 +79,7 @@ pub fn check_passwords() {
 #[test]
 fn a_client_is_sent_to_the_kind_of_port_that_it_uses() {
     let member = Member::start(&Program::Corestone(IoDriver::Auto), &[]);
-    for url in [member.client_url(), format!("http://{}", endpoint(&member))] {
+    for url in [member.client_url(), format!("http://{}", binary_endpoint(&member))] {
         block_on(async {
             let client = corestone_client::Client::connect([url.clone()]).await.unwrap();
             assert_eq!(client.member_list().await.unwrap().body[0].binary_urls, [url]);

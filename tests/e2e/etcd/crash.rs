@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use ::tests::process::{Member, Program};
 use kit::fields::{list, number, text};
 use kit::grpc::Client;
-
-use crate::{block_on, with_timeout};
+use kit::runtime::{block_on, with_timeout};
 
 /// Runs several rounds of concurrent writes, each ended by a kill and a restart.
 pub fn kill_under_load(program: &Program) {

@@ -9,8 +9,8 @@
 //! A failure prints its seed. Set `CORESTONE_TEST_SEEDS=7..100` to run other seeds.
 
 use ::tests::process::{IoDriver, Member, Program, etcd_binary};
+use kit::runtime::block_on;
 
-use crate::block_on;
 use crate::script::Runner;
 
 /// Sends each seed's requests to both programs.

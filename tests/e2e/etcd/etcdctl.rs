@@ -15,6 +15,7 @@ use std::time::Duration;
 use ::tests::process::{Cluster, LogCapture, Member, Program, etcdctl_binary};
 use kit::fields::id;
 use kit::grpc::Client;
+use kit::runtime::block_on;
 
 use crate::normalize::without_ports;
 use crate::script::{Script, Step, conclude, script_path};
@@ -82,9 +83,8 @@ struct Shell {
 
 impl Shell {
     fn new(tool: PathBuf, member: &Member) -> Shell {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let endpoint = member.client_url();
-        let status = runtime.block_on(async {
+        let status = block_on(async {
             Client::connect(&endpoint).await.rpc("Maintenance.Status", "").await.unwrap()
         });
         let hexadecimal = |path: &str| format!("{:x}", id(&status, path));

@@ -5,10 +5,13 @@ use ::tests::ports::free_port;
 use ::tests::process::{Cluster, Member, Program};
 use kit::fields::list;
 use kit::grpc::Client;
+use kit::http;
+use kit::runtime::{block_on, with_timeout};
+use kit::scrape::metric;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::{block_on, with_timeout};
+use crate::WAIT;
 
 /// An HTTP request whose response is read incrementally.
 struct HttpStream {
@@ -71,55 +74,50 @@ pub fn disabled(program: &Program) {
 /// that proxies add.
 pub fn fields(program: &Program) {
     let member = Member::start(program, &[]);
-    block_on(async {
-        let post =
-            async |path: &str, fields: &str, body: &str| post(&member, path, fields, body).await;
-        assert!(post("lock/lock", "", r#"{"name":"bA=="}"#).await.contains(" 200 OK"));
-        let late = post("lock/lock", "Grpc-Timeout: 300m\r\n", r#"{"name":"bA=="}"#).await;
-        assert!(late.contains(" 504 ") && late.contains("context deadline exceeded"), "{late}");
-        let watch = r#"{"create_request":{"key":"YQ=="}}"#;
-        let late = post("watch", "Grpc-Timeout: 300m\r\n", watch).await;
-        assert!(late.contains(r#""created":true"#), "{late}");
-        assert!(late.contains("context deadline exceeded"), "{late}");
-        let response = post("kv/range", "Grpc-Timeout: soon\r\n", GET).await;
-        assert!(
-            response.contains(" 400 ") && response.contains("invalid grpc-timeout: soon"),
-            "{response}"
-        );
+    let post = |path: &str, fields: &str, body: &str| post(&member, path, fields, body);
+    assert!(post("lock/lock", "", r#"{"name":"bA=="}"#).contains(" 200 OK"));
+    let late = post("lock/lock", "Grpc-Timeout: 300m\r\n", r#"{"name":"bA=="}"#);
+    assert!(late.contains(" 504 ") && late.contains("context deadline exceeded"), "{late}");
+    let watch = r#"{"create_request":{"key":"YQ=="}}"#;
+    let late = post("watch", "Grpc-Timeout: 300m\r\n", watch);
+    assert!(late.contains(r#""created":true"#), "{late}");
+    assert!(late.contains("context deadline exceeded"), "{late}");
+    let response = post("kv/range", "Grpc-Timeout: soon\r\n", GET);
+    assert!(
+        response.contains(" 400 ") && response.contains("invalid grpc-timeout: soon"),
+        "{response}"
+    );
 
-        let many = "X-Field: of some proxy\r\n".repeat(200);
-        let large = format!("Cookie: {}\r\n", "c".repeat(40_000));
-        for fields in [many, large] {
-            assert!(post("kv/range", &fields, GET).await.contains(" 200 OK"));
-        }
+    let many = "X-Field: of some proxy\r\n".repeat(200);
+    let large = format!("Cookie: {}\r\n", "c".repeat(40_000));
+    for fields in [many, large] {
+        assert!(post("kv/range", &fields, GET).contains(" 200 OK"));
+    }
 
-        let token = enable_auth(&member).await;
-        for name in ["Authorization", "Grpc-Metadata-Token", "Grpc-Metadata-Authorization"] {
-            let response = post("kv/range", &format!("{name}: {token}\r\n"), GET).await;
-            assert!(response.contains(" 200 OK"), "{name}: {response}");
-        }
-        assert!(post("kv/range", "", GET).await.contains(" 400 "));
-    });
+    let token = enable_auth(&member);
+    for name in ["Authorization", "Grpc-Metadata-Token", "Grpc-Metadata-Authorization"] {
+        let response = post("kv/range", &format!("{name}: {token}\r\n"), GET);
+        assert!(response.contains(" 200 OK"), "{name}: {response}");
+    }
+    assert!(post("kv/range", "", GET).contains(" 400 "));
 }
 
 /// Posts to the gateway with the extra headers `fields`, and returns the full response.
-pub async fn post(member: &Member, path: &str, fields: &str, body: &str) -> String {
-    let head = format!("POST /v3/{path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n{fields}");
-    let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
-    exchange(member.client_url().strip_prefix("http://").unwrap(), &request).await
+pub fn post(member: &Member, path: &str, fields: &str, body: &str) -> String {
+    http::post(&member.client_url(), &format!("/v3/{path}"), fields, body).text
 }
 
 /// Creates the root user, enables authentication, and returns root's token.
-pub async fn enable_auth(member: &Member) -> String {
+pub fn enable_auth(member: &Member) -> String {
     let root = r#"{"name":"root","password":"pw"}"#;
     for (path, body) in [
         ("auth/user/add", root),
         ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
         ("auth/enable", "{}"),
     ] {
-        assert!(post(member, path, "", body).await.contains(" 200 OK"));
+        assert!(post(member, path, "", body).contains(" 200 OK"));
     }
-    let response = post(member, "auth/authenticate", "", root).await;
+    let response = post(member, "auth/authenticate", "", root);
     response.split_once(r#""token":"#).unwrap().1.split('"').nth(1).unwrap().to_owned()
 }
 
@@ -151,7 +149,7 @@ pub fn streams(program: &Program) {
         drop(watch);
         let name =
             r#"etcd_server_client_requests_total{client_api_version="unknown",type="unary"}"#;
-        assert!(PUTS as u64 <= metric(&member, name).await);
+        assert!(PUTS as u64 <= metric(&member.client_url(), name));
 
         client.rpc("Lease.LeaseGrant", "ID: 1 TTL: 100").await.unwrap();
         client.rpc("Lease.LeaseGrant", "ID: 2 TTL: 100").await.unwrap();
@@ -162,17 +160,15 @@ pub fn streams(program: &Program) {
         drop(waits);
         wait_for_lock_keys(&client, 1).await;
         let name = "etcd_debugging_mvcc_watcher_total";
-        with_timeout(async { while metric(&member, name).await != 0 {} }).await;
+        WAIT.until_async("the watches end", async || metric(&member.client_url(), name) == 0).await;
     });
 }
 
 /// Waits until `count` clients hold or wait for the lock.
 pub async fn wait_for_lock_keys(client: &Client, count: usize) {
     let all = r#"key: "l/" range_end: "l0""#;
-    with_timeout(async {
-        while list(&client.rpc("KV.Range", all).await.unwrap(), "kvs").len() != count {}
-    })
-    .await;
+    let found = async || list(&client.rpc("KV.Range", all).await.unwrap(), "kvs").len();
+    WAIT.until_async("the keys of the lock", async || found().await == count).await;
 }
 
 /// A member that is waiting for its peers reports that it is live but not ready.
@@ -184,36 +180,15 @@ pub fn probes_without_peers(program: &Program) {
     let all: Vec<_> = cluster.members().iter().map(Member::initial_cluster_entry).collect();
     cluster.member(0).set_initial_cluster(&all.join(","), false);
     cluster.member(0).spawn();
-    block_on(async {
-        with_timeout(async { while TcpStream::connect(&address).await.is_err() {} }).await;
-        for path in ["/livez", "/health?exclude=NOSPACE&serializable=true"] {
-            let response = get(&address, path).await;
-            assert!(response.starts_with("HTTP/1.1 200 "), "{path}: {response}");
-        }
-        let response = get(&address, "/readyz").await;
-        assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
-        assert!(get(&address, "/metrics").await.contains("\netcd_server_has_leader 0\n"));
-    });
-}
-
-async fn get(address: &str, path: &str) -> String {
-    exchange(address, &format!("GET {path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n\r\n")).await
-}
-
-/// Sends a raw request and reads until the server closes the connection.
-async fn exchange(address: &str, request: &str) -> String {
-    let mut stream = TcpStream::connect(address).await.unwrap();
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut text = String::new();
-    with_timeout(stream.read_to_string(&mut text)).await.unwrap();
-    text
-}
-
-/// The value of a metric. `name` includes the labels.
-pub async fn metric(member: &Member, name: &str) -> u64 {
-    let url = member.client_url();
-    let text = get(url.strip_prefix("http://").unwrap(), "/metrics").await;
-    text.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim().parse().unwrap()
+    // The probes must work from the first moment.
+    WAIT.every_ms(0).until("the metrics port listens", || std::net::TcpStream::connect(&address));
+    for path in ["/livez", "/health?exclude=NOSPACE&serializable=true"] {
+        let response = http::get(&address, path).text;
+        assert!(response.starts_with("HTTP/1.1 200 "), "{path}: {response}");
+    }
+    let response = http::get(&address, "/readyz").text;
+    assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
+    assert!(http::get(&address, "/metrics").text.contains("\netcd_server_has_leader 0\n"));
 }
 
 const GET: &str = r#"{"key":"YQ=="}"#;

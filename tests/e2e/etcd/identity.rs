@@ -6,12 +6,12 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use kit::ca::CertificateAuthority;
 use kit::fields::number;
 use kit::grpc::{Client, Metadata};
+use kit::runtime::block_on;
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, SigningKey};
 use tempfile::NamedTempFile;
 use tonic::Code;
 
 use crate::auth::{enable, login, rpc_as};
-use crate::block_on;
 use crate::tls::{health, tunnel};
 
 /// A certificate's common name selects the user, and a revoked certificate is refused.

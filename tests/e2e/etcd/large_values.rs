@@ -9,13 +9,14 @@ use ::tests::process::{Cluster, IoDriver, Member, Program, corestone_binary};
 use corestone_client::{Options, WatchRequest};
 use kit::fields::{list, number, value};
 use kit::grpc::{Client, Metadata, Method};
+use kit::http::unchunked;
+use kit::runtime::{block_on, with_timeout};
 use prost_reflect::Value;
 
 use crate::backup::save;
 use crate::gateway::post;
 use crate::restored::restore;
-use crate::script::unchunked;
-use crate::{TIMEOUT, block_on, with_timeout};
+use crate::{TIMEOUT, WAIT};
 
 const LIMIT: &str = "--max-request-bytes=10485760";
 /// Slightly under the limit, to allow for the rest of the request.
@@ -63,13 +64,13 @@ pub fn check(program: &Program) {
         assert_eq!(refused.message(), "etcdserver: request is too large");
 
         let field = format!(r#""value":"{}""#, "YWJj".repeat(SIZE_BYTES / 3));
-        let response = post(&member, "kv/put", "", &format!(r#"{{"key":"YQ==",{field}}}"#)).await;
+        let response = post(&member, "kv/put", "", &format!(r#"{{"key":"YQ==",{field}}}"#));
         assert!(response.contains(" 200 OK"), "{response}");
         let second = with_timeout(watch.receive()).await.unwrap().unwrap();
         let event = &list(&second, "events")[0];
         assert!(value(event, "kv.value").as_bytes().unwrap() == &text);
         assert!(value(event, "prev_kv.value").as_bytes().unwrap() == &large(1));
-        let response = post(&member, "kv/range", "", r#"{"key":"YQ=="}"#).await;
+        let response = post(&member, "kv/range", "", r#"{"key":"YQ=="}"#);
         assert!(unchunked(response.split_once("\r\n\r\n").unwrap().1).contains(&field));
         if let Program::Corestone(_) = program {
             check_binary_protocol(&member).await;
@@ -120,7 +121,6 @@ pub fn check_cluster() {
     (0..3).for_each(|number| check_values(&cluster.client_url(number)));
 
     let directories: Vec<_> = cluster.members().iter().map(Member::data_directory).collect();
-    let deadline = std::time::Instant::now() + TIMEOUT;
     for directory in &directories {
         let mut inspect = Command::new(corestone_binary());
         inspect.args(["inspect", "meta"]).arg(directory);
@@ -130,9 +130,7 @@ pub fn check_cluster() {
             let report = String::from_utf8(inspect.output().unwrap().stdout).unwrap();
             report.lines().filter(|line| line.ends_with(&with_values)).count()
         };
-        while checkpoints() < 2 {
-            assert!(std::time::Instant::now() < deadline, "an idle member makes checkpoints");
-        }
+        WAIT.until("an idle member makes checkpoints", || 2 <= checkpoints());
     }
     cluster.member(0).terminate();
     let path = directories[0].join("default.pages");

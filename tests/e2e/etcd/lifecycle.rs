@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 use ::tests::process::{Member, Program};
 use kit::fields::{is_set, list, number, text};
 use kit::grpc::{Client, Method};
+use kit::runtime::{block_on, with_timeout};
 use tonic::Code;
 
+use crate::WAIT;
 use crate::load::created;
-use crate::{block_on, with_timeout};
 
 /// Keys, revisions, leases and the compaction revision survive both SIGKILL and SIGTERM.
 pub fn restart(program: &Program) {
@@ -117,16 +118,11 @@ pub fn quota(program: &Program) {
         assert_eq!(refused.code(), Code::ResourceExhausted);
         assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded");
         // corestone starts refusing writes before the alarm has been committed.
-        let alarmed = async {
-            loop {
-                let response = client.rpc("Maintenance.Alarm", "").await.unwrap();
-                match list(&response, "alarms").as_slice() {
-                    [] => tokio::time::sleep(POLL_INTERVAL).await,
-                    alarms => return alarms.len(),
-                }
-            }
+        let alarms = async || {
+            let response = client.rpc("Maintenance.Alarm", "").await.unwrap();
+            Some(list(&response, "alarms").len()).filter(|count| 0 < *count)
         };
-        assert_eq!(with_timeout(alarmed).await, 1);
+        assert_eq!(WAIT.until_async("the alarm", alarms).await, 1);
         let status = client.rpc("Maintenance.Status", "").await.unwrap();
         assert_eq!(number(&status, "dbSizeQuota"), 16_777_216);
         let revision = number(&status, "header.revision");
@@ -243,8 +239,6 @@ pub fn oversized(program: &Program) {
 }
 
 const EVERYTHING: &str = r#"key: "\000" range_end: "\000""#;
-/// How often to poll for the alarm.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const KEYS: usize = 30;
 const QUOTA_PUTS_MAX: usize = 200;
 

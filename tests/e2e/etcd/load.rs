@@ -7,8 +7,7 @@
 use ::tests::process::{Member, Program};
 use kit::fields::{is_set, list, number, text, value};
 use kit::grpc::{Client, Method, Stream};
-
-use crate::{block_on, with_timeout};
+use kit::runtime::{block_on, with_timeout};
 
 /// `LeaseTimeToLive` returns all of a lease's keys in one response, however many there are.
 pub fn many_keys_of_a_lease(program: &Program) {

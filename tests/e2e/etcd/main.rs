@@ -25,10 +25,11 @@ mod shutdown;
 mod tls;
 mod websocket;
 
-use std::future::Future;
 use std::time::Duration;
 
 use ::tests::process::{IoDriver, Program, etcd as real_etcd, uring};
+use kit::runtime::block_on;
+use kit::wait::Wait;
 
 /// Defines each listed test once per program, in the modules `portable`, `uring` and `real_etcd`.
 macro_rules! tests {
@@ -209,24 +210,9 @@ fn portable() -> Program {
     Program::Corestone(IoDriver::Portable)
 }
 
-/// Runs a future on a new single-threaded runtime.
-fn block_on<T>(work: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let result = runtime.block_on(work);
-    runtime.shutdown_background();
-    result
-}
-
-/// Awaits `work`.
-///
-/// # Panics
-/// If it takes longer than [`TIMEOUT`].
-async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TIMEOUT, work).await.expect("a response before the timeout")
-}
-
 /// How long to wait for one response on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
+const WAIT: Wait = Wait::up_to(TIMEOUT);
 
 #[test]
 fn tokens_and_role_changes_take_effect_on_every_member() {

@@ -12,11 +12,12 @@ use std::process::Command;
 use ::tests::process::{IoDriver, Member, Program, etcdutl_binary};
 use kit::fields::{list, number, text, value};
 use kit::grpc::{Client, Metadata, Method};
+use kit::runtime::{block_on, with_timeout};
 use tonic::Code;
 
 use crate::auth::{enable, login, rpc_as};
 use crate::backup::{corestone_snapshot, restore_flags, save, stdout_of};
-use crate::{block_on, real_etcd, with_timeout};
+use crate::real_etcd;
 
 const CORESTONE: Program = Program::Corestone(IoDriver::Auto);
 

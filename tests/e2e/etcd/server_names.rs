@@ -4,17 +4,16 @@
 //! etcdctl takes the server name from the file name of a Unix socket, so links to one socket stand in
 //! for DNS.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
 
-use ::tests::process::{Member, Program, corestone_binary, etcdctl_binary};
+use ::tests::process::{Member, Program, etcdctl_binary};
 use kit::ca::CertificateAuthority;
+use kit::scrape::metric;
+use kit::tool::{Tool, binary_endpoint};
 use rcgen::ExtendedKeyUsagePurpose;
 use serde_json::json;
 use shard::placement::OWNER_CONNECTIONS_FIRST;
-
-use crate::TIMEOUT;
 
 /// The hosts of two keyspaces on different cores, of a sharded one, and of the default keyspace.
 const HOSTS: [&str; 4] = ["a.keyspace.test", "b.keyspace.test", "wide.keyspace.test", "a.test"];
@@ -50,8 +49,8 @@ pub fn check(program: &Program) {
     }
 
     let (a, b, wide, default) = HOSTS.into();
-    let crossed = metric(&member, "corestone_cross_core_calls_total");
-    let moved = metric(&member, "corestone_connections_moved_total");
+    let crossed = metric(&member.client_url(), "corestone_cross_core_calls_total");
+    let moved = metric(&member.client_url(), "corestone_connections_moved_total");
     let large = "x".repeat(100_000);
     for (host, value) in [(a, &*large), (b, "in b"), (default, "in default")] {
         assert_eq!(printed(run(host, &["put", "k", value])), "OK\n");
@@ -59,8 +58,8 @@ pub fn check(program: &Program) {
     for (host, value) in [(a, &*large), (b, "in b"), (default, "in default")] {
         assert_eq!(printed(run(host, &["get", "k"])), format!("k\n{value}\n"), "{host}");
     }
-    assert_eq!(metric(&member, "corestone_cross_core_calls_total"), crossed);
-    assert_eq!(metric(&member, "corestone_connections_moved_total"), moved + 2);
+    assert_eq!(metric(&member.client_url(), "corestone_cross_core_calls_total"), crossed);
+    assert_eq!(metric(&member.client_url(), "corestone_connections_moved_total"), moved + 2);
     assert_failed(run(wide, &["get", "k"]), "the keyspace is sharded");
 
     // The last of these connections is served by the other core.
@@ -71,7 +70,7 @@ pub fn check(program: &Program) {
         assert_eq!(events.nth(2).unwrap().unwrap(), "in b");
         (watch, events)
     });
-    assert!(crossed < metric(&member, "corestone_cross_core_calls_total"));
+    assert!(crossed < metric(&member.client_url(), "corestone_cross_core_calls_total"));
     keyspace_command(&member, &["drop", "b", "--yes"]);
     let unknown = &api::status::KEYSPACE_NOT_FOUND.message;
     for (watch, _events) in watches {
@@ -105,10 +104,8 @@ fn check_member_urls(member: &mut Member, run: impl Fn(&str, &[&str]) -> Output)
 }
 
 fn keyspace_command(member: &Member, arguments: &[&str]) {
-    let (host, port) = member.binary_address();
-    let mut command = Command::new(corestone_binary());
-    command.args(["ctl", &format!("--endpoints=http://{host}:{port}"), "keyspace"]);
-    printed(command.args(arguments).output().unwrap());
+    let ctl = Tool::plain_ctl(&format!("http://{}", binary_endpoint(member)));
+    ctl.with("keyspace").run_words(arguments).succeeds();
 }
 
 #[track_caller]
@@ -121,14 +118,4 @@ fn printed(output: Output) -> String {
 fn assert_failed(output: Output, reason: &str) {
     let has_reason = String::from_utf8_lossy(&output.stderr).contains(reason);
     assert!(has_reason && !output.status.success(), "{output:?}");
-}
-
-fn metric(member: &Member, name: &str) -> u64 {
-    let mut stream = TcpStream::connect(member.client_url().trim_start_matches("http://")).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
-    let mut text = String::new();
-    stream.read_to_string(&mut text).unwrap();
-    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.unwrap().parse().unwrap()
 }

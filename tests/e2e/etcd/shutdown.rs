@@ -5,10 +5,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use ::tests::process::{Member, Program};
 use kit::grpc::Client;
+use kit::runtime::{block_on, with_timeout};
+use kit::wait::wait_for;
 use tonic::Code;
 
 use crate::load::created;
-use crate::{block_on, with_timeout};
 
 /// Sends SIGTERM while writers are active and a watch is open.
 pub fn check(program: &Program) {
@@ -19,9 +20,7 @@ pub fn check(program: &Program) {
         let writers: Vec<_> =
             (0..WRITERS).map(|_| scope.spawn(|| block_on(write(&url, &acknowledged)))).collect();
         let watch = scope.spawn(|| block_on(watch(&url)));
-        while acknowledged.load(Ordering::Relaxed) < WRITES_MIN {
-            std::thread::yield_now();
-        }
+        wait_for("the first writes", || WRITES_MIN <= acknowledged.load(Ordering::Relaxed));
         member.terminate();
         for writer in writers {
             let end = writer.join().unwrap();

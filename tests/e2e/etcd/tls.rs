@@ -10,6 +10,7 @@ use bytes::Bytes;
 use kit::ca::CertificateAuthority;
 use kit::fields::{list, text};
 use kit::grpc::Client;
+use kit::runtime::{block_on, with_timeout};
 use rcgen::ExtendedKeyUsagePurpose;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::version::{TLS12, TLS13};
@@ -19,7 +20,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::load::created;
-use crate::{TIMEOUT, block_on, with_timeout};
+use crate::{TIMEOUT, WAIT};
 
 /// Puts, gets, large values and watches work over TLS. A client without a trusted certificate is
 /// refused.
@@ -268,10 +269,8 @@ pub fn check_peers(program: &Program) {
     initial_members[0].kill();
     block_on(async {
         let client = Client::connect(&third.client_url()).await;
-        with_timeout(async {
-            while client.rpc("KV.Put", r#"key: "a" value: "2""#).await.is_err() {}
-        })
-        .await;
+        let put = async || client.rpc("KV.Put", r#"key: "a" value: "2""#).await;
+        WAIT.until_async("a put", put).await;
         let range = client.rpc("KV.Range", r#"key: "a""#).await.unwrap();
         assert_eq!(text(&list(&range, "kvs")[0], "value"), "2");
     });

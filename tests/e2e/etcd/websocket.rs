@@ -5,10 +5,12 @@ use std::time::Duration;
 
 use ::tests::process::{Member, Program};
 use kit::grpc::Client;
+use kit::runtime::block_on;
+use kit::scrape::metric;
 use tungstenite::{ClientRequestBuilder, Message, WebSocket};
 
-use crate::gateway::{metric, wait_for_lock_keys};
-use crate::{block_on, with_timeout};
+use crate::WAIT;
+use crate::gateway::wait_for_lock_keys;
 
 struct Socket(WebSocket<TcpStream>);
 
@@ -63,7 +65,7 @@ pub fn streams(program: &Program) {
         }
         watch.0.close(None).unwrap();
         let name = "etcd_debugging_mvcc_watcher_total";
-        with_timeout(async { while metric(&member, name).await != 0 {} }).await;
+        WAIT.until_async("the watches end", async || metric(&member.client_url(), name) == 0).await;
 
         client.rpc("Lease.LeaseGrant", "ID: 1 TTL: 100").await.unwrap();
         let mut keeper = Socket::open(&member, "lease/keepalive", &[]);
@@ -79,7 +81,7 @@ pub fn streams(program: &Program) {
 /// A browser passes its token as a WebSocket subprotocol.
 pub fn tokens(program: &Program) {
     let member = Member::start(program, &[]);
-    let token = block_on(crate::gateway::enable_auth(&member));
+    let token = crate::gateway::enable_auth(&member);
     for (subprotocols, is_accepted) in
         [(&[][..], false), (&["Bearer", "guessed.1"], false), (&["Bearer", &token], true)]
     {

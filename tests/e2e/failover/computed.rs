@@ -8,11 +8,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ::tests::process::{Member, etcd, etcdutl_binary};
 use corestone_client::{Client, Computed, Error, ExtendedOp, ExtendedTxn, Options, RangeRequest};
+use kit::tool::{Outcome, Tool};
+use kit::wait::TIMEOUT;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::support::{connect, enable_auth, options, run, run_within, start, until, user};
-use crate::tool::{Outcome, TIMEOUT, Tool};
 use crate::trio::Trio;
 
 async fn counter(client: &Client) -> usize {

@@ -12,14 +12,15 @@ use corestone_client::{
     Error, ExtendedOp, ExtendedTxn, Fenced, LockGuard, Options, RangeRequest, ShardedClient, Txn,
     prefix_end,
 };
+use kit::relay::{ALL, Relay};
+use kit::tool::{Tool, binary_endpoint};
+use kit::wait::TIMEOUT;
 use tokio::sync::{RwLock, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::history::{restore, save};
-use crate::relay::{ALL, Relay};
 use crate::support::{create, options, patient, run, run_within, start, until};
-use crate::tool::{TIMEOUT, Tool, binary_endpoint};
 
 const SEEDS: Range<u64> = 0..2;
 const SHARDS: u16 = 8;

@@ -3,15 +3,15 @@
 use std::process::Command;
 use std::time::Duration;
 
-use ::tests::process::{Member, corestone_binary};
+use ::tests::process::Member;
 use corestone_client::{Client, Error, KeyspaceOptions, Options};
+use kit::relay::{ALL, Relay};
+use kit::tool::{Outcome, Tool, binary_endpoint};
 
-use crate::relay::{ALL, Relay};
 use crate::support::{
     KEY, assert_compacted, assert_delivers, connect, connect_sharded, create, enable_auth,
     member_of, options, patient, run, running_watch, start, unstarted, until, user,
 };
-use crate::tool::{Outcome, Tool, binary_endpoint};
 use crate::trio::Trio;
 
 fn backup_path(member: &Member, keyspace: &str) -> String {
@@ -27,7 +27,7 @@ pub fn save(member: &Member, keyspace: &str) {
 pub fn restore(member: &mut Member, token: &str) {
     member.kill();
     std::fs::remove_dir_all(member.data_directory()).unwrap();
-    Tool { words: vec![corestone_binary().display().to_string()] }.ok(&format!(
+    Tool::corestone().ok(&format!(
         "snapshot restore {} --data-dir={} --initial-cluster={} --initial-advertise-peer-urls={} \
          --initial-cluster-token={token}",
         backup_path(member, "default"),

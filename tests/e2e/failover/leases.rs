@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use corestone_client::{Client, LeaseState, Options, Txn};
+use kit::relay::{ALL, Relay};
+use kit::tool::{Tool, binary_endpoint};
 use tokio::task::JoinSet;
 use tokio::time::sleep_until;
 
-use crate::relay::{ALL, Relay};
 use crate::support::{KEY, connect, options, patient, run, start, until};
-use crate::tool::{Tool, binary_endpoint};
 
 const MEGABYTE: usize = 1_000_000;
 const TTL_S: i64 = 3;
@@ -28,7 +28,7 @@ fn a_short_lease_outlasts_bulk_data_in_either_direction() {
         let member = start(&[]);
         let relay = Relay::to(&binary_endpoint(&member));
         write_megabyte(connect(options([&member])).await).await;
-        relay.with(|it| it.bytes_per_s = MEGABYTE);
+        relay.set_rate(MEGABYTE as u64);
         let transfer = async |is_read: bool| {
             let client = connect(patient([relay.address.clone()])).await;
             let (session, began) = (client.session(TTL_S).await.unwrap(), Instant::now());
@@ -53,7 +53,7 @@ fn a_read_that_was_given_up_stops_arriving() {
             connect(Options { requests_in_flight_max: 1, ..patient([relay.address.clone()]) })
                 .await;
         write_megabyte(client.clone()).await;
-        relay.with(|it| it.bytes_per_s = 5 * MEGABYTE);
+        relay.set_rate(5 * MEGABYTE as u64);
         tokio::select! {
             () = read_megabytes(&client, 48) => panic!("the read was not throttled"),
             () = until(async || MEGABYTE < relay.with(|it| it.received_bytes[1])) => {}

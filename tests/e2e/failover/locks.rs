@@ -7,16 +7,16 @@ use corestone_client::{
     Client, Error, EventType, LockGuard, Options, RangeRequest, Session, ShardedClient, Txn,
     WatchRequest,
 };
+use kit::relay::{ALL, Relay};
+use kit::tool::{Tool, binary_endpoint};
 use rustix::process::Signal;
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt;
 
-use crate::relay::{ALL, Relay};
 use crate::support::{
     KEY, connect, connect_sharded, create, enable_auth, options, patient, run, start, unstarted,
     until, user,
 };
-use crate::tool::{Tool, binary_endpoint};
 
 const NAME: &str = "lock";
 

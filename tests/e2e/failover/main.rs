@@ -13,12 +13,8 @@ mod members;
 mod older_release;
 mod protocol;
 mod recipes;
-mod relay;
 mod repeats;
 mod settings;
 mod streams;
 mod support;
-#[path = "../operations/ctl/tool.rs"]
-#[allow(dead_code, reason = "shared with the target that uses all of it")]
-mod tool;
 mod trio;

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use ::tests::process::Member;
 use corestone_client::{Client, Error, Options, ShardedClient, WatchRequest};
+use kit::relay::{ALL, Relay};
+use kit::tool::{Tool, binary_endpoint};
 use tokio::time::timeout;
 
 use crate::protocol::Wire;
-use crate::relay::{ALL, Relay};
 use crate::support::{
     KEY, assert_delivers, connect, connect_sharded, create, enable_auth, member_of, options,
     patient, run, running_watch, start, unstarted, until, user,
 };
-use crate::tool::{Tool, binary_endpoint};
 use crate::trio::Trio;
 
 async fn with_learner() -> (Member, Member) {
@@ -130,7 +130,7 @@ fn a_slow_upload_is_not_taken_for_silence() {
             ..patient([relay.address.clone()])
         })
         .await;
-        relay.with(|it| it.bytes_per_s = 250_000);
+        relay.set_rate(250_000);
         // This takes twice as long as the client waits for a silent member.
         client.put(KEY, vec![7; 1_200_000]).await.unwrap();
         assert!(relay.with(|it| it.received_bytes[0]) < 1_300_000, "it was sent again");
@@ -195,10 +195,7 @@ fn a_watch_that_requires_a_leader_ends_only_if_no_member_has_one() {
         let no_leader = Error::Status { code: 14, message: "etcdserver: no leader".to_owned() };
         assert_eq!(ending.next().await, Some(Err(no_leader)));
         // The commands that use gRPC pass over that member too.
-        let endpoints = format!("--endpoints={}", trio.options(follower).endpoints.join(","));
-        let mut ctl = std::process::Command::new(tests::process::corestone_binary());
-        let output = ctl.args(["ctl", &endpoints, "role", "add", "any"]).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        Tool::plain_ctl(&trio.options(follower).endpoints.join(",")).ok("role add any");
         trio.cut_off(None);
         assert_eq!(waiting.next().await.unwrap().unwrap().events.len(), 1);
         assert_delivers(&writer, &mut moving).await;

@@ -2,6 +2,7 @@
 //! takes no stamps.
 
 use corestone_client::{ListRequest, Options};
+use kit::tool::{Tool, binary_endpoint};
 use tests::process::Release;
 
 use crate::history::copy_directory;
@@ -9,7 +10,6 @@ use crate::support::{
     KEY, assert_compacted, assert_delivers, connect, connect_sharded, create, enable_auth, options,
     run, running_watch, unstarted, user,
 };
-use crate::tool::{Tool, binary_endpoint};
 
 #[test]
 fn watches_and_locks_outlast_a_restart_and_an_upgrade() {
@@ -74,14 +74,9 @@ fn the_last_release_and_this_one_serve_each_others_clients() {
         guard.release().await.unwrap();
 
         let endpoints = format!("--endpoints={}", binary_endpoint(&member));
+        let ctl = Tool { words: vec![released.display().to_string()] };
         for words in ["put key old", "get key", "lease grant 60", "lock lock true", "del key"] {
-            let mut ctl = std::process::Command::new(&released);
-            let output = ctl
-                .args(["ctl", &endpoints, "--user=ann:secret"])
-                .args(words.split(' '))
-                .output()
-                .unwrap();
-            assert!(output.status.success(), "{words}: {output:?}");
+            ctl.ok(&format!("ctl {endpoints} --user=ann:secret {words}"));
         }
     });
 }

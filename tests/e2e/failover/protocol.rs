@@ -9,10 +9,11 @@ use api::wire::{
     ClientHello, ClientRequest, ClientSession, FEATURE_FAILOVER, FEATURES, FailoverRequest,
     HistoryPoint, HistoryReply, KeyspaceRequest, Message, Opcode, Password, Request,
 };
+use kit::tool::Tool;
+use kit::wait::TIMEOUT;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::support::{connect, create, enable_auth, options, run, start, until};
-use crate::tool::{TIMEOUT, Tool};
 
 /// A connection with one request at a time.
 pub struct Wire {

@@ -6,10 +6,10 @@ use corestone_client::{
     Compare, DeleteRangeRequest, Error, ExtendedOp, ExtendedTxn, KvList, LeaseKeeper, RangeRequest,
     ShardedClient,
 };
+use kit::tool::Outcome;
 use regex::Regex;
 
 use crate::support::{create, options, run, start};
-use crate::tool::Outcome;
 
 const PAGE: &str = include_str!("../../../docs/coordination.md");
 

@@ -9,16 +9,17 @@ use api::random::Random;
 use corestone_client::{
     Client, Compare, Error, Options, PutRequest, RangeRequest, ShardedClient, Txn,
 };
+use kit::relay::{ALL, Relay};
+use kit::tool::{Tool, binary_endpoint};
+use kit::wait::TIMEOUT;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::history::{restore, save};
-use crate::relay::{ALL, Relay};
 use crate::support::{
     KEY, connect, create, enable_auth, options, patient, run, run_within, start, until, user,
 };
-use crate::tool::{TIMEOUT, Tool, binary_endpoint};
 use crate::trio::Trio;
 
 /// Runs a write whose response is lost once `is_applied`.
@@ -127,14 +128,10 @@ fn ctl_repeats_a_write() {
         trio.members[leader].pause();
         trio.members[other].pause();
         let relay = Relay::to(&binary_endpoint(&trio.members[follower]));
-        let endpoints =
-            format!("--endpoints={},{}", relay.address, binary_endpoint(&trio.members[other]));
-        let mut ctl = std::process::Command::new(tests::process::corestone_binary());
+        let endpoints = format!("{},{}", relay.address, binary_endpoint(&trio.members[other]));
+        let ctl = Tool::plain_ctl(&endpoints);
         let value = "v".repeat(10_000);
-        let mut put = ctl
-            .args(["ctl", &endpoints, "--command-timeout=50s", "put", KEY, &value])
-            .spawn()
-            .unwrap();
+        let mut put = ctl.command(["--command-timeout=50s", "put", KEY, &value]).spawn().unwrap();
         until(async || value.len() < relay.with(|it| it.received_bytes[0])).await;
         relay.reset();
         trio.members[other].resume();

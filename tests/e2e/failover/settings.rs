@@ -1,14 +1,14 @@
 //! The endpoints and credentials of a running client, and its watches as streams.
 
 use corestone_client::{Error, Options, ShardedClient, WatchRequest};
+use kit::relay::Relay;
+use kit::tool::{Tool, binary_endpoint};
 use tokio_stream::StreamExt;
 
-use crate::relay::Relay;
 use crate::support::{
     KEY, assert_delivers, connect, connect_sharded, create, enable_auth, member_of, options, run,
     running_watch, start, until, user,
 };
-use crate::tool::{Tool, binary_endpoint};
 use crate::trio::Trio;
 
 #[test]

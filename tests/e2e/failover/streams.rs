@@ -1,13 +1,13 @@
 //! Streamed ranges through the Rust client.
 
 use corestone_client::{Client, Error, Options, RangeRequest, RangeStream};
+use kit::tool::{Tool, binary_endpoint};
 use tests::process::Release;
 
 use crate::support::{
     connect, connect_sharded, create, enable_auth, member_of, options, patient, run, start,
     unstarted, until, user,
 };
-use crate::tool::{Tool, binary_endpoint};
 use crate::trio::Trio;
 
 /// They take 12 MB, which is three times a stream's window.

@@ -6,9 +6,10 @@ use ::tests::process::Member;
 use corestone_client::{
     Client, Credentials, Error, KeyspaceOptions, Options, WatchRequest, WatchStream,
 };
-use tokio::time::{sleep, timeout};
-
-use crate::tool::{CORESTONE, TIMEOUT, Tool, binary_endpoint};
+use kit::runtime::new_runtime;
+use kit::tool::{CORESTONE, Tool, binary_endpoint};
+use kit::wait::{TIMEOUT, Wait};
+use tokio::time::timeout;
 
 pub const FLAGS: [&str; 3] = ["--cores=1", "--pin=false", "--bcrypt-cost=4"];
 /// The key that the tests watch.
@@ -20,17 +21,16 @@ pub fn run(test: impl Future<Output = ()>) {
 }
 
 pub fn run_within(limit: Duration, test: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = new_runtime();
     let (handle, (_running, ended)) =
         (runtime.handle().clone(), tokio::sync::oneshot::channel::<()>());
     std::thread::spawn(move || runtime.block_on(ended));
     handle.block_on(async { timeout(limit, Box::pin(test)).await.expect("the test ends in time") });
 }
 
-pub async fn until(mut condition: impl AsyncFnMut() -> bool) {
-    while !condition().await {
-        sleep(Duration::from_millis(20)).await;
-    }
+/// The limit of the whole test bounds this wait.
+pub async fn until(condition: impl AsyncFnMut() -> bool) {
+    Wait::up_to(Duration::MAX).every_ms(20).until_async("a condition", condition).await;
 }
 
 pub fn unstarted(flags: &[&str]) -> Member {

@@ -2,8 +2,8 @@
 
 use ::tests::process::Member;
 use corestone_client::{Client, Options};
+use kit::relay::{ALL, Flow, Relay};
 
-use crate::relay::{ALL, Relay};
 use crate::support::{connect, member_of, options, unstarted};
 
 pub struct Trio {
@@ -49,7 +49,7 @@ impl Trio {
         for (number, relay) in self.relays.iter().enumerate() {
             relay.with(|state| {
                 state.held = [if member == Some(number) { ALL } else { 0 }; 2];
-                state.held_dialer = member.map(|member| self.ids[member]);
+                state.dialer_flow = member.map(|member| (self.ids[member], Flow::Cut));
             });
         }
     }

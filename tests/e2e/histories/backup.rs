@@ -7,17 +7,18 @@ use std::sync::Arc;
 
 use ::tests::process::Mount;
 use api::random::Random;
+use kit::archive;
+use kit::archive::{Archive, now_us};
+use kit::blocking::{Client, Read};
+use kit::tool::{Outcome, endpoint_of};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::archive::{self, Archive};
-use crate::client::Client;
 use crate::clock::{self, Clock};
 use crate::model::State;
-use crate::now_us;
 use crate::oracle::{Oracle, Violation};
 use crate::plan::{Fault, Plan, between, pick};
-use crate::programs::{Outcome, endpoint_of, start};
+use crate::programs::{start, unstarted};
 use crate::source::Source;
 
 /// A restore to a time may lack the writes of this long before it.
@@ -175,8 +176,8 @@ impl<'a> Backup<'a> {
     fn restore(&self, moment: &str, flags: &[String]) -> Result<State, String> {
         let path = self.scratch.path().join("restored.db");
         let mut command = self.archive.command("restore", &[moment]);
-        let outcome = Outcome::of(command.args(flags).arg("--output").arg(&path));
-        if !outcome.is_success {
+        let outcome = Outcome::checked(command.args(flags).arg("--output").arg(&path));
+        if !outcome.is_success() {
             self.check_refusal("a restore", &outcome.stderr);
             return Err(outcome.stderr);
         }
@@ -231,11 +232,11 @@ impl<'a> Backup<'a> {
     /// Runs `verify`, and checks that a fault explains each problem, gap and timeline. Returns the
     /// ranges and the bases.
     fn verify(&self, source: &Source<'_>) -> [Vec<Offer>; 2] {
-        let outcome = Outcome::of(&mut self.archive.command("verify", &["-w", "json"]));
+        let outcome = Outcome::checked(&mut self.archive.command("verify", &["-w", "json"]));
         let survey: Value = serde_json::from_str(&outcome.stdout).unwrap_or_default();
         let list = |name: &str| survey["keyspaces"][0][name].as_array().into_iter().flatten();
         list("problems").for_each(|it| self.check_refusal("verify", &it["reason"].to_string()));
-        if !outcome.is_success && list("problems").count() == 0 {
+        if !outcome.is_success() && list("problems").count() == 0 {
             self.check_refusal("verify", &outcome.stderr);
         }
         let flags = |it: &Value| {
@@ -326,12 +327,13 @@ impl<'a> Backup<'a> {
 
     /// Restores a data directory, and reads it through a member.
     pub fn check_member(&self) {
-        let (mut member, outcome) = self.archive.try_restore(&["--latest"]);
-        if !outcome.is_success {
+        let (mut member, outcome) = self.archive.try_restore_into(unstarted(), &["--latest"]);
+        if !outcome.is_success() {
             return self.check_refusal("a restore", &outcome.stderr);
         }
         start(&mut member);
-        self.oracle.check("a restored member", &Client::of(&member).state());
+        let state = State::read(&Client::of(&member), Read::Linearizable).unwrap();
+        self.oracle.check("a restored member", &state);
         self.oracle.count("archive: a restored member is checked");
     }
 }

@@ -7,8 +7,7 @@ use std::process::Command;
 use std::sync::LazyLock;
 
 use ::tests::process::{Member, faketime_library};
-
-use crate::now_us;
+use kit::archive::now_us;
 
 pub static LIBRARY: LazyLock<Option<String>> = LazyLock::new(faketime_library);
 

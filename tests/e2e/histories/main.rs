@@ -6,11 +6,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
-#[allow(dead_code, reason = "the archive's tests use more of it")]
-#[path = "../archive/archive.rs"]
-mod archive;
 mod backup;
-mod client;
 mod clock;
 mod model;
 mod oracle;
@@ -31,7 +27,7 @@ use std::time::{Duration, Instant};
 use api::random::Random;
 use oracle::{Oracle, Report, Violation};
 use plan::Plan;
-use programs::{Outcome, SourceTools, corestone, endpoint_of, unstarted};
+use programs::SourceTools;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SEEDS: Range<u64> = 0..6;
@@ -40,11 +36,7 @@ const SEEDS_PER_CPU: usize = 3;
 
 #[test]
 fn followers_give_only_states_that_the_source_had() {
-    let seeds = std::env::var("CORESTONE_TEST_SEEDS").map_or(SEEDS, |text| {
-        let (first, end) = text.split_once("..").expect("CORESTONE_TEST_SEEDS is a range");
-        first.parse().unwrap()..end.parse().unwrap()
-    });
-    assert!(!seeds.is_empty(), "CORESTONE_TEST_SEEDS does not include its end");
+    let seeds = kit::random::seeds_or(SEEDS);
     let (seeds, reports) = (Mutex::new(seeds), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
         for _ in 0..SEEDS_PER_CPU * std::thread::available_parallelism().unwrap().get() {
@@ -102,16 +94,6 @@ fn run_seed(seed: u64) -> Report {
     let result = if has_failed { "FAILED" } else { "passed" };
     show(&format!("seed {seed}, {kind}: {result} in {:.0?}", start.elapsed()));
     report
-}
-
-/// Polls until `check` returns a value.
-#[track_caller]
-fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    Oracle::default().wait(what, || check().ok_or_else(String::new)).expect(what)
-}
-
-fn now_us() -> i64 {
-    jiff::Timestamp::now().as_microsecond()
 }
 
 /// Prints a line that the test harness does not capture.

@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bytes::Bytes;
+use kit::blocking::{Client, Read};
 use net::etcd::backup::record::{self, RevisionKey};
 use net::etcd::backup::{Reader, Source};
 use net::etcd::proto::etcdserverpb as pb;
@@ -23,6 +24,10 @@ pub struct State {
 impl State {
     pub fn empty() -> State {
         State { revision: 1, keys: BTreeMap::new() }
+    }
+
+    pub fn read(client: &Client, read: Read) -> Result<State, tonic::Status> {
+        client.read(read).map(|(revision, keys)| State { revision, keys })
     }
 
     /// Applies an operation as a part of this revision.

@@ -10,8 +10,10 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use kit::archive::now_us;
+
+use crate::TIMEOUT;
 use crate::model::State;
-use crate::{TIMEOUT, now_us};
 
 /// The kinds of finding, the worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,17 +1,16 @@
 //! Finds and runs the programs: corestone, two releases of etcd, and their tools.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use ::tests::process::{
-    IoDriver, Member, Program, corestone_binary, etcd_3_4_binary, etcd_binary, etcdctl_binary,
-    etcdutl_binary,
+    Member, Program, corestone_binary, etcd_3_4_binary, etcd_binary, etcdctl_binary, etcdutl_binary,
 };
+use kit::tool::{CORESTONE, Outcome, Tool};
 use rustix::process::{Pid, WaitOptions, waitpid};
 
+use crate::TIMEOUT;
 use crate::plan::SourceKind;
-
-const CORESTONE: Program = Program::Corestone(IoDriver::Portable);
 
 /// A source's server, and what restores its backups.
 pub enum SourceTools {
@@ -56,7 +55,7 @@ impl SourceTools {
             command.env_clear().args(["snapshot", "restore"]).arg(file).args(flags);
             command.args(["--initial-cluster", &member.initial_cluster_entry()]);
             command.args(["--initial-advertise-peer-urls", &member.peer_url()]);
-            Outcome::of(command.arg("--data-dir").arg(directory)).succeeds();
+            Outcome::checked(command.arg("--data-dir").arg(directory)).succeeds();
         };
         let (directory, flag) = (member.data_directory(), format!("--bump-revision={bump}"));
         let flags: &[&str] = if bump == 0 { &[] } else { &[&flag, "--mark-compacted"] };
@@ -104,47 +103,6 @@ pub fn freeze(member: &Member) {
     waitpid(Pid::from_raw(member.process_id().cast_signed()), WaitOptions::UNTRACED).unwrap();
 }
 
-/// The value of `--endpoints` for a member.
-pub fn endpoint_of(member: &Member) -> String {
-    match member.program() {
-        Program::Etcd(_) => member.client_url(),
-        Program::Corestone(_) => format!("127.0.0.1:{}", member.binary_address().1),
-    }
-}
-
-pub fn corestone() -> Command {
-    let mut command = Command::new(corestone_binary());
-    command.env_clear().stdin(Stdio::null());
-    command
-}
-
-pub fn ctl(member: &Member) -> Command {
-    let mut command = corestone();
-    command.args(["ctl", "--command-timeout=60s", "--dial-timeout=60s"]);
-    command.args(["--endpoints", &endpoint_of(member)]);
-    command
-}
-
-/// What a command printed, and whether it succeeded.
-#[derive(Debug)]
-pub struct Outcome {
-    pub is_success: bool,
-    pub stdout: String,
-    pub stderr: String,
-}
-
-impl Outcome {
-    pub fn of(command: &mut Command) -> Outcome {
-        let output = command.output().unwrap();
-        let [stdout, stderr] =
-            [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
-        assert!(output.status.code().is_some_and(|code| code < 2), "{command:?}: {stderr}");
-        Outcome { is_success: output.status.success(), stdout, stderr }
-    }
-
-    #[track_caller]
-    pub fn succeeds(self) -> Outcome {
-        assert!(self.is_success, "{self:?}");
-        self
-    }
+pub fn ctl(member: &Member) -> Tool {
+    Tool::ctl_within(member, TIMEOUT).with("--dial-timeout=60s")
 }

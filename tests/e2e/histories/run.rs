@@ -5,10 +5,10 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use api::random::Random;
+use kit::blocking::{Client, Read};
 use kit::random::{chance, fork};
 
 use crate::backup::Backup;
-use crate::client::{Client, Read};
 use crate::clock::{self, Clock};
 use crate::oracle::Oracle;
 use crate::plan::{Activity, Fault, Loss, Plan, Round, SourceKind, pick};

@@ -10,15 +10,16 @@ use std::sync::Arc;
 
 use ::tests::process::{Member, Program};
 use api::random::Random;
+use kit::blocking::{Client, Read};
+use kit::tool::Outcome;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb as pb;
 use net::etcd::proto::etcdserverpb::request_op::Request;
 
-use crate::client::Client;
 use crate::model::State;
 use crate::oracle::Oracle;
 use crate::plan::{Loss, between, pick};
-use crate::programs::{Outcome, SourceTools, ctl, freeze, start};
+use crate::programs::{SourceTools, ctl, freeze, start};
 use crate::writes::Write;
 
 /// A backup file or a copy of the data directory.
@@ -84,7 +85,7 @@ impl<'a> Source<'a> {
 
     /// Returns the leases, which the model does not have.
     pub fn check_model(&self) -> BTreeSet<i64> {
-        let found = self.client.state();
+        let found = State::read(&self.client, Read::Linearizable).unwrap();
         let found = (found.revision, found.differences(&self.state));
         assert_eq!(found, (self.state.revision, Vec::new()), "the source differs from the model");
         self.client.leases().unwrap()
@@ -105,7 +106,7 @@ impl<'a> Source<'a> {
                 && self.leases.insert(put.lease)
             {
                 let grant = pb::LeaseGrantRequest { id: put.lease, ttl: 10_000 };
-                self.client.call::<()>(Method::LeaseGrant, grant).unwrap();
+                self.client.call::<()>(Method::LeaseGrant, grant);
             }
         }
         if let Write::Revoke(id) = write {
@@ -120,12 +121,12 @@ impl<'a> Source<'a> {
                 self.leases.remove(&id);
                 return self
                     .client
-                    .call(Method::LeaseRevoke, pb::LeaseRevokeRequest { id })
+                    .try_call(Method::LeaseRevoke, pb::LeaseRevokeRequest { id })
                     .unwrap();
             }
             let success = operations.into_iter().map(|it| pb::RequestOp { request: Some(it) });
             let request = pb::TxnRequest { success: success.collect(), ..Default::default() };
-            let response: pb::TxnResponse = self.client.call(Method::Txn, request).unwrap();
+            let response: pb::TxnResponse = self.client.call(Method::Txn, request);
             assert_eq!(response.header.unwrap().revision, revision);
         });
         self.written.insert(revision, write);
@@ -167,7 +168,7 @@ impl<'a> Source<'a> {
         self.compacted = pick(&mut self.random, &[any, last - 1, last, last]).max(any);
         self.oracle.trace(format_args!("compaction at {} of {last}", self.compacted));
         let request = pb::CompactionRequest { revision: self.compacted, physical: true };
-        self.client.call::<()>(Method::Compact, request).unwrap();
+        self.client.call::<()>(Method::Compact, request);
     }
 
     fn saved_as(&self, name: String) -> Saved {
@@ -181,7 +182,8 @@ impl<'a> Source<'a> {
             self.write(Write::Heartbeat);
         }
         let saved = self.saved_as(format!("backup-{}", self.backups.len()));
-        Outcome::of(ctl(&self.member).args(["snapshot", "save"]).arg(&saved.path)).succeeds();
+        Outcome::checked(ctl(&self.member).command(["snapshot", "save"]).arg(&saved.path))
+            .succeeds();
         self.backups.push(saved);
     }
 
@@ -239,5 +241,6 @@ impl<'a> Source<'a> {
 }
 
 fn copy(from: &Path, to: &Path) {
-    Outcome::of(Command::new("cp").args(["-a", "--sparse=always"]).arg(from).arg(to)).succeeds();
+    Outcome::checked(Command::new("cp").args(["-a", "--sparse=always"]).arg(from).arg(to))
+        .succeeds();
 }

@@ -2,21 +2,21 @@
 //! the source has lost history, stop for good with its data.
 
 use std::error::Error;
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::ops::RangeInclusive;
 
 use ::tests::process::Member;
 use api::random::Random;
+use kit::archive::now_us;
+use kit::blocking::{Client, Read};
+use kit::http;
+use kit::tool::Outcome;
 use serde_json::Value;
 
-use crate::client::{Client, Read};
 use crate::model::State;
 use crate::oracle::{Oracle, Violation};
 use crate::plan::between;
-use crate::programs::{Outcome, ctl, start};
+use crate::programs::{ctl, start};
 use crate::source::Source;
-use crate::{TIMEOUT, now_us};
 
 pub struct Standby<'a> {
     pub member: Member,
@@ -39,7 +39,7 @@ pub fn read(client: &Client, read: Read, oracle: &Oracle) -> Option<State> {
         Read::At(_) => "a read of an earlier revision",
     };
     let from_us = if read == Read::Linearizable { now_us() } else { 0 };
-    let result = client.read(read);
+    let result = State::read(client, read);
     match &result {
         Ok(state) => {
             oracle.check_during(what, state, &[RangeInclusive::new(from_us, now_us())]);
@@ -85,10 +85,9 @@ impl<'a> Standby<'a> {
 
     /// The output of `ctl follow status`, and its error if it has failed.
     fn status(&self, flags: &[&str]) -> (Value, Option<String>) {
-        let mut command = ctl(&self.member);
-        command.args(["follow", "status", "-w", "json"]);
-        let Outcome { is_success, stdout, stderr } = Outcome::of(command.args(flags));
-        (serde_json::from_str(&stdout).unwrap_or_default(), (!is_success).then_some(stderr))
+        let mut command = ctl(&self.member).command(["follow", "status", "-w", "json"]);
+        let Outcome { code, stdout, stderr } = Outcome::checked(command.args(flags));
+        (serde_json::from_str(&stdout).unwrap_or_default(), (code != 0).then_some(stderr))
     }
 
     /// The reason, if the standby says that it needs to be replaced. Otherwise its status.
@@ -101,13 +100,7 @@ impl<'a> Standby<'a> {
     }
 
     fn passes(&self, probe: &str) -> bool {
-        let url = self.member.client_url();
-        let mut socket = TcpStream::connect(url.trim_start_matches("http://")).unwrap();
-        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-        socket.write_all(format!("GET {probe} HTTP/1.1\r\nHost: test\r\n\r\n").as_bytes()).unwrap();
-        let mut start = [0; 12];
-        socket.read_exact(&mut start).unwrap();
-        start.ends_with(b"200")
+        http::get(&self.member.client_url(), probe).status == 200
     }
 
     fn wait_for_probes(&self, expected: [bool; 3]) {

@@ -6,9 +6,10 @@ use std::io::{Read, Write};
 
 use ::tests::process::{Member, Program};
 use api::wire::{ClientHello, ClientSession};
+use kit::tool::binary_endpoint;
 
 use crate::witness::Witness;
-use crate::{binary_endpoint, client_endpoint, dial};
+use crate::{client_endpoint, dial};
 
 /// Random bytes and other protocols get an error and a closed connection, on both ports.
 pub fn garbage(program: &Program) {

@@ -6,10 +6,12 @@ use std::time::{Duration, SystemTime};
 
 use ::tests::process::{Member, Program, etcd_binary};
 use kit::ca::CertificateAuthority;
+use kit::http;
+use kit::runtime::block_on;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::witness::{Witness, block_on};
+use crate::witness::Witness;
 use crate::{TIMEOUT, portable};
 
 const REJECTED: &str = "rejected connection on peer endpoint";
@@ -101,7 +103,7 @@ fn the_address_check_can_be_skipped_by_either_spelling() {
 /// Adds `joiner` to the cluster of `initial` and waits until it is ready.
 fn join(initial: &Member, joiner: &mut Member) {
     let add = format!(r#"{{"peerURLs":["{}"]}}"#, https(joiner));
-    let response = crate::post(&initial.client_url(), "/v3/cluster/member/add", "", &add);
+    let response = http::post(&initial.client_url(), "/v3/cluster/member/add", "", &add).text;
     assert!(response.contains("200 OK"), "{response}");
     joiner.set_initial_cluster(&format!("{},{}", in_cluster(initial), in_cluster(joiner)), true);
     joiner.restart();

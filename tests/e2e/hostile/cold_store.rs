@@ -1,13 +1,12 @@
 //! Sets up a single member whose store is larger than the memory that it may use for pages, so that
 //! most reads need the disk.
 
-use std::io::{Read, Write};
-use std::time::{Duration, Instant};
-
 use ::tests::process::{Member, Program};
+use kit::runtime::block_on;
+use kit::scrape::metric;
 
-use crate::TIMEOUT;
-use crate::witness::{block_on, connect};
+use crate::WAIT;
+use crate::witness::connect;
 
 /// The number of keys. Their fetches fill the queue of a loop device.
 pub const KEYS: usize = 200;
@@ -43,32 +42,10 @@ pub fn fill(member: &Member) {
         puts.join_all().await.into_iter().for_each(Result::unwrap);
     });
     // An idle store makes three checkpoints.
-    let checkpoints = metric(member, "corestone_checkpoints_total");
-    wait_until("the store is on the disk only", || {
-        (checkpoints + 1).max(3) <= metric(member, "corestone_checkpoints_total")
-            && KEYS as u64 <= metric(member, "corestone_page_cache_evicted_pages_total")
+    let checkpoints = metric(&member.client_url(), "corestone_checkpoints_total");
+    WAIT.until("the store is on the disk only", || {
+        (checkpoints + 1).max(3) <= metric(&member.client_url(), "corestone_checkpoints_total")
+            && KEYS as u64
+                <= metric(&member.client_url(), "corestone_page_cache_evicted_pages_total")
     });
-}
-
-/// The whole response to a GET request.
-pub fn get(member: &Member, path: &str) -> String {
-    let mut socket = crate::dial(&crate::client_endpoint(member));
-    write!(socket, "GET {path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n\r\n").unwrap();
-    let mut response = String::new();
-    socket.read_to_string(&mut response).unwrap_or_else(|error| panic!("{path}: {error}"));
-    response
-}
-
-pub fn metric(member: &Member, name: &str) -> u64 {
-    let metrics = get(member, "/metrics");
-    let text = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    text.unwrap_or_else(|| panic!("no metric {name}")).parse().unwrap()
-}
-
-pub fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::park_timeout(Duration::from_millis(50));
-    }
 }

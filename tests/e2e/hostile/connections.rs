@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 use ::tests::process::{Member, Program};
 use ::tests::skip;
 use api::wire::{ClientHello, ClientSession, Message, Request, WatchCreateRequest};
+use kit::tool::binary_endpoint;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::witness::Witness;
-use crate::{TIMEOUT, binary_endpoint, client_endpoint, dial};
+use crate::{TIMEOUT, client_endpoint, dial};
 
 /// Clients send part of a handshake and stop. The server closes half-closed connections at once and
 /// silent ones after a timeout, and other clients are unaffected.

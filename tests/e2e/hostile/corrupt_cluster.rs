@@ -8,8 +8,9 @@ use ::tests::process::{Cluster, Member};
 use engine::page::layout::{checksum_page, header_mut};
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::choose_meta;
+use kit::http;
 
-use super::{PAGE_BYTES, flip, holds, http_get, pages_where, wait_for_idle_checkpoints};
+use super::{PAGE_BYTES, flip, holds, pages_where, wait_for_idle_checkpoints};
 use crate::TIMEOUT;
 use crate::witness::Witness;
 
@@ -54,6 +55,6 @@ fn a_member_repairs_a_corrupt_page_and_reseeds_a_diverged_store() {
     member.wait_until_ready().unwrap();
     for number in 0..3 {
         witness.check(cluster.member(number));
-        assert!(!http_get(cluster.member(number), "/health").contains("ALARM"));
+        assert!(!http::get(&cluster.member(number).client_url(), "/health").text.contains("ALARM"));
     }
 }

@@ -7,18 +7,19 @@
 #[path = "corrupt_cluster.rs"]
 mod cluster;
 
-use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use ::tests::process::wal_frames::flip;
 use ::tests::process::{Member, Program, StartError};
 use corestone_client::{DeleteRangeRequest, Error};
+use kit::http;
+use kit::runtime::block_on;
+use kit::scrape::metric;
 use tempfile::TempDir;
 
-use crate::TIMEOUT;
-use crate::witness::{Witness, block_on, connect};
+use crate::witness::{Witness, connect};
+use crate::{TIMEOUT, WAIT};
 
 /// Flips bytes in leaf pages, in an overflow run, and in the newest meta page.
 pub fn flipped_bytes(program: &Program) {
@@ -168,17 +169,12 @@ fn meta_interval(bytes: &[u8], slot: usize) -> u64 {
 
 fn wait_for_checkpoint(member: &Member) {
     let path = member.data_directory().join("default.pages");
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
+    WAIT.every_ms(1).until("a checkpoint after 64 MiB", || {
         let mut head = vec![0; 2 * PAGE_BYTES as usize];
         let file = std::fs::File::open(&path).unwrap();
         let is_read = file.read_exact_at(&mut head, 0).is_ok();
-        if is_read && (0..2).any(|slot| 0 < meta_interval(&head, slot)) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "no checkpoint after 64 MiB");
-        std::thread::yield_now();
-    }
+        is_read && (0..2).any(|slot| 0 < meta_interval(&head, slot))
+    });
 }
 
 const PAGE_BYTES: u64 = 4096;
@@ -200,30 +196,15 @@ fn running_with_pages() -> (Member, Witness, [Vec<u64>; 2]) {
 
 /// Waits until every key is in the page file and no page of it is served from memory.
 fn wait_for_idle_checkpoints(member: &Member) {
-    let count = || {
-        let metrics = http_get(member, "/metrics");
-        let line = metrics.lines().find_map(|it| it.strip_prefix("corestone_checkpoints_total "));
-        line.unwrap().parse::<u64>().unwrap()
-    };
-    let (before, deadline) = (count(), Instant::now() + TIMEOUT);
+    let count = || metric(&member.client_url(), "corestone_checkpoints_total");
+    let before = count();
     // An idle store makes three checkpoints, the first of them a second after the last write.
-    while count() < (before + 1).max(3) {
-        assert!(Instant::now() < deadline, "the idle checkpoints did not happen");
-        std::thread::park_timeout(Duration::from_millis(20));
-    }
-}
-
-fn http_get(member: &Member, path: &str) -> String {
-    let mut socket = crate::dial(&crate::client_endpoint(member));
-    write!(socket, "GET {path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n\r\n").unwrap();
-    let mut response = String::new();
-    socket.read_to_string(&mut response).unwrap();
-    response
+    WAIT.until("the idle checkpoints", || (before + 1).max(3) <= count());
 }
 
 fn assert_alarmed(member: &mut Member, cause: &str) {
     assert!(member.is_running(), "{}", member.log().tail(5));
-    assert!(http_get(member, "/health").contains("ALARM CORRUPT"));
+    assert!(http::get(&member.client_url(), "/health").text.contains("ALARM CORRUPT"));
     let line = member.log().wait_for("corestone snapshot salvage", TIMEOUT).unwrap();
     assert!(line.contains(cause), "{line}");
 }

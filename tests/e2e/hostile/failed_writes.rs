@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use ::tests::process::{LogCapture, Member, Mount, Program, corestone_binary, installed};
+use kit::http;
+use kit::scrape::metric;
 use regex::Regex;
 use rustix::fs::{FallocateFlags, fallocate, statvfs, syncfs};
 use tempfile::TempDir;
 
-use crate::cold_store::{metric, wait_until};
 use crate::witness::Witness;
-use crate::{TIMEOUT, post, power_cut};
+use crate::{TIMEOUT, WAIT, power_cut};
 
 const DISK_BYTES: u64 = 512 << 20;
 const FLAGS: [&str; 2] = ["--cores=1", "--space-reserve-bytes=0"];
@@ -25,7 +26,7 @@ pub fn of_the_wal(program: &Program, file_system: &'static str) {
     let Some(disk) = Disk::mount(file_system, &member.data_directory()) else { return };
     let witness = start_and_fill(&mut member);
     let files = || disk.path.join("wal-0").read_dir().unwrap().map(|it| it.unwrap().path());
-    wait_until("the next segment is ready", || {
+    WAIT.until("the next segment is ready", || {
         files().all(|file| !file.to_string_lossy().contains("preparing-"))
     });
     member.pause();
@@ -34,7 +35,7 @@ pub fn of_the_wal(program: &Program, file_system: &'static str) {
     }
     disk.fail();
     member.resume();
-    let response = post(&member.client_url(), "/v3/kv/put", "", r#"{"key":"YQ=="}"#);
+    let response = http::post(&member.client_url(), "/v3/kv/put", "", r#"{"key":"YQ=="}"#).text;
     assert!(!response.contains("200 OK"), "{response}");
     assert_recovers(member, disk, witness, "WAL");
 }
@@ -59,7 +60,7 @@ fn a_clean_restart_keeps_the_page_cache() {
     let fetched_after_start = |member: &mut Member| {
         member.restart();
         witness.check_reads(member);
-        metric(member, "corestone_page_cache_fetched_pages_total")
+        metric(&member.client_url(), "corestone_page_cache_fetched_pages_total")
     };
     member.terminate();
     assert_eq!(fetched_after_start(&mut member), 0);
@@ -109,10 +110,10 @@ fn start_and_fill(member: &mut Member) -> Witness {
 
 /// Waits for the three checkpoints that follow the last write. The store then needs no earlier entry.
 fn await_checkpoints(member: &Member, witness: &mut Witness) {
-    let checkpoints = || metric(member, "corestone_checkpoints_total");
+    let checkpoints = || metric(&member.client_url(), "corestone_checkpoints_total");
     let before = checkpoints();
     witness.write(member, 1, 10);
-    wait_until("the store is idle", || before + 3 <= checkpoints());
+    WAIT.until("the store is idle", || before + 3 <= checkpoints());
 }
 
 /// Expects an exit that names `file`, and then two restarts and a power cut without a loss.

@@ -9,9 +9,10 @@ use std::path::Path;
 
 use ::tests::process::{Member, Mount, Program};
 use corestone_client::Error;
+use kit::http;
 
+use crate::TIMEOUT;
 use crate::witness::Witness;
-use crate::{TIMEOUT, post};
 
 const DISK_BYTES: u64 = 512 << 20;
 /// 128 MiB, which is several pieces.
@@ -54,7 +55,7 @@ pub fn check(program: &Program, file_system: &str) {
 }
 
 fn alarm(member: &Member, request: &str) -> String {
-    post(&member.client_url(), "/v3/maintenance/alarm", "", request)
+    http::post(&member.client_url(), "/v3/maintenance/alarm", "", request).text
 }
 
 fn assert_no_space(error: &Error, member: &Member) {

@@ -12,10 +12,14 @@ use std::time::SystemTime;
 
 use ::tests::process::{Member, Mount, Program, installed};
 use corestone_client::{Client, Error, RangeRequest};
+use kit::http;
+use kit::runtime::block_on;
+use kit::scrape::metric;
 use tempfile::TempDir;
 
-use crate::cold_store::{self, KEYS, get, key, metric, value, wait_until};
-use crate::witness::{block_on, connect};
+use crate::WAIT;
+use crate::cold_store::{self, KEYS, key, value};
+use crate::witness::connect;
 
 /// Only reads wait for the disk, so only they can show the stall.
 pub fn cold_reads(program: &Program) {
@@ -23,10 +27,10 @@ pub fn cold_reads(program: &Program) {
     let member = &setup.member;
     std::thread::scope(|scope| {
         let frozen = setup.hang(scope);
-        let misses = || metric(member, "corestone_page_cache_misses_total");
+        let misses = || metric(&member.client_url(), "corestone_page_cache_misses_total");
         let before = misses();
         let reads = scope.spawn(|| read_all(member));
-        wait_until("reads are parked", || before + KEYS as u64 / 2 <= misses());
+        WAIT.until("reads are parked", || before + KEYS as u64 / 2 <= misses());
         assert_stalled(member);
         drop(frozen);
         // Some may have timed out.
@@ -90,7 +94,7 @@ impl Setup {
             files.iter().for_each(|file| file.set_modified(SystemTime::now()).unwrap());
             files[0].sync_all().unwrap();
         });
-        wait_until("a write is stuck", || {
+        WAIT.until("a write is stuck", || {
             let counts =
                 std::fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/inflight"));
             counts.unwrap().split_whitespace().nth(1) != Some("0")
@@ -145,7 +149,7 @@ pub fn read_all(member: &Member) -> Vec<Error> {
 }
 
 fn is_ok(member: &Member, path: &str) -> bool {
-    get(member, path).starts_with("HTTP/1.1 200")
+    http::get(&member.client_url(), path).text.starts_with("HTTP/1.1 200")
 }
 
 /// The first call, with a working disk, makes the pages of one key hot.
@@ -161,15 +165,17 @@ fn assert_responsive(member: &Member) {
 
 fn assert_stalled(member: &Member) {
     assert_responsive(member);
-    wait_until("/health reports the stall", || get(member, "/health").contains("DISK STALLED"));
-    let ready = get(member, "/readyz");
+    WAIT.until("/health reports the stall", || {
+        http::get(&member.client_url(), "/health").text.contains("DISK STALLED")
+    });
+    let ready = http::get(&member.client_url(), "/readyz").text;
     assert!(ready.starts_with("HTTP/1.1 503") && ready.contains("disk stalled"), "{ready}");
     assert_responsive(member);
 }
 
 fn assert_recovered(member: &Member) {
-    wait_until("the member is healthy", || is_ok(member, "/health") && is_ok(member, "/readyz"));
+    WAIT.until("the member is healthy", || is_ok(member, "/health") && is_ok(member, "/readyz"));
     let errors = read_all(member);
     assert!(errors.is_empty(), "{errors:?}");
-    assert_eq!(metric(member, "corestone_page_cache_stalls_total"), 0);
+    assert_eq!(metric(&member.client_url(), "corestone_page_cache_stalls_total"), 0);
 }

@@ -25,11 +25,12 @@ mod threads;
 mod unreadable_pages;
 mod witness;
 
-use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
 use ::tests::process::{IoDriver, Member, Program, uring};
+use kit::http;
+use kit::wait::Wait;
 
 /// Defines each listed test once per I/O driver, in the modules `portable` and `uring`.
 macro_rules! tests {
@@ -96,12 +97,6 @@ fn portable() -> Program {
     Program::Corestone(IoDriver::Portable)
 }
 
-/// `host:port` of the binary protocol.
-fn binary_endpoint(member: &Member) -> String {
-    let (host, port) = member.binary_address();
-    format!("{host}:{port}")
-}
-
 /// `host:port` of etcd's API.
 fn client_endpoint(member: &Member) -> String {
     member.client_url().trim_start_matches("http://").to_owned()
@@ -115,22 +110,6 @@ fn dial(endpoint: &str) -> TcpStream {
     socket
 }
 
-/// Posts JSON to the gateway at `url`, with a token unless it is empty; returns the whole response.
-fn post(url: &str, path: &str, token: &str, json: &str) -> String {
-    let mut socket = dial(url.trim_start_matches("http://"));
-    let authorization =
-        if token.is_empty() { String::new() } else { format!("Authorization: {token}\r\n") };
-    let request = format!(
-        "POST {path} HTTP/1.1\r\nHost: m\r\nConnection: close\r\n{authorization}\
-         Content-Length: {}\r\n\r\n{json}",
-        json.len()
-    );
-    socket.write_all(request.as_bytes()).unwrap();
-    let mut response = String::new();
-    socket.read_to_string(&mut response).unwrap();
-    response
-}
-
 /// Adds the user root with this password at `url` and turns authentication on.
 fn enable_auth(url: &str, password: &str) {
     for (path, json) in [
@@ -138,10 +117,11 @@ fn enable_auth(url: &str, password: &str) {
         ("user/grant", r#"{"user":"root","role":"root"}"#.to_owned()),
         ("enable", "{}".to_owned()),
     ] {
-        let response = post(url, &format!("/v3/auth/{path}"), "", &json);
+        let response = http::post(url, &format!("/v3/auth/{path}"), "", &json).text;
         assert!(response.contains("200 OK"), "{path}: {response}");
     }
 }
 
 /// How long to wait for one response on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
+const WAIT: Wait = Wait::up_to(TIMEOUT);

@@ -8,15 +8,15 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use ::tests::process::{Member, Mount, Program, installed};
 use ::tests::skip;
 use corestone_client::Txn;
+use kit::runtime::block_on;
+use kit::scrape::metric;
 
-use crate::TIMEOUT;
-use crate::cold_store::metric;
-use crate::witness::{block_on, connect};
+use crate::WAIT;
+use crate::witness::connect;
 
 /// The file system between the member and ext4.
 #[derive(Clone, Copy, Debug)]
@@ -113,7 +113,7 @@ pub fn during_a_long_interval(program: &Program) {
         }
         rounds.join_all().await.into_iter().for_each(Result::unwrap);
     });
-    assert!(0 < metric(&member, "corestone_pages_written_early_total"));
+    assert!(0 < metric(&member.client_url(), "corestone_pages_written_early_total"));
     cut_power(root);
     member.kill();
     drop(ext4);
@@ -188,14 +188,14 @@ impl Layered {
         command.args(["-f", "-o", &options]).arg(path).stderr(Stdio::null());
         let server = command.spawn().unwrap();
         let mut layered = Layered { _mount: Mount::adopt(path), server: Some(server) };
-        let began = Instant::now();
-        while rustix::fs::statfs(path).unwrap().f_type != libc::FUSE_SUPER_MAGIC {
-            if layered.server.as_mut().unwrap().try_wait().unwrap().is_some() {
-                skip("fuse-overlayfs cannot be mounted");
-                return None;
-            }
-            assert!(began.elapsed() < TIMEOUT, "fuse-overlayfs did not mount");
-            std::thread::sleep(Duration::from_millis(5));
+        let is_mounted = || rustix::fs::statfs(path).unwrap().f_type == libc::FUSE_SUPER_MAGIC;
+        let server = layered.server.as_mut().unwrap();
+        WAIT.until("fuse-overlayfs mounts", || {
+            is_mounted() || server.try_wait().unwrap().is_some()
+        });
+        if !is_mounted() {
+            skip("fuse-overlayfs cannot be mounted");
+            return None;
         }
         Some(layered)
     }

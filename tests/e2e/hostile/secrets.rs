@@ -6,8 +6,9 @@
 use std::process::Command;
 
 use ::tests::process::{Member, corestone_binary};
+use kit::http;
 
-use crate::{TIMEOUT, enable_auth, portable, post};
+use crate::{TIMEOUT, enable_auth, portable};
 
 const SECRET: &str = "s3cr3t";
 
@@ -61,16 +62,19 @@ fn a_running_member_logs_no_secret() {
     let url = member.client_url();
     enable_auth(&url, SECRET);
     let log_in = |password: &str| {
-        post(
+        http::post(
             &url,
             "/v3/auth/authenticate",
             "",
             &format!(r#"{{"name":"root","password":{password}}}"#),
         )
+        .text
     };
     let response = log_in(&format!("\"{SECRET}\""));
     let token = response.split(r#""token":""#).nth(1).unwrap().split('"').next().unwrap();
-    let range = |token| post(&url, "/v3/kv/range", token, r#"{"key":"YQ=="}"#);
+    let range = |token| {
+        http::post(&url, "/v3/kv/range", &http::authorization(token), r#"{"key":"YQ=="}"#).text
+    };
     assert!(range(token).contains("200 OK"));
     for refused in [log_in(&format!("\"{SECRET}!\"")), log_in("8675309"), range(SECRET)] {
         assert!(!refused.contains("200 OK"), "{refused}");

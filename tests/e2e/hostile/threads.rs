@@ -7,14 +7,16 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{TryRecvError, channel};
 
-use ::tests::process::{IoDriver, Member, Program, corestone_binary};
+use ::tests::process::{IoDriver, Member, Program};
 use ::tests::skip;
+use kit::http;
+use kit::tool::Tool;
 use rustix::process::{Pid, Resource, Rlimit, geteuid, getpriority_process, setrlimit};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-use crate::cold_store::{self, wait_until};
-use crate::enable_auth;
+use crate::cold_store;
 use crate::hung_disk::read_all;
+use crate::{WAIT, enable_auth};
 
 /// Eight more than a member with one core and io_uring needs.
 const TASKS: u64 = 23;
@@ -54,7 +56,7 @@ pub fn workers_are_not_pinned(program: &Program) {
     let (all, has_rings) =
         (sched_getaffinity(None).unwrap(), matches!(program, Program::Corestone(IoDriver::Uring)));
     // Idle kernel threads end, so the reads go on.
-    wait_until("the kernel's threads may use all CPUs", || {
+    WAIT.until("the kernel's threads may use all CPUs", || {
         let mut of_kernel = threads_of(&member);
         of_kernel.retain(|thread| thread.name.starts_with("iou-"));
         assert!(read_all(&member).is_empty());
@@ -117,10 +119,7 @@ fn user_of(process_id: u32) -> u32 {
 fn use_every_worker(member: &Member) {
     assert!(read_all(member).is_empty());
     for arguments in ["keyspace create users --shards=2", "--keyspace=users put key value"] {
-        let mut ctl = Command::new(corestone_binary());
-        ctl.args(["ctl", "--command-timeout=30s", "--endpoints", &crate::binary_endpoint(member)]);
-        let output = ctl.args(arguments.split(' ')).output().unwrap();
-        assert!(output.status.success(), "{output:?}\n{}", member.log().tail(5));
+        Tool::ctl_within(member, crate::TIMEOUT).ok(arguments);
     }
     enable_auth(&member.client_url(), "password");
 }
@@ -186,12 +185,12 @@ fn a_core_leaves_a_busy_cpu_unless_its_pin_was_requested() {
             };
             let _neighbours: Vec<_> =
                 members.iter().filter_map(pin_of).flat_map(|cpu| [cpu; 2]).map(keep_busy).collect();
-            wait_until("the core is unpinned", || {
+            WAIT.until("the core is unpinned", || {
                 members
                     .iter()
                     .cycle()
                     .take(100)
-                    .for_each(|it| drop(cold_store::get(it, "/metrics")));
+                    .for_each(|it| drop(http::get(&it.client_url(), "/metrics")));
                 by_default.log().contains("unpinned a core that has to share its CPU")
             });
         });

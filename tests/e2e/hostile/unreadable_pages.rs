@@ -6,10 +6,11 @@ use std::os::unix::fs::FileExt;
 
 use ::tests::process::{Member, Mount, Program};
 use corestone_client::Error;
+use kit::runtime::block_on;
 
 use crate::TIMEOUT;
 use crate::cold_store::{self, KEYS, key, value};
-use crate::witness::{block_on, connect};
+use crate::witness::connect;
 
 const PAGE_BYTES: u64 = 4096;
 

@@ -4,8 +4,10 @@
 
 use ::tests::process::Member;
 use corestone_client::{Client, Error, Options};
+use kit::runtime::block_on;
+use kit::tool::binary_endpoint;
 
-use crate::{TIMEOUT, binary_endpoint};
+use crate::TIMEOUT;
 
 /// A client that remembers what it wrote.
 pub struct Witness {
@@ -126,13 +128,6 @@ pub async fn connect(member: &Member) -> Client {
 async fn try_connect(member: &Member) -> Result<Client, Error> {
     let options = Options { request_timeout: TIMEOUT, ..Options::new([binary_endpoint(member)]) };
     Client::connect_with(options).await
-}
-
-pub fn block_on<T>(work: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let result = runtime.block_on(work);
-    runtime.shutdown_background();
-    result
 }
 
 const KEYS: usize = 50;

@@ -3,13 +3,13 @@
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::Instant;
 
 use ::tests::process::Member;
 use ::tests::process::wal_frames::{flip, newest_segment, wait_for_idle_frame};
+use kit::wait::wait_for;
 
 use crate::files::tree;
-use crate::{TIMEOUT, fill, inspect, start};
+use crate::{fill, inspect, start};
 
 /// A killed member with a checkpoint on its disk.
 fn checkpointed() -> Member {
@@ -17,10 +17,9 @@ fn checkpointed() -> Member {
     // Writing more than 64 MiB triggers a checkpoint.
     fill(&member, 900, 100_000);
     let directory = member.data_directory();
-    let deadline = Instant::now() + TIMEOUT;
-    while inspect(&["pages"], &directory).text == "no checkpoint yet\n" {
-        assert!(Instant::now() < deadline, "no checkpoint after 64 MiB");
-    }
+    wait_for("a checkpoint after 64 MiB", || {
+        inspect(&["pages"], &directory).text != "no checkpoint yet\n"
+    });
     wait_for_idle_frame(&member);
     member.kill();
     member

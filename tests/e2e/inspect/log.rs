@@ -2,13 +2,14 @@
 //! in order, whether the member is running, killed or stopped. Also tests `--log-retention`.
 
 use std::path::Path;
-use std::time::Instant;
 
 use ::tests::process::Member;
 use ::tests::process::wal_frames::wait_for_idle_frame;
 use corestone_client::{Compare, PutRequest, Txn};
+use kit::runtime::block_on;
+use kit::wait::wait_for;
 
-use crate::{Report, TIMEOUT, block_on, connect, inspect, start_with};
+use crate::{Report, connect, inspect, start_with};
 
 /// Returns the requests and the commit index in a report. Asserts that indexes are consecutive from
 /// `first_index`, terms never decrease, and the commit index comes last.
@@ -74,10 +75,9 @@ fn every_request_is_printed_before_and_after_a_kill() {
     ];
     let directory = member.data_directory();
     assert_eq!(read_log(&directory, 1).0, expected[..9]);
-    let deadline = Instant::now() + TIMEOUT;
-    while read_log(&directory, 1).0.len() < expected.len() {
-        assert!(Instant::now() < deadline, "a lease expires without keep-alives");
-    }
+    wait_for("a lease expires without keep-alives", || {
+        expected.len() <= read_log(&directory, 1).0.len()
+    });
     wait_for_idle_frame(&member);
     member.kill();
     assert_eq!(read_log(&directory, 1).0, expected);
@@ -117,11 +117,10 @@ fn checkpoint_and_restart(member: &mut Member) {
     block_on(async { connect(member).await.put("round", "1").await.unwrap() });
     let directory = member.data_directory();
     let last = inspect(&["log"], &directory).text.lines().count();
-    let deadline = Instant::now() + TIMEOUT;
     // The number of entry lines is a lower bound for the newest index.
-    while applied_index(&inspect(&["meta"], &directory).text) < last as u64 - 1 {
-        assert!(Instant::now() < deadline, "an idle store is checkpointed");
-    }
+    wait_for("an idle store is checkpointed", || {
+        last as u64 - 1 <= applied_index(&inspect(&["meta"], &directory).text)
+    });
     member.kill();
     member.restart();
 }

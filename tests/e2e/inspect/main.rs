@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use ::tests::process::{IoDriver, Member, Program, corestone_binary};
 use corestone_client::{Client, Options};
+use kit::runtime::block_on;
 
 /// The exit status and output of a command.
 #[derive(Debug)]
@@ -53,13 +54,6 @@ fn start() -> Member {
 fn start_with(flags: &[&str]) -> Member {
     let flags = [&["--quota-backend-bytes=-1"], flags].concat();
     Member::start(&Program::Corestone(IoDriver::Portable), &flags)
-}
-
-fn block_on<T>(work: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let result = runtime.block_on(work);
-    runtime.shutdown_background();
-    result
 }
 
 async fn connect(member: &Member) -> Client {

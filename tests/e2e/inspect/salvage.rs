@@ -5,14 +5,16 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Instant;
 
 use ::tests::process::wal_frames::{flip, newest_segment, wait_for_idle_frame};
 use ::tests::process::{IoDriver, Member, Program, corestone_binary};
 use api::{KeyValue, PutRequest, RangeRequest};
+use kit::http;
+use kit::runtime::block_on;
+use kit::wait::wait_for;
 use tempfile::TempDir;
 
-use crate::{Report, TIMEOUT, block_on, connect, files, fill, inspect, start, start_with};
+use crate::{Report, TIMEOUT, connect, files, fill, inspect, start, start_with};
 
 const PROGRAM: Program = Program::Corestone(IoDriver::Portable);
 const PAGE_BYTES: usize = 4096;
@@ -194,13 +196,8 @@ fn a_wal_directory_and_a_keyspace_are_named_by_flags() {
 }
 
 fn put_by_gateway(url: &str, key_base64: &str) {
-    use std::io::{Read, Write};
     let body = format!(r#"{{"key":"{key_base64}"}}"#);
-    let head = "POST /v3/kv/put HTTP/1.1\r\nHost: m\r\nConnection: close";
-    let mut stream = std::net::TcpStream::connect(url.trim_start_matches("http://")).unwrap();
-    write!(stream, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
+    let response = http::post(url, "/v3/kv/put", "", &body).text;
     assert!(response.contains(" 200 OK"), "{response}");
 }
 
@@ -233,11 +230,10 @@ fn corrupt_pages_cost_nothing_while_the_log_reaches_back() {
     let mut member = start();
     fill_varied(&member);
     let keys = keys_of(&member);
-    let deadline = Instant::now() + TIMEOUT;
     let saved = format!(", {} keys", keys.len());
-    while !inspect(&["pages"], &member.data_directory()).text.contains(&saved) {
-        assert!(Instant::now() < deadline, "an idle member makes a checkpoint");
-    }
+    wait_for("an idle member makes a checkpoint", || {
+        inspect(&["pages"], &member.data_directory()).text.contains(&saved)
+    });
     member.kill();
     let meta = inspect(&["meta"], &member.data_directory()).text;
     let newest = u64::from(meta.ends_with("newest: slot 1\n")) * PAGE_BYTES as u64 + 100;

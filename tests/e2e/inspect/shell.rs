@@ -2,11 +2,11 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Instant;
 
 use ::tests::process::{Cluster, IoDriver, Member, Program, corestone_binary};
+use kit::wait::wait_for;
 
-use crate::{Report, TIMEOUT};
+use crate::Report;
 
 /// All groups. `events` is a fixed keyspace.
 pub const GROUPS: [&str; 5] = ["default", "events", "orders", "users/0", "users/1"];
@@ -67,14 +67,10 @@ impl Shell {
     /// Waits until the member serves a linearizable read of the group's key, and returns the value.
     pub fn get(&self, member: &Member, group: &str, flags: &str) -> String {
         let words = format!("{flags} get {} --print-value-only", key_of(group));
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let report = self.ctl(member, group, &words);
-            if report.status == 0 {
-                return report.text.trim().to_owned();
-            }
-            assert!(Instant::now() < deadline, "{group} is not served: {report:?}");
-        }
+        wait_for(&format!("{group} is served"), || match self.ctl(member, group, &words) {
+            report if report.status == 0 => Ok(report.text.trim().to_owned()),
+            report => Err(report),
+        })
     }
 
     /// Writes the group's key, once the group has a leader.

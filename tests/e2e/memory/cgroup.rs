@@ -6,10 +6,11 @@
 
 use std::process::{Command, Stdio};
 
+use kit::runtime::block_on_within;
 use tests::process::CommandHook;
 use tests::skip;
 
-use crate::block_on;
+use crate::TEST_TIMEOUT;
 use crate::capped::{Capped, GROWTH_BYTES_MAX, TOO_LARGE, assert_fails, free_large_buffers, list};
 
 /// Puts a limit of 64 MiB on the root of each mounted hierarchy that can have one. The root is the
@@ -45,7 +46,7 @@ fn check(variables: [(&str, &str); 3], prepare: CommandHook) {
     if !in_namespace(variables).arg("true").output().is_ok_and(|output| output.status.success()) {
         return skip(&format!("{} is unavailable in a mount namespace", variables[0].1));
     }
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start_only_with(&["--pin=false"], prepare).await;
         capped.fill(40).await;
         capped.cap();

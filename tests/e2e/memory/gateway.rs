@@ -6,12 +6,13 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use corestone_client::{PutRequest, Txn, WatchRequest};
+use kit::runtime::block_on_within;
 use net::etcd::proto::etcdserverpb as pb;
 use tungstenite::{Message, WebSocket};
 
 use crate::capped::{BUSY, Capped, GROWTH_BYTES_MAX, TOO_LARGE, VALUE_BYTES};
 use crate::grpc::Grpc;
-use crate::{MIB, TIMEOUT, block_on};
+use crate::{MIB, TEST_TIMEOUT, TIMEOUT};
 
 /// The key `k`, and all keys with that prefix.
 const KEY: &str = r#""key":"aw==""#;
@@ -54,7 +55,7 @@ fn as_base64(size_bytes: usize) -> usize {
 
 #[test]
 fn json_responses_count_against_the_budget() {
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&[]).await;
         capped.fill(200).await;
         capped.cap();
@@ -76,7 +77,7 @@ fn json_responses_count_against_the_budget() {
 
 #[test]
 fn events_for_many_websockets_count_against_the_budget() {
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&[]).await;
         let sockets: Vec<_> = (0..80).map(|_| watch(&capped, KEY)).collect();
         capped.cap();
@@ -95,7 +96,7 @@ fn events_for_many_websockets_count_against_the_budget() {
 #[test]
 fn a_value_of_10_mib_is_read_and_watched_on_every_protocol_with_the_smallest_budget() {
     let size_bytes = 10 * MIB;
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let flags = ["--response-memory-bytes=1048576", "--max-request-bytes=11534336"];
         let capped = Capped::start(&flags).await;
         let (client, value) = (&capped.client, vec![7; size_bytes]);

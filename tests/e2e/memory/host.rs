@@ -7,12 +7,14 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use kit::scrape::Scrape;
+use kit::tool::Tool;
+use kit::wait::wait_for;
 use serde_json::{Value, json};
-use tests::process::{Cluster, IoDriver, Member, Program, corestone_binary};
+use tests::process::{Cluster, IoDriver, Member, Program};
 
 use crate::capped::status_bytes;
 use crate::grpc::Grpc;
@@ -84,11 +86,8 @@ impl Host {
     }
 
     pub fn create(&self, keyspace: &str, flags: &[&str]) -> Tenant {
-        let (host, port) = self.member().binary_address();
-        let mut command = Command::new(corestone_binary());
-        command.args(["ctl", &format!("--endpoints={host}:{port}"), "--command-timeout=60s"]);
-        let output = command.args(["keyspace", "create", keyspace]).args(flags).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        let words = [&["keyspace", "create", keyspace], flags].concat();
+        Tool::ctl_within(self.member(), TIMEOUT).run_words(&words).succeeds();
         self.tenant(keyspace)
     }
 
@@ -139,7 +138,7 @@ impl Host {
     }
 
     fn counted_by_kind(&self) -> BTreeMap<String, i64> {
-        let metrics = exchange(&self.address(), "GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+        let Scrape(metrics) = Scrape::of(&self.address());
         let mut counted = BTreeMap::new();
         for line in metrics.lines().filter(|line| line.starts_with("corestone_memory_used_bytes")) {
             let kind = line.split_once("kind=\"").unwrap().1.split_once('"').unwrap().0;
@@ -152,7 +151,7 @@ impl Host {
     /// Like [`Host::counted`], but waits until a new member has taken its first sample.
     pub fn counted_at_start(&self) -> BTreeMap<String, i64> {
         let sampled = || Some(self.counted()).filter(|counted| 0 < counted["base"]);
-        poll(TIMEOUT, || sampled().ok_or("the member counts no memory")).unwrap()
+        wait_for("the member counts memory", sampled)
     }
 }
 
@@ -228,17 +227,4 @@ pub fn base64(text: &str) -> String {
 /// its size is a multiple of 4.
 pub fn numbered(number: usize, size_bytes: usize) -> String {
     format!("{number:08}") + &"x".repeat(size_bytes.saturating_sub(8))
-}
-
-/// Repeats `check` until it succeeds or the time is over, and returns its last result.
-pub fn poll<T, E>(timeout: Duration, mut check: impl FnMut() -> Result<T, E>) -> Result<T, E> {
-    let deadline = Instant::now() + timeout;
-    loop {
-        let is_last = deadline <= Instant::now();
-        let result = check();
-        if result.is_ok() || is_last {
-            return result;
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }

@@ -2,13 +2,13 @@
 //! of the memory budget between keyspaces.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use corestone_client::{Client, RangeRequest, Txn, WatchRequest};
+use kit::runtime::block_on_within;
+use kit::scrape::metric;
+use kit::wait::Wait;
 use net::etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use rustix::fs::{Advice, fadvise};
 use tests::process::{IoDriver, Member, Program, installed};
@@ -16,7 +16,7 @@ use tests::skip;
 
 use crate::capped::{connect, key, list};
 use crate::grpc::Grpc;
-use crate::{MIB, TIMEOUT, all, block_on};
+use crate::{MIB, TEST_TIMEOUT, TIMEOUT, all};
 
 const KEYS: usize = 5_000;
 const VALUE_BYTES: usize = 1 << 10;
@@ -25,7 +25,7 @@ const RESIDENT_BYTES: usize = MIB;
 const SET_KEYS: usize = 40;
 const MISSES: &str = "corestone_page_cache_misses_total";
 const STALLS: &str = "corestone_page_cache_stalls_total";
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const WAIT: Wait = Wait::up_to(TIMEOUT).every_ms(20);
 
 /// A member, and the version of each of its keys.
 struct Store {
@@ -116,15 +116,16 @@ impl Store {
         let revision = self.client.put("clock", "").await.unwrap().header.revision as u64;
         let url = self.member.client_url();
         let has_revision = || revision <= metric(&url, "etcd_debugging_mvcc_current_revision");
-        wait_until("the metrics are current", has_revision).await;
+        WAIT.until_async("the metrics are current", async || has_revision()).await;
         metric(&url, name)
     }
 
     /// Waits until the idle member has written its dirty pages and freed their buffers.
     async fn wait_for_checkpoint(&self) {
         self.current_metric(STALLS).await;
-        let (url, name) = (self.member.client_url(), r#"_used_bytes{kind="dirty_pages"}"#);
-        wait_until("the pages are written", || metric(&url, name) < MIB as u64).await;
+        let (url, name) =
+            (self.member.client_url(), r#"corestone_memory_used_bytes{kind="dirty_pages"}"#);
+        WAIT.until_async("the pages are written", async || metric(&url, name) < MIB as u64).await;
     }
 
     /// An idle store takes three checkpoints after its last write.
@@ -132,7 +133,7 @@ impl Store {
         let (url, name) = (self.member.client_url(), "corestone_checkpoints_total");
         let before = self.current_metric(name).await;
         self.write(0..1).await;
-        wait_until("the store is idle", || before + 3 <= metric(&url, name)).await;
+        WAIT.until_async("the store is idle", async || before + 3 <= metric(&url, name)).await;
     }
 }
 
@@ -150,24 +151,6 @@ fn address(url: &str) -> String {
     url.replace("http://", "")
 }
 
-/// The value of the series whose name and labels end with `name`.
-fn metric(url: &str, name: &str) -> u64 {
-    let (mut socket, mut text) = (TcpStream::connect(address(url)).unwrap(), String::new());
-    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    socket.write_all(b"GET /metrics HTTP/1.0\r\nHost: member\r\n\r\n").unwrap();
-    socket.read_to_string(&mut text).unwrap();
-    let mut samples = text.lines().filter_map(|line| line.split_once(' '));
-    samples.find(|(series, _)| series.ends_with(name)).unwrap().1.parse().unwrap()
-}
-
-async fn wait_until(what: &str, holds: impl Fn() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
 /// The bytes of a file that are in the page cache.
 fn cached_bytes(fincore: &Path, file: &Path) -> usize {
     let output = Command::new(fincore).args(["-bnro", "RES"]).arg(file).output().unwrap();
@@ -175,7 +158,7 @@ fn cached_bytes(fincore: &Path, file: &Path) -> usize {
 }
 
 fn serves_a_store_larger_than_its_resident_pages(driver: IoDriver) {
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let resident = format!("--test-resident-bytes={RESIDENT_BYTES}");
         let flags = [&*resident, "--cores=1", "--pin=false"];
         let mut store = Store::start(Member::unstarted(&Program::Corestone(driver), &flags)).await;
@@ -225,7 +208,7 @@ fn serves_a_store_larger_than_its_resident_pages(driver: IoDriver) {
         let Some(fincore) = installed("fincore") else { return };
         // The meta pages and the freelist are cached too.
         let fits = || cached_bytes(&fincore, &file) <= RESIDENT_BYTES + RESIDENT_BYTES / 4;
-        wait_until("the file's cached pages fit", fits).await;
+        WAIT.until_async("the file's cached pages fit", async || fits()).await;
     });
 }
 
@@ -243,7 +226,7 @@ fn the_portable_driver_serves_a_store_larger_than_its_resident_pages() {
 fn a_keyspace_borrows_the_memory_that_another_does_not_need() {
     const BUDGET: &str = "corestone_memory_budget_bytes";
     const SHARE_BYTES: u64 = 32 * MIB as u64;
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let budget = format!("--memory-budget-bytes={}", 2 * SHARE_BYTES);
         let flags = [&*budget, "--cores=2", "--pin=false"];
         let mut member = Member::unstarted(&Program::Corestone(IoDriver::Auto), &flags);
@@ -253,7 +236,7 @@ fn a_keyspace_borrows_the_memory_that_another_does_not_need() {
         let (busy, idle) = (store.member.client_url(), store.member.keyspace_url());
         assert_eq!(store.current_metric(BUDGET).await, SHARE_BYTES);
         store.write((0..KEYS).chain(0..KEYS)).await;
-        wait_until("it borrows", || SHARE_BYTES < metric(&busy, BUDGET)).await;
+        WAIT.until_async("it borrows", async || SHARE_BYTES < metric(&busy, BUDGET)).await;
         assert!(metric(&busy, BUDGET) < 2 * SHARE_BYTES);
         assert_eq!(metric(&idle, BUDGET), SHARE_BYTES);
     });

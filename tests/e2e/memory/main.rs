@@ -28,12 +28,9 @@ use std::time::Duration;
 
 /// The longest wait for anything, on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The limit for the part of a test that runs as a future.
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 const MIB: usize = 1 << 20;
-
-fn block_on(test: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async { tokio::time::timeout(2 * TIMEOUT, test).await.unwrap() });
-}
 
 /// Runs the futures concurrently and returns their results in order.
 async fn all<T: Send + 'static>(

@@ -4,6 +4,7 @@
 use corestone_client::{
     PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, Txn, TxnRequest,
 };
+use kit::runtime::block_on_within;
 use net::etcd::proto::etcdserverpb as pb;
 
 use crate::capped::{
@@ -11,7 +12,7 @@ use crate::capped::{
     key, list,
 };
 use crate::grpc::{Call, Grpc};
-use crate::{MIB, TIMEOUT, all, block_on};
+use crate::{MIB, TEST_TIMEOUT, TIMEOUT, all};
 
 fn by_value(limit: i64) -> RangeRequest<'static> {
     RangeRequest { sort_target: SortTarget::Value, sort_order: SortOrder::Descend, ..list(limit) }
@@ -19,7 +20,7 @@ fn by_value(limit: i64) -> RangeRequest<'static> {
 
 #[test]
 fn lists_beyond_the_budget_are_refused_and_their_pages_are_served() {
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&[]).await;
         capped.fill(200).await;
         capped.cap();
@@ -43,7 +44,7 @@ fn lists_beyond_the_budget_are_refused_and_their_pages_are_served() {
 
 #[test]
 fn streamed_lists_may_exceed_the_budget() {
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&["--cores=2"]).await;
         capped.fill(160).await;
         capped.cap();
@@ -71,7 +72,7 @@ fn streamed_lists_may_exceed_the_budget() {
 
 #[test]
 fn many_lists_at_once_share_the_budget() {
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&["--cores=2"]).await;
         capped.fill(16).await;
         capped.cap();
@@ -102,7 +103,7 @@ fn many_lists_at_once_share_the_budget() {
 
 #[test]
 fn gets_of_a_value_larger_than_the_budget_take_turns() {
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&["--response-memory-bytes=1048576"]).await;
         let size_bytes = 1_500_000;
         capped.client.put("k", vec![7; size_bytes]).await.unwrap();
@@ -124,7 +125,7 @@ fn gets_of_a_value_larger_than_the_budget_take_turns() {
 
 #[test]
 fn a_client_that_stops_reading_loses_its_connection_and_others_are_served() {
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&["--election-timeout=5000"]).await;
         capped.client.put("k", vec![7; MIB]).await.unwrap();
         capped.cap();
@@ -144,7 +145,7 @@ fn a_client_that_stops_reading_loses_its_connection_and_others_are_served() {
 
 #[test]
 fn the_keys_of_a_lease_count_against_the_budget() {
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&[]).await;
         let client = capped.client.clone();
         let mut leases = Vec::new();
@@ -184,7 +185,7 @@ fn cpu_ms(capped: &Capped) -> u64 {
 #[test]
 fn gets_are_served_while_a_range_is_sorted() {
     const KEYS: usize = 200_000;
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let capped = Capped::start(&["--response-memory-bytes=67108864"]).await;
         let keys: Vec<_> = (0..KEYS).map(key).collect();
         let values: Vec<_> =

@@ -4,10 +4,11 @@
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
+use kit::wait::Wait;
 use serde_json::json;
 
 use crate::flood::{Call, Clients, Condition, Flood, Shape, stalled_watchers};
-use crate::host::{Host, base64, limit_bytes, poll};
+use crate::host::{Host, base64, limit_bytes};
 use crate::{MIB, TIMEOUT};
 
 #[track_caller]
@@ -53,7 +54,7 @@ fn input_that_waits_in_sockets_counts() {
         let (held, counted) = (host.socket_bytes(), host.counted_socket_bytes());
         (MIB < held && held <= counted / 4 * 5).then_some(()).ok_or((held, counted))
     };
-    poll(TIMEOUT, is_counted).unwrap();
+    Wait::up_to(TIMEOUT).poll(is_counted).unwrap();
     assert_within_limit(&host);
 }
 
@@ -86,11 +87,11 @@ fn responses_that_outlast_their_connections_count_and_arrive() {
         let size_bytes = host.counted_socket_bytes();
         is_expected(size_bytes).then_some(()).ok_or(size_bytes)
     };
-    poll(TIMEOUT, || counted(|size_bytes| 5 * MIB < size_bytes)).unwrap();
+    Wait::up_to(TIMEOUT).poll(|| counted(|size_bytes| 5 * MIB < size_bytes)).unwrap();
     for mut socket in sockets {
         let mut response = String::new();
         socket.read_to_string(&mut response).unwrap();
         assert!(80_000 < response.len(), "the response has only {} bytes", response.len());
     }
-    poll(TIMEOUT, || counted(|size_bytes| size_bytes == 0)).unwrap();
+    Wait::up_to(TIMEOUT).poll(|| counted(|size_bytes| size_bytes == 0)).unwrap();
 }

@@ -6,14 +6,16 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use api::wire::Opcode;
+use kit::runtime::block_on_within;
+use kit::wait::Wait;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb as pb;
 use serde_json::json;
 
 use crate::capped::key;
 use crate::flood::{Call, Clients, Condition, Flood, Shape};
-use crate::host::{Host, Tenant, numbered, poll};
-use crate::{TIMEOUT, block_on};
+use crate::host::{Host, Tenant, numbered};
+use crate::{TEST_TIMEOUT, TIMEOUT};
 
 /// Shorter than the 30 s after which a member closes a connection with an unfinished request.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
@@ -21,7 +23,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Writes a value through the gateway and values on one gRPC connection.
 fn assert_writes(tenant: &Tenant, gateway_bytes: usize, grpc_bytes: &[usize]) {
     tenant.put("k", gateway_bytes).unwrap();
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let grpc = tenant.grpc().await;
         for &size_bytes in grpc_bytes {
             let value = vec![7; size_bytes].into();
@@ -71,7 +73,7 @@ fn slow_readers_leave_another_tenant_able_to_list() {
         limit,
         ..Default::default()
     };
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut readers = 0;
         for limit in [[40; 10], [10; 10]].concat() {
             let mut call = noisy.grpc().await.send("KV/Range", &list(limit)).await;
@@ -115,7 +117,7 @@ fn fill_with_watches(host: &Host, shards: &[Tenant]) {
         range_end: "l".into(),
         ..Default::default()
     };
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut calls = Vec::new();
         for size_bytes in [500_000, 20_000] {
             for shard in shards {
@@ -174,8 +176,12 @@ fn charges_return_to_their_idle_level_after_the_clients_leave() {
     {
         let flood = Flood { calls: calls.clone(), shape, condition };
         let clients = Clients::flood(&host, &["open", "protected"], &flood);
-        poll(TIMEOUT, || check_idle().err().ok_or("the flood is not charged")).unwrap();
+        Wait::up_to(TIMEOUT).poll(|| check_idle().err().ok_or("the flood is not charged")).unwrap();
         drop(clients);
-        assert_eq!(poll(TIMEOUT, check_idle), Ok(()), "after {flood}; the idle level is {idle:?}");
+        assert_eq!(
+            Wait::up_to(TIMEOUT).poll(check_idle),
+            Ok(()),
+            "after {flood}; the idle level is {idle:?}"
+        );
     }
 }

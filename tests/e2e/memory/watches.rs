@@ -2,12 +2,13 @@
 //! watches, a revision has many events, or clients stop reading.
 
 use corestone_client::{DeleteRangeRequest, WatchRequest};
+use kit::runtime::block_on_within;
 use net::etcd::proto::etcdserverpb::{self as pb, WatchCreateRequest, WatchResponse};
 use tests::process::CommandHook;
 
 use crate::capped::{Capped, GROWTH_BYTES_MAX, free_large_buffers, key};
 use crate::grpc::{Call, Grpc};
-use crate::{MIB, TIMEOUT, all, block_on};
+use crate::{MIB, TEST_TIMEOUT, TIMEOUT, all};
 
 fn watch_prefix() -> WatchCreateRequest {
     WatchCreateRequest { key: "k".into(), range_end: "l".into(), ..Default::default() }
@@ -26,7 +27,7 @@ async fn value_sizes(mut call: Call, count: usize) -> Vec<usize> {
 
 #[test]
 fn streams_that_are_not_read_share_one_copy_of_an_event() {
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&[]).await;
         let (slow, mut calls) = (Grpc::connect(&capped.address()).await, Vec::new());
         for _ in 0..200 {
@@ -56,7 +57,7 @@ fn what_the_allocator_keeps_of_freed_buffers_at_most_doubles_the_growth() {
 /// Sends 170 MB of events to 120 watches of every kind.
 fn fan_out(prepare: CommandHook, growth_bytes_max: usize) {
     const SIZES: [usize; 5] = [600_000, 1, 20_000, 600_001, 9_000];
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start_with(&["--cores=2"], prepare).await;
         let mut readers = Vec::new();
         for number in 0..60 {
@@ -87,7 +88,7 @@ fn fan_out(prepare: CommandHook, growth_bytes_max: usize) {
 
 #[test]
 fn watches_that_are_not_read_do_not_stop_those_that_are() {
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&[]).await;
         let (stalled, mut calls) = (Grpc::connect(&capped.address()).await, Vec::new());
         for _ in 0..300 {
@@ -105,7 +106,7 @@ fn watches_that_are_not_read_do_not_stop_those_that_are() {
 
 #[test]
 fn a_revision_too_large_to_hold_cancels_only_the_watches_that_need_all_of_it() {
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&[]).await;
         capped.fill(200).await;
         let grpc = Grpc::connect(&capped.address()).await;

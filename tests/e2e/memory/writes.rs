@@ -3,9 +3,10 @@
 //! accepted write must be applied in full even if its response is too large to send.
 
 use corestone_client::{DeleteRangeRequest, PutRequest, RequestOp, ResponseOp, Txn};
+use kit::runtime::block_on_within;
 use net::etcd::proto::etcdserverpb as pb;
 
-use crate::block_on;
+use crate::TEST_TIMEOUT;
 use crate::capped::{
     BUDGET_BYTES, Capped, GROWTH_BYTES_MAX, TOO_MANY, VALUE_BYTES, assert_fails, key, list,
 };
@@ -20,7 +21,7 @@ fn delete(range_end: &[u8]) -> DeleteRangeRequest<'_> {
 
 #[test]
 fn ranges_before_between_and_after_writes_count_against_the_budget() {
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&[]).await;
         capped.fill(16).await;
         capped.cap();
@@ -53,7 +54,7 @@ fn ranges_before_between_and_after_writes_count_against_the_budget() {
 
 #[test]
 fn previous_key_values_count_against_the_budget() {
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&[]).await;
         capped.fill(460).await;
         let client = capped.client.clone();
@@ -90,7 +91,7 @@ fn previous_key_values_count_against_the_budget() {
 
 #[test]
 fn writes_whose_responses_are_not_read_hold_bounded_memory_and_lists_are_refused_first() {
-    block_on(async {
+    block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&[]).await;
         capped.fill(400).await;
         capped.cap();

@@ -10,8 +10,10 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use kit::tool::Tool;
+use kit::wait::wait_for;
 use serde_json::Value;
 use tests::process::{Cluster, IoDriver, Member, Mount, Program, corestone_binary};
 
@@ -80,11 +82,9 @@ fn wait_until_stopped(pid: u32) {
         let status = std::fs::read_to_string(thread.unwrap().path().join("status"));
         status.is_ok_and(|status| status.contains("State:\tT"))
     };
-    let began = Instant::now();
-    while !std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().all(is_stopped) {
-        assert!(began.elapsed() < Duration::from_secs(60), "the member did not stop");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    wait_for("the member stops", || {
+        std::fs::read_dir(format!("/proc/{pid}/task")).unwrap().all(is_stopped)
+    });
 }
 
 #[test]
@@ -228,11 +228,7 @@ fn a_peer_that_was_added_since_the_first_start_is_measured() {
     let mut member = Member::start(&PROGRAM, &[]);
     let socket = closed_port();
     let url = format!("http://{}", socket.local_addr().unwrap());
-    let (host, port) = member.binary_address();
-    let mut add = Command::new(corestone_binary());
-    add.args(["ctl", "--command-timeout=30s", &format!("--endpoints={host}:{port}")]);
-    add.args(["member", "add", "late", "--learner", "--peer-urls", &url]);
-    assert!(add.output().unwrap().status.success());
+    Tool::ctl(&member).ok(&format!("member add late --learner --peer-urls {url}"));
     member.terminate();
     let report = report(doctor("", &member.data_directory()).arg(only(&["peer-round-trip"])));
     assert!(report["member_pid"].is_null());

@@ -5,8 +5,8 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 use std::sync::LazyLock;
-use std::time::Duration;
 
+use kit::wait::TIMEOUT;
 use serde_json::Value;
 use tests::process::{IoDriver, LogCapture, Member, Program, corestone_binary, uring};
 use tests::skip;
@@ -15,7 +15,6 @@ use crate::monitoring::rpc;
 use crate::tracer::Tracer;
 
 const PROGRAM: Program = Program::Corestone(IoDriver::Portable);
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn both_logs_reach_a_standard_stream_that_is_a_socket() {

@@ -9,8 +9,6 @@
 //! - `CORESTONE_TEST_BENCH_FLAGS`: flags for `compare`, in place of the test's short run.
 //! - `CORESTONE_TEST_BENCH_OUT`: the absolute path of a directory in which to keep the report.
 
-mod relay;
-
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -19,6 +17,7 @@ use bench::client::{BlockingClient, Endpoint};
 use bench::cluster::{Certificates, Kind, Program, raise_file_limit};
 use bench::results::{FlushVerdict, Protocol, Results, ServerKind, Setup};
 use kit::namespace::Namespace;
+use kit::relay::Relay;
 use tests::process::{LogCapture, Mount};
 
 use crate::clusters::{ForeignData, client_flags, corestone, etcd};
@@ -36,6 +35,7 @@ const HTTP_PORT: u16 = 2381;
 struct Member {
     child: Child,
     log: LogCapture,
+    _relays: [Relay; 4],
 }
 
 impl Member {
@@ -53,9 +53,11 @@ impl Member {
                  ip route add default via {near}'"
         );
         assert!(Command::new("sh").args(["-ec", &script]).status().unwrap().success());
-        for port in [CLIENT_PORT, PEER_PORT, BINARY_PORT, HTTP_PORT] {
-            relay::start(&format!("{near}:{port}"), format!("{far}:{port}"), ROUND_TRIP / 2);
-        }
+        let relays = [CLIENT_PORT, PEER_PORT, BINARY_PORT, HTTP_PORT].map(|port| {
+            let relay = Relay::at(format!("{near}:{port}"), &format!("{far}:{port}"));
+            relay.with(|it| it.latency = ROUND_TRIP / 2);
+            relay
+        });
         let peers: Vec<_> =
             cluster.iter().map(|it| format!("m{it}={}", url(*it, PEER_PORT))).collect();
         let mut command = Command::new("nsenter");
@@ -77,7 +79,7 @@ impl Member {
             command.arg(format!("--listen-client-http-urls=https://{far}:{HTTP_PORT}"));
         }
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-        Member { log: LogCapture::start(child.stderr.take().unwrap()), child }
+        Member { log: LogCapture::start(child.stderr.take().unwrap()), child, _relays: relays }
     }
 }
 

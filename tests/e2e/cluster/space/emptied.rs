@@ -5,11 +5,11 @@ use std::process::Command;
 use ::tests::process::{Member, corestone_binary};
 use corestone_client::Txn;
 use kit::fields::number;
+use kit::runtime::block_on;
 
 use super::{compact, connect};
-use crate::formats::ctl;
-use crate::query::retry_rpc;
-use crate::{TIMEOUT, block_on, corestone, run_in_pairs};
+use crate::query::{ctl, retry_rpc};
+use crate::{TIMEOUT, corestone, run_in_pairs};
 
 /// Fills a member with long keys, deletes all but `kept` in one revision, and returns that revision.
 fn fill_and_empty(member: &Member) -> i64 {
@@ -50,7 +50,7 @@ fn a_store_that_has_dropped_its_events_is_backed_up_and_followed() {
 
     let (mut restored, backup) =
         (Member::unstarted(&corestone(), &[]), source.data_directory().with_file_name("backup.db"));
-    ctl(&source, &["snapshot", "save", backup.to_str().unwrap()]).unwrap();
+    ctl(&source).run_words(&["snapshot", "save", backup.to_str().unwrap()]).succeeds();
     let mut restore = Command::new(corestone_binary());
     restore.args(["snapshot", "restore"]).arg(backup).arg("--data-dir");
     let output = restore.arg(restored.data_directory()).output().unwrap();
@@ -61,8 +61,8 @@ fn a_store_that_has_dropped_its_events_is_backed_up_and_followed() {
 
     late.spawn();
     assert!(late.log().wait_for("after the source's next write", TIMEOUT).is_some());
-    ctl(&source, &["alarm", "disarm"]).unwrap();
-    ctl(&source, &["put", "new", "value"]).unwrap();
+    ctl(&source).ok("alarm disarm");
+    ctl(&source).ok("put new value");
     for member in [&source, &early, &late] {
         assert_eq!(keys_and_revision(member), [2, revision + 1]);
     }

@@ -8,7 +8,7 @@ use ::tests::process::Member;
 use corestone_client::{Client, Options};
 
 use crate::TIMEOUT;
-use crate::formats::ctl;
+use crate::query::ctl;
 
 fn connect(member: &Member) -> Client {
     let (host, port) = member.binary_address();
@@ -18,8 +18,8 @@ fn connect(member: &Member) -> Client {
 
 /// Compacts at the current revision as docs/disks.md says, and returns that revision.
 fn compact(member: &Member) -> i64 {
-    let status = ctl(member, &["endpoint", "status", "-w", "fields"]).unwrap();
+    let status = ctl(member).ok("endpoint status -w fields");
     let revision = status.lines().find_map(|line| line.strip_prefix(r#""Revision" : "#)).unwrap();
-    ctl(member, &["--command-timeout=10m", "compaction", "--physical", revision]).unwrap();
+    ctl(member).ok(&format!("--command-timeout=10m compaction --physical {revision}"));
     revision.parse().unwrap()
 }

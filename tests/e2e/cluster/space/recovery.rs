@@ -6,24 +6,26 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ::tests::process::{Member, Mount};
 use api::RequestOp;
 use api::status::NO_SPACE;
 use corestone_client::{Client, DeleteRangeRequest, PutRequest, RangeRequest, Txn};
 use kit::random::Random;
+use kit::runtime::block_on;
+use kit::wait::Wait;
 
 use super::{compact, connect};
-use crate::formats::ctl;
-use crate::{block_on, corestone, run_in_pairs};
+use crate::query::ctl;
+use crate::{corestone, run_in_pairs};
 
 const SEEDS: std::ops::Range<u64> = 0..3;
 const MIB: usize = 1 << 20;
 /// Keys begin with the letter of their group. With leases, each group has its own.
 const GROUPS: u8 = 8;
 const TRAFFIC_LEASE: i64 = 99;
-const WAIT: Duration = Duration::from_secs(60);
+const WAIT: Wait = Wait::up_to(Duration::from_secs(60)).every_ms(100);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Deletion {
@@ -147,14 +149,6 @@ impl Site {
         }
     }
 
-    async fn wait_until(&self, what: &str, mut holds: impl AsyncFnMut() -> bool) {
-        let begin = Instant::now();
-        while !holds().await {
-            assert!(begin.elapsed() < WAIT, "{what}\n{}", self.member.log().tail(20));
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    }
-
     /// The steps of the manual that follow the deletion.
     async fn recover(&self, client: &Client) {
         compact(&self.member);
@@ -162,8 +156,8 @@ impl Site {
             let log = self.member.log().tail(usize::MAX);
             log.rfind("using its space reserve") <= log.rfind("the space reserve is restored")
         };
-        self.wait_until("the reserve is not restored", has_reserve).await;
-        ctl(&self.member, &["alarm", "disarm"]).unwrap();
+        WAIT.until_async("the reserve is restored", has_reserve).await;
+        ctl(&self.member).ok("alarm disarm");
         let put = client.put("z", vec![7; self.plan.value_bytes]).await;
         put.unwrap_or_else(|error| panic!("{error}\n{}", self.member.log().tail(20)));
         let pages = self.member.data_directory().join("default.pages");
@@ -171,7 +165,7 @@ impl Site {
             let in_use_bytes = client.status().await.unwrap().db_size_in_use_bytes as u64;
             pages.metadata().unwrap().blocks() * 512 <= in_use_bytes * 3 / 2 + 4 * MIB as u64
         };
-        self.wait_until("the space does not return", is_small).await;
+        WAIT.until_async("the space returns", is_small).await;
     }
 
     async fn assert_equals_model(&self, client: &Client) {

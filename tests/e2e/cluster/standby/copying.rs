@@ -13,7 +13,7 @@ use super::{
     follow_flag, for_each_source, get, grant, head, put, put_hundreds, revoke, start_source,
     start_standby, urls, wait_for_equal_hash, wait_for_refusal,
 };
-use crate::query::{leader, member_id, metric, retry_rpc, rpc};
+use crate::query::{RETRY, WAIT, leader, member_id, metric_or_zero, retry_rpc, rpc};
 use crate::{TIMEOUT, corestone, run_exclusively, run_in_pairs};
 
 const ALL: [usize; 3] = [0, 1, 2];
@@ -38,7 +38,7 @@ impl Fault {
             Fault::MoveLeader => {
                 let target = member_id(&cluster.client_url((leader + 1) % 3));
                 let request = format!("targetID: {target}");
-                super::eventually(|| {
+                RETRY.until("the leader moves", || {
                     let url = cluster.client_url(crate::query::leader(cluster, &ALL));
                     rpc(&url, "Maintenance.MoveLeader", &request)
                 });
@@ -219,9 +219,11 @@ fn a_standby_that_has_caught_up_leaves_one_watch_on_its_source() {
         // The hashes can be compared only from a common compaction on.
         compact(&url, head(&standby.client_url(0)));
         assert_same(&source, &standby);
-        super::eventually(|| match metric(&url, "etcd_debugging_mvcc_watcher_total") {
-            1 => Ok(()),
-            watches => Err(watches),
+        WAIT.until("one watch", || {
+            match metric_or_zero(&url, "etcd_debugging_mvcc_watcher_total") {
+                1 => Ok(()),
+                watches => Err(watches),
+            }
         });
     });
 }

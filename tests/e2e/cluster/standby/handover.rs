@@ -4,10 +4,10 @@ use ::tests::process::{Cluster, Program};
 use kit::fields::{id, number};
 
 use super::{
-    QUICK_ELECTIONS, assert_refused, crash, ctl, eventually, follow_flag, for_each_source, get,
-    grant, head, leases, put, put_hundreds, revoke, start_source, start_standby, urls,
+    QUICK_ELECTIONS, assert_refused, crash, ctl, follow_flag, for_each_source, get, grant, head,
+    leases, put, put_hundreds, revoke, start_source, start_standby, urls,
 };
-use crate::query::{leader, retry_rpc, rpc};
+use crate::query::{RETRY, leader, retry_rpc, rpc};
 use crate::{TIMEOUT, corestone, run_exclusively};
 
 fn lock(url: &str, lease: i64, ttl_s: i64) {
@@ -16,7 +16,7 @@ fn lock(url: &str, lease: i64, ttl_s: i64) {
 }
 
 fn wait_for_release(url: &str, lease: i64) {
-    eventually(|| get(url, &format!("lock/{lease}")).map_or(Ok(()), Err));
+    RETRY.until("the lock expires", || get(url, &format!("lock/{lease}")).map_or(Ok(()), Err));
 }
 
 #[test]
@@ -44,12 +44,12 @@ fn a_lock_is_held_for_as_long_as_the_source_renews_it() {
                 wait_for_release(&url, 2);
                 assert!(get(&url, "lock/1").is_some());
             });
-            eventually(|| {
+            RETRY.until("the cut-over", || {
                 assert_eq!(
                     number(&retry_rpc(&source_url, "Lease.LeaseKeepAlive", "ID: 1"), "TTL"),
                     3
                 );
-                cut_over.is_finished().then_some(()).ok_or("the cut-over")
+                cut_over.is_finished()
             });
         });
         wait_for_release(&url, 1);
@@ -110,7 +110,7 @@ fn a_key_arrives_with_the_current_ttl_of_its_lease() {
         (1..6).for_each(|lease| revoke(&source_url, lease));
         lock(&source_url, 1, 200);
         grant(&source_url, 2, 300);
-        eventually(|| match leases(&url) {
+        RETRY.until("the leases are copied", || match leases(&url) {
             found if found == [(1, 200, 1), (2, 300, 0)] => Ok(()),
             found => Err(found),
         });

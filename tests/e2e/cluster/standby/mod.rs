@@ -9,15 +9,14 @@ mod security;
 mod serving;
 mod writes;
 
-use std::process::Command;
-use std::time::Instant;
-
-use ::tests::process::{Cluster, Member, Program, corestone_binary, etcd};
+use ::tests::process::{Cluster, Member, Program, etcd};
 use kit::fields::{list, number, text};
+use kit::http;
+use kit::tool::{Outcome, Tool};
 use prost_reflect::DynamicMessage;
 use serde_json::Value;
 
-use crate::query::{RETRY_INTERVAL, http_get, retry_rpc, rpc};
+use crate::query::{RETRY, WAIT, retry_rpc, rpc};
 use crate::{TIMEOUT, corestone};
 
 const QUICK_ELECTIONS: [&str; 2] = ["--heartbeat-interval=30", "--election-timeout=300"];
@@ -51,16 +50,8 @@ fn start_standby(source: &Cluster, size: usize, flags: &[&str]) -> Cluster {
 
 /// Runs `corestone ctl` against a member. Returns its standard output, or else all that it printed.
 fn ctl(member: &Member, words: &str) -> Result<String, String> {
-    let (host, port) = member.binary_address();
-    let mut command = Command::new(corestone_binary());
-    command.args(["ctl", &format!("--endpoints={host}:{port}")]);
-    if !words.contains("--command-timeout") {
-        command.arg(format!("--command-timeout={}s", TIMEOUT.as_secs()));
-    }
-    command.args(words.split(' '));
-    let output = command.output().unwrap();
-    let [out, errors] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
-    if output.status.success() { Ok(out) } else { Err(out + &errors) }
+    let Outcome { code, stdout, stderr } = Tool::ctl_within(member, TIMEOUT).run(words);
+    if code == 0 { Ok(stdout) } else { Err(stdout + &stderr) }
 }
 
 fn ctl_json(member: &Member, words: &str) -> Value {
@@ -73,23 +64,10 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, impl ToString>, reason: 
     assert!(error.contains(reason), "{error}");
 }
 
-/// Repeats `attempt` until it succeeds.
-#[track_caller]
-fn eventually<T, E: std::fmt::Debug>(mut attempt: impl FnMut() -> Result<T, E>) -> T {
-    let begin = Instant::now();
-    loop {
-        match attempt() {
-            Ok(value) => return value,
-            Err(error) => assert!(begin.elapsed() < TIMEOUT, "{error:?}"),
-        }
-        std::thread::sleep(RETRY_INTERVAL);
-    }
-}
-
 /// Waits until `ctl` fails for this reason.
 #[track_caller]
 fn wait_for_refusal(member: &Member, words: &str, reason: &str) {
-    eventually(|| match ctl(member, words) {
+    RETRY.until(reason, || match ctl(member, words) {
         Err(error) if error.contains(reason) => Ok(()),
         other => Err(other),
     });
@@ -98,8 +76,8 @@ fn wait_for_refusal(member: &Member, words: &str, reason: &str) {
 /// Waits until a probe responds with this status and text.
 #[track_caller]
 fn assert_probe(url: &str, path: &str, status: u16, text: &str) {
-    eventually(|| match http_get(url, path) {
-        Ok(it) if it.starts_with(&format!("HTTP/1.1 {status} ")) && it.contains(text) => Ok(()),
+    RETRY.until(path, || match http::try_get(url, path) {
+        Ok(it) if it.status == status && it.text.contains(text) => Ok(()),
         other => Err(other),
     });
 }
@@ -107,7 +85,7 @@ fn assert_probe(url: &str, path: &str, status: u16, text: &str) {
 /// Waits until a member has compared itself with the source. A difference fails at once.
 #[track_caller]
 fn wait_for_equal_hash(member: &Member) {
-    eventually(|| {
+    WAIT.until("an equal hash", || {
         let (Ok(status) | Err(status)) = ctl(member, "follow status");
         assert!(!status.contains("DIFFERENT"), "{status}");
         if status.contains("Hash: equal") { Ok(()) } else { Err(status) }
@@ -155,7 +133,7 @@ fn compact(url: &str, revision: i64) {
 
 /// Retries a write until it succeeds, or is refused because an earlier attempt has.
 fn retry_until_done(url: &str, name: &str, request: &str, refusal: &str) {
-    eventually(|| match rpc(url, name, request) {
+    RETRY.until(name, || match rpc(url, name, request) {
         Err(error) if !error.message().contains(refusal) => Err(error),
         _ => Ok(()),
     });
@@ -198,9 +176,11 @@ fn assert_same(source: &Cluster, standby: &Cluster) {
     let (expected, hash, granted) = (contents(&url), hash_kv(&url), leases(&url));
     for url in urls(standby) {
         assert!(contents(&url) == expected, "the keys of {url} differ");
-        let own = eventually(|| Some(hash_kv(&url)).filter(|it| it.0 == hash.0).ok_or(&hash));
+        let own = RETRY.until("the same hash", || {
+            Some(hash_kv(&url)).filter(|it| it.0 == hash.0).ok_or(&hash)
+        });
         assert_eq!(own, hash);
-        eventually(|| match leases(&url) {
+        RETRY.until("the same leases", || match leases(&url) {
             own if own == granted => Ok(()),
             own => Err((own, &granted)),
         });

@@ -12,7 +12,7 @@ use super::{
     READ_ONLY, assert_refused, compact, contents, crash, ctl, ctl_json, for_each_source, get,
     grant, head, leases, put, put_hundreds, start_source, start_standby, urls,
 };
-use crate::query::{metric, retry_rpc, rpc};
+use crate::query::{RETRY, metric_or_zero, retry_rpc, rpc};
 use crate::run_exclusively;
 
 const PUT: &str = r#"key: "probe""#;
@@ -57,7 +57,7 @@ fn a_source_that_takes_writes_must_be_fenced() {
         assert_eq!(ctl_json(&standby.members()[0], "follow status")["state"], "promoted");
         rpc(&source_url, "KV.Put", PUT).unwrap();
         assert_eq!((get(&url, "k").unwrap(), head(&url)), ("promoted".to_owned(), revision + 1));
-        assert_eq!(metric(&url, "corestone_is_standby"), 0);
+        assert_eq!(metric_or_zero(&url, "corestone_is_standby"), 0);
     });
 }
 
@@ -72,7 +72,7 @@ fn a_promotion_ends_with_its_client() {
     head(&standby.client_url(0));
     let member = &standby.members()[0];
     assert_refused(ctl(member, "follow promote --wait=1h --command-timeout=900ms"), "deadline");
-    super::eventually(|| match std::fs::read_to_string(&audit_log).unwrap() {
+    RETRY.until("the audit line", || match std::fs::read_to_string(&audit_log).unwrap() {
         lines if lines.contains("the client canceled the request") => Ok(()),
         lines => Err(lines),
     });
@@ -93,9 +93,7 @@ fn a_lease_that_runs_out_behind_the_fence_is_handed_over() {
             super::revision_of(&retry_rpc(&source_url, "KV.Put", r#"key: "k" lease: 7"#));
         retry_rpc(&source_url, "Maintenance.Alarm", "action: ACTIVATE alarm: CORRUPT");
         grant(&clock.client_url(0), 1, 3);
-        super::eventually(|| {
-            leases(&clock.client_url(0)).is_empty().then_some(()).ok_or("a lease")
-        });
+        RETRY.until("a lease expires", || leases(&clock.client_url(0)).is_empty());
         assert_eq!(leases(&standby.client_url(0)), [(7, 2, 1)]);
         assert_eq!(ctl_json(&standby.members()[0], "follow status")["is_source_fenced"], true);
         assert_eq!(ctl_json(&standby.members()[0], "follow promote --fence")["revision"], revision);

@@ -4,14 +4,15 @@ use ::tests::process::{Cluster, Member};
 use kit::ca::CertificateAuthority;
 use kit::fields::text;
 use kit::grpc::{Client, Method};
+use kit::runtime::block_on;
 use rcgen::ExtendedKeyUsagePurpose::ClientAuth;
 
 use super::{
-    QUICK_ELECTIONS, assert_refused, ctl, eventually, follow_flag, for_each_source, put,
-    start_source, wait_for_refusal,
+    QUICK_ELECTIONS, assert_refused, ctl, follow_flag, for_each_source, put, start_source,
+    wait_for_refusal,
 };
-use crate::query::retry_rpc;
-use crate::{block_on, corestone, run_in_pairs};
+use crate::query::{WAIT, retry_rpc};
+use crate::{corestone, run_in_pairs};
 
 fn call_as_root(url: &str, name: &str, request: &str) {
     let login = retry_rpc(url, "Auth.Authenticate", r#"name: "root" password: "secret""#);
@@ -84,7 +85,10 @@ fn users_and_roles_are_those_of_the_source_at_the_promotion() {
         let password_file = file_flag("follow-password-file", "password");
         let standby = start_standby(&["--follow-user=root", &password_file]);
         let member = &standby.members()[0];
-        assert_eq!(eventually(|| ctl(member, "--user=ann:first get open")), "open\nfor ann\n");
+        assert_eq!(
+            WAIT.until("the user is copied", || ctl(member, "--user=ann:first get open")),
+            "open\nfor ann\n"
+        );
         assert_refused(ctl(member, "get open"), "user name is empty");
         for words in ["get closed", "follow status", "follow promote --force"] {
             assert_refused(ctl(member, &format!("--user=ann:first {words}")), "permission denied");

@@ -6,16 +6,16 @@ use std::sync::mpsc;
 use kit::fields::{is_set, list, number, text};
 use kit::grpc::{Client, Metadata, Method};
 use kit::random::for_this_run;
+use kit::runtime::{block_on, with_timeout};
 use prost_reflect::DynamicMessage;
 
 use super::writes::Writes;
 use super::{
-    ALL_KEYS, READ_ONLY, assert_probe, assert_refused, ctl, delete_prefix, eventually,
-    for_each_source, get, grant, head, leases, put, put_hundreds, start_source, start_standby,
-    urls,
+    ALL_KEYS, READ_ONLY, assert_probe, assert_refused, ctl, delete_prefix, for_each_source, get,
+    grant, head, leases, put, put_hundreds, start_source, start_standby, urls,
 };
-use crate::query::{leader, metric, retry_rpc, rpc};
-use crate::{block_on, run_exclusively, with_timeout};
+use crate::query::{RETRY, leader, metric_or_zero, retry_rpc, rpc};
+use crate::run_exclusively;
 
 const LAST_KEY: &str = "last";
 
@@ -50,7 +50,7 @@ fn reads_see_the_sources_last_write_and_writes_are_refused() {
         for words in ["put k v", "del k", "lease keep-alive --once 9", "keyspace create other"] {
             assert_refused(ctl(member, words), READ_ONLY);
         }
-        assert_eq!((head(&url), metric(&url, "corestone_is_standby")), (21, 1));
+        assert_eq!((head(&url), metric_or_zero(&url, "corestone_is_standby")), (21, 1));
         assert_probe(&url, "/readyz?verbose", 200, "[+]standby ok");
 
         source.member(0).kill();
@@ -152,18 +152,18 @@ fn leases_expire_only_after_the_promotion() {
         grant(&source_url, 8, 900);
         grant(&source_url, 7, 2);
         retry_rpc(&source_url, "KV.Put", r#"key: "held" lease: 7"#);
-        eventually(|| {
+        RETRY.until("the leases are copied", || {
             retry_rpc(&source_url, "Lease.LeaseKeepAlive", "ID: 7");
             Some(leases(&url)).filter(|it| *it == [(7, 2, 1), (8, 900, 0)]).ok_or("other leases")
         });
         source.member(0).kill();
         grant(&clock.client_url(0), 1, 3);
-        eventually(|| leases(&clock.client_url(0)).is_empty().then_some(()).ok_or("a lease"));
+        RETRY.until("a lease expires", || leases(&clock.client_url(0)).is_empty());
         assert_eq!(leases(&url), [(7, 2, 1), (8, 900, 0)]);
 
         ctl(&standby.members()[0], "follow promote --force").unwrap();
         assert_eq!(number(&retry_rpc(&url, "Lease.LeaseKeepAlive", "ID: 8"), "TTL"), 900);
-        eventually(|| get(&url, "held").map_or(Ok(()), Err));
+        RETRY.until("the key expires", || get(&url, "held").map_or(Ok(()), Err));
         assert_eq!(leases(&url), [(8, 900, 0)]);
     });
 }

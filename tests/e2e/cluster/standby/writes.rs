@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use kit::grpc::Client;
 use kit::random::{Random, chance};
+use kit::runtime::block_on;
 
-use super::{eventually, revision_of};
-use crate::block_on;
-use crate::query::RETRY_INTERVAL;
+use super::revision_of;
+use crate::query::{RETRY, RETRY_INTERVAL};
 
 const KEYS: u64 = 60;
 const LEASES: u64 = 4;
@@ -45,7 +45,7 @@ impl Writes {
     pub fn advance(&self, count: i64) -> i64 {
         let revision = || self.shared.revision.load(Ordering::Relaxed);
         let wanted = revision() + count;
-        eventually(|| {
+        RETRY.until("more writes", || {
             Some(revision()).filter(|it| wanted <= *it).ok_or("the source takes no writes")
         })
     }

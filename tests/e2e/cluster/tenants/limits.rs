@@ -3,17 +3,18 @@
 use ::tests::process::{Cluster, Member};
 use kit::fields::text;
 use kit::grpc::{Client, Method};
+use kit::runtime::{block_on, with_timeout};
+use kit::scrape::Scrape;
 
 use super::{log_in, password, post, refused, run, start, wait_for_status};
-use crate::query::http_get;
-use crate::{block_on, corestone, run_exclusively, run_in_pairs, with_timeout};
+use crate::{corestone, run_exclusively, run_in_pairs};
 
 const TOO_MANY: &str = "etcdserver: too many requests";
 
 #[track_caller]
 fn assert_counted(member: &Member, keyspace: &str, (limit, mode): (&str, &str)) {
     let labels = format!(r#"keyspace="{keyspace}",shard="0",limit="{limit}",mode="{mode}""#);
-    let metrics = http_get(&member.client_url(), "/metrics").unwrap();
+    let metrics = Scrape::of(&member.client_url()).0;
     assert!(metrics.contains(&format!("corestone_keyspace_refused_total{{{labels}}}")), "{labels}");
 }
 

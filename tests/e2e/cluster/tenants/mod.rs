@@ -3,16 +3,12 @@
 mod credentials;
 mod limits;
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::time::Instant;
-
 use ::tests::process::Member;
+use kit::http;
 use serde_json::Value;
 
-use crate::formats::ctl;
-use crate::query::RETRY_INTERVAL;
-use crate::{TIMEOUT, corestone};
+use crate::corestone;
+use crate::query::{WAIT, ctl};
 
 const OPERATOR: &str = "--user=root:cluster";
 
@@ -38,7 +34,7 @@ fn password(member: &Member, password: &str) -> String {
 }
 
 fn try_run(member: &Member, words: &str) -> Result<String, String> {
-    ctl(member, &Vec::from_iter(["--command-timeout=30s"].into_iter().chain(words.split(' '))))
+    ctl(member).run(words).result()
 }
 
 #[track_caller]
@@ -61,17 +57,8 @@ fn protect(member: &Member) {
 /// Calls the JSON gateway of a keyspace, on a new connection.
 fn post(member: &Member, (keyspace, token): (&str, &str), path: &str, body: &str) -> Value {
     let url = if keyspace == "events" { member.keyspace_url() } else { member.client_url() };
-    let mut stream = TcpStream::connect(url.trim_start_matches("http://")).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let request = format!(
-        "POST /v3/{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nAuthorization: {token}\r\n\
-         corestone-keyspace: {keyspace}\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(request.as_bytes()).unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).expect(&response)
+    let headers = format!("Authorization: {token}\r\ncorestone-keyspace: {keyspace}\r\n");
+    http::post(&url, &format!("/v3/{path}"), &headers, body).json()
 }
 
 #[track_caller]
@@ -84,13 +71,8 @@ fn log_in(member: &Member, keyspace: &str, password: &str) -> String {
 /// Waits until `keyspace status` has `text`.
 #[track_caller]
 fn wait_for_status(member: &Member, name: &str, text: &str) {
-    let started_at = Instant::now();
-    loop {
-        let status = try_run(member, &format!("{OPERATOR} keyspace status {name}"));
-        if status.as_ref().is_ok_and(|status| status.contains(text)) {
-            return;
-        }
-        assert!(started_at.elapsed() < TIMEOUT, "{text:?} is not in {status:?}");
-        std::thread::sleep(RETRY_INTERVAL);
-    }
+    WAIT.until(text, || match try_run(member, &format!("{OPERATOR} keyspace status {name}")) {
+        Ok(status) if status.contains(text) => Ok(()),
+        other => Err(other),
+    });
 }

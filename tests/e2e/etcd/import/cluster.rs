@@ -6,13 +6,14 @@ use std::time::Duration;
 use ::tests::process::{Cluster, Member, Program, etcdutl_binary};
 use kit::fields::id;
 use kit::grpc::{Client, Metadata};
+use kit::runtime::block_on;
 
 use super::{
     CORESTONE, FLAGS, Session, TIMEOUT, assert_refused, call, has_key, put, releases, state_of,
     switch_to_corestone,
 };
 use crate::backup::{restore_flags, save, stdout_of};
-use crate::{block_on, real_etcd};
+use crate::real_etcd;
 
 const KEPT: &str = "imported etcd's data";
 pub(super) const REPLACED: &str = "receiving that store from the leader";

@@ -18,10 +18,12 @@ use ::tests::process::{
 };
 use kit::fields::{id, is_set, list, number, text, value};
 use kit::grpc::{Client, Metadata, Method};
+use kit::runtime::block_on;
+use kit::wait::Wait;
 use prost_reflect::DynamicMessage;
 
 use crate::auth::login;
-use crate::{block_on, real_etcd};
+use crate::real_etcd;
 
 const CORESTONE: Program = Program::Corestone(IoDriver::Auto);
 const FLAGS: &[&str] = &["--bcrypt-cost=4", "--heartbeat-interval=20", "--election-timeout=200"];
@@ -85,10 +87,8 @@ fn call(member: &Member, name: &str, request: &str) -> DynamicMessage {
 fn put(member: &Member, key: &str) {
     block_on(async {
         let session = Session::open(member).await;
-        let deadline = std::time::Instant::now() + TIMEOUT;
-        while session.try_call("KV.Range", r#"key: "leader""#).await.is_none() {
-            assert!(std::time::Instant::now() < deadline, "no leader");
-        }
+        let read = async || session.try_call("KV.Range", r#"key: "leader""#).await;
+        Wait::up_to(TIMEOUT).until_async("a leader", read).await;
         session.call("KV.Put", &format!("key: {key:?} value: \"v\"")).await;
     });
 }

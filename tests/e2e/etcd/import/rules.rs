@@ -4,11 +4,11 @@
 use ::tests::process::{Member, Program};
 use api::random::Random;
 use kit::fields::text;
+use kit::runtime::block_on;
 
 use super::single::database_of;
 use super::{FLAGS, Session, assert_refused, call, put, releases, state_of, switch_to_corestone};
 use crate::auth::login;
-use crate::block_on;
 
 /// The user, the method and the message.
 type Request<'a> = (&'a str, &'a str, &'a str);

@@ -9,6 +9,7 @@ use ::tests::process::{Member, Program, StartError, etcdutl_binary};
 use api::random::Random;
 use kit::fields::{id, list};
 use kit::grpc::Metadata;
+use kit::runtime::block_on;
 
 use super::{
     CORESTONE, FLAGS, Session, TIMEOUT, assert_refused, call, etcd_files, has_key, put, releases,
@@ -16,7 +17,7 @@ use super::{
 };
 use crate::auth::{enable, login};
 use crate::backup::{restore_flags, save, stdout_of};
-use crate::{block_on, real_etcd};
+use crate::real_etcd;
 
 /// Makes requests of every kind that reaches the log, of which etcd rejects some when it applies them.
 fn change_everything(member: &Member) {

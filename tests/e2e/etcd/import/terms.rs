@@ -3,11 +3,12 @@
 use ::tests::process::{Cluster, Member};
 use kit::fields::id;
 use kit::grpc::Metadata;
+use kit::runtime::block_on;
 
 use super::cluster::{REPLACED, import};
 use super::{CORESTONE, FLAGS, Session, call, put, releases, switch_to_corestone};
 use crate::backup::{corestone_snapshot, restore_flags, save};
-use crate::{block_on, real_etcd};
+use crate::real_etcd;
 
 fn term_of(member: &Member) -> u64 {
     put(member, "key");

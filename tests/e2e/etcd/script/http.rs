@@ -2,6 +2,7 @@
 //! HTTP/1.1 request and formats the response as one line. Values that vary between runs, or between
 //! corestone and etcd, are normalised.
 
+use kit::http::unchunked;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -37,21 +38,6 @@ pub async fn send(url: &str, request: &str, normalizer: &Normalizer) -> String {
     let body = if is_chunked { unchunked(body) } else { body.to_owned() };
     let kind = header("content-type").unwrap_or_default();
     format!("{status} {kind} {}", normalised(body.trim_end(), normalizer)).trim_end().to_owned()
-}
-
-/// Decodes a chunked body.
-pub fn unchunked(body: &str) -> String {
-    let mut decoded = String::new();
-    let mut rest = body;
-    while let Some((size, after)) = rest.split_once("\r\n") {
-        let size = usize::from_str_radix(size.trim(), 16).unwrap_or(0);
-        if size == 0 {
-            break;
-        }
-        decoded.push_str(after.get(..size).unwrap_or(after));
-        rest = after.get(size + 2..).unwrap_or("");
-    }
-    decoded
 }
 
 fn normalised(body: &str, normalizer: &Normalizer) -> String {

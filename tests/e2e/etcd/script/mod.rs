@@ -33,7 +33,7 @@ mod run;
 
 use std::path::PathBuf;
 
-pub use http::unchunked;
+use kit::runtime::{block_on, new_runtime};
 pub use parse::{Case, Script, Step};
 pub use run::Runner;
 use tests::process::{Cluster, Member, Program};
@@ -50,9 +50,7 @@ pub fn script_path(name: &str) -> PathBuf {
 pub fn check(name: &str, program: &Program) {
     let text = std::fs::read_to_string(script_path(name)).unwrap();
     let mut script = Script::parse(&text);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let differences = runtime.block_on(run_script(&mut script, program));
-    runtime.shutdown_background();
+    let differences = block_on(run_script(&mut script, program));
     conclude(name, program, &script, &differences);
 }
 
@@ -86,7 +84,7 @@ pub fn check_each_of_three(name: &str, program: &Program, skipped: &[&str]) {
     script.remove_cases(skipped);
     let flags: Vec<&str> = script.flags.iter().map(String::as_str).collect();
     let mut cluster = Cluster::start(program, 3, &flags);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = new_runtime();
     let mut differences = Vec::new();
     for number in 0..cluster.size() {
         let found = runtime.block_on(async {

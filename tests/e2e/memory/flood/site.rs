@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kit::wait::Wait;
 use serde_json::json;
 
 use super::clients::Clients;
 use super::plan::{Condition, Flood};
-use crate::host::{Host, PASSWORD, heap_bytes_max, poll};
+use crate::host::{Host, PASSWORD, heap_bytes_max};
 use crate::{MIB, TIMEOUT};
 
 /// The leases of each keyspace.
@@ -83,7 +84,7 @@ impl Site {
         if !self.is_used {
             return Ok(());
         }
-        let growth = poll(SAMPLE_TIMEOUT, || self.compare_growth(&mut peak_bytes));
+        let growth = Wait::up_to(SAMPLE_TIMEOUT).poll(|| self.compare_growth(&mut peak_bytes));
         let verdict = match (peak_bytes <= heap_bytes_max(), growth.is_ok()) {
             (true, true) => Ok("ok"),
             (true, false) => Err("MISCOUNTED"),
@@ -135,7 +136,9 @@ impl Site {
                 }
                 tenant.put("alive", 100).map(drop)
             };
-            poll(TIMEOUT, write).map_err(|error| format!("keyspace {keyspace}: {error}"))
+            Wait::up_to(TIMEOUT)
+                .poll(write)
+                .map_err(|error| format!("keyspace {keyspace}: {error}"))
         })
     }
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use shard::resource_plan::ResourcePlan;
-use site::{KEYS, PASS_BYTES, Site, Usage, count_keys, wait_until};
+use site::{KEYS, PASS_BYTES, Site, Usage, WAIT, count_keys};
 use tests::process::corestone_binary;
 
 /// The numbers of cores in the manual's table.
@@ -65,7 +65,7 @@ fn sixty_four_cores_keep_to_their_plan_in_2_gib_of_disk_and_1_gib_of_memory() {
     site.member.kill();
     site.member.restart();
     assert_eq!(count_keys(&site.member), 0);
-    wait_until(|| site.usage().heap_bytes <= 200 << 20);
+    WAIT.until("the heap shrinks", || site.usage().heap_bytes <= 200 << 20);
     let seconds = std::env::var("CORESTONE_TEST_LOAD_SECONDS").map_or(0, |it| it.parse().unwrap());
     check_busy(&site, Duration::from_secs(seconds));
     // The peak includes the mapped pages of the stores. The rest of the limit is for the kernel.
@@ -73,7 +73,7 @@ fn sixty_four_cores_keep_to_their_plan_in_2_gib_of_disk_and_1_gib_of_memory() {
     println!("at most {peak_mib} MiB were resident");
     assert!(peak_mib <= 1024 / 8 * 7 && site.plan.memory_bytes_busy() <= 768 << 20);
     if 0 < seconds {
-        wait_until(|| {
+        WAIT.until("the idle level", || {
             let used = site.usage();
             used.heap_bytes <= site.plan.memory_bytes_idle()
                 && used.wal_bytes <= site.plan.wal_bytes_idle()

@@ -5,9 +5,10 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use corestone_client::{Client, KeyspaceOptions, Options};
+use kit::runtime::block_on;
 use tests::process::{Cluster, IoDriver, Member, Program, Release};
 
-use super::site::{KEYS, Site, connect, count_keys, ctl, files_of, put_all, run, wait_until};
+use super::site::{KEYS, Site, WAIT, connect, count_keys, ctl, files_of, put_all};
 use crate::TIMEOUT;
 use crate::capped::{assert_fails, key, list};
 
@@ -58,7 +59,7 @@ fn a_keyspace_that_the_volume_cannot_hold_is_refused_to_any_client() {
     site.member.restart();
     let shortage = "needs 376 MiB of disk space for its WALs";
     assert_fails(ctl(&site.member, "keyspace create wide --shards=16"), shortage);
-    run(async {
+    block_on(async {
         let client = crate::capped::connect(&site.member).await;
         let shards = |shards| KeyspaceOptions { shards, ..KeyspaceOptions::default() };
         assert_fails(client.keyspace_create("wide", shards(16)).await, shortage);
@@ -99,7 +100,7 @@ fn clients_give_way_to_the_connections_of_peers_with_other_cores() {
     cluster.member(2).restart();
     ctl(cluster.member(2), "cluster check --wait=60s").unwrap();
     assert!(cluster.member(0).log().wait_for("other members need their file", TIMEOUT).is_some());
-    wait_until(|| files_of(cluster.member(0)) < FILES_LIMIT - 32);
+    WAIT.until("clients give way", || files_of(cluster.member(0)) < FILES_LIMIT - 32);
     assert!(cluster.member(0).is_running());
 }
 
@@ -112,7 +113,7 @@ fn more_cores_do_not_lower_the_largest_list_of_a_fixed_keyspace() {
     member.add_flag(&format!("--listen-keyspace-binary-urls=events={address}"));
     member.restart();
     assert!(member.log().wait_for("ready to serve clients of the keyspace", TIMEOUT).is_some());
-    run(async {
+    block_on(async {
         let options = Options { request_timeout: TIMEOUT, ..Options::new([address]) };
         let client = Client::connect_with(options).await.unwrap();
         for number in 0..28 {
@@ -136,7 +137,7 @@ fn a_member_starts_on_a_volume_that_release_0_2_0_has_filled() {
             ctl(member, &format!("keyspace create wide --shards={cores} --quota-backend-bytes=-1"));
         if 0 < keys {
             created.unwrap();
-            run(async {
+            block_on(async {
                 let client = connect(member).await;
                 for key in 0..KEYS {
                     client.put(key.to_string(), "first").await.unwrap();
@@ -167,6 +168,8 @@ fn a_member_starts_on_a_volume_that_release_0_2_0_has_filled() {
         member.restart();
         assert_eq!(count_keys(member), keys);
         rest.set_len(0).unwrap();
-        wait_until(|| ctl(member, "alarm disarm").and(ctl(member, "put second 2")).is_ok());
+        WAIT.until("a put succeeds", || {
+            ctl(member, "alarm disarm").and(ctl(member, "put second 2")).is_ok()
+        });
     }
 }

@@ -1,12 +1,13 @@
 //! A member on a volume of its own, with a keyspace that has one shard per core, and what it uses.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::{Duration, Instant};
 
 use corestone_client::{Error, RangeRequest, ShardedClient};
+use kit::runtime::block_on;
+use kit::tool::{Outcome, Tool};
+use kit::wait::Wait;
 use shard::resource_plan::ResourcePlan;
-use tests::process::{IoDriver, Member, Mount, Program, corestone_binary};
+use tests::process::{IoDriver, Member, Mount, Program};
 
 use crate::TIMEOUT;
 
@@ -91,7 +92,7 @@ impl Site {
     /// the highest use of each resource.
     pub fn overwrite(&self, goes_on: impl Fn(u64) -> bool) -> Usage {
         let mut peak = Usage::default();
-        run(async {
+        block_on(async {
             let client = connect(&self.member).await;
             for _ in (0..).take_while(|passes| goes_on(*passes)) {
                 put_all(&client).await.unwrap();
@@ -133,17 +134,13 @@ fn all_keys() -> RangeRequest<'static> {
 }
 
 pub fn count_keys(member: &Member) -> usize {
-    run(async { connect(member).await.range(all_keys()).await.unwrap().count as usize })
+    block_on(async { connect(member).await.range(all_keys()).await.unwrap().count as usize })
 }
 
 /// Returns the standard error of `corestone ctl`.
 pub fn ctl(member: &Member, words: &str) -> Result<String, String> {
-    let (host, port) = member.binary_address();
-    let mut command = Command::new(corestone_binary());
-    command.args(["ctl", &format!("--endpoints={host}:{port}"), "--command-timeout=60s"]);
-    let output = command.args(words.split(' ')).output().unwrap();
-    let text = String::from_utf8(output.stderr).unwrap();
-    if output.status.success() { Ok(text) } else { Err(text) }
+    let Outcome { code, stderr, .. } = Tool::ctl_within(member, TIMEOUT).run(words);
+    if code == 0 { Ok(stderr) } else { Err(stderr) }
 }
 
 pub fn files_of(member: &Member) -> u64 {
@@ -154,16 +151,4 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     directory.read_dir().into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
-/// Runs a future without a time limit. Each request has its own.
-pub fn run<T>(work: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
-}
-
-#[track_caller]
-pub fn wait_until(mut holds: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < 2 * TIMEOUT, "the condition did not hold in time");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
+pub const WAIT: Wait = Wait::up_to(TIMEOUT.saturating_mul(2));

@@ -5,6 +5,8 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use kit::tool::Tool;
+use kit::wait::TIMEOUT;
 use rustls::version::{TLS12, TLS13};
 use tests::process::{Member, Program, corestone_binary, etcdctl_binary};
 
@@ -12,8 +14,7 @@ use super::cases::{Cases, Verdict};
 use super::handshake::{admits, request, serve};
 use super::openssl::{Openssl, Recipe};
 use super::{
-    CORESTONE, TIMEOUT, https, logged, post, programs, unstarted, use_client_tls, use_files,
-    use_peer_tls,
+    CORESTONE, https, logged, post, programs, unstarted, use_client_tls, use_files, use_peer_tls,
 };
 
 #[test]
@@ -153,9 +154,8 @@ fn ctl_presents_a_version_1_certificate_and_names_one_that_it_refuses() {
     use_files(&mut member, "", &files.path("member"), &files.path("ca.pem"));
     member.restart();
     let put = |timeout: &str| {
-        let mut command = Command::new(corestone_binary());
-        command.args(["ctl", "--cacert=ca.pem", "--cert=ann.pem", "--key=ann.key"]);
-        command.args(["--endpoints", &url, "--command-timeout", timeout, "put", "a", "b"]);
+        let ctl = Tool::plain_ctl(&url).with("--cacert=ca.pem --cert=ann.pem --key=ann.key");
+        let mut command = ctl.command(["--command-timeout", timeout, "put", "a", "b"]);
         command.current_dir(files.path("")).output().unwrap()
     };
     assert_eq!(put("60s").stdout, b"OK\n");

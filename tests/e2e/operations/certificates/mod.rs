@@ -10,15 +10,13 @@ mod keys;
 mod openssl;
 mod reload;
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
-use std::time::Duration;
 
+use kit::http;
+use kit::wait::TIMEOUT;
 use serde_json::Value;
 use tests::process::{IoDriver, Member, Program, etcd};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const CORESTONE: Program = Program::Corestone(IoDriver::Portable);
 
 /// corestone, and etcd if it is installed.
@@ -67,14 +65,6 @@ fn logged(member: &Member, text: &str) -> String {
 
 /// Calls the JSON gateway of a member without TLS, and returns the response's body.
 fn post(member: &Member, path: &str, token: &str, body: &Value) -> Value {
-    let mut socket = TcpStream::connect(member.client_url().replace("http://", "")).unwrap();
-    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let token =
-        if token.is_empty() { String::new() } else { format!("Authorization: {token}\r\n") };
-    let body = body.to_string();
-    let head = format!("POST /v3/{path} HTTP/1.0\r\n{token}Content-Length: {}", body.len());
-    socket.write_all(format!("{head}\r\nHost: localhost\r\n\r\n{body}").as_bytes()).unwrap();
-    let mut response = String::new();
-    socket.read_to_string(&mut response).unwrap();
-    serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    let (path, headers) = (format!("/v3/{path}"), http::authorization(token));
+    http::post(&member.client_url(), &path, &headers, &body.to_string()).json()
 }

@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use ::tests::process::{IoDriver, LogCapture, Member, Program, etcd_binary, older_etcd_binaries};
+use kit::wait::TIMEOUT;
 use serde_json::Value;
 
 /// The messages of the log lines that list the settings.
@@ -131,5 +132,3 @@ impl fmt::Display for Outcome {
         }
     }
 }
-
-const TIMEOUT: Duration = Duration::from_secs(60);

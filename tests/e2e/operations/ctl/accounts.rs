@@ -1,6 +1,8 @@
 //! Tests the `auth`, `user` and `role` commands of `corestone ctl`.
 
-use super::tool::{Tool, assert_same_as_etcdctl, member};
+use kit::tool::{Tool, member};
+
+use super::compare::assert_same_as_etcdctl;
 
 #[test]
 fn role_commands_match_etcdctl() {

@@ -1,11 +1,11 @@
 //! Tests the `lock` and `elect` commands of `corestone ctl`, alone and together with etcdctl's.
 
 use ::tests::process::{Cluster, Member};
+use kit::tool::{CORESTONE, Outcome, Running, Tool, binary_endpoint, member};
+use kit::wait::TIMEOUT;
 use rustix::process::Signal;
 
-use super::tool::{
-    CORESTONE, Outcome, Running, TIMEOUT, Tool, assert_same_as_etcdctl, binary_endpoint, member,
-};
+use super::compare::assert_same_as_etcdctl;
 
 /// Waits until `count` participants have joined the queue `name`.
 fn wait_for_participants(ctl: &Tool, name: &str, count: usize) {

@@ -1,14 +1,13 @@
 //! Tests that the commands of `corestone ctl` that use gRPC take the same endpoints and TLS flags as
 //! those that use the binary protocol, and what they report when they cannot connect.
 
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 
 use ::tests::process::Member;
 use kit::ca::CertificateAuthority;
+use kit::relay::Relay;
+use kit::tool::{CORESTONE, Tool, binary_endpoint, member};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
-
-use super::tool::{CORESTONE, Tool, binary_endpoint, member};
 
 /// One command of each kind of connection.
 const COMMANDS: [&str; 3] = ["put a 1", "user list", "lock a true"];
@@ -76,39 +75,27 @@ fn the_wrong_port_or_scheme_is_named() {
 }
 
 /// Stands in for a port of an older release, which lacks either gRPC or the binary protocol.
-fn older_port(member: &Member, has_grpc: bool) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (endpoint, both) = (listener.local_addr().unwrap().to_string(), binary_endpoint(member));
+fn older_port(member: &Member, has_grpc: bool) -> Relay {
     // The peer port refuses the binary protocol as an older client port does.
     let refusing = member.peer_url().replace("http://", "");
-    std::thread::spawn(move || {
-        for mut client in listener.incoming().map(Result::unwrap) {
-            let mut header = [0; 32];
-            client.read_exact(&mut header).unwrap();
-            let is_grpc = header.starts_with(b"PRI * HTTP/2.0");
-            let target = if has_grpc && !is_grpc { &refusing } else { &both };
-            if is_grpc && !has_grpc {
-                header.fill(0);
-            }
-            let mut server = TcpStream::connect(target).unwrap();
-            server.write_all(&header).unwrap();
-            let pairs = [(&client, &server), (&server, &client)];
-            for [mut from, mut to] in pairs.map(|(a, b)| [a, b].map(|it| it.try_clone().unwrap())) {
-                std::thread::spawn(move || {
-                    let _ = std::io::copy(&mut from, &mut to);
-                    let _ = to.shutdown(std::net::Shutdown::Write);
-                });
-            }
+    let hook = move |header: &mut [u8; 32]| {
+        let is_grpc = header.starts_with(b"PRI * HTTP/2.0");
+        if is_grpc && !has_grpc {
+            header.fill(0);
         }
-    });
-    endpoint
+        (has_grpc && !is_grpc).then(|| refusing.clone())
+    };
+    let relay = Relay::to(&binary_endpoint(member));
+    relay.with(|it| it.on_start = Some(Box::new(hook)));
+    relay
 }
 
 #[test]
 fn an_older_member_is_named_and_serves_the_other_commands() {
     let member = member(&[]);
-    let older = older_port(&member, false);
-    let ctl = Tool::ctl_at(&older);
+    let relay = older_port(&member, false);
+    let older = &relay.address;
+    let ctl = Tool::ctl_at(older);
     ctl.fails("alarm list", 1, &format!("the member at {older} runs an older release"));
     ctl.ok("put a 1");
     ctl.ok("lock a true");
@@ -120,7 +107,8 @@ fn an_older_client_url_serves_the_commands_of_etcdctl() {
     let member = member(&[]);
     Tool::ctl(&member).ok("keyspace create jobs");
     Tool::ctl(&member).ok("keyspace create wide --shards=2");
-    let ctl = Tool::ctl_at(&older_port(&member, true));
+    let relay = older_port(&member, true);
+    let ctl = Tool::ctl_at(&relay.address);
     for line in COMMANDS.into_iter().chain(["put a 2 --keyspace=jobs", "endpoint health", "status"])
     {
         ctl.ok(line);

@@ -1,9 +1,10 @@
 //! Tests `add`, `append`, `put --ttl`, `ls`, `fence` and `--max-txn-ops`.
 
 use corestone_client::{Options, ShardedClient};
+use kit::runtime::block_on;
+use kit::tool::{Tool, binary_endpoint, member};
+use kit::wait::TIMEOUT;
 use serde_json::{Value, json};
-
-use super::tool::{TIMEOUT, Tool, binary_endpoint, member};
 
 fn json_of(ctl: &Tool, line: &str) -> Value {
     ctl.with("-w json").ok(line).parse().unwrap()
@@ -38,8 +39,7 @@ fn the_commands_work_with_shards_without_them_and_over_grpc() {
     }
 
     let options = Options { request_timeout: TIMEOUT, ..Options::new([binary_endpoint(&member)]) };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
+    block_on(async {
         let client = ShardedClient::connect(options.in_keyspace("wide")).await.unwrap();
         let guard = client.session(600).await.unwrap().lock("lock").await.unwrap();
         client.fenced(&guard).raise().await.unwrap();

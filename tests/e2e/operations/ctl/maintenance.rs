@@ -1,8 +1,9 @@
 //! Tests the `alarm` and `defrag` commands of `corestone ctl`.
 
 use ::tests::process::Cluster;
+use kit::tool::{CORESTONE, Tool, binary_endpoint, member};
 
-use super::tool::{CORESTONE, Tool, assert_same_as_etcdctl, binary_endpoint, member};
+use super::compare::assert_same_as_etcdctl;
 
 const QUOTA: &str = "--quota-backend-bytes=100000";
 

@@ -2,6 +2,7 @@
 //! installed.
 
 mod accounts;
+mod compare;
 mod concurrency;
 mod connections;
 mod coordination;
@@ -11,5 +12,4 @@ mod snapshot;
 mod streamed_get;
 mod target;
 mod terminal;
-pub mod tool;
 mod trouble;

@@ -1,15 +1,14 @@
 //! Tests `corestone ctl snapshot save`.
 
-use std::io::{Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::mpsc;
 
 use ::tests::process::{Member, corestone_binary};
+use kit::relay::{Relay, Verdict};
+use kit::tool::{CORESTONE, Outcome, Tool, binary_endpoint, member};
+use kit::wait::TIMEOUT;
 use rustix::process::Signal;
-
-use super::tool::{CORESTONE, Outcome, TIMEOUT, Tool, binary_endpoint, member};
 
 fn names_in(directory: &Path) -> Vec<String> {
     let entries = directory.read_dir().unwrap();
@@ -74,36 +73,22 @@ enum Fault {
     Stall,
 }
 
-/// Relays one connection to the member. Returns its endpoint, and a receiver that gets a message
-/// at the fault.
-fn faulty_relay(member: &Member, fault: Fault) -> (String, mpsc::Receiver<()>) {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (endpoint, target) = (listener.local_addr().unwrap().to_string(), binary_endpoint(member));
-    let (sender, receiver) = mpsc::channel();
-    std::thread::spawn(move || {
-        let (client, server) = (listener.accept().unwrap().0, TcpStream::connect(target).unwrap());
-        std::thread::scope(|scope| {
-            scope.spawn(|| {
-                let _ = std::io::copy(&mut &client, &mut &server);
-                let _ = server.shutdown(Shutdown::Both);
-            });
-            let mut buffer = [0; 4096];
-            while let Ok(size @ 1..) = (&server).read(&mut buffer) {
-                if let Some(at) = buffer[..size].windows(64).position(|run| run == [b'v'; 64]) {
-                    let _ = sender.send(());
-                    match fault {
-                        Fault::Alter => buffer[at + 32] = b'w',
-                        Fault::Cut => return client.shutdown(Shutdown::Both).unwrap(),
-                        Fault::Stall => return,
-                    }
-                }
-                if (&client).write_all(&buffer[..size]).is_err() {
-                    return;
-                }
+/// Returns a relay to the member, and a receiver that gets a message at the fault.
+fn faulty_relay(member: &Member, fault: Fault) -> (Relay, mpsc::Receiver<()>) {
+    let (relay, (sender, receiver)) = (Relay::to(&binary_endpoint(member)), mpsc::channel());
+    let hook = move |chunk: &mut [u8]| {
+        if let Some(at) = chunk.windows(64).position(|run| run == [b'v'; 64]) {
+            let _ = sender.send(());
+            match fault {
+                Fault::Alter => chunk[at + 32] = b'w',
+                Fault::Cut => return Verdict::Close,
+                Fault::Stall => return Verdict::Stall,
             }
-        });
-    });
-    (endpoint, receiver)
+        }
+        Verdict::Pass
+    };
+    relay.with(|it| it.on_response = Some(Box::new(hook)));
+    (relay, receiver)
 }
 
 #[test]
@@ -117,9 +102,9 @@ fn a_failed_download_leaves_the_earlier_backup_and_nothing_else() {
         (Fault::Stall, Some(Signal::TERM), "", "interrupted by a signal"),
         (Fault::Stall, None, " --command-timeout=1s", "context deadline exceeded"),
     ] {
-        let (endpoint, reached) = faulty_relay(&member, fault);
+        let (relay, reached) = faulty_relay(&member, fault);
         let saving =
-            Tool::ctl_at(&endpoint).start(&format!("snapshot save {}{flag}", file.display()));
+            Tool::ctl_at(&relay.address).start(&format!("snapshot save {}{flag}", file.display()));
         if let Some(signal) = signal {
             reached.recv_timeout(TIMEOUT).unwrap();
             saving.signal(signal);

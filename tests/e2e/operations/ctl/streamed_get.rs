@@ -2,7 +2,7 @@
 
 use std::io::Read;
 
-use super::tool::{Tool, member, spawn};
+use kit::tool::{Tool, member, spawn};
 
 #[test]
 fn a_stream_prints_what_a_get_prints() {

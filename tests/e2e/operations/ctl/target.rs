@@ -5,8 +5,9 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use ::tests::process::{Member, corestone_binary, etcd};
+use kit::tool::{CORESTONE, Outcome, Running, Tool, member};
+use kit::wait::TIMEOUT;
 
-use super::tool::{CORESTONE, Outcome, Running, TIMEOUT, Tool, member};
 use crate::launchers::private_dns::with_private_dns;
 
 const ON_2378: &str = "--listen-binary-urls=http://127.0.0.1:2378";

@@ -6,8 +6,8 @@ use std::process::{Child, Command};
 use std::sync::mpsc;
 
 use ::tests::process::{corestone_binary, installed};
-
-use super::tool::{TIMEOUT, Tool, member, spawn};
+use kit::tool::{Tool, member, spawn};
+use kit::wait::TIMEOUT;
 
 /// A shell command that runs on its own terminal.
 struct Terminal {

@@ -4,8 +4,7 @@
 use std::time::Duration;
 
 use ::tests::process::{Cluster, Member, Program, etcd};
-
-use super::tool::{CORESTONE, Tool, in_parallel, member};
+use kit::tool::{CORESTONE, Tool, in_parallel, member};
 
 const MINUTE: Duration = Duration::from_secs(60);
 

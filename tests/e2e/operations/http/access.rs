@@ -2,11 +2,11 @@
 //! installed.
 
 use ::tests::process::{Member, Program, etcd};
+use kit::runtime::block_on_within;
+use kit::wait::TIMEOUT;
 use net::etcd::proto::etcdserverpb::StatusRequest;
 
-use super::clients::{
-    CORESTONE, Http1, Http2, WithTls, address_of, block_on, free_address, log_line,
-};
+use super::clients::{CORESTONE, Http1, Http2, WithTls, address_of, free_address, log_line};
 
 const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 const ONE: &str = "http://one.example:80";
@@ -46,7 +46,7 @@ fn only_listed_origins_get_cors_headers() {
             [("OPTIONS", "/v3/kv/put"), ("GET", "/health"), ("POST", "/v3/lease/leases")];
         // One connection serves all origins, so no response may get the headers of another.
         let mut http = Http1::connect(&address);
-        block_on(async {
+        block_on_within(TIMEOUT, async {
             let http2 = Http2::over(server.connect().await).await;
             for ((origin, is_listed), (verb, path)) in
                 origins.into_iter().flat_map(|origin| requests.map(|request| (origin, request)))
@@ -104,7 +104,7 @@ fn only_listed_hosts_are_served_without_tls() {
             let (head, _) = Http1::connect(&address).exchange("GET /none", &["Host: bad"], "");
             assert_eq!(head.status(), 404);
         }
-        block_on(async {
+        block_on_within(TIMEOUT, async {
             let version = |url: &str| http::Request::get(format!("{url}/version"));
             let secure = Http2::over(server.connect().await).await;
             assert_eq!(secure.send(version("https://bad.example"), "").await.status(), 200);

@@ -3,22 +3,16 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use ::tests::process::{IoDriver, Member, Program};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use kit::ca::CertificateAuthority;
+use kit::wait::TIMEOUT;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub const CORESTONE: Program = Program::Corestone(IoDriver::Auto);
-
-pub fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async { tokio::time::timeout(TIMEOUT, future).await.expect("in time") })
-}
 
 pub fn free_address() -> String {
     format!("127.0.0.1:{}", tests::ports::free_port())
@@ -26,11 +20,6 @@ pub fn free_address() -> String {
 
 pub fn address_of(url: &str) -> String {
     url.strip_prefix("http://").unwrap().to_owned()
-}
-
-pub fn binary_address(member: &Member) -> String {
-    let (host, port) = member.binary_address();
-    format!("{host}:{port}")
 }
 
 /// The first log line that contains `text`.

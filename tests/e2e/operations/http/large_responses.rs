@@ -6,12 +6,13 @@ use std::net::TcpStream;
 
 use ::tests::process::Member;
 use corestone_client::Client;
+use kit::runtime::block_on_within;
+use kit::tool::binary_endpoint;
+use kit::wait::TIMEOUT;
 use serde_json::Value;
 use tungstenite::{Message, WebSocket};
 
-use super::clients::{
-    CORESTONE, Http1, Http2, TIMEOUT, address_of, binary_address, block_on, body_of,
-};
+use super::clients::{CORESTONE, Http1, Http2, address_of, body_of};
 
 const KEYS: usize = 24;
 const VALUE_BYTES: usize = 510_000;
@@ -21,8 +22,8 @@ const PREFIX: &str = r#""key":"aw==","range_end":"bA==""#;
 /// Starts a member with 12 MB of values, and returns it with its client address.
 fn filled(flags: &[&str]) -> (Member, String) {
     let member = Member::start(&CORESTONE, flags);
-    block_on(async {
-        let client = Client::connect([binary_address(&member)]).await.unwrap();
+    block_on_within(TIMEOUT, async {
+        let client = Client::connect([binary_endpoint(&member)]).await.unwrap();
         for number in 0..KEYS {
             client.put(format!("k{number:02}"), vec![b'v'; VALUE_BYTES]).await.unwrap();
         }
@@ -79,7 +80,7 @@ fn a_large_list_arrives_over_every_transport() {
     assert_range(&parsed(socket.read().unwrap().into_data()));
     assert!(socket.read().unwrap().is_close());
 
-    block_on(async {
+    block_on_within(TIMEOUT, async {
         let http2 = Http2::connect(&address).await;
         let post = |path: &str| http::Request::post(format!("http://member/v3/kv/{path}"));
         let unread = http2.send(post("range"), range).await;
@@ -120,7 +121,7 @@ fn a_large_event_is_one_chunk_or_message_and_later_events_follow_it() {
 fn an_unread_list_holds_its_memory_until_the_client_leaves() {
     // The budget holds the list once, and is too small for its 16 MB of JSON.
     let (_member, address) = filled(&["--response-memory-bytes=15000000"]);
-    block_on(async {
+    block_on_within(TIMEOUT, async {
         let http2 = Http2::connect(&address).await;
         let list = async || {
             let head = http::Request::post("http://member/v3/kv/range");

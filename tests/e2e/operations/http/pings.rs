@@ -1,10 +1,12 @@
 //! Tests that idle clients may send HTTP/2 pings over TLS, as in etcd, but cannot flood the member.
 
+use kit::runtime::block_on_within;
+use kit::wait::TIMEOUT;
 use net::http2::frame::{PREFACE, kind};
 use net::http2::limits::BUDGET_MAX;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::clients::{CORESTONE, WithTls, address_of, block_on};
+use super::clients::{CORESTONE, WithTls, address_of};
 
 const BATCH: usize = 1_000;
 
@@ -41,7 +43,7 @@ async fn ping(
 #[test]
 fn only_a_flood_of_pings_ends_an_idle_tls_connection() {
     let server = WithTls::start(&CORESTONE, &[]);
-    block_on(async {
+    block_on_within(TIMEOUT, async {
         assert_eq!(ping(server.connect().await, 20, 1).await, None);
         let flood = ping(server.connect().await, 10 * BUDGET_MAX as usize / BATCH, BATCH).await;
         assert!(flood.is_some());

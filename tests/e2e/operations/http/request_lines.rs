@@ -3,12 +3,15 @@
 
 use ::tests::process::Member;
 use corestone_client::{Client, Credentials, Options};
+use kit::runtime::block_on_within;
+use kit::tool::binary_endpoint;
+use kit::wait::TIMEOUT;
 use net::etcd::proto::etcdserverpb as pb;
 use prost::Message;
 use serde_json::{Value, json};
 use shard::placement::OWNER_CONNECTIONS_FIRST;
 
-use super::clients::{CORESTONE, Http1, Http2, address_of, binary_address, block_on, log_line};
+use super::clients::{CORESTONE, Http1, Http2, address_of, log_line};
 
 const ROOT: &str = r#"{"name":"root","password":"root-secret"}"#;
 /// Every write is slow. A test must make at most ten requests, or the rate limit may hide a line.
@@ -21,7 +24,7 @@ fn enable_auth(http: &mut Http1) {
 }
 
 fn binary_options(member: &Member, user: &str, password: &str) -> Options {
-    let mut options = Options::new([binary_address(member)]);
+    let mut options = Options::new([binary_endpoint(member)]);
     options.credentials = Some(Credentials { name: user.into(), password: password.into() });
     options
 }
@@ -51,7 +54,7 @@ fn a_slow_request_names_its_client_user_key_and_sizes() {
 
     // Later connections go to the core that has no store, and so knows no tokens.
     let _idle: Vec<_> = (0..OWNER_CONNECTIONS_FIRST).map(|_| Http1::connect(&address)).collect();
-    block_on(async {
+    block_on_within(TIMEOUT, async {
         let request = pb::DeleteRangeRequest {
             key: "a\n\x1b".into(),
             range_end: "z".repeat(500).into(),
@@ -90,7 +93,7 @@ fn a_failed_login_names_its_client_and_user() {
     enable_auth(&mut Http1::connect(&address));
     assert_eq!(log_in(ROOT), 200);
     assert_eq!(log_in(r#"{"name":"root","password":"wrong-secret"}"#), 400);
-    block_on(async {
+    block_on_within(TIMEOUT, async {
         let request = pb::AuthenticateRequest { name: "ann\n".into(), password: "a-secret".into() };
         Http2::connect(&address).await.grpc("Auth/Authenticate", "", &request).await.unwrap_err();
         assert!(Client::connect_with(binary_options(&member, "bob", "b-secret")).await.is_err());

@@ -5,18 +5,19 @@ use std::io::Read;
 
 use ::tests::process::Member;
 use api::wire::{ClientHello, ClientSession, Opcode, check_frame};
+use kit::runtime::block_on_within;
+use kit::tool::binary_endpoint;
+use kit::wait::TIMEOUT;
 use net::etcd::proto::etcdserverpb::StatusRequest;
 
-use super::clients::{
-    CORESTONE, Http1, Http2, address_of, binary_address, block_on, body_of, free_address, log_line,
-};
+use super::clients::{CORESTONE, Http1, Http2, address_of, body_of, free_address, log_line};
 
 /// Starts a member, and returns it with the name and address of each of its ports.
 fn start() -> (Member, [(&'static str, String); 4]) {
     let metrics = free_address();
     let member = Member::start(&CORESTONE, &[&format!("--listen-metrics-urls=http://{metrics}")]);
     let (client, peer) = (address_of(&member.client_url()), address_of(&member.peer_url()));
-    let binary = binary_address(&member);
+    let binary = binary_endpoint(&member);
     (member, [("client", client), ("binary", binary), ("metrics", metrics), ("peer", peer)])
 }
 
@@ -73,7 +74,7 @@ fn http_requests_for_another_port_are_refused() {
 #[test]
 fn grpc_is_served_on_the_client_and_binary_ports_only() {
     let (member, [client, binary, metrics, peer]) = start();
-    block_on(async {
+    block_on_within(TIMEOUT, async {
         let status = async |address: &str| {
             Http2::connect(address).await.grpc("Maintenance/Status", "", &StatusRequest {}).await
         };

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use ::tests::process::Member;
+use kit::scrape::Scrape;
+use kit::tool::{CORESTONE, Tool, member};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -10,7 +12,6 @@ use super::{
     HOSTILE_KEY, assert_is_plain_text, column, connect, enable_auth, encoded, eventually, log_in,
     put_request,
 };
-use crate::ctl::tool::{CORESTONE, Tool, member};
 
 struct Audited {
     member: Member,
@@ -187,10 +188,7 @@ fn a_write_whose_client_has_left_gets_its_real_result() {
 fn a_file_that_cannot_be_written_costs_lines_but_no_request() {
     let member = member(&["--audit-log=/dev/full"]);
     Tool::ctl(&member).ok("put key value");
-    let metrics = || json!(connect(&member).exchange("GET /metrics", &["Host: member"], "").1);
-    eventually(metrics, |it| {
-        it.as_str().unwrap().contains("\ncorestone_audit_lines_dropped_total 1\n")
-    });
+    Scrape::wait_until(&member.client_url(), "corestone_audit_lines_dropped_total", |it| it == 1.0);
     let line = crate::http::clients::log_line(&member, "audit log lines were dropped");
     assert!(line["reason"].as_str().unwrap().contains("No space left"), "{line}");
 

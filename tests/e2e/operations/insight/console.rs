@@ -1,8 +1,11 @@
 //! Tests how a member serves the console's files, and which origins it then lets call the API.
 
+use kit::runtime::block_on_within;
+use kit::tool::{Tool, member};
+use kit::wait::TIMEOUT;
+
 use super::{connect, put_request};
-use crate::ctl::tool::{Tool, member};
-use crate::http::clients::{CORESTONE, Http2, WithTls, block_on, body_of, log_line};
+use crate::http::clients::{CORESTONE, Http2, WithTls, body_of, log_line};
 
 const POLICY: &str = "content-security-policy";
 
@@ -29,7 +32,7 @@ fn the_page_has_a_strict_policy_over_http1_and_http2() {
     let policy = head.header(POLICY).unwrap();
     assert!(policy.starts_with("default-src 'none'; script-src 'self';"), "{policy}");
     assert!(policy.contains("frame-ancestors 'none'") && !policy.contains("unsafe"), "{policy}");
-    block_on(async {
+    block_on_within(TIMEOUT, async {
         let http2 = Http2::over(server.connect().await).await;
         let response = http2.send(http::Request::get("https://member/ui/"), "").await;
         assert!(response.headers()[POLICY].to_str().unwrap().starts_with("default-src 'none';"));
@@ -43,7 +46,7 @@ fn a_page_of_another_origin_cannot_write() {
     let (mut http, put) = (connect(&server.member), put_request("key", "v").to_string());
     let refused =
         [("POST", "/v3/kv/put"), ("OPTIONS", "/v3/kv/put"), ("OPTIONS", "/etcdserverpb.KV/Put")];
-    block_on(async {
+    block_on_within(TIMEOUT, async {
         let http2 = Http2::over(server.connect().await).await;
         for origin in ["https://other.example", "https://member:1", "null"] {
             for (verb, path) in refused {

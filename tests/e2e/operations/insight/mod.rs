@@ -7,13 +7,12 @@ mod summary;
 mod top;
 mod usage;
 
-use std::time::{Duration, Instant};
-
 use ::tests::process::Member;
 use base64::Engine;
+use kit::tool::Tool;
+use kit::wait::{TIMEOUT, Wait};
 use serde_json::{Value, json};
 
-use crate::ctl::tool::{TIMEOUT, Tool};
 use crate::http::clients::{Http1, address_of};
 
 /// A key with a terminal escape sequence, a line break and a character that reverses text.
@@ -66,15 +65,10 @@ fn column(list: &Value, name: &str) -> Value {
 /// Repeats `attempt` until its result is accepted.
 #[track_caller]
 fn eventually(mut attempt: impl FnMut() -> Value, is_accepted: impl Fn(&Value) -> bool) -> Value {
-    let begin = Instant::now();
-    loop {
+    Wait::up_to(TIMEOUT).every_ms(100).until("an accepted result", || {
         let result = attempt();
-        if is_accepted(&result) {
-            return result;
-        }
-        assert!(begin.elapsed() < TIMEOUT, "{result:#}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+        if is_accepted(&result) { Ok(result) } else { Err(result) }
+    })
 }
 
 #[track_caller]

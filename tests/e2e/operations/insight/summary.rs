@@ -2,11 +2,11 @@
 
 use std::io::Write;
 
+use kit::tool::{Tool, member, spawn};
 use net::etcd::protobuf::writer::bytes_element;
 use serde_json::{Value, json};
 
 use super::{HOSTILE_KEY, column, enable_auth, json_of};
-use crate::ctl::tool::{Tool, member, spawn};
 
 const PASSWORD: &str = "hunter2";
 

@@ -1,13 +1,13 @@
 //! Tests `corestone ctl top` with planted load, a watcher that does not read, and a restricted user.
 
 use ::tests::process::Cluster;
+use kit::tool::{CORESTONE, Tool, binary_endpoint, member};
 use serde_json::{Value, json};
 
 use super::{
     HOSTILE_KEY, assert_is_plain_text, column, connect, enable_auth, encoded, eventually, json_of,
     log_in, put_request,
 };
-use crate::ctl::tool::{CORESTONE, Tool, binary_endpoint, member};
 
 #[test]
 fn top_names_the_busiest_client_key_prefix_and_user_of_a_cluster() {

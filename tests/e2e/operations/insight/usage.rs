@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use kit::tool::{Tool, member};
 use serde_json::{Value, json};
 
 use super::{
     HOSTILE_KEY, assert_is_plain_text, column, connect, enable_auth, encoded, json_of, put_request,
 };
-use crate::ctl::tool::{Tool, member};
 
 /// The size of each version of each key, oldest first, with whether it is a put.
 #[derive(Default)]

@@ -6,11 +6,11 @@ use std::process::{Command, Stdio};
 use ::tests::process::{LogCapture, Member, Program, corestone_binary};
 use ::tests::skip;
 use kit::ca::CertificateAuthority;
+use kit::wait::TIMEOUT;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{
-    CORESTONE, TIMEOUT, assert_refused, call, etcd, logged, membership_after_replacing,
-    membership_of, named,
+    CORESTONE, assert_refused, call, etcd, logged, membership_after_replacing, membership_of, named,
 };
 
 const TOKEN: &str = "s3cr3t-token";

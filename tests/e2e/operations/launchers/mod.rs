@@ -6,16 +6,15 @@ mod dns;
 mod joining;
 pub mod private_dns;
 
-use std::time::Duration;
-
 use ::tests::process::{IoDriver, Member, Program, StartError, etcd};
 use kit::grpc::Client;
+use kit::runtime::block_on_within;
+use kit::wait::TIMEOUT;
 use prost::Message;
 use prost_reflect::DynamicMessage;
 use tonic::Status;
 
 const CORESTONE: Program = Program::Corestone(IoDriver::Portable);
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A member that has not been started.
 fn named(program: &Program, name: &str) -> Member {
@@ -41,9 +40,8 @@ fn logged(member: &Member, text: &str) -> String {
 
 /// Calls a gRPC method with a request in protobuf text format.
 fn call(member: &Member, method: &str, request: &str) -> Result<DynamicMessage, Status> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let call = async { Client::connect(&member.client_url()).await.rpc(method, request).await };
-    runtime.block_on(async { tokio::time::timeout(TIMEOUT, call).await.unwrap() })
+    block_on_within(TIMEOUT, call)
 }
 
 /// A cluster's ID, and the ID, name and peer URLs of each member.

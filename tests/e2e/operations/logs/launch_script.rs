@@ -2,9 +2,11 @@
 //! reads the log until a line shows whether the member still belongs to its cluster. If not, the
 //! script deletes the data directory.
 
+use kit::tool::Tool;
+use kit::wait::TIMEOUT;
 use tests::process::{Cluster, Member};
 
-use super::{PROGRAM, TIMEOUT, ctl, id_of, line, try_ctl};
+use super::{PROGRAM, id_of, line};
 
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -30,12 +32,12 @@ fn a_restarted_member_logs_its_connection_and_a_removed_one_its_removal() {
 
     let id = id_of(cluster.member(2));
     cluster.member(2).terminate();
-    ctl(cluster.member(0), &["member", "remove", &id]);
+    Tool::ctl(cluster.member(0)).ok(&format!("member remove {id}"));
     for number in 0..2 {
         line(cluster.member(number), "removed member");
     }
     // A member refuses the removed one once the removal is durable, as it is after a later write.
-    ctl(cluster.member(0), &["put", "a", "1"]);
+    Tool::ctl(cluster.member(0)).ok("put a 1");
     cluster.member(2).spawn();
     line(cluster.member(2), REMOVED);
     assert!(!cluster.member(2).log().contains(CONNECTED));
@@ -66,7 +68,7 @@ fn a_member_whose_url_was_given_to_a_new_member_keeps_its_data() {
     let mut cluster = Cluster::start(&PROGRAM, 2, &["--strict-reconfig-check=false"]);
     // The same port under another name, since the member list refuses a duplicate URL.
     let url = cluster.member(1).peer_url().replace("127.0.0.1", "localhost");
-    ctl(cluster.member(0), &["member", "add", "new", "--learner", "--peer-urls", &url]);
+    Tool::ctl(cluster.member(0)).ok(&format!("member add new --learner --peer-urls {url}"));
     line(cluster.member(1), "the peer expected another member at this URL");
     assert_data_is_kept(cluster.member(1));
     line(cluster.member(0), "a different member responded at a peer's URL");
@@ -76,16 +78,20 @@ fn a_member_whose_url_was_given_to_a_new_member_keeps_its_data() {
 #[test]
 fn a_client_cannot_put_the_texts_into_the_log() {
     let member = Member::start(&PROGRAM, &["--audit-log=/dev/stderr", "--bcrypt-cost=4"]);
-    ctl(&member, &["user", "add", "root:secret"]);
-    ctl(&member, &["user", "grant-role", "root", "root"]);
-    ctl(&member, &["auth", "enable"]);
+    Tool::ctl(&member).ok("user add root:secret");
+    Tool::ctl(&member).ok("user grant-role root root");
+    Tool::ctl(&member).ok("auth enable");
     for (number, text) in [REMOVED, OTHER_CLUSTER, OTHER_MEMBER, FATAL].into_iter().enumerate() {
         let name = format!("intruder{number} {text}");
-        assert!(!try_ctl(&member, &["--user", &name, "--password=wrong", "get", "k"]));
+        assert!(
+            !Tool::ctl(&member)
+                .run_words(&["--user", &name, "--password=wrong", "get", "k"])
+                .is_success()
+        );
         line(&member, &format!("intruder{number}"));
     }
     // Both logs keep the order of their lines.
-    ctl(&member, &["--user=root:secret", "auth", "disable"]);
+    Tool::ctl(&member).ok("--user=root:secret auth disable");
     line(&member, "disabled authentication");
     line(&member, "auth-disable");
     assert_data_is_kept(&member);

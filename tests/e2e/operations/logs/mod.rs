@@ -5,13 +5,10 @@ mod launch_script;
 mod members;
 mod peers;
 
-use std::process::Command;
-use std::time::Duration;
-
+use kit::wait::TIMEOUT;
 use serde_json::Value;
-use tests::process::{IoDriver, Member, Program, corestone_binary};
+use tests::process::{IoDriver, Member, Program};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const PROGRAM: Program = Program::Corestone(IoDriver::Portable);
 
 /// Waits for the first line of a member's log that contains `text`, and parses it.
@@ -24,17 +21,4 @@ fn line(member: &Member, text: &str) -> Value {
 /// The ID of a member that has started, in hexadecimal.
 fn id_of(member: &Member) -> String {
     line(member, "starting corestone")["member-id"].as_str().unwrap().to_owned()
-}
-
-/// Runs `corestone ctl` against a member, and returns whether it succeeded.
-fn try_ctl(member: &Member, words: &[&str]) -> bool {
-    let (host, port) = member.binary_address();
-    let mut command = Command::new(corestone_binary());
-    command.args(["ctl", "--command-timeout=30s", &format!("--endpoints={host}:{port}")]);
-    command.args(words).output().unwrap().status.success()
-}
-
-#[track_caller]
-fn ctl(member: &Member, words: &[&str]) {
-    assert!(try_ctl(member, words), "{words:?} failed");
 }

@@ -1,8 +1,9 @@
 //! Tests the lines about peers that are lost, and about peer URLs that lead to something else.
 
+use kit::tool::Tool;
 use tests::process::{Cluster, Member, Program, etcd_binary};
 
-use super::{PROGRAM, ctl, id_of, line};
+use super::{PROGRAM, id_of, line};
 
 #[test]
 fn a_paused_peer_and_a_killed_one_are_logged_with_different_reasons() {
@@ -31,7 +32,7 @@ fn a_peer_url_that_leads_to_a_client_port_is_logged() {
     let member = Member::start(&PROGRAM, &["--max-learners=2"]);
     let (host, port) = member.binary_address();
     for url in [member.client_url(), format!("http://{host}:{port}")] {
-        ctl(&member, &["member", "add", "wrong", "--learner", "--peer-urls", &url]);
+        Tool::ctl(&member).ok(&format!("member add wrong --learner --peer-urls {url}"));
         let wrong = line(&member, &format!(r#""url":"{url}""#));
         assert!(wrong["msg"].to_string().contains("not lead to a corestone peer port"), "{wrong}");
         assert!(wrong["response"].to_string().contains("port"), "{wrong}");
@@ -43,7 +44,9 @@ fn a_peer_that_is_etcd_is_logged() {
     let Some(binary) = etcd_binary() else { return };
     let etcd = Member::start(&Program::Etcd(binary), &[]);
     let member = Member::start(&PROGRAM, &[]);
-    ctl(&member, &["member", "add", "etcd", "--learner", "--peer-urls", &etcd.peer_url()]);
+    Tool::ctl(&member)
+        .run_words(&["member", "add", "etcd", "--learner", "--peer-urls", &etcd.peer_url()])
+        .succeeds();
     // etcd responds to a hello that happens to contain a newline, and otherwise stays silent.
     let wrong = line(&member, "etcd cannot be a peer of corestone");
     assert!(wrong.to_string().contains(&etcd.peer_url()), "{wrong}");

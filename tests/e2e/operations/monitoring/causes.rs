@@ -1,8 +1,8 @@
 //! Injects the causes of etcd's alerts, and checks the metrics that those alerts read.
 
 use ::tests::process::{Cluster, Member};
+use kit::scrape::Scrape;
 
-use super::scrape::Scrape;
 use super::{CORESTONE, rpc, try_rpc};
 use crate::tracer::Tracer;
 

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use ::tests::process::{Cluster, Program, etcd_binary};
+use kit::http;
+use kit::scrape::Scrape;
 
-use super::scrape::{Scrape, get};
 use super::{CORESTONE, promtool, read, rpc};
 
 /// Starts three members, does what makes the metrics with labels appear, and scrapes one.
@@ -13,7 +14,7 @@ fn scrape_used_cluster(program: &Program) -> Scrape {
     let url = cluster.client_url(0);
     rpc(&url, "KV.Put", r#"key: "a" value: "1""#);
     rpc(&url, "KV.Range", r#"key: "a""#);
-    get(&url, "/readyz");
+    http::get(&url, "/readyz");
     rpc(&url, "Maintenance.Alarm", "action: ACTIVATE memberID: 7 alarm: NOSPACE");
     Scrape::wait_for(&url, "etcd_debugging_server_alarms alarm_type=NOSPACE server_id=7", 1.0)
 }

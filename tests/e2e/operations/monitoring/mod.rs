@@ -4,35 +4,29 @@ mod causes;
 mod families;
 mod keyspaces;
 mod rules;
-mod scrape;
 mod values;
 
 use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use std::time::Duration;
 
 use ::tests::process::{IoDriver, Program, configured_or_installed};
 use kit::grpc::Client;
+use kit::runtime::block_on_within;
+use kit::wait::TIMEOUT;
 use prost_reflect::DynamicMessage;
 use tonic::Status;
 
 const CORESTONE: Program = Program::Corestone(IoDriver::Auto);
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends one request in protobuf text format.
 fn try_rpc(url: &str, method: &str, request: &str) -> Result<DynamicMessage, Status> {
-    block_on(async { Client::connect(url).await.rpc(method, request).await })
+    block_on_within(TIMEOUT, async { Client::connect(url).await.rpc(method, request).await })
 }
 
 /// Sends one request that must succeed.
 pub fn rpc(url: &str, method: &str, request: &str) {
     try_rpc(url, method, request).unwrap_or_else(|error| panic!("{method} {request}: {error}"));
-}
-
-fn block_on<T>(work: impl Future<Output = T>) -> T {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async { tokio::time::timeout(TIMEOUT, work).await.expect("it ends in time") })
 }
 
 fn repository() -> &'static Path {

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use ::tests::process::Member;
+use kit::scrape::Scrape;
 use regex::Regex;
 use serde_json::{Value, json};
 
-use super::scrape::Scrape;
 use super::{CORESTONE, promtool, read};
 
 const ALERTS: &str = "tuning/monitoring/alerts.yml";

@@ -4,10 +4,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use ::tests::process::{IoDriver, Member, Program};
 use kit::grpc::{Client, Method};
+use kit::http;
+use kit::runtime::block_on_within;
+use kit::scrape::Scrape;
+use kit::wait::TIMEOUT;
 use serde_json::Value;
 
-use super::scrape::{Scrape, get};
-use super::{CORESTONE, TIMEOUT, block_on, rpc, try_rpc};
+use super::{CORESTONE, rpc, try_rpc};
 
 fn assert_sums(scrape: &Scrape, expected: &[(&str, f64)]) {
     let found: Vec<_> = expected.iter().map(|(it, _)| (*it, scrape.sum(it))).collect();
@@ -134,7 +137,7 @@ fn backups_and_defragmentations_are_timed() {
     let member = Member::start(&CORESTONE, &[]);
     let url = member.client_url();
     rpc(&url, "KV.Put", &format!(r#"key: "a" value: "{}""#, "v".repeat(1 << 20)));
-    let pieces = block_on(async {
+    let pieces = block_on_within(TIMEOUT, async {
         let client = Client::connect(&url).await;
         let mut stream = client.open(&Method::named("Maintenance.Snapshot"), &Vec::new());
         stream.send("").await;
@@ -168,7 +171,7 @@ fn an_unfinished_backup_is_an_open_read() {
     for key in 0..12 {
         rpc(&url, "KV.Put", &format!(r#"key: "{key}" value: "{}""#, "v".repeat(1 << 20)));
     }
-    block_on(async {
+    block_on_within(TIMEOUT, async {
         let client = Client::connect(&url).await;
         let mut stream = client.open(&Method::named("Maintenance.Snapshot"), &Vec::new());
         stream.send("").await;
@@ -184,10 +187,10 @@ fn an_unfinished_backup_is_an_open_read() {
 fn health_checks_and_alarms_are_reported() {
     let member = Member::start(&CORESTONE, &[]);
     let (url, alarms) = (member.client_url(), "etcd_debugging_server_alarms");
-    get(&url, "/livez");
-    get(&url, "/readyz?exclude=non_learner");
+    http::get(&url, "/livez");
+    http::get(&url, "/readyz?exclude=non_learner");
     rpc(&url, "Maintenance.Alarm", "action: ACTIVATE memberID: 171 alarm: CORRUPT");
-    get(&url, "/readyz/data_corruption");
+    http::get(&url, "/readyz/data_corruption");
     let scrape = Scrape::wait_for(&url, &format!("{alarms} alarm_type=CORRUPT server_id=ab"), 1.0);
     assert_sums(
         &scrape,
@@ -232,11 +235,13 @@ fn a_hung_wal_is_reported_by_a_single_member() {
         scope.spawn(|| try_rpc(&url, "KV.Put", r#"key: "a""#).is_ok());
         Scrape::wait_for(&url, stalled, 1.0);
         assert_eq!(log_line(&member, "the disk has stalled")["overdue"], "WAL write");
-        assert!(get(&url, "/health").contains("DISK STALLED"));
-        assert!(get(&url, "/readyz").contains("[-]linearizable_read failed: disk stalled"));
-        assert_eq!(get(&url, "/livez"), "ok\n");
+        assert!(http::get(&url, "/health").body().contains("DISK STALLED"));
+        assert!(
+            http::get(&url, "/readyz").body().contains("[-]linearizable_read failed: disk stalled")
+        );
+        assert_eq!(http::get(&url, "/livez").body(), "ok\n");
         std::fs::remove_file(&hang_file).unwrap();
     });
     Scrape::wait_until(&url, stalled, |it| it == 0.0);
-    assert_eq!(get(&url, "/readyz"), "ok\n");
+    assert_eq!(http::get(&url, "/readyz").body(), "ok\n");
 }

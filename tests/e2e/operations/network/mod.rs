@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use ::tests::process::{IoDriver, Member, Program, etcd};
 use kit::ca::CertificateAuthority;
+use kit::wait::TIMEOUT;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rustls::{ClientConnection, StreamOwned};
 use serde_json::Value;
 
 const CORESTONE: Program = Program::Corestone(IoDriver::Portable);
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// corestone, and etcd if it is installed.
 fn programs() -> Vec<Program> {

@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 
 use kit::grpc::Client;
 use kit::namespace::Namespace;
+use kit::runtime::new_runtime;
 
 use super::*;
 
@@ -54,7 +55,7 @@ fn the_client_port_accepts_connections_while_a_member_waits_to_join() {
 
 #[test]
 fn without_the_gateway_an_http_url_gives_no_access_to_the_store() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = new_runtime();
     let serves_grpc = |address: &str| {
         let url = format!("http://{address}");
         runtime.block_on(async { Client::lazy(&url).rpc("KV.Range", r#"key: "a""#).await.is_ok() })

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::Command;
 
 use ::tests::process::etcdctl_binary;
+use kit::tool::{Outcome, Tool};
 
 use super::script::{ANY_STATE, lines};
-use crate::ctl::tool::{Outcome, Tool};
 
 const MANUAL: &str = include_str!("../../../../../docs/reference/ctl.md");
 

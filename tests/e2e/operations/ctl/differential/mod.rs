@@ -11,10 +11,10 @@ use std::path::Path;
 use std::process::Command;
 
 use ::tests::process::{Program, corestone_binary, etcd, etcdctl_binary};
+use kit::tool::{CORESTONE, Outcome, in_parallel};
 use script::{ANY_STATE, Line, all_lines, lines};
 use site::{Site, regex};
 
-use super::tool::{CORESTONE, Outcome, in_parallel};
 use crate::launchers::private_dns::with_private_dns;
 
 #[derive(Clone, Copy, Debug, PartialEq)]

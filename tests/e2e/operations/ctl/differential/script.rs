@@ -17,9 +17,8 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::Command;
 
+use kit::tool::{Outcome, spawn};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::ctl::tool::{Outcome, spawn};
 
 pub const ANY_STATE: &str = include_str!("any_state.txt");
 const HEALTHY: &str = include_str!("healthy.txt");

@@ -8,11 +8,11 @@ use std::sync::LazyLock;
 
 use ::tests::process::{Member, Program};
 use kit::ca::CertificateAuthority;
+use kit::tool::{Outcome, Tool};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use regex::{Captures, Regex};
 
 use super::script::Line;
-use crate::ctl::tool::{Outcome, Tool};
 use crate::launchers::private_dns::Zone;
 
 pub struct Site {

@@ -1,28 +1,13 @@
 //! Fetches a member's metrics, and reads the Prometheus text format.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::str::FromStr;
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
 
 use regex::Regex;
 
-use super::TIMEOUT;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// The body of the response to `GET path`.
-pub fn get(url: &str, path: &str) -> String {
-    let address = url.trim_start_matches("http://");
-    let mut stream = TcpStream::connect(address).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    // HTTP/1.0 keeps the body from being chunked.
-    write!(stream, "GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").unwrap();
-    let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    response.split_once("\r\n\r\n").unwrap().1.to_owned()
-}
+use crate::http;
+use crate::wait::wait_for;
 
 /// The shape of one metric.
 #[derive(Debug, Default, PartialEq)]
@@ -38,27 +23,32 @@ pub struct Family {
 pub struct Scrape(pub String);
 
 impl Scrape {
+    #[track_caller]
     pub fn of(url: &str) -> Scrape {
-        Scrape(get(url, "/metrics"))
+        let response = http::get(url, "/metrics");
+        assert_eq!(response.status, 200, "{response:?}");
+        Scrape(response.body())
     }
 
     /// Scrapes until the sum of `selector` is at least `least`.
+    #[track_caller]
     pub fn wait_for(url: &str, selector: &str, least: f64) -> Scrape {
         Scrape::wait_until(url, selector, |sum| least <= sum)
     }
 
     /// Scrapes until the sum of `selector` is as `is_expected` demands.
+    #[track_caller]
     pub fn wait_until(url: &str, selector: &str, is_expected: impl Fn(f64) -> bool) -> Scrape {
-        let begin = Instant::now();
-        loop {
+        wait_for(selector, || {
             let scrape = Scrape::of(url);
             let sum = scrape.sum(selector);
-            if is_expected(sum) {
-                return scrape;
-            }
-            assert!(begin.elapsed() < TIMEOUT, "{selector} stays at {sum}");
-            std::thread::sleep(POLL_INTERVAL);
-        }
+            if is_expected(sum) { Ok(scrape) } else { Err(sum) }
+        })
+    }
+
+    /// The value of one series, whose name and labels are given as they are served.
+    pub fn value<T: FromStr>(&self, series: &str) -> Option<T> {
+        self.0.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
     }
 
     /// The sum of the samples that match `selector`: a name, and then any labels as `name=value`,
@@ -100,4 +90,10 @@ impl Scrape {
         }
         families.into_iter().collect()
     }
+}
+
+/// The present value of a series that must exist and be a whole number.
+#[track_caller]
+pub fn metric(url: &str, series: &str) -> u64 {
+    Scrape::of(url).value(series).expect(series)
 }

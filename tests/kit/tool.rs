@@ -1,16 +1,15 @@
-//! Runs `corestone ctl` or etcdctl as a child process, and compares the two.
+//! Runs `corestone ctl` or etcdctl as a child process.
 
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ::tests::process::{IoDriver, LogCapture, Member, Program, corestone_binary, etcdctl_binary};
-use regex::Regex;
 use rustix::process::{Pid, Signal, kill_process};
 
-pub const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+use crate::wait::{TIMEOUT, Wait};
+
 /// More processes that start at once would starve the other tests.
 const PARALLEL_MAX: usize = 16;
 pub const CORESTONE: Program = Program::Corestone(IoDriver::Portable);
@@ -23,6 +22,14 @@ pub fn member(flags: &[&str]) -> Member {
 pub fn binary_endpoint(member: &Member) -> String {
     let (host, port) = member.binary_address();
     format!("{host}:{port}")
+}
+
+/// The value of `--endpoints` for a member.
+pub fn endpoint_of(member: &Member) -> String {
+    match member.program() {
+        Program::Etcd(_) => member.client_url(),
+        Program::Corestone(_) => binary_endpoint(member),
+    }
 }
 
 /// A client program with the flags that every command gets.
@@ -46,8 +53,22 @@ impl Tool {
     }
 
     pub fn ctl_at(endpoints: &str) -> Tool {
-        let program = corestone_binary().display().to_string();
-        Tool { words: vec![program, "ctl".to_owned()] }.aimed_at(endpoints)
+        Tool::corestone().with("ctl").aimed_at(endpoints)
+    }
+
+    /// `corestone ctl` with its default timeouts.
+    pub fn plain_ctl(endpoints: &str) -> Tool {
+        Tool::corestone().with(&format!("ctl --endpoints={endpoints}"))
+    }
+
+    /// Unlike [`Tool::ctl`], this keeps the default dial timeout, so a member that is down costs little time.
+    pub fn ctl_within(member: &Member, timeout: Duration) -> Tool {
+        Tool::plain_ctl(&endpoint_of(member)).with(&format!("--command-timeout={timeout:?}"))
+    }
+
+    /// The program without a subcommand.
+    pub fn corestone() -> Tool {
+        Tool { words: vec![corestone_binary().display().to_string()] }
     }
 
     /// etcdctl 3.7 at the member's client port, if it is installed.
@@ -80,7 +101,13 @@ impl Tool {
         Outcome::of(&mut self.command(words), input)
     }
 
+    /// Runs a command whose words may hold anything.
+    pub fn run_words(&self, words: &[&str]) -> Outcome {
+        Outcome::of(&mut self.command(words.iter().copied()), "")
+    }
+
     /// Runs a command that must succeed, and returns its output.
+    #[track_caller]
     pub fn ok(&self, line: &str) -> String {
         let outcome = self.run(line);
         assert_eq!(outcome.code, 0, "{line}: {outcome:?}");
@@ -88,22 +115,19 @@ impl Tool {
     }
 
     /// Runs a command that must fail with `code`, and with `text` in its error.
+    #[track_caller]
     pub fn fails(&self, line: &str, code: i32, text: &str) {
         let outcome = self.run(line);
         assert!(outcome.code == code && outcome.stderr.contains(text), "{line}: {outcome:?}");
     }
 
     /// Repeats a command until its output or its error contains `text`.
+    #[track_caller]
     pub fn wait_for(&self, line: &str, text: &str) {
-        let started_at = Instant::now();
-        loop {
-            let outcome = self.run(line);
-            if outcome.stdout.contains(text) || outcome.stderr.contains(text) {
-                return;
-            }
-            assert!(started_at.elapsed() < TIMEOUT, "{line}: {outcome:?}");
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        Wait::up_to(TIMEOUT).every_ms(100).until(line, || match self.run(line) {
+            it if it.stdout.contains(text) || it.stderr.contains(text) => Ok(()),
+            other => Err(other),
+        });
     }
 
     pub fn start(&self, line: &str) -> Running {
@@ -122,38 +146,37 @@ impl Outcome {
         Outcome { code, stdout: text(&output.stdout), stderr: text(&output.stderr) }
     }
 
-    /// Removes what differs between two runs, and etcdctl's log lines.
-    fn comparable(self) -> Outcome {
-        let replace = |text: &str, pattern, new| {
-            Regex::new(pattern).unwrap().replace_all(text, new).into_owned()
-        };
-        let stdout = replace(&self.stdout, r"\[.*\]\. took .*", "[ENDPOINT]. took TIME");
-        // Go's protobuf library varies its spacing from build to build.
-        let stdout = replace(&stdout, " +alarm:", " alarm:");
-        let errors = self.stderr.lines().filter(|line| line.starts_with("Error: "));
-        Outcome { code: self.code, stdout, stderr: errors.collect() }
+    /// Runs a command that may be refused, but must print UTF-8 and must neither crash nor be misused.
+    #[track_caller]
+    pub fn checked(command: &mut Command) -> Outcome {
+        let output = command.output().unwrap();
+        let [stdout, stderr] =
+            [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+        let code = output.status.code();
+        assert!(code.is_some_and(|code| code < 2), "{command:?}: {stderr}");
+        Outcome { code: code.unwrap(), stdout, stderr }
     }
-}
 
-/// Runs each line with etcdctl and with `corestone ctl`, each against its own member, and expects
-/// the same output, errors and exit codes.
-pub fn assert_same_as_etcdctl(flags: &[&str], lines: &[&str]) {
-    // The same cluster settings give both members the same IDs.
-    let peer = "http://127.0.0.1:1";
-    let (url, cluster) = (
-        format!("--initial-advertise-peer-urls={peer}"),
-        format!("--initial-cluster=default={peer}"),
-    );
-    let flags = [&[&url[..], &cluster], flags].concat();
-    let members = [member(&flags), member(&flags)];
-    let Some(etcdctl) = Tool::etcdctl(&members[0]) else { return };
-    let ctl = Tool::ctl(&members[1]);
-    let differences = lines.iter().filter_map(|line| {
-        let (expected, found) = (etcdctl.run(line).comparable(), ctl.run(line).comparable());
-        (expected != found).then(|| format!("{line}\n  etcdctl: {expected:?}\n  ctl: {found:?}\n"))
-    });
-    let differences: String = differences.collect();
-    assert!(differences.is_empty(), "{differences}");
+    pub fn is_success(&self) -> bool {
+        self.code == 0
+    }
+
+    /// The output of a command that has succeeded, or else its error.
+    pub fn result(self) -> Result<String, String> {
+        if self.is_success() { Ok(self.stdout) } else { Err(self.stderr) }
+    }
+
+    #[track_caller]
+    pub fn succeeds(self) -> Outcome {
+        assert!(self.is_success(), "{self:?}");
+        self
+    }
+
+    #[track_caller]
+    pub fn fails_with(self, text: &str) -> Outcome {
+        assert!(!self.is_success() && self.stderr.contains(text), "expected {text:?}: {self:?}");
+        self
+    }
 }
 
 /// A command that runs in the background. Dropping it kills the process.
@@ -205,7 +228,7 @@ pub fn spawn(command: &mut Command) -> Child {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-/// Runs `task` for up to [`PARALLEL_MAX`] items at a time, and returns the results in their order.
+/// Runs `task` for up to `PARALLEL_MAX` items at a time, and returns the results in their order.
 pub fn in_parallel<T: Sync, R: Send + Sync>(items: &[T], task: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let results: Vec<_> = items.iter().map(|_| OnceLock::new()).collect();
     let waiting = Mutex::new(items.iter().zip(&results));

@@ -1,19 +1,19 @@
 //! An archive in a temporary directory or in S3, and the `corestone backup` commands that use it.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use ::tests::process::{LogCapture, Member};
+use ::tests::process::{LogCapture, Member, corestone_binary};
 use ::tests::skip;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::client::Client;
-use crate::model::State;
-use crate::{Outcome, TIMEOUT, corestone, endpoint_of, eventually, now_us, unstarted};
+use crate::blocking::{Client, State};
+use crate::scrape::Scrape;
+use crate::tool::{CORESTONE, Outcome, endpoint_of};
+use crate::wait::{TIMEOUT, Wait};
 
 /// `with-s3.sh` has these too.
 pub const S3_KEY: &str = "corestone-test-key";
@@ -21,6 +21,9 @@ pub const S3_SECRET: &str = "corestone-test-secret";
 const S3_BUCKET: &str = "corestone-test";
 /// Makes the tests quick.
 pub const OFTEN: &str = "--flush-interval=20ms";
+
+/// The tests wait for the backup process often, and it responds within milliseconds.
+const WAIT: Wait = Wait::up_to(TIMEOUT).every_ms(10);
 
 pub struct Archive {
     location: String,
@@ -95,10 +98,10 @@ impl Archive {
     /// The JSON output of `list` or `verify`, for each keyspace and shard.
     #[track_caller]
     pub fn survey(&self, name: &str) -> Vec<Value> {
-        let outcome = Outcome::of(&mut self.command(name, &["-w", "json"]));
+        let outcome = Outcome::checked(&mut self.command(name, &["-w", "json"]));
         let survey: Value = serde_json::from_str(&outcome.stdout).expect(&outcome.stderr);
         let groups = survey["keyspaces"].as_array().unwrap().clone();
-        assert_eq!(outcome.is_success, groups.iter().all(|it| it["problems"][0].is_null()));
+        assert_eq!(outcome.is_success(), groups.iter().all(|it| it["problems"][0].is_null()));
         groups
     }
 
@@ -111,12 +114,15 @@ impl Archive {
     }
 
     pub fn try_restore(&self, flags: &[&str]) -> (Member, Outcome) {
-        let member = unstarted();
+        self.try_restore_into(unstarted(), flags)
+    }
+
+    pub fn try_restore_into(&self, member: Member, flags: &[&str]) -> (Member, Outcome) {
         let mut command = self.command("restore", flags);
         command.arg("--data-dir").arg(member.data_directory());
         let outcome =
-            Outcome::of(command.args(["--initial-advertise-peer-urls", &member.peer_url()]));
-        assert_eq!(outcome.is_success, member.data_directory().exists(), "{outcome:?}");
+            Outcome::checked(command.args(["--initial-advertise-peer-urls", &member.peer_url()]));
+        assert_eq!(outcome.is_success(), member.data_directory().exists(), "{outcome:?}");
         (member, outcome)
     }
 
@@ -143,7 +149,7 @@ impl Archive {
     #[track_caller]
     pub fn save(&self, name: &str, flags: &[&str]) -> PathBuf {
         let path = self.scratch(name);
-        Outcome::of(self.command("restore", flags).arg("--output").arg(&path)).succeeds();
+        Outcome::checked(self.command("restore", flags).arg("--output").arg(&path)).succeeds();
         path
     }
 }
@@ -171,31 +177,28 @@ impl Backup {
         self.log.contains(text)
     }
 
-    pub fn metrics(&self) -> String {
+    pub fn metrics(&self) -> Scrape {
         let line: Value = serde_json::from_str(&self.wait_for("serving metrics")).unwrap();
         let address = line["url"].as_str().unwrap().split('/').nth(2).unwrap();
-        let (mut socket, mut text) = (TcpStream::connect(address).unwrap(), String::new());
-        socket.write_all(b"GET /metrics HTTP/1.1\r\nHost: test\r\n\r\n").unwrap();
-        socket.read_to_string(&mut text).unwrap();
-        text
+        Scrape::of(address)
     }
 
     pub fn metric(&self, name: &str, keyspace: &str, shard: u16) -> Option<f64> {
         let series =
-            format!("corestone_backup_{name}{{keyspace=\"{keyspace}\",shard=\"{shard}\"}} ");
-        self.metrics().lines().find_map(|line| line.strip_prefix(&series)?.parse().ok())
+            format!("corestone_backup_{name}{{keyspace=\"{keyspace}\",shard=\"{shard}\"}}");
+        self.metrics().value(&series)
     }
 
     /// Waits until the archive has every earlier write of a group, and a list of leases that was made
     /// after them.
     pub fn catch_up(&self, keyspace: &str, shard: u16) {
-        eventually("a base", || {
+        WAIT.until("a base", || {
             self.metric("archived_revision", keyspace, shard).filter(|it| 0.0 < *it)
         });
         // The first poll that ends after now may have begun before.
         for _ in 0..2 {
             let start_us = now_us();
-            eventually("the backup to catch up", || {
+            WAIT.until("the backup to catch up", || {
                 let elapsed_s = (now_us() - start_us) as f64 / 1e6;
                 self.metric("lag_seconds", keyspace, shard).filter(|lag_s| *lag_s < elapsed_s)
             });
@@ -219,7 +222,7 @@ impl Backup {
     #[track_caller]
     pub fn stop(mut self) {
         self.signal(Signal::TERM);
-        assert!(eventually("the exit", || self.child.try_wait().unwrap()).success());
+        assert!(WAIT.until("the exit", || self.child.try_wait().unwrap()).success());
     }
 
     #[track_caller]
@@ -238,4 +241,27 @@ impl Drop for Backup {
             eprintln!("the end of the backup's log:\n{}", self.log.tail(30));
         }
     }
+}
+
+/// A member that has not been started. It is small, because the tests start many.
+pub fn unstarted() -> Member {
+    let mut member = Member::unstarted(&CORESTONE, &["--cores=1"]);
+    member.use_tmpfs();
+    member
+}
+
+/// The program, without the variables that could send it to a proxy or to another S3 server, and
+/// with the one that keeps it from the instance metadata service.
+pub fn corestone() -> Command {
+    let mut command = Command::new(corestone_binary());
+    command
+        .env_clear()
+        .env("AWS_EC2_METADATA_DISABLED", "true")
+        .envs(std::env::var_os("TMPDIR").map(|it| ("TMPDIR", it)))
+        .stdin(Stdio::null());
+    command
+}
+
+pub fn now_us() -> i64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_micros().try_into().unwrap()
 }
