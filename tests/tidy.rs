@@ -94,6 +94,10 @@ const ATOMIC_FILES: &[&str] = &[
     "shard/src/placement/census.rs",
 ];
 
+/// These programs are built without this release's crates, so they include shared test code by its path.
+const OUTSIDE_THE_WORKSPACE: &[&str] =
+    &["tests/e2e/coordination/older_client.rs", "tests/e2e/etcd-client/lib.rs"];
+
 struct File {
     /// The path from the repository's root.
     path: String,
@@ -299,6 +303,33 @@ fn only_the_listed_files_of_the_pure_crates_hold_atomics() {
     let mut found: Vec<_> = FILES.iter().filter(has_atomics).map(|file| &file.path).collect();
     found.sort();
     assert_eq!(found, ATOMIC_FILES);
+}
+
+/// Whether `line` of the file `from` includes a file across the border of a suite or of the kit.
+fn borrows_a_file(from: &str, line: &str) -> bool {
+    static ATTRIBUTE: LazyLock<Regex> = LazyLock::new(|| regex(r#"#\[path *= *"([^"]+)""#));
+    static SUITE: LazyLock<Regex> =
+        LazyLock::new(|| regex("^((tests/e2e|bench/tests)/[^/]+|tests/kit)/"));
+    let suite_of = |path: &str| SUITE.find(path).map(|found| found.as_str().to_owned());
+    ATTRIBUTE.captures(line).is_some_and(|found| {
+        let target = resolve(from, &found[1]);
+        let is_shared = suite_of(&target).is_none_or(|suite| suite == "tests/kit/");
+        suite_of(from) != suite_of(&target) && !(is_shared && OUTSIDE_THE_WORKSPACE.contains(&from))
+    })
+}
+
+#[test]
+fn suites_share_code_only_through_the_kit() {
+    let borrows = |from, path| borrows_a_file(from, &format!("#[path = \"{path}\"]"));
+    assert!(
+        borrows("tests/e2e/a/main.rs", "../b/c.rs") && !borrows("tests/e2e/a/b/c.rs", "../d.rs")
+    );
+    assert!(borrows("bench/tests/a/b.rs", "../../../tests/kit/c.rs"));
+    assert!(borrows(OUTSIDE_THE_WORKSPACE[0], "../b/c.rs"));
+    check_lines(|file, line| {
+        let advice = || "put shared code in tests/kit, and import it from there".to_owned();
+        Vec::from_iter(borrows_a_file(&file.path, line).then(advice))
+    });
 }
 
 #[test]
