@@ -4,6 +4,7 @@
 
 use std::io;
 
+use api::status::{self, Code, Status};
 use corestone_client::Error;
 
 /// A failed command: etcdctl's exit code, and the message to print after `Error: `.
@@ -11,7 +12,38 @@ use corestone_client::Error;
 pub(crate) struct Failure {
     pub code: u8,
     pub message: String,
+    pub cause: Cause,
 }
+
+/// What has gone wrong, however the message has been reworded since.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// No endpoint took the request.
+    Unreachable,
+    /// The request ran out of time, or found no leader.
+    Stalled,
+    /// Any other status. In etcd's API, its whole message is what identifies it.
+    Status(String),
+    Other,
+}
+
+impl Cause {
+    fn of_status(code: u32, message: &str) -> Cause {
+        let has_stalled =
+            code == Code::DeadlineExceeded as u32 || STALLS.iter().any(|it| it.message == message);
+        if has_stalled { Cause::Stalled } else { Cause::Status(message.to_owned()) }
+    }
+}
+
+const STALLS: [Status; 7] = [
+    status::NO_LEADER,
+    status::TIMEOUT,
+    status::TIMEOUT_DUE_TO_LEADER_FAIL,
+    status::TIMEOUT_DUE_TO_CONNECTION_LOST,
+    status::TIMEOUT_WAIT_APPLIED_INDEX,
+    status::TIMEOUT_LEADER_TRANSFER,
+    Status::fixed(Code::Unknown, "context deadline exceeded"),
+];
 
 /// A general failure, including an error from the server.
 pub(crate) const EXIT_ERROR: u8 = 1;
@@ -31,18 +63,56 @@ pub(crate) const EXIT_BAD_ARGUMENTS: u8 = 128;
 
 impl Failure {
     pub(crate) fn new(code: u8, message: impl Into<String>) -> Failure {
-        Failure { code, message: message.into() }
+        Failure { code, message: message.into(), cause: Cause::Other }
+    }
+
+    /// Whether the server has responded with this status.
+    pub(crate) fn is(&self, status: &Status) -> bool {
+        matches!(&self.cause, Cause::Status(message) if *message == status.message)
+    }
+
+    pub(crate) fn with_code(self, code: u8) -> Failure {
+        Failure { code, ..self }
+    }
+
+    pub(crate) fn reworded(self, reword: impl FnOnce(&str) -> String) -> Failure {
+        Failure { message: reword(&self.message), ..self }
     }
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
-        Failure::new(EXIT_ERROR, error.to_string())
+        let cause = match &error {
+            Error::Unreachable { .. } => Cause::Unreachable,
+            Error::Timeout => Cause::Stalled,
+            Error::Status { code, message } => Cause::of_status(*code, message),
+            Error::LoginRefused { message } | Error::WatchCanceled { reason: message } => {
+                Cause::of_status(Code::Unknown as u32, message)
+            }
+            _ => Cause::Other,
+        };
+        Failure { code: EXIT_ERROR, message: error.to_string(), cause }
     }
 }
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         Failure::new(EXIT_IO, error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cause_does_not_depend_on_the_wording() {
+        let of = |Status { code, message }| {
+            Failure::from(Error::Status { code: code as u32, message: message.into() })
+                .reworded(|_| "timed out".to_owned())
+        };
+        assert_eq!(of(status::NO_LEADER).cause, Cause::Stalled);
+        assert!(of(status::AUTH_FAILED).is(&status::AUTH_FAILED));
+        assert_ne!(of(Status::fixed(Code::NotFound, "no role `no leader`")).cause, Cause::Stalled);
     }
 }

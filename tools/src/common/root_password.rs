@@ -19,7 +19,7 @@ const BCRYPT_COST: u32 = 10;
 /// bcrypt ignores further bytes.
 const PASSWORD_SIZE_BYTES_MAX: usize = 72;
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct RootArguments {
     /// Give the keyspace's root the password in this file, and turn authentication on
     #[arg(long, value_name = "FILE")]

@@ -100,7 +100,7 @@ pub struct CtlArguments {
     pub(super) variables: Vec<String>,
 }
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(super) enum CtlCommand {
     /// Store a value under a key
     Put(PutArguments),
@@ -160,7 +160,7 @@ pub(super) enum CtlCommand {
     Local(LocalCommand),
 }
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(super) enum ClusterCommand {
     /// Show whether each keyspace is fully replicated, and which members can be stopped
     ///
@@ -174,7 +174,7 @@ pub(super) enum ClusterCommand {
 /// `--if-absent` needs these too, because clap does not require a flag that conflicts with a given one.
 const NOT_WITH_TTL: [&str; 4] = ["lease", "prev_kv", "ignore_value", "ignore_lease"];
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct PutArguments {
     /// The key and its value; without a value, it is read from standard input
     #[arg(num_args = 0.., value_name = "KEY VALUE")]
@@ -200,7 +200,7 @@ pub(super) struct PutArguments {
     pub(super) if_absent: bool,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct GetArguments {
     /// The key, or the first key and the exclusive end of a range
     #[arg(num_args = 0.., value_name = "KEY RANGE_END")]
@@ -259,7 +259,7 @@ pub(super) struct GetArguments {
     pub(super) stream: bool,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct DelArguments {
     /// The key, or the first key and the exclusive end of a range
     #[arg(num_args = 0.., value_name = "KEY RANGE_END")]
@@ -278,14 +278,14 @@ pub(super) struct DelArguments {
     pub(super) prev_kv: bool,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct TxnArguments {
     /// Prompt for each section of the transaction
     #[arg(long, short = 'i')]
     pub(super) interactive: bool,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct WatchArguments {
     /// The key, or the first key and the exclusive end of a range
     #[arg(num_args = 0.., value_name = "KEY RANGE_END")]
@@ -314,7 +314,7 @@ pub(super) struct WatchArguments {
     pub(super) exec: Vec<OsString>,
 }
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(super) enum LeaseCommand {
     /// Create a lease and print its ID
     Grant {
@@ -350,7 +350,7 @@ pub(super) enum LeaseCommand {
     List,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct CompactionArguments {
     /// The oldest revision to keep; for a sharded keyspace, a cursor
     #[arg(num_args = 0.., value_name = "REVISION")]
@@ -360,7 +360,7 @@ pub(super) struct CompactionArguments {
     pub(super) physical: bool,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct EndpointArguments {
     /// Query every member of the cluster instead of only --endpoints
     #[arg(long, global = true)]
@@ -383,7 +383,7 @@ pub(super) enum EndpointCommand {
     },
 }
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(super) enum MemberCommand {
     /// Print each member's ID, name and URLs
     List {
@@ -434,7 +434,7 @@ pub(super) struct TxnLine {
     pub(super) op: TxnOp,
 }
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(super) enum TxnOp {
     Put(PutArguments),
     Get(GetArguments),

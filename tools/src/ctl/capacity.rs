@@ -5,17 +5,17 @@
 //! Source: docs/reference/sizing.md.
 
 use api::keyspace::{HostedId, SHARDS_MAX};
-use corestone_client::ScopedOptions;
 use member::config::CORES_MAX;
 use net::etcd::proto::corestonepb::MemberSummary;
 use shard::resource_plan::ResourcePlan;
 
 use super::admin::client::AdminClient;
 use super::admin::others::{note, survey};
+use super::options::CtlOptions;
 use crate::common::failure::{EXIT_ERROR, Failure};
 
 /// Refuses a keyspace that a member cannot hold, and notes the members that could give it more cores.
-pub(super) async fn check(name: &str, shards: u16, options: &ScopedOptions) -> Result<(), Failure> {
+pub(super) async fn check(name: &str, shards: u16, options: &CtlOptions) -> Result<(), Failure> {
     // A survey wakes every group, which is too much for each of thousands of small keyspaces.
     if !(2..=SHARDS_MAX).contains(&shards) {
         return Ok(());

@@ -2,25 +2,26 @@
 //! transaction.
 
 use std::ffi::OsString;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStringExt;
 
 use clap::Args;
 use corestone_client::{
     Compare, Computed, ExtendedOp, ExtendedResponse, ExtendedTxn, Granted, Response,
-    ResponseHeader, ScopedOptions,
 };
 use serde::Serialize;
 
-use super::printable::Printable;
-use super::printer::{Format, Printer};
+use super::invocation::Invocation;
+use super::json;
+use super::output::{Text, keys, leases};
+use super::printer::Format::{Json, Simple};
+use super::printer::Output;
 use super::requests::{OwnedPut, lease_flag, read_value};
 use super::store::Store;
-use super::{json, simple};
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct AddArguments {
     /// The counter, whose value is a decimal number; a key that does not exist counts as 0
     #[arg(value_name = "KEY")]
@@ -36,7 +37,7 @@ pub(super) struct AddArguments {
     max: Option<i64>,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct AppendArguments {
     /// What the new key begins with; in a sharded keyspace it needs a {tag}
     prefix: OsString,
@@ -93,18 +94,13 @@ impl OwnedComputed {
 }
 
 /// Runs one write and prints its result. `if_absent` is for a put.
-pub(super) async fn run<W: Write>(
-    write: OwnedComputed,
+pub(super) async fn run(
+    read: impl FnOnce() -> Result<OwnedComputed, Failure>,
     if_absent: bool,
-    options: ScopedOptions,
-    printer: &mut Printer<W>,
+    ctl: &Invocation,
 ) -> Result<(), Failure> {
-    #[derive(Serialize)]
-    struct Single {
-        header: json::Header,
-        #[serde(flatten)]
-        result: JsonComputed,
-    }
+    let (options, printer) = ctl.start(&[(Simple, show_simple), (Json, show_json)]).await?;
+    let write = read()?;
     let mut txn = ExtendedTxn::new().then(write.request());
     if let (OwnedComputed::PutWithTtl { put, .. }, true) = (&write, if_absent) {
         txn = txn.when(Compare::create_revision(put.request().key).equal(0));
@@ -112,54 +108,41 @@ pub(super) async fn run<W: Write>(
     let Response { header, body } = Store::connect(options).await?.extended_txn(&txn).await?;
     let exists = "the key exists, so nothing was written and no lease was granted";
     let computed = body.computed.first().ok_or_else(|| Failure::new(EXIT_ERROR, exists))?;
-    if printer.format() == Format::Json {
-        let (header, result) = (json::Header::of(&header), JsonComputed::of(computed));
-        return Ok(printer.show_json(&Single { header, result })?);
-    }
-    show_simple(&header, computed, printer)
+    printer.show_at(header, computed, None)
 }
 
-/// Prints a transaction's response. `are_computed` has an entry for each request of the branch that ran.
-pub(super) fn show_txn<W: Write>(
-    Response { header, body }: &Response<ExtendedResponse>,
-    are_computed: impl Iterator<Item = bool>,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+/// A transaction's response, and whether each request of the branch that ran is a computed one.
+pub(super) const TXN: &Output<(ExtendedResponse, Vec<bool>)> = &[
+    (Simple, |out, (response, are_computed)| {
+        let mut results = response.computed.iter();
+        let mut results = are_computed.iter().map(|it| it.then(|| results.next()).flatten());
+        keys::simple_txn(out, &response.txn, |out, op| match results.next().flatten() {
+            Some(computed) => show_simple(out, computed),
+            None => keys::simple_op(out, op),
+        });
+    }),
+    (Json, |out, (response, _)| {
+        out.json(&json::Txn::of(json::Header::of(&out.header), &response.txn));
+        out.json_member("computed", Vec::from_iter(response.computed.iter().map(JsonComputed::of)));
+    }),
+];
+
+fn show_simple(out: &mut Text, computed: &Computed) {
+    match *computed {
+        Computed::Sum(sum) => out.line(sum.to_string()),
+        Computed::Key(ref key) => out.line(out.style.key_text(key)),
+        Computed::Lease { id, ttl_s } => leases::simple_grant(out, &Granted { id, ttl_s }),
+    }
+}
+
+fn show_json(out: &mut Text, computed: &Computed) {
     #[derive(Serialize)]
-    struct Extended {
+    struct Single {
+        header: json::Header,
         #[serde(flatten)]
-        txn: json::Txn,
-        computed: Vec<JsonComputed>,
+        result: JsonComputed,
     }
-    if printer.format() == Format::Json {
-        let txn = json::Txn::of(json::Header::of(header), &body.txn);
-        let computed = body.computed.iter().map(JsonComputed::of).collect();
-        return Ok(printer.show_json(&Extended { txn, computed })?);
-    }
-    printer.show_line(simple::outcome_of(&body.txn))?;
-    let mut results = body.computed.iter();
-    for (response, is_computed) in body.txn.responses.iter().zip(are_computed) {
-        printer.show_line("")?;
-        match is_computed.then(|| results.next()).flatten() {
-            Some(computed) => show_simple(header, computed, printer)?,
-            None => printer.show(header, &Printable::of_op(response))?,
-        }
-    }
-    Ok(())
-}
-
-fn show_simple<W: Write>(
-    header: &ResponseHeader,
-    computed: &Computed,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
-    Ok(match *computed {
-        Computed::Sum(sum) => printer.show_line(&sum.to_string()),
-        Computed::Key(ref key) => printer.show_line(&printer.style().key_text(key)),
-        Computed::Lease { id, ttl_s } => {
-            printer.show(header, &Printable::LeaseGrant(Granted { id, ttl_s }))
-        }
-    }?)
+    out.json(&Single { header: json::Header::of(&out.header), result: JsonComputed::of(computed) });
 }
 
 /// Its fields have the names of those in the gRPC service.

@@ -1,6 +1,9 @@
 //! Runs `corestone ctl` commands against the client crate's fake server and checks their output and
 //! exit codes.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+
 use clap::Parser;
 use corestone_client::ClusterMember;
 
@@ -21,9 +24,9 @@ async fn run_at(address: &str, words: &[&str]) -> Result<String, Failure> {
     let endpoint = format!("--endpoints={address}");
     let words = ["ctl", &endpoint].into_iter().chain(words.iter().copied());
     let arguments = CtlArguments::try_parse_from(words).unwrap();
-    let mut out = Vec::new();
-    commands::run(arguments, &mut out).await?;
-    Ok(String::from_utf8(out).unwrap())
+    let out = Rc::new(RefCell::new(Vec::new()));
+    commands::run(arguments, out.clone()).await?;
+    Ok(String::from_utf8(out.take()).unwrap())
 }
 
 async fn prints(server: &FakeServer, words: &[&str], expected: &str) {
@@ -33,7 +36,7 @@ async fn prints(server: &FakeServer, words: &[&str], expected: &str) {
 
 async fn fails(server: &FakeServer, words: &[&str], code: u8, message: &str) {
     let failure = run(server, words).await.unwrap_err();
-    assert_eq!(failure, Failure::new(code, message), "{words:?}");
+    assert_eq!((failure.code, &failure.message[..]), (code, message), "{words:?}");
 }
 
 #[tokio::test]

@@ -1,7 +1,5 @@
 //! Opens the gRPC connections of `corestone ctl`, and applies the flags that only gRPC has.
 
-use std::cell::RefCell;
-
 use api::status::{NO_LEADER, NOT_SUPPORTED_FOR_LEARNER};
 use api::wire::Condition;
 use corestone_client::Options;
@@ -10,7 +8,7 @@ use net::etcd::method::Method;
 use tonic::{Code, Status};
 
 /// The settings for which the client's [`Options`] have no field.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Settings {
     pub token: Option<String>,
     pub request_bytes_max: Option<usize>,
@@ -19,9 +17,16 @@ pub(super) struct Settings {
     pub is_required: bool,
 }
 
-thread_local! {
-    /// A command and all its tasks run on one thread.
-    pub(super) static SETTINGS: RefCell<Settings> = RefCell::default();
+impl Settings {
+    /// Returns the connection for the user's own requests, with the token and the size limits.
+    pub(super) fn apply(&self, connection: &Connection) -> Result<Connection, Status> {
+        let mut connection = connection.with_limits(
+            self.request_bytes_max.unwrap_or(MESSAGE_BYTES_MAX),
+            self.response_bytes_max.unwrap_or(MESSAGE_BYTES_MAX),
+        );
+        self.token.iter().try_for_each(|token| connection.set_token(token))?;
+        Ok(connection)
+    }
 }
 
 /// Connects. The caller sets the time limit.
@@ -41,18 +46,6 @@ pub(super) async fn open(
         reconnects,
     };
     Connection::open(endpoint, &options).await
-}
-
-/// Returns the connection for the user's own requests, with the token and the size limits.
-pub(super) fn with_settings(connection: &Connection) -> Result<Connection, Status> {
-    SETTINGS.with_borrow(|settings| {
-        let mut connection = connection.with_limits(
-            settings.request_bytes_max.unwrap_or(MESSAGE_BYTES_MAX),
-            settings.response_bytes_max.unwrap_or(MESSAGE_BYTES_MAX),
-        );
-        settings.token.iter().try_for_each(|token| connection.set_token(token))?;
-        Ok(connection)
-    })
 }
 
 /// Asks whether a member serves, with an empty request that a learner refuses. A missing login does not

@@ -1,10 +1,11 @@
 //! `corestone ctl watch --interactive`, which reads `watch` and `progress` requests from standard input.
 
 use std::ffi::OsString;
-use std::io::{self, BufRead, Read, Write};
+use std::io::{self, BufRead, Read};
 use std::os::unix::ffi::OsStringExt;
 
 use clap::{Args, Command, FromArgMatches};
+use corestone_client::WatchMessage;
 use futures_util::future::select_all;
 use tokio::sync::mpsc;
 
@@ -19,7 +20,7 @@ use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_INTERRUPTED, EXIT_INVALID_
 
 const LINE_BYTES_MAX: u64 = 4 << 20;
 
-pub(super) async fn run<W: Write>(store: &Store, printer: &mut Printer<W>) -> Result<(), Failure> {
+pub(super) async fn run(store: &Store, printer: &Printer<WatchMessage>) -> Result<(), Failure> {
     let (mut lines, mut watches) = (read_lines(), Vec::<Watch>::new());
     loop {
         let is_watching = !watches.is_empty();
@@ -42,11 +43,11 @@ pub(super) async fn run<W: Write>(store: &Store, printer: &mut Printer<W>) -> Re
     }
 }
 
-async fn execute<W: Write>(
+async fn execute(
     line: &str,
     store: &Store,
     watches: &mut Vec<Watch>,
-    printer: &Printer<W>,
+    printer: &Printer<WatchMessage>,
 ) -> Result<(), Failure> {
     let words: Vec<_> = words(line)?.into_iter().map(OsString::from_vec).collect();
     let refuse = |why: &str| say(&format!("Invalid command {} ({why})", line.escape_debug()));
@@ -60,9 +61,8 @@ async fn execute<W: Write>(
                     Failure::new(EXIT_BAD_ARGUMENTS, format!("{line:?}: {}", error.kind()))
                 })?;
             match request_of(&arguments) {
-                Ok(request) => {
-                    watches.push(Watch::start(store, request, arguments, printer.program()).await?)
-                }
+                Ok(request) => watches
+                    .push(Watch::start(store, request, arguments, printer.style.program).await?),
                 Err(failure) => refuse(&failure.message),
             }
         }

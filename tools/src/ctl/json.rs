@@ -1,9 +1,7 @@
-//! The `json` output format of `corestone ctl`.
+//! The objects in the `json` output format of `corestone ctl`.
 //!
-//! It matches etcdctl's: fields have the names and order of etcd's Go structs, byte strings are
+//! They match etcdctl's: fields have the names and order of etcd's Go structs, byte strings are
 //! base64, and zero values are omitted wherever Go omits them.
-
-use std::io;
 
 use base64::Engine as _;
 use corestone_client::{
@@ -12,75 +10,7 @@ use corestone_client::{
 };
 use serde::{Serialize, Serializer};
 
-use super::printable::{EndpointHash, EndpointHealth, EndpointStatus, Printable, Style};
-use super::program::Program;
-
-pub(super) fn show(
-    out: &mut Vec<u8>,
-    header: &ResponseHeader,
-    item: &Printable<'_>,
-    style: Style,
-) -> io::Result<()> {
-    let header = Header::of(header);
-    let changed_id =
-        if style.hex && style.program == Program::Etcdctl { Id::Hex } else { Id::Decimal };
-    match item {
-        Printable::Put(put) => line(out, &Put::of(header, put)),
-        Printable::Get(range) => line(out, &Range::of(header, range)),
-        Printable::Del(delete) => line(out, &Delete::of(header, delete)),
-        Printable::Txn(txn) => line(out, &Txn::of(header, txn)),
-        Printable::Watch(message) => line(out, &Watch::of(header, message)),
-        Printable::LeaseGrant(lease) => {
-            let error = Some("");
-            line(out, &Lease { header, id: lease.id, ttl_s: lease.ttl_s, error })
-        }
-        Printable::LeaseKeepAlive(lease) => {
-            line(out, &Lease { header, id: lease.id, ttl_s: lease.ttl_s, error: None })
-        }
-        Printable::LeaseRevoke { .. } => line(out, &HeaderOnly { header }),
-        Printable::LeaseTimeToLive { lease, .. } => {
-            let keys: Vec<String> = lease.keys.iter().map(|key| base64(key)).collect();
-            let keys = (!keys.is_empty()).then_some(keys);
-            let (id, ttl_s, granted_ttl_s) = (lease.id, lease.ttl_s, lease.granted_ttl_s);
-            line(out, &TimeToLive { header, id, ttl_s, granted_ttl_s, keys })
-        }
-        Printable::Leases(ids) => {
-            let leases = ids.iter().map(|id| LeaseId { id: *id }).collect();
-            line(out, &Leases { header, leases })
-        }
-        Printable::Upgraded(versions) => {
-            line(out, &Upgraded { header, corestone: Versions::of(versions) })
-        }
-        Printable::Statuses(statuses) => {
-            let endpoints: Vec<Endpoint<'_>> = statuses.iter().map(Endpoint::of).collect();
-            // etcdctl prints an empty list as `null`.
-            line(out, &(!endpoints.is_empty()).then_some(endpoints))
-        }
-        Printable::Hashes(hashes) => {
-            let endpoints: Vec<_> = hashes.iter().map(HashedEndpoint::of).collect();
-            line(out, &(!endpoints.is_empty()).then_some(endpoints))
-        }
-        Printable::Healths(healths) => {
-            line(out, &healths.iter().map(Health::of).collect::<Vec<Health<'_>>>())
-        }
-        Printable::Members(list) if style.hex => {
-            line(out, &Members::of(header, None, list, Id::Hex))
-        }
-        Printable::Members(list) => line(out, &Members::of(header, None, list, Id::Decimal)),
-        Printable::MemberAdd { added, .. } => {
-            line(out, &Members::of(header, Some(added.id), &added.members, changed_id))
-        }
-        Printable::MemberChange { members, .. } => {
-            line(out, &Members::of(header, None, members, changed_id))
-        }
-    }
-}
-
-fn line(out: &mut Vec<u8>, value: &impl Serialize) -> io::Result<()> {
-    out.extend(member::base::safe_text::escaped_json(serde_json::to_string(value)?).bytes());
-    out.push(b'\n');
-    Ok(())
-}
+use super::output::endpoints::{EndpointHash, EndpointHealth, EndpointStatus};
 
 pub(super) fn is_zero(number: &i64) -> bool {
     *number == 0
@@ -119,11 +49,6 @@ impl Header {
 }
 
 #[derive(Serialize)]
-struct HeaderOnly {
-    header: Header,
-}
-
-#[derive(Serialize)]
 struct Kv {
     key: String,
     #[serde(skip_serializing_if = "is_zero")]
@@ -156,20 +81,20 @@ impl Kv {
 }
 
 #[derive(Serialize)]
-struct Put {
+pub(super) struct Put {
     header: Header,
     #[serde(skip_serializing_if = "Option::is_none")]
     prev_kv: Option<Kv>,
 }
 
 impl Put {
-    fn of(header: Header, put: &PutResponse) -> Put {
+    pub(super) fn of(header: Header, put: &PutResponse) -> Put {
         Put { header, prev_kv: put.prev_kv.first().map(Kv::of) }
     }
 }
 
 #[derive(Serialize)]
-struct Range {
+pub(super) struct Range {
     header: Header,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     kvs: Vec<Kv>,
@@ -180,13 +105,13 @@ struct Range {
 }
 
 impl Range {
-    fn of(header: Header, range: &RangeResponse) -> Range {
+    pub(super) fn of(header: Header, range: &RangeResponse) -> Range {
         Range { header, kvs: Kv::list(&range.kvs), more: range.more, count: range.count }
     }
 }
 
 #[derive(Serialize)]
-struct Delete {
+pub(super) struct Delete {
     header: Header,
     #[serde(skip_serializing_if = "is_zero")]
     deleted: i64,
@@ -195,7 +120,7 @@ struct Delete {
 }
 
 impl Delete {
-    fn of(header: Header, delete: &DeleteRangeResponse) -> Delete {
+    pub(super) fn of(header: Header, delete: &DeleteRangeResponse) -> Delete {
         Delete { header, deleted: delete.deleted, prev_kvs: Kv::list(&delete.prev_kvs) }
     }
 }
@@ -247,7 +172,7 @@ impl Txn {
 }
 
 #[derive(Serialize)]
-struct Watch {
+pub(super) struct Watch {
     #[serde(rename = "Header")]
     header: Header,
     #[serde(rename = "Events")]
@@ -272,7 +197,7 @@ struct WatchEvent {
 }
 
 impl Watch {
-    fn of(header: Header, message: &WatchMessage) -> Watch {
+    pub(super) fn of(header: Header, message: &WatchMessage) -> Watch {
         let event = |event: corestone_client::Event<'_>| WatchEvent {
             event_type: match event.event_type {
                 EventType::Put => 0,
@@ -290,42 +215,6 @@ impl Watch {
             cancel_reason: "",
         }
     }
-}
-
-#[derive(Serialize)]
-struct Lease<'a> {
-    #[serde(flatten)]
-    header: Header,
-    #[serde(rename = "ID")]
-    id: i64,
-    #[serde(rename = "TTL")]
-    ttl_s: i64,
-    #[serde(rename = "Error", skip_serializing_if = "Option::is_none")]
-    error: Option<&'a str>,
-}
-
-#[derive(Serialize)]
-struct TimeToLive {
-    #[serde(flatten)]
-    header: Header,
-    id: i64,
-    #[serde(rename = "ttl")]
-    ttl_s: i64,
-    #[serde(rename = "granted-ttl")]
-    granted_ttl_s: i64,
-    keys: Option<Vec<String>>,
-}
-
-#[derive(Serialize)]
-struct Leases {
-    #[serde(flatten)]
-    header: Header,
-    leases: Vec<LeaseId>,
-}
-
-#[derive(Serialize)]
-struct LeaseId {
-    id: i64,
 }
 
 /// An ID that is printed as a number, or as a hexadecimal string with `--hex`.
@@ -367,7 +256,7 @@ struct Member<'a> {
 }
 
 #[derive(Serialize)]
-struct Members<'a> {
+pub(super) struct Members<'a> {
     header: ClusterHeader,
     #[serde(skip_serializing_if = "Option::is_none")]
     member: Option<Member<'a>>,
@@ -375,12 +264,13 @@ struct Members<'a> {
 }
 
 impl<'a> Members<'a> {
-    fn of(
-        header: Header,
+    pub(super) fn of(
+        header: ResponseHeader,
         added: Option<u64>,
         members: &'a [ClusterMember],
-        id: fn(u64) -> Id,
+        hex: bool,
     ) -> Members<'a> {
+        let id = if hex { Id::Hex } else { Id::Decimal };
         let item = |member: &'a ClusterMember| Member {
             id: id(member.id),
             name: &member.name,
@@ -388,7 +278,7 @@ impl<'a> Members<'a> {
             client_urls: &member.client_urls,
             is_learner: member.is_learner,
         };
-        let Header { cluster_id, member_id, raft_term, .. } = header;
+        let ResponseHeader { cluster_id, member_id, raft_term, .. } = header;
         Members {
             header: ClusterHeader {
                 cluster_id: id(cluster_id),
@@ -402,7 +292,7 @@ impl<'a> Members<'a> {
 }
 
 #[derive(Serialize)]
-struct Health<'a> {
+pub(super) struct Health<'a> {
     endpoint: &'a str,
     health: bool,
     took: String,
@@ -411,7 +301,7 @@ struct Health<'a> {
 }
 
 impl<'a> Health<'a> {
-    fn of(health: &'a EndpointHealth) -> Health<'a> {
+    pub(super) fn of(health: &'a EndpointHealth) -> Health<'a> {
         Health {
             endpoint: &health.endpoint,
             health: health.is_healthy(),
@@ -422,7 +312,7 @@ impl<'a> Health<'a> {
 }
 
 impl<'a> Endpoint<'a> {
-    fn of(one: &'a EndpointStatus) -> Endpoint<'a> {
+    pub(super) fn of(one: &'a EndpointStatus) -> Endpoint<'a> {
         let status = Status::of(one);
         Endpoint {
             endpoint: &one.endpoint,
@@ -434,7 +324,7 @@ impl<'a> Endpoint<'a> {
 }
 
 #[derive(Serialize)]
-struct Endpoint<'a> {
+pub(super) struct Endpoint<'a> {
     #[serde(rename = "Endpoint")]
     endpoint: &'a str,
     #[serde(rename = "Shard", skip_serializing_if = "Option::is_none")]
@@ -446,7 +336,7 @@ struct Endpoint<'a> {
 }
 
 #[derive(Serialize)]
-struct HashedEndpoint<'a> {
+pub(super) struct HashedEndpoint<'a> {
     #[serde(rename = "Endpoint")]
     endpoint: &'a str,
     #[serde(rename = "Shard", skip_serializing_if = "Option::is_none")]
@@ -467,7 +357,7 @@ struct Hash {
 }
 
 impl HashedEndpoint<'_> {
-    fn of(one: &EndpointHash) -> HashedEndpoint<'_> {
+    pub(super) fn of(one: &EndpointHash) -> HashedEndpoint<'_> {
         let EndpointHash { shard, header, hash, compact_revision, hash_revision, .. } = *one;
         let hash = Hash {
             header: Header::of(&header),
@@ -479,23 +369,17 @@ impl HashedEndpoint<'_> {
     }
 }
 
-#[derive(Serialize)]
-struct Upgraded<'a> {
-    header: Header,
-    corestone: Versions<'a>,
-}
-
 /// The `corestone` object, as the `/version` endpoint also returns it.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Versions<'a> {
+pub(super) struct Versions<'a> {
     release: &'a str,
     cluster_version: u16,
     cluster_version_max: u16,
 }
 
 impl<'a> Versions<'a> {
-    fn of(versions: &'a corestone_client::Versions) -> Versions<'a> {
+    pub(super) fn of(versions: &'a corestone_client::Versions) -> Versions<'a> {
         Versions {
             release: &versions.release,
             cluster_version: versions.cluster_version,

@@ -7,9 +7,7 @@ use std::path::PathBuf;
 
 use api::policy::Root;
 use clap::{Args, Subcommand, ValueEnum};
-use corestone_client::{
-    KeyspaceInfo, KeyspaceKind, KeyspaceOptions, ResponseHeader, Retention, ScopedOptions,
-};
+use corestone_client::{KeyspaceInfo, KeyspaceKind, KeyspaceOptions, ResponseHeader, Retention};
 use member::config::{duration, parse_size};
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::{ConfigureRequest, Creation, UpdateRequest, update_request};
@@ -18,19 +16,21 @@ use serde::Serialize;
 use super::admin::client::AdminClient;
 use super::admin::others::{Others, note, warn, warn_of_trouble};
 use super::connection::{connect, without_keyspace};
+use super::invocation::Invocation;
+use super::options::CtlOptions;
 use super::policy::PolicyArguments;
-use super::printer::{Format, Printer};
+use super::printer::Format::{Json, Simple, Table};
+use super::printer::{Output, Printer};
 use super::{capacity, json, keyspace_status, restore, root};
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 use crate::common::root_password::RootArguments;
 use crate::common::size::human_size;
-use crate::common::table::draw_table;
 
 /// A quota outside these bounds probably has a missing or wrong unit.
 const QUOTA_BYTES_LOW: i64 = 100_000;
 const QUOTA_BYTES_HIGH: i64 = 1_000_000_000_000_000;
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(super) enum KeyspaceCommand {
     /// Create a keyspace, and wait until it serves
     Create {
@@ -85,7 +85,7 @@ pub(super) enum KeyspaceCommand {
 }
 
 /// The settings of a new keyspace. The flags have the meaning of the member's flags.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct Settings {
     /// Spread the keys over this many Raft groups; etcd's clients cannot use more than one
     #[arg(long, default_value_t = 1)]
@@ -99,7 +99,7 @@ pub(super) struct Settings {
 }
 
 /// The settings that can be changed later. A new keyspace has the members' unless it is given its own.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct Limits {
     /// Storage quota of each shard, such as 8GiB; 0 means the members' setting, and a negative value
     /// none
@@ -133,7 +133,7 @@ impl Settings {
         name: &str,
         shape: KeyspaceOptions,
         root: Option<Root>,
-        options: &ScopedOptions,
+        options: &CtlOptions,
     ) -> Result<ResponseHeader, (Failure, bool)> {
         let (certain, uncertain) = (|failure| (failure, false), |failure| (failure, true));
         let (cluster, mut request) =
@@ -153,13 +153,10 @@ impl Settings {
         let mut client = AdminClient::connect(options).await.map_err(certain)?;
         client.call::<()>(Method::KeyspacesConfigure, request).await.map_err(uncertain)?;
         // A shard responds once it serves.
-        keyspace_status::fetch(&mut client, name).await.map_err(
-            |Failure { message, .. }| {
-                let message =
-                    format!("the keyspace {name} was created, but does not serve yet: {message}");
-                uncertain(Failure::new(EXIT_ERROR, message))
-            },
-        )?;
+        keyspace_status::fetch(&mut client, name).await.map_err(|failure| {
+            let context = format!("the keyspace {name} was created, but does not serve yet");
+            uncertain(failure.with_code(EXIT_ERROR).reworded(|why| format!("{context}: {why}")))
+        })?;
         Ok(header)
     }
 }
@@ -224,71 +221,77 @@ impl Limits {
     }
 }
 
-pub(super) async fn run<W: Write>(
-    command: KeyspaceCommand,
-    options: &ScopedOptions,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
-    let options = without_keyspace(options);
-    if let KeyspaceCommand::Create { settings: Settings { limits, .. }, .. }
-    | KeyspaceCommand::Restore { settings: Settings { limits, .. }, .. }
-    | KeyspaceCommand::Update { limits, .. } = &command
-    {
-        limits.warn_of_absurd_quota();
-    }
+pub(super) async fn run(command: KeyspaceCommand, ctl: &Invocation) -> Result<(), Failure> {
     match command {
         KeyspaceCommand::Create { name, settings } => {
+            let (options, printer) = start(ctl, CHANGE).await?;
+            settings.limits.warn_of_absurd_quota();
             capacity::check(&name, settings.shards, &options).await?;
             let root = settings.root.read_or_ask(None, None).map_err(bad_arguments)?;
             let created = settings.create(&name, settings.options()?, root, &options).await;
-            show_change(&created.map_err(|(failure, _)| failure)?, &name, "created", printer)
+            printer.show_at(created.map_err(|(failure, _)| failure)?, &(name, "created"), None)
         }
         KeyspaceCommand::Restore { name, source, settings } => {
+            let (options, printer) = start(ctl, CHANGE).await?;
+            settings.limits.warn_of_absurd_quota();
             capacity::check(&name, settings.shards, &options).await?;
             let header = restore::run(&name, &source, &settings, &options).await?;
-            show_change(&header, &name, "restored", printer)
+            printer.show_at(header, &(name, "restored"), None)
         }
         KeyspaceCommand::List => {
-            let list = connect(options.clone())?.keyspace_list().await?;
-            show_list(&list.header, &list.body, printer)?;
+            let (options, printer) = start(ctl, LIST).await?;
+            printer.show_response(&connect(options.clone())?.keyspace_list().await?)?;
             warn_of_trouble(&options).await;
             Ok(())
         }
         KeyspaceCommand::Status { name } => {
+            let (options, printer) = start(ctl, keyspace_status::OUTPUT).await?;
             let shards =
                 keyspace_status::fetch(&mut AdminClient::connect(&options).await?, &name).await?;
-            keyspace_status::show(&name, shards, printer)
+            keyspace_status::show(&name, shards, &printer)
         }
         KeyspaceCommand::ResetRoot { name, root } => {
+            let (options, printer) = start(ctl, CHANGE).await?;
             let reason = "root needs new credentials";
             let root = root.read_or_ask(Some(reason), None).map_err(bad_arguments)?;
             let missing =
                 || bad_arguments(format!("{reason}; give --root-password-file or --root-cn"));
             let root = root.ok_or_else(missing)?;
             root::reset(&mut AdminClient::connect(&options).await?, &name, root).await?;
-            show_change(&ResponseHeader::default(), &name, "has a new root", printer)
+            printer.show(&(name, "has a new root"))
         }
         KeyspaceCommand::Update { name, limits, policy, root } => {
+            let (options, printer) = start(ctl, CHANGE).await?;
+            limits.warn_of_absurd_quota();
             let root = root.read_or_ask(None, None).map_err(bad_arguments)?;
             update(limits.update_of(&name)?, &policy, root, &options).await?;
-            show_change(&ResponseHeader::default(), &name, "updated", printer)
+            printer.show(&(name, "updated"))
         }
         KeyspaceCommand::Drop { name, yes } => {
+            let (options, printer) = start(ctl, CHANGE).await?;
             if !yes {
                 let terminal = Some(io::stdin()).filter(IsTerminal::is_terminal);
                 confirm_drop(&name, terminal.map(|stdin| stdin.lock()), io::stderr())?;
             }
             let dropped = connect(options)?.keyspace_drop(&name).await?;
-            show_change(&dropped.header, &name, "dropped", printer)
+            printer.show_at(dropped.header, &(name, "dropped"), None)
         }
     }
+}
+
+/// The default keyspace serves all these commands.
+async fn start<T>(
+    ctl: &Invocation,
+    output: &Output<T>,
+) -> Result<(CtlOptions, Printer<T>), Failure> {
+    ctl.start(output).await.map(|(options, printer)| (without_keyspace(&options), printer))
 }
 
 async fn update(
     settings: UpdateRequest,
     policy: &PolicyArguments,
     root: Option<Root>,
-    options: &ScopedOptions,
+    options: &CtlOptions,
 ) -> Result<(), Failure> {
     let (name, request) = (settings.name.clone(), policy.request());
     let has_policy = request != ConfigureRequest::default();
@@ -340,48 +343,23 @@ fn confirm_drop(
     Ok(())
 }
 
-fn show_change<W: Write>(
-    header: &ResponseHeader,
-    name: &str,
-    done: &str,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
-    #[derive(Serialize)]
-    struct Change<'a> {
-        header: json::Header,
-        name: &'a str,
-    }
-    Ok(match printer.format() {
-        Format::Json => printer.show_json(&Change { header: json::Header::of(header), name }),
-        _ => printer.show_line(&format!("Keyspace {name} {done}")),
-    }?)
-}
+/// A keyspace's name, and what was done to it.
+const CHANGE: &Output<(String, &str)> = &[
+    (Simple, |out, (name, done)| out.line(format!("Keyspace {name} {done}"))),
+    (Json, |out, (name, _)| {
+        out.json_header();
+        out.json_member("name", name);
+    }),
+];
 
-fn show_list<W: Write>(
-    header: &ResponseHeader,
-    keyspaces: &[KeyspaceInfo],
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
-    #[derive(Serialize)]
-    struct List<'a> {
-        header: json::Header,
-        keyspaces: Vec<JsonKeyspace<'a>>,
-    }
-    let rows: Vec<_> = keyspaces.iter().map(row).collect();
-    match printer.format() {
-        Format::Json => {
-            let keyspaces = keyspaces.iter().map(JsonKeyspace::of).collect();
-            printer.show_json(&List { header: json::Header::of(header), keyspaces })?;
-        }
-        Format::Table => {
-            let mut text = Vec::new();
-            draw_table(&mut text, &COLUMNS, &rows)?;
-            printer.show_bytes(&text)?;
-        }
-        _ => rows.iter().try_for_each(|row| printer.show_line(&row.join(", ")))?,
-    }
-    Ok(())
-}
+const LIST: &Output<Vec<KeyspaceInfo>> = &[
+    (Simple, |out, all| out.rows(all.iter().map(row))),
+    (Table, |out, all| out.table(&COLUMNS, all.iter().map(row))),
+    (Json, |out, all| {
+        out.json_header();
+        out.json_member("keyspaces", Vec::from_iter(all.iter().map(JsonKeyspace::of)));
+    }),
+];
 
 const COLUMNS: [&str; 5] = ["NAME", "SHARDS", "QUOTA PER SHARD", "RETENTION", "CREATED"];
 

@@ -1,7 +1,5 @@
 //! `corestone ctl keyspace status`, which shows a keyspace's limits beside their use at one member.
 
-use std::io::Write;
-
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::keyspace_status_response::RootPassword;
 use net::etcd::proto::corestonepb::{KeyspaceStatusRequest, KeyspaceStatusResponse};
@@ -9,15 +7,16 @@ use serde::Serialize;
 
 use super::admin::client::AdminClient;
 use super::admin::others::note;
-use super::printer::{Format, Printer};
+use super::output::Text;
+use super::printer::Format::{Json, Simple, Table};
+use super::printer::{Output, Printer};
 use crate::common::failure::Failure;
-use crate::common::table::draw_table;
 
 const COLUMNS: [&str; 6] = ["SHARD", "USER", "LIMIT", "USED", "MAX", "EXCEEDED"];
 
 #[derive(Serialize)]
-struct Report<'a> {
-    name: &'a str,
+pub(super) struct Report {
+    name: String,
     state: &'static str,
     limit_mode: &'static str,
     require_auth: bool,
@@ -49,10 +48,10 @@ pub(super) async fn fetch(
     Ok(all)
 }
 
-pub(super) fn show<W: Write>(
+pub(super) fn show(
     name: &str,
     shards: Vec<KeyspaceStatusResponse>,
-    printer: &mut Printer<W>,
+    printer: &Printer<Report>,
 ) -> Result<(), Failure> {
     if shards.iter().any(|shard| shard.root_password() == RootPassword::Copied) {
         note(&format!(
@@ -60,30 +59,35 @@ pub(super) fn show<W: Write>(
              `corestone ctl keyspace reset-root {name}`, and change the cluster's password"
         ));
     }
-    let report = Report::of(name, shards);
-    if printer.format() == Format::Json {
-        return Ok(printer.show_json(&report)?);
-    }
-    let Report { state, limit_mode, root_password, .. } = &report;
-    let auth = if report.auth_enabled { "on" } else { "off" };
-    let required = if report.require_auth { " (required)" } else { "" };
-    printer.show_line(&format!(
-        "State: {state}\nLimit mode: {limit_mode}\nAuthentication: {auth}{required}\n\
-         Root password: {root_password}"
-    ))?;
-    let rows: Vec<_> = report.limits.iter().map(Row::cells).collect();
-    if printer.format() == Format::Table {
-        let mut text = Vec::new();
-        draw_table(&mut text, &COLUMNS, &rows)?;
-        return Ok(printer.show_bytes(&text)?);
-    }
-    printer.show_line(&COLUMNS.join(", "))?;
-    Ok(rows.iter().try_for_each(|row| printer.show_line(&row.join(", ")))?)
+    printer.show(&Report::of(name, shards))
 }
 
-impl Report<'_> {
+pub(super) const OUTPUT: &Output<Report> = &[
+    (Simple, |out, report| {
+        show_settings(out, report);
+        out.line(COLUMNS.join(", "));
+        out.rows(report.limits.iter().map(Row::cells));
+    }),
+    (Table, |out, report| {
+        show_settings(out, report);
+        out.table(&COLUMNS, report.limits.iter().map(Row::cells));
+    }),
+    (Json, Text::json),
+];
+
+fn show_settings(out: &mut Text, report: &Report) {
+    let Report { state, limit_mode, root_password, .. } = report;
+    let auth = if report.auth_enabled { "on" } else { "off" };
+    let required = if report.require_auth { " (required)" } else { "" };
+    out.line(format!(
+        "State: {state}\nLimit mode: {limit_mode}\nAuthentication: {auth}{required}\n\
+         Root password: {root_password}"
+    ));
+}
+
+impl Report {
     /// Where shards differ in their authentication, this has the weakest.
-    fn of(name: &str, shards: Vec<KeyspaceStatusResponse>) -> Report<'_> {
+    fn of(name: &str, shards: Vec<KeyspaceStatusResponse>) -> Report {
         let policy = shards[0].policy.clone().unwrap_or_default();
         let root_password = shards.iter().map(|it| it.root_password()).max().unwrap_or_default();
         let auth_enabled = shards.iter().all(|shard| shard.is_auth_enabled);
@@ -98,7 +102,7 @@ impl Report<'_> {
             })
         });
         Report {
-            name,
+            name: name.to_owned(),
             state: if policy.is_read_only { "read-only" } else { "serving" },
             limit_mode: if policy.only_warns { "warn" } else { "enforce" },
             require_auth: policy.requires_auth,

@@ -1,69 +1,64 @@
 //! The `corestone ctl lease` commands: grant, revoke, timetolive, keep-alive and list.
 
-use std::io::Write;
 use std::time::{Duration, Instant};
 
-use corestone_client::ScopedOptions;
+use corestone_client::{Error, Granted};
 use tokio::time::sleep;
 
 use super::arguments::LeaseCommand;
-use super::printable::Printable;
+use super::invocation::Invocation;
+use super::output::leases;
 use super::printer::{Format, Printer};
 use super::requests::parse_lease_id;
 use super::store::Store;
-use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
+use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
 
-pub(super) async fn run<W: Write>(
-    command: LeaseCommand,
-    options: ScopedOptions,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+pub(super) async fn run(command: LeaseCommand, ctl: &Invocation) -> Result<(), Failure> {
     match command {
         LeaseCommand::Grant { words } => {
+            let (options, printer) = ctl.start(leases::GRANT).await?;
             let ttl = single_argument(&words, "lease grant command needs TTL argument")?;
             let ttl_s: i64 = ttl.parse().map_err(|_not_a_number| {
                 let message = format!("bad TTL (parsing {ttl:?}: invalid syntax)");
                 Failure::new(EXIT_BAD_ARGUMENTS, message)
             })?;
-            let granted =
-                Store::connect(options).await?.lease_grant(ttl_s).await.map_err(|error| {
-                    Failure::new(EXIT_ERROR, format!("failed to grant lease ({error})"))
-                })?;
-            printer.show(&granted.header, &Printable::LeaseGrant(granted.body))?;
+            let granted = Store::connect(options).await?.lease_grant(ttl_s).await;
+            printer.show_response(&granted.map_err(|error| failed_to("grant", error))?)
         }
         LeaseCommand::Revoke { words } => {
+            let (options, printer) = ctl.start(leases::REVOKE).await?;
             let id = lease_id(&words, "lease revoke command needs 1 argument")?;
-            let revoked =
-                Store::connect(options).await?.lease_revoke(id).await.map_err(|error| {
-                    let message = format!("failed to revoke lease ({error})");
-                    Failure::new(EXIT_ERROR, message)
-                })?;
-            printer.show(&revoked.header, &Printable::LeaseRevoke { id })?;
+            let revoked = Store::connect(options).await?.lease_revoke(id).await;
+            printer.show_at(revoked.map_err(|error| failed_to("revoke", error))?.header, &id, None)
         }
         LeaseCommand::Timetolive { words, keys } => {
+            let (options, printer) = ctl.start(leases::TIME_TO_LIVE).await?;
             let id = lease_id(&words, "lease timetolive command needs lease ID as argument")?;
             let lease = Store::connect(options).await?.lease_time_to_live(id, keys).await?;
-            printer
-                .show(&lease.header, &Printable::LeaseTimeToLive { lease: &lease.body, keys })?;
+            printer.show_at(lease.header, &(lease.body, keys), None)
         }
         LeaseCommand::KeepAlive { words, once } => {
+            let (options, printer) = ctl.start(leases::KEEP_ALIVE).await?;
             let id = lease_id(&words, "lease keep-alive command needs lease ID as argument")?;
-            keep_alive(id, once, &Store::connect(options).await?, printer).await?;
+            keep_alive(id, once, &Store::connect(options).await?, &printer).await
         }
         LeaseCommand::List => {
-            let leases = Store::connect(options).await?.leases().await?;
-            printer.show(&leases.header, &Printable::Leases(&leases.body))?;
+            let (options, printer) = ctl.start(leases::LIST).await?;
+            printer.show_response(&Store::connect(options).await?.leases().await?)
         }
     }
-    Ok(())
+}
+
+fn failed_to(verb: &str, error: Error) -> Failure {
+    Failure::from(error).reworded(|why| format!("failed to {verb} lease ({why})"))
 }
 
 /// Renews a lease every third of its TTL, until it no longer exists.
-async fn keep_alive<W: Write>(
+async fn keep_alive(
     id: i64,
     once: bool,
     store: &Store,
-    printer: &mut Printer<W>,
+    printer: &Printer<Granted>,
 ) -> Result<(), Failure> {
     let mut expires_at = Instant::now();
     loop {
@@ -81,12 +76,12 @@ async fn keep_alive<W: Write>(
                 let message = "etcdserver: requested lease not found";
                 return Err(Failure::new(EXIT_BAD_CONNECTION, message));
             }
-            if printer.format() == Format::Simple {
+            if printer.format == Format::Simple {
                 printer.show_line(&format!("lease {id:016x} expired or revoked."))?;
             }
             return Ok(());
         }
-        printer.show(&renewed.header, &Printable::LeaseKeepAlive(renewed.body))?;
+        printer.show_response(&renewed)?;
         if once {
             return Ok(());
         }

@@ -3,14 +3,14 @@
 //! Invariant: all pages are read at the revision, or the cursor, of the first.
 
 use std::ffi::OsString;
-use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
-use corestone_client::{Cursor, ListRequest, RangeResponse, ScopedOptions, next_start};
+use corestone_client::{Cursor, ListRequest, RangeResponse, next_start};
 
-use super::printable::Printable;
-use super::printer::{Format, Printer};
+use super::invocation::Invocation;
+use super::output::keys;
+use super::printer::Format;
 use super::requests::is_serializable;
 use super::store::Store;
 use crate::common::failure::Failure;
@@ -18,7 +18,7 @@ use crate::common::failure::Failure;
 /// The most keys and folders in one response.
 const PAGE_ROWS_MAX: i64 = 1000;
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct LsArguments {
     /// What the keys begin with, such as jobs/ [default: all keys]
     prefix: Option<OsString>,
@@ -40,11 +40,8 @@ pub(super) struct LsArguments {
 }
 
 /// The `simple` format prints each page as it arrives, and `json` one object at the end.
-pub(super) async fn run<W: Write>(
-    ls: LsArguments,
-    options: ScopedOptions,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+pub(super) async fn run(ls: LsArguments, ctl: &Invocation) -> Result<(), Failure> {
+    let (options, printer) = ctl.start(keys::LS).await?;
     let mut request = ListRequest {
         prefix: ls.prefix.as_deref().unwrap_or_default().as_bytes(),
         delimiter: ls.delimiter.as_bytes(),
@@ -67,19 +64,18 @@ pub(super) async fn run<W: Write>(
             request.revision = header.revision;
         }
         (all.count, all.more) = (all.count + page.kvs.len() as i64, page.more);
-        if printer.format() == Format::Json {
+        if printer.format == Format::Json {
             page.kvs.iter().for_each(|kv| all.kvs.push(kv));
         } else {
-            let lines = page.kvs.iter().map(|kv| printer.style().key_text(kv.key) + "\n");
-            printer.show_bytes(lines.collect::<String>().as_bytes())?;
+            printer.show(&page)?;
         }
         match page.kvs.iter().last() {
             Some(last) if page.more && all.count < rows_max => start = next_start(&last),
             _ => break header,
         }
     };
-    if printer.format() == Format::Json {
-        printer.show_at(&header, &Printable::Get(&all), cursor.as_ref())?;
+    if printer.format == Format::Json {
+        printer.show_at(header, &all, cursor.as_ref())?;
     }
     Ok(())
 }

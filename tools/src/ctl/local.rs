@@ -14,7 +14,7 @@ use super::program::Program;
 use crate::common::directions::BACKUP_COMMANDS;
 use crate::common::failure::{EXIT_ERROR, Failure};
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(super) enum LocalCommand {
     /// Print the release of etcdctl that this client follows
     Version,
@@ -32,7 +32,7 @@ pub(super) enum LocalCommand {
 }
 
 /// Another command replaces this one; run it to see which
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct Replaced {
     #[arg(hide = true, allow_hyphen_values = true, trailing_var_arg = true)]
     words: Vec<OsString>,

@@ -1,26 +1,22 @@
 //! The `corestone ctl member` and `corestone ctl move-leader` commands.
 
-use std::io::Write;
-
-use corestone_client::{MemberAdded, ScopedOptions};
+use corestone_client::{Client, ClusterMember, MemberAdded, Response};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
+use super::admin::others::note_left_out;
 use super::arguments::MemberCommand;
 use super::connection::{connect, connect_to_first_shard, with_endpoint, without_keyspace};
-use super::printable::{MemberChange, Printable};
-use super::printer::{Format, Printer};
+use super::invocation::Invocation;
+use super::output::members;
+use super::printer::Format;
 use super::quoted::quote;
-use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, Failure};
+use crate::common::failure::{Cause, EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, Failure};
 
-pub(super) async fn run<W: Write>(
-    command: MemberCommand,
-    options: ScopedOptions,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
-    let (selected, options) = (&options, without_keyspace(&options));
+pub(super) async fn run(command: MemberCommand, ctl: &Invocation) -> Result<(), Failure> {
     match command {
         MemberCommand::List { consistency } => {
+            let (options, printer) = ctl.start(members::LIST).await?;
             let is_linearizable = match &consistency[..] {
                 "l" => true,
                 "s" => false,
@@ -29,54 +25,57 @@ pub(super) async fn run<W: Write>(
                     return Err(Failure::new(EXIT_BAD_FEATURE, message));
                 }
             };
-            let client = connect_to_first_shard(selected).await?;
-            let members = client.member_list_with(is_linearizable).await?;
-            printer.show(&members.header, &Printable::Members(&members.body))?;
+            let client = connect_to_first_shard(&options).await?;
+            printer.show_response(&client.member_list_with(is_linearizable).await?)
         }
         MemberCommand::Add { words, peer_urls, learner } => {
-            add(&words, &peer_urls, learner, options, printer).await?;
+            add(&words, &peer_urls, learner, ctl).await
         }
         MemberCommand::Remove { words } => {
-            let id = member_id(&words)?;
-            let left = connect(options)?.member_remove(id).await?;
-            let change = MemberChange::Removed;
-            let printable = Printable::MemberChange { id, change, members: &left.body };
-            printer.show(&left.header, &printable)?;
+            change(&words, "removed from", ctl, async |it, id| Ok(it.member_remove(id).await?))
+                .await
         }
         MemberCommand::Update { words, peer_urls } => {
-            let id = member_id(&words)?;
-            let members = connect(options)?.member_update(id, &split(&peer_urls)?).await?;
-            let change = MemberChange::Updated;
-            let printable = Printable::MemberChange { id, change, members: &members.body };
-            printer.show(&members.header, &printable)?;
+            let update =
+                async |it: Client, id| Ok(it.member_update(id, &split(&peer_urls)?).await?);
+            change(&words, "updated in", ctl, update).await
         }
         MemberCommand::Promote { words } => {
-            let id = member_id(&words)?;
-            let members = connect(options)?.member_promote(id).await?;
-            let change = MemberChange::Promoted;
-            let printable = Printable::MemberChange { id, change, members: &members.body };
-            printer.show(&members.header, &printable)?;
+            change(&words, "promoted in", ctl, async |it, id| Ok(it.member_promote(id).await?))
+                .await
         }
     }
-    Ok(())
+}
+
+async fn change(
+    words: &[String],
+    done: &'static str,
+    ctl: &Invocation,
+    call: impl AsyncFnOnce(Client, u64) -> Result<Response<Vec<ClusterMember>>, Failure>,
+) -> Result<(), Failure> {
+    let (options, printer) = ctl.start(members::CHANGE).await?;
+    let id = member_id(words)?;
+    let Response { header, body } = call(connect(without_keyspace(&options))?, id).await?;
+    printer.show_at(header, &(id, done, body), None)
 }
 
 /// Adds a member. The simple format also prints the settings to start it with.
-async fn add<W: Write>(
+async fn add(
     words: &[String],
     peer_urls: &str,
     is_learner: bool,
-    options: ScopedOptions,
-    printer: &mut Printer<W>,
+    ctl: &Invocation,
 ) -> Result<(), Failure> {
+    let (options, printer) = ctl.start(members::ADD).await?;
     let name = match words {
         [] => return Err(Failure::new(EXIT_BAD_ARGUMENTS, "member name not provided")),
         [name] => name,
         _ => return Err(Failure::new(EXIT_BAD_ARGUMENTS, "too many arguments")),
     };
-    let added = connect(options)?.member_add(&split(peer_urls)?, is_learner).await?;
-    printer.show(&added.header, &Printable::MemberAdd { added: &added.body, is_learner })?;
-    if printer.format() == Format::Simple {
+    let added =
+        connect(without_keyspace(&options))?.member_add(&split(peer_urls)?, is_learner).await?;
+    printer.show_at(added.header, &(added.body.clone(), is_learner), None)?;
+    if printer.format == Format::Simple {
         for line in environment(name, peer_urls, &added.body) {
             printer.show_line(&line)?;
         }
@@ -102,11 +101,8 @@ fn environment(name: &str, peer_urls: &str, added: &MemberAdded) -> [String; 5] 
 }
 
 /// Finds the leader among the endpoints and requests a leadership transfer from it.
-pub(super) async fn move_leader<W: Write>(
-    words: &[String],
-    options: ScopedOptions,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+pub(super) async fn move_leader(words: &[String], ctl: &Invocation) -> Result<(), Failure> {
+    let (options, printer) = ctl.start(members::MOVE_LEADER).await?;
     let [word] = words else {
         let message = "move-leader command needs 1 argument";
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, message));
@@ -124,12 +120,9 @@ pub(super) async fn move_leader<W: Write>(
                 client.move_leader(target_id).await?;
                 let line =
                     format!("Leadership transferred from {:x} to {target_id:x}", status.leader);
-                // etcd's response is an empty message.
-                return Ok(match printer.format() {
-                    Format::Json => printer.show_line("{}"),
-                    Format::Protobuf => Ok(()),
-                    _ => printer.show_line(&line),
-                }?);
+                printer.show(&line)?;
+                note_left_out(&options, "only the default keyspace's leader moved").await;
+                return Ok(());
             }
             response => outcome = outcome.and(response.map(drop)),
         }
@@ -137,7 +130,7 @@ pub(super) async fn move_leader<W: Write>(
     outcome?;
     let endpoints = options.endpoints.join(" ");
     let message = format!("no leader endpoint given at [{endpoints}]");
-    Err(Failure::new(EXIT_BAD_ARGUMENTS, message))
+    Err(Failure { code: EXIT_BAD_ARGUMENTS, message, cause: Cause::Stalled })
 }
 
 fn member_id(words: &[String]) -> Result<u64, Failure> {

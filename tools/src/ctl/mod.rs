@@ -12,9 +12,9 @@ mod commands;
 mod computed;
 mod concurrency;
 mod connection;
-mod fields;
 mod grpc;
 mod interactive_watch;
+mod invocation;
 mod json;
 mod keyspace;
 mod keyspace_status;
@@ -23,30 +23,29 @@ mod listing;
 mod local;
 mod membership;
 mod options;
+mod output;
 mod parsing;
 mod policy;
-mod printable;
 mod printer;
 mod program;
-mod protobuf;
 mod quorum;
 mod quoted;
 mod requests;
 mod restore;
 mod root;
-mod simple;
 mod status;
 mod store;
 mod streamed_get;
 mod summary;
-mod table;
 mod target;
 mod txn_text;
 mod watch;
 
+use std::cell::RefCell;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::process::ExitCode;
+use std::rc::Rc;
 
 pub use arguments::CtlArguments;
 use clap::CommandFactory;
@@ -68,7 +67,7 @@ pub fn run(arguments: CtlArguments) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return report_failure(&Failure::from(error)),
     };
-    let outcome = runtime.block_on(commands::run(arguments, io::stdout()));
+    let outcome = runtime.block_on(commands::run(arguments, Rc::new(RefCell::new(io::stdout()))));
     // The lookup of an endpoint that was passed over must not delay the exit.
     runtime.shutdown_background();
     match outcome {

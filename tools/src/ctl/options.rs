@@ -1,8 +1,8 @@
 //! Turns the global flags of `corestone ctl` into the options of its connections.
 
+use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
-use corestone_client::adapter::ADAPTER;
 use corestone_client::{Options, ScopedOptions};
 
 use super::adapter::GrpcAdapter;
@@ -13,8 +13,29 @@ use super::{grpc, target};
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, Failure};
 use crate::common::security::enable_tls;
 
-pub(super) async fn prepare(arguments: &CtlArguments) -> Result<ScopedOptions, Failure> {
-    ADAPTER.get_or_init(|| &GrpcAdapter);
+/// The options of a command's connections. It dereferences to those that both protocols have.
+#[derive(Clone)]
+pub(super) struct CtlOptions {
+    pub scoped: ScopedOptions,
+    pub grpc: grpc::Settings,
+}
+
+impl Deref for CtlOptions {
+    type Target = ScopedOptions;
+
+    fn deref(&self) -> &ScopedOptions {
+        &self.scoped
+    }
+}
+
+impl DerefMut for CtlOptions {
+    fn deref_mut(&mut self) -> &mut ScopedOptions {
+        &mut self.scoped
+    }
+}
+
+pub(super) async fn prepare(arguments: &CtlArguments) -> Result<CtlOptions, Failure> {
+    let adapter = GrpcAdapter::install();
     let (keyspace, defaults) = (selected_keyspace(arguments)?, Options::default());
     let request_timeout = arguments.command_timeout.unwrap_or(COMMAND_TIMEOUT_DEFAULT);
     // For etcdctl, zero turns these limits off.
@@ -42,7 +63,8 @@ pub(super) async fn prepare(arguments: &CtlArguments) -> Result<ScopedOptions, F
     }
     target::reconcile(arguments, &mut options).await?;
     let options = ScopedOptions { base: options, keyspace };
-    grpc::SETTINGS.set(grpc_settings(arguments, &options));
+    let grpc = grpc_settings(arguments, &options);
+    adapter.settings.get_or_init(|| grpc.clone());
     if arguments.debug {
         note(&format!(
             "endpoints {:?}, keyspace {:?}, user {:?}, TLS configured: {}, variables {:?}",
@@ -54,7 +76,7 @@ pub(super) async fn prepare(arguments: &CtlArguments) -> Result<ScopedOptions, F
             arguments.variables,
         ));
     }
-    Ok(options)
+    Ok(CtlOptions { scoped: options, grpc })
 }
 
 fn grpc_settings(arguments: &CtlArguments, options: &ScopedOptions) -> grpc::Settings {

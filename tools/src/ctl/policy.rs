@@ -9,7 +9,7 @@ use net::etcd::proto::corestonepb::{ConfigureRequest, LimitSetting};
 
 const LIMITS: &str = "Limits of each shard (0 removes one)";
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 #[command(group = ArgGroup::new("maximum").multiple(true))]
 pub(super) struct PolicyArguments {
     /// Reads and new watches per second, at each member

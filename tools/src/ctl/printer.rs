@@ -1,13 +1,14 @@
 //! Prints responses in the output format that `--write-out` selects.
+//!
+//! Invariant: a command supports exactly the formats that its [`Output`] renders.
 
+use std::cell::RefCell;
 use std::io::{self, Write};
+use std::rc::Rc;
 
-use corestone_client::{Cursor, ResponseHeader};
-use serde::Serialize;
+use corestone_client::{Cursor, Response, ResponseHeader};
 
-use super::printable::{Printable, Style};
-use super::program::Program;
-use super::{fields, json, protobuf, simple, summary, table};
+use super::output::{Style, Text};
 use crate::common::failure::{EXIT_BAD_FEATURE, Failure};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,110 +31,74 @@ impl Format {
             _ => Err(Failure::new(EXIT_BAD_FEATURE, "unsupported output format")),
         }
     }
-
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Format::Simple => "simple",
-            Format::Json => "json",
-            Format::Fields => "fields",
-            Format::Table => "table",
-            Format::Protobuf => "protobuf",
-        }
-    }
 }
 
-pub(super) struct Printer<W: Write> {
-    format: Format,
-    style: Style,
-    out: W,
+/// How a `T` looks in each format that it has.
+pub(super) type Output<T> = [(Format, fn(&mut Text, &T))];
+
+/// Standard output, or a test's buffer.
+pub(super) type Sink = Rc<RefCell<dyn Write>>;
+
+/// Prints values of one type in one format.
+pub(super) struct Printer<T: ?Sized> {
+    pub format: Format,
+    pub style: Style,
+    render: fn(&mut Text, &T),
+    sink: Sink,
 }
 
-impl<W: Write> Printer<W> {
-    pub(super) fn new(format: Format, hex: bool, out: W) -> Printer<W> {
-        Printer { format, style: Style { hex, ..Style::default() }, out }
+impl<T: ?Sized> Printer<T> {
+    /// Fails unless `output` has the format of this name.
+    pub(super) fn new(
+        output: &Output<T>,
+        name: &str,
+        style: Style,
+        sink: Sink,
+    ) -> Result<Self, Failure> {
+        let format = Format::parse(name)?;
+        let &(_, render) = output.iter().find(|it| it.0 == format).ok_or_else(|| {
+            Failure::new(EXIT_BAD_FEATURE, format!("{name} not supported as output format"))
+        })?;
+        Ok(Printer { format, style, render, sink })
     }
 
-    pub(super) fn of_program(mut self, program: Program) -> Printer<W> {
-        self.style.program = program;
-        self
+    /// Prints a value that needs no header.
+    pub(super) fn show(&self, value: &T) -> Result<(), Failure> {
+        self.show_at(ResponseHeader::default(), value, None)
     }
 
-    pub(super) fn program(&self) -> Program {
-        self.style.program
-    }
-
-    pub(super) fn format(&self) -> Format {
-        self.format
-    }
-
-    pub(super) fn style(&self) -> Style {
-        self.style
-    }
-
-    pub(super) fn show_values_only(&mut self) {
-        self.style.values_only = true;
-    }
-
-    pub(super) fn show_summaries(&mut self) {
-        self.style.summaries = true;
-    }
-
-    /// Prints a response and flushes it, so that a program reading a watch sees each event at once.
-    pub(super) fn show(
-        &mut self,
-        header: &ResponseHeader,
-        printable: &Printable<'_>,
-    ) -> io::Result<()> {
-        self.show_at(header, printable, None)
-    }
-
-    /// Like [`Printer::show`]. The `json` and `fields` formats also print the cursor, if the response
-    /// is from a sharded keyspace.
+    /// The `json` and `fields` formats also print the cursor, which a sharded keyspace's responses have.
     pub(super) fn show_at(
-        &mut self,
-        header: &ResponseHeader,
-        printable: &Printable<'_>,
+        &self,
+        header: ResponseHeader,
+        value: &T,
         cursor: Option<&Cursor>,
-    ) -> io::Result<()> {
-        let mut text = Vec::new();
-        match (self.format, printable) {
-            (format, Printable::Get(range)) if self.style.summaries => match format {
-                Format::Json => summary::range::show_json(&mut text, header, range)?,
-                Format::Table => summary::range::show_table(&mut text, range, self.style)?,
-                _ => summary::range::show_simple(&mut text, range, self.style)?,
-            },
-            (Format::Simple, _) => simple::show(&mut text, header, printable, self.style)?,
-            (Format::Json, _) => json::show(&mut text, header, printable, self.style)?,
-            (Format::Table, _) => table::show(&mut text, printable, self.style.program)?,
-            (Format::Fields, _) => fields::show(&mut text, header, printable, self.style)?,
-            (Format::Protobuf, _) => protobuf::show(&mut text, header, printable),
-        }
+    ) -> Result<(), Failure> {
+        let mut text = Text { bytes: Vec::new(), header, style: self.style };
+        (self.render)(&mut text, value);
         match (self.format, cursor) {
-            (Format::Json, Some(cursor)) => {
-                let members = text.strip_suffix(b"}\n").expect("such a response is an object");
-                text.truncate(members.len());
-                writeln!(text, ",\"cursor\":\"{cursor}\"}}")?;
-            }
-            (Format::Fields, Some(cursor)) => writeln!(text, "\"Cursor\" : \"{cursor}\"")?,
+            (Format::Json, Some(cursor)) => text.json_member("cursor", cursor.to_string()),
+            (Format::Fields, Some(cursor)) => text.quoted("Cursor", cursor.to_string()),
             _ => {}
         }
-        self.show_bytes(&text)
-    }
-
-    /// Prints a value as one line of JSON, whatever the output format.
-    pub(super) fn show_json(&mut self, value: &impl Serialize) -> io::Result<()> {
-        self.show_line(&member::base::safe_text::escaped_json(serde_json::to_string(value)?))
-    }
-
-    /// Prints bytes verbatim, whatever the output format.
-    pub(super) fn show_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.out.write_all(bytes)?;
-        self.out.flush()
+        Ok(self.write(&text.bytes)?)
     }
 
     /// Prints a line verbatim, whatever the output format.
-    pub(super) fn show_line(&mut self, line: &str) -> io::Result<()> {
-        writeln!(self.out, "{line}")?;
-        self.out.flush()
+    pub(super) fn show_line(&self, line: &str) -> io::Result<()> {
+        self.write(format!("{line}\n").as_bytes())
+    }
+
+    /// Flushes, so that a program that reads a watch sees each event at once.
+    fn write(&self, bytes: &[u8]) -> io::Result<()> {
+        let mut sink = self.sink.borrow_mut();
+        sink.write_all(bytes)?;
+        sink.flush()
+    }
+}
+
+impl<T> Printer<T> {
+    pub(super) fn show_response(&self, response: &Response<T>) -> Result<(), Failure> {
+        self.show_at(response.header, &response.body, None)
     }
 }

@@ -1,5 +1,7 @@
 //! Compares each output format with what etcdctl 3.7.1 printed for the same responses.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::time::Duration;
 
 use corestone_client::{
@@ -8,8 +10,9 @@ use corestone_client::{
     ResponseOp, TxnResponse, WatchMessage,
 };
 
-use super::printable::{EndpointHealth, EndpointStatus, MemberChange, Printable};
-use super::printer::{Format, Printer};
+use super::output::endpoints::{self, EndpointHealth, EndpointStatus};
+use super::output::{Style, keys, leases, members};
+use super::printer::{Output, Printer};
 
 const HEADER: ResponseHeader = ResponseHeader {
     cluster_id: 13_455_796_455_940_752_355,
@@ -24,17 +27,26 @@ const JSON_HEADER: &str = "\"cluster_id\":13455796455940752355,\
 const FIELDS_HEADER: &str = "\"ClusterID\" : 13455796455940752355\n\
      \"MemberID\" : 443629905751424238\n\"Revision\" : 3\n\"RaftTerm\" : 2\n";
 
-fn shown(format: Format, hex: bool, shown: &Printable<'_>) -> String {
-    let mut out = Vec::new();
-    Printer::new(format, hex, &mut out).show(&HEADER, shown).unwrap();
-    String::from_utf8(out).unwrap()
+fn printed<T: ?Sized>(
+    format: &str,
+    style: Style,
+    header: ResponseHeader,
+    (output, value): (&Output<T>, &T),
+) -> String {
+    let out = Rc::new(RefCell::new(Vec::new()));
+    Printer::new(output, format, style, out.clone()).unwrap().show_at(header, value, None).unwrap();
+    String::from_utf8(out.take()).unwrap()
 }
 
-fn check(what: &Printable<'_>, simple: &str, json: &str, fields: &str) {
-    assert_eq!(shown(Format::Simple, false, what), simple);
+fn shown<T: ?Sized>(format: &str, hex: bool, what: (&Output<T>, &T)) -> String {
+    printed(format, Style { hex, ..Style::default() }, HEADER, what)
+}
+
+fn check<T>(what: (&Output<T>, &T), simple: &str, json: &str, fields: &str) {
+    assert_eq!(shown("simple", false, what), simple);
     let json = json.replace("HEADER", JSON_HEADER) + "\n";
-    assert_eq!(shown(Format::Json, false, what), json);
-    assert_eq!(shown(Format::Fields, false, what), FIELDS_HEADER.to_owned() + fields);
+    assert_eq!(shown("json", false, what), json);
+    assert_eq!(shown("fields", false, what), FIELDS_HEADER.to_owned() + fields);
 }
 
 fn one(value: &[u8]) -> KvList {
@@ -53,7 +65,7 @@ fn one(value: &[u8]) -> KvList {
 #[test]
 fn puts_gets_and_deletions() {
     let put = PutResponse { revision: 3, prev_kv: KvList::default() };
-    check(&Printable::Put(&put), "OK\n", "{\"header\":{HEADER}}", "");
+    check((keys::PUT, &put), "OK\n", "{\"header\":{HEADER}}", "");
     let put = PutResponse { revision: 3, prev_kv: one(b"1") };
     let kv = "{\"key\":\"YQ==\",\"create_revision\":2,\"mod_revision\":3,\"version\":2,\
               \"value\":\"MQ==\"}";
@@ -72,26 +84,23 @@ fn puts_gets_and_deletions() {
         },
     );
     let json = format!("{{\"header\":{{HEADER}},\"prev_kv\":{kv}}}");
-    check(&Printable::Put(&put), "OK\na\n1\n", &json, &prev_fields);
+    check((keys::PUT, &put), "OK\na\n1\n", &json, &prev_fields);
 
     let range = RangeResponse { revision: 3, kvs: one(b"1"), more: true, count: 2 };
     let json = format!("{{\"header\":{{HEADER}},\"kvs\":[{kv}],\"more\":true,\"count\":2}}");
     let fields = format!("{kv_fields}\"More\" : true\n\"Count\" : 2\n");
-    check(&Printable::Get(&range), "a\n1\n", &json, &fields);
+    check((keys::GET, &range), "a\n1\n", &json, &fields);
     let nothing = RangeResponse::default();
     let fields = "\"More\" : false\n\"Count\" : 0\n";
-    check(&Printable::Get(&nothing), "", "{\"header\":{HEADER}}", fields);
-    assert_eq!(shown(Format::Simple, true, &Printable::Get(&range)), "\\x61\n\\x31\n");
-    let mut out = Vec::new();
-    let mut printer = Printer::new(Format::Simple, false, &mut out);
-    printer.show_values_only();
-    printer.show(&HEADER, &Printable::Get(&range)).unwrap();
-    assert_eq!(out, b"1\n");
+    check((keys::GET, &nothing), "", "{\"header\":{HEADER}}", fields);
+    assert_eq!(shown("simple", true, (keys::GET, &range)), "\\x61\n\\x31\n");
+    let style = Style { values_only: true, ..Style::default() };
+    assert_eq!(printed("simple", style, HEADER, (keys::GET, &range)), "1\n");
 
     let delete = DeleteRangeResponse { revision: 3, deleted: 1, prev_kvs: one(b"1") };
     let json = format!("{{\"header\":{{HEADER}},\"deleted\":1,\"prev_kvs\":[{kv}]}}");
     let fields = format!("\"Deleted\" : 1\n{prev_fields}");
-    check(&Printable::Del(&delete), "1\na\n1\n", &json, &fields);
+    check((keys::DEL, &delete), "1\na\n1\n", &json, &fields);
 }
 
 #[test]
@@ -123,10 +132,10 @@ fn transactions() {
          \"ModRevision\" : 3\n\"Version\" : 2\n\"Value\" : \"1\"\n\"Lease\" : 0\n\
          \"More\" : false\n\"Count\" : 1\n{inner}\"Deleted\" : 0\n"
     );
-    check(&Printable::Txn(&txn), "SUCCESS\n\nOK\n\na\n1\n\n0\n", &json, &fields);
+    check((keys::TXN, &txn), "SUCCESS\n\nOK\n\na\n1\n\n0\n", &json, &fields);
     let failed = TxnResponse { succeeded: false, ..TxnResponse::default() };
     let fields = "\"Succeeded\" : false\n";
-    check(&Printable::Txn(&failed), "FAILURE\n", "{\"header\":{HEADER}}", fields);
+    check((keys::TXN, &failed), "FAILURE\n", "{\"header\":{HEADER}}", fields);
 }
 
 #[test]
@@ -145,9 +154,9 @@ fn watches() {
                   \"PrevModRevision\" : 3\n\"PrevVersion\" : 2\n\"PrevValue\" : \"2\"\n\
                   \"PrevLease\" : 0\n\"Key\" : \"w\"\n\"CreateRevision\" : 0\n\
                   \"ModRevision\" : 14\n\"Version\" : 0\n\"Value\" : \"\"\n\"Lease\" : 0\n";
-    check(&Printable::Watch(&message), "DELETE\na\n2\nw\n\n", json, fields);
+    check((keys::WATCH, &message), "DELETE\na\n2\nw\n\n", json, fields);
     let progress = WatchMessage { revision: 3, events: EventList::default() };
-    let text = shown(Format::Simple, false, &Printable::Watch(&progress));
+    let text = shown("simple", false, (keys::WATCH, &progress));
     assert_eq!(text, "progress notify: 3\n");
 }
 
@@ -155,19 +164,19 @@ fn watches() {
 fn leases() {
     let granted = Granted { id: 0x3cee_a204_5526_1a12, ttl_s: 60 };
     check(
-        &Printable::LeaseGrant(granted),
+        (leases::GRANT, &granted),
         "lease 3ceea20455261a12 granted with TTL(60s)\n",
         "{HEADER,\"ID\":4390624826224941586,\"TTL\":60,\"Error\":\"\"}",
         "\"ID\" : 4390624826224941586\n\"TTL\" : 60\n",
     );
     check(
-        &Printable::LeaseKeepAlive(granted),
+        (leases::KEEP_ALIVE, &granted),
         "lease 3ceea20455261a12 keepalived with TTL(60)\n",
         "{HEADER,\"ID\":4390624826224941586,\"TTL\":60}",
         "\"ID\" : 4390624826224941586\n\"TTL\" : 60\n",
     );
     let revoked = "lease 0000000000001234 revoked\n";
-    check(&Printable::LeaseRevoke { id: 0x1234 }, revoked, "{\"header\":{HEADER}}", "");
+    check((leases::REVOKE, &0x1234), revoked, "{\"header\":{HEADER}}", "");
     let lease = LeaseTimeToLive {
         id: 0x1234,
         ttl_s: 99,
@@ -175,20 +184,20 @@ fn leases() {
         keys: vec![b"k".to_vec(), b"l".to_vec()],
     };
     check(
-        &Printable::LeaseTimeToLive { lease: &lease, keys: true },
+        (leases::TIME_TO_LIVE, &(lease, true)),
         "lease 0000000000001234 granted with TTL(100s), remaining(99s), attached keys([k l])\n",
         "{HEADER,\"id\":4660,\"ttl\":99,\"granted-ttl\":100,\"keys\":[\"aw==\",\"bA==\"]}",
         "\"ID\" : 4660\n\"TTL\" : 99\n\"GrantedTTL\" : 100\n\"Key\" : \"k\"\n\"Key\" : \"l\"\n",
     );
     let gone = LeaseTimeToLive { id: 0x1234, ttl_s: -1, ..LeaseTimeToLive::default() };
     check(
-        &Printable::LeaseTimeToLive { lease: &gone, keys: false },
+        (leases::TIME_TO_LIVE, &(gone, false)),
         "lease 0000000000001234 already expired\n",
         "{HEADER,\"id\":4660,\"ttl\":-1,\"granted-ttl\":0,\"keys\":null}",
         "\"ID\" : 4660\n\"TTL\" : -1\n\"GrantedTTL\" : 0\n",
     );
     check(
-        &Printable::Leases(&[1, 4660]),
+        (leases::LIST, &vec![1, 4660]),
         "found 2 leases\n0000000000000001\n0000000000001234\n",
         "{HEADER,\"leases\":[{\"id\":1},{\"id\":4660}]}",
         "\"ID\" : 1\n\"ID\" : 4660\n",
@@ -238,12 +247,12 @@ fn the_status_of_members() {
          \"ClusterVersionMax\" : 2\n\n"
     );
     let two = [status(), status()];
-    let shown = |format| shown(format, false, &Printable::Statuses(&two));
-    assert_eq!(shown(Format::Simple), simple.repeat(2));
-    assert_eq!(shown(Format::Json), format!("[{json},{json}]\n"));
-    assert_eq!(shown(Format::Fields), fields.repeat(2));
+    let shown = |format| shown(format, false, (endpoints::STATUSES, &two[..]));
+    assert_eq!(shown("simple"), simple.repeat(2));
+    assert_eq!(shown("json"), format!("[{json},{json}]\n"));
+    assert_eq!(shown("fields"), fields.repeat(2));
     let rule = |text: &str| text.replace('x', "─");
-    let table = shown(Format::Table);
+    let table = shown("table");
     let lines: Vec<&str> = table.lines().collect();
     let top =
         "┌xxxxxxxxxxxxxxxxx┬xxxxxxxxxxxxxxxxx┬xxxxxxxxx┬xxxxxxxxxxxxxxxxx┬xxxxxxxxx┬xxxxxxxx┬";
@@ -259,10 +268,7 @@ fn the_status_of_members() {
                \x20 0.2.0 │               1 │                   2 │";
     assert_eq!((lines[3], lines[4]), (row, row));
     assert_eq!(lines.len(), 6);
-    assert_eq!(
-        super::printer_test::shown(Format::Json, false, &Printable::Statuses(&[])),
-        "null\n"
-    );
+    assert_eq!(super::printer_test::shown("json", false, (endpoints::STATUSES, &[][..])), "null\n");
 }
 
 #[test]
@@ -276,18 +282,18 @@ fn the_health_of_endpoints() {
         health("127.0.0.1:33791", 8_552_111, ""),
         health("127.0.0.1:1", 300_732_225, "context deadline exceeded"),
     ];
-    let shown = |format| shown(format, false, &Printable::Healths(&healths));
+    let shown = |format| shown(format, false, (endpoints::HEALTHS, &healths[..]));
     let simple = "127.0.0.1:33791 is healthy: successfully committed proposal: took = 8.552111ms\n";
-    assert_eq!(shown(Format::Simple), simple, "failures go to standard error");
+    assert_eq!(shown("simple"), simple, "failures go to standard error");
     let json = "[{\"endpoint\":\"127.0.0.1:33791\",\"health\":true,\"took\":\"8.552111ms\"},\
                 {\"endpoint\":\"127.0.0.1:1\",\"health\":false,\"took\":\"300.732225ms\",\
                 \"error\":\"context deadline exceeded\"}]\n";
-    assert_eq!(shown(Format::Json), json);
+    assert_eq!(shown("json"), json);
     let fields = "\"Endpoint\" : \"127.0.0.1:33791\"\n\"Health\" : true\n\
                   \"Took\" : 8.552111ms\n\"Error\" : \n\n\
                   \"Endpoint\" : \"127.0.0.1:1\"\n\"Health\" : false\n\
                   \"Took\" : 300.732225ms\n\"Error\" : context deadline exceeded\n\n";
-    assert_eq!(shown(Format::Fields), fields);
+    assert_eq!(shown("fields"), fields);
     let table = "\
 ┌─────────────────┬────────┬──────────────┬───────────────────────────┐
 │    ENDPOINT     │ HEALTH │     TOOK     │           ERROR           │
@@ -296,7 +302,7 @@ fn the_health_of_endpoints() {
 │     127.0.0.1:1 │  false │ 300.732225ms │ context deadline exceeded │
 └─────────────────┴────────┴──────────────┴───────────────────────────┘
 ";
-    assert_eq!(shown(Format::Table), table);
+    assert_eq!(shown("table"), table);
 }
 
 fn members() -> [ClusterMember; 2] {
@@ -320,22 +326,16 @@ fn members() -> [ClusterMember; 2] {
 
 #[test]
 fn the_members_of_a_cluster() {
-    let members = members();
-    let header = ResponseHeader {
-        cluster_id: 0xa511_a62e_f3d4_eb6a,
-        member_id: members[0].id,
-        revision: 0,
-        raft_term: 2,
-    };
-    let shown = |format, hex, shown: &Printable<'_>| {
-        let mut out = Vec::new();
-        Printer::new(format, hex, &mut out).show(&header, shown).unwrap();
-        String::from_utf8(out).unwrap()
-    };
-    let list = Printable::Members(&members);
+    fn shown<T>(format: &str, hex: bool, what: (&Output<T>, &T)) -> String {
+        let (cluster_id, member_id) = (0xa511_a62e_f3d4_eb6a, members()[0].id);
+        let header = ResponseHeader { cluster_id, member_id, revision: 0, raft_term: 2 };
+        printed(format, Style { hex, ..Style::default() }, header, what)
+    }
+    let members = members().to_vec();
+    let list = (members::LIST, &members);
     let simple = "cc4ac920d46ff089, started, m1, http://127.0.0.1:33801, http://127.0.0.1:33791, \
                   false\nf018f3003c165149, unstarted, , http://127.0.0.1:33802, , true\n";
-    assert_eq!(shown(Format::Simple, false, &list), simple);
+    assert_eq!(shown("simple", false, list), simple);
     let table = "\
 ┌──────────────────┬───────────┬──────┬────────────────────────\
 ┬────────────────────────┬────────────┐
@@ -350,7 +350,7 @@ fn the_members_of_a_cluster() {
 └──────────────────┴───────────┴──────┴────────────────────────\
 ┴────────────────────────┴────────────┘
 ";
-    assert_eq!(shown(Format::Table, false, &list), table);
+    assert_eq!(shown("table", false, list), table);
     let head = "{\"header\":{\"cluster_id\":11894470811451714410,\
                 \"member_id\":14720799474854129801,\"raft_term\":2},";
     let started = "{\"ID\":14720799474854129801,\"name\":\"m1\",\
@@ -359,29 +359,28 @@ fn the_members_of_a_cluster() {
     let learner = "{\"ID\":17300845150877405513,\"peerURLs\":[\"http://127.0.0.1:33802\"],\
                    \"isLearner\":true}";
     let json = format!("{head}\"members\":[{started},{learner}]}}\n");
-    assert_eq!(shown(Format::Json, false, &list), json);
+    assert_eq!(shown("json", false, list), json);
     let hex = "{\"header\":{\"cluster_id\":\"a511a62ef3d4eb6a\",\
                \"member_id\":\"cc4ac920d46ff089\",\"raft_term\":2},\
                \"members\":[{\"ID\":\"cc4ac920d46ff089\",\"name\":\"m1\",\
                \"peerURLs\":[\"http://127.0.0.1:33801\"],\
                \"clientURLs\":[\"http://127.0.0.1:33791\"]}]}\n";
-    assert_eq!(shown(Format::Json, true, &Printable::Members(&members[..1])), hex);
+    assert_eq!(shown("json", true, (members::LIST, &members[..1].to_vec())), hex);
     let fields = "\"ClusterID\" : 11894470811451714410\n\"MemberID\" : 14720799474854129801\n\
                   \"RaftTerm\" : 2\n\"ID\" : 14720799474854129801\n\"Name\" : \"m1\"\n\
                   \"PeerURL\" : \"http://127.0.0.1:33801\"\n\
                   \"ClientURL\" : \"http://127.0.0.1:33791\"\n\"IsLearner\" : false\n\n\
                   \"ID\" : 17300845150877405513\n\"Name\" : \"\"\n\
                   \"PeerURL\" : \"http://127.0.0.1:33802\"\n\"IsLearner\" : true\n\n";
-    assert_eq!(shown(Format::Fields, false, &list), fields);
+    assert_eq!(shown("fields", false, list), fields);
 
     let added = MemberAdded { id: members[1].id, members: members.to_vec() };
     let json = format!("{head}\"member\":{learner},\"members\":[{started},{learner}]}}\n");
-    let add = Printable::MemberAdd { added: &added, is_learner: true };
-    assert_eq!(shown(Format::Json, false, &add), json);
-    let removed = MemberChange::Removed;
-    let change = Printable::MemberChange { id: 0x1f, change: removed, members: &members[..1] };
+    let add = (members::ADD, &(added, true));
+    assert_eq!(shown("json", false, add), json);
+    let change = (members::CHANGE, &(0x1f, "removed from", members[..1].to_vec()));
     let line = "Member               1f removed from cluster a511a62ef3d4eb6a\n";
-    assert_eq!(shown(Format::Simple, false, &change), line);
+    assert_eq!(shown("simple", false, change), line);
     let json = format!("{head}\"members\":[{started}]}}\n");
-    assert_eq!(shown(Format::Json, false, &change), json);
+    assert_eq!(shown("json", false, change), json);
 }

@@ -12,21 +12,23 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
-use super::connection::UNREACHABLE;
+use crate::common::failure::{Cause, Failure};
 
-const SYMPTOMS: [&str; 3] = ["deadline exceeded", "timed out", "no leader"];
 /// The most time that the question adds to a command that has failed.
 const LIMIT: Duration = Duration::from_secs(2);
 /// The same if no member has responded. One that is starting does so at once, and one that hangs never.
 const STARTING_LIMIT: Duration = Duration::from_millis(500);
 const RESPONSE_BYTES_MAX: u64 = 256;
 
-/// Returns the cause of the failure with this message, if the endpoints name one.
-pub(super) async fn cause_of(message: &str, options: &ScopedOptions) -> Option<String> {
-    SYMPTOMS.iter().find(|symptom| message.contains(*symptom))?;
+/// Returns what is behind a failure, if the endpoints name it.
+pub(super) async fn diagnose(failure: &Failure, options: &ScopedOptions) -> Option<String> {
+    let may_serve = match failure.cause {
+        Cause::Stalled => true,
+        // Only a login needs a quorum to connect. Asking a member that hangs would just delay the error.
+        Cause::Unreachable => options.credentials.is_some(),
+        Cause::Status(_) | Cause::Other => return None,
+    };
     let limit = LIMIT.min(options.connect_timeout / 2);
-    // Only a login needs a quorum to connect. Asking a member that hangs would just delay the error.
-    let may_serve = options.credentials.is_some() || !message.contains(UNREACHABLE);
     if may_serve
         && let Ok(Some(cause)) = timeout(limit, Box::pin(cause_while_serving(options))).await
     {

@@ -16,13 +16,14 @@ use api::status::{
     AUTH_OLD_REVISION, Code, KEYSPACE_EXISTS, NO_SPACE, PERMISSION_DENIED, REQUEST_TOO_LARGE,
     TOO_MANY_REQUESTS, USER_EMPTY,
 };
-use corestone_client::{Client, Error, ResponseHeader, ScopedOptions};
+use corestone_client::{Client, Error, ResponseHeader};
 use member::files::data_directory::random_u64;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::connection::connect;
+use super::connection::{connect, with_keyspace};
 use super::keyspace::Settings;
+use super::options::CtlOptions;
 use crate::common::batches::{KeyspaceBackup, ShardBatch};
 use crate::common::failure::{EXIT_ERROR, Failure};
 use crate::common::root_password::INHERITED;
@@ -40,7 +41,7 @@ pub(super) async fn run(
     name: &str,
     source: &Path,
     settings: &Settings,
-    options: &ScopedOptions,
+    options: &CtlOptions,
 ) -> Result<ResponseHeader, Failure> {
     let shape = settings.options()?;
     let mut backup = KeyspaceBackup::open(source, shape.shards).map_err(failure)?;
@@ -62,23 +63,28 @@ pub(super) async fn run(
     let remedy = format!("run `corestone ctl keyspace drop {name}` and restore it again");
     let shape = KeyspaceOptions { shards, is_restored: true, ..shape };
     let header = settings.create(name, shape, None, options).await;
-    let header = header.map_err(|(Failure { message, .. }, may_exist)| match may_exist {
-        _ if message == KEYSPACE_EXISTS.message => failure(format!(
-            "{message}; choose another name or, if it is left from an interrupted restore, {remedy}"
-        )),
-        _ if [USER_EMPTY, PERMISSION_DENIED].iter().any(|it| it.message == message) => {
-            failure(format!("{message}; restore as the cluster's root, with --user"))
-        }
-        true => failure(format!("{message}; if the keyspace was created, {remedy}")),
-        false => failure(message),
+    let header = header.map_err(|(failure, may_exist)| {
+        let advice = match may_exist {
+            _ if failure.is(&KEYSPACE_EXISTS) => format!(
+                "; choose another name or, if it is left from an interrupted restore, {remedy}"
+            ),
+            _ if failure.is(&USER_EMPTY) || failure.is(&PERMISSION_DENIED) => {
+                "; restore as the cluster's root, with --user".to_owned()
+            }
+            true => format!("; if the keyspace was created, {remedy}"),
+            false => String::new(),
+        };
+        failure.with_code(EXIT_ERROR).reworded(|why| format!("{why}{advice}"))
     })?;
     let mut signals = StopSignals::catch()?;
     let sent = tokio::select! {
         sent = send_all(name, backup, options) => sent,
         _ = signals.next() => Err(failure("interrupted by a signal")),
     };
-    sent.map_err(|Failure { message, .. }| {
-        failure(format!("{message}\nThe restore of {name} is incomplete: {remedy}."))
+    sent.map_err(|failure| {
+        failure
+            .with_code(EXIT_ERROR)
+            .reworded(|why| format!("{why}\nThe restore of {name} is incomplete: {remedy}."))
     })?;
     if has_authentication && root.is_none() {
         let note = "authentication is on in it, with the users and passwords of the backup";
@@ -87,12 +93,8 @@ pub(super) async fn run(
     Ok(header)
 }
 
-async fn send_all(
-    name: &str,
-    backup: KeyspaceBackup,
-    options: &ScopedOptions,
-) -> Result<(), Failure> {
-    let client_of = |shard| connect(options.base.clone().in_keyspace(format!("{name}/{shard}")));
+async fn send_all(name: &str, backup: KeyspaceBackup, options: &CtlOptions) -> Result<(), Failure> {
+    let client_of = |shard| connect(with_keyspace(options, Some(format!("{name}/{shard}"))));
     let clients: Vec<Client> = (0..backup.shards()).map(client_of).collect::<Result<_, _>>()?;
     let import_id = random_u64()?;
     let (queue, mut batches) = mpsc::channel(QUEUED_BATCHES_MAX);
@@ -137,16 +139,16 @@ fn is_passing(error: &Error) -> bool {
 }
 
 fn explain(error: Error) -> Failure {
-    let message = error.to_string();
+    let failure = Failure::from(error.clone());
     let advice = match error {
         Error::LoginRefused { .. } => "; a new keyspace knows only the user root",
-        _ if message == NO_SPACE.message => "; the keyspace needs a larger quota",
-        _ if message == REQUEST_TOO_LARGE.message => {
+        _ if failure.is(&NO_SPACE) => "; the keyspace needs a larger quota",
+        _ if failure.is(&REQUEST_TOO_LARGE) => {
             "; a key and value of the backup need a larger --max-request-bytes on the members"
         }
         _ => "",
     };
-    failure(message + advice)
+    failure.reworded(|why| format!("{why}{advice}"))
 }
 
 fn failure(message: impl Into<String>) -> Failure {

@@ -22,7 +22,7 @@ pub(super) async fn reset(client: &mut AdminClient, name: &str, root: Root) -> R
             let advice = format!("the shards before {shard} have the new root, so run this again");
             match shard {
                 0 => failure,
-                _ => Failure::new(EXIT_ERROR, format!("{}; {advice}", failure.message)),
+                _ => failure.with_code(EXIT_ERROR).reworded(|why| format!("{why}; {advice}")),
             }
         })?;
     }

@@ -1,13 +1,10 @@
 //! The `corestone ctl endpoint` commands, which query the status, health or hash of all endpoints at
 //! once, each over its own connection.
 
-use std::io::Write;
 use std::time::Instant;
 
 use api::status::{AUTH_FAILED, Code};
-use corestone_client::{
-    Client, ClusterMember, Error, RangeRequest, Response, ResponseHeader, ScopedOptions, Versions,
-};
+use corestone_client::{Client, ClusterMember, Error, RangeRequest, Response, Versions};
 use futures_util::future::join_all;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{
@@ -16,33 +13,51 @@ use net::etcd::proto::etcdserverpb::{
 
 use super::admin::client::AdminClient;
 use super::admin::others::{note, say, warn_of_trouble_at};
-use super::arguments::{EndpointArguments, EndpointCommand};
+use super::arguments::EndpointCommand;
 use super::connection::{connect, connect_to_first_shard, shards_of, with_endpoint, with_shard};
-use super::printable::{EndpointHash, EndpointHealth, EndpointStatus, Printable};
+use super::invocation::Invocation;
+use super::options::CtlOptions;
+use super::output::endpoints::{self, EndpointHash, EndpointHealth, EndpointStatus};
+use super::output::header_of;
 use super::printer::{Format, Printer};
 use super::program::Program;
 use super::quorum;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 use crate::common::security::enable_tls_for_https;
 
-pub(super) async fn run<W: Write>(
-    arguments: EndpointArguments,
-    mut options: ScopedOptions,
-    printer: &mut Printer<W>,
+pub(super) async fn run(
+    command: EndpointCommand,
+    covers_cluster: bool,
+    ctl: &Invocation,
 ) -> Result<(), Failure> {
-    let mut without_url = Vec::new();
-    if arguments.cluster {
-        (options.endpoints, without_url) =
-            endpoints_of_cluster(&options, printer.program()).await?;
-        enable_tls_for_https(&mut options)?;
-    }
-    match arguments.command {
-        EndpointCommand::Status => run_status(options, printer).await?,
-        EndpointCommand::Health => run_health(options, printer).await?,
+    let (program, mut without_url) = (ctl.arguments.program, Vec::new());
+    let mut widen = async |mut options: CtlOptions| {
+        if covers_cluster {
+            (options.endpoints, without_url) = endpoints_of_cluster(&options, program).await?;
+            enable_tls_for_https(&mut options)?;
+        }
+        Ok::<_, Failure>(options)
+    };
+    match command {
+        EndpointCommand::Status => {
+            let (options, printer) = ctl.start(endpoints::STATUSES).await?;
+            let ask = async |options, shard| status_of(options, shard, program).await;
+            let (statuses, failure) =
+                gather(&widen(options).await?, "status", program, ask).await?;
+            printer.show(&statuses)?;
+            if failure.is_some() {
+                return Err(Failure::new(EXIT_ERROR, "failed to get the status of some endpoints"));
+            }
+        }
+        EndpointCommand::Health => {
+            let (options, printer) = ctl.start(endpoints::HEALTHS).await?;
+            run_health(widen(options).await?, &printer).await?;
+        }
         EndpointCommand::Hashkv { rev } => {
+            let (options, printer) = ctl.start(endpoints::HASHES).await?;
             let ask = async |options, shard| hash_of(options, shard, rev).await;
-            let (hashes, failure) = gather(&options, "hash", printer.program(), ask).await?;
-            printer.show(&ResponseHeader::default(), &Printable::Hashes(&hashes))?;
+            let (hashes, failure) = gather(&widen(options).await?, "hash", program, ask).await?;
+            printer.show(&hashes)?;
             failure.map_or(Ok(()), Err)?;
         }
     }
@@ -59,14 +74,11 @@ pub(super) async fn run<W: Write>(
 
 /// Returns the members' URLs, and the names of started members that have none.
 async fn endpoints_of_cluster(
-    options: &ScopedOptions,
+    options: &CtlOptions,
     program: Program,
 ) -> Result<(Vec<String>, Vec<String>), Failure> {
     let client = connect_to_first_shard(options).await?;
-    let members = client.member_list().await.map_err(|error| {
-        let message = format!("failed to fetch endpoints from etcd cluster member list: {error}");
-        Failure::new(EXIT_ERROR, message)
-    })?;
+    let members = client.member_list().await.map_err(|error| without_members(error.into()))?;
     let (mut urls, mut without_url) = (Vec::new(), Vec::new());
     for ClusterMember { name, client_urls, binary_urls, .. } in &members.body {
         // By default, every member advertises the same loopback address as its binary URL.
@@ -81,65 +93,60 @@ async fn endpoints_of_cluster(
     Ok((urls, without_url))
 }
 
-pub(super) async fn run_status<W: Write>(
-    options: ScopedOptions,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
-    let program = printer.program();
-    let ask = async |options, shard| status_of(options, shard, program).await;
-    let (statuses, failure) = gather(&options, "status", program, ask).await?;
-    printer.show(&ResponseHeader::default(), &Printable::Statuses(&statuses))?;
-    match failure {
-        None => Ok(()),
-        Some(_) => Err(Failure::new(EXIT_ERROR, "failed to get the status of some endpoints")),
-    }
+pub(super) fn without_members(failure: Failure) -> Failure {
+    let context = "failed to fetch endpoints from etcd cluster member list";
+    failure.with_code(EXIT_ERROR).reworded(|why| format!("{context}: {why}"))
+}
+
+async fn note_diagnosis(failure: Option<&Failure>, options: &CtlOptions) {
+    let Some(failure) = failure else { return };
+    quorum::diagnose(failure, options).await.iter().for_each(|diagnosis| note(diagnosis));
 }
 
 /// Asks every endpoint and reports those that fail. Returns the responses and the last failure.
 async fn gather<T>(
-    options: &ScopedOptions,
+    options: &CtlOptions,
     what: &str,
     program: Program,
-    ask: impl AsyncFn(ScopedOptions, Option<u16>) -> Result<T, Failure>,
+    ask: impl AsyncFn(CtlOptions, Option<u16>) -> Result<T, Failure>,
 ) -> Result<(Vec<T>, Option<Failure>), Failure> {
     let outcomes = options.endpoints.iter().map(async |endpoint| {
         let (options, mut responses) = (with_endpoint(options, endpoint), Vec::new());
         let failure = ask_each_shard(&options, &ask, &mut responses).await.err();
-        let cause = quorum::cause_of(failure.as_ref().map_or("", |it| &it.message), &options).await;
-        cause.iter().for_each(|cause| note(cause));
+        note_diagnosis(failure.as_ref().map(|it| &it.0), &options).await;
         (endpoint, responses, failure)
     });
     let (mut all, mut last) = (Vec::new(), None);
     for (endpoint, responses, failure) in join_all(outcomes).await {
         all.extend(responses);
-        let Some(Failure { code, message }) = failure else { continue };
-        if code == EXIT_BAD_ARGUMENTS
-            || program == Program::Etcdctl && message == AUTH_FAILED.message
+        let Some((failure, shard)) = failure else { continue };
+        if failure.code == EXIT_BAD_ARGUMENTS
+            || program == Program::Etcdctl && shard.is_none() && failure.is(&AUTH_FAILED)
         {
-            return Err(Failure { code, message });
+            return Err(failure);
         }
-        say(&format!("Failed to get the {what} of endpoint {endpoint} ({message})"));
-        last = Some(Failure::new(EXIT_ERROR, message));
+        say(&format!("Failed to get the {what} of endpoint {endpoint} ({})", failure.message));
+        last = Some(failure.with_code(EXIT_ERROR));
     }
     Ok((all, last))
 }
 
-/// Asks each shard, or the keyspace if it is not sharded, until one fails.
+/// Asks each shard, or the keyspace if it is not sharded, until one fails. The error says which.
 async fn ask_each_shard<T>(
-    options: &ScopedOptions,
-    ask: &impl AsyncFn(ScopedOptions, Option<u16>) -> Result<T, Failure>,
+    options: &CtlOptions,
+    ask: &impl AsyncFn(CtlOptions, Option<u16>) -> Result<T, Failure>,
     responses: &mut Vec<T>,
-) -> Result<(), Failure> {
-    for shard in shards_of(options).await? {
+) -> Result<(), (Failure, Option<u16>)> {
+    for shard in shards_of(options).await.map_err(|error| (error.into(), None))? {
         let place = shard.map(|shard| format!("shard {shard}: ")).unwrap_or_default();
         let response = ask(with_shard(options, shard), shard).await;
-        responses.push(response.map_err(|it| Failure::new(it.code, place + &it.message))?);
+        responses.push(response.map_err(|it| (it.reworded(|why| place + why), shard))?);
     }
     Ok(())
 }
 
 async fn status_of(
-    options: ScopedOptions,
+    options: CtlOptions,
     shard: Option<u16>,
     program: Program,
 ) -> Result<EndpointStatus, Failure> {
@@ -183,42 +190,39 @@ fn has_grpc(versions: Option<&Versions>) -> bool {
 }
 
 async fn hash_of(
-    options: ScopedOptions,
+    options: CtlOptions,
     shard: Option<u16>,
     revision: i64,
 ) -> Result<EndpointHash, Failure> {
     let mut client = AdminClient::connect(&options).await?;
     let HashKvResponse { header, hash, compact_revision, hash_revision } =
         client.call(Method::HashKv, HashKvRequest { revision }).await?;
-    let pb::ResponseHeader { cluster_id, member_id, revision, raft_term } =
-        header.unwrap_or_default();
-    let header = ResponseHeader { cluster_id, member_id, revision, raft_term };
-    let endpoint = options.endpoints[0].clone();
+    let (header, endpoint) = (header_of(header), options.endpoints[0].clone());
     Ok(EndpointHash { endpoint, shard, header, hash, compact_revision, hash_revision })
 }
 
-async fn run_health<W: Write>(
-    options: ScopedOptions,
-    printer: &mut Printer<W>,
+async fn run_health(
+    options: CtlOptions,
+    printer: &Printer<[EndpointHealth]>,
 ) -> Result<(), Failure> {
-    let (program, format) = (printer.program(), printer.format());
+    let (program, format) = (printer.style.program, printer.format);
     let checks = options.endpoints.iter().map(async |endpoint| {
         let (options, started_at) = (with_endpoint(&options, endpoint), Instant::now());
         let ask = async |options, _shard| check_health(options, program).await;
-        let error = match ask_each_shard(&options, &ask, &mut Vec::new()).await {
-            Ok(()) => String::new(),
-            Err(failure) if failure.code == EXIT_BAD_ARGUMENTS => return Err(failure),
-            Err(failure) => failure.message,
+        let failure = match ask_each_shard(&options, &ask, &mut Vec::new()).await {
+            Err((failure, _)) if failure.code == EXIT_BAD_ARGUMENTS => return Err(failure),
+            outcome => outcome.err().map(|it| it.0),
         };
+        let error = failure.as_ref().map(|it| it.message.clone()).unwrap_or_default();
         let took = started_at.elapsed();
         if !error.is_empty() && format == Format::Simple {
             say(&format!("{endpoint} is unhealthy: failed to commit proposal: {error}"));
         }
-        quorum::cause_of(&error, &options).await.iter().for_each(|cause| note(cause));
+        note_diagnosis(failure.as_ref(), &options).await;
         Ok(EndpointHealth { endpoint: endpoint.clone(), took, error })
     });
     let healths: Vec<_> = join_all(checks).await.into_iter().collect::<Result<_, _>>()?;
-    printer.show(&ResponseHeader::default(), &Printable::Healths(&healths))?;
+    printer.show(&healths)?;
     match healths.iter().all(EndpointHealth::is_healthy) {
         true => Ok(()),
         false => Err(Failure::new(EXIT_ERROR, "unhealthy cluster")),
@@ -226,7 +230,7 @@ async fn run_health<W: Write>(
 }
 
 /// A healthy shard serves or denies a linearizable read, and has no alarm.
-async fn check_health(options: ScopedOptions, program: Program) -> Result<(), Failure> {
+async fn check_health(options: CtlOptions, program: Program) -> Result<(), Failure> {
     // A shard refuses a single key that belongs to another, but not a range.
     let range_end: &[u8] = if options.keyspace.is_some() { b"health\x01" } else { b"" };
     let client = connect(options.clone())?;

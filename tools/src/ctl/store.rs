@@ -7,10 +7,11 @@
 use corestone_client::{
     Client, Cursor, DeleteRangeRequest, DeleteRangeResponse, Error, ExtendedResponse, ExtendedTxn,
     Granted, LeaseTimeToLive, ListRequest, Merged, PutRequest, PutResponse, RangeRequest,
-    RangeResponse, Response, ScopedOptions, ShardedClient, Txn, TxnResponse,
+    RangeResponse, Response, ShardedClient, Txn, TxnResponse,
 };
 
 use super::connection::{connect, shards_of};
+use super::options::CtlOptions;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, Failure};
 
 pub(super) enum Store {
@@ -32,10 +33,10 @@ macro_rules! either {
 }
 
 impl Store {
-    pub(super) async fn connect(options: ScopedOptions) -> Result<Store, Failure> {
+    pub(super) async fn connect(options: CtlOptions) -> Result<Store, Failure> {
         Ok(match shards_of(&options).await?[..] {
             [_] => Store::Unsharded(connect(options)?),
-            _ => Store::Sharded(ShardedClient::connect(options).await?),
+            _ => Store::Sharded(ShardedClient::connect(options.scoped).await?),
         })
     }
 

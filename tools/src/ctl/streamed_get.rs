@@ -5,16 +5,15 @@
 //!   that begin with it are printed at the end.
 //! - A stream that ends without its header is a failure.
 
-use std::io::Write;
-
-use corestone_client::{RangeRequest, ResponseHeader, ScopedOptions};
+use corestone_client::{RangeRequest, RangeResponse};
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb as pb;
 use tonic::{Code, Status};
 
 use super::adapter::convert;
 use super::admin::client::{AdminClient, within};
-use super::printable::Printable;
+use super::options::CtlOptions;
+use super::output::header_of;
 use super::printer::{Format, Printer};
 use crate::common::failure::{EXIT_ERROR, Failure};
 
@@ -22,10 +21,10 @@ const INCOMPLETE: &str = "the server ended the stream before the end of the rang
 
 /// Prints a range. Returns `false`, with nothing printed, if the server cannot stream it. The command
 /// timeout applies to each message.
-pub(super) async fn run<W: Write>(
+pub(super) async fn run(
     range: &RangeRequest<'_>,
-    options: &ScopedOptions,
-    printer: &mut Printer<W>,
+    options: &CtlOptions,
+    printer: &Printer<RangeResponse>,
 ) -> Result<bool, Failure> {
     let (client, limit) = (AdminClient::connect(options).await?, options.request_timeout);
     let opening = async {
@@ -43,12 +42,9 @@ pub(super) async fn run<W: Write>(
         let mut chunk = message.range_response.unwrap_or_default();
         let is_last = chunk.header.is_some();
         kvs.append(&mut chunk.kvs);
-        if is_last || printer.format() == Format::Simple {
-            let pb::ResponseHeader { cluster_id, member_id, revision, raft_term } =
-                chunk.header.unwrap_or_default();
-            let header = ResponseHeader { cluster_id, member_id, revision, raft_term };
+        if is_last || printer.format == Format::Simple {
             chunk.kvs = std::mem::take(&mut kvs);
-            printer.show(&header, &Printable::Get(&convert::range(chunk)))?;
+            printer.show_at(header_of(chunk.header), &convert::range(chunk), None)?;
         }
         if is_last {
             return Ok(true);

@@ -12,7 +12,6 @@
 use std::time::Duration;
 
 use corestone_client::Options;
-use corestone_client::adapter::ADAPTER;
 use corestone_client::identity::{Identity, Unidentified, identify};
 use member::remote::grpc_client::{Endpoint, srv_targets};
 use tokio::net::TcpStream;
@@ -123,7 +122,7 @@ pub(crate) async fn backup_endpoints(security: &SecurityArguments) -> Result<Vec
     }
     let mut options = Options { endpoints, ..Options::default() };
     security.apply_tls(&mut options)?;
-    ADAPTER.get_or_init(|| &GrpcAdapter);
+    GrpcAdapter::install();
     check_variable(ENDPOINTS_VARIABLE, &options).await?;
     // The backup would wait for ever for a cluster that needs etcdctl's TLS variables.
     match examine(&options.endpoints, &options).await {

@@ -9,13 +9,13 @@ use std::process::Command;
 use api::status::NO_LEADER;
 use corestone_client::identity::identify;
 use corestone_client::{
-    Cursor, Error, Event, EventType, ResponseHeader, ScopedOptions, ShardedWatch, WatchMessage,
-    WatchRequest, WatchStream,
+    Cursor, Error, Event, ResponseHeader, ShardedWatch, WatchMessage, WatchRequest, WatchStream,
 };
 
 use super::arguments::WatchArguments;
 use super::interactive_watch;
-use super::printable::Printable;
+use super::invocation::Invocation;
+use super::output::keys;
 use super::printer::{Format, Printer};
 use super::program::Program;
 use super::quoted::quote;
@@ -23,25 +23,22 @@ use super::requests::key_range;
 use super::store::{Store, cursor_needs_shards};
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, EXIT_INTERRUPTED, Failure};
 
-pub(super) async fn run<W: Write>(
-    arguments: WatchArguments,
-    options: ScopedOptions,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+pub(super) async fn run(arguments: WatchArguments, ctl: &Invocation) -> Result<(), Failure> {
+    let (options, printer) = ctl.start(keys::WATCH).await?;
     if arguments.interactive {
-        return interactive_watch::run(&Store::connect(options).await?, printer).await;
+        return interactive_watch::run(&Store::connect(options).await?, &printer).await;
     }
     let request = request_of(&arguments)?;
-    if printer.program() == Program::Etcdctl
+    if printer.style.program == Program::Etcdctl
         && Box::pin(identify(&options)).await.is_ok_and(|member| member.lacks_leader)
     {
         return Err(failure_of(Error::WatchCanceled { reason: NO_LEADER.message.into_owned() }));
     }
     let store = Store::connect(options).await?;
-    let mut watch = Watch::start(&store, request, arguments, printer.program()).await?;
+    let mut watch = Watch::start(&store, request, arguments, printer.style.program).await?;
     loop {
         let message = watch.next().await;
-        watch.show(message, printer)?;
+        watch.show(message, &printer)?;
     }
 }
 
@@ -117,10 +114,10 @@ impl Watch {
     }
 
     /// Prints what [`Watch::next`] has returned, and runs the program.
-    pub(super) fn show<W: Write>(
+    pub(super) fn show(
         &self,
         received: Received,
-        printer: &mut Printer<W>,
+        printer: &Printer<WatchMessage>,
     ) -> Result<(), Failure> {
         let (shard, message) = received.map_err(failure_of)?;
         let (header, cursor) = match &self.source {
@@ -129,10 +126,10 @@ impl Watch {
         };
         let header = ResponseHeader { revision: message.revision, ..header };
         match cursor {
-            Some(cursor) if message.is_progress() && printer.format() == Format::Simple => {
+            Some(cursor) if message.is_progress() && printer.format == Format::Simple => {
                 printer.show_line(&format!("progress notify: {cursor}"))?;
             }
-            _ => printer.show_at(&header, &Printable::Watch(&message), cursor)?,
+            _ => printer.show_at(header, &message, cursor)?,
         }
         run_for_each(&self.exec, &message, cursor.map(|cursor| (shard, cursor.clone())))
     }
@@ -185,10 +182,7 @@ fn run_for_each(
 /// Builds the command for one event. The event is passed in environment variables, quoted as
 /// etcdctl does.
 fn command(program: &OsStr, arguments: &[OsString], revision: i64, event: &Event<'_>) -> Command {
-    let event_type = match event.event_type {
-        EventType::Put => "\"PUT\"",
-        EventType::Delete => "\"DELETE\"",
-    };
+    let event_type = quote(keys::name_of(event.event_type).as_bytes());
     let mut command = Command::new(program);
     command
         .args(arguments)

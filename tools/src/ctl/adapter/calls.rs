@@ -58,7 +58,7 @@ impl Calls {
     fn forward(&mut self, id: u64, method: Method, request: Vec<u8>) -> Flow {
         let link = Arc::clone(&self.link);
         let call = async move {
-            let response = grpc::with_settings(&link.server())?.call_raw(method, request).await?;
+            let response = link.settings.apply(&link.server())?.call_raw(method, request).await?;
             let sent = link.send(|outbox| convert::respond(outbox, id, method, response));
             sent.map_err(|error| Status::internal(error.to_string()))
         };
@@ -78,7 +78,7 @@ impl Calls {
     }
 
     fn refuse(&self, outbox: &mut Outbox, id: u64) {
-        let message = match grpc::SETTINGS.with_borrow(|it| it.is_required) {
+        let message = match self.link.settings.is_required {
             _ if self.link.is_etcd => LACKS_COMMAND,
             true => "this command cannot use --auth-jwt-token; use --user or a client certificate",
             false => {

@@ -6,9 +6,12 @@ use api::wire::{Outbox, WireSession};
 use member::remote::grpc_client::Connection;
 use tokio::sync::Notify;
 
+use crate::ctl::grpc::Settings;
+
 pub(super) struct Link {
     session: Mutex<WireSession>,
     server: Mutex<Connection>,
+    pub settings: Settings,
     pub is_etcd: bool,
     pub has_output: Notify,
     /// Signalled when a watch may have got credit, or output has been taken.
@@ -16,10 +19,16 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub fn new(session: WireSession, server: Connection, is_etcd: bool) -> Link {
+    pub fn new(
+        session: WireSession,
+        server: Connection,
+        settings: Settings,
+        is_etcd: bool,
+    ) -> Link {
         Link {
             session: Mutex::new(session),
             server: Mutex::new(server),
+            settings,
             is_etcd,
             has_output: Notify::new(),
             capacity_changed: Notify::new(),

@@ -16,11 +16,11 @@ mod coordination;
 mod link;
 mod watch;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use api::wire::{FeedOutcome, ServerIdentity, ServerLimits, WireSession, limits};
 use corestone_client::Options;
-use corestone_client::adapter::Adapter;
+use corestone_client::adapter::{ADAPTER, Adapter};
 use futures_util::future::BoxFuture;
 use member::remote::grpc_client::InvalidEndpoint;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -37,7 +37,19 @@ pub(super) const ETCD_IDENTITY: u64 = u64::MAX;
 pub(super) const UNKNOWN_KEYSPACE: u64 = u64::MAX;
 const BUFFER_BYTES: usize = 64 * 1024;
 
-pub(super) struct GrpcAdapter;
+pub(super) struct GrpcAdapter {
+    /// Unset until the target has been chosen, so that no other server gets the token.
+    pub settings: OnceLock<grpc::Settings>,
+}
+
+impl GrpcAdapter {
+    /// Gives all clients of this process the adapter.
+    pub(super) fn install() -> &'static GrpcAdapter {
+        static INSTANCE: GrpcAdapter = GrpcAdapter { settings: OnceLock::new() };
+        ADAPTER.get_or_init(|| &INSTANCE);
+        &INSTANCE
+    }
+}
 
 impl Adapter for GrpcAdapter {
     fn keeps_order(&self) -> bool {
@@ -45,7 +57,7 @@ impl Adapter for GrpcAdapter {
     }
 
     fn is_required(&self) -> bool {
-        grpc::SETTINGS.with_borrow(|settings| settings.is_required)
+        self.settings.get().is_some_and(|settings| settings.is_required)
     }
 
     fn open<'a>(
@@ -54,8 +66,10 @@ impl Adapter for GrpcAdapter {
         options: &'a Options,
         only_etcd: bool,
     ) -> BoxFuture<'a, Result<DuplexStream, String>> {
+        let settings = self.settings.get().cloned().unwrap_or_default();
         Box::pin(async move {
-            let link = connect(&url, options).await.map_err(|it| it.message().to_owned())?;
+            let link =
+                connect(&url, options, settings).await.map_err(|it| it.message().to_owned())?;
             if only_etcd && !link.is_etcd {
                 return Err("this is not etcd".to_owned());
             }
@@ -66,7 +80,7 @@ impl Adapter for GrpcAdapter {
     }
 }
 
-async fn connect(url: &str, options: &Options) -> Result<Link, Status> {
+async fn connect(url: &str, options: &Options, settings: grpc::Settings) -> Result<Link, Status> {
     let invalid = |error: InvalidEndpoint| Status::invalid_argument(error.to_string());
     let server = grpc::open(&url.parse().map_err(invalid)?, options, false).await?;
     let is_etcd = grpc::is_etcd(&server).await?;
@@ -79,7 +93,7 @@ async fn connect(url: &str, options: &Options) -> Result<Link, Status> {
     let cluster_identity = if is_etcd { ETCD_IDENTITY } else { 0 };
     let session =
         WireSession::new(identity, limits).with_failover(cluster_identity).with_coordination();
-    Ok(Link::new(session, server, is_etcd))
+    Ok(Link::new(session, server, settings, is_etcd))
 }
 
 /// Serves one connection until either side fails or closes.

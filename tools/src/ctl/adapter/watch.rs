@@ -20,7 +20,6 @@ use tonic::{Code, Status};
 
 use super::convert;
 use super::link::Link;
-use crate::ctl::grpc;
 
 type Requests = ReceiverStream<pb::WatchRequest>;
 
@@ -82,7 +81,7 @@ fn requests_for(create: &WatchCreateRequest<'_>) -> (mpsc::Sender<pb::WatchReque
 }
 
 async fn relay(link: &Link, id: u64, requests: Requests) -> Result<(), Status> {
-    let server = grpc::with_settings(&link.server())?;
+    let server = link.settings.apply(&link.server())?;
     let mut responses = server.stream::<_, pb::WatchResponse>(Method::Watch, requests).await?;
     let mut is_created = false;
     loop {

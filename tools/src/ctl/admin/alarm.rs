@@ -1,9 +1,6 @@
 //! The `corestone ctl alarm` commands: list and disarm. Without `--keyspace`, they cover all keyspaces.
 
-use std::io::Write;
-
 use clap::Subcommand;
-use corestone_client::ScopedOptions;
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::{DisarmRequest, GroupAlarm};
 use net::etcd::proto::etcdserverpb::alarm_request::AlarmAction;
@@ -15,14 +12,15 @@ use shard::summary::verdict::{judge, name_of};
 use super::client::AdminClient;
 use super::exactly;
 use super::others::{Others, listed, note, survey};
-use super::report::Report;
 use super::shards::{Shards, in_shard};
-use crate::common::failure::{EXIT_ERROR, Failure};
+use crate::common::failure::{Cause, EXIT_ERROR, Failure};
+use crate::ctl::invocation::Invocation;
 use crate::ctl::json::is_zero_unsigned;
-use crate::ctl::printer::Printer;
+use crate::ctl::printer::Format::{Fields, Json, Protobuf, Simple};
+use crate::ctl::printer::Output;
 use crate::ctl::program::Program;
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(in crate::ctl) enum AlarmCommand {
     /// Print the alarms that are raised, in all keyspaces unless --keyspace names one
     List {
@@ -36,11 +34,8 @@ pub(in crate::ctl) enum AlarmCommand {
     },
 }
 
-pub(super) async fn run<W: Write>(
-    command: AlarmCommand,
-    options: &ScopedOptions,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+pub(super) async fn run(command: AlarmCommand, ctl: &Invocation) -> Result<(), Failure> {
+    let (options, printer) = &ctl.start(OUTPUT).await?;
     let disarms = match command {
         AlarmCommand::List { words } => {
             let [] = exactly(words, "alarm list command accepts no arguments")?;
@@ -61,14 +56,14 @@ pub(super) async fn run<W: Write>(
         places.resize(all.alarms.len(), Place { keyspace: None, shard: shard.map(u32::from) });
     }
     let mut outcome = Ok(());
-    if options.keyspace.is_none() && printer.program() == Program::Ctl {
+    if options.keyspace.is_none() && printer.style.program == Program::Ctl {
         let add = |alarm, place| {
             all.alarms.push(alarm);
             places.push(place);
         };
         outcome = cover_others(&mut shards.clients[0].1, disarms, add).await;
     }
-    report(&all, &places, printer.style().hex).show(printer).and(outcome)
+    printer.show(&(all, places)).and(outcome)
 }
 
 /// Where an alarm is, as far as the command line does not say so.
@@ -93,7 +88,7 @@ async fn cover_others(
     if Others::fetch(client).await.visible().is_empty() {
         return Ok(());
     }
-    let (members, mut failed) = (survey(client).await?, Vec::new());
+    let (members, mut failed, mut cause) = (survey(client).await?, Vec::new(), Cause::Other);
     let verdicts = judge(&members);
     for verdict in verdicts.iter().skip(1) {
         let (group, name) = (verdict.group, name_of(verdict.group));
@@ -111,6 +106,9 @@ async fn cover_others(
                 && let Err(failure) = client.call::<()>(Method::KeyspacesDisarm, request).await
             {
                 failed.push(format!("{name} ({})", failure.message));
+                if cause != Cause::Stalled {
+                    cause = failure.cause;
+                }
                 break;
             }
             let kind = if alarm.is_corrupt { AlarmType::Corrupt } else { AlarmType::Nospace };
@@ -124,7 +122,9 @@ async fn cover_others(
         note(&format!("these keyspaces do not serve: {names}; see `corestone ctl cluster check`"));
     }
     match listed(failed.into_iter()) {
-        Some(names) => Err(Failure::new(EXIT_ERROR, format!("alarms remain in {names}"))),
+        Some(names) => {
+            Err(Failure { code: EXIT_ERROR, message: format!("alarms remain in {names}"), cause })
+        }
         None => Ok(()),
     }
 }
@@ -144,34 +144,37 @@ async fn disarm(client: &mut AdminClient) -> Result<AlarmResponse, Failure> {
     Ok(AlarmResponse { header: None, alarms })
 }
 
-/// `places` has the place of each alarm.
-fn report(response: &AlarmResponse, places: &[Place], hex: bool) -> Report {
-    let mut report = Report::of(response, response.header);
-    let mut alarms = Vec::new();
-    for (raised, at @ Place { keyspace, shard }) in response.alarms.iter().zip(places) {
-        let (member_id, name) = (raised.member_id, raised.alarm().as_str_name());
-        let place: String = keyspace
-            .iter()
-            .map(|name| format!(" keyspace:{name}"))
-            .chain(shard.map(|shard| format!(" shard:{shard}")))
-            .collect();
-        report.line(match member_id {
-            0 => format!("alarm:{name}{place}"),
-            _ => format!("memberID:{member_id} alarm:{name}{place}"),
-        });
-        let id = if hex { format!("{member_id:x}") } else { member_id.to_string() };
-        if let Some(keyspace) = keyspace {
-            report.fields_line(format_args!("\"Keyspace\" : \"{keyspace}\""));
+/// The alarms, and the place of each.
+const OUTPUT: &Output<(AlarmResponse, Vec<Place>)> = &[
+    (Simple, |out, (response, places)| {
+        for (raised, Place { keyspace, shard }) in response.alarms.iter().zip(places) {
+            let words = [
+                (raised.member_id != 0).then(|| format!("memberID:{}", raised.member_id)),
+                Some(format!("alarm:{}", raised.alarm().as_str_name())),
+                keyspace.as_ref().map(|name| format!("keyspace:{name}")),
+                shard.map(|shard| format!("shard:{shard}")),
+            ];
+            out.line(Vec::from_iter(words.into_iter().flatten()).join(" "));
         }
-        if let Some(shard) = shard {
-            report.fields_line(format_args!("\"Shard\" : {shard}"));
+    }),
+    (Json, |out, (response, places)| {
+        let alarms = response.alarms.iter().zip(places.iter().cloned());
+        let alarms =
+            alarms.map(|(it, place)| JsonAlarm { member_id: it.member_id, alarm: it.alarm, place });
+        out.grpc_json(response.header, "alarms", Vec::from_iter(alarms));
+    }),
+    (Fields, |out, (response, places)| {
+        out.grpc_header_fields(response.header);
+        for (raised, Place { keyspace, shard }) in response.alarms.iter().zip(places) {
+            keyspace.iter().for_each(|name| out.field("Keyspace", format_args!("\"{name}\"")));
+            shard.iter().for_each(|shard| out.field("Shard", shard));
+            out.id("MemberID", raised.member_id);
+            out.field("AlarmType", raised.alarm().as_str_name());
+            out.line("");
         }
-        report.fields_line(format_args!("\"MemberID\" : {id}\n\"AlarmType\" : {name}\n"));
-        alarms.push(JsonAlarm { member_id, alarm: raised.alarm, place: at.clone() });
-    }
-    report.json("alarms", alarms);
-    report
-}
+    }),
+    (Protobuf, |out, (response, _)| out.protobuf(response)),
+];
 
 #[derive(Serialize)]
 struct JsonAlarm {

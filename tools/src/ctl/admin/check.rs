@@ -3,12 +3,10 @@
 //!
 //! Invariant: the exit status follows from the one survey that is printed.
 
-use std::io::Write;
 use std::time::{Duration, Instant};
 
 use api::status::{AUTH_FAILED, PERMISSION_DENIED, USER_EMPTY};
 use clap::Args;
-use corestone_client::ScopedOptions;
 use member::base::progress;
 use net::etcd::proto::corestonepb::MemberSummary;
 use net::etcd::proto::corestonepb::member_summary::Presence;
@@ -19,15 +17,18 @@ use super::client::AdminClient;
 use super::others::{listed, note, survey};
 use super::refuse;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
-use crate::common::table::draw_table;
 use crate::ctl::arguments::go_duration;
-use crate::ctl::connection::with_endpoint;
-use crate::ctl::printer::{Format, Printer};
+use crate::ctl::connection::{with_endpoint, without_keyspace};
+use crate::ctl::invocation::Invocation;
+use crate::ctl::options::CtlOptions;
+use crate::ctl::output::Text;
+use crate::ctl::printer::Format::{Json, Simple, Table};
+use crate::ctl::printer::Output;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const COLUMNS: [&str; 5] = ["KEYSPACE", "LEADER", "CURRENT", "CAN STOP", "STATE"];
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(in crate::ctl) struct CheckArguments {
     /// Succeed if every keyspace keeps its quorum without this member, even if something else is wrong
     #[arg(long, value_name = "NAME|ID")]
@@ -38,11 +39,12 @@ pub(in crate::ctl) struct CheckArguments {
     wait: Option<Duration>,
 }
 
-pub(in crate::ctl) async fn run<W: Write>(
+pub(in crate::ctl) async fn run(
     arguments: &CheckArguments,
-    options: &ScopedOptions,
-    printer: &mut Printer<W>,
+    ctl: &Invocation,
 ) -> Result<(), Failure> {
+    let (options, printer) = ctl.start(OUTPUT).await?;
+    let options = &without_keyspace(&options);
     let (began, mut client) = (Instant::now(), None);
     let waiting = arguments.wait.map(|_| progress::spinner("Waiting for the keyspaces"));
     let has_time = || arguments.wait.is_some_and(|wait| began.elapsed() < wait);
@@ -58,7 +60,7 @@ pub(in crate::ctl) async fn run<W: Write>(
         tokio::time::sleep(RETRY_PAUSE).await;
     };
     drop(waiting);
-    show(&members, objection.is_none(), printer)?;
+    printer.show(&(members.clone(), objection.is_none()))?;
     let older = members.iter().filter(|member| member.presence() == Presence::OlderRelease);
     if let Some(names) = listed(older.map(name_of_member)) {
         note(&format!(
@@ -72,7 +74,7 @@ pub(in crate::ctl) async fn run<W: Write>(
 /// Asks the member that responded last, or else each endpoint. Some may be cut off or too old.
 async fn survey_any(
     last: &mut Option<AdminClient>,
-    options: &ScopedOptions,
+    options: &CtlOptions,
 ) -> Result<Vec<MemberSummary>, Failure> {
     if let Some(client) = last
         && let Ok(members) = survey(client).await
@@ -102,9 +104,7 @@ fn has_quorum(members: &[MemberSummary]) -> bool {
 /// Whether neither waiting nor another endpoint would help.
 fn is_final(failure: &Failure) -> bool {
     failure.code == EXIT_BAD_ARGUMENTS
-        || [AUTH_FAILED, PERMISSION_DENIED, USER_EMPTY]
-            .iter()
-            .any(|it| it.message == failure.message)
+        || [AUTH_FAILED, PERMISSION_DENIED, USER_EMPTY].iter().any(|it| failure.is(it))
 }
 
 /// Why the check does not pass.
@@ -126,30 +126,32 @@ fn objection(members: &[MemberSummary], stop: Option<&str>) -> Result<Option<Str
     Ok(names.map(|names| format!("do not stop {name}: there would be no quorum in {names}")))
 }
 
-fn show<W: Write>(
-    members: &[MemberSummary],
-    passes: bool,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+/// A survey, and whether the check has passed.
+type Checked = (Vec<MemberSummary>, bool);
+
+const OUTPUT: &Output<Checked> = &[(Simple, show_table), (Table, show_table), (Json, show_json)];
+
+fn show_json(out: &mut Text, (members, passes): &Checked) {
     let verdicts = judge(members);
-    if printer.format() == Format::Json {
-        let member = |it: &MemberSummary| {
-            let can_stop = verdicts.iter().all(|verdict| verdict.survives_stop_of(it.id));
-            json!({"id": it.id, "name": it.name, "can_stop": can_stop})
-        };
-        let group = |it: &Verdict<'_>| {
-            json!({
-                "keyspace": it.group.keyspace,
-                "shard": it.group.shard,
-                "leader": it.group.leader,
-                "current": it.current,
-                "problems": it.problems(),
-            })
-        };
-        let members: Vec<_> = members.iter().map(member).collect();
-        let groups: Vec<_> = verdicts.iter().map(group).collect();
-        return Ok(printer.show_json(&json!({"ok": passes, "members": members, "groups": groups}))?);
-    }
+    let member = |it: &MemberSummary| {
+        let can_stop = verdicts.iter().all(|verdict| verdict.survives_stop_of(it.id));
+        json!({"id": it.id, "name": it.name, "can_stop": can_stop})
+    };
+    let group = |it: &Verdict<'_>| {
+        json!({
+            "keyspace": it.group.keyspace,
+            "shard": it.group.shard,
+            "leader": it.group.leader,
+            "current": it.current,
+            "problems": it.problems(),
+        })
+    };
+    let members: Vec<_> = members.iter().map(member).collect();
+    let groups: Vec<_> = verdicts.iter().map(group).collect();
+    out.json(&json!({"ok": passes, "members": members, "groups": groups}));
+}
+
+fn show_table(out: &mut Text, (members, _): &Checked) {
     let names = |is_listed: &dyn Fn(u64) -> bool| {
         let mut names: Vec<_> =
             members.iter().filter(|it| is_listed(it.id)).map(name_of_member).collect();
@@ -166,7 +168,5 @@ fn show<W: Write>(
             problems.unwrap_or_else(|| "fully replicated".to_owned()),
         ]
     };
-    let mut text = Vec::new();
-    draw_table(&mut text, &COLUMNS, &verdicts.iter().map(row).collect::<Vec<_>>())?;
-    Ok(printer.show_bytes(&text)?)
+    out.table(&COLUMNS, judge(members).iter().map(row));
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use api::status::{AUTH_OLD_REVISION, INVALID_AUTH_TOKEN};
 use api::wire::Condition;
-use corestone_client::{Credentials, Error, Options, ScopedOptions};
+use corestone_client::{Client, Credentials, Error, Options};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use member::remote::grpc_client::{self, Connection, Endpoint, Ticket};
@@ -21,8 +21,9 @@ use tonic::{Code, Status, Streaming};
 
 use super::others::note;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
-use crate::ctl::connection::{connect, with_endpoint};
+use crate::ctl::connection::with_endpoint;
 use crate::ctl::grpc;
+use crate::ctl::options::CtlOptions;
 
 /// A connection to one member, logged in if there are credentials.
 pub(in crate::ctl) struct AdminClient {
@@ -33,14 +34,14 @@ pub(in crate::ctl) struct AdminClient {
 
 impl AdminClient {
     /// Connects to the first endpoint that responds, waiting up to the command timeout for one.
-    pub(in crate::ctl) async fn connect(options: &ScopedOptions) -> Result<AdminClient, Failure> {
+    pub(in crate::ctl) async fn connect(options: &CtlOptions) -> Result<AdminClient, Failure> {
         AdminClient::over(find_member(options).await?, options).await
     }
 
     /// Connects for reading the selected keyspace as the cluster's operator, and returns its number of
     /// shards too. `None` if the credentials are not the operator's.
     pub(super) async fn as_operator(
-        options: &ScopedOptions,
+        options: &CtlOptions,
     ) -> Result<Option<(AdminClient, u16)>, Failure> {
         let Some(keyspace) = &options.keyspace else { return Ok(None) };
         let (mut connection, ticket) = (find_member(options).await?, Ticket::draw(keyspace)?);
@@ -64,28 +65,23 @@ impl AdminClient {
     }
 
     /// Tries each endpoint once, for a request that only adds a note to a command's result.
-    pub(in crate::ctl) async fn try_connect(
-        options: &ScopedOptions,
-    ) -> Result<AdminClient, Failure> {
+    pub(in crate::ctl) async fn try_connect(options: &CtlOptions) -> Result<AdminClient, Failure> {
         let endpoints: Vec<_> = options.endpoints.iter().map(parse).collect::<Result<_, _>>()?;
         AdminClient::over(open_any(&endpoints, options).await?, options).await
     }
 
     /// Returns a client on the same connection for the keyspace or shard that `options` select.
-    pub(super) async fn for_keyspace(
-        &self,
-        options: &ScopedOptions,
-    ) -> Result<AdminClient, Failure> {
+    pub(super) async fn for_keyspace(&self, options: &CtlOptions) -> Result<AdminClient, Failure> {
         AdminClient::over(self.connection.clone(), options).await
     }
 
     async fn over(
         mut connection: Connection,
-        options: &ScopedOptions,
+        options: &CtlOptions,
     ) -> Result<AdminClient, Failure> {
         connection.select_keyspace(options.keyspace.as_deref())?;
         let mut client = AdminClient {
-            connection: grpc::with_settings(&connection)?,
+            connection: options.grpc.apply(&connection)?,
             credentials: options.credentials.clone(),
             request_timeout: options.request_timeout,
         };
@@ -132,13 +128,14 @@ impl AdminClient {
     async fn log_in(&mut self) -> Result<(), Failure> {
         let Some(Credentials { name, password }) = &self.credentials else { return Ok(()) };
         let login = within(self.request_timeout, self.connection.log_in(name, password)).await;
-        login.map_err(|status| Failure::new(EXIT_BAD_CONNECTION, status.message()))
+        login.map_err(|status| Failure::from(status).with_code(EXIT_BAD_CONNECTION))
     }
 }
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Failure {
-        Failure::new(EXIT_ERROR, grpc_client::with_cause(status).message())
+        let status = grpc_client::with_cause(status);
+        Error::Status { code: status.code() as u32, message: status.message().to_owned() }.into()
     }
 }
 
@@ -146,7 +143,7 @@ impl From<Status> for Failure {
 ///
 /// If none does, the binary protocol's client finds out why. It waits for a member that is still
 /// starting, names a wrong port or certificate, and reaches a member that is too old.
-async fn find_member(options: &ScopedOptions) -> Result<Connection, Failure> {
+async fn find_member(options: &CtlOptions) -> Result<Connection, Failure> {
     let endpoints: Vec<_> = options.endpoints.iter().map(parse).collect::<Result<_, _>>()?;
     let started_at = Instant::now();
     let time_left = || options.request_timeout.saturating_sub(started_at.elapsed());
@@ -159,7 +156,7 @@ async fn find_member(options: &ScopedOptions) -> Result<Connection, Failure> {
     };
     let anonymous =
         Options { credentials: None, request_timeout: time_left(), ..options.base.clone() }.into();
-    let Ok(binary_client) = connect(anonymous) else { return Err(first_error.into()) };
+    let Ok(binary_client) = Client::lazy_scoped(anonymous) else { return Err(first_error.into()) };
     let binary_response = binary_client.versions().await;
     let status = match within(time_left(), open_any(&endpoints, options)).await {
         Ok(connection) => return Ok(connection),
@@ -181,7 +178,7 @@ async fn find_member(options: &ScopedOptions) -> Result<Connection, Failure> {
 
 /// Tries each endpoint once, and prefers a voter that has a leader. The error is a timeout if any attempt
 /// timed out.
-async fn open_any(endpoints: &[Endpoint], options: &ScopedOptions) -> Result<Connection, Status> {
+async fn open_any(endpoints: &[Endpoint], options: &CtlOptions) -> Result<Connection, Status> {
     let mut error = Status::unavailable("no endpoint was given");
     // Silent endpoints must leave time for the last one, and for the command.
     let share = options.request_timeout / 2 / endpoints.len().max(1) as u32;
@@ -216,7 +213,7 @@ async fn open_any(endpoints: &[Endpoint], options: &ScopedOptions) -> Result<Con
 }
 
 /// Connects, and checks that the endpoint responds in gRPC and will not ignore the keyspace.
-async fn open(endpoint: &Endpoint, options: &ScopedOptions) -> Result<Connection, Status> {
+async fn open(endpoint: &Endpoint, options: &CtlOptions) -> Result<Connection, Status> {
     let connection = grpc::open(endpoint, options, true).await?;
     let check = HealthCheckRequest::default();
     match connection.unary::<_, HealthCheckResponse>(Method::HealthCheck, check).await {

@@ -1,42 +1,37 @@
 //! The `corestone ctl defrag` command, which asks each endpoint in turn to defragment its store.
 
-use std::io::{self, Write};
 use std::time::Instant;
 
 use clap::Args;
-use corestone_client::ScopedOptions;
-use member::base::secrets::redact;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{DefragmentRequest, MemberListRequest, MemberListResponse};
 
 use super::client::AdminClient;
-use super::report::Done;
+use super::done::Done;
+use super::others::{note_left_out, say};
 use super::shards::Shards;
 use crate::common::failure::{EXIT_ERROR, Failure};
 use crate::common::security::enable_tls_for_https;
 use crate::ctl::connection::{shards_of, with_endpoint, with_shard};
-use crate::ctl::printer::Printer;
+use crate::ctl::invocation::Invocation;
+use crate::ctl::options::CtlOptions;
+use crate::ctl::output::LINE;
+use crate::ctl::status::without_members;
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(in crate::ctl) struct DefragArguments {
     /// Defragment every member of the cluster, through its advertised client URLs
     #[arg(long)]
     cluster: bool,
 }
 
-pub(super) async fn run<W: Write>(
-    arguments: &DefragArguments,
-    mut options: ScopedOptions,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+pub(super) async fn run(arguments: &DefragArguments, ctl: &Invocation) -> Result<(), Failure> {
+    let (given, printer) = ctl.start(LINE).await?;
+    let mut options = given.clone();
     let shards = shards_of(&options).await?;
     if arguments.cluster {
-        options.endpoints = client_urls(&with_shard(&options, shards[0])).await.map_err(
-            |Failure { message, .. }| {
-                let context = "failed to fetch endpoints from etcd cluster member list";
-                Failure::new(EXIT_ERROR, format!("{context}: {message}"))
-            },
-        )?;
+        options.endpoints =
+            client_urls(&with_shard(&options, shards[0])).await.map_err(without_members)?;
         enable_tls_for_https(&mut options)?;
     }
     let mut outcome = Ok(());
@@ -51,22 +46,22 @@ pub(super) async fn run<W: Write>(
         };
         let member = format!("etcd member[{endpoint}]. took {:?}", started_at.elapsed());
         match done {
-            Ok(_) => printer.show_line(&format!("Finished defragmenting {member}"))?,
-            Err(Failure { code: EXIT_ERROR, message }) => {
-                let line = format!("Failed to defragment {member}. ({message})");
-                // If the message cannot be written, the exit code still reports the failure.
-                let _ = writeln!(io::stderr(), "{}", redact(&line));
+            Ok(_) => printer.show(&format!("Finished defragmenting {member}"))?,
+            Err(Failure { code: EXIT_ERROR, message, .. }) => {
+                say(&format!("Failed to defragment {member}. ({message})"));
                 outcome = Err(Failure::new(EXIT_ERROR, "failed to defragment some endpoints"));
             }
             Err(failure) => return Err(failure),
         }
     }
-    outcome
+    outcome?;
+    note_left_out(&given, "only the default keyspace was defragmented").await;
+    Ok(())
 }
 
 /// Lists the members' client URLs. Their binary URLs would not do: by default, those name each
 /// member's own loopback address.
-async fn client_urls(options: &ScopedOptions) -> Result<Vec<String>, Failure> {
+async fn client_urls(options: &CtlOptions) -> Result<Vec<String>, Failure> {
     let mut client = AdminClient::connect(options).await?;
     let request = MemberListRequest { linearizable: true };
     let list: MemberListResponse = client.call(Method::MemberList, request).await?;

@@ -1,21 +1,19 @@
 //! The `corestone ctl downgrade` commands, which prepare an etcd cluster for an older release of etcd.
 
-use std::io::Write;
-
 use clap::{Args, Subcommand};
-use corestone_client::ScopedOptions;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use net::etcd::proto::etcdserverpb::{DowngradeRequest, DowngradeResponse};
 
 use super::client::AdminClient;
 use super::refuse;
-use super::report::Report;
 use crate::common::failure::Failure;
 use crate::ctl::connection::without_keyspace;
-use crate::ctl::printer::Printer;
+use crate::ctl::invocation::Invocation;
+use crate::ctl::printer::Format::{Json, Protobuf, Simple};
+use crate::ctl::printer::Output;
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(in crate::ctl) enum DowngradeCommand {
     /// Check whether the cluster can go back to a version
     Validate(Target),
@@ -25,7 +23,7 @@ pub(in crate::ctl) enum DowngradeCommand {
     Cancel,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(in crate::ctl) struct Target {
     /// A version of etcd, such as 3.6
     #[arg(value_name = "VERSION")]
@@ -43,11 +41,8 @@ impl Target {
     }
 }
 
-pub(super) async fn run<W: Write>(
-    command: DowngradeCommand,
-    options: &ScopedOptions,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+pub(super) async fn run(command: DowngradeCommand, ctl: &Invocation) -> Result<(), Failure> {
+    let (options, printer) = &ctl.start(OUTPUT).await?;
     let (action, version) = match command {
         DowngradeCommand::Validate(target) => (DowngradeAction::Validate, target.version()?),
         DowngradeCommand::Enable(target) => (DowngradeAction::Enable, target.version()?),
@@ -55,10 +50,14 @@ pub(super) async fn run<W: Write>(
     };
     let mut client = AdminClient::connect(&without_keyspace(options)).await?;
     let request = DowngradeRequest { action: action.into(), version };
-    let response: DowngradeResponse = client.call(Method::Downgrade, request).await?;
-    let action = action.as_str_name().to_lowercase();
-    Report::of(&response, response.header)
-        .line(format!("Downgrade {action} success, cluster version {}", response.version))
-        .json("version", &response.version)
-        .show(printer)
+    printer.show(&(action, client.call(Method::Downgrade, request).await?))
 }
+
+const OUTPUT: &Output<(DowngradeAction, DowngradeResponse)> = &[
+    (Simple, |out, (action, response)| {
+        let action = action.as_str_name().to_lowercase();
+        out.line(format!("Downgrade {action} success, cluster version {}", response.version));
+    }),
+    (Json, |out, (_, response)| out.grpc_json(response.header, "version", &response.version)),
+    (Protobuf, |out, (_, response)| out.protobuf(response)),
+];

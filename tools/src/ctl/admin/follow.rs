@@ -1,10 +1,8 @@
 //! The `corestone ctl follow` commands, which show a standby's state and promote it.
 
-use std::io::Write;
 use std::time::Duration;
 
 use clap::Subcommand;
-use corestone_client::ScopedOptions;
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::{
     Comparison, PromoteRequest, PromoteResponse, StandbyStatusRequest, StandbyStatusResponse,
@@ -15,9 +13,12 @@ use super::client::AdminClient;
 use super::others::{listed, note};
 use crate::common::failure::{EXIT_ERROR, Failure};
 use crate::ctl::arguments::go_duration;
-use crate::ctl::printer::{Format, Printer};
+use crate::ctl::invocation::Invocation;
+use crate::ctl::output::Text;
+use crate::ctl::printer::Format::{Json, Simple};
+use crate::ctl::printer::Output;
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(in crate::ctl) enum FollowCommand {
     /// Show the standby's lag, and compare its hash with the source's
     ///
@@ -48,20 +49,32 @@ pub(in crate::ctl) enum FollowCommand {
     },
 }
 
-pub(super) async fn run<W: Write>(
-    command: FollowCommand,
-    options: &ScopedOptions,
-    time_limit: Option<Duration>,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
-    let mut client = AdminClient::connect(options).await?;
-    client.set_request_timeout(time_limit.unwrap_or(Duration::MAX));
+pub(super) async fn run(command: FollowCommand, ctl: &Invocation) -> Result<(), Failure> {
+    let connect = async |options| {
+        let mut client = AdminClient::connect(&options).await?;
+        client.set_request_timeout(ctl.arguments.command_timeout.unwrap_or(Duration::MAX));
+        Ok::<_, Failure>(client)
+    };
     match command {
         FollowCommand::Status { no_hash } => {
+            let (options, printer) =
+                ctl.start(&[(Simple, simple_status), (Json, json_status)]).await?;
             let request = StandbyStatusRequest { skip_hash: no_hash };
-            show_status(&client.call(Method::StandbyStatus, request).await?, printer)
+            let status: StandbyStatusResponse =
+                connect(options).await?.call(Method::StandbyStatus, request).await?;
+            note_not_copied(&status.other_keyspaces);
+            printer.show(&status)?;
+            let error = match status.comparison {
+                Some(it) if it.hash != it.source_hash => {
+                    "the standby differs from its source; see docs/standby.md"
+                }
+                _ => &status.error,
+            };
+            if error.is_empty() { Ok(()) } else { Err(Failure::new(EXIT_ERROR, error)) }
         }
         FollowCommand::Promote { fence, wait, force, bump_revision } => {
+            let (options, printer) = ctl.start(PROMOTION).await?;
+            let mut client = connect(options).await?;
             if force {
                 note("a standby holds one keyspace; restore any others of its source from backups");
             } else {
@@ -73,23 +86,20 @@ pub(super) async fn run<W: Write>(
             let wait_ms = i64::try_from(wait.as_millis()).unwrap_or(i64::MAX).max(1);
             let bump_revision = if force { bump_revision } else { 0 };
             let request = PromoteRequest { wait_ms, fence, bump_revision };
-            let PromoteResponse { revision, comparison } =
-                client.call(Method::StandbyPromote, request).await?;
-            if printer.format() == Format::Json {
-                let comparison = comparison.as_ref().map(json_of);
-                return Ok(
-                    printer.show_json(&json!({"revision": revision, "comparison": comparison}))?
-                );
-            }
-            if let Some(comparison) = comparison {
-                printer.show_line(&format!("Hash: {}", text_of(&comparison)))?;
-            }
-            Ok(printer.show_line(&format!(
-                "The cluster is promoted, and takes writes after revision {revision}"
-            ))?)
+            printer.show(&client.call(Method::StandbyPromote, request).await?)
         }
     }
 }
+
+const PROMOTION: &Output<PromoteResponse> = &[
+    (Simple, |out, PromoteResponse { revision, comparison }| {
+        comparison.iter().for_each(|it| out.line(format!("Hash: {}", text_of(it))));
+        out.line(format!("The cluster is promoted, and takes writes after revision {revision}"));
+    }),
+    (Json, |out, PromoteResponse { revision, comparison }| {
+        out.json(&json!({"revision": revision, "comparison": comparison.as_ref().map(json_of)}))
+    }),
+];
 
 fn note_not_copied(keyspaces: &[String]) {
     if let Some(names) = listed(keyspaces.iter().map(|name| name.escape_debug().to_string())) {
@@ -100,60 +110,41 @@ fn note_not_copied(keyspaces: &[String]) {
     }
 }
 
-fn show_status<W: Write>(
-    status: &StandbyStatusResponse,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
-    let StandbyStatusResponse {
-        state,
-        revision,
-        source,
-        source_revision,
-        lag_ms,
-        comparison,
-        error,
-        is_source_fenced,
-        other_keyspaces,
-    } = status;
-    note_not_copied(other_keyspaces);
-    let lag_revisions = (!source.is_empty()).then(|| source_revision.saturating_sub(*revision));
-    if printer.format() == Format::Json {
-        printer.show_json(&json!({
-            "state": state,
-            "revision": revision,
-            "source": source,
-            "source_revision": source_revision,
-            "lag_revisions": lag_revisions,
-            "lag_ms": lag_ms,
-            "comparison": comparison.as_ref().map(json_of),
-            "error": error,
-            "is_source_fenced": is_source_fenced,
-            "other_keyspaces": other_keyspaces,
-        }))?;
-    } else {
-        printer.show_line(&format!("State: {}\nRevision: {revision}", state.escape_debug()))?;
-        if let Some(lag_revisions) = lag_revisions {
-            let source = source.escape_debug();
-            printer.show_line(&format!("Source: {source}, at revision {source_revision}"))?;
-            printer.show_line(&format!("Lag: {lag_revisions} revisions, {lag_ms} ms"))?;
-        } else if !error.is_empty() {
-            printer.show_line(&format!("Lag: {lag_ms} ms"))?;
-        }
-        if let Some(comparison) = comparison {
-            printer.show_line(&format!("Hash: {}", text_of(comparison)))?;
-        }
-        if *is_source_fenced {
-            printer.show_line(
-                "Fence: the source refuses writes; promote the standby, or run `etcdctl alarm disarm` \
-                 on the source",
-            )?;
-        }
+fn lag_revisions(status: &StandbyStatusResponse) -> Option<i64> {
+    (!status.source.is_empty()).then(|| status.source_revision.saturating_sub(status.revision))
+}
+
+fn json_status(out: &mut Text, status: &StandbyStatusResponse) {
+    out.json(&json!({
+        "state": status.state,
+        "revision": status.revision,
+        "source": status.source,
+        "source_revision": status.source_revision,
+        "lag_revisions": lag_revisions(status),
+        "lag_ms": status.lag_ms,
+        "comparison": status.comparison.as_ref().map(json_of),
+        "error": status.error,
+        "is_source_fenced": status.is_source_fenced,
+        "other_keyspaces": status.other_keyspaces,
+    }));
+}
+
+fn simple_status(out: &mut Text, status: &StandbyStatusResponse) {
+    let StandbyStatusResponse { state, revision, source, source_revision, lag_ms, .. } = status;
+    out.line(format!("State: {}\nRevision: {revision}", state.escape_debug()));
+    if let Some(lag_revisions) = lag_revisions(status) {
+        out.line(format!("Source: {}, at revision {source_revision}", source.escape_debug()));
+        out.line(format!("Lag: {lag_revisions} revisions, {lag_ms} ms"));
+    } else if !status.error.is_empty() {
+        out.line(format!("Lag: {lag_ms} ms"));
     }
-    if comparison.as_ref().is_some_and(|it| it.hash != it.source_hash) {
-        let message = "the standby differs from its source; see docs/standby.md";
-        return Err(Failure::new(EXIT_ERROR, message));
+    status.comparison.iter().for_each(|it| out.line(format!("Hash: {}", text_of(it))));
+    if status.is_source_fenced {
+        out.line(
+            "Fence: the source refuses writes; promote the standby, or run `etcdctl alarm disarm` \
+             on the source",
+        );
     }
-    if error.is_empty() { Ok(()) } else { Err(Failure::new(EXIT_ERROR, error)) }
 }
 
 fn text_of(Comparison { revision, method, hash, source_hash }: &Comparison) -> String {

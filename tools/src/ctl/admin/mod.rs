@@ -10,10 +10,10 @@ pub(super) mod check;
 pub(super) mod client;
 mod columns;
 mod defrag;
+mod done;
 mod downgrade;
 mod follow;
 pub(super) mod others;
-mod report;
 mod role;
 mod shards;
 pub(super) mod snapshot;
@@ -22,16 +22,12 @@ mod usage;
 mod usage_summaries;
 mod user;
 
-use std::io::Write;
-use std::time::Duration;
-
 use clap::Subcommand;
-use corestone_client::ScopedOptions;
 
-use super::printer::{Format, Printer};
+use super::invocation::Invocation;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, Failure};
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(super) enum AdminCommand {
     /// Save a backup of a running cluster
     #[command(subcommand)]
@@ -66,62 +62,18 @@ pub(super) enum AdminCommand {
     Role(role::RoleCommand),
 }
 
-impl AdminCommand {
-    /// Whether etcdctl accepts this output format for the command.
-    pub(super) fn supports(&self, format: Format) -> bool {
-        use auth::AuthCommand::{Disable, Enable, Status};
-        use user::UserCommand::{Get, List};
-        match self {
-            // These print the same text in every format.
-            Self::Snapshot(_) | Self::Defrag(_) | Self::Auth(Enable { .. } | Disable { .. }) => {
-                true
-            }
-            Self::Downgrade(_)
-            | Self::Auth(Status { .. })
-            | Self::User(List { .. } | Get { detail: false, .. }) => {
-                !matches!(format, Format::Table | Format::Fields)
-            }
-            Self::Follow(_) | Self::Usage(_) | Self::Top(_) => {
-                matches!(format, Format::Simple | Format::Json)
-            }
-            Self::Alarm(_) | Self::User(_) | Self::Role(_) => format != Format::Table,
-        }
-    }
-}
-
-/// Runs a command. `command_timeout` is the flag's value, if it was given.
-pub(super) async fn run<W: Write>(
-    command: AdminCommand,
-    options: ScopedOptions,
-    command_timeout: Option<Duration>,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+pub(super) async fn run(command: AdminCommand, ctl: &Invocation) -> Result<(), Failure> {
     match command {
-        AdminCommand::Snapshot(command) => {
-            snapshot::run(command, &options, command_timeout, printer).await
-        }
-        AdminCommand::Alarm(command) => alarm::run(command, &options, printer).await,
-        AdminCommand::Defrag(arguments) => {
-            defrag::run(&arguments, options.clone(), printer).await?;
-            others::note_left_out(&options, "only the default keyspace was defragmented").await;
-            Ok(())
-        }
-        AdminCommand::Follow(command) => {
-            follow::run(command, &options, command_timeout, printer).await
-        }
-        AdminCommand::Usage(arguments) => {
-            usage::run(arguments, &options, command_timeout, printer).await?;
-            others::note_left_out(&options, "only the default keyspace was measured").await;
-            Ok(())
-        }
-        AdminCommand::Top(arguments) => {
-            others::note_left_out(&options, "only the default keyspace's load is shown").await;
-            top::run(arguments, options, printer).await
-        }
-        AdminCommand::Downgrade(command) => downgrade::run(command, &options, printer).await,
-        AdminCommand::Auth(command) => auth::run(command, &options, printer).await,
-        AdminCommand::User(command) => user::run(command, &options, printer).await,
-        AdminCommand::Role(command) => role::run(command, &options, printer).await,
+        AdminCommand::Snapshot(command) => snapshot::run(command, ctl).await,
+        AdminCommand::Alarm(command) => alarm::run(command, ctl).await,
+        AdminCommand::Defrag(arguments) => defrag::run(&arguments, ctl).await,
+        AdminCommand::Follow(command) => follow::run(command, ctl).await,
+        AdminCommand::Usage(arguments) => usage::run(arguments, ctl).await,
+        AdminCommand::Top(arguments) => top::run(arguments, ctl).await,
+        AdminCommand::Downgrade(command) => downgrade::run(command, ctl).await,
+        AdminCommand::Auth(command) => auth::run(command, ctl).await,
+        AdminCommand::User(command) => user::run(command, ctl).await,
+        AdminCommand::Role(command) => role::run(command, ctl).await,
     }
 }
 

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 
-use corestone_client::ScopedOptions;
 use member::base::secrets::redact;
 use member::files::data_directory::DEFAULT_KEYSPACE;
 use net::etcd::method::Method;
@@ -16,8 +15,9 @@ use net::etcd::proto::corestonepb::{
 use shard::summary::verdict::{name_of, trouble_of};
 
 use super::client::{AdminClient, LACKS_COMMAND};
-use crate::common::failure::Failure;
+use crate::common::failure::{Cause, Failure};
 use crate::ctl::connection::without_keyspace;
+use crate::ctl::options::CtlOptions;
 
 const CHOOSE: &str = "use --keyspace, or a fixed keyspace's own port,";
 /// The most items of a list in a note.
@@ -46,7 +46,9 @@ impl Others {
                 Ok(OverviewResponse { keyspaces, .. }) => {
                     Others::Names(keyspaces.into_iter().skip(1).map(|it| it.name).collect())
                 }
-                Err(failure) if failure.message == LACKS_COMMAND => Others::Groups(Vec::new()),
+                Err(failure) if failure.cause == Cause::Status(LACKS_COMMAND.into()) => {
+                    Others::Groups(Vec::new())
+                }
                 Err(failure) => Others::Unknown(format!(
                     "any others, which cannot be listed ({})",
                     failure.message
@@ -87,7 +89,7 @@ pub(in crate::ctl) async fn survey(
 }
 
 /// Names the keyspaces other than the selected one, if there are any.
-pub(super) async fn names(options: &ScopedOptions) -> Option<String> {
+pub(super) async fn names(options: &CtlOptions) -> Option<String> {
     let chosen = options.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE);
     let chosen = chosen.split_once('/').map_or(chosen, |(name, _)| name);
     let mut client = AdminClient::try_connect(&without_keyspace(options)).await.ok()?;
@@ -95,7 +97,7 @@ pub(super) async fn names(options: &ScopedOptions) -> Option<String> {
 }
 
 /// Names the keyspaces that a command has left out, unless the user chose its keyspace.
-pub(in crate::ctl) async fn note_left_out(options: &ScopedOptions, what: &str) {
+pub(in crate::ctl) async fn note_left_out(options: &CtlOptions, what: &str) {
     if options.keyspace.is_none()
         && let Some(names) = names(options).await
     {
@@ -104,14 +106,14 @@ pub(in crate::ctl) async fn note_left_out(options: &ScopedOptions, what: &str) {
 }
 
 /// Warns of the other keyspaces that are not well at an endpoint, unless the user chose a keyspace.
-pub(in crate::ctl) async fn warn_of_trouble(options: &ScopedOptions) {
+pub(in crate::ctl) async fn warn_of_trouble(options: &CtlOptions) {
     if let Ok(mut client) = AdminClient::try_connect(options).await {
         warn_of_trouble_at(&mut client, options).await;
     }
 }
 
 /// Like [`warn_of_trouble`], on a connection that is open.
-pub(in crate::ctl) async fn warn_of_trouble_at(client: &mut AdminClient, options: &ScopedOptions) {
+pub(in crate::ctl) async fn warn_of_trouble_at(client: &mut AdminClient, options: &CtlOptions) {
     if options.keyspace.is_some() {
         return;
     }

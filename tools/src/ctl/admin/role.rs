@@ -1,12 +1,11 @@
 //! The `corestone ctl role` commands, which manage roles and their permissions on ranges of keys.
 
 use std::ffi::{OsStr, OsString};
-use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use corestone_client::{ScopedOptions, prefix_end};
+use corestone_client::prefix_end;
 use net::etcd::method::Method;
 use net::etcd::proto::authpb::Permission;
 use net::etcd::proto::authpb::permission::Type;
@@ -17,12 +16,15 @@ use net::etcd::proto::etcdserverpb::{
 };
 use serde::Serialize;
 
-use super::report::{Done, Report};
+use super::done::{DONE, Done};
 use super::shards::Shards;
 use super::{exactly, refuse};
 use crate::common::failure::Failure;
+use crate::ctl::invocation::Invocation;
 use crate::ctl::json::{base64, is_zero};
-use crate::ctl::printer::Printer;
+use crate::ctl::output::Text;
+use crate::ctl::printer::Format::{Fields, Json, Protobuf, Simple};
+use crate::ctl::printer::{Output, Printer};
 use crate::ctl::quoted::quote;
 
 /// The name of the role that may do everything, and of the user who must have it.
@@ -30,7 +32,7 @@ pub(super) const ROOT: &str = "root";
 /// As the end of a range, this means that it has no end. As a key, it is the lowest one.
 const UNBOUNDED: &[u8] = b"\0";
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(in crate::ctl) enum RoleCommand {
     /// Create a role without permissions
     Add {
@@ -73,7 +75,7 @@ pub(in crate::ctl) enum RoleCommand {
     },
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(in crate::ctl) struct RangeFlags {
     /// All keys that begin with KEY
     #[arg(long)]
@@ -83,38 +85,45 @@ pub(in crate::ctl) struct RangeFlags {
     from_key: bool,
 }
 
-pub(super) async fn run<W: Write>(
-    command: RoleCommand,
-    options: &ScopedOptions,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+pub(super) async fn run(command: RoleCommand, ctl: &Invocation) -> Result<(), Failure> {
     match command {
         RoleCommand::Add { words } => {
+            let (options, printer) = &ctl.start(DONE).await?;
             let [name] = exactly(words, "role add command requires role name as its argument")?;
             let line = format!("Role {name} created");
             let request = AuthRoleAddRequest { name };
-            Done::call(options, Method::RoleAdd, request).await?.show(line, printer)
+            printer.show(&(Done::call(options, Method::RoleAdd, request).await?, line.into()))
         }
         RoleCommand::Delete { words } => {
+            let (options, printer) = &ctl.start(DONE).await?;
             let [role] = exactly(words, "role delete command requires role name as its argument")?;
             let line = format!("Role {role} deleted");
             let request = AuthRoleDeleteRequest { role };
-            Done::call(options, Method::RoleDelete, request).await?.show(line, printer)
+            printer.show(&(Done::call(options, Method::RoleDelete, request).await?, line.into()))
         }
         RoleCommand::Get { words } => {
+            let (options, printer) = &ctl.start(ROLE).await?;
             let [name] = exactly(words, "role get command requires role name as its argument")?;
             get(&name, &mut Shards::connect(options).await?, printer).await
         }
         RoleCommand::List { words } => {
+            let (options, printer) = &ctl.start(LIST).await?;
             let [] = exactly(words, "role list command requires no arguments")?;
-            list(&mut Shards::connect(options).await?, printer).await
+            let mut shards = Shards::connect(options).await?;
+            let content = |list: &AuthRoleListResponse| list.roles.clone();
+            printer.show(&shards.read(Method::RoleList, AuthRoleListRequest {}, content).await?)
         }
         RoleCommand::GrantPermission { words, range } => {
+            let (options, printer) = &ctl.start(DONE).await?;
             let request = grant_request(&words, &range)?;
             let line = format!("Role {} updated", request.name);
-            Done::call(options, Method::RoleGrantPermission, request).await?.show(line, printer)
+            printer.show(&(
+                Done::call(options, Method::RoleGrantPermission, request).await?,
+                line.into(),
+            ))
         }
         RoleCommand::RevokePermission { words, range } => {
+            let (options, printer) = &ctl.start(DONE).await?;
             let [role, key, rest @ ..] = &words[..] else {
                 return Err(refuse(
                     "role revoke-permission command requires role name and key [endkey] as its \
@@ -127,7 +136,7 @@ pub(super) async fn run<W: Write>(
             let line = [b"Permission of ", kind.as_bytes(), &keys, end.as_bytes(), role.as_bytes()];
             let line = line.concat();
             let request = AuthRoleRevokePermissionRequest { role, key: first, range_end };
-            Done::call(options, Method::RoleRevokePermission, request).await?.show(line, printer)
+            printer.show(&(Done::call(options, Method::RoleRevokePermission, request).await?, line))
         }
     }
 }
@@ -169,33 +178,55 @@ impl RangeFlags {
     }
 }
 
-async fn list<W: Write>(shards: &mut Shards, printer: &mut Printer<W>) -> Result<(), Failure> {
-    let content = |list: &AuthRoleListResponse| list.roles.clone();
-    let list = shards.read(Method::RoleList, AuthRoleListRequest {}, content).await?;
-    let mut report = Report::of(&list, list.header);
-    let mut quoted = String::new();
-    for name in &list.roles {
-        report.line(name);
-        quoted += &format!(" {}", quote(name.as_bytes()));
-    }
-    report.fields_line(format_args!("\"Roles\" :{quoted}")).json("roles", &list.roles).show(printer)
-}
+const LIST: &Output<AuthRoleListResponse> = &[
+    (Simple, |out, list| list.roles.iter().for_each(|name| out.line(name))),
+    (Json, |out, list| out.grpc_json(list.header, "roles", &list.roles)),
+    (Fields, |out, list| {
+        out.grpc_header_fields(list.header);
+        let names = list.roles.iter().map(|name| format!(" {}", quote(name.as_bytes())));
+        out.line(format!("\"Roles\" :{}", String::from_iter(names)));
+    }),
+    (Protobuf, Text::protobuf),
+];
 
 /// Prints the permissions of the role `name`.
-pub(super) async fn get<W: Write>(
+pub(super) async fn get(
     name: &str,
     shards: &mut Shards,
-    printer: &mut Printer<W>,
+    printer: &Printer<(String, AuthRoleGetResponse)>,
 ) -> Result<(), Failure> {
     let request = AuthRoleGetRequest { role: name.to_owned() };
     let content = |role: &AuthRoleGetResponse| role.perm.clone();
-    let role = shards.read(Method::RoleGet, request, content).await?;
-    let mut report = Report::of(&role, role.header);
-    report.line(format!("Role {name}"));
+    printer.show(&(name.to_owned(), shards.read(Method::RoleGet, request, content).await?))
+}
+
+pub(super) const ROLE: &Output<(String, AuthRoleGetResponse)> = &[
+    (Simple, |out, (name, role)| show_simple(out, name, role)),
+    (Json, |out, (_, role)| {
+        let permissions = role.perm.iter().map(|it| JsonPermission {
+            perm_type: it.perm_type.into(),
+            key: base64(&it.key),
+            range_end: base64(&it.range_end),
+        });
+        out.grpc_json(role.header, "perm", Vec::from_iter(permissions));
+    }),
+    (Fields, |out, (_, role)| {
+        out.grpc_header_fields(role.header);
+        for permission in &role.perm {
+            out.field("PermType", format_args!(" {}", permission.perm_type().as_str_name()));
+            out.quoted("Key", &permission.key);
+            out.quoted("RangeEnd", &permission.range_end);
+        }
+    }),
+    (Protobuf, |out, (_, role)| out.protobuf(role)),
+];
+
+fn show_simple(out: &mut Text, name: &str, role: &AuthRoleGetResponse) {
+    out.line(format!("Role {name}"));
     for (title, access) in [("KV Read:", Type::Read), ("KV Write:", Type::Write)] {
-        report.line(title);
+        out.line(title);
         if name == ROOT && role.perm.is_empty() {
-            report.line("\t[, <open ended>");
+            out.line("\t[, <open ended>");
         }
         let has_access = |it: &&Permission| [access, Type::Readwrite].contains(&it.perm_type());
         for Permission { key, range_end, .. } in role.perm.iter().filter(has_access) {
@@ -203,20 +234,9 @@ pub(super) async fn get<W: Write>(
             if !key.is_empty() && prefix_end(key) == range_end[..] {
                 line.extend([b" (prefix ", &key[..], b")"].concat());
             }
-            report.line(line);
+            out.line(line);
         }
     }
-    let mut permissions = Vec::new();
-    for permission in &role.perm {
-        let Permission { perm_type, key, range_end } = permission;
-        report
-            .fields_line(format_args!("\"PermType\" :  {}", permission.perm_type().as_str_name()))
-            .fields_line(format_args!("\"Key\" : {}", quote(key)))
-            .fields_line(format_args!("\"RangeEnd\" : {}", quote(range_end)));
-        let (perm_type, key, range_end) = (i64::from(*perm_type), base64(key), base64(range_end));
-        permissions.push(JsonPermission { perm_type, key, range_end });
-    }
-    report.json("perm", permissions).show(printer)
 }
 
 #[derive(Serialize)]

@@ -9,13 +9,13 @@ use api::status::{
     PERMISSION_NOT_GRANTED, ROLE_EXISTS, ROLE_NOT_FOUND, ROLE_NOT_GRANTED, USER_EXISTS,
     USER_NOT_FOUND,
 };
-use corestone_client::ScopedOptions;
 use net::etcd::method::Method;
 use prost::Message;
 
 use super::client::AdminClient;
 use crate::common::failure::{EXIT_ERROR, Failure};
 use crate::ctl::connection::{shards_of, with_shard};
+use crate::ctl::options::CtlOptions;
 
 /// One member's connection, for each shard of a keyspace.
 pub(super) struct Shards {
@@ -24,12 +24,12 @@ pub(super) struct Shards {
 }
 
 impl Shards {
-    pub(super) async fn connect(options: &ScopedOptions) -> Result<Shards, Failure> {
+    pub(super) async fn connect(options: &CtlOptions) -> Result<Shards, Failure> {
         Shards::connect_to(options, &shards_of(options).await?).await
     }
 
     pub(super) async fn connect_to(
-        options: &ScopedOptions,
+        options: &CtlOptions,
         shards: &[Option<u16>],
     ) -> Result<Shards, Failure> {
         let first = AdminClient::connect(&with_shard(options, shards[0])).await?;
@@ -92,7 +92,7 @@ impl Shards {
 }
 
 fn is_absent(failure: &Failure) -> bool {
-    [USER_NOT_FOUND, ROLE_NOT_FOUND].iter().any(|absent| failure.message == absent.message)
+    failure.is(&USER_NOT_FOUND) || failure.is(&ROLE_NOT_FOUND)
 }
 
 /// Whether a failure says that the change of this method has been made before.
@@ -106,13 +106,13 @@ pub(super) fn is_done(method: Method, failure: &Failure) -> bool {
         Method::RoleRevokePermission => PERMISSION_NOT_GRANTED,
         _ => return false,
     };
-    failure.message == refusal.message
+    failure.is(&refusal)
 }
 
 /// Names the shard in a failure, unless it is the first, whose failure is the keyspace's.
 pub(super) fn in_shard(shard: Option<u16>, failure: Failure) -> Failure {
     match shard {
         None | Some(0) => failure,
-        Some(shard) => Failure::new(failure.code, format!("shard {shard}: {}", failure.message)),
+        Some(shard) => failure.reworded(|why| format!("shard {shard}: {why}")),
     }
 }

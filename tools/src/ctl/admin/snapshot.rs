@@ -6,12 +6,11 @@
 //!   then, an earlier file of that name is untouched.
 //! - A failure, SIGINT or SIGTERM leaves no partial file behind.
 
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Subcommand;
-use corestone_client::ScopedOptions;
 use member::base::progress;
 use net::etcd::backup::{CHECKSUM_SIZE_BYTES, Checksum};
 use net::etcd::method::Method;
@@ -26,10 +25,12 @@ use crate::common::part_file::PartFile;
 use crate::common::shards::PartDirectory;
 use crate::common::signals::StopSignals;
 use crate::ctl::connection::{shards_of, with_shard};
+use crate::ctl::invocation::Invocation;
 use crate::ctl::local::Replaced;
-use crate::ctl::printer::Printer;
+use crate::ctl::options::CtlOptions;
+use crate::ctl::output::LINE;
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(in crate::ctl) enum SnapshotCommand {
     /// Download a backup from one member, verify its checksum, and write it to a file
     ///
@@ -48,12 +49,9 @@ pub(in crate::ctl) enum SnapshotCommand {
     Restore(Replaced),
 }
 
-pub(super) async fn run<W: Write>(
-    command: SnapshotCommand,
-    options: &ScopedOptions,
-    time_limit: Option<Duration>,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+pub(super) async fn run(command: SnapshotCommand, ctl: &Invocation) -> Result<(), Failure> {
+    let (options, printer) = &ctl.start(LINE).await?;
+    let time_limit = ctl.arguments.command_timeout;
     let SnapshotCommand::Save { words } = command else { unreachable!("the others are local") };
     let [path] = exactly(words, "snapshot save expects one argument <filename>")?;
     if options.endpoints.len() != 1 {
@@ -65,13 +63,13 @@ pub(super) async fn run<W: Write>(
     let mut signals = StopSignals::catch()?;
     let version = tokio::select! {
         saved = within(time_limit.unwrap_or(Duration::MAX), save_keyspace(&path, options)) => {
-            saved.map_err(|Failure { message, .. }| failure(message))?
+            saved.map_err(|failure| failure.with_code(EXIT_INTERRUPTED))?
         }
         _ = signals.next() => return Err(failure("interrupted by a signal; no backup was saved")),
     };
-    printer.show_line(&format!("Snapshot saved at {}", path.display()))?;
+    printer.show(&format!("Snapshot saved at {}", path.display()))?;
     if !version.is_empty() {
-        printer.show_line(&format!("Server version {version}"))?;
+        printer.show(&format!("Server version {version}"))?;
     }
     if let Some(others) = others::names(options).await {
         note(&format!("the backup holds one keyspace; use --keyspace to save {others}"));
@@ -80,7 +78,7 @@ pub(super) async fn run<W: Write>(
 }
 
 /// Saves the selected keyspace, and returns the storage version that the member reported.
-async fn save_keyspace(path: &Path, options: &ScopedOptions) -> Result<String, Failure> {
+async fn save_keyspace(path: &Path, options: &CtlOptions) -> Result<String, Failure> {
     let operator = AdminClient::as_operator(options).await?;
     let shards = match &operator {
         Some((_, shards)) => *shards,
@@ -119,7 +117,7 @@ fn unwritable(path: &Path, error: &io::Error) -> Failure {
 /// Saves one Raft group's backup, and returns the storage version that the member reported.
 async fn save(
     path: &Path,
-    options: &ScopedOptions,
+    options: &CtlOptions,
     operator: Option<AdminClient>,
 ) -> Result<String, Failure> {
     let unwritable = |error| unwritable(path, &error);

@@ -4,29 +4,30 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::Write;
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, value_parser};
-use corestone_client::ScopedOptions;
 use member::base::safe_text::{add_bytes, ascii_json, escaped};
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::{KeyUsage, PrefixUsage, UsageRequest, UsageResponse};
 use serde_json::{Value, json};
 
 use super::columns::{align, share};
+use super::others::note_left_out;
 use super::shards::{Shards, in_shard};
 use super::usage_summaries::Summaries;
 use crate::common::failure::Failure;
 use crate::common::size::human_size;
-use crate::ctl::printer::{Format, Printer};
+use crate::ctl::invocation::Invocation;
+use crate::ctl::printer::Format::{Json, Simple};
+use crate::ctl::printer::Output;
 
 /// The most prefixes that a member lists.
 const PREFIXES_MAX: u32 = 1_000;
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(in crate::ctl) struct UsageArguments {
     /// Measure only the keys that begin with this
     prefix: Option<OsString>,
@@ -50,12 +51,13 @@ pub(in crate::ctl) struct UsageArguments {
     summary: bool,
 }
 
-pub(super) async fn run<W: Write>(
-    arguments: UsageArguments,
-    options: &ScopedOptions,
-    time_limit: Option<Duration>,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+pub(super) async fn run(arguments: UsageArguments, ctl: &Invocation) -> Result<(), Failure> {
+    let mut parts = Vec::new();
+    let output: &Output<Report<'_>> = &[
+        (Simple, |out, report| out.line(report.lines().join("\n"))),
+        (Json, |out, report| out.line(ascii_json(&report.json()))),
+    ];
+    let (options, printer) = &ctl.start(output).await?;
     let mut shards = Shards::connect(options).await?;
     let request = UsageRequest {
         prefix: arguments.prefix.unwrap_or_default().into_vec().into(),
@@ -66,9 +68,8 @@ pub(super) async fn run<W: Write>(
         key_limit: arguments.keys,
         serializable: arguments.consistency == "s",
     };
-    let mut parts = Vec::new();
     for (shard, client) in &mut shards.clients {
-        client.set_request_timeout(time_limit.unwrap_or(Duration::MAX));
+        client.set_request_timeout(ctl.arguments.command_timeout.unwrap_or(Duration::MAX));
         let part = client.call(Method::Usage, request.clone()).await;
         parts.push(part.map_err(|failure| in_shard(*shard, failure))?);
     }
@@ -80,11 +81,9 @@ pub(super) async fn run<W: Write>(
         // The measurement may have taken minutes, so it is printed even if this fails.
         outcome = summaries.read(&mut shards, &request, &parts, &keys).await;
     }
-    printer.show_line(&match printer.format() {
-        Format::Json => ascii_json(&report.json()),
-        _ => report.lines().join("\n"),
-    })?;
-    outcome
+    printer.show(&report).and(outcome)?;
+    note_left_out(options, "only the default keyspace was measured").await;
+    Ok(())
 }
 
 struct Report<'a> {

@@ -37,9 +37,9 @@ impl Summaries {
                 let (key, serializable) = (it.key.clone(), usage.serializable);
                 let request = RangeRequest { key, serializable, ..RangeRequest::default() };
                 let response = client.call::<RangeResponse>(Method::Range, request).await;
-                let response = response.map_err(|Failure { code, message }| {
-                    let message = format!("cannot read all values for --summary: {message}");
-                    in_shard(*shard, Failure { code, message })
+                let response = response.map_err(|failure| {
+                    let reword = |why: &str| format!("cannot read all values for --summary: {why}");
+                    in_shard(*shard, failure.reworded(reword))
                 })?;
                 let summary = response.kvs.first().map(|kv| Summary::of(&kv.value));
                 self.0.insert(it.key.clone(), summary);

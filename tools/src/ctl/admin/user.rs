@@ -1,9 +1,6 @@
 //! The `corestone ctl user` commands, which manage users, their passwords and their roles.
 
-use std::io::Write;
-
 use clap::{ArgAction, Args, Subcommand};
-use corestone_client::ScopedOptions;
 use net::etcd::method::Method;
 use net::etcd::proto::authpb::UserAddOptions;
 use net::etcd::proto::etcdserverpb::{
@@ -12,15 +9,19 @@ use net::etcd::proto::etcdserverpb::{
     AuthUserRevokeRoleRequest,
 };
 
-use super::report::{Done, Report};
+use super::done::{DONE, Done};
 use super::shards::Shards;
 use super::{exactly, refuse, role};
 use crate::common::failure::Failure;
 use crate::common::password;
 use crate::ctl::arguments::go_bool;
-use crate::ctl::printer::Printer;
+use crate::ctl::invocation::Invocation;
+use crate::ctl::options::CtlOptions;
+use crate::ctl::output::Text;
+use crate::ctl::printer::Format::{Json, Protobuf, Simple};
+use crate::ctl::printer::Output;
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(in crate::ctl) enum UserCommand {
     /// Create a user
     Add(AddArguments),
@@ -66,7 +67,7 @@ pub(in crate::ctl) enum UserCommand {
     },
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(in crate::ctl) struct AddArguments {
     /// The user's name, or NAME:PASSWORD; a missing password is prompted for
     #[arg(value_name = "NAME")]
@@ -81,7 +82,7 @@ pub(in crate::ctl) struct AddArguments {
     input: PasswordInput,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(in crate::ctl) struct PasswordInput {
     /// Prompt for the password twice; with --interactive=false, read one line of standard input
     #[arg(long, action = ArgAction::Set, value_parser = go_bool, value_name = "BOOL")]
@@ -90,84 +91,94 @@ pub(in crate::ctl) struct PasswordInput {
     interactive: bool,
 }
 
-pub(super) async fn run<W: Write>(
-    command: UserCommand,
-    options: &ScopedOptions,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+pub(super) async fn run(command: UserCommand, ctl: &Invocation) -> Result<(), Failure> {
     match command {
         UserCommand::Add(arguments) => {
+            let (options, printer) = &ctl.start(DONE).await?;
             let request = arguments.into_request()?;
             let line = format!("User {} created", request.name);
-            Done::call(options, Method::UserAdd, request).await?.show(line, printer)
+            printer.show(&(Done::call(options, Method::UserAdd, request).await?, line.into()))
         }
         UserCommand::Delete { words } => {
+            let (options, printer) = &ctl.start(DONE).await?;
             let [name] = exactly(words, "user delete command requires user name as its argument")?;
             let line = format!("User {name} deleted");
             let request = AuthUserDeleteRequest { name };
-            Done::call(options, Method::UserDelete, request).await?.show(line, printer)
+            printer.show(&(Done::call(options, Method::UserDelete, request).await?, line.into()))
         }
-        UserCommand::Get { words, detail } => {
-            let [name] = exactly(words, "user get command requires user name as its argument")?;
-            get(&name, detail, &mut Shards::connect(options).await?, printer).await
+        UserCommand::Get { words, detail: false } => {
+            let (options, printer) = &ctl.start(USER).await?;
+            printer.show(&get(words, options).await?.0)
+        }
+        UserCommand::Get { words, detail: true } => {
+            let (options, printer) = &ctl.start(role::ROLE).await?;
+            let ((name, user), mut shards) = get(words, options).await?;
+            printer.show_line(&format!("User: {name}"))?;
+            for role in &user.roles {
+                printer.show_line("")?;
+                role::get(role, &mut shards, printer).await?;
+            }
+            Ok(())
         }
         UserCommand::List { words } => {
+            let (options, printer) = &ctl.start(LIST).await?;
             let [] = exactly(words, "user list command requires no arguments")?;
             let mut shards = Shards::connect(options).await?;
             let content = |list: &AuthUserListResponse| list.users.clone();
-            let list = shards.read(Method::UserList, AuthUserListRequest {}, content).await?;
-            let mut report = Report::of(&list, list.header);
-            for name in &list.users {
-                report.line(name);
-            }
-            report.json("users", &list.users).show(printer)
+            printer.show(&shards.read(Method::UserList, AuthUserListRequest {}, content).await?)
         }
         UserCommand::Passwd { words, input } => {
+            let (options, printer) = &ctl.start(DONE).await?;
             let [name] = exactly(words, "user passwd command requires user name as its argument")?;
             let password = input.read(&name)?;
             let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
             let done = Done::call(options, Method::UserChangePassword, request).await?;
-            done.show("Password updated", printer)
+            printer.show(&(done, "Password updated".into()))
         }
         UserCommand::GrantRole { words } => {
+            let (options, printer) = &ctl.start(DONE).await?;
             let needs = "user grant command requires user name and role name as its argument";
             let [user, role] = exactly(words, needs)?;
             let line = format!("Role {role} is granted to user {user}");
             let request = AuthUserGrantRoleRequest { user, role };
-            Done::call(options, Method::UserGrantRole, request).await?.show(line, printer)
+            printer.show(&(Done::call(options, Method::UserGrantRole, request).await?, line.into()))
         }
         UserCommand::RevokeRole { words } => {
+            let (options, printer) = &ctl.start(DONE).await?;
             let needs = "user revoke-role requires user name and role name as its argument";
             let [name, role] = exactly(words, needs)?;
             let line = format!("Role {role} is revoked from user {name}");
             let request = AuthUserRevokeRoleRequest { name, role };
-            Done::call(options, Method::UserRevokeRole, request).await?.show(line, printer)
+            printer
+                .show(&(Done::call(options, Method::UserRevokeRole, request).await?, line.into()))
         }
     }
 }
 
-async fn get<W: Write>(
-    name: &str,
-    with_permissions: bool,
-    shards: &mut Shards,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
-    let request = AuthUserGetRequest { name: name.to_owned() };
+type NamedUser = (String, AuthUserGetResponse);
+
+async fn get(words: Vec<String>, options: &CtlOptions) -> Result<(NamedUser, Shards), Failure> {
+    let [name] = exactly(words, "user get command requires user name as its argument")?;
+    let mut shards = Shards::connect(options).await?;
+    let request = AuthUserGetRequest { name: name.clone() };
     let content = |user: &AuthUserGetResponse| user.roles.clone();
-    let user = shards.read(Method::UserGet, request, content).await?;
-    let title = format!("User: {name}");
-    if with_permissions {
-        printer.show_line(&title)?;
-        for role in &user.roles {
-            printer.show_line("")?;
-            role::get(role, shards, printer).await?;
-        }
-        return Ok(());
-    }
-    let roles: String = user.roles.iter().flat_map(|role| [" ", role]).collect();
-    let mut report = Report::of(&user, user.header);
-    report.line(title).line(format!("Roles:{roles}")).json("roles", &user.roles).show(printer)
+    Ok(((name, shards.read(Method::UserGet, request, content).await?), shards))
 }
+
+const USER: &Output<NamedUser> = &[
+    (Simple, |out, (name, user)| {
+        let roles: String = user.roles.iter().flat_map(|role| [" ", role]).collect();
+        out.line(format!("User: {name}\nRoles:{roles}"));
+    }),
+    (Json, |out, (_, user)| out.grpc_json(user.header, "roles", &user.roles)),
+    (Protobuf, |out, (_, user)| out.protobuf(user)),
+];
+
+const LIST: &Output<AuthUserListResponse> = &[
+    (Simple, |out, list| list.users.iter().for_each(|name| out.line(name))),
+    (Json, |out, list| out.grpc_json(list.header, "users", &list.users)),
+    (Protobuf, Text::protobuf),
+];
 
 impl AddArguments {
     fn into_request(self) -> Result<AuthUserAddRequest, Failure> {

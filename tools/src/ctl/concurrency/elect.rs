@@ -1,18 +1,20 @@
 //! The `corestone ctl elect` command, which campaigns in a named election or observes its leaders.
 
 use std::ffi::OsString;
-use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 
 use clap::Args;
-use corestone_client::ScopedOptions;
+use corestone_client::RangeResponse;
 
 use super::{Participant, TTL_S_DEFAULT, connect, failure_of, show};
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, Failure};
 use crate::common::signals::StopSignals;
+use crate::ctl::invocation::Invocation;
+use crate::ctl::options::CtlOptions;
+use crate::ctl::output::keys;
 use crate::ctl::printer::Printer;
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(in crate::ctl) struct ElectArguments {
     /// The election's name, and the value to publish as its leader
     #[arg(value_name = "NAME PROPOSAL")]
@@ -22,15 +24,15 @@ pub(in crate::ctl) struct ElectArguments {
     listen: bool,
 }
 
-pub(in crate::ctl) async fn run<W: Write>(
+pub(in crate::ctl) async fn run(
     arguments: ElectArguments,
-    options: ScopedOptions,
-    printer: &mut Printer<W>,
+    ctl: &Invocation,
 ) -> Result<(), Failure> {
+    let (options, printer) = ctl.start(keys::GET).await?;
     let message = match (&arguments.words[..], arguments.listen) {
-        ([name], true) => return observe(options, name.as_bytes(), printer).await,
+        ([name], true) => return observe(options, name.as_bytes(), &printer).await,
         ([name, proposal], false) => {
-            return campaign(options, name.as_bytes(), proposal.as_bytes(), printer).await;
+            return campaign(options, name.as_bytes(), proposal.as_bytes(), &printer).await;
         }
         ([_], false) => "no proposal argument but -l not set",
         ([_, _], true) => "proposal given but -l is set",
@@ -40,11 +42,11 @@ pub(in crate::ctl) async fn run<W: Write>(
 }
 
 /// Waits to be elected, prints its key, and leads until a signal arrives.
-async fn campaign<W: Write>(
-    options: ScopedOptions,
+async fn campaign(
+    options: CtlOptions,
     name: &[u8],
     proposal: &[u8],
-    printer: &mut Printer<W>,
+    printer: &Printer<RangeResponse>,
 ) -> Result<(), Failure> {
     let client = connect(options, name).await?;
     let mut candidate = Participant::new(&client, TTL_S_DEFAULT, "elect: session expired").await?;
@@ -56,10 +58,10 @@ async fn campaign<W: Write>(
 }
 
 /// Prints each leader, and each new value of a leader, until a signal arrives.
-async fn observe<W: Write>(
-    options: ScopedOptions,
+async fn observe(
+    options: CtlOptions,
     name: &[u8],
-    printer: &mut Printer<W>,
+    printer: &Printer<RangeResponse>,
 ) -> Result<(), Failure> {
     let client = connect(options, name).await?;
     let mut signals = StopSignals::catch()?;

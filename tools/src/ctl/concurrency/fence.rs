@@ -1,18 +1,17 @@
 //! `corestone ctl fence`, which removes the fences that the holders of locks have raised.
 
 use std::ffi::OsString;
-use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 
 use clap::Subcommand;
-use corestone_client::ScopedOptions;
-use serde_json::json;
 
 use crate::common::failure::Failure;
-use crate::ctl::printer::{Format, Printer};
+use crate::ctl::invocation::Invocation;
+use crate::ctl::printer::Format::{Json, Simple};
+use crate::ctl::printer::Output;
 use crate::ctl::store::Store;
 
-#[derive(Debug, Subcommand)]
+#[derive(Clone, Debug, Subcommand)]
 pub(in crate::ctl) enum FenceCommand {
     /// Remove fences from every shard, and print their number
     ///
@@ -25,14 +24,15 @@ pub(in crate::ctl) enum FenceCommand {
     },
 }
 
-pub(in crate::ctl) async fn run<W: Write>(
+pub(in crate::ctl) async fn run(
     FenceCommand::Remove { prefix }: FenceCommand,
-    options: ScopedOptions,
-    printer: &mut Printer<W>,
+    ctl: &Invocation,
 ) -> Result<(), Failure> {
-    let removed = Store::connect(options).await?.remove_fences(prefix.as_bytes()).await?;
-    Ok(match printer.format() {
-        Format::Json => printer.show_json(&json!({ "removed": removed })),
-        _ => printer.show_line(&removed.to_string()),
-    }?)
+    let (options, printer) = ctl.start(REMOVED).await?;
+    printer.show(&Store::connect(options).await?.remove_fences(prefix.as_bytes()).await?)
 }
+
+const REMOVED: &Output<u64> = &[
+    (Simple, |out, count| out.line(count.to_string())),
+    (Json, |out, count| out.json_member("removed", count)),
+];

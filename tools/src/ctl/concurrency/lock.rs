@@ -11,16 +11,17 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::Stdio;
 
 use clap::Args;
-use corestone_client::{LockGuard, ScopedOptions};
+use corestone_client::LockGuard;
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
 use rustix::termios::tcgetpgrp;
 use tokio::process::Command;
 
 use super::{Participant, TTL_S_DEFAULT, connect};
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
-use crate::ctl::printer::Printer;
+use crate::ctl::invocation::Invocation;
+use crate::ctl::output::{LINE, keys};
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(in crate::ctl) struct LockArguments {
     /// The lock's name, then a program to run with ETCD_LOCK_KEY and ETCD_LOCK_REV set; put --
     /// before a program that has flags
@@ -31,18 +32,12 @@ pub(in crate::ctl) struct LockArguments {
     ttl: i64,
 }
 
-impl LockArguments {
-    /// Whether a program runs. The command then prints nothing itself.
-    pub(in crate::ctl) fn has_program(&self) -> bool {
-        1 < self.words.len()
-    }
-}
-
-pub(in crate::ctl) async fn run<W: Write>(
-    arguments: LockArguments,
-    options: ScopedOptions,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+pub(in crate::ctl) async fn run(arguments: LockArguments, ctl: &Invocation) -> Result<(), Failure> {
+    // With a program, the command prints nothing itself.
+    let (options, printer) = match arguments.words.len() {
+        2.. => (ctl.start(LINE).await?.0, None),
+        _ => ctl.start(keys::GET).await.map(|(options, printer)| (options, Some(printer)))?,
+    };
     let Some((name, command)) = arguments.words.split_first() else {
         let message = "lock takes a lock name argument and an optional command to execute";
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, message));
@@ -52,10 +47,10 @@ pub(in crate::ctl) async fn run<W: Write>(
     let mut holder = Participant::new(&client, ttl_s, "session expired").await?;
     let held = async {
         let guard = holder.wait_for_turn(name.as_bytes(), b"").await?;
-        if let Some((program, words)) = command.split_first() {
-            return run_program(program, words, &guard, &mut holder).await;
+        match &printer {
+            Some(printer) => holder.hold(&guard, printer).await,
+            None => run_program(&command[0], &command[1..], &guard, &mut holder).await,
         }
-        holder.hold(&guard, printer).await
     };
     held.await.and(holder.leave().await)
 }

@@ -7,18 +7,16 @@ pub(super) mod elect;
 pub(super) mod fence;
 pub(super) mod lock;
 
-use std::io::{self, Write};
+use corestone_client::{Client, Error, Holder, LockGuard, RangeResponse, Session};
 
-use corestone_client::{Client, Error, Holder, LockGuard, RangeResponse, ScopedOptions, Session};
-
-use super::printable::Printable;
+use super::options::CtlOptions;
 use super::printer::Printer;
 use super::store::Store;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
 use crate::common::signals::StopSignals;
 
 /// Returns a client of the shard that has the keys of a lock or an election.
-async fn connect(options: ScopedOptions, name: &[u8]) -> Result<Client, Failure> {
+async fn connect(options: CtlOptions, name: &[u8]) -> Result<Client, Failure> {
     match Store::connect(options).await? {
         Store::Unsharded(client) => Ok(client),
         Store::Sharded(shards) => shards
@@ -61,10 +59,10 @@ impl Participant {
     }
 
     /// Prints its key, and keeps its turn until a signal arrives.
-    async fn hold<W: Write>(
+    async fn hold(
         &mut self,
         guard: &LockGuard,
-        printer: &mut Printer<W>,
+        printer: &Printer<RangeResponse>,
     ) -> Result<(), Failure> {
         show(guard.holder(), 1, printer)?;
         tokio::select! {
@@ -83,22 +81,23 @@ impl Participant {
             return Ok(());
         }
         self.session.close().await.map_err(|error| {
-            Failure::new(EXIT_ERROR, format!("the key stays until its lease expires: {error}"))
+            Failure::from(error)
+                .reworded(|why| format!("the key stays until its lease expires: {why}"))
         })
     }
 }
 
 /// etcdctl prints a count of 1 with its own key, and of 0 with an observed one.
-fn show<W: Write>(holder: &Holder, count: i64, printer: &mut Printer<W>) -> io::Result<()> {
+fn show(holder: &Holder, count: i64, printer: &Printer<RangeResponse>) -> Result<(), Failure> {
     let revision = holder.header().revision;
     let mut range = RangeResponse { revision, count, ..RangeResponse::default() };
     range.kvs.push(holder.kv());
-    printer.show(&holder.header(), &Printable::Get(&range))
+    printer.show_at(holder.header(), &range, None)
 }
 
 fn failure_of(error: Error) -> Failure {
     match error {
-        Error::LoginRefused { message } => Failure::new(EXIT_BAD_CONNECTION, message),
+        Error::LoginRefused { .. } => Failure::from(error).with_code(EXIT_BAD_CONNECTION),
         error => error.into(),
     }
 }

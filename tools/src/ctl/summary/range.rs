@@ -1,48 +1,38 @@
 //! The output of `corestone ctl get --summary`, in each format.
 
-use std::io::{self, Write};
-
-use corestone_client::{KeyValue, RangeResponse, ResponseHeader};
-use member::base::safe_text::{add_bytes, ascii_json, escaped};
+use corestone_client::{KeyValue, RangeResponse};
+use member::base::safe_text::{add_bytes, ascii_json};
 use serde_json::{Value, json};
 
 use super::Summary;
-use crate::common::table::draw_table;
 use crate::ctl::json::Header;
-use crate::ctl::printable::Style;
+use crate::ctl::output::Text;
+use crate::ctl::printer::Format::{Json, Simple, Table};
+use crate::ctl::printer::Output;
 
 /// Every row is padded to the widest cell, so one long cell would inflate the whole table.
 const CELL_CHARACTERS_MAX: usize = 120;
 
-pub(in crate::ctl) fn show_simple(
-    out: &mut Vec<u8>,
-    range: &RangeResponse,
-    style: Style,
-) -> io::Result<()> {
-    range.kvs.iter().try_for_each(|kv| {
+pub(in crate::ctl) const SUMMARIES: &Output<RangeResponse> =
+    &[(Simple, show_simple), (Table, show_table), (Json, show_json)];
+
+fn show_simple(out: &mut Text, range: &RangeResponse) {
+    for kv in range.kvs.iter() {
         let lines = Summary::of(kv.value).lines().join("\n  ");
-        writeln!(out, "{}\n  {lines}", key_text(kv.key, style))
-    })
+        out.line(format!("{}\n  {lines}", out.style.key_text(kv.key)));
+    }
 }
 
-pub(in crate::ctl) fn show_table(
-    out: &mut Vec<u8>,
-    range: &RangeResponse,
-    style: Style,
-) -> io::Result<()> {
+fn show_table(out: &mut Text, range: &RangeResponse) {
+    let style = out.style;
     let row = |kv: KeyValue<'_>| {
-        let cells = [key_text(kv.key, style)].into_iter().chain(Summary::of(kv.value).cells());
+        let cells = [style.key_text(kv.key)].into_iter().chain(Summary::of(kv.value).cells());
         cells.map(shortened).collect()
     };
-    let rows: Vec<Vec<String>> = range.kvs.iter().map(row).collect();
-    draw_table(out, &[&["KEY"][..], &Summary::COLUMNS].concat(), &rows)
+    out.table(&[&["KEY"][..], &Summary::COLUMNS].concat(), range.kvs.iter().map(row));
 }
 
-pub(in crate::ctl) fn show_json(
-    out: &mut Vec<u8>,
-    header: &ResponseHeader,
-    range: &RangeResponse,
-) -> io::Result<()> {
+fn show_json(out: &mut Text, range: &RangeResponse) {
     let entry = |kv: KeyValue<'_>| {
         let mut entry = json!({
             "create_revision": kv.create_revision,
@@ -55,16 +45,9 @@ pub(in crate::ctl) fn show_json(
         entry
     };
     let mut response =
-        json!({"header": Header::of(header), "more": range.more, "count": range.count});
+        json!({"header": Header::of(&out.header), "more": range.more, "count": range.count});
     response["kvs"] = Value::from_iter(range.kvs.iter().map(entry));
-    writeln!(out, "{}", ascii_json(&response))
-}
-
-fn key_text(key: &[u8], style: Style) -> String {
-    match style.hex {
-        true => key.iter().map(|byte| format!("\\x{byte:02x}")).collect(),
-        false => escaped(key),
-    }
+    out.line(ascii_json(&response));
 }
 
 fn shortened(cell: String) -> String {

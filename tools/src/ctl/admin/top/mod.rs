@@ -9,12 +9,11 @@ mod merge;
 mod view;
 
 use std::ffi::OsString;
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::os::unix::ffi::OsStringExt;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
-use corestone_client::ScopedOptions;
 use futures_util::future::join_all;
 use member::base::safe_text::ascii_json;
 use member::base::secrets::redact;
@@ -25,12 +24,16 @@ use net::etcd::proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 use view::View;
 
 use super::client::AdminClient;
+use super::others::note_left_out;
 use super::shards::Shards;
 use crate::common::failure::Failure;
 use crate::common::security::enable_tls_for_https;
 use crate::ctl::arguments::go_duration;
 use crate::ctl::connection::{shards_of, with_endpoint, with_shard};
-use crate::ctl::printer::{Format, Printer};
+use crate::ctl::invocation::Invocation;
+use crate::ctl::options::CtlOptions;
+use crate::ctl::printer::Format::{Json, Simple};
+use crate::ctl::printer::{Format, Output};
 
 /// The most rows that a member lists. All are requested, because a row that is large in sum may be small
 /// on one member.
@@ -38,7 +41,7 @@ const MEMBER_ROWS_MAX: u32 = 100;
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(in crate::ctl) struct TopArguments {
     /// Count only the requests whose first key begins with this
     prefix: Option<OsString>,
@@ -77,15 +80,13 @@ enum Sort {
 
 /// One member, and its connection while that works.
 struct Endpoint {
-    options: ScopedOptions,
+    options: CtlOptions,
     shards: Option<Shards>,
 }
 
-pub(super) async fn run<W: Write>(
-    arguments: TopArguments,
-    mut options: ScopedOptions,
-    printer: &mut Printer<W>,
-) -> Result<(), Failure> {
+pub(super) async fn run(arguments: TopArguments, ctl: &Invocation) -> Result<(), Failure> {
+    let (mut options, printer) = ctl.start(OUTPUT).await?;
+    note_left_out(&options, "only the default keyspace's load is shown").await;
     let order = match arguments.sort {
         Sort::Requests => Order::Requests,
         Sort::Bytes => Order::Bytes,
@@ -106,7 +107,7 @@ pub(super) async fn run<W: Write>(
     }
     let endpoint = |url: &String| Endpoint { options: with_endpoint(&options, url), shards: None };
     let mut endpoints: Vec<_> = options.endpoints.iter().map(endpoint).collect();
-    let is_live = printer.format() != Format::Json && std::io::stdout().is_terminal();
+    let is_live = printer.format != Format::Json && std::io::stdout().is_terminal();
     let count = arguments.count.unwrap_or(u64::from(!is_live));
     let mut shown = 0;
     loop {
@@ -123,12 +124,7 @@ pub(super) async fn run<W: Write>(
         }
         let top = TopResponse { seconds: arguments.seconds, ..merge::merge(parts, order) };
         let view = View { top, endpoints: endpoints.len(), failures };
-        let (limit, is_redrawn) = (arguments.limit as usize, is_live && count != 1);
-        printer.show_line(&match printer.format() {
-            Format::Json => ascii_json(&view.json(limit)),
-            _ if is_redrawn => CLEAR_SCREEN.to_owned() + &view.fit(limit, screen_size()).join("\n"),
-            _ => view.lines(limit).join("\n"),
-        })?;
+        printer.show(&(view, arguments.limit as usize, is_live && count != 1))?;
         shown += 1;
         if shown == count {
             return Ok(());
@@ -136,6 +132,15 @@ pub(super) async fn run<W: Write>(
         tokio::time::sleep(arguments.interval.max(INTERVAL_MIN)).await;
     }
 }
+
+/// A view, its most rows, and whether it replaces the screen.
+const OUTPUT: &Output<(View, usize, bool)> = &[
+    (Simple, |out, (view, limit, is_redrawn)| match is_redrawn {
+        true => out.line(CLEAR_SCREEN.to_owned() + &view.fit(*limit, screen_size()).join("\n")),
+        false => out.line(view.lines(*limit).join("\n")),
+    }),
+    (Json, |out, (view, limit, _)| out.line(ascii_json(&view.json(*limit)))),
+];
 
 impl Endpoint {
     /// Returns the response of each shard.
@@ -158,7 +163,7 @@ impl Endpoint {
 }
 
 /// The list needs no leader, because there may be none during an incident.
-async fn one_url_per_member(options: &ScopedOptions) -> Result<Vec<String>, Failure> {
+async fn one_url_per_member(options: &CtlOptions) -> Result<Vec<String>, Failure> {
     let mut client = AdminClient::connect(options).await?;
     let request = MemberListRequest { linearizable: false };
     let list: MemberListResponse = client.call(Method::MemberList, request).await?;
