@@ -3,8 +3,10 @@
 
 use api::*;
 use engine::command;
+use engine::command::import::{Record, begin_batch};
 use engine::engine::{Applied, ApplyError, Engine, Outcome, Step};
 use engine::mvcc::budget::WorkBudget;
+use engine::mvcc::version::Position;
 use engine::page::heap::HeapPages;
 use engine::page::map::PageNumber;
 use engine::page::meta::choose_meta;
@@ -358,6 +360,29 @@ fn keyspaces_are_created_and_dropped_without_blocking_on_a_page() {
     assert!(600 < pair.cold.waits, "it waited {} times", pair.cold.waits);
     let [warm, cold] = [&pair.warm.engine, &pair.cold.engine].map(|it| it.store().map().bytes());
     assert!(warm == cold);
+}
+
+#[test]
+fn an_import_batch_that_changes_a_key_many_times_never_blocks() {
+    let cold = Cold::new(Engine::create(HeapPages::new(), 7), 0);
+    let mut pair = Pair { warm: Replica { verifies: false, ..Replica::empty(512) }, cold };
+    pair.apply(&GENESIS);
+    pair.apply(&Command::ClusterUpgrade(ClusterVersion::V3));
+    pair.apply(&Command::ImportBegin);
+    let first =
+        KeyValue { key: b"often", value: &[1; 300], create_revision: 2, ..Default::default() };
+    let mut revisions = 2..;
+    for sequence in 0..10 {
+        let mut batch = begin_batch(1, sequence);
+        for main in revisions.by_ref().take(50) {
+            let kv = KeyValue { mod_revision: main, version: main - 1, ..first };
+            Record::Put { at: Position { main, sub: 0 }, kv }.encode(&mut batch);
+        }
+        pair.apply(&Command::Import { batch: &batch });
+        pair.apply(&Command::Checkpoint);
+        pair.cold.drop_cache();
+    }
+    assert_eq!(pair.cold.engine.revision(), 501);
 }
 
 const KEYS: u32 = 3_000;

@@ -12,12 +12,15 @@
 //!
 //! Source: `docs/format/command.md`.
 
-use api::{AuthChange, Reject};
+use std::collections::BTreeMap;
+
+use api::{AuthChange, KeyValue, Reject};
 
 use super::{Engine, Imported};
 use crate::auth::{Auth, Edit, ROOT};
 use crate::command::import::{Batch, Record};
 use crate::lease;
+use crate::limits::CHAIN_STRIDE;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::{Change, NullSink, Trees};
 use crate::mvcc::version::Position;
@@ -148,17 +151,33 @@ impl<M: PageMap> Engine<M> {
         let system_key = |key: &[u8]| trees.system.preflight_in_batch(&trees.store, key);
         misses.note(system_key(PROGRESS_KEY));
         let Ok(Some(plan)) = self.plan_import(batch) else { return misses.finish() };
-        for record in &plan.batch.records {
-            misses.note(self.check_record(record));
-        }
+        self.check_records(&plan.batch.records, &mut misses);
         for edit in plan.accounts.iter().flat_map(|(_, edits)| edits) {
             misses.note(system_key(&edit.entry().0));
         }
         misses.finish()
     }
 
-    /// Reads the pages that [`Engine::import_record`] may need.
-    pub(super) fn check_record(&self, record: &Record<'_>) -> Result<(), PageError> {
+    /// Reads the pages that [`Engine::import_record`] may need for all of `records`, in their order.
+    pub(super) fn check_records(&self, records: &[Record<'_>], misses: &mut Misses) {
+        let mut changes = BTreeMap::new();
+        for record in records {
+            misses.note(self.check_record(record));
+            let (Record::Put { kv: KeyValue { key, .. }, .. } | Record::Deletion { key, .. }) =
+                record
+            else {
+                continue;
+            };
+            // The check of a record covers its key only up to the next anchor.
+            let count = changes.entry(*key).or_insert(0);
+            *count += 1;
+            if *count == CHAIN_STRIDE + 1 {
+                misses.note(self.trees.preflight_all_jumps(key));
+            }
+        }
+    }
+
+    fn check_record(&self, record: &Record<'_>) -> Result<(), PageError> {
         let trees = &self.trees;
         match record {
             Record::Put { kv, .. } => {

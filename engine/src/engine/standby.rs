@@ -17,8 +17,6 @@
 //!
 //! Source: `docs/format/command.md`.
 
-use std::collections::BTreeMap;
-
 use api::{KeyValue, Reject};
 
 use super::{Engine, Followed};
@@ -26,7 +24,6 @@ use crate::auth::{Auth, Edit};
 use crate::command::import::{REVISION_MAX, Record};
 use crate::command::standby::{AuthVersion, HistoryMark, Mismatch, Step};
 use crate::lease::{self, Lease, LeaseChange};
-use crate::limits::CHAIN_STRIDE;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
@@ -252,21 +249,7 @@ impl<M: PageMap> Engine<M> {
         let Ok(Plan { step, accounts }) = self.plan_step(step) else { return misses.finish() };
         match step {
             Step::Changes { records, .. } | Step::Grant { records } => {
-                let mut changes = BTreeMap::new();
-                for record in &records {
-                    misses.note(self.check_record(record));
-                    let (Record::Put { kv: KeyValue { key, .. }, .. }
-                    | Record::Deletion { key, .. }) = record
-                    else {
-                        continue;
-                    };
-                    // The check of a record covers its key only up to the next anchor.
-                    let count = changes.entry(*key).or_insert(0);
-                    *count += 1;
-                    if *count == CHAIN_STRIDE + 1 {
-                        misses.note(trees.preflight_all_jumps(key));
-                    }
-                }
+                self.check_records(&records, &mut misses);
             }
             Step::End { ids } => {
                 for id in ids.into_iter().filter(|id| *id != 0) {
