@@ -55,6 +55,9 @@ struct Options {
     /// Give consecutive seeds each focus in turn
     #[arg(long = "rotate-focus", conflicts_with = "focus")]
     is_rotating_focus: bool,
+    /// Print the name of each focus, and exit
+    #[arg(long = "list-focuses")]
+    is_listing_focuses: bool,
     /// Skip the seeds that have no fixed keyspace
     #[arg(long = "only-fixed")]
     is_only_fixed: bool,
@@ -83,6 +86,12 @@ thread_local! {
 
 fn main() -> ExitCode {
     let mut options = Options::parse();
+    if options.is_listing_focuses {
+        for focus in Focus::value_variants().iter().filter_map(Focus::to_possible_value) {
+            println!("{}", focus.get_name());
+        }
+        return ExitCode::SUCCESS;
+    }
     if let Some(seed) = options.seed {
         options.seeds = seed..seed + 1;
     }
