@@ -32,7 +32,7 @@ pub enum Author {
 pub struct Replay {
     /// The model store, with every revision.
     pub store: Store,
-    /// The author of each revision after the initial, empty one.
+    /// The author of each revision after those that the store began with.
     pub authors: BTreeMap<i64, Author>,
 }
 
@@ -41,6 +41,18 @@ pub struct Replay {
 /// # Errors
 /// The first revision that contradicts a call or has no author.
 pub fn replay(history: &History, observed: &[ObservedEvent<'_>]) -> Result<Replay, Violation> {
+    replay_from(Store::default(), history, observed)
+}
+
+/// Like [`replay`], for a group that began with the revisions of `store`. The events are the later ones.
+///
+/// # Errors
+/// As for [`replay`].
+pub fn replay_from(
+    store: Store,
+    history: &History,
+    observed: &[ObservedEvent<'_>],
+) -> Result<Replay, Violation> {
     let mut acknowledged: BTreeMap<i64, Vec<usize>> = BTreeMap::new();
     let mut unknown = Vec::new();
     for (slot, call) in history.calls.iter().enumerate() {
@@ -54,7 +66,7 @@ pub fn replay(history: &History, observed: &[ObservedEvent<'_>]) -> Result<Repla
     }
     let known = known_times(history);
     let mut claims = Matching::default();
-    let mut replayed = Replay { store: Store::default(), authors: BTreeMap::new() };
+    let mut replayed = Replay { store, authors: BTreeMap::new() };
     for events in observed.chunk_by(|one, other| one.mod_revision == other.mod_revision) {
         let next = replayed.store.revision() + 1;
         let revision = events[0].mod_revision;

@@ -177,7 +177,7 @@ fn verify_refusal(
 
 /// Whether the revision in the response has a position in the order. Lease queries and renewals may
 /// be served by the leader through another member, so their revision means nothing.
-fn is_ordered(request: &Request) -> bool {
+pub(super) fn is_ordered(request: &Request) -> bool {
     !matches!(
         request,
         Request::LeaseKeepAlive { .. } | Request::LeaseTimeToLive { .. } | Request::Leases

@@ -19,6 +19,7 @@ pub mod members;
 pub mod paging;
 pub mod raft_log;
 pub mod replicas;
+pub mod restores;
 pub mod search;
 pub mod trees;
 pub mod watches;

@@ -14,6 +14,7 @@ pub fn quiet_plan(seed: u64) -> Plan {
         mean_us: 50_000,
         groups_max: 3,
         drop_permille: 0,
+        restore_permille: 0,
         first_version: None,
         has_auth: false,
         changes_cores: false,

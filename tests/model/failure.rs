@@ -79,6 +79,14 @@ pub const FENCED: (u32, &str) = (
     "corestone: the lock is no longer held, or was taken before a restore or a promotion, so its \
      fence has refused the call; release the lock, and take it again",
 );
+/// The keyspace does not have its whole backup yet.
+pub const RESTORING: (u32, &str) = (
+    9,
+    "corestone: the keyspace is being restored; if the restore was interrupted, drop the keyspace \
+     and restore it again",
+);
+/// The login ended between the request's arrival and its execution.
+pub const OLD_LOGIN: (u32, &str) = (3, "etcdserver: revision of auth store is old");
 /// A learner does not serve this request. The request had no effect.
 pub const LEARNER: (u32, &str) = (9, "etcdserver: rpc not supported for learner");
 /// The member is overloaded. The request had no effect.

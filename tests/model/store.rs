@@ -122,6 +122,11 @@ impl Store {
         self.changes.push(events);
     }
 
+    /// Adds a revision without events, as a restored shard has them.
+    pub fn skip_revision(&mut self) {
+        self.changes.push(Vec::new());
+    }
+
     /// A key's version at a revision.
     pub fn key_at(&self, key: &[u8], revision: i64) -> Option<&Arc<Kv>> {
         self.keys.get(key)?.newest(revision)

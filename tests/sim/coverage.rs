@@ -11,7 +11,7 @@ use api::list::is_folder;
 use shard::io_policy::IoHint;
 
 use crate::check::{Call, Outcome};
-use crate::model::failure::{FENCED, OUT_OF_BOUNDS};
+use crate::model::failure::{FENCED, OUT_OF_BOUNDS, RESTORING};
 use crate::model::{Extended, FenceStep, Request, Response};
 
 /// A kind of event that is counted.
@@ -120,6 +120,15 @@ pub enum Counter {
     SessionMoved,
     WalUpdatedForMove,
     MoveInterrupted,
+    GroupRestored,
+    RestoredShard,
+    RestoredWithAuth,
+    RestoreAbandoned,
+    RefusedDuringRestore,
+    BackupRead,
+    BatchRepeated,
+    BatchAfterWrites,
+    ForeignBatchRefused,
     StandbyStep,
     StandbyEvents,
 }
@@ -230,6 +239,15 @@ const NAMES: &[&str] = &[
     "client connections moved",
     "WALs updated for a move",
     "moves interrupted",
+    "groups restored",
+    "of them in sharded keyspaces",
+    "of them with authentication",
+    "restores abandoned",
+    "calls refused during a restore",
+    "reads of a whole restored backup",
+    "import batches repeated",
+    "import batches repeated after later writes",
+    "batches of another restore refused",
     "steps of a standby",
     "batches of events from a standby",
 ];
@@ -273,9 +291,12 @@ impl Coverage {
         });
     }
 
-    /// Counts the outcome of a call that etcd lacks.
+    /// Counts the calls and the refusals that etcd lacks.
     pub fn on_call(&mut self, call: &Call) {
         match (&call.request, &call.outcome) {
+            (_, Outcome::Refused(failure)) if failure.is(RESTORING) => {
+                self.add(Counter::RefusedDuringRestore)
+            }
             (Request::Extended(Extended { fence, .. }), Outcome::Done { response, .. }) => {
                 self.add_many(Counter::FencedWrite, fence.is_some().into());
                 for computed in response.computed() {

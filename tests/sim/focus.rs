@@ -50,6 +50,8 @@ pub enum Focus {
     Outage,
     /// Copies of members that run beside their originals
     Copies,
+    /// Keyspaces that are restored from backups
+    Restores,
 }
 
 impl Plan {
@@ -203,6 +205,21 @@ impl Plan {
                 plan.set_fault(FaultKind::Kill, 4 * often(random));
                 plan.set_fault(FaultKind::PowerCut, 4 * often(random));
             }
+            Focus::Restores => {
+                plan.add_keyspaces();
+                let keyspaces = plan.keyspaces.as_mut().expect("they were added");
+                (keyspaces.restore_permille, keyspaces.groups_max) = (900, 3);
+                (keyspaces.mean_us, keyspaces.has_auth) = (300_000, random.chance(400));
+                keyspaces.drop_permille = *random.pick(&[0, 100]);
+                for kind in [FaultKind::Kill, FaultKind::PowerCut, FaultKind::Isolate] {
+                    plan.set_fault(kind, 2_000_000 + 4 * often(random));
+                }
+                (plan.election_timeout_us, plan.heartbeat_interval_us) = (300_000, 30_000);
+                // Restarts and snapshots then begin at checkpoints with a part of a backup.
+                plan.interval_bytes_max = *random.pick(&[4 << 10, 16 << 10]);
+                plan.log_tail_entries = *random.pick(&[10, 100]);
+                plan.think_us = (5_000, 60_000);
+            }
             Focus::Standby => {
                 (plan.is_standby, plan.churn, plan.keyspaces, plan.move_leader_us) =
                     (true, None, None, None);
@@ -237,6 +254,10 @@ impl Plan {
         }
         plan.drop_impossible_disasters();
         plan.calm_us = 5_000_000 + 5 * plan.election_timeout_us;
+        if focus == Focus::Restores {
+            // A whole restore may still lie ahead when the cluster has recovered.
+            plan.calm_us += 4_000_000;
+        }
         plan
     }
 
@@ -260,6 +281,7 @@ impl Plan {
                 mean_us: 400_000,
                 groups_max: 2,
                 drop_permille: 0,
+                restore_permille: 0,
                 first_version: None,
                 has_auth: false,
                 changes_cores: false,

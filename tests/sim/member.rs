@@ -247,13 +247,17 @@ pub fn digested(is_last: bool, bytes: Vec<u8>) -> Digested {
     Digested::Wholly(checksum.finish())
 }
 
-/// Runs a password job with a fake, readable hash instead of bcrypt.
+/// A readable hash that stands in for bcrypt.
+pub fn fake_hash(password: &str) -> String {
+    format!("hash of {password}")
+}
+
+/// Runs a password job with [`fake_hash`].
 pub fn password_outcome(job: PasswordJob) -> PasswordOutcome {
-    let hash = |password: &str| format!("hash of {password}");
     match job {
-        PasswordJob::Hash { password } => PasswordOutcome::Hashed(hash(&password)),
+        PasswordJob::Hash { password } => PasswordOutcome::Hashed(fake_hash(&password)),
         PasswordJob::Compare { password, password_hash } => {
-            match hash(&password) == password_hash {
+            match fake_hash(&password) == password_hash {
                 true => PasswordOutcome::Match { secret: [7; 16], login_key: [8; 16] },
                 false => PasswordOutcome::Mismatch,
             }

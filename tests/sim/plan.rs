@@ -151,6 +151,8 @@ pub struct KeyspacePlan {
     pub groups_max: u16,
     /// The share of requests that drop a keyspace.
     pub drop_permille: u64,
+    /// The share of keyspaces that are restored from a backup.
+    pub restore_permille: u64,
     /// The cluster version at the start, if it is too old for keyspaces.
     pub first_version: Option<ClusterVersion>,
     /// Authentication is turned on and off in the default keyspace.
@@ -410,6 +412,7 @@ impl Plan {
             mean_us: random.between(100_000, 1_200_000),
             groups_max: *random.pick(&[1, 2, 3, 5]),
             drop_permille: *random.pick(&[0, 150, 400]),
+            restore_permille: 0,
             first_version: *random.pick(&versions),
             has_auth: random.chance(200),
             changes_cores: random.chance(500),

@@ -2,9 +2,9 @@
 //! checks that need the complete record of client calls.
 
 use super::availability;
-use super::clients::Program;
 use super::clients::tenant::Tenant;
 use super::clients::watcher::Watcher;
+use super::clients::{Clients, Program};
 use super::coverage::{Counter, Coverage};
 use super::plan::Plan;
 use super::trace::{Level, Trace};
@@ -16,7 +16,7 @@ use crate::check::durable::{self, Replay};
 use crate::check::history::{Call, History, NEVER_US, Outcome};
 use crate::check::{Violation, fences, leases, linearizable, watches};
 use crate::model::failure::{CORRUPT, LEARNER};
-use crate::model::{Request, Response};
+use crate::model::{Request, Response, Store};
 
 /// The result of a run.
 #[derive(Clone, Debug)]
@@ -125,7 +125,11 @@ fn entry_bytes_max(world: &World) -> u64 {
         }
         _ => 0,
     });
-    values.map(|size_bytes| (ENTRY_OVERHEAD_BYTES + size_bytes) as u64).sum()
+    let batches = world.clients.slots.iter().map(|slot| match &slot.program {
+        Program::Restorer(restorer) => restorer.sent_bytes,
+        _ => 0,
+    });
+    values.map(|size_bytes| (ENTRY_OVERHEAD_BYTES + size_bytes) as u64).chain(batches).sum()
 }
 
 /// Drops the calls that a member rightly refused because it had lost a page. They must have no effect.
@@ -153,11 +157,29 @@ fn excuse_old_version(world: &mut World, tenant: usize) {
     }
 }
 
+/// Checks a group's restore, if it had one, and prepares its calls for the other checkers.
+fn check_restore(clients: &mut Clients, tenant: usize) -> Result<(), Violation> {
+    let is_dropped = clients.is_dropped(tenant);
+    let own = clients.slots.iter().filter(|slot| slot.tenant == tenant);
+    let mut programs = own.map(|slot| &slot.program);
+    let Some(Program::Watcher(auditor)) = programs.next() else { return Ok(()) };
+    for program in programs {
+        if let Program::Restorer(restorer) = program {
+            let (restore, history) =
+                (restorer.check(is_dropped)?, &mut clients.tenants[tenant].history);
+            restore.check(history, &auditor.histories)?;
+            restore.explain(history);
+        }
+    }
+    Ok(())
+}
+
 /// Checks the calls and the watches of one group's clients.
 fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
     excuse_lost_pages(world, tenant);
     excuse_old_version(world, tenant);
-    let Tenant { is_anonymous, history, .. } = &world.clients.tenants[tenant];
+    check_restore(&mut world.clients, tenant)?;
+    let Tenant { is_anonymous, history, backup, .. } = &world.clients.tenants[tenant];
     if *is_anonymous {
         let Some(call) = history.calls.iter().find(|call| call.revision().is_some()) else {
             return Ok(());
@@ -171,10 +193,11 @@ fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
     let Some(Program::Watcher(auditor)) = auditor.map(|slot| &slot.program) else {
         unreachable!("a tenant's first client watches all keys")
     };
+    let restored = backup.as_ref().map(|backup| &backup.store);
     if world.clients.is_dropped(tenant) {
-        return verify_history(&audited_part(history, auditor), auditor).map(|_| ());
+        return verify_history(&audited_part(history, auditor), auditor, restored).map(|_| ());
     }
-    let (replayed, compactions) = verify_history(history, auditor)?;
+    let (replayed, compactions) = verify_history(history, auditor, restored)?;
     availability::check(world, tenant, auditor)?;
     for slot in world.clients.slots.iter_mut().filter(|slot| slot.tenant == tenant) {
         match &mut slot.program {
@@ -215,13 +238,17 @@ fn audited_part(history: &History, auditor: &Watcher) -> History {
 fn verify_history(
     history: &History,
     auditor: &Watcher,
+    restored: Option<&Store>,
 ) -> Result<(Replay, Compactions), Violation> {
     let highest = history.calls.iter().filter_map(|call| call.revision()).max();
     if auditor.next() <= highest.unwrap_or_default() {
         let what = format!("the watch on all keys is stuck at revision {}", auditor.next());
         return Err(Violation::new("liveness", what));
     }
-    let replayed = durable::replay(history, &auditor.observed_events())?;
+    let mut events = auditor.observed_events();
+    // The checker of watches compares the events of a backup.
+    events.retain(|event| restored.is_none_or(|store| store.revision() < event.mod_revision));
+    let replayed = durable::replay_from(restored.cloned().unwrap_or_default(), history, &events)?;
     linearizable::check(history, &replayed)?;
     fences::check(history, &replayed)?;
     let compactions = Compactions::of(history);

@@ -280,6 +280,7 @@ fn changing_keyspaces(seed: u64) -> Plan {
         mean_us: 200_000,
         groups_max: 3,
         drop_permille: 300,
+        restore_permille: 0,
         first_version: Some(ClusterVersion::V2),
         has_auth: true,
         changes_cores: true,
@@ -312,6 +313,41 @@ fn keyspaces_are_created_used_moved_and_dropped() {
         }
     }
     panic!("no seed reached {unreached:?}");
+}
+
+#[test]
+fn keyspaces_are_restored_through_faults() {
+    let mut unreached = vec![
+        Counter::RestoredShard,
+        Counter::RestoredWithAuth,
+        Counter::RestoreAbandoned,
+        Counter::RefusedDuringRestore,
+        Counter::BackupRead,
+        Counter::BatchRepeated,
+        Counter::BatchAfterWrites,
+        Counter::ForeignBatchRefused,
+        Counter::PowerCut,
+    ];
+    for seed in 1..=16 {
+        let mut plan = changing_keyspaces(seed);
+        let keyspaces = plan.keyspaces.as_mut().expect("they were added");
+        (keyspaces.restore_permille, keyspaces.drop_permille) = (1_000, 0);
+        let report = run(plan, Level::Silent, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        unreached.retain(|counter| report.coverage.count(*counter) == 0);
+        if unreached.is_empty() {
+            return;
+        }
+    }
+    panic!("no seed reached {unreached:?}");
+}
+
+/// In this seed, one batch changes a key many times while its history is not in memory.
+#[test]
+fn a_restore_waits_for_its_pages() {
+    let report = run(Plan::focused(43, 3, Focus::Restores), Level::Silent, false);
+    assert_eq!(report.violation, None);
+    assert!(0 < report.coverage.count(Counter::GroupRestored), "{}", report.coverage);
 }
 
 #[test]

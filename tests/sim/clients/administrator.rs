@@ -1,5 +1,6 @@
 //! A simulated administrator that creates, updates and drops keyspaces during the faults, and switches
-//! the cluster version if that is needed first.
+//! the cluster version if that is needed first. After the faults, it only drops the keyspaces whose
+//! restore was given up.
 //!
 //! Invariants:
 //! - Each request has a connection of its own, to a random member.
@@ -21,7 +22,7 @@ use crate::sim::trace::Level;
 /// A request that the administrator can send.
 #[derive(Clone, Debug)]
 enum Operation {
-    Create { name: String, shards: u16 },
+    Create { name: String, shards: u16, is_restored: bool },
     Drop { name: String },
     Upgrade,
 }
@@ -86,12 +87,22 @@ impl Administrator {
             Some((name, _)) if self.random.chance(SAME_NAME_PERMILLE) => name.clone(),
             _ => format!("k{}", keyspaces.requested.len()),
         };
-        Some(Operation::Create { name, shards: capacity.min(*self.random.pick(&SHARDS)) })
+        let shards = capacity.min(*self.random.pick(&SHARDS));
+        let permille = self.plan.restore_permille;
+        Some(Operation::Create {
+            name,
+            shards,
+            is_restored: 0 < permille && self.random.chance(permille),
+        })
     }
 
     fn send(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
-        let operation = (context.phase == Phase::Faults).then(|| self.draw(context.keyspaces));
-        let Some(operation) = operation.flatten() else { return self.finish(context, requests) };
+        let operation = match context.keyspaces.abandoned() {
+            Some(name) => Some(Operation::Drop { name: name.to_owned() }),
+            None if context.phase == Phase::Faults => self.draw(context.keyspaces),
+            None => None,
+        };
+        let Some(operation) = operation else { return self.finish(context, requests) };
         let at_us = context.now_us;
         let names = context.keyspaces.existing().map(|keyspace| keyspace.name.clone());
         requests.extend(names.map(WorldRequest::UpdateKeyspace));
@@ -100,11 +111,15 @@ impl Administrator {
             .log(Level::Faults, at_us, || format!("the administrator sends {operation:?}"));
         let session = self.connection.protocol();
         let sent = match &operation {
-            Operation::Create { name, shards } => {
+            Operation::Create { name, shards, is_restored } => {
                 requests.push(WorldRequest::RetireClients(name.clone()));
                 context.keyspaces.protected_names.remove(name);
                 self.groups += shards;
-                let options = KeyspaceOptions { shards: *shards, ..KeyspaceOptions::default() };
+                let options = KeyspaceOptions {
+                    shards: *shards,
+                    is_restored: *is_restored,
+                    ..KeyspaceOptions::default()
+                };
                 session.request(&KeyspaceRequest::Create { name, options })
             }
             Operation::Drop { name } => session.request(&KeyspaceRequest::Drop { name }),
@@ -171,7 +186,7 @@ fn requests_of<'k>(operation: &Operation, all: &'k mut Keyspaces) -> Option<&'k 
 
 impl Client for Administrator {
     fn on_wake(&mut self, context: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
-        if context.phase != Phase::Faults {
+        if context.phase != Phase::Faults && context.keyspaces.abandoned().is_none() {
             return self.connection.hang_up(requests);
         }
         if self.next_us <= context.now_us {

@@ -30,6 +30,8 @@ pub struct Caller {
     number: usize,
     random: Random,
     workload: Workload,
+    /// If there are any, it makes only these calls, and only at the member that its number selects.
+    pub(super) inspections: Vec<Request>,
     /// The share of its requests that etcd lacks.
     coordination_permille: u64,
     /// Only the binary protocol has fences.
@@ -90,6 +92,7 @@ impl Caller {
             number,
             random,
             workload,
+            inspections: Vec::new(),
             coordination_permille: if coordinates { plan.coordination_permille } else { 0 },
             locker: patience_us.map(|_| Locker::default()),
             think_us,
@@ -106,6 +109,9 @@ impl Caller {
     }
 
     fn draw(&mut self, context: &Context<'_>) -> Request {
+        if !self.inspections.is_empty() {
+            return self.random.pick(&self.inspections).clone();
+        }
         let Caller { random, workload, coordination_permille: permille, locker, .. } = self;
         if *permille == 0 || context.keyspaces.is_version_old || !random.chance(*permille) {
             return workload.draw(random, *context.seen);
@@ -265,6 +271,9 @@ impl Caller {
             }
         }
         context.coverage.on_call(call);
+        let is_backup =
+            call.revision().is_some() && self.inspections.first() == Some(&call.request);
+        context.coverage.add_many(Counter::BackupRead, is_backup.into());
         let (number, outcome) = (self.number, &call.outcome);
         context
             .trace
@@ -308,8 +317,10 @@ impl Client for Caller {
         }
         if self.connection.is_disconnected() {
             self.member = match context.phase {
-                Phase::Faults | Phase::Calm => context.random_member(&mut self.random),
-                Phase::Quiet | Phase::Probing => own,
+                Phase::Faults | Phase::Calm if self.inspections.is_empty() => {
+                    context.random_member(&mut self.random)
+                }
+                _ => own,
             };
             self.connection.connect(self.member, context.now_us, requests);
             return requests.push(WorldRequest::Wake(context.now_us + WAKE_US));

@@ -35,6 +35,8 @@ pub struct Keyspaces {
     known: BTreeMap<u64, Arc<KeyspaceRecord>>,
     /// The creation indexes of those whose files a member has begun to remove.
     dropped: BTreeSet<u64>,
+    /// The creation indexes of those whose restore was given up.
+    abandoned: BTreeSet<u64>,
     /// The requests, by name.
     pub requested: BTreeMap<String, Requested>,
     /// When authentication was turned on in the default keyspace, if it is certainly on now.
@@ -80,6 +82,17 @@ impl Keyspaces {
             return Err(violation(format!("keyspace {name} is removed, but no client dropped it")));
         }
         Ok(())
+    }
+
+    /// A client gives up the restore of the keyspace that the entry at `index` created.
+    pub fn on_abandoned(&mut self, index: u64) {
+        self.abandoned.insert(index);
+    }
+
+    /// The name of a keyspace that must be dropped, because its restore was given up.
+    pub fn abandoned(&self) -> Option<&str> {
+        let index = self.abandoned.difference(&self.dropped).next()?;
+        Some(&self.known[index].name)
     }
 
     /// How many keyspaces with this name were created, and how many were dropped.

@@ -1,7 +1,7 @@
 //! The clients of a simulator run. [`Clients`] creates them from the run's randomly drawn settings
 //! (its plan), and holds their timers and the record of their calls.
 //!
-//! There are nine kinds of client:
+//! There are ten kinds of client:
 //! - `caller` sends key-value and lease requests. Its `locker` writes under a fence.
 //! - `watcher` keeps a watch open.
 //! - `roamer` repeats a write or a renewal during an outage.
@@ -10,12 +10,14 @@
 //! - `maintainer` requests hashes, backups and defragmentations.
 //! - `downloader` reads backups slowly, and keeps them for the checker.
 //! - `administrator` creates and drops keyspaces, each of which gets clients of its own (`tenant`).
+//! - `restorer` sends a `backup` to a new keyspace.
 //! - `auth_switch` turns authentication on and off.
 //!
 //! `binary` is a separate client, for tests that drive a single simulated member directly.
 
 pub mod administrator;
 pub mod auth_switch;
+mod backup;
 pub mod binary;
 pub mod caller;
 pub mod downloader;
@@ -28,6 +30,7 @@ pub mod operator;
 pub mod peer_port;
 pub mod protocol;
 pub mod repeats;
+pub mod restorer;
 pub mod roamer;
 pub mod session;
 pub mod tenant;
@@ -46,6 +49,7 @@ use leader_mover::LeaderMover;
 use maintainer::Maintainer;
 use operator::Operator;
 use protocol::ProtocolKind;
+use restorer::Restorer;
 use roamer::Roamer;
 use session::{Client, WorldRequest};
 use shard::input::ListenerKind;
@@ -102,6 +106,7 @@ pub enum Program {
     Maintainer(Box<Maintainer>),
     Downloader(Box<Downloader>),
     Administrator(Box<Administrator>),
+    Restorer(Box<Restorer>),
     AuthSwitch(Box<AuthSwitch>),
 }
 
@@ -116,6 +121,7 @@ impl Program {
             Program::Maintainer(maintainer) => &mut **maintainer,
             Program::Downloader(downloader) => &mut **downloader,
             Program::Administrator(administrator) => &mut **administrator,
+            Program::Restorer(restorer) => &mut **restorer,
             Program::AuthSwitch(switch) => &mut **switch,
         }
     }
@@ -182,10 +188,16 @@ impl Clients {
         now_us: u64,
         random: &mut Random,
     ) {
-        let shards = (0..record.options.shards).map(|shard| Tenant::of(&record, shard, false));
-        let anonymous = record.root_password_hash.is_some().then(|| Tenant::of(&record, 0, true));
-        for tenant in shards.chain(anonymous) {
+        let is_restored = record.options.is_restored;
+        let restores_auth = is_restored && random.chance(RESTORED_AUTH_PERMILLE);
+        for shard in 0..record.options.shards {
+            let (mut tenant, number) = (Tenant::of(&record, shard, false), self.tenants.len());
+            let restorer = is_restored.then(|| tenant.restorer(plan, restores_auth, random));
             self.add_tenant(plan, tenant, now_us, random);
+            self.slots.extend(restorer.map(|it| ClientSlot::new(it, number)));
+        }
+        if record.root_password_hash.is_some() || restores_auth {
+            self.add_tenant(plan, Tenant::of(&record, 0, true), now_us, random);
         }
         self.keyspaces.on_created(record);
     }
@@ -208,7 +220,7 @@ impl Clients {
             if !it.is_anonymous && !self.is_dropped(tenant) {
                 for number in self.callers_of(tenant)..members {
                     let caller = it.caller(plan, number, plan.think_us, random);
-                    self.slots.push(ClientSlot::new(caller, tenant));
+                    self.slots.push(ClientSlot::new(Program::Caller(caller), tenant));
                 }
             }
         }
@@ -315,5 +327,7 @@ fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {
     clients
 }
 
+/// The share of restored backups that have authentication on.
+const RESTORED_AUTH_PERMILLE: u64 = 300;
 /// The factor by which a slow caller's longest pause between calls exceeds the usual one.
 const SLOW_FACTOR: u64 = 40;

@@ -76,6 +76,18 @@ pub struct Selection {
     pub logs_in: bool,
 }
 
+impl Selection {
+    /// Requests the group and the login, and returns the number of responses to wait for.
+    pub fn request(&self, session: &mut ClientSession) -> usize {
+        let select = KeyspaceRequest::Select { name: &self.name, id: 0 };
+        session.request_to(self.shard, &select).expect("it is small");
+        if self.logs_in {
+            session.request_to(self.shard, &LOGIN).expect("it is small");
+        }
+        1 + usize::from(self.logs_in)
+    }
+}
+
 impl ProtocolKind {
     /// Draws the protocol of a client of the default keyspace.
     pub fn draw(plan: &Plan, random: &mut Random) -> ProtocolKind {
@@ -122,15 +134,8 @@ impl BinarySession {
         let features = FEATURES
             | if repeats { FEATURE_FAILOVER | FEATURE_REPEATS | FEATURE_COORDINATION } else { 0 };
         let hello = ClientHello { client: "simulated", features, ..ClientHello::default() };
-        let (mut session, mut awaited) = (ClientSession::new(&hello), 0);
-        if let Some(Selection { name, shard, logs_in }) = &selection {
-            let select = KeyspaceRequest::Select { name, id: 0 };
-            session.request_to(*shard, &select).expect("it is small");
-            awaited = 1 + usize::from(*logs_in);
-            if *logs_in {
-                session.request_to(*shard, &LOGIN).expect("it is small");
-            }
-        }
+        let mut session = ClientSession::new(&hello);
+        let mut awaited = selection.as_ref().map_or(0, |it| it.request(&mut session));
         if repeats {
             session.request(&FailoverRequest::Conditions).expect("it is small");
             awaited += 1;

@@ -4,16 +4,20 @@
 //! Some tenants are busy, some pause for long enough that their group becomes quiescent between two
 //! calls, and some make no calls before the final probes.
 
+use std::sync::Arc;
+
 use api::keyspace::{KeyspaceRecord, shard_of};
 
-use super::Program;
 use super::caller::Caller;
 use super::grpc::GrpcOptions;
 use super::protocol::{ProtocolKind, Selection};
+use super::restorer::Restorer;
 use super::roamer::{Errand, Roamer};
 use super::watcher::Watcher;
 use super::workload::{Seen, Workload};
+use super::{Program, backup};
 use crate::check::History;
+use crate::check::restores::Backup;
 use crate::sim::faults::outage::OutageKind;
 use crate::sim::plan::Plan;
 use crate::sim::random::Random;
@@ -35,6 +39,8 @@ pub struct Tenant {
     pub history: History,
     /// The revisions that they have seen.
     pub seen: Seen,
+    /// What the group begins with, if it is restored.
+    pub backup: Option<Arc<Backup>>,
     /// What the keys begin with, so that they belong to the group's shard.
     pub(super) key_prefix: String,
 }
@@ -59,6 +65,24 @@ impl Tenant {
         }
     }
 
+    /// Draws the group's backup, and returns the client that restores it. With `has_auth`, the backup turns
+    /// authentication on.
+    pub(super) fn restorer(&mut self, plan: &Plan, has_auth: bool, random: &mut Random) -> Program {
+        let (Some(id), Some(selection)) = (self.group.hosted(), &mut self.selection) else {
+            unreachable!("only a created keyspace is restored")
+        };
+        let backup = self.backup.insert(Arc::new(backup::draw(plan, &self.key_prefix, random)));
+        let restorer = Restorer::new(
+            id.created_index(),
+            selection.clone(),
+            backup.clone(),
+            has_auth,
+            random.fork(),
+        );
+        selection.logs_in |= has_auth;
+        Program::Restorer(Box::new(restorer))
+    }
+
     /// Draws the clients that run from `now_us` on. A watcher of all keys comes first.
     pub(super) fn draw_clients(
         &mut self,
@@ -67,7 +91,7 @@ impl Tenant {
         random: &mut Random,
     ) -> Vec<Program> {
         if self.is_anonymous {
-            return vec![self.caller(plan, 0, ANONYMOUS_THINK_US, random)];
+            return vec![Program::Caller(self.caller(plan, 0, ANONYMOUS_THINK_US, random))];
         }
         let protocol = self.protocol(plan, random).without_slow_reads();
         let mut auditor = Watcher::auditor(0, random.fork(), &protocol);
@@ -82,7 +106,18 @@ impl Tenant {
                 (2, (least_us, BUSY_THINK_FACTOR * most_us))
             }
         };
-        let callers = (0..callers).map(|number| self.caller(plan, number, think_us, random));
+        let mut callers: Vec<_> =
+            (0..callers).map(|number| self.caller(plan, number, think_us, random)).collect();
+        if let Some(backup) = &self.backup {
+            auditor.skip_to(backup.compact_revision);
+            let think_us = *random.pick(&INSPECTOR_THINK_US);
+            for _ in 0..plan.members_max() {
+                let mut inspector = self.caller(plan, callers.len(), think_us, random);
+                inspector.inspections = backup::inspections(backup);
+                callers.push(inspector);
+            }
+        }
+        let callers = callers.into_iter().map(Program::Caller);
         std::iter::once(Program::Watcher(Box::new(auditor))).chain(callers).collect()
     }
 
@@ -133,13 +168,15 @@ impl Tenant {
         number: usize,
         think_us: (u64, u64),
         random: &mut Random,
-    ) -> Program {
+    ) -> Box<Caller> {
         let (size_max, shares) = (plan.value_size_bytes_max, plan.shares.clone());
         let mut workload = Workload::new(number as u64 + 1, plan.keys, size_max, shares);
         workload.key_prefix.clone_from(&self.key_prefix);
+        if let (0, Some(backup)) = (number, &self.backup) {
+            backup.leases.keys().for_each(|id| workload.on_granted(*id));
+        }
         let protocol = self.protocol(plan, random);
-        let caller = Caller::new(number, random.fork(), &protocol, workload, think_us, plan);
-        Program::Caller(Box::new(caller))
+        Box::new(Caller::new(number, random.fork(), &protocol, workload, think_us, plan))
     }
 
     fn protocol(&self, plan: &Plan, random: &mut Random) -> ProtocolKind {
@@ -160,5 +197,8 @@ impl Tenant {
 /// The pauses of a caller that does not log in. They are short, so that it finds a moment without
 /// authentication.
 const ANONYMOUS_THINK_US: (u64, u64) = (1_000, 200_000);
+/// The pauses of the callers that read a restored backup at each member. The longer ones let the group
+/// become quiescent.
+const INSPECTOR_THINK_US: [(u64, u64); 2] = [(1_000, 400_000), (1_000, 2_000_000)];
 /// The factor by which a busy caller's longest pause exceeds that of the default keyspace's callers.
 const BUSY_THINK_FACTOR: u64 = 3;

@@ -72,6 +72,11 @@ impl Watcher {
         Watcher { is_auditor: true, ..watcher }
     }
 
+    /// Skips the revisions that a compaction has removed before the watcher begins.
+    pub fn skip_to(&mut self, compact_revision: i64) {
+        self.next = self.next.max(compact_revision);
+    }
+
     /// A watcher of all keys that begins at `member`, and tries the next one only after an error.
     pub fn loyal(member: usize, random: Random, protocol: &ProtocolKind) -> Watcher {
         Watcher {

@@ -21,6 +21,7 @@ mod outage;
 mod paging;
 mod recovery;
 mod repeats;
+mod restores;
 mod round_trips;
 mod semantics;
 mod standby;
@@ -100,6 +101,7 @@ pub fn all() -> Vec<&'static Mutant> {
         outage::MUTANTS,
         repeats::MUTANTS,
         coordination::MUTANTS,
+        restores::MUTANTS,
     ];
     lists.into_iter().flatten().collect()
 }
