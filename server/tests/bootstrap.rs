@@ -228,6 +228,7 @@ fn an_explicit_peer_port_that_is_in_use_is_an_error() {
     let (code, log) = run_to_exit(base.path(), ports, &[]);
     assert_eq!(code, 1);
     assert!(log.contains(&format!("listen tcp 127.0.0.1:{}", ports[1])), "{log}");
+    assert!(log.contains("choose a free port"), "{log}");
 }
 
 /// Wrong flags in a start that fails must leave no trace in the identity file.

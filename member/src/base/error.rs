@@ -21,7 +21,10 @@ pub enum StartError {
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     /// A listener cannot be bound. The text starts like etcd's.
-    #[error("listen tcp {address}: {error}")]
+    #[error(
+        "listen tcp {address}: {error}; choose a free port of this host with --listen-client-urls, \
+         or with the other --listen flag that has this address"
+    )]
     Listen {
         /// The address from the listen URL.
         address: String,

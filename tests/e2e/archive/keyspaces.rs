@@ -116,7 +116,8 @@ fn a_single_backup_names_the_keyspaces_that_it_leaves_out() {
     assert_eq!(save(&[]), "");
     ctl(&member).ok("keyspace create orders");
     ctl(&member).ok("keyspace create users --shards 2");
-    let note = "Note: the backup holds one keyspace; use --keyspace to save";
+    let note = "Note: the backup holds one keyspace; use --keyspace, or a fixed keyspace's own \
+                port, to save";
     assert_eq!(save(&[]), format!("{note} orders, users\n"));
     assert_eq!(save(&["--keyspace=orders"]), format!("{note} default, users\n"));
 }

@@ -131,7 +131,10 @@ fn a_restore_serves_nothing_until_it_is_complete_and_outlasts_kills() {
     assert!(shell.keys("--keyspace copy") == original);
 
     let (_, note) = shell.run("--keyspace copy snapshot save second.db");
-    assert!(note.contains("use --keyspace to save default"), "{note}");
+    assert!(
+        note.contains("use --keyspace, or a fixed keyspace's own port, to save default"),
+        "{note}"
+    );
     assert_eq!(shell.summary("second.db"), shell.summary("first.db"));
     let (ttl, _) = shell.run(&format!("--keyspace copy lease timetolive {LEASE:x}"));
     assert!(ttl.contains("TTL(3600s), remaining(3"), "{ttl}");

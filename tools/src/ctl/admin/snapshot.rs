@@ -18,7 +18,7 @@ use net::etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 
 use super::client::{AdminClient, within};
 use super::exactly;
-use super::others::{self, note};
+use super::others::{self, CHOOSE, note};
 use crate::common::directions::is_archive;
 use crate::common::failure::{EXIT_INTERRUPTED, Failure};
 use crate::common::part_file::PartFile;
@@ -72,7 +72,7 @@ pub(super) async fn run(command: SnapshotCommand, ctl: &Invocation) -> Result<()
         printer.show(&format!("Server version {version}"))?;
     }
     if let Some(others) = others::names(options).await {
-        note(&format!("the backup holds one keyspace; use --keyspace to save {others}"));
+        note(&format!("the backup holds one keyspace; {CHOOSE} to save {others}"));
     }
     Ok(())
 }
