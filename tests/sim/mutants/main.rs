@@ -8,12 +8,13 @@
 mod list;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Instant;
 
-use clap::Parser;
-use list::{Edit, Tests, all};
+use clap::{Parser, ValueEnum};
+use list::{Edit, Mutant, Tests, all};
 
 /// The crates that mutants may edit.
 const CRATES: [&str; 4] = ["raft", "engine", "net", "shard"];
@@ -31,17 +32,17 @@ pub(crate) mod mutant {
 
 /// Checks that the simulator and the scripted tests detect each of a list of deliberate bugs.
 ///
-/// The exit status is 1 if a mutant survives or no longer applies to the sources, or if a test or
-/// seed fails with no mutant enabled.
+/// The exit status is 1 if a mutant survives or no longer applies to the sources, or if the test or
+/// seed that detects it also fails with no mutant enabled.
 #[derive(Debug, Parser)]
 #[command(name = "mutants")]
 struct Options {
     /// Number of seeds that a mutant must pass to count as a survivor
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     seeds: u64,
-    /// Number of seeds to run first with no mutant enabled, for each cluster size and focus
-    #[arg(long = "control", value_name = "N", default_value_t = 20)]
-    control_seeds: u64,
+    /// Run only the mutants that seeds detect, or only those that tests detect
+    #[arg(long = "by", value_enum)]
+    detector: Option<Detector>,
     /// Run only the mutants whose name or test contains this text
     #[arg(long, value_name = "WORDS")]
     only: Option<String>,
@@ -51,6 +52,21 @@ struct Options {
     /// Print each mutant's number, name, cluster size, focus or test, and rule, and exit
     #[arg(long = "list")]
     is_listing: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+enum Detector {
+    Seeds,
+    Tests,
+}
+
+impl Options {
+    fn selects(&self, mutant: &Mutant) -> bool {
+        let only = self.only.as_deref().unwrap_or("");
+        let detector = if mutant.tests().is_some() { Detector::Tests } else { Detector::Seeds };
+        (mutant.name.contains(only) || mutant.focus.contains(only))
+            && self.detector.is_none_or(|selected| selected == detector)
+    }
 }
 
 fn main() -> ExitCode {
@@ -75,7 +91,7 @@ fn fail(message: &str) -> ExitCode {
 
 fn print_list() {
     for (number, mutant) in all().into_iter().enumerate() {
-        let list::Mutant { name, rule, members, focus, .. } = mutant;
+        let Mutant { name, rule, members, focus, .. } = mutant;
         println!("{number} | {name} | {members} | {focus} | {rule}");
     }
 }
@@ -124,7 +140,7 @@ fn remove_unlisted(folder: &Path, is_listed: &dyn Fn(&Path) -> bool) -> std::io:
 fn mutate(name: &str, bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
     let is_switch = CRATES.iter().any(|package| name == format!("{package}/src/lib.rs"));
     let mutants = all();
-    let edits_of = |(number, mutant): (usize, &&'static list::Mutant)| {
+    let edits_of = |(number, mutant): (usize, &&'static Mutant)| {
         let mutant = *mutant;
         mutant.edits.iter().map(move |edit: &Edit| (number, mutant.name, edit))
     };
@@ -206,14 +222,8 @@ fn build_simulator(work_dir: &Path) -> Result<(), String> {
 }
 
 fn run_all(work_dir: &Path, options: &Options) -> ExitCode {
-    let only = options.only.as_deref().unwrap_or("");
-    let selected = || {
-        all()
-            .into_iter()
-            .enumerate()
-            .filter(|(_, it)| it.name.contains(only) || it.focus.contains(only))
-    };
-    let runs_seeds = 0 < options.control_seeds || selected().any(|(_, it)| it.tests().is_none());
+    let selected = || all().into_iter().enumerate().filter(|(_, mutant)| options.selects(mutant));
+    let runs_seeds = selected().any(|(_, mutant)| mutant.tests().is_none());
     if runs_seeds && let Err(message) = build_simulator(work_dir) {
         return fail(&message);
     }
@@ -222,30 +232,6 @@ fn run_all(work_dir: &Path, options: &Options) -> ExitCode {
     if let Some(failure) = tests.into_iter().find_map(|tests| run_tests(work_dir, tests, None)) {
         return fail(&format!("failed with no mutant enabled: {failure}"));
     }
-    let sizes: &[usize] = if options.control_seeds == 0 { &[] } else { &[1, 3, 5] };
-    let focuses = [
-        "swarm",
-        "duels",
-        "power",
-        "leases",
-        "watches",
-        "rot",
-        "disk",
-        "decay",
-        "divergence",
-        "members",
-        "recovery",
-        "paging",
-        "keyspaces",
-        "outage",
-    ];
-    for (members, focus) in sizes.iter().flat_map(|m| focuses.map(|focus| (*m, focus))) {
-        let control = run(simulator, None, (members, focus), options.control_seeds, options);
-        match control {
-            Some(failure) => return fail(&format!("failed with no mutant enabled: {failure}")),
-            None => println!("no mutant, {members} members, {focus}: all seeds passed"),
-        }
-    }
     let (mut tried, mut survivors) = (0, 0);
     for (number, mutant) in selected() {
         tried += 1;
@@ -253,8 +239,13 @@ fn run_all(work_dir: &Path, options: &Options) -> ExitCode {
         let (failure, passed) = match mutant.tests() {
             Some(tests) => (run_tests(work_dir, tests, Some(number)), mutant.focus.to_owned()),
             None => {
-                let (plan, seeds) = ((mutant.members, mutant.focus), options.seeds);
-                (run(simulator, Some(number), plan, seeds, options), format!("{seeds} seeds"))
+                let failure = run(simulator, mutant, Some(number), 0..options.seeds, options);
+                if let Some((seeds, _)) = &failure
+                    && let Some((_, reason)) = run(simulator, mutant, None, seeds.clone(), options)
+                {
+                    return fail(&format!("failed with no mutant enabled: {reason}"));
+                }
+                (failure.map(|(_, reason)| reason), format!("{} seeds", options.seeds))
             }
         };
         let took_s = began.elapsed().as_secs_f64();
@@ -270,25 +261,23 @@ fn run_all(work_dir: &Path, options: &Options) -> ExitCode {
     ExitCode::from(u8::from(0 < survivors))
 }
 
-/// Runs seeds of the simulator and describes the first failure. Returns `None` if all pass.
+/// Runs seeds with a mutant's size and focus. Unless all pass, it returns the seeds that repeat the
+/// first failure, and its description.
 fn run(
     simulator: &Path,
-    mutant: Option<usize>,
-    (members, focus): (usize, &str),
-    seeds: u64,
+    Mutant { members, focus, .. }: &Mutant,
+    enabled: Option<usize>,
+    seeds: Range<u64>,
     options: &Options,
-) -> Option<String> {
-    if seeds == 0 {
-        return None;
-    }
+) -> Option<(Range<u64>, String)> {
     let mut command = Command::new(simulator);
-    command.args(["--seeds", &format!("0..{seeds}"), "--members", &members.to_string()]);
+    command.args(["--seeds", &format!("{seeds:?}"), "--members", &members.to_string()]);
     command.args(["--focus", focus]);
     if let Some(threads) = &options.threads {
         command.args(["--threads", &threads.to_string()]);
     }
     command.env_remove("SIM_MUTANT").stdin(Stdio::null());
-    if let Some(number) = mutant {
+    if let Some(number) = enabled {
         command.env("SIM_MUTANT", number.to_string());
     }
     let output = command.output().expect("the simulator was built just now");
@@ -300,7 +289,8 @@ fn run(
     let (seed, reason) = first_failure(&stdout, &stderr)
         .unwrap_or(("unknown", stderr.trim().lines().next().unwrap_or("no output")));
     let reason: String = reason.chars().take(100).collect();
-    Some(format!("seed {seed} | {members} | {focus} | {reason}"))
+    let failing = seed.parse().map_or(seeds, |seed: u64| seed..seed + 1);
+    Some((failing, format!("seed {seed} | {members} | {focus} | {reason}")))
 }
 
 /// Finds the failing seed and the first line of its violation or panic in the simulator's output.
@@ -350,7 +340,7 @@ mod tests {
     #[test]
     fn every_named_test_exists() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ has a parent");
-        for tests in all().into_iter().filter_map(list::Mutant::tests) {
+        for tests in all().into_iter().filter_map(Mutant::tests) {
             let Some(name) = tests.name.and_then(|name| name.rsplit("::").next()) else { continue };
             let mut grep = Command::new("git");
             grep.args(["grep", "-qF", &format!("fn {name}()"), "--", tests.package]);
