@@ -13,10 +13,14 @@ long_suites=(cluster etcd crash hostile memory operations histories drills coord
 # information, and one codegen unit takes the least CPU time.
 export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1
 export CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_BUILD_OVERRIDE_DEBUG=0
+# With huge pages in its allocator, rustc takes about a tenth less time.
+export MALLOC_CONF=thp:always,metadata_thp:always RUSTC_WRAPPER=$PWD/.ci/rustc.sh
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 tools=$(mktemp -d)
 mkdir "$tools/bin" "$tools/releases"
 PATH="$PATH:$tools/bin"
+# A release never changes, so its server is kept between runs, as Go keeps etcd's compiled packages.
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/corestone
 export CORESTONE_TEST_RELEASES="$tools/releases" CORESTONE_TEST_SKIPS="$tools/skips"
 : >"$CORESTONE_TEST_SKIPS"
 
@@ -32,7 +36,7 @@ fail() {
 run_stages() {
     local stage
     for stage; do
-        has "stage_$stage" || fail "there is no stage $stage; the end of $0 lists them"
+        has "stage_$stage" || fail "there is no stage $stage; $0 lists them"
         step "$stage"
         "stage_$stage"
     done
@@ -122,21 +126,32 @@ release_names() {
     entries_of tests/releases.txt | cut -d ' ' -f 1
 }
 
-# Builds the server of the release $1 as the file $2, with any further flags for rustc. It is built in the same
-# target directory, and only its binary gets panic=abort, so that all releases share their dependencies. The
-# wrapper does nothing, but gives the release's own crates other file names; without it, cargo would take them
-# for this tree's.
-build_release() {
-    local commit
-    commit=$(awk -v name="$1" '$1 == name { print $2 }' tests/releases.txt)
+# Compiles the server of the commit $1, with any further flags for rustc. It is built in the same target
+# directory, and only its binary gets panic=abort, so that all releases share their dependencies. The wrapper
+# does nothing, but gives the release's own crates other file names; without it, cargo would take them for
+# this tree's.
+compile_release() {
     mkdir -p "$tools/$1"
     # Two releases may report one version, so their files get the time of unpacking, which makes cargo
     # compile them.
-    git archive "$commit" | tar -x --touch -C "$tools/$1"
+    git archive "$1" | tar -x --touch -C "$tools/$1"
     (cd "$tools/$1/server" && CARGO_PROFILE_DEV_PANIC=unwind RUSTC_WORKSPACE_WRAPPER=/usr/bin/env \
-        cargo rustc --locked --quiet --target-dir "$target" --bin corestone -- -C panic=abort "${@:3}")
-    mv "$target/debug/corestone" "$2"
-    step "release $1 is built"
+        cargo rustc --locked --quiet --target-dir "$target" --bin corestone -- -C panic=abort "${@:2}")
+}
+
+# Provides the server of the release $1 as the file $2. Further arguments are flags for rustc.
+build_release() {
+    local commit kept
+    commit=$(awk -v name="$1" '$1 == name { print $2 }' tests/releases.txt)
+    kept=$cache/$commit-$({ rustc -vV && declare -f compile_release && echo "${@:3}"; } | sha256sum | cut -c 1-12)
+    if [ ! -f "$kept" ]; then
+        compile_release "$commit" "${@:3}"
+        install -D "$target/debug/corestone" "$kept.$$"
+        rm "$target/debug/corestone"
+        mv "$kept.$$" "$kept"
+        step "release $1 is built"
+    fi
+    cp "$kept" "$2"
 }
 
 # Builds the server of each named release for the tests.
@@ -154,6 +169,15 @@ build_tests() {
     cargo test --workspace --no-run --quiet
     cp "$target/debug/corestone" "$tools/corestone"
     export CORESTONE_TEST_BINARY="$tools/corestone"
+}
+
+# From the seed $1 on, runs $2 seeds of the simulator without a focus, and then $3 with each focus.
+simulate() {
+    local sim=$target/debug/sim focused=$(($1 + $2)) focuses status=0
+    focuses=$("$sim" --list-focuses | wc -l)
+    "$sim" --keep-going --seeds "$1..$focused" || status=$?
+    "$sim" --keep-going --seeds "$focused..$((focused + $3 * focuses))" --rotate-focus || status=$?
+    return "$status"
 }
 
 # Installs and builds what the suites use. A test that lacks a tool records a skip.

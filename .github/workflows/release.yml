@@ -7,15 +7,14 @@ permissions:
   contents: read
 jobs:
   test:
-    strategy:
-      matrix:
-        command: [.ci/run, .ci/nightly suites, .ci/nightly upstream, .ci/nightly packages install]
     uses: ./.github/workflows/script.yml
     with:
-      command: ${{ matrix.command }}
-      minutes: 360
+      command: .ci/run
+      minutes: 90
+  nightly:
+    uses: ./.github/workflows/nightly.yml
   package:
-    needs: test
+    needs: [test, nightly]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     permissions:

@@ -10,26 +10,12 @@ set -euo pipefail
 
 [[ ${1:-} =~ ^(common|e2e|robustness)$ ]] || { sed -n '2,8s/^# \{0,1\}//p' "$0"; exit 2; }
 suite=$1 pattern=${2:-.}
-here=$(dirname "$(realpath "$0")")
-work=$(realpath -m "${WORK:-$(mktemp -d)}")
-# shellcheck source=tests/skip.sh
-source "$here/../skip.sh"
-
-# The tests use fixed ports, and one that times out leaves its members running.
-isolated() {
-    local user=()
-    [ "$(id -u)" = 0 ] || user=(--map-root-user)
-    unshare "${user[@]}" --net --pid --fork --mount-proc --kill-child \
-        sh -c 'ip link set lo up && exec "$@"' - "$@"
-}
+# shellcheck source=tests/upstream/common.sh
+source "$(dirname "$0")/common.sh"
 
 install_server() {
-    local binary=${CORESTONE_TEST_BINARY:-} flags=
-    if [ -z "$binary" ]; then
-        cargo test --workspace --no-run --test bootstrap --manifest-path "$here/../../Cargo.toml"
-        binary=${CARGO_TARGET_DIR:-$here/../../target}/debug/corestone
-    fi
-    cp "$binary" "$work/bin/corestone"
+    local flags=
+    copy_server
     # The robustness checker reads the complete log after the run.
     [ "$suite" != robustness ] || flags=--log-retention=all
     cat >"$work/bin/etcd" <<WRAPPER
@@ -71,7 +57,7 @@ install_server
 install_tools
 build_suite
 
-export CORESTONE="$work/bin/corestone" TMPDIR="$work/tmp" RESULTS_DIR="$work/results"
+export TMPDIR="$work/tmp" RESULTS_DIR="$work/results"
 cd "$work/etcd/tests/$suite"
 top_level=${pattern%%/*}
 names=$(isolated "$work/$suite.test" -test.list "$top_level")

@@ -1,0 +1,9 @@
+#!/usr/bin/env bash
+# A wrapper for rustc. Cargo optimises a package's tests like its library, which for most of them takes far
+# longer than they run. This optimises only the tests that do much work in their own code.
+set -euo pipefail
+case "${CARGO_CRATE_NAME:-} $* " in
+    engine\ * | http2\ * | model\ * | net\ * | storage\ *) exec "$@" ;;
+    *" --test "*) exec "$@" -C opt-level=0 ;;
+    *) exec "$@" ;;
+esac
