@@ -18,8 +18,10 @@ pub(crate) struct Failure {
 /// What has gone wrong, however the message has been reworded since.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// No endpoint took the request.
-    Unreachable,
+    /// No endpoint took the request. An attempt has stalled if it got no response or found no leader.
+    Unreachable {
+        has_stalled: bool,
+    },
     /// The request ran out of time, or found no leader.
     Stalled,
     /// Any other status. In etcd's API, its whole message is what identifies it.
@@ -83,7 +85,11 @@ impl Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let cause = match &error {
-            Error::Unreachable { .. } => Cause::Unreachable,
+            // The client's released error type has this only in its text.
+            Error::Unreachable { reason } => {
+                let stalls = ["deadline exceeded", "timed out", "no leader"];
+                Cause::Unreachable { has_stalled: stalls.iter().any(|it| reason.contains(it)) }
+            }
             Error::Timeout => Cause::Stalled,
             Error::Status { code, message } => Cause::of_status(*code, message),
             Error::LoginRefused { message } | Error::WatchCanceled { reason: message } => {
@@ -104,6 +110,13 @@ impl From<io::Error> for Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refused_certificate_is_no_stall() {
+        let of = |reason: &str| Failure::from(Error::Unreachable { reason: reason.into() }).cause;
+        assert_eq!(of("invalid peer certificate"), Cause::Unreachable { has_stalled: false });
+        assert_eq!(of("context deadline exceeded"), Cause::Unreachable { has_stalled: true });
+    }
 
     #[test]
     fn the_cause_does_not_depend_on_the_wording() {

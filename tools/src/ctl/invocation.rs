@@ -54,7 +54,7 @@ impl Invocation {
         let is_about_lease =
             matches!(command, CtlCommand::Lease(List | Timetolive { .. } | KeepAlive { .. }));
         let has_no_login = options.credentials.is_some()
-            && (failure.cause == Cause::Unreachable || failure.is(&AUTH_FAILED));
+            && (matches!(failure.cause, Cause::Unreachable { .. }) || failure.is(&AUTH_FAILED));
         if program == Program::Etcdctl
             && failure.code == EXIT_ERROR
             && (is_about_lease || has_no_login)

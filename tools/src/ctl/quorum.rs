@@ -25,8 +25,8 @@ pub(super) async fn diagnose(failure: &Failure, options: &ScopedOptions) -> Opti
     let may_serve = match failure.cause {
         Cause::Stalled => true,
         // Only a login needs a quorum to connect. Asking a member that hangs would just delay the error.
-        Cause::Unreachable => options.credentials.is_some(),
-        Cause::Status(_) | Cause::Other => return None,
+        Cause::Unreachable { has_stalled: true } => options.credentials.is_some(),
+        Cause::Unreachable { has_stalled: false } | Cause::Status(_) | Cause::Other => return None,
     };
     let limit = LIMIT.min(options.connect_timeout / 2);
     if may_serve

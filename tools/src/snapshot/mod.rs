@@ -24,6 +24,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use member::base::secrets::redact;
 use member::config::{self, Invocation, Settings};
 use member::restore::contents::{Contents, REVISION_MAX};
 use member::restore::destination::Destination;
@@ -154,7 +155,7 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => {
             let message =
                 directions::misplaced(file, &[Kind::File]).unwrap_or_else(|| error.with_remedy());
-            let _ = writeln!(io::stderr(), "Error: {message}");
+            let _ = writeln!(io::stderr(), "Error: {}", redact(&message));
             ExitCode::FAILURE
         }
     }
