@@ -5,6 +5,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::time::Duration;
 
 use serde_json::Value;
 
@@ -39,14 +40,18 @@ pub fn get(url: &str, path: &str) -> Response {
 
 /// For a server that may be down.
 pub fn try_get(url: &str, path: &str) -> io::Result<Response> {
-    exchange(url, &format!("GET {path}"), "", "")
+    get_within(TIMEOUT, url, path)
+}
+
+pub fn get_within(limit: Duration, url: &str, path: &str) -> io::Result<Response> {
+    exchange(limit, url, &format!("GET {path}"), "", "")
 }
 
 /// `headers` are further lines of the request, each with its `\r\n`.
 #[track_caller]
 pub fn post(url: &str, path: &str, headers: &str, body: &str) -> Response {
     let headers = format!("{headers}Content-Length: {}\r\n", body.len());
-    exchange(url, &format!("POST {path}"), &headers, body).expect(path)
+    exchange(TIMEOUT, url, &format!("POST {path}"), &headers, body).expect(path)
 }
 
 /// The header for a token, or nothing for an empty one.
@@ -54,11 +59,17 @@ pub fn authorization(token: &str) -> String {
     if token.is_empty() { String::new() } else { format!("Authorization: {token}\r\n") }
 }
 
-fn exchange(url: &str, start: &str, headers: &str, body: &str) -> io::Result<Response> {
+fn exchange(
+    limit: Duration,
+    url: &str,
+    start: &str,
+    headers: &str,
+    body: &str,
+) -> io::Result<Response> {
     let address = url.trim_start_matches("http://");
     let mut socket = TcpStream::connect(address)?;
-    socket.set_read_timeout(Some(TIMEOUT))?;
-    socket.set_write_timeout(Some(TIMEOUT))?;
+    socket.set_read_timeout(Some(limit))?;
+    socket.set_write_timeout(Some(limit))?;
     let head = format!("{start} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{headers}");
     socket.write_all(format!("{head}\r\n{body}").as_bytes())?;
     let mut text = String::new();

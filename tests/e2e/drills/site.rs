@@ -98,8 +98,8 @@ impl Host {
 
     /// The response to an HTTP request without TLS. It is an error unless its status is 200.
     pub fn get(&self, path: &str) -> Result<String, String> {
-        let response =
-            http::try_get(&self.member.client_url(), path).map_err(|it| it.to_string())?;
+        let response = http::get_within(TIMEOUT, &self.member.client_url(), path)
+            .map_err(|it| it.to_string())?;
         if response.status == 200 { Ok(response.text) } else { Err(response.text) }
     }
 

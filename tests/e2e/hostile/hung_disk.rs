@@ -149,7 +149,7 @@ pub fn read_all(member: &Member) -> Vec<Error> {
 }
 
 fn is_ok(member: &Member, path: &str) -> bool {
-    http::get(&member.client_url(), path).text.starts_with("HTTP/1.1 200")
+    http::get_within(crate::TIMEOUT, &member.client_url(), path).expect(path).status == 200
 }
 
 /// The first call, with a working disk, makes the pages of one key hot.
