@@ -5,6 +5,7 @@
 #[path = "tidy/imports.rs"]
 mod imports;
 
+use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
@@ -388,6 +389,19 @@ fn releases_have_names_of_their_own() {
 }
 
 #[test]
+fn each_nightly_stage_is_run_and_has_a_record() {
+    let names = |pattern: &str, path: &str| {
+        let (pattern, text) = (regex(pattern), text_of(path).expect(path));
+        let found = pattern.captures_iter(text).map(|it| it.extract::<1>().1[0]);
+        found.flat_map(str::split_whitespace).collect::<BTreeSet<_>>()
+    };
+    let defined = names(r"(?m)^stage_(\w+)\(", ".ci/nightly");
+    assert_eq!(names(r"(?m)^stages=\(([^)]+)", ".ci/nightly"), defined);
+    let row = r"(?m)^\| `(\w+)` \| (?:`[0-9a-f]{8}`|Not yet) \|";
+    assert_eq!(names(row, "tests/TRACK_RECORD.md"), defined);
+}
+
+#[test]
 fn skips_are_recorded() {
     let printed = regex(r#"["'`](\\n)?skipped:"#);
     check_lines(|file, line| {
@@ -406,7 +420,7 @@ fn troubleshooting_quotes_messages_that_exist() {
     let source: String = sources.map(|file| continuation.replace_all(&file.text, "")).collect();
     let quoted = regex(r#""([^"]+)""#);
     check_lines(|file, line| {
-        let quotes_messages = file.path.starts_with("docs/troubleshooting");
+        let quotes_messages = file.path.ends_with("/troubleshooting.md");
         let first_cell = line.split('|').nth(1).filter(|_| quotes_messages);
         let messages = quoted.captures_iter(first_cell.unwrap_or_default());
         let missing = messages.filter(|message| !source.contains(&message[1]));
