@@ -50,8 +50,13 @@ pub fn get_within(limit: Duration, url: &str, path: &str) -> io::Result<Response
 /// `headers` are further lines of the request, each with its `\r\n`.
 #[track_caller]
 pub fn post(url: &str, path: &str, headers: &str, body: &str) -> Response {
+    try_post(url, path, headers, body).expect(path)
+}
+
+/// For a server that may stop before it responds.
+pub fn try_post(url: &str, path: &str, headers: &str, body: &str) -> io::Result<Response> {
     let headers = format!("{headers}Content-Length: {}\r\n", body.len());
-    exchange(TIMEOUT, url, &format!("POST {path}"), &headers, body).expect(path)
+    exchange(TIMEOUT, url, &format!("POST {path}"), &headers, body)
 }
 
 /// The header for a token, or nothing for an empty one.

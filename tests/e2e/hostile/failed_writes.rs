@@ -35,8 +35,8 @@ pub fn of_the_wal(program: &Program, file_system: &'static str) {
     }
     disk.fail();
     member.resume();
-    let response = http::post(&member.client_url(), "/v3/kv/put", "", r#"{"key":"YQ=="}"#).text;
-    assert!(!response.contains("200 OK"), "{response}");
+    let response = http::try_post(&member.client_url(), "/v3/kv/put", "", r#"{"key":"YQ=="}"#);
+    assert!(!response.as_ref().is_ok_and(|it| it.status == 200), "{response:?}");
     assert_recovers(member, disk, witness, "WAL");
 }
 
