@@ -197,6 +197,14 @@ fn long_intervals_are_written_early_through_power_cuts_and_rot() {
     panic!("no seed reached {unreached:?}");
 }
 
+/// A write arrives during the replay after a repair, behind one of its connection that waits for a page.
+#[test]
+fn a_replay_refuses_no_write() {
+    let report = run(Plan::focused(202_701_010_604, 3, Focus::Intervals), Level::Silent, false);
+    assert_eq!(report.violation, None);
+    assert!(0 < report.coverage.count(Counter::EarlyWriteRebuilt), "{}", report.coverage);
+}
+
 #[test]
 fn failed_writes_that_stay_in_the_cache_are_not_recovered() {
     let mut coverage = Coverage::default();

@@ -137,12 +137,10 @@ impl Writes {
         {
             return self.proposals.propose_within_capacity(cx, command, waiter, charge);
         }
-        if !cx.store.is_open() {
-            // No check is possible now, and the write must not pass an earlier one that waits.
-            if matches!(waiter, Waiter::Call { origin, .. } if self.preflights.has_writes_of(origin))
-            {
-                return Err(Unavailable::TooManyRequests);
-            }
+        // No check is possible in a closed store, but a write must not pass an earlier one that waits.
+        if !cx.store.is_open()
+            && !matches!(waiter, Waiter::Call { origin, .. } if self.preflights.has_writes_of(origin))
+        {
             return self.proposals.propose_within_capacity(cx, command, waiter, charge);
         }
         self.preflights.begin(cx, &mut self.proposals, command, waiter, charge)

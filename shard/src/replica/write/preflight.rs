@@ -190,6 +190,8 @@ impl Preflights {
         };
         let mut pages = PageCheck::default();
         let checked = match is_needed(&cx.engine, &cx.repair) {
+            // The check runs when the store is open again.
+            true if !cx.store.is_open() => Ok(false),
             true => {
                 pages.step(cx, &command, &mut WorkBudget::new(cx.step.part_of(CHECK_WORK_UNITS)))
             }
