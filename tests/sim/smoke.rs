@@ -198,8 +198,9 @@ fn long_intervals_are_written_early_through_power_cuts_and_rot() {
 }
 
 /// A write arrives during the replay after a repair, behind one of its connection that waits for a page.
+/// A later replay finds another corrupt page.
 #[test]
-fn a_replay_refuses_no_write() {
+fn a_replay_refuses_no_write_and_does_not_block() {
     let report = run(Plan::focused(202_701_010_604, 3, Focus::Intervals), Level::Silent, false);
     assert_eq!(report.violation, None);
     assert!(0 < report.coverage.count(Counter::EarlyWriteRebuilt), "{}", report.coverage);

@@ -9,7 +9,7 @@
 //! - Nothing reads the store until the replay has reached the entry that failed.
 //! - Responses and watch events of replayed entries are not sent again.
 //! - After the replay, normal operation resumes with the entry that failed.
-//! - A replay waits for pages that are not in memory, and does not block.
+//! - A replay waits for pages that are not in memory, and blocks only beside a corrupt page that gets no repair.
 
 use std::collections::VecDeque;
 
@@ -243,16 +243,24 @@ fn advance<M: PageMap>(
         if checkpoints.holds_entries(cx) {
             return Ok(Replayed::NotYet);
         }
-        let (replay, engine) = (current(&mut cx.store), &mut cx.engine);
         if budget.is_spent() {
             cx.step.run_again();
             return Ok(Replayed::NotYet);
         }
-        let mut applied = replay.apply_slice(engine, &cx.raft, &mut budget, true);
-        if matches!(applied, Err(ApplyError::Waiting(error)) if error.is_corruption()) {
-            // The entry may not need that page, and has been applied without it before.
-            applied = replay.apply_slice(engine, &cx.raft, &mut budget, false);
+        let mut apply = |cx: &mut Context<M>, is_checked| {
+            current(&mut cx.store).apply_slice(&mut cx.engine, &cx.raft, &mut budget, is_checked)
+        };
+        let mut applied = apply(cx, true);
+        if let Err(ApplyError::Waiting(error)) = applied
+            && error.is_corruption()
+        {
+            if cx.repair.pages.has(error.page.0) || cx.await_page(&error, Need::Read) {
+                return Ok(Replayed::NotYet);
+            }
+            // No repair comes. The entry may not need that page, and has been applied before.
+            applied = apply(cx, false);
         }
+        let (replay, engine) = (current(&mut cx.store), &mut cx.engine);
         match applied {
             Ok(()) => {}
             Err(ApplyError::Waiting(_)) => {
