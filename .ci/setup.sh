@@ -163,11 +163,11 @@ build_releases() {
     done
 }
 
-# Builds the quick suites, and with them the server under test. It is copied, because the build of a
-# release replaces the file.
+# Builds the suites that the arguments select, by default the quick ones, and with them the server under
+# test. It is copied, because the build of a release replaces the file.
 build_tests() {
-    cargo test --workspace --no-run --quiet
-    cp "$target/debug/corestone" "$tools/corestone"
+    cargo test --workspace --no-run --quiet "$@"
+    install "$target/debug/corestone" "$tools/corestone"
     export CORESTONE_TEST_BINARY="$tools/corestone"
 }
 
@@ -180,9 +180,8 @@ simulate() {
     return "$status"
 }
 
-# Installs and builds what the suites use. A test that lacks a tool records a skip.
-prepare_suites() {
-    once build_tests
+# Installs what the suites use. A test that lacks a tool records a skip.
+install_tools() {
     install_etcd_3_4 || skip "etcd 3.4 is not installed"
     compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || install_debian libfaketime
     has ip || install_debian iproute2
