@@ -73,7 +73,7 @@ for name in $names; do
         -test.run "^$name\$${pattern#"$top_level"}" >"$log" 2>&1 || true
     if grep -q '^testing: warning: no tests to run' "$log"; then
         continue
-    elif grep "^--- PASS: $name " "$log"; then
+    elif grep -a "^--- PASS: $name " "$log"; then
         passed=$((passed + 1))
     elif ! grep -q "^--- SKIP: $name " "$log"; then
         failed=$((failed + 1))
@@ -81,7 +81,7 @@ for name in $names; do
         tail -n 30 "$log"
     fi
     # Most of these need gofail failpoints or an older etcd in the same cluster.
-    if grep '^ *--- SKIP: ' "$log"; then
+    if grep -a '^ *--- SKIP: ' "$log"; then
         skip "etcd's suites skip some of their own tests"
     fi
 done

@@ -30,9 +30,9 @@ for package in etcd3 cacher storagebackend/factory; do
     else
         status=1
         echo "$package: FAILED, see $log"
-        grep '^ *--- FAIL' "$log" || tail -n 30 "$log"
+        grep -a '^ *--- FAIL' "$log" || tail -n 30 "$log"
     fi
-    if grep '^ *--- SKIP: ' "$log"; then
+    if grep -a '^ *--- SKIP: ' "$log"; then
         skip "Kubernetes' suites skip some of their own tests"
     fi
 done
