@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use api::wire::{Answer, ClusterRequest, Request, WatchCreateRequest};
-use api::{DeleteRangeRequest, PutRequest, RangeRequest};
+use api::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use engine::engine::Engine;
 use engine::page::heap::HeapPages;
 use engine::page::map::PAGE_SIZE_BYTES;
@@ -201,6 +201,34 @@ fn an_entry_that_needs_a_corrupt_page_is_applied_after_the_repair() {
         assert!(0 < repairs(&mut group, slot));
         assert_reads(&mut group, slot, &model);
     }
+    assert_equal_pages(&mut group);
+}
+
+#[test]
+fn an_entry_that_fails_halfway_is_applied_once() {
+    let (mut group, mut model) = written(3);
+    let (leader, follower) = (group.leader().unwrap(), group.follower());
+    let keys = [key(0), key(KEYS - 1)];
+    let gets = keys.each_ref().map(|key| RangeRequest { key, ..RangeRequest::default() });
+    let of_second_key = pages_that(&pages(&mut group, follower), |engine| {
+        engine.range(&gets[0]).is_ok() && engine.range(&gets[1]).is_err()
+    });
+    of_second_key.iter().for_each(|page| group.member(follower).alter_page(*page));
+
+    let puts = keys.iter().map(|key| PutRequest { key, value: b"new", ..PutRequest::default() });
+    let txn = TxnRequest { success: puts.map(RequestOp::Put).collect(), ..TxnRequest::default() };
+    let mut client = group.connect(leader);
+    write(&mut group, leader, &mut client, &[Request::Txn(txn)]);
+
+    let mut client = group.connect(follower);
+    for get in gets {
+        let (_, response) = group.call(follower, &mut client, &Request::Range(get)).unwrap();
+        let Answer::Range(range) = response else { panic!("{response:?}") };
+        assert_eq!(range.kvs.iter().map(|kv| kv.version).collect::<Vec<_>>(), [4]);
+    }
+    assert!(group.member(follower).log.iter().any(|line| line.contains("replaying")));
+    model.extend(keys.map(|key| (key, b"new".to_vec())));
+    assert_reads(&mut group, follower, &model);
     assert_equal_pages(&mut group);
 }
 

@@ -59,7 +59,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "an entry that hit a corrupt page is retried on its partial result",
         rule: "after an entry fails halfway, the store is rebuilt from the last checkpoint",
         members: 3,
-        focus: "rot",
+        focus: "tests invariants page_repair::an_entry_that_fails_halfway_is_applied_once",
         edits: &[edit(
             "shard/src/replica/repair/replay.rs",
             "    if !current(&mut cx.store).is_reopened {",
