@@ -27,10 +27,6 @@ mod semantics;
 mod standby;
 mod storage;
 
-/// The `focus` of a mutant that needs an interleaving that random seeds do not produce. Such a
-/// mutant is run against the tests in `tests/invariants`, whose test target has this name.
-pub const INVARIANTS: &str = "invariants";
-
 /// A deliberate bug.
 pub struct Mutant {
     /// What the mutated code does wrong.
@@ -39,34 +35,33 @@ pub struct Mutant {
     pub rule: &'static str,
     /// The size of the simulated cluster that detects the mutant. Tests ignore it.
     pub members: usize,
-    /// What detects the mutant: a `--focus` of the simulator, [`INVARIANTS`], or one test, written
-    /// as the three fields of [`Tests`] with spaces between them.
+    /// What detects the mutant: a `--focus` of the simulator, or one test, written as the three
+    /// fields of [`Test`] with spaces between them.
     pub focus: &'static str,
     /// The changes to the sources.
     pub edits: &'static [Edit],
 }
 
 impl Mutant {
-    /// The tests that detect the mutant, or `None` if the simulator does.
-    pub fn tests(&self) -> Option<Tests> {
+    /// The test that detects the mutant, or `None` if the simulator does.
+    pub fn test(&self) -> Option<Test> {
         match self.focus.split(' ').collect::<Vec<_>>()[..] {
-            [INVARIANTS] => Some(Tests { package: "tests", target: INVARIANTS, name: None }),
-            [package, target, name] => Some(Tests { package, target, name: Some(name) }),
+            [package, target, name] => Some(Test { package, target, name }),
             [_] => None,
             _ => panic!("\"{}\" is neither a focus nor a test", self.focus),
         }
     }
 }
 
-/// One test, or all tests of a target.
+/// A scripted test.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Tests {
+pub struct Test {
     /// The package's directory, which is its name without `corestone-`.
     pub package: &'static str,
     /// The suite, as in cargo's `--test`.
     pub target: &'static str,
     /// The test's name, with its module.
-    pub name: Option<&'static str>,
+    pub name: &'static str,
 }
 
 /// A text replacement in one source file.

@@ -14,7 +14,7 @@ use std::process::{Command, ExitCode, Stdio};
 use std::time::Instant;
 
 use clap::{Parser, ValueEnum};
-use list::{Edit, Mutant, Tests, all};
+use list::{Edit, Mutant, Test, all};
 
 /// The crates that mutants may edit.
 const CRATES: [&str; 4] = ["raft", "engine", "net", "shard"];
@@ -84,7 +84,7 @@ impl Options {
 
     fn selects(&self, mutant: &Mutant) -> bool {
         let only = self.only.as_deref().unwrap_or("");
-        let detector = if mutant.tests().is_some() { Detector::Tests } else { Detector::Seeds };
+        let detector = if mutant.test().is_some() { Detector::Tests } else { Detector::Seeds };
         (mutant.name.contains(only) || mutant.focus.contains(only))
             && self.detector.is_none_or(|selected| selected == detector)
     }
@@ -217,17 +217,17 @@ fn cargo(work_dir: &Path, package: &str, arguments: &[&str]) -> Command {
     cargo
 }
 
-/// Runs tests and describes the first failure. Returns `None` if all pass.
-fn run_tests(work_dir: &Path, tests: Tests, mutant: Option<usize>) -> Option<String> {
-    let Tests { package, target, name } = tests;
+/// Runs a test and describes its failure. Returns `None` if it passes.
+fn run_test(work_dir: &Path, test: Test, mutant: Option<usize>) -> Option<String> {
+    let Test { package, target, name } = test;
     let mut command = cargo(work_dir, package, &["test", "--test", target]);
-    command.args(["--", "--exact"]).args(name);
+    command.args(["--", "--exact", name]);
     command.envs(mutant.map(|number| ("SIM_MUTANT", number.to_string())));
     let output = command.output().expect("cargo has already run once");
     let text = String::from_utf8_lossy(&output.stdout);
     if output.status.success() {
-        let unknown = name.filter(|_| text.contains("running 0 tests"));
-        return unknown.map(|name| format!("{package} {target} | there is no test {name}"));
+        let is_unknown = text.contains("running 0 tests");
+        return is_unknown.then(|| format!("{package} {target} | there is no test {name}"));
     }
     let failed = text.lines().find_map(|line| line.strip_prefix("---- ")?.split(' ').next());
     Some(format!("{package} {target} | {}", failed.unwrap_or("the tests do not build")))
@@ -244,21 +244,21 @@ fn build_simulator(work_dir: &Path) -> Result<(), String> {
 
 fn run_all(work_dir: &Path, options: &Options) -> ExitCode {
     let selected = options.selection();
-    let runs_seeds = selected.iter().any(|(_, mutant)| mutant.tests().is_none());
+    let runs_seeds = selected.iter().any(|(_, mutant)| mutant.test().is_none());
     if runs_seeds && let Err(message) = build_simulator(work_dir) {
         return fail(&message);
     }
     let simulator = &work_dir.join("build/release/sim");
-    let tests: BTreeSet<Tests> = selected.iter().filter_map(|(_, mutant)| mutant.tests()).collect();
-    if let Some(failure) = tests.into_iter().find_map(|tests| run_tests(work_dir, tests, None)) {
+    let tests: BTreeSet<Test> = selected.iter().filter_map(|(_, mutant)| mutant.test()).collect();
+    if let Some(failure) = tests.into_iter().find_map(|test| run_test(work_dir, test, None)) {
         return fail(&format!("failed with no mutant enabled: {failure}"));
     }
     let (mut tried, mut survivors) = (0, 0);
     for (number, mutant) in selected {
         tried += 1;
         let began = Instant::now();
-        let (failure, passed) = match mutant.tests() {
-            Some(tests) => (run_tests(work_dir, tests, Some(number)), mutant.focus.to_owned()),
+        let (failure, passed) = match mutant.test() {
+            Some(test) => (run_test(work_dir, test, Some(number)), mutant.focus.to_owned()),
             None => {
                 let failure = run(simulator, mutant, Some(number), 0..options.seeds, options);
                 if let Some((seeds, _)) = &failure
@@ -373,10 +373,10 @@ mod tests {
     #[test]
     fn every_named_test_exists() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ has a parent");
-        for tests in all().into_iter().filter_map(Mutant::tests) {
-            let Some(name) = tests.name.and_then(|name| name.rsplit("::").next()) else { continue };
+        for test in all().into_iter().filter_map(Mutant::test) {
+            let name = test.name.rsplit("::").next().expect("a name has a last part");
             let mut grep = Command::new("git");
-            grep.args(["grep", "-qF", &format!("fn {name}()"), "--", tests.package]);
+            grep.args(["grep", "-qF", &format!("fn {name}()"), "--", test.package]);
             let status = grep.current_dir(root).status().expect("git runs");
             assert!(status.success(), "update the mutant that names the test {name}");
         }

@@ -3,7 +3,7 @@
 //!
 //! Source: the Raft thesis, chapters 3, 4, 6 and 10; docs/design/replication.md.
 
-use super::{INVARIANTS, Mutant, edit};
+use super::{Mutant, edit};
 
 const ELECTION: &str = "raft/src/node/election.rs";
 const REPLICATION: &str = "raft/src/node/replication.rs";
@@ -282,7 +282,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "an entry completes a request only in the process that proposed it",
         members: 3,
         // Proposal counters start at a random value, so they never collide in a random run.
-        focus: INVARIANTS,
+        focus: "tests invariants proposals::an_entry_of_an_earlier_incarnation_completes_no_request",
         edits: &[edit(
             "shard/src/replica/write/pending.rs",
             "if (id.member_id, id.incarnation) != (self.member_id, self.incarnation) {",

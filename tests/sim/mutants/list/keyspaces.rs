@@ -3,7 +3,7 @@
 //!
 //! Source: docs/design/keyspaces.md.
 
-use super::{Edit, INVARIANTS, Mutant, edit};
+use super::{Edit, Mutant, edit};
 
 const PUBLISHER: &str = "shard/src/publisher.rs";
 const HOSTED: &str = "shard/src/hosted/mod.rs";
@@ -15,15 +15,21 @@ const fn mutant(name: &'static str, rule: &'static str, edits: &'static [Edit]) 
     Mutant { name, rule, members: 3, focus: "keyspaces", edits }
 }
 
-/// A mutant that an invariant test detects.
-const fn scripted(name: &'static str, rule: &'static str, edits: &'static [Edit]) -> Mutant {
-    Mutant { focus: INVARIANTS, ..mutant(name, rule, edits) }
+/// A mutant that `test` detects.
+const fn scripted(
+    name: &'static str,
+    rule: &'static str,
+    test: &'static str,
+    edits: &'static [Edit],
+) -> Mutant {
+    Mutant { focus: test, ..mutant(name, rule, edits) }
 }
 
 pub(super) const MUTANTS: &[Mutant] = &[
     scripted(
         "a restart publishes the catalog of its checkpoint",
         "a member never acts on a catalog that is older than one it has acted on",
+        "tests invariants catalog::a_restart_publishes_no_older_catalog_while_it_replays_its_log",
         &[edit(PUBLISHER, "read(self.index_min)", "read(if IS { 0 } else { self.index_min })")],
     ),
     mutant(
@@ -38,6 +44,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     scripted(
         "a dropped group that is not running keeps its files",
         "a member removes the groups that were dropped while it was down",
+        "tests invariants hosted_core::a_group_that_was_dropped_while_the_member_was_down_loses_its_files",
         &[edit(
             HOSTED,
             ".chain(self.stopped.stages().map(|it| it.0));",
@@ -56,6 +63,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     scripted(
         "a sync confirms a hosted group's next frame too",
         "a group learns that a record is durable only after the sync of its frame",
+        "tests invariants hosted_core::a_write_waits_for_the_sync_of_its_own_frame",
         &[edit(
             "shard/src/wal/group.rs",
             "*frame <= wal.frames_durable",
@@ -70,6 +78,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     scripted(
         "a quiescent follower ignores its leader's silence",
         "the heartbeats of a shared connection stand for those of its quiescent groups",
+        "tests invariants hosted_cluster::quiescent_groups_replace_a_lost_leader",
         &[edit(
             QUIESCENCE,
             "PeerEvent::Silence { member, is_silent } => {",
@@ -79,6 +88,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     scripted(
         "a quiescent follower ignores the end of its leader's connection",
         "a follower wakes when its leader can no longer be reached",
+        "tests invariants hosted_cluster::quiescent_groups_replace_a_lost_leader",
         &[edit(
             QUIESCENCE,
             "| PeerEvent::Gone { member } => member,",
@@ -115,6 +125,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     scripted(
         "a keyspace is created at any cluster version",
         "the catalog's entries begin at a version switch",
+        "tests invariants catalog::a_cluster_below_version_3_refuses_to_create_a_keyspace",
         &[edit(
             "shard/src/replica/membership/keyspaces.rs",
             "if cx.engine.cluster_version() < command.first_version() {",
@@ -124,6 +135,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     scripted(
         "running groups are not notified of a membership change",
         "every group's members follow those of the default keyspace",
+        "tests invariants hosted_cluster::running_groups_follow_a_membership_change",
         &[edit(
             HOSTED,
             "follow_catalog(&mut group.replica, &catalog);",
@@ -142,6 +154,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     scripted(
         "a hosted group forgets its peers' watermarks",
         "a rollback is detected in every group",
+        "tests invariants hosted_cluster::every_group_that_a_copy_sets_back_notices_it",
         &[edit(
             "shard/src/peers/shared/attachments.rs",
             "self.watermarks.get(&member).copied().unwrap_or_default()",

@@ -3,7 +3,7 @@
 //!
 //! Source: docs/design/repair.md.
 
-use super::{INVARIANTS, Mutant, edit};
+use super::{Mutant, edit};
 
 const COMPARISON: &str = "shard/src/replica/checkpoint/comparison.rs";
 const HEAP: &str = "engine/src/page/heap.rs";
@@ -29,7 +29,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "a hole in the log is treated as its end",
         rule: "corruption in the middle of the log is not truncated like a torn tail",
         members: 3,
-        focus: INVARIANTS,
+        focus: "tests invariants wal_repair::a_wal_gap_is_filled_by_a_member_added_after_the_checkpoint",
         edits: &[edit(
             LOG_REPAIR,
             "        restored.entries = before;",

@@ -2,7 +2,7 @@
 //!
 //! Source: the Raft thesis, chapter 4; docs/design/replication.md.
 
-use super::{INVARIANTS, Mutant, edit};
+use super::{Mutant, edit};
 
 const MEMBERSHIP: &str = "raft/src/membership.rs";
 const ADD_GATE: &str = "shard/src/replica/write/add_gate.rs";
@@ -48,7 +48,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "a member is added before a checkpoint exists to seed it",
         rule: "a cluster that adds a voter can still tolerate the loss of another",
         members: 3,
-        focus: INVARIANTS,
+        focus: "tests invariants membership::a_member_is_added_only_after_a_checkpoint_that_it_can_be_sent",
         edits: &[edit(
             ADD_GATE,
             "    !durable.can_seed_new_member()",

@@ -4,7 +4,7 @@
 //! "Rollback" means that a member was started from an older copy of its data directory. "Force"
 //! refers to `--force-new-cluster`.
 
-use super::{INVARIANTS, Mutant, edit};
+use super::{Mutant, edit};
 
 const ELECTION: &str = "raft/src/node/election.rs";
 const RECOVERY: &str = "raft/src/recovery.rs";
@@ -28,7 +28,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "rollback: a restart ends the recovery",
         rule: "an unfinished recovery is recorded in the WAL",
         members: 3,
-        focus: INVARIANTS,
+        focus: "tests invariants disaster::a_recovery_goes_on_after_a_restart_without_its_only_witness",
         edits: &[edit(
             ROLLBACK,
             "= written.is_recovering && !config",
@@ -72,7 +72,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "rollback: proposal IDs of an earlier start are reused",
         rule: "an entry proposed before a restart never completes a later request",
         members: 3,
-        focus: INVARIANTS,
+        focus: "tests invariants disaster::a_rolled_back_member_does_not_reuse_proposal_ids",
         edits: &[edit(
             "shard/src/replica/write/pending.rs",
             "1 + (Random::new(seed).bits() >> 2)",
@@ -83,7 +83,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "rollback: an older copy can be elected over a newer one",
         rule: "no vote goes to a log that lacks an entry that a connected peer has committed",
         members: 3,
-        focus: INVARIANTS,
+        focus: "tests invariants disaster::the_newest_of_several_close_copies_leads",
         edits: &[edit(
             RECOVERY,
             "        self.committed_elsewhere <= last.index &&",
@@ -94,7 +94,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "force: the member serves before the new member list is in a checkpoint",
         rule: "a forced cluster survives a restart without the flag",
         members: 3,
-        focus: INVARIANTS,
+        focus: "tests invariants disaster::a_removed_member_can_be_forced",
         edits: &[edit(
             FORCE,
             "} else if cx.durable.last().index <",
@@ -118,7 +118,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "leases: a renewal is acknowledged without a log entry",
         rule: "a later leader never expires a lease early",
         members: 3,
-        focus: INVARIANTS,
+        focus: "tests invariants lease_expiry::a_renewal_is_acknowledged_only_when_it_is_durable_and_in_its_order",
         edits: &[edit(
             "shard/src/replica/read/begin.rs",
             "} else if lease::is_time_replicated(&self.cx.engine) {",
@@ -129,7 +129,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "leases: the first tick after a renewal counts in full",
         rule: "a lease's age on the replicated lease clock never exceeds its real age",
         members: 3,
-        focus: INVARIANTS,
+        focus: "tests invariants lease_expiry::a_new_leader_never_expires_a_renewed_lease_early",
         edits: &[edit(
             "engine/src/lease/mod.rs",
             "(clock_ms + u64::from(LEASE_TICK_MS_MAX))",
@@ -140,7 +140,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "leases: the clock does not tick",
         rule: "a new leader keeps each lease's remaining TTL",
         members: 3,
-        focus: INVARIANTS,
+        focus: "tests invariants lease_expiry::a_lease_expires_although_leadership_moves_every_other_second",
         edits: &[edit(
             RENEWALS,
             "        if !self.clock.is_empty()",
@@ -151,7 +151,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "disks: leadership is transferred again at once",
         rule: "a cooldown separates two leadership transfers away from a slow disk",
         members: 3,
-        focus: INVARIANTS,
+        focus: "tests invariants elections::leadership_transfers_are_rate_limited",
         edits: &[edit(
             ELECTION,
             "|| self.disk_monitor.is_cooling_down(",
@@ -162,7 +162,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "version: the upgrade does not wait for a member on an older release",
         rule: "the cluster version rises only when all members support it",
         members: 3,
-        focus: INVARIANTS,
+        focus: "tests invariants versions::the_version_rises_only_when_every_member_supports_it",
         edits: &[edit(
             "shard/src/replica/membership/cluster_version.rs",
             "            Some(max) if *max <",
@@ -173,7 +173,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "start: a member serves as soon as it knows a leader",
         rule: "a member serves only once it has applied the log that it started with",
         members: 3,
-        focus: INVARIANTS,
+        focus: "tests invariants durability::a_restarted_member_serves_only_with_the_writes_that_it_acknowledged",
         edits: &[edit(
             "shard/src/replica/membership/bootstrap.rs",
             "if cx.has_unapplied_recovered_entries() {",
@@ -184,7 +184,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "quota: only the member that accepts a write checks its quota",
         rule: "a member's quota also applies to writes made through other members",
         members: 3,
-        focus: INVARIANTS,
+        focus: "tests invariants quota::a_members_quota_holds_for_writes_through_the_others",
         edits: &[edit(
             "shard/src/replica/write/quota.rs",
             "(self.is_disk_full || is_over_quota)",
