@@ -35,19 +35,31 @@ symbol=$(nm "$fuzzer" | awk '$3 ~ /^aws_lc_.*_X509_verify_cert$/ { print $3 }')
 code=$(objdump --disassemble="$symbol" "$fuzzer")
 [[ $code == *__asan_report* && $code == *__sanitizer_cov* ]] || fail "AWS-LC is not instrumented"
 
-failed=()
-for target in "${targets[@]}"; do
-    corpus=("$out/corpus/$target")
+fuzz() {
+    local target=$1 corpus=("$out/corpus/$1") log=$out/$1.log
     mkdir -p "${corpus[0]}" "$out/findings"
     [ ! -d "tests/fuzz/regressions/$target" ] || corpus+=("tests/fuzz/regressions/$target")
-    log=$out/$target.log
     if CORESTONE_FUZZ_TARGET=$target CORESTONE_FUZZ_SEEDS=${corpus[0]} "$fuzzer" "${corpus[@]}" \
         -max_total_time="$seconds" -timeout=60 -print_funcs=0 \
         -artifact_prefix="$out/findings/$target-" >"$log" 2>&1; then
         echo "$target: $(grep -w DONE "$log")"
     else
         grep -v '^#[0-9]' "$log" >&2 || true
-        failed+=("$target")
+        return 1
     fi
+}
+
+# A fuzzer uses one CPU, so this many run at a time.
+cpus=$(nproc)
+failed=()
+for ((first = 0; first < ${#targets[@]}; first += cpus)); do
+    declare -A pids=()
+    for target in "${targets[@]:first:cpus}"; do
+        fuzz "$target" &
+        pids[$target]=$!
+    done
+    for target in "${!pids[@]}"; do
+        wait "${pids[$target]}" || failed+=("$target")
+    done
 done
 [ ${#failed[@]} = 0 ] || fail "FAILED: ${failed[*]}; the inputs are in $out/findings"
