@@ -46,9 +46,6 @@ struct Options {
     /// Run only the mutants whose name or test contains this text
     #[arg(long, value_name = "WORDS")]
     only: Option<String>,
-    /// Run only this half of the selected mutants
-    #[arg(long, value_enum)]
-    half: Option<Half>,
     /// Number of seeds to run in parallel [default: one per core]
     #[arg(long, value_name = "T")]
     threads: Option<usize>,
@@ -63,25 +60,7 @@ enum Detector {
     Tests,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Half {
-    First,
-    Second,
-}
-
 impl Options {
-    /// The mutants to run, with their numbers.
-    fn selection(&self) -> Vec<(usize, &'static Mutant)> {
-        let numbered = all().into_iter().enumerate();
-        let selected: Vec<_> = numbered.filter(|(_, mutant)| self.selects(mutant)).collect();
-        let (first, second) = selected.split_at(selected.len() / 2);
-        match self.half {
-            Some(Half::First) => first.to_vec(),
-            Some(Half::Second) => second.to_vec(),
-            None => selected,
-        }
-    }
-
     fn selects(&self, mutant: &Mutant) -> bool {
         let only = self.only.as_deref().unwrap_or("");
         let detector = if mutant.test().is_some() { Detector::Tests } else { Detector::Seeds };
@@ -243,18 +222,18 @@ fn build_simulator(work_dir: &Path) -> Result<(), String> {
 }
 
 fn run_all(work_dir: &Path, options: &Options) -> ExitCode {
-    let selected = options.selection();
-    let runs_seeds = selected.iter().any(|(_, mutant)| mutant.test().is_none());
+    let selected = || all().into_iter().enumerate().filter(|(_, mutant)| options.selects(mutant));
+    let runs_seeds = selected().any(|(_, mutant)| mutant.test().is_none());
     if runs_seeds && let Err(message) = build_simulator(work_dir) {
         return fail(&message);
     }
     let simulator = &work_dir.join("build/release/sim");
-    let tests: BTreeSet<Test> = selected.iter().filter_map(|(_, mutant)| mutant.test()).collect();
+    let tests: BTreeSet<Test> = selected().filter_map(|(_, mutant)| mutant.test()).collect();
     if let Some(failure) = tests.into_iter().find_map(|test| run_test(work_dir, test, None)) {
         return fail(&format!("failed with no mutant enabled: {failure}"));
     }
     let (mut tried, mut survivors) = (0, 0);
-    for (number, mutant) in selected {
+    for (number, mutant) in selected() {
         tried += 1;
         let began = Instant::now();
         let (failure, passed) = match mutant.test() {
@@ -333,18 +312,6 @@ mod tests {
     #[test]
     fn the_switch_replaces_whole_words_only() {
         assert_eq!(with_switch("(IS && DISPUTE) || !IS", "on"), "(on && DISPUTE) || !on");
-    }
-
-    #[test]
-    fn the_halves_make_up_the_whole_selection() {
-        let numbers = |words: &str| {
-            let selection = Options::parse_from(words.split(' ')).selection();
-            selection.into_iter().map(|(number, _)| number).collect::<Vec<_>>()
-        };
-        let first = numbers("mutants --by seeds --half first");
-        let second = numbers("mutants --by seeds --half second");
-        assert!(first.len().abs_diff(second.len()) <= 1);
-        assert_eq!([first, second].concat(), numbers("mutants --by seeds"));
     }
 
     #[test]
