@@ -29,7 +29,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "a hole in the log is treated as its end",
         rule: "corruption in the middle of the log is not truncated like a torn tail",
         members: 3,
-        focus: "tests invariants wal_repair::a_wal_gap_is_filled_by_a_member_added_after_the_checkpoint",
+        focus: "tests invariants wal_repair::a_partly_replaced_log_is_not_mistaken_for_a_complete_one",
         edits: &[edit(
             LOG_REPAIR,
             "        restored.entries = before;",
