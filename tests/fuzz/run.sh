@@ -49,7 +49,7 @@ fuzz() {
     fi
 }
 
-# A fuzzer uses one CPU, so this many run at a time.
+# A fuzzer uses one CPU, so the targets run in batches of one for each CPU.
 cpus=$(nproc)
 failed=()
 for ((first = 0; first < ${#targets[@]}; first += cpus)); do
