@@ -31,7 +31,7 @@ pub(super) async fn check(cx: &Context, state: &StandbyState) -> Result<(), Stat
 
 fn remember(cx: &Context, mismatch: Mismatch) -> Status {
     let cause = match mismatch {
-        Mismatch::Behind => "its revision was behind the standby's",
+        Mismatch::Behind => "its revision or its compact revision was behind the standby's",
         Mismatch::HistoryId => "it has given the standby's last revision to another write",
         Mismatch::Keys => "it has other keys than the standby at the same revision",
         Mismatch::Restored => {

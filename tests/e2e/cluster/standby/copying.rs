@@ -19,7 +19,7 @@ use crate::{TIMEOUT, corestone, run_exclusively, run_in_pairs};
 const ALL: [usize; 3] = [0, 1, 2];
 const LOADING: &str = "still loading";
 /// With it, the standby's quota stops the load of a snapshot of [`put_megabytes`] partway.
-const SMALL_QUOTA: &str = "--quota-backend-bytes=1500000";
+pub(super) const SMALL_QUOTA: &str = "--quota-backend-bytes=1500000";
 const LARGE_QUOTA: &str = "--quota-backend-bytes=1000000000";
 
 #[derive(Clone, Copy, Debug)]
@@ -89,18 +89,18 @@ fn a_standby_equals_its_source_through_crashes_and_compactions() {
     });
 }
 
-fn put_megabytes(url: &str, prefix: &str) {
+pub(super) fn put_megabytes(url: &str, prefix: &str) {
     put_hundreds(url, prefix, 3, &format!(r#"value: "{}""#, "v".repeat(10_000)));
 }
 
 /// Waits until the quota has stopped a load.
-fn wait_for_full_store(standby: &Cluster) {
+pub(super) fn wait_for_full_store(standby: &Cluster) {
     wait_for_refusal(&standby.members()[0], "follow status", "--quota-backend-bytes");
     assert!(ctl(&standby.members()[0], "follow status").unwrap_err().contains("State: loading"));
 }
 
 /// Kills the standby, and raises its quota for the next start.
-fn kill_and_raise_quota(standby: &mut Cluster) {
+pub(super) fn kill_and_raise_quota(standby: &mut Cluster) {
     let url = standby.client_url(0);
     for alarm in list(&retry_rpc(&url, "Maintenance.Alarm", "action: GET"), "alarms") {
         let request =

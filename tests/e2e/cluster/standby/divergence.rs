@@ -8,6 +8,7 @@ use ::tests::process::{Cluster, Program, corestone_binary, etcd_3_4_binary};
 use kit::fields::list;
 use prost_reflect::DynamicMessage;
 
+use super::copying::{SMALL_QUOTA, kill_and_raise_quota, put_megabytes, wait_for_full_store};
 use super::{
     ALL_KEYS, assert_probe, assert_refused, compact, contents, crash, ctl, ctl_json,
     for_each_source, get, head, put, revision_of, start_source, start_standby, urls,
@@ -42,6 +43,13 @@ fn restore(source: &mut Cluster, file: &Path, flags: &[&str]) {
     command.args(["--name", member.name(), "--initial-cluster", &member.initial_cluster_entry()]);
     run(command.args(["--initial-advertise-peer-urls", &member.peer_url()]).args(flags));
     member.restart();
+}
+
+/// Replaces the source by an empty cluster with the same ID.
+fn rebuild(source: &mut Cluster) {
+    source.member(0).kill();
+    std::fs::remove_dir_all(source.member(0).data_directory()).unwrap();
+    source.member(0).restart();
 }
 
 fn assert_stopped(standby: &Cluster, kept: &(i64, Vec<DynamicMessage>)) {
@@ -97,9 +105,7 @@ fn every_member_remembers_a_source_that_was_behind() {
         put(&url, "k", "");
         let kept = urls(&standby).iter().map(|url| contents(url)).collect::<Vec<_>>().remove(0);
         standby.member(2).kill();
-        source.member(0).kill();
-        std::fs::remove_dir_all(source.member(0).data_directory()).unwrap();
-        source.member(0).restart();
+        rebuild(&mut source);
         wait_for_refusal(&standby.members()[0], "follow status", "was behind the standby's");
         assert_probe(&standby.client_url(0), "/health", 503, "another history");
         // No comparison could find a difference after this.
@@ -107,6 +113,27 @@ fn every_member_remembers_a_source_that_was_behind() {
         standby.member(2).restart();
         crash(&mut standby, &[0, 1, 2]);
         assert_stopped(&standby, &kept);
+    });
+}
+
+#[test]
+fn a_source_that_has_lost_a_compaction_stops_an_interrupted_load() {
+    let _guard = run_in_pairs();
+    for_each_source(|program| {
+        let mut source = start_source(program, 1);
+        let url = source.client_url(0);
+        put_megabytes(&url, "large/");
+        let compacted = put(&url, "k", "");
+        compact(&url, compacted);
+        let mut standby = start_standby(&source, 1, &[SMALL_QUOTA]);
+        wait_for_full_store(&standby);
+        kill_and_raise_quota(&mut standby);
+
+        rebuild(&mut source);
+        while put(&url, "other", "") <= compacted {}
+        standby.member(0).restart();
+        wait_for_refusal(&standby.members()[0], "follow status", "State: diverged");
+        assert_refused(ctl(&standby.members()[0], "follow status"), "another history");
     });
 }
 
