@@ -1,12 +1,14 @@
 //! Tests the writes to a directory, with each way of naming a file.
 
 use std::fs::{self, File};
+use std::future::poll_fn;
 use std::io::{self, Write};
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Barrier;
 
 use super::directory::{Directory, NAMINGS, Naming};
-use super::{ArchiveError, Store};
+use super::{ArchiveError, MARKER_PATH, Store};
 
 fn names_in(directory: &Path) -> Vec<String> {
     let entries = fs::read_dir(directory).unwrap();
@@ -79,4 +81,29 @@ async fn a_full_disk_is_recognised_and_keeps_no_partial_file() {
     assert!(matches!(written, Err(ArchiveError::Full(_))), "{written:?}");
     assert_eq!(names_in(&bases), [base]);
     assert!(names_in(&root.path().join("keyspaces/b")).is_empty());
+}
+
+#[tokio::test]
+async fn a_claim_outlasts_the_loss_of_the_marker_at_any_step() {
+    for lost_at in 0.. {
+        let root = tempfile::tempdir().unwrap();
+        let store = Store::open(root.path().to_str().unwrap()).unwrap();
+        store.claim(7).await.unwrap();
+        let mut claim = pin!(async {
+            store.claim(7).await?;
+            store.check_writes(7).await
+        });
+        let mut steps = 0;
+        let claimed = poll_fn(|context| {
+            if steps == lost_at {
+                fs::remove_file(root.path().join(MARKER_PATH)).unwrap();
+            }
+            steps += 1;
+            claim.as_mut().poll(context)
+        });
+        claimed.await.unwrap();
+        if steps <= lost_at {
+            return;
+        }
+    }
 }

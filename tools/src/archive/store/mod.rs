@@ -137,10 +137,11 @@ impl Store {
     /// Makes this the archive of a cluster, unless it is another's. Writes only to a new archive.
     pub(super) async fn claim(&self, cluster_id: u64) -> Result<(), ArchiveError> {
         let location = &self.location;
-        if self.cluster_id().await?.is_none() {
-            self.create(MARKER_PATH, marker(cluster_id)).await?;
-        }
-        let owner = self.expect_archive().await?;
+        let owner = match self.cluster_id().await? {
+            Some(owner) => owner,
+            None if self.create(MARKER_PATH, marker(cluster_id)).await? => cluster_id,
+            None => self.expect_archive().await?,
+        };
         if owner != cluster_id {
             return Err(ArchiveError::Refused(format!(
                 "{location} is the archive of cluster {owner:x}, and the endpoints belong to cluster \
@@ -154,7 +155,9 @@ impl Store {
     /// taken. This needs free space.
     pub(super) async fn check_writes(&self, cluster_id: u64) -> Result<(), ArchiveError> {
         let location = &self.location;
-        if self.create(MARKER_PATH, marker(cluster_id)).await? {
+        let create = || self.create(MARKER_PATH, marker(cluster_id));
+        // The first write also succeeds if the marker has just been lost.
+        if create().await? && create().await? {
             return Err(ArchiveError::Refused(format!(
                 "{location} ignores conditional writes (If-None-Match), so two processes could \
                  overwrite each other's files; use a server that supports them"
