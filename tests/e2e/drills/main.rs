@@ -26,8 +26,10 @@ use site::{Shape, Site};
 use tests::process::{Release, corestone_binary};
 
 const SEEDS: Range<u64> = 0..3;
-/// A seed spends most of its time waiting.
-const SEEDS_PER_CPU: usize = 3;
+/// A seed's remainder by this chooses the shape of its cluster.
+const SHAPES: u64 = 3;
+/// So many CPUs run one seed of each shape at a time. More would starve the members, above all five with TLS.
+const CPUS_PER_SET: usize = 2;
 
 type Procedure = (&'static str, fn(&mut Site));
 
@@ -44,9 +46,11 @@ const PROCEDURES: [Procedure; 7] = [
 #[test]
 fn the_procedures_of_the_manual_keep_every_keyspace() {
     let seeds = kit::random::seeds_or(SEEDS);
-    let (seeds, failed) = (Mutex::new(seeds), Mutex::new(Vec::new()));
-    let work = || {
-        for seed in std::iter::from_fn(|| seeds.lock().unwrap().next()) {
+    let of_shape = |shape| seeds.clone().filter(move |seed| seed % SHAPES == shape);
+    let queues: Vec<_> = (0..SHAPES).map(|shape| Mutex::new(of_shape(shape))).collect();
+    let failed = Mutex::new(Vec::new());
+    let work = |queue: usize| {
+        for seed in std::iter::from_fn(|| queues[queue].lock().unwrap().next()) {
             let began = Instant::now();
             let result = catch_unwind(|| drill(seed)).unwrap_or_else(|panic| {
                 failed.lock().unwrap().push(seed);
@@ -56,8 +60,9 @@ fn the_procedures_of_the_manual_keep_every_keyspace() {
         }
     };
     std::thread::scope(|scope| {
-        for _ in 0..SEEDS_PER_CPU * std::thread::available_parallelism().unwrap().get() {
-            scope.spawn(work);
+        let sets = std::thread::available_parallelism().unwrap().get().div_ceil(CPUS_PER_SET);
+        for queue in (0..sets).flat_map(|_| 0..queues.len()) {
+            scope.spawn(move || work(queue));
         }
     });
     assert_eq!(failed.into_inner().unwrap(), [0; 0], "these seeds failed");
@@ -72,8 +77,8 @@ fn drill(seed: u64) -> String {
     let mut shape = Shape::PLAIN;
     // Release 0.2.0 fails these in ways that would hide the faults that it is run for.
     if !has_older_manual() {
-        shape =
-            Shape { voters: if seed % 3 == 1 { 5 } else { 3 }, has_tls: !seed.is_multiple_of(3) };
+        let kind = seed % SHAPES;
+        shape = Shape { voters: if kind == 1 { 5 } else { 3 }, has_tls: kind != 0 };
         plan.insert(random.below(8) as usize, ("silent connections", faults::silence_connections));
     }
     // The cluster version cannot go back, so an upgrade comes first.
