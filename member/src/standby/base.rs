@@ -43,6 +43,15 @@ pub(super) async fn load(
     let contents = blocking(move || Contents::read(&reader)).await?;
     let (revision, compact_revision) = (contents.revision, contents.compact_revision);
     let (standby, published) = (writer.standby(), writer.state.revision);
+    // An interrupted load lacks the versions that its snapshot had compacted. If this one has them because
+    // the source can read them again, a restore has undone that compaction.
+    if let Some(compacted) = standby.loading
+        && compact_revision.max(1) < compacted
+        && compacted <= revision
+        && !source.is_compacted(compacted - 1).await?
+    {
+        return Err(mismatch::stop(cx, Mismatch::Behind).await);
+    }
     if revision < standby.last.main.max(published) || Some(compact_revision) < standby.loading {
         let message = "the source's member sent a snapshot that is older than the standby's data";
         return Err(Status::unavailable(message));

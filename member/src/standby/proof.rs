@@ -77,22 +77,15 @@ async fn provable(
     Ok(is_provable.then_some(verdict))
 }
 
-/// Fails if the source's cluster ID, revision, compact revision or history IDs rule it out. Read `state`
-/// before the call.
+/// Fails if the source's cluster ID, revision or history IDs rule it out. Read `state` before the call.
 pub(super) async fn judge(
     cx: &Context,
     state: &StandbyState,
     source: &Source,
 ) -> Result<Verdict, Status> {
-    let (head, standby) = (source.head().await?, state.standby.unwrap_or_default());
-    check_head(cx, state, head).await?;
-    // An interrupted load lacks what the source had compacted, and no compaction is ever undone.
-    if let Some(compacted) = standby.loading.filter(|revision| 1 < *revision)
-        && (head.revision < compacted || !source.is_compacted(compacted - 1).await?)
-    {
-        return Err(mismatch::stop(cx, Mismatch::Behind).await);
-    }
-    match source.history().await?.judge(standby.mark.id, newest_revision(state)) {
+    check_head(cx, state, source.head().await?).await?;
+    let (history, mark) = (source.history().await?, state.standby.unwrap_or_default().mark);
+    match history.judge(mark.id, newest_revision(state)) {
         Verdict::Diverged => Err(mismatch::stop(cx, Mismatch::HistoryId).await),
         verdict => Ok(verdict),
     }
