@@ -28,13 +28,14 @@ fn change_everything(member: &Member) {
         let txn = r#"compare { key: "a" target: VERSION version: 2 }
                      success { request_put { key: "b" lease: 7 } }
                      success { request_delete_range { key: "d" } }"#;
+        // etcd 3.4 may drop a membership change that directly follows another, and never answer it.
         for (name, request, is_accepted) in [
-            ("Cluster.MemberRemove", &*format!("ID: {gone}"), true),
-            ("Cluster.MemberAdd", r#"peerURLs: "http://127.0.0.1:2" isLearner: true"#, true),
-            ("Cluster.MemberAdd", r#"peerURLs: "http://127.0.0.1:3" isLearner: true"#, false),
             ("Lease.LeaseGrant", "ID: 7 TTL: 900", true),
+            ("Cluster.MemberRemove", &*format!("ID: {gone}"), true),
             ("Lease.LeaseGrant", "ID: 8 TTL: 800", true),
+            ("Cluster.MemberAdd", r#"peerURLs: "http://127.0.0.1:2" isLearner: true"#, true),
             ("KV.Put", r#"key: "a" value: "1""#, true),
+            ("Cluster.MemberAdd", r#"peerURLs: "http://127.0.0.1:3" isLearner: true"#, false),
             ("KV.Put", r#"key: "a" value: "2""#, true),
             ("KV.Put", r#"key: "d""#, true),
             ("KV.Put", r#"key: "e" lease: 8"#, true),
