@@ -9,6 +9,7 @@ use std::time::Duration;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -98,7 +99,20 @@ impl Client {
 
     /// Sends one request and returns the response. The messages of a streamed response are merged
     /// into one.
+    ///
+    /// # Panics
+    /// If the server does not answer, so that the test fails instead of hanging.
     pub async fn call(
+        &self,
+        method: &Method,
+        message: DynamicMessage,
+        metadata: &Metadata,
+    ) -> Result<DynamicMessage, Status> {
+        let response = timeout(CALL_TIMEOUT, self.exchange(method, message, metadata)).await;
+        response.unwrap_or_else(|_| panic!("{} got no response in {CALL_TIMEOUT:?}", method.path))
+    }
+
+    async fn exchange(
         &self,
         method: &Method,
         message: DynamicMessage,
@@ -253,4 +267,6 @@ impl Decoder for MessageDecoder {
 
 /// The capacity of a stream's queue in each direction.
 const QUEUE_MESSAGES: usize = 4;
+/// Far above any wait that a test intends.
+const CALL_TIMEOUT: Duration = Duration::from_secs(300);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
