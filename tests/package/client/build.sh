@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# Packages the workspace's crates, and builds main.rs against the packaged client as the file $1.
+# Packages the product's crates, and builds main.rs against the packaged client as the file $1.
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 # shellcheck source=tests/package/common.sh
 source "$here/../common.sh"
 
 # Verification would compile every crate again.
-(cd "$repository" && cargo package --workspace --locked --allow-dirty --no-verify --quiet)
+(cd "$repository" && cargo package --locked --allow-dirty --no-verify --quiet \
+    --package=corestone{,-api,-raft,-engine,-net,-shard,-member,-tools,-client})
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' "$repository/Cargo.toml")
 for crate in api client; do
     tar -x -f "$CARGO_TARGET_DIR/package/corestone-$crate-$version.crate"
