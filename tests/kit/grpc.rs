@@ -101,7 +101,7 @@ impl Client {
     /// into one.
     ///
     /// # Panics
-    /// If the server does not answer, so that the test fails instead of hanging.
+    /// If the server does not respond, so that the test fails instead of hanging.
     pub async fn call(
         &self,
         method: &Method,
