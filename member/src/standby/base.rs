@@ -43,8 +43,10 @@ pub(super) async fn load(
     let contents = blocking(move || Contents::read(&reader)).await?;
     let (revision, compact_revision) = (contents.revision, contents.compact_revision);
     let (standby, published) = (writer.standby(), writer.state.revision);
-    // An interrupted load lacks the versions that its snapshot had compacted. If this one has them because
-    // the source can read them again, a restore has undone that compaction.
+    // An interrupted load cannot continue from a snapshot that is compacted less far. A lagging member
+    // may send one, and is asked again below. If the source can still read before that compaction, a
+    // restore has undone it. That is no proof by itself: corestone's snapshots count as compacted at
+    // their own revision, whatever the source keeps.
     if let Some(compacted) = standby.loading
         && compact_revision.max(1) < compacted
         && compacted <= revision

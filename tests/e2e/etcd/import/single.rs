@@ -28,7 +28,7 @@ fn change_everything(member: &Member) {
         let txn = r#"compare { key: "a" target: VERSION version: 2 }
                      success { request_put { key: "b" lease: 7 } }
                      success { request_delete_range { key: "d" } }"#;
-        // etcd 3.4 may drop a membership change that directly follows another, and never respond.
+        // A write separates the membership changes: etcd 3.4 may drop one that directly follows another.
         for (name, request, is_accepted) in [
             ("Lease.LeaseGrant", "ID: 7 TTL: 900", true),
             ("Cluster.MemberRemove", &*format!("ID: {gone}"), true),
