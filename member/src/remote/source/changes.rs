@@ -8,6 +8,8 @@
 //!   changes a key, so a revision that the watch skips is reported as unavailable.
 //! - A revision that was read from history at the source's compact revision is unavailable too. Older
 //!   releases of etcd have dropped its deletions by then.
+//! - Reading never waits for the check of the compact revision. That is a linearizable read, which a
+//!   busy etcd serves more slowly than it sends responses.
 //! - At most [`QUEUED_BYTES_MAX`] wait for the reader, or one fragment or part if that is larger.
 
 use std::collections::VecDeque;
@@ -75,6 +77,13 @@ pub enum ChangesError {
 /// Revisions, and their share of the queue.
 type Queued = Result<(Vec<Revision>, OwnedSemaphorePermit), ChangesError>;
 
+/// What one response or fragment has brought.
+struct Received {
+    queued: Queued,
+    /// Its first revision, if a compaction at that revision could have dropped deletions from it.
+    unchecked: Option<i64>,
+}
+
 /// The revisions of a source from some revision on. Dropping it cancels the watches.
 #[derive(Debug)]
 pub struct Changes {
@@ -85,22 +94,30 @@ pub struct Changes {
 }
 
 impl Source {
-    /// Starts to read the revisions from `first` on, in a task of its own.
+    /// Starts to read the revisions from `first` on, in the background.
     pub fn changes(&self, first: i64) -> Changes {
         self.changes_within(first, QUEUED_BYTES_MAX)
     }
 
     /// Like [`Source::changes`], with another bound on the bytes that wait for the reader.
     pub fn changes_within(&self, first: i64, queued_bytes_max: usize) -> Changes {
-        // The semaphore of `Watches::forward` bounds the queue.
-        let (sender, queue) = mpsc::unbounded_channel();
+        // The semaphore of `Watches::forward` bounds both queues together.
+        let (sender, received) = mpsc::unbounded_channel();
+        let (checked, queue) = mpsc::unbounded_channel();
         let assembler = Assembler { next: first, ..Assembler::default() };
         let watches = Watches { source: self.clone(), assembler, ahead: VecDeque::new() };
         let mut reader = JoinSet::new();
         reader.spawn(async move {
             if let Err(error) = watches.forward(&sender, queued_bytes_max).await {
                 // If the receiver is gone, the error does not matter.
-                let _ = sender.send(Err(error));
+                let _ = sender.send(Received { queued: Err(error), unchecked: None });
+            }
+        });
+        let source = self.clone();
+        reader.spawn(async move {
+            let is_compacted = |revision| source.is_compacted(revision);
+            if let Err(error) = check_compactions(received, &checked, is_compacted).await {
+                let _ = checked.send(Err(error));
             }
         });
         Changes { queue, error: None, _reader: reader }
@@ -127,6 +144,32 @@ impl Changes {
     }
 }
 
+/// Passes revisions on once they are known to be whole. The compact revision only rises, so one check
+/// covers all that was received before it.
+async fn check_compactions<F: Future<Output = Result<bool, Status>>>(
+    mut received: mpsc::UnboundedReceiver<Received>,
+    checked: &mpsc::UnboundedSender<Queued>,
+    mut is_compacted: impl FnMut(i64) -> F,
+) -> Result<(), ChangesError> {
+    let mut waiting = Vec::new();
+    while 0 < received.recv_many(&mut waiting, usize::MAX).await {
+        let mut is_checked = false;
+        for Received { queued, unchecked } in waiting.drain(..) {
+            if let Some(revision) = unchecked.filter(|_| !is_checked) {
+                if is_compacted(revision - 1).await? {
+                    return Err(ChangesError::Unavailable(revision));
+                }
+                is_checked = true;
+            }
+            let (revisions, share) = queued?;
+            if !revisions.is_empty() && checked.send(Ok((revisions, share))).is_err() {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
 /// A stream with one watch. Dropping it cancels the watch.
 struct Watch {
     responses: Streaming<WatchResponse>,
@@ -134,24 +177,49 @@ struct Watch {
     _requests: mpsc::Sender<WatchRequest>,
 }
 
+impl Watch {
+    async fn open(source: &Source, start_revision: i64) -> Result<Watch, Status> {
+        let all = Bytes::from_static(b"\0");
+        let create = WatchCreateRequest {
+            key: all.clone(),
+            range_end: all,
+            start_revision,
+            fragment: true,
+            ..Default::default()
+        };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let (sender, requests) = mpsc::channel(1);
+        sender.try_send(request).expect("the channel is new");
+        let connection = &mut source.connection().await;
+        let responses = connection.stream(Method::Watch, ReceiverStream::new(requests)).await?;
+        Ok(Watch { responses, _requests: sender })
+    }
+
+    /// The watch begins a revision early, so the source refuses it if `first` is the compact revision.
+    async fn open_early(source: &Source, first: i64) -> Result<Watch, Status> {
+        Watch::open(source, (first - 1).max(1)).await
+    }
+}
+
 struct Watches {
     source: Source,
     assembler: Assembler,
-    /// Watches that are not read yet, with their first revisions in ascending order.
-    ahead: VecDeque<(i64, Watch)>,
+    /// Watches that are not read yet, with their first revisions in ascending order. Each is opened by
+    /// a task of its own, because etcd creates no watch while it reads its history.
+    ahead: VecDeque<(i64, JoinSet<Result<Watch, Status>>)>,
 }
 
 impl Watches {
     async fn forward(
         mut self,
-        queue: &mpsc::UnboundedSender<Queued>,
+        queue: &mpsc::UnboundedSender<Received>,
         queued_bytes_max: usize,
     ) -> Result<(), ChangesError> {
         let space = Arc::new(Semaphore::new(queued_bytes_max));
         let mut history = self.source.applied_history().await?;
         let mut is_early = !history.is_of_corestone();
         let mut watch = match is_early {
-            true => self.open_early(self.assembler.next).await?,
+            true => Watch::open_early(&self.source, self.assembler.next).await?,
             false => self.open_checked().await?,
         };
         // The first revision of the current response, and whether the watch was behind before it.
@@ -169,16 +237,13 @@ impl Watches {
             is_early &= events.is_empty();
             let (header, next) = (header.unwrap_or_default(), self.assembler.next);
             let last = events.last().map_or(0, revision_of);
+            let mut unchecked = None;
             if let (None, Some(event)) = (first, events.first()) {
                 first = Some(revision_of(event));
                 // A compaction may have reached exactly the revision at which a slow watch stood.
                 let is_from_history = was_behind || next < header.revision;
-                if first == Some(next)
-                    && is_from_history
-                    && !history.is_of_corestone()
-                    && self.source.is_compacted(next - 1).await?
-                {
-                    return Err(ChangesError::Unavailable(next));
+                if first == Some(next) && is_from_history && !history.is_of_corestone() {
+                    unchecked = first;
                 }
             }
             if !history.covers(last, header.raft_term) {
@@ -189,25 +254,25 @@ impl Watches {
             let size_bytes = changes.map(size_of_change).sum::<usize>().min(queued_bytes_max);
             let share = Arc::clone(&space).acquire_many_owned(size_bytes as u32).await;
             let share = share.expect("the semaphore is never closed");
-            if !revisions.is_empty() && queue.send(Ok((revisions, share))).is_err() {
+            if (!revisions.is_empty() || unchecked.is_some())
+                && queue.send(Received { queued: Ok((revisions, share)), unchecked }).is_err()
+            {
                 return Ok(());
             }
             let Some(first) = first.take_if(|_| !fragment) else { continue };
             was_behind = last < header.revision;
             if last.saturating_sub(first) == CATCH_UP_REVISIONS - 1 {
-                self.open_ahead(header.revision).await?;
+                self.open_ahead(header.revision);
             }
             while let Some((first, _)) = self.ahead.front()
                 && *first <= self.assembler.next
             {
-                (_, watch) = self.ahead.pop_front().expect("checked above");
+                let (_, mut opening) = self.ahead.pop_front().expect("checked above");
+                // Only the runtime's shutdown cancels the task.
+                let Some(Ok(opened)) = opening.join_next().await else { return Ok(()) };
+                watch = opened?;
             }
         }
-    }
-
-    /// The watch begins a revision early, so the source refuses it if `first` is the compact revision.
-    async fn open_early(&self, first: i64) -> Result<Watch, Status> {
-        self.open((first - 1).max(1)).await
     }
 
     /// For a source whose own compactions keep their revision whole, so that they cannot race with this.
@@ -215,37 +280,25 @@ impl Watches {
         let next = self.assembler.next;
         match self.source.is_compacted(next - 1).await? {
             true => Err(ChangesError::Unavailable(next)),
-            false => Ok(self.open(next).await?),
+            false => Ok(Watch::open(&self.source, next).await?),
         }
     }
 
-    async fn open(&self, start_revision: i64) -> Result<Watch, Status> {
-        let all = Bytes::from_static(b"\0");
-        let create = WatchCreateRequest {
-            key: all.clone(),
-            range_end: all,
-            start_revision,
-            fragment: true,
-            ..Default::default()
-        };
-        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let (sender, requests) = mpsc::channel(1);
-        sender.try_send(request).expect("the channel is new");
-        let connection = &mut self.source.connection().await;
-        let responses = connection.stream(Method::Watch, ReceiverStream::new(requests)).await?;
-        Ok(Watch { responses, _requests: sender })
-    }
-
-    async fn open_ahead(&mut self, head: i64) -> Result<(), Status> {
+    /// Opens a watch for each further response up to `head`. Each begins early, so none needs a check of
+    /// the compact revision, which these watches can delay beyond its timeout.
+    fn open_ahead(&mut self, head: i64) {
         while self.ahead.len() < WATCHES_AHEAD_MAX {
-            let previous = self.ahead.back().map_or(self.assembler.next, |(first, _)| *first);
-            let first = previous + CATCH_UP_REVISIONS - 1;
+            let first = match self.ahead.back() {
+                Some((previous, _)) => previous + CATCH_UP_REVISIONS - 1,
+                None => self.assembler.next,
+            };
             if head < first {
                 break;
             }
-            self.ahead.push_back((first, self.open_early(first).await?));
+            let (source, mut opening) = (self.source.clone(), JoinSet::new());
+            opening.spawn(async move { Watch::open_early(&source, first).await });
+            self.ahead.push_back((first, opening));
         }
-        Ok(())
     }
 
     /// Returns the next response, or the next fragment of one.
@@ -342,6 +395,49 @@ mod tests {
             Err(ChangesError::Unavailable(number)) => Err(number),
             Err(other) => panic!("{other}"),
         }
+    }
+
+    /// Checks revision 4, which needs no check, and 5 to 9, of which 8 and 9 arrive during the first
+    /// check. The source has each of `compact_revisions` for one check. Returns the revisions that were
+    /// passed on, and the unavailable one.
+    async fn check(compact_revisions: &[i64]) -> (Vec<i64>, Option<i64>) {
+        let response = |number| {
+            let share = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
+            let queued = Ok((vec![Revision { number, ..Revision::default() }], share));
+            Received { queued, unchecked: (4 < number).then_some(number) }
+        };
+        let (sender, received) = mpsc::unbounded_channel();
+        let (checked, mut queue) = mpsc::unbounded_channel();
+        (4..8).for_each(|number| sender.send(response(number)).unwrap());
+        let (mut sender, mut compact_revisions) = (Some(sender), compact_revisions.iter());
+        let is_compacted = |revision: i64| {
+            if let Some(sender) = sender.take() {
+                (8..10).for_each(|number| sender.send(response(number)).unwrap());
+            }
+            std::future::ready(Ok(revision < *compact_revisions.next().expect("too many checks")))
+        };
+        let unavailable = match check_compactions(received, &checked, is_compacted).await {
+            Ok(()) => None,
+            Err(ChangesError::Unavailable(number)) => Some(number),
+            Err(other) => panic!("{other}"),
+        };
+        let passed = std::iter::from_fn(|| queue.try_recv().ok());
+        (passed.map(|queued| queued.unwrap().0[0].number).collect(), unavailable)
+    }
+
+    #[tokio::test]
+    async fn responses_that_wait_together_share_one_check() {
+        assert_eq!(check(&[4, 7]).await, (vec![4, 5, 6, 7, 8, 9], None));
+    }
+
+    #[tokio::test]
+    async fn a_response_at_the_compact_revision_is_unavailable() {
+        assert_eq!(check(&[5]).await, (vec![4], Some(5)));
+    }
+
+    #[tokio::test]
+    async fn a_check_covers_no_response_that_arrives_during_it() {
+        assert_eq!(check(&[4, 8]).await, (vec![4, 5, 6, 7], Some(8)));
     }
 
     #[test]
