@@ -262,7 +262,7 @@ impl Watches {
             let Some(first) = first.take_if(|_| !fragment) else { continue };
             was_behind = last < header.revision;
             if last.saturating_sub(first) == CATCH_UP_REVISIONS - 1 {
-                self.open_ahead(header.revision);
+                self.open_ahead(header.revision, &history);
             }
             while let Some((first, _)) = self.ahead.front()
                 && *first <= self.assembler.next
@@ -284,12 +284,14 @@ impl Watches {
         }
     }
 
-    /// Opens a watch for each further response up to `head`. Each begins early, so none needs a check of
+    /// Opens a watch for each further response up to `head`. Each begins early to avoid the check of
     /// the compact revision, which these watches can delay beyond its timeout.
-    fn open_ahead(&mut self, head: i64) {
+    fn open_ahead(&mut self, head: i64, history: &History) {
         while self.ahead.len() < WATCHES_AHEAD_MAX {
             let first = match self.ahead.back() {
                 Some((previous, _)) => previous + CATCH_UP_REVISIONS - 1,
+                // The current watch needs no check, and may hold revisions that are compacted by now.
+                None if history.is_of_corestone() => self.assembler.next + CATCH_UP_REVISIONS - 1,
                 None => self.assembler.next,
             };
             if head < first {
