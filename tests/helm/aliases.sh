@@ -54,13 +54,13 @@ for pod in {db,other}-0; do await has_field "pod/$pod" .status.phase Pending; do
 start_pods {db,other}-0
 check_clusters
 
-step "install the last release's chart, with one alias"
+step "install chart 0.2.1, whose pods lack the cluster's label, with one alias"
 stop_writer
 quietly helm uninstall both
 await has_pods 0
 quietly kubectl delete pvc -l app.kubernetes.io/instance=both
 rm acknowledged.default
-import_last_release
+import_release 0.2.1
 use_chart released/tuning/helm
 start_writer default
 quietly helm install both parent --set "tags.other=false,db.image.tag=$version"

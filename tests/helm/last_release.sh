@@ -4,7 +4,7 @@ set -euo pipefail
 # shellcheck source=tests/helm/harness/release.sh
 source "$(dirname "$0")/harness/release.sh"
 
-import_last_release
+import_release "$(tail -n 1 "$repository/tests/releases.txt" | cut -d ' ' -f 1)"
 
 install_last_release() {
     start_writer default

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the plain StatefulSet beside a release of the chart, and upgrades it from the last release, under a writer.
+# Runs the plain StatefulSet beside a release of the chart, and upgrades it from release 0.2.1, under a writer.
 set -euo pipefail
 # shellcheck source=tests/helm/harness/release.sh
 source "$(dirname "$0")/harness/release.sh"
@@ -17,8 +17,8 @@ apply_manifest() {
     check_writes
 }
 
-step "apply the last release's manifest"
-import_last_release
+step "apply the manifest of release 0.2.1, whose pods lack the cluster's label"
+import_release 0.2.1
 start_writer default
 apply_manifest released "$version"
 

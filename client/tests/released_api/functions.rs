@@ -1,5 +1,6 @@
 //! The signatures of the released functions and methods.
 
+use std::ops::RangeInclusive;
 use std::time::Instant;
 
 use api::wire::{Malformed, Opcode, ServerLimits, WireResponseHeader};
@@ -54,6 +55,8 @@ macro_rules! async_functions {
 }
 
 const _: fn(&[u8]) -> Vec<u8> = prefix_end;
+const _: fn(&KeyValue<'_>) -> bool = is_folder;
+const _: fn(&KeyValue<'_>) -> Vec<u8> = next_start;
 const _: &[Opcode] = Opcode::ALL;
 
 fn count_shards(options: &ScopedOptions) -> impl Future<Output = Result<u16, Error>> + Send + Sync {
@@ -75,6 +78,10 @@ fn explicit_endpoint_types(
 /// An `Observer` is not `Sync`, so this future is only `Send`.
 fn next_leader(this: &mut Observer) -> impl Future<Output = Option<Result<Holder, Error>>> + Send {
     Observer::next(this)
+}
+
+fn list_as_range<'a>(list: &ListRequest<'a>, end: &'a mut Vec<u8>) -> Option<RangeRequest<'a>> {
+    list.as_range(end).ok().map(|(range, _)| range)
 }
 
 functions! {
@@ -121,6 +128,8 @@ functions! {
     Error {
         fn is_outcome_unknown(this: &Error) -> bool;
         fn is_transient(this: &Error) -> bool;
+        fn is_out_of_bounds(this: &Error) -> bool;
+        fn is_fenced(this: &Error) -> bool;
     }
     Event {
         fn packed_size_bytes(this: &Event<'a>) -> usize;
@@ -141,9 +150,38 @@ functions! {
     EventListMark {
         fn size_bytes(this: &EventListMark) -> usize;
     }
+    ExtendedOp {
+        fn add(key: &'a (impl AsRef<[u8]> + ?Sized), delta: i64) -> ExtendedOp<'a>;
+        fn add_within(key: &'a (impl AsRef<[u8]> + ?Sized), delta: i64, bounds: RangeInclusive<i64>)
+            -> ExtendedOp<'a>;
+        fn append(prefix: &'a (impl AsRef<[u8]> + ?Sized), value: &'a (impl AsRef<[u8]> + ?Sized),
+            lease: i64) -> ExtendedOp<'a>;
+        fn put_with_ttl(key: &'a (impl AsRef<[u8]> + ?Sized), value: &'a (impl AsRef<[u8]> + ?Sized),
+            ttl_s: i64) -> ExtendedOp<'a>;
+    }
+    ExtendedResponse {
+        fn new(txn: TxnResponse, computed: Vec<Computed>) -> ExtendedResponse;
+    }
+    ExtendedTxn {
+        fn new() -> ExtendedTxn<'a>;
+        fn when(this: ExtendedTxn<'a>, guard: Guard<'a>) -> ExtendedTxn<'a>;
+        fn then(this: ExtendedTxn<'a>, op: impl Into<ExtendedOp<'a>>) -> ExtendedTxn<'a>;
+        fn or_else(this: ExtendedTxn<'a>, op: impl Into<ExtendedOp<'a>>) -> ExtendedTxn<'a>;
+        fn then_put(this: ExtendedTxn<'a>, key: &'a (impl AsRef<[u8]> + ?Sized),
+            value: &'a (impl AsRef<[u8]> + ?Sized)) -> ExtendedTxn<'a>;
+        fn then_delete(this: ExtendedTxn<'a>, key: &'a (impl AsRef<[u8]> + ?Sized))
+            -> ExtendedTxn<'a>;
+        fn then_get(this: ExtendedTxn<'a>, key: &'a (impl AsRef<[u8]> + ?Sized))
+            -> ExtendedTxn<'a>;
+        fn or_else_get(this: ExtendedTxn<'a>, key: &'a (impl AsRef<[u8]> + ?Sized))
+            -> ExtendedTxn<'a>;
+    }
     Holder {
         fn header(this: &Holder) -> ResponseHeader;
         fn kv(this: &Holder) -> KeyValue<'_>;
+    }
+    InOrder {
+        fn lazy(this: InOrder) -> Result<Client, Error>;
     }
     KeyValue {
         fn packed_size_bytes(this: &KeyValue<'a>) -> usize;
@@ -187,10 +225,12 @@ functions! {
     Opcode {
         fn opens_request(this: Opcode) -> bool;
         fn is_reply(this: Opcode) -> bool;
+        fn takes_stamp(this: Opcode) -> bool;
     }
     Options {
         fn new(endpoints: impl IntoIterator<Item = impl Into<String>>) -> Options;
         fn in_keyspace(this: Options, name: impl Into<String>) -> ScopedOptions;
+        fn in_order(this: Options) -> InOrder;
     }
     Pipeline {
         fn server(this: &Pipeline) -> &ServerHello;
@@ -209,6 +249,9 @@ functions! {
     }
     ResponseSize {
         fn is_large_list(this: ResponseSize) -> bool;
+    }
+    ScopedOptions {
+        fn in_order(this: ScopedOptions) -> InOrder;
     }
     ServerLimits {
         fn frame_size_bytes_max(this: &ServerLimits) -> usize;
@@ -233,6 +276,7 @@ functions! {
             -> Result<(), Error>;
         fn set_credentials(this: &ShardedClient, credentials: Option<Credentials>);
         fn follow_members(this: &ShardedClient);
+        fn fenced(this: &ShardedClient, guard: &LockGuard) -> Fenced;
     }
     ShardedWatch {
         fn cursor(this: &ShardedWatch) -> &Cursor;
@@ -322,6 +366,40 @@ async_functions! {
         fn session(this: &Client, ttl_s: i64) -> Result<Session, Error>;
         fn leader(this: &Client, name: N) -> Result<Option<Holder>, Error> where N: AsRef<[u8]>;
         fn observe(this: &Client, name: N) -> Result<Observer, Error> where N: AsRef<[u8]>;
+        fn add(this: &Client, key: K, delta: i64) -> Result<Response<i64>, Error>
+            where K: AsRef<[u8]>;
+        fn add_within(this: &Client, key: K, delta: i64, bounds: RangeInclusive<i64>)
+            -> Result<Response<i64>, Error> where K: AsRef<[u8]>;
+        fn append(this: &Client, prefix: K, value: V) -> Result<Response<Vec<u8>>, Error>
+            where K: AsRef<[u8]>, V: AsRef<[u8]>;
+        fn put_with_ttl(this: &Client, key: K, value: V, ttl_s: i64)
+            -> Result<Response<Granted>, Error> where K: AsRef<[u8]>, V: AsRef<[u8]>;
+        fn put_with_ttl_if_absent(this: &Client, key: K, value: V, ttl_s: i64)
+            -> Result<Response<Option<Granted>>, Error> where K: AsRef<[u8]>, V: AsRef<[u8]>;
+        fn extended_txn(this: &Client, txn: &ExtendedTxn<'_>)
+            -> Result<Response<ExtendedResponse>, Error>;
+        fn remove_fences(this: &Client, prefix: K) -> Result<u64, Error> where K: AsRef<[u8]>;
+        fn list(this: &Client, list: ListRequest<'_>) -> Result<Response<RangeResponse>, Error>;
+    }
+    Fenced {
+        fn raise(this: &Fenced) -> Result<(), Error>;
+        fn get(this: &Fenced, key: K) -> Result<Response<RangeResponse>, Error>
+            where K: AsRef<[u8]>;
+        fn range(this: &Fenced, range: RangeRequest<'_>) -> Result<Merged<RangeResponse>, Error>;
+        fn list(this: &Fenced, list: ListRequest<'_>) -> Result<Merged<RangeResponse>, Error>;
+        fn put(this: &Fenced, key: K, value: V) -> Result<Response<PutResponse>, Error>
+            where K: AsRef<[u8]>, V: AsRef<[u8]>;
+        fn delete(this: &Fenced, key: K) -> Result<Response<DeleteRangeResponse>, Error>
+            where K: AsRef<[u8]>;
+        fn delete_range(this: &Fenced, delete: DeleteRangeRequest<'_>)
+            -> Result<Response<DeleteRangeResponse>, Error>;
+        fn txn(this: &Fenced, txn: &Txn<'_>) -> Result<Response<TxnResponse>, Error>;
+        fn extended_txn(this: &Fenced, txn: &ExtendedTxn<'_>)
+            -> Result<Response<ExtendedResponse>, Error>;
+    }
+    InOrder {
+        fn connect(this: InOrder) -> Result<Client, Error>;
+        fn connect_sharded(this: InOrder) -> Result<ShardedClient, Error>;
     }
     LeaseKeeper {
         fn changed(this: &mut LeaseKeeper) -> Option<LeaseState>;
@@ -380,6 +458,24 @@ async_functions! {
         fn lease_keys(this: &ShardedClient, id: i64) -> Result<Response<LeaseTimeToLive>, Error>;
         fn leases(this: &ShardedClient) -> Result<Response<Vec<i64>>, Error>;
         fn session(this: &ShardedClient, ttl_s: i64) -> Result<Session, Error>;
+        fn add(this: &ShardedClient, key: K, delta: i64) -> Result<Response<i64>, Error>
+            where K: AsRef<[u8]>;
+        fn add_within(this: &ShardedClient, key: K, delta: i64, bounds: RangeInclusive<i64>)
+            -> Result<Response<i64>, Error> where K: AsRef<[u8]>;
+        fn append(this: &ShardedClient, prefix: K, value: V) -> Result<Response<Vec<u8>>, Error>
+            where K: AsRef<[u8]>, V: AsRef<[u8]>;
+        fn put_with_ttl(this: &ShardedClient, key: K, value: V, ttl_s: i64)
+            -> Result<Response<Granted>, Error> where K: AsRef<[u8]>, V: AsRef<[u8]>;
+        fn put_with_ttl_if_absent(this: &ShardedClient, key: K, value: V, ttl_s: i64)
+            -> Result<Response<Option<Granted>>, Error> where K: AsRef<[u8]>, V: AsRef<[u8]>;
+        fn extended_txn(this: &ShardedClient, txn: &ExtendedTxn<'_>)
+            -> Result<Response<ExtendedResponse>, Error>;
+        fn remove_fences(this: &ShardedClient, prefix: K) -> Result<u64, Error>
+            where K: AsRef<[u8]>;
+        fn list(this: &ShardedClient, list: ListRequest<'_>)
+            -> Result<Merged<RangeResponse>, Error>;
+        fn list_at(this: &ShardedClient, list: ListRequest<'_>, cursor: &Cursor)
+            -> Result<Merged<RangeResponse>, Error>;
     }
     ShardedWatch {
         fn next(this: &mut ShardedWatch) -> Option<Result<(u16, WatchMessage), Error>>;

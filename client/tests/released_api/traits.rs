@@ -36,22 +36,22 @@ implemented! {
     [Clone + Debug + Default + Eq + AutoTraits] {
         ClusterMember, DeleteRangeResponse, EventList, KvList, LeaseTimeToLive, MemberAdded,
         MemberStatus, PutResponse, RangeResponse, ServerIdentity, ShardMap, Txn<'a>, TxnRequest<'a>,
-        TxnResponse, Versions, WatchRequest,
+        TxnResponse, Versions, WatchRequest, ExtendedResponse, ExtendedTxn<'a>,
     }
     [Clone + Debug + Default + ThreadSafe] { Options }
     [Clone + Debug + Eq + AutoTraits] {
         Answer, ClusterRequest<'a>, Credentials, Cursor, Error, Holder, KeyspaceInfo, LeaseState,
         Merged<String>, Request<'a>, RequestOp<'a>, Response<String>, ResponseOp, ServerHello,
-        WatchMessage,
+        WatchMessage, Computed, ExtendedOp<'a>,
     }
-    [Clone + Debug + ThreadSafe] { ScopedOptions }
-    [Clone + ThreadSafe] { Client, Session, ShardedClient }
+    [Clone + Debug + ThreadSafe] { InOrder, ScopedOptions }
+    [Clone + ThreadSafe] { Client, Fenced, Session, ShardedClient }
     [Copy + Debug + AutoTraits] { CompareColumn<'a>, Completion<'a> }
     [Copy + Debug + Default + Eq + AutoTraits] {
         CompareResult, CompareTarget, DeleteRangeRequest<'a>, EventListMark, Guard<'a>,
         KeyValue<'a>, KeyspaceOptions, Operand<'a>, PutRequest<'a>, RangeRequest<'a>,
         ResponseHeader, ResponseSize, Retention, ServerLimits, SortOrder, SortTarget,
-        WatchCreateRequest<'a>, WatchFilter, WireResponseHeader,
+        WatchCreateRequest<'a>, WatchFilter, WireResponseHeader, ListRequest<'a>,
     }
     [Copy + Debug + Eq + AutoTraits] {
         Event<'a>, EventType, Granted, InvalidCursor, KeyspaceKind, Malformed, Opcode, Password<'a>,
@@ -63,6 +63,8 @@ implemented! {
     [Hash + Display + FromStr<Err = InvalidCursor>] { Cursor }
     [std::error::Error + Display] { Error }
     [FromIterator<Event<'a>>] { EventList }
+    [From<RequestOp<'a>>] { ExtendedOp<'a> }
+    [From<Txn<'a>>] { ExtendedTxn<'a> }
     [std::error::Error + Display] { InvalidCursor }
     [FromIterator<KeyValue<'a>>] { KvList }
     [std::error::Error + Display] { Malformed }

@@ -78,6 +78,10 @@ structs! {
     KeyspaceInfo { name: String, id: u64, kind: KeyspaceKind, options: KeyspaceOptions }
     KeyspaceOptions { shards: u16, quota_bytes: i64, retention: Retention, is_restored: bool }
     LeaseTimeToLive { id: i64, ttl_s: i64, granted_ttl_s: i64, keys: Vec<Vec<u8>> }
+    ListRequest<'a> {
+        prefix: &'a [u8], delimiter: &'a [u8], start: &'a [u8], end: &'a [u8], limit: i64,
+        revision: i64, serializable: bool, keys_only: bool,
+    }
     MemberAdded { id: u64, members: Vec<ClusterMember> }
     MemberStatus {
         version: String, storage_version: String, db_size_bytes: i64, db_size_in_use_bytes: i64,
@@ -143,6 +147,10 @@ fn open_structs(completion: Completion<'_>, versions: Versions) -> (u64, String,
     (completion.token, versions.release, versions.cluster_version, versions.cluster_version_max)
 }
 
+fn open_response(response: ExtendedResponse) -> (TxnResponse, Vec<Computed>) {
+    (response.txn, response.computed)
+}
+
 enums! {
     CompareResult { Equal = 0, Greater = 1, Less = 2, NotEqual = 3, Unknown = 4 }
     CompareTarget { Version = 0, Create = 1, Mod = 2, Value = 3, Lease = 4, Unknown = 5 }
@@ -168,6 +176,7 @@ enums! {
         MemberUpdate { id: u64, peer_urls: Vec<&'a str> }, MemberPromote { id: u64 },
         MoveLeader { target_id: u64 },
     }
+    Computed { Sum(i64), Key(Vec<u8>), Lease { id: i64, ttl_s: i64 } }
     Error {
         Status { code: u32, message: String }, Disconnected, Timeout,
         Unreachable { reason: String }, LoginRefused { message: String },
@@ -214,7 +223,8 @@ growing_enums! {
         ClusterUpgradeReply, KeyspaceSelectReply, KeyspaceLeaderReply, KeyspaceCreateReply,
         KeyspaceListReply, KeyspaceDropReply, KeyspaceImportReply, Error, Reconnect, GoAway,
         Conditions, History, Cancel, RangeStream, RangeCredit, ConditionsReply, HistoryReply,
-        RangeStreamReply, RangeChunk,
+        RangeStreamReply, RangeChunk, ExtendedTxn, List, Fence, ExtendedTxnReply, ListReply,
+        FenceReply, WatchFragment, Settled, Receiving,
     }
     Reject {
         Compacted, FutureRevision, KeyNotFound, LeaseNotFound, LeaseExists, LeaseTtlTooLarge,
@@ -225,6 +235,7 @@ growing_enums! {
         RootUserMissing, RootRoleMissing, InvalidAuthManagement, AuthNotEnabled, AuthFailed,
         AuthOldRevision, InvalidAuthToken, NoPasswordUser, KeyspaceExists, KeyspaceNotFound,
         KeyspaceNameInvalid, ShardCountInvalid, RetentionInvalid, TooManyGroups, NoAdjacentSlots,
-        PolicyTooLarge, AuthRequired,
+        PolicyTooLarge, AuthRequired, WriteForgotten, ResultGone, NotANumber, SumOverflows,
+        OutOfBounds, SuffixesTaken, Fenced,
     }
 }

@@ -105,8 +105,8 @@ fn an_original_that_was_down_or_frozen_replaces_its_copy_and_no_write_is_lost() 
 }
 
 #[test]
-fn a_copy_stays_out_when_it_or_the_cluster_runs_the_last_release() {
-    let Some(release) = Release::last().binary() else { return };
+fn a_copy_stays_out_when_it_or_the_cluster_runs_a_release_without_the_check() {
+    let Some(release) = Release::named("0.2.1").binary() else { return };
     let _guard = run_in_pairs();
     let mut cluster = start_cluster(Some(&release));
     let [mut newer, mut older] = [(); 2].map(|()| {

@@ -48,7 +48,7 @@ fn watches_and_locks_outlast_a_restart_and_an_upgrade() {
 }
 
 #[test]
-fn the_last_release_and_this_one_serve_each_others_clients() {
+fn release_0_2_1_and_this_one_serve_each_others_clients() {
     let Some(released) = Release::named("0.2.1").binary() else { return };
     run(async {
         let mut member = unstarted(&[]);
