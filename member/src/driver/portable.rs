@@ -10,5 +10,5 @@ use crate::base::error::Fault;
 pub fn run<P: Program>(program: P, parts: CoreParts) -> Result<(), Fault> {
     let waker = parts.mesh.waker(parts.core).clone();
     let wal = ThreadWalWriter::start(waker).map_err(Fault::EventLoop)?;
-    run_until_stopped(program, wal, None, parts)
+    run_until_stopped(program, Box::new(wal), None, parts)
 }

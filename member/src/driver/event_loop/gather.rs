@@ -21,9 +21,8 @@ use crate::driver::Program;
 use crate::driver::net::address_check::Verdict;
 use crate::driver::net::connection::{Arrival, MovedClient};
 use crate::driver::net::{dialer, listener};
-use crate::driver::wal::writer::WalWriter;
 
-impl<P: Program, W: WalWriter> Core<P, W> {
+impl<P: Program> Core<P> {
     /// Collects all pending inputs for the next step. Returns the current time.
     pub(super) fn gather(&mut self, is_ready: bool) -> Result<u64, Fault> {
         self.forward();
@@ -81,7 +80,7 @@ impl<P: Program, W: WalWriter> Core<P, W> {
             self.inputs.push(Input::ShutdownRequested);
         }
         self.workers.collect_reports(
-            &mut self.wal,
+            &mut *self.wal,
             &self.program,
             &self.context.logger,
             &mut self.inputs,

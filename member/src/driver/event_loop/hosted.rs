@@ -14,11 +14,10 @@ use crate::base::error::Fault;
 use crate::driver::pages::hosted::{HostedStores, StoreEvent};
 use crate::driver::pages::page_worker::PageJob;
 use crate::driver::pages::reads::read::Purpose;
-use crate::driver::wal::writer::WalWriter;
 use crate::driver::workers::spill::SpillRequest;
 use crate::driver::{Program, of_group};
 
-impl<P: Program, W: WalWriter> Core<P, W> {
+impl<P: Program> Core<P> {
     pub(super) fn stores(&mut self) -> &mut HostedStores {
         self.stores.as_mut().expect("only a core with a directory for groups hosts them")
     }

@@ -59,21 +59,16 @@ enum Next {
 }
 
 /// Runs a core's event loop until its program stops. Without a ring, threads read the pages.
-pub(super) fn run_until_stopped<P: Program, W: WalWriter>(
+pub(super) fn run_until_stopped<P: Program>(
     program: P,
-    wal: W,
+    mut wal: Box<dyn WalWriter>,
     read_ring: Option<ReadRing>,
     mut parts: CoreParts,
 ) -> Result<(), Fault> {
     if let Some(faults) = parts.wal_faults.take() {
-        let wal = FaultyWalWriter::new(wal, faults, parts.clock);
-        return turn_until_stopped(Core::new(program, wal, read_ring, parts));
+        wal = Box::new(FaultyWalWriter::new(wal, faults, parts.clock));
     }
-    turn_until_stopped(Core::new(program, wal, read_ring, parts))
-}
-
-fn turn_until_stopped<P: Program, W: WalWriter>(core: io::Result<Core<P, W>>) -> Result<(), Fault> {
-    let mut core = core.map_err(Fault::EventLoop)?;
+    let mut core = Core::new(program, wal, read_ring, parts).map_err(Fault::EventLoop)?;
     let mut next = Next::Again;
     while next != Next::Stopped {
         match core.turn(next) {
@@ -91,9 +86,9 @@ fn turn_until_stopped<P: Program, W: WalWriter>(core: io::Result<Core<P, W>>) ->
 }
 
 /// The state of one core's event loop.
-struct Core<P, W> {
+struct Core<P> {
     program: P,
-    wal: W,
+    wal: Box<dyn WalWriter>,
     /// This core's waker. The other cores reach it through the mesh.
     waker: Waker,
     epoll: OwnedFd,
@@ -132,14 +127,14 @@ struct Context {
     audit: Option<AuditLog>,
 }
 
-impl<P: Program, W: WalWriter> Core<P, W> {
+impl<P: Program> Core<P> {
     /// Sets up epoll, starts listening for peers and starts the worker threads.
     fn new(
         program: P,
-        wal: W,
+        wal: Box<dyn WalWriter>,
         read_ring: Option<ReadRing>,
         mut parts: CoreParts,
-    ) -> io::Result<Core<P, W>> {
+    ) -> io::Result<Core<P>> {
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         let waker = parts.mesh.waker(parts.core).clone();
         epoll::add(&epoll, &waker, EventData::new_u64(KEY_WAKER), EventFlags::IN)?;

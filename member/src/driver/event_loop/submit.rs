@@ -14,10 +14,9 @@ use crate::base::error::Fault;
 use crate::driver::Program;
 use crate::driver::net::lobby;
 use crate::driver::wal::files::SegmentJob;
-use crate::driver::wal::writer::WalWriter;
 use crate::driver::workers::spill::SpillRequest;
 
-impl<P: Program, W: WalWriter> Core<P, W> {
+impl<P: Program> Core<P> {
     /// Carries out the effects of a step.
     pub(super) fn submit(&mut self, now_us: u64) -> Result<(), Fault> {
         let mut list = std::mem::take(&mut self.effects.list);

@@ -16,14 +16,13 @@ use shard::io_policy::IoHint;
 use super::{Core, KEY_WAL, Next};
 use crate::base::error::Fault;
 use crate::driver::Program;
-use crate::driver::wal::writer::WalWriter;
 
 /// During a WAL write, long work pauses after this many steps without an event.
 const EMPTY_POLLS_MAX: u32 = 8;
 /// The shortest timeout that epoll has. Any event ends the pause sooner.
 const PAUSE: Duration = Duration::from_millis(1);
 
-impl<P: Program, W: WalWriter> Core<P, W> {
+impl<P: Program> Core<P> {
     /// Waits until there is input for the program, and returns whether any file is ready. A WAL
     /// write that has completed while its sync has not is no reason for a step.
     pub(super) fn wait(&mut self, next: Next) -> Result<bool, Fault> {

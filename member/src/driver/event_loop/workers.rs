@@ -91,7 +91,7 @@ impl Workers {
     /// Appends an input for each finished job, and attaches prepared segments to `wal`.
     pub fn collect_reports(
         &mut self,
-        wal: &mut impl WalWriter,
+        wal: &mut dyn WalWriter,
         program: &impl Program,
         logger: &Logger,
         inputs: &mut Vec<Input>,

@@ -63,7 +63,7 @@ impl Rings {
     /// Runs one core on the calling thread until its program stops.
     pub fn run<P: Program>(self, program: P, parts: CoreParts) -> Result<(), Fault> {
         let Rings { executor, wal, reads } = self;
-        executor.run(async { run_until_stopped(program, wal, Some(reads), parts) })
+        executor.run(async { run_until_stopped(program, Box::new(wal), Some(reads), parts) })
     }
 }
 

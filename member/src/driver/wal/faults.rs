@@ -24,9 +24,8 @@ use crate::config::WalFaults;
 use crate::driver::clock::Clock;
 
 /// A WAL writer that delays the completions of another.
-#[derive(Debug)]
-pub struct FaultyWalWriter<W> {
-    writer: W,
+pub struct FaultyWalWriter {
+    writer: Box<dyn WalWriter>,
     faults: WalFaults,
     clock: Clock,
     /// Withheld completions, each with the earliest time to report it.
@@ -37,9 +36,9 @@ pub struct FaultyWalWriter<W> {
     is_hanging: bool,
 }
 
-impl<W: WalWriter> FaultyWalWriter<W> {
+impl FaultyWalWriter {
     /// Wraps `writer`.
-    pub fn new(writer: W, faults: WalFaults, clock: Clock) -> FaultyWalWriter<W> {
+    pub fn new(writer: Box<dyn WalWriter>, faults: WalFaults, clock: Clock) -> FaultyWalWriter {
         FaultyWalWriter {
             writer,
             faults,
@@ -59,7 +58,7 @@ impl<W: WalWriter> FaultyWalWriter<W> {
     }
 }
 
-impl<W: WalWriter> WalWriter for FaultyWalWriter<W> {
+impl WalWriter for FaultyWalWriter {
     fn attach(&mut self, segment: SegmentId, open: OpenSegment) {
         self.writer.attach(segment, open);
     }
