@@ -20,7 +20,7 @@ use crate::{KEY_SIZE_BYTES, VALUE_SIZE_BYTES};
 
 /// An engine whose checkpoints become durable as soon as an interval is full.
 struct Store {
-    engine: Engine<HeapPages>,
+    engine: Engine,
     data: DataSet,
     key: Vec<u8>,
     entry: Vec<u8>,
@@ -31,7 +31,7 @@ impl Store {
     fn filled(keys: u64) -> Store {
         let sizes = [KEY_SIZE_BYTES, VALUE_SIZE_BYTES];
         let data = DataSet::new("micro/", keys, sizes, Distribution::Shuffled);
-        let engine = Engine::create(HeapPages::new(), 1);
+        let engine = Engine::create(Box::new(HeapPages::new()), 1);
         let mut store = Store { engine, data, key: Vec::new(), entry: Vec::new() };
         let genesis = Command::Genesis {
             page_size_bytes: 4096,
@@ -68,7 +68,7 @@ impl Store {
         assert!(matches!(applied, Applied::Done(_)), "a put is applied in one step");
         if self.engine.interval_is_full() {
             let plan = self.engine.end_interval();
-            self.engine.store_mut().map_mut().write_plan(&plan);
+            self.engine.store_mut().heap_mut().write_plan(&plan);
             self.engine.checkpoint_durable(plan.interval);
         }
     }

@@ -24,7 +24,7 @@ use crate::command::keyspace::{decode_record, encode_record};
 use crate::command::policy::{decode_policy, encode_policy};
 use crate::mvcc::members;
 use crate::page::limits::VALUE_INLINE_BYTES_MAX;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::page::store::Store;
 use crate::tree::{EntryFlags, Tree};
 
@@ -42,7 +42,7 @@ pub(crate) struct Catalog {
 
 impl Catalog {
     /// Reads all records.
-    pub(crate) fn load<M: PageMap>(store: &Store<M>, system: &Tree) -> Result<Catalog, PageError> {
+    pub(crate) fn load(store: &Store, system: &Tree) -> Result<Catalog, PageError> {
         let mut catalog = Catalog::default();
         let mut cursor = system.cursor(store);
         let mut on_entry = cursor.seek_at_or_after(&[KEYSPACE_PREFIX])?;
@@ -73,9 +73,9 @@ impl Catalog {
     }
 
     /// Adds a keyspace for the log entry at `created_index`. It inherits the root of `auth`.
-    pub(crate) fn create<M: PageMap>(
+    pub(crate) fn create(
         &mut self,
-        (store, system): (&mut Store<M>, &mut Tree),
+        (store, system): (&mut Store, &mut Tree),
         (name, options): (&str, KeyspaceOptions),
         created_index: u64,
         auth: Option<&Auth>,
@@ -108,9 +108,9 @@ impl Catalog {
     }
 
     /// Changes a keyspace's settings. Its record keeps its size.
-    pub(crate) fn update<M: PageMap>(
+    pub(crate) fn update(
         &mut self,
-        (store, system): (&mut Store<M>, &mut Tree),
+        (store, system): (&mut Store, &mut Tree),
         name: &str,
         change: SettingsChange,
     ) -> Result<Result<(), Reject>, PageError> {
@@ -129,9 +129,9 @@ impl Catalog {
     }
 
     /// Changes a keyspace's policy and its record, for the log entry at `index`.
-    pub(crate) fn configure<M: PageMap>(
+    pub(crate) fn configure(
         &mut self,
-        (store, system): (&mut Store<M>, &mut Tree),
+        (store, system): (&mut Store, &mut Tree),
         configuration: &Configuration,
         index: u64,
         auth: &Auth,
@@ -177,9 +177,9 @@ impl Catalog {
     }
 
     /// Reads the pages that adding, changing or removing the keyspace `name` may read.
-    pub(crate) fn preflight<M: PageMap>(
+    pub(crate) fn preflight(
         &self,
-        store: &Store<M>,
+        store: &Store,
         system: &Tree,
         name: &str,
     ) -> Result<(), PageError> {
@@ -191,9 +191,9 @@ impl Catalog {
     }
 
     /// Removes a keyspace, which frees its name and its slots.
-    pub(crate) fn remove<M: PageMap>(
+    pub(crate) fn remove(
         &mut self,
-        (store, system): (&mut Store<M>, &mut Tree),
+        (store, system): (&mut Store, &mut Tree),
         name: &str,
     ) -> Result<Result<(), Reject>, PageError> {
         if !self.records.contains_key(name) {
@@ -234,8 +234,8 @@ impl Catalog {
 }
 
 /// Reads the pages that changing both the record and the policy of `name` may read.
-pub(crate) fn preflight_with_policy<M: PageMap>(
-    store: &Store<M>,
+pub(crate) fn preflight_with_policy(
+    store: &Store,
     system: &Tree,
     name: &str,
 ) -> Result<(), PageError> {

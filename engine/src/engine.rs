@@ -57,8 +57,8 @@ use crate::writers::Writers;
 
 /// The key-value store of one Raft group.
 #[derive(Debug)]
-pub struct Engine<M> {
-    trees: Trees<M>,
+pub struct Engine {
+    trees: Trees,
     /// The published revision, which reads see.
     revision: i64,
     applied_index: u64,
@@ -121,15 +121,15 @@ impl CompactMark {
     }
 }
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// Creates an empty store for `group`. Its first entry must be `Genesis`.
-    pub fn create(map: M, group: u64) -> Engine<M> {
+    pub fn create(map: Box<dyn PageMap>, group: u64) -> Engine {
         let trees = Trees::new(Store::create(map, group), Default::default(), -1);
         Engine::new(trees, GroupState::fresh(), 0, Vec::new())
     }
 
     /// Opens the store at the checkpoint `meta`.
-    pub fn open(map: M, meta: &Meta) -> Result<Engine<M>, OpenError> {
+    pub fn open(map: Box<dyn PageMap>, meta: &Meta) -> Result<Engine, OpenError> {
         let state = GroupState::decode(&meta.state).ok_or(OpenError::State)?;
         let mut trees = Trees::new(Store::open(map, meta)?, meta.trees, state.compact_revision);
         trees.range_tombstones = range_tombstones_of(&state, meta)?;
@@ -209,11 +209,11 @@ impl<M: PageMap> Engine<M> {
     }
 
     fn new(
-        mut trees: Trees<M>,
+        mut trees: Trees,
         state: GroupState,
         applied_index: u64,
         alarms: Vec<(u64, AlarmType)>,
-    ) -> Engine<M> {
+    ) -> Engine {
         trees.adopt_state(&state);
         Engine {
             trees,
@@ -239,18 +239,18 @@ impl<M: PageMap> Engine<M> {
     }
 
     /// The page store, for access to its map, counters and free runs.
-    pub fn store(&self) -> &Store<M> {
+    pub fn store(&self) -> &Store {
         &self.trees.store
     }
 
     /// The trees, for the tests of the layers below.
     #[cfg(test)]
-    pub(crate) fn trees(&self) -> &Trees<M> {
+    pub(crate) fn trees(&self) -> &Trees {
         &self.trees
     }
 
     /// The mutable page store, for writing a checkpoint plan into an in-memory map.
-    pub fn store_mut(&mut self) -> &mut Store<M> {
+    pub fn store_mut(&mut self) -> &mut Store {
         &mut self.trees.store
     }
 

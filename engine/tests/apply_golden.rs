@@ -98,10 +98,10 @@ fn early_writes_change_no_checkpoint() {
             }
             replica.engine.verify().unwrap();
             let pages = replica.pages();
-            let engine = replica.engine.store().map();
+            let engine = replica.engine.store().heap();
             let [slot_0, slot_1] = engine.meta_slots();
             let meta = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
-            Engine::open(engine, &meta).unwrap().verify().unwrap();
+            Engine::open(Box::new(engine.clone()), &meta).unwrap().verify().unwrap();
             xxh3_64(&pages[..2 * PAGE_SIZE_BYTES])
         });
         assert!(metas[0] == metas[1] && 0 < written_pages, "log {number}");

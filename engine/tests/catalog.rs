@@ -206,7 +206,7 @@ fn a_rewind_returns_to_the_catalog_of_the_checkpoint() {
     run(&mut replica, &Command::KeyspaceDrop { name: &names[7] }).unwrap();
     run(&mut replica, &create("later", 1)).unwrap();
     assert_eq!(records(&replica.restarted(3)), records(&replica));
-    let [slot_0, slot_1] = replica.engine.store().map().meta_slots();
+    let [slot_0, slot_1] = replica.engine.store().heap().meta_slots();
     replica.engine.rewind(&choose_meta(&slot_0, &slot_1).unwrap().unwrap()).unwrap();
     assert_eq!(records(&replica), before);
 }

@@ -5,7 +5,6 @@ use api::*;
 use engine::engine::Engine;
 use engine::lease::LeaseScan;
 use engine::mvcc::budget::WorkBudget;
-use engine::page::heap::HeapPages;
 use engine::page::map::{PageMap, PageNumber};
 use engine::page::meta::choose_meta;
 use engine::watch::catch_up::{CatchUp, CatchUpState};
@@ -36,32 +35,28 @@ fn store() -> Replica {
 }
 
 /// The newest checkpoint, with no page in memory.
-fn cold(replica: &Replica, capacity: u64) -> Engine<HeapPages> {
-    let pages = replica.engine.store().map().clone();
+fn cold(replica: &Replica, capacity: u64) -> Engine {
+    let pages = replica.engine.store().heap().clone();
     let [slot_0, slot_1] = pages.meta_slots();
     let meta = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
-    let mut engine = Engine::open(pages, &meta).unwrap();
-    engine.store_mut().map_mut().release(PageNumber(0), meta.page_count);
+    let mut engine = Engine::open(Box::new(pages), &meta).unwrap();
+    engine.store_mut().heap_mut().release(PageNumber(0), meta.page_count);
     engine.store_mut().pager_mut().distrust();
     engine.store_mut().pager_mut().set_capacity(capacity);
     engine
 }
 
 /// Evicts what does not fit, and then carries out the queued fetches.
-fn fetch_all(engine: &mut Engine<HeapPages>) {
+fn fetch_all(engine: &mut Engine) {
     while engine.store_mut().pager_mut().evict() {}
     while let Some((fetch, _)) = engine.store_mut().pager_mut().start_fetch(0) {
-        let is_read = engine.store().map().fetch(fetch.first, fetch.count);
+        let is_read = engine.store().heap().fetch(fetch.first, fetch.count);
         engine.store_mut().pager_mut().on_fetched(fetch, is_read);
     }
 }
 
 /// The events that a watcher of all keys receives, and how often it had to wait.
-fn catch_up(
-    engine: &mut Engine<HeapPages>,
-    start_revision: i64,
-    prev_kv: PrevKv,
-) -> (EventList, usize) {
+fn catch_up(engine: &mut Engine, start_revision: i64, prev_kv: PrevKv) -> (EventList, usize) {
     let to = engine.revision();
     let mut registry = Registry::new(to, 0);
     let all = WatcherSpec { key: b"0", range_end: b"\0", start_revision, ..Default::default() };
@@ -87,7 +82,7 @@ fn catch_up(
         }
     }
     assert_eq!(registry.unsynced_count(), 0);
-    assert_eq!(engine.store().map().take_faults(), []);
+    assert_eq!(engine.store().heap().take_faults(), []);
     (received, waits)
 }
 
@@ -150,6 +145,6 @@ fn a_scan_of_the_leases_passes_each_once_and_reads_ahead() {
             }
         }
         assert!(0 < waits && leases == expected);
-        assert_eq!(engine.store().map().take_faults(), []);
+        assert_eq!(engine.store().heap().take_faults(), []);
     }
 }

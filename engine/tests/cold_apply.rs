@@ -21,7 +21,7 @@ use crate::common::{
 
 /// An engine that applies without blocking, and whose fetches complete whenever it waits.
 struct Cold {
-    engine: Engine<HeapPages>,
+    engine: Engine,
     events: Option<EventList>,
     slice_units: u32,
     waits: u32,
@@ -30,7 +30,7 @@ struct Cold {
 }
 
 impl Cold {
-    fn new(mut engine: Engine<HeapPages>, capacity: u64) -> Cold {
+    fn new(mut engine: Engine, capacity: u64) -> Cold {
         engine.store_mut().pager_mut().set_capacity(capacity);
         let (events, slice_units) = (Some(EventList::default()), 512);
         let mut cold =
@@ -42,29 +42,29 @@ impl Cold {
     /// Opens a checkpoint of everything that `replica` has applied.
     fn copy_of(replica: &mut Replica, capacity: u64) -> Cold {
         replica.apply(&Command::Checkpoint);
-        let pages = replica.engine.store().map().clone();
+        let pages = replica.engine.store().heap().clone();
         let [first, second] = pages.meta_slots();
         let meta = choose_meta(&first, &second).unwrap().unwrap();
-        Cold::new(Engine::open(pages, &meta).unwrap(), capacity)
+        Cold::new(Engine::open(Box::new(pages), &meta).unwrap(), capacity)
     }
 
     /// The kernel drops every page, and the store finds out.
     fn drop_cache(&mut self) {
         let store = self.engine.store_mut();
-        (0..store.pages()).for_each(|page| store.map_mut().evict(PageNumber(page)));
+        (0..store.pages()).for_each(|page| store.heap_mut().evict(PageNumber(page)));
         store.pager_mut().distrust();
     }
 
     /// Ends a step as a shard does, and completes the fetches.
     fn end_step(&mut self) {
         let store = self.engine.store_mut();
-        assert_eq!(store.map().take_faults(), [], "a read blocked");
+        assert_eq!(store.heap().take_faults(), [], "a read blocked");
         // This drops the verified copies, which would hide a page that is not resident.
-        store.map_mut();
+        store.heap_mut();
         while store.pager_mut().evict() {}
         self.resident_bytes_max = self.resident_bytes_max.max(store.pager().resident_bytes());
         while let Some((fetch, _)) = store.pager_mut().start_fetch(0) {
-            let is_read = store.map().fetch(fetch.first, fetch.count);
+            let is_read = store.heap().fetch(fetch.first, fetch.count);
             store.pager_mut().on_fetched(fetch, is_read);
             self.fetched_pages += fetch.count;
         }
@@ -96,16 +96,16 @@ impl Cold {
             self.engine.members().unwrap();
             self.engine.removed_ids().unwrap();
         }
-        assert_eq!(self.engine.store().map().take_faults(), [], "entry {index} blocked");
+        assert_eq!(self.engine.store().heap().take_faults(), [], "entry {index} blocked");
         if let Some(mut open) = outcome.open.take() {
             let read = self.engine.open_txn_step(&mut open, &mut WorkBudget::unlimited());
             let Step::Done(response) = read.unwrap().unwrap() else { panic!("no budget is spent") };
             outcome.response = response;
-            self.engine.store().map().take_faults();
+            self.engine.store().heap().take_faults();
         }
         if self.engine.interval_is_full() {
             let plan = self.engine.end_interval();
-            self.engine.store_mut().map_mut().write_plan(&plan);
+            self.engine.store_mut().heap_mut().write_plan(&plan);
             self.engine.checkpoint_durable(plan.interval);
         }
         self.end_step();
@@ -239,7 +239,7 @@ fn run_random_log(seed: u64, coordinates: bool) {
     let pool = pool([1, 100, 400][seed as usize % 3]);
     let layout = [VersionLayout::NEWEST, VersionLayout::FullEvents][usize::from(seed % 4 == 3)];
     let genesis = with_layout(genesis_with_range_tombstones([0, 40][seed as usize % 2]), layout);
-    let cold = Cold::new(Engine::create(HeapPages::new(), 7), *random.pick(&[0, 0, 12]));
+    let cold = Cold::new(Engine::create(Box::new(HeapPages::new()), 7), *random.pick(&[0, 0, 12]));
     let mut pair = Pair { warm: Replica { verifies: false, ..Replica::empty(512) }, cold };
     pair.apply(&genesis);
     if coordinates {
@@ -299,7 +299,7 @@ fn run_random_log(seed: u64, coordinates: bool) {
     }
     pair.apply(&Command::Checkpoint);
     assert!(200 < pair.cold.waits, "seed {seed} waited {} times", pair.cold.waits);
-    let [warm, cold] = [&pair.warm.engine, &pair.cold.engine].map(|it| it.store().map().bytes());
+    let [warm, cold] = [&pair.warm.engine, &pair.cold.engine].map(|it| it.store().heap().bytes());
     assert!(warm == cold, "seed {seed} gives other pages");
 }
 
@@ -342,7 +342,7 @@ fn a_sweep_over_many_branches_waits_rarely_and_never_blocks() {
 #[test]
 fn keyspaces_are_created_and_dropped_without_blocking_on_a_page() {
     let mut random = Random::new(1);
-    let cold = Cold::new(Engine::create(HeapPages::new(), 7), 0);
+    let cold = Cold::new(Engine::create(Box::new(HeapPages::new()), 7), 0);
     let mut pair = Pair { warm: Replica { verifies: false, ..Replica::empty(512) }, cold };
     pair.apply(&GENESIS);
     pair.apply(&Command::ClusterUpgrade(ClusterVersion::V3));
@@ -358,13 +358,13 @@ fn keyspaces_are_created_and_dropped_without_blocking_on_a_page() {
         pair.apply(&Command::Checkpoint);
     }
     assert!(600 < pair.cold.waits, "it waited {} times", pair.cold.waits);
-    let [warm, cold] = [&pair.warm.engine, &pair.cold.engine].map(|it| it.store().map().bytes());
+    let [warm, cold] = [&pair.warm.engine, &pair.cold.engine].map(|it| it.store().heap().bytes());
     assert!(warm == cold);
 }
 
 #[test]
 fn an_import_batch_that_changes_a_key_many_times_never_blocks() {
-    let cold = Cold::new(Engine::create(HeapPages::new(), 7), 0);
+    let cold = Cold::new(Engine::create(Box::new(HeapPages::new()), 7), 0);
     let mut pair = Pair { warm: Replica { verifies: false, ..Replica::empty(512) }, cold };
     pair.apply(&GENESIS);
     pair.apply(&Command::ClusterUpgrade(ClusterVersion::V3));
@@ -477,7 +477,7 @@ fn an_entry_whose_check_finds_a_corrupt_page_continues_after_the_repair() {
     let expected = replica.apply(&Command::DeleteRange(everything));
     let (entry, index) = (replica.log.last().unwrap(), cold.engine.applied_index() + 1);
     let pages = cold.engine.store().pages();
-    let flip = |cold: &mut Cold, page| cold.engine.store_mut().map_mut().page_mut(page)[900] ^= 1;
+    let flip = |cold: &mut Cold, page| cold.engine.store_mut().heap_mut().page_mut(page)[900] ^= 1;
     (2..pages).step_by(40).for_each(|page| flip(&mut cold, PageNumber(page)));
     let (mut repairs, budget) = (0, &mut WorkBudget::unlimited());
     let outcome = loop {

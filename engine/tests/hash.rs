@@ -43,7 +43,7 @@ fn any_window_gives_the_naive_hash_while_the_store_changes() {
             reads.push((read, requested, *random.pick(&[0, 3, 20, 1_000])));
 
             let command = pool.command(random, &naive);
-            let mut advance = |engine: &Engine<HeapPages>| {
+            let mut advance = |engine: &Engine| {
                 reads.retain_mut(|(read, requested, units)| {
                     match engine.hash_step(read, &mut WorkBudget::new(*units)).unwrap() {
                         Ok(Step::More) => return true,
@@ -126,13 +126,14 @@ impl Written {
     /// Checks the hash and its memory, and returns the reads of a hash that is not sliced.
     fn reads(&mut self, revision: i64, window_bytes: usize) -> Reads {
         self.replica.apply(&Command::Checkpoint);
-        let pages = self.replica.engine.store().map();
+        let pages = self.replica.engine.store().heap().clone();
         let [slot_0, slot_1] = pages.meta_slots();
         let meta = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
-        let engine = Engine::open(Counted { pages, reads: RefCell::default() }, &meta).unwrap();
+        let engine =
+            Engine::open(Box::new(Counted { pages, reads: RefCell::default() }), &meta).unwrap();
         let expected = self.naive.hash(revision);
         for units in [10, u32::MAX] {
-            engine.store().map().reads.take();
+            engine.store().map().downcast::<Counted>().reads.take();
             let mut read = engine.hash_start(revision).unwrap();
             read.restart_with_window(window_bytes);
             loop {
@@ -143,7 +144,7 @@ impl Written {
                 }
             }
         }
-        engine.store().map().reads.take()
+        engine.store().map().downcast::<Counted>().reads.take()
     }
 }
 
@@ -160,12 +161,12 @@ fn repeats(reads: &BTreeMap<u64, usize>) -> usize {
     reads.values().sum::<usize>() - reads.len()
 }
 
-struct Counted<'a> {
-    pages: &'a HeapPages,
+struct Counted {
+    pages: HeapPages,
     reads: RefCell<Reads>,
 }
 
-impl PageMap for Counted<'_> {
+impl PageMap for Counted {
     fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError> {
         let (bytes, mut reads) =
             (self.pages.pages(first, count, expected)?, self.reads.borrow_mut());

@@ -6,12 +6,11 @@ use engine::engine::{Engine, Step};
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::SinkState;
 use engine::mvcc::version::Position;
-use engine::page::heap::HeapPages;
 
 use crate::common::{Replica, buffer};
 
 /// All key-values in the order in which they were written, read with a small window and budget.
-fn versions(engine: &Engine<HeapPages>, units: u32) -> Vec<(Position, Vec<u8>, Vec<u8>)> {
+fn versions(engine: &Engine, units: u32) -> Vec<(Position, Vec<u8>, Vec<u8>)> {
     let mut read = engine.versions_start(1_000);
     let mut versions = Vec::new();
     loop {

@@ -88,7 +88,7 @@ fn fifty_thousand_keys_are_deleted_in_slices_while_others_read() {
 }
 
 /// Applies a command in slices; how many it took, and its outcome.
-fn apply(engine: &mut Engine<HeapPages>, command: &Command<'_>) -> (u32, Outcome) {
+fn apply(engine: &mut Engine, command: &Command<'_>) -> (u32, Outcome) {
     let mut entry = Vec::new();
     command::encode(command, ProposalId::default(), &mut entry);
     let (index, mut slices) = (engine.applied_index() + 1, 1);
@@ -267,12 +267,12 @@ impl PageMap for CountedPages {
     }
 }
 
-fn reopened(replica: &mut Replica) -> Engine<CountedPages> {
+fn reopened(replica: &mut Replica) -> Engine {
     replica.apply(&Command::Checkpoint);
-    let pages = replica.engine.store().map().clone();
+    let pages = replica.engine.store().heap().clone();
     let [slot_0, slot_1] = pages.meta_slots();
     let meta = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
-    Engine::open(CountedPages { pages, reads: Cell::new(0) }, &meta).unwrap()
+    Engine::open(Box::new(CountedPages { pages, reads: Cell::new(0) }), &meta).unwrap()
 }
 
 #[test]
@@ -284,9 +284,9 @@ fn an_old_read_of_a_hot_key_is_cheap() {
     }
     let engine = reopened(&mut replica);
     let reads = |work: &mut dyn FnMut()| {
-        let before = engine.store().map().reads.get();
+        let before = engine.store().map().downcast::<CountedPages>().reads.get();
         work();
-        engine.store().map().reads.get() - before
+        engine.store().map().downcast::<CountedPages>().reads.get() - before
     };
     let mut most = 0;
     for revision in (2..CHANGES).step_by(37) {
@@ -312,7 +312,7 @@ fn compaction_costs_what_was_written_not_what_is_stored() {
             replica.apply(&put(format!("{key:06}").as_bytes(), &[2; 100]));
         }
         let mut engine = reopened(&mut replica);
-        engine.store().map().reads.set(0);
+        engine.store().map().downcast::<CountedPages>().reads.set(0);
         let index = engine.applied_index();
         let mut apply = |index, command: &Command<'_>| {
             let mut entry = Vec::new();
@@ -328,7 +328,7 @@ fn compaction_costs_what_was_written_not_what_is_stored() {
             pending = apply(next, &step);
             next += 1;
         }
-        engine.store().map().reads.get()
+        engine.store().map().downcast::<CountedPages>().reads.get()
     };
     let (small, large) = (pages_of_compaction(2000), pages_of_compaction(40_000));
     assert!(large <= small * 2, "{small} pages for 2,000 keys, {large} for 40,000");
@@ -371,14 +371,14 @@ fn a_corrupt_page_is_an_error_and_never_a_wrong_response() {
     }
     replica.apply(&put(b"big", &[7; 9000]));
     replica.apply(&Command::Checkpoint);
-    let pages = replica.engine.store().map().clone();
+    let pages = replica.engine.store().heap().clone();
     let [slot_0, slot_1] = pages.meta_slots();
     let meta = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
     let mut detected = 0;
     for page in (2..pages.bytes().len() / 4096).step_by(5) {
         let mut altered = pages.clone();
         altered.bytes_mut()[page * 4096 + 2000] ^= 1;
-        let Ok(engine) = Engine::open(altered, &meta) else {
+        let Ok(engine) = Engine::open(Box::new(altered), &meta) else {
             detected += 1;
             continue;
         };

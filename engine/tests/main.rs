@@ -1,4 +1,4 @@
-//! The engine's integration tests. They share one program, so that the generic engine is compiled once.
+//! The engine's integration tests. They share one program, so that their common code is compiled once.
 
 #![allow(clippy::unwrap_used, reason = "a test's support code may panic")]
 

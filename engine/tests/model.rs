@@ -11,7 +11,6 @@ use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::{HistoryProgress, SinkState};
 use engine::mvcc::read::range::RangeRead;
 use engine::mvcc::version::Position;
-use engine::page::heap::HeapPages;
 
 use crate::common::naive::{Naive, NaiveEvent, as_kv};
 use crate::common::random::Pool;
@@ -20,7 +19,7 @@ use crate::common::{
     next_repack_step, with_layout,
 };
 
-type Store = Engine<HeapPages>;
+type Store = Engine;
 
 const EVERYTHING: RangeRequest<'static> = RangeRequest {
     key: b"\0",

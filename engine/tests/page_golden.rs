@@ -18,7 +18,7 @@ const GOLDEN: &str = include_str!("../testdata/page-1.hex");
 /// Two checkpoints of every kind of page and cell: leaves, a branch, long keys, a long separator, a
 /// value's run, free and pending pages.
 fn written() -> Vec<u8> {
-    let mut store = Store::create(HeapPages::new(), 11);
+    let mut store = Store::create(Box::new(HeapPages::new()), 11);
     let mut trees = [Tree::EMPTY; TREES];
     for interval in 1..=4u8 {
         for number in 0..3 {
@@ -40,10 +40,10 @@ fn written() -> Vec<u8> {
         }
         let applied_index = 100 + interval as u64;
         let plan = store.end_interval(&mut trees, applied_index, &[b's', interval]);
-        store.map_mut().write_plan(&plan);
+        store.heap_mut().write_plan(&plan);
         store.checkpoint_durable(interval as u64);
     }
-    store.map().bytes().to_vec()
+    store.heap().bytes().to_vec()
 }
 
 fn dump(file: &[u8]) -> String {
@@ -90,7 +90,7 @@ fn the_golden_file_is_readable() {
     let newest = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
     assert_eq!((newest.group, newest.interval, newest.applied_index), (11, 4, 104));
     assert_eq!(newest.state, [b's', 4]);
-    let store = Store::open(pages, &newest).unwrap();
+    let store = Store::open(Box::new(pages), &newest).unwrap();
     let entries = verify(&store, &newest.trees, &mut |entry, runs| {
         if entry.tree == 2 {
             assert_eq!(entry.value.len(), RUN_REF_BYTES);

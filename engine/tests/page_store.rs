@@ -77,7 +77,7 @@ fn a_run_reference_is_checked_when_decoded() {
 type Model = BTreeMap<[u8; 4], Vec<u8>>;
 
 /// A few hundred changes of the first tree.
-fn change(store: &mut Store<HeapPages>, tree: &mut Tree, model: &mut Model, random: &mut Random) {
+fn change(store: &mut Store, tree: &mut Tree, model: &mut Model, random: &mut Random) {
     for _ in 0..300 {
         let key = ((random.bits() % 700) as u32).to_be_bytes();
         if random.bits().is_multiple_of(3) {
@@ -91,7 +91,7 @@ fn change(store: &mut Store<HeapPages>, tree: &mut Tree, model: &mut Model, rand
     }
 }
 
-fn read_all(store: &Store<HeapPages>, tree: Tree) -> Model {
+fn read_all(store: &Store, tree: Tree) -> Model {
     let mut cursor = tree.cursor(store);
     let mut all = Model::new();
     let mut on_entry = cursor.seek_first().unwrap();
@@ -129,7 +129,7 @@ fn crash(pages: &HeapPages, plan: &CheckpointPlan, random: &mut Random) -> HeapP
 #[test]
 fn a_crash_in_the_middle_of_a_checkpoint_leaves_the_last_one() {
     let mut random = Random::new(77);
-    let mut store = Store::create(HeapPages::new(), 1);
+    let mut store = Store::create(Box::new(HeapPages::new()), 1);
     let mut trees = [Tree::EMPTY; TREES];
     let mut model = Model::new();
     let mut model_before = Model::new();
@@ -138,7 +138,7 @@ fn a_crash_in_the_middle_of_a_checkpoint_leaves_the_last_one() {
         change(&mut store, &mut trees[0], &mut model, &mut random);
         let plan = store.end_interval(&mut trees, interval, b"state");
         for _ in 0..8 {
-            let pages = crash(store.map(), &plan, &mut random);
+            let pages = crash(store.heap(), &plan, &mut random);
             let [slot_0, slot_1] = pages.meta_slots();
             let found = match choose_meta(&slot_0, &slot_1) {
                 Ok(found) => found,
@@ -153,7 +153,7 @@ fn a_crash_in_the_middle_of_a_checkpoint_leaves_the_last_one() {
                 assert_eq!(interval, 1);
                 continue;
             };
-            let reopened = Store::open(pages, &meta).unwrap();
+            let reopened = Store::open(Box::new(pages), &meta).unwrap();
             verify(&reopened, &meta.trees, &mut |_, _| ()).unwrap();
             came_through += (meta.interval == interval) as u32;
             let expected = if meta.interval == interval { &model } else { &model_before };
@@ -161,7 +161,7 @@ fn a_crash_in_the_middle_of_a_checkpoint_leaves_the_last_one() {
             assert!(meta.interval == interval || meta.interval + 1 == interval);
             assert_eq!((meta.applied_index, &meta.state[..]), (meta.interval, &b"state"[..]));
         }
-        store.map_mut().write_plan(&plan);
+        store.heap_mut().write_plan(&plan);
         store.checkpoint_durable(interval);
         model_before = model.clone();
     }
@@ -171,7 +171,7 @@ fn a_crash_in_the_middle_of_a_checkpoint_leaves_the_last_one() {
 #[test]
 fn the_older_checkpoint_stays_intact_until_its_meta_page_is_overwritten() {
     let mut random = Random::new(78);
-    let mut store = Store::create(HeapPages::new(), 1);
+    let mut store = Store::create(Box::new(HeapPages::new()), 1);
     let mut trees = [Tree::EMPTY; TREES];
     let mut model = Model::new();
     let mut older: Option<(Meta, Model)> = None;
@@ -179,20 +179,20 @@ fn the_older_checkpoint_stays_intact_until_its_meta_page_is_overwritten() {
         change(&mut store, &mut trees[0], &mut model, &mut random);
         let plan = store.end_interval(&mut trees, interval, &[]);
         for write in &plan.writes {
-            store.map_mut().write(write);
+            store.heap_mut().write(write);
         }
         // The pages of this interval are written; slots hold the last two meta pages still.
         if let Some((meta, model)) = &older {
-            let reopened = Store::open(store.map().clone(), meta).unwrap();
+            let reopened = Store::open(Box::new(store.heap().clone()), meta).unwrap();
             assert!(read_all(&reopened, meta.trees[0]) == *model);
         }
-        let [slot_0, slot_1] = store.map().meta_slots();
+        let [slot_0, slot_1] = store.heap().meta_slots();
         older = choose_meta(&slot_0, &slot_1).unwrap().map(|meta| {
-            let reopened = Store::open(store.map().clone(), &meta).unwrap();
+            let reopened = Store::open(Box::new(store.heap().clone()), &meta).unwrap();
             let model = read_all(&reopened, meta.trees[0]);
             (meta, model)
         });
-        store.map_mut().write_plan(&plan);
+        store.heap_mut().write_plan(&plan);
         store.checkpoint_durable(interval);
     }
 }
@@ -200,7 +200,7 @@ fn the_older_checkpoint_stays_intact_until_its_meta_page_is_overwritten() {
 #[test]
 fn changes_go_on_while_a_plan_is_being_written() {
     let mut random = Random::new(79);
-    let mut store = Store::create(HeapPages::new(), 1);
+    let mut store = Store::create(Box::new(HeapPages::new()), 1);
     let mut trees = [Tree::EMPTY; TREES];
     let mut model = Model::new();
     for interval in 1..20 {
@@ -214,7 +214,7 @@ fn changes_go_on_while_a_plan_is_being_written() {
         let unchanged =
             plan.writes.iter().zip(&planned).all(|(write, planned)| *write.bytes == **planned);
         assert!(unchanged, "a page in a plan never changes");
-        store.map_mut().write_plan(&plan);
+        store.heap_mut().write_plan(&plan);
         store.checkpoint_durable(interval);
         assert!(store.may_end_interval());
         verify(&store, &trees, &mut |_, _| ()).unwrap();
@@ -224,7 +224,7 @@ fn changes_go_on_while_a_plan_is_being_written() {
 
 #[test]
 fn counters_and_free_runs_are_accurate() {
-    let mut store = Store::create(HeapPages::new(), 1);
+    let mut store = Store::create(Box::new(HeapPages::new()), 1);
     let mut trees = [Tree::EMPTY; TREES];
     assert_eq!((store.counters().pages, store.dirty_pages()), (2, 0));
     let run = store.write_run(&[9; 40 * PAGE_SIZE_BYTES]);
@@ -232,9 +232,9 @@ fn counters_and_free_runs_are_accurate() {
     trees[0].insert(&mut store, b"owner", &runs, EntryFlags::default()).unwrap();
     assert_eq!(store.dirty_pages(), 40 + 1 + 1);
     assert_eq!(store.counters().arena_bytes, 42 * PAGE_SIZE_BYTES as u64);
-    let finish = |store: &mut Store<HeapPages>, trees: &mut [Tree; TREES], interval| {
+    let finish = |store: &mut Store, trees: &mut [Tree; TREES], interval| {
         let plan = store.end_interval(trees, interval, &[]);
-        store.map_mut().write_plan(&plan);
+        store.heap_mut().write_plan(&plan);
         store.checkpoint_durable(interval);
         assert_eq!(store.counters().arena_bytes, 0);
         assert_eq!(store.dirty_pages(), 0);
@@ -259,7 +259,7 @@ fn counters_and_free_runs_are_accurate() {
 }
 
 /// The next free run that is worth a hole in the file.
-fn punchable_run(store: &Store<HeapPages>, from: PageNumber) -> Option<(PageNumber, u64)> {
+fn punchable_run(store: &Store, from: PageNumber) -> Option<(PageNumber, u64)> {
     let next =
         |(first, pages): &(PageNumber, u64)| store.free_run_from(PageNumber(first.0 + pages));
     std::iter::successors(store.free_run_from(from), next)
@@ -268,7 +268,7 @@ fn punchable_run(store: &Store<HeapPages>, from: PageNumber) -> Option<(PageNumb
 
 #[test]
 fn a_slice_of_sealing_checksums_no_more_pages_than_it_may() {
-    let mut store = Store::create(HeapPages::new(), 1);
+    let mut store = Store::create(Box::new(HeapPages::new()), 1);
     let mut trees = [Tree::EMPTY; TREES];
     for number in 0..20_000_u32 {
         let key = number.wrapping_mul(0x9e37_79b1).to_be_bytes();

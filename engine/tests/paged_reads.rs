@@ -8,7 +8,6 @@ use engine::engine::{Applied, Engine, Step};
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::SinkState;
 use engine::page::fetches::Fetch;
-use engine::page::heap::HeapPages;
 use engine::page::holds::Hold;
 use engine::page::map::{Cause, PageError};
 
@@ -16,7 +15,7 @@ use crate::common::{
     PACK, Random, Replica, WIDEN, genesis_with_range_tombstones, list_start, with_layout,
 };
 
-type Store = Engine<HeapPages>;
+type Store = Engine;
 type Sliced<T> = Result<Result<Step<T>, Reject>, PageError>;
 
 const ALL: RangeRequest<'static> = RangeRequest {
@@ -41,7 +40,7 @@ fn put(replica: &mut Replica, key: &[u8], value: &[u8], lease: i64) {
 
 /// Empties the memory, as the kernel may.
 fn drop_cache(engine: &mut Store) {
-    engine.store_mut().map_mut().evict_all();
+    engine.store_mut().heap_mut().evict_all();
     let pager = engine.store_mut().pager_mut();
     let capacity = pager.capacity();
     pager.distrust();
@@ -68,7 +67,7 @@ impl Disk {
         while self.pages < end
             && let Some(fetch) = self.in_flight.pop_front()
         {
-            let is_read = store.map().fetch(fetch.first, fetch.count);
+            let is_read = store.heap().fetch(fetch.first, fetch.count);
             store.pager_mut().on_fetched(fetch, is_read);
             self.pages += u64::from(fetch.count);
         }
@@ -145,9 +144,9 @@ impl Busy {
         for _ in 0..100_000 {
             let mut budget = WorkBudget::new(*self.random.pick(&[1, 20, 3_000]));
             let (engine, store) = (self.engine(), self.engine().store());
-            store.map().take_faults();
+            store.heap().take_faults();
             let sliced = store.pager().without_blocking(|| step(engine, read, &mut budget));
-            assert_eq!(store.map().take_faults(), []);
+            assert_eq!(store.heap().take_faults(), []);
             match sliced {
                 Ok(Ok(Step::Done(result))) => return Ok(result),
                 Ok(Ok(Step::More)) => {}
@@ -354,7 +353,7 @@ fn write_all(replica: &mut Replica, value_size_bytes: usize) {
     }
     replica.apply(&Command::Checkpoint);
     drop_cache(&mut replica.engine);
-    replica.engine.store().map().take_faults();
+    replica.engine.store().heap().take_faults();
 }
 
 /// The pages that the disk reads in one turn.
@@ -371,7 +370,7 @@ fn cost<T>(
         let sliced = pager.without_blocking(|| step(engine, &mut WorkBudget::new(3_000)));
         if let Ok(Ok(Step::Done(_))) = sliced {
             disk.turn(engine, u64::MAX);
-            assert_eq!(engine.store().map().take_faults(), []);
+            assert_eq!(engine.store().heap().take_faults(), []);
             return [disk.pages, turns];
         }
         disk.turn(engine, PAGES_PER_TURN);
@@ -459,7 +458,7 @@ fn a_list_reads_ahead_of_resident_pages_that_the_kernel_has_dropped() {
     for value_size_bytes in [1_000, 2_000] {
         let engine = &mut cold_store(value_size_bytes, 10_000).engine;
         let [_, cold_turns] = range_cost(engine, ALL);
-        engine.store_mut().map_mut().evict_all();
+        engine.store_mut().heap_mut().evict_all();
         engine.store_mut().pager_mut().distrust();
         let [_, turns] = range_cost(engine, ALL);
         assert!(turns <= cold_turns * 5 / 4, "{turns} turns, and {cold_turns} from a cold start");

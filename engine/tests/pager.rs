@@ -11,14 +11,14 @@ use engine::tree::Tree;
 const KEYS: u32 = 2_000;
 
 struct Fixture {
-    store: Store<HeapPages>,
+    store: Store,
     trees: [Tree; 5],
 }
 
 impl Fixture {
     /// A durable tree of about 500 pages.
     fn new() -> Fixture {
-        let store = Store::create(HeapPages::new(), 1);
+        let store = Store::create(Box::new(HeapPages::new()), 1);
         let mut fixture = Fixture { store, trees: [Tree::EMPTY; 5] };
         fixture.write_all();
         fixture
@@ -32,7 +32,7 @@ impl Fixture {
                 .expect("the pages are intact");
         }
         let plan = self.store.end_interval(&mut self.trees, self.store.interval(), &[]);
-        self.store.map_mut().write_plan(&plan);
+        self.store.heap_mut().write_plan(&plan);
         self.store.checkpoint_durable(plan.interval);
     }
 
@@ -54,7 +54,7 @@ impl Fixture {
     fn fetch_all(&mut self) -> Vec<Fetch> {
         let mut fetched = Vec::new();
         while let Some((fetch, _)) = self.store.pager_mut().start_fetch(0) {
-            let is_read = self.store.map().fetch(fetch.first, fetch.count);
+            let is_read = self.store.heap().fetch(fetch.first, fetch.count);
             self.store.pager_mut().on_fetched(fetch, is_read);
             fetched.push(fetch);
         }
@@ -84,7 +84,7 @@ fn a_cold_read_fetches_its_path_and_never_touches_an_absent_page() {
         assert_eq!(fixture.fetch_all(), [Fetch { first: first.page, count: 1 }]);
     }
     fixture.try_get_without_blocking(900).unwrap();
-    assert_eq!(fixture.store.map().take_faults(), []);
+    assert_eq!(fixture.store.heap().take_faults(), []);
     assert_eq!(fixture.store.pager_mut().take_counters().stalls, 0);
 }
 
@@ -103,7 +103,7 @@ fn a_failed_fetch_names_the_page_until_it_is_tried_again() {
     let mut fixture = Fixture::new();
     let root = fixture.trees[0].root;
     fixture.shrink_to(0);
-    fixture.store.map_mut().make_unreadable(root);
+    fixture.store.heap_mut().make_unreadable(root);
     fixture.try_get_without_blocking(1).unwrap_err();
     fixture.fetch_all();
     let error = fixture.try_get_without_blocking(1).unwrap_err();
@@ -131,7 +131,7 @@ fn pinned_pages_stay_however_small_the_capacity() {
 #[test]
 fn a_written_page_that_the_kernel_dropped_is_fetched() {
     let fixture = Fixture::new();
-    fixture.store.map().evict(fixture.trees[0].root);
+    fixture.store.heap().evict(fixture.trees[0].root);
     assert_eq!(fixture.try_get_without_blocking(1).unwrap_err().cause, Cause::NotResident);
     assert!(!fixture.store.pager().is_complete());
 }
@@ -153,7 +153,7 @@ fn a_survey_waits_for_a_page_that_a_reader_requested_first() {
     let mut fixture = Fixture::new();
     let root = fixture.trees[0].root;
     fixture.store.pager_mut().refresh();
-    engine::page::map::PageMap::release(fixture.store.map(), root, 1);
+    engine::page::map::PageMap::release(fixture.store.heap(), root, 1);
     fixture.try_get_without_blocking(900).unwrap_err();
     let (hung, _) = fixture.store.pager_mut().start_fetch(0).unwrap();
     let mut survey = Survey::new(&fixture.store);
@@ -161,7 +161,7 @@ fn a_survey_waits_for_a_page_that_a_reader_requested_first() {
         assert!(survey.step(&mut fixture.store).is_some());
         assert_eq!(fixture.fetch_all(), []);
     }
-    assert!(fixture.store.map().fetch(hung.first, hung.count));
+    assert!(fixture.store.heap().fetch(hung.first, hung.count));
     fixture.store.pager_mut().on_fetched(hung, true);
     assert_eq!(survey.step(&mut fixture.store), None);
     assert!(fixture.store.pager().is_complete());

@@ -4,7 +4,6 @@ use api::*;
 use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::point::Lookups;
-use engine::page::heap::HeapPages;
 use engine::tree::PREFETCH_KEYS_MAX;
 
 use crate::common::{Random, Replica, genesis_with_range_tombstones};
@@ -37,7 +36,7 @@ fn filled() -> Replica {
 }
 
 /// Reads a random batch, and returns how many entries it found in advance.
-fn check_batch(engine: &Engine<HeapPages>, random: &mut Random, lookups: &mut Lookups) -> usize {
+fn check_batch(engine: &Engine, random: &mut Random, lookups: &mut Lookups) -> usize {
     let keys: Vec<_> = (0..random.below(20)).map(|_| name(random.below(KEYS + 500))).collect();
     let requests = keys.iter().map(|key| match random.below(10) {
         0 => None,
@@ -59,7 +58,7 @@ fn check_batch(engine: &Engine<HeapPages>, random: &mut Random, lookups: &mut Lo
 #[test]
 fn a_batch_sees_only_whole_entries() {
     let (mut replica, mut random, mut lookups) = (filled(), Random::new(1), Lookups::default());
-    let mut check = |engine: &Engine<HeapPages>| -> usize {
+    let mut check = |engine: &Engine| -> usize {
         (0..40).map(|_| check_batch(engine, &mut random, &mut lookups)).sum()
     };
     let bounds = [0, 900, 2_000, 4_000].map(name);

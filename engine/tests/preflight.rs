@@ -7,7 +7,7 @@ use engine::engine::{Applied, ApplyError, CompactMark, Engine};
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::write::preflight::Preflight;
 use engine::page::heap::HeapPages;
-use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
+use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::{Meta, choose_meta};
 
 use crate::common::naive::Naive;
@@ -40,7 +40,7 @@ fn store() -> (HeapPages, Meta) {
     let revision = replica.engine.revision();
     replica.apply(&Command::Compact { revision: revision - 30 });
     replica.apply(&Command::Checkpoint);
-    let pages = replica.engine.store().map().clone();
+    let pages = replica.engine.store().heap().clone();
     let [slot_0, slot_1] = pages.meta_slots();
     let meta = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
     (pages, meta)
@@ -88,7 +88,7 @@ fn all() -> RangeRequest<'static> {
 }
 
 /// Whether a preflight in small slices finds no corruption.
-fn passes_preflight(engine: &Engine<HeapPages>, entry: &[u8]) -> bool {
+fn passes_preflight(engine: &Engine, entry: &[u8]) -> bool {
     let mut run = Preflight::default();
     let mut slices = 0;
     loop {
@@ -103,7 +103,7 @@ fn passes_preflight(engine: &Engine<HeapPages>, entry: &[u8]) -> bool {
     }
 }
 
-fn apply<M: PageMap>(engine: &mut Engine<M>, entry: &[u8]) -> Result<Response, ApplyError> {
+fn apply(engine: &mut Engine, entry: &[u8]) -> Result<Response, ApplyError> {
     let index = engine.applied_index() + 1;
     let mut events = EventList::default();
     let mut budget = WorkBudget::new(100);
@@ -121,7 +121,7 @@ fn apply<M: PageMap>(engine: &mut Engine<M>, entry: &[u8]) -> Result<Response, A
 #[test]
 fn a_command_that_passed_preflight_can_be_applied() {
     let (pages, meta) = store();
-    let mark = Engine::open(pages.clone(), &meta).unwrap().compact_pending();
+    let mark = Engine::open(Box::new(pages.clone()), &meta).unwrap().compact_pending();
     let commands = commands(mark.expect("something is to be removed"));
     let mut refused = vec![0; commands.len()];
     let mut passed = vec![0; commands.len()];
@@ -129,7 +129,7 @@ fn a_command_that_passed_preflight_can_be_applied() {
         let mut altered = pages.clone();
         altered.bytes_mut()[page * PAGE_SIZE_BYTES + 2_000] ^= 1;
         for (slot, entry) in commands.iter().enumerate() {
-            let Ok(mut engine) = Engine::open(altered.clone(), &meta) else { continue };
+            let Ok(mut engine) = Engine::open(Box::new(altered.clone()), &meta) else { continue };
             let is_intact = passes_preflight(&engine, entry);
             assert_eq!(is_intact, engine.preflight(entry).is_ok());
             if is_intact {
@@ -149,8 +149,8 @@ fn a_command_that_passed_preflight_can_be_applied() {
 }
 
 /// A store with these keys, on a page map that records reads.
-fn watched_store(keys: impl Iterator<Item = Vec<u8>>) -> Engine<WatchedPages> {
-    let mut engine = Engine::create(WatchedPages::default(), 7);
+fn watched_store(keys: impl Iterator<Item = Vec<u8>>) -> Engine {
+    let mut engine = Engine::create(Box::new(WatchedPages::default()), 7);
     apply_after_preflight(&mut engine, &GENESIS);
     apply_after_preflight(&mut engine, &Command::LeaseGrant { id: LEASE, ttl_s: 100 });
     for (number, key) in keys.enumerate() {
@@ -162,21 +162,21 @@ fn watched_store(keys: impl Iterator<Item = Vec<u8>>) -> Engine<WatchedPages> {
     engine
 }
 
-fn end_interval(engine: &mut Engine<WatchedPages>) {
+fn end_interval(engine: &mut Engine) {
     let plan = engine.end_interval();
-    engine.store_mut().map_mut().write_plan(&plan);
+    engine.store_mut().map_mut().downcast_mut::<WatchedPages>().write_plan(&plan);
     engine.checkpoint_durable(plan.interval);
 }
 
 /// Applies a command while only the pages that its preflight read are readable.
-fn apply_after_preflight(engine: &mut Engine<WatchedPages>, command: &Command<'_>) -> Response {
+fn apply_after_preflight(engine: &mut Engine, command: &Command<'_>) -> Response {
     let mut entry = Vec::new();
     command::encode(command, ProposalId::default(), &mut entry);
-    engine.store().map().forget_reads();
+    engine.store().map().downcast::<WatchedPages>().forget_reads();
     engine.preflight(&entry).unwrap();
-    engine.store().map().refuses.set(true);
+    engine.store().map().downcast::<WatchedPages>().refuses.set(true);
     let response = apply(engine, &entry).unwrap_or_else(|error| panic!("{error}: {command:?}"));
-    engine.store().map().refuses.set(false);
+    engine.store().map().downcast::<WatchedPages>().refuses.set(false);
     if engine.interval_is_full() {
         end_interval(engine);
     }
@@ -282,7 +282,7 @@ fn only_a_put_that_packs_its_value_needs_the_last_leaf_of_the_values() {
     replica.apply(&Command::Put(put(b"first", &[1; 1_000])));
     replica.apply(&Command::Put(put(b"last", &[2; 6_000])));
     replica.apply(&Command::Checkpoint);
-    let mut pages = replica.engine.store().map().clone();
+    let mut pages = replica.engine.store().heap().clone();
     let [slot_0, slot_1] = pages.meta_slots();
     let meta = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
     let has = |page: &[u8], byte| page.windows(500).any(|part| part == [byte; 500]);
@@ -295,7 +295,8 @@ fn only_a_put_that_packs_its_value_needs_the_last_leaf_of_the_values() {
         (Command::Put(put(b"first", &[3; 257])), false),
         (Command::Put(PutRequest { ignore_value: true, ..put(b"first", b"") }), false),
     ] {
-        let (mut engine, mut entry) = (Engine::open(pages.clone(), &meta).unwrap(), Vec::new());
+        let (mut engine, mut entry) =
+            (Engine::open(Box::new(pages.clone()), &meta).unwrap(), Vec::new());
         command::encode(&command, ProposalId::default(), &mut entry);
         assert_eq!(passes_preflight(&engine, &entry), passes);
         assert_eq!(apply(&mut engine, &entry).is_ok(), passes);

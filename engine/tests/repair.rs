@@ -35,7 +35,7 @@ fn store() -> (HeapPages, Meta) {
     }
     replica.apply(&Command::Compact { revision: 350 });
     replica.apply(&Command::Checkpoint);
-    let pages = replica.engine.store().map().clone();
+    let pages = replica.engine.store().heap().clone();
     let [slot_0, slot_1] = pages.meta_slots();
     let meta = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
     (pages, meta)
@@ -56,21 +56,21 @@ fn page_numbers(pages: &HeapPages) -> std::ops::Range<usize> {
 }
 
 /// Stores that open although one page is corrupt.
-fn corrupt_stores() -> impl Iterator<Item = (usize, Engine<HeapPages>, Meta)> {
+fn corrupt_stores() -> impl Iterator<Item = (usize, Engine, Meta)> {
     let (pages, meta) = store();
     page_numbers(&pages).skip(1).step_by(3).filter_map(move |page| {
         let mut altered = pages.clone();
         alter(&mut altered, page);
-        Some((page, Engine::open(altered, &meta).ok()?, meta.clone()))
+        Some((page, Engine::open(Box::new(altered), &meta).ok()?, meta.clone()))
     })
 }
 
 /// Runs slices until the work is done, and repairs `page` when a slice reports it. Returns the
 /// result and whether that happened.
 fn run<T>(
-    engine: &mut Engine<HeapPages>,
+    engine: &mut Engine,
     page: usize,
-    mut slice: impl FnMut(&Engine<HeapPages>, &mut WorkBudget) -> Result<Step<T>, PageError>,
+    mut slice: impl FnMut(&Engine, &mut WorkBudget) -> Result<Step<T>, PageError>,
 ) -> (T, bool) {
     let mut has_met = false;
     loop {
@@ -80,7 +80,7 @@ fn run<T>(
             Err(corruption) => {
                 assert!(!has_met && is_in(page, &corruption));
                 has_met = true;
-                alter(engine.store_mut().map_mut(), page);
+                alter(engine.store_mut().heap_mut(), page);
             }
         }
     }
@@ -106,7 +106,7 @@ fn ranges() -> Vec<RangeRequest<'static>> {
 #[test]
 fn reads_resume_after_a_repair() {
     let (pages, meta) = store();
-    let intact = Engine::open(pages, &meta).unwrap();
+    let intact = Engine::open(Box::new(pages), &meta).unwrap();
     let expected: Vec<_> = ranges().iter().map(|range| intact.range(range).unwrap()).collect();
     let mut met = vec![0; expected.len()];
     for (page, mut engine, _) in corrupt_stores() {
@@ -118,7 +118,7 @@ fn reads_resume_after_a_repair() {
             assert_eq!(Ok(result), expected[slot], "range {slot}, page {page}");
             if has_met {
                 met[slot] += 1;
-                alter(engine.store_mut().map_mut(), page);
+                alter(engine.store_mut().heap_mut(), page);
             }
         }
     }
@@ -128,7 +128,7 @@ fn reads_resume_after_a_repair() {
 #[test]
 fn transactions_and_hashes_resume_after_a_repair() {
     let (pages, meta) = store();
-    let intact = Engine::open(pages, &meta).unwrap();
+    let intact = Engine::open(Box::new(pages), &meta).unwrap();
     let txn = TxnRequest {
         compare: vec![Compare {
             result: CompareResult::Greater,
@@ -150,7 +150,7 @@ fn transactions_and_hashes_resume_after_a_repair() {
         assert_eq!(Ok(result), expected.0, "page {page}");
         if has_met {
             met[0] += 1;
-            alter(engine.store_mut().map_mut(), page);
+            alter(engine.store_mut().heap_mut(), page);
         }
         let mut read = engine.hash_start(700).unwrap();
         let (hash, has_met) = run(&mut engine, page, |engine, budget| {
@@ -165,7 +165,7 @@ fn transactions_and_hashes_resume_after_a_repair() {
 #[test]
 fn backups_resume_after_a_repair() {
     let (pages, meta) = store();
-    let mut intact = Engine::open(pages, &meta).unwrap();
+    let mut intact = Engine::open(Box::new(pages), &meta).unwrap();
     // All at once, and a few keys at a time.
     for window_size_bytes_max in [64 << 20, 10_000] {
         let (expected, _) = versions(&mut intact, 0, window_size_bytes_max);
@@ -182,7 +182,7 @@ fn backups_resume_after_a_repair() {
 
 /// Reads the positions and keys that a backup would contain.
 fn versions(
-    engine: &mut Engine<HeapPages>,
+    engine: &mut Engine,
     page: usize,
     window_size_bytes_max: usize,
 ) -> (Vec<(Position, Vec<u8>)>, bool) {
@@ -199,7 +199,7 @@ fn versions(
 }
 
 /// Entries that change many pages, including a compaction step.
-fn entries(engine: &Engine<HeapPages>) -> Vec<Vec<u8>> {
+fn entries(engine: &Engine) -> Vec<Vec<u8>> {
     let mark = engine.compact_pending().expect("something is to be removed");
     let put = |key| PutRequest { key, value: b"new", ..PutRequest::default() };
     let delete = |key, range_end| DeleteRangeRequest { key, range_end, prev_kv: false };
@@ -218,7 +218,7 @@ fn entries(engine: &Engine<HeapPages>) -> Vec<Vec<u8>> {
     encoded.collect()
 }
 
-fn apply(engine: &mut Engine<HeapPages>, entry: &[u8]) -> Result<(), ApplyError> {
+fn apply(engine: &mut Engine, entry: &[u8]) -> Result<(), ApplyError> {
     let index = engine.applied_index() + 1;
     let mut applied = engine.apply(index, 1, entry, &mut WorkBudget::new(20), None)?;
     while applied == Applied::More {
@@ -228,7 +228,7 @@ fn apply(engine: &mut Engine<HeapPages>, entry: &[u8]) -> Result<(), ApplyError>
 }
 
 /// What the end of the interval would write.
-fn checkpoint_pages(engine: &mut Engine<HeapPages>) -> Vec<(u64, Vec<u8>)> {
+fn checkpoint_pages(engine: &mut Engine) -> Vec<(u64, Vec<u8>)> {
     let plan = engine.end_interval();
     let pages = plan.writes.iter().map(|write| (write.first.0, write.bytes.to_vec()));
     pages.chain([(plan.meta_slot.0, plan.meta.to_vec())]).collect()
@@ -237,7 +237,7 @@ fn checkpoint_pages(engine: &mut Engine<HeapPages>) -> Vec<(u64, Vec<u8>)> {
 #[test]
 fn entries_applied_again_after_a_repair_produce_the_same_pages() {
     let (pages, meta) = store();
-    let mut intact = Engine::open(pages, &meta).unwrap();
+    let mut intact = Engine::open(Box::new(pages), &meta).unwrap();
     let entries = entries(&intact);
     entries.iter().for_each(|entry| apply(&mut intact, entry).unwrap());
     let revision = intact.revision();
@@ -251,7 +251,7 @@ fn entries_applied_again_after_a_repair_produce_the_same_pages() {
         });
         if let Some(slot) = met {
             failed[slot] += 1;
-            alter(engine.store_mut().map_mut(), page);
+            alter(engine.store_mut().heap_mut(), page);
             engine.rewind(&meta).unwrap();
             assert_eq!(engine.applied_index(), meta.applied_index);
             entries.iter().for_each(|entry| apply(&mut engine, entry).unwrap());
@@ -267,12 +267,12 @@ fn a_rewind_that_hits_a_corrupt_page_can_be_retried() {
     let (pages, meta) = store();
     let mut refused = 0;
     for page in page_numbers(&pages) {
-        let mut engine = Engine::open(pages.clone(), &meta).unwrap();
+        let mut engine = Engine::open(Box::new(pages.clone()), &meta).unwrap();
         entries(&engine).iter().for_each(|entry| apply(&mut engine, entry).unwrap());
-        alter(engine.store_mut().map_mut(), page);
+        alter(engine.store_mut().heap_mut(), page);
         if engine.rewind(&meta).is_err() {
             refused += 1;
-            alter(engine.store_mut().map_mut(), page);
+            alter(engine.store_mut().heap_mut(), page);
             engine.rewind(&meta).unwrap();
             assert!(engine.verify().is_ok());
         }

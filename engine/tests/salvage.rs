@@ -64,17 +64,17 @@ fn filled() -> Replica {
 /// The checkpoint of everything that `replica` applied.
 fn checkpoint(replica: &mut Replica) -> (HeapPages, Meta) {
     let plan = replica.engine.end_interval();
-    replica.engine.store_mut().map_mut().write_plan(&plan);
+    replica.engine.store_mut().heap_mut().write_plan(&plan);
     replica.engine.checkpoint_durable(plan.interval);
     let mut pages = HeapPages::new();
-    let bytes = replica.engine.store().map().bytes();
+    let bytes = replica.engine.store().heap().bytes();
     pages.bytes_mut().clone_from(&bytes.to_vec());
     let [slot_0, slot_1] = pages.meta_slots();
     (pages, choose_meta(&slot_0, &slot_1).unwrap().unwrap())
 }
 
-fn rebuild(pages: &HeapPages, meta: &Meta) -> (Engine<HeapPages>, Losses) {
-    let mut engine = Engine::create(HeapPages::new(), 1);
+fn rebuild(pages: &HeapPages, meta: &Meta) -> (Engine, Losses) {
+    let mut engine = Engine::create(Box::new(HeapPages::new()), 1);
     let mut rebuild = Rebuild::new(pages, meta, &mut engine).unwrap();
     while rebuild.step(&mut engine).unwrap() {}
     let losses = rebuild.finish(&mut engine).unwrap();
@@ -83,7 +83,7 @@ fn rebuild(pages: &HeapPages, meta: &Meta) -> (Engine<HeapPages>, Losses) {
 }
 
 /// Calls `check` with the store that is rebuilt while each page in turn is corrupt.
-fn for_each_corrupt_page(replica: &mut Replica, mut check: impl FnMut(Engine<HeapPages>, Losses)) {
+fn for_each_corrupt_page(replica: &mut Replica, mut check: impl FnMut(Engine, Losses)) {
     let (mut pages, meta) = checkpoint(replica);
     for page in (2..pages.bytes().len() / PAGE_SIZE_BYTES).map(|page| PageNumber(page as u64)) {
         pages.page_mut(page)[100] ^= 1;

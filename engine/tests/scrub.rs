@@ -35,8 +35,9 @@ impl PageMap for RecordedPages {
     }
 }
 
-fn recorded(pages: &HeapPages, meta: &Meta) -> Engine<RecordedPages> {
-    Engine::open(RecordedPages { pages: pages.clone(), ..Default::default() }, meta).unwrap()
+fn recorded(pages: &HeapPages, meta: &Meta) -> Engine {
+    Engine::open(Box::new(RecordedPages { pages: pages.clone(), ..Default::default() }), meta)
+        .unwrap()
 }
 
 fn key_of(number: u64) -> Vec<u8> {
@@ -78,7 +79,7 @@ fn store() -> (HeapPages, Meta) {
 }
 
 fn checkpoint_of(replica: &Replica) -> (HeapPages, Meta) {
-    let pages = replica.engine.store().map().clone();
+    let pages = replica.engine.store().heap().clone();
     let [slot_0, slot_1] = pages.meta_slots();
     let meta = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
     (pages, meta)
@@ -89,7 +90,7 @@ const BATCH_PAGES: u32 = 20;
 
 /// Scrubs `disk` to the end or to the first corrupt pages. Returns the reads.
 fn scrub(
-    engine: &Engine<HeapPages>,
+    engine: &Engine,
     (disk, meta): (&HeapPages, &Meta),
     scrub: &mut Scrub,
 ) -> Result<Vec<Fetch>, Vec<PageError>> {
@@ -112,7 +113,7 @@ fn scrub(
 fn pages_in_use(pages: &HeapPages, meta: &Meta) -> BTreeSet<u64> {
     let engine = recorded(pages, meta);
     engine.verify().unwrap();
-    engine.store().map().read.take()
+    engine.store().map().downcast::<RecordedPages>().read.take()
 }
 
 fn pages_of(reads: &[Fetch]) -> Vec<u64> {
@@ -122,15 +123,15 @@ fn pages_of(reads: &[Fetch]) -> Vec<u64> {
 #[test]
 fn a_scrub_reads_the_pages_in_use_about_once_and_leaves_the_cache_alone() {
     let (disk, meta) = store();
-    let mut engine = Engine::open(disk.clone(), &meta).unwrap();
-    engine.store().map().release(PageNumber(0), meta.page_count);
+    let mut engine = Engine::open(Box::new(disk.clone()), &meta).unwrap();
+    engine.store().heap().release(PageNumber(0), meta.page_count);
     engine.store_mut().pager_mut().take_counters();
     let reads = scrub(&engine, (&disk, &meta), &mut Scrub::default()).unwrap();
     let (read, in_use) = (pages_of(&reads), pages_in_use(&disk, &meta));
     assert!(BTreeSet::from_iter(read.iter().copied()) == in_use);
     assert!(read.len() < in_use.len() * 11 / 10, "{} reads of {}", read.len(), in_use.len());
     assert!(reads.iter().any(|read| 8 < read.count), "no run is as long, so some were joined");
-    assert_eq!(engine.store().map().take_faults(), []);
+    assert_eq!(engine.store().heap().take_faults(), []);
     let pager = engine.store_mut().pager_mut();
     assert!(!pager.has_queued_fetches() && pager.take_counters() == Default::default());
 }
@@ -138,7 +139,7 @@ fn a_scrub_reads_the_pages_in_use_about_once_and_leaves_the_cache_alone() {
 #[test]
 fn a_scrub_finds_every_corrupt_page_that_is_in_use() {
     let (intact, meta) = store();
-    let engine = Engine::open(intact.clone(), &meta).unwrap();
+    let engine = Engine::open(Box::new(intact.clone()), &meta).unwrap();
     let in_use = pages_in_use(&intact, &meta);
     for is_unreadable in [false, true] {
         let mut disk = intact.clone();
@@ -168,7 +169,7 @@ fn a_scrub_finds_every_corrupt_page_that_is_in_use() {
 #[test]
 fn a_scrub_goes_on_past_pages_that_cannot_be_repaired() {
     let (intact, meta) = store();
-    let engine = Engine::open(intact.clone(), &meta).unwrap();
+    let engine = Engine::open(Box::new(intact.clone()), &meta).unwrap();
     let in_use = pages_in_use(&intact, &meta);
     // These include the runs of long keys, by which the scrub finds its position.
     let is_long_key =
@@ -205,14 +206,14 @@ fn a_scrub_ends_although_all_keys_share_a_long_prefix() {
     }
     replica.apply(&Command::Checkpoint);
     let (disk, meta) = checkpoint_of(&replica);
-    let engine = Engine::open(disk.clone(), &meta).unwrap();
+    let engine = Engine::open(Box::new(disk.clone()), &meta).unwrap();
     let read = pages_of(&scrub(&engine, (&disk, &meta), &mut Scrub::default()).unwrap());
     let in_use = pages_in_use(&disk, &meta);
     assert!(read.len() < 2 * in_use.len(), "{} reads of {}", read.len(), in_use.len());
     assert!(BTreeSet::from_iter(read) == in_use);
 }
 
-fn apply(engine: &mut Engine<RecordedPages>, command: &Command<'_>) {
+fn apply(engine: &mut Engine, command: &Command<'_>) {
     let mut entry = Vec::new();
     command::encode(command, ProposalId::default(), &mut entry);
     let index = engine.applied_index() + 1;
@@ -222,7 +223,7 @@ fn apply(engine: &mut Engine<RecordedPages>, command: &Command<'_>) {
     }
     if engine.interval_is_full() {
         let plan = engine.end_interval();
-        let map = engine.store_mut().map_mut();
+        let map = engine.store_mut().map_mut().downcast_mut::<RecordedPages>();
         map.pages.write_plan(&plan);
         for write in &plan.writes {
             let count = (write.bytes.len() / PAGE_SIZE_BYTES) as u32;
@@ -233,7 +234,7 @@ fn apply(engine: &mut Engine<RecordedPages>, command: &Command<'_>) {
 }
 
 /// Applies one random change, which may move pages between trees without reading them.
-fn change(engine: &mut Engine<RecordedPages>, random: &mut Random) {
+fn change(engine: &mut Engine, random: &mut Random) {
     let first = key_of(random.below(KEYS));
     match random.below(100) {
         0..70 => {
@@ -282,15 +283,15 @@ fn nothing_slips_past_a_scrub_while_the_store_changes() {
             // Some reads are in flight for so long that their pages are reused.
             let changes = if random.chance(2) { 100 } else { random.below(changes_max + 1) };
             (0..changes).for_each(|_| change(&mut engine, &mut random));
-            let disk = &engine.store().map().pages;
+            let disk = &engine.store().map().downcast::<RecordedPages>().pages;
             reads.iter().for_each(|it| run.on_read(*it, disk.read(it.first, it.count)));
             known.extend(pages_of(&reads));
         }
-        known.extend(&engine.store().map().written);
+        known.extend(&engine.store().map().downcast::<RecordedPages>().written);
         // Borrowing the map mutably also drops the verified copies, which would hide reads.
-        engine.store_mut().map_mut().read.take();
+        engine.store_mut().map_mut().downcast_mut::<RecordedPages>().read.take();
         engine.verify().unwrap();
-        let in_use = engine.store().map().read.take();
+        let in_use = engine.store().map().downcast::<RecordedPages>().read.take();
         let missed: Vec<_> = in_use.difference(&known).collect();
         assert!(missed.is_empty(), "seed {seed}: {missed:?} of {}", in_use.len());
     }

@@ -92,9 +92,9 @@ fn send_snapshot(
     between: &mut dyn FnMut(&mut Replica, &mut Random),
 ) -> usize {
     let local_interval = receiver.engine.store().durable_interval();
-    let local_map = receiver.engine.store().map();
+    let local_map = receiver.engine.store().heap();
     let retarget = |sink: &mut Sink, sender: &Replica| {
-        sink.set_target(&meta_page(sender.engine.store().map()), GROUP, local_interval).unwrap();
+        sink.set_target(&meta_page(sender.engine.store().heap()), GROUP, local_interval).unwrap();
     };
     retarget(sink, sender);
     let mut sent = 0;
@@ -104,7 +104,7 @@ fn send_snapshot(
         between(sender, random);
         let mut is_gone = false;
         for run in &wanted {
-            match read(sender.engine.store().map(), run) {
+            match read(sender.engine.store().heap(), run) {
                 Some(bytes) => {
                     assert!(sink.is_requested(run.first));
                     try_corrupt(sink, run, bytes, random);
@@ -145,7 +145,7 @@ fn manifest_of(sink: &Sink) -> Manifest {
 
 /// Installs the received pages in a replica and replays the rest of the sender's log.
 fn take_over(receiver: &mut Replica, manifest: &Manifest, staging: &StagingFile, log: &[Vec<u8>]) {
-    install(manifest, staging, receiver.engine.store_mut().map_mut());
+    install(manifest, staging, receiver.engine.store_mut().heap_mut());
     receiver.engine.reopen(&manifest.meta()).unwrap();
     receiver.engine.verify().unwrap();
     for entry in &log[receiver.engine.applied_index() as usize..] {
@@ -198,7 +198,7 @@ fn a_snapshot_is_sent_while_the_store_changes() {
         receiver.apply(&Command::Checkpoint);
         receiver.engine.verify().unwrap();
         // The meta page's checksums cover every page in use.
-        let pages = [&sender, &receiver].map(|replica| meta_page(replica.engine.store().map()));
+        let pages = [&sender, &receiver].map(|replica| meta_page(replica.engine.store().heap()));
         assert_eq!(pages[0], pages[1], "seed {seed}");
         assert_eq!(receiver.engine.hash_kv(0).unwrap(), sender.engine.hash_kv(0).unwrap());
     }
@@ -302,12 +302,12 @@ fn only_an_intact_manifest_is_decoded() {
     let mut map = HeapPages::new();
     install(&manifest, &staging, &mut map);
     let meta = newest_meta(&map).unwrap();
-    let engine = Engine::open(map, &meta).unwrap();
+    let engine = Engine::open(Box::new(map), &meta).unwrap();
     engine.verify().unwrap();
     assert_eq!(engine.hash_kv(0).unwrap(), sender.engine.hash_kv(0).unwrap());
     // Every page was received, so the staging file is already a valid page file.
     let meta = newest_meta(&staging.0).unwrap();
-    let engine = Engine::open(staging.0, &meta).unwrap();
+    let engine = Engine::open(Box::new(staging.0), &meta).unwrap();
     engine.verify().unwrap();
     assert_eq!(engine.hash_kv(0).unwrap(), sender.engine.hash_kv(0).unwrap());
 }
@@ -317,7 +317,7 @@ fn an_invalid_checkpoint_is_refused() {
     let mut sender = Replica::new(10_000);
     put(&mut sender, b"a", b"b");
     sender.apply(&Command::Checkpoint);
-    let map = sender.engine.store().map();
+    let map = sender.engine.store().heap();
     let mut sink = Sink::default();
     let page = meta_page(map);
     assert_eq!(sink.set_target(&page, GROUP + 1, 0), Err(SinkError::Meta));
@@ -358,7 +358,7 @@ fn pages_that_are_being_written_are_not_read() {
     sender.verifies = false;
     put(&mut sender, b"a", b"b");
     sender.apply(&Command::Checkpoint);
-    let map = sender.engine.store().map();
+    let map = sender.engine.store().heap();
     let root = newest_meta(map).unwrap().trees[0];
     let wanted = RunRequest { first: root.root, count: 1, checksum: root.checksum };
     let flight = |first: u64, pages: usize| {
@@ -424,9 +424,9 @@ fn a_new_target_repeats_no_lookup_that_found_its_page() {
     send_snapshot(&mut sink, &mut staging, &mut sender, &receiver, random, &mut |_, _| {});
     let (runs, local) = (sink.runs(), receiver.engine.store());
     let mut count_lookups = |sink: &mut Sink| {
-        let page = meta_page(sender.engine.store().map());
+        let page = meta_page(sender.engine.store().heap());
         sink.set_target(&page, GROUP, local.durable_interval()).unwrap();
-        let count = walk(sink, local.map(), random);
+        let count = walk(sink, local.heap(), random);
         assert_eq!(sink.runs(), runs);
         count
     };
@@ -449,9 +449,9 @@ fn a_preloaded_checkpoint_opens_without_waiting_for_the_disk() {
     }
     replica.apply(&Command::Checkpoint);
     let engine = &mut replica.engine;
-    let meta = newest_meta(engine.store().map()).unwrap();
-    engine.store().map().release(PageNumber(0), meta.page_count);
-    engine.store().map().take_faults();
+    let meta = newest_meta(engine.store().heap()).unwrap();
+    engine.store().heap().release(PageNumber(0), meta.page_count);
+    engine.store().heap().take_faults();
     engine.store_mut().pager_mut().refresh();
     engine.store_mut().pager_mut().set_capacity(1);
     let (mut rounds, mut fetched) = (0, 0);
@@ -460,7 +460,7 @@ fn a_preloaded_checkpoint_opens_without_waiting_for_the_disk() {
         rounds += 1;
         assert!(rounds <= 6, "pages are fetched together, and stay");
         while let Some((fetch, _)) = engine.store_mut().pager_mut().start_fetch(0) {
-            let is_read = engine.store().map().fetch(fetch.first, fetch.count);
+            let is_read = engine.store().heap().fetch(fetch.first, fetch.count);
             engine.store_mut().pager_mut().on_fetched(fetch, is_read);
             fetched += 1;
         }
@@ -469,7 +469,7 @@ fn a_preloaded_checkpoint_opens_without_waiting_for_the_disk() {
     assert!((20..70).contains(&fetched), "{fetched} pages: the leases, without their attachments");
     engine.rewind(&meta).unwrap();
     assert_eq!(engine.leases().unwrap().len(), 3_000);
-    assert_eq!(engine.store().map().take_faults(), []);
+    assert_eq!(engine.store().heap().take_faults(), []);
 }
 
 fn put(replica: &mut Replica, key: &[u8], value: &[u8]) {

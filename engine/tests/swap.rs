@@ -76,7 +76,7 @@ fn compare_with_stages_after(first: &Command<'_>) {
     assert_eq!(apply_both(&mut replicas, live, large), EventsState::TooMany);
     let [short, staged] = &replicas;
     assert!(0 < short.checkpoints);
-    assert!(short.engine.store().map().bytes() == staged.engine.store().map().bytes());
+    assert!(short.engine.store().heap().bytes() == staged.engine.store().heap().bytes());
 }
 
 #[test]

@@ -19,7 +19,7 @@ type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// A tree, and what was cut out of it, oldest first.
 struct World {
-    store: Store<HeapPages>,
+    store: Store,
     trees: Vec<Tree>,
     models: Vec<Model>,
 }
@@ -28,7 +28,7 @@ impl World {
     fn new() -> World {
         let trees = vec![Tree::EMPTY; TREES];
         let models = vec![Model::new(); TREES];
-        World { store: Store::create(HeapPages::new(), 1), trees, models }
+        World { store: Store::create(Box::new(HeapPages::new()), 1), trees, models }
     }
 
     fn insert(&mut self, key: Vec<u8>, value: Vec<u8>) {
@@ -55,13 +55,13 @@ impl World {
     fn reopen(&mut self) {
         let interval = self.store.interval();
         let plan = self.store.end_interval(&mut self.trees, interval, &[]);
-        self.store.map_mut().write_plan(&plan);
+        self.store.heap_mut().write_plan(&plan);
         self.store.checkpoint_durable(interval);
-        let pages = self.store.map().clone();
+        let pages = self.store.heap().clone();
         let [slot_0, slot_1] = pages.meta_slots();
         let meta = choose_meta(&slot_0, &slot_1).unwrap().unwrap();
         assert_eq!(meta.roots().copied().collect::<Vec<_>>(), self.trees);
-        self.store = Store::open(pages, &meta).unwrap();
+        self.store = Store::open(Box::new(pages), &meta).unwrap();
     }
 
     fn check(&self) {

@@ -12,7 +12,6 @@ use engine::page::checkpoint::CheckpointPlan;
 use engine::page::heap::HeapPages;
 use engine::page::layout::{RUN_REF_BYTES, RunRef};
 use engine::page::limits::{InlineKeys, TREES, VALUE_INLINE_BYTES_MAX};
-use engine::page::map::PageMap;
 use engine::page::meta::{Meta, choose_meta};
 use engine::page::store::Store;
 use engine::tree::verify::{VerifiedEntry, verify};
@@ -20,7 +19,7 @@ use engine::tree::{EntryFlags, Tree, Trimmed, append, trim};
 
 /// A store, its trees, and its checkpoint that is not durable yet.
 struct Replica {
-    store: Store<HeapPages>,
+    store: Store,
     trees: [Tree; TREES],
     plan: Option<CheckpointPlan>,
     is_sealing: bool,
@@ -37,7 +36,7 @@ type Model = BTreeMap<Vec<u8>, Entry>;
 impl Replica {
     fn new() -> Replica {
         Replica {
-            store: Store::create(HeapPages::new(), 7),
+            store: Store::create(Box::new(HeapPages::new()), 7),
             trees: [Tree::EMPTY; TREES],
             plan: None,
             is_sealing: false,
@@ -67,7 +66,7 @@ impl Replica {
     fn finish(&mut self) {
         self.seal_some(u32::MAX);
         if let Some(plan) = self.plan.take() {
-            self.store.map_mut().write_plan(&plan);
+            self.store.heap_mut().write_plan(&plan);
             self.store.checkpoint_durable(plan.interval);
         }
     }
@@ -75,11 +74,11 @@ impl Replica {
     /// Stops and starts again from the last checkpoint, which is the present state.
     fn reopen(&mut self) {
         self.finish();
-        let pages = self.store.map().clone();
+        let pages = self.store.heap().clone();
         let meta = newest(&pages);
         assert_eq!(meta.trees, self.trees);
         self.trees = meta.trees;
-        self.store = Store::open(pages, &meta).unwrap();
+        self.store = Store::open(Box::new(pages), &meta).unwrap();
     }
 
     fn verify(&self) {
@@ -319,7 +318,7 @@ impl Pair {
         let [one, other] = &mut self.replicas;
         one.end_interval(self.applied_index);
         other.freeze_interval(self.applied_index);
-        let metas = [one.store.map().meta_slots(), other.store.map().meta_slots()];
+        let metas = [one.store.heap().meta_slots(), other.store.heap().meta_slots()];
         assert!(metas[0] == metas[1], "replicas have the same checkpoints");
         assert!(one.plan.as_ref().unwrap().writes.is_sorted_by_key(|write| write.first));
         if restarts {
@@ -333,7 +332,7 @@ impl Pair {
             replica.finish();
             replica.verify();
         }
-        let bytes = [self.replicas[0].store.map().bytes(), self.replicas[1].store.map().bytes()];
+        let bytes = [self.replicas[0].store.heap().bytes(), self.replicas[1].store.heap().bytes()];
         assert!(bytes[0] == bytes[1], "replicas are equal byte by byte");
         for (tree, model) in self.replicas[1].trees.iter().zip(&self.models) {
             let mut cursor = tree.cursor(&self.replicas[1].store);
@@ -570,21 +569,21 @@ fn every_flipped_byte_of_a_page_is_found() {
     replica.end_interval(1);
     replica.finish();
     let tree = replica.trees[0];
-    let clean = replica.store.map().clone();
+    let clean = replica.store.heap().clone();
     let leaf_number = (2..clean.bytes().len() / 4_096)
         .find(|&page| clean.bytes()[page * 4_096 + 24] == 1)
         .unwrap();
     let key_at = clean.bytes()[leaf_number * 4_096..].windows(7).position(|w| w == [0; 7]).unwrap();
     assert!(key_at < 4_096);
     for byte in 0..4_096 {
-        let pages = replica.store.map_mut().bytes_mut();
+        let pages = replica.store.heap_mut().bytes_mut();
         pages[leaf_number * 4_096 + byte] ^= 1 << (byte % 8);
         let errors =
             (0..200u64).filter_map(|number| tree.get(&replica.store, &number.to_be_bytes()).err());
         let mut corrupt_pages: Vec<u64> = errors.map(|corruption| corruption.page.0).collect();
         corrupt_pages.dedup();
         assert_eq!(corrupt_pages, [leaf_number as u64], "byte {byte}");
-        replica.store.map_mut().bytes_mut()[leaf_number * 4_096 + byte] ^= 1 << (byte % 8);
+        replica.store.heap_mut().bytes_mut()[leaf_number * 4_096 + byte] ^= 1 << (byte % 8);
     }
     replica.verify();
 }
@@ -608,11 +607,11 @@ fn a_lost_write_is_found_although_the_old_page_is_intact() {
     assert!(replica.store.map().pages(root, 1, replica.trees[0].checksum).is_err());
     let mut lost = plan.clone();
     lost.writes.retain(|write| write.first != root);
-    let mut pages = replica.store.map().clone();
+    let mut pages = replica.store.heap().clone();
     pages.write_plan(&lost);
     let meta = newest(&pages);
     assert_eq!(meta.interval, 4);
-    assert_eq!(Store::open(pages, &meta).unwrap_err().page, root);
+    assert_eq!(Store::open(Box::new(pages), &meta).unwrap_err().page, root);
 }
 
 #[test]

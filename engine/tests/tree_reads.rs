@@ -12,17 +12,17 @@ use engine::tree::{EntryFlags, Tree, Trimmed, trim};
 
 use crate::common::watched::WatchedPages;
 
-type Watched = (Store<WatchedPages>, [Tree; TREES]);
+type Watched = (Store, [Tree; TREES]);
 
 fn end_interval((store, trees): &mut Watched) {
     let interval = store.interval();
     let plan = store.end_interval(trees, interval, &[]);
-    store.map_mut().write_plan(&plan);
+    store.map_mut().downcast_mut::<WatchedPages>().write_plan(&plan);
     store.checkpoint_durable(interval);
 }
 
 fn start() -> Watched {
-    (Store::create(WatchedPages::default(), 1), [Tree::EMPTY; TREES])
+    (Store::create(Box::new(WatchedPages::default()), 1), [Tree::EMPTY; TREES])
 }
 
 /// A key of 420 bytes, so that branches are small and the tree is high, or of 620.
@@ -47,9 +47,9 @@ fn a_change_reads_only_what_its_preflight_read() {
         let (store, trees) = &mut watched;
         let number = random.bits() % 4_000;
         let size = (random.bits() % 1_900) as usize;
-        store.map().forget_reads();
+        store.map().downcast::<WatchedPages>().forget_reads();
         trees[0].preflight(store, &key(number)).unwrap();
-        store.map().refuses.set(true);
+        store.map().downcast::<WatchedPages>().refuses.set(true);
         // First it grows, then it shrinks: splits and joins.
         if random.bits() % 4 < if round < 3_000 { 3 } else { 1 } {
             trees[0].insert(store, &key(number), &vec![2; size], EntryFlags::default()).unwrap();
@@ -57,7 +57,7 @@ fn a_change_reads_only_what_its_preflight_read() {
         } else {
             removed += trees[0].remove(store, &key(number)).unwrap() as u64;
         }
-        store.map().refuses.set(false);
+        store.map().downcast::<WatchedPages>().refuses.set(false);
         if round % 10 == 0 {
             end_interval(&mut watched);
         }
@@ -103,7 +103,11 @@ fn a_trim_reads_no_leaf_without_a_flag() {
     assert_eq!(visited, [flagged.to_be_bytes()]);
     assert!(30_000 / (pages_max as u64 * 18) <= rounds);
     // The flagged leaf, the leaf at the key's position, and that leaf's neighbour.
-    assert!(watched.0.map().leaves_read() <= 3, "{} leaves", watched.0.map().leaves_read());
+    assert!(
+        watched.0.map().downcast::<WatchedPages>().leaves_read() <= 3,
+        "{} leaves",
+        watched.0.map().downcast::<WatchedPages>().leaves_read()
+    );
     verify(&watched.0, &watched.1, &mut |_, _| ()).unwrap();
 }
 

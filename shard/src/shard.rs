@@ -47,17 +47,17 @@ use crate::turns::KeyspaceId;
 use crate::wal::{GroupLog, GroupWal, ShardWal};
 
 /// The state machine of one core.
-pub struct Shard<M> {
+pub struct Shard {
     sessions: SessionLayer,
     coalescing: Coalescing,
     observer: Observer,
     counted: Counted,
     busy: BusyMeter,
     /// The keyspace that this core owns, if any. Core 0 owns the default keyspace.
-    local: Option<LocalReplica<M>>,
+    local: Option<LocalReplica>,
     wal: ShardWal,
     /// Present on the cores that serve the default keyspace.
-    hosted: Option<Box<HostedGroups<M>>>,
+    hosted: Option<Box<HostedGroups>>,
     core: CoreId,
     /// The leader state that was last sent to the other cores.
     sent_leader: LeaderState,
@@ -72,15 +72,15 @@ pub struct Shard<M> {
 }
 
 /// The replica of a keyspace, with its part of the WAL and its own peer connections.
-struct LocalReplica<M> {
-    replica: Replica<M>,
+struct LocalReplica {
+    replica: Replica,
     log: GroupLog,
     peers: Peers,
     /// Present in the default keyspace.
     publisher: Option<Publisher>,
 }
 
-impl<M: PageMap> Shard<M> {
+impl Shard {
     /// Consumes `inputs`, and appends the I/O that the driver must perform to `fx`.
     pub fn step(&mut self, now_us: u64, inputs: &mut Vec<Input>, fx: &mut Effects) {
         if self.is_stopped {
@@ -178,7 +178,12 @@ impl<M: PageMap> Shard<M> {
 
     /// Takes the page file that an `Effect::StoreOpen` asked for. A meta page is empty if it lies
     /// beyond the end of the file, and `None` if reading it failed. Call `step` afterwards.
-    pub fn on_store_opened(&mut self, group: HostedId, map: M, meta_pages: [Option<Vec<u8>>; 2]) {
+    pub fn on_store_opened(
+        &mut self,
+        group: HostedId,
+        map: Box<dyn PageMap>,
+        meta_pages: [Option<Vec<u8>>; 2],
+    ) {
         let hosted = self.hosted.as_mut().expect("only a hosting core opens stores");
         hosted.on_store_opened((group, map, meta_pages));
     }
@@ -189,7 +194,7 @@ impl<M: PageMap> Shard<M> {
     }
 
     /// The hosted groups that run on this core.
-    pub fn hosted_replicas(&self) -> impl Iterator<Item = HostedReplica<'_, M>> {
+    pub fn hosted_replicas(&self) -> impl Iterator<Item = HostedReplica<'_>> {
         self.hosted.iter().flat_map(|hosted| hosted.replicas())
     }
 
@@ -206,7 +211,7 @@ impl<M: PageMap> Shard<M> {
     }
 
     /// A hosted group's page map, for the driver and the simulator.
-    pub fn hosted_page_map_mut(&mut self, group: HostedId) -> Option<&mut M> {
+    pub fn hosted_page_map_mut(&mut self, group: HostedId) -> Option<&mut dyn PageMap> {
         self.hosted.as_mut()?.page_map_mut(group)
     }
 
@@ -221,12 +226,12 @@ impl<M: PageMap> Shard<M> {
     }
 
     /// The store, for a simulator that checks which pages are resident.
-    pub fn store(&self) -> Option<&Store<M>> {
+    pub fn store(&self) -> Option<&Store> {
         self.local.as_ref().map(|local| local.replica.store())
     }
 
     /// The page map, for a simulator that keeps the pages on the heap.
-    pub fn page_map_mut(&mut self) -> Option<&mut M> {
+    pub fn page_map_mut(&mut self) -> Option<&mut dyn PageMap> {
         self.local.as_mut().map(|local| local.replica.page_map_mut())
     }
 

@@ -64,7 +64,7 @@ pub fn check(member: u64, pages: &HeapPages) -> Result<bool, Violation> {
         Err(corrupt) => return Err(violation(format!("no meta page is valid: {corrupt:?}"))),
     };
     let interval = meta.interval;
-    let engine = Engine::open(pages, &meta)
+    let engine = Engine::open(Box::new(pages.clone()), &meta)
         .map_err(|failure| violation(format!("interval {interval} does not open: {failure:?}")))?;
     engine
         .verify()

@@ -84,7 +84,7 @@ fn error(id: u64, status: &Status) -> Received {
 }
 
 struct Fixture {
-    shard: Shard<HeapPages>,
+    shard: Shard,
     now_us: u64,
     connection: ConnectionId,
     client: ClientSession,

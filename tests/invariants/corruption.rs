@@ -348,7 +348,8 @@ fn a_truncated_segment_prevents_a_start_only_if_it_is_needed() {
 #[test]
 fn unreadable_meta_pages_are_not_reported_as_a_lost_page_file() {
     let storage = Single::at_rest().member.kill();
-    let opened = Shard::open(small_config(), &storage.wal, storage.pages, &[None, None], 0);
+    let opened =
+        Shard::open(small_config(), &storage.wal, Box::new(storage.pages), &[None, None], 0);
     let refusal = opened.err().expect("there is no checkpoint").with_remedy();
     assert!(refusal.contains("read error in meta page") && names_remedy(&refusal), "{refusal}");
 }

@@ -33,7 +33,7 @@ pub fn with_another_key(storage: &Storage) -> Storage {
     let mut storage = storage.clone();
     let [first, second] = storage.pages.meta_slots();
     let meta = choose_meta(&first, &second).unwrap().unwrap();
-    let mut engine = Engine::open(storage.pages.clone(), &meta).unwrap();
+    let mut engine = Engine::open(Box::new(storage.pages.clone()), &meta).unwrap();
     let revision = engine.revision() + 1;
     let kv = KeyValue {
         key: b"b",

@@ -38,7 +38,7 @@ fn a_write_waits_for_the_sync_of_its_own_frame() {
 fn a_group_that_was_dropped_while_the_member_was_down_loses_its_files() {
     let (config, id) = (Config { cores: 2, ..config() }.on_core(CoreId(1)), HostedId::new(9, 1));
     let options = HostOptions { stored_groups: vec![id], ..HostOptions::default() };
-    let mut shard = Shard::<HeapPages>::host(config.clone(), RecoveredWal::fresh(&config), options);
+    let mut shard = Shard::host(config.clone(), RecoveredWal::fresh(&config), options);
     // The first catalog lacks the group only because it is from before its creation.
     for (index, is_removed) in [(8, false), (10, true)] {
         let messages = vec![Message::Catalog(Arc::new(Catalog { index, ..Catalog::default() }))];

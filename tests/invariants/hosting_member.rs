@@ -28,7 +28,7 @@ const STEP_US: u64 = 10;
 const TICK_US: u64 = 50_000;
 
 pub struct HostingMember {
-    cores: Vec<(Shard<HeapPages>, Vec<Input>)>,
+    cores: Vec<(Shard, Vec<Input>)>,
     now_us: u64,
     /// The catalog that the test has built from core 0's first.
     catalog: Option<Catalog>,
@@ -63,7 +63,8 @@ impl HostingMember {
         adjust(&mut config);
         let Storage { wal, pages, .. } = Storage::default();
         let (meta_pages, now_us) = (pages.meta_slots().map(Some), 1_000_000);
-        let first = Shard::open(config.clone(), &wal, pages, &meta_pages, now_us).unwrap();
+        let first =
+            Shard::open(config.clone(), &wal, Box::new(pages), &meta_pages, now_us).unwrap();
         let hosts =
             (1..CORES).map(|core| Shard::without_groups(config.clone().on_core(CoreId(core))));
         let mut member = HostingMember {
@@ -228,6 +229,7 @@ impl HostingMember {
                 None => shard.page_map_mut(),
                 Some(group) => shard.hosted_page_map_mut(group),
             };
+            let map = map.map(|map| map.downcast_mut::<HeapPages>());
             map.map(|map| map.write(&PageWrite { first: PageNumber(first), bytes }))
         };
         match effect {
@@ -254,7 +256,7 @@ impl HostingMember {
             Effect::StoreOpen { group, .. } => {
                 let pages = HeapPages::new();
                 let meta_pages = pages.meta_slots().map(Some);
-                shard.on_store_opened(group, pages, meta_pages);
+                shard.on_store_opened(group, Box::new(pages), meta_pages);
             }
             Effect::StoreRemove { group } => return Some(Input::StoreRemoved { group }),
             Effect::Forward { to, mut messages } => {

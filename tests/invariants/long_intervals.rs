@@ -86,7 +86,10 @@ impl Store {
     fn verify_both_checkpoints(&mut self, slot: usize) {
         let pages = &self.group.member(slot).storage().pages;
         for (page, place) in pages.meta_slots().iter().zip(0..) {
-            Engine::open(pages, &check_meta(page, place).unwrap()).unwrap().verify().unwrap();
+            Engine::open(Box::new(pages.clone()), &check_meta(page, place).unwrap())
+                .unwrap()
+                .verify()
+                .unwrap();
         }
     }
 }

@@ -97,10 +97,10 @@ fn kill_and_alter(group: &mut Group, slot: usize, pages: &[u64]) {
     group.restore(slot, storage);
 }
 
-fn opened(pages: HeapPages) -> Option<Engine<HeapPages>> {
+fn opened(pages: HeapPages) -> Option<Engine> {
     let [first, second] = pages.meta_slots();
     let meta = choose_meta(&first, &second).unwrap().unwrap();
-    Engine::open(pages, &meta).ok()
+    Engine::open(Box::new(pages), &meta).ok()
 }
 
 fn all() -> RangeRequest<'static> {
@@ -108,7 +108,7 @@ fn all() -> RangeRequest<'static> {
 }
 
 /// The pages whose corruption lets the store open but makes `concerns` true.
-fn pages_that(pages: &HeapPages, concerns: impl Fn(&Engine<HeapPages>) -> bool) -> Vec<u64> {
+fn pages_that(pages: &HeapPages, concerns: impl Fn(&Engine) -> bool) -> Vec<u64> {
     let count = pages.bytes().len() / PAGE_SIZE_BYTES;
     let is_concerned = |page: &u64| {
         let mut altered = pages.clone();
@@ -118,7 +118,7 @@ fn pages_that(pages: &HeapPages, concerns: impl Fn(&Engine<HeapPages>) -> bool) 
     (2..count as u64).filter(is_concerned).collect()
 }
 
-fn breaks_reads(engine: &Engine<HeapPages>) -> bool {
+fn breaks_reads(engine: &Engine) -> bool {
     engine.range(&all()).is_err()
 }
 

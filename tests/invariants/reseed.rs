@@ -71,7 +71,7 @@ fn without_roots(mut storage: Storage) -> Storage {
     for page in 2..count {
         let at = page * PAGE_SIZE_BYTES + 2_000;
         storage.pages.bytes_mut()[at] ^= 1;
-        if Engine::open(storage.pages.clone(), &meta).is_ok() {
+        if Engine::open(Box::new(storage.pages.clone()), &meta).is_ok() {
             storage.pages.bytes_mut()[at] ^= 1;
         }
     }

@@ -113,7 +113,7 @@ fn a_clean_stop_waits_for_the_cores_that_serve_clients() {
     for core in [1, 2].map(CoreId) {
         owner.advance(100_000);
         assert!(!owner.is_stopped, "clients of {core:?} may still send requests");
-        let mut other = Shard::<HeapPages>::without_groups(config.clone().on_core(core));
+        let mut other = Shard::without_groups(config.clone().on_core(core));
         let mut fx = Effects::default();
         other.step(0, &mut vec![Input::ShutdownRequested], &mut fx);
         for effect in fx.list {

@@ -46,7 +46,7 @@ pub struct Storage {
 
 /// A running member, or one core of it.
 pub struct SimMember {
-    shard: Shard<HeapPages>,
+    shard: Shard,
     storage: Storage,
     now_us: u64,
     inputs: Vec<Input>,
@@ -285,9 +285,9 @@ impl SimMember {
         let member = storage.volume_bytes.map(plan).map(MemberWide::new);
         let options = HostOptions { member, ..HostOptions::default() };
         let wal = RecoveredWal::read(&config, &storage.wal, Some(&slots))?;
-        let shard = Shard::open_with(config, (wal, options), map, &slots, now_us)?;
+        let shard = Shard::open_with(config, (wal, options), Box::new(map), &slots, now_us)?;
         // Opening the store may wait for the disk.
-        shard.store().map(|store| store.map().take_faults());
+        shard.store().map(|store| store.heap().take_faults());
         let mut member = SimMember {
             shard,
             storage,
@@ -450,13 +450,13 @@ impl SimMember {
     }
 
     /// The member's store.
-    pub fn store(&self) -> &Store<HeapPages> {
+    pub fn store(&self) -> &Store {
         self.shard.store().expect("the member has a group")
     }
 
     /// This also drops the store's verified copies.
     fn page_map_mut(&mut self) -> &mut HeapPages {
-        self.shard.page_map_mut().expect("the member has a group")
+        self.shard.page_map_mut().expect("the member has a group").downcast_mut()
     }
 
     /// Empties the page cache and the verified copies, and makes the member notice.
@@ -468,18 +468,18 @@ impl SimMember {
 
     /// Drops a page from the page cache, as the kernel may, without notifying the member.
     pub fn evict_unnoticed(&mut self, page: u64) {
-        self.store().map().evict(PageNumber(page));
+        self.store().heap().evict(PageNumber(page));
     }
 
     /// Whether a page is in the page cache.
     pub fn is_cached(&self, page: u64) -> bool {
-        self.store().map().is_cached(PageNumber(page))
+        self.store().heap().is_cached(PageNumber(page))
     }
 
     /// The first pages of the reads that would have blocked the core, since the last call or since
     /// the store was opened.
     pub fn take_faults(&mut self) -> Vec<u64> {
-        self.store().map().take_faults().iter().map(|page| page.0).collect()
+        self.store().heap().take_faults().iter().map(|page| page.0).collect()
     }
 
     /// Makes the next `count` snapshot installs report success without writing anything.
@@ -529,7 +529,7 @@ impl SimMember {
             for page in (0..self.storage.pages.page_count()).map(PageNumber) {
                 self.storage.pages.fetch(page, 1);
             }
-            self.storage.pages.evict_like(store.map());
+            self.storage.pages.evict_like(store.heap());
         }
         self.storage
     }
@@ -565,7 +565,7 @@ impl SimMember {
     /// Steps the shard once and performs its effects.
     pub fn step(&mut self) {
         if let Some(store) = self.shard.store() {
-            self.reads.complete(&self.storage.pages, store.map(), &mut self.inputs);
+            self.reads.complete(&self.storage.pages, store.heap(), &mut self.inputs);
         }
         if self.has_failed {
             return self.inputs.clear();

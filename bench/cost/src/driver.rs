@@ -47,7 +47,7 @@ impl Mesh {
 
 /// The shard, with its pending inputs and the measurements.
 pub struct Driver {
-    shard: Shard<Pages>,
+    shard: Shard,
     mesh: Mesh,
     now_us: u64,
     fx: Effects,
@@ -94,7 +94,7 @@ impl Driver {
         let shard = if is_owner {
             let wal = RecoveredWal::read(&config, &NoSegments, Some(&[None, None]));
             let wal = wal.expect("an empty WAL is read");
-            Shard::open_with(config, (wal, options), Pages::default(), &[None, None], 0)
+            Shard::open_with(config, (wal, options), Box::<Pages>::default(), &[None, None], 0)
                 .expect("an empty store opens")
         } else {
             let wal = RecoveredWal::fresh(&config);
@@ -209,7 +209,7 @@ impl Driver {
             }
             Effect::StoreOpen { group, .. } => {
                 let meta_pages = [Some(Vec::new()), Some(Vec::new())];
-                self.shard.on_store_opened(group, Pages::default(), meta_pages);
+                self.shard.on_store_opened(group, Box::<Pages>::default(), meta_pages);
             }
             Effect::OfGroup { group, effect } => {
                 let input = Box::new(self.on_effect(*effect, Some(group))?);
@@ -239,7 +239,8 @@ impl Driver {
             Some(group) => self.shard.hosted_page_map_mut(group),
             None => self.shard.page_map_mut(),
         };
-        &mut pages.expect("a group's effects come from the core that has its pages").heap
+        let pages = pages.expect("a group's effects come from the core that has its pages");
+        &mut pages.downcast_mut::<Pages>().heap
     }
 }
 

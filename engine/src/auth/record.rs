@@ -13,7 +13,7 @@ use api::Access;
 use super::{Auth, KeyRange, ROOT, User};
 use crate::limits::AUTH_CHANGE_SIZE_BYTES_MAX;
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::page::store::Store;
 use crate::tree::{EntryFlags, Tree};
 
@@ -68,11 +68,7 @@ impl Edit {
     }
 
     /// Writes the edit to the system tree.
-    pub(crate) fn write<M: PageMap>(
-        &self,
-        store: &mut Store<M>,
-        system: &mut Tree,
-    ) -> Result<(), PageError> {
+    pub(crate) fn write(&self, store: &mut Store, system: &mut Tree) -> Result<(), PageError> {
         let (key, value) = self.entry();
         match value {
             Some(value) => {
@@ -163,7 +159,7 @@ fn text(bytes: &[u8]) -> String {
 
 impl Auth {
     /// Loads the authentication state from the system tree.
-    pub(crate) fn load<M: PageMap>(store: &Store<M>, system: &Tree) -> Result<Auth, PageError> {
+    pub(crate) fn load(store: &Store, system: &Tree) -> Result<Auth, PageError> {
         let mut auth = Auth::default();
         let Some(state) = system.get(store, STATE_KEY)? else { return Ok(auth) };
         let (is_enabled, mut rest) = state.split_first().expect("a state has 17 bytes");
@@ -198,8 +194,8 @@ impl Auth {
 }
 
 /// Visits every entry whose key starts with `prefix`, passing the key without the prefix.
-fn for_each<M: PageMap>(
-    store: &Store<M>,
+fn for_each(
+    store: &Store,
     system: &Tree,
     prefix: u8,
     visit: &mut dyn FnMut(&[u8], &[u8]),

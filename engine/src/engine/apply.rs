@@ -29,7 +29,7 @@ use crate::mvcc::write::look_ahead::LookAhead;
 use crate::mvcc::write::prefetch;
 use crate::mvcc::write::run::{EventFeed, OpExecutor, WriteContext};
 use crate::mvcc::write::txn::PathResolver;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::PREFETCH_KEYS_MAX;
 
 /// The state of a long entry between two slices.
@@ -72,7 +72,7 @@ pub(super) fn split_caller<'c, 'a>(
     }
 }
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// Includes key-values (`prev_kv`, and ranges in write transactions) only in the responses to
     /// proposals from this member and incarnation. By default every response has them. Pages do not
     /// depend on this setting.
@@ -166,7 +166,7 @@ impl<M: PageMap> Engine<M> {
     fn with_checks(
         &mut self,
         has_events: bool,
-        apply: impl FnOnce(&mut Engine<M>) -> Result<Applied, ApplyError>,
+        apply: impl FnOnce(&mut Engine) -> Result<Applied, ApplyError>,
     ) -> Result<Applied, ApplyError> {
         self.trees.hint_queue.clear();
         (self.trees.checks.are_on, self.trees.checks.had_events) = (true, has_events);

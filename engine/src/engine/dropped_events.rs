@@ -16,7 +16,7 @@ use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::read::event_cursor::EventCursor;
 use crate::mvcc::version::{KeyRef, Position};
 use crate::page::limits::{KEY_INLINE_BYTES_MAX, LONG_KEY_PREFIX_BYTES};
-use crate::page::map::{PAGE_SIZE_BYTES, PageError, PageMap};
+use crate::page::map::{PAGE_SIZE_BYTES, PageError};
 
 /// What an event or a tombstone takes in a leaf, besides its key.
 const ENTRY_BYTES: usize = 64;
@@ -43,7 +43,7 @@ impl EventsWeight {
     }
 }
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// The oldest revision from which a watch can start: the compact revision or, if its events were dropped,
     /// the next.
     #[inline]

@@ -12,7 +12,7 @@ use api::{FENCES_REMOVED_MAX, Fence, FenceRequest, Reject, Response};
 use super::Engine;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::{EntryFlags, Misses};
 
 /// The first byte of a fence's key in the system tree.
@@ -38,7 +38,7 @@ fn holder_of(fence: &Fence<'_>) -> [i64; 2] {
     [fence.create_revision, fence.lease]
 }
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// Whether the fence is raised for this holder.
     pub(super) fn is_raised(&self, fence: &Fence<'_>) -> Result<bool, PageError> {
         Ok(self.fence_record(fence.name)?.is_some_and(|record| record.holder == holder_of(fence)))

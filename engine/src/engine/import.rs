@@ -24,7 +24,7 @@ use crate::limits::CHAIN_STRIDE;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::{Change, NullSink, Trees};
 use crate::mvcc::version::Position;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::{EntryFlags, Misses};
 
 /// The key of the [`Progress`] in the system tree.
@@ -67,7 +67,7 @@ struct Plan<'a> {
     accounts: Option<(Auth, Vec<Edit>)>,
 }
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// Whether an import has begun and is not finished. The store must not be served then.
     #[inline]
     pub fn is_importing(&self) -> bool {

@@ -16,7 +16,6 @@ use crate::limits::{
 };
 use crate::mvcc::system::{Genesis, GroupState};
 use crate::page::checkpoint::{CheckpointPlan, PageWrite};
-use crate::page::map::PageMap;
 
 /// The entries since the last interval ended.
 #[derive(Debug, Default)]
@@ -48,7 +47,7 @@ fn most_permille(uses: &[(u64, u64)]) -> u64 {
     uses.iter().map(|it| permille(it).unwrap_or(1_000)).fold(0, u64::max).min(1_000)
 }
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// Whether the interval has to end before the next entry is applied.
     #[inline]
     pub fn interval_is_full(&self) -> bool {

@@ -18,11 +18,11 @@ use crate::lease::{self, Lease};
 use crate::mvcc::system::{self, GroupState};
 use crate::mvcc::trees::{Change, NullSink, Trees};
 use crate::mvcc::version::Position;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::EntryFlags;
 use crate::writers::Writers;
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// Writes a version from another store: a put or a deletion. A deletion becomes an event even
     /// if the key is not live, because the other store may have compacted the deleted version.
     ///

@@ -9,9 +9,9 @@ use api::{AlarmType, ClusterVersion, Command, VersionLayout};
 use super::{CompactMark, Engine};
 use crate::mvcc::compaction::sweep;
 use crate::mvcc::repack::RepackStep;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// Raises the cluster version.
     #[cold]
     pub(super) fn upgrade(&mut self, version: ClusterVersion) {

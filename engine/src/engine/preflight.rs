@@ -20,11 +20,11 @@ use crate::mvcc::write::look_ahead::LookAhead;
 use crate::mvcc::write::needs::{self, Outputs};
 use crate::mvcc::write::preflight::{Preflight, PreflightContext};
 use crate::mvcc::{compaction, members, system};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::{Misses, cut};
 use crate::{catalog, command};
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// Reads every page that applying `entry` may read, so that a corrupt page is found before the
     /// entry is proposed. A malformed entry reads nothing.
     pub fn preflight(&self, entry: &[u8]) -> Result<(), PageError> {

@@ -10,6 +10,8 @@
 //! - The pages stay pinned until the store is reopened, so repeated calls must succeed however
 //!   little memory there is.
 
+use std::rc::Rc;
+
 use super::fences::FENCE_PREFIX;
 use super::{Engine, OpenError};
 use crate::page::map::{Checksum, PageError, PageMap, PageNumber};
@@ -22,27 +24,28 @@ use crate::page::request_freelist;
 /// every key, and opening reads none of them.
 const ATTACHMENT_PREFIX: u8 = b'K';
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// Succeeds if the checkpoint `meta` can be opened, and its members and leases read, from memory.
     ///
     /// # Errors
     /// As for [`Engine::reopen`]. If a page is only being fetched, call this again later.
-    pub fn preload(&self, meta: &Meta) -> Result<(), OpenError> {
-        let pager = self.store().pager();
-        pager.with(OnMiss::FetchAndPin, || {
-            request_all(&pager, meta)?;
-            let trial = Engine::open(pager, meta)?;
-            trial.members()?;
-            trial.removed_ids()?;
-            trial.leases()?;
-            Ok(())
+    pub fn preload(&mut self, meta: &Meta) -> Result<(), OpenError> {
+        self.store_mut().pager_mut().lend(|pager| {
+            pager.with(OnMiss::FetchAndPin, || {
+                request_all(pager, meta)?;
+                let trial = Engine::open(Box::new(Rc::clone(pager)), meta)?;
+                trial.members()?;
+                trial.removed_ids()?;
+                trial.leases()?;
+                Ok(())
+            })
         })
     }
 }
 
 /// Requests all pages that opening is likely to read, and fails if one is not in memory yet. Corrupt
 /// pages are left for the trial to find, since it may not need them.
-fn request_all(map: &impl PageMap, meta: &Meta) -> Result<(), PageError> {
+fn request_all(map: &dyn PageMap, meta: &Meta) -> Result<(), PageError> {
     let mut missing = None;
     let mut read = |page, checksum| {
         let note =

@@ -38,10 +38,10 @@ use crate::mvcc::read::versions_read::{SizeOf, VersionsRead};
 use crate::mvcc::scrub::{Scrub, ScrubStep};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::page::meta::Meta;
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// Reads one key at `revision` (0 or less means the newest) in one call. Only a packed value may be
     /// copied, into `buffer`.
     pub fn get<'s>(

@@ -11,9 +11,9 @@
 use super::{CompactMark, Engine};
 use crate::mvcc::compaction;
 use crate::mvcc::version::Position;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// Whether a finished removal step has reached `revision`.
     pub fn is_removed(&self, revision: i64) -> bool {
         !self.trees.is_intact(revision)

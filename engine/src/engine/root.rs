@@ -12,9 +12,9 @@ use api::policy::Root;
 use super::Engine;
 use crate::auth::{Auth, Edit, ROOT};
 use crate::mvcc::trees::Trees;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     #[cold]
     #[inline(never)]
     pub(super) fn reset_root(&mut self, root: &Root) -> Result<(), PageError> {

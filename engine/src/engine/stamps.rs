@@ -13,10 +13,10 @@ use super::{ApplyError, Engine, OpenError, Outcome};
 use crate::mvcc::read::repeated;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::write::check::WriteError;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::writers::{Admission, Receipt, Summary, Writers};
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// The epoch for new stamps, or 0 if the group takes none. In any other group or cluster, it stands for
     /// an index that the log will never reach.
     pub fn writers_epoch(&self) -> u64 {

@@ -27,7 +27,7 @@ use crate::lease::{self, Lease, LeaseChange};
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::{EntryFlags, Misses};
 
 /// The key of the [`Standby`] record in the system tree.
@@ -115,7 +115,7 @@ struct Plan<'a> {
     accounts: Option<(Auth, Vec<Edit>)>,
 }
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// Whether the store is a standby that has not been promoted.
     #[inline]
     pub fn is_standby(&self) -> bool {

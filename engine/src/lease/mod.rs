@@ -20,7 +20,7 @@ use crate::limits::{LEASE_TICK_MS_MAX, PUT_KEY_SIZE_BYTES_MAX};
 use crate::page::fetches::Fetch;
 use crate::page::holds::Hold;
 use crate::page::limits::KEY_SIZE_BYTES_MAX;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::page::store::Store;
 use crate::tree::read_ahead::{ReadAhead, Scan};
 use crate::tree::{EntryFlags, Tree};
@@ -88,8 +88,8 @@ fn decode_renewed_ms(value: &[u8]) -> u64 {
 }
 
 /// Writes a lease's record and returns whether it replaced one.
-pub(crate) fn store_lease<M: PageMap>(
-    store: &mut Store<M>,
+pub(crate) fn store_lease(
+    store: &mut Store,
     system: &mut Tree,
     lease: Lease,
     clock_ms: Option<u64>,
@@ -103,8 +103,8 @@ pub(crate) fn store_lease<M: PageMap>(
 }
 
 /// Adds a lease, which must not exist yet. `clock_ms` is the lease clock, if the group has one.
-pub(crate) fn grant<M: PageMap>(
-    store: &mut Store<M>,
+pub(crate) fn grant(
+    store: &mut Store,
     system: &mut Tree,
     lease: Lease,
     clock_ms: Option<u64>,
@@ -115,8 +115,8 @@ pub(crate) fn grant<M: PageMap>(
 }
 
 /// Restarts the TTL of a lease, if it exists.
-pub(crate) fn renew<M: PageMap>(
-    store: &mut Store<M>,
+pub(crate) fn renew(
+    store: &mut Store,
     system: &mut Tree,
     id: i64,
     clock_ms: u64,
@@ -128,11 +128,7 @@ pub(crate) fn renew<M: PageMap>(
 }
 
 /// Removes a lease that has no keys any more.
-pub(crate) fn remove<M: PageMap>(
-    store: &mut Store<M>,
-    system: &mut Tree,
-    id: i64,
-) -> Result<(), PageError> {
+pub(crate) fn remove(store: &mut Store, system: &mut Tree, id: i64) -> Result<(), PageError> {
     assert!(first_key(store, system, id)?.is_none());
     let known = system.remove(store, &lease_key(LEASE_PREFIX, id))?;
     assert!(known);
@@ -140,11 +136,7 @@ pub(crate) fn remove<M: PageMap>(
 }
 
 /// A lease by id.
-pub(crate) fn lookup<M: PageMap>(
-    store: &Store<M>,
-    system: &Tree,
-    id: i64,
-) -> Result<Option<Lease>, PageError> {
+pub(crate) fn lookup(store: &Store, system: &Tree, id: i64) -> Result<Option<Lease>, PageError> {
     if id == 0 {
         return Ok(None);
     }
@@ -153,13 +145,13 @@ pub(crate) fn lookup<M: PageMap>(
 }
 
 /// All leases.
-pub(crate) fn all<M: PageMap>(store: &Store<M>, system: &Tree) -> Result<Vec<Lease>, PageError> {
+pub(crate) fn all(store: &Store, system: &Tree) -> Result<Vec<Lease>, PageError> {
     Ok(ages(store, system, 0)?.into_iter().map(|(lease, _)| lease).collect())
 }
 
 /// All leases, each with the milliseconds since its last renewal on a lease clock that shows `clock_ms`.
-pub(crate) fn ages<M: PageMap>(
-    store: &Store<M>,
+pub(crate) fn ages(
+    store: &Store,
     system: &Tree,
     clock_ms: u64,
 ) -> Result<Vec<(Lease, u64)>, PageError> {
@@ -187,9 +179,9 @@ impl Default for LeaseScan {
 
 impl LeaseScan {
     /// Passes up to `count_max` leases and their ages to `sink`. Returns true after the last.
-    pub(crate) fn step<M: PageMap>(
+    pub(crate) fn step(
         &mut self,
-        store: &Store<M>,
+        store: &Store,
         system: &Tree,
         clock_ms: u64,
         count_max: usize,
@@ -207,9 +199,9 @@ impl LeaseScan {
         result
     }
 
-    fn read<M: PageMap>(
+    fn read(
         &mut self,
-        store: &Store<M>,
+        store: &Store,
         system: &Tree,
         clock_ms: u64,
         count_max: usize,
@@ -238,8 +230,8 @@ impl LeaseScan {
 
 /// Attaches a key to an existing lease. Returns whether it was already attached, which happens if a
 /// range tombstone deleted the key earlier.
-pub(crate) fn attach<M: PageMap>(
-    store: &mut Store<M>,
+pub(crate) fn attach(
+    store: &mut Store,
     system: &mut Tree,
     id: i64,
     key: &[u8],
@@ -248,8 +240,8 @@ pub(crate) fn attach<M: PageMap>(
 }
 
 /// Detaches a key from the lease it is attached to.
-pub(crate) fn detach<M: PageMap>(
-    store: &mut Store<M>,
+pub(crate) fn detach(
+    store: &mut Store,
     system: &mut Tree,
     id: i64,
     key: &[u8],
@@ -260,8 +252,8 @@ pub(crate) fn detach<M: PageMap>(
 }
 
 /// Detaches a key that a range tombstone deleted. The lease may have been revoked since.
-pub(crate) fn detach_if_attached<M: PageMap>(
-    store: &mut Store<M>,
+pub(crate) fn detach_if_attached(
+    store: &mut Store,
     system: &mut Tree,
     id: i64,
     key: &[u8],
@@ -270,8 +262,8 @@ pub(crate) fn detach_if_attached<M: PageMap>(
 }
 
 /// Reads the pages that attaching or detaching a key may read.
-pub(crate) fn preflight<M: PageMap>(
-    store: &Store<M>,
+pub(crate) fn preflight(
+    store: &Store,
     system: &Tree,
     id: i64,
     key: &[u8],
@@ -282,8 +274,8 @@ pub(crate) fn preflight<M: PageMap>(
 }
 
 /// Whether a key is attached to a lease.
-pub(crate) fn is_attached<M: PageMap>(
-    store: &Store<M>,
+pub(crate) fn is_attached(
+    store: &Store,
     system: &Tree,
     id: i64,
     key: &[u8],
@@ -292,8 +284,8 @@ pub(crate) fn is_attached<M: PageMap>(
 }
 
 /// The first key attached to a lease.
-pub(crate) fn first_key<'s, M: PageMap>(
-    store: &'s Store<M>,
+pub(crate) fn first_key<'s>(
+    store: &'s Store,
     system: &Tree,
     id: i64,
 ) -> Result<Option<&'s [u8]>, PageError> {
@@ -306,8 +298,8 @@ pub(crate) fn first_key<'s, M: PageMap>(
 }
 
 /// The first key at or after `key` that is attached to a lease.
-pub(crate) fn key_at_or_after<'s, M: PageMap>(
-    store: &'s Store<M>,
+pub(crate) fn key_at_or_after<'s>(
+    store: &'s Store,
     system: &Tree,
     id: i64,
     key: &[u8],
@@ -321,7 +313,7 @@ pub(crate) fn key_at_or_after<'s, M: PageMap>(
 }
 
 /// Requests the leaves with the next attachments of a lease, from `key` on.
-pub(crate) fn read_keys_ahead<M: PageMap>(store: &Store<M>, system: &Tree, id: i64, key: &[u8]) {
+pub(crate) fn read_keys_ahead(store: &Store, system: &Tree, id: i64, key: &[u8]) {
     // A key that sorts after this end only misses the read-ahead.
     let (from, end) = (attached_key(id, key), attached_key(id, &[u8::MAX; 8]));
     let scan = Scan { from: &from, end: Some(&end), entries_max: u64::MAX };
@@ -329,8 +321,8 @@ pub(crate) fn read_keys_ahead<M: PageMap>(store: &Store<M>, system: &Tree, id: i
 }
 
 /// Passes the keys attached to a lease to `sink`, in key order.
-pub(crate) fn for_each_key<M: PageMap>(
-    store: &Store<M>,
+pub(crate) fn for_each_key(
+    store: &Store,
     system: &Tree,
     id: i64,
     sink: &mut dyn FnMut(&[u8]),

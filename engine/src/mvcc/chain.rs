@@ -18,9 +18,9 @@ use api::VersionLayout;
 use super::trees::Trees;
 use super::version::{Chain, Link, Position, Version};
 use crate::limits::{CHAIN_DEPTH_MAX, CHAIN_JUMP_DEPTH_MIN, CHAIN_STRIDE};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
-impl<M: PageMap> Trees<M> {
+impl Trees {
     /// Walks back from `newest` to the last version at or before `last`. Returns `None` if the key
     /// was not live then. `last` must be in an intact revision, so every event on the way
     /// still exists.

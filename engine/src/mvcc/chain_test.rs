@@ -6,7 +6,7 @@ use std::cell::Cell;
 use super::*;
 use crate::mvcc::trees::{Change, NullSink};
 use crate::page::heap::HeapPages;
-use crate::page::map::{Checksum, PageNumber};
+use crate::page::map::{Checksum, PageMap, PageNumber};
 use crate::page::store::Store;
 use crate::tree::{EntryFlags, Tree};
 
@@ -26,35 +26,35 @@ impl PageMap for CountingPages {
 const DENSE_AND_SPARSE: [VersionLayout; 2] =
     [VersionLayout::CompactsReplaced, VersionLayout::SparseJumps];
 
-fn empty(version_layout: VersionLayout) -> Trees<CountingPages> {
+fn empty(version_layout: VersionLayout) -> Trees {
     let map = CountingPages { pages: HeapPages::new(), reads: Cell::new(0) };
-    let store = Store::create(map, 1).without_verified_copies();
+    let store = Store::create(Box::new(map), 1).without_verified_copies();
     Trees { version_layout, ..Trees::new(store, [Tree::EMPTY; 5], 0) }
 }
 
-fn put(trees: &mut Trees<CountingPages>, main: i64) {
+fn put(trees: &mut Trees, main: i64) {
     let value = main.to_le_bytes();
     let change = Change::Put { value: Some(&value), lease: None };
     assert!(trees.change(Position::first_of(main), b"k", change, &mut NullSink).unwrap());
 }
 
 /// Writes a checkpoint, after which every page is read through the map.
-fn checkpoint(trees: &mut Trees<CountingPages>) {
+fn checkpoint(trees: &mut Trees) {
     trees.freeze_interval(1, &[]);
     let plan = trees.seal_some(u32::MAX).unwrap();
-    trees.store.map_mut().pages.write_plan(&plan);
+    trees.store.map_mut().downcast_mut::<CountingPages>().pages.write_plan(&plan);
     trees.store.checkpoint_durable(plan.interval);
 }
 
 /// Counts the history lookups of `work`, which is given the newest version.
-fn searches<'s>(trees: &'s Trees<CountingPages>, work: impl FnOnce(Version<'s>)) -> u64 {
+fn searches<'s>(trees: &'s Trees, work: impl FnOnce(Version<'s>)) -> u64 {
     let newest = trees.newest(b"k").unwrap().unwrap();
-    trees.store.map().reads.set(0);
+    trees.store.map().downcast::<CountingPages>().reads.set(0);
     work(newest);
-    trees.store.map().reads.get() / u64::from(trees.history.height)
+    trees.store.map().downcast::<CountingPages>().reads.get() / u64::from(trees.history.height)
 }
 
-fn read_at(trees: &Trees<CountingPages>, revision: i64) -> u64 {
+fn read_at(trees: &Trees, revision: i64) -> u64 {
     searches(trees, |newest| {
         let version = trees.version_at(newest, revision).unwrap().unwrap();
         let content = version.content.unwrap();

@@ -14,7 +14,7 @@ use api::{BootstrapMember, Member, Reject};
 
 use crate::page::layout::{RUN_REF_BYTES, RunRef};
 use crate::page::limits::VALUE_INLINE_BYTES_MAX;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::page::store::Store;
 use crate::tree::{EntryFlags, Tree};
 
@@ -24,8 +24,8 @@ const REMOVED_PREFIX: u8 = b'R';
 const RECORD_SIZE_BYTES_MAX: usize = (2 << 20) + 4096;
 
 /// Stores the group's initial members. Does nothing if the group already has members.
-pub(crate) fn bootstrap<M: PageMap>(
-    store: &mut Store<M>,
+pub(crate) fn bootstrap(
+    store: &mut Store,
     system: &mut Tree,
     initial_members: &[BootstrapMember<'_>],
 ) -> Result<Result<(), Reject>, PageError> {
@@ -47,8 +47,8 @@ pub(crate) fn bootstrap<M: PageMap>(
 }
 
 /// Removes all members but `initial`, and makes `initial` a voter even if it was removed before.
-pub(crate) fn reset<M: PageMap>(
-    store: &mut Store<M>,
+pub(crate) fn reset(
+    store: &mut Store,
     system: &mut Tree,
     initial: &BootstrapMember<'_>,
 ) -> Result<Result<(), Reject>, PageError> {
@@ -75,8 +75,8 @@ pub(crate) struct MemberAttributes<'a> {
 }
 
 /// Stores a member's published attributes.
-pub(crate) fn publish<M: PageMap>(
-    store: &mut Store<M>,
+pub(crate) fn publish(
+    store: &mut Store,
     system: &mut Tree,
     id: u64,
     attributes: &MemberAttributes<'_>,
@@ -91,8 +91,8 @@ pub(crate) fn publish<M: PageMap>(
 }
 
 /// Adds a member.
-pub(crate) fn add<M: PageMap>(
-    store: &mut Store<M>,
+pub(crate) fn add(
+    store: &mut Store,
     system: &mut Tree,
     id: u64,
     peer_urls: &[&str],
@@ -114,8 +114,8 @@ pub(crate) fn add<M: PageMap>(
 }
 
 /// Removes a member and records its ID so that it is not reused.
-pub(crate) fn remove<M: PageMap>(
-    store: &mut Store<M>,
+pub(crate) fn remove(
+    store: &mut Store,
     system: &mut Tree,
     id: u64,
 ) -> Result<Result<(), Reject>, PageError> {
@@ -137,8 +137,8 @@ pub(crate) fn remove<M: PageMap>(
 }
 
 /// Promotes a learner to a voter.
-pub(crate) fn promote<M: PageMap>(
-    store: &mut Store<M>,
+pub(crate) fn promote(
+    store: &mut Store,
     system: &mut Tree,
     id: u64,
 ) -> Result<Result<(), Reject>, PageError> {
@@ -153,8 +153,8 @@ pub(crate) fn promote<M: PageMap>(
 }
 
 /// Changes a member's peer URLs.
-pub(crate) fn update<M: PageMap>(
-    store: &mut Store<M>,
+pub(crate) fn update(
+    store: &mut Store,
     system: &mut Tree,
     id: u64,
     peer_urls: &[&str],
@@ -171,17 +171,14 @@ pub(crate) fn update<M: PageMap>(
 }
 
 /// Reads the pages that changing members and listing all members and removed IDs may read.
-pub(crate) fn preflight<M: PageMap>(store: &Store<M>, system: &Tree) -> Result<(), PageError> {
+pub(crate) fn preflight(store: &Store, system: &Tree) -> Result<(), PageError> {
     system.preflight_prefix(store, MEMBER_PREFIX)?;
     system.preflight_prefix(store, REMOVED_PREFIX)?;
     members(store, system).map(drop)
 }
 
 /// All members, by id.
-pub(crate) fn members<M: PageMap>(
-    store: &Store<M>,
-    system: &Tree,
-) -> Result<Vec<Member>, PageError> {
+pub(crate) fn members(store: &Store, system: &Tree) -> Result<Vec<Member>, PageError> {
     let mut members = Vec::new();
     let mut cursor = system.cursor(store);
     let mut on_entry = cursor.seek_at_or_after(&[MEMBER_PREFIX])?;
@@ -195,10 +192,7 @@ pub(crate) fn members<M: PageMap>(
 }
 
 /// Ids of members that were removed, ascending.
-pub(crate) fn removed_ids<M: PageMap>(
-    store: &Store<M>,
-    system: &Tree,
-) -> Result<Vec<u64>, PageError> {
+pub(crate) fn removed_ids(store: &Store, system: &Tree) -> Result<Vec<u64>, PageError> {
     let mut ids = Vec::new();
     let mut cursor = system.cursor(store);
     let mut on_entry = cursor.seek_at_or_after(&[REMOVED_PREFIX])?;
@@ -230,18 +224,14 @@ pub(crate) fn check_owned_run(key: &[u8], value: &[u8]) -> bool {
     }
 }
 
-fn member<M: PageMap>(
-    store: &Store<M>,
-    system: &Tree,
-    id: u64,
-) -> Result<Option<Member>, PageError> {
+fn member(store: &Store, system: &Tree, id: u64) -> Result<Option<Member>, PageError> {
     match system.get(store, &member_key(id))? {
         Some(value) => decode(store, id, value).map(Some),
         None => Ok(None),
     }
 }
 
-fn is_removed<M: PageMap>(store: &Store<M>, system: &Tree, id: u64) -> Result<bool, PageError> {
+fn is_removed(store: &Store, system: &Tree, id: u64) -> Result<bool, PageError> {
     Ok(system.get(store, &removed_key(id))?.is_some())
 }
 
@@ -252,8 +242,8 @@ fn is_url_taken(members: &[Member], id: u64, peer_urls: &[&str]) -> bool {
 
 /// Writes a member's record: a flags byte, then the strings or a reference to their overflow run.
 /// Rejects a record larger than `RECORD_SIZE_BYTES_MAX`.
-fn store_member<M: PageMap>(
-    store: &mut Store<M>,
+fn store_member(
+    store: &mut Store,
     system: &mut Tree,
     member: &Member,
 ) -> Result<Result<(), Reject>, PageError> {
@@ -281,7 +271,7 @@ fn store_member<M: PageMap>(
     Ok(Ok(()))
 }
 
-fn decode<M: PageMap>(store: &Store<M>, id: u64, value: &[u8]) -> Result<Member, PageError> {
+fn decode(store: &Store, id: u64, value: &[u8]) -> Result<Member, PageError> {
     let [flags, texts @ ..] = value else {
         panic!("a member's record begins with its flags");
     };

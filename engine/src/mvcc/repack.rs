@@ -16,7 +16,7 @@ use super::trees::Trees;
 use super::version::{Content, ValueRef, Version};
 use super::write::check::WriteError;
 use crate::limits::{REPACK_STEP_BYTES_MAX, REPACK_STEP_KEYS_MAX};
-use crate::page::map::{PAGE_SIZE_BYTES, PageError, PageMap};
+use crate::page::map::{PAGE_SIZE_BYTES, PageError};
 use crate::tree::read_ahead::{ReadAhead, Scan};
 use crate::tree::{EntryFlags, Misses};
 
@@ -36,13 +36,13 @@ pub struct RepackStep {
 
 impl RepackStep {
     /// Plans the step that begins at `from`.
-    pub(crate) fn plan<M: PageMap>(trees: &Trees<M>, from: &[u8]) -> Result<RepackStep, PageError> {
+    pub(crate) fn plan(trees: &Trees, from: &[u8]) -> Result<RepackStep, PageError> {
         let scan = Scan { from, end: None, entries_max: REPACK_STEP_KEYS_MAX as u64 };
         let planned = trees.store.pager().scanning(|| RepackStep::scan(trees, from));
         planned.inspect_err(|_| ReadAhead::default().leaves(&trees.store, &trees.keys, scan))
     }
 
-    fn scan<M: PageMap>(trees: &Trees<M>, from: &[u8]) -> Result<RepackStep, PageError> {
+    fn scan(trees: &Trees, from: &[u8]) -> Result<RepackStep, PageError> {
         let (mut step, mut examined, mut size_bytes) = (RepackStep::default(), 0, 0);
         let mut cursor = trees.keys.cursor(&trees.store);
         let mut on_entry = cursor.seek_at_or_after(from)?;
@@ -73,7 +73,7 @@ impl RepackStep {
     }
 
     /// Reads what the rest of the step needs.
-    pub(crate) fn preflight<M: PageMap>(&self, trees: &Trees<M>) -> Result<(), PageError> {
+    pub(crate) fn preflight(&self, trees: &Trees) -> Result<(), PageError> {
         let mut misses = Misses::default();
         for key in self.keys.iter().rev() {
             misses.note(preflight_key(trees, key));
@@ -82,9 +82,9 @@ impl RepackStep {
     }
 
     /// Applies one slice, and returns true at the end. Call it again after [`WriteError::Waiting`].
-    pub(crate) fn advance<M: PageMap>(
+    pub(crate) fn advance(
         &mut self,
-        trees: &mut Trees<M>,
+        trees: &mut Trees,
         budget: &mut WorkBudget,
     ) -> Result<bool, WriteError> {
         while let Some(key) = self.keys.last() {
@@ -103,7 +103,7 @@ impl RepackStep {
 }
 
 /// The size of a version's value, if that belongs in the values tree and is elsewhere.
-fn unpacked_size<M: PageMap>(trees: &Trees<M>, version: &Version<'_>) -> Option<usize> {
+fn unpacked_size(trees: &Trees, version: &Version<'_>) -> Option<usize> {
     let value = version.content?.value;
     let stays = match value {
         ValueRef::Packed(_) => true,
@@ -113,7 +113,7 @@ fn unpacked_size<M: PageMap>(trees: &Trees<M>, version: &Version<'_>) -> Option<
     Some(value.size_bytes()).filter(|size| !stays && trees.packs(*size))
 }
 
-fn preflight_key<M: PageMap>(trees: &Trees<M>, key: &[u8]) -> Result<(), PageError> {
+fn preflight_key(trees: &Trees, key: &[u8]) -> Result<(), PageError> {
     trees.store.pager().scanning(|| {
         let entry = trees.keys.preflight(&trees.store, key)?.expect("a planned key exists");
         trees.preflight_value(Version::decode(entry).content.expect("it is live").value)?;
@@ -121,7 +121,7 @@ fn preflight_key<M: PageMap>(trees: &Trees<M>, key: &[u8]) -> Result<(), PageErr
     })
 }
 
-fn repack_key<M: PageMap>(trees: &mut Trees<M>, key: &[u8]) -> Result<(), PageError> {
+fn repack_key(trees: &mut Trees, key: &[u8]) -> Result<(), PageError> {
     let old = trees.keys.get(&trees.store, key)?.expect("a planned key exists").to_vec();
     let old = Version::decode(&old);
     let content = old.content.expect("a planned key is live");

@@ -17,7 +17,7 @@ use super::trees::Trees;
 use super::verify::{GARBAGE, HISTORY, KEYS, SYSTEM, VALUES, owned_run};
 use super::version::Position;
 use crate::page::fetches::Fetch;
-use crate::page::map::{PageError, PageMap, PageNumber};
+use crate::page::map::{PageError, PageNumber};
 use crate::page::meta::Meta;
 use crate::page::scrub::{DiskCopies, FreelistWalk};
 use crate::tree::Tree;
@@ -84,9 +84,9 @@ impl Scrub {
     }
 
     /// Advances over the pages that have been read, and asks for about `pages_max` more.
-    pub(crate) fn step<M: PageMap>(
+    pub(crate) fn step(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         revision: i64,
         checkpoint: Option<&Meta>,
         pages_max: u32,
@@ -121,11 +121,7 @@ impl Scrub {
 
     /// The tree to scrub, its kind (which decides how its values own runs) and the next phase.
     /// `None` after the last tree.
-    fn tree<M: PageMap>(
-        &mut self,
-        trees: &Trees<M>,
-        revision: i64,
-    ) -> Option<(Tree, usize, Phase)> {
+    fn tree(&mut self, trees: &Trees, revision: i64) -> Option<(Tree, usize, Phase)> {
         Some(match self.phase {
             // An entry of the next revision may be half applied.
             Phase::Keys => (trees.keys, KEYS, Phase::History(revision + 1)),

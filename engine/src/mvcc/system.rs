@@ -13,7 +13,7 @@ use api::{AlarmType, ClusterVersion, LoginKey, VersionLayout};
 use super::values::Packing;
 use super::version::Position;
 use crate::history_ids::HistoryIds;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::page::store::Store;
 use crate::tree::{EntryFlags, Tree};
 
@@ -27,8 +27,8 @@ fn alarm_key(member_id: u64, alarm: AlarmType) -> [u8; 10] {
 }
 
 /// Raises an alarm and returns whether it is new.
-pub(crate) fn raise_alarm<M: PageMap>(
-    store: &mut Store<M>,
+pub(crate) fn raise_alarm(
+    store: &mut Store,
     system: &mut Tree,
     member_id: u64,
     alarm: AlarmType,
@@ -37,8 +37,8 @@ pub(crate) fn raise_alarm<M: PageMap>(
 }
 
 /// Clears an alarm and returns whether it was active.
-pub(crate) fn clear_alarm<M: PageMap>(
-    store: &mut Store<M>,
+pub(crate) fn clear_alarm(
+    store: &mut Store,
     system: &mut Tree,
     member_id: u64,
     alarm: AlarmType,
@@ -47,18 +47,12 @@ pub(crate) fn clear_alarm<M: PageMap>(
 }
 
 /// Reads the pages that changing an alarm and listing all alarms may read.
-pub(crate) fn preflight_alarms<M: PageMap>(
-    store: &Store<M>,
-    system: &Tree,
-) -> Result<(), PageError> {
+pub(crate) fn preflight_alarms(store: &Store, system: &Tree) -> Result<(), PageError> {
     system.preflight_prefix(store, ALARM_PREFIX)
 }
 
 /// All alarms, by member.
-pub(crate) fn alarms<M: PageMap>(
-    store: &Store<M>,
-    system: &Tree,
-) -> Result<Vec<(u64, AlarmType)>, PageError> {
+pub(crate) fn alarms(store: &Store, system: &Tree) -> Result<Vec<(u64, AlarmType)>, PageError> {
     let mut alarms = Vec::new();
     let mut cursor = system.cursor(store);
     let mut on_entry = cursor.seek_at_or_after(&[ALARM_PREFIX])?;

@@ -32,15 +32,15 @@ use crate::limits::{VALUE_INLINE_BYTES_MAX, WORK_UNIT_SIZE_BYTES};
 use crate::page::cells::CellList;
 use crate::page::checkpoint::CheckpointPlan;
 use crate::page::limits::{InlineKeys, KEY_INLINE_BYTES_MAX, TREES};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::page::store::Store;
 use crate::tree::{Edge, EntryFlags, Location, PathHint, Tree};
 use crate::watch::prev_kv::PrevKvKeys;
 
 /// The trees of a group, their page store, and the parameters of their version format.
 #[derive(Debug)]
-pub(crate) struct Trees<M> {
-    pub(crate) store: Store<M>,
+pub(crate) struct Trees {
+    pub(crate) store: Store,
     /// Maps each key to its newest version.
     pub(crate) keys: Tree,
     /// Maps each position to its event. Its entry count may lag; see [`Trees::settled_history`].
@@ -142,8 +142,8 @@ impl ChangeSink for NullSink {
     fn on_event(&mut self, _kv: KeyValue<'_>, _prev_kv: Option<KeyValue<'_>>, _deleted: bool) {}
 }
 
-impl<M: PageMap> Trees<M> {
-    pub(crate) fn new(store: Store<M>, trees: [Tree; TREES], compact_revision: i64) -> Trees<M> {
+impl Trees {
+    pub(crate) fn new(store: Store, trees: [Tree; TREES], compact_revision: i64) -> Trees {
         let [keys, history, system, values, garbage] = trees;
         Trees {
             store,

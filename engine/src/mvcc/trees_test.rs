@@ -8,7 +8,7 @@ use super::*;
 use crate::page::heap::HeapPages;
 use crate::page::limits::CUT_HEIGHT_MAX;
 
-fn put(trees: &mut Trees<HeapPages>, key: &[u8], main: i64) {
+fn put(trees: &mut Trees, key: &[u8], main: i64) {
     let value = main.to_le_bytes();
     let change = Change::Put { value: Some(&value), lease: None };
     assert!(trees.change(Position::first_of(main), key, change, &mut NullSink).unwrap());
@@ -16,7 +16,7 @@ fn put(trees: &mut Trees<HeapPages>, key: &[u8], main: i64) {
 
 #[test]
 fn no_range_tombstone_is_cut_from_a_tree_at_the_height_limit() {
-    let store = Store::create(HeapPages::new(), 1);
+    let store = Store::create(Box::new(HeapPages::new()), 1);
     let mut trees = Trees::new(store, [Tree::EMPTY; 5], 0);
     (1..=20).for_each(|main| put(&mut trees, &[main as u8], main));
     let delete = DeleteRangeRequest { key: &[1], range_end: &[9], prev_kv: false };

@@ -14,7 +14,7 @@
 use super::trees::Trees;
 use super::version::{PackedRef, ValueRef};
 use crate::limits::{PACKED_BYTES_MIN, RUN_PADDING_SHARE};
-use crate::page::map::{PAGE_SIZE_BYTES, PageError, PageMap};
+use crate::page::map::{PAGE_SIZE_BYTES, PageError};
 use crate::tree::extents::{self, LastLeaf};
 
 /// What the meta page stores about packed values, besides the roots.
@@ -60,7 +60,7 @@ impl Packing {
     }
 }
 
-impl<M: PageMap> Trees<M> {
+impl Trees {
     /// Packs the values that are written from now on. Call this after [`Trees::configure`].
     pub(crate) fn enable_packing(&mut self) {
         self.is_packing = true;

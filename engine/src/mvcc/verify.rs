@@ -23,7 +23,7 @@ use super::version::{
 use crate::lease;
 use crate::page::check::Malformed;
 use crate::page::layout::RunRef;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::extents::{self, address_of};
 use crate::tree::{Tree, verify};
 
@@ -39,7 +39,7 @@ pub(crate) const VALUES: usize = 3;
 pub(crate) const GARBAGE: usize = 4;
 
 /// Panics if an invariant is violated.
-pub(crate) fn verify<M: PageMap>(trees: &Trees<M>) -> Result<(), PageError> {
+pub(crate) fn verify(trees: &Trees) -> Result<(), PageError> {
     let mut owned = Runs::new();
     let open = (HISTORY, trees.edge.uncounted_entries());
     verify::verify_open(&trees.store, &trees.roots(), open, &mut |entry, runs| {
@@ -104,8 +104,8 @@ pub(crate) fn check_owned_run(
 
 /// Checks the keys tree or a range tombstone, and records the position of each key's newest
 /// version.
-fn verify_keys<M: PageMap>(
-    trees: &Trees<M>,
+fn verify_keys(
+    trees: &Trees,
     tree: &Tree,
     deleted_at: Option<i64>,
     long_keys: &mut Runs,
@@ -145,7 +145,7 @@ fn verify_keys<M: PageMap>(
 }
 
 /// Checks that no byte of a packed value is missing, leaked or shared, and the CRCs of all values.
-fn verify_values<M: PageMap>(trees: &Trees<M>) -> Result<(), PageError> {
+fn verify_values(trees: &Trees) -> Result<(), PageError> {
     let (mut stored, mut owned, mut live_bytes) = (Vec::new(), Vec::new(), 0);
     for (index, tree) in trees.roots().iter().enumerate().filter(|(index, _)| *index != SYSTEM) {
         let mut cursor = tree.cursor(&trees.store);
@@ -184,7 +184,7 @@ fn verify_values<M: PageMap>(trees: &Trees<M>) -> Result<(), PageError> {
 
 /// Checks that live keys are attached to their leases, and that any other attachment is of a key
 /// under a range tombstone.
-fn verify_attachments<M: PageMap>(trees: &Trees<M>) -> Result<(), PageError> {
+fn verify_attachments(trees: &Trees) -> Result<(), PageError> {
     let mut cursor = trees.keys.cursor(&trees.store);
     let mut on_entry = cursor.seek_first()?;
     while on_entry {
@@ -216,8 +216,8 @@ fn verify_attachments<M: PageMap>(trees: &Trees<M>) -> Result<(), PageError> {
     Ok(())
 }
 
-fn verify_history<M: PageMap>(
-    trees: &Trees<M>,
+fn verify_history(
+    trees: &Trees,
     owned: &Runs,
     long_keys: &Runs,
     newest: &BTreeMap<Vec<u8>, Vec<Position>>,

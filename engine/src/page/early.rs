@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use super::arena::Arena;
 use super::checkpoint::PageWrite;
 use super::layout::header;
-use super::map::{PAGE_SIZE_BYTES, PageMap, PageNumber};
+use super::map::{PAGE_SIZE_BYTES, PageNumber};
 use super::pager::Pager;
 use super::seal::checksum_node;
 
@@ -36,9 +36,9 @@ impl EarlyWrites {
     }
 
     /// Begins a batch of about `pages_max` pages. `firsts` are those of the interval.
-    pub fn begin<M: PageMap>(
+    pub fn begin(
         &mut self,
-        (arena, pager): (&mut Arena, &mut Pager<M>),
+        (arena, pager): (&mut Arena, &mut Pager),
         firsts: &[PageNumber],
         pages_max: u64,
     ) -> Vec<PageWrite> {

@@ -109,7 +109,7 @@ pub(crate) fn request_freelist<'m>(
 }
 
 /// Reads the freelist of a checkpoint.
-pub(super) fn read_freelist<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist, PageError> {
+pub(super) fn read_freelist(map: &dyn PageMap, meta: &Meta) -> Result<Freelist, PageError> {
     let mut freelist = Freelist { page_count: meta.page_count, ..Freelist::default() };
     let bitmaps = meta.page_count.div_ceil(BITMAP_PAGES) as usize;
     for reference in &meta.indexes[..bitmaps.div_ceil(INDEX_BITMAPS)] {
@@ -133,7 +133,7 @@ pub(super) fn read_freelist<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist
     Ok(freelist)
 }
 
-fn read_bitmap<M: PageMap>(map: &M, reference: PageRef) -> Result<Bitmap, PageError> {
+fn read_bitmap(map: &dyn PageMap, reference: PageRef) -> Result<Bitmap, PageError> {
     let mut words = Box::new([0; BITMAP_WORDS]);
     if !reference.is_none() {
         let content = read_content(map, reference, PageKind::Bitmap)?;
@@ -146,8 +146,8 @@ fn read_bitmap<M: PageMap>(map: &M, reference: PageRef) -> Result<Bitmap, PageEr
     Ok(Bitmap::with_words(reference, words))
 }
 
-fn read_pending<M: PageMap>(
-    map: &M,
+fn read_pending(
+    map: &dyn PageMap,
     first: PageRef,
     freelist: &mut Freelist,
 ) -> Result<(), PageError> {
@@ -171,11 +171,7 @@ fn read_pending<M: PageMap>(
 }
 
 /// Reads and verifies a freelist page, and returns the bytes after its header.
-fn read_content<M: PageMap>(
-    map: &M,
-    reference: PageRef,
-    kind: PageKind,
-) -> Result<&[u8], PageError> {
+fn read_content(map: &dyn PageMap, reference: PageRef, kind: PageKind) -> Result<&[u8], PageError> {
     let page = map.pages(reference.page(), 1, reference.checksum())?;
     let header = header(page);
     assert!(header.page.get() == reference.page().0 && header.kind == kind as u8);

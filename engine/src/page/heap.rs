@@ -16,6 +16,7 @@ use std::ops::Range;
 
 use super::checkpoint::{CheckpointPlan, PageWrite};
 use super::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum};
+use super::store::Store;
 
 /// Pages in one vector, as a file would hold them.
 #[derive(Clone, Debug, Default)]
@@ -323,10 +324,15 @@ impl PageMap for HeapPages {
     }
 }
 
-/// A read-only view of the file.
-impl PageMap for &HeapPages {
-    fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError> {
-        HeapPages::pages(self, first, count, expected)
+impl Store {
+    /// The file of a store that was created on [`HeapPages`].
+    pub fn heap(&self) -> &HeapPages {
+        self.map().downcast()
+    }
+
+    /// Like [`Store::heap`]. This also drops the verified copies of pages.
+    pub fn heap_mut(&mut self) -> &mut HeapPages {
+        self.map_mut().downcast_mut()
     }
 }
 

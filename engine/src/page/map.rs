@@ -7,6 +7,7 @@
 //! - The caller keeps no reference to a page from one pass of its event loop to the next.
 //! - Consecutive pages that are read together (a *run*) are contiguous in memory.
 
+use std::any::{Any, type_name};
 use std::fmt;
 
 /// Size of a page in the page file and in memory.
@@ -85,7 +86,10 @@ pub fn checksum(bytes: &[u8]) -> Checksum {
 }
 
 /// Durable pages, read-only. Production maps the page file; tests keep it on the heap.
-pub trait PageMap {
+///
+/// A store holds its map as a trait object, so that the store is compiled once. The indirect call costs
+/// little, because a read that reaches the map also checksums a page.
+pub trait PageMap: Any {
     /// The bytes of `count` pages from `first`, contiguous. Every call verifies them against
     /// `expected`.
     fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError>;
@@ -113,4 +117,30 @@ pub trait PageMap {
     /// Called before a checkpoint is reopened. Installing a snapshot may have replaced the file
     /// behind the map.
     fn refresh(&mut self) {}
+
+    /// Takes the larger map that was made for a file that has grown, if there is one.
+    fn switch_to_larger(&mut self) {}
+
+    /// Drops the map's own copies of pages, if they take too much memory.
+    fn trim(&mut self) {}
+}
+
+impl dyn PageMap {
+    /// The map as the type that its creator gave the store. Panics for any other type.
+    pub fn downcast<M: PageMap>(&self) -> &M {
+        let map: &dyn Any = self;
+        map.downcast_ref().unwrap_or_else(|| panic!("the map is not a {}", type_name::<M>()))
+    }
+
+    /// Like `downcast`, for a caller that changes the map.
+    pub fn downcast_mut<M: PageMap>(&mut self) -> &mut M {
+        let map: &mut dyn Any = self;
+        map.downcast_mut().unwrap_or_else(|| panic!("the map is not a {}", type_name::<M>()))
+    }
+}
+
+impl fmt::Debug for dyn PageMap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PageMap").finish_non_exhaustive()
+    }
 }

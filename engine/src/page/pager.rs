@@ -16,8 +16,10 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use super::fetches::{Fetch, Fetches, Priority};
+use super::heap::HeapPages;
 use super::holds::{Hold, Holds};
 use super::layout::{PageKind, header};
 use super::limits::PAGES_MAX;
@@ -60,8 +62,8 @@ pub struct PagerCounters {
 
 /// The durable pages of one store.
 #[derive(Debug)]
-pub struct Pager<M> {
-    map: M,
+pub struct Pager {
+    map: Box<dyn PageMap>,
     verified: VerifiedPages,
     residency: RefCell<Residency>,
     fetches: RefCell<Fetches>,
@@ -83,9 +85,9 @@ pub struct Pager<M> {
     counters: Cell<PagerCounters>,
 }
 
-impl<M: PageMap> Pager<M> {
+impl Pager {
     /// The pager of an empty store, which is complete. Its capacity is unlimited.
-    pub(super) fn new(map: M) -> Pager<M> {
+    pub(super) fn new(map: Box<dyn PageMap>) -> Pager {
         Pager {
             map,
             verified: VerifiedPages::new(),
@@ -106,13 +108,22 @@ impl<M: PageMap> Pager<M> {
         }
     }
 
-    pub(super) fn map(&self) -> &M {
-        &self.map
+    pub(super) fn map(&self) -> &dyn PageMap {
+        &*self.map
     }
 
-    pub(super) fn map_mut(&mut self) -> &mut M {
+    pub(super) fn map_mut(&mut self) -> &mut dyn PageMap {
         self.verified.clear();
-        &mut self.map
+        &mut *self.map
+    }
+
+    /// Shares the pager while `read` runs, so that a temporary store can own it as its map.
+    pub(crate) fn lend<T>(&mut self, read: impl FnOnce(&Rc<Pager>) -> T) -> T {
+        let placeholder = Pager::new(Box::new(HeapPages::new()));
+        let shared = Rc::new(std::mem::replace(self, placeholder));
+        let result = read(&shared);
+        *self = Rc::into_inner(shared).expect("the temporary store has been dropped");
+        result
     }
 
     #[cfg(test)]
@@ -194,7 +205,7 @@ impl<M: PageMap> Pager<M> {
             }
             self.residency.borrow_mut().try_use(page);
         }
-        self.verified.read_mapped(&self.map, page, expected)
+        self.verified.read_mapped(&*self.map, page, expected)
     }
 
     /// A run of several pages.
@@ -554,7 +565,7 @@ impl<M: PageMap> Pager<M> {
 }
 
 /// Lets a temporary store read through this pager, bypassing the verified copies.
-impl<M: PageMap> PageMap for &Pager<M> {
+impl PageMap for Rc<Pager> {
     fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError> {
         self.run(first, count, expected)
     }

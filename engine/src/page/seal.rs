@@ -15,7 +15,7 @@ use super::arena::Arena;
 use super::checkpoint::{CheckpointPlan, PageWrite};
 use super::layout::{PageKind, checksum_page, header};
 use super::limits::TREE_HEIGHT_MAX;
-use super::map::{Checksum, PAGE_SIZE_BYTES, PageMap, PageNumber};
+use super::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use super::meta::{Meta, Tree};
 use super::node::{Node, set_child_checksum, zero_free_space};
 use super::pager::Pager;
@@ -109,10 +109,10 @@ impl Seal {
 
     /// Does about `work_max` steps of work. Returns true when only [`Seal::finish`] is left, which must
     /// then follow before any change. `dirty` lists the pages of the new interval.
-    pub fn advance<M: PageMap>(
+    pub fn advance(
         &mut self,
         arena: &mut Arena,
-        pager: &mut Pager<M>,
+        pager: &mut Pager,
         dirty: &[PageNumber],
         work_max: u64,
     ) -> bool {
@@ -170,10 +170,10 @@ impl Seal {
 
     /// Corrects the checksums in `roots`, the trees as they are now. Returns the plan, and the first pages
     /// of all that the arena holds of the interval.
-    pub fn finish<'t, M: PageMap>(
+    pub fn finish<'t>(
         mut self,
         arena: &Arena,
-        pager: &mut Pager<M>,
+        pager: &mut Pager,
         roots: impl Iterator<Item = &'t mut Tree>,
     ) -> (CheckpointPlan, Vec<PageNumber>) {
         for tree in roots.filter(|tree| 0 < tree.height) {
@@ -248,7 +248,7 @@ impl Walk {
     }
 }
 
-fn plan_write<M: PageMap>(writes: &mut Vec<PageWrite>, pager: &mut Pager<M>, write: PageWrite) {
+fn plan_write(writes: &mut Vec<PageWrite>, pager: &mut Pager, write: PageWrite) {
     // Every descent needs the branches, and rewriting gives them new numbers. An overflow run may look
     // like one, which costs only a little memory.
     let is_branch =

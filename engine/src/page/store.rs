@@ -30,8 +30,8 @@ use super::seal::{CHECKSUM_WORK, DirtyPages, Seal, checksum_node};
 
 /// The page file of one group, with the changes of the current interval in its arena.
 #[derive(Debug)]
-pub struct Store<M> {
-    pager: Pager<M>,
+pub struct Store {
+    pager: Pager,
     group: u64,
     interval: u64,
     /// The last interval whose checkpoint is durable. It is one or two before the current interval.
@@ -72,9 +72,9 @@ pub struct StoreCounters {
     pub arena_bytes: u64,
 }
 
-impl<M: PageMap> Store<M> {
+impl Store {
     /// An empty page file of `group`; its first interval is 1.
-    pub fn create(map: M, group: u64) -> Store<M> {
+    pub fn create(map: Box<dyn PageMap>, group: u64) -> Store {
         Store {
             pager: Pager::new(map),
             group,
@@ -95,8 +95,8 @@ impl<M: PageMap> Store<M> {
     }
 
     /// The page file as the checkpoint `meta` left it. Reads and verifies the freelist and roots.
-    pub fn open(map: M, meta: &Meta) -> Result<Store<M>, PageError> {
-        let freelist = check_checkpoint(&map, meta)?;
+    pub fn open(map: Box<dyn PageMap>, meta: &Meta) -> Result<Store, PageError> {
+        let freelist = check_checkpoint(&*map, meta)?;
         let mut store = Store::create(map, meta.group);
         store.freelist = freelist;
         store.interval = meta.interval + 1;
@@ -112,30 +112,30 @@ impl<M: PageMap> Store<M> {
     }
 
     /// The map of durable pages.
-    pub fn map(&self) -> &M {
+    pub fn map(&self) -> &dyn PageMap {
         self.pager.map()
     }
 
     /// The reader of durable pages.
     #[inline]
-    pub fn pager(&self) -> &Pager<M> {
+    pub fn pager(&self) -> &Pager {
         &self.pager
     }
 
     /// The mutable reader of durable pages.
     #[inline]
-    pub fn pager_mut(&mut self) -> &mut Pager<M> {
+    pub fn pager_mut(&mut self) -> &mut Pager {
         &mut self.pager
     }
 
-    /// The mutable map, for writing a checkpoint plan into an in-memory file.
-    pub fn map_mut(&mut self) -> &mut M {
+    /// The mutable map. This also drops the verified copies of pages.
+    pub fn map_mut(&mut self) -> &mut dyn PageMap {
         self.pager.map_mut()
     }
 
     /// Sends every read of a durable page to the map, for tests that count reads there.
     #[cfg(test)]
-    pub(crate) fn without_verified_copies(mut self) -> Store<M> {
+    pub(crate) fn without_verified_copies(mut self) -> Store {
         self.pager.disable_verified_copies();
         self
     }
@@ -616,12 +616,12 @@ impl<M: PageMap> Store<M> {
 }
 
 /// Verifies the pages that [`Store::open`] reads.
-pub fn verify_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<(), PageError> {
+pub fn verify_checkpoint(map: &dyn PageMap, meta: &Meta) -> Result<(), PageError> {
     check_checkpoint(map, meta).map(drop)
 }
 
 /// Reads the freelist of a checkpoint, and its roots.
-fn check_checkpoint<M: PageMap>(map: &M, meta: &Meta) -> Result<Freelist, PageError> {
+fn check_checkpoint(map: &dyn PageMap, meta: &Meta) -> Result<Freelist, PageError> {
     let freelist = read_freelist(map, meta)?;
     for tree in meta.roots() {
         if 0 < tree.height {
@@ -660,16 +660,16 @@ mod tests {
 
     #[test]
     fn a_page_that_changes_while_it_is_copied_gets_no_fresh_checksum() {
-        let mut store = Store::create(ChangingPages(HeapPages::new()), 1);
+        let mut store = Store::create(Box::new(ChangingPages(HeapPages::new())), 1);
         let mut trees = [Tree::EMPTY; crate::page::limits::TREES];
         trees[0].insert(&mut store, b"key", b"value", Default::default()).unwrap();
         let plan = store.end_interval(&mut trees, 1, &[]);
-        store.map_mut().0.write_plan(&plan);
+        store.map_mut().downcast_mut::<ChangingPages>().0.write_plan(&plan);
         store.checkpoint_durable(plan.interval);
         let Tree { root, checksum, .. } = trees[0];
-        store.map_mut().0.page_mut(root)[PAGE_SIZE_BYTES - 1] ^= 1;
+        store.map_mut().downcast_mut::<ChangingPages>().0.page_mut(root)[PAGE_SIZE_BYTES - 1] ^= 1;
         assert_eq!(store.touch(root, checksum).unwrap_err().page, root);
-        store.map_mut().0.page_mut(root)[PAGE_SIZE_BYTES - 1] ^= 1;
+        store.map_mut().downcast_mut::<ChangingPages>().0.page_mut(root)[PAGE_SIZE_BYTES - 1] ^= 1;
         store.touch(root, checksum).unwrap();
     }
 }

@@ -9,7 +9,7 @@
 //! unreadable since the survey began.
 
 use super::fetches::{Fetch, Priority};
-use super::map::{PageMap, PageNumber};
+use super::map::PageNumber;
 use super::store::Store;
 
 /// The pages that one step probes.
@@ -32,19 +32,19 @@ pub struct Survey {
 
 impl Survey {
     /// Begins a survey of the store's newest durable checkpoint.
-    pub fn new<M: PageMap>(store: &Store<M>) -> Survey {
+    pub fn new(store: &Store) -> Survey {
         let losses = store.pager().losses();
         Survey { next: 2, end: store.durable_pages, losses, has_gaps: false, requested: Vec::new() }
     }
 
     /// Whether all pages in use fit in memory, with a tenth to spare.
-    pub fn fits<M: PageMap>(store: &Store<M>) -> bool {
+    pub fn fits(store: &Store) -> bool {
         store.pages_in_use() + store.pages_in_use() / 10 <= store.pager().capacity()
     }
 
     /// Probes the next pages, and returns how many of them it has queued fetches for. Returns
     /// `None` when the survey has ended.
-    pub fn step<M: PageMap>(&mut self, store: &mut Store<M>) -> Option<u64> {
+    pub fn step(&mut self, store: &mut Store) -> Option<u64> {
         let pager = store.pager();
         let pages = self.requested.iter().flat_map(|run| run.pages()).map(PageNumber);
         let mut absent = pages.filter(|page| !pager.is_resident(*page));

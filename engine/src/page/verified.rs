@@ -100,9 +100,9 @@ impl VerifiedPages {
 
     /// The page as `map` verifies it now. A page that is read often enough gets a copy.
     #[inline]
-    pub fn read_mapped<'a, M: PageMap>(
+    pub fn read_mapped<'a>(
         &self,
-        map: &'a M,
+        map: &'a dyn PageMap,
         page: PageNumber,
         expected: Checksum,
     ) -> Result<&'a [u8], PageError> {

@@ -39,8 +39,8 @@ pub const REGRANTED_TTL_S: i64 = 3_600;
 /// A rebuild in progress. Call [`Rebuild::step`] until it returns false, then [`Rebuild::finish`]; the
 /// new store may write checkpoints in between.
 #[derive(Debug)]
-pub struct Rebuild<'a, S> {
-    source: &'a S,
+pub struct Rebuild<'a> {
+    source: &'a dyn PageMap,
     meta: &'a Meta,
     state: GroupState,
     /// The live keys that are still to be copied, newest first.
@@ -50,16 +50,16 @@ pub struct Rebuild<'a, S> {
     lost_keys: Vec<Gap>,
 }
 
-impl<'a, S: PageMap> Rebuild<'a, S> {
+impl<'a> Rebuild<'a> {
     /// Lists the readable keys of the checkpoint `meta`, and prepares the empty store `target` for them.
     ///
     /// # Errors
     /// [`OpenError::State`]: a newer release wrote the checkpoint.
-    pub fn new<M: PageMap>(
-        source: &'a S,
+    pub fn new(
+        source: &'a dyn PageMap,
         meta: &'a Meta,
-        target: &mut Engine<M>,
-    ) -> Result<Rebuild<'a, S>, OpenError> {
+        target: &mut Engine,
+    ) -> Result<Rebuild<'a>, OpenError> {
         let state = GroupState::decode(&meta.state).ok_or(OpenError::State)?;
         let [keys_tree, ..] = &meta.trees;
         let mut keys = Vec::new();
@@ -78,7 +78,7 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
     ///
     /// # Errors
     /// A page of `target` is corrupt.
-    pub fn step<M: PageMap>(&mut self, target: &mut Engine<M>) -> Result<bool, PageError> {
+    pub fn step(&mut self, target: &mut Engine) -> Result<bool, PageError> {
         let Some((at, key, location)) = self.keys.pop() else { return Ok(false) };
         let mut value = Vec::new();
         match read_version(self.source, &self.meta.trees[VALUES], &key, location, &mut value) {
@@ -95,7 +95,7 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
     ///
     /// # Errors
     /// A page of `target` is corrupt.
-    pub fn finish<M: PageMap>(self, target: &mut Engine<M>) -> Result<Losses, PageError> {
+    pub fn finish(self, target: &mut Engine) -> Result<Losses, PageError> {
         assert!(self.keys.is_empty());
         let [_, _, system_tree, ..] = &self.meta.trees;
         let mut losses = Losses::of_keys(self.lost_keys);
@@ -130,8 +130,8 @@ impl<'a, S: PageMap> Rebuild<'a, S> {
 }
 
 /// Reads a live key's version, with its value in `value`.
-fn read_version<'v, S: PageMap>(
-    source: &S,
+fn read_version<'v>(
+    source: &dyn PageMap,
     values: &Tree,
     key: &'v [u8],
     location: CellLocation,

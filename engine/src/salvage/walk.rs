@@ -48,8 +48,8 @@ type Visit<'v> = dyn FnMut(&[u8], &[u8], CellLocation) + 'v;
 
 /// Visits the readable entries of `tree` in key order and returns the gaps. `count` says how many of
 /// the entries below a page matter; where none does, a corrupt page leaves no gap.
-pub(super) fn walk<S: PageMap>(
-    source: &S,
+pub(super) fn walk(
+    source: &dyn PageMap,
     tree: &Tree,
     count: fn(Summary) -> u64,
     visit: &mut Visit<'_>,
@@ -63,20 +63,20 @@ pub(super) fn walk<S: PageMap>(
 }
 
 /// The bytes of an overflow run.
-pub(super) fn read_run<S: PageMap>(source: &S, run: &RunRef) -> Result<Vec<u8>, PageError> {
+pub(super) fn read_run(source: &dyn PageMap, run: &RunRef) -> Result<Vec<u8>, PageError> {
     let mut bytes = source.read_copy(run.first(), run.pages(), run.checksum())?;
     bytes.truncate(run.size_bytes());
     Ok(bytes)
 }
 
-struct Walk<'a, 'v, S> {
-    source: &'a S,
+struct Walk<'a, 'v> {
+    source: &'a dyn PageMap,
     count: fn(Summary) -> u64,
     visit: &'a mut Visit<'v>,
     gaps: Vec<Gap>,
 }
 
-impl<S: PageMap> Walk<'_, '_, S> {
+impl Walk<'_, '_> {
     /// Walks the page whose keys lie in `[start, end)`.
     fn subtree(
         &mut self,

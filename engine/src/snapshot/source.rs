@@ -14,7 +14,7 @@ use super::RunRequest;
 use crate::page::checkpoint::{PageBytes, PageWrite};
 use crate::page::fetches::Fetch;
 use crate::page::limits::{PAGES_MAX, RUN_PAGES_MAX};
-use crate::page::map::{PAGE_SIZE_BYTES, PageMap};
+use crate::page::map::PAGE_SIZE_BYTES;
 use crate::page::pager::Pager;
 
 /// Where a requested run is.
@@ -30,11 +30,7 @@ pub enum Location {
 
 /// Looks for a run in memory. `in_flight` lists the writes in progress, by ascending page number.
 /// The file is never read where they apply, but one of them may be the requested run.
-pub fn locate<M: PageMap>(
-    pager: &Pager<M>,
-    request: &RunRequest,
-    in_flight: &[PageWrite],
-) -> Location {
+pub fn locate(pager: &Pager, request: &RunRequest, in_flight: &[PageWrite]) -> Location {
     let RunRequest { first, count, checksum } = *request;
     if !(2..PAGES_MAX).contains(&first.0) || !(1..=RUN_PAGES_MAX).contains(&count) {
         return Location::Gone;

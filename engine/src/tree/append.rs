@@ -17,7 +17,7 @@ use super::search::{Path, compare_bytes, descend_right};
 use super::{EntryFlags, Summary, Tree};
 use crate::page::layout::PageKind;
 use crate::page::limits::{EVENT_BYTES_MAX, KEY_INLINE_BYTES_MAX};
-use crate::page::map::{Checksum, PageError, PageMap};
+use crate::page::map::{Checksum, PageError};
 use crate::page::node::{
     BranchCell, LeafCell, Node, StoredKey, common_prefix, maybe_insert_joined,
 };
@@ -55,10 +55,10 @@ impl Edge {
     }
 
     /// Like [`append`], but takes the value in two parts and leaves the edge open.
-    pub(crate) fn append<M: PageMap>(
+    pub(crate) fn append(
         &mut self,
         tree: &mut Tree,
-        store: &mut Store<M>,
+        store: &mut Store,
         key: &[u8],
         [value, more]: [&[u8]; 2],
         flags: EntryFlags,
@@ -98,7 +98,7 @@ impl Edge {
 
     /// Brings the summaries up to date and closes the edge. Call this before any change other than
     /// an append, and before the interval ends.
-    pub(crate) fn close<M: PageMap>(&mut self, tree: &mut Tree, store: &mut Store<M>) {
+    pub(crate) fn close(&mut self, tree: &mut Tree, store: &mut Store) {
         if self.is_open() {
             self.count_appended(tree, store);
             *self = Edge::default();
@@ -106,7 +106,7 @@ impl Edge {
     }
 
     /// Adds the uncounted entries to the summaries above the last leaf.
-    fn count_appended<M: PageMap>(&self, tree: &mut Tree, store: &mut Store<M>) {
+    fn count_appended(&self, tree: &mut Tree, store: &mut Store) {
         if 0 < self.uncounted_entries {
             let entries = self.uncounted_entries as i64;
             let delta = Delta { entries, weight: 0, visit: VisitDelta::Same };
@@ -116,7 +116,7 @@ impl Edge {
 
     /// Descends to the last leaf and makes the pages on the path dirty.
     #[inline(never)]
-    fn open<M: PageMap>(&mut self, tree: &mut Tree, store: &mut Store<M>) -> Result<(), PageError> {
+    fn open(&mut self, tree: &mut Tree, store: &mut Store) -> Result<(), PageError> {
         let Edge { path, .. } = &mut *self;
         let opened = descend_right(tree, store, path).and_then(|()| tree.touch_path(store, path));
         if opened.is_err() {
@@ -127,10 +127,10 @@ impl Edge {
 
     /// Puts an entry into a new leaf after the full last one, and closes the edge.
     #[inline(never)]
-    fn append_leaf<M: PageMap>(
+    fn append_leaf(
         &mut self,
         tree: &mut Tree,
-        store: &mut Store<M>,
+        store: &mut Store,
         cell: &LeafCell<'_>,
         more: &[u8],
     ) -> Result<(), PageError> {
@@ -164,9 +164,9 @@ impl Edge {
 /// be at most `KEY_INLINE_BYTES_MAX` long.
 ///
 /// If the last leaf is full, the entry gets a new leaf and no cells move.
-pub fn append<M: PageMap>(
+pub fn append(
     tree: &mut Tree,
-    store: &mut Store<M>,
+    store: &mut Store,
     key: &[u8],
     value: &[u8],
     flags: EntryFlags,
@@ -185,12 +185,12 @@ mod tests {
     use crate::tree::{Trimmed, trim};
 
     /// Ends the interval of a store with one tree.
-    fn end_interval(store: &mut Store<HeapPages>, tree: &mut Tree) {
+    fn end_interval(store: &mut Store, tree: &mut Tree) {
         let mut trees = [Tree::EMPTY; crate::page::limits::TREES];
         trees[1] = *tree;
         let plan = store.end_interval(&mut trees, 1, &[]);
         *tree = trees[1];
-        store.map_mut().write_plan(&plan);
+        store.heap_mut().write_plan(&plan);
         store.checkpoint_durable(plan.interval);
     }
 
@@ -198,7 +198,7 @@ mod tests {
     /// those of a tree whose summaries are always exact.
     #[test]
     fn an_open_edge_produces_the_same_pages() {
-        let mut stores = [1, 1].map(|group| Store::create(HeapPages::new(), group));
+        let mut stores = [1, 1].map(|group| Store::create(Box::new(HeapPages::new()), group));
         let mut trees = [Tree::EMPTY; 2];
         let mut edge = Edge::default();
         let mut uncounted_max = 0;
@@ -236,6 +236,6 @@ mod tests {
             }
         }
         assert!(5 < uncounted_max && 2 < trees[0].height);
-        assert!(stores[0].map().bytes() == stores[1].map().bytes());
+        assert!(stores[0].heap().bytes() == stores[1].heap().bytes());
     }
 }

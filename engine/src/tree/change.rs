@@ -18,7 +18,7 @@ use crate::page::layout::PageKind;
 use crate::page::limits::{
     EVENT_BYTES_MAX, KEY_SIZE_BYTES_MAX, LONG_KEY_PREFIX_BYTES, MERGE_BELOW_BYTES,
 };
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::page::node::{
     LeafCell, Node, StoredKey, adjust_summary, maybe_insert_leaf, overwrite_entry, remove_cell,
     replace_child, replace_summary,
@@ -86,9 +86,9 @@ impl Tree {
     /// Inserts or replaces. `value` is at most `VALUE_INLINE_BYTES_MAX`, `key` at most
     /// `KEY_SIZE_BYTES_MAX` long and may be empty. The run of a long key stays the same when its
     /// value is replaced. Returns whether the key was there.
-    pub fn insert<M: PageMap>(
+    pub fn insert(
         &mut self,
-        store: &mut Store<M>,
+        store: &mut Store,
         key: &[u8],
         value: &[u8],
         flags: EntryFlags,
@@ -100,9 +100,9 @@ impl Tree {
 
     /// Like [`Tree::insert`], at the location that [`Tree::locate`] found for `key`. The tree must
     /// not have changed since, and the location is invalid afterwards.
-    pub fn insert_at<M: PageMap>(
+    pub fn insert_at(
         &mut self,
-        store: &mut Store<M>,
+        store: &mut Store,
         location: &mut Location,
         key: &[u8],
         value: &[u8],
@@ -138,9 +138,9 @@ impl Tree {
     /// Like [`Tree::insert_at`] for a key that exists. If it has a run that a new key would not get, it moves
     /// into its leaf, and the run is freed.
     #[cold]
-    pub fn replace_and_inline<M: PageMap>(
+    pub fn replace_and_inline(
         &mut self,
-        store: &mut Store<M>,
+        store: &mut Store,
         location: &mut Location,
         key: &[u8],
         value: &[u8],
@@ -165,16 +165,16 @@ impl Tree {
     }
 
     /// Gives an empty tree its first leaf.
-    fn create_root<M: PageMap>(&mut self, store: &mut Store<M>, path: &mut Path) {
+    fn create_root(&mut self, store: &mut Store, path: &mut Path) {
         self.root = store.allocate(PageKind::Leaf, 0);
         self.height = 1;
         path.height = 1;
         path.steps[0] = Step { page: self.root, slot: 0 };
     }
 
-    fn replace<M: PageMap>(
+    fn replace(
         &mut self,
-        store: &mut Store<M>,
+        store: &mut Store,
         path: &mut Path,
         value: &[u8],
         flags: EntryFlags,
@@ -201,9 +201,9 @@ impl Tree {
 
     /// Replaces consecutive entries of one leaf, starting at `location`, with `cells`, which have
     /// the same keys and visit flags. Their total weight changes by `weight_change`.
-    pub(crate) fn replace_run<M: PageMap>(
+    pub(crate) fn replace_run(
         &mut self,
-        store: &mut Store<M>,
+        store: &mut Store,
         location: &mut Location,
         cells: &CellList,
         weight_change: i64,
@@ -220,11 +220,7 @@ impl Tree {
     }
 
     /// Removes `key` and its long-key run; returns whether it was there.
-    pub fn remove<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        key: &[u8],
-    ) -> Result<bool, PageError> {
+    pub fn remove(&mut self, store: &mut Store, key: &[u8]) -> Result<bool, PageError> {
         if self.height == 0 {
             return Ok(false);
         }
@@ -254,9 +250,9 @@ impl Tree {
 
     /// Updates the tree after a leaf lost cells, merging the leaf with a neighbour if it is
     /// underfull.
-    pub(super) fn merge_underfull<M: PageMap>(
+    pub(super) fn merge_underfull(
         &mut self,
-        store: &mut Store<M>,
+        store: &mut Store,
         path: &mut Path,
         delta: Delta,
     ) -> Result<(), PageError> {
@@ -268,9 +264,9 @@ impl Tree {
 
     /// Makes the pages on the path dirty, from the root down.
     #[inline(always)]
-    pub(super) fn touch_path<M: PageMap>(
+    pub(super) fn touch_path(
         &mut self,
-        store: &mut Store<M>,
+        store: &mut Store,
         path: &mut Path,
     ) -> Result<(), PageError> {
         // The ancestors of a dirty page are dirty too.
@@ -282,11 +278,7 @@ impl Tree {
 
     /// The slow path of [`Tree::touch_path`], taken once per interval for each leaf.
     #[inline(never)]
-    fn touch_pages<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        path: &mut Path,
-    ) -> Result<(), PageError> {
+    fn touch_pages(&mut self, store: &mut Store, path: &mut Path) -> Result<(), PageError> {
         for depth in 0..path.height {
             let page = path.steps[depth].page;
             if store.is_writable(page) {
@@ -309,9 +301,9 @@ impl Tree {
 
     /// Applies `delta` to the summaries above the page at `depth`, including the tree's own.
     #[inline(always)]
-    pub(super) fn update_summaries<M: PageMap>(
+    pub(super) fn update_summaries(
         &mut self,
-        store: &mut Store<M>,
+        store: &mut Store,
         path: &Path,
         depth: usize,
         delta: Delta,
@@ -323,9 +315,9 @@ impl Tree {
     }
 
     /// The slow path of [`Tree::update_summaries`], for a delta that is not zero.
-    pub(super) fn update_ancestors<M: PageMap>(
+    pub(super) fn update_ancestors(
         &mut self,
-        store: &mut Store<M>,
+        store: &mut Store,
         path: &Path,
         depth: usize,
         mut delta: Delta,
@@ -354,11 +346,7 @@ impl Tree {
 
     /// Applies `delta` to the tree's own summary. The root must be dirty.
     #[inline]
-    pub(super) fn update_root_summary<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        mut delta: Delta,
-    ) {
+    pub(super) fn update_root_summary(&mut self, store: &mut Store, mut delta: Delta) {
         let sum = Summary { entries: self.entries, weight: self.weight, visit: self.visit };
         let root = self.root;
         let after = delta.correct(sum, || Node::new(store.dirty_image(root)).summary().visit);
@@ -374,8 +362,8 @@ pub(super) fn leaf_depth(path: &Path) -> usize {
 
 /// A new key as its cell holds it. A key that exceeds `inline_bytes_max` is written to a run.
 #[inline]
-pub(super) fn store_key<'k, M: PageMap>(
-    store: &mut Store<M>,
+pub(super) fn store_key<'k>(
+    store: &mut Store,
     key: &'k [u8],
     inline_bytes_max: usize,
 ) -> StoredKey<'k> {

@@ -12,14 +12,14 @@ use super::search::{compare, full_key, search_branch, search_leaf};
 use super::{EntryFlags, Tree};
 use crate::page::layout::RunRef;
 use crate::page::limits::TREE_HEIGHT_MAX;
-use crate::page::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
+use crate::page::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageNumber};
 use crate::page::node::{LeafCell, Node};
 use crate::page::store::Store;
 
 /// A position in a tree: either on an entry, or off the tree.
 #[derive(Debug)]
-pub struct Cursor<'s, M> {
-    store: &'s Store<M>,
+pub struct Cursor<'s> {
+    store: &'s Store,
     tree: Tree,
     /// The path from the root (0) to the leaf (`height - 1`); meaningless off the tree.
     steps: [CursorStep<'s>; TREE_HEIGHT_MAX],
@@ -39,8 +39,8 @@ enum Direction {
     Right,
 }
 
-impl<'s, M: PageMap> Cursor<'s, M> {
-    pub(super) fn new(store: &'s Store<M>, tree: Tree) -> Cursor<'s, M> {
+impl<'s> Cursor<'s> {
+    pub(super) fn new(store: &'s Store, tree: Tree) -> Cursor<'s> {
         let nowhere = CursorStep { page: &NO_PAGE, slot: 0 };
         Cursor { store, tree, steps: [nowhere; TREE_HEIGHT_MAX], on_entry: false }
     }

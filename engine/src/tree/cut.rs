@@ -17,7 +17,7 @@ use super::{Summary, Tree, trim};
 use crate::page::cells::CellList;
 use crate::page::layout::{PAGE_CONTENT_BYTES, PageKind};
 use crate::page::limits::CUT_HEIGHT_MAX;
-use crate::page::map::{Checksum, PageError, PageMap, PageNumber};
+use crate::page::map::{Checksum, PageError, PageNumber};
 use crate::page::node::{
     BranchCell, Node, StoredKey, common_prefix, fill_cells, maybe_insert_bytes, remove_cell,
     replace_summary,
@@ -26,9 +26,9 @@ use crate::page::store::Store;
 
 /// Takes the entries in `[start, end)` out of the tree, with the runs of their keys; `None` is
 /// without end. O(height) pages change.
-pub fn cut_range<M: PageMap>(
+pub fn cut_range(
     tree: &mut Tree,
-    store: &mut Store<M>,
+    store: &mut Store,
     start: &[u8],
     end: Option<&[u8]>,
 ) -> Result<Tree, PageError> {
@@ -49,9 +49,9 @@ pub fn cut_range<M: PageMap>(
 }
 
 /// Reads every page that [`cut_range`] may read.
-pub fn preflight_cut<M: PageMap>(
+pub fn preflight_cut(
     tree: &Tree,
-    store: &Store<M>,
+    store: &Store,
     start: &[u8],
     end: Option<&[u8]>,
 ) -> Result<(), PageError> {
@@ -70,11 +70,7 @@ pub fn preflight_cut<M: PageMap>(
 }
 
 /// Moves the entries at or after `key` into a new tree.
-fn split_off<M: PageMap>(
-    tree: &mut Tree,
-    store: &mut Store<M>,
-    key: &[u8],
-) -> Result<Tree, PageError> {
+fn split_off(tree: &mut Tree, store: &mut Store, key: &[u8]) -> Result<Tree, PageError> {
     if tree.height == 0 {
         return Ok(Tree::EMPTY);
     }
@@ -111,9 +107,9 @@ fn split_off<M: PageMap>(
 
 /// Appends the tree `right` to `tree`. `separator` is greater than every key of `tree`, and at
 /// most the first key of `right`.
-fn join<M: PageMap>(
+fn join(
     tree: &mut Tree,
-    store: &mut Store<M>,
+    store: &mut Store,
     right: Tree,
     separator: &[u8],
 ) -> Result<(), PageError> {
@@ -158,9 +154,9 @@ fn join<M: PageMap>(
 }
 
 /// Like [`join`], for trees of the same height.
-fn join_equal<M: PageMap>(
+fn join_equal(
     tree: &mut Tree,
-    store: &mut Store<M>,
+    store: &mut Store,
     right: &Tree,
     separator: StoredKey<'_>,
     given: &mut CellList,
@@ -181,9 +177,9 @@ fn join_equal<M: PageMap>(
 
 /// Appends the children of the root of `right` to the root of `tree`, if they fit in one page.
 /// The trees have the same height.
-fn maybe_merge_roots<M: PageMap>(
+fn maybe_merge_roots(
     tree: &mut Tree,
-    store: &mut Store<M>,
+    store: &mut Store,
     right: &Tree,
     separator: StoredKey<'_>,
     given: &mut CellList,
@@ -209,7 +205,7 @@ fn maybe_merge_roots<M: PageMap>(
 }
 
 /// A branch cell that refers to the root of `tree`.
-fn as_child<'k, M: PageMap>(tree: &Tree, store: &Store<M>, key: StoredKey<'k>) -> BranchCell<'k> {
+fn as_child<'k>(tree: &Tree, store: &Store, key: StoredKey<'k>) -> BranchCell<'k> {
     let checksum = if store.is_dirty(tree.root) { Checksum(0) } else { tree.checksum };
     BranchCell { key, child: tree.root, checksum, summary: tree.summary() }
 }
@@ -223,8 +219,8 @@ const _: () = assert!((MERGED_HEIGHT_MIN as usize) < CUT_HEIGHT_MAX);
 
 /// Moves the cells at or after `from` to a new page, preceded by the child `first` that the split
 /// one level down produced. Returns `None` if the new page would be empty.
-fn split_page<M: PageMap>(
-    store: &mut Store<M>,
+fn split_page(
+    store: &mut Store,
     page: PageNumber,
     from: usize,
     first: Option<PageNumber>,
@@ -259,12 +255,7 @@ fn split_page<M: PageMap>(
 
 /// Updates the last cell of a branch after its child was split, or removes the cell if the child is
 /// now empty.
-fn update_split_child<M: PageMap>(
-    store: &mut Store<M>,
-    branch: PageNumber,
-    slot: usize,
-    child: PageNumber,
-) {
+fn update_split_child(store: &mut Store, branch: PageNumber, slot: usize, child: PageNumber) {
     let node = Node::new(store.dirty_image(child));
     if 0 < node.count() {
         let summary = node.summary();

@@ -38,7 +38,7 @@ pub(crate) use preflight::Misses;
 pub use search::Location;
 pub use trim::Trimmed;
 
-use crate::page::map::{Checksum, PageMap, PageNumber};
+use crate::page::map::{Checksum, PageNumber};
 pub use crate::page::meta::Tree;
 pub use crate::page::node::{EntryFlags, Summary};
 use crate::page::store::Store;
@@ -60,7 +60,7 @@ impl Tree {
     }
 
     /// Creates a cursor that is not positioned yet.
-    pub fn cursor<'s, M: PageMap>(&self, store: &'s Store<M>) -> Cursor<'s, M> {
+    pub fn cursor<'s>(&self, store: &'s Store) -> Cursor<'s> {
         Cursor::new(store, *self)
     }
 }

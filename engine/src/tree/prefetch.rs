@@ -14,7 +14,6 @@
 use super::Tree;
 use super::search::{Heads, Location, Step, search_branch_by, search_leaf, search_leaf_by};
 use crate::page::cache::prefetch;
-use crate::page::map::PageMap;
 use crate::page::node::Node;
 use crate::page::store::Store;
 
@@ -54,9 +53,9 @@ impl PathHint {
 /// Prefetches the paths to up to [`PREFETCH_KEYS_MAX`] keys, following their hints where they
 /// exist. Returns the values found and records a hint for each. A stale hint may cause its key
 /// not to be found.
-pub(crate) fn prefetch_paths<'s, M: PageMap>(
+pub(crate) fn prefetch_paths<'s>(
     tree: &Tree,
-    store: &'s Store<M>,
+    store: &'s Store,
     keys: &[&[u8]],
     hints: &mut [PathHint; PREFETCH_KEYS_MAX],
 ) -> [Option<&'s [u8]>; PREFETCH_KEYS_MAX] {
@@ -139,9 +138,9 @@ fn prefetch_cells(
 
 /// Like [`Tree::locate`], but follows `hint`. Returns `None` unless that still leads to `key`.
 #[inline]
-pub(crate) fn locate_by_hint<'s, M: PageMap>(
+pub(crate) fn locate_by_hint<'s>(
     tree: &Tree,
-    store: &'s Store<M>,
+    store: &'s Store,
     key: &[u8],
     hint: &PathHint,
     location: &mut Location,
@@ -175,8 +174,8 @@ pub(crate) fn locate_by_hint<'s, M: PageMap>(
 /// The slot of the child that covers `key`: the `known` slot if there is one, otherwise the result
 /// of a search by `heads`.
 #[inline]
-fn child_slot<M: PageMap>(
-    store: &Store<M>,
+fn child_slot(
+    store: &Store,
     node: Node<'_>,
     key: &[u8],
     known: Option<usize>,
@@ -190,8 +189,8 @@ fn child_slot<M: PageMap>(
 
 /// The slot and value of `key`. Tries the `known` slot first, or searches by `heads`.
 #[inline]
-fn value_of<'s, M: PageMap>(
-    store: &'s Store<M>,
+fn value_of<'s>(
+    store: &'s Store,
     leaf: Node<'s>,
     key: &[u8],
     known: Option<usize>,
@@ -227,7 +226,7 @@ mod tests {
     #[test]
     fn prefetching_finds_what_a_single_search_finds() {
         for entries in [0, 1, 40, 5_000] {
-            let mut store = Store::create(HeapPages::new(), 1);
+            let mut store = Store::create(Box::new(HeapPages::new()), 1);
             let mut tree = Tree::EMPTY;
             let flags = EntryFlags { has_weight: true, visit: false };
             for number in 0..entries {
@@ -263,7 +262,7 @@ mod tests {
     /// search finds or nothing.
     #[test]
     fn a_stale_hint_is_not_followed() {
-        let mut store = Store::create(HeapPages::new(), 1);
+        let mut store = Store::create(Box::new(HeapPages::new()), 1);
         let mut tree = Tree::EMPTY;
         let flags = EntryFlags { has_weight: true, visit: false };
         for number in 0..4_000 {
@@ -311,14 +310,14 @@ mod tests {
 
     #[test]
     fn a_corrupt_page_stops_only_the_keys_below_it() {
-        let mut store = Store::create(HeapPages::new(), 1);
+        let mut store = Store::create(Box::new(HeapPages::new()), 1);
         let mut trees = [Tree::EMPTY; crate::page::limits::TREES];
         for number in 0..2_000 {
             let flags = EntryFlags { has_weight: true, visit: false };
             trees[0].insert(&mut store, &key_of(14 * number + 1), &[7; 100], flags).unwrap();
         }
         let plan = store.end_interval(&mut trees, 1, &[]);
-        store.map_mut().write_plan(&plan);
+        store.heap_mut().write_plan(&plan);
         store.checkpoint_durable(plan.interval);
         let corrupt = tree_leaf(&store, &trees[0], &key_of(15));
         let intact: Vec<_> = (0..2_000)
@@ -327,9 +326,9 @@ mod tests {
             .take(4)
             .collect();
         let meta = check_meta(&plan.meta, plan.interval % 2).unwrap();
-        let mut map = store.map().clone();
+        let mut map = store.heap().clone();
         map.bytes_mut()[corrupt as usize * 4096 + 100] ^= 1;
-        let store = Store::open(map, &meta).unwrap();
+        let store = Store::open(Box::new(map), &meta).unwrap();
         let corrupt_key = key_of(15);
         let mut keys: Vec<&[u8]> = intact.iter().map(Vec::as_slice).collect();
         keys.push(&corrupt_key);
@@ -340,7 +339,7 @@ mod tests {
         assert!(meta.trees[0].get(&store, &corrupt_key).is_err());
     }
 
-    fn tree_leaf(store: &Store<HeapPages>, tree: &Tree, key: &[u8]) -> u64 {
+    fn tree_leaf(store: &Store, tree: &Tree, key: &[u8]) -> u64 {
         let leaf = tree.locate_leaf(store, key, &mut Location::default()).unwrap();
         header(leaf).page.get()
     }

@@ -12,7 +12,7 @@ use super::search::{Path, descend, descend_right, full_key, search_branch, searc
 use super::{PathHint, Tree};
 use crate::page::layout::{LEAF_CELL_FIXED_BYTES, PAGE_CONTENT_BYTES, SLOT_BYTES};
 use crate::page::limits::{KEY_INLINE_BYTES_MAX, LONG_KEY_PREFIX_BYTES, MERGE_BELOW_BYTES};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::page::node::Node;
 use crate::page::store::Store;
 
@@ -44,18 +44,18 @@ type Row<'s> = [Option<Node<'s>>; 2 * REACH_MAX + 1];
 impl Tree {
     /// Reads every page that an insert or removal of `key` may read, and returns its value if it
     /// exists. Neighbouring pages are only verified, apart from reading their long keys.
-    pub fn preflight<'s, M: PageMap>(
+    pub fn preflight<'s>(
         &self,
-        store: &'s Store<M>,
+        store: &'s Store,
         key: &[u8],
     ) -> Result<Option<&'s [u8]>, PageError> {
         self.preflight_with_hint(store, key, &mut PathHint::default())
     }
 
     /// Like [`Tree::preflight`], and records the path to the key if it exists.
-    pub(crate) fn preflight_with_hint<'s, M: PageMap>(
+    pub(crate) fn preflight_with_hint<'s>(
         &self,
-        store: &'s Store<M>,
+        store: &'s Store,
         key: &[u8],
         hint: &mut PathHint,
     ) -> Result<Option<&'s [u8]>, PageError> {
@@ -64,18 +64,14 @@ impl Tree {
 
     /// Like [`Tree::preflight`], for one of several edits that are made without a pause. It reaches
     /// further, because a merge by an earlier edit gives a page new neighbours.
-    pub(crate) fn preflight_in_batch<M: PageMap>(
-        &self,
-        store: &Store<M>,
-        key: &[u8],
-    ) -> Result<(), PageError> {
+    pub(crate) fn preflight_in_batch(&self, store: &Store, key: &[u8]) -> Result<(), PageError> {
         self.preflight_within(store, key, REACH_MAX, &mut PathHint::default()).map(drop)
     }
 
     /// Reads the path to `key`, and `reach` pages on each side of it.
-    fn preflight_within<'s, M: PageMap>(
+    fn preflight_within<'s>(
         &self,
-        store: &'s Store<M>,
+        store: &'s Store,
         key: &[u8],
         reach: usize,
         hint: &mut PathHint,
@@ -125,9 +121,9 @@ impl Tree {
 
     /// Reads every page that one insert of `key` may read if it is the next change. `value_size`
     /// receives the key's current value, and returns the size of the new one.
-    pub(crate) fn preflight_insert<'s, M: PageMap>(
+    pub(crate) fn preflight_insert<'s>(
         &self,
-        store: &'s Store<M>,
+        store: &'s Store,
         key: &[u8],
         value_size: impl FnOnce(Option<&'s [u8]>) -> Result<usize, PageError>,
     ) -> Result<(), PageError> {
@@ -152,11 +148,7 @@ impl Tree {
     }
 
     /// Reads every page that one removal of `key` may read if it is the next change.
-    pub(crate) fn preflight_remove<M: PageMap>(
-        &self,
-        store: &Store<M>,
-        key: &[u8],
-    ) -> Result<(), PageError> {
+    pub(crate) fn preflight_remove(&self, store: &Store, key: &[u8]) -> Result<(), PageError> {
         if self.height == 0 {
             return Ok(());
         }
@@ -171,9 +163,9 @@ impl Tree {
 
     /// Reads what an edit of the leaf of `key` may read besides its path, given the bytes that the
     /// leaf's cells take afterwards.
-    pub(crate) fn preflight_resize<M: PageMap>(
+    pub(crate) fn preflight_resize(
         &self,
-        store: &Store<M>,
+        store: &Store,
         key: &[u8],
         used_bytes: usize,
     ) -> Result<(), PageError> {
@@ -184,7 +176,7 @@ impl Tree {
     }
 
     /// Reads every page that an append may read.
-    pub fn preflight_append<M: PageMap>(&self, store: &Store<M>) -> Result<(), PageError> {
+    pub fn preflight_append(&self, store: &Store) -> Result<(), PageError> {
         if 0 < self.height {
             descend_right(self, store, &mut Path::default())?;
         }
@@ -192,11 +184,7 @@ impl Tree {
     }
 
     /// Reads every page that scanning or editing the few keys with this first byte may read.
-    pub(crate) fn preflight_prefix<M: PageMap>(
-        &self,
-        store: &Store<M>,
-        prefix: u8,
-    ) -> Result<(), PageError> {
+    pub(crate) fn preflight_prefix(&self, store: &Store, prefix: u8) -> Result<(), PageError> {
         self.preflight_in_batch(store, &[prefix])?;
         self.preflight_in_batch(store, &[prefix + 1])?;
         let mut cursor = self.cursor(store);
@@ -232,7 +220,7 @@ fn parent_of<'s>(row: &Row<'s>, mut slot: isize) -> Option<(Node<'s>, usize)> {
 
 /// Reads the runs of a page's long keys. A new separator may have to be computed from those of a
 /// leaf. Once a change has moved the cells of a branch, a search may compare with any of them.
-fn read_long_keys<M: PageMap>(store: &Store<M>, node: Node<'_>) -> Result<(), PageError> {
+fn read_long_keys(store: &Store, node: Node<'_>) -> Result<(), PageError> {
     let mut misses = Misses::default();
     for slot in 0..node.count() {
         misses.note(full_key(store, node.key(slot)));

@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 
 use super::Tree;
 use super::search::{compare, full_key, search_branch, search_leaf};
-use crate::page::map::{Checksum, PageError, PageMap, PageNumber};
+use crate::page::map::{Checksum, PageError, PageNumber};
 use crate::page::node::{Node, StoredKey};
 use crate::page::store::Store;
 
@@ -76,7 +76,7 @@ struct Lane {
 impl ReadAhead {
     /// Requests the coming leaves and branches.
     #[inline]
-    pub fn leaves<M: PageMap>(&mut self, store: &Store<M>, tree: &Tree, scan: Scan<'_>) {
+    pub fn leaves(&mut self, store: &Store, tree: &Tree, scan: Scan<'_>) {
         if !store.pager().is_complete() {
             self.run(store, tree, scan, None);
         }
@@ -85,26 +85,14 @@ impl ReadAhead {
     /// As [`ReadAhead::leaves`], and passes coming entries to `visit`. A page that `visit` misses is
     /// requested, and the entry is visited once more later.
     #[inline]
-    pub fn entries<M: PageMap>(
-        &mut self,
-        store: &Store<M>,
-        tree: &Tree,
-        scan: Scan<'_>,
-        visit: &mut Visit<'_>,
-    ) {
+    pub fn entries(&mut self, store: &Store, tree: &Tree, scan: Scan<'_>, visit: &mut Visit<'_>) {
         if !store.pager().is_complete() {
             self.run(store, tree, scan, Some(visit));
         }
     }
 
     #[inline(never)]
-    fn run<M: PageMap>(
-        &mut self,
-        store: &Store<M>,
-        tree: &Tree,
-        scan: Scan<'_>,
-        visit: Option<&mut Visit<'_>>,
-    ) {
+    fn run(&mut self, store: &Store, tree: &Tree, scan: Scan<'_>, visit: Option<&mut Visit<'_>>) {
         if 0 < tree.height && scan.end.is_none_or(|end| scan.from < end) {
             let lanes = self.0.get_or_insert_default();
             store.pager().looking_ahead(|| lanes.refill(store, tree, scan, visit));
@@ -113,14 +101,14 @@ impl ReadAhead {
 }
 
 /// The most pages that one reader of `store` should have requested in advance.
-pub(crate) fn window_pages_max<M: PageMap>(store: &Store<M>) -> u64 {
+pub(crate) fn window_pages_max(store: &Store) -> u64 {
     (store.pager().capacity() / CAPACITY_SHARE).clamp(1, WINDOW_PAGES_MAX)
 }
 
 impl Lanes {
-    fn refill<M: PageMap>(
+    fn refill(
         &mut self,
-        store: &Store<M>,
+        store: &Store,
         tree: &Tree,
         scan: Scan<'_>,
         mut visit: Option<&mut Visit<'_>>,
@@ -175,7 +163,7 @@ impl Lane {
 }
 
 /// The rank of `key`. If its leaf is not in memory, this is the rank of that leaf.
-fn rank_of<M: PageMap>(store: &Store<M>, tree: &Tree, key: &[u8]) -> Result<u64, PageError> {
+fn rank_of(store: &Store, tree: &Tree, key: &[u8]) -> Result<u64, PageError> {
     let (mut page, mut checksum, mut rank) = (tree.root, tree.checksum, 0);
     for _ in 1..tree.height {
         let branch = Node::new(store.page(page, checksum)?);
@@ -189,8 +177,8 @@ fn rank_of<M: PageMap>(store: &Store<M>, tree: &Tree, key: &[u8]) -> Result<u64,
 }
 
 /// One refill of a lane. Its methods return `None` when it must stop.
-struct Walk<'a, 'v, M> {
-    store: &'a Store<M>,
+struct Walk<'a, 'v> {
+    store: &'a Store,
     end: Option<&'a [u8]>,
     end_rank: u64,
     /// The rank of the first entry that the lane has not covered.
@@ -206,7 +194,7 @@ struct Walk<'a, 'v, M> {
     adjacent: AdjacentLeaves,
 }
 
-impl<M: PageMap> Walk<'_, '_, M> {
+impl Walk<'_, '_> {
     /// Covers the subtree whose first entry has `rank`.
     fn page(&mut self, page: PageNumber, checksum: Checksum, mut rank: u64) -> Option<()> {
         let node = Node::new(self.store.page(page, checksum).ok()?);
@@ -297,7 +285,7 @@ pub(super) struct AdjacentLeaves {
 
 impl AdjacentLeaves {
     /// Adds a leaf if it is missing. Requests the others first unless it can join them.
-    pub(super) fn add<M: PageMap>(&mut self, store: &Store<M>, leaf: PageNumber) {
+    pub(super) fn add(&mut self, store: &Store, leaf: PageNumber) {
         if !store.needs_fetch(leaf) {
             return;
         }
@@ -308,7 +296,7 @@ impl AdjacentLeaves {
         self.count += 1;
     }
 
-    pub(super) fn request<M: PageMap>(&mut self, store: &Store<M>) {
+    pub(super) fn request(&mut self, store: &Store) {
         let count = std::mem::take(&mut self.count);
         if 0 < count {
             store.read_ahead(self.first, count);

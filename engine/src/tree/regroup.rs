@@ -23,7 +23,7 @@ use super::search::{Path, full_key};
 use crate::page::cells::CellList;
 use crate::page::layout::{PAGE_CONTENT_BYTES, PageKind, SLOT_BYTES};
 use crate::page::limits::{MERGE_BELOW_BYTES, SPREAD_FREE_BYTES_MIN, TREE_HEIGHT_MAX};
-use crate::page::map::{Checksum, PageError, PageMap, PageNumber};
+use crate::page::map::{Checksum, PageError, PageNumber};
 use crate::page::node::{
     BranchCell, LeafCell, Node, StoredKey, clear_cells, common_prefix, fill_cells,
     insert_first_child, maybe_insert_bytes, remove_cell,
@@ -71,9 +71,9 @@ struct Cuts {
 
 /// Carries out `edit` with the cells `given`, regroups upwards as far as needed, and applies
 /// `delta` to the summaries above.
-pub(super) fn apply_edit<M: PageMap>(
+pub(super) fn apply_edit(
     tree: &mut Tree,
-    store: &mut Store<M>,
+    store: &mut Store,
     path: &mut Path,
     edit: Edit,
     mut given: CellList,
@@ -85,9 +85,9 @@ pub(super) fn apply_edit<M: PageMap>(
     result
 }
 
-fn apply_upwards<M: PageMap>(
+fn apply_upwards(
     tree: &mut Tree,
-    store: &mut Store<M>,
+    store: &mut Store,
     path: &mut Path,
     mut edit: Edit,
     given: &mut CellList,
@@ -138,8 +138,8 @@ fn apply_upwards<M: PageMap>(
 }
 
 /// Regroups a page that is too full for its edit.
-fn regroup_full<M: PageMap>(
-    store: &mut Store<M>,
+fn regroup_full(
+    store: &mut Store,
     path: &Path,
     edit: Edit,
     given: &mut CellList,
@@ -169,8 +169,8 @@ fn regroup_full<M: PageMap>(
 
 /// Writes the gathered cells back, allocating or freeing pages as `cuts` requires. Leaves the
 /// parent's new cells in `parents`.
-fn write_back<M: PageMap>(
-    store: &mut Store<M>,
+fn write_back(
+    store: &mut Store,
     path: &Path,
     depth: usize,
     group: Group,
@@ -218,7 +218,7 @@ fn write_back<M: PageMap>(
 }
 
 /// Adds a new root with `cells` as its children.
-pub(super) fn raise_root<M: PageMap>(tree: &mut Tree, store: &mut Store<M>, cells: &CellList) {
+pub(super) fn raise_root(tree: &mut Tree, store: &mut Store, cells: &CellList) {
     assert!(2 <= cells.len() && (tree.height as usize) < TREE_HEIGHT_MAX);
     tree.root = store.allocate(PageKind::Branch, tree.height);
     tree.height += 1;
@@ -226,7 +226,7 @@ pub(super) fn raise_root<M: PageMap>(tree: &mut Tree, store: &mut Store<M>, cell
 }
 
 /// Removes roots that have a single child, and a root that is empty.
-pub(super) fn lower_root<M: PageMap>(tree: &mut Tree, store: &mut Store<M>) {
+pub(super) fn lower_root(tree: &mut Tree, store: &mut Store) {
     while 0 < tree.height && store.is_writable(tree.root) {
         let node = Node::new(store.image_mut(tree.root));
         let count = node.count();
@@ -248,12 +248,7 @@ pub(super) fn lower_root<M: PageMap>(tree: &mut Tree, store: &mut Store<M>) {
 }
 
 /// Applies an edit within its page. Returns false if it does not fit.
-fn maybe_edit_page<M: PageMap>(
-    store: &mut Store<M>,
-    page: PageNumber,
-    edit: Edit,
-    given: &CellList,
-) -> bool {
+fn maybe_edit_page(store: &mut Store, page: PageNumber, edit: Edit, given: &CellList) -> bool {
     let image = store.image_mut(page);
     let node = Node::new(image);
     let is_branch = 0 < node.level();
@@ -285,7 +280,7 @@ fn maybe_edit_page<M: PageMap>(
 }
 
 /// Removes the separator of a branch's first cell.
-fn clear_first_key<M: PageMap>(store: &mut Store<M>, page: PageNumber) {
+fn clear_first_key(store: &mut Store, page: PageNumber) {
     let image = store.image_mut(page);
     let before = Node::new(image).branch_cell(0);
     let run = before.key.run;
@@ -299,7 +294,7 @@ fn clear_first_key<M: PageMap>(store: &mut Store<M>, page: PageNumber) {
 }
 
 /// Frees an empty page and returns the edit that removes it from its parent.
-fn drop_page<M: PageMap>(store: &mut Store<M>, path: &Path, depth: usize) -> Edit {
+fn drop_page(store: &mut Store, path: &Path, depth: usize) -> Edit {
     let parent = path.steps[depth - 1];
     store.free(path.steps[depth].page);
     free_separators(store, path, depth, parent.slot..parent.slot + 1);
@@ -310,12 +305,7 @@ fn drop_page<M: PageMap>(store: &mut Store<M>, path: &Path, depth: usize) -> Edi
 ///
 /// A run is the overflow pages of a long separator. It is freed when the separator is recomputed;
 /// a separator that only moves keeps its run.
-fn free_separators<M: PageMap>(
-    store: &mut Store<M>,
-    path: &Path,
-    depth: usize,
-    slots: std::ops::Range<usize>,
-) {
+fn free_separators(store: &mut Store, path: &Path, depth: usize, slots: std::ops::Range<usize>) {
     for slot in slots {
         let parent = Node::new(store.image_mut(path.steps[depth - 1].page));
         if let Some(run) = parent.branch_key(slot).run {
@@ -326,8 +316,8 @@ fn free_separators<M: PageMap>(
 
 /// The neighbours of the page at `depth`, left one first: slot and bytes in use, with the bytes
 /// that the separator between them would take inside a branch.
-fn neighbours<M: PageMap>(
-    store: &Store<M>,
+fn neighbours(
+    store: &Store,
     path: &Path,
     depth: usize,
 ) -> Result<[Option<(usize, usize)>; 2], PageError> {
@@ -348,8 +338,8 @@ fn neighbours<M: PageMap>(
 }
 
 /// Pairs a full page with its emptier neighbour, if that has enough free space to be worth it.
-fn choose_spread<M: PageMap>(
-    store: &mut Store<M>,
+fn choose_spread(
+    store: &mut Store,
     path: &Path,
     edit: Edit,
     given: &CellList,
@@ -374,11 +364,7 @@ fn choose_spread<M: PageMap>(
 
 /// Pairs an underfull page with a neighbour: to merge them or, if the page is nearly empty, to even
 /// them out.
-fn choose_join<M: PageMap>(
-    store: &mut Store<M>,
-    path: &Path,
-    depth: usize,
-) -> Result<Option<Group>, PageError> {
+fn choose_join(store: &mut Store, path: &Path, depth: usize) -> Result<Option<Group>, PageError> {
     let edited = path.steps[depth - 1].slot;
     let used = Node::new(store.image_mut(path.steps[depth].page)).used_bytes();
     let found = neighbours(store, path, depth)?;
@@ -402,8 +388,8 @@ fn pair(edited: usize, other: usize, cut: Cut) -> Group {
 }
 
 /// Gathers the cells of a group in order. With an edit, `given` replaces the cells that it drops.
-fn gather<M: PageMap>(
-    store: &Store<M>,
+fn gather(
+    store: &Store,
     path: &Path,
     depth: usize,
     group: Group,
@@ -441,8 +427,8 @@ fn gather<M: PageMap>(
 }
 
 /// The page number and checksum of a member of a group.
-fn member_page<M: PageMap>(
-    store: &Store<M>,
+fn member_page(
+    store: &Store,
     path: &Path,
     depth: usize,
     group: Group,
@@ -456,8 +442,8 @@ fn member_page<M: PageMap>(
 }
 
 /// Makes a member of a group dirty. The caller replaces its cell in the parent.
-fn touch_member<M: PageMap>(
-    store: &mut Store<M>,
+fn touch_member(
+    store: &mut Store,
     path: &Path,
     depth: usize,
     group: Group,
@@ -492,13 +478,7 @@ fn cut(cells: &CellList, method: Cut) -> Option<Cuts> {
 
 /// Replaces a page's cells with `cells[from..to]`. The key of a branch's first cell has moved to
 /// the parent.
-fn fill_page<M: PageMap>(
-    store: &mut Store<M>,
-    page: PageNumber,
-    cells: &CellList,
-    from: usize,
-    to: usize,
-) {
+fn fill_page(store: &mut Store, page: PageNumber, cells: &CellList, from: usize, to: usize) {
     let image = store.image_mut(page);
     clear_cells(image);
     fill_cells(image, cells, from, to);
@@ -511,8 +491,8 @@ fn push_cells(image: &mut [u8], cells: &CellList) {
 }
 
 /// The parent's cell for a group's first page keeps its separator.
-fn push_first_parent<M: PageMap>(
-    store: &Store<M>,
+fn push_first_parent(
+    store: &Store,
     path: &Path,
     depth: usize,
     group: Group,
@@ -530,8 +510,8 @@ fn push_first_parent<M: PageMap>(
 
 /// The parent's cell for a leaf whose first key is `above` and whose left neighbour ends with
 /// `below`: the separator is `above` up to the first byte that differs.
-fn push_separated<M: PageMap>(
-    store: &mut Store<M>,
+fn push_separated(
+    store: &mut Store,
     below: StoredKey<'_>,
     above: StoredKey<'_>,
     cell: &BranchCell<'_>,

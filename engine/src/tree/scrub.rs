@@ -14,7 +14,7 @@ use std::cmp::Ordering;
 
 use super::Tree;
 use crate::page::layout::RunRef;
-use crate::page::map::{Checksum, PageMap, PageNumber};
+use crate::page::map::{Checksum, PageNumber};
 use crate::page::node::{Node, StoredKey};
 use crate::page::scrub::{DiskCopies, Found, Target};
 use crate::page::store::Store;
@@ -27,9 +27,9 @@ pub(crate) type OwnedRun<'f> = &'f dyn Fn(&[u8], &[u8]) -> Option<RunRef>;
 
 /// Walks `tree` from the key `position` on, and advances `position`. Returns true if the rest of the
 /// tree is verified.
-pub(crate) fn walk<M: PageMap>(
+pub(crate) fn walk(
     tree: &Tree,
-    store: &Store<M>,
+    store: &Store,
     owned_run: OwnedRun<'_>,
     position: &mut Vec<u8>,
     copies: &mut DiskCopies,
@@ -42,8 +42,8 @@ pub(crate) fn walk<M: PageMap>(
 }
 
 /// The state of one walk. Its methods return `None` to end it.
-struct Walk<'w, M> {
-    store: &'w Store<M>,
+struct Walk<'w> {
+    store: &'w Store,
     owned_run: OwnedRun<'w>,
     copies: &'w mut DiskCopies,
     from: &'w [u8],
@@ -53,7 +53,7 @@ struct Walk<'w, M> {
     nodes: u32,
 }
 
-impl<M: PageMap> Walk<'_, M> {
+impl Walk<'_> {
     /// Passes the content of a target to `visit`. Returns `Err` with what was found otherwise.
     fn with<T>(
         &mut self,

@@ -11,7 +11,7 @@ use std::hint::select_unpredictable;
 use super::{Summary, Tree};
 use crate::page::layout::SLOT_BYTES;
 use crate::page::limits::TREE_HEIGHT_MAX;
-use crate::page::map::{PageError, PageMap, PageNumber};
+use crate::page::map::{PageError, PageNumber};
 use crate::page::node::{Node, StoredKey, word_of};
 use crate::page::store::Store;
 
@@ -56,8 +56,8 @@ impl Path {
 
 /// How a stored key compares with `key`.
 #[inline]
-pub(super) fn compare<M: PageMap>(
-    store: &Store<M>,
+pub(super) fn compare(
+    store: &Store,
     stored: StoredKey<'_>,
     key: &[u8],
 ) -> Result<Ordering, PageError> {
@@ -99,10 +99,7 @@ pub(super) fn compare_bytes(mut one: &[u8], mut other: &[u8]) -> Ordering {
 }
 
 /// The full bytes of a stored key.
-pub(super) fn full_key<'s, M: PageMap>(
-    store: &'s Store<M>,
-    stored: StoredKey<'s>,
-) -> Result<&'s [u8], PageError> {
+pub(super) fn full_key<'s>(store: &'s Store, stored: StoredKey<'s>) -> Result<&'s [u8], PageError> {
     match stored.run {
         None => Ok(stored.inline),
         Some(run) => store.read_run(&run),
@@ -144,8 +141,8 @@ impl Heads {
 /// Finds the first cell from `first` on whose key is at or after `key`, and whether it equals
 /// `key`. `heads` must be for the same cells.
 #[inline]
-fn search<const IS_LEAF: bool, M: PageMap>(
-    store: &Store<M>,
+fn search<const IS_LEAF: bool>(
+    store: &Store,
     node: Node<'_>,
     first: usize,
     key: &[u8],
@@ -210,8 +207,8 @@ fn same_heads(slots: &[[u8; SLOT_BYTES]], first: usize, head: u16) -> (usize, us
 /// Compares a cell's key with `key`, assuming that `key` has the page's prefix. Not inlined,
 /// because the search rarely needs it.
 #[inline(never)]
-fn compare_cell<M: PageMap>(
-    store: &Store<M>,
+fn compare_cell(
+    store: &Store,
     node: Node<'_>,
     slot: usize,
     is_leaf: bool,
@@ -227,8 +224,8 @@ fn compare_cell<M: PageMap>(
 
 /// The first entry of a leaf at or after `key`, and whether it is `key`.
 #[inline]
-pub(super) fn search_leaf<M: PageMap>(
-    store: &Store<M>,
+pub(super) fn search_leaf(
+    store: &Store,
     leaf: Node<'_>,
     key: &[u8],
 ) -> Result<(usize, bool), PageError> {
@@ -237,19 +234,19 @@ pub(super) fn search_leaf<M: PageMap>(
 
 /// Like [`search_leaf`], with the heads already searched.
 #[inline]
-pub(super) fn search_leaf_by<M: PageMap>(
-    store: &Store<M>,
+pub(super) fn search_leaf_by(
+    store: &Store,
     leaf: Node<'_>,
     key: &[u8],
     heads: Heads,
 ) -> Result<(usize, bool), PageError> {
-    search::<true, M>(store, leaf, 0, key, heads)
+    search::<true>(store, leaf, 0, key, heads)
 }
 
 /// The child of a branch in which `key` belongs: the last with a separator at or below it.
 #[inline]
-pub(super) fn search_branch<M: PageMap>(
-    store: &Store<M>,
+pub(super) fn search_branch(
+    store: &Store,
     branch: Node<'_>,
     key: &[u8],
 ) -> Result<usize, PageError> {
@@ -259,22 +256,18 @@ pub(super) fn search_branch<M: PageMap>(
 
 /// Like [`search_branch`], with the heads already searched.
 #[inline]
-pub(super) fn search_branch_by<M: PageMap>(
-    store: &Store<M>,
+pub(super) fn search_branch_by(
+    store: &Store,
     branch: Node<'_>,
     key: &[u8],
     heads: Heads,
 ) -> Result<usize, PageError> {
-    let (slot, found) = search::<false, M>(store, branch, 1, key, heads)?;
+    let (slot, found) = search::<false>(store, branch, 1, key, heads)?;
     Ok(if found { slot } else { slot - 1 })
 }
 
 /// Descends to the position after the last entry. The tree must not be empty.
-pub(super) fn descend_right<M: PageMap>(
-    tree: &Tree,
-    store: &Store<M>,
-    path: &mut Path,
-) -> Result<(), PageError> {
+pub(super) fn descend_right(tree: &Tree, store: &Store, path: &mut Path) -> Result<(), PageError> {
     let height = tree.height as usize;
     assert!(0 < height && height <= TREE_HEIGHT_MAX);
     (path.height, path.found, path.right_edge) = (height, false, true);
@@ -296,9 +289,9 @@ pub(super) fn descend_right<M: PageMap>(
 /// Descends to where `key` is or would be inserted, and returns the leaf. The tree must not be
 /// empty.
 #[inline]
-pub(super) fn descend<'s, M: PageMap>(
+pub(super) fn descend<'s>(
     tree: &Tree,
-    store: &'s Store<M>,
+    store: &'s Store,
     key: &[u8],
     path: &mut Path,
 ) -> Result<Node<'s>, PageError> {
@@ -325,9 +318,9 @@ pub(super) fn descend<'s, M: PageMap>(
 
 impl Tree {
     /// Finds the location of `key` for [`Tree::insert_at`], and returns its value if it exists.
-    pub fn locate<'s, M: PageMap>(
+    pub fn locate<'s>(
         &self,
-        store: &'s Store<M>,
+        store: &'s Store,
         key: &[u8],
         location: &mut Location,
     ) -> Result<Option<&'s [u8]>, PageError> {
@@ -341,9 +334,9 @@ impl Tree {
     }
 
     /// Finds the location of `key`, which must exist, and returns its leaf.
-    pub(crate) fn locate_leaf<'s, M: PageMap>(
+    pub(crate) fn locate_leaf<'s>(
         &self,
-        store: &'s Store<M>,
+        store: &'s Store,
         key: &[u8],
         location: &mut Location,
     ) -> Result<&'s [u8], PageError> {
@@ -353,20 +346,16 @@ impl Tree {
     }
 
     /// The full bytes of a key stored in this tree.
-    pub(crate) fn full_key<'s, M: PageMap>(
+    pub(crate) fn full_key<'s>(
         &self,
-        store: &'s Store<M>,
+        store: &'s Store,
         stored: StoredKey<'s>,
     ) -> Result<&'s [u8], PageError> {
         full_key(store, stored)
     }
 
     /// The value of `key`.
-    pub fn get<'s, M: PageMap>(
-        &self,
-        store: &'s Store<M>,
-        key: &[u8],
-    ) -> Result<Option<&'s [u8]>, PageError> {
+    pub fn get<'s>(&self, store: &'s Store, key: &[u8]) -> Result<Option<&'s [u8]>, PageError> {
         let (mut page, mut checksum) = (self.root, self.checksum);
         for level in (0..self.height).rev() {
             let node = Node::new(store.page(page, checksum)?);
@@ -381,11 +370,7 @@ impl Tree {
     }
 
     /// The totals of the entries before `key`.
-    fn summary_below<M: PageMap>(
-        &self,
-        store: &Store<M>,
-        key: &[u8],
-    ) -> Result<Summary, PageError> {
+    fn summary_below(&self, store: &Store, key: &[u8]) -> Result<Summary, PageError> {
         let mut sum = Summary::default();
         let (mut page, mut checksum) = (self.root, self.checksum);
         for level in (0..self.height).rev() {
@@ -405,9 +390,9 @@ impl Tree {
 
     /// The totals of the entries in `[start, end)`, in O(log n); `None` is unbounded. The visit
     /// flag may include entries before `start`.
-    pub fn range_summary<M: PageMap>(
+    pub fn range_summary(
         &self,
-        store: &Store<M>,
+        store: &Store,
         start: &[u8],
         end: Option<&[u8]>,
     ) -> Result<Summary, PageError> {
@@ -432,9 +417,9 @@ impl Tree {
     }
 
     /// Entries in `[start, end)`.
-    pub fn count_range<M: PageMap>(
+    pub fn count_range(
         &self,
-        store: &Store<M>,
+        store: &Store,
         start: &[u8],
         end: Option<&[u8]>,
     ) -> Result<u64, PageError> {
@@ -442,9 +427,9 @@ impl Tree {
     }
 
     /// Sum of the weights in `[start, end)`.
-    pub fn weight_range<M: PageMap>(
+    pub fn weight_range(
         &self,
-        store: &Store<M>,
+        store: &Store,
         start: &[u8],
         end: Option<&[u8]>,
     ) -> Result<u64, PageError> {

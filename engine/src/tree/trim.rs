@@ -20,7 +20,7 @@ use super::{Summary, Tree};
 use crate::page::cells::CellList;
 use crate::page::layout::RunRef;
 use crate::page::limits::TREE_HEIGHT_MAX;
-use crate::page::map::{Checksum, PageError, PageMap, PageNumber};
+use crate::page::map::{Checksum, PageError, PageNumber};
 use crate::page::node::{Node, remove_cell};
 use crate::page::store::Store;
 
@@ -38,9 +38,9 @@ pub enum Trimmed {
 /// The key and value of each entry with the visit flag are passed to `on_flagged`, in order,
 /// before the entry is removed. Leaves without such entries are freed unread. This frees the
 /// runs of long keys; the caller frees the runs that values refer to.
-pub fn trim_before<M: PageMap>(
+pub fn trim_before(
     tree: &mut Tree,
-    store: &mut Store<M>,
+    store: &mut Store,
     key: &[u8],
     pages_max: usize,
     on_flagged: &mut dyn FnMut(&[u8], &[u8]),
@@ -67,9 +67,9 @@ pub fn trim_before<M: PageMap>(
 
 /// Reads every page that [`trim_before`] may read for `keys.end` once the leaves before `keys.start`
 /// are gone, and reports the same entries. If the pages are used up, returns the first key that stays.
-pub fn preflight_trim<M: PageMap>(
+pub fn preflight_trim(
     tree: &Tree,
-    store: &Store<M>,
+    store: &Store,
     keys: Range<&[u8]>,
     pages_max: usize,
     on_flagged: &mut dyn FnMut(&[u8], &[u8]),
@@ -83,9 +83,9 @@ pub fn preflight_trim<M: PageMap>(
 }
 
 /// Whether at least `count` leaves lie wholly below `key`. It reads only branches.
-pub fn has_leaves_before<M: PageMap>(
+pub fn has_leaves_before(
     tree: &Tree,
-    store: &Store<M>,
+    store: &Store,
     key: &[u8],
     count: usize,
 ) -> Result<bool, PageError> {
@@ -110,9 +110,9 @@ pub fn has_leaves_before<M: PageMap>(
 /// Removes up to `leaves_max` leaves from the left edge and returns the number of entries
 /// removed. Each key and value is passed to `on_entry` first. This frees the runs of long keys;
 /// the caller frees the runs that values refer to.
-pub fn take_leaves<M: PageMap>(
+pub fn take_leaves(
     tree: &mut Tree,
-    store: &mut Store<M>,
+    store: &mut Store,
     leaves_max: usize,
     on_entry: &mut dyn FnMut(&[u8], &[u8]),
 ) -> Result<u64, PageError> {
@@ -137,9 +137,9 @@ pub fn take_leaves<M: PageMap>(
 }
 
 /// Reads every page that [`take_leaves`] may read, and reports the same entries.
-pub fn preflight_take_leaves<M: PageMap>(
+pub fn preflight_take_leaves(
     tree: &Tree,
-    store: &Store<M>,
+    store: &Store,
     leaves_max: usize,
     on_entry: &mut dyn FnMut(&[u8], &[u8]),
 ) -> Result<(), PageError> {
@@ -157,7 +157,7 @@ pub fn preflight_take_leaves<M: PageMap>(
 }
 
 /// The path to the first leaf. The leaf itself is not read.
-pub(super) fn left_edge<M: PageMap>(tree: &Tree, store: &Store<M>) -> Result<Path, PageError> {
+pub(super) fn left_edge(tree: &Tree, store: &Store) -> Result<Path, PageError> {
     let height = tree.height as usize;
     let mut path =
         Path { steps: [Step::default(); TREE_HEIGHT_MAX], height, found: false, right_edge: false };
@@ -172,12 +172,7 @@ pub(super) fn left_edge<M: PageMap>(tree: &Tree, store: &Store<M>) -> Result<Pat
 }
 
 /// How many leaves of the leftmost branch lie wholly below `key`.
-fn leaves_below<M: PageMap>(
-    tree: &Tree,
-    store: &Store<M>,
-    path: &Path,
-    key: &[u8],
-) -> Result<usize, PageError> {
+fn leaves_below(tree: &Tree, store: &Store, path: &Path, key: &[u8]) -> Result<usize, PageError> {
     if path.height < 2 {
         return Ok(0);
     }
@@ -198,9 +193,9 @@ fn leaves_below<M: PageMap>(
     Ok(slot)
 }
 
-fn edge_node<'s, M: PageMap>(
+fn edge_node<'s>(
     tree: &Tree,
-    store: &'s Store<M>,
+    store: &'s Store,
     path: &Path,
     depth: usize,
 ) -> Result<Node<'s>, PageError> {
@@ -216,9 +211,9 @@ fn edge_node<'s, M: PageMap>(
 ///
 /// The pages that the removal needs are read before the tree is changed. The exception is a merge,
 /// which reads its sibling page afterwards.
-fn trim_leaves<M: PageMap>(
+fn trim_leaves(
     tree: &mut Tree,
-    store: &mut Store<M>,
+    store: &mut Store,
     path: &mut Path,
     leaves: usize,
     visited: Visited,
@@ -255,9 +250,9 @@ fn trim_leaves<M: PageMap>(
 }
 
 /// Removes the entries below `key` from the first leaf.
-fn trim_leaf<M: PageMap>(
+fn trim_leaf(
     tree: &mut Tree,
-    store: &mut Store<M>,
+    store: &mut Store,
     path: &mut Path,
     key: &[u8],
     on_flagged: &mut dyn FnMut(&[u8], &[u8]),
@@ -282,8 +277,8 @@ fn trim_leaf<M: PageMap>(
 }
 
 /// A dry run of a trim, which only reads.
-struct TrimPreflight<'l, M> {
-    store: &'l Store<M>,
+struct TrimPreflight<'l> {
+    store: &'l Store,
     keys: Range<&'l [u8]>,
     /// Leaves that the removal may still free.
     leaves_left: usize,
@@ -291,7 +286,7 @@ struct TrimPreflight<'l, M> {
     next_key: Option<Vec<u8>>,
 }
 
-impl<M: PageMap> TrimPreflight<'_, M> {
+impl TrimPreflight<'_> {
     /// Reads what the trim would read in a subtree. Returns false if the trim ends there.
     fn visit(
         &mut self,
@@ -338,8 +333,8 @@ impl<M: PageMap> TrimPreflight<'_, M> {
 }
 
 /// Reads the first leaves of a subtree, and the following pages that the new edge may merge with.
-fn preflight_edge<M: PageMap>(
-    store: &Store<M>,
+fn preflight_edge(
+    store: &Store,
     (page, checksum): (PageNumber, Checksum),
     level: u8,
     leaves_left: &mut usize,
@@ -374,8 +369,8 @@ enum Visited {
 
 /// Passes the wanted ones among a leaf's first `count` entries to `on_entry`, and collects the runs
 /// of long keys.
-fn visit_entries<M: PageMap>(
-    store: &Store<M>,
+fn visit_entries(
+    store: &Store,
     leaf: Node<'_>,
     count: usize,
     visited: Visited,

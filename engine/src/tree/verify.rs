@@ -6,7 +6,7 @@
 use super::search::full_key;
 use super::{EntryFlags, Summary, Tree};
 use crate::page::layout::{PAGE_HEADER_BYTES, PageKind, RunRef, SLOT_BYTES, header};
-use crate::page::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
+use crate::page::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageNumber};
 use crate::page::node::{Node, StoredKey, head_of};
 use crate::page::store::Store;
 
@@ -51,8 +51,8 @@ pub struct VerifiedEntry<'s> {
 ///
 /// `runs` lists the overflow runs that an entry's value owns, which are read too. Returns the
 /// number of entries. Takes O(pages).
-pub fn verify<M: PageMap>(
-    store: &Store<M>,
+pub fn verify(
+    store: &Store,
     trees: &[Tree],
     runs: &mut dyn FnMut(VerifiedEntry<'_>, &mut Vec<RunRef>),
 ) -> Result<u64, PageError> {
@@ -61,8 +61,8 @@ pub fn verify<M: PageMap>(
 
 /// Like [`verify`], while the tree at index `open_tree` has an open edge (see `append`) with
 /// `uncounted_entries`. The totals in `trees` must be exact.
-pub(crate) fn verify_open<M: PageMap>(
-    store: &Store<M>,
+pub(crate) fn verify_open(
+    store: &Store,
     trees: &[Tree],
     (open_tree, uncounted_entries): (usize, u64),
     runs: &mut dyn FnMut(VerifiedEntry<'_>, &mut Vec<RunRef>),
@@ -98,8 +98,8 @@ pub(crate) fn verify_open<M: PageMap>(
     Ok(entries)
 }
 
-struct Walk<'s, 'f, M> {
-    store: &'s Store<M>,
+struct Walk<'s, 'f> {
+    store: &'s Store,
     reached: Reached,
     tree: usize,
     /// Entries that the summaries on the current tree's right edge do not count yet.
@@ -110,7 +110,7 @@ struct Walk<'s, 'f, M> {
     runs: &'f mut dyn FnMut(VerifiedEntry<'_>, &mut Vec<RunRef>),
 }
 
-impl<'s, M: PageMap> Walk<'s, '_, M> {
+impl<'s> Walk<'s, '_> {
     /// Checks a page and what is below it: keys lie in `[low, high)`.
     fn subtree(
         &mut self,

@@ -34,7 +34,7 @@ use crate::mvcc::read::history::{EventSink, HistoryProgress, SinkState};
 use crate::mvcc::version::Position;
 use crate::page::fetches::Fetch;
 use crate::page::holds::Hold;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
 /// A watcher that takes part in a scan.
 #[derive(Clone, Copy, Debug)]
@@ -321,9 +321,9 @@ impl CatchUp {
     /// Reads one slice of history, up to revision `to`, and requests the pages that come next. This
     /// never blocks. After a page that is not resident, call it again when that has been fetched.
     /// After a corrupt page, the scan starts over.
-    pub fn scan<M: PageMap>(
+    pub fn scan(
         &mut self,
-        engine: &Engine<M>,
+        engine: &Engine,
         to: i64,
         budget: &mut WorkBudget,
     ) -> Result<Result<HistoryProgress, Reject>, PageError> {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::receipt::REJECTS;
 use super::{Receipt, Summary, Writer, Writers};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::page::store::Store;
 use crate::tree::{EntryFlags, Tree};
 
@@ -24,10 +24,7 @@ fn record_key(number: usize) -> [u8; 5] {
 
 impl Writers {
     /// Returns `None` if the records are malformed.
-    pub(crate) fn load<M: PageMap>(
-        store: &Store<M>,
-        system: &Tree,
-    ) -> Result<Option<Writers>, PageError> {
+    pub(crate) fn load(store: &Store, system: &Tree) -> Result<Option<Writers>, PageError> {
         let mut bytes = Vec::new();
         while let Some(record) =
             system.get(store, &record_key(bytes.len().div_ceil(RECORD_BYTES)))?
@@ -41,15 +38,11 @@ impl Writers {
     }
 
     /// Reads the pages that [`Writers::save`] may read.
-    pub(crate) fn preflight<M: PageMap>(store: &Store<M>, system: &Tree) -> Result<(), PageError> {
+    pub(crate) fn preflight(store: &Store, system: &Tree) -> Result<(), PageError> {
         system.preflight_prefix(store, WRITERS_PREFIX)
     }
 
-    pub(crate) fn save<M: PageMap>(
-        &mut self,
-        store: &mut Store<M>,
-        system: &mut Tree,
-    ) -> Result<(), PageError> {
+    pub(crate) fn save(&mut self, store: &mut Store, system: &mut Tree) -> Result<(), PageError> {
         let bytes = self.encode();
         for (number, record) in bytes.chunks(RECORD_BYTES).enumerate() {
             system.insert(store, &record_key(number), record, EntryFlags::default())?;

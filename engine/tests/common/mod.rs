@@ -18,7 +18,7 @@ use engine::page::meta::choose_meta;
 
 /// An engine with its log. It writes checkpoints automatically, as a shard does.
 pub struct Replica {
-    pub engine: Engine<HeapPages>,
+    pub engine: Engine,
     pub log: Vec<Vec<u8>>,
     /// Work units of a slice.
     pub slice_units: u32,
@@ -79,7 +79,7 @@ impl Replica {
 
     pub fn empty(slice_units: u32) -> Replica {
         Replica {
-            engine: Engine::create(HeapPages::new(), 7),
+            engine: Engine::create(Box::new(HeapPages::new()), 7),
             log: Vec::new(),
             slice_units,
             slices: 0,
@@ -99,11 +99,7 @@ impl Replica {
     }
 
     /// Applies a command and calls `between` between its slices.
-    pub fn apply_with(
-        &mut self,
-        command: &Command<'_>,
-        between: impl FnMut(&Engine<HeapPages>),
-    ) -> Outcome {
+    pub fn apply_with(&mut self, command: &Command<'_>, between: impl FnMut(&Engine)) -> Outcome {
         let proposal =
             ProposalId { member_id: 1, incarnation: 1, counter: self.log.len() as u64 + 1 };
         let mut entry = Vec::new();
@@ -138,11 +134,7 @@ impl Replica {
         steps
     }
 
-    pub fn apply_entry(
-        &mut self,
-        entry: &[u8],
-        mut between: impl FnMut(&Engine<HeapPages>),
-    ) -> Outcome {
+    pub fn apply_entry(&mut self, entry: &[u8], mut between: impl FnMut(&Engine)) -> Outcome {
         let index = self.engine.applied_index() + 1;
         self.events.clear();
         self.slices = 1;
@@ -181,7 +173,7 @@ impl Replica {
         }
         if self.writes_early && self.engine.may_end_interval() {
             for write in self.engine.write_early(1 + index % 5) {
-                self.engine.store_mut().map_mut().write(&write);
+                self.engine.store_mut().heap_mut().write(&write);
                 self.is_writing_early = true;
             }
         }
@@ -217,7 +209,7 @@ impl Replica {
             && let Some(plan) = self.engine.seal_some(units)
         {
             self.is_sealing = false;
-            self.engine.store_mut().map_mut().write_plan(&plan);
+            self.engine.store_mut().heap_mut().write_plan(&plan);
             self.engine.checkpoint_durable(plan.interval);
             self.verify();
         }
@@ -232,10 +224,10 @@ impl Replica {
     /// Opens the last checkpoint and replays the log after it.
     pub fn restarted(&self, slice_units: u32) -> Replica {
         let mut replica = Replica::empty(slice_units);
-        let map = self.engine.store().map().clone();
+        let map = self.engine.store().heap().clone();
         let [slot_0, slot_1] = map.meta_slots();
         if let Some(meta) = choose_meta(&slot_0, &slot_1).unwrap() {
-            replica.engine = Engine::open(map, &meta).unwrap();
+            replica.engine = Engine::open(Box::new(map), &meta).unwrap();
         }
         replica.engine.verify().unwrap();
         let from = replica.engine.applied_index() as usize;
@@ -250,12 +242,12 @@ impl Replica {
     /// failure leaves the revisions as they were. The replay after a page repair relies on that.
     pub fn assert_failures_publish_nothing(&mut self, command: &Command<'_>) {
         self.apply(&Command::Checkpoint);
-        let revisions = |engine: &Engine<HeapPages>| (engine.revision(), engine.compact_revision());
+        let revisions = |engine: &Engine| (engine.revision(), engine.compact_revision());
         let (mut entry, mut failures) = (Vec::new(), 0);
         command::encode(command, ProposalId::default(), &mut entry);
-        for page in 2..self.engine.store().map().page_count() {
+        for page in 2..self.engine.store().heap().page_count() {
             let mut engine = self.restarted(self.slice_units).engine;
-            engine.store_mut().map_mut().page_mut(PageNumber(page))[100] ^= 1;
+            engine.store_mut().heap_mut().page_mut(PageNumber(page))[100] ^= 1;
             let (index, mut budget) = (engine.applied_index() + 1, WorkBudget::unlimited());
             if engine.apply(index, 1, &entry, &mut budget, None).is_err() {
                 assert_eq!(revisions(&engine), revisions(&self.engine), "page {page}");
@@ -269,7 +261,7 @@ impl Replica {
     pub fn pages(&mut self) -> Vec<u8> {
         self.apply(&Command::Checkpoint);
         self.seal_some(u32::MAX);
-        self.engine.store().map().bytes().to_vec()
+        self.engine.store().heap().bytes().to_vec()
     }
 }
 
@@ -286,10 +278,7 @@ pub const STAMPS: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion
 pub const COORDINATION: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::V12);
 
 /// Begins a listing.
-pub fn list_start(
-    engine: &Engine<HeapPages>,
-    request: &ListRequest<'_>,
-) -> Result<RangeRead, Reject> {
+pub fn list_start(engine: &Engine, request: &ListRequest<'_>) -> Result<RangeRead, Reject> {
     let mut end = Vec::new();
     let (range, level) = request.as_range(&mut end).unwrap();
     let mut read = engine.range_start(&range)?;
@@ -307,7 +296,7 @@ pub fn stamped(command: &Command<'_>, stamp: &Stamp) -> Vec<u8> {
 }
 
 /// The key of the repack step that a new leader would propose.
-pub fn next_repack_step(engine: &Engine<HeapPages>) -> Option<Vec<u8>> {
+pub fn next_repack_step(engine: &Engine) -> Option<Vec<u8>> {
     let mut from = engine.needs_repack().then(Vec::new)?;
     while let Some(next) = engine.plan_repack(&from).unwrap().skip_to() {
         from = next.to_vec();

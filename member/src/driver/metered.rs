@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use api::keyspace::HostedId;
+use engine::page::map::PageMap;
 use shard::effect::Effects;
 use shard::input::{CoreId, Input};
 use shard::metrics::counters::Counters;
@@ -23,7 +24,7 @@ use crate::driver::audit::AuditLog;
 /// A shard whose steps are timed.
 pub struct ShardProgram {
     /// The shard.
-    pub shard: Shard<PageFileMap>,
+    pub shard: Shard,
     /// The clock that gives the shard its time.
     pub clock: Clock,
 }
@@ -47,7 +48,7 @@ impl Program for ShardProgram {
     }
 
     fn on_store_opened(&mut self, group: HostedId, map: PageFileMap, meta: [Option<Vec<u8>>; 2]) {
-        self.shard.on_store_opened(group, map, meta);
+        self.shard.on_store_opened(group, Box::new(map), meta);
     }
 
     fn on_store_refused(&mut self, group: HostedId) {
@@ -62,7 +63,7 @@ impl Program for ShardProgram {
         self.shard.take_state_gauges()
     }
 
-    fn hosted_page_map(&mut self, group: HostedId) -> Option<&mut PageFileMap> {
+    fn hosted_page_map(&mut self, group: HostedId) -> Option<&mut dyn PageMap> {
         self.shard.hosted_page_map_mut(group)
     }
 }

@@ -35,6 +35,7 @@ use std::time::Duration;
 
 use api::keyspace::HostedId;
 use clock::Clock;
+use engine::page::map::PageMap;
 use mesh::Mesh;
 use net::listener::Acceptor;
 use pages::page_file::PageFileMap;
@@ -79,7 +80,7 @@ pub trait Program {
         None
     }
     /// The map of a hosted group, if the program still has it.
-    fn hosted_page_map(&mut self, _group: HostedId) -> Option<&mut PageFileMap> {
+    fn hosted_page_map(&mut self, _group: HostedId) -> Option<&mut dyn PageMap> {
         None
     }
 }

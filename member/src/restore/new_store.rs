@@ -14,7 +14,6 @@ use shard::config::InitialMember;
 use super::SnapshotError;
 use super::destination::system;
 use crate::driver::pages::page_file;
-use crate::driver::pages::page_file::PageFileMap;
 use crate::driver::pages::page_worker::{PageJob, PageWorker};
 use crate::driver::workers::thread::Worker;
 
@@ -25,7 +24,7 @@ pub(crate) const TERM: u64 = 1;
 /// A store that is being filled, and the worker that writes its pages synchronously.
 pub struct NewStore {
     /// The store, as far as it is built.
-    pub engine: Engine<PageFileMap>,
+    pub engine: Engine,
     worker: PageWorker,
 }
 
@@ -35,7 +34,7 @@ impl NewStore {
         let (map, worker, _) =
             page_file::open(path, None).map_err(system("create the page file"))?;
         map.allow_read_ahead();
-        Ok(NewStore { engine: Engine::create(map, DEFAULT_GROUP), worker })
+        Ok(NewStore { engine: Engine::create(Box::new(map), DEFAULT_GROUP), worker })
     }
 
     /// Applies the first entries of a cluster that has these voters.

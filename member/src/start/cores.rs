@@ -35,7 +35,7 @@ use crate::driver::clock::Clock;
 use crate::driver::mesh::Mesh;
 use crate::driver::metered::{ShardProgram, metrics_renderer};
 use crate::driver::net::listener::{Acceptor, ListenSocket};
-use crate::driver::pages::page_file::{self, PageFileMap};
+use crate::driver::pages::page_file;
 use crate::driver::pages::space_reserve::SpaceReserve;
 use crate::driver::pages::try_mincore;
 use crate::driver::threads::{self, CoreRole};
@@ -244,7 +244,7 @@ fn open_owner(
     keyspace: &KeyspacePlan,
     config: Config,
     parts: &mut CoreParts,
-) -> Result<Shard<PageFileMap>, StartError> {
+) -> Result<Shard, StartError> {
     let KeyspacePlan { wal_path, page_path, client_urls, binary_urls, .. } = keyspace;
     let wal_reserve = plan.space_reserve.if_same_disk(wal_path);
     let wal = WalDirectory::open(wal_path, wal_reserve.as_ref())
@@ -297,7 +297,7 @@ fn open_owner(
         plan.host_wals.get_or_init(|| Mutex::new(wals));
         take_host_wal(plan, parts)
     };
-    Shard::open_with(config, recovered, map, &meta, plan.clock.now_us()).map_err(refused)
+    Shard::open_with(config, recovered, Box::new(map), &meta, plan.clock.now_us()).map_err(refused)
 }
 
 /// Waits until core 0 has read the WAL of this host. If it cannot, it ends the process.

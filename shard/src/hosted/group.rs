@@ -6,7 +6,6 @@
 //! Invariant: every effect on a hosted replica's files, and every log line of it, names its group.
 
 use api::keyspace::HostedId;
-use engine::page::map::PageMap;
 
 use crate::config::HostedShard;
 use crate::effect::{Effect, Effects};
@@ -19,10 +18,10 @@ use crate::peers::{GroupPeers, PeerEvent};
 use crate::replica::Replica;
 use crate::wal::{GroupLog, GroupWal, ShardWal};
 
-pub(super) struct Group<M> {
+pub(super) struct Group {
     pub id: HostedId,
     pub hosted: HostedShard,
-    pub replica: Replica<M>,
+    pub replica: Replica,
     pub log: GroupLog,
     pub attachments: Attachments,
     pub metrics: Metrics,
@@ -44,7 +43,7 @@ pub(super) struct DiskState {
     pub fault_reports: u64,
 }
 
-impl<M: PageMap> Group<M> {
+impl Group {
     /// Handles the completion of one of the replica's effects.
     pub fn on_completion(
         &mut self,

@@ -75,7 +75,7 @@ pub struct HostOptions {
 }
 
 /// A view of a running hosted group, for the driver and the simulator.
-pub struct HostedReplica<'a, M> {
+pub struct HostedReplica<'a> {
     /// The group.
     pub id: HostedId,
     /// Its keyspace and shard.
@@ -84,17 +84,17 @@ pub struct HostedReplica<'a, M> {
     pub metrics: &'a Metrics,
     /// Whether it has begun to serve clients.
     pub is_serving: bool,
-    replica: &'a Replica<M>,
+    replica: &'a Replica,
 }
 
-impl<'a, M: PageMap> HostedReplica<'a, M> {
+impl<'a> HostedReplica<'a> {
     /// Its Raft status.
     pub fn raft_status(&self) -> raft::Status {
         self.replica.raft_status()
     }
 
     /// Its store.
-    pub fn store(&self) -> &'a Store<M> {
+    pub fn store(&self) -> &'a Store {
         self.replica.store()
     }
 
@@ -105,19 +105,19 @@ impl<'a, M: PageMap> HostedReplica<'a, M> {
 }
 
 /// A page file that the driver has opened, with its two meta pages.
-type OpenedStore<M> = (HostedId, M, [Option<Vec<u8>>; 2]);
+type OpenedStore = (HostedId, Box<dyn PageMap>, [Option<Vec<u8>>; 2]);
 
 /// The hosted groups of one core.
-pub(crate) struct HostedGroups<M> {
+pub(crate) struct HostedGroups {
     config: Config,
     options: HostOptions,
     catalog: Arc<Catalog>,
     /// This core's groups in the catalog.
     listed: BTreeMap<HostedId, HostedShard>,
-    running: Running<M>,
+    running: Running,
     shares: Shares,
     stopped: Stopped,
-    opened: Vec<OpenedStore<M>>,
+    opened: Vec<OpenedStore>,
     held: HeldCalls,
     pub peers: SharedPeers,
     /// A reusable buffer.
@@ -140,14 +140,14 @@ pub(crate) struct HostedGroups<M> {
     now_us: u64,
 }
 
-impl<M: PageMap> HostedGroups<M> {
+impl HostedGroups {
     /// Takes the hosted groups out of `wal`. They start when a catalog lists them.
     pub fn new(
         config: &Config,
         member: &MemberWide,
         wal: &mut RecoveredWal,
         options: HostOptions,
-    ) -> HostedGroups<M> {
+    ) -> HostedGroups {
         let stopped = Stopped::new(wal, &options.stored_groups);
         let is_placed = |(id, _): (HostedId, Stage)| config.core_of(id.key()) == config.core;
         assert!(stopped.stages().all(is_placed), "groups are moved to their cores before a start");
@@ -198,7 +198,7 @@ impl<M: PageMap> HostedGroups<M> {
             || self.is_report_due
     }
 
-    pub fn replicas(&self) -> impl Iterator<Item = HostedReplica<'_, M>> {
+    pub fn replicas(&self) -> impl Iterator<Item = HostedReplica<'_>> {
         let groups = self.running.iter();
         groups.map(|Group { id, hosted, metrics, replica, is_serving, .. }| HostedReplica {
             is_serving: *is_serving,
@@ -216,7 +216,7 @@ impl<M: PageMap> HostedGroups<M> {
         have_changed.then(|| self.running.iter().map(|group| group.published.clone()).collect())
     }
 
-    pub fn page_map_mut(&mut self, id: HostedId) -> Option<&mut M> {
+    pub fn page_map_mut(&mut self, id: HostedId) -> Option<&mut dyn PageMap> {
         let group = self.running.get_mut(id.slot()).filter(|group| group.id == id)?;
         Some(group.replica.page_map_mut())
     }
@@ -278,7 +278,7 @@ impl<M: PageMap> HostedGroups<M> {
         }
     }
 
-    pub fn on_store_opened(&mut self, store: OpenedStore<M>) {
+    pub fn on_store_opened(&mut self, store: OpenedStore) {
         if self.stopped.stage_of(store.0) == Some(Stage::Opening) {
             self.opened.push(store);
         }
@@ -334,12 +334,12 @@ impl<M: PageMap> HostedGroups<M> {
 
     fn recover(
         &self,
-        (id, map, meta_pages): OpenedStore<M>,
+        (id, map, meta_pages): OpenedStore,
         stopped: &StoppedGroup,
         wal: &mut ShardWal,
         shared: &CrossCore,
         core_metrics: &Metrics,
-    ) -> Result<Box<Group<M>>, StartError> {
+    ) -> Result<Box<Group>, StartError> {
         let (hosted, chosen) = (self.listed[&id].clone(), choose_checkpoint(&meta_pages));
         if stopped.recovered.is_none() && !matches!(chosen, CheckpointChoice::NoneYet) {
             return Err(StartError::HardStateLost);
@@ -556,7 +556,7 @@ impl<M: PageMap> HostedGroups<M> {
 
     /// Frees the WAL's oldest segment, if that is due. `own` is the core's own keyspace.
     #[inline]
-    pub fn clean(&mut self, wal: &mut ShardWal, own: Option<(&mut Replica<M>, &mut GroupLog)>) {
+    pub fn clean(&mut self, wal: &mut ShardWal, own: Option<(&mut Replica, &mut GroupLog)>) {
         if !self.config.storage.is_log_retained && self.cleaning.is_due(wal, self.now_us) {
             self.rewrite_oldest(wal, own);
         }
@@ -566,7 +566,7 @@ impl<M: PageMap> HostedGroups<M> {
     fn rewrite_oldest(
         &mut self,
         wal: &mut ShardWal,
-        mut own: Option<(&mut Replica<M>, &mut GroupLog)>,
+        mut own: Option<(&mut Replica, &mut GroupLog)>,
     ) {
         let replicas =
             self.running.iter().map(|it| &it.replica).chain(own.as_ref().map(|it| &*it.0));

@@ -9,27 +9,26 @@
 use std::collections::BTreeSet;
 
 use api::keyspace::{GroupKey, HostedId};
-use engine::page::map::PageMap;
 
 use super::group::Group;
 use crate::turns::{KeyspaceId, Shares, Turns};
 
-pub(super) struct Running<M> {
-    slots: Vec<Slot<M>>,
+pub(super) struct Running {
+    slots: Vec<Slot>,
     count: usize,
     queue: Turns<u16>,
     /// When each group is stepped without an input. It may have asked for a later time since.
     timers: BTreeSet<(u64, u16)>,
 }
 
-struct Slot<M> {
-    group: Option<Box<Group<M>>>,
+struct Slot {
+    group: Option<Box<Group>>,
     is_queued: bool,
     timer_us: Option<u64>,
 }
 
-impl<M: PageMap> Running<M> {
-    pub fn new() -> Running<M> {
+impl Running {
+    pub fn new() -> Running {
         Running { slots: Vec::new(), count: 0, queue: Turns::default(), timers: BTreeSet::new() }
     }
 
@@ -37,7 +36,7 @@ impl<M: PageMap> Running<M> {
         self.count
     }
 
-    pub fn insert(&mut self, group: Box<Group<M>>, now_us: u64) {
+    pub fn insert(&mut self, group: Box<Group>, now_us: u64) {
         let slot = group.id.slot();
         while self.slots.len() <= usize::from(slot) {
             self.slots.push(Slot { group: None, is_queued: false, timer_us: None });
@@ -48,7 +47,7 @@ impl<M: PageMap> Running<M> {
         self.for_input(slot, now_us);
     }
 
-    pub fn remove(&mut self, id: HostedId) -> Option<Box<Group<M>>> {
+    pub fn remove(&mut self, id: HostedId) -> Option<Box<Group>> {
         let slot = self.slots.get_mut(usize::from(id.slot()))?;
         let group = slot.group.take_if(|group| group.id == id)?;
         self.count -= 1;
@@ -60,7 +59,7 @@ impl<M: PageMap> Running<M> {
     }
 
     #[inline]
-    pub fn get(&self, key: GroupKey) -> Option<&Group<M>> {
+    pub fn get(&self, key: GroupKey) -> Option<&Group> {
         let group = self.slots.get(usize::from(key.slot()))?.group.as_deref();
         group.filter(|group| group.id.key() == key)
     }
@@ -69,19 +68,19 @@ impl<M: PageMap> Running<M> {
         self.get(id.key()).is_some_and(|group| group.id == id)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Group<M>> {
+    pub fn iter(&self) -> impl Iterator<Item = &Group> {
         self.slots.iter().filter_map(|slot| slot.group.as_deref())
     }
 
     /// The group in `slot`, for something that needs no step afterwards.
     #[inline]
-    pub fn get_mut(&mut self, slot: u16) -> Option<&mut Group<M>> {
+    pub fn get_mut(&mut self, slot: u16) -> Option<&mut Group> {
         self.slots.get_mut(usize::from(slot))?.group.as_deref_mut()
     }
 
     /// The group in `slot`, which is stepped soon because it is about to get an input.
     #[inline]
-    pub fn for_input(&mut self, slot: u16, now_us: u64) -> Option<&mut Group<M>> {
+    pub fn for_input(&mut self, slot: u16, now_us: u64) -> Option<&mut Group> {
         self.enqueue(slot, now_us);
         let group = self.get_mut(slot)?;
         group.replica.before_input(now_us);
@@ -111,7 +110,7 @@ impl<M: PageMap> Running<M> {
     }
 
     /// Takes the next group whose keyspace has a turn.
-    pub fn pop(&mut self, shares: &Shares) -> Option<&mut Group<M>> {
+    pub fn pop(&mut self, shares: &Shares) -> Option<&mut Group> {
         let slot = &mut self.slots[usize::from(self.queue.pop_if(|it| shares.has_turn(it))?)];
         slot.is_queued = false;
         slot.group.as_deref_mut()

@@ -2,13 +2,12 @@
 
 use api::policy::Policy;
 use engine::auth::Auth;
-use engine::page::map::PageMap;
 
 use super::{HostedGroups, HostedReplica};
 use crate::catalog::Catalog;
 use crate::replica::Replica;
 
-impl<M: PageMap> HostedGroups<M> {
+impl HostedGroups {
     /// Gives the running groups the quota, the retention and the policy that the catalog has for them.
     pub(super) fn update_settings(&mut self) {
         for (id, hosted) in &self.listed {
@@ -30,13 +29,13 @@ impl<M: PageMap> HostedGroups<M> {
     }
 }
 
-pub(super) fn follow_catalog<M: PageMap>(replica: &mut Replica<M>, catalog: &Catalog) {
+pub(super) fn follow_catalog(replica: &mut Replica, catalog: &Catalog) {
     replica.on_default_changed(catalog.is_removed, catalog.cluster_version);
     replica.on_default_auth(catalog.is_auth_enabled);
     replica.adopt_policy_of(catalog);
 }
 
-impl<M: PageMap> HostedReplica<'_, M> {
+impl HostedReplica<'_> {
     /// The policy that it enforces.
     pub fn policy(&self) -> Option<&Policy> {
         self.replica.policy()

@@ -4,8 +4,6 @@
 //! - One step of the core does a bounded amount of their work.
 //! - While several keyspaces are active, the groups of each share one turn per step.
 
-use engine::page::map::PageMap;
-
 use super::HostedGroups;
 use super::group::Group;
 use crate::call::REMOTE_CORE;
@@ -21,7 +19,7 @@ const WORK_UNITS_MAX: u32 = 2 * STEP_WORK_UNITS;
 /// The work that a replica's step counts as, besides its entries, reads and events.
 const STEP_COST_UNITS: u32 = 10;
 
-impl<M: PageMap> HostedGroups<M> {
+impl HostedGroups {
     /// Returns whether a group wants the WAL written first.
     pub(super) fn step_queued(
         &mut self,

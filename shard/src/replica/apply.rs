@@ -15,7 +15,7 @@ use engine::engine::{
 };
 use engine::lease::{Lease, LeaseChange};
 use engine::mvcc::budget::WorkBudget;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use raft::{Entry, EntryKind, Index};
 use serde_json::json;
 
@@ -47,7 +47,7 @@ enum Attempt {
     WaitsForPage,
 }
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     /// Applies what is committed, within the step's budget, unless a WAL write goes first.
     pub(super) fn apply_committed(
         &mut self,

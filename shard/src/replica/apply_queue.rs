@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use engine::command::Operation;
 use engine::engine::Engine;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use raft::Entry;
 
 use super::look_ahead::LookAhead;
@@ -141,16 +141,12 @@ impl ApplyQueue {
     }
 
     /// Requests the pages of the queued entries. Returns true if work is left for another step.
-    pub fn look_ahead<M: PageMap>(&mut self, engine: &Engine<M>) -> bool {
+    pub fn look_ahead(&mut self, engine: &Engine) -> bool {
         self.ahead.run(engine, &self.entries)
     }
 
     /// Like [`ApplyQueue::look_ahead`], for the entries of a replay.
-    pub fn look_ahead_in<M: PageMap>(
-        &mut self,
-        engine: &Engine<M>,
-        entries: &VecDeque<Entry>,
-    ) -> bool {
+    pub fn look_ahead_in(&mut self, engine: &Engine, entries: &VecDeque<Entry>) -> bool {
         self.ahead.run(engine, entries)
     }
 }

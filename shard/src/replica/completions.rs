@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use engine::mvcc::read::spill::SpillResult;
 use engine::page::fetches::Fetch;
-use engine::page::map::{PageMap, PageNumber};
+use engine::page::map::PageNumber;
 use raft::ReadyNumber;
 
 use super::Replica;
@@ -13,7 +13,7 @@ use crate::effect::{PageReader, ReadId};
 use crate::input::{Digested, Input};
 use crate::metrics::{Metrics, Scalar};
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     /// The WAL is durable up to the Ready with this number.
     pub fn on_persisted(&mut self, number: ReadyNumber) {
         self.cx.raft.persisted(number);

@@ -1,6 +1,5 @@
 //! Drives a replica's Raft node: ticks it, and sends, persists and applies what it has ready.
 
-use engine::page::map::PageMap;
 use raft::Ready;
 
 use super::context::Stage;
@@ -11,7 +10,7 @@ use crate::metrics::Metrics;
 use crate::peers::GroupPeers;
 use crate::wal::GroupWal;
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     pub(super) fn tick(
         &mut self,
         wal: &GroupWal<'_>,

@@ -10,7 +10,6 @@ use std::ops::Deref;
 use api::{Charge, ResponseSize};
 use engine::auth::Auth;
 use engine::engine::Engine;
-use engine::page::map::PageMap;
 use raft::{RaftNode, ReplicaId, Role};
 
 use super::apply_queue::ApplyQueue;
@@ -65,11 +64,11 @@ impl Deref for ReplicaConfig {
     }
 }
 
-pub(crate) struct Context<M> {
+pub(crate) struct Context {
     pub config: ReplicaConfig,
     pub step: Step,
     pub raft: RaftNode,
-    pub engine: Engine<M>,
+    pub engine: Engine,
     pub apply: ApplyQueue,
     pub members: Members,
     /// In the default keyspace: the state of all groups of this member.
@@ -94,17 +93,17 @@ pub(crate) struct Context<M> {
     recovered_index: u64,
 }
 
-impl<M: PageMap> Context<M> {
+impl Context {
     /// The context of a replica that is starting.
     pub fn new(
         (config, shared): (Config, &CrossCore),
         raft: RaftNode,
-        (engine, store): (Engine<M>, StoreState),
+        (engine, store): (Engine, StoreState),
         durable: Durable,
         members: Members,
         repair: Repair,
         now_us: u64,
-    ) -> Context<M> {
+    ) -> Context {
         Context {
             summary: Summary::new(&config),
             share: shared.member.join(&config),

@@ -13,7 +13,6 @@
 
 use api::keyspace::GroupKey;
 use api::{ClusterVersion, Reject};
-use engine::page::map::PageMap;
 use net::peer::{PeerMessage, Renewal};
 use raft::{Body, CommitNoticeMode, Message, ReplicaId};
 
@@ -36,7 +35,7 @@ use crate::input::{PasswordOutcome, TokenOutcome};
 use crate::peers::{GroupPeers, PeerEvent};
 use crate::publisher::Publisher;
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     /// Handles a call. An anonymous write, the most frequent one, skips the general path.
     #[inline]
     pub fn on_call(&mut self, origin: Origin, call: Call) {

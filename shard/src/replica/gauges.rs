@@ -2,7 +2,6 @@
 //! they are sampled on a timer rather than at each change.
 
 use api::ClusterVersion;
-use engine::page::map::PageMap;
 
 use super::checkpoint::Checkpoints;
 use super::context::Context;
@@ -10,8 +9,8 @@ use super::write::quota::quota_bytes;
 use crate::metrics::{Metrics, Scalar};
 
 #[inline(never)]
-pub(super) fn publish<M: PageMap>(
-    cx: &mut Context<M>,
+pub(super) fn publish(
+    cx: &mut Context,
     checkpoints: &Checkpoints,
     pending_proposals: usize,
     is_recovering: bool,

@@ -5,7 +5,6 @@
 
 use api::keyspace::{GroupKey, KeyspaceKind};
 use bytes::Bytes;
-use engine::page::map::PageMap;
 use net::etcd::proto::corestonepb::{
     KeyInterval, KeyspaceSummary, OverviewResponse, PolicyStatus, TopResponse,
 };
@@ -43,8 +42,8 @@ impl TopLimiter {
 
 #[cold]
 #[inline(never)]
-pub(super) fn serve<M: PageMap>(
-    cx: &mut Context<M>,
+pub(super) fn serve(
+    cx: &mut Context,
     (watches, limiter): (&Watches, &mut TopLimiter),
     origin: Origin,
     (call, identity): (&InsightCall, &Identity),
@@ -63,8 +62,8 @@ pub(super) fn serve<M: PageMap>(
     cx.respond_with_listing(origin, Outcome::Insight(Box::new(response)));
 }
 
-fn top<M: PageMap>(
-    cx: &Context<M>,
+fn top(
+    cx: &Context,
     watches: &Watches,
     group: GroupKey,
     query: &TopQuery,
@@ -86,11 +85,7 @@ fn top<M: PageMap>(
     }
 }
 
-fn overview<M: PageMap>(
-    cx: &Context<M>,
-    identity: &Identity,
-    policy: Option<PolicyStatus>,
-) -> OverviewResponse {
+fn overview(cx: &Context, identity: &Identity, policy: Option<PolicyStatus>) -> OverviewResponse {
     let is_root = is_root(cx, identity);
     let readable = readable(cx, identity).unwrap_or_default().into_iter().map(|interval| {
         let end = interval.end.map(Bytes::from).unwrap_or_default();

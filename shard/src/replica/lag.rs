@@ -11,7 +11,6 @@
 //!
 //! Source: docs/design/availability.md.
 
-use engine::page::map::PageMap;
 use net::peer::PeerMessage;
 use raft::Index;
 use serde_json::json;
@@ -70,7 +69,7 @@ impl Lag {
     }
 }
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     /// Announces the leader's progress, or judges a follower's. Call it at each tick.
     pub(super) fn review_lag(&mut self, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
         let is_quiescent = self.is_quiescent();

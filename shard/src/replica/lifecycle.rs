@@ -12,7 +12,7 @@
 //! Source: docs/design/repair.md.
 
 use engine::engine::OpenError;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use raft::{ReadyNumber, Snapshot};
 use serde_json::json;
 
@@ -32,7 +32,7 @@ use crate::metrics::Metrics;
 use crate::peers::GroupPeers;
 use crate::wal::GroupWal;
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     /// An operation on the page file or the staging file has completed.
     #[inline(never)]
     pub fn on_page_input(

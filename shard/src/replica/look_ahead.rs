@@ -14,7 +14,6 @@ use std::ops::Range;
 use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::fetches::{FETCHES_IN_FLIGHT_MAX, Priority};
-use engine::page::map::PageMap;
 use engine::page::pager::OnMiss;
 use raft::Entry;
 
@@ -59,7 +58,7 @@ impl LookAhead {
     /// Requests the pages of `entries`, which are consecutive and not applied yet. Returns true if
     /// work is left for another step.
     #[inline(never)]
-    pub fn run<M: PageMap>(&mut self, engine: &Engine<M>, entries: &VecDeque<Entry>) -> bool {
+    pub fn run(&mut self, engine: &Engine, entries: &VecDeque<Entry>) -> bool {
         let Some(first) = entries.front().map(|entry| entry.index.0) else {
             self.resumed.clear();
             return false;

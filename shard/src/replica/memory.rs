@@ -9,7 +9,6 @@
 
 use api::wire::Condition;
 use api::{Charge, MemoryBudget};
-use engine::page::map::PageMap;
 use serde_json::json;
 
 use super::auth::access::Identity;
@@ -111,7 +110,7 @@ impl Drop for Memory {
     }
 }
 
-impl<M: PageMap> Context<M> {
+impl Context {
     /// Charges a call that is about to wait or run. If its caller's pool is full, `fallback` may name
     /// another. `None` means that the call must be refused.
     #[inline]
@@ -119,7 +118,7 @@ impl<M: PageMap> Context<M> {
         &mut self,
         identity: &Identity,
         size_bytes: usize,
-        fallback: impl FnOnce(&Context<M>) -> Option<Pool>,
+        fallback: impl FnOnce(&Context) -> Option<Pool>,
     ) -> Option<Charge> {
         let pool = match identity {
             Identity::Anonymous if self.rules().is_enabled() => Pool::AnonymousCalls,

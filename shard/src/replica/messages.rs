@@ -7,7 +7,6 @@
 
 use std::collections::VecDeque;
 
-use engine::page::map::PageMap;
 use net::peer::{MessageKind, PeerMessage, SendError};
 use raft::{Body, Message, RaftNode, ReadyNumber, ReplicaId, StepError};
 use serde_json::json;
@@ -52,9 +51,9 @@ impl Messages {
         !self.released.is_empty()
     }
 
-    pub fn send_released<M: PageMap>(
+    pub fn send_released(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         sender: &mut Sender,
         peers: &mut GroupPeers<'_>,
     ) {
@@ -64,8 +63,8 @@ impl Messages {
     }
 }
 
-pub(super) fn send_all<M: PageMap>(
-    cx: &mut Context<M>,
+pub(super) fn send_all(
+    cx: &mut Context,
     messages: &mut Vec<Message>,
     sender: &mut Sender,
     peers: &mut GroupPeers<'_>,
@@ -126,8 +125,8 @@ fn on_step_error(from: ReplicaId, error: &StepError, fx: &mut Effects) {
 /// A peer knows this member's ID with another data directory. The member cannot know what it once
 /// promised, so it exits, unless it has data and a quorum that accepts it.
 #[cold]
-pub(super) fn on_directory_mismatch<M: PageMap>(
-    cx: &Context<M>,
+pub(super) fn on_directory_mismatch(
+    cx: &Context,
     rollback: &mut Rollback,
     member: u64,
     fx: &mut Effects,

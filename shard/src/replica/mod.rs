@@ -121,8 +121,8 @@ use crate::peers::GroupPeers;
 use crate::wal::GroupWal;
 
 /// One replica of a Raft group.
-pub(crate) struct Replica<M> {
-    cx: Context<M>,
+pub(crate) struct Replica {
+    cx: Context,
     consensus: Consensus,
     overlap: Overlap,
     auth: Authenticator,
@@ -164,16 +164,16 @@ struct Consensus {
     handover: priority::Handover,
 }
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     /// Recovers a replica from the chosen checkpoint and from what the WAL holds of its group.
     pub fn recover(
         (config, shared): (Config, &CrossCore),
-        map: M,
+        map: Box<dyn PageMap>,
         chosen: CheckpointChoice,
         group: RecoveredGroup,
         wal: &GroupWal<'_>,
         now_us: u64,
-    ) -> Result<Replica<M>, StartError> {
+    ) -> Result<Replica, StartError> {
         let (recovered, incarnation) = ((group.last_index, group.last_term), wal.incarnation());
         let mut cx = start::open((config, shared), map, chosen, group, incarnation, wal, now_us)?;
         if cx.config.hosted.is_some() {
@@ -533,7 +533,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// The durable pages, for the simulator, which keeps them on the heap.
-    pub fn page_map_mut(&mut self) -> &mut M {
+    pub fn page_map_mut(&mut self) -> &mut dyn PageMap {
         self.cx.engine.store_mut().map_mut()
     }
 }

@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use engine::engine::Engine;
-use engine::page::map::PageMap;
 use net::peer::{PeerMessage, PinNotice};
 
 use super::context::Context;
@@ -155,7 +154,7 @@ impl Pins {
 
     /// Decides which pins count, and announces this member's.
     #[inline]
-    pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>, peers: &mut GroupPeers<'_>) {
+    pub fn run(&mut self, cx: &mut Context, peers: &mut GroupPeers<'_>) {
         if !self.is_idle() {
             self.review(cx, peers);
         }
@@ -163,7 +162,7 @@ impl Pins {
 
     #[cold]
     #[inline(never)]
-    fn review<M: PageMap>(&mut self, cx: &mut Context<M>, peers: &mut GroupPeers<'_>) {
+    fn review(&mut self, cx: &mut Context, peers: &mut GroupPeers<'_>) {
         self.own.retain(|own| 0 < own.holder.strong_count() && cx.step.now_us() < own.until_us);
         self.notices
             .retain(|_, (it, until_us)| *it != PinNotice::Released && cx.step.now_us() < *until_us);
@@ -198,12 +197,7 @@ impl Pins {
     }
 
     /// The oldest of this member's pins that are within their bounds.
-    fn oldest_own<M: PageMap>(
-        &mut self,
-        engine: &Engine<M>,
-        now_us: u64,
-        is_short: bool,
-    ) -> Option<i64> {
+    fn oldest_own(&mut self, engine: &Engine, now_us: u64, is_short: bool) -> Option<i64> {
         let intact = self.own.iter_mut().filter(|own| !engine.is_removed(own.revision));
         let within_bounds = intact.filter_map(|own| {
             let excess = own.excess(now_us, engine.in_use_size_bytes());

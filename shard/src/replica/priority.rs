@@ -11,7 +11,6 @@
 
 use std::collections::BTreeMap;
 
-use engine::page::map::PageMap;
 use raft::{Index, PeerStatus, ProgressState};
 
 use super::context::{Context, Stage};
@@ -46,18 +45,13 @@ pub(super) struct Handover {
 
 impl Handover {
     /// A member has connected or disconnected.
-    pub fn on_connection<M: PageMap>(&mut self, cx: &Context<M>, member: u64) {
+    pub fn on_connection(&mut self, cx: &Context, member: u64) {
         self.ready_since_us.remove(&member);
         self.appointed_by.take_if(|by| *by == member || outranks(cx, member));
     }
 
     /// Begins a transfer if one is due.
-    pub fn on_tick<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        hosting: Option<&mut Hosting>,
-        fx: &mut Effects,
-    ) {
+    pub fn on_tick(&mut self, cx: &mut Context, hosting: Option<&mut Hosting>, fx: &mut Effects) {
         self.follow_leader(cx);
         let superiors =
             cx.raft.configuration().voters.iter().filter(|id| outranks(cx, id.0)).count();
@@ -103,7 +97,7 @@ impl Handover {
     }
 
     /// Notes a new leader and, if it is this member, whether it was appointed.
-    fn follow_leader<M: PageMap>(&mut self, cx: &Context<M>) {
+    fn follow_leader(&mut self, cx: &Context) {
         let Some(leader) = cx.leader().filter(|_| self.leader.1 != cx.term()) else { return };
         let (previous, _) = std::mem::replace(&mut self.leader, (leader, cx.term()));
         let is_appointed = cx.raft.leads_by_transfer()
@@ -113,7 +107,7 @@ impl Handover {
         self.ready_since_us.clear();
     }
 
-    fn check_progress<M: PageMap>(&mut self, cx: &Context<M>, status: &raft::Status) {
+    fn check_progress(&mut self, cx: &Context, status: &raft::Status) {
         let now_us = cx.step.now_us();
         let (_, expected) = std::mem::replace(&mut self.checked, (now_us, status.last.index));
         let is_ready = |peer: &&PeerStatus| {
@@ -130,6 +124,6 @@ impl Handover {
 }
 
 /// Whether `member` has a higher priority than this one.
-pub(super) fn outranks<M: PageMap>(cx: &Context<M>, member: u64) -> bool {
+pub(super) fn outranks(cx: &Context, member: u64) -> bool {
     cx.config.raft.leader_priority < cx.priority_of(member)
 }

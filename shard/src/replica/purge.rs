@@ -3,8 +3,6 @@
 //!
 //! Invariant: a proposal that is lost is made again.
 
-use engine::page::map::PageMap;
-
 use super::context::Context;
 use super::write::propose::Proposals;
 
@@ -28,7 +26,7 @@ impl PurgeRequest {
     }
 
     #[inline]
-    pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>, proposals: &mut Proposals) {
+    pub fn run(&mut self, cx: &mut Context, proposals: &mut Proposals) {
         if *self == PurgeRequest::None || proposals.is_task_pending() || cx.leader().is_none() {
             return;
         }

@@ -1,7 +1,6 @@
 //! What the shard and the simulator can learn about a replica between its steps.
 
 use api::ClusterVersion;
-use engine::page::map::PageMap;
 use engine::page::store::Store;
 
 use super::{Replica, repair};
@@ -10,7 +9,7 @@ use crate::catalog::Catalog;
 use crate::config::MemberOrigin;
 use crate::effect::Effects;
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     pub(super) fn next_wake_us(&self) -> u64 {
         let cx = &self.cx;
         // A leader without followers has nothing to do at a tick.
@@ -150,7 +149,7 @@ impl<M: PageMap> Replica<M> {
     }
 
     /// The store, for the simulator.
-    pub fn store(&self) -> &Store<M> {
+    pub fn store(&self) -> &Store {
         self.cx.engine.store()
     }
 }

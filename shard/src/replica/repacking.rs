@@ -11,7 +11,7 @@
 
 use api::Command;
 use engine::mvcc::budget::WorkBudget;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use serde_json::json;
 
 use super::context::Context;
@@ -41,12 +41,7 @@ pub(super) struct Repacking {
 impl Repacking {
     /// Proposes a step if one is due. Only the settled leader calls this.
     #[inline]
-    pub fn run<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        proposals: &mut Proposals,
-        fx: &mut Effects,
-    ) {
+    pub fn run(&mut self, cx: &mut Context, proposals: &mut Proposals, fx: &mut Effects) {
         if cx.engine.needs_repack() || self.logged.is_some() {
             self.advance(cx, proposals, fx);
         }
@@ -54,12 +49,7 @@ impl Repacking {
 
     #[cold]
     #[inline(never)]
-    fn advance<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        proposals: &mut Proposals,
-        fx: &mut Effects,
-    ) {
+    fn advance(&mut self, cx: &mut Context, proposals: &mut Proposals, fx: &mut Effects) {
         if proposals.is_task_pending() {
             return;
         }
@@ -84,9 +74,9 @@ impl Repacking {
     }
 
     /// Examines the next keys, and proposes their step if they need one. Returns the time to wait.
-    fn try_step<M: PageMap>(
+    fn try_step(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         proposals: &mut Proposals,
         fx: &mut Effects,
     ) -> Result<u64, PageError> {
@@ -119,7 +109,7 @@ impl Repacking {
         Ok(STEP_INTERVAL_US)
     }
 
-    fn log<M: PageMap>(&mut self, cx: &Context<M>, message: &'static str, fx: &mut Effects) {
+    fn log(&mut self, cx: &Context, message: &'static str, fx: &mut Effects) {
         if self.logged.replace(message) != Some(message) {
             let in_use = json!(cx.engine.in_use_size_bytes());
             fx.info(message, vec![("current-db-size-in-use-bytes", in_use)]);

@@ -9,7 +9,6 @@
 use api::{KeyValue, Reject};
 use engine::engine::Engine;
 use engine::history_ids::{HistoryIds, Span};
-use engine::page::map::PageMap;
 use net::etcd::proto::corestonepb::{HistoryResponse, HistorySpan, StandbyStatusResponse};
 
 use super::auth::access::{Identity, authorize};
@@ -40,12 +39,7 @@ pub(super) fn needs_source(call: &Call) -> bool {
 /// Passes a read to the source thread. It is authorized again when it comes back and executes.
 #[cold]
 #[inline(never)]
-pub(super) fn divert_read<M: PageMap>(
-    cx: &mut Context<M>,
-    origin: Origin,
-    call: Call,
-    identity: Identity,
-) {
+pub(super) fn divert_read(cx: &mut Context, origin: Origin, call: Call, identity: Identity) {
     if let Ok(Err(reject)) = authorize(cx, &identity, &call) {
         return cx.respond(origin, Outcome::Refused(reject));
     }
@@ -63,8 +57,8 @@ pub(super) fn divert_read<M: PageMap>(
 }
 
 /// `None` unless the cluster is a standby.
-pub(super) fn health<M: PageMap>(
-    engine: &Engine<M>,
+pub(super) fn health(
+    engine: &Engine,
     counters: &PendingCounters,
     now_us: u64,
 ) -> Option<StandbyHealth> {
@@ -80,7 +74,7 @@ pub(super) fn health<M: PageMap>(
     })
 }
 
-fn pass_on<M: PageMap>(cx: &mut Context<M>, origin: Origin, message: Message) {
+fn pass_on(cx: &mut Context, origin: Origin, message: Message) {
     match cx.config.raft.has_source {
         true => cx.step.send(SOURCE_THREAD, message),
         false => cx.fail(origin, Unavailable::NoSource),
@@ -88,7 +82,7 @@ fn pass_on<M: PageMap>(cx: &mut Context<M>, origin: Origin, message: Message) {
 }
 
 /// Lets the source thread cancel the request of a client that has left.
-pub(super) fn abandon<M: PageMap>(cx: &mut Context<M>, origin: Origin) {
+pub(super) fn abandon(cx: &mut Context, origin: Origin) {
     if cx.engine.is_standby() && cx.config.raft.has_source {
         pass_on(cx, origin, Message::Call(origin, Call::Abandon));
     }
@@ -97,12 +91,7 @@ pub(super) fn abandon<M: PageMap>(cx: &mut Context<M>, origin: Origin) {
 /// Serves a call that has been authorized.
 #[cold]
 #[inline(never)]
-pub(super) fn serve<M: PageMap>(
-    cx: &mut Context<M>,
-    leases: &Leases,
-    origin: Origin,
-    call: StandbyCall,
-) {
+pub(super) fn serve(cx: &mut Context, leases: &Leases, origin: Origin, call: StandbyCall) {
     let response = match call {
         StandbyCall::Status(_) | StandbyCall::Promote(_) if cx.engine.standby().is_none() => {
             return cx.respond(origin, Outcome::Refused(Reject::NotStandby));
@@ -155,7 +144,7 @@ pub(super) fn serve<M: PageMap>(
     }
 }
 
-fn state<M: PageMap>(cx: &Context<M>) -> StandbyResponse {
+fn state(cx: &Context) -> StandbyResponse {
     StandbyResponse::State(StandbyState {
         standby: cx.engine.standby(),
         revision: cx.engine.revision(),
@@ -169,7 +158,7 @@ fn state<M: PageMap>(cx: &Context<M>) -> StandbyResponse {
     })
 }
 
-fn history<M: PageMap>(engine: &Engine<M>) -> StandbyResponse {
+fn history(engine: &Engine) -> StandbyResponse {
     let HistoryIds { identity, term, ref spans } = *engine.history_ids();
     let spans = spans.iter().map(|&Span { id, after_revision }| HistorySpan { id, after_revision });
     let (revision, spans) = (engine.revision(), spans.collect());
@@ -177,7 +166,7 @@ fn history<M: PageMap>(engine: &Engine<M>) -> StandbyResponse {
 }
 
 /// Lists keys up to the first page that is not in memory, which is then fetched.
-fn list_keys<M: PageMap>(cx: &mut Context<M>, from: Vec<u8>) -> Option<StandbyResponse> {
+fn list_keys(cx: &mut Context, from: Vec<u8>) -> Option<StandbyResponse> {
     let (mut keys, mut next, mut size_bytes) = (Vec::new(), from.clone(), 0);
     let sink = |key: &[u8], live: Option<KeyValue<'_>>| {
         keys.extend(live.map(|kv| (key.to_vec(), kv.into())));

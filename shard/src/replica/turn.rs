@@ -1,11 +1,9 @@
 //! Shortens a replica's steps while other keyspaces are active on its core, and counts their work.
 
-use engine::page::map::PageMap;
-
 use super::Replica;
 use crate::turns::{Contention, KeyspaceId};
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     /// Call this before [`Replica::step`].
     #[inline]
     pub fn begin_turn(&mut self, contention: &Contention) {

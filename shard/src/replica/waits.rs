@@ -14,7 +14,6 @@
 use std::collections::VecDeque;
 
 use engine::command::Operation;
-use engine::page::map::PageMap;
 
 use super::Replica;
 use super::context::Context;
@@ -137,7 +136,7 @@ fn mark_distance_us(config: &Config) -> u64 {
     (config.clients.slow_call_us / MARKS_PER_THRESHOLD).max(MARK_DISTANCE_US_MIN)
 }
 
-impl<M: PageMap> Context<M> {
+impl Context {
     fn arrival_us(&self, deadline_us: u64) -> u64 {
         deadline_us.saturating_sub(self.request_timeout_us())
     }
@@ -175,7 +174,7 @@ impl<M: PageMap> Context<M> {
     }
 }
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     /// Call this when a step's inputs are dispatched, before its work.
     #[inline]
     pub(super) fn account_for_waits(&mut self, wal: &GroupWal<'_>, metrics: &Metrics) {

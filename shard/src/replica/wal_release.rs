@@ -4,7 +4,6 @@
 //!
 //! Source: docs/design/keyspaces.md.
 
-use engine::page::map::PageMap;
 use raft::Index;
 
 use super::checkpoint::Checkpoints;
@@ -14,8 +13,8 @@ use crate::wal::GroupWal;
 
 /// Writes entries from `first` to `last` again, about `size_bytes_max` of them, and returns their
 /// size. If they are no longer in memory, this makes them unnecessary instead.
-pub(super) fn rewrite<M: PageMap>(
-    cx: &mut Context<M>,
+pub(super) fn rewrite(
+    cx: &mut Context,
     (checkpoints, proposals): (&mut Checkpoints, &mut Proposals),
     wal: &mut GroupWal<'_>,
     (first, last): (u64, u64),

@@ -1,7 +1,5 @@
 //! Passes each of a step's inputs to the part of the shard that it is for.
 
-use engine::page::map::PageMap;
-
 use super::{LocalReplica, Shard};
 use crate::effect::Effects;
 use crate::ids::ConnectionId;
@@ -12,7 +10,7 @@ use crate::publisher::Publisher;
 use crate::replica::Replica;
 use crate::wal::GroupWal;
 
-impl<M: PageMap> Shard<M> {
+impl Shard {
     /// Handles disk completions. They come first because they free buffers that the rest of the
     /// step needs.
     pub(super) fn on_completions(&mut self, inputs: &mut Vec<Input>, fx: &mut Effects) {
@@ -226,10 +224,7 @@ impl<M: PageMap> Shard<M> {
     }
 }
 
-fn handshake_context<'a, M: PageMap>(
-    replica: &'a Replica<M>,
-    wal: GroupWal<'a>,
-) -> HandshakeContext<'a> {
+fn handshake_context<'a>(replica: &'a Replica, wal: GroupWal<'a>) -> HandshakeContext<'a> {
     HandshakeContext {
         removed_ids: replica.refused_ids(),
         cluster_version: replica.cluster_version(),

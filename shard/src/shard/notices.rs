@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use engine::page::map::PageMap;
-
 use super::{LocalReplica, Shard};
 use crate::call::{LeaderState, Message};
 use crate::catalog::Catalog;
@@ -13,7 +11,7 @@ use crate::ids::CoreId;
 use crate::publisher::Publisher;
 use crate::wal::GroupWal;
 
-impl<M: PageMap> Shard<M> {
+impl Shard {
     /// Notifies other cores of changes. Keyspace owners exchange membership changes, and the
     /// default keyspace's owner sends leader changes to the cores without a keyspace.
     pub(super) fn notify_cores(&mut self, leader: LeaderState, fx: &mut Effects) {

@@ -25,7 +25,7 @@ use crate::session::counted::Counted;
 use crate::session::{Context, SessionLayer};
 use crate::wal::{GroupLog, GroupWal, ShardWal};
 
-impl<M: PageMap> Shard<M> {
+impl Shard {
     /// Opens the shard of a core that owns a keyspace. The caller must have synced every WAL
     /// segment and the page file.
     ///
@@ -35,10 +35,10 @@ impl<M: PageMap> Shard<M> {
     pub fn open(
         config: Config,
         source: &impl SegmentSource,
-        map: M,
+        map: Box<dyn PageMap>,
         meta_pages: &[Option<Vec<u8>>; 2],
         now_us: u64,
-    ) -> Result<Shard<M>, StartError> {
+    ) -> Result<Shard, StartError> {
         let recovered = RecoveredWal::read(&config, source, Some(meta_pages))?;
         Shard::open_with(config, (recovered, HostOptions::default()), map, meta_pages, now_us)
     }
@@ -50,10 +50,10 @@ impl<M: PageMap> Shard<M> {
     pub fn open_with(
         config: Config,
         (mut recovered, options): (RecoveredWal, HostOptions),
-        map: M,
+        map: Box<dyn PageMap>,
         meta_pages: &[Option<Vec<u8>>; 2],
         now_us: u64,
-    ) -> Result<Shard<M>, StartError> {
+    ) -> Result<Shard, StartError> {
         assert!(config.is_owner());
         let (id, unreadable) = (GroupId(config.group), recovered.unreadable);
         let explain = |error: StartError| error.explained(unreadable, meta_pages);
@@ -81,19 +81,19 @@ impl<M: PageMap> Shard<M> {
     }
 
     /// Creates the shard of a core that owns no keyspace and has no WAL yet.
-    pub fn without_groups(config: Config) -> Shard<M> {
+    pub fn without_groups(config: Config) -> Shard {
         let recovered = RecoveredWal::fresh(&config);
         Shard::host(config, recovered, HostOptions::default())
     }
 
     /// Creates the shard of a core that owns no keyspace. It runs hosted groups, and forwards its
     /// connections' other calls.
-    pub fn host(config: Config, recovered: RecoveredWal, options: HostOptions) -> Shard<M> {
+    pub fn host(config: Config, recovered: RecoveredWal, options: HostOptions) -> Shard {
         assert!(!config.is_owner());
         Shard::new(config, recovered, options)
     }
 
-    fn new(config: Config, mut recovered: RecoveredWal, options: HostOptions) -> Shard<M> {
+    fn new(config: Config, mut recovered: RecoveredWal, options: HostOptions) -> Shard {
         let given = options.member.clone();
         let member = given.clone().unwrap_or_else(|| MemberWide::unlimited(config.keyspaces.len()));
         let hosted = (!config.follows_default())

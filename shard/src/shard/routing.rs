@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::keyspace::GroupKey;
-use engine::page::map::PageMap;
 
 use super::{LocalReplica, Shard};
 use crate::call::{
@@ -22,7 +21,7 @@ use crate::peers::GroupPeers;
 use crate::replica::respond_to_peer;
 use crate::session::Context;
 
-impl<M: PageMap> Shard<M> {
+impl Shard {
     #[inline(never)]
     pub(super) fn on_forwarded(&mut self, message: Message, fx: &mut Effects) {
         match (message, &mut self.local) {
@@ -263,9 +262,9 @@ impl<M: PageMap> Shard<M> {
 }
 
 /// Returns the function that finds the user of a token in one of a core's groups.
-fn token_users<'a, M: PageMap>(
-    local: &'a Option<LocalReplica<M>>,
-    hosted: &'a Option<Box<HostedGroups<M>>>,
+fn token_users<'a>(
+    local: &'a Option<LocalReplica>,
+    hosted: &'a Option<Box<HostedGroups>>,
 ) -> impl Fn(GroupKey, &[u8]) -> Option<Arc<str>> + 'a {
     move |group, token| {
         let user = match group {

@@ -2,8 +2,6 @@
 //!
 //! Invariant: a shutdown ends after `STOP_US_MAX`, even if work remains.
 
-use engine::page::map::PageMap;
-
 use super::Shard;
 use crate::call::Message;
 use crate::config::DEFAULT_OWNER;
@@ -22,7 +20,7 @@ pub(super) struct Stopping {
     are_streams_ended: bool,
 }
 
-impl<M: PageMap> Shard<M> {
+impl Shard {
     /// Records that the group of `core` has removed this member. The process ends only when all
     /// groups have done so, because a remaining group may need this member's vote to commit the
     /// removal.

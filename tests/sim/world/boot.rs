@@ -79,12 +79,12 @@ pub(super) fn start(world: &mut World, slot: usize) -> Result<(), Failure> {
         let shard = if let Some(group) = owners.get(usize::from(core.0)) {
             let (map, meta_pages) = map_store(member, *group);
             let local_us = member.clock.local_us(world.now_us);
-            Shard::open_with(config, (wal, options), map, &meta_pages, local_us)?
+            Shard::open_with(config, (wal, options), Box::new(map), &meta_pages, local_us)?
         } else {
             Shard::host(config, wal, options)
         };
         // Opening the store may wait for the disk.
-        shard.store().map(|store| store.map().take_faults());
+        shard.store().map(|store| store.heap().take_faults());
         cores.push(Core::new(shard));
     }
     member.disk.drop_cached_wals();

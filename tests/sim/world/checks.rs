@@ -150,7 +150,7 @@ impl Checks {
         // The meta pages do not count.
         let pages = 2..member.disk.newest_meta(group).map_or(0, |meta| meta.page_count);
         let resident: Vec<u64> =
-            pages.filter(|page| store.map().is_cached(PageNumber(*page))).collect();
+            pages.filter(|page| store.heap().is_cached(PageNumber(*page))).collect();
         // A page with a verified copy stays resident, whatever the limit.
         let limit = options.memory_budget_bytes.max(options.resident_bytes_min);
         let limit = limit.saturating_add(store.pager().overhead_bytes()) / PAGE_SIZE_BYTES as u64;

@@ -30,7 +30,7 @@ use crate::sim::coverage::Counter;
 /// One core of a running process.
 pub struct Core {
     /// The core's shard.
-    pub shard: Shard<HeapPages>,
+    pub shard: Shard,
     /// The inputs for the next step.
     pub inputs: Vec<Input>,
     /// The output of the last step.
@@ -54,7 +54,7 @@ pub struct Core {
 
 impl Core {
     /// A core that has not been stepped yet.
-    pub fn new(shard: Shard<HeapPages>) -> Core {
+    pub fn new(shard: Shard) -> Core {
         Core {
             shard,
             inputs: Vec::new(),

@@ -7,7 +7,7 @@
 //!   result. The data may stay readable.
 
 use engine::page::checkpoint::PageWrite;
-use engine::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber};
+use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use engine::wal::position::SegmentId;
 use engine::wal::writer::WalWrite;
 use shard::effect::{Effect, SegmentOrigin};

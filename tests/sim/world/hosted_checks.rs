@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::keyspace::HostedId;
-use engine::page::map::PageMap;
 use shard::HostedReplica;
 use shard::metrics::Scalar;
 
@@ -84,7 +83,7 @@ impl HostedChecks {
 }
 
 /// Checks that no user of a replica has the cluster's hash.
-pub fn check_secrets<M: PageMap>(replica: &HostedReplica<'_, M>) -> Result<(), Violation> {
+pub fn check_secrets(replica: &HostedReplica<'_>) -> Result<(), Violation> {
     let (keyspace, mut users) = (&replica.hosted.keyspace, replica.auth().users().values());
     require(
         users.all(|user| keyspace.root_password_hash.as_ref() != Some(&user.password_hash)),

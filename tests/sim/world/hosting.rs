@@ -65,7 +65,7 @@ pub(crate) fn complete(world: &mut World, slot: usize, generation: u64, event: S
             let Some(files) = member.disk.stores.get_mut(&group) else { return };
             files.finish_install(install);
             let (map, meta_pages) = boot::map_store(member, group);
-            member.process_mut().cores[core].shard.on_store_opened(id, map, meta_pages);
+            member.process_mut().cores[core].shard.on_store_opened(id, Box::new(map), meta_pages);
             world.coverage.add(Counter::GroupOpened);
             cores::wake(world, slot, world.now_us + 1);
         }

@@ -214,7 +214,7 @@ pub(crate) fn on_step(world: &mut World, slot: usize, group: Group) {
     let member = &world.members[slot];
     let process = member.process.as_ref().expect("the core has just been stepped");
     let (store, number) = (process.store(group).expect("the group runs"), process.core_of(group));
-    let (map, metrics) = (store.map(), process.cores[number].shard.metrics());
+    let (map, metrics) = (store.heap(), process.cores[number].shard.metrics());
     let faults = map.take_faults();
     // Opening a store may wait for the disk, and a core opens a hosted group's within a step.
     let is_open =

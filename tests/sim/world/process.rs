@@ -169,7 +169,7 @@ impl Process {
     }
 
     /// The hosted groups that run.
-    pub fn hosted(&self) -> impl Iterator<Item = HostedReplica<'_, HeapPages>> {
+    pub fn hosted(&self) -> impl Iterator<Item = HostedReplica<'_>> {
         self.cores.iter().flat_map(|core| core.shard.hosted_replicas())
     }
 
@@ -180,13 +180,13 @@ impl Process {
     }
 
     /// A hosted group, if it runs.
-    pub fn replica(&self, id: HostedId) -> Option<HostedReplica<'_, HeapPages>> {
+    pub fn replica(&self, id: HostedId) -> Option<HostedReplica<'_>> {
         let core = &self.cores[self.core_of(Group::Hosted(id))];
         core.shard.hosted_replicas().find(|replica| replica.id == id)
     }
 
     /// The store of a group, if it runs.
-    pub fn store(&self, group: Group) -> Option<&Store<HeapPages>> {
+    pub fn store(&self, group: Group) -> Option<&Store> {
         match group {
             Group::Default | Group::Fixed => self.cores[self.core_of(group)].shard.store(),
             Group::Hosted(id) => self.replica(id).map(|replica| replica.store()),
@@ -195,16 +195,17 @@ impl Process {
 
     /// A running group's map of its page file.
     pub fn page_map(&self, group: Group) -> Option<&HeapPages> {
-        self.store(group).map(Store::map)
+        self.store(group).map(Store::heap)
     }
 
     /// Like `page_map`. This also drops the store's verified copies.
     pub fn page_map_mut(&mut self, group: Group) -> Option<&mut HeapPages> {
         let core = self.core_of(group);
-        match group {
+        let map = match group {
             Group::Default | Group::Fixed => self.cores[core].shard.page_map_mut(),
             Group::Hosted(id) => self.cores[core].shard.hosted_page_map_mut(id),
-        }
+        };
+        Some(map?.downcast_mut())
     }
 
     /// What is tracked of a group's store.

@@ -74,7 +74,7 @@ pub(super) fn inspect(
 
 fn check(reader: &PageReader, meta: &Meta) -> Check {
     let _spinner = progress::spinner("Verifying the store");
-    let opened = Engine::open(CopiedPages::new(reader, meta), meta);
+    let opened = Engine::open(Box::new(CopiedPages::new(reader, meta)), meta);
     let (engine, leases) = match opened.and_then(|engine| {
         let leases = engine.leases()?.len();
         Ok((engine, leases))

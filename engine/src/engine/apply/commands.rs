@@ -23,9 +23,9 @@ use crate::mvcc::write::metered::ResponseMeter;
 use crate::mvcc::write::run::{EventFeed, OpExecutor, put_at};
 use crate::mvcc::write::txn::{PathResolver, has_put};
 use crate::mvcc::{members, system};
-use crate::page::map::{PAGE_SIZE_BYTES, PageError, PageMap};
+use crate::page::map::{PAGE_SIZE_BYTES, PageError};
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// Applies a short command completely. For a long command, runs the first checks and returns
     /// the stage to continue from. The stage is boxed because it is large and most commands have
     /// none.

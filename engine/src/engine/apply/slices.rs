@@ -15,9 +15,9 @@ use crate::mvcc::write::check::WriteError;
 use crate::mvcc::write::computed::ComputedPuts;
 use crate::mvcc::write::run::{EventFeed, OpExecutor};
 use crate::mvcc::write::txn::{assemble, flatten};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// Applies one slice of a long entry. Returns true when the entry is done and published.
     pub(super) fn advance(
         &mut self,

@@ -11,12 +11,12 @@ use crate::engine::{Engine, EventsState, Outcome};
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::write::run::EventFeed;
 use crate::mvcc::write::txn::holds_now;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
 /// The work units of the guard and of the put's check.
 const GUARD_UNITS: u32 = 2;
 
-impl<M: PageMap> Engine<M> {
+impl Engine {
     /// Returns false, having changed nothing, if the command is no swap, its guard fails, or it may
     /// have to wait for a page.
     #[inline(never)]

@@ -7,7 +7,7 @@ use crate::lease;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{KeyRef, Position, Record, ValueRef, Version};
 use crate::page::layout::RunRef;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::page::store::Store;
 use crate::tree::extents::{self, Span};
 use crate::tree::{EntryFlags, Tree};
@@ -63,7 +63,7 @@ impl Cleanup {
     }
 
     /// Makes the edit.
-    pub(super) fn apply<M: PageMap>(&self, trees: &mut Trees<M>) -> Result<(), PageError> {
+    pub(super) fn apply(&self, trees: &mut Trees) -> Result<(), PageError> {
         match self {
             Cleanup::Run(run) => trees.store.free_run(run),
             Cleanup::Packed(span) => {
@@ -102,13 +102,9 @@ impl Cleanup {
 
     /// Reads what the edit needs if it is the next change. If `is_thorough`, also reads what it may
     /// need after other changes.
-    pub(super) fn preflight<M: PageMap>(
-        &self,
-        trees: &Trees<M>,
-        is_thorough: bool,
-    ) -> Result<(), PageError> {
+    pub(super) fn preflight(&self, trees: &Trees, is_thorough: bool) -> Result<(), PageError> {
         let Trees { store, keys, history, system, range_tombstones, .. } = trees;
-        let removal = |tree: &Tree, store: &Store<M>, key: &[u8]| match is_thorough {
+        let removal = |tree: &Tree, store: &Store, key: &[u8]| match is_thorough {
             true => tree.preflight(store, key).map(drop),
             false => tree.preflight_remove(store, key),
         };
@@ -139,7 +135,7 @@ impl Cleanup {
     }
 }
 
-fn list_garbage<M: PageMap>(trees: &mut Trees<M>, span: &Span) -> Result<(), PageError> {
+fn list_garbage(trees: &mut Trees, span: &Span) -> Result<(), PageError> {
     let (key, value) = (span.end.to_be_bytes(), span.start.to_be_bytes());
     let was_there = trees.garbage.insert(&mut trees.store, &key, &value, EntryFlags::default())?;
     assert!(!was_there, "a value is dropped once");

@@ -28,7 +28,7 @@ use super::trees::Trees;
 use super::version::{Position, Version};
 use super::write::check::{LOOK_AHEAD_CHANGES, LookAheadPace, WriteError};
 use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX, SWEEP_STEP_LEAVES_MAX};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::{Misses, Trimmed, trim};
 
 /// A compaction step that has begun. It may wait for pages between its cleanups.
@@ -68,7 +68,7 @@ enum Phase {
 }
 
 impl Phase {
-    fn of<M: PageMap>(trees: &Trees<M>, mark: Position) -> Phase {
+    fn of(trees: &Trees, mark: Position) -> Phase {
         if let Some(address) = sweep::position(trees) {
             return Phase::Sweep(address);
         }
@@ -86,7 +86,7 @@ impl Phase {
 }
 
 /// The value of the mark when nothing is left to remove.
-pub(crate) fn end<M: PageMap>(trees: &Trees<M>) -> Position {
+pub(crate) fn end(trees: &Trees) -> Position {
     let revision = trees.first_event_revision().max(0);
     let has_replaced = 0 < revision && revision == trees.compact_revision;
     match VersionLayout::CompactsReplaced <= trees.version_layout && has_replaced {
@@ -96,10 +96,7 @@ pub(crate) fn end<M: PageMap>(trees: &Trees<M>) -> Position {
 }
 
 /// Whether the next step ends before `revision`, however far the compact revision moves first.
-pub(crate) fn next_step_spares<M: PageMap>(
-    trees: &Trees<M>,
-    revision: i64,
-) -> Result<bool, PageError> {
+pub(crate) fn next_step_spares(trees: &Trees, revision: i64) -> Result<bool, PageError> {
     // The entry of a sweep's step names an address, so it never removes history.
     if sweep::position(trees).is_some() {
         return Ok(true);
@@ -114,10 +111,7 @@ pub(crate) fn next_step_spares<M: PageMap>(
 }
 
 /// Reads what [`StepInProgress::begin`] reads at `mark`, and returns the step's cleanups.
-pub(crate) fn plan<M: PageMap>(
-    trees: &Trees<M>,
-    mark: Position,
-) -> Result<Vec<Cleanup>, PageError> {
+pub(crate) fn plan(trees: &Trees, mark: Position) -> Result<Vec<Cleanup>, PageError> {
     let (store, pages_max) = (&trees.store, COMPACT_STEP_PAGES_MAX);
     match Phase::of(trees, mark) {
         Phase::History(bound) => Ok(plan_history(trees, &[], bound)?.0),
@@ -134,8 +128,8 @@ pub(crate) fn plan<M: PageMap>(
 
 /// The cleanups of a step that begins at the history leaf of the key `from`. If the step uses up its
 /// pages, also returns the first event that it leaves.
-fn plan_history<M: PageMap>(
-    trees: &Trees<M>,
+fn plan_history(
+    trees: &Trees,
     from: &[u8],
     bound: Position,
 ) -> Result<(Vec<Cleanup>, Option<Position>), PageError> {
@@ -149,8 +143,8 @@ fn plan_history<M: PageMap>(
 }
 
 /// Reads what the step at `mark` will probably read or, if `is_thorough`, all that it may read.
-pub(crate) fn preflight<M: PageMap>(
-    trees: &Trees<M>,
+pub(crate) fn preflight(
+    trees: &Trees,
     mark: Position,
     is_thorough: bool,
     budget: &mut WorkBudget,
@@ -160,8 +154,8 @@ pub(crate) fn preflight<M: PageMap>(
     preflight_cleanups(trees, &cleanups, is_thorough)
 }
 
-fn preflight_cleanups<M: PageMap>(
-    trees: &Trees<M>,
+fn preflight_cleanups(
+    trees: &Trees,
     cleanups: &[Cleanup],
     is_thorough: bool,
 ) -> Result<(), PageError> {
@@ -175,8 +169,8 @@ fn preflight_cleanups<M: PageMap>(
 impl StepInProgress {
     /// Begins to remove some data before the compact revision. A step is not sliced, so its cost
     /// reduces the budget for later work.
-    pub(crate) fn begin<M: PageMap>(
-        trees: &mut Trees<M>,
+    pub(crate) fn begin(
+        trees: &mut Trees,
         budget: &mut WorkBudget,
     ) -> Result<StepInProgress, PageError> {
         let mark = trees.compact_mark;
@@ -209,11 +203,7 @@ impl StepInProgress {
 
     /// Completes the step and advances the mark. Call it again after [`WriteError::Waiting`].
     /// The store `is_full` while NOSPACE is raised.
-    pub(crate) fn finish<M: PageMap>(
-        &mut self,
-        trees: &mut Trees<M>,
-        is_full: bool,
-    ) -> Result<(), WriteError> {
+    pub(crate) fn finish(&mut self, trees: &mut Trees, is_full: bool) -> Result<(), WriteError> {
         while let Some(cleanup) = self.cleanups.get(self.done) {
             let checked = trees.check(|| cleanup.preflight(trees, false));
             if checked.is_err() && self.pace.is_due(self.done) {
@@ -241,7 +231,7 @@ impl StepInProgress {
     }
 
     /// The mark after this step.
-    pub(crate) fn next_mark<M: PageMap>(&self, trees: &Trees<M>) -> Result<Position, PageError> {
+    pub(crate) fn next_mark(&self, trees: &Trees) -> Result<Position, PageError> {
         match self.ending {
             Ending::At(mark) => Ok(mark),
             Ending::Sweep(_) => Ok(trees.compact_mark),
@@ -257,8 +247,8 @@ impl StepInProgress {
 ///
 /// A leaf is freed without being read if it records no deletions and owns no overflow pages, which
 /// hold long keys and values.
-fn trim_history<M: PageMap>(
-    trees: &mut Trees<M>,
+fn trim_history(
+    trees: &mut Trees,
     mark: Position,
     bound: Position,
 ) -> Result<(Vec<Cleanup>, Ending), PageError> {
@@ -282,7 +272,7 @@ fn trim_history<M: PageMap>(
 }
 
 /// The position of the oldest event, or `bound` if that is lower.
-fn first_event_up_to<M: PageMap>(trees: &Trees<M>, bound: Position) -> Result<Position, PageError> {
+fn first_event_up_to(trees: &Trees, bound: Position) -> Result<Position, PageError> {
     let mut cursor = trees.history.cursor(&trees.store);
     if !cursor.seek_first()? {
         // The last range tombstone is at or after the bound, or the newest events are being dropped.
@@ -296,8 +286,8 @@ fn first_event_up_to<M: PageMap>(trees: &Trees<M>, bound: Position) -> Result<Po
 }
 
 /// Frees some leaves of the oldest range tombstone. `mark.sub` counts the entries freed so far.
-fn trim_range_tombstone<M: PageMap>(
-    trees: &mut Trees<M>,
+fn trim_range_tombstone(
+    trees: &mut Trees,
     mark: Position,
 ) -> Result<(Vec<Cleanup>, Ending), PageError> {
     let (store, oldest) = (&mut trees.store, &mut trees.range_tombstones[0]);
@@ -315,7 +305,7 @@ fn trim_range_tombstone<M: PageMap>(
 }
 
 /// Removes a key whose newest version is the tombstone at `at`.
-fn drop_key<M: PageMap>(trees: &mut Trees<M>, at: Position, key: &[u8]) -> Result<(), PageError> {
+fn drop_key(trees: &mut Trees, at: Position, key: &[u8]) -> Result<(), PageError> {
     let Some(newest) = trees.newest(key)? else {
         // A range tombstone took the key's entry, which is removed with that tree.
         let last = trees.range_tombstones.last().map(|last| last.revision);

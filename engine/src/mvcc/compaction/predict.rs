@@ -9,13 +9,10 @@ use super::cleanup::{Cleanup, join_packed};
 use super::{Phase, plan_history, preflight_cleanups, sweep};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
 /// The mark after the step at `mark`, if that step and the next both remove events.
-pub(crate) fn history_step<M: PageMap>(
-    trees: &Trees<M>,
-    mark: Position,
-) -> Result<Option<Position>, PageError> {
+pub(crate) fn history_step(trees: &Trees, mark: Position) -> Result<Option<Position>, PageError> {
     let Phase::History(bound) = Phase::of(trees, mark) else { return Ok(None) };
     let (cleanups, next) = plan_history(trees, &mark.to_key(), bound)?;
     request_pages(trees, cleanups)?;
@@ -23,16 +20,13 @@ pub(crate) fn history_step<M: PageMap>(
 }
 
 /// The address after the step at `from`, unless the sweep ends there.
-pub(crate) fn sweep_step<M: PageMap>(
-    trees: &Trees<M>,
-    from: u64,
-) -> Result<Option<u64>, PageError> {
+pub(crate) fn sweep_step(trees: &Trees, from: u64) -> Result<Option<u64>, PageError> {
     let (cleanups, next) = sweep::plan(trees, from)?;
     request_pages(trees, cleanups)?;
     Ok((next != u64::MAX).then_some(next))
 }
 
-fn request_pages<M: PageMap>(trees: &Trees<M>, cleanups: Vec<Cleanup>) -> Result<(), PageError> {
+fn request_pages(trees: &Trees, cleanups: Vec<Cleanup>) -> Result<(), PageError> {
     if !trees.store.pager().may_miss() {
         return Ok(());
     }

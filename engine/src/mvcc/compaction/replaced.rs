@@ -16,7 +16,7 @@ use super::cleanup::{Cleanup, DroppedVersions};
 use crate::limits::REPLACED_PER_STEP_MAX;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Content, Position, Record, ValueRef, Version};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::read_ahead::{ReadAhead, Scan};
 use crate::tree::{EntryFlags, Tree};
 
@@ -31,7 +31,7 @@ struct StepPlan {
 
 impl StepPlan {
     /// Requests the leaves that the rest of the step examines, after it has missed one.
-    fn read_ahead<M: PageMap>(&self, trees: &Trees<M>, tree: &Tree, from: &[u8]) {
+    fn read_ahead(&self, trees: &Trees, tree: &Tree, from: &[u8]) {
         let entries_max = u64::from(REPLACED_PER_STEP_MAX - self.count);
         ReadAhead::default().leaves(&trees.store, tree, Scan { from, end: None, entries_max });
     }
@@ -42,10 +42,7 @@ impl StepPlan {
 ///
 /// Without this phase, deleting most keys of a full store and compacting at that revision would
 /// leave all the deleted values on disk.
-pub(super) fn plan<M: PageMap>(
-    trees: &Trees<M>,
-    mark: Position,
-) -> Result<(Vec<Cleanup>, Position), PageError> {
+pub(super) fn plan(trees: &Trees, mark: Position) -> Result<(Vec<Cleanup>, Position), PageError> {
     assert!(mark.main == trees.compact_revision);
     let StepPlan { cleanups, count } = if is_range_tombstone_revision(trees, mark.main) {
         plan_range_tombstone(trees, mark)?
@@ -59,7 +56,7 @@ pub(super) fn plan<M: PageMap>(
 }
 
 /// Whether `revision`, the oldest one left, is that of a range tombstone.
-fn is_range_tombstone_revision<M: PageMap>(trees: &Trees<M>, revision: i64) -> bool {
+fn is_range_tombstone_revision(trees: &Trees, revision: i64) -> bool {
     let oldest = trees.range_tombstones.first().map(|oldest| oldest.revision);
     assert!(
         oldest.is_none_or(|oldest| revision <= oldest),
@@ -69,10 +66,7 @@ fn is_range_tombstone_revision<M: PageMap>(trees: &Trees<M>, revision: i64) -> b
 }
 
 /// Plans a step over the range tombstone's live keys, starting at number `mark.sub`.
-fn plan_range_tombstone<M: PageMap>(
-    trees: &Trees<M>,
-    mark: Position,
-) -> Result<StepPlan, PageError> {
+fn plan_range_tombstone(trees: &Trees, mark: Position) -> Result<StepPlan, PageError> {
     let (mut plan, mut dropped) = (StepPlan::default(), DroppedVersions::default());
     let tree = &trees.range_tombstones[0].keys;
     let mut cursor = tree.cursor(&trees.store);
@@ -105,7 +99,7 @@ fn plan_range_tombstone<M: PageMap>(
 ///
 /// A previous version stays if it was itself written at the compact revision, because the event
 /// that wrote it may have no other copy of the value.
-fn plan_events<M: PageMap>(trees: &Trees<M>, mark: Position) -> Result<StepPlan, PageError> {
+fn plan_events(trees: &Trees, mark: Position) -> Result<StepPlan, PageError> {
     let (mut plan, mut values) = (StepPlan::default(), Vec::new());
     let mut cursor = trees.history.cursor(&trees.store);
     let mut on_entry = cursor.seek_at_or_after(&mark.to_key())?;

@@ -20,13 +20,13 @@ use crate::limits::{
     SWEEP_STEP_WINDOWS_MAX, SWEEP_UNSWEPT_SHARE,
 };
 use crate::mvcc::trees::Trees;
-use crate::page::map::{PAGE_SIZE_BYTES, PageError, PageMap};
+use crate::page::map::{PAGE_SIZE_BYTES, PageError};
 use crate::tree::extents::{self, Span, address_of, subtract};
 use crate::tree::read_ahead::{ReadAhead, Scan};
 
 /// Begins a sweep if there is enough new garbage to pay for going through all of it, or if the store
 /// `is_full` and has any.
-pub(crate) fn begin_if_due<M: PageMap>(trees: &mut Trees<M>, is_full: bool) {
+pub(crate) fn begin_if_due(trees: &mut Trees, is_full: bool) {
     let packing = &mut trees.packing;
     let is_due = is_full || packing.live_bytes / SWEEP_UNSWEPT_SHARE < packing.unswept_bytes;
     if is_due && packing.sweep_from.is_none() && 0 < trees.garbage.entries {
@@ -36,7 +36,7 @@ pub(crate) fn begin_if_due<M: PageMap>(trees: &mut Trees<M>, is_full: bool) {
 }
 
 /// The compact revision has risen.
-pub(crate) fn on_compaction<M: PageMap>(trees: &mut Trees<M>) {
+pub(crate) fn on_compaction(trees: &mut Trees) {
     let packing = &mut trees.packing;
     if std::mem::take(&mut packing.is_sweep_thorough) {
         // Removing history frees space much faster. Another sweep is due after that.
@@ -48,20 +48,20 @@ pub(crate) fn on_compaction<M: PageMap>(trees: &mut Trees<M>) {
 }
 
 /// Begins a purge, or takes the one in progress back to the first address.
-pub(crate) fn begin_purge<M: PageMap>(trees: &mut Trees<M>) {
+pub(crate) fn begin_purge(trees: &mut Trees) {
     if 0 < trees.values.entries {
         trees.packing.purge_from = Some(0);
     }
 }
 
 /// The address of the next step, if that belongs to a sweep or a purge.
-pub(crate) fn position<M: PageMap>(trees: &Trees<M>) -> Option<u64> {
+pub(crate) fn position(trees: &Trees) -> Option<u64> {
     let purge_from = trees.packing.purge_from.filter(|_| super::end(trees) <= trees.compact_mark);
     trees.packing.sweep_from.or(purge_from)
 }
 
 /// Moves the [`position`] forward to `address`. The highest address ends the sweep or the purge.
-pub(crate) fn advance<M: PageMap>(trees: &mut Trees<M>, address: u64) {
+pub(crate) fn advance(trees: &mut Trees, address: u64) {
     if position(trees).is_none_or(|from| address <= from) {
         return;
     }
@@ -74,7 +74,7 @@ pub(crate) fn advance<M: PageMap>(trees: &mut Trees<M>, address: u64) {
 }
 
 /// The address after the first window of the step at `from`. No corrupt page makes this fail.
-pub(crate) fn after_window<M: PageMap>(trees: &Trees<M>, from: u64) -> Result<u64, PageError> {
+pub(crate) fn after_window(trees: &Trees, from: u64) -> Result<u64, PageError> {
     let address = match garbage_in(trees, from..u64::MAX, 1).as_deref() {
         Ok([]) => return Ok(u64::MAX),
         Ok([first, ..]) => first.start.max(from),
@@ -90,10 +90,7 @@ pub(crate) fn garbage_span(key: &[u8], value: &[u8]) -> Span {
 }
 
 /// Returns the edits of the step at address `from`, and the address to [`advance`] to.
-pub(super) fn plan<M: PageMap>(
-    trees: &Trees<M>,
-    mut from: u64,
-) -> Result<(Vec<Cleanup>, u64), PageError> {
+pub(super) fn plan(trees: &Trees, mut from: u64) -> Result<(Vec<Cleanup>, u64), PageError> {
     let (mut cleanups, mut windows, mut swept) = (Vec::new(), Vec::new(), Vec::new());
     let (mut rewritten_leaves, mut examined_spans) = (0, 0);
     let (is_purge, is_thorough) =
@@ -136,11 +133,7 @@ fn is_worth_rewriting(window: &Span, leaves: usize, garbage: &[Span], is_thoroug
 }
 
 /// The first `count_max` spans of garbage that overlap `window`.
-fn garbage_in<M: PageMap>(
-    trees: &Trees<M>,
-    window: Span,
-    count_max: usize,
-) -> Result<Vec<Span>, PageError> {
+fn garbage_in(trees: &Trees, window: Span, count_max: usize) -> Result<Vec<Span>, PageError> {
     let Trees { store, garbage, .. } = trees;
     let from = window.start.saturating_add(1).to_be_bytes();
     let scan = Scan { from: &from, end: None, entries_max: SWEEP_STEP_SPANS_MAX as u64 };

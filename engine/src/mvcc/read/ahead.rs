@@ -7,7 +7,7 @@
 
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Record, Version};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::read_ahead::{ReadAhead, Scan, Visit};
 
 /// After a transaction has missed a page, this many of its further keys are looked up in advance.
@@ -22,9 +22,9 @@ pub(crate) struct KeysAhead {
 
 impl KeysAhead {
     /// Reads ahead of a scan at `revision`, which must be intact.
-    pub(crate) fn run<M: PageMap>(
+    pub(crate) fn run(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         revision: i64,
         scan: Scan<'_>,
         needs_value: &dyn Fn(&Version<'_>) -> bool,
@@ -59,9 +59,9 @@ pub struct EventsAhead {
 impl EventsAhead {
     /// Reads ahead of a scan from `from` through main revision `to`. The scan needs the values of the
     /// keys that it `wants`.
-    pub(crate) fn run<M: PageMap>(
+    pub(crate) fn run(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         from: Position,
         to: i64,
         wants: &dyn Fn(&[u8]) -> bool,
@@ -80,9 +80,9 @@ impl EventsAhead {
     }
 
     /// Like [`EventsAhead::run`], for a scan that needs the replaced versions that it `wants`.
-    pub(crate) fn run_for_replaced<M: PageMap>(
+    pub(crate) fn run_for_replaced(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         from: Position,
         to: i64,
         wants: &dyn Fn(&Version<'_>) -> bool,
@@ -100,9 +100,9 @@ impl EventsAhead {
     }
 
     /// Visits the coming entries of history, and those of the range tombstone that the scan is in.
-    fn run_with<M: PageMap>(
+    fn run_with(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         from: Position,
         to: i64,
         on_deleted: Option<&mut Visit<'_>>,
@@ -131,7 +131,7 @@ impl EventsAhead {
     }
 }
 
-impl<M: PageMap> Trees<M> {
+impl Trees {
     /// Requests the next page that a read of `key` at `revision` would miss, and fails with it. If
     /// only the value is missing, requests its pages and returns their number.
     pub(crate) fn look_ahead(

@@ -16,7 +16,7 @@ use super::spill::{SpillPort, Stop};
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Chain, Content, Position, ValueRef, Version};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
 /// Computes a version's size from its key-value without the value, and the size of the value.
 pub type SizeOf = fn(&KeyValue<'_>, usize) -> u32;
@@ -87,9 +87,9 @@ impl ByRevision {
     }
 
     /// Passes the next few sizes to `sink`. After the last, it goes back to the first version.
-    pub(super) fn take_sizes<M: PageMap>(
+    pub(super) fn take_sizes(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         budget: &mut WorkBudget,
         size_of: SizeOf,
         sink: &mut dyn FnMut(Position, u32),
@@ -116,9 +116,9 @@ impl ByRevision {
 
     /// Passes the next few keys to `sink`, each with its encoded version as the scan saw it, if that
     /// was kept.
-    pub(super) fn take_versions<M: PageMap>(
+    pub(super) fn take_versions(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         budget: &mut WorkBudget,
         mut sink: impl FnMut(Position, &[u8], Option<&[u8]>),
     ) -> Result<Supply, PageError> {
@@ -129,9 +129,9 @@ impl ByRevision {
         })
     }
 
-    fn take<M: PageMap>(
+    fn take(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         budget: &mut WorkBudget,
         taking: Taking,
         brief: impl Fn(&[u8], &Version<'_>, &mut Vec<u8>),

@@ -8,18 +8,18 @@
 
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Content, KeyRef, Position, Record, Version};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::cursor::Cursor;
 
 /// A position in the sequence of events.
 #[derive(Debug)]
-pub(crate) struct EventCursor<'s, M> {
-    trees: &'s Trees<M>,
-    history: Cursor<'s, M>,
+pub(crate) struct EventCursor<'s> {
+    trees: &'s Trees,
+    history: Cursor<'s>,
     /// The index of the next range tombstone to enter.
     next_tombstone: usize,
     /// The current key and position, while inside a range tombstone.
-    tombstone: Option<(Cursor<'s, M>, Position)>,
+    tombstone: Option<(Cursor<'s>, Position)>,
 }
 
 /// An event as it is stored.
@@ -33,9 +33,9 @@ pub(crate) struct StoredEvent<'s> {
     pub(crate) replaced: Option<Version<'s>>,
 }
 
-impl<'s, M: PageMap> EventCursor<'s, M> {
+impl<'s> EventCursor<'s> {
     /// Creates a cursor that is not positioned yet.
-    pub(crate) fn new(trees: &'s Trees<M>) -> EventCursor<'s, M> {
+    pub(crate) fn new(trees: &'s Trees) -> EventCursor<'s> {
         let history = trees.history.cursor(&trees.store);
         EventCursor { trees, history, next_tombstone: 0, tombstone: None }
     }

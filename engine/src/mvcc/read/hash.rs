@@ -26,7 +26,7 @@ use pass::Pass;
 use crate::limits::{HASH_WINDOW_BYTES_MAX, HASH_WINDOW_BYTES_MIN, HASH_WINDOW_SHARE};
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
 /// The result of HashKV.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,9 +86,9 @@ impl HashRead {
     }
 
     /// One slice; `current` is the newest revision.
-    pub(crate) fn step<M: PageMap>(
+    pub(crate) fn step(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         current: i64,
         budget: &mut WorkBudget,
     ) -> Result<Result<Step<KvHash>, Reject>, PageError> {
@@ -128,7 +128,7 @@ mod tests {
     use crate::engine::{Applied, Engine};
     use crate::page::heap::HeapPages;
 
-    fn apply(engine: &mut Engine<HeapPages>, command: &Command<'_>) {
+    fn apply(engine: &mut Engine, command: &Command<'_>) {
         let mut entry = Vec::new();
         command::encode(command, ProposalId::default(), &mut entry);
         let index = engine.applied_index() + 1;
@@ -137,7 +137,7 @@ mod tests {
     }
 
     /// The hash, and how many slices it took.
-    fn hash(engine: &Engine<HeapPages>, window_size_bytes_max: usize, units: u32) -> (u32, u32) {
+    fn hash(engine: &Engine, window_size_bytes_max: usize, units: u32) -> (u32, u32) {
         let mut read = engine.hash_start(0).unwrap();
         read.restart_with_window(window_size_bytes_max);
         let mut slices = 1;
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     fn passes_over_small_windows_give_the_same_hash() {
-        let mut engine = Engine::create(HeapPages::new(), 1);
+        let mut engine = Engine::create(Box::new(HeapPages::new()), 1);
         let genesis = Command::Genesis {
             page_size_bytes: 4096,
             value_inline_bytes_max: 640,
@@ -162,7 +162,7 @@ mod tests {
             version_layout: VersionLayout::NEWEST,
         };
         apply(&mut engine, &genesis);
-        let put = |engine: &mut Engine<HeapPages>, slot: u32| {
+        let put = |engine: &mut Engine, slot: u32| {
             // The write order differs from the key order.
             let key = slot.wrapping_mul(0x9e37_79b1).to_be_bytes();
             apply(
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn a_compaction_restarts_the_hash() {
-        let mut engine = Engine::create(HeapPages::new(), 1);
+        let mut engine = Engine::create(Box::new(HeapPages::new()), 1);
         let genesis = Command::Genesis {
             page_size_bytes: 4096,
             value_inline_bytes_max: 640,

@@ -7,7 +7,7 @@ use crate::limits::WORK_UNIT_SIZE_BYTES;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::read_ahead::window_pages_max;
 
 /// The progress of a history scan.
@@ -60,8 +60,8 @@ impl<F: FnMut(Event<'_>) -> SinkState> EventSink for F {
 
 /// Passes the events from `from` through main revision `to` to `sink`. A page that is not resident is
 /// an error only if the scan has not advanced, so it can always continue without a gap or a repeat.
-pub(crate) fn scan<M: PageMap>(
-    trees: &Trees<M>,
+pub(crate) fn scan(
+    trees: &Trees,
     from: Position,
     to: i64,
     budget: &mut WorkBudget,
@@ -75,8 +75,8 @@ pub(crate) fn scan<M: PageMap>(
 }
 
 /// Keeps `next` past the events that are done, and at or before the others.
-fn scan_from<M: PageMap>(
-    trees: &Trees<M>,
+fn scan_from(
+    trees: &Trees,
     next: &mut Position,
     to: i64,
     budget: &mut WorkBudget,
@@ -139,12 +139,7 @@ fn scan_from<M: PageMap>(
 /// Requests the pages of the previous values of the events after `cursor`, which would
 /// otherwise be fetched one at a time.
 #[cold]
-fn read_previous_ahead<M: PageMap>(
-    trees: &Trees<M>,
-    cursor: &mut EventCursor<'_, M>,
-    to: i64,
-    sink: &dyn EventSink,
-) {
+fn read_previous_ahead(trees: &Trees, cursor: &mut EventCursor<'_>, to: i64, sink: &dyn EventSink) {
     let (pages_max, mut pages) = (window_pages_max(&trees.store), 0);
     let _: Result<(), PageError> = trees.store.pager().looking_ahead(|| {
         for _ in 0..PREVIOUS_AHEAD_EVENTS {
@@ -171,8 +166,8 @@ fn event_type(event: &StoredEvent<'_>) -> EventType {
     if event.content.is_some() { EventType::Put } else { EventType::Delete }
 }
 
-fn kv<'s, M: PageMap>(
-    trees: &'s Trees<M>,
+fn kv<'s>(
+    trees: &'s Trees,
     event: &StoredEvent<'s>,
     buffer: &'s mut Vec<u8>,
 ) -> Result<KeyValue<'s>, PageError> {

@@ -14,7 +14,7 @@ use super::keys_at::KeysAt;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::read_ahead::Scan;
 
 /// Adjacent entries read per work unit.
@@ -84,9 +84,9 @@ impl KeyScan {
 
     /// Visits the versions of the keys before `end`, until the budget is spent. If
     /// `visit` fails, the next slice visits that version again.
-    pub(crate) fn slice<M: PageMap>(
+    pub(crate) fn slice(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         revision: i64,
         budget: &mut WorkBudget,
         end: Option<&[u8]>,
@@ -143,9 +143,9 @@ impl KeyScan {
 
     /// Requests the pages of up to `entries_max` coming entries before `end`, and those of the values
     /// that the scan needs.
-    pub(crate) fn read_ahead<M: PageMap>(
+    pub(crate) fn read_ahead(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         revision: i64,
         end: Option<&[u8]>,
         entries_max: u64,

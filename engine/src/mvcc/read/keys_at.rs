@@ -12,25 +12,25 @@ use std::cmp::Ordering;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Version;
 use crate::mvcc::write::range_tombstone::RangeTombstone;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::cursor::Cursor;
 
 /// A position among the keys of a revision. It allocates nothing unless newer range tombstones
 /// exist.
 #[derive(Debug)]
-pub(crate) struct KeysAt<'s, M> {
-    current: Cursor<'s, M>,
+pub(crate) struct KeysAt<'s> {
+    current: Cursor<'s>,
     /// Oldest first.
-    tombstones: Vec<Cursor<'s, M>>,
+    tombstones: Vec<Cursor<'s>>,
     /// All range tombstones. The last ones are those of `tombstones`.
     all_tombstones: &'s [RangeTombstone],
     /// The index of the range tombstone that holds the current key; `None` for the keys tree.
     selected: Option<usize>,
 }
 
-impl<'s, M: PageMap> KeysAt<'s, M> {
+impl<'s> KeysAt<'s> {
     /// Creates a cursor over the keys of `revision` that is not positioned yet.
-    pub(crate) fn new(trees: &'s Trees<M>, revision: i64) -> KeysAt<'s, M> {
+    pub(crate) fn new(trees: &'s Trees, revision: i64) -> KeysAt<'s> {
         let tombstones =
             trees.range_tombstones.iter().filter(|tombstone| revision < tombstone.revision);
         KeysAt {
@@ -100,12 +100,12 @@ impl<'s, M: PageMap> KeysAt<'s, M> {
         if self.selected.is_none() { Ok(Some(self.newest())) } else { self.entry_in(&self.current) }
     }
 
-    fn entry_in(&self, cursor: &Cursor<'s, M>) -> Result<Option<Version<'s>>, PageError> {
+    fn entry_in(&self, cursor: &Cursor<'s>) -> Result<Option<Version<'s>>, PageError> {
         let has_key = cursor.is_on_entry() && cursor.key()? == self.key()?;
         Ok(has_key.then(|| Version::decode(cursor.value())))
     }
 
-    fn cursor(&self) -> &Cursor<'s, M> {
+    fn cursor(&self) -> &Cursor<'s> {
         self.selected.map_or(&self.current, |slot| &self.tombstones[slot])
     }
 

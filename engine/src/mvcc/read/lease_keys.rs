@@ -19,7 +19,7 @@ use crate::lease;
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Record, Version};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::read_ahead::{ReadAhead, Scan};
 
 /// The keys of a lease, in order.
@@ -70,9 +70,9 @@ impl LeaseKeysRead {
     }
 
     /// One slice; `current` is the newest revision.
-    pub(crate) fn step<M: PageMap>(
+    pub(crate) fn step(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         current: i64,
         budget: &mut WorkBudget,
     ) -> Result<Result<Step<LeaseKeys>, Reject>, PageError> {
@@ -96,11 +96,7 @@ impl LeaseKeysRead {
     }
 
     /// Continues listing the attachments. Returns true at their end.
-    fn list<M: PageMap>(
-        &mut self,
-        trees: &Trees<M>,
-        budget: &mut WorkBudget,
-    ) -> Result<bool, PageError> {
+    fn list(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<bool, PageError> {
         let Some(from) = &self.next_attachment else { return Ok(true) };
         let prefix = lease::attachments_prefix(self.id);
         let mut cursor = trees.system.cursor(&trees.store);
@@ -127,11 +123,7 @@ impl LeaseKeysRead {
     }
 
     /// Continues undoing the later events. Returns true after the last.
-    fn correct<M: PageMap>(
-        &mut self,
-        trees: &Trees<M>,
-        budget: &mut WorkBudget,
-    ) -> Result<bool, PageError> {
+    fn correct(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<bool, PageError> {
         let mut cursor = trees.history.cursor(&trees.store);
         let mut on_entry = cursor.seek_at_or_after(&self.next_event.to_key())?;
         let mut steps = 0_u32;
@@ -166,7 +158,7 @@ impl LeaseKeysRead {
         }
     }
 
-    fn read_ahead<M: PageMap>(&mut self, trees: &Trees<M>) {
+    fn read_ahead(&mut self, trees: &Trees) {
         let Some(from) = &self.next_attachment else {
             return self.events_ahead.run(trees, self.next_event, i64::MAX, &|_| false);
         };

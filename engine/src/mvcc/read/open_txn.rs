@@ -15,7 +15,7 @@ use api::{RangeResponse, Reject, Response, ResponseOp, ResponseSize, TxnResponse
 use super::range::RangeRead;
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
 /// An applied transaction whose response still lacks some ranges.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,9 +71,9 @@ impl OpenTxn {
     }
 
     /// Reads one slice. It is rejected only if a compaction has passed the revision after all.
-    pub(crate) fn step<M: PageMap>(
+    pub(crate) fn step(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         budget: &mut WorkBudget,
     ) -> Result<Result<Step<Response>, Reject>, PageError> {
         while let Some((index, range)) = self.ranges.front_mut() {

@@ -10,7 +10,7 @@ use super::window::Window;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
 #[derive(Clone, Debug)]
 pub(super) struct Passes {
@@ -59,9 +59,9 @@ impl Passes {
 
     /// Passes the next versions and their payloads to `sink`, or does one slice of filling the window.
     /// `as_payload` writes what is kept of a version.
-    pub(super) fn take<M: PageMap>(
+    pub(super) fn take(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         budget: &mut WorkBudget,
         as_payload: impl Fn(&[u8], &Version<'_>, &mut Vec<u8>),
         mut sink: impl FnMut(Position, &[u8]),
@@ -99,9 +99,9 @@ impl Passes {
 
 /// One slice of a scan of all keys at an intact revision. The last slice leaves
 /// `None` in place of the scan.
-pub(super) fn scan_slice<M: PageMap>(
+pub(super) fn scan_slice(
     place: &mut Option<KeyScan>,
-    trees: &Trees<M>,
+    trees: &Trees,
     revision: i64,
     budget: &mut WorkBudget,
     needs_value: &dyn Fn(&Version<'_>) -> bool,

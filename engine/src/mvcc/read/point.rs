@@ -10,7 +10,7 @@ use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Version;
 use crate::mvcc::write::prefetch::is_worthwhile;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::prefetch::{PREFETCH_KEYS_MAX, prefetch_paths};
 
 /// The index entries of up to [`PREFETCH_KEYS_MAX`] keys that were searched together, so that their
@@ -32,9 +32,9 @@ pub struct Found<'a> {
 
 impl Lookups {
     /// Replaces the batch with the first of `requests`. `None` holds a place.
-    pub(crate) fn search<'k, M: PageMap>(
+    pub(crate) fn search<'k>(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         requests: impl Iterator<Item = Option<RangeRequest<'k>>>,
         revision: i64,
     ) {
@@ -83,8 +83,8 @@ fn is_point_read(request: &RangeRequest<'_>) -> bool {
 
 /// Returns `None` if the request has a range end or other options.
 #[inline]
-pub(crate) fn read<M: PageMap>(
-    trees: &Trees<M>,
+pub(crate) fn read(
+    trees: &Trees,
     request: &RangeRequest<'_>,
     found: Option<Found<'_>>,
     revision: i64,

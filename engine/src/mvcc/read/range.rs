@@ -29,7 +29,7 @@ use super::sort::{Order, Sorter};
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Record, Version};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::extents::LastLeaf;
 
 /// A range read in progress.
@@ -280,9 +280,9 @@ impl RangeRead {
     ///
     /// # Errors
     /// A page cannot be read yet. The read can continue after its fetch or repair.
-    pub(crate) fn step<M: PageMap>(
+    pub(crate) fn step(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         current: i64,
         budget: &mut WorkBudget,
     ) -> Result<Result<Step<RangeResponse>, Reject>, PageError> {
@@ -306,7 +306,7 @@ impl RangeRead {
 
     /// Requests the pages that the next slices will need.
     #[cold]
-    fn read_ahead<M: PageMap>(&mut self, trees: &Trees<M>) {
+    fn read_ahead(&mut self, trees: &Trees) {
         if !trees.store.pager().may_miss() {
             return;
         }
@@ -340,11 +340,7 @@ impl RangeRead {
     }
 
     /// Continues until the read is complete or the budget is spent.
-    fn advance<M: PageMap>(
-        &mut self,
-        trees: &Trees<M>,
-        budget: &mut WorkBudget,
-    ) -> Result<bool, PageError> {
+    fn advance(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<bool, PageError> {
         loop {
             match self.phase {
                 Phase::Gather => match &mut self.sorter {
@@ -370,11 +366,7 @@ impl RangeRead {
         }
     }
 
-    fn gather<M: PageMap>(
-        &mut self,
-        trees: &Trees<M>,
-        budget: &mut WorkBudget,
-    ) -> Result<(), PageError> {
+    fn gather(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<(), PageError> {
         if self.request.range_end.is_empty() {
             return self.gather_single(trees, budget);
         }
@@ -403,11 +395,7 @@ impl RangeRead {
         Ok(())
     }
 
-    fn gather_single<M: PageMap>(
-        &mut self,
-        trees: &Trees<M>,
-        budget: &mut WorkBudget,
-    ) -> Result<(), PageError> {
+    fn gather_single(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<(), PageError> {
         budget.spend(1);
         let key = take(&mut self.request.key);
         let gathered = self.gather_key(trees, &key, budget);
@@ -417,9 +405,9 @@ impl RangeRead {
         Ok(())
     }
 
-    fn gather_key<M: PageMap>(
+    fn gather_key(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         key: &[u8],
         budget: &mut WorkBudget,
     ) -> Result<(), PageError> {
@@ -438,9 +426,9 @@ impl RangeRead {
 
     /// Keeps a row if it passes the filters. Returns false if the row exceeds the limit, or belongs
     /// to the next chunk.
-    fn keep<'s, M: PageMap>(
+    fn keep<'s>(
         &mut self,
-        trees: &'s Trees<M>,
+        trees: &'s Trees,
         key: &[u8],
         version: &Version<'_>,
         (last_leaf, buffer): &mut (LastLeaf<'s>, Vec<u8>),
@@ -498,7 +486,7 @@ impl RangeRead {
 
     /// Chooses the cheaper method of counting the rest of the range: by the events since the
     /// revision, or key by key.
-    fn choose_count<M: PageMap>(&mut self, trees: &Trees<M>) -> Result<(), PageError> {
+    fn choose_count(&mut self, trees: &Trees) -> Result<(), PageError> {
         let end = upper_bound(&self.request.key, &self.request.range_end);
         if is_empty_range(self.scan.next_key(), end.as_deref()) {
             self.phase = self.phase_after_scan();
@@ -520,11 +508,7 @@ impl RangeRead {
 
     /// Counts by correcting the current key count with the later events. New events may arrive
     /// between slices, so the current count is taken in the slice that reaches the last event.
-    fn count_events<M: PageMap>(
-        &mut self,
-        trees: &Trees<M>,
-        budget: &mut WorkBudget,
-    ) -> Result<(), PageError> {
+    fn count_events(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<(), PageError> {
         let mut cursor = trees.history.cursor(&trees.store);
         let mut on_entry = cursor.seek_at_or_after(&self.next_event.to_key())?;
         budget.spend(1);
@@ -569,11 +553,7 @@ impl RangeRead {
         Ok(())
     }
 
-    fn count_keys<M: PageMap>(
-        &mut self,
-        trees: &Trees<M>,
-        budget: &mut WorkBudget,
-    ) -> Result<(), PageError> {
+    fn count_keys(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<(), PageError> {
         let end = upper_bound(&self.request.key, &self.request.range_end);
         let ended = self.scan.slice(trees, self.at, budget, end.as_deref(), |_, _, _| {
             self.matched += 1;

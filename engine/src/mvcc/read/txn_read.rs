@@ -12,7 +12,7 @@ use super::range::{RangeRead, check_in_txn};
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::write::txn::{PathResolver, assemble, flatten};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
 /// A read-only transaction in progress.
 #[derive(Clone, Debug)]
@@ -66,9 +66,9 @@ impl TxnRead {
     }
 
     /// One slice; `current` is the newest revision.
-    pub(crate) fn step<M: PageMap>(
+    pub(crate) fn step(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         txn: &TxnRequest<'_>,
         current: i64,
         budget: &mut WorkBudget,
@@ -121,7 +121,7 @@ impl TxnRead {
 
     /// Requests the first pages of the ranges that follow the one that waits.
     #[cold]
-    fn look_ahead<M: PageMap>(&self, trees: &Trees<M>, ops: &[&RequestOp<'_>]) {
+    fn look_ahead(&self, trees: &Trees, ops: &[&RequestOp<'_>]) {
         for range in ops.iter().take(TXN_KEYS_AHEAD).map(|op| range_of(op)) {
             let at = if 0 < range.revision { range.revision } else { self.revision };
             if trees.compact_revision <= at && trees.store.pager().may_miss() {

@@ -23,7 +23,7 @@ use crate::limits::SCAN_UNIT_SIZE_BYTES;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
-use crate::page::map::{PageError, PageMap, PageNumber};
+use crate::page::map::{PageError, PageNumber};
 use crate::tree::read_ahead::window_pages_max;
 
 /// This many keys are taken before their turn, unless they exceed this fraction of the window.
@@ -77,11 +77,7 @@ impl Coming {
         &self.bytes[..self.key_size_bytes]
     }
 
-    fn version<'s, M: PageMap>(
-        &'s self,
-        trees: &'s Trees<M>,
-        revision: i64,
-    ) -> Result<Version<'s>, PageError> {
+    fn version<'s>(&'s self, trees: &'s Trees, revision: i64) -> Result<Version<'s>, PageError> {
         let version = match &self.bytes[self.key_size_bytes..] {
             [] => trees.get_at(self.key(), revision)?.expect("it was live there before"),
             copy => Version::decode(copy),
@@ -91,7 +87,7 @@ impl Coming {
     }
 
     /// As [`Trees::look_ahead`].
-    fn look_ahead<M: PageMap>(&self, trees: &Trees<M>, revision: i64) -> Result<u32, PageError> {
+    fn look_ahead(&self, trees: &Trees, revision: i64) -> Result<u32, PageError> {
         let version = trees.store.pager().looking_ahead(|| self.version(trees, revision))?;
         version.content.map_or(Ok(0), |content| trees.request_value(content.value))
     }
@@ -134,9 +130,9 @@ impl VersionsRead {
     }
 
     /// Reads one slice of the sizes of the versions, before any is emitted. Returns true at the end.
-    pub(crate) fn sizes_step<M: PageMap>(
+    pub(crate) fn sizes_step(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         budget: &mut WorkBudget,
         size_of: SizeOf,
         sink: &mut dyn FnMut(Position, u32),
@@ -151,9 +147,9 @@ impl VersionsRead {
     }
 
     /// Reads one slice and returns true at the end. The revision must be intact.
-    pub(crate) fn step<M: PageMap>(
+    pub(crate) fn step(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         budget: &mut WorkBudget,
         sink: &mut dyn FnMut(Position, KeyValue<'_>) -> SinkState,
     ) -> Result<bool, PageError> {
@@ -169,9 +165,9 @@ impl VersionsRead {
         is_done
     }
 
-    fn advance<M: PageMap>(
+    fn advance(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         budget: &mut WorkBudget,
         sink: &mut dyn FnMut(Position, KeyValue<'_>) -> SinkState,
     ) -> Result<bool, PageError> {
@@ -199,11 +195,7 @@ impl VersionsRead {
     }
 
     /// Takes versions before their turn. A scan waits until all earlier ones are emitted.
-    fn fill<M: PageMap>(
-        &mut self,
-        trees: &Trees<M>,
-        budget: &mut WorkBudget,
-    ) -> Result<Supply, PageError> {
+    fn fill(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<Supply, PageError> {
         while self.coming.is_empty()
             || (self.coming.len() < COMING_KEYS
                 && self.coming_bytes < self.coming_bytes_max
@@ -222,7 +214,7 @@ impl VersionsRead {
     }
 
     /// Requests the pages of coming keys. The second lookups go half as far as the first.
-    fn look_ahead<M: PageMap>(&mut self, trees: &Trees<M>) {
+    fn look_ahead(&mut self, trees: &Trees) {
         let (revision, pages_max) = (self.revision(), window_pages_max(&trees.store) as u32);
         let [first, second] = &mut self.looked_up;
         let first_before = first.keys;

@@ -16,7 +16,7 @@ use std::cell::Cell;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::page::fetches::Priority;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::page::pager::OnMiss;
 
 /// After a miss, a run of changes requests the pages of this many coming changes.
@@ -78,7 +78,7 @@ impl LookAheadPace {
     }
 }
 
-impl<M: PageMap> Trees<M> {
+impl Trees {
     /// Runs the check of the next change, if checks are on.
     #[inline(always)]
     pub(crate) fn check(

@@ -21,7 +21,7 @@ use crate::lease::{self, Lease};
 use crate::limits::LEASE_TTL_S_MAX;
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
 /// The computed puts of the branch that was chosen.
 #[derive(Debug, Default)]
@@ -68,9 +68,9 @@ impl ComputedPuts {
     }
 
     /// Computes one slice.
-    pub(crate) fn step<M: PageMap>(
+    pub(crate) fn step(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         (extended, succeeded): (&ExtendedTxn<'_>, bool),
         budget: &mut WorkBudget,
     ) -> Result<Result<Step<()>, Reject>, PageError> {
@@ -93,9 +93,9 @@ impl ComputedPuts {
     }
 
     /// Returns `None` if the key or the lease ID that it has tried is taken.
-    fn attempt<M: PageMap>(
+    fn attempt(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         key: &[u8],
         computation: Computation,
     ) -> Result<Result<Option<Completed>, Reject>, PageError> {
@@ -128,9 +128,9 @@ impl ComputedPuts {
     }
 
     /// Grants the new leases. Returns true when all exist.
-    pub(crate) fn grant<M: PageMap>(
+    pub(crate) fn grant(
         &mut self,
-        trees: &mut Trees<M>,
+        trees: &mut Trees,
         lease_clock_ms: u64,
         budget: &mut WorkBudget,
     ) -> Result<bool, WriteError> {
@@ -179,10 +179,7 @@ impl ComputedPuts {
 }
 
 /// A counter's number and lease.
-fn counter<M: PageMap>(
-    trees: &Trees<M>,
-    key: &[u8],
-) -> Result<Result<(i64, i64), Reject>, PageError> {
+fn counter(trees: &Trees, key: &[u8]) -> Result<Result<(i64, i64), Reject>, PageError> {
     let Some(content) = trees.live(key)?.and_then(|version| version.content) else {
         return Ok(Ok((0, 0)));
     };

@@ -11,7 +11,7 @@ use api::DeleteRangeRequest;
 
 use crate::mvcc::trees::{ChangeSink, Scratch, Trees};
 use crate::mvcc::version::{KeyRef, Position, Record, Version};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::page::node::{LeafCell, Node};
 use crate::tree::read_ahead::{ReadAhead, Scan};
 use crate::tree::{EntryFlags, Location};
@@ -26,8 +26,8 @@ pub(crate) struct LeafDeletion {
 }
 
 /// Advances `key` to the next live key of a deletion that ends at `end`, and returns whether there is one.
-pub(crate) fn next_live_key<M: PageMap>(
-    trees: &Trees<M>,
+pub(crate) fn next_live_key(
+    trees: &Trees,
     delete: &DeleteRangeRequest<'_>,
     key: &mut Vec<u8>,
     end: Option<&[u8]>,
@@ -47,7 +47,7 @@ pub(crate) fn next_live_key<M: PageMap>(
 }
 
 /// Requests the next leaves of a deletion that has missed a page.
-pub(super) fn read_ahead<M: PageMap>(trees: &Trees<M>, from: &[u8], end: Option<&[u8]>) {
+pub(super) fn read_ahead(trees: &Trees, from: &[u8], end: Option<&[u8]>) {
     let scan = Scan { from, end, entries_max: u64::MAX };
     ReadAhead::default().leaves(&trees.store, &trees.keys, scan);
 }
@@ -55,8 +55,8 @@ pub(super) fn read_ahead<M: PageMap>(trees: &Trees<M>, from: &[u8], end: Option<
 /// Deletes the live keys from `key`, which must be live, up to `end` or the end of its leaf.
 /// The deletions get consecutive positions starting at `from`. Sets `last_key` to the last key
 /// examined.
-pub(crate) fn delete_leaf<M: PageMap>(
-    trees: &mut Trees<M>,
+pub(crate) fn delete_leaf(
+    trees: &mut Trees,
     from: Position,
     key: &[u8],
     end: Option<&[u8]>,
@@ -74,8 +74,8 @@ pub(crate) fn delete_leaf<M: PageMap>(
     deleted
 }
 
-fn delete_leaf_with<M: PageMap>(
-    trees: &mut Trees<M>,
+fn delete_leaf_with(
+    trees: &mut Trees,
     location: &mut Location,
     from: Position,
     end: Option<&[u8]>,
@@ -116,8 +116,8 @@ fn delete_leaf_with<M: PageMap>(
 
 /// Encodes a key's tombstone, appends its event and detaches its lease. The caller updates the
 /// keys tree.
-fn record_deletion<M: PageMap>(
-    trees: &mut Trees<M>,
+fn record_deletion(
+    trees: &mut Trees,
     at: Position,
     key: &[u8],
     cell: &LeafCell<'_>,

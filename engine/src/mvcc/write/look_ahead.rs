@@ -16,12 +16,12 @@ use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::read::range::upper_bound;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::Misses;
 
 /// One pass over some coming writes.
-pub(crate) struct LookAhead<'t, M> {
-    trees: &'t Trees<M>,
+pub(crate) struct LookAhead<'t> {
+    trees: &'t Trees,
     /// The position of the next change.
     at: Position,
     /// The guards, operations and keys that may still be covered.
@@ -29,8 +29,8 @@ pub(crate) struct LookAhead<'t, M> {
     misses: Misses,
 }
 
-impl<'t, M: PageMap> LookAhead<'t, M> {
-    pub(crate) fn new(trees: &'t Trees<M>, at: Position) -> LookAhead<'t, M> {
+impl<'t> LookAhead<'t> {
+    pub(crate) fn new(trees: &'t Trees, at: Position) -> LookAhead<'t> {
         LookAhead { trees, at, parts_left: LOOK_AHEAD_CHANGES, misses: Misses::default() }
     }
 

@@ -8,7 +8,7 @@ use api::{KeyValue, PutRequest};
 use crate::lease;
 use crate::mvcc::trees::{ChangeSink, Trees};
 use crate::mvcc::version::{Content, Position, ValueRef, Version};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::page::node::Node;
 use crate::tree::{Location, Misses};
 
@@ -35,8 +35,8 @@ impl ChangeSink for Outputs {
 
 /// Reads what a put at position `at` needs.
 #[inline(never)]
-pub(crate) fn put<M: PageMap>(
-    trees: &Trees<M>,
+pub(crate) fn put(
+    trees: &Trees,
     at: Position,
     put: &PutRequest<'_>,
     outputs: Outputs,
@@ -66,8 +66,8 @@ pub(crate) fn put<M: PageMap>(
 }
 
 /// Reads what revoking a lease needs for one of its attachments.
-pub(crate) fn revoked_key<M: PageMap>(
-    trees: &Trees<M>,
+pub(crate) fn revoked_key(
+    trees: &Trees,
     at: Position,
     (lease, key): (i64, &[u8]),
     outputs: Outputs,
@@ -83,8 +83,8 @@ pub(crate) fn revoked_key<M: PageMap>(
 
 /// Reads what [`super::deletion::delete_leaf`] needs with the same arguments.
 #[inline(never)]
-pub(crate) fn deleted_leaf<M: PageMap>(
-    trees: &Trees<M>,
+pub(crate) fn deleted_leaf(
+    trees: &Trees,
     mut at: Position,
     first_key: &[u8],
     end: Option<&[u8]>,
@@ -125,7 +125,7 @@ pub(crate) fn deleted_leaf<M: PageMap>(
 }
 
 /// Reads what writing a lease's record needs.
-pub(crate) fn lease_record<M: PageMap>(trees: &Trees<M>, id: i64) -> Result<(), PageError> {
+pub(crate) fn lease_record(trees: &Trees, id: i64) -> Result<(), PageError> {
     /// A TTL and the time of the last renewal.
     const RECORD_SIZE_BYTES: usize = 16;
     if id == 0 {
@@ -135,16 +135,11 @@ pub(crate) fn lease_record<M: PageMap>(trees: &Trees<M>, id: i64) -> Result<(), 
 }
 
 /// Reads what appending events needs.
-fn append<M: PageMap>(trees: &Trees<M>) -> Result<(), PageError> {
+fn append(trees: &Trees) -> Result<(), PageError> {
     if trees.edge.is_open() { Ok(()) } else { trees.history.preflight_append(&trees.store) }
 }
 
-fn move_attachment<M: PageMap>(
-    trees: &Trees<M>,
-    key: &[u8],
-    old: i64,
-    new: i64,
-) -> Result<(), PageError> {
+fn move_attachment(trees: &Trees, key: &[u8], old: i64, new: i64) -> Result<(), PageError> {
     let Trees { store, system, .. } = trees;
     match (old, new) {
         _ if old == new => Ok(()),
@@ -161,8 +156,8 @@ fn move_attachment<M: PageMap>(
 }
 
 /// Reads what reporting and linking a new version needs, and returns its size in the keys tree.
-fn version_size<M: PageMap>(
-    trees: &Trees<M>,
+fn version_size(
+    trees: &Trees,
     at: Position,
     key: &[u8],
     content: Option<Content<'_>>,

@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use crate::limits::CHAIN_JUMP_DEPTH_MIN;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{POSITION_SIZE_BYTES, Version};
-use crate::page::map::{PageError, PageMap, checksum};
+use crate::page::map::{PageError, checksum};
 use crate::tree::prefetch::{locate_by_hint, prefetch_paths};
 use crate::tree::{Location, PREFETCH_KEYS_MAX, PathHint};
 
@@ -94,13 +94,13 @@ fn slot_and_tag(key: &[u8]) -> (usize, u32) {
 
 /// Whether the keys are too many for the CPU cache, and all in memory.
 #[inline]
-pub(crate) fn is_worthwhile<M: PageMap>(trees: &Trees<M>) -> bool {
+pub(crate) fn is_worthwhile(trees: &Trees) -> bool {
     ENTRIES_MIN <= trees.keys.entries && trees.store.pager().is_complete()
 }
 
 /// Prefetches what puts of up to [`PREFETCH_KEYS_MAX`] keys will read: their newest versions,
 /// and the events that their new jumps are computed from.
-pub(crate) fn prefetch_puts<M: PageMap>(trees: &mut Trees<M>, keys: &[&[u8]]) {
+pub(crate) fn prefetch_puts(trees: &mut Trees, keys: &[&[u8]]) {
     trees.hint_queue.clear();
     if !is_worthwhile(trees) {
         return;
@@ -131,8 +131,8 @@ pub(crate) fn prefetch_puts<M: PageMap>(trees: &mut Trees<M>, keys: &[&[u8]]) {
 
 /// Like [`Trees::newest`], but without a search if the hint for the next change leads to `key`.
 #[inline]
-pub(super) fn newest_by_hint<'t, M: PageMap>(
-    trees: &'t Trees<M>,
+pub(super) fn newest_by_hint<'t>(
+    trees: &'t Trees,
     key: &[u8],
 ) -> Result<Option<Version<'t>>, PageError> {
     let follow =
@@ -165,7 +165,7 @@ mod tests {
     /// same with and without prefetching and preflights.
     #[test]
     fn prefetching_changes_no_page() {
-        let mut engines = [1, 1].map(|group| Engine::create(HeapPages::new(), group));
+        let mut engines = [1, 1].map(|group| Engine::create(Box::new(HeapPages::new()), group));
         let entries = entries();
         for (number, entry) in entries.iter().enumerate() {
             let [plain, prepared] = &mut engines;
@@ -183,7 +183,7 @@ mod tests {
                 engine.apply(number as u64 + 1, 1, entry, &mut budget, None).unwrap();
                 if engine.interval_is_full() {
                     let plan = engine.end_interval();
-                    engine.store_mut().map_mut().write_plan(&plan);
+                    engine.store_mut().heap_mut().write_plan(&plan);
                     engine.checkpoint_durable(plan.interval);
                 }
             }
@@ -191,7 +191,7 @@ mod tests {
         let [plain, prepared] = &mut engines;
         assert!(ENTRIES_MIN < plain.keys_count() && 3 < plain.store().interval());
         assert_eq!(plain.end_interval().meta, prepared.end_interval().meta);
-        assert_eq!(plain.store().map().bytes(), prepared.store().map().bytes());
+        assert_eq!(plain.store().heap().bytes(), prepared.store().heap().bytes());
     }
 
     fn entries() -> Vec<Vec<u8>> {

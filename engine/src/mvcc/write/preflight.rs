@@ -23,7 +23,7 @@ use crate::mvcc::read::range::{RangeRead, resolve_revision, upper_bound};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Version;
 use crate::page::limits::LONG_KEY_PREFIX_BYTES;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::cut;
 
 /// The progress of one command's preflight.
@@ -47,9 +47,9 @@ pub(crate) struct PreflightContext {
 
 impl Preflight {
     /// One slice; true when all of the command was read.
-    pub(crate) fn step<M: PageMap>(
+    pub(crate) fn step(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         command: &Command<'_>,
         context: PreflightContext,
         budget: &mut WorkBudget,
@@ -107,8 +107,8 @@ impl Preflight {
 }
 
 /// One pass over the parts of a command, which skips those done in earlier slices.
-struct Walk<'w, M> {
-    trees: &'w Trees<M>,
+struct Walk<'w> {
+    trees: &'w Trees,
     progress: &'w mut Preflight,
     revision: i64,
     budget: &'w mut WorkBudget,
@@ -116,7 +116,7 @@ struct Walk<'w, M> {
     part: usize,
 }
 
-impl<'w, M: PageMap> Walk<'w, M> {
+impl<'w> Walk<'w> {
     /// Whether the next part is still to be done.
     fn begin_part(&mut self) -> bool {
         self.part += 1;

@@ -20,7 +20,7 @@ use api::DeleteRangeRequest;
 use crate::mvcc::read::range::upper_bound;
 use crate::mvcc::trees::Trees;
 use crate::page::limits::{CUT_HEIGHT_MAX, RANGE_TOMBSTONES_MAX};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::{Tree, cut};
 
 /// The keys that one large deletion removed.
@@ -32,7 +32,7 @@ pub(crate) struct RangeTombstone {
     pub(crate) keys: Tree,
 }
 
-impl<M: PageMap> Trees<M> {
+impl Trees {
     /// Whether a deletion outside a transaction uses a range tombstone. It must cover at least
     /// `keys_min` keys (0 disables range tombstones) and must not request `prev_kv`, which needs
     /// every key to be read.

@@ -28,7 +28,7 @@ use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::read::range::{RangeRead, upper_bound};
 use crate::mvcc::trees::{Change, ChangeSink, Trees};
 use crate::mvcc::version::Position;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
 /// Collects the events of an entry, up to a size limit.
 #[derive(Debug)]
@@ -156,9 +156,9 @@ impl OpExecutor {
     }
 
     /// One slice; true when all operations are done.
-    pub(crate) fn step<M: PageMap>(
+    pub(crate) fn step(
         &mut self,
-        trees: &mut Trees<M>,
+        trees: &mut Trees,
         ops: &[&RequestOp<'_>],
         context: WriteContext,
         feed: &mut EventFeed<'_>,
@@ -195,9 +195,9 @@ impl OpExecutor {
         self.meter.release(memory);
     }
 
-    fn run_ops<M: PageMap>(
+    fn run_ops(
         &mut self,
-        trees: &mut Trees<M>,
+        trees: &mut Trees,
         ops: &[&RequestOp<'_>],
         context: WriteContext,
         feed: &mut EventFeed<'_>,
@@ -249,9 +249,9 @@ impl OpExecutor {
     }
 
     /// A put whose checks have passed.
-    fn put<M: PageMap>(
+    fn put(
         &mut self,
-        trees: &mut Trees<M>,
+        trees: &mut Trees,
         put: &PutRequest<'_>,
         context: WriteContext,
         feed: &mut EventFeed<'_>,
@@ -266,9 +266,9 @@ impl OpExecutor {
         Ok(response)
     }
 
-    fn delete_range<M: PageMap>(
+    fn delete_range(
         &mut self,
-        trees: &mut Trees<M>,
+        trees: &mut Trees,
         delete: &DeleteRangeRequest<'_>,
         context: WriteContext,
         feed: &mut EventFeed<'_>,
@@ -319,9 +319,9 @@ impl OpExecutor {
     }
 
     /// Reads a range, which sees the entry's changes so far. Returns true when it is complete.
-    fn range<M: PageMap>(
+    fn range(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         range: &RangeRequest<'_>,
         context: WriteContext,
         budget: &mut WorkBudget,
@@ -373,9 +373,9 @@ impl OpExecutor {
 
     /// Deletes all keys of a range with a range tombstone, as a revision of its own. Watchers read
     /// the events from history.
-    pub(crate) fn delete_with_range_tombstone<M: PageMap>(
+    pub(crate) fn delete_with_range_tombstone(
         &mut self,
-        trees: &mut Trees<M>,
+        trees: &mut Trees,
         delete: &DeleteRangeRequest<'_>,
         context: WriteContext,
         feed: &mut EventFeed<'_>,
@@ -395,9 +395,9 @@ impl OpExecutor {
     }
 
     /// Deletes the keys of a lease in key order, then the lease; true when it is gone.
-    pub(crate) fn revoke<M: PageMap>(
+    pub(crate) fn revoke(
         &mut self,
-        trees: &mut Trees<M>,
+        trees: &mut Trees,
         id: i64,
         context: WriteContext,
         feed: &mut EventFeed<'_>,
@@ -445,9 +445,9 @@ impl OpExecutor {
 /// Executes a put that has passed its checks, at position `at`. A put that is a whole entry calls
 /// this directly, without an [`OpExecutor`].
 #[inline(always)]
-pub(crate) fn put_at<M: PageMap>(
+pub(crate) fn put_at(
     at: Position,
-    trees: &mut Trees<M>,
+    trees: &mut Trees,
     put: &PutRequest<'_>,
     context: WriteContext,
     feed: &mut EventFeed<'_>,

@@ -23,7 +23,7 @@ use crate::mvcc::read::key_scan::{KeyScan, Next, SliceEnd};
 use crate::mvcc::read::range::upper_bound;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Version;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
 /// Evaluates the guards along a transaction's path, in slices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,9 +46,9 @@ impl PathResolver {
     }
 
     /// Evaluates guards at revision `at`; true when the path is complete.
-    pub(crate) fn step<M: PageMap>(
+    pub(crate) fn step(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         txn: &TxnRequest<'_>,
         at: i64,
         budget: &mut WorkBudget,
@@ -56,9 +56,9 @@ impl PathResolver {
         self.resolve(trees, txn, at, &mut 0, budget)
     }
 
-    fn resolve<M: PageMap>(
+    fn resolve(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         txn: &TxnRequest<'_>,
         at: i64,
         met: &mut usize,
@@ -84,9 +84,9 @@ impl PathResolver {
     }
 
     /// Whether all guards of one transaction hold; `None` if the budget runs out first.
-    fn all_hold<M: PageMap>(
+    fn all_hold(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         txn: &TxnRequest<'_>,
         at: i64,
         budget: &mut WorkBudget,
@@ -109,9 +109,9 @@ impl PathResolver {
         Ok(Some(true))
     }
 
-    fn holds<M: PageMap>(
+    fn holds(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         compare: &Compare<'_>,
         at: i64,
         budget: &mut WorkBudget,
@@ -147,10 +147,7 @@ impl PathResolver {
 
 /// Whether a guard on a single key holds between two entries.
 #[inline]
-pub(crate) fn holds_now<M: PageMap>(
-    trees: &Trees<M>,
-    guard: &Compare<'_>,
-) -> Result<bool, PageError> {
+pub(crate) fn holds_now(trees: &Trees, guard: &Compare<'_>) -> Result<bool, PageError> {
     assert!(guard.range_end.is_empty());
     match &super::prefetch::newest_by_hint(trees, guard.key)? {
         Some(version) if !version.is_tombstone() => holds_for(trees, guard, version),
@@ -160,7 +157,7 @@ pub(crate) fn holds_now<M: PageMap>(
 
 /// Requests the first pages of the guards that follow the one that waits.
 #[cold]
-fn look_ahead<M: PageMap>(trees: &Trees<M>, guards: &[Compare<'_>], at: i64) {
+fn look_ahead(trees: &Trees, guards: &[Compare<'_>], at: i64) {
     if trees.store.pager().may_miss() {
         for guard in guards.iter().take(TXN_KEYS_AHEAD) {
             let _ = trees.look_ahead(guard.key, at, guard.target == CompareTarget::Value);
@@ -233,8 +230,8 @@ pub(crate) fn has_put(txn: &TxnRequest<'_>) -> bool {
     })
 }
 
-fn holds_for<M: PageMap>(
-    trees: &Trees<M>,
+fn holds_for(
+    trees: &Trees,
     compare: &Compare<'_>,
     version: &Version<'_>,
 ) -> Result<bool, PageError> {

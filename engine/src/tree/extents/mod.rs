@@ -45,12 +45,7 @@ pub(crate) struct LastLeaf<'s> {
 
 impl<'s> LastLeaf<'s> {
     /// Finds the leaf of `address`, without reading it.
-    fn find<M: PageMap>(
-        &mut self,
-        tree: &Tree,
-        store: &'s Store<M>,
-        address: u64,
-    ) -> Result<Subtree, PageError> {
+    fn find(&mut self, tree: &Tree, store: &'s Store, address: u64) -> Result<Subtree, PageError> {
         if self.parent.as_ref().is_none_or(|(parent, _)| !parent.bounds.contains(&address)) {
             self.parent = parent_of(tree, store, address)?;
         }
@@ -77,7 +72,7 @@ impl Subtree {
         Subtree { page, checksum, level: self.level - 1, bounds: bound(slot)..bound(slot + 1) }
     }
 
-    fn read<'s, M: PageMap>(&self, store: &'s Store<M>) -> Result<&'s [u8], PageError> {
+    fn read<'s>(&self, store: &'s Store) -> Result<&'s [u8], PageError> {
         store.page(self.page, self.checksum)
     }
 
@@ -143,9 +138,9 @@ fn take_from<'p>(leaf: Node<'p>, rest: &mut Span, mut sink: impl FnMut(&'p [u8])
 /// The bytes of `span`, which must all be stored. If they are in several extents, they are joined in
 /// `buffer`. All missing leaves are requested at once.
 #[inline(never)]
-pub(crate) fn read<'s: 'b, 'b, M: PageMap>(
+pub(crate) fn read<'s: 'b, 'b>(
     tree: &Tree,
-    store: &'s Store<M>,
+    store: &'s Store,
     span: Span,
     last: &mut LastLeaf<'s>,
     buffer: &'b mut Vec<u8>,
@@ -179,7 +174,7 @@ pub(crate) fn read<'s: 'b, 'b, M: PageMap>(
 }
 
 /// Like [`read`], from a checkpoint that is not open.
-pub(crate) fn read_copy(tree: &Tree, map: &impl PageMap, span: Span) -> Result<Vec<u8>, PageError> {
+pub(crate) fn read_copy(tree: &Tree, map: &dyn PageMap, span: Span) -> Result<Vec<u8>, PageError> {
     let read = |it: &Subtree| map.read_copy(it.page, 1, it.checksum);
     let (mut leaves, mut bytes, mut rest) = (Vec::new(), Vec::new(), span);
     Subtree::root(tree).visit_leaves(&read, &rest, &mut |leaf| leaves.push(leaf))?;
@@ -191,11 +186,7 @@ pub(crate) fn read_copy(tree: &Tree, map: &impl PageMap, span: Span) -> Result<V
 }
 
 /// Requests the leaves of `span` and returns their number. Fails with a branch that must arrive first.
-pub(crate) fn read_ahead<M: PageMap>(
-    tree: &Tree,
-    store: &Store<M>,
-    span: Span,
-) -> Result<u32, PageError> {
+pub(crate) fn read_ahead(tree: &Tree, store: &Store, span: Span) -> Result<u32, PageError> {
     let (mut adjacent, mut count) = (AdjacentLeaves::default(), 0);
     let visited = store.pager().looking_ahead(|| {
         Subtree::root(tree).visit_leaves(&|it| it.read(store), &span, &mut |leaf| {
@@ -208,9 +199,9 @@ pub(crate) fn read_ahead<M: PageMap>(
 }
 
 /// All leaves with the same parent as the leaf of `address`. None of them is read.
-pub(crate) fn siblings<M: PageMap>(
+pub(crate) fn siblings(
     tree: &Tree,
-    store: &Store<M>,
+    store: &Store,
     address: u64,
 ) -> Result<Vec<Subtree>, PageError> {
     Ok(match parent_of(tree, store, address)? {
@@ -220,9 +211,9 @@ pub(crate) fn siblings<M: PageMap>(
 }
 
 /// The parent of the leaf of `address`, unless that leaf is the root.
-fn parent_of<'s, M: PageMap>(
+fn parent_of<'s>(
     tree: &Tree,
-    store: &'s Store<M>,
+    store: &'s Store,
     address: u64,
 ) -> Result<Option<(Subtree, Node<'s>)>, PageError> {
     let mut subtree = Subtree::root(tree);
@@ -237,11 +228,7 @@ fn parent_of<'s, M: PageMap>(
 }
 
 /// The address after the [`siblings`] of `address`, or after a corrupt branch above them.
-pub(crate) fn end_of_siblings<M: PageMap>(
-    tree: &Tree,
-    store: &Store<M>,
-    address: u64,
-) -> Result<u64, PageError> {
+pub(crate) fn end_of_siblings(tree: &Tree, store: &Store, address: u64) -> Result<u64, PageError> {
     let mut subtree = Subtree::root(tree);
     while 1 < subtree.level {
         let branch = match subtree.read(store) {

@@ -6,7 +6,7 @@
 use super::{Span, Subtree, address_of, siblings, subtract};
 use crate::page::layout::{LEAF_CELL_FIXED_BYTES, PAGE_CONTENT_BYTES, PageKind, SLOT_BYTES};
 use crate::page::limits::VALUE_INLINE_BYTES_MAX;
-use crate::page::map::{Checksum, PageError, PageMap};
+use crate::page::map::{Checksum, PageError};
 use crate::page::node::{
     BranchCell, LeafCell, Node, StoredKey, insert_first_child, maybe_insert_bytes,
     maybe_insert_leaf, remove_cell,
@@ -55,10 +55,10 @@ impl Unwritten<'_> {
     }
 
     /// Fills the leaf at the end of `path`.
-    fn top_up<M: PageMap>(
+    fn top_up(
         &mut self,
         tree: &mut Tree,
-        store: &mut Store<M>,
+        store: &mut Store,
         path: &mut Path,
     ) -> Result<(), PageError> {
         tree.touch_path(store, path)?;
@@ -76,9 +76,9 @@ fn free_bytes(leaf: Node<'_>) -> usize {
 
 /// Stores `bytes` from `address` on, which is above every address that the tree has had. It reads what
 /// [`Tree::preflight_append`] does.
-pub(crate) fn append<M: PageMap>(
+pub(crate) fn append(
     tree: &mut Tree,
-    store: &mut Store<M>,
+    store: &mut Store,
     address: u64,
     bytes: &[u8],
 ) -> Result<(), PageError> {
@@ -98,11 +98,7 @@ pub(crate) fn append<M: PageMap>(
 }
 
 /// The leaves within `span` that have the same parent as the first.
-fn first_siblings<M: PageMap>(
-    tree: &Tree,
-    store: &Store<M>,
-    span: &Span,
-) -> Result<Vec<Subtree>, PageError> {
+fn first_siblings(tree: &Tree, store: &Store, span: &Span) -> Result<Vec<Subtree>, PageError> {
     let mut leaves = siblings(tree, store, span.start)?;
     leaves.retain(|leaf| span.start < leaf.bounds.end && leaf.bounds.start < span.end);
     Ok(leaves)
@@ -115,9 +111,9 @@ fn may_be_live(leaf: &Subtree, garbage: &[Span]) -> bool {
 
 /// Packs the leaves of `span` into as few as possible, without the bytes of `garbage`. `span` begins
 /// and ends between leaves.
-pub(crate) fn rewrite<M: PageMap>(
+pub(crate) fn rewrite(
     tree: &mut Tree,
-    store: &mut Store<M>,
+    store: &mut Store,
     mut span: Span,
     garbage: &[Span],
 ) -> Result<(), PageError> {
@@ -146,9 +142,9 @@ pub(crate) fn rewrite<M: PageMap>(
 }
 
 /// Reads every page that [`rewrite`] may read, also after a rewrite of the leaves before `span`.
-pub(crate) fn preflight_rewrite<M: PageMap>(
+pub(crate) fn preflight_rewrite(
     tree: &Tree,
-    store: &Store<M>,
+    store: &Store,
     mut span: Span,
     garbage: &[Span],
 ) -> Result<(), PageError> {
@@ -171,8 +167,8 @@ pub(crate) fn preflight_rewrite<M: PageMap>(
 }
 
 /// The bytes of `leaves` that are not garbage, and their addresses.
-fn live_bytes<M: PageMap>(
-    store: &Store<M>,
+fn live_bytes(
+    store: &Store,
     leaves: &[Subtree],
     garbage: &[Span],
 ) -> Result<(Vec<u8>, Vec<Span>), PageError> {
@@ -194,7 +190,7 @@ fn live_bytes<M: PageMap>(
 }
 
 /// Moves the separator before the leaf of a dirty `path` up to `address`.
-fn raise_separator<M: PageMap>(store: &mut Store<M>, path: &Path, address: u64) {
+fn raise_separator(store: &mut Store, path: &Path, address: u64) {
     let step = path.steps[..leaf_depth(path)].iter().rfind(|step| 0 < step.slot);
     let Step { page, slot } = *step.expect("a leaf precedes this one");
     let branch = store.image_mut(page);
@@ -208,9 +204,9 @@ fn raise_separator<M: PageMap>(store: &mut Store<M>, path: &Path, address: u64) 
 
 /// Writes new leaves in place of `dropped` siblings from the leaf of a dirty `path` on. If none is
 /// dropped, the new ones follow that leaf.
-fn splice<M: PageMap>(
+fn splice(
     tree: &mut Tree,
-    store: &mut Store<M>,
+    store: &mut Store,
     path: &mut Path,
     dropped: usize,
     mut unwritten: Unwritten<'_>,
@@ -247,7 +243,7 @@ fn splice<M: PageMap>(
 }
 
 /// Puts a branch above a dirty root leaf. The edit that follows removes it if it has no second child.
-fn add_parent<M: PageMap>(tree: &mut Tree, store: &mut Store<M>, path: &mut Path) {
+fn add_parent(tree: &mut Tree, store: &mut Store, path: &mut Path) {
     let (key, summary) = (StoredKey::EMPTY, tree.summary());
     let cell = BranchCell { key, child: tree.root, checksum: Checksum(0), summary };
     (tree.root, tree.height) = (store.allocate(PageKind::Branch, 1), 2);

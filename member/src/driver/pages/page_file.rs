@@ -155,12 +155,6 @@ impl PageFileMap {
         Arc::clone(&self.shared)
     }
 
-    /// Takes the larger map that the worker has made for a hosted file, if there is one.
-    pub fn switch_to_larger(&mut self) {
-        // No reference into the old map exists, because `self` is borrowed exclusively.
-        self.shared.switch_to_larger(&mut self.mapped);
-    }
-
     /// Lets the kernel read ahead, for a command that scans the file and may wait for the disk.
     pub fn allow_read_ahead(&self) {
         // A failure only costs time.
@@ -246,6 +240,11 @@ impl PageMap for PageFileMap {
     fn refresh(&mut self) {
         // No reference into the old map exists, because `self` is borrowed exclusively.
         self.shared.switch(&mut self.mapped);
+    }
+
+    fn switch_to_larger(&mut self) {
+        // No reference into the old map exists, because `self` is borrowed exclusively.
+        self.shared.switch_to_larger(&mut self.mapped);
     }
 }
 

@@ -11,7 +11,6 @@ use engine::command::{Operation, decode, operation};
 use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::heap::HeapPages;
-use engine::page::map::PageMap;
 use engine::wal::recovered::{RecoveredEntry, RecoveredGroup};
 use engine::wal::recovery::recover;
 
@@ -38,14 +37,15 @@ pub(crate) fn find_record(name: &str, default: &KeyspacePaths) -> Option<Arc<Key
 pub fn members(default: &KeyspacePaths) -> Option<Vec<Member>> {
     let log = read_log(default)?;
     match PageReader::open_newest(&default.page_file, log.state.install) {
-        Some((reader, meta)) => {
-            members_after(Engine::open(CopiedPages::new(&reader, &meta), &meta).ok()?, &log)
-        }
-        None => members_after(Engine::create(HeapPages::new(), default.group.0), &log),
+        Some((reader, meta)) => members_after(
+            Engine::open(Box::new(CopiedPages::new(&reader, &meta)), &meta).ok()?,
+            &log,
+        ),
+        None => members_after(Engine::create(Box::new(HeapPages::new()), default.group.0), &log),
     }
 }
 
-fn members_after<M: PageMap>(mut engine: Engine<M>, log: &RecoveredGroup) -> Option<Vec<Member>> {
+fn members_after(mut engine: Engine, log: &RecoveredGroup) -> Option<Vec<Member>> {
     let index = replay(&mut engine, log, apply_without_keys);
     engine.members().ok().filter(|_| log.state.last.index <= index)
 }
@@ -59,18 +59,22 @@ impl Catalog {
     pub fn read(default: &KeyspacePaths, log: &RecoveredGroup) -> Catalog {
         let checkpoint = PageReader::open_newest(&default.page_file, log.state.install);
         let stored = checkpoint.and_then(|(reader, meta)| {
-            Some(Catalog::after(Engine::open(CopiedPages::new(&reader, &meta), &meta).ok()?, log))
+            Some(Catalog::after(
+                Engine::open(Box::new(CopiedPages::new(&reader, &meta)), &meta).ok()?,
+                log,
+            ))
         });
         let stored = stored.unwrap_or_default();
         if log.state.last.index <= stored.index {
             return stored;
         }
-        let replayed = Catalog::after(Engine::create(HeapPages::new(), default.group.0), log);
+        let replayed =
+            Catalog::after(Engine::create(Box::new(HeapPages::new()), default.group.0), log);
         std::cmp::max_by_key(replayed, stored, |catalog| catalog.index)
     }
 
     /// Applies as much of the log as possible.
-    fn after<M: PageMap>(mut engine: Engine<M>, log: &RecoveredGroup) -> Catalog {
+    fn after(mut engine: Engine, log: &RecoveredGroup) -> Catalog {
         let mut entries = log.entries.iter().filter(|it| engine.applied_index() < it.index);
         let stays_empty = engine.keyspaces().next().is_none()
             && !entries.any(|it| decode(&it.data).is_ok_and(|it| is_creation(&it.1)));
@@ -81,10 +85,10 @@ impl Catalog {
 }
 
 /// Passes the entries that follow the engine's last to `apply`, and returns the index that it reached.
-fn replay<M: PageMap>(
-    engine: &mut Engine<M>,
+fn replay(
+    engine: &mut Engine,
     log: &RecoveredGroup,
-    apply: impl Fn(&mut Engine<M>, &RecoveredEntry) -> bool,
+    apply: impl Fn(&mut Engine, &RecoveredEntry) -> bool,
 ) -> u64 {
     // No member has this ID, so the engine builds no responses.
     engine.respond_only_to(0, u64::MAX);
@@ -99,7 +103,7 @@ fn replay<M: PageMap>(
 }
 
 /// The keys do not affect the catalog, and a long interval's changes to them would take much memory.
-fn apply_without_keys<M: PageMap>(engine: &mut Engine<M>, entry: &RecoveredEntry) -> bool {
+fn apply_without_keys(engine: &mut Engine, entry: &RecoveredEntry) -> bool {
     use Operation::{CompactStep, Compaction, DeleteRange, Put, Txn};
     if let Some(Put | DeleteRange | Txn | Compaction | CompactStep) = operation(&entry.data) {
         engine.skip(entry.index, entry.term);

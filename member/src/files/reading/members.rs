@@ -21,7 +21,7 @@ pub fn recorded_members(paths: &KeyspacePaths) -> Option<Vec<KnownMember>> {
     // Read the checkpoint before the WAL, so that a running member's log reaches at least as far.
     let reader = PageReader::open(&paths.page_file).ok()??;
     if let Some(meta) = reader.newest() {
-        let engine = Engine::open(CopiedPages::new(&reader, &meta), &meta).ok()?;
+        let engine = Engine::open(Box::new(CopiedPages::new(&reader, &meta)), &meta).ok()?;
         for api::Member { id, name, peer_urls, .. } in engine.members().ok()? {
             members.insert(id, KnownMember { id, name, peer_urls });
         }

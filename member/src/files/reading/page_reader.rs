@@ -12,6 +12,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Arc;
 
 use engine::page::map::{
     Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum,
@@ -35,12 +36,12 @@ pub enum Slot {
     Unreadable,
 }
 
-/// An open page file.
-#[derive(Debug)]
+/// An open page file. Clones share its descriptors.
+#[derive(Clone, Debug)]
 pub struct PageReader {
-    file: File,
+    file: Arc<File>,
     /// The staging file of a snapshot from the leader, whose pages may not be in `file` yet.
-    staging: Option<File>,
+    staging: Option<Arc<File>>,
 }
 
 impl PageReader {
@@ -50,7 +51,7 @@ impl PageReader {
     /// Fails if the file exists but cannot be opened.
     pub fn open(path: &Path) -> Result<Option<PageReader>, ReadError> {
         match File::open(path) {
-            Ok(file) => Ok(Some(PageReader { file, staging: None })),
+            Ok(file) => Ok(Some(PageReader { file: Arc::new(file), staging: None })),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(ReadError::Unreadable(path.to_path_buf(), error)),
         }
@@ -73,7 +74,7 @@ impl PageReader {
             offset.is_some_and(|offset| staging.read_exact_at(bytes, offset).is_ok())
         };
         let meta = Manifest::decode(install, &mut read)?.meta();
-        self.staging = Some(staging);
+        self.staging = Some(Arc::new(staging));
         Some(meta)
     }
 
@@ -141,31 +142,23 @@ impl PageReader {
 
 /// The pages of one checkpoint, each copied into memory on first use.
 #[derive(Debug)]
-pub struct CopiedPages<'a> {
-    reader: &'a PageReader,
+pub struct CopiedPages {
+    reader: PageReader,
     /// Indexed by the number of the first page.
     copies: Vec<OnceCell<(Checksum, Box<[u8]>)>>,
     copied_bytes: Cell<usize>,
 }
 
-impl<'a> CopiedPages<'a> {
+impl CopiedPages {
     /// Starts with no page of the checkpoint `meta` in memory.
-    pub fn new(reader: &'a PageReader, meta: &Meta) -> CopiedPages<'a> {
+    pub fn new(reader: &PageReader, meta: &Meta) -> CopiedPages {
         let pages = usize::try_from(meta.page_count).expect("checked against PAGES_MAX");
         let copies = std::iter::repeat_with(OnceCell::new).take(pages).collect();
-        CopiedPages { reader, copies, copied_bytes: Cell::new(0) }
-    }
-
-    /// Drops all copies if they exceed `TRIM_SIZE_BYTES`. They are read again on demand.
-    pub fn trim(&mut self) {
-        if TRIM_SIZE_BYTES < self.copied_bytes.get() {
-            self.copies.iter_mut().for_each(|copy| drop(copy.take()));
-            self.copied_bytes.set(0);
-        }
+        CopiedPages { reader: reader.clone(), copies, copied_bytes: Cell::new(0) }
     }
 }
 
-impl PageMap for CopiedPages<'_> {
+impl PageMap for CopiedPages {
     fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError> {
         let slot = usize::try_from(first.0).ok().and_then(|first| self.copies.get(first));
         let Some(slot) = slot else {
@@ -192,7 +185,14 @@ impl PageMap for CopiedPages<'_> {
     ) -> Result<Vec<u8>, PageError> {
         self.reader.pages(first, count, expected).map(Vec::from)
     }
+
+    fn trim(&mut self) {
+        if TRIM_SIZE_BYTES < self.copied_bytes.get() {
+            self.copies.iter_mut().for_each(|copy| drop(copy.take()));
+            self.copied_bytes.set(0);
+        }
+    }
 }
 
-/// The amount of copied data above which [`CopiedPages::trim`] drops it.
+/// The amount of copied data above which [`PageMap::trim`] drops it.
 const TRIM_SIZE_BYTES: usize = 128 << 20;

@@ -23,7 +23,7 @@ use engine::mvcc::read::history::{EventSink, HistoryProgress, SinkState};
 use engine::mvcc::read::spill::SpillPort;
 use engine::mvcc::read::versions_read::VersionsRead;
 use engine::mvcc::version::Position;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 
 use super::record::{self, RevisionKey};
 use super::{Plan, Writer, users};
@@ -91,16 +91,13 @@ impl Export {
     ///
     /// # Errors
     /// A page with leases cannot be read.
-    pub fn new<M: PageMap>(engine: &Engine<M>) -> Result<Export, PageError> {
+    pub fn new(engine: &Engine) -> Result<Export, PageError> {
         Export::with_window(engine, WINDOW_SIZE_BYTES)
     }
 
     /// As [`Export::new`], with this much memory for putting the keys in the order of their
     /// revisions.
-    pub fn with_window<M: PageMap>(
-        engine: &Engine<M>,
-        window_size_bytes: usize,
-    ) -> Result<Export, PageError> {
+    pub fn with_window(engine: &Engine, window_size_bytes: usize) -> Result<Export, PageError> {
         let metadata = Metadata {
             leases: engine.leases()?,
             auth: engine.auth().clone(),
@@ -143,9 +140,9 @@ impl Export {
     ///
     /// # Errors
     /// Outer: a page cannot be read yet. Inner: the revision was compacted and removed.
-    pub fn step<M: PageMap>(
+    pub fn step(
         &mut self,
-        engine: &Engine<M>,
+        engine: &Engine,
         budget: &mut WorkBudget,
     ) -> Result<Result<Option<Piece>, Reject>, PageError> {
         loop {
@@ -175,9 +172,9 @@ impl Export {
     /// If the revision has no put or deletion, a deletion without a key is written instead, because
     /// etcd's tools read the store's revision from the last record. If the store has dropped the revision's
     /// events, its puts come from the versions, and its deletions are missing.
-    fn write_keys<M: PageMap>(
+    fn write_keys(
         &mut self,
-        engine: &Engine<M>,
+        engine: &Engine,
         budget: &mut WorkBudget,
     ) -> Result<Result<bool, Reject>, PageError> {
         let (revision, has_events) = (self.versions.revision(), self.metadata.has_events);

@@ -13,15 +13,15 @@ use super::*;
 
 const KEYS: i64 = 600;
 
-pub(super) fn apply(engine: &mut Engine<HeapPages>, command: &Command<'_>) {
+pub(super) fn apply(engine: &mut Engine, command: &Command<'_>) {
     let mut entry = Vec::new();
     engine::command::encode(command, ProposalId::default(), &mut entry);
     let index = engine.applied_index() + 1;
     engine.apply(index, 1, &entry, &mut WorkBudget::unlimited(), None).unwrap();
 }
 
-pub(super) fn empty_store(range_tombstone_keys_min: u32) -> Engine<HeapPages> {
-    let mut engine = Engine::create(HeapPages::new(), 1);
+pub(super) fn empty_store(range_tombstone_keys_min: u32) -> Engine {
+    let mut engine = Engine::create(Box::new(HeapPages::new()), 1);
     let genesis = Command::Genesis {
         page_size_bytes: PAGE_SIZE_BYTES as u32,
         value_inline_bytes_max: 1_024,
@@ -35,11 +35,11 @@ pub(super) fn empty_store(range_tombstone_keys_min: u32) -> Engine<HeapPages> {
 }
 
 /// Evicts pages and fetches those that were requested. Returns their number.
-pub(super) fn fetch_pages(engine: &mut Engine<HeapPages>) -> u64 {
+pub(super) fn fetch_pages(engine: &mut Engine) -> u64 {
     let (store, mut pages) = (engine.store_mut(), 0);
     while store.pager_mut().evict() {}
     while let Some((fetch, _)) = store.pager_mut().start_fetch(0) {
-        let is_read = store.map().fetch(fetch.first, fetch.count);
+        let is_read = store.heap().fetch(fetch.first, fetch.count);
         store.pager_mut().on_fetched(fetch, is_read);
         pages += u64::from(fetch.count);
     }
@@ -61,18 +61,18 @@ fn pages_after_deletion(range_tombstone_keys_min: u32) -> HeapPages {
     pages
 }
 
-fn open(pages: HeapPages) -> Engine<HeapPages> {
+fn open(pages: HeapPages) -> Engine {
     let [slot_0, slot_1] = pages.meta_slots();
-    Engine::open(pages, &choose_meta(&slot_0, &slot_1).unwrap().unwrap()).unwrap()
+    Engine::open(Box::new(pages), &choose_meta(&slot_0, &slot_1).unwrap().unwrap()).unwrap()
 }
 
-fn flip(engine: &mut Engine<HeapPages>, page: PageNumber) {
-    engine.store_mut().map_mut().page_mut(page)[2_000] ^= 1;
+fn flip(engine: &mut Engine, page: PageNumber) {
+    engine.store_mut().heap_mut().page_mut(page)[2_000] ^= 1;
 }
 
 /// Runs an export, repairing each corrupt page that it hits. Returns the file and the number of
 /// repairs.
-fn export(engine: &mut Engine<HeapPages>, mut export: Export, units: u32) -> (Vec<u8>, usize) {
+fn export(engine: &mut Engine, mut export: Export, units: u32) -> (Vec<u8>, usize) {
     let (mut file, mut repaired) = (Vec::new(), 0);
     while !export.is_finished() {
         match export.step(engine, &mut WorkBudget::new(units)) {
@@ -132,7 +132,7 @@ fn repairing_pages_during_an_export_does_not_change_the_file() {
 #[test]
 fn a_cold_store_that_is_written_to_gives_the_same_file_through_a_small_window() {
     let mut engine = open(pages_after_deletion(100));
-    let put = |engine: &mut Engine<HeapPages>, number: usize| {
+    let put = |engine: &mut Engine, number: usize| {
         let key = format!("k{:04}", number * 37 % 400);
         let value = vec![number as u8; [0, 127, 128, 5_000, 17_000][number % 5]];
         let put = PutRequest { key: key.as_bytes(), value: &value, ..PutRequest::default() };
@@ -144,16 +144,16 @@ fn a_cold_store_that_is_written_to_gives_the_same_file_through_a_small_window() 
     let (intact, _) = export(&mut engine, started, 1_000);
 
     let plan = engine.end_interval();
-    engine.store_mut().map_mut().write_plan(&plan);
+    engine.store_mut().heap_mut().write_plan(&plan);
     engine.checkpoint_durable(plan.interval);
     engine.store_mut().pager_mut().set_capacity(32);
     let (mut file, mut misses) = (Vec::new(), 0);
     while !paged.is_finished() {
         fetch_pages(&mut engine);
-        engine.store().map().take_faults();
+        engine.store().heap().take_faults();
         let pager = engine.store().pager();
         let piece = pager.without_blocking(|| paged.step(&engine, &mut WorkBudget::new(50)));
-        assert_eq!(engine.store().map().take_faults(), []);
+        assert_eq!(engine.store().heap().take_faults(), []);
         assert!(paged.window_size_bytes() <= 3_500);
         match piece {
             Ok(piece) => file.extend(piece.unwrap().into_iter().flat_map(|piece| piece.bytes)),
@@ -167,10 +167,7 @@ fn a_cold_store_that_is_written_to_gives_the_same_file_through_a_small_window() 
     assert!(file == intact);
 }
 
-fn remove_while(
-    engine: &mut Engine<HeapPages>,
-    may_step: impl Fn(&Engine<HeapPages>) -> bool,
-) -> usize {
+fn remove_while(engine: &mut Engine, may_step: impl Fn(&Engine) -> bool) -> usize {
     let mut steps = 0;
     while let Some(mark) = engine.compact_pending().filter(|_| may_step(engine)) {
         apply(engine, &Command::CompactStep { mark_main: mark.main, mark_sub: mark.sub });
@@ -181,7 +178,7 @@ fn remove_while(
 
 #[test]
 fn compactions_do_not_change_the_file_until_their_removal_reaches_its_revision() {
-    let write = |engine: &mut Engine<HeapPages>, count: usize| {
+    let write = |engine: &mut Engine, count: usize| {
         for number in 0..count {
             let key = format!("k{:04}", number * number % 301);
             let value = vec![number as u8; [900, 700, 5_000][number % 3]];

@@ -3,7 +3,6 @@
 
 use api::{ClusterVersion, Command, PutRequest};
 use engine::mvcc::read::spill::{SpillJob, SpillResult};
-use engine::page::heap::HeapPages;
 use engine::page::map::PAGE_SIZE_BYTES;
 
 use super::tests::{apply, empty_store, fetch_pages};
@@ -12,7 +11,7 @@ use super::*;
 const WINDOW_BYTES: usize = 16_000;
 
 /// Puts `keys` keys in no particular order.
-fn write(engine: &mut Engine<HeapPages>, keys: usize, value_sizes: &[usize]) {
+fn write(engine: &mut Engine, keys: usize, value_sizes: &[usize]) {
     for number in 0..keys {
         let key = format!("{:040}", number * 1_231 % keys);
         let value = vec![number as u8; value_sizes[number % value_sizes.len()]];
@@ -22,7 +21,7 @@ fn write(engine: &mut Engine<HeapPages>, keys: usize, value_sizes: &[usize]) {
     checkpoint(engine);
 }
 
-fn repack(engine: &mut Engine<HeapPages>) {
+fn repack(engine: &mut Engine) {
     apply(engine, &Command::ClusterUpgrade(ClusterVersion::V8));
     let mut from = Vec::new();
     while engine.needs_repack() {
@@ -34,9 +33,9 @@ fn repack(engine: &mut Engine<HeapPages>) {
     checkpoint(engine);
 }
 
-fn checkpoint(engine: &mut Engine<HeapPages>) {
+fn checkpoint(engine: &mut Engine) {
     let plan = engine.end_interval();
-    engine.store_mut().map_mut().write_plan(&plan);
+    engine.store_mut().heap_mut().write_plan(&plan);
     engine.checkpoint_durable(plan.interval);
 }
 
@@ -51,11 +50,11 @@ struct Run {
 
 /// Exports a cold store, with 64 resident pages. `disk` gets each job with its number.
 fn run(
-    engine: &mut Engine<HeapPages>,
+    engine: &mut Engine,
     mut export: Export,
     disk: impl Fn(usize, SpillJob, &mut Vec<u8>) -> SpillResult,
 ) -> Run {
-    engine.store_mut().map_mut().evict_all();
+    engine.store_mut().heap_mut().evict_all();
     engine.store_mut().pager_mut().set_capacity(0);
     fetch_pages(engine);
     engine.store_mut().pager_mut().set_capacity(64);
@@ -141,7 +140,7 @@ fn values_that_are_repacked_and_replaced_after_the_scan_are_still_found() {
 fn no_fault_of_the_spill_file_changes_the_backup() {
     let engine = &mut empty_store(0);
     write(engine, 60, &[0, 100, 600, 2_000]);
-    let start = |engine: &Engine<HeapPages>| Export::with_window(engine, 1_000).unwrap();
+    let start = |engine: &Engine| Export::with_window(engine, 1_000).unwrap();
     let export = start(engine);
     let intact = run(engine, export, healthy);
     let faults: [fn(SpillJob, &mut Vec<u8>) -> SpillResult; 3] = [

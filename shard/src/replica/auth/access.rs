@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use engine::auth::{Auth, Interval};
 use engine::command;
 use engine::engine::Engine;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 
 use crate::call::{AuthCall, Call, Credentials, InsightCall, KeyspaceCall};
 use crate::replica::context::Context;
@@ -53,8 +53,8 @@ impl Identity {
 /// Adds the caller's name to an encoded command, if authentication is on. A caller that is no user is
 /// refused.
 #[inline]
-pub(crate) fn with_caller<M: PageMap>(
-    cx: &Context<M>,
+pub(crate) fn with_caller(
+    cx: &Context,
     command: BytesMut,
     identity: &Identity,
 ) -> Result<BytesMut, Reject> {
@@ -78,17 +78,17 @@ pub(crate) fn with_caller<M: PageMap>(
 
 /// Whether the current rules apply to the caller.
 #[inline]
-fn is_restricted<M: PageMap>(cx: &Context<M>, identity: &Identity) -> bool {
+fn is_restricted(cx: &Context, identity: &Identity) -> bool {
     cx.rules().is_enabled() && *identity != Identity::Member
 }
 
 /// Whether the caller has a name, as from a certificate, but is no user.
-pub(super) fn is_stranger<M: PageMap>(cx: &Context<M>, identity: &Identity) -> bool {
+pub(super) fn is_stranger(cx: &Context, identity: &Identity) -> bool {
     identity.user().is_some_and(|name| !cx.rules().users().contains_key(&**name))
 }
 
 /// Whether [`authorize`] refuses any call in the store's current state.
-pub(crate) fn may_refuse<M: PageMap>(cx: &Context<M>) -> bool {
+pub(crate) fn may_refuse(cx: &Context) -> bool {
     cx.rules().is_enabled()
         || cx.engine.is_importing()
         || cx.engine.is_standby()
@@ -97,8 +97,8 @@ pub(crate) fn may_refuse<M: PageMap>(cx: &Context<M>) -> bool {
 
 /// Checks a call against the current rules. Checking a lease reads its keys, and so may fail on a
 /// page that is corrupt or not in memory. It never waits for the disk.
-pub(crate) fn authorize<M: PageMap>(
-    cx: &Context<M>,
+pub(crate) fn authorize(
+    cx: &Context,
     identity: &Identity,
     call: &Call,
 ) -> Result<Result<(), Reject>, PageError> {
@@ -193,11 +193,7 @@ fn needs_contents(call: &Call) -> bool {
 /// Why a standby does not serve a call. Writes are refused when they are applied.
 #[cold]
 #[inline(never)]
-fn standby_reject<M: PageMap>(
-    engine: &Engine<M>,
-    identity: &Identity,
-    call: &Call,
-) -> Option<Reject> {
+fn standby_reject(engine: &Engine, identity: &Identity, call: &Call) -> Option<Reject> {
     let has_base = engine.standby().is_some_and(|standby| standby.has_base);
     match call {
         Call::LeaseKeepAlive { .. } => Some(Reject::Standby),
@@ -211,8 +207,8 @@ fn standby_reject<M: PageMap>(
 
 /// Checks that the caller may read a key or a range of keys.
 #[cold]
-pub(crate) fn authorize_range<M: PageMap>(
-    cx: &Context<M>,
+pub(crate) fn authorize_range(
+    cx: &Context,
     identity: &Identity,
     range: (&[u8], &[u8]),
 ) -> Result<(), Reject> {
@@ -221,10 +217,7 @@ pub(crate) fn authorize_range<M: PageMap>(
 }
 
 /// The keys that the caller may read.
-pub(crate) fn readable<M: PageMap>(
-    cx: &Context<M>,
-    identity: &Identity,
-) -> Result<Vec<Interval>, Reject> {
+pub(crate) fn readable(cx: &Context, identity: &Identity) -> Result<Vec<Interval>, Reject> {
     match is_restricted(cx, identity) {
         true => cx.rules().readable(identity.caller().as_ref()),
         false => Ok(vec![Interval::default()]),
@@ -232,14 +225,14 @@ pub(crate) fn readable<M: PageMap>(
 }
 
 /// Whether the caller may do everything.
-pub(crate) fn is_root<M: PageMap>(cx: &Context<M>, identity: &Identity) -> bool {
+pub(crate) fn is_root(cx: &Context, identity: &Identity) -> bool {
     !is_restricted(cx, identity) || cx.rules().check_root(identity.caller().as_ref()).is_ok()
 }
 
 /// Checks that the caller may run an encoded read-only transaction.
 #[cold]
-pub(crate) fn authorize_txn<M: PageMap>(
-    cx: &Context<M>,
+pub(crate) fn authorize_txn(
+    cx: &Context,
     identity: &Identity,
     command: &[u8],
 ) -> Result<(), Reject> {
@@ -249,8 +242,8 @@ pub(crate) fn authorize_txn<M: PageMap>(
 
 /// Checks that the caller may read the keys of all leases. The check goes on after a missing page,
 /// so that the next attempt finds many more.
-fn authorize_all_leases<M: PageMap>(
-    engine: &Engine<M>,
+fn authorize_all_leases(
+    engine: &Engine,
     caller: Option<&Caller<'_>>,
 ) -> Result<Result<(), Reject>, PageError> {
     let mut errors: Vec<PageError> = Vec::new();

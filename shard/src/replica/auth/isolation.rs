@@ -12,7 +12,6 @@ use engine::auth::ROOT;
 use engine::command;
 use engine::command::import::{Batch, Finish, Record, begin_batch};
 use engine::engine::Engine;
-use engine::page::map::PageMap;
 use net::etcd::proto::corestonepb::keyspace_status_response::RootPassword;
 
 use crate::config::Config;
@@ -26,10 +25,7 @@ fn cluster_hash(config: &Config) -> Option<&str> {
 
 /// What the store gets for an inherited password. The group's own version decides, so that each of its
 /// members can check the password.
-pub(crate) fn hash_to_store<'c, M: PageMap>(
-    config: &'c Config,
-    engine: &Engine<M>,
-) -> Option<&'c str> {
+pub(crate) fn hash_to_store<'c>(config: &'c Config, engine: &Engine) -> Option<&'c str> {
     let is_hidden = ClusterVersion::V7 <= engine.cluster_version();
     cluster_hash(config)
         .map(|hash| if is_hidden && !hash.is_empty() { INHERITED_HASH } else { hash })
@@ -42,7 +38,7 @@ pub(super) fn hash_to_compare(config: &Config, name: &str, stored: String) -> St
 }
 
 /// Where root's password comes from.
-pub(crate) fn root_password<M: PageMap>(cx: &Context<M>) -> RootPassword {
+pub(crate) fn root_password(cx: &Context) -> RootPassword {
     let inherited = cluster_hash(&cx.config).filter(|hash| !hash.is_empty());
     match cx.rules().users().get(ROOT).map(|root| root.password_hash.as_str()) {
         Some(INHERITED_HASH) if inherited.is_some() => RootPassword::Inherited,
@@ -55,9 +51,9 @@ pub(crate) fn root_password<M: PageMap>(cx: &Context<M>) -> RootPassword {
 /// If `entry` ends the restore of a backup that has the cluster's hash, returns it without that.
 #[cold]
 #[inline(never)]
-pub(crate) fn without_cluster_hash<M: PageMap>(
+pub(crate) fn without_cluster_hash(
     config: &Config,
-    engine: &Engine<M>,
+    engine: &Engine,
     entry: &[u8],
 ) -> Option<BytesMut> {
     let hash = cluster_hash(config)?;
@@ -75,7 +71,7 @@ pub(crate) fn without_cluster_hash<M: PageMap>(
 /// The number by which a signed token names this group as its issuer. A group's ID can recur in a
 /// rebuilt cluster, and its store's random identity cannot. The default keyspace's tokens outlive a
 /// restore, as etcd's do.
-pub(super) fn issuer<M: PageMap>(config: &Config, engine: &Engine<M>) -> u64 {
+pub(super) fn issuer(config: &Config, engine: &Engine) -> u64 {
     let identity = if config.follows_default() { engine.history_ids().identity } else { 0 };
     config.group ^ identity
 }

@@ -37,7 +37,6 @@ use access::{Identity, is_current_password, is_stranger};
 use api::{Access, Reject, Response};
 use engine::auth::ROOT;
 use engine::engine::Engine;
-use engine::page::map::PageMap;
 use held::{Awaited, Due, HeldCalls};
 use open_keyspace::OpenKeyspace;
 use passwords::{LoginFor, Passwords};
@@ -127,9 +126,9 @@ impl Authenticator {
 
     /// Authenticates a new call, unless an earlier call of its stream is still held.
     #[inline]
-    pub fn admit<M: PageMap>(
+    pub fn admit(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         reads: &ReadQueue,
         origin: Origin,
         claim: Claim,
@@ -146,32 +145,27 @@ impl Authenticator {
 
     /// Takes the held calls whose tokens are known by now, or whose deadlines have passed.
     /// No call waits for an entry while this member is behind.
-    pub fn take_due<M: PageMap>(&mut self, cx: &Context<M>) -> Vec<Due> {
+    pub fn take_due(&mut self, cx: &Context) -> Vec<Due> {
         let applied_index = if cx.lag.is_behind() { u64::MAX } else { cx.engine.applied_index() };
         self.held.take_due(applied_index, &self.signed, cx.step.now_us())
     }
 
     /// Keeps the writes of clients that have left from being proposed, and their logins from being checked.
-    pub fn withdraw<M: PageMap>(&mut self, cx: &mut Context<M>, gone: &Canceled) {
+    pub fn withdraw(&mut self, cx: &mut Context, gone: &Canceled) {
         self.held.withdraw(gone);
         self.passwords.withdraw(cx, gone);
     }
 
-    pub fn resume<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        reads: &ReadQueue,
-        due: Due,
-    ) -> Admission {
+    pub fn resume(&mut self, cx: &mut Context, reads: &ReadQueue, due: Due) -> Admission {
         match due.is_ready {
             true => self.authenticate(cx, reads, due.origin, due.claim, due.call),
             false => Admission::Refused(due.call, Reject::InvalidAuthToken),
         }
     }
 
-    fn authenticate<M: PageMap>(
+    fn authenticate(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         reads: &ReadQueue,
         origin: Origin,
         claim: Claim,
@@ -242,9 +236,9 @@ impl Authenticator {
         Admission::Admitted(call, identity)
     }
 
-    fn hold<M: PageMap>(
+    fn hold(
         &mut self,
-        cx: &Context<M>,
+        cx: &Context,
         awaited: Awaited,
         origin: Origin,
         claim: Claim,
@@ -267,9 +261,9 @@ impl Authenticator {
     }
 
     /// Adds a user or changes a password.
-    pub fn set_password<M: PageMap>(
+    pub fn set_password(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         writes: &mut Writes,
         origin: Origin,
         call: AuthCall,
@@ -278,9 +272,9 @@ impl Authenticator {
         self.passwords.begin_change(cx, writes, origin, call, identity);
     }
 
-    pub fn on_password<M: PageMap>(
+    pub fn on_password(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         writes: &mut Writes,
         number: u64,
         outcome: PasswordOutcome,
@@ -289,23 +283,18 @@ impl Authenticator {
     }
 
     /// The proposal of a login key was applied or lost.
-    pub fn release_logins<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    pub fn release_logins(&mut self, cx: &mut Context) {
         self.passwords.release_logins(cx);
     }
 
-    pub fn on_token<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        number: u64,
-        outcome: TokenOutcome,
-    ) {
+    pub fn on_token(&mut self, cx: &mut Context, number: u64, outcome: TokenOutcome) {
         self.signed.on_done(cx, number, outcome);
     }
 
     /// An entry changed users or roles, or issued a token.
     #[cold]
     #[inline(never)]
-    pub fn on_rules_changed<M: PageMap>(&mut self, cx: &mut Context<M>, response: &Response) {
+    pub fn on_rules_changed(&mut self, cx: &mut Context, response: &Response) {
         // Followers must not go on serving by the old rules, so the commit notice is not held back.
         cx.raft.broadcast_commit();
         cx.step.run_again();
@@ -329,12 +318,7 @@ impl Authenticator {
     }
 
     /// Serves a read of users or roles, or begins a login. `None` means that the response comes later.
-    pub fn read<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        origin: Origin,
-        call: AuthCall,
-    ) -> Option<Outcome> {
+    pub fn read(&mut self, cx: &mut Context, origin: Origin, call: AuthCall) -> Option<Outcome> {
         let (revision, auth) = (cx.engine.revision(), cx.engine.auth());
         let names = |names: Vec<String>| AuthResponse::Names { revision, names };
         let response = match call {
@@ -382,6 +366,6 @@ impl Authenticator {
 }
 
 /// Whether the entry at `index`, which would issue an unknown token, may be applied here soon.
-fn may_be_applied_soon<M: PageMap>(raft: &RaftNode, engine: &Engine<M>, index: u64) -> bool {
+fn may_be_applied_soon(raft: &RaftNode, engine: &Engine, index: u64) -> bool {
     engine.applied_index() < index && index <= raft.commit().0 + TOKEN_ENTRIES_AHEAD_MAX
 }

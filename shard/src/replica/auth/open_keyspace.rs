@@ -8,8 +8,6 @@
 //! Invariant: the warning is logged once each time this situation arises, and once after each
 //! restart while it lasts.
 
-use engine::page::map::PageMap;
-
 use crate::call::Message;
 use crate::config::DEFAULT_OWNER;
 use crate::effect::Effects;
@@ -34,7 +32,7 @@ impl OpenKeyspace {
 
     /// The default keyspace announces its setting, and the others compare it with their own.
     #[inline]
-    pub fn check<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
+    pub fn check(&mut self, cx: &mut Context, fx: &mut Effects) {
         let is_alone = cx.config.keyspaces.len() < 2 && cx.config.hosted.is_none();
         if is_alone || cx.stage() != Stage::Serving {
             return;

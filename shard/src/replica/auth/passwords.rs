@@ -9,7 +9,6 @@ use api::{
     AuthChange, Charge, ClusterVersion, Command, LoginKey, LoginProof, Reject, tree_entry_bytes,
 };
 use engine::command;
-use engine::page::map::PageMap;
 
 use super::access::{Identity, is_current_password};
 use super::hash_queue::{Attempt, HashQueue, Job};
@@ -81,16 +80,16 @@ impl Passwords {
     }
 
     /// Ends the calls of clients that have left.
-    pub fn withdraw<M: PageMap>(&mut self, cx: &mut Context<M>, gone: &Canceled) {
+    pub fn withdraw(&mut self, cx: &mut Context, gone: &Canceled) {
         for waiter in self.queue.withdraw(|waiter| gone.has(waiter.origin)) {
             cx.fail(waiter.origin, Unavailable::Canceled);
         }
     }
 
     /// Hashes the password of a new user, or a user's new password.
-    pub fn begin_change<M: PageMap>(
+    pub fn begin_change(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         writes: &mut Writes,
         origin: Origin,
         call: AuthCall,
@@ -138,9 +137,9 @@ impl Passwords {
     }
 
     /// Compares the password that a user gave with its hash.
-    pub fn begin_login<M: PageMap>(
+    pub fn begin_login(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         origin: Origin,
         name: String,
         password: String,
@@ -184,9 +183,9 @@ impl Passwords {
     }
 
     /// Continues the calls whose job has finished.
-    pub fn on_done<M: PageMap>(
+    pub fn on_done(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         writes: &mut Writes,
         signed: &mut SignedTokens,
         number: u64,
@@ -246,7 +245,7 @@ impl Passwords {
     }
 
     /// Responds to the logins that have waited for a login key, with or without one.
-    pub fn release_logins<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    pub fn release_logins(&mut self, cx: &mut Context) {
         for (origin, attempt, _) in std::mem::take(&mut self.keyless) {
             cx.respond(origin, login_outcome(cx, &attempt, true));
         }
@@ -254,7 +253,7 @@ impl Passwords {
 }
 
 /// A connection whose password matched is logged in, unless that has been changed since.
-fn login_outcome<M: PageMap>(cx: &Context<M>, attempt: &Attempt, wants_proof: bool) -> Outcome {
+fn login_outcome(cx: &Context, attempt: &Attempt, wants_proof: bool) -> Outcome {
     let Attempt { name, password_hash, .. } = attempt;
     if !is_current_password(cx.rules(), name, password_hash) {
         return Outcome::Refused(Reject::AuthFailed);
@@ -267,8 +266,8 @@ fn login_outcome<M: PageMap>(cx: &Context<M>, attempt: &Attempt, wants_proof: bo
     })
 }
 
-fn propose<M: PageMap>(
-    cx: &mut Context<M>,
+fn propose(
+    cx: &mut Context,
     writes: &mut Writes,
     origin: Origin,
     change: AuthChange<'_>,

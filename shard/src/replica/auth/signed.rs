@@ -20,7 +20,6 @@ use std::sync::Arc;
 
 use api::keyspace::HostedId;
 use api::{Charge, MemoryBudget, Reject, Response, tree_entry_bytes};
-use engine::page::map::PageMap;
 
 use super::access::{Identity, is_current_password};
 use super::isolation::issuer;
@@ -219,9 +218,9 @@ impl SignedTokens {
     }
 
     /// Issues a token to a user whose password matched `password_hash`.
-    pub fn begin_signature<M: PageMap>(
+    pub fn begin_signature(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         origin: Origin,
         name: String,
         password_hash: &str,
@@ -250,7 +249,7 @@ impl SignedTokens {
     }
 
     /// Takes the result of a job.
-    pub fn on_done<M: PageMap>(&mut self, cx: &mut Context<M>, number: u64, outcome: TokenOutcome) {
+    pub fn on_done(&mut self, cx: &mut Context, number: u64, outcome: TokenOutcome) {
         match (self.waiting.remove(&number).expect("a job finishes once").0, outcome) {
             (Waiting::Signature { origin, name, revision }, TokenOutcome::Signed(token)) => {
                 cx.respond(

@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use api::{AlarmType, ClusterVersion};
-use engine::page::map::{Checksum, PageMap, checksum};
+use engine::page::map::{Checksum, checksum};
 use net::peer::PeerMessage;
 use raft::{EntryId, Index, ReplicaId, Term};
 use serde_json::json;
@@ -144,9 +144,9 @@ impl Comparison {
     /// Another member reported a checkpoint. Its addition need not be applied here yet.
     #[cold]
     #[inline(never)]
-    pub fn on_checkpoint<M: PageMap>(
+    pub fn on_checkpoint(
         &mut self,
-        cx: &Context<M>,
+        cx: &Context,
         member: u64,
         last: EntryId,
         checksum: Checksum,
@@ -157,14 +157,14 @@ impl Comparison {
 
     /// Whether there is a new checkpoint to announce, or a difference to act on.
     #[inline]
-    pub fn is_due<M: PageMap>(&self, cx: &Context<M>) -> bool {
+    pub fn is_due(&self, cx: &Context) -> bool {
         let has_difference =
             !self.differing.is_empty() || self.dispute.is_some() || self.outvoted_by.is_some();
         has_difference || self.unannounced(cx).is_some()
     }
 
     #[inline]
-    fn unannounced<'a, M: PageMap>(&self, cx: &'a Context<M>) -> Option<(EntryId, &'a [u8])> {
+    fn unannounced<'a>(&self, cx: &'a Context) -> Option<(EntryId, &'a [u8])> {
         let (id, _, meta) = cx.durable.newest()?;
         let last = EntryId { index: Index(id.index), term: Term(id.term) };
         (last != self.announced.last).then_some((last, meta))
@@ -173,9 +173,9 @@ impl Comparison {
     /// Announces a new checkpoint. Returns the majority that outvoted this member, if it must re-seed.
     #[cold]
     #[inline(never)]
-    pub fn announce_newest<M: PageMap>(
+    pub fn announce_newest(
         &mut self,
-        cx: &Context<M>,
+        cx: &Context,
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) -> Option<Vec<u64>> {
@@ -192,12 +192,7 @@ impl Comparison {
     /// Ends an overdue dispute. On the leader, raises the alarm for members that cannot re-seed.
     #[cold]
     #[inline(never)]
-    pub fn raise_alarms<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        proposals: &mut Proposals,
-        fx: &mut Effects,
-    ) {
+    pub fn raise_alarms(&mut self, cx: &mut Context, proposals: &mut Proposals, fx: &mut Effects) {
         if let Some(dispute) =
             self.dispute.take_if(|dispute| dispute.deadline_us <= cx.step.now_us())
         {
@@ -212,7 +207,7 @@ impl Comparison {
         }
     }
 
-    fn compare<M: PageMap>(&mut self, cx: &Context<M>, member: u64, sum: Sum, fx: &mut Effects) {
+    fn compare(&mut self, cx: &Context, member: u64, sum: Sum, fx: &mut Effects) {
         let index = sum.last.index;
         self.add(member, sum);
         let wait_us = match self.verdict_at(sum.last, &cx.raft.configuration().voters) {
@@ -232,9 +227,9 @@ impl Comparison {
         }
     }
 
-    fn on_majority<M: PageMap>(
+    fn on_majority(
         &mut self,
-        cx: &Context<M>,
+        cx: &Context,
         index: Index,
         agreeing: Vec<u64>,
         differing: Vec<u64>,
@@ -273,7 +268,7 @@ impl Comparison {
     }
 
     /// Whether the initial corruption check keeps this member from serving yet.
-    pub fn delays_start<M: PageMap>(&self, cx: &Context<M>) -> bool {
+    pub fn delays_start(&self, cx: &Context) -> bool {
         let is_in_doubt =
             self.outvoted_by.is_some() || self.dispute.is_some_and(|dispute| dispute.is_own);
         let is_awaited = |id: u64| cx.members.contains(id) && !self.sums.contains_key(&id);

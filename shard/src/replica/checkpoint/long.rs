@@ -11,7 +11,7 @@
 use api::ClusterVersion;
 use engine::engine::Engine;
 use engine::limits::LONG_INTERVAL_PAGES_FACTOR;
-use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
+use engine::page::map::PAGE_SIZE_BYTES;
 
 use crate::effect::{Effect, Effects};
 use crate::replica::context::Context;
@@ -36,7 +36,7 @@ pub(crate) struct Extension {
 impl Extension {
     /// The unwritten pages of one interval that the reserve covers.
     #[inline]
-    pub fn covered_bytes<M: PageMap>(&self, engine: &Engine<M>) -> u64 {
+    pub fn covered_bytes(&self, engine: &Engine) -> u64 {
         let size_bytes = self.size_bytes.min(self.requested_bytes.unwrap_or(u64::MAX));
         engine.usual_interval_pages() * PAGE_BYTES + size_bytes / COVERED_INTERVALS
     }
@@ -62,7 +62,7 @@ impl Extension {
 }
 
 /// Whether an interval that began at `began_us` has changed pages quickly enough to be long.
-pub(super) fn is_quick<M: PageMap>(cx: &Context<M>, began_us: u64) -> bool {
+pub(super) fn is_quick(cx: &Context, began_us: u64) -> bool {
     let age_us = cx.step.now_us() - began_us;
     age_us * cx.engine.usual_interval_pages()
         <= USUAL_PAGES_US_MAX * cx.engine.store().dirty_pages()
@@ -70,7 +70,7 @@ pub(super) fn is_quick<M: PageMap>(cx: &Context<M>, began_us: u64) -> bool {
 
 /// Doubles what the reserve covers, shortly before the interval needs it.
 #[inline]
-pub(super) fn extend_reserve<M: PageMap>(cx: &mut Context<M>, began_us: u64, fx: &mut Effects) {
+pub(super) fn extend_reserve(cx: &mut Context, began_us: u64, fx: &mut Effects) {
     let (engine, covered_bytes) = (&cx.engine, cx.extension.covered_bytes(&cx.engine));
     if engine.store().dirty_pages() * PAGE_BYTES < covered_bytes / 4 * 3 {
         return;
@@ -89,13 +89,13 @@ pub(super) fn extend_reserve<M: PageMap>(cx: &mut Context<M>, began_us: u64, fx:
 }
 
 /// Whether an interval that ended with `pages` pages had clearly more than the usual ones.
-pub(super) fn is_long<M: PageMap>(engine: &Engine<M>, pages: u64) -> bool {
+pub(super) fn is_long(engine: &Engine, pages: u64) -> bool {
     let usual = engine.usual_interval_pages();
     ClusterVersion::V9 <= engine.cluster_version() && usual + usual / 8 <= pages
 }
 
 /// Gives the extension back after a checkpoint of `pages` pages, if neither it nor the next needed one.
-pub(super) fn shrink_reserve<M: PageMap>(cx: &mut Context<M>, pages: u64, fx: &mut Effects) {
+pub(super) fn shrink_reserve(cx: &mut Context, pages: u64, fx: &mut Effects) {
     let (engine, usual) = (&cx.engine, cx.engine.usual_interval_pages());
     let is_next_long =
         engine.interval_tends_to_be_long() && usual / 2 < engine.store().dirty_pages();
@@ -107,7 +107,7 @@ pub(super) fn shrink_reserve<M: PageMap>(cx: &mut Context<M>, pages: u64, fx: &m
 /// In a long interval, the unwritten pages from which they are written early, and from which applying
 /// waits for that.
 #[inline]
-pub(super) fn unwritten_limits<M: PageMap>(cx: &Context<M>) -> (u64, u64) {
+pub(super) fn unwritten_limits(cx: &Context) -> (u64, u64) {
     let bytes = cx.share.load_max.dirty_bytes.min(cx.extension.covered_bytes(&cx.engine));
     let pages = bytes / PAGE_BYTES;
     // The margin lets a leader's checkpoint entry arrive first. If none comes, the log needs the memory.

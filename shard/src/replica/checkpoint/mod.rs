@@ -28,7 +28,7 @@ mod space;
 use api::Command;
 use engine::limits::LONG_INTERVAL_PAGES_FACTOR;
 use engine::page::checkpoint::PageWrite;
-use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
+use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::record::EntryId;
 use flight::{Flight, FlightStage, PAGES_PER_MS, PAGES_PER_MS_AWAITED, PIECE_DISTANCE_US, Parts};
 use raft::{Index, Snapshot, Term};
@@ -81,13 +81,13 @@ impl Checkpoints {
 
     /// Whether the next entry has to wait for the pages of a long interval: the last one or its own.
     #[inline]
-    pub fn holds_entries<M: PageMap>(&self, cx: &Context<M>) -> bool {
+    pub fn holds_entries(&self, cx: &Context) -> bool {
         self.flight.as_ref().is_some_and(|flight| flight.parts.is_behind())
             || self.has_too_many_pages(cx)
     }
 
     #[inline]
-    fn has_too_many_pages<M: PageMap>(&self, cx: &Context<M>) -> bool {
+    fn has_too_many_pages(&self, cx: &Context) -> bool {
         cx.engine.interval_is_long()
             && long::unwritten_limits(cx).1 <= cx.engine.store().unwritten_pages()
             && !self.is_rebuilding
@@ -95,9 +95,9 @@ impl Checkpoints {
 
     /// Extends the space reserve for a long interval, and writes early what this member cannot keep.
     #[inline]
-    pub fn bound_long_interval<M: PageMap>(
+    pub fn bound_long_interval(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         is_receiving: bool,
         metrics: &mut Metrics,
         fx: &mut Effects,
@@ -111,17 +111,12 @@ impl Checkpoints {
     }
 
     /// When the open interval began, or the replica did.
-    fn began_us<M: PageMap>(&self, cx: &Context<M>) -> u64 {
+    fn began_us(&self, cx: &Context) -> u64 {
         self.ended_us.max(cx.opened_us)
     }
 
     #[inline(never)]
-    fn write_early<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        metrics: &mut Metrics,
-        fx: &mut Effects,
-    ) {
+    fn write_early(&mut self, cx: &mut Context, metrics: &mut Metrics, fx: &mut Effects) {
         let unwritten = cx.engine.store().unwritten_pages();
         if unwritten <= long::unwritten_limits(cx).0
             || self.is_rebuilding
@@ -174,7 +169,7 @@ impl Checkpoints {
 
     /// Proposes a checkpoint, unless one is in progress or another task is pending.
     #[cold]
-    pub fn request<M: PageMap>(&mut self, cx: &mut Context<M>, proposals: &mut Proposals) -> bool {
+    pub fn request(&mut self, cx: &mut Context, proposals: &mut Proposals) -> bool {
         if self.await_flight() || proposals.is_task_pending() {
             return false;
         }
@@ -184,9 +179,9 @@ impl Checkpoints {
 
     /// On a leader, proposes a checkpoint if a follower needs a snapshot and the log in memory does
     /// not reach back to the newest checkpoint, or there is none.
-    pub fn request_for_lagging<M: PageMap>(
+    pub fn request_for_lagging(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         proposals: &mut Proposals,
         fx: &mut Effects,
     ) {
@@ -203,9 +198,9 @@ impl Checkpoints {
     /// Ends the interval if it is full. Returns false while applying has to wait. An incoming snapshot
     /// (`is_receiving`) reuses local pages, so no interval ends meanwhile.
     #[inline]
-    pub fn end_full_interval<M: PageMap>(
+    pub fn end_full_interval(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         is_receiving: bool,
         metrics: &mut Metrics,
     ) -> bool {
@@ -221,7 +216,7 @@ impl Checkpoints {
     }
 
     #[inline(never)]
-    fn end_interval<M: PageMap>(&mut self, cx: &mut Context<M>, metrics: &mut Metrics) -> bool {
+    fn end_interval(&mut self, cx: &mut Context, metrics: &mut Metrics) -> bool {
         let has_entries = !cx.apply.is_empty();
         if cx.repair.holds_pages() {
             cx.disk.observe_apply(has_entries, cx.step.now_us());
@@ -244,9 +239,9 @@ impl Checkpoints {
     /// Releases more free space, and writes more of the checkpoint. `is_idle` means that no client
     /// has written lately.
     #[inline(never)]
-    pub fn run<M: PageMap>(
+    pub fn run(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         is_idle: bool,
         is_receiving: bool,
         wal: &GroupWal<'_>,
@@ -305,9 +300,9 @@ impl Checkpoints {
         }
     }
 
-    pub fn on_pages_synced<M: PageMap>(
+    pub fn on_pages_synced(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         interval: u64,
         wal: &GroupWal<'_>,
         fx: &mut Effects,
@@ -332,9 +327,9 @@ impl Checkpoints {
     }
 
     /// The checkpoint is durable. The WAL and the log in memory drop what the one before it covers.
-    pub fn on_meta_synced<M: PageMap>(
+    pub fn on_meta_synced(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         interval: u64,
         schedule: &Schedule,
         wal: &mut GroupWal<'_>,

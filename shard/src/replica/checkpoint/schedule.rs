@@ -19,7 +19,7 @@
 use api::Command;
 use engine::command;
 use engine::engine::Engine;
-use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
+use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::limits::SEGMENTS_MAX;
 
 use super::shrinkage::Shrinkage;
@@ -99,7 +99,7 @@ impl Schedule {
     }
 
     /// Takes a sample of the store's size.
-    pub fn observe<M: PageMap>(&mut self, engine: &Engine<M>, now_us: u64) {
+    pub fn observe(&mut self, engine: &Engine, now_us: u64) {
         let shrinkage = self.shrinkage.get_or_insert(Shrinkage::of_file(engine.db_size_bytes()));
         if shrinkage.observe(engine.in_use_size_bytes(), now_us) && !self.is_settled() {
             self.shrunk_checkpoints = IDLE_CHECKPOINTS;
@@ -107,9 +107,9 @@ impl Schedule {
     }
 
     /// Proposes a checkpoint if one is due.
-    pub fn run<M: PageMap>(
+    pub fn run(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         checkpoints: &mut Checkpoints,
         proposals: &mut Proposals,
         wal: &GroupWal<'_>,
@@ -175,9 +175,9 @@ impl Schedule {
 
 /// Other groups make the WAL grow too. The few entries of a lightly used hosted group are cheaper to
 /// write again than its pages, and those of all such groups take at most half of `share_max`.
-fn has_entries_to_drop<M: PageMap>(
+fn has_entries_to_drop(
     config: &Config,
-    engine: &Engine<M>,
+    engine: &Engine,
     share: &GroupShare,
     share_max: u64,
 ) -> bool {
@@ -187,7 +187,7 @@ fn has_entries_to_drop<M: PageMap>(
 }
 
 /// Whether this is a follower that has applied what it knows to be committed.
-fn is_following<M: PageMap>(cx: &Context<M>) -> bool {
+fn is_following(cx: &Context) -> bool {
     cx.stage() == Stage::Serving
         && !cx.is_leader()
         && cx.leader().is_some()
@@ -196,7 +196,7 @@ fn is_following<M: PageMap>(cx: &Context<M>) -> bool {
 }
 
 /// How near the next checkpoint is, in thousandths, if the leader's budgets are like this member's.
-pub(super) fn used_permille<M: PageMap>(cx: &Context<M>) -> u64 {
+pub(super) fn used_permille(cx: &Context) -> u64 {
     let of_wal = (cx.engine.interval_bytes(), cx.share.wal_interval_bytes_max);
     let uses = memory_uses(cx).into_iter().chain([of_wal]);
     uses.map(|(used, max)| (used * 1_000 / max).min(1_000))
@@ -206,7 +206,7 @@ pub(super) fn used_permille<M: PageMap>(cx: &Context<M>) -> u64 {
 /// The bytes of the interval's dirty pages and of its entries, each with what the budget and the space
 /// reserve allow.
 #[inline]
-fn memory_uses<M: PageMap>(cx: &Context<M>) -> [(u64, u64); 2] {
+fn memory_uses(cx: &Context) -> [(u64, u64); 2] {
     let dirty_bytes = cx.engine.store().dirty_pages() * PAGE_SIZE_BYTES as u64;
     let covered_bytes = match cx.engine.interval_tends_to_be_long() {
         true => cx.extension.covered_bytes(&cx.engine),

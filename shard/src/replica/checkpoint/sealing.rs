@@ -5,7 +5,6 @@
 //! step longer than two budgets.
 
 use engine::page::checkpoint::CheckpointPlan;
-use engine::page::map::PageMap;
 use raft::Configuration;
 
 use crate::call::WaitCause;
@@ -26,7 +25,7 @@ pub(super) struct Sealing {
 
 impl Sealing {
     /// Ends the interval.
-    pub fn begin<M: PageMap>(cx: &mut Context<M>) -> Sealing {
+    pub fn begin(cx: &mut Context) -> Sealing {
         cx.engine.freeze_interval();
         let (applied_term, configuration) =
             (cx.engine.applied_term(), cx.raft.configuration().clone());
@@ -34,11 +33,7 @@ impl Sealing {
     }
 
     /// Runs a slice. The last one returns the plan.
-    pub fn run<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        is_awaited: bool,
-    ) -> Option<CheckpointPlan> {
+    pub fn run(&mut self, cx: &mut Context, is_awaited: bool) -> Option<CheckpointPlan> {
         let changed = cx.engine.store().dirty_pages().saturating_sub(self.matched_pages);
         let units_max = cx.step.part_of(STEP_WORK_UNITS) + cx.step.work_units_left();
         let units = match is_awaited {

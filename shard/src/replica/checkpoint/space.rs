@@ -12,7 +12,7 @@ use std::ops::Range;
 
 use engine::engine::Engine;
 use engine::page::limits::PUNCH_PAGES_MIN;
-use engine::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber};
+use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use serde_json::json;
 
 use super::holes::Holes;
@@ -133,13 +133,13 @@ impl FreeSpace {
 
     /// The disk space of the page file. Pages in use count even if they are still in a hole, as
     /// they are until the next checkpoint.
-    pub fn db_size_bytes<M: PageMap>(&self, engine: &Engine<M>) -> u64 {
+    pub fn db_size_bytes(&self, engine: &Engine) -> u64 {
         let holes_bytes = self.holes.pages() * PAGE_SIZE_BYTES as u64;
         assert!(holes_bytes <= engine.db_size_bytes());
         (engine.db_size_bytes() - holes_bytes).max(engine.in_use_size_bytes())
     }
 
-    fn has_surplus<M: PageMap>(&self, engine: &Engine<M>) -> bool {
+    fn has_surplus(&self, engine: &Engine) -> bool {
         let in_use_bytes = engine.in_use_size_bytes();
         let changed_bytes = self.changed_pages * PAGE_SIZE_BYTES as u64;
         let kept_bytes =
@@ -148,12 +148,7 @@ impl FreeSpace {
     }
 
     /// The checkpoint of an interval that changed `changed_pages` is durable.
-    pub(super) fn on_checkpoint<M: PageMap>(
-        &mut self,
-        engine: &Engine<M>,
-        is_settled: bool,
-        changed_pages: u64,
-    ) {
+    pub(super) fn on_checkpoint(&mut self, engine: &Engine, is_settled: bool, changed_pages: u64) {
         (self.is_settled, self.changed_pages) = (is_settled, changed_pages);
         let is_full = has_any_alarm(engine);
         if !is_settled && !is_full && !self.has_surplus(engine) {
@@ -168,7 +163,7 @@ impl FreeSpace {
     }
 
     /// A pass has reached the end of the file.
-    fn on_passed<M: PageMap>(&mut self, engine: &Engine<M>) {
+    fn on_passed(&mut self, engine: &Engine) {
         if self.is_outdated {
             return self.begin(Runs::All);
         }
@@ -185,9 +180,9 @@ impl FreeSpace {
     }
 
     /// Releases a bounded number of runs. It waits for a checkpoint in progress, which frees more.
-    pub(super) fn run<M: PageMap>(
+    pub(super) fn run(
         &mut self,
-        engine: &Engine<M>,
+        engine: &Engine,
         counters: &mut PendingCounters,
         step: &mut Step,
         fx: &mut Effects,
@@ -242,7 +237,7 @@ impl FreeSpace {
     }
 
     /// Gives up the memory of the next piece of a run of free pages. Returns true at its end.
-    fn evict<M: PageMap>(&mut self, engine: &Engine<M>, run: Range<u64>, step: &mut Step) -> bool {
+    fn evict(&mut self, engine: &Engine, run: Range<u64>, step: &mut Step) -> bool {
         let start = self.evicted_to.clamp(run.start, run.end);
         self.evicted_to = (start + 1).next_multiple_of(EVICTED_PAGES_MAX).min(run.end);
         let pages = self.evicted_to - start;
@@ -251,12 +246,7 @@ impl FreeSpace {
         run.end <= self.evicted_to
     }
 
-    fn begin_defragmentation<M: PageMap>(
-        &mut self,
-        engine: &Engine<M>,
-        now_us: u64,
-        fx: &mut Effects,
-    ) {
+    fn begin_defragmentation(&mut self, engine: &Engine, now_us: u64, fx: &mut Effects) {
         let (started_us, size_before_bytes) = (now_us, self.db_size_bytes(engine));
         let is_logged = self.log_limiter.take(started_us).is_some();
         self.defragmentation =
@@ -269,9 +259,9 @@ impl FreeSpace {
         }
     }
 
-    fn end_defragmentation<M: PageMap>(
+    fn end_defragmentation(
         &mut self,
-        engine: &Engine<M>,
+        engine: &Engine,
         counters: &mut PendingCounters,
         now_us: u64,
         fx: &mut Effects,

@@ -7,7 +7,6 @@
 
 use engine::engine::EventsWeight;
 use engine::mvcc::budget::WorkBudget;
-use engine::page::map::PageMap;
 use serde_json::json;
 
 use super::unfinished;
@@ -38,12 +37,12 @@ pub(in crate::replica) struct KeptEvents {
 
 impl KeptEvents {
     /// Whether the events may still be dropped for the quota's sake.
-    pub(super) fn is_undecided<M: PageMap>(&self, cx: &Context<M>) -> bool {
+    pub(super) fn is_undecided(&self, cx: &Context) -> bool {
         cx.engine.drop_events_command().is_some()
             && quota::excess_bytes(&cx.config, &cx.engine).is_some_and(|it| !self.is_below(cx, it))
     }
 
-    fn is_below<M: PageMap>(&self, cx: &Context<M>, size_bytes: u64) -> bool {
+    fn is_below(&self, cx: &Context, size_bytes: u64) -> bool {
         self.weight.is_complete_for(cx.engine.compact_revision())
             && self.weight.size_bytes() < size_bytes
     }
@@ -57,9 +56,9 @@ impl KeptEvents {
     /// `is_disk_full` means that the disk is full, and that no free pages are being returned to it.
     #[cold]
     #[inline(never)]
-    pub fn run<M: PageMap>(
+    pub fn run(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         proposals: &mut Proposals,
         is_disk_full: bool,
         fx: &mut Effects,
@@ -92,7 +91,7 @@ impl KeptEvents {
     }
 
     /// What must be freed for a full disk's sake, once that has had its time.
-    fn disk_excess_bytes<M: PageMap>(&mut self, cx: &Context<M>, fx: &mut Effects) -> Option<u64> {
+    fn disk_excess_bytes(&mut self, cx: &Context, fx: &mut Effects) -> Option<u64> {
         let (revision, now_us) = (cx.engine.compact_revision(), cx.step.now_us());
         self.disk_full_since.take_if(|(earlier, _)| *earlier != revision);
         let until_us = self.disk_full_since.get_or_insert((revision, now_us)).1 + DISK_WAIT_US;

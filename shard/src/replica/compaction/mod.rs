@@ -21,7 +21,7 @@ use api::{Command, Response};
 use engine::command::{self, Operation};
 use engine::engine::{CompactMark, Engine};
 use engine::mvcc::budget::WorkBudget;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use kept_events::KeptEvents;
 use pipeline::Pipeline;
 use serde_json::json;
@@ -100,9 +100,9 @@ struct Removal {
 
 impl Compaction {
     /// Proposes what is due. Only the settled leader calls this.
-    pub fn run<M: PageMap>(
+    pub fn run(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         proposals: &mut Proposals,
         pinned: Option<i64>,
         fx: &mut Effects,
@@ -124,12 +124,7 @@ impl Compaction {
     /// A compaction was applied. The removal of its versions begins in the next step.
     #[cold]
     #[inline(never)]
-    pub fn on_compacted<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        metrics: &mut Metrics,
-        fx: &mut Effects,
-    ) {
+    pub fn on_compacted(&mut self, cx: &mut Context, metrics: &mut Metrics, fx: &mut Effects) {
         cx.step.run_again();
         let revision = cx.engine.compact_revision();
         let mut fields = vec![
@@ -147,10 +142,10 @@ impl Compaction {
 
     /// A removal step was applied. A step that was proposed twice changes nothing the second time.
     #[inline(never)]
-    pub fn on_step_applied<M: PageMap>(
+    pub fn on_step_applied(
         &mut self,
         stage: Stage,
-        engine: &mut Engine<M>,
+        engine: &mut Engine,
         now_us: u64,
         metrics: &mut Metrics,
         fx: &mut Effects,
@@ -163,10 +158,10 @@ impl Compaction {
 
     /// Counts what was removed, and reports the end of the removal. A newer compaction takes over
     /// the work of an unfinished one.
-    fn track_removal<M: PageMap>(
+    fn track_removal(
         &mut self,
         stage: Stage,
-        engine: &mut Engine<M>,
+        engine: &mut Engine,
         now_us: u64,
         metrics: &mut Metrics,
         fx: &mut Effects,
@@ -201,9 +196,9 @@ impl Compaction {
     /// Proposes the next removal step. Its pages are checked first, because an entry that waits for
     /// a page holds up all writes.
     #[inline(never)]
-    fn remove_compacted<M: PageMap>(
+    fn remove_compacted(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         proposals: &mut Proposals,
         mark: CompactMark,
         pinned: Option<i64>,
@@ -282,12 +277,7 @@ impl Compaction {
 
     /// Whether the step at `mark`, if it is proposed now, leaves the `pinned` revision intact.
     #[cold]
-    fn spares<M: PageMap>(
-        &mut self,
-        cx: &Context<M>,
-        mark: CompactMark,
-        pinned: i64,
-    ) -> Result<bool, PageError> {
+    fn spares(&mut self, cx: &Context, mark: CompactMark, pinned: i64) -> Result<bool, PageError> {
         let engine = &cx.engine;
         if self.too_far != Some((mark, pinned)) {
             let pager = engine.store().pager();
@@ -313,12 +303,7 @@ impl Compaction {
     }
 
     /// The revision to compact to, if an automatic compaction is due.
-    fn automatic_revision<M: PageMap>(
-        &mut self,
-        config: &Config,
-        engine: &Engine<M>,
-        now_us: u64,
-    ) -> Option<i64> {
+    fn automatic_revision(&mut self, config: &Config, engine: &Engine, now_us: u64) -> Option<i64> {
         match config.storage.auto_compaction {
             AutoCompaction::Off => None,
             _ if now_us < self.next_auto_us => None,
@@ -338,12 +323,7 @@ impl Compaction {
     }
 
     /// Records the current revision for periodic compaction. Followers do too, since they may lead.
-    pub fn sample_revision<M: PageMap>(
-        &mut self,
-        config: &Config,
-        engine: &Engine<M>,
-        now_us: u64,
-    ) {
+    pub fn sample_revision(&mut self, config: &Config, engine: &Engine, now_us: u64) {
         let AutoCompaction::Periodic { retention_us } = config.storage.auto_compaction else {
             return;
         };
@@ -361,7 +341,7 @@ impl Compaction {
     /// Holds the response of an applied physical compaction until its versions are removed.
     #[cold]
     #[inline(never)]
-    pub fn hold<M: PageMap>(&mut self, cx: &mut Context<M>, origin: Origin, response: Response) {
+    pub fn hold(&mut self, cx: &mut Context, origin: Origin, response: Response) {
         if HELD_COMPACTIONS_MAX <= self.held.len() {
             return cx.fail(origin, Unavailable::TooManyRequests);
         }
@@ -371,7 +351,7 @@ impl Compaction {
     /// Sends the held responses if the removal is complete. Fails them if it has stalled, at a
     /// corrupt page or without a quorum. As in etcd, they do not wait for an export.
     #[inline]
-    pub fn respond_to_held<M: PageMap>(&mut self, cx: &mut Context<M>, pinned: Option<i64>) {
+    pub fn respond_to_held(&mut self, cx: &mut Context, pinned: Option<i64>) {
         if !self.held.is_empty() {
             self.check_removal(cx, pinned);
         }
@@ -379,7 +359,7 @@ impl Compaction {
 
     #[cold]
     #[inline(never)]
-    fn check_removal<M: PageMap>(&mut self, cx: &mut Context<M>, pinned: Option<i64>) {
+    fn check_removal(&mut self, cx: &mut Context, pinned: Option<i64>) {
         let is_withheld = pinned.is_some_and(|pinned| pinned < cx.engine.compact_revision());
         let mark = unfinished(&cx.engine).filter(|_| !is_withheld);
         if self.held_mark != mark {
@@ -404,12 +384,12 @@ impl Compaction {
 }
 
 /// The mark of the last compaction, unless that is complete. A purge is no part of it.
-fn unfinished<M: PageMap>(engine: &Engine<M>) -> Option<CompactMark> {
+fn unfinished(engine: &Engine) -> Option<CompactMark> {
     engine.compact_pending().filter(|mark| !mark.is_purge())
 }
 
 /// Whether an entry that is in the log, and not yet applied, may raise the compact revision.
-fn may_compact_soon<M: PageMap>(cx: &Context<M>) -> bool {
+fn may_compact_soon(cx: &Context) -> bool {
     cx.may_apply_soon(|entry| {
         cx.engine.is_standby() || command::operation(entry) == Some(Operation::Compaction)
     })

@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 
 use engine::engine::CompactMark;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 
 use crate::replica::context::Context;
 use crate::replica::write::pending::Waiter;
@@ -35,23 +35,23 @@ pub(super) struct Pipeline {
 
 impl Pipeline {
     /// The newest entry of the log is the step at `mark`, and no other step is in flight.
-    pub fn begin<M: PageMap>(&mut self, cx: &Context<M>, mark: CompactMark) {
+    pub fn begin(&mut self, cx: &Context, mark: CompactMark) {
         let index = cx.raft.last_index().0;
         self.steps.push_back((index, mark));
         (self.term, self.next, self.due_index) = (cx.term(), None, Some(index + ENTRIES_PER_STEP));
     }
 
     /// Forgets the steps that were applied or lost, and returns whether any is left.
-    pub fn has_steps<M: PageMap>(&mut self, cx: &Context<M>) -> bool {
+    pub fn has_steps(&mut self, cx: &Context) -> bool {
         let is_same_term = self.term == cx.term();
         self.steps.retain(|(index, _)| is_same_term && cx.engine.applied_index() < *index);
         !self.steps.is_empty()
     }
 
     /// Proposes one more step if it is due. Fails with a page that must be fetched first.
-    pub fn extend<M: PageMap>(
+    pub fn extend(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         proposals: &mut Proposals,
         pinned: Option<i64>,
     ) -> Result<(), PageError> {
@@ -75,9 +75,9 @@ impl Pipeline {
     }
 
     /// The marks before and after one more step, if that may be proposed early.
-    fn predict<M: PageMap>(
+    fn predict(
         &mut self,
-        cx: &Context<M>,
+        cx: &Context,
         pinned: Option<i64>,
     ) -> Result<Option<(CompactMark, CompactMark)>, PageError> {
         let (engine, (_, oldest)) = (&cx.engine, self.steps[0]);

@@ -19,7 +19,6 @@ use api::{AlarmType, Command, Member, Response};
 use backups::Backups;
 use engine::command;
 use engine::engine::{Engine, Outcome};
-use engine::page::map::PageMap;
 use serde_json::{Value, json};
 
 use super::context::Context;
@@ -84,7 +83,7 @@ pub(super) struct EventLog {
 
 impl EventLog {
     /// `recovered` is the index and the term of the last entry in the WAL.
-    pub fn new<M: PageMap>(engine: &Engine<M>, recovered: (u64, u64)) -> EventLog {
+    pub fn new(engine: &Engine, recovered: (u64, u64)) -> EventLog {
         EventLog {
             backups: Backups::default(),
             recovered,
@@ -95,7 +94,7 @@ impl EventLog {
     }
 
     /// Logs the state in which the member begins to serve, since its history is not logged again.
-    pub fn on_serving<M: PageMap>(&self, cx: &Context<M>, fx: &mut Effects) {
+    pub fn on_serving(&self, cx: &Context, fx: &mut Effects) {
         let members: Vec<_> = cx.members.list().iter().map(changes::member_summary).collect();
         let fields = vec![
             ("member-id", hex_id(cx.config.member_id)),
@@ -155,13 +154,7 @@ impl EventLog {
     /// Logs what the entry with `data` changed, if that is of interest. Call it right after the
     /// entry is applied, before the member list in `cx` is reloaded.
     #[inline]
-    pub fn on_applied<M: PageMap>(
-        &mut self,
-        cx: &Context<M>,
-        data: &[u8],
-        outcome: &Outcome,
-        fx: &mut Effects,
-    ) {
+    pub fn on_applied(&mut self, cx: &Context, data: &[u8], outcome: &Outcome, fx: &mut Effects) {
         if outcome.auth_changed
             | outcome.members_changed
             | outcome.alarms_changed
@@ -173,13 +166,7 @@ impl EventLog {
 
     #[cold]
     #[inline(never)]
-    fn log_entry<M: PageMap>(
-        &mut self,
-        cx: &Context<M>,
-        data: &[u8],
-        outcome: &Outcome,
-        fx: &mut Effects,
-    ) {
+    fn log_entry(&mut self, cx: &Context, data: &[u8], outcome: &Outcome, fx: &mut Effects) {
         let (_, command) = command::decode(data).expect("the store just applied it");
         let (user, command) = match &command {
             Command::AsUser { caller, command } => (Some(caller.name), &**command),
@@ -222,12 +209,7 @@ impl EventLog {
     }
 
     /// Logs how a snapshot changed the alarms and the members, which were `before` until then.
-    pub fn on_snapshot<M: PageMap>(
-        &mut self,
-        cx: &Context<M>,
-        before: &[Member],
-        fx: &mut Effects,
-    ) {
+    pub fn on_snapshot(&mut self, cx: &Context, before: &[Member], fx: &mut Effects) {
         let mut lines = self.take_alarm_changes(&cx.engine);
         // A member that had no list has missed no change.
         if !before.is_empty() {
@@ -239,7 +221,7 @@ impl EventLog {
         }
     }
 
-    fn take_alarm_changes<M: PageMap>(&mut self, engine: &Engine<M>) -> Vec<Line> {
+    fn take_alarm_changes(&mut self, engine: &Engine) -> Vec<Line> {
         let before = std::mem::replace(&mut self.alarms, engine.alarms().to_vec());
         changes::of_alarms(&before, &self.alarms)
     }

@@ -7,7 +7,6 @@
 //!
 //! Source: docs/design/keyspaces.md.
 
-use engine::page::map::PageMap;
 use raft::ReplicaId;
 
 use crate::config::Config;
@@ -25,7 +24,7 @@ pub(super) struct Balance {
 impl Balance {
     /// The replica on `member` can be reached.
     #[cold]
-    pub fn on_attached<M: PageMap>(&mut self, cx: &mut Context<M>, member: u64) {
+    pub fn on_attached(&mut self, cx: &mut Context, member: u64) {
         let preferred = preferred_leader(cx);
         // Without a pre-vote, a campaign would depose a leader that has not reached this member yet.
         let is_harmless = cx.config.raft.is_pre_vote || cx.term() == 0;
@@ -49,7 +48,7 @@ impl Balance {
     }
 
     /// Begins a transfer if one is due, and returns whether it has.
-    pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>) -> bool {
+    pub fn run(&mut self, cx: &mut Context) -> bool {
         let preferred = preferred_leader(cx);
         if std::mem::replace(&mut self.preferred, preferred) != preferred {
             self.postpone(&cx.config, cx.step.now_us());
@@ -76,7 +75,7 @@ impl Balance {
 }
 
 /// The member that should lead this group, if it is a hosted one.
-pub(in crate::replica) fn preferred_leader<M: PageMap>(cx: &Context<M>) -> Option<u64> {
+pub(in crate::replica) fn preferred_leader(cx: &Context) -> Option<u64> {
     let hosted = cx.config.hosted.as_ref()?;
     let voters = cx.raft.configuration().voters.iter().map(|id| id.0);
     let is_up = |id: &u64| cx.members.reach.works(*id);

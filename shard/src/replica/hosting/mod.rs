@@ -11,7 +11,6 @@ mod quiescence;
 
 use balance::Balance;
 pub(super) use balance::preferred_leader;
-use engine::page::map::PageMap;
 use quiescence::Quiescence;
 
 use super::context::Context;
@@ -43,12 +42,7 @@ impl Hosting {
 
     /// Call this before the replica handles `event`.
     #[inline]
-    pub fn on_peer_event<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        event: &PeerEvent,
-        are_writes_idle: bool,
-    ) {
+    pub fn on_peer_event(&mut self, cx: &mut Context, event: &PeerEvent, are_writes_idle: bool) {
         if let PeerEvent::Opened { member, .. } = *event {
             self.balance.on_attached(cx, member);
         }
@@ -56,9 +50,9 @@ impl Hosting {
     }
 
     /// Returns whether Raft gets this tick.
-    pub fn on_tick<M: PageMap>(
+    pub fn on_tick(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         are_writes_idle: bool,
         peers: &mut GroupPeers<'_>,
     ) -> bool {
@@ -70,7 +64,7 @@ impl Hosting {
 
     /// Frees the memory that only serves a busy replica, if this one has been idle for long. Returns
     /// whether it has.
-    pub fn release_idle_memory<M: PageMap>(&self, cx: &mut Context<M>) -> bool {
+    pub fn release_idle_memory(&self, cx: &mut Context) -> bool {
         let is_idle = self.quiescence.is_quiescent()
             && self.input_us + RELEASE_AFTER_US <= cx.step.now_us()
             && cx.store.is_open()

@@ -13,7 +13,6 @@
 //!
 //! Source: docs/design/keyspaces.md.
 
-use engine::page::map::PageMap;
 use net::peer::{HostedMessage, PeerMessage};
 use raft::{Body, RaftNode, Ready, ReplicaId, Role};
 
@@ -47,12 +46,7 @@ impl Quiescence {
     }
 
     #[inline]
-    pub fn on_peer_event<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        event: &PeerEvent,
-        are_writes_idle: bool,
-    ) {
+    pub fn on_peer_event(&mut self, cx: &mut Context, event: &PeerEvent, are_writes_idle: bool) {
         let member = match *event {
             PeerEvent::Message { member, ref message, .. } => match message {
                 PeerMessage::Hosted(HostedMessage::Quiesce { term, commit })
@@ -95,12 +89,7 @@ impl Quiescence {
 
     /// Call this before the replica handles `ready`.
     #[inline]
-    pub fn on_ready<M: PageMap>(
-        &mut self,
-        cx: &Context<M>,
-        ready: &Ready,
-        peers: &mut GroupPeers<'_>,
-    ) {
+    pub fn on_ready(&mut self, cx: &Context, ready: &Ready, peers: &mut GroupPeers<'_>) {
         let is_sending = self.is_quiescent && cx.is_leader() && !ready.messages_now.is_empty();
         if is_sending
             || !ready.entries.is_empty()
@@ -121,9 +110,9 @@ impl Quiescence {
     }
 
     /// Returns whether Raft gets this tick.
-    pub fn on_tick<M: PageMap>(
+    pub fn on_tick(
         &mut self,
-        cx: &Context<M>,
+        cx: &Context,
         are_writes_idle: bool,
         peers: &mut GroupPeers<'_>,
     ) -> bool {
@@ -152,7 +141,7 @@ impl Quiescence {
 }
 
 /// Whether the replica has nothing that needs Raft's clock.
-fn is_idle<M: PageMap>(cx: &Context<M>, are_writes_idle: bool) -> bool {
+fn is_idle(cx: &Context, are_writes_idle: bool) -> bool {
     are_writes_idle
         && cx.stage() != Stage::Stopping
         && cx.store.is_open()

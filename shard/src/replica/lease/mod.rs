@@ -19,7 +19,7 @@ use api::{AlarmType, Charge, ClusterVersion, Command, RevokeCause};
 use clock::LeaseClock;
 use engine::engine::Engine;
 use engine::lease::{Lease, LeaseScan};
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use renewals::LeaseLog;
 
 use super::auth::access::authorize;
@@ -68,7 +68,7 @@ impl Leases {
 
     /// Whether this member has become the leader and can begin to load the deadlines now.
     #[inline]
-    pub fn is_takeover_due<M: PageMap>(&self, cx: &Context<M>) -> bool {
+    pub fn is_takeover_due(&self, cx: &Context) -> bool {
         cx.is_leader()
             && !cx.keeps_leases()
             && cx.has_applied_own_term()
@@ -78,7 +78,7 @@ impl Leases {
 
     /// Begins to load all deadlines. A leader that has applied an entry of its term is responsible
     /// for the leases once that is done. Fails as [`Leases::continue_load`] does.
-    pub fn restart<M: PageMap>(&mut self, cx: &mut Context<M>) -> Result<(), PageError> {
+    pub fn restart(&mut self, cx: &mut Context) -> Result<(), PageError> {
         let term = if cx.is_leader() && cx.has_applied_own_term() { cx.term() } else { 0 };
         cx.on_lease_load_begun();
         self.clock.begin_load();
@@ -89,7 +89,7 @@ impl Leases {
     /// Loads some more deadlines. Fails if a page is corrupt and there is no member to repair it from.
     #[cold]
     #[inline(never)]
-    pub fn continue_load<M: PageMap>(&mut self, cx: &mut Context<M>) -> Result<(), PageError> {
+    pub fn continue_load(&mut self, cx: &mut Context) -> Result<(), PageError> {
         let load = self.load.as_mut().expect("the caller checked");
         if load.waiting.is_some_and(|(_, retry_us)| cx.step.now_us() < retry_us) {
             return Ok(());
@@ -137,7 +137,7 @@ impl Leases {
     /// Extends the leases that a confirmed round renews. They count from now, however long their
     /// responses wait for entries to be applied. If the caller's permissions depend on a page that is
     /// not in memory, the lease is extended anyway, because it must never expire early.
-    pub fn renew_confirmed<M: PageMap>(&mut self, cx: &Context<M>, reads: &[Read]) {
+    pub fn renew_confirmed(&mut self, cx: &Context, reads: &[Read]) {
         if !cx.keeps_leases() || !cx.store.is_open() {
             return;
         }
@@ -154,9 +154,9 @@ impl Leases {
     }
 
     /// Renews a lease and returns the response. The TTL is 0 if the lease does not exist.
-    pub fn renew<M: PageMap>(
+    pub fn renew(
         &mut self,
-        engine: &Engine<M>,
+        engine: &Engine,
         now_us: u64,
         id: i64,
         metrics: &mut Metrics,
@@ -166,9 +166,9 @@ impl Leases {
         Outcome::LeaseKeepAlive { revision: engine.revision(), id, ttl_s: ttl_s.unwrap_or(0) }
     }
 
-    pub fn time_to_live<M: PageMap>(
+    pub fn time_to_live(
         &self,
-        engine: &Engine<M>,
+        engine: &Engine,
         now_us: u64,
         id: i64,
         lists_keys: bool,
@@ -193,9 +193,9 @@ impl Leases {
 
     /// Proposes the renewals, clock ticks and expiries that are due.
     #[inline]
-    pub fn run<M: PageMap>(
+    pub fn run(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         writes: &mut Writes,
         reads: &mut ReadQueue,
         metrics: &mut Metrics,
@@ -209,12 +209,7 @@ impl Leases {
     }
 
     #[inline(never)]
-    fn revoke_expired<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        writes: &mut Writes,
-        reads: &mut ReadQueue,
-    ) {
+    fn revoke_expired(&mut self, cx: &mut Context, writes: &mut Writes, reads: &mut ReadQueue) {
         self.next_scan_us = cx.step.now_us() + EXPIRY_SCAN_US;
         self.has_backlog = false;
         cx.step.run_again_if(reads.release_renewals());
@@ -240,6 +235,6 @@ impl Leases {
 }
 
 /// Whether renewals and the passing of time are log entries, as they are from cluster version 2.
-pub(super) fn is_time_replicated<M: PageMap>(engine: &Engine<M>) -> bool {
+pub(super) fn is_time_replicated(engine: &Engine) -> bool {
     ClusterVersion::V2 <= engine.cluster_version()
 }

@@ -22,7 +22,6 @@ use std::collections::VecDeque;
 
 use api::{Charge, Command};
 use engine::limits::{LEASE_RENEWALS_MAX, LEASE_TICK_MS_MAX};
-use engine::page::map::PageMap;
 
 use super::{Leases, is_time_replicated};
 use crate::call::{Call, Origin, Outcome, Unavailable};
@@ -84,7 +83,7 @@ impl LeaseLog {
 
 impl Leases {
     /// Queues a confirmed keep-alive for the next batch.
-    pub fn queue_renewal<M: PageMap>(&mut self, cx: &mut Context<M>, id: i64, read: Read) {
+    pub fn queue_renewal(&mut self, cx: &mut Context, id: i64, read: Read) {
         let Read { origin, deadline_us, charge, .. } = read;
         if READS_MAX <= self.log.renewals.len() {
             return cx.fail(origin, Unavailable::TooManyRequests);
@@ -96,9 +95,9 @@ impl Leases {
 
     /// Proposes what is due. It runs after a step's reads, so that their renewals share an entry.
     #[inline]
-    pub(super) fn run_log<M: PageMap>(
+    pub(super) fn run_log(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         proposals: &mut Proposals,
         reads: &mut ReadQueue,
         metrics: &mut Metrics,
@@ -116,9 +115,9 @@ impl Leases {
     }
 
     #[inline(never)]
-    fn propose_renewals<M: PageMap>(
+    fn propose_renewals(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         proposals: &mut Proposals,
         reads: &mut ReadQueue,
         metrics: &mut Metrics,
@@ -154,9 +153,9 @@ impl Leases {
         }
     }
 
-    pub fn on_renewals_applied<M: PageMap>(
+    pub fn on_renewals_applied(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         reads: &mut ReadQueue,
         batch: u64,
         metrics: &mut Metrics,
@@ -167,20 +166,15 @@ impl Leases {
     }
 
     /// The batch will not be applied, or not in time.
-    pub fn on_renewals_lost<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        reads: &mut ReadQueue,
-        batch: u64,
-    ) {
+    pub fn on_renewals_lost(&mut self, cx: &mut Context, reads: &mut ReadQueue, batch: u64) {
         for renewal in self.log.take_batch(batch) {
             retry(cx, reads, renewal);
         }
     }
 
-    fn respond<M: PageMap>(
+    fn respond(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         reads: &mut ReadQueue,
         renewal: Renewal,
         metrics: &mut Metrics,
@@ -196,7 +190,7 @@ impl Leases {
         cx.respond(origin, outcome);
     }
 
-    fn tick<M: PageMap>(&mut self, cx: &mut Context<M>, proposals: &mut Proposals) {
+    fn tick(&mut self, cx: &mut Context, proposals: &mut Proposals) {
         let (ticks, term, now_us) = (&mut self.log.ticks, cx.term(), cx.step.now_us());
         if ticks.term != term {
             *ticks = Ticks { term, unapplied: None, since_us: now_us, counted_us: 0 };
@@ -218,7 +212,7 @@ impl Leases {
 }
 
 /// Sends a keep-alive through a new read-index round, and so to the current leader.
-fn retry<M: PageMap>(cx: &mut Context<M>, reads: &mut ReadQueue, renewal: Renewal) {
+fn retry(cx: &mut Context, reads: &mut ReadQueue, renewal: Renewal) {
     let Renewal { origin, id, deadline_us, charge, .. } = renewal;
     if deadline_us <= cx.step.now_us() {
         return cx.fail(origin, Unavailable::TimedOut);

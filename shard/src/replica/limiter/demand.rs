@@ -6,7 +6,6 @@
 
 use api::{AuthChange, Command, RangeRequest};
 use engine::command;
-use engine::page::map::PageMap;
 
 use super::keys;
 use crate::call::{AuthCall, Call, InsightCall, ProposalClass};
@@ -96,7 +95,7 @@ pub(super) fn of(call: &Call, is_root: impl Fn() -> bool) -> Demand<'_> {
 
 /// Whether a call is the read with which `endpoint health` probes, and finds nothing. A read that finds
 /// a key would be a way around the limit.
-pub(super) fn is_probe<M: PageMap>(cx: &Context<M>, call: &Call) -> bool {
+pub(super) fn is_probe(cx: &Context, call: &Call) -> bool {
     let Call::Range(range) = call else { return false };
     let RangeRequest { key, range_end, revision, .. } = range.request();
     matches!((key, range_end, revision), (b"health", b"" | b"health\x01", 0))

@@ -5,7 +5,6 @@
 
 use api::{Access, Command, Computation, PutRequest, RequestOp, TxnRequest};
 use engine::auth::ROOT;
-use engine::page::map::PageMap;
 
 use crate::replica::context::Context;
 
@@ -21,7 +20,7 @@ pub(super) struct Growth {
     pub net: u64,
 }
 
-pub(super) fn growth<M: PageMap>(cx: &Context<M>, command: &Command<'_>) -> Growth {
+pub(super) fn growth(cx: &Context, command: &Command<'_>) -> Growth {
     match command {
         Command::Put(put) => of_put(cx, put),
         Command::Txn(txn) => of_txn(cx, txn),
@@ -36,12 +35,12 @@ pub(super) fn growth<M: PageMap>(cx: &Context<M>, command: &Command<'_>) -> Grow
     }
 }
 
-fn of_put<M: PageMap>(cx: &Context<M>, put: &PutRequest<'_>) -> Growth {
+fn of_put(cx: &Context, put: &PutRequest<'_>) -> Growth {
     let created = u64::from(count(cx, put.key, b"") != Some(1));
     Growth { created, net: created }
 }
 
-fn of_txn<M: PageMap>(cx: &Context<M>, txn: &TxnRequest<'_>) -> Growth {
+fn of_txn(cx: &Context, txn: &TxnRequest<'_>) -> Growth {
     let [one, other] = [&txn.success, &txn.failure].map(|ops| {
         let (mut created, mut deleted) = (0, 0);
         for op in ops {
@@ -61,11 +60,11 @@ fn of_txn<M: PageMap>(cx: &Context<M>, txn: &TxnRequest<'_>) -> Growth {
 }
 
 /// The keys of a user, or of the whole group.
-pub(super) fn held_by<M: PageMap>(cx: &Context<M>, user: Option<&str>) -> u64 {
+pub(super) fn held_by(cx: &Context, user: Option<&str>) -> u64 {
     user.and_then(|user| writable(cx, user)).unwrap_or(cx.engine.keys_count())
 }
 
-fn writable<M: PageMap>(cx: &Context<M>, user: &str) -> Option<u64> {
+fn writable(cx: &Context, user: &str) -> Option<u64> {
     let Some(user) = cx.rules().users().get(user) else { return Some(0) };
     let roles = user.roles.iter().filter_map(|role| cx.rules().roles().get(role));
     let has_many = PERMISSIONS_MAX < user.roles.len()
@@ -94,7 +93,7 @@ fn writable<M: PageMap>(cx: &Context<M>, user: &str) -> Option<u64> {
 }
 
 /// The number of keys in a range, unless that cannot be read now.
-pub(super) fn count<M: PageMap>(cx: &Context<M>, key: &[u8], range_end: &[u8]) -> Option<u64> {
+pub(super) fn count(cx: &Context, key: &[u8], range_end: &[u8]) -> Option<u64> {
     let engine = cx.store.is_open().then_some(&cx.engine)?;
     engine.store().pager().without_blocking(|| engine.count_keys(key, range_end)).ok()
 }

@@ -21,7 +21,6 @@ use api::policy::{Limit, PerLimit, Policy};
 use api::{AuthChange, Command, Reject, Response};
 use demand::Demand;
 use engine::auth::ROOT;
-use engine::page::map::PageMap;
 use ledger::{AccountId, Ledger, Reservation};
 use serde_json::{Value, json};
 
@@ -97,7 +96,7 @@ impl Limiter {
     }
 }
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     pub fn policy(&self) -> Option<&Policy> {
         self.limiter.policy()
     }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use api::policy::{EACH_USER, Limit, TXN_OPS_NAME, USER_SIZE_BYTES_MAX};
-use engine::page::map::PageMap;
 use net::etcd::proto::corestonepb::{LimitUse, PolicyStatus};
 
 use super::Scope;
@@ -14,7 +13,7 @@ use crate::replica::write::quota::quota_bytes;
 /// The most users that are listed for the limits of [`EACH_USER`].
 const UNNAMED_USERS_MAX: usize = 64;
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     /// The users that the policy names, and the first of those that it covers otherwise.
     pub(in crate::replica) fn limited_users(&self) -> BTreeSet<&str> {
         let named = self.limiter.policy.iter().flat_map(|policy| policy.users.keys());

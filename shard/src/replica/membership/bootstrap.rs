@@ -16,7 +16,6 @@ use api::policy::{Policy, Root};
 use api::{AuthChange, ClusterVersion, Command, Member};
 use engine::auth::{Auth, ROOT};
 use engine::command::standby::Step;
-use engine::page::map::PageMap;
 
 use super::cluster_version::Versions;
 use super::mirror::placeholder_url;
@@ -36,8 +35,8 @@ pub(crate) enum Progress {
 }
 
 /// Proposes the next entry that the start needs. `is_recovering` is the rollback guard's state.
-pub(crate) fn advance<M: PageMap>(
-    cx: &mut Context<M>,
+pub(crate) fn advance(
+    cx: &mut Context,
     proposals: &mut Proposals,
     versions: &Versions,
     policy: Option<&Policy>,
@@ -84,8 +83,8 @@ pub(crate) fn advance<M: PageMap>(
 }
 
 /// Proposes the next of a new group's first entries.
-pub(super) fn propose_first_entry<M: PageMap>(
-    cx: &mut Context<M>,
+pub(super) fn propose_first_entry(
+    cx: &mut Context,
     proposals: &mut Proposals,
     versions: &Versions,
     policy: Option<&Policy>,

@@ -13,7 +13,6 @@
 use api::{Command, Member};
 use bytes::BytesMut;
 use engine::command;
-use engine::page::map::PageMap;
 use raft::{
     ChangeError, ChangeStep, ConfigurationChange, MEMBERS_COUNT_MAX, RaftNode, ReplicaId,
     Transition,
@@ -32,8 +31,8 @@ const CONNECTED_US_MIN: u64 = 5_000_000;
 const CAUGHT_UP_PERCENT: u64 = 90;
 
 /// Checks a client's request and encodes its command. An added member gets the ID `added_id`.
-pub(crate) fn prepare<M: PageMap>(
-    cx: &mut Context<M>,
+pub(crate) fn prepare(
+    cx: &mut Context,
     change: &MemberChange,
     added_id: u64,
 ) -> Result<(BytesMut, ProposalClass), Unavailable> {
@@ -64,7 +63,7 @@ pub(crate) fn prepare<M: PageMap>(
 }
 
 /// The checks that etcd makes, which concern the default keyspace alone.
-pub(crate) fn check<M: PageMap>(cx: &Context<M>, change: &MemberChange) -> Result<(), Unavailable> {
+pub(crate) fn check(cx: &Context, change: &MemberChange) -> Result<(), Unavailable> {
     if let MemberChange::Remove { id: 0 } | MemberChange::Promote { id: 0 } = change {
         // No member has this ID, and Raft refuses a change that names it.
         return Err(Unavailable::MemberNotFound);

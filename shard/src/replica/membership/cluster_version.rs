@@ -16,7 +16,6 @@
 use std::collections::BTreeMap;
 
 use api::{ClusterVersion, Command};
-use engine::page::map::PageMap;
 use serde_json::json;
 
 use crate::call::{Origin, Outcome, ProposalClass, Unavailable};
@@ -74,7 +73,7 @@ impl Versions {
     }
 
     /// Proposes the switch to the newest version, on an operator's request.
-    pub fn upgrade<M: PageMap>(&self, cx: &mut Context<M>, writes: &mut Writes, origin: Origin) {
+    pub fn upgrade(&self, cx: &mut Context, writes: &mut Writes, origin: Origin) {
         if cx.engine.cluster_version() == ClusterVersion::NEWEST {
             return cx.respond(origin, Outcome::Upgraded(ClusterVersion::NEWEST));
         }
@@ -88,12 +87,7 @@ impl Versions {
 
     /// Announces a switch that was applied or came with a snapshot, and follows the default keyspace's.
     #[inline]
-    pub fn run<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        proposals: &mut Proposals,
-        fx: &mut Effects,
-    ) {
+    pub fn run(&mut self, cx: &mut Context, proposals: &mut Proposals, fx: &mut Effects) {
         let version = cx.engine.cluster_version();
         if self.seen < version {
             self.seen = version;

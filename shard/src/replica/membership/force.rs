@@ -21,7 +21,6 @@
 use api::policy::Policy;
 use api::{BootstrapMember, ClusterVersion, Command};
 use engine::command;
-use engine::page::map::PageMap;
 use raft::{Configuration, Entry, EntryId, Index, ReplicaId, Restored, Term};
 
 use super::bootstrap;
@@ -80,8 +79,8 @@ pub(crate) fn lacks_data(config: &Config, members: &Members, log: &[Entry]) -> b
 /// the old cluster's membership changes.
 #[cold]
 #[inline(never)]
-pub(crate) fn advance<M: PageMap>(
-    cx: &mut Context<M>,
+pub(crate) fn advance(
+    cx: &mut Context,
     proposals: &mut Proposals,
     versions: &Versions,
     policy: Option<&Policy>,

@@ -17,7 +17,6 @@ use api::keyspace::{DEFAULT_NAME, KeyspaceInfo, KeyspaceKind, KeyspaceOptions, i
 use api::policy::{Configuration, RecordChange};
 use api::{Command, Reject};
 use engine::engine::Engine;
-use engine::page::map::PageMap;
 
 use super::members::Members;
 use crate::call::{KeyspaceCall, KeyspaceResponse, Origin, Outcome, ProposalClass, Unavailable};
@@ -34,8 +33,8 @@ const HELD_MAX: usize = 4_096;
 /// Proposes to create, update or drop a keyspace, or refuses the call.
 #[cold]
 #[inline(never)]
-pub(crate) fn change<M: PageMap>(
-    cx: &mut Context<M>,
+pub(crate) fn change(
+    cx: &mut Context,
     writes: &mut Writes,
     origin: Origin,
     call: &KeyspaceCall,
@@ -49,10 +48,7 @@ pub(crate) fn change<M: PageMap>(
     }
 }
 
-fn command_of<'c, M: PageMap>(
-    cx: &Context<M>,
-    call: &'c KeyspaceCall,
-) -> Result<Command<'c>, Outcome> {
+fn command_of<'c>(cx: &Context, call: &'c KeyspaceCall) -> Result<Command<'c>, Outcome> {
     let is_fixed = |name: &str| {
         cx.config.keyspaces.iter().any(|it| it.name == name) && cx.engine.keyspace(name).is_none()
     };
@@ -112,8 +108,8 @@ fn command_of<'c, M: PageMap>(
 }
 
 /// What this member's machine lacks for a keyspace that `call` creates, if its peers have the same cores.
-fn shortage_of<M: PageMap>(
-    engine: &Engine<M>,
+fn shortage_of(
+    engine: &Engine,
     members: &Members,
     plan: ResourcePlan,
     call: &KeyspaceCall,
@@ -137,7 +133,7 @@ fn shortage_of<M: PageMap>(
 /// Lists the keyspaces.
 #[cold]
 #[inline(never)]
-pub(crate) fn list<M: PageMap>(config: &Config, engine: &Engine<M>) -> Outcome {
+pub(crate) fn list(config: &Config, engine: &Engine) -> Outcome {
     if config.follows_default() {
         return Outcome::Failed(Unavailable::KeyspacesOfDefaultOnly);
     }
@@ -172,7 +168,7 @@ impl CatalogWaiters {
     /// The entry that was just applied has changed the catalog for `origin`.
     #[cold]
     #[inline(never)]
-    pub fn hold<M: PageMap>(&mut self, cx: &mut Context<M>, origin: Origin) {
+    pub fn hold(&mut self, cx: &mut Context, origin: Origin) {
         let index = cx.engine.applied_index();
         let created = cx.engine.keyspaces().find(|keyspace| keyspace.created_index == index);
         let response = match created {
@@ -186,7 +182,7 @@ impl CatalogWaiters {
     }
 
     /// Sends the responses that are overdue, or that the catalog of index `published` covers.
-    pub fn release<M: PageMap>(&mut self, cx: &mut Context<M>, published: Option<u64>) {
+    pub fn release(&mut self, cx: &mut Context, published: Option<u64>) {
         let is_due =
             |held: &&Held| Some(held.index) <= published || held.deadline_us <= cx.step.now_us();
         let due_count = self.0.iter().take_while(is_due).count();

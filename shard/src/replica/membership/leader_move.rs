@@ -4,7 +4,6 @@
 //! at all while its target is cut off.
 
 use api::Charge;
-use engine::page::map::PageMap;
 use raft::ReplicaId;
 
 use crate::call::{Origin, Outcome, Unavailable};
@@ -35,7 +34,7 @@ struct Move {
 }
 
 impl LeaderMoves {
-    pub fn begin<M: PageMap>(&mut self, cx: &mut Context<M>, origin: Origin, target: u64) {
+    pub fn begin(&mut self, cx: &mut Context, origin: Origin, target: u64) {
         if !cx.is_leader() {
             return cx.fail(origin, Unavailable::NotLeader);
         }
@@ -62,7 +61,7 @@ impl LeaderMoves {
     }
 
     /// Gives up a transfer that has paused writes for too long. Call it after Raft's tick.
-    pub fn on_tick<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    pub fn on_tick(&mut self, cx: &mut Context) {
         let Some(first) = self.moves.first_mut() else { return };
         self.is_attempt_due = true;
         let (target, tick_us) = (first.target, tick_us(&cx.config));
@@ -80,7 +79,7 @@ impl LeaderMoves {
     }
 
     /// Makes no further attempt for the clients that have left.
-    pub fn withdraw<M: PageMap>(&mut self, cx: &mut Context<M>, gone: &Canceled) {
+    pub fn withdraw(&mut self, cx: &mut Context, gone: &Canceled) {
         for withdrawn in self.moves.extract_if(.., |it| gone.has(it.origin)) {
             cx.fail(withdrawn.origin, Unavailable::Canceled);
         }
@@ -88,7 +87,7 @@ impl LeaderMoves {
 
     /// Responds to the clients whose transfers have ended, and attempts the next.
     #[inline]
-    pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    pub fn run(&mut self, cx: &mut Context) {
         if !self.moves.is_empty() {
             self.advance(cx);
         }
@@ -96,7 +95,7 @@ impl LeaderMoves {
 
     #[cold]
     #[inline(never)]
-    fn advance<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    fn advance(&mut self, cx: &mut Context) {
         let (now_us, is_free) = (cx.step.now_us(), cx.raft.transfer_target().is_none());
         for pending in std::mem::take(&mut self.moves) {
             let is_cut_off = cx.is_leader() && is_free && !cx.may_lead(pending.target);
@@ -127,7 +126,7 @@ impl LeaderMoves {
 
 /// Starts a transfer to the best successor, if this member leads. A stopping member calls this at
 /// every tick. Without a reachable successor, the others elect one after it has gone.
-pub(crate) fn step_down<M: PageMap>(cx: &mut Context<M>) {
+pub(crate) fn step_down(cx: &mut Context) {
     if cx.is_leader()
         && cx.raft.transfer_target().is_none()
         && let Some(target) = cx.best_successor()

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use api::Member;
 use engine::engine::Engine;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use raft::{Configuration, ReplicaId};
 
 use super::reach::Reach;
@@ -54,7 +54,7 @@ impl Members {
     }
 
     /// Copies the member records from the store.
-    pub fn load<M: PageMap>(&mut self, engine: &Engine<M>, own: u64) -> Result<(), PageError> {
+    pub fn load(&mut self, engine: &Engine, own: u64) -> Result<(), PageError> {
         self.list = engine.members()?;
         self.is_learner = self.list.iter().any(|member| member.id == own && member.is_learner);
         self.removed_ids = engine.removed_ids()?;
@@ -144,7 +144,7 @@ impl Members {
 }
 
 /// Reads all member records, including those on pages that the last entry did not need.
-pub(crate) fn verify_records<M: PageMap>(engine: &Engine<M>) -> Result<(), PageError> {
+pub(crate) fn verify_records(engine: &Engine) -> Result<(), PageError> {
     engine.members()?;
     engine.removed_ids().map(drop)
 }

@@ -20,7 +20,6 @@
 //! Source: docs/design/keyspaces.md.
 
 use api::{Charge, Command, Member};
-use engine::page::map::PageMap;
 use raft::{MEMBERS_COUNT_MAX, RaftNode};
 
 use super::change::{is_lagging, is_lagging_learner};
@@ -79,14 +78,14 @@ impl Mirror {
 
     /// When the next read is due, if one is needed.
     #[inline]
-    pub fn next_wake_us<M: PageMap>(&self, cx: &Context<M>) -> Option<u64> {
+    pub fn next_wake_us(&self, cx: &Context) -> Option<u64> {
         let is_done = || [self.equal_in_term, self.busy_in_term].contains(&Some(cx.term()));
         let is_needed = cx.config.follows_default() && (self.is_dismissed() || !is_done());
         (is_needed && cx.is_settled_leader()).then_some(self.next_us)
     }
 
     #[inline]
-    pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    pub fn run(&mut self, cx: &mut Context) {
         if self.next_wake_us(cx).is_some_and(|next_us| next_us <= cx.step.now_us()) {
             self.request_list(cx);
         }
@@ -94,7 +93,7 @@ impl Mirror {
 
     #[cold]
     #[inline(never)]
-    fn request_list<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    fn request_list(&mut self, cx: &mut Context) {
         self.next_us = cx.step.now_us() + INTERVAL_US;
         if self.is_dismissed() {
             // This member no longer sees the default keyspace, but its successor does.
@@ -113,9 +112,9 @@ impl Mirror {
     /// The default keyspace responded to the read.
     #[cold]
     #[inline(never)]
-    pub fn on_response<M: PageMap>(
+    pub fn on_response(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         writes: &mut Writes,
         checkpoints: &mut Checkpoints,
         response: &CallResponse,
@@ -138,9 +137,9 @@ impl Mirror {
     }
 
     /// Proposes the first change that is possible now and brings the group closer to `wanted`.
-    fn follow<M: PageMap>(
+    fn follow(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         writes: &mut Writes,
         checkpoints: &mut Checkpoints,
         wanted: &[Member],
@@ -193,7 +192,7 @@ impl Mirror {
     /// Whether a member that the default keyspace removed was never added to this group and no longer
     /// can be, so that no removal will ever reach it here.
     #[inline]
-    pub fn was_never_added<M: PageMap>(&self, cx: &Context<M>, fx: &mut Effects) -> bool {
+    pub fn was_never_added(&self, cx: &Context, fx: &mut Effects) -> bool {
         let Some(since_us) = self.dismissed_since_us else { return false };
         // A leader that contacts this member counts on it, and is about to send it a snapshot.
         if cx.members.contains(cx.config.member_id) || cx.leader().is_some() {

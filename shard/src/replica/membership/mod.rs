@@ -22,7 +22,6 @@ mod removal;
 use api::random::Random;
 use cluster_version::Versions;
 use engine::engine::Engine;
-use engine::page::map::PageMap;
 use keyspaces::CatalogWaiters;
 use leader_move::LeaderMoves;
 use mirror::Mirror;
@@ -66,12 +65,7 @@ impl Membership {
     /// been verified.
     #[cold]
     #[inline(never)]
-    pub fn reload<M: PageMap>(
-        &mut self,
-        config: &Config,
-        engine: &Engine<M>,
-        members: &mut Members,
-    ) {
+    pub fn reload(&mut self, config: &Config, engine: &Engine, members: &mut Members) {
         members.load(engine, config.member_id).expect("the member records were verified");
         self.mirror.on_members_changed();
     }
@@ -79,12 +73,7 @@ impl Membership {
     /// Gives Raft a configuration change that the store has just applied.
     #[cold]
     #[inline(never)]
-    pub fn apply_configuration<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        entry: &[u8],
-        fx: &mut Effects,
-    ) {
+    pub fn apply_configuration(&mut self, cx: &mut Context, entry: &[u8], fx: &mut Effects) {
         if cx.members.is_forcing {
             // This member stays the only voter, but the next start relies on the commit index.
             cx.members.is_configuration_new = true;
@@ -102,7 +91,7 @@ impl Membership {
     }
 
     /// Checks whether a snapshot contains this member's removal.
-    pub fn check_removed<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
+    pub fn check_removed(&mut self, cx: &mut Context, fx: &mut Effects) {
         if cx.members.was_removed(cx.config.member_id) {
             self.removal.on_removed(cx, fx);
         }
@@ -110,9 +99,9 @@ impl Membership {
 
     /// Disconnects removed members and connects new ones.
     #[inline]
-    pub fn update_peers<M: PageMap>(
+    pub fn update_peers(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         wal: &GroupWal<'_>,
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
@@ -125,7 +114,7 @@ impl Membership {
 
     #[cold]
     #[inline(never)]
-    fn set_peers<M: PageMap>(&self, cx: &Context<M>, peers: &mut GroupPeers<'_>) {
+    fn set_peers(&self, cx: &Context, peers: &mut GroupPeers<'_>) {
         let applied = cx.members.list();
         if applied.is_empty() {
             let (MemberOrigin::Initial { members } | MemberOrigin::Joined { members }) =
@@ -147,7 +136,7 @@ impl Membership {
 
     /// Whether this member is out of the group for good, so that its process may exit.
     #[inline]
-    pub fn has_left<M: PageMap>(&self, cx: &Context<M>, fx: &mut Effects) -> bool {
+    pub fn has_left(&self, cx: &Context, fx: &mut Effects) -> bool {
         match self.removal.is_removed() {
             true => self.removal.is_complete(cx.step.now_us(), fx),
             false => self.mirror.was_never_added(cx, fx),

@@ -11,8 +11,6 @@
 //! - A remaining member sends that refusal only once its own WAL durably records the removal as
 //!   committed.
 
-use engine::page::map::PageMap;
-
 use crate::effect::Effects;
 use crate::log_fields::hex_id;
 use crate::peers::GroupPeers;
@@ -56,18 +54,18 @@ impl Removal {
     }
 
     /// This member applied its own removal.
-    pub(super) fn on_applied<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
+    pub(super) fn on_applied(&mut self, cx: &mut Context, fx: &mut Effects) {
         self.is_unconfirmed |= cx.raft.configuration().members().next().is_some();
         self.on_removed(cx, fx);
     }
 
     /// A peer refused this member's connection because it was removed.
-    pub fn on_confirmed<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
+    pub fn on_confirmed(&mut self, cx: &mut Context, fx: &mut Effects) {
         self.is_unconfirmed = false;
         self.on_removed(cx, fx);
     }
 
-    pub fn on_removed<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
+    pub fn on_removed(&mut self, cx: &mut Context, fx: &mut Effects) {
         if self.since_us.is_some() {
             return;
         }

@@ -5,7 +5,6 @@
 //!   when it votes in all of them. The operator may stop another member at that moment.
 //! - A member that is not current in a group can be removed, as far as that group is concerned.
 
-use engine::page::map::PageMap;
 use net::etcd::proto::corestonepb::group_summary::State;
 use net::etcd::proto::corestonepb::{GroupSummary, MemberSummary};
 use serde_json::json;
@@ -18,7 +17,7 @@ use crate::replica::auth::access::Identity;
 use crate::replica::membership::change;
 use crate::summary::verdict::{Verdict, judge, name_of};
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     pub(in crate::replica) fn change_members(&mut self, origin: Origin, change: MemberChange) {
         let cx = &mut self.cx;
         cx.summary.add_created(&cx.config, cx.engine.keyspaces());

@@ -18,7 +18,6 @@ use std::collections::BTreeMap;
 
 use api::{AlarmAction, AlarmType, Command, Reject, Response};
 use engine::auth::ROOT;
-use engine::page::map::PageMap;
 use net::etcd::proto::corestonepb::{DisarmRequest, GroupSummary, SummaryResponse};
 pub(super) use survey::PING_BIT;
 use survey::{Requester, Surveys};
@@ -67,11 +66,11 @@ fn call_to(own: Origin, (core, group): Address, number: u64, call: Call) -> (Cor
     (core, Message::Call(origin, Call::Claimed(Claim::Member, Box::new(call))))
 }
 
-fn respond_with_summary<M: PageMap>(cx: &mut Context<M>, origin: Origin, summary: SummaryResponse) {
+fn respond_with_summary(cx: &mut Context, origin: Origin, summary: SummaryResponse) {
     cx.respond(origin, Outcome::Keyspace(KeyspaceResponse::Summary(summary)));
 }
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     fn wake_oversight(&mut self) {
         self.oversight.next_us = 0;
         self.cx.step.run_again();

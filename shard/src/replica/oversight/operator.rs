@@ -5,7 +5,6 @@
 
 use api::{ClusterVersion, Command, Reject};
 use engine::auth::ROOT;
-use engine::page::map::PageMap;
 use net::etcd::proto::corestonepb::{AccessResponse, KeyspaceStatusResponse};
 
 use crate::call::{
@@ -17,7 +16,7 @@ use crate::replica::auth::access::Identity;
 use crate::replica::auth::isolation::root_password;
 use crate::replica::write::propose::encoded;
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     #[cold]
     #[inline(never)]
     pub(in crate::replica) fn serve_operator(

@@ -5,7 +5,6 @@
 
 use api::AlarmType;
 use api::wire::Condition;
-use engine::page::map::PageMap;
 use net::etcd::proto::corestonepb::group_summary::State;
 use net::etcd::proto::corestonepb::{GroupAlarm, GroupSummary};
 
@@ -17,7 +16,7 @@ use crate::replica::context::Stage;
 use crate::start_wait::StartWait;
 use crate::summary::ALARMS_MAX;
 
-impl<M: PageMap> Replica<M> {
+impl Replica {
     #[inline(never)]
     pub(in crate::replica) fn report_state(&mut self) {
         let state = self.describe();

@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 
-use engine::page::map::PageMap;
 use net::etcd::proto::corestonepb::member_summary::Presence;
 use net::etcd::proto::corestonepb::{GroupSummary, MemberSummary};
 use net::etcd::{decode, encode};
@@ -57,7 +56,7 @@ struct Survey {
 pub(super) struct Surveys(Vec<Survey>);
 
 impl Surveys {
-    pub fn begin<M: PageMap>(&mut self, cx: &mut Context<M>, requester: Requester) {
+    pub fn begin(&mut self, cx: &mut Context, requester: Requester) {
         match requester {
             Requester::Client(origin, _) if SURVEYS_MAX <= self.0.len() => {
                 cx.fail(origin, Unavailable::TooManyRequests);
@@ -77,7 +76,7 @@ impl Surveys {
     }
 
     /// Drops the membership changes whose clients have left.
-    pub fn withdraw<M: PageMap>(&mut self, cx: &mut Context<M>, gone: &Canceled) {
+    pub fn withdraw(&mut self, cx: &mut Context, gone: &Canceled) {
         self.0.retain(|survey| match survey.requester {
             Requester::Client(origin, Some(_)) if gone.has(origin) => {
                 cx.fail(origin, Unavailable::Canceled);
@@ -112,9 +111,9 @@ impl Surveys {
     }
 
     /// Responds to the other members, and returns the clients' surveys that have ended.
-    pub fn run<M: PageMap>(
+    pub fn run(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         peers: &mut GroupPeers<'_>,
     ) -> Vec<(Origin, Option<MemberChange>, Vec<MemberSummary>)> {
         if !self.0.is_empty() {
@@ -155,7 +154,7 @@ impl Surveys {
 
 impl Survey {
     /// Returns whether the survey has ended.
-    fn advance<M: PageMap>(&mut self, cx: &Context<M>, peers: &mut GroupPeers<'_>) -> bool {
+    fn advance(&mut self, cx: &Context, peers: &mut GroupPeers<'_>) -> bool {
         if let Requester::Client(..) = self.requester {
             let request = PeerMessage::SummaryRequest { sequence: self.round };
             // A request for entries beyond the end of the log gets an empty response.

@@ -12,7 +12,7 @@
 //!
 //! Source: docs/reference/memory.md.
 
-use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
+use engine::page::map::PAGE_SIZE_BYTES;
 
 use crate::memory::Load;
 use crate::metrics::{Metrics, Scalar};
@@ -60,12 +60,7 @@ pub(in crate::replica) struct Budget {
 impl Budget {
     /// Sets the number of pages that may be resident, and publishes the uses as metrics.
     #[inline(never)]
-    pub fn update<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        components: ComponentBytes,
-        metrics: &mut Metrics,
-    ) {
+    pub fn update(&mut self, cx: &mut Context, components: ComponentBytes, metrics: &mut Metrics) {
         let pools = if cx.config.hosted.is_some() { [0; 4] } else { cx.memory.totals_bytes() };
         let used_bytes = self.count_uses(cx, components, pools, metrics);
         let load = Load {
@@ -116,9 +111,9 @@ impl Budget {
     }
 
     /// Publishes each use other than resident pages, and returns their sum.
-    fn count_uses<M: PageMap>(
+    fn count_uses(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         components: ComponentBytes,
         [requests_bytes, responses_bytes, clients_bytes, sockets_bytes]: [u64; 4],
         metrics: &mut Metrics,

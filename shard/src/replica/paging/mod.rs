@@ -16,7 +16,6 @@ pub(super) mod parked;
 
 use engine::engine::Engine;
 use engine::page::fetches::{Fetch, Priority};
-use engine::page::map::PageMap;
 use engine::page::survey::Survey;
 
 use super::disk_health::DiskMonitor;
@@ -48,9 +47,9 @@ pub(super) struct Paging {
 
 impl Paging {
     /// Records the end of a fetch.
-    pub fn on_fetched<M: PageMap>(
+    pub fn on_fetched(
         &mut self,
-        engine: &mut Engine<M>,
+        engine: &mut Engine,
         disk: &mut DiskMonitor,
         fetch: Fetch,
         is_read: bool,
@@ -70,9 +69,9 @@ impl Paging {
 
     /// Starts fetches and evicts pages. Call this after all other work of a step.
     #[inline]
-    pub fn run<M: PageMap>(
+    pub fn run(
         &mut self,
-        engine: &mut Engine<M>,
+        engine: &mut Engine,
         store: &StoreState,
         step: &mut Step,
         fx: &mut Effects,
@@ -97,12 +96,7 @@ impl Paging {
 
     #[cold]
     #[inline(never)]
-    fn continue_survey<M: PageMap>(
-        &mut self,
-        engine: &mut Engine<M>,
-        store: &StoreState,
-        now_us: u64,
-    ) {
+    fn continue_survey(&mut self, engine: &mut Engine, store: &StoreState, now_us: u64) {
         let Some(mut survey) = self.survey.take().filter(|_| store.is_open()) else { return };
         let wait_us = match survey.step(engine.store_mut()) {
             Some(pages) => {
@@ -120,9 +114,9 @@ impl Paging {
 
     /// Begins a survey if one is due, and publishes the metrics.
     #[inline(never)]
-    pub fn review<M: PageMap>(
+    pub fn review(
         &mut self,
-        engine: &mut Engine<M>,
+        engine: &mut Engine,
         state: &StoreState,
         now_us: u64,
         metrics: &mut Metrics,

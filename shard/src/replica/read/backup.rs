@@ -10,7 +10,7 @@ use api::{Charge, MemoryBudget, Reject};
 use bytes::Bytes;
 use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use net::etcd::backup::{Export, Piece};
 
 use super::digests::{DigestHandle, Digests};
@@ -48,9 +48,9 @@ pub(crate) struct Backup {
 
 impl Backup {
     /// Starts a backup of the applied state. Each of the `others` in progress halves its window.
-    pub(super) fn new<M: PageMap>(
+    pub(super) fn new(
         config: &Config,
-        engine: &Engine<M>,
+        engine: &Engine,
         now_us: u64,
         (pins, digests): (&mut Pins, &mut Digests),
         others: usize,
@@ -95,9 +95,9 @@ impl Backup {
     }
 
     /// Works on the next piece; `None` if it needs another slice. `windows` counts the window.
-    pub(super) fn step<M: PageMap>(
+    pub(super) fn step(
         &mut self,
-        engine: &Engine<M>,
+        engine: &Engine,
         budget: &mut WorkBudget,
         windows: &MemoryBudget,
         (files, digests): (&mut SpillFiles, &mut Digests),

@@ -5,7 +5,7 @@
 
 use api::Charge;
 use engine::mvcc::read::point::{Found, Lookups};
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use engine::tree::PREFETCH_KEYS_MAX;
 
 use super::backup::Backup;
@@ -24,7 +24,7 @@ use crate::replica::membership::keyspaces;
 use crate::replica::waits::Line;
 use crate::replica::write::forward::{ForwardedRequest, leader_request_of};
 
-impl<M: PageMap> Executor<'_, M> {
+impl Executor<'_> {
     /// Begins `reads` in order. Their keys are searched a few at a time, because a get otherwise spends
     /// a third of its time waiting for memory.
     pub(super) fn begin_all(

@@ -17,7 +17,7 @@ use api::{LARGE_RESPONSE_BYTES_MIN, OverBudget, Reject, ResponseSize};
 use engine::engine::Step;
 use engine::mvcc::budget::WorkBudget;
 use engine::page::fetches::Priority;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use engine::page::pager::OnMiss;
 
 use super::backup::Backup;
@@ -47,8 +47,8 @@ const UNFINISHED_SHARE: usize = 4;
 const LISTED_PER_UNIT: usize = 8;
 
 /// The parts that executing a read may need, borrowed for one step.
-pub(crate) struct Executor<'a, M> {
-    pub cx: &'a mut Context<M>,
+pub(crate) struct Executor<'a> {
+    pub cx: &'a mut Context,
     pub queue: &'a mut ReadQueue,
     pub leases: &'a mut Leases,
     pub auth: &'a mut Authenticator,
@@ -100,7 +100,7 @@ enum Slice {
     Outdated,
 }
 
-impl<M: PageMap> Executor<'_, M> {
+impl Executor<'_> {
     #[inline(never)]
     pub fn run(&mut self, metrics: &mut Metrics) {
         let on_miss =

@@ -4,7 +4,6 @@
 
 use api::AlarmType;
 use api::wire::HistoryPoint;
-use engine::page::map::PageMap;
 
 use crate::call::{Call, HealthReport, Outcome, Status, Unavailable};
 use crate::limits::QUOTA_DEFAULT_BYTES;
@@ -13,7 +12,7 @@ use crate::replica::context::Context;
 use crate::replica::membership::members::Members;
 use crate::replica::standby;
 
-pub(crate) fn status<M: PageMap>(cx: &Context<M>, checkpoints: &Checkpoints) -> Outcome {
+pub(crate) fn status(cx: &Context, checkpoints: &Checkpoints) -> Outcome {
     let quota = match cx.config.storage.quota_backend_bytes {
         0 => QUOTA_DEFAULT_BYTES as i64,
         quota => quota,
@@ -37,7 +36,7 @@ pub(crate) fn status<M: PageMap>(cx: &Context<M>, checkpoints: &Checkpoints) -> 
 }
 
 /// Lists the alarms of one type, or of all types.
-pub(crate) fn alarm_list<M: PageMap>(cx: &Context<M>, wanted: Option<AlarmType>) -> Outcome {
+pub(crate) fn alarm_list(cx: &Context, wanted: Option<AlarmType>) -> Outcome {
     let mut alarms = cx.alarms();
     alarms.retain(|(_, alarm)| wanted.is_none_or(|wanted| wanted == *alarm));
     Outcome::AlarmList { revision: cx.revision(), alarms }
@@ -47,7 +46,7 @@ pub(crate) fn member_list(members: &Members) -> Outcome {
     Outcome::MemberList(members.list().to_vec())
 }
 
-pub(super) fn health<M: PageMap>(cx: &Context<M>, read_failure: Option<Unavailable>) -> Outcome {
+pub(super) fn health(cx: &Context, read_failure: Option<Unavailable>) -> Outcome {
     let mut alarms: Vec<_> = cx.alarms().iter().map(|(_, alarm)| *alarm).collect();
     alarms.sort_unstable();
     let (has_leader, is_learner) = (cx.leader().is_some(), cx.members.is_learner());
@@ -67,7 +66,7 @@ pub(super) fn health<M: PageMap>(cx: &Context<M>, read_failure: Option<Unavailab
 }
 
 /// The report of a health check whose read has succeeded.
-pub(super) fn health_after_read<M: PageMap>(cx: &mut Context<M>, serializable: bool) -> Outcome {
+pub(super) fn health_after_read(cx: &mut Context, serializable: bool) -> Outcome {
     cx.summary.add_created(&cx.config, cx.engine.keyspaces());
     if !serializable {
         cx.summary.on_default_current(cx.engine.applied_index());
@@ -80,7 +79,7 @@ pub(super) fn health_after_read<M: PageMap>(cx: &mut Context<M>, serializable: b
 /// Whether `call` is a health check whose result no read could change: the disk has stalled, an
 /// alarm that counts is up, or a needed leader is missing.
 #[inline]
-pub(super) fn is_health_known<M: PageMap>(cx: &Context<M>, call: &Call) -> bool {
+pub(super) fn is_health_known(cx: &Context, call: &Call) -> bool {
     let Call::Health { serializable, skip_read_on } = call else { return false };
     let is_unhealthy = |alarms: &Vec<AlarmType>| {
         let is_up = cx.alarms().iter().any(|(_, alarm)| alarms.contains(alarm));

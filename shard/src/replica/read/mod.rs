@@ -26,7 +26,6 @@ mod work;
 
 use api::Charge;
 use engine::engine::Outcome as Applied;
-use engine::page::map::PageMap;
 use net::peer::LeaderRequest;
 use queue::{Read, ReadQueue};
 use work::{Running, Work};
@@ -43,9 +42,9 @@ use crate::metrics::Scalar;
 
 impl ReadQueue {
     /// Queues a client's read, or forwards it if only the leader can serve it.
-    pub fn submit<M: PageMap>(
+    pub fn submit(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         proposals: &mut Proposals,
         origin: Origin,
         (call, identity): (Call, Identity),
@@ -94,7 +93,7 @@ impl ReadQueue {
 
     /// Queues a request that was waiting for a leader when this member became one, or whose caller the
     /// leader has not authorized.
-    pub fn submit_own<M: PageMap>(&mut self, cx: &mut Context<M>, forwarded: ForwardedRequest) {
+    pub fn submit_own(&mut self, cx: &mut Context, forwarded: ForwardedRequest) {
         let ForwardedRequest { origin, request, caller: identity, deadline_us, charge } = forwarded;
         if cx.sends_away(origin) && !cx.is_leader() {
             return cx.fail(origin, Unavailable::Behind);
@@ -105,14 +104,14 @@ impl ReadQueue {
     /// Starts one read-index round for all reads that have arrived. Without a leader they keep
     /// waiting, so that clients see a pause rather than an error.
     #[inline]
-    pub fn start_round<M: PageMap>(&mut self, cx: &mut Context<M>, proposals: &mut Proposals) {
+    pub fn start_round(&mut self, cx: &mut Context, proposals: &mut Proposals) {
         if !self.arrived.is_empty() && cx.leader().is_some() {
             self.request_read_index(cx, proposals);
         }
     }
 
     #[inline(never)]
-    fn request_read_index<M: PageMap>(&mut self, cx: &mut Context<M>, proposals: &mut Proposals) {
+    fn request_read_index(&mut self, cx: &mut Context, proposals: &mut Proposals) {
         let mut reads = std::mem::take(&mut self.arrived);
         if forwards_at_once(cx) {
             reads.retain_mut(
@@ -153,12 +152,7 @@ impl ReadQueue {
     /// Sends the response of an applied entry. If it is a transaction with long ranges, they are
     /// read first, in slices.
     #[inline]
-    pub fn respond_to_write<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        origin: Origin,
-        applied: Applied,
-    ) {
+    pub fn respond_to_write(&mut self, cx: &mut Context, origin: Origin, applied: Applied) {
         match (applied.memory, applied.open) {
             (Ok(charge), None) => {
                 cx.respond_charged(origin, Outcome::Applied(applied.response), charge)
@@ -179,13 +173,7 @@ impl ReadQueue {
     }
 
     /// Sends the outcome of a read that was counted.
-    fn finish<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        origin: Origin,
-        outcome: Outcome,
-        charge: Charge,
-    ) {
+    fn finish(&mut self, cx: &mut Context, origin: Origin, outcome: Outcome, charge: Charge) {
         assert!(0 < self.count);
         self.count -= 1;
         // A compaction may have waited for this read.
@@ -194,13 +182,7 @@ impl ReadQueue {
     }
 
     /// Fails a call. A health check gets a report that includes the failure instead.
-    pub fn fail<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        origin: Origin,
-        call: &Call,
-        why: Unavailable,
-    ) {
+    pub fn fail(&mut self, cx: &mut Context, origin: Origin, call: &Call, why: Unavailable) {
         self.drop_backup(origin, call);
         match call {
             Call::Health { .. } => cx.respond(origin, maintenance::health(cx, Some(why))),
@@ -209,7 +191,7 @@ impl ReadQueue {
     }
 
     /// Runs on every Raft tick.
-    pub fn on_tick<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    pub fn on_tick(&mut self, cx: &mut Context) {
         self.memory.free_spare_block();
         self.release_unconfirmed_backups(cx);
         if !self.awaiting_slot.is_empty() {
@@ -226,7 +208,7 @@ impl ReadQueue {
     }
 
     /// Lets the backups that no quorum has confirmed in two election timeouts begin without that.
-    fn release_unconfirmed_backups<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    fn release_unconfirmed_backups(&mut self, cx: &mut Context) {
         let (now_us, waited_us) = (cx.step.now_us(), 2 * cx.config.raft.election_timeout_us);
         self.unconfirmed_backups.retain(|(origin, deadline_us)| {
             now_us <= *deadline_us || self.awaiting_slot.iter().any(|read| read.origin == *origin)
@@ -253,7 +235,7 @@ impl ReadQueue {
     }
 
     /// This member has fallen behind. Fails the clients' reads that wait for it to catch up.
-    pub fn send_away<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    pub fn send_away(&mut self, cx: &mut Context) {
         let rounds = self.rounds.iter_mut().chain(&mut self.confirmed).map(|(_, reads)| reads);
         let lines = rounds.chain([&mut self.arrived]);
         let waiting: Vec<_> =
@@ -266,7 +248,7 @@ impl ReadQueue {
     }
 
     /// Times out the reads that have waited too long for a leader, a round, an entry or a page.
-    fn fail_overdue<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    fn fail_overdue(&mut self, cx: &mut Context) {
         for mut running in self.waiting.take_overdue(cx.step.now_us()) {
             let outcome = Outcome::Failed(Unavailable::TimedOut);
             self.finish(cx, running.origin, outcome, Charge::default());
@@ -286,19 +268,14 @@ impl ReadQueue {
     }
 
     /// Fails the reads that wait for a page that could not be repaired.
-    pub fn fail_waiting_for<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        page: u64,
-        why: Unavailable,
-    ) {
+    pub fn fail_waiting_for(&mut self, cx: &mut Context, page: u64, why: Unavailable) {
         for running in self.waiting.take_for(page) {
             self.finish(cx, running.origin, Outcome::Failed(why), Charge::default());
         }
     }
 
     /// Fails every read, because the store is out of service.
-    pub fn fail_all<M: PageMap>(&mut self, cx: &mut Context<M>, why: Unavailable) {
+    pub fn fail_all(&mut self, cx: &mut Context, why: Unavailable) {
         for read in self.take_overdue(u64::MAX) {
             self.fail(cx, read.origin, &read.call, why);
         }
@@ -315,11 +292,7 @@ impl ReadQueue {
 }
 
 #[inline]
-fn charge_read<M: PageMap>(
-    cx: &mut Context<M>,
-    call: &Call,
-    identity: &Identity,
-) -> Option<Charge> {
+fn charge_read(cx: &mut Context, call: &Call, identity: &Identity) -> Option<Charge> {
     if let Call::NextChunk(_) = call {
         // Its cursor is charged already.
         return Some(Charge::default());
@@ -335,6 +308,6 @@ fn charge_read<M: PageMap>(
 
 /// Whether a request for the leader is forwarded without a round. If it may be refused, a follower
 /// first needs a round, so that it authorizes the caller by the current state.
-fn forwards_at_once<M: PageMap>(cx: &Context<M>) -> bool {
+fn forwards_at_once(cx: &Context) -> bool {
     !cx.is_leader() && !may_refuse(cx)
 }

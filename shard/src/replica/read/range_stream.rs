@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use api::{LARGE_RESPONSE_BYTES_MIN, MemoryBudget, ResponseSize};
 use engine::mvcc::read::range::RangeRead;
-use engine::page::map::PageMap;
 
 use super::execute::Executor;
 use super::work::{Running, Work, range_state_bytes};
@@ -47,7 +46,7 @@ struct Paused {
     spent_us: u64,
 }
 
-impl<M: PageMap> Executor<'_, M> {
+impl Executor<'_> {
     /// Responds with the full chunk of a range, whose memory has been admitted.
     #[inline(never)]
     pub(super) fn send_chunk(&mut self, mut running: Running) {

@@ -11,7 +11,7 @@ use engine::auth::Interval;
 use engine::engine::Step;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::usage::{KeyUsage, Sizes, Usage, UsageOptions, UsageRead};
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use net::etcd::proto::corestonepb::{self, UsageResponse};
 
 use crate::call::{InsightResponse, Outcome};
@@ -41,8 +41,8 @@ pub(super) struct Measurement {
 }
 
 impl Measurement {
-    pub fn begin<M: PageMap>(
-        cx: &Context<M>,
+    pub fn begin(
+        cx: &Context,
         identity: &Identity,
         mut options: UsageOptions,
         permit: &UsagePermit,
@@ -56,9 +56,9 @@ impl Measurement {
     }
 
     /// Runs one slice, and returns the outcome after the last.
-    pub fn step<M: PageMap>(
+    pub fn step(
         &mut self,
-        cx: &Context<M>,
+        cx: &Context,
         identity: &Identity,
         budget: &mut WorkBudget,
     ) -> Result<Option<Outcome>, PageError> {
@@ -83,8 +83,8 @@ impl Measurement {
 }
 
 /// The parts of the prefix that the caller may read. There must be one.
-fn intervals<M: PageMap>(
-    cx: &Context<M>,
+fn intervals(
+    cx: &Context,
     identity: &Identity,
     options: &UsageOptions,
 ) -> Result<Vec<Interval>, Reject> {

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use engine::page::fetches::Fetch;
 use engine::page::holds::Hold;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 
 use super::work::{Running, Work};
 use crate::call::{WaitCause, Waits};
@@ -104,7 +104,7 @@ impl Waiting {
     }
 
     /// Lets a read wait for the page of `error`, for one request timeout.
-    pub fn park<M: PageMap>(&mut self, cx: &Context<M>, mut running: Running, error: &PageError) {
+    pub fn park(&mut self, cx: &Context, mut running: Running, error: &PageError) {
         let (place, wait) = (running.work.place(), running.wait.get_or_insert_default());
         if wait.place != place {
             wait.on_advanced();
@@ -120,7 +120,7 @@ impl Waiting {
     }
 
     /// Lets a backup wait for its spill file or its hash, for one request timeout.
-    pub fn park_for_worker<M: PageMap>(&mut self, cx: &Context<M>, running: Running) {
+    pub fn park_for_worker(&mut self, cx: &Context, running: Running) {
         self.park_under(WORKER, cx, running);
     }
 
@@ -129,7 +129,7 @@ impl Waiting {
         self.resume(WORKER..WORKER + 1);
     }
 
-    fn park_under<M: PageMap>(&mut self, page: u64, cx: &Context<M>, mut running: Running) {
+    fn park_under(&mut self, page: u64, cx: &Context, mut running: Running) {
         let wait = running.wait.get_or_insert_default();
         wait.deadline_us = cx.request_deadline_us();
         self.review_us = self.review_us.min(wait.deadline_us);

@@ -8,7 +8,6 @@ use engine::mvcc::read::lease_keys::LeaseKeysRead;
 use engine::mvcc::read::open_txn::OpenTxn;
 use engine::mvcc::read::range::RangeRead;
 use engine::mvcc::read::txn_read::TxnRead;
-use engine::page::map::PageMap;
 
 use super::backup::Backup;
 use super::range_stream::Stream;
@@ -128,7 +127,7 @@ impl Running {
 
     /// Sends the read's account with the response that it has just been sent, if it took long.
     #[inline]
-    pub fn explain<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    pub fn explain(&mut self, cx: &mut Context) {
         // A transaction's wait as a write is not known here.
         if cx.waits.is_notable(self.deadline_us) && !matches!(self.work, Work::OpenTxn { .. }) {
             let account = self.wait.as_mut().map(|wait| wait.end(cx.step.now_us()));

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use api::AlarmType;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use serde_json::json;
 
 use crate::effect::Effects;
@@ -115,7 +115,7 @@ impl CorruptPages {
     }
 }
 
-impl<M: PageMap> Context<M> {
+impl Context {
     /// A page is corrupt and no other member has it. Returns true the first time.
     pub(super) fn on_page_lost(&mut self, page: u64) -> bool {
         // While the scrub is verifying, commands are preflighted before they enter the log.

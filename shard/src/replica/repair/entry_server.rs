@@ -7,7 +7,6 @@
 //! - The bytes served per timer tick are bounded, so that requests cannot starve the member's own
 //!   work.
 
-use engine::page::map::PageMap;
 use net::peer::PeerMessage;
 use raft::{Entry, Index, LogError};
 
@@ -43,9 +42,9 @@ impl EntryServer {
 
     #[cold]
     #[inline(never)]
-    pub fn respond<M: PageMap>(
+    pub fn respond(
         &mut self,
-        cx: &Context<M>,
+        cx: &Context,
         connection: ConnectionId,
         sequence: u64,
         [first, last]: [Index; 2],

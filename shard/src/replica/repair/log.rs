@@ -14,7 +14,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use engine::page::map::PageMap;
 use engine::wal::record::EntryId as WalEntryId;
 use net::peer::PeerMessage;
 use raft::{Entry, EntryId, EntryKind, Index, RaftNode, Restored};
@@ -419,8 +418,8 @@ pub(crate) fn on_entries(repair: &mut Repair, member: u64, sequence: u64, entrie
 
 /// Advances the repair, if there is one.
 #[inline]
-pub(crate) fn run<M: PageMap>(
-    cx: &mut Context<M>,
+pub(crate) fn run(
+    cx: &mut Context,
     receiver: &mut Receiver,
     wal: &mut GroupWal<'_>,
     peers: &mut GroupPeers<'_>,
@@ -433,8 +432,8 @@ pub(crate) fn run<M: PageMap>(
 
 #[cold]
 #[inline(never)]
-fn advance<M: PageMap>(
-    cx: &mut Context<M>,
+fn advance(
+    cx: &mut Context,
     receiver: &mut Receiver,
     wal: &mut GroupWal<'_>,
     peers: &mut GroupPeers<'_>,

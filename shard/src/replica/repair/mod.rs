@@ -31,7 +31,7 @@ pub(super) mod scrub;
 
 use alarm::CorruptPages;
 use engine::auth::Auth;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use engine::page::pager::Pager;
 use log::LogRepair;
 use net::peer::PageRun;
@@ -115,9 +115,9 @@ impl Repair {
     }
 
     /// Repaired pages are durable. Returns their numbers.
-    pub fn on_pages_written<M: PageMap>(
+    pub fn on_pages_written(
         &mut self,
-        pager: &Pager<M>,
+        pager: &Pager,
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) -> Vec<u64> {

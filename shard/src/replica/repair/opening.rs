@@ -86,11 +86,11 @@ impl Opening {
 
 /// Opens the store at `meta`. If a needed page is corrupt, returns that page and an empty store
 /// over the same file, which is reopened after the repair.
-pub(crate) fn open_store<M: PageMap>(
+pub(crate) fn open_store(
     group: u64,
-    map: M,
+    map: Box<dyn PageMap>,
     meta: Option<&Meta>,
-) -> Result<(Engine<M>, Option<PageError>), StartError> {
+) -> Result<(Engine, Option<PageError>), StartError> {
     let mut engine = Engine::create(map, group);
     let Some(meta) = meta else { return Ok((engine, None)) };
     if meta.group != group {
@@ -105,13 +105,13 @@ pub(crate) fn open_store<M: PageMap>(
 
 /// Opens the store of a running member. While pages are being fetched, this changes nothing and
 /// returns an error that is no corruption, and the caller tries again in its next step.
-pub(crate) fn reopen<M: PageMap>(engine: &mut Engine<M>, meta: &Meta) -> Result<(), OpenError> {
+pub(crate) fn reopen(engine: &mut Engine, meta: &Meta) -> Result<(), OpenError> {
     engine.preload(meta)?;
     open_blocking(engine, meta)
 }
 
 /// Opens the store and reads the records that every start needs.
-fn open_blocking<M: PageMap>(engine: &mut Engine<M>, meta: &Meta) -> Result<(), OpenError> {
+fn open_blocking(engine: &mut Engine, meta: &Meta) -> Result<(), OpenError> {
     if engine.store().durable_interval() == meta.interval {
         // An earlier attempt opened the checkpoint and then failed to read it.
         engine.rewind(meta)?;
@@ -125,11 +125,7 @@ fn open_blocking<M: PageMap>(engine: &mut Engine<M>, meta: &Meta) -> Result<(), 
 }
 
 /// Advances a start that waits, if there is one. Returns true when the store has been opened.
-pub(crate) fn run<M: PageMap>(
-    cx: &mut Context<M>,
-    receiver: &mut Receiver,
-    fx: &mut Effects,
-) -> bool {
+pub(crate) fn run(cx: &mut Context, receiver: &mut Receiver, fx: &mut Effects) -> bool {
     let is_installing = cx.store.is_installing();
     let Some(opening) = cx.store.opening_mut() else { return false };
     opening.log_once(fx);
@@ -151,7 +147,7 @@ pub(crate) fn run<M: PageMap>(
 }
 
 /// Opens the store, or starts the fetch or the repair of the next page that this needs.
-fn try_open<M: PageMap>(cx: &mut Context<M>, fx: &mut Effects) -> Result<bool, StartError> {
+fn try_open(cx: &mut Context, fx: &mut Effects) -> Result<bool, StartError> {
     let StoreState::Opening(mut opening) = std::mem::take(&mut cx.store) else {
         unreachable!("the caller checked")
     };

@@ -10,7 +10,7 @@
 //!   and it gives up its leadership.
 
 use api::Command;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use raft::{RaftNode, ReplicaId};
 use serde_json::json;
 
@@ -93,7 +93,7 @@ impl Outage {
 }
 
 /// Takes the store out of service. Returns the error for the requests that wait for it.
-pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, cause: Cause) -> Unavailable {
+pub(crate) fn begin(cx: &mut Context, cause: Cause) -> Unavailable {
     let outage = Box::new(Outage { cause, is_reported: false, next_attempt_us: 0 });
     let why = outage.refusal();
     let mut replay = match std::mem::take(&mut cx.store) {
@@ -115,8 +115,8 @@ pub(crate) fn begin<M: PageMap>(cx: &mut Context<M>, cause: Cause) -> Unavailabl
 }
 
 /// Reports the outage, if there is one, and tries to re-seed the store.
-pub(crate) fn run<M: PageMap>(
-    cx: &mut Context<M>,
+pub(crate) fn run(
+    cx: &mut Context,
     proposals: &mut Proposals,
     receiver: &mut Receiver,
     metrics: &mut Metrics,

@@ -3,13 +3,13 @@
 //!
 //! Invariant: a page that is merely not in memory is never logged, counted or repaired.
 
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 
 use super::pages::Need;
 use crate::call::Unavailable;
 use crate::replica::context::Context;
 
-impl<M: PageMap> Context<M> {
+impl Context {
     /// Reports a page that a read could not use. Returns true if the page is being fetched or
     /// repaired, and the caller may wait for it.
     pub fn await_page(&mut self, error: &PageError, need: Need) -> bool {

@@ -20,9 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use engine::page::checkpoint::PageBytes;
 use engine::page::fetches::Fetch;
-use engine::page::map::{
-    Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum,
-};
+use engine::page::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageNumber, checksum};
 use engine::page::pager::Pager;
 use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use serde_json::json;
@@ -311,9 +309,9 @@ impl PageRepair {
     }
 
     /// The repaired pages are durable in the page file. Returns their numbers.
-    pub fn on_written<M: PageMap>(
+    pub fn on_written(
         &mut self,
-        pager: &Pager<M>,
+        pager: &Pager,
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) -> Vec<u64> {
@@ -426,8 +424,8 @@ impl CorruptRun {
 }
 
 /// Counts newly found pages, and returns the overdue ones. `None` if no repair can advance now.
-pub(crate) fn give_up_overdue<M: PageMap>(
-    cx: &mut Context<M>,
+pub(crate) fn give_up_overdue(
+    cx: &mut Context,
     metrics: &mut Metrics,
     fx: &mut Effects,
 ) -> Option<Overdue> {

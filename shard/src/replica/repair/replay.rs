@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 
 use engine::engine::{ApplyError, Engine, OpenError};
 use engine::mvcc::budget::WorkBudget;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use engine::page::meta::Meta;
 use engine::page::pager::OnMiss;
 use raft::{Entry, EntryKind, Index, RaftNode, Snapshot};
@@ -89,9 +89,9 @@ impl Replay {
 
     /// Applies one slice of the next entry or of the one in progress, with `try_` methods if
     /// `is_checked`.
-    fn apply_slice<M: PageMap>(
+    fn apply_slice(
         &mut self,
-        engine: &mut Engine<M>,
+        engine: &mut Engine,
         raft: &RaftNode,
         budget: &mut WorkBudget,
         is_checked: bool,
@@ -133,32 +133,25 @@ fn current(store: &mut StoreState) -> &mut Replay {
 }
 
 /// Begins a replay of the entries before the `failed` one, or of all. Returns false if none is possible.
-pub(crate) fn begin<M: PageMap>(
-    cx: &mut Context<M>,
-    failed: Option<u64>,
-    corruption: &PageError,
-) -> bool {
+pub(crate) fn begin(cx: &mut Context, failed: Option<u64>, corruption: &PageError) -> bool {
     close_store(cx, failed.map_or(cx.engine.applied_index(), |index| index - 1), failed.is_some());
     has_entries(cx) && cx.await_page(corruption, Need::Apply)
 }
 
-fn close_store<M: PageMap>(cx: &mut Context<M>, target: u64, has_failed_entry: bool) {
+fn close_store(cx: &mut Context, target: u64, has_failed_entry: bool) {
     assert!(cx.store.is_open() && cx.durable.last().index <= target);
     cx.repair.keep_rules(cx.engine.auth());
     cx.store = StoreState::Replaying(Replay::new(target, cx.engine.revision(), has_failed_entry));
 }
 
 /// Whether there is a checkpoint, and the entries after it are in memory.
-fn has_entries<M: PageMap>(cx: &Context<M>) -> bool {
+fn has_entries(cx: &Context) -> bool {
     cx.durable.newest().is_some() && cx.durable.log_dropped_to() <= cx.durable.last().index
 }
 
 /// No peer need have a page that was written early, but a replay makes it again. Begins one in place of
 /// the repairs of such pages, and returns their numbers.
-pub(crate) fn begin_for_early_writes<M: PageMap>(
-    cx: &mut Context<M>,
-    fx: &mut Effects,
-) -> Vec<u64> {
+pub(crate) fn begin_for_early_writes(cx: &mut Context, fx: &mut Effects) -> Vec<u64> {
     // Until an installed snapshot is opened, the dirty pages are those of the store that it has replaced.
     let is_own = |meta: Meta| meta.interval == cx.engine.store().durable_interval();
     if !has_entries(cx)
@@ -180,7 +173,7 @@ pub(crate) fn begin_for_early_writes<M: PageMap>(
 }
 
 /// An installed snapshot that ends at `index` has corrupt pages. It is opened when they are repaired.
-pub(crate) fn open_after_repair<M: PageMap>(cx: &mut Context<M>, index: u64) {
+pub(crate) fn open_after_repair(cx: &mut Context, index: u64) {
     let mut replay = Replay::new(index, cx.revision(), false);
     replay.expect_new_store();
     cx.store = StoreState::Replaying(replay);
@@ -188,8 +181,8 @@ pub(crate) fn open_after_repair<M: PageMap>(cx: &mut Context<M>, index: u64) {
 
 /// A snapshot that the log contains has replaced the corrupt pages. Unless `is_open`, some of its own
 /// pages must be repaired first.
-pub(crate) fn continue_from_snapshot<M: PageMap>(
-    cx: &mut Context<M>,
+pub(crate) fn continue_from_snapshot(
+    cx: &mut Context,
     snapshot: &Snapshot,
     is_open: bool,
     fx: &mut Effects,
@@ -209,8 +202,8 @@ pub(crate) fn continue_from_snapshot<M: PageMap>(
 }
 
 /// Advances the replay, if there is one. Fails with a corrupt page that cannot be repaired.
-pub(crate) fn run<M: PageMap>(
-    cx: &mut Context<M>,
+pub(crate) fn run(
+    cx: &mut Context,
     checkpoints: &mut Checkpoints,
     fx: &mut Effects,
 ) -> Result<Replayed, PageError> {
@@ -227,8 +220,8 @@ pub(crate) fn run<M: PageMap>(
     })
 }
 
-fn advance<M: PageMap>(
-    cx: &mut Context<M>,
+fn advance(
+    cx: &mut Context,
     checkpoints: &mut Checkpoints,
     fx: &mut Effects,
 ) -> Result<Replayed, PageError> {
@@ -247,7 +240,7 @@ fn advance<M: PageMap>(
             cx.step.run_again();
             return Ok(Replayed::NotYet);
         }
-        let mut apply = |cx: &mut Context<M>, is_checked| {
+        let mut apply = |cx: &mut Context, is_checked| {
             current(&mut cx.store).apply_slice(&mut cx.engine, &cx.raft, &mut budget, is_checked)
         };
         let mut applied = apply(cx, true);
@@ -284,8 +277,8 @@ fn advance<M: PageMap>(
     Ok(finish(cx, fx))
 }
 
-fn reopen_checkpoint<M: PageMap>(
-    cx: &mut Context<M>,
+fn reopen_checkpoint(
+    cx: &mut Context,
     checkpoints: &mut Checkpoints,
     fx: &mut Effects,
 ) -> Result<(), PageError> {
@@ -309,7 +302,7 @@ fn reopen_checkpoint<M: PageMap>(
 }
 
 /// Opens the store for clients again. The entry that failed is applied next.
-fn finish<M: PageMap>(cx: &mut Context<M>, fx: &mut Effects) -> Replayed {
+fn finish(cx: &mut Context, fx: &mut Effects) -> Replayed {
     let StoreState::Replaying(replay) = std::mem::take(&mut cx.store) else {
         unreachable!("the store is replaying")
     };

@@ -11,7 +11,7 @@
 //!
 //! Source: Raft thesis, section 3.5; docs/design/repair.md.
 
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use engine::snapshot::manifest::Manifest;
 use raft::{Entry, EntryId, HardState, Index, Term};
 
@@ -127,11 +127,7 @@ pub(crate) fn can_continue_from(store: &StoreState, repair: &Repair, last: Entry
 ///
 /// If none of the log is kept, the WAL records that first, and a start after a crash continues the
 /// copy. Otherwise such a start finds corrupt pages, and re-seeds again.
-pub(crate) fn begin<M: PageMap>(
-    cx: &mut Context<M>,
-    receiver: &mut Receiver,
-    wal: &mut GroupWal<'_>,
-) {
+pub(crate) fn begin(cx: &mut Context, receiver: &mut Receiver, wal: &mut GroupWal<'_>) {
     if !receiver.staged().is_some_and(|staged| staged.replaces_store) {
         return;
     }
@@ -152,8 +148,8 @@ pub(crate) fn begin<M: PageMap>(
 
 /// Continues the start from the installed snapshot, after the repair of `corruption` if it has one.
 /// If the store is open now, returns the number of log entries that were kept.
-pub(crate) fn finish<M: PageMap>(
-    cx: &mut Context<M>,
+pub(crate) fn finish(
+    cx: &mut Context,
     manifest: &Manifest,
     corruption: Option<PageError>,
     wal: &mut GroupWal<'_>,

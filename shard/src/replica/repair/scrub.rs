@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engine::mvcc::scrub::{Scrub, ScrubStep};
 use engine::page::fetches::Fetch;
-use engine::page::map::{PAGE_SIZE_BYTES, PageError, PageMap};
+use engine::page::map::{PAGE_SIZE_BYTES, PageError};
 use serde_json::json;
 
 use super::Repair;
@@ -168,7 +168,7 @@ pub(crate) fn next_wake_us(store: &StoreState, repair: &Repair, stage: Stage) ->
 
 /// Reads the next batch of pages, if that is due.
 #[inline]
-pub(crate) fn run<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &mut Effects) {
+pub(crate) fn run(cx: &mut Context, metrics: &mut Metrics, fx: &mut Effects) {
     if cx.repair.scrub.next_us <= cx.step.now_us()
         && next_wake_us(&cx.store, &cx.repair, cx.stage()).is_some()
     {
@@ -178,7 +178,7 @@ pub(crate) fn run<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &m
 
 #[cold]
 #[inline(never)]
-fn advance<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &mut Effects) {
+fn advance(cx: &mut Context, metrics: &mut Metrics, fx: &mut Effects) {
     let new_pass = || Box::new(Pass { started_us: cx.step.now_us(), ..Pass::default() });
     let mut pass = cx.repair.scrub.pass.take().unwrap_or_else(new_pass);
     let repair_writes = cx.repair.pages.writes_count();
@@ -229,12 +229,7 @@ fn advance<M: PageMap>(cx: &mut Context<M>, metrics: &mut Metrics, fx: &mut Effe
 }
 
 /// Has a page rewritten from memory if it is intact there, and otherwise from a peer.
-fn repair<M: PageMap>(
-    cx: &mut Context<M>,
-    pass: &mut Pass,
-    corruption: &PageError,
-    fx: &mut Effects,
-) -> Remedy {
+fn repair(cx: &mut Context, pass: &mut Pass, corruption: &PageError, fx: &mut Effects) -> Remedy {
     let (page, now_us) = (corruption.page.0, cx.step.now_us());
     if cx.repair.pages.has(page) {
         return Remedy::Wait;

@@ -11,7 +11,6 @@
 
 use engine::engine::OpenError;
 use engine::page::checkpoint::PageBytes;
-use engine::page::map::PageMap;
 use engine::page::meta::Meta;
 use engine::snapshot::manifest::Manifest;
 use engine::wal::record::Install as InstallRecord;
@@ -125,14 +124,14 @@ impl Install {
     }
 }
 
-fn begin<M: PageMap>(cx: &mut Context<M>, target: Installed, stage: Stage) {
+fn begin(cx: &mut Context, target: Installed, stage: Stage) {
     assert!(!cx.repair.is_writing_pages(), "no snapshot is fetched while a repair is written");
     cx.store.begin_install(Box::new(Install { target, stage, copies: 0 }));
 }
 
 /// Installs the snapshot with which Raft has replaced its log. Returns the record for the WAL.
-pub(crate) fn begin_replacing_log<M: PageMap>(
-    cx: &mut Context<M>,
+pub(crate) fn begin_replacing_log(
+    cx: &mut Context,
     receiver: &mut Receiver,
     snapshot: &Snapshot,
     number: ReadyNumber,
@@ -154,11 +153,7 @@ pub(crate) fn begin_replacing_log<M: PageMap>(
 ///
 /// The WAL gets no record, because that would end the log at the snapshot. After a crash in the
 /// middle the store is corrupt, as it is now, and is replaced again.
-pub(crate) fn begin_keeping_log<M: PageMap>(
-    cx: &mut Context<M>,
-    receiver: &mut Receiver,
-    wal: &GroupWal<'_>,
-) {
+pub(crate) fn begin_keeping_log(cx: &mut Context, receiver: &mut Receiver, wal: &GroupWal<'_>) {
     // A meta page must not be ahead of the durable log.
     if receiver.staged().is_some_and(|staged| wal.is_synced_to(staged.last.index)) {
         let (manifest, snapshot) = receiver.take_staged();
@@ -168,11 +163,7 @@ pub(crate) fn begin_keeping_log<M: PageMap>(
 }
 
 /// Installs the snapshot from which a start continues.
-pub(crate) fn begin_at_start<M: PageMap>(
-    cx: &mut Context<M>,
-    manifest: Box<Manifest>,
-    snapshot: Snapshot,
-) {
+pub(crate) fn begin_at_start(cx: &mut Context, manifest: Box<Manifest>, snapshot: Snapshot) {
     begin(cx, Installed { manifest, snapshot, keeps_log: false }, Stage::RecordingAtStart);
     cx.step.run_again();
 }

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use engine::page::checkpoint::{PageBytes, PageWrite};
-use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
+use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::store::Store;
 use engine::snapshot::RunRequest;
 use engine::snapshot::source::{Location, locate};
@@ -92,11 +92,11 @@ impl<T> RunReader<T> {
     }
 
     /// Adds a batch. `writes` are those of the checkpoint in progress.
-    pub fn submit<M: PageMap>(
+    pub fn submit(
         &mut self,
         purpose: T,
         requests: impl Iterator<Item = RunRequest>,
-        store: &Store<M>,
+        store: &Store,
         writes: &[PageWrite],
     ) {
         let (mut runs, mut unread) = (Runs::new(), Vec::new());
@@ -129,10 +129,10 @@ impl<T> RunReader<T> {
     }
 
     /// Verifies the reads that have ended, and starts others.
-    pub fn run<M: PageMap>(
+    pub fn run(
         &mut self,
         reader: PageReader,
-        store: &Store<M>,
+        store: &Store,
         writes: &[PageWrite],
         fx: &mut Effects,
     ) {
@@ -150,11 +150,11 @@ impl<T> RunReader<T> {
         }
     }
 
-    fn verify<M: PageMap>(
+    fn verify(
         &mut self,
         read: &Read,
         mut bytes: Option<PageBytes>,
-        store: &Store<M>,
+        store: &Store,
         writes: &[PageWrite],
     ) {
         let batch = self.batches.get_mut(&read.batch).expect("a batch's reads are dropped with it");

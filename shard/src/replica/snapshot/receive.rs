@@ -18,7 +18,7 @@
 use bytes::Bytes;
 use engine::engine::Engine;
 use engine::page::checkpoint::PageBytes;
-use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
+use engine::page::map::PAGE_SIZE_BYTES;
 use engine::snapshot::RunRequest;
 use engine::snapshot::manifest::Manifest;
 use engine::snapshot::sink::{Sink, SinkError};
@@ -187,7 +187,7 @@ impl Receiver {
     }
 
     /// Requests another member's store: the leader's if it is connected, or else each member's in turn.
-    pub fn request_store<M: PageMap>(&mut self, cx: &Context<M>) {
+    pub fn request_store(&mut self, cx: &Context) {
         match cx.leader().filter(|leader| cx.members.is_connected(*leader)) {
             Some(leader) => self.store_source = Some(leader),
             None => self.request_store_from(&cx.members.connected().collect::<Vec<_>>()),
@@ -206,9 +206,9 @@ impl Receiver {
     }
 
     /// Advances the attempt, or begins one. Returns the snapshot once it is staged.
-    pub fn run<M: PageMap>(
+    pub fn run(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         checkpoints: &mut Checkpoints,
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
@@ -241,9 +241,9 @@ impl Receiver {
         None
     }
 
-    fn begin_attempt<M: PageMap>(
+    fn begin_attempt(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         checkpoints: &mut Checkpoints,
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
@@ -300,9 +300,9 @@ impl Receiver {
     /// A snapshot connection is open. One that the other member dialed is for the sender's side.
     #[cold]
     #[inline(never)]
-    pub fn on_opened<M: PageMap>(
+    pub fn on_opened(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         member: u64,
         connection: ConnectionId,
         peers: &mut GroupPeers<'_>,
@@ -327,12 +327,7 @@ impl Receiver {
     /// The attempt's connection has closed.
     #[cold]
     #[inline(never)]
-    pub fn on_closed<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        peers: &mut GroupPeers<'_>,
-        fx: &mut Effects,
-    ) {
+    pub fn on_closed(&mut self, cx: &mut Context, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
         let attempt = self.attempt.as_mut().expect("the caller checked");
         attempt.connection = None;
         if matches!(attempt.phase, Phase::Connecting | Phase::Fetching) {
@@ -343,9 +338,9 @@ impl Receiver {
     /// The sender names its newest checkpoint, and sends its meta page.
     #[cold]
     #[inline(never)]
-    pub fn on_meta<M: PageMap>(
+    pub fn on_meta(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         connection: ConnectionId,
         Snapshot { last, configuration }: Snapshot,
         page: &Bytes,
@@ -396,9 +391,9 @@ impl Receiver {
     /// Requested pages have arrived.
     #[cold]
     #[inline(never)]
-    pub fn on_pages<M: PageMap>(
+    pub fn on_pages(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         connection: ConnectionId,
         sequence: u64,
         pages: &[PageRun],
@@ -467,12 +462,7 @@ impl Receiver {
     }
 
     /// Gives up the snapshot and its disk space. The member goes on voting.
-    fn end_out_of_space<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        peers: &mut GroupPeers<'_>,
-        fx: &mut Effects,
-    ) {
+    fn end_out_of_space(&mut self, cx: &mut Context, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
         self.is_out_of_space = false;
         self.next_us = cx.step.now_us() + OUT_OF_SPACE_US;
         let message =
@@ -483,12 +473,7 @@ impl Receiver {
     }
 
     /// Walks further, and requests the missing pages.
-    fn fetch<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        peers: &mut GroupPeers<'_>,
-        fx: &mut Effects,
-    ) {
+    fn fetch(&mut self, cx: &mut Context, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
         if let Err(error) =
             self.sink.walk(WALK_LINKS_MAX).and_then(|()| self.look_up(&cx.engine, &mut cx.step, fx))
         {
@@ -524,9 +509,9 @@ impl Receiver {
     }
 
     /// Begins the lookups that the walk has asked for, and reports those that have ended.
-    fn look_up<M: PageMap>(
+    fn look_up(
         &mut self,
-        engine: &Engine<M>,
+        engine: &Engine,
         step: &mut Step,
         fx: &mut Effects,
     ) -> Result<(), SinkError> {
@@ -573,7 +558,7 @@ impl Receiver {
     }
 
     /// Gives Raft the staged snapshot in the name of the current leader, whichever member sent it.
-    pub fn offer_to_raft<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    pub fn offer_to_raft(&mut self, cx: &mut Context) {
         let (soft, own) = (cx.raft.soft_state(), ReplicaId(cx.config.member_id));
         let Some(leader) =
             soft.leader.filter(|leader| soft.role == Role::Follower && *leader != own)
@@ -657,9 +642,9 @@ impl Receiver {
     }
 
     /// Ends an attempt whose pages do not form a checkpoint. None of them is kept.
-    fn fail_invalid<M: PageMap>(
+    fn fail_invalid(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         error: SinkError,
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
@@ -669,13 +654,7 @@ impl Receiver {
     }
 
     /// Ends a failed attempt. The leader notices, and offers a snapshot again.
-    fn fail<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        why: &str,
-        peers: &mut GroupPeers<'_>,
-        fx: &mut Effects,
-    ) {
+    fn fail(&mut self, cx: &mut Context, why: &str, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
         let Some(attempt) = &self.attempt else { return };
         let fields = vec![
             ("from", hex_id(attempt.from)),

@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use engine::engine::Engine;
 use engine::page::checkpoint::PageBytes;
-use engine::page::map::PageMap;
 use engine::snapshot::RunRequest;
 use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use raft::{EntryId, Index, Message, RaftNode, ReplicaId, SnapshotOutcome, Term};
@@ -122,9 +121,9 @@ impl Sender {
     /// Sends a receiver the newest checkpoint's meta page, unless this store has diverged.
     #[cold]
     #[inline(never)]
-    pub fn on_meta_request<M: PageMap>(
+    pub fn on_meta_request(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         member: u64,
         connection: ConnectionId,
         peers: &mut GroupPeers<'_>,
@@ -149,9 +148,9 @@ impl Sender {
     /// that connection is also closed.
     #[cold]
     #[inline(never)]
-    pub fn on_page_request<M: PageMap>(
+    pub fn on_page_request(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         member: u64,
         request: Request,
         peers: &mut GroupPeers<'_>,
@@ -188,9 +187,9 @@ impl Sender {
 
     /// Serves requests at the allowed rate, and reports silent receivers to Raft.
     #[inline]
-    pub fn run<M: PageMap>(
+    pub fn run(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         checkpoints: &Checkpoints,
         schedule: &Schedule,
         peers: &mut GroupPeers<'_>,
@@ -205,9 +204,9 @@ impl Sender {
 
     #[cold]
     #[inline(never)]
-    fn serve<M: PageMap>(
+    fn serve(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         checkpoints: &Checkpoints,
         schedule: &Schedule,
         peers: &mut GroupPeers<'_>,
@@ -244,9 +243,9 @@ impl Sender {
     }
 
     /// Hands the reader as many requests as the rate allows.
-    fn begin_requests<M: PageMap>(
+    fn begin_requests(
         &mut self,
-        engine: &Engine<M>,
+        engine: &Engine,
         now_us: u64,
         checkpoints: &Checkpoints,
         pages_per_ms: u64,

@@ -31,9 +31,9 @@ impl CheckpointChoice {
     /// Takes the older checkpoint if a root or a freelist page of the newest is corrupt and the log can
     /// rebuild the newest from it. Replay writes the same pages again, which repairs them.
     /// Returns that page.
-    pub(super) fn fall_back<M: PageMap>(
+    pub(super) fn fall_back(
         &mut self,
-        map: &M,
+        map: &dyn PageMap,
         group: &RecoveredGroup,
     ) -> Option<PageError> {
         let CheckpointChoice::Newest(newest, Some(older)) = self else { return None };

@@ -137,9 +137,9 @@ impl RecoveredRaft {
     }
 
     /// `has_met_peers` says that the WAL records peers, which the checkpoint may not know yet.
-    fn new<M: PageMap>(
+    fn new(
         config: &Config,
-        engine: &Engine<M>,
+        engine: &Engine,
         meta: Option<&Meta>,
         group: RecoveredGroup,
         incarnation: u64,
@@ -203,15 +203,15 @@ impl RecoveredRaft {
 
 /// Opens the store at the chosen checkpoint, and restores Raft from `group`. If the store is corrupt
 /// and there are peers to repair it from, the result is in the state `Opening`.
-pub(super) fn open<M: PageMap>(
+pub(super) fn open(
     (config, shared): (Config, &CrossCore),
-    map: M,
+    map: Box<dyn PageMap>,
     mut chosen: CheckpointChoice,
     group: RecoveredGroup,
     incarnation: u64,
     wal: &GroupWal<'_>,
     now_us: u64,
-) -> Result<Context<M>, StartError> {
+) -> Result<Context, StartError> {
     // A hosted group records a peer only with its first watermark.
     let (MemberOrigin::Initial { members } | MemberOrigin::Joined { members }) = &config.origin;
     let first_members = members.iter().map(|member| member.id).filter(|_| config.hosted.is_some());
@@ -222,7 +222,7 @@ pub(super) fn open<M: PageMap>(
         .filter(|id| *id != config.member_id)
         .collect();
     let can_repair = !peer_ids.is_empty() && !config.raft.is_force_new_cluster;
-    let rebuilt = if can_repair { None } else { chosen.fall_back(&map, &group) };
+    let rebuilt = if can_repair { None } else { chosen.fall_back(&*map, &group) };
     let (meta, lost) = match chosen.for_log(&group) {
         Ok(meta) => (meta, None),
         Err(error) if can_repair => (None, Some(error)),
@@ -273,8 +273,8 @@ pub(super) fn open<M: PageMap>(
 }
 
 /// Restores Raft for a start that waited for its peers, now that the store is open.
-pub(super) fn continue_from<M: PageMap>(
-    cx: &mut Context<M>,
+pub(super) fn continue_from(
+    cx: &mut Context,
     meta: &Meta,
     group: RecoveredGroup,
     incarnation: u64,

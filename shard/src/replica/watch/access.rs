@@ -3,7 +3,6 @@
 //! Invariant: the review follows the change of the rules at once, so no later event is delivered.
 
 use api::{Access, Reject};
-use engine::page::map::PageMap;
 
 use super::Watches;
 use crate::call::{Origin, WatchNoticeKind};
@@ -13,7 +12,7 @@ use crate::replica::context::Context;
 impl Watches {
     /// Call this when the rules have changed, or the store that has them.
     #[cold]
-    pub fn review_access<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    pub fn review_access(&mut self, cx: &mut Context) {
         let (rules, mut ended) = (cx.rules(), Vec::new());
         for stream in self.streams.iter_mut().filter(|it| it.identity != Identity::Member) {
             let identity = cx.grants.current(rules, &stream.identity);
@@ -34,13 +33,7 @@ impl Watches {
             .for_each(|(origin, watch_id, reject)| self.revoke(cx, origin, watch_id, reject));
     }
 
-    fn revoke<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        origin: Origin,
-        watch_id: i64,
-        reject: Reject,
-    ) {
+    fn revoke(&mut self, cx: &mut Context, origin: Origin, watch_id: i64, reject: Reject) {
         let owner = self.streams.find(origin).expect("the stream was just reviewed");
         // An earlier notice may have ended it.
         let Some(watcher) = self.streams[owner].watches.remove(&watch_id) else { return };

@@ -26,7 +26,7 @@ use api::{Charge, EventList, KeyRange, MemoryBudget};
 use batches::Batches;
 use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use engine::watch::catch_up::{CatchUp, CatchUpState, CompactedWatcher};
 use engine::watch::registry::{Registry, WatchReject};
 use engine::watch::watcher::{
@@ -126,9 +126,9 @@ impl Watches {
         (!self.registry.is_empty()).then_some(self.next_progress_us)
     }
 
-    pub fn create<M: PageMap>(
+    pub fn create(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         origin: Origin,
         create: &WatchCreate,
         identity: &Identity,
@@ -192,17 +192,12 @@ impl Watches {
     }
 
     /// Notifies a stream that its watch was not created.
-    pub fn refuse<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        origin: Origin,
-        why: WatchNoticeKind,
-    ) {
+    pub fn refuse(&mut self, cx: &mut Context, origin: Origin, why: WatchNoticeKind) {
         self.notify(cx, origin, NO_WATCH, why);
     }
 
     /// Cancels a watch. An unknown ID is ignored, as in etcd.
-    pub fn cancel<M: PageMap>(&mut self, cx: &mut Context<M>, origin: Origin, watch_id: i64) {
+    pub fn cancel(&mut self, cx: &mut Context, origin: Origin, watch_id: i64) {
         let Some(owner) = self.streams.find(origin) else { return };
         let stream = &mut self.streams[owner];
         if stream.compacted.remove(&watch_id) {
@@ -215,12 +210,7 @@ impl Watches {
 
     /// Sends a progress notice if all of the stream's watches are synced. Otherwise, if `waits`, it
     /// is sent when they are.
-    pub fn request_progress<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        origin: Origin,
-        waits: bool,
-    ) {
+    pub fn request_progress(&mut self, cx: &mut Context, origin: Origin, waits: bool) {
         let Some(owner) = self.streams.find(origin) else { return };
         if self.registry.progress(owner).is_some() {
             self.notify(cx, origin, NO_WATCH, WatchNoticeKind::Progress);
@@ -251,13 +241,7 @@ impl Watches {
         self.registry_charge.resize(self.registry.size_bytes());
     }
 
-    fn notify<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        origin: Origin,
-        watch_id: i64,
-        kind: WatchNoticeKind,
-    ) {
+    fn notify(&mut self, cx: &mut Context, origin: Origin, watch_id: i64, kind: WatchNoticeKind) {
         let (raft_term, revision) = (cx.term(), self.registry.revision());
         let notice = WatchNotice { origin, watch_id, raft_term, revision, kind };
         self.send_notice(notice, &mut cx.step);
@@ -265,7 +249,7 @@ impl Watches {
 
     /// Ends every watch as if it were compacted, which makes its client read the current state
     /// again. The store is out of service, and its successor may have a lower revision.
-    pub fn cancel_all<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    pub fn cancel_all(&mut self, cx: &mut Context) {
         let compact_revision = self.registry.revision();
         let mut ended = Vec::new();
         for stream in self.streams.iter_mut() {
@@ -287,14 +271,14 @@ impl Watches {
     }
 
     /// Continues from the revision of a store that was just opened.
-    pub fn reset<M: PageMap>(&mut self, engine: &Engine<M>) {
+    pub fn reset(&mut self, engine: &Engine) {
         self.waiting.abort_all(&mut self.catch_up, &mut self.registry);
         self.skip_ahead(engine);
     }
 
     /// Lets the watches read from history the revisions that were added without events. The scans
     /// in progress continue, since a long one might otherwise never end.
-    pub fn skip_ahead<M: PageMap>(&mut self, engine: &Engine<M>) {
+    pub fn skip_ahead(&mut self, engine: &Engine) {
         self.registry.reset(engine.revision(), compact_revision(engine));
     }
 
@@ -306,7 +290,7 @@ impl Watches {
     /// Returns the list for the events of a new entry, if any watch could need them. This is decided
     /// once per entry, because a list that lacked the first slices would leave a gap.
     #[inline]
-    pub fn begin_entry<M: PageMap>(&mut self, engine: &mut Engine<M>) -> Option<&mut EventList> {
+    pub fn begin_entry(&mut self, engine: &mut Engine) -> Option<&mut EventList> {
         self.are_events_listed = !self.is_empty();
         if self.are_events_listed {
             assert!(self.events.is_empty());
@@ -316,7 +300,7 @@ impl Watches {
     }
 
     #[inline]
-    fn pass_on_prev_kv<M: PageMap>(&mut self, engine: &mut Engine<M>) {
+    fn pass_on_prev_kv(&mut self, engine: &mut Engine) {
         if self.registry.pass_on_prev_kv(engine.prev_kv_keys()) {
             self.registry_charge.resize(self.registry.size_bytes());
         }
@@ -335,9 +319,9 @@ impl Watches {
     /// Publishes the events of the entry that was just applied. If they were not all listed, the
     /// watches on `changed_ranges`, or all watches for `None`, read them from history.
     #[inline]
-    pub fn publish<M: PageMap>(
+    pub fn publish(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         is_list_complete: bool,
         changed_ranges: Option<&[KeyRange]>,
     ) {
@@ -353,7 +337,7 @@ impl Watches {
     }
 
     #[inline(never)]
-    fn publish_listed<M: PageMap>(&mut self, cx: &mut Context<M>, revision: i64) {
+    fn publish_listed(&mut self, cx: &mut Context, revision: i64) {
         let Watches { registry, streams, events, memory, .. } = self;
         let mut batches = Batches::new(cx.term(), revision, memory);
         registry
@@ -364,12 +348,7 @@ impl Watches {
 
     /// Serves unsynced watches from history, and sends progress notices.
     #[inline]
-    pub fn run<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        metrics: &mut Metrics,
-        fx: &mut Effects,
-    ) {
+    pub fn run(&mut self, cx: &mut Context, metrics: &mut Metrics, fx: &mut Effects) {
         self.pass_on_prev_kv(&mut cx.engine);
         let counts = (self.registry.len(), self.registry.unsynced_count());
         if counts != self.published {
@@ -386,7 +365,7 @@ impl Watches {
     }
 
     #[inline(never)]
-    fn serve<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
+    fn serve(&mut self, cx: &mut Context, fx: &mut Effects) {
         let (units, before_units) = (cx.step.part_of(CATCH_UP_WORK_UNITS), cx.step.served_units());
         let mut budget = WorkBudget::new(units);
         if !self.waiting.is_empty() {
@@ -416,12 +395,7 @@ impl Watches {
     }
 
     /// Runs one slice of a history scan. Returns false if no watch can be served now.
-    fn scan<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        budget: &mut WorkBudget,
-        fx: &mut Effects,
-    ) -> bool {
+    fn scan(&mut self, cx: &mut Context, budget: &mut WorkBudget, fx: &mut Effects) -> bool {
         // The scans' own charge must not prevent the delivery of their events.
         self.memory.resize(&mut self.scan_charge, 0);
         if !self.catch_up.is_active()
@@ -453,7 +427,7 @@ impl Watches {
         true
     }
 
-    fn deliver_scanned<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    fn deliver_scanned(&mut self, cx: &mut Context) {
         let Watches { registry, catch_up, streams, memory, .. } = self;
         let (has_more, revision) = (catch_up.has_more_parts(), catch_up.position().main);
         let mut batches = Batches::new(cx.term(), registry.revision(), memory);
@@ -474,7 +448,7 @@ impl Watches {
         }
     }
 
-    fn begin_scan<M: PageMap>(&mut self, cx: &mut Context<M>) -> bool {
+    fn begin_scan(&mut self, cx: &mut Context) -> bool {
         let Watches { registry, catch_up, streams, .. } = self;
         if catch_up.may_find(registry) && 0 < registry.unsynced_count() && self.memory.is_low() {
             self.waits_for_memory = true;
@@ -494,7 +468,7 @@ impl Watches {
     }
 
     /// Parks the active scan until its page is fetched or repaired. Its watches stay unsynced.
-    fn await_page<M: PageMap>(&mut self, cx: &mut Context<M>, error: &PageError, fx: &mut Effects) {
+    fn await_page(&mut self, cx: &mut Context, error: &PageError, fx: &mut Effects) {
         let is_lost = !cx.await_page(error, Need::Read);
         self.waiting.park(&mut self.catch_up, error.page.0, is_lost, cx.step.now_us());
         if is_lost && self.next_warning_us <= cx.step.now_us() {
@@ -505,7 +479,7 @@ impl Watches {
     }
 
     #[cold]
-    fn on_revision_too_large<M: PageMap>(&mut self, cx: &mut Context<M>, fx: &mut Effects) {
+    fn on_revision_too_large(&mut self, cx: &mut Context, fx: &mut Effects) {
         let mut canceled = Vec::new();
         self.catch_up.on_too_large(&mut self.registry, &mut |watcher| canceled.push(watcher));
         if let Some(first) = canceled.first() {
@@ -521,9 +495,9 @@ impl Watches {
         self.cancel_compacted(cx, canceled, true);
     }
 
-    fn cancel_compacted<M: PageMap>(
+    fn cancel_compacted(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         watchers: Vec<CompactedWatcher>,
         is_too_large: bool,
     ) {
@@ -542,6 +516,6 @@ impl Watches {
 }
 
 /// The compact revision as watches see it, or 0 before the first compaction.
-fn compact_revision<M: PageMap>(engine: &Engine<M>) -> i64 {
+fn compact_revision(engine: &Engine) -> i64 {
     engine.first_event_revision().max(0)
 }

@@ -6,7 +6,6 @@
 
 use api::{AlarmAction, Charge, Command};
 use engine::command::{self, Operation};
-use engine::page::map::PageMap;
 
 use super::pending::PENDING_BYTES;
 use crate::call::ProposalClass;
@@ -26,8 +25,8 @@ pub(super) fn adds_account(operation: Option<Operation>) -> bool {
 
 /// Charges an encoded command until it is applied. `None` means that it must be refused.
 #[inline]
-pub(super) fn charge<M: PageMap>(
-    cx: &mut Context<M>,
+pub(super) fn charge(
+    cx: &mut Context,
     (entry, operation): (&[u8], Option<Operation>),
     class: ProposalClass,
     identity: &Identity,

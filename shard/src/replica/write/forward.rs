@@ -19,7 +19,6 @@ use std::collections::{BTreeMap, VecDeque};
 use api::{Charge, Command};
 use bytes::Bytes;
 use engine::command;
-use engine::page::map::PageMap;
 use net::peer::limits::TEXT_SIZE_BYTES_MAX;
 use net::peer::{
     KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse, MessageKind, NotAppended,
@@ -156,7 +155,7 @@ impl Forwarding {
     }
 
     #[inline(never)]
-    fn fail_overdue_requests<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    fn fail_overdue_requests(&mut self, cx: &mut Context) {
         let why = if cx.leader().is_some() { Unavailable::TimedOut } else { Unavailable::NoLeader };
         while let Some(first) = self.unsent_requests.front()
             && first.deadline_us <= cx.step.now_us()
@@ -198,7 +197,7 @@ impl Proposals {
     }
 
     /// Queues a request for the leader.
-    pub fn forward_request<M: PageMap>(&mut self, cx: &mut Context<M>, request: ForwardedRequest) {
+    pub fn forward_request(&mut self, cx: &mut Context, request: ForwardedRequest) {
         let forwarding = &mut self.forwarding;
         if REQUESTS_MAX <= forwarding.unsent_requests.len() + forwarding.sent_requests.len() {
             return cx.fail(request.origin, Unavailable::TooManyRequests);
@@ -209,9 +208,9 @@ impl Proposals {
     /// Sends what is held to the leader. If this member has become the leader, it appends the
     /// proposals itself. Returns the requests that this member must serve or authorize.
     #[inline(never)]
-    pub fn forward<M: PageMap>(
+    pub fn forward(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         wal: &GroupWal<'_>,
         peers: &mut GroupPeers<'_>,
     ) -> VecDeque<ForwardedRequest> {
@@ -236,7 +235,7 @@ impl Proposals {
     }
 
     /// Marks the proposals of clients that have left, and fails those that no leader has.
-    pub fn withdraw<M: PageMap>(&mut self, cx: &mut Context<M>, gone: &Canceled) {
+    pub fn withdraw(&mut self, cx: &mut Context, gone: &Canceled) {
         let Forwarding { held, sent, .. } = &self.forwarding;
         let counters =
             held.iter().chain(sent.iter().map(|sent| &sent.held)).map(|held| held.counter);
@@ -250,7 +249,7 @@ impl Proposals {
 
     /// Whether a held proposal may be sent or appended. It fails if its client has left.
     #[inline]
-    fn is_wanted<M: PageMap>(&mut self, cx: &mut Context<M>, counter: u64) -> bool {
+    fn is_wanted(&mut self, cx: &mut Context, counter: u64) -> bool {
         if self.pending.is_withdrawn(counter) {
             self.refuse(cx, counter, Unavailable::Canceled);
         }
@@ -258,7 +257,7 @@ impl Proposals {
     }
 
     /// Takes the next held proposal that is still wanted, if it is its turn.
-    fn next_held<M: PageMap>(&mut self, cx: &mut Context<M>) -> Option<Held> {
+    fn next_held(&mut self, cx: &mut Context) -> Option<Held> {
         let held = loop {
             let held = self.forwarding.held.pop_front()?;
             if self.is_wanted(cx, held.counter) {
@@ -289,12 +288,7 @@ impl Proposals {
         }
     }
 
-    fn send_held<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        leader: u64,
-        peers: &mut GroupPeers<'_>,
-    ) {
+    fn send_held(&mut self, cx: &mut Context, leader: u64, peers: &mut GroupPeers<'_>) {
         let forwarding = &mut self.forwarding;
         if forwarding.sent_to != Some(leader) {
             forwarding.disconnect();
@@ -322,7 +316,7 @@ impl Proposals {
 
     #[cold]
     #[inline(never)]
-    fn append_held<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    fn append_held(&mut self, cx: &mut Context) {
         self.forwarding.disconnect();
         while let Some(mut held) = self.next_held(cx) {
             match self.append(cx, &mut held.command) {
@@ -342,7 +336,7 @@ impl Proposals {
     }
 
     /// Fails a proposal that no leader will append.
-    fn refuse<M: PageMap>(&mut self, cx: &mut Context<M>, counter: u64, why: Unavailable) {
+    fn refuse(&mut self, cx: &mut Context, counter: u64, why: Unavailable) {
         if let Some(waiter) = self.pending.take(counter) {
             self.on_lost(cx, waiter, why);
         }
@@ -352,7 +346,7 @@ impl Proposals {
     /// will be. Proposals that were bound to an earlier term go to the new leader; the others fail.
     #[cold]
     #[inline(never)]
-    pub fn on_term_begun<M: PageMap>(&mut self, cx: &mut Context<M>, term: Term) {
+    pub fn on_term_begun(&mut self, cx: &mut Context, term: Term) {
         for sent in std::mem::take(&mut self.forwarding.sent) {
             if sent.term.is_none_or(|bound| term <= bound) {
                 self.forwarding.sent.push_back(sent);
@@ -386,9 +380,9 @@ impl Proposals {
     /// The leader reports that it did not append one of this member's proposals.
     #[cold]
     #[inline(never)]
-    pub fn on_not_appended<M: PageMap>(
+    pub fn on_not_appended(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         member: u64,
         sequence: u64,
         reason: NotAppended,
@@ -418,9 +412,9 @@ impl Proposals {
 
     /// Appends a proposal that another member forwarded, or sends that member the reason why not.
     #[inline(never)]
-    pub fn on_peer_proposal<M: PageMap>(
+    pub fn on_peer_proposal(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         proposal: PeerProposal,
         mut command: Bytes,
         peers: &mut GroupPeers<'_>,
@@ -466,11 +460,7 @@ impl Proposals {
     /// Retries the held additions: the checkpoint is durable, or another member leads.
     #[cold]
     #[inline(never)]
-    pub fn release_additions<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        peers: &mut GroupPeers<'_>,
-    ) {
+    pub fn release_additions(&mut self, cx: &mut Context, peers: &mut GroupPeers<'_>) {
         for (proposer, command) in self.add_gate.take() {
             match proposer {
                 Proposer::Own { counter } => self.forwarding.hold(counter, command),
@@ -482,9 +472,9 @@ impl Proposals {
 
     /// Passes the leader's response to the client, or queues the request again.
     #[inline(never)]
-    pub fn on_leader_response<M: PageMap>(
+    pub fn on_leader_response(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         sequence: u64,
         response: LeaderResponse,
     ) {

@@ -29,7 +29,6 @@ use bytes::BytesMut;
 use engine::auth::ROOT;
 use engine::command::{self, Operation};
 use engine::page::limits::VALUE_SIZE_BYTES_MAX_OF_V1;
-use engine::page::map::PageMap;
 use pending::Waiter;
 use preflight::Preflights;
 use propose::Proposals;
@@ -70,9 +69,9 @@ impl Writes {
     }
 
     /// Proposes a client's encoded command, or sends the client a refusal.
-    pub fn submit<M: PageMap>(
+    pub fn submit(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         origin: Origin,
         command: BytesMut,
         class: ProposalClass,
@@ -125,9 +124,9 @@ impl Writes {
 
     /// Proposes a command once it is known that this member can apply it.
     #[inline]
-    pub fn propose<M: PageMap>(
+    pub fn propose(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         command: BytesMut,
         waiter: Waiter,
         charge: Charge,
@@ -147,14 +146,14 @@ impl Writes {
     }
 
     #[inline]
-    pub fn run_preflight<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    pub fn run_preflight(&mut self, cx: &mut Context) {
         if !self.preflights.is_empty() {
             self.preflights.run(cx, &mut self.proposals);
         }
     }
 
     /// Keeps the writes of clients that have left from being sent or appended.
-    pub fn withdraw<M: PageMap>(&mut self, cx: &mut Context<M>, gone: &Canceled) {
+    pub fn withdraw(&mut self, cx: &mut Context, gone: &Canceled) {
         if !self.preflights.is_empty() {
             self.preflights.withdraw(gone);
         }
@@ -162,7 +161,7 @@ impl Writes {
     }
 
     /// Runs a few times a second.
-    pub fn review_writers<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    pub fn review_writers(&mut self, cx: &mut Context) {
         self.trimming.review(cx, &mut self.proposals);
     }
 
@@ -176,19 +175,14 @@ impl Writes {
     }
 
     /// Fails the commands that wait for a page that could not be repaired.
-    pub fn fail_waiting_for<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        page: u64,
-        why: Unavailable,
-    ) {
+    pub fn fail_waiting_for(&mut self, cx: &mut Context, page: u64, why: Unavailable) {
         for waiter in self.preflights.take_waiting_for(page) {
             self.proposals.on_lost(cx, waiter, why);
         }
     }
 
     /// Fails every command, because the store is out of service.
-    pub fn fail_all<M: PageMap>(&mut self, cx: &mut Context<M>, why: Unavailable) {
+    pub fn fail_all(&mut self, cx: &mut Context, why: Unavailable) {
         for waiter in self.preflights.take_all() {
             self.proposals.on_lost(cx, waiter, why);
         }
@@ -212,7 +206,7 @@ fn is_repeat(entry: &[u8]) -> bool {
 }
 
 /// Why an entry must not enter the log of a cluster version before 12, if it must not.
-fn refusal_by_version<M: PageMap>(cx: &Context<M>, entry: &[u8]) -> Option<Outcome> {
+fn refusal_by_version(cx: &Context, entry: &[u8]) -> Option<Outcome> {
     if command::is_coordination(entry) {
         // The session has seen the default keyspace's switch, which this group is about to follow.
         return Some(Outcome::Failed(Unavailable::Behind));

@@ -23,7 +23,7 @@ use engine::command::{self, Operation};
 use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::write::preflight::Preflight;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use engine::page::survey::Survey;
 
 use super::order::{Ticket, WriteOrder};
@@ -52,19 +52,19 @@ const EXPIRY_WAIT_US: u64 = 500_000;
 
 /// Whether a command is checked before it is proposed.
 #[inline]
-pub(crate) fn is_needed<M: PageMap>(engine: &Engine<M>, repair: &Repair) -> bool {
+pub(crate) fn is_needed(engine: &Engine, repair: &Repair) -> bool {
     repair.is_verifying() || !engine.store().pager().is_complete()
 }
 
 /// Whether checks must find every corrupt page; see [`PageCheck::step`].
-fn is_thorough<M: PageMap>(cx: &Context<M>) -> bool {
+fn is_thorough(cx: &Context) -> bool {
     let store = cx.engine.store();
     cx.repair.is_verifying()
         && (store.pager().is_complete() || Survey::fits(store) || cx.repair.has_lost_pages())
 }
 
 /// Whether the log may already revoke `lease`. A new lease with its ID could follow.
-fn may_be_revoked_soon<M: PageMap>(cx: &Context<M>, lease: i64) -> bool {
+fn may_be_revoked_soon(cx: &Context, lease: i64) -> bool {
     let revokes =
         |command: &Command<'_>| matches!(command, Command::LeaseRevoke { id, .. } if *id == lease);
     cx.may_apply_soon(|entry| {
@@ -92,9 +92,9 @@ impl PageCheck {
     /// A *thorough* check reads all that the command may need, even after other commands. In a store
     /// that is larger than memory, that would triple the disk reads of a put. There, unless a page
     /// is known to be corrupt, the check reads only what the command's first changes need now.
-    pub fn step<M: PageMap>(
+    pub fn step(
         &mut self,
-        cx: &Context<M>,
+        cx: &Context,
         command: &[u8],
         budget: &mut WorkBudget,
     ) -> Result<bool, PageError> {
@@ -172,9 +172,9 @@ impl Preflights {
     }
 
     /// Runs the first slice of a check, which completes it if the pages are in memory.
-    pub fn begin<M: PageMap>(
+    pub fn begin(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         proposals: &mut Proposals,
         command: BytesMut,
         waiter: Waiter,
@@ -233,9 +233,9 @@ impl Preflights {
     }
 
     /// Proposes a command or keeps it, according to the last slice of its check.
-    fn settle<M: PageMap>(
+    fn settle(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         proposals: &mut Proposals,
         mut check: Check,
         checked: Result<bool, PageError>,
@@ -307,7 +307,7 @@ impl Preflights {
 
     /// Gives the checks that can continue one more slice.
     #[inline(never)]
-    pub fn run<M: PageMap>(&mut self, cx: &mut Context<M>, proposals: &mut Proposals) {
+    pub fn run(&mut self, cx: &mut Context, proposals: &mut Proposals) {
         let now_us = cx.step.now_us();
         if self.next_deadline_us <= now_us {
             self.running.extend(self.parked.take_if(|check| check.deadline_us <= now_us));

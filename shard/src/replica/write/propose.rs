@@ -17,7 +17,6 @@ use api::{AlarmAction, AlarmType, Caller, Charge, Command, ProposalId, Response}
 use bytes::{Bytes, BytesMut};
 use engine::auth::ROOT;
 use engine::command;
-use engine::page::map::PageMap;
 use raft::{EntryKind, ProposeError};
 
 use super::add_gate::{self, AddGate, NotInLog, Proposer};
@@ -91,7 +90,7 @@ impl Proposals {
 
     /// Whether a command may be appended or sent now, or must wait until earlier ones are applied.
     #[inline]
-    pub(super) fn fits_in_flight<M: PageMap>(&self, cx: &Context<M>, command_bytes: usize) -> bool {
+    pub(super) fn fits_in_flight(&self, cx: &Context, command_bytes: usize) -> bool {
         let in_flight_bytes = self.pending.in_flight_bytes();
         let part_bytes = || {
             let total_bytes = cx.config.storage.uncommitted_bytes_max().min(IN_FLIGHT_BYTES_MAX);
@@ -102,9 +101,9 @@ impl Proposals {
 
     /// Proposes an encoded command. Only a client's command is refused for lack of capacity,
     /// because the replica bounds its own.
-    pub fn propose_within_capacity<M: PageMap>(
+    pub fn propose_within_capacity(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         command: BytesMut,
         waiter: Waiter,
         charge: Charge,
@@ -115,9 +114,9 @@ impl Proposals {
         self.propose(cx, command, waiter, charge)
     }
 
-    fn propose<M: PageMap>(
+    fn propose(
         &mut self,
-        cx: &mut Context<M>,
+        cx: &mut Context,
         mut command: BytesMut,
         waiter: Waiter,
         charge: Charge,
@@ -160,11 +159,7 @@ impl Proposals {
     }
 
     /// Appends to this leader's log. The log takes the bytes on success, and leaves them otherwise.
-    pub(super) fn append<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        command: &mut Bytes,
-    ) -> Result<(), NotInLog> {
+    pub(super) fn append(&mut self, cx: &mut Context, command: &mut Bytes) -> Result<(), NotInLog> {
         if command::changes_configuration(command) {
             return append_change(cx, command.clone());
         }
@@ -174,12 +169,7 @@ impl Proposals {
     }
 
     /// Proposes a command of the replica's own. Returns whether it was accepted.
-    pub fn propose_own<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        command: &Command<'_>,
-        waiter: Waiter,
-    ) -> bool {
+    pub fn propose_own(&mut self, cx: &mut Context, command: &Command<'_>, waiter: Waiter) -> bool {
         self.propose(cx, encoded(command), waiter, Charge::default()).is_ok()
     }
 
@@ -188,12 +178,12 @@ impl Proposals {
     }
 
     /// Proposes a background task. The caller has checked that none is pending.
-    pub fn propose_task<M: PageMap>(&mut self, cx: &mut Context<M>, command: &Command<'_>) {
+    pub fn propose_task(&mut self, cx: &mut Context, command: &Command<'_>) {
         self.is_task_pending = self.propose_own(cx, command, Waiter::Background);
     }
 
     /// Proposes an automatic compaction, which does not wait for other tasks.
-    pub fn propose_compaction<M: PageMap>(&mut self, cx: &mut Context<M>, revision: i64) {
+    pub fn propose_compaction(&mut self, cx: &mut Context, revision: i64) {
         self.is_task_pending |= self.propose_as_root(cx, Command::Compact { revision });
     }
 
@@ -203,12 +193,7 @@ impl Proposals {
 
     /// Proposes to raise an alarm, unless a proposal of one is pending.
     #[cold]
-    pub fn propose_alarm<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        member_id: u64,
-        alarm: AlarmType,
-    ) {
+    pub fn propose_alarm(&mut self, cx: &mut Context, member_id: u64, alarm: AlarmType) {
         if !self.is_alarm_pending {
             let command = Command::Alarm { action: AlarmAction::Activate, member_id, alarm };
             self.is_alarm_pending = self.propose_as_root(cx, command);
@@ -216,7 +201,7 @@ impl Proposals {
     }
 
     /// Proposes a command that needs a caller while authentication is on.
-    fn propose_as_root<M: PageMap>(&mut self, cx: &mut Context<M>, command: Command<'_>) -> bool {
+    fn propose_as_root(&mut self, cx: &mut Context, command: Command<'_>) -> bool {
         let caller = Caller { name: ROOT, revision: cx.rules().revision() };
         let command = match cx.rules().is_enabled() {
             true => Command::AsUser { caller, command: Box::new(command) },
@@ -251,12 +236,7 @@ impl Proposals {
     /// are returned by [`Proposals::next_lost`].
     #[cold]
     #[inline(never)]
-    pub(super) fn on_lost<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        waiter: Waiter,
-        why: Unavailable,
-    ) {
+    pub(super) fn on_lost(&mut self, cx: &mut Context, waiter: Waiter, why: Unavailable) {
         if let Waiter::Call { origin, class } = waiter {
             cx.counters.on_proposal_failed();
             if let ProposalClass::Members(MemberChangeKind::Promoted { .. }) = class {
@@ -282,7 +262,7 @@ impl Proposals {
     /// Times out the proposals whose deadline is at or before `until_us`.
     #[cold]
     #[inline(never)]
-    pub fn fail_overdue<M: PageMap>(&mut self, cx: &mut Context<M>, until_us: u64) {
+    pub fn fail_overdue(&mut self, cx: &mut Context, until_us: u64) {
         while let Some(waiter) = self.pending.take_overdue(until_us) {
             // An expiry is in this term's log: it will be applied, or a new leader reloads the leases.
             // Proposed twice, it could revoke a lease with the same ID that was granted in between.
@@ -299,7 +279,7 @@ impl Proposals {
 
 #[cold]
 #[inline(never)]
-fn append_change<M: PageMap>(cx: &mut Context<M>, command: Bytes) -> Result<(), NotInLog> {
+fn append_change(cx: &mut Context, command: Bytes) -> Result<(), NotInLog> {
     let change = change::configuration_change(&command).expect("the command was decoded before");
     if cx.is_leader() {
         change::check_as_leader(&cx.config, &cx.raft, &cx.members, &change)

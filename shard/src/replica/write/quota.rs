@@ -8,7 +8,7 @@
 
 use api::AlarmType;
 use engine::engine::Engine;
-use engine::page::map::{PAGE_SIZE_BYTES, PageMap};
+use engine::page::map::PAGE_SIZE_BYTES;
 use serde_json::json;
 
 use super::propose::Proposals;
@@ -49,20 +49,20 @@ impl Quota {
     }
 
     /// Whether even a small write would be refused, or would raise the alarm.
-    pub fn is_full<M: PageMap>(&self, config: &Config, engine: &Engine<M>) -> bool {
+    pub fn is_full(&self, config: &Config, engine: &Engine) -> bool {
         self.is_disk_full || is_exceeded(config, engine, PAGE_SIZE_BYTES as u64)
     }
 
     /// Whether an addition to the users and roles finds no space, and fits the allowance for that case. If so,
     /// it is counted.
-    pub fn spend_allowance<M: PageMap>(&mut self, cx: &Context<M>, size_bytes: usize) -> bool {
+    pub fn spend_allowance(&mut self, cx: &Context, size_bytes: usize) -> bool {
         let is_allowed = self.lacks_space(cx, size_bytes)
             && self.accounts_bytes + size_bytes <= FULL_STORE_ACCOUNTS_BYTES;
         self.accounts_bytes += if is_allowed { size_bytes } else { 0 };
         is_allowed
     }
 
-    fn lacks_space<M: PageMap>(&self, cx: &Context<M>, size_bytes: usize) -> bool {
+    fn lacks_space(&self, cx: &Context, size_bytes: usize) -> bool {
         self.is_disk_full
             || has_any_alarm(&cx.engine)
             || is_exceeded(&cx.config, &cx.engine, size_bytes as u64)
@@ -71,7 +71,7 @@ impl Quota {
     /// Whether a deletion must wait for a compaction. A deleted key takes more space until then, and a store
     /// that has used up the reserve cannot write the checkpoints that free any.
     #[inline]
-    pub fn refuses_deletions<M: PageMap>(&mut self, cx: &Context<M>) -> bool {
+    pub fn refuses_deletions(&mut self, cx: &Context) -> bool {
         let reserve_bytes = cx.config.storage.space_reserve_bytes;
         if !self.is_disk_full || reserve_bytes == 0 {
             return false;
@@ -85,7 +85,7 @@ impl Quota {
     }
 
     /// Renews the allowance, and warns if the store is filling up. Call it several times per second.
-    pub fn review<M: PageMap>(&mut self, cx: &Context<M>, fx: &mut Effects) {
+    pub fn review(&mut self, cx: &Context, fx: &mut Effects) {
         let are_refused = self.refuses_deletions(cx);
         if !std::mem::replace(&mut self.were_deletions_refused, are_refused) && are_refused {
             let message = "deletions have taken their part of the space reserve, so further ones are \
@@ -129,11 +129,7 @@ impl Quota {
     /// Raises the alarm if the disk is full, while the reserve still allows it, or if writes that
     /// other members accepted have used up this member's quota. An alarm that is disarmed too early
     /// is raised again.
-    pub fn raise_alarm_if_due<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        proposals: &mut Proposals,
-    ) {
+    pub fn raise_alarm_if_due(&mut self, cx: &mut Context, proposals: &mut Proposals) {
         let is_over_quota =
             std::mem::take(&mut self.has_grown) && is_exceeded(&cx.config, &cx.engine, 0);
         if (self.is_disk_full || is_over_quota) && !has_alarm(&cx.config, &cx.engine) {
@@ -144,12 +140,7 @@ impl Quota {
     /// Refuses a write that would exceed the quota.
     #[cold]
     #[inline(never)]
-    pub fn refuse<M: PageMap>(
-        &mut self,
-        cx: &mut Context<M>,
-        proposals: &mut Proposals,
-        origin: Origin,
-    ) {
+    pub fn refuse(&mut self, cx: &mut Context, proposals: &mut Proposals, origin: Origin) {
         if !has_alarm(&cx.config, &cx.engine) {
             proposals.propose_alarm(cx, cx.config.member_id, AlarmType::NoSpace);
             if proposals.is_alarm_pending() && self.refused.len() < REFUSED_MAX {
@@ -162,7 +153,7 @@ impl Quota {
     /// Sends the refusals that waited for the alarm, which is now up or lost.
     #[cold]
     #[inline(never)]
-    pub fn fail_refused<M: PageMap>(&mut self, cx: &mut Context<M>) {
+    pub fn fail_refused(&mut self, cx: &mut Context) {
         for origin in std::mem::take(&mut self.refused) {
             cx.fail(origin, Unavailable::NoSpace);
         }
@@ -170,7 +161,7 @@ impl Quota {
 }
 
 #[cold]
-fn warn_of_level<M: PageMap>(engine: &Engine<M>, percent: u64, quota: u64, fx: &mut Effects) {
+fn warn_of_level(engine: &Engine, percent: u64, quota: u64, fx: &mut Effects) {
     let (keys, events, records) =
         (engine.keys_count(), engine.history_count(), engine.records_count());
     // Each live key can account for one event, and for one record that attaches it to a lease.
@@ -205,34 +196,26 @@ pub(crate) fn quota_bytes(config: &Config) -> Option<u64> {
 }
 
 /// Whether a write of `cost_bytes` would reach the quota.
-pub(crate) fn is_exceeded<M: PageMap>(
-    config: &Config,
-    engine: &Engine<M>,
-    cost_bytes: u64,
-) -> bool {
+pub(crate) fn is_exceeded(config: &Config, engine: &Engine, cost_bytes: u64) -> bool {
     let in_use = engine.in_use_size_bytes();
     quota_bytes(config).is_some_and(|quota| quota <= in_use.saturating_add(cost_bytes))
 }
 
 /// The space that must be freed for the quota to accept a small write or, if it does, the largest request.
-pub(crate) fn excess_bytes<M: PageMap>(config: &Config, engine: &Engine<M>) -> Option<u64> {
+pub(crate) fn excess_bytes(config: &Config, engine: &Engine) -> Option<u64> {
     let (quota, in_use) = (quota_bytes(config)?, engine.in_use_size_bytes());
     let costs = [PAGE_SIZE_BYTES as u64, (config.clients.max_request_bytes as u64).min(quota / 2)];
     costs.into_iter().find_map(|cost| Some((in_use + cost).checked_sub(quota)? + 1))
 }
 
 /// Whether NOSPACE is raised, or so near that compacted versions must go at once.
-pub(crate) fn is_space_short<M: PageMap>(config: &Config, engine: &Engine<M>) -> bool {
+pub(crate) fn is_space_short(config: &Config, engine: &Engine) -> bool {
     reaches_headroom(config, engine, 0) || has_any_alarm(engine)
 }
 
 /// Whether `growth_bytes` more would reach the part of the quota that is left to clients. That is a tenth, or a
 /// few of the largest requests if that is more, but at most half.
-pub(crate) fn reaches_headroom<M: PageMap>(
-    config: &Config,
-    engine: &Engine<M>,
-    growth_bytes: u64,
-) -> bool {
+pub(crate) fn reaches_headroom(config: &Config, engine: &Engine, growth_bytes: u64) -> bool {
     let requests_bytes = MARGIN_REQUESTS_MIN * config.clients.max_request_bytes as u64;
     let headroom_bytes = |quota: u64| requests_bytes.clamp(quota / 10, quota / 2);
     quota_bytes(config)
@@ -240,10 +223,10 @@ pub(crate) fn reaches_headroom<M: PageMap>(
 }
 
 /// Whether any member has raised NOSPACE.
-pub(crate) fn has_any_alarm<M: PageMap>(engine: &Engine<M>) -> bool {
+pub(crate) fn has_any_alarm(engine: &Engine) -> bool {
     engine.alarms().iter().any(|(_, alarm)| *alarm == AlarmType::NoSpace)
 }
 
-fn has_alarm<M: PageMap>(config: &Config, engine: &Engine<M>) -> bool {
+fn has_alarm(config: &Config, engine: &Engine) -> bool {
     engine.alarms().contains(&(config.member_id, AlarmType::NoSpace))
 }

@@ -6,7 +6,6 @@
 //! Source: docs/design/exactly-once.md.
 
 use api::Command;
-use engine::page::map::PageMap;
 
 use super::pending::Waiter;
 use super::propose::Proposals;
@@ -24,7 +23,7 @@ pub(crate) struct Trimming {
 
 impl Trimming {
     /// Runs a few times a second.
-    pub fn review<M: PageMap>(&mut self, cx: &mut Context<M>, proposals: &mut Proposals) {
+    pub fn review(&mut self, cx: &mut Context, proposals: &mut Proposals) {
         if !cx.is_settled_leader() || !cx.store.is_open() {
             return self.due_us = None;
         }
@@ -50,7 +49,7 @@ impl Trimming {
 
 /// Whether memory for records is short, and tables of this size in all shards would take a quarter of it.
 /// Forgetting writers does not help if leases or users fill it.
-fn crowds_records<M: PageMap>(cx: &Context<M>, size_bytes: usize) -> bool {
+fn crowds_records(cx: &Context, size_bytes: usize) -> bool {
     let shards = cx.config.hosted.as_ref().map_or(1, |it| usize::from(it.keyspace.options.shards));
     let records = cx.memory.budget(Pool::Records);
     records.is_low() && records.used_bytes() < 4 * shards * size_bytes

@@ -131,7 +131,7 @@ impl Replica {
         let mut end = log.map_or((0, 0), |log| (log.state.last.term, log.state.last.index));
         let (mut applied_index, mut has_corrupt_pages) = (0, has_no_usable_slot(group));
         if let Some((reader, meta)) = group.checkpoint() {
-            let engine = Engine::open(CopiedPages::new(&reader, &meta), &meta);
+            let engine = Engine::open(Box::new(CopiedPages::new(&reader, &meta)), &meta);
             applied_index = meta.applied_index;
             has_corrupt_pages = engine.is_err() || 0 < walk(&reader, &meta).faults_count;
             end = end.max((engine.map_or(0, |engine| engine.applied_term()), applied_index));

@@ -23,13 +23,12 @@ use std::process::ExitCode;
 
 use clap::Args;
 use engine::engine::{Engine, OpenError};
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use engine::page::meta::Meta;
 use engine::salvage::{Losses, Rebuild};
 use log::Log;
 use member::base::progress;
 use member::base::safe_text::shell_word;
-use member::driver::pages::page_file::PageFileMap;
 use member::files::data_directory::DEFAULT_KEYSPACE;
 use member::files::reading::page_reader::{CopiedPages, PageReader};
 use member::restore::SnapshotError;
@@ -94,19 +93,15 @@ impl From<OpenError> for Failure {
 
 /// A store that the log is applied to and the backup is exported from.
 trait WorkingStore {
-    type Map: PageMap;
-
-    fn engine(&mut self) -> &mut Engine<Self::Map>;
+    fn engine(&mut self) -> &mut Engine;
 
     /// Releases memory if too much is in use. Called between steps of work.
     fn release_memory(&mut self) -> Result<(), SnapshotError>;
 }
 
 /// One of the member's checkpoints. Pages that the log modifies stay in memory.
-impl<'a> WorkingStore for Engine<CopiedPages<'a>> {
-    type Map = CopiedPages<'a>;
-
-    fn engine(&mut self) -> &mut Engine<CopiedPages<'a>> {
+impl WorkingStore for Engine {
+    fn engine(&mut self) -> &mut Engine {
         self
     }
 
@@ -117,9 +112,7 @@ impl<'a> WorkingStore for Engine<CopiedPages<'a>> {
 }
 
 impl WorkingStore for NewStore {
-    type Map = PageFileMap;
-
-    fn engine(&mut self) -> &mut Engine<PageFileMap> {
+    fn engine(&mut self) -> &mut Engine {
         &mut self.engine
     }
 
@@ -239,7 +232,7 @@ impl Salvage<'_> {
         let losses = Losses::default();
         match start {
             Some((reader, meta)) => {
-                let engine = Engine::open(CopiedPages::new(reader, meta), meta)?;
+                let engine = Engine::open(Box::new(CopiedPages::new(reader, meta)), meta)?;
                 self.finish(engine, &losses, None, report)
             }
             None => self.finish(self.output.scratch_store()?, &losses, None, report),

@@ -6,7 +6,7 @@ use std::fmt;
 use std::path::Path;
 
 use engine::engine::Engine;
-use engine::page::map::{PageError, PageMap};
+use engine::page::map::PageError;
 use engine::page::meta::Meta;
 use engine::salvage::{Gap, Losses, LostRecords, REGRANTED_TTL_S, RecordKind};
 use member::base::safe_text::Quoted;
@@ -90,11 +90,7 @@ impl Report {
     }
 
     /// Sets the summary line for the backup at `path`.
-    pub(super) fn summarize<M: PageMap>(
-        &mut self,
-        engine: &Engine<M>,
-        path: &Path,
-    ) -> Result<(), PageError> {
+    pub(super) fn summarize(&mut self, engine: &Engine, path: &Path) -> Result<(), PageError> {
         // A backup has no member list, so ignore a corrupt page in it.
         if engine.members().is_ok_and(|members| 1 < members.len()) {
             self.note(

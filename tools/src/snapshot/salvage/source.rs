@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_that_was_being_installed_is_read_from_both_files() {
-        let mut leader = Engine::create(HeapPages::new(), 1);
+        let mut leader = Engine::create(Box::new(HeapPages::new()), 1);
         let genesis = Command::Genesis {
             page_size_bytes: PAGE_SIZE_BYTES as u32,
             value_inline_bytes_max: 1_024,
@@ -108,7 +108,7 @@ mod tests {
         assert_eq!(read(None).newest_first().count(), 0, "the WAL has to name the snapshot");
         let checkpoints = read(Some(directory.install()));
         let (reader, meta) = checkpoints.newest_first().next().unwrap();
-        let engine = Engine::open(CopiedPages::new(reader, meta), meta).unwrap();
+        let engine = Engine::open(Box::new(CopiedPages::new(reader, meta)), meta).unwrap();
         assert_eq!(
             engine.get(b"k", 0, &mut Vec::new()).unwrap().unwrap().unwrap().value,
             put.value

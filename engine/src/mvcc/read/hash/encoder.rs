@@ -5,16 +5,16 @@ use crate::limits::SCAN_UNIT_SIZE_BYTES;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
 /// A buffer for all of a version but its value.
 #[derive(Default)]
 pub(super) struct Encoder(Vec<u8>);
 
 impl Encoder {
-    pub(super) fn put<M: PageMap>(
+    pub(super) fn put(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         key: &[u8],
         version: &Version<'_>,
         budget: &mut WorkBudget,

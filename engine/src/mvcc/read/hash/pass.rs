@@ -17,7 +17,7 @@ use crate::mvcc::read::event_cursor::EventCursor;
 use crate::mvcc::read::key_scan::{ENTRIES_PER_UNIT, KeyScan, Next, SliceEnd};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Version};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
 #[derive(Clone, Debug)]
 pub(super) struct Pass {
@@ -89,9 +89,9 @@ impl Pass {
 
     /// Advances the current stage; `current` is the newest revision. After the last pass, returns the
     /// digest of all versions.
-    pub(super) fn advance<M: PageMap>(
+    pub(super) fn advance(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         current: i64,
         budget: &mut WorkBudget,
     ) -> Result<Option<Digest>, PageError> {
@@ -143,9 +143,9 @@ impl EventScan {
 
     /// Reads one slice and returns true at the end: after revision `last` or, without one, after the
     /// events that the pass hashes.
-    fn slice<M: PageMap>(
+    fn slice(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         last: Option<i64>,
         versions: &mut Versions,
         budget: &mut WorkBudget,
@@ -158,9 +158,9 @@ impl EventScan {
         is_done
     }
 
-    fn advance<M: PageMap>(
+    fn advance(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         last: Option<i64>,
         versions: &mut Versions,
         budget: &mut WorkBudget,
@@ -209,9 +209,9 @@ impl EventScan {
 
 impl Versions {
     /// Reads one slice of the keys and returns true at the end.
-    fn scan_keys<M: PageMap>(
+    fn scan_keys(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         scan: &mut KeyScan,
         revision: i64,
         budget: &mut WorkBudget,

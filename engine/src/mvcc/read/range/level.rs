@@ -10,7 +10,7 @@ use super::{KEPT_PER_UNIT_BYTES, Phase, RangeRead};
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::read::key_scan::{Next, SliceEnd};
 use crate::mvcc::trees::Trees;
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 
 /// The work units of the search for the key after a folder.
 const SKIP_UNITS: u32 = 2;
@@ -30,9 +30,9 @@ impl RangeRead {
     }
 
     /// Gathers rows up to the next folder, and moves past that.
-    pub(super) fn gather_level<M: PageMap>(
+    pub(super) fn gather_level(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         budget: &mut WorkBudget,
     ) -> Result<(), PageError> {
         // These are lent out, so that the visits may change the rest.

@@ -23,7 +23,7 @@ use crate::auth::Interval;
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, ValueRef, Version};
-use crate::page::map::{PageError, PageMap};
+use crate::page::map::PageError;
 use crate::tree::read_ahead::Scan;
 
 /// How often a read begins again because a compaction has overtaken it, before it fails.
@@ -93,9 +93,9 @@ impl UsageRead {
     }
 
     /// One slice; `current` is the newest revision.
-    pub(crate) fn step<M: PageMap>(
+    pub(crate) fn step(
         &mut self,
-        trees: &Trees<M>,
+        trees: &Trees,
         current: i64,
         budget: &mut WorkBudget,
     ) -> Result<Result<Step<Usage>, Reject>, PageError> {
@@ -123,11 +123,7 @@ impl UsageRead {
     }
 
     /// Continues the scan. Returns true at its end.
-    fn scan<M: PageMap>(
-        &mut self,
-        trees: &Trees<M>,
-        budget: &mut WorkBudget,
-    ) -> Result<bool, PageError> {
+    fn scan(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<bool, PageError> {
         if !self.walk.unread.is_empty() && !self.finish_key(trees, budget)? {
             return Ok(false);
         }
@@ -169,11 +165,7 @@ impl UsageRead {
 
     /// Counts the rest of the last key's history, and then the key. Returns false if the budget ends
     /// first.
-    fn finish_key<M: PageMap>(
-        &mut self,
-        trees: &Trees<M>,
-        budget: &mut WorkBudget,
-    ) -> Result<bool, PageError> {
+    fn finish_key(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<bool, PageError> {
         while let Some(&at) = self.walk.unread.last() {
             let replaced = trees.record(at)?.undo;
             self.walk.unread.pop();
