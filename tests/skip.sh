@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# skip REASON: reports a check that this machine cannot run. See skip.rs.
+# skip REASON: reports a check that this machine cannot run. See kit/skip.rs.
 skip() {
     echo "skipped: $1" >&2
     case ${CORESTONE_TEST_SKIPS:-} in

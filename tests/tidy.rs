@@ -10,8 +10,8 @@ use std::path::{Component, Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
+use kit::process::Release;
 use regex::Regex;
-use tests::process::Release;
 
 /// Nonstandard words, as patterns for one lower-case word, each with its replacement.
 const DIALECT: &[(&str, &str)] = &[
@@ -95,9 +95,15 @@ const ATOMIC_FILES: &[&str] = &[
     "shard/src/placement/census.rs",
 ];
 
-/// These programs are built without this release's crates, so they include shared test code by its path.
-const OUTSIDE_THE_WORKSPACE: &[&str] =
-    &["tests/e2e/coordination/older_client.rs", "tests/e2e/etcd-client/lib.rs"];
+/// These include files of the kit by their paths. They are built without this release's crates, or belong to a
+/// package that can be published.
+const WITHOUT_THE_KIT: &[&str] = &[
+    "tests/e2e/coordination/older_client.rs",
+    "tests/e2e/etcd-client/lib.rs",
+    "member/src/driver/uring/mod.rs",
+    "member/tests/driver/main.rs",
+    "server/tests/bootstrap.rs",
+];
 
 struct File {
     /// The path from the repository's root.
@@ -315,7 +321,7 @@ fn borrows_a_file(from: &str, line: &str) -> bool {
     ATTRIBUTE.captures(line).is_some_and(|found| {
         let target = resolve(from, &found[1]);
         let is_shared = suite_of(&target).is_none_or(|suite| suite == "tests/kit/");
-        suite_of(from) != suite_of(&target) && !(is_shared && OUTSIDE_THE_WORKSPACE.contains(&from))
+        suite_of(from) != suite_of(&target) && !(is_shared && WITHOUT_THE_KIT.contains(&from))
     })
 }
 
@@ -326,7 +332,7 @@ fn suites_share_code_only_through_the_kit() {
         borrows("tests/e2e/a/main.rs", "../b/c.rs") && !borrows("tests/e2e/a/b/c.rs", "../d.rs")
     );
     assert!(borrows("bench/tests/a/b.rs", "../../../tests/kit/c.rs"));
-    assert!(borrows(OUTSIDE_THE_WORKSPACE[0], "../b/c.rs"));
+    assert!(borrows(WITHOUT_THE_KIT[0], "../b/c.rs"));
     check_lines(|file, line| {
         let advice = || "put shared code in tests/kit, and import it from there".to_owned();
         Vec::from_iter(borrows_a_file(&file.path, line).then(advice))
@@ -406,7 +412,7 @@ fn skips_are_recorded() {
     let printed = regex(r#"["'`](\\n)?skipped:"#);
     check_lines(|file, line| {
         let is_test = file.path.contains("tests/") || file.path.starts_with(".ci/");
-        let is_exempt = file.path.starts_with("tests/skip.") || file.path.ends_with(".md");
+        let is_exempt = file.path.contains("/skip.") || file.path.ends_with(".md");
         let is_unrecorded = is_test && !is_exempt && printed.is_match(line);
         Vec::from_iter(is_unrecorded.then(|| "call `skip`, so that CI sees this".to_owned()))
     });

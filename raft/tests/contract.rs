@@ -1,15 +1,13 @@
 //! Tests of the contract between a Raft node and the code that drives it: which messages wait for a
 //! disk sync, overlapping writes, restarts, reports that the leader is down, and members that join.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::solo::*;
-use harness::{Cluster, change, config, id};
 use raft::{
     AppendOutcome, Body, ChangeStep, Config, Configuration, EntryId, EntryKind, HardState, Index,
     Message, RaftNode, Ready, ReadyNumber, Role, Term, Verdict,
 };
+
+use crate::harness::solo::*;
+use crate::harness::{Cluster, change, config, id};
 
 fn message(from: u64, term: u64, body: Body) -> Message {
     Message { from: id(from), to: id(1), term: Term(term), body }

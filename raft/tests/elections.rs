@@ -1,17 +1,15 @@
 //! Tests of terms, roles, voting, pre-vote and check-quorum. Elections in a group of one are in
 //! single_voter.rs.
-#![allow(clippy::unwrap_used)]
-
-mod harness;
 
 use std::collections::BTreeSet;
 
-use harness::solo::*;
-use harness::{Cluster, change, config, id};
 use raft::{
     Body, CampaignCause, CampaignError, ChangeStep, Config, Configuration, EntryId, Index, Message,
     RaftNode, Ready, Role, Term, Verdict,
 };
+
+use crate::harness::solo::*;
+use crate::harness::{Cluster, change, config, id};
 
 fn vote_request(last: EntryId) -> Body {
     let committed = EntryId::default();

@@ -1,14 +1,12 @@
 //! Tests of leader transfer, both on request and because the leader's disk is stuck or slow.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::solo::*;
-use harness::{Cluster, change, config, id};
 use raft::{
     Body, ChangeStep, Config, Configuration, DiskHealth, EntryKind, Index, ProposeError, RaftNode,
     Role, Term, TransferError,
 };
+
+use crate::harness::solo::*;
+use crate::harness::{Cluster, change, config, id};
 
 /// Replica 1 as the leader of three. Follower 2 has acknowledged the whole log, and follower 3
 /// nothing.

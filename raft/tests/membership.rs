@@ -1,16 +1,14 @@
 //! Tests of simple and joint configuration changes. The quorum arithmetic is tested in quorum.rs.
-#![allow(clippy::unwrap_used)]
-
-mod harness;
 
 use ChangeStep::{AddLearner, AddVoter, Remove};
 use api::random::Random;
-use harness::solo::*;
-use harness::{Cluster, change, config, decode, encode, id};
 use raft::{
     ChangeError, ChangeStep, Config, Configuration, ConfigurationChange, EntryId, EntryKind, Index,
     MEMBERS_COUNT_MAX, ProposeError, RaftNode, Restored, Role, Term, Transition,
 };
+
+use crate::harness::solo::*;
+use crate::harness::{Cluster, change, config, decode, encode, id};
 
 fn joint(
     steps: impl IntoIterator<Item = ChangeStep>,

@@ -1,13 +1,11 @@
 //! Tests of the quorum arithmetic, by example and by exhaustive comparison with its definition.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::id;
 use raft::quorum::{
     VoteResult, joint_reached, joint_vote, majority_count, majority_reached, majority_vote,
 };
 use raft::{Configuration, ReplicaId, Verdict};
+
+use crate::harness::id;
 
 fn voters(numbers: &[u64]) -> Vec<ReplicaId> {
     numbers.iter().map(|number| id(*number)).collect()

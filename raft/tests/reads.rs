@@ -1,14 +1,12 @@
 //! Tests of linearizable reads through the read index.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::solo::*;
-use harness::{Cluster, config, id};
 use raft::{
     Body, Config, Configuration, Index, Message, RaftNode, ReadError, ReadState, Ready, Restored,
     Role, Term,
 };
+
+use crate::harness::solo::*;
+use crate::harness::{Cluster, config, id};
 
 fn take_read_states(cluster: &mut Cluster, number: u64) -> Vec<ReadState> {
     std::mem::take(&mut cluster.replicas.get_mut(&number).unwrap().read_states)

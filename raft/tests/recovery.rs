@@ -1,14 +1,12 @@
 //! Tests of how a replica rejoins its group after it may have lost votes or log entries.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::id;
-use harness::solo::*;
 use raft::{
     Body, CampaignCause, CampaignError, Configuration, EntryId, Index, RaftNode, RecoveryReport,
     RecoveryStage, Role, StepError, Term, Verdict,
 };
+
+use crate::harness::id;
+use crate::harness::solo::*;
 
 fn report(term: u64, last: EntryId) -> RecoveryReport {
     let configuration = Configuration::of_voters((1..=3).map(id));

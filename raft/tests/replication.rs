@@ -1,16 +1,14 @@
 //! Tests of log replication, the commit rules, flow control and commit notices (messages that carry
 //! only a new commit index).
-#![allow(clippy::unwrap_used)]
-
-mod harness;
 
 use bytes::Bytes;
-use harness::solo::*;
-use harness::{Cluster, change, config, id};
 use raft::{
     AppendOutcome, Body, ChangeStep, CommitNoticeMode, Config, EntryId, EntryKind, HardState,
     Index, Message, ProgressState, ProposeError, RaftNode, Snapshot, StepError, Term,
 };
+
+use crate::harness::solo::*;
+use crate::harness::{Cluster, change, config, id};
 
 /// Replica 1 as the newly elected leader of `voters`. Its log had entries of these terms before the
 /// election.
@@ -477,7 +475,7 @@ fn removing_a_member_shrinks_the_quorum() {
         .node(1)
         .propose_configuration(
             &change([ChangeStep::Remove(id(4))]),
-            harness::encode(&change([ChangeStep::Remove(id(4))])),
+            crate::harness::encode(&change([ChangeStep::Remove(id(4))])),
         )
         .unwrap();
     cluster.settle();

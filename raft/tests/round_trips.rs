@@ -1,12 +1,10 @@
 //! Tests of the conditions under which the leader and one follower act as a quorum, without a second
 //! round trip. The model checker has the counterexamples for those that are not here.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::solo::*;
-use harness::{Cluster, change, config, id};
 use raft::{Body, ChangeStep, Configuration, EntryKind, Index, Message, RaftNode, Ready, Term};
+
+use crate::harness::solo::*;
+use crate::harness::{Cluster, change, config, id};
 
 const REQUEST: Body = Body::ReadIndexRequest { round: 7, is_counted: true };
 const OFFER: Body = Body::CommitOffer { index: Index(2) };

@@ -6,18 +6,16 @@
 //! which `run_one` replays.
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", figure 3.2.
-#![allow(clippy::unwrap_used)]
-
-mod harness;
 
 use std::collections::BTreeMap;
 
 use api::random::Random;
 use bytes::Bytes;
-use harness::{Cluster, change, config, encode, id};
 use raft::{
     ChangeStep, Config, Configuration, ConfigurationChange, EntryKind, Index, Role, Transition,
 };
+
+use crate::harness::{Cluster, change, config, encode, id};
 
 fn pick(random: &mut Random, numbers: &[u64]) -> u64 {
     numbers[random.below(numbers.len() as u64) as usize]

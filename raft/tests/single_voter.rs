@@ -1,6 +1,5 @@
 //! Tests of a Raft group with one voter: durability, restarts, byte limits and log compaction. They
 //! handle the node's output (`Ready`) directly.
-#![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use raft::{

@@ -1,14 +1,12 @@
 //! Tests of when a leader sends a snapshot and how a follower installs it.
-#![allow(clippy::unwrap_used)]
 
-mod harness;
-
-use harness::solo::*;
-use harness::{Cluster, config, id};
 use raft::{
     AppendOutcome, Body, Configuration, Entry, EntryKind, HardState, Index, Message, ProgressState,
     RaftNode, Ready, Restored, Role, Snapshot, SnapshotOutcome, Term,
 };
+
+use crate::harness::solo::*;
+use crate::harness::{Cluster, config, id};
 
 fn propose(node: &mut RaftNode, size_bytes: usize) {
     node.propose(EntryKind::Command, vec![0u8; size_bytes].into()).unwrap();

@@ -1,17 +1,15 @@
 //! Tests of thrifty replication: the leader sends new entries to just enough followers for a
 //! quorum, and to the other followers later. The tests check which followers are chosen, and when
 //! the others get the entries.
-#![allow(clippy::unwrap_used)]
-
-mod harness;
 
 use bytes::Bytes;
-use harness::solo::*;
-use harness::{Cluster, change, id};
 use raft::{
     Body, ChangeStep, CommitNoticeMode, EntryKind, Index, LocalHealth, Message, RaftNode, Ready,
     Term,
 };
+
+use crate::harness::solo::*;
+use crate::harness::{Cluster, change, id};
 
 /// Replica 1 as the leader. All followers have its first entry and accept piggybacked commits.
 fn thrifty_leader(voters: u64) -> RaftNode {

@@ -7,9 +7,9 @@
 
 #[path = "bootstrap/directions.rs"]
 mod directions;
-#[path = "../../tests/ports.rs"]
+#[path = "../../tests/kit/ports.rs"]
 mod ports;
-#[path = "../../tests/skip.rs"]
+#[path = "../../tests/kit/skip.rs"]
 mod skip;
 
 use std::io::{BufRead, BufReader, Read, Write};

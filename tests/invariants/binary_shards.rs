@@ -14,7 +14,6 @@ use api::wire::{
     Request, ShardMap, WatchCreateRequest,
 };
 use api::{DeleteRangeRequest, Event, EventList, EventType, PutRequest, RangeRequest, RequestOp};
-use engine::page::heap::HeapPages;
 use shard::Shard;
 use shard::call::{
     AuthResponse, Call, Claim, LeaderState, Login, Message, Origin, Outcome, PutAck, WatchBatch,
@@ -98,7 +97,7 @@ struct Fixture {
 impl Fixture {
     /// A connection to a member with both keyspaces. Its hello is sent with its first requests.
     fn new(name: Option<ConnectionName>) -> Fixture {
-        let config = Config { cores: CORE.0 + 1, ..tests::sim::member::config() }.on_core(CORE);
+        let config = Config { cores: CORE.0 + 1, ..sim::member::config() }.on_core(CORE);
         let connection = ConnectionId(1);
         let mut fixture = Fixture {
             shard: Shard::without_groups(config),

@@ -16,7 +16,7 @@ use shard::catalog::Catalog;
 use shard::config::Config;
 use shard::input::{ConnectionId, CoreId};
 use shard::keyspace::Keyspace;
-use tests::sim::member::{DiskOp, SimMember, Storage};
+use sim::member::{DiskOp, SimMember, Storage};
 
 use super::auth::call_now;
 use super::group::{Group, initial_config};

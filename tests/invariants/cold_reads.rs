@@ -4,8 +4,8 @@
 use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest};
 use shard::metrics::Scalar;
-use tests::sim::clients::binary::{Outcome, SimClient};
-use tests::sim::member::keep_resident;
+use sim::clients::binary::{Outcome, SimClient};
+use sim::member::keep_resident;
 
 use super::auth::{call_now, login, received, send};
 use super::group::Group;

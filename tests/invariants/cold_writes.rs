@@ -4,8 +4,8 @@
 use api::wire::{Answer, Request};
 use api::{DeleteRangeRequest, PutRequest, RangeRequest};
 use shard::metrics::Scalar;
-use tests::sim::clients::binary::SimClient;
-use tests::sim::member::keep_resident;
+use sim::clients::binary::SimClient;
+use sim::member::keep_resident;
 
 use super::group::Group;
 

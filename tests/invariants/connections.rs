@@ -10,9 +10,9 @@ use net::http2::StreamId;
 use net::http2::frame::{self, kind};
 use prost::Message;
 use shard::input::{ConnectionId, ListenerKind};
-use tests::sim::clients::binary::{SimClient, WatchUpdate};
-use tests::sim::clients::grpc::http2::{Event, Http2, Http2Options};
-use tests::sim::member::{SimMember, Storage, config};
+use sim::clients::binary::{SimClient, WatchUpdate};
+use sim::clients::grpc::http2::{Event, Http2, Http2Options};
+use sim::member::{SimMember, Storage, config};
 
 /// One member and one connection to it.
 struct Fixture {

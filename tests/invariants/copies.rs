@@ -3,7 +3,7 @@
 use net::peer::{Hello, Refusal};
 use shard::StartError;
 use shard::input::DialFailure;
-use tests::sim::member::{SimMember, Storage};
+use sim::member::{SimMember, Storage};
 
 use super::group::{Group, url_of};
 use super::scripted::{Scripted, hello_of, refuse_dials, respond_to_check, start};

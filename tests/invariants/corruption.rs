@@ -17,8 +17,8 @@ use shard::Shard;
 use shard::config::{Config, StorageOptions};
 use shard::input::ListenerKind;
 use shard::metrics::Scalar;
-use tests::sim::clients::binary::{Failure, SimClient};
-use tests::sim::member::{SimMember, Storage, config};
+use sim::clients::binary::{Failure, SimClient};
+use sim::member::{SimMember, Storage, config};
 
 const KEYS: usize = 200;
 const CORRUPT: &str = "etcdserver: corrupt cluster";

@@ -5,7 +5,7 @@ use api::wire::{Answer, ClusterRequest, Request};
 use api::{PutRequest, RangeRequest};
 use raft::{ReplicaId, Role};
 use shard::config::MemberOrigin;
-use tests::sim::member::Storage;
+use sim::member::Storage;
 
 use super::group::{Group, id_of, initial_members, url_of};
 

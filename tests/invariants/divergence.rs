@@ -9,8 +9,8 @@ use engine::mvcc::version::Position;
 use engine::page::meta::choose_meta;
 use shard::input::ListenerKind;
 use shard::metrics::Scalar;
-use tests::sim::clients::binary::WatchUpdate;
-use tests::sim::member::Storage;
+use sim::clients::binary::WatchUpdate;
+use sim::member::Storage;
 
 use super::group::Group;
 

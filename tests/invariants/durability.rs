@@ -9,7 +9,7 @@ use api::{PutRequest, RangeRequest};
 use engine::wal::limits::FRAME_PAYLOAD_BYTES_TARGET;
 use net::peer::Refusal;
 use raft::{Body, EntryId, Role, Term, Verdict};
-use tests::sim::member::{DiskOp, SimMember, Storage};
+use sim::member::{DiskOp, SimMember, Storage};
 
 use super::group::Group;
 use super::scripted::{

@@ -11,10 +11,10 @@ use net::peer::PeerMessage;
 use raft::{Body, EntryId, ReplicaId, Role};
 use shard::input::ListenerKind;
 use shard::limits::UNSENT_BYTES_MAX;
-use tests::model::watch::WatchSpec;
-use tests::sim::clients::grpc::http2::{Event, Http2, Http2Options};
-use tests::sim::clients::grpc::request;
-use tests::sim::member::{SimMember, Storage};
+use sim::clients::grpc::http2::{Event, Http2, Http2Options};
+use sim::clients::grpc::request;
+use sim::member::{SimMember, Storage};
+use sim::model::watch::WatchSpec;
 
 use super::group::Group;
 use super::scripted::{MEMBER, Scripted, append, heartbeat, hello_of, refuse_dials, start};

@@ -9,8 +9,8 @@ use net::etcd::proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use shard::metrics::Scalar;
-use tests::sim::clients::binary::WatchUpdate;
-use tests::sim::member::keep_resident;
+use sim::clients::binary::WatchUpdate;
+use sim::member::keep_resident;
 
 use super::group::Group;
 use super::slow_reader::SlowReader;

@@ -6,8 +6,8 @@ use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::watch_request::RequestUnion;
 use net::etcd::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use shard::metrics::Scalar;
-use tests::check::trees;
-use tests::sim::clients::binary::SimClient;
+use sim::check::trees;
+use sim::clients::binary::SimClient;
 
 use super::group::{Group, id_of};
 use super::slow_reader::SlowReader;

@@ -13,8 +13,8 @@ use api::wire::ClientRequest;
 use raft::Role;
 use shard::config::{Config, InitialMember, MemberOrigin, RaftOptions};
 use shard::input::{ConnectionId, DialFailure, ListenerKind};
-use tests::sim::clients::binary::{Outcome, SimClient};
-use tests::sim::member::{SimMember, Storage, config};
+use sim::clients::binary::{Outcome, SimClient};
+use sim::member::{SimMember, Storage, config};
 
 /// The step in which `advance` moves time.
 const SLICE_US: u64 = 2_000;

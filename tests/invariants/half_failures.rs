@@ -3,7 +3,7 @@
 use net::peer::{PeerMessage, VERSION_MAX};
 use shard::input::ConnectionId;
 use shard::metrics::Scalar;
-use tests::sim::member::Storage;
+use sim::member::Storage;
 
 use super::auth::{self, call_now, login, received, send};
 use super::group::{Group, id_of};

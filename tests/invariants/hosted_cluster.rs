@@ -1,11 +1,11 @@
 //! Tests the hosted groups of a whole cluster, with simulator runs that have one kind of event each.
 //! In a drawn run, restarts and elections often wake a group that has missed such an event.
 
-use tests::sim::coverage::Counter;
-use tests::sim::plan::{Churn, FaultKind, KeyspacePlan, Plan};
-use tests::sim::run::{Report, run};
-use tests::sim::trace::Level;
-use tests::sim::world::hosting::Loss;
+use sim::coverage::Counter;
+use sim::plan::{Churn, FaultKind, KeyspacePlan, Plan};
+use sim::run::{Report, run};
+use sim::trace::Level;
+use sim::world::hosting::Loss;
 
 /// A short run with little load and no faults.
 pub fn quiet_plan(seed: u64) -> Plan {

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use api::keyspace::HostedId;
-use engine::page::heap::HeapPages;
 use shard::call::Message;
 use shard::catalog::Catalog;
 use shard::config::Config;
 use shard::effect::{Effect, Effects};
 use shard::input::{CoreId, Input};
 use shard::{HostOptions, RecoveredWal, Shard};
-use tests::sim::member::config;
+use sim::member::config;
 
 use super::hosting_member::HostingMember;
 use super::routing::{KEY_K, http};

@@ -19,7 +19,7 @@ use shard::config::Config;
 use shard::effect::{Effect, Effects};
 use shard::input::{ConnectionId, ConnectionName, CoreId, Input, ListenerKind};
 use shard::metrics::Scalar;
-use tests::sim::member::{Storage, config};
+use sim::member::{Storage, config};
 
 /// The member's advertised host name.
 pub const OWN_HOST: &str = "b.keyspace.example.net";

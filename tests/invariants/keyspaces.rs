@@ -12,9 +12,9 @@ use shard::call::Message;
 use shard::config::{Config, MemberOrigin};
 use shard::input::{CoreId, ListenerKind};
 use shard::keyspace::Keyspace;
-use tests::sim::clients::binary::Failure;
-use tests::sim::member::{SimMember, Storage};
-use tests::sim::random::Random;
+use sim::clients::binary::Failure;
+use sim::member::{SimMember, Storage};
+use sim::random::Random;
 
 use super::group::{Group, id_of, initial_members, url_of};
 use super::scripted::hello_of;

@@ -8,8 +8,8 @@ use net::peer::{NotAppended, PeerMessage, Purpose, Refusal};
 use raft::{Body, EntryId, ReplicaId, Role, Term, Verdict};
 use shard::config::MemberOrigin;
 use shard::input::ListenerKind;
-use tests::sim::clients::binary::WatchUpdate;
-use tests::sim::member::{SimMember, Storage};
+use sim::clients::binary::WatchUpdate;
+use sim::member::{SimMember, Storage};
 
 use super::group::{Group, id_of, initial_members, url_of};
 use super::scripted::{

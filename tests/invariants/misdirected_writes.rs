@@ -8,8 +8,8 @@ use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest};
 use engine::page::heap::HeapPages;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
-use tests::sim::clients::binary::SimClient;
-use tests::sim::member::{SimMember, Storage, config};
+use sim::clients::binary::SimClient;
+use sim::member::{SimMember, Storage, config};
 
 const KEYS: usize = 120;
 /// The number of pages that are corrupted, one at a time.

@@ -12,7 +12,7 @@ use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::choose_meta;
 use engine::wal::recovery::recover;
 use shard::input::ListenerKind;
-use tests::sim::clients::binary::{SimClient, WatchUpdate};
+use sim::clients::binary::{SimClient, WatchUpdate};
 
 use super::group::Group;
 

@@ -5,7 +5,7 @@ use api::wire::Request;
 use api::{PutRequest, RangeRequest};
 use shard::input::ListenerKind;
 use shard::metrics::Scalar;
-use tests::sim::member::keep_resident;
+use sim::member::keep_resident;
 
 use super::filled::Filled;
 use super::group::Group;
@@ -109,7 +109,7 @@ fn run(group: &mut Group, path: &str, body: &str) -> (u64, usize, usize) {
     let member = group.member(0);
     let connection = member.connect(ListenerKind::Client);
     let head = format!("POST {path} HTTP/1.1\r\nHost: m\r\nContent-Length: {}\r\n\r\n", body.len());
-    let steps = |member: &tests::sim::member::SimMember| {
+    let steps = |member: &sim::member::SimMember| {
         member.metric(Scalar::IoWait) + member.metric(Scalar::IoContinue)
     };
     let before = steps(member);

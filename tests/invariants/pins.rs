@@ -2,10 +2,10 @@
 //! old versions only within its bounds.
 
 use api::wire::Request;
+use kit::backup_file::Backup;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use shard::metrics::Scalar;
-use tests::check::backups::Backup;
 
 use super::filled::Filled;
 use super::group::Group;

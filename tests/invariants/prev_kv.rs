@@ -8,7 +8,7 @@ use net::etcd::proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use shard::metrics::Scalar;
-use tests::sim::member::keep_resident;
+use sim::member::keep_resident;
 
 use super::filled::Filled;
 use super::group::Group;

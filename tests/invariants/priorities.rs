@@ -3,8 +3,8 @@
 
 use api::PutRequest;
 use api::wire::Request;
-use tests::sim::trace::{Level, Trace};
-use tests::sim::world::World;
+use sim::trace::{Level, Trace};
+use sim::world::World;
 
 use super::group::{Group, id_of};
 use super::hosted_cluster::quiet_plan;

@@ -8,7 +8,7 @@ use engine::command;
 use net::peer::{NotAppended, PeerMessage};
 use raft::{EntryId, ReplicaId};
 use shard::config::AutoCompaction;
-use tests::sim::member::{DiskOp, Storage};
+use sim::member::{DiskOp, Storage};
 
 use super::group::{Group, id_of};
 use super::scripted::{Scripted, append, start};

@@ -10,9 +10,9 @@ use net::etcd::proto::etcdserverpb::range_request::SortTarget;
 use net::etcd::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use shard::config::Config;
 use shard::metrics::Scalar;
-use tests::sim::clients::binary::SimClient;
-use tests::sim::clients::grpc::slow_call::SlowCall;
-use tests::sim::member::{DiskOp, keep_resident};
+use sim::clients::binary::SimClient;
+use sim::clients::grpc::slow_call::SlowCall;
+use sim::member::{DiskOp, keep_resident};
 
 use super::auth::{call_now, login};
 use super::filled::Filled;

@@ -7,8 +7,8 @@ use net::peer::Hello;
 use raft::{Body, EntryId, Index, Role};
 use shard::input::ListenerKind;
 use shard::limits::{READS_LOCAL_RESERVED, READS_MAX};
-use tests::sim::clients::binary::SimClient;
-use tests::sim::member::Storage;
+use sim::clients::binary::SimClient;
+use sim::member::Storage;
 
 use super::group::Group;
 use super::scripted::{Scripted, append, heartbeat, hello_of, refuse_dials, start};

@@ -13,8 +13,8 @@ use shard::RecoveredWal;
 use shard::config::Config;
 use shard::input::CoreId;
 use shard::relocation::{HostWals, Task, WalStep};
-use tests::sim::member;
-use tests::sim::world::disk::WalDisk;
+use sim::member;
+use sim::world::disk::WalDisk;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const SIZES: SegmentSizes = SegmentSizes { first_bytes: 16 << 10, other_bytes: 64 << 10 };

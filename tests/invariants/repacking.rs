@@ -4,9 +4,9 @@ use api::wire::{Request, VersionRequest};
 use api::{ClusterVersion, Command, DeleteRangeRequest, PutRequest};
 use engine::page::map::PAGE_SIZE_BYTES;
 use net::peer::{Hello, PeerMessage};
-use tests::check::trees;
-use tests::sim::clients::binary::SimClient;
-use tests::sim::member::{SimMember, Storage};
+use sim::check::trees;
+use sim::clients::binary::SimClient;
+use sim::member::{SimMember, Storage};
 
 use super::group::{Group, initial_config};
 use super::scripted::{Scripted, hello_of, refuse_dials};

@@ -9,7 +9,7 @@ use api::wire::{
 use api::{PutRequest, Stamp};
 use shard::config::WriterRetention;
 use shard::metrics::Scalar;
-use tests::sim::clients::binary::SimClient;
+use sim::clients::binary::SimClient;
 
 use super::group::Group;
 

@@ -7,8 +7,8 @@ use engine::page::heap::HeapPages;
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::choose_meta;
 use engine::wal::recovery::recover;
-use tests::sim::clients::binary::SimClient;
-use tests::sim::member::{DiskOp, Storage};
+use sim::clients::binary::SimClient;
+use sim::member::{DiskOp, Storage};
 
 use super::group::Group;
 use super::snapshots::puts;

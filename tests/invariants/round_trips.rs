@@ -7,12 +7,12 @@ use api::wire::Request;
 use api::{Command, PutRequest, RangeRequest};
 use net::peer::{PeerMessage, VERSION_MAX};
 use raft::{Body, EntryId, Index};
-use tests::model;
-use tests::sim::clients::binary::SimClient;
-use tests::sim::member::{SimMember, Storage};
-use tests::sim::plan::{Plan, Shares};
-use tests::sim::trace::{Level, Trace};
-use tests::sim::world::World;
+use sim::clients::binary::SimClient;
+use sim::member::{SimMember, Storage};
+use sim::model;
+use sim::plan::{Plan, Shares};
+use sim::trace::{Level, Trace};
+use sim::world::World;
 
 use super::hosted_cluster::quiet_plan;
 use super::scripted::{Scripted, append, entry_id, start};

@@ -13,8 +13,8 @@ use shard::config::Config;
 use shard::input::{ConnectionId, ConnectionName, CoreId, ListenerKind};
 use shard::keyspace::Keyspace;
 use shard::metrics::Scalar;
-use tests::sim::clients::grpc::http2::{Event, Http2, Http2Options};
-use tests::sim::member::{SimMember, Storage, config};
+use sim::clients::grpc::http2::{Event, Http2, Http2Options};
+use sim::member::{SimMember, Storage, config};
 
 use super::hosting_member::{HostingMember, OWN_HOST};
 

@@ -10,9 +10,9 @@ use shard::config::ClientOptions;
 use shard::input::ListenerKind;
 use shard::io_policy::IoHint;
 use shard::metrics::Scalar;
-use tests::sim::clients::binary::{Outcome, SimClient};
-use tests::sim::clients::grpc::slow_call::SlowCall;
-use tests::sim::member::{DiskOp, SimMember, Storage, config};
+use sim::clients::binary::{Outcome, SimClient};
+use sim::clients::grpc::slow_call::SlowCall;
+use sim::member::{DiskOp, SimMember, Storage, config};
 
 /// A member that holds `keys` keys, and a client connected to it.
 fn filled(config: shard::config::Config, keys: usize, value: &[u8]) -> (SimMember, SimClient) {

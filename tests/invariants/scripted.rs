@@ -6,7 +6,7 @@ use raft::{
     AppendOutcome, Body, Entry, EntryId, EntryKind, Index, Message, ReplicaId, Role, Term, Verdict,
 };
 use shard::input::{ConnectionId, DialFailure, ListenerKind};
-use tests::sim::member::{SimMember, Storage};
+use sim::member::{SimMember, Storage};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::group::{initial_config, url_of};

@@ -7,7 +7,7 @@ use engine::page::map::PAGE_SIZE_BYTES;
 use shard::config::Config;
 use shard::effect::PageReader;
 use shard::metrics::Scalar;
-use tests::sim::member::keep_resident;
+use sim::member::keep_resident;
 
 use super::group::Group;
 

@@ -4,8 +4,8 @@ use api::PutRequest;
 use api::wire::Request;
 use shard::config::Config;
 use shard::metrics::Scalar;
-use tests::sim::clients::binary::SimClient;
-use tests::sim::member::{SimMember, Storage, config};
+use sim::clients::binary::SimClient;
+use sim::member::{SimMember, Storage, config};
 
 /// The puts of an interval are spread over this many keys, so most of its pages are leaves that may change
 /// again until its end.

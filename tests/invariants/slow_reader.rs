@@ -4,7 +4,7 @@
 use net::etcd::method::Method;
 use prost::Message;
 use shard::input::{ConnectionId, ListenerKind};
-use tests::sim::clients::grpc::slow_call::SlowCall;
+use sim::clients::grpc::slow_call::SlowCall;
 
 use super::group::Group;
 

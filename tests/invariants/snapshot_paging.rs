@@ -5,7 +5,7 @@ use engine::page::map::{PageNumber, checksum};
 use engine::page::meta::{Meta, choose_meta};
 use net::peer::{Hello, PageRunRequest, PeerMessage, Purpose};
 use shard::effect::PageReader;
-use tests::sim::member::{DiskOp, SimMember, keep_resident};
+use sim::member::{DiskOp, SimMember, keep_resident};
 
 use super::group::{Group, id_of};
 use super::scripted::{Scripted, hello_of};

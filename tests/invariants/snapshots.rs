@@ -8,8 +8,8 @@ use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use engine::page::meta::{check_meta, choose_meta};
 use net::peer::{Hello, PeerMessage, Purpose};
 use raft::{Body, Configuration, EntryId, Index, ReplicaId, Snapshot, Term};
-use tests::sim::clients::binary::SimClient;
-use tests::sim::member::{DiskOp, Storage};
+use sim::clients::binary::SimClient;
+use sim::member::{DiskOp, Storage};
 
 use super::group::Group;
 use super::scripted::{Scripted, acknowledges, append, hello_of, start};

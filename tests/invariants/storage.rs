@@ -9,8 +9,8 @@ use engine::wal::source::SegmentSource;
 use engine::wal::writer::{SegmentSizes, Start, Writer};
 use shard::StartError;
 use shard::config::{AutoCompaction, Config, StorageOptions};
-use tests::sim::clients::binary::SimClient;
-use tests::sim::member::{DiskOp, SimMember, Storage, config};
+use sim::clients::binary::SimClient;
+use sim::member::{DiskOp, SimMember, Storage, config};
 
 use super::group::Group;
 

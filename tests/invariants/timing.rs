@@ -7,7 +7,7 @@ use api::PutRequest;
 use api::wire::{Answer, ClusterRequest, Request};
 use raft::{Body, Role};
 use shard::config::{Config, RaftOptions};
-use tests::sim::member::{SimMember, Storage};
+use sim::member::{SimMember, Storage};
 
 use super::group::{Group, id_of, initial_config, url_of};
 use super::scripted::{Scripted, refuse_dials};

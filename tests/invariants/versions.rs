@@ -4,8 +4,8 @@
 
 use api::wire::VersionRequest;
 use net::peer::{Hello, Refusal};
-use tests::sim::clients::binary::SimClient;
-use tests::sim::member::{SimMember, Storage};
+use sim::clients::binary::SimClient;
+use sim::member::{SimMember, Storage};
 
 use super::group::Group;
 use super::scripted::{Scripted, hello_of, start};

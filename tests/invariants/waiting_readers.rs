@@ -3,8 +3,8 @@
 
 use api::wire::{Answer, Request, WatchCreateRequest};
 use api::{PutRequest, RangeRequest};
-use tests::sim::clients::binary::{SimClient, WatchUpdate};
-use tests::sim::member::keep_resident;
+use sim::clients::binary::{SimClient, WatchUpdate};
+use sim::member::keep_resident;
 
 use super::group::Group;
 

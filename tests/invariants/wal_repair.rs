@@ -10,8 +10,8 @@ use engine::wal::position::GroupId;
 use engine::wal::recovery::recover;
 use engine::wal::writer::SegmentSizes;
 use shard::config::MemberOrigin;
-use tests::sim::clients::binary::SimClient;
-use tests::sim::member::SimMember;
+use sim::clients::binary::SimClient;
+use sim::member::SimMember;
 
 use super::group::{Group, id_of, initial_members, url_of};
 use super::reseed::{with_a_gap, with_a_gap_after};

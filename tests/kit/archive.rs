@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ::tests::process::{LogCapture, Member, corestone_binary};
-use ::tests::skip;
+use crate::process::{LogCapture, Member, corestone_binary};
+use crate::skip;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::Value;
 use tempfile::TempDir;

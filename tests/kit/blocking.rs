@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ::tests::process::Member;
+use crate::process::Member;
 use bytes::Bytes;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb as pb;

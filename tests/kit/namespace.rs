@@ -3,7 +3,7 @@
 
 use std::process::{Command, Stdio};
 
-use tests::skip;
+use crate::skip;
 
 /// The namespaces of a test.
 pub struct Namespace(());
@@ -31,7 +31,7 @@ impl Namespace {
             .arg(std::env::current_exe().unwrap())
             .args(["--exact", thread.name().unwrap(), "--nocapture"])
             .env(INSIDE, "1")
-            .env("CORESTONE_TEST_BINARY", ::tests::process::corestone_binary())
+            .env("CORESTONE_TEST_BINARY", crate::process::corestone_binary())
             // Skips are reported there.
             .stderr(Stdio::inherit())
             .output()

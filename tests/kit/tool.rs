@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
-use ::tests::process::{IoDriver, LogCapture, Member, Program, corestone_binary, etcdctl_binary};
+use crate::process::{IoDriver, LogCapture, Member, Program, corestone_binary, etcdctl_binary};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::wait::{TIMEOUT, Wait};

@@ -3,13 +3,12 @@
 
 use api::wire::{Answer, Request};
 use api::{KvList, PutRequest, RangeRequest};
-use engine::page::heap::HeapPages;
 use shard::Shard;
 use shard::config::Config;
 use shard::effect::{Effect, Effects};
 use shard::input::{ConnectionId, CoreId, Input, ListenerKind};
-use tests::sim::clients::binary::SimClient;
-use tests::sim::member::{SimMember, Storage, config};
+use sim::clients::binary::SimClient;
+use sim::member::{SimMember, Storage, config};
 
 fn started(storage: Storage) -> (SimMember, SimClient) {
     let mut member = SimMember::start(config(), storage, 1_000_000).expect("the member starts");

@@ -2,7 +2,7 @@
 //! timeout for connections that send too little.
 
 use shard::input::ListenerKind;
-use tests::sim::member::{SimMember, Storage, config};
+use sim::member::{SimMember, Storage, config};
 
 /// Sends a request in pieces of `piece_size_bytes` and returns the response.
 fn send_in_pieces(member: &mut SimMember, request: &str, piece_size_bytes: usize) -> String {

@@ -2,8 +2,8 @@
 
 use api::wire::{Request, WatchCreateRequest};
 use api::{DeleteRangeRequest, PutRequest};
-use tests::sim::clients::binary::{SimClient, WatchUpdate};
-use tests::sim::member::{SimMember, Storage, config};
+use sim::clients::binary::{SimClient, WatchUpdate};
+use sim::member::{SimMember, Storage, config};
 
 fn started() -> (SimMember, SimClient) {
     let mut member =

@@ -9,11 +9,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
-use tests::sim::coverage::Coverage;
-use tests::sim::focus::Focus;
-use tests::sim::plan::Plan;
-use tests::sim::run::{Report, run};
-use tests::sim::trace::Level;
+use sim::coverage::Coverage;
+use sim::focus::Focus;
+use sim::plan::Plan;
+use sim::run::{Report, run};
+use sim::trace::Level;
 
 /// Runs a simulated corestone cluster under random faults, and checks what its clients see.
 ///

@@ -3,11 +3,11 @@
 
 use api::ClusterVersion;
 use shard::config::WriterRetention;
-use tests::sim::coverage::{Counter, Coverage};
-use tests::sim::focus::Focus;
-use tests::sim::plan::{Churn, FaultKind, KeyspacePlan, Paging, Plan, Shares};
-use tests::sim::run::run;
-use tests::sim::trace::Level;
+use sim::coverage::{Counter, Coverage};
+use sim::focus::Focus;
+use sim::plan::{Churn, FaultKind, KeyspacePlan, Paging, Plan, Shares};
+use sim::run::run;
+use sim::trace::Level;
 
 fn smoke(members: usize, seeds: std::ops::Range<u64>) {
     for seed in seeds {

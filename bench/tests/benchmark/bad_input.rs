@@ -13,10 +13,10 @@ use bench::cluster::Certificates;
 use bench::cluster::member::{Member, MemberOptions};
 use bench::cluster::metrics::fetch_number;
 use kit::namespace::Namespace;
+use kit::process::{IoDriver, LogCapture, Mount, Program, corestone_binary};
 use kit::wait::Wait;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
-use tests::process::{IoDriver, LogCapture, Mount, Program, corestone_binary};
 
 use crate::clusters::{ForeignData, client_flags, corestone, etcd, leases};
 
@@ -165,7 +165,7 @@ fn a_wrong_certificate_names_the_flag_to_change() {
         [0, 1].map(|it| Certificates::issue(directories[it].path(), &["127.0.0.1"]).unwrap());
     let etcd = etcd().map(|etcd| Program::Etcd(etcd.path().to_owned()));
     for program in [Some(Program::Corestone(IoDriver::Auto)), etcd].into_iter().flatten() {
-        let mut member = tests::process::Member::unstarted(&program, &[]);
+        let mut member = kit::process::Member::unstarted(&program, &[]);
         let url = member.client_url().replace("http:", "https:");
         let urls = ["listen", "advertise"].map(|it| format!("--{it}-client-urls={url}"));
         let flags = right.member_flags().into_iter().filter(|flag| !flag.starts_with("--peer"));

@@ -13,10 +13,10 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use kit::process::configured_or_installed;
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tests::process::configured_or_installed;
 use tungstenite::{Message, WebSocket};
 
 const DEADLINE: Duration = Duration::from_secs(120);

@@ -11,7 +11,7 @@ use bench::client::{
     BlockingClient, CallError, Connection, Endpoint, List, Protocol, Security, Swapped, Watch,
     WatchOptions, block_on, http_get,
 };
-use tests::process::{IoDriver, Member, Program, etcd, older_etcd_binaries};
+use kit::process::{IoDriver, Member, Program, etcd, older_etcd_binaries};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::JoinSet;
 

@@ -8,12 +8,12 @@ use bench::client::{
     BlockingClient, Connection, Endpoint, Protocol, Security, SecurityFlags, WatchOptions, http_get,
 };
 use bench::cluster::Certificates;
+use kit::process::{Member, Program, etcd};
 use net::etcd::proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
     AuthUserGrantRoleRequest,
 };
 use tempfile::TempDir;
-use tests::process::{Member, Program, etcd};
 
 use crate::client::{CORESTONE, QUICK_ELECTION, TIMEOUT, run};
 

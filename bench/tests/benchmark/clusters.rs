@@ -11,10 +11,10 @@ use bench::cluster::{
 use bench::floor::Floors;
 use bench::host::Storage;
 use kit::namespace::Namespace;
+use kit::process::{Mount, corestone_binary, etcd_binary};
 use net::etcd::proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseLeasesResponse, PutRequest, RequestOp, TxnRequest, request_op,
 };
-use tests::process::{Mount, corestone_binary, etcd_binary};
 
 pub fn corestone() -> Program {
     Program::Corestone(corestone_binary().to_owned())

@@ -8,8 +8,8 @@ use std::process::{Command, Output, Stdio};
 use bench::client::{BlockingClient, Protocol};
 use bench::cluster::{Cluster, LocalOptions, Program, Protection};
 use bench::results::Results;
+use kit::process::{corestone_binary, etcd_binary};
 use rustix::process::{Pid, Signal, kill_process};
-use tests::process::{corestone_binary, etcd_binary};
 
 /// The program with `words`, in `directory`.
 pub fn bench(directory: &Path, words: &str) -> Command {

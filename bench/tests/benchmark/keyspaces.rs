@@ -1,6 +1,6 @@
 //! Runs `corestone-bench keyspaces` and `noisy-neighbour` at a tiny size. No timing is asserted.
 
-use tests::process::{corestone_binary, etcd_binary};
+use kit::process::{corestone_binary, etcd_binary};
 
 use crate::command::{bench, errors};
 

@@ -8,9 +8,9 @@ use bench::cluster::member::Placement;
 use bench::cluster::{Cluster, LocalOptions, Program, Protection};
 use bench::kubernetes::results::{Criterion, Operation, Phase, Request, Results, Trial};
 use bench::kubernetes::{Model, trial};
+use kit::process::{corestone_binary, etcd_binary};
 use net::etcd::proto::etcdserverpb::MoveLeaderRequest;
 use rustix::process::{Pid, Signal, kill_process};
-use tests::process::{corestone_binary, etcd_binary};
 
 use crate::command::{bench, errors};
 

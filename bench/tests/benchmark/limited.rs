@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
 use bench::limited::results::{Results, Server};
+use kit::process::{corestone_binary, etcd_binary};
+use kit::skip;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-use tests::process::{corestone_binary, etcd_binary};
-use tests::skip;
 
 use crate::command::{bench, errors};
 

@@ -9,8 +9,8 @@ use bench::results::{
     Curve, FORMAT_VERSION, FlushVerdict, Latency, Measurement, PERCENTILES, Protocol, Results,
     Spread, Trace,
 };
+use kit::process::{corestone_binary, etcd_binary};
 use serde_json::Value;
-use tests::process::{corestone_binary, etcd_binary};
 
 const BENCH: &str = env!("CARGO_BIN_EXE_corestone-bench");
 const SERVERS: [&str; 2] = ["corestone", "etcd"];

@@ -1,6 +1,6 @@
 //! Runs `corestone-bench round-trips` briefly. Only the lower bound that the delay sets is asserted.
 
-use tests::process::corestone_binary;
+use kit::process::corestone_binary;
 
 use crate::command::{bench, errors};
 

@@ -1,7 +1,7 @@
 //! Runs the steady workloads against both servers. It asserts no timing, so it passes with any build.
 
 use bench::results::{Results, Steady, SteadyRound, Stretch};
-use tests::process::{corestone_binary, etcd_binary};
+use kit::process::{corestone_binary, etcd_binary};
 
 use crate::command::{bench, errors};
 

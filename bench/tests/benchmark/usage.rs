@@ -1,6 +1,6 @@
 //! Runs `corestone-bench usage` at a tiny size. No timing is asserted.
 
-use tests::process::corestone_binary;
+use kit::process::corestone_binary;
 
 use crate::command::{bench, errors};
 

@@ -10,10 +10,10 @@ use bench::load::{
     DataSet, Distribution, KUBERNETES_OBJECT_SIZES_BYTES, Operation, Pacing, Plan, Protocol,
     Running, Tally,
 };
+use kit::process::{corestone_binary, etcd_binary};
 use kit::wait::wait_for;
 use net::etcd::proto::etcdserverpb::{LeaseLeasesRequest, LeaseLeasesResponse};
 use rustix::process::{Pid, Signal, kill_process};
-use tests::process::{corestone_binary, etcd_binary};
 
 fn options(program: Program) -> MemberOptions {
     MemberOptions { program, cores: 0, directory: std::env::temp_dir(), flags: Vec::new() }

@@ -27,7 +27,7 @@ mod overload;
 mod page_reads;
 mod pages;
 mod running;
-#[path = "../../../tests/skip.rs"]
+#[path = "../../../tests/kit/skip.rs"]
 mod skip;
 mod sockets;
 mod wal;

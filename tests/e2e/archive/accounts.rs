@@ -1,7 +1,7 @@
 //! Backs up a cluster that has authentication on, and restores the users of a moment.
 
-use ::tests::process::Member;
 use kit::archive::{Archive, OFTEN, now_us};
+use kit::process::Member;
 use kit::tool::CORESTONE;
 use kit::wait::wait_for;
 

@@ -2,7 +2,7 @@
 
 use kit::archive::{Archive, Backup, now_us};
 use kit::blocking::{Client, State};
-use tests::process::faketime_library;
+use kit::process::faketime_library;
 
 use crate::{ctl, start, to_time};
 

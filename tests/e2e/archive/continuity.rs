@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use ::tests::process::Cluster;
 use kit::archive::{Archive, now_us, revisions_in};
 use kit::blocking::Client;
+use kit::process::Cluster;
 use kit::random;
 use kit::tool::{CORESTONE, endpoint_of};
 use kit::wait::wait_for;

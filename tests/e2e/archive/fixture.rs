@@ -6,8 +6,8 @@ use std::process::Command;
 
 use kit::archive::{Archive, revisions_in, unstarted};
 use kit::blocking::{Client, State};
+use kit::process::Release;
 use kit::tool::Outcome;
-use tests::process::Release;
 
 use crate::ctl;
 

@@ -1,8 +1,8 @@
 //! Backs up keyspaces that are created, sharded, fixed, dropped and created again while the backup runs.
 
-use ::tests::process::Member;
 use kit::archive::{Archive, OFTEN, now_us};
 use kit::blocking::Client;
+use kit::process::Member;
 use kit::tool::{CORESTONE, Outcome, Tool, binary_endpoint};
 use kit::wait::wait_for;
 

@@ -15,7 +15,7 @@ mod moments;
 mod storage;
 mod timelines;
 
-use ::tests::process::Member;
+use kit::process::Member;
 use kit::tool::{CORESTONE, Tool};
 use kit::wait::TIMEOUT;
 

@@ -6,9 +6,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::process::{Member, Program, etcd_binary, etcdutl_binary};
 use kit::archive::{Archive, OFTEN, S3_KEY, S3_SECRET, now_us};
 use kit::blocking::Client;
+use kit::process::{Member, Program, etcd_binary, etcdutl_binary};
 use kit::tool::Outcome;
 use kit::wait::wait_for;
 use net::etcd::method::Method;

@@ -5,10 +5,10 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::process::Command;
 
-use ::tests::process::Member;
 use kit::archive::{Archive, Backup, OFTEN};
 use kit::blocking::Client;
 use kit::namespace::Namespace;
+use kit::process::Member;
 use kit::tool::Outcome;
 use kit::wait::wait_for;
 use regex::Regex;

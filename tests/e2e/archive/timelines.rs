@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::process::{Member, Program, etcd_binary};
 use kit::archive::{Archive, OFTEN, now_us};
 use kit::blocking::Client;
+use kit::process::{Member, Program, etcd_binary};
 use kit::tool::Outcome;
 use kit::wait::wait_for;
 use net::etcd::method::Method;

@@ -4,7 +4,6 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use ::tests::process::{Cluster, Member};
 use api::keyspace::{KeyspaceOptions, shard_of};
 use api::status::KEYSPACE_NOT_FOUND;
 use api::wire::{
@@ -12,6 +11,7 @@ use api::wire::{
     KeyspaceRequest, Message, Opcode, Password, Request, ShardMap, WatchCreateRequest,
 };
 use api::{PutRequest, status};
+use kit::process::{Cluster, Member};
 
 use crate::query::{RETRY, retry_rpc};
 use crate::{TIMEOUT, corestone, run_exclusively};

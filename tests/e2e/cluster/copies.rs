@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ::tests::process::{Cluster, Member, Release};
+use kit::process::{Cluster, Member, Release};
 
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, ctl};

@@ -7,8 +7,8 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use ::tests::process::wal_frames::{Frame, flip, newest_segment, wait_for_idle_frame};
-use ::tests::process::{Cluster, corestone_binary};
+use kit::process::wal_frames::{Frame, flip, newest_segment, wait_for_idle_frame};
+use kit::process::{Cluster, corestone_binary};
 
 use crate::load::{Load, Record, verify};
 use crate::query::{

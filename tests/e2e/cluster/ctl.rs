@@ -4,8 +4,8 @@
 //! that protocol in the member list. The tests also check that those URLs are hidden from etcd
 //! clients.
 
-use ::tests::process::Cluster;
 use kit::fields::list;
+use kit::process::Cluster;
 use kit::tool::{Tool, binary_endpoint};
 
 use crate::query::{leader, retry_rpc};

@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ::tests::process::Cluster;
 use kit::fields::number;
+use kit::process::Cluster;
 
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, leader, member_id, retry_rpc, without};

@@ -6,7 +6,7 @@
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ::tests::process::{Cluster, LogCapture, etcdctl_binary};
+use kit::process::{Cluster, LogCapture, etcdctl_binary};
 
 use crate::open_loop::{OpenLoopWriter, longest_gap};
 use crate::query::{assert_same_hash, leader, median, member_id, retry_rpc, rpc, without};

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use ::tests::process::{Member, corestone_binary};
 use kit::fields::{list, number, text};
+use kit::process::{Member, corestone_binary};
 
 use crate::query::{ctl, metric_or_zero, retry_rpc, rpc, wait_for_metric};
 use crate::{corestone, run_in_pairs};

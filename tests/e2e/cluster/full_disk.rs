@@ -6,9 +6,9 @@
 
 use std::io::Write;
 
-use ::tests::process::wal_frames::flip;
-use ::tests::process::{Cluster, Member, Mount};
 use corestone_client::{DeleteRangeRequest, Options, RangeRequest, ShardedClient};
+use kit::process::wal_frames::flip;
+use kit::process::{Cluster, Member, Mount};
 use kit::runtime::block_on;
 use tonic::Code;
 

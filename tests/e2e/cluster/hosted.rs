@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use ::tests::process::{Cluster, Release, etcdctl_binary};
 use kit::fields::{list, value};
+use kit::process::{Cluster, Release, etcdctl_binary};
 use kit::tool::Outcome;
 
 use crate::load::{Load, verify, verify_at};

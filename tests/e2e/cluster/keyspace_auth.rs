@@ -1,9 +1,9 @@
 //! Tests authentication in keyspaces that are created at run time: such a keyspace is never open if
 //! the cluster is not, and a token gives rights only in the keyspace that issued it.
 
-use ::tests::process::{Cluster, Member};
 use kit::fields::text;
 use kit::grpc::{Client, Method};
+use kit::process::{Cluster, Member};
 use kit::runtime::{block_on, with_timeout};
 use prost_reflect::DynamicMessage;
 use tonic::{Code, Status};

@@ -3,9 +3,9 @@
 
 use std::process::{Command, Output, Stdio};
 
-use ::tests::process::{Cluster, corestone_binary};
 use api::PutRequest;
 use corestone_client::Client;
+use kit::process::{Cluster, corestone_binary};
 use kit::runtime::block_on;
 use kit::tool::binary_endpoint;
 use serde_json::Value;

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use ::tests::process::Cluster;
 use kit::fields::{list, number, text};
+use kit::process::Cluster;
 
 use crate::load::{Load, verify_at};
 use crate::query::{RETRY, member_id, metric_or_zero, retry_rpc};

@@ -1,8 +1,8 @@
 //! Tests learners: the `--max-learners` limit, when a learner can be promoted, and the promotion
 //! metrics.
 
-use ::tests::process::Cluster;
 use kit::fields::id;
+use kit::process::Cluster;
 use tonic::Code;
 
 use crate::query::{RETRY, retry_rpc, rpc, wait_for_metric};

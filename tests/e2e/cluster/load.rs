@@ -11,9 +11,9 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-use ::tests::process::Cluster;
 use kit::fields::{list, number, text, value};
 use kit::grpc::Client;
+use kit::process::Cluster;
 use kit::runtime::{block_on, with_timeout};
 
 use crate::TIMEOUT;

@@ -40,7 +40,7 @@ mod upgrades;
 
 use std::time::Duration;
 
-use ::tests::process::{Cluster, IoDriver, Program};
+use kit::process::{Cluster, IoDriver, Program};
 use schedule::{run_exclusively, run_in_pairs};
 
 fn corestone() -> Program {

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use ::tests::process::{Cluster, Member};
 use kit::fields::{id, list, number};
+use kit::process::{Cluster, Member};
 
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, ctl, leader, member_id, retry_rpc, rpc};

@@ -7,11 +7,11 @@
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use ::tests::process::Cluster;
-use ::tests::skip;
 use kit::fields::{is_set, list, number, text};
 use kit::grpc::{Client, Method};
+use kit::process::Cluster;
 use kit::runtime::{block_on, new_runtime, with_timeout};
+use kit::skip;
 
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, leader, retry_rpc, rpc, without};

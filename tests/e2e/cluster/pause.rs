@@ -2,9 +2,9 @@
 //! timeout. A resumed leader must serve no stale read, and a member without a quorum must serve
 //! only serializable reads.
 
-use ::tests::process::Member;
 use kit::fields::{list, number, text};
 use kit::grpc::Client;
+use kit::process::Member;
 use kit::runtime::{block_on, new_runtime, with_timeout};
 
 use crate::load::{Load, verify};

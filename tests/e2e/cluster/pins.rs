@@ -1,10 +1,10 @@
 //! Tests backups that a compaction overtakes: of a shard, from a learner, from a standby, and beside
 //! members of release 0.2.0. Also tests one that a change of users overtakes.
 
-use ::tests::check::backups::Backup;
-use ::tests::process::{Cluster, Member, Release};
+use kit::backup_file::Backup;
 use kit::fields::{number, text, value};
 use kit::grpc::{Client, Metadata, Method};
+use kit::process::{Cluster, Member, Release};
 use kit::runtime::{block_on, with_timeout};
 use prost_reflect::DynamicMessage;
 use tonic::Status;

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use ::tests::process::{Cluster, Member};
 use kit::fields::{id, number, value};
 use kit::grpc::{Client, Method};
 use kit::http;
+use kit::process::{Cluster, Member};
 use kit::runtime::{block_on, with_timeout};
 use kit::scrape::Scrape;
 use kit::tool::Tool;

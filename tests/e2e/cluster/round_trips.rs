@@ -1,9 +1,9 @@
 //! Tests the ways of saving round trips with real processes: writes and reads at followers, also beside
 //! release 0.2.0, and leader priorities.
 
-use ::tests::process::{Cluster, Release};
 use kit::fields::number;
 use kit::grpc::Client;
+use kit::process::{Cluster, Release};
 use kit::runtime::{block_on, with_timeout};
 
 use crate::load::{Load, Record, verify};

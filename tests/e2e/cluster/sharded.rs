@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use ::tests::process::Cluster;
 use api::random::Random;
 use corestone_client::{
     Client, DeleteRangeRequest, EventType, KeyspaceOptions, Options, PutRequest, RangeRequest,
     ShardedClient, ShardedWatch, SortOrder, Txn, WatchRequest,
 };
+use kit::process::Cluster;
 use kit::runtime::{block_on, with_timeout};
 use kit::tool::Outcome;
 

@@ -2,10 +2,10 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use ::tests::check::backups::Backup;
-use ::tests::process::{Member, Mount};
+use kit::backup_file::Backup;
 use kit::fields::value;
 use kit::grpc::{Client, Method};
+use kit::process::{Member, Mount};
 use kit::runtime::{block_on, with_timeout};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 

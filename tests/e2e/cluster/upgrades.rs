@@ -5,10 +5,10 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use ::tests::process::{Cluster, Member, Release};
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::{Meta, choose_meta};
 use kit::fields::{id, list, number, text};
+use kit::process::{Cluster, Member, Release};
 
 use crate::formats::{CLUSTER_VERSION, NEWEST};
 use crate::load::{Load, verify};

@@ -19,8 +19,8 @@ use corestone_client::{Client, Error, ScopedOptions, ShardedClient};
 use std::ops::Range;
 
 use faults::Fault;
+use kit::process::Release;
 use run::{Plan, run_all};
-use tests::process::Release;
 
 const SEEDS: Range<u64> = 0..4;
 

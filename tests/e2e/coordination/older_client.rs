@@ -6,16 +6,15 @@
 #![allow(dead_code, reason = "the suite uses the rest")]
 
 extern crate self as kit;
-extern crate self as tests;
 
 #[path = "../../kit/ca.rs"]
 mod ca;
 mod faults;
 mod network;
 mod oracle;
-#[path = "../../ports.rs"]
+#[path = "../../kit/ports.rs"]
 mod ports;
-#[path = "../../process/mod.rs"]
+#[path = "../../kit/process/mod.rs"]
 pub mod process;
 #[path = "../../kit/relay.rs"]
 mod relay;
@@ -24,7 +23,7 @@ mod run;
 mod runtime;
 mod services;
 mod site;
-#[path = "../../skip.rs"]
+#[path = "../../kit/skip.rs"]
 mod skip;
 mod store;
 #[path = "../../kit/tool.rs"]

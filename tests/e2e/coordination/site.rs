@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::tests::process::{IoDriver, Member, Program};
 use api::random::Random;
 use corestone_client::{
     Client, ClusterMember, Credentials, Error, Options, RangeRequest, ScopedOptions,
 };
 use kit::ca::CertificateAuthority;
+use kit::process::{IoDriver, Member, Program};
 use kit::runtime::new_runtime;
 use kit::tool::Tool;
 use kit::wait::Wait;

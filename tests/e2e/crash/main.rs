@@ -16,8 +16,8 @@ mod recover;
 
 use std::time::{Duration, Instant};
 
-use ::tests::process::{IoDriver, Member, Program, StartError, uring};
 use corestone_client::Client;
+use kit::process::{IoDriver, Member, Program, StartError, uring};
 use kit::random;
 use kit::random::{Random, chance, duration_below};
 use kit::runtime::block_on;

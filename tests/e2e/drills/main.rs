@@ -22,8 +22,8 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use api::random::Random;
+use kit::process::{Release, corestone_binary};
 use site::{Shape, Site};
-use tests::process::{Release, corestone_binary};
 
 const SEEDS: Range<u64> = 0..3;
 /// A seed's remainder by this chooses the shape of its cluster.

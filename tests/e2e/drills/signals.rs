@@ -1,7 +1,7 @@
 //! Tests what each signal says while one keyspace or one member is in trouble.
 
-use ::tests::process::{Member, Release};
 use api::random::Random;
+use kit::process::{Member, Release};
 
 use crate::faults::exhaust;
 use crate::link::BYTES_PER_S;

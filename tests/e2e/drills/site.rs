@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-use ::tests::process::{IoDriver, Member, Mount, Program, corestone_binary};
 use api::random::Random;
 use kit::ca::CertificateAuthority;
 use kit::http;
+use kit::process::{IoDriver, Member, Mount, Program, corestone_binary};
 use kit::relay::Relay;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 

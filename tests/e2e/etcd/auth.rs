@@ -3,9 +3,9 @@
 
 use std::process::Command;
 
-use ::tests::process::{Cluster, IoDriver, Member, Program, etcd_binary, etcdutl_binary};
 use kit::fields::text;
 use kit::grpc::{Client, Metadata, Method};
+use kit::process::{Cluster, IoDriver, Member, Program, etcd_binary, etcdutl_binary};
 use kit::runtime::block_on;
 use tonic::{Code, Status};
 

@@ -4,11 +4,11 @@
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::process::{
-    Cluster, IoDriver, Member, Mount, Program, corestone_binary, etcd_binary, etcdutl_binary,
-};
 use kit::fields::{list, number, text, value};
 use kit::grpc::{Client, Metadata, Method, Stream};
+use kit::process::{
+    Cluster, IoDriver, Member, Mount, Program, corestone_binary, etcd_binary, etcdutl_binary,
+};
 use kit::runtime::{block_on, with_timeout};
 use prost_reflect::DynamicMessage;
 

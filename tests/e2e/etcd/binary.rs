@@ -1,10 +1,10 @@
 //! Tests authentication with passwords and with TLS client certificates on the binary protocol,
 //! corestone's own alternative to gRPC.
 
-use ::tests::ports::free_port;
-use ::tests::process::{Cluster, IoDriver, Member, Program};
 use kit::ca::CertificateAuthority;
 use kit::grpc::Client;
+use kit::ports::free_port;
+use kit::process::{Cluster, IoDriver, Member, Program};
 use kit::runtime::block_on;
 use kit::tool::{Tool, binary_endpoint};
 use rcgen::ExtendedKeyUsagePurpose;

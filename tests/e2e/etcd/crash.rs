@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ::tests::process::{Member, Program};
 use kit::fields::{list, number, text};
 use kit::grpc::Client;
+use kit::process::{Member, Program};
 use kit::runtime::{block_on, with_timeout};
 
 /// Runs several rounds of concurrent writes, each ended by a kill and a restart.

@@ -8,7 +8,7 @@
 //!
 //! A failure prints its seed. Set `CORESTONE_TEST_SEEDS=7..100` to run other seeds.
 
-use ::tests::process::{IoDriver, Member, Program, etcd_binary};
+use kit::process::{IoDriver, Member, Program, etcd_binary};
 use kit::runtime::block_on;
 
 use crate::script::Runner;

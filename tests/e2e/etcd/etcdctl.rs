@@ -12,9 +12,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use ::tests::process::{Cluster, LogCapture, Member, Program, etcdctl_binary};
 use kit::fields::id;
 use kit::grpc::Client;
+use kit::process::{Cluster, LogCapture, Member, Program, etcdctl_binary};
 use kit::runtime::block_on;
 
 use crate::normalize::without_ports;

@@ -1,11 +1,11 @@
 //! Tests the JSON gateway and the health probes over HTTP/1.1, including request headers and the
 //! long-lived streams that clients such as curl, Patroni and APISIX open.
 
-use ::tests::ports::free_port;
-use ::tests::process::{Cluster, Member, Program};
 use kit::fields::list;
 use kit::grpc::Client;
 use kit::http;
+use kit::ports::free_port;
+use kit::process::{Cluster, Member, Program};
 use kit::runtime::{block_on, with_timeout};
 use kit::scrape::metric;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};

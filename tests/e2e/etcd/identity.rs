@@ -1,11 +1,11 @@
 //! Tests authentication with TLS client certificates and with signed tokens (JWT).
 
-use ::tests::ports::free_port;
-use ::tests::process::{Cluster, Member, Program};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use kit::ca::CertificateAuthority;
 use kit::fields::number;
 use kit::grpc::{Client, Metadata};
+use kit::ports::free_port;
+use kit::process::{Cluster, Member, Program};
 use kit::runtime::block_on;
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ED25519, SigningKey};
 use tempfile::NamedTempFile;

@@ -4,12 +4,12 @@
 use std::process::Command;
 use std::sync::LazyLock;
 
-use ::tests::process::wal_frames::flip;
-use ::tests::process::{Cluster, IoDriver, Member, Program, corestone_binary};
 use corestone_client::{Options, WatchRequest};
 use kit::fields::{list, number, value};
 use kit::grpc::{Client, Metadata, Method};
 use kit::http::unchunked;
+use kit::process::wal_frames::flip;
+use kit::process::{Cluster, IoDriver, Member, Program, corestone_binary};
 use kit::runtime::{block_on, with_timeout};
 use prost_reflect::Value;
 

@@ -6,9 +6,9 @@
 
 use std::time::{Duration, Instant};
 
-use ::tests::process::{Member, Program};
 use kit::fields::{is_set, list, number, text};
 use kit::grpc::{Client, Method};
+use kit::process::{Member, Program};
 use kit::runtime::{block_on, with_timeout};
 use tonic::Code;
 

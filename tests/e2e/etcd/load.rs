@@ -4,9 +4,9 @@
 //! A watch must deliver each event once and in revision order, and may split a revision across
 //! responses only if the client allowed fragments.
 
-use ::tests::process::{Member, Program};
 use kit::fields::{is_set, list, number, text, value};
 use kit::grpc::{Client, Method, Stream};
+use kit::process::{Member, Program};
 use kit::runtime::{block_on, with_timeout};
 
 /// `LeaseTimeToLive` returns all of a lease's keys in one response, however many there are.

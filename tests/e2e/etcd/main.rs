@@ -27,7 +27,7 @@ mod websocket;
 
 use std::time::Duration;
 
-use ::tests::process::{IoDriver, Program, etcd as real_etcd, uring};
+use kit::process::{IoDriver, Program, etcd as real_etcd, uring};
 use kit::runtime::block_on;
 use kit::wait::Wait;
 

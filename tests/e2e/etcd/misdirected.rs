@@ -1,10 +1,10 @@
 //! Tests that a request is refused if its authority names another keyspace than the TLS server name of
 //! its connection. A wildcard certificate lets proxies and browsers reuse a connection in that way.
 
-use ::tests::process::{Member, Program};
 use bytes::Bytes;
 use corestone_client::{Client, KeyspaceOptions, Options};
 use kit::ca::CertificateAuthority;
+use kit::process::{Member, Program};
 use rcgen::ExtendedKeyUsagePurpose;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -9,9 +9,9 @@
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::process::{IoDriver, Member, Program, etcdutl_binary};
 use kit::fields::{list, number, text, value};
 use kit::grpc::{Client, Metadata, Method};
+use kit::process::{IoDriver, Member, Program, etcdutl_binary};
 use kit::runtime::{block_on, with_timeout};
 use tonic::Code;
 

@@ -7,8 +7,8 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Output, Stdio};
 
-use ::tests::process::{Member, Program, etcdctl_binary};
 use kit::ca::CertificateAuthority;
+use kit::process::{Member, Program, etcdctl_binary};
 use kit::scrape::metric;
 use kit::tool::{Tool, binary_endpoint};
 use rcgen::ExtendedKeyUsagePurpose;

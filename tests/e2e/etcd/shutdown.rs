@@ -3,8 +3,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use ::tests::process::{Member, Program};
 use kit::grpc::Client;
+use kit::process::{Member, Program};
 use kit::runtime::{block_on, with_timeout};
 use kit::wait::wait_for;
 use tonic::Code;

@@ -4,12 +4,12 @@
 
 use std::process::Command;
 
-use ::tests::ports::free_port;
-use ::tests::process::{Cluster, Member, Program, etcdctl_binary};
 use bytes::Bytes;
 use kit::ca::CertificateAuthority;
 use kit::fields::{list, text};
 use kit::grpc::Client;
+use kit::ports::free_port;
+use kit::process::{Cluster, Member, Program, etcdctl_binary};
 use kit::runtime::{block_on, with_timeout};
 use rcgen::ExtendedKeyUsagePurpose;
 use rustls::pki_types::{CertificateDer, ServerName};

@@ -3,8 +3,8 @@
 use std::net::TcpStream;
 use std::time::Duration;
 
-use ::tests::process::{Member, Program};
 use kit::grpc::Client;
+use kit::process::{Member, Program};
 use kit::runtime::block_on;
 use kit::scrape::metric;
 use tungstenite::{ClientRequestBuilder, Message, WebSocket};

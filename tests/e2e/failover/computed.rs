@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ::tests::process::{Member, etcd, etcdutl_binary};
 use corestone_client::{Client, Computed, Error, ExtendedOp, ExtendedTxn, Options, RangeRequest};
+use kit::process::{Member, etcd, etcdutl_binary};
 use kit::tool::{Outcome, Tool};
 use kit::wait::TIMEOUT;
 use serde_json::{Value, json};

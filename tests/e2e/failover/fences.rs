@@ -5,13 +5,13 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ::tests::process::Member;
 use api::keyspace::shard_of;
 use api::random::Random;
 use corestone_client::{
     Error, ExtendedOp, ExtendedTxn, Fenced, LockGuard, Options, RangeRequest, ShardedClient, Txn,
     prefix_end,
 };
+use kit::process::Member;
 use kit::relay::{ALL, Relay};
 use kit::tool::{Tool, binary_endpoint};
 use kit::wait::TIMEOUT;

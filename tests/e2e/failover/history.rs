@@ -3,8 +3,8 @@
 use std::process::Command;
 use std::time::Duration;
 
-use ::tests::process::Member;
 use corestone_client::{Client, Error, KeyspaceOptions, Options};
+use kit::process::Member;
 use kit::relay::{ALL, Relay};
 use kit::tool::{Outcome, Tool, binary_endpoint};
 

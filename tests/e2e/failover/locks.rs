@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use ::tests::process::Member;
 use corestone_client::{
     Client, Error, EventType, LockGuard, Options, RangeRequest, Session, ShardedClient, Txn,
     WatchRequest,
 };
+use kit::process::Member;
 use kit::relay::{ALL, Relay};
 use kit::tool::{Tool, binary_endpoint};
 use rustix::process::Signal;
@@ -97,7 +97,7 @@ fn clones_of_a_session_exclude_each_other() {
 #[test]
 fn a_key_that_is_created_after_its_release_is_deleted() {
     // A member that takes stamps refuses the late copy.
-    let Some(released) = tests::process::Release::named("0.2.1").binary() else { return };
+    let Some(released) = kit::process::Release::named("0.2.1").binary() else { return };
     run(async {
         let mut member = unstarted(&[]);
         member.set_binary(Some(&released));

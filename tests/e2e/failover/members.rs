@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ::tests::process::Member;
 use corestone_client::{Client, Error, Options, ShardedClient, WatchRequest};
+use kit::process::Member;
 use kit::relay::{ALL, Relay};
 use kit::tool::{Tool, binary_endpoint};
 use tokio::time::timeout;

@@ -2,8 +2,8 @@
 //! takes no stamps.
 
 use corestone_client::{ListRequest, Options};
+use kit::process::Release;
 use kit::tool::{Tool, binary_endpoint};
-use tests::process::Release;
 
 use crate::history::copy_directory;
 use crate::support::{

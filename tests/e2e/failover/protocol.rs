@@ -3,12 +3,12 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use ::tests::process::Member;
 use api::status::{KEYSPACE_NOT_FOUND, USER_EMPTY};
 use api::wire::{
     ClientHello, ClientRequest, ClientSession, FEATURE_FAILOVER, FEATURES, FailoverRequest,
     HistoryPoint, HistoryReply, KeyspaceRequest, Message, Opcode, Password, Request,
 };
+use kit::process::Member;
 use kit::tool::Tool;
 use kit::wait::TIMEOUT;
 use xxhash_rust::xxh3::xxh3_64;

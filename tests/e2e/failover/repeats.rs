@@ -222,7 +222,7 @@ fn only_the_first_login_in_each_shard_costs_a_hash() {
         Tool::ctl(&member).ok("user add root:secret");
         Tool::ctl(&member).ok("auth enable");
         Tool::ctl(&member).ok("keyspace create jobs --shards=3 --user=root:secret");
-        let ticks_of = |member: &tests::process::Member| -> u64 {
+        let ticks_of = |member: &kit::process::Member| -> u64 {
             let stat =
                 std::fs::read_to_string(format!("/proc/{}/stat", member.process_id())).unwrap();
             stat.split(' ').skip(13).take(2).map(|field| field.parse::<u64>().unwrap()).sum()

@@ -1,8 +1,8 @@
 //! Streamed ranges through the Rust client.
 
 use corestone_client::{Client, Error, Options, RangeRequest, RangeStream};
+use kit::process::Release;
 use kit::tool::{Tool, binary_endpoint};
-use tests::process::Release;
 
 use crate::support::{
     connect, connect_sharded, create, enable_auth, member_of, options, patient, run, start,

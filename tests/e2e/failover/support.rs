@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use ::tests::process::Member;
 use corestone_client::{
     Client, Credentials, Error, KeyspaceOptions, Options, WatchRequest, WatchStream,
 };
+use kit::process::Member;
 use kit::runtime::new_runtime;
 use kit::tool::{CORESTONE, Tool, binary_endpoint};
 use kit::wait::{TIMEOUT, Wait};

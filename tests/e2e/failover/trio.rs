@@ -1,7 +1,7 @@
 //! Three members with relays between them, so that one can be cut off while its clients still reach it.
 
-use ::tests::process::Member;
 use corestone_client::{Client, Options};
+use kit::process::Member;
 use kit::relay::{ALL, Flow, Relay};
 
 use crate::support::{connect, member_of, options, unstarted};

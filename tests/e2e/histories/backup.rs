@@ -5,11 +5,11 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ::tests::process::Mount;
 use api::random::Random;
 use kit::archive;
 use kit::archive::{Archive, now_us};
 use kit::blocking::{Client, Read};
+use kit::process::Mount;
 use kit::tool::{Outcome, endpoint_of};
 use serde_json::Value;
 use tempfile::TempDir;

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
-use ::tests::process::{Member, faketime_library};
 use kit::archive::now_us;
+use kit::process::{Member, faketime_library};
 
 pub static LIBRARY: LazyLock<Option<String>> = LazyLock::new(faketime_library);
 

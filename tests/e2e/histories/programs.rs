@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ::tests::process::{
+use kit::process::{
     Member, Program, corestone_binary, etcd_3_4_binary, etcd_binary, etcdctl_binary, etcdutl_binary,
 };
 use kit::tool::{CORESTONE, Outcome, Tool};

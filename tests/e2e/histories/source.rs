@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use ::tests::process::{Member, Program};
 use api::random::Random;
 use kit::blocking::{Client, Read};
+use kit::process::{Member, Program};
 use kit::tool::Outcome;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb as pb;

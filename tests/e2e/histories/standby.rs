@@ -4,11 +4,11 @@
 use std::error::Error;
 use std::ops::RangeInclusive;
 
-use ::tests::process::Member;
 use api::random::Random;
 use kit::archive::now_us;
 use kit::blocking::{Client, Read};
 use kit::http;
+use kit::process::Member;
 use kit::tool::Outcome;
 use serde_json::Value;
 

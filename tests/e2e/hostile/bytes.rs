@@ -4,8 +4,8 @@
 
 use std::io::{Read, Write};
 
-use ::tests::process::{Member, Program};
 use api::wire::{ClientHello, ClientSession};
+use kit::process::{Member, Program};
 use kit::tool::binary_endpoint;
 
 use crate::witness::Witness;

@@ -4,9 +4,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use ::tests::process::{Member, Program, etcd_binary};
 use kit::ca::CertificateAuthority;
 use kit::http;
+use kit::process::{Member, Program, etcd_binary};
 use kit::runtime::block_on;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -199,7 +199,7 @@ fn every_certificate_is_refused_while_the_crl_is_unreadable() {
 #[test]
 fn a_ca_that_expires_under_a_running_member_stops_counting() {
     // The first call builds the binary.
-    ::tests::process::corestone_binary();
+    kit::process::corestone_binary();
     let not_after = SystemTime::now() + Duration::from_secs(6);
     let ca = CertificateAuthority::valid_until(not_after);
     let mut member = unstarted(&portable(), &ca, "m");

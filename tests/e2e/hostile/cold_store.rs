@@ -1,7 +1,7 @@
 //! Sets up a single member whose store is larger than the memory that it may use for pages, so that
 //! most reads need the disk.
 
-use ::tests::process::{Member, Program};
+use kit::process::{Member, Program};
 use kit::runtime::block_on;
 use kit::scrape::metric;
 

@@ -5,9 +5,9 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
-use ::tests::process::{Member, Program};
-use ::tests::skip;
 use api::wire::{ClientHello, ClientSession, Message, Request, WatchCreateRequest};
+use kit::process::{Member, Program};
+use kit::skip;
 use kit::tool::binary_endpoint;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

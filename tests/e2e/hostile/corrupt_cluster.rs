@@ -4,11 +4,11 @@
 
 use std::os::unix::fs::FileExt;
 
-use ::tests::process::{Cluster, Member};
 use engine::page::layout::{checksum_page, header_mut};
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::choose_meta;
 use kit::http;
+use kit::process::{Cluster, Member};
 
 use super::{PAGE_BYTES, flip, holds, pages_where, wait_for_idle_checkpoints};
 use crate::TIMEOUT;

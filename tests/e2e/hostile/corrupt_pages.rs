@@ -10,10 +10,10 @@ mod cluster;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use ::tests::process::wal_frames::flip;
-use ::tests::process::{Member, Program, StartError};
 use corestone_client::{DeleteRangeRequest, Error};
 use kit::http;
+use kit::process::wal_frames::flip;
+use kit::process::{Member, Program, StartError};
 use kit::runtime::block_on;
 use kit::scrape::metric;
 use tempfile::TempDir;

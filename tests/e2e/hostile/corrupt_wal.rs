@@ -8,8 +8,8 @@
 
 use std::path::Path;
 
-use ::tests::process::wal_frames::{Frame, flip, newest_segment, wait_for_idle_frame};
-use ::tests::process::{Member, Program};
+use kit::process::wal_frames::{Frame, flip, newest_segment, wait_for_idle_frame};
+use kit::process::{Member, Program};
 
 use crate::directory::{refused, tree};
 use crate::witness::Witness;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::process::{IoDriver, Member, Program, StartError, corestone_binary};
+use kit::process::{IoDriver, Member, Program, StartError, corestone_binary};
 
 use crate::witness::Witness;
 

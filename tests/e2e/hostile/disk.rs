@@ -1,8 +1,8 @@
 //! Tests a single member on a disk that is full or read-only. The tests mount file systems, so they
 //! are skipped without root.
 
-use ::tests::process::{IoDriver, Member, Mount, Program};
 use corestone_client::Error;
+use kit::process::{IoDriver, Member, Mount, Program};
 
 use crate::directory::refused;
 use crate::witness::Witness;

@@ -8,8 +8,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use ::tests::process::{LogCapture, Member, Mount, Program, corestone_binary, installed};
 use kit::http;
+use kit::process::{LogCapture, Member, Mount, Program, corestone_binary, installed};
 use kit::scrape::metric;
 use regex::Regex;
 use rustix::fs::{FallocateFlags, fallocate, statvfs, syncfs};

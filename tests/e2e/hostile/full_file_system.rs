@@ -7,9 +7,9 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-use ::tests::process::{Member, Mount, Program};
 use corestone_client::Error;
 use kit::http;
+use kit::process::{Member, Mount, Program};
 
 use crate::TIMEOUT;
 use crate::witness::Witness;

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
 
-use ::tests::process::{Member, Mount, Program, installed};
 use corestone_client::{Client, Error, RangeRequest};
 use kit::http;
+use kit::process::{Member, Mount, Program, installed};
 use kit::runtime::block_on;
 use kit::scrape::metric;
 use tempfile::TempDir;

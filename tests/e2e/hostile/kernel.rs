@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use ::tests::process::{IoDriver, Member, Program};
-use ::tests::skip;
+use kit::process::{IoDriver, Member, Program};
+use kit::skip;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::witness::Witness;

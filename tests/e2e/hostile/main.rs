@@ -28,8 +28,8 @@ mod witness;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use ::tests::process::{IoDriver, Member, Program, uring};
 use kit::http;
+use kit::process::{IoDriver, Member, Program, uring};
 use kit::wait::Wait;
 
 /// Defines each listed test once per I/O driver, in the modules `portable` and `uring`.

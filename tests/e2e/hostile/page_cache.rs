@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use ::tests::process::{Member, Mount, corestone_binary, installed};
+use kit::process::{Member, Mount, corestone_binary, installed};
 
 use crate::cold_store;
 use crate::kernel::refuse;

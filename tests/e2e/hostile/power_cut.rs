@@ -9,11 +9,11 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use ::tests::process::{Member, Mount, Program, installed};
-use ::tests::skip;
 use corestone_client::Txn;
+use kit::process::{Member, Mount, Program, installed};
 use kit::runtime::block_on;
 use kit::scrape::metric;
+use kit::skip;
 
 use crate::WAIT;
 use crate::witness::connect;

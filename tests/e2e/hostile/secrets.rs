@@ -5,8 +5,8 @@
 
 use std::process::Command;
 
-use ::tests::process::{Member, corestone_binary};
 use kit::http;
+use kit::process::{Member, corestone_binary};
 
 use crate::{TIMEOUT, enable_auth, portable};
 

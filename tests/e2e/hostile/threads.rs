@@ -7,9 +7,9 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{TryRecvError, channel};
 
-use ::tests::process::{IoDriver, Member, Program};
-use ::tests::skip;
 use kit::http;
+use kit::process::{IoDriver, Member, Program};
+use kit::skip;
 use kit::tool::Tool;
 use rustix::process::{Pid, Resource, Rlimit, geteuid, getpriority_process, setrlimit};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};

@@ -4,8 +4,8 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-use ::tests::process::{Member, Mount, Program};
 use corestone_client::Error;
+use kit::process::{Member, Mount, Program};
 use kit::runtime::block_on;
 
 use crate::TIMEOUT;

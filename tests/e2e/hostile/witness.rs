@@ -2,8 +2,8 @@
 //! The client remembers its acknowledged writes, and checks that they are intact and that the
 //! member still accepts its requests.
 
-use ::tests::process::Member;
 use corestone_client::{Client, Error, Options};
+use kit::process::Member;
 use kit::runtime::block_on;
 use kit::tool::binary_endpoint;
 

@@ -1,6 +1,6 @@
 //! Tests forced recovery by following the steps that `corestone inspect compare` prints.
 
-use ::tests::process::{Cluster, Member};
+use kit::process::{Cluster, Member};
 use serde_json::Value;
 
 use crate::shell::{GROUPS, Shell};

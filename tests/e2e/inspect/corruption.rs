@@ -4,8 +4,8 @@
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use ::tests::process::Member;
-use ::tests::process::wal_frames::{flip, newest_segment, wait_for_idle_frame};
+use kit::process::Member;
+use kit::process::wal_frames::{flip, newest_segment, wait_for_idle_frame};
 use kit::wait::wait_for;
 
 use crate::files::tree;

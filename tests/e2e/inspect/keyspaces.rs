@@ -1,6 +1,6 @@
 //! Tests that the offline commands cover every keyspace of a member, or name those they leave out.
 
-use ::tests::process::Cluster;
+use kit::process::Cluster;
 
 use crate::shell::{GROUPS, Shell};
 use crate::{inspect, start};

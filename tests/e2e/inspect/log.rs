@@ -3,9 +3,9 @@
 
 use std::path::Path;
 
-use ::tests::process::Member;
-use ::tests::process::wal_frames::wait_for_idle_frame;
 use corestone_client::{Compare, PutRequest, Txn};
+use kit::process::Member;
+use kit::process::wal_frames::wait_for_idle_frame;
 use kit::runtime::block_on;
 use kit::wait::wait_for;
 

@@ -19,8 +19,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ::tests::process::{IoDriver, Member, Program, corestone_binary};
 use corestone_client::{Client, Options};
+use kit::process::{IoDriver, Member, Program, corestone_binary};
 use kit::runtime::block_on;
 
 /// The exit status and output of a command.

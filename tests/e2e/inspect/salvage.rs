@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ::tests::process::wal_frames::{flip, newest_segment, wait_for_idle_frame};
-use ::tests::process::{IoDriver, Member, Program, corestone_binary};
 use api::{KeyValue, PutRequest, RangeRequest};
 use kit::http;
+use kit::process::wal_frames::{flip, newest_segment, wait_for_idle_frame};
+use kit::process::{IoDriver, Member, Program, corestone_binary};
 use kit::runtime::block_on;
 use kit::wait::wait_for;
 use tempfile::TempDir;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::process::{Cluster, IoDriver, Member, Program, corestone_binary};
+use kit::process::{Cluster, IoDriver, Member, Program, corestone_binary};
 use kit::wait::wait_for;
 
 use crate::Report;

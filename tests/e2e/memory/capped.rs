@@ -4,8 +4,8 @@
 use std::process::Command;
 
 use corestone_client::{Client, Options, RangeRequest};
+use kit::process::{CommandHook, IoDriver, Member, Program};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
-use tests::process::{CommandHook, IoDriver, Member, Program};
 
 use crate::{MIB, TIMEOUT};
 

@@ -6,9 +6,9 @@
 
 use std::process::{Command, Stdio};
 
+use kit::process::CommandHook;
 use kit::runtime::block_on_within;
-use tests::process::CommandHook;
-use tests::skip;
+use kit::skip;
 
 use crate::TEST_TIMEOUT;
 use crate::capped::{Capped, GROWTH_BYTES_MAX, TOO_LARGE, assert_fails, free_large_buffers, list};

@@ -10,11 +10,11 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use kit::process::{Cluster, IoDriver, Member, Program};
 use kit::scrape::Scrape;
 use kit::tool::Tool;
 use kit::wait::wait_for;
 use serde_json::{Value, json};
-use tests::process::{Cluster, IoDriver, Member, Program};
 
 use crate::capped::status_bytes;
 use crate::grpc::Grpc;

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::process::Command;
 
 use corestone_client::{Client, RangeRequest, Txn, WatchRequest};
+use kit::process::{IoDriver, Member, Program, installed};
 use kit::runtime::block_on_within;
 use kit::scrape::metric;
+use kit::skip;
 use kit::wait::Wait;
 use net::etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use rustix::fs::{Advice, fadvise};
-use tests::process::{IoDriver, Member, Program, installed};
-use tests::skip;
 
 use crate::capped::{connect, key, list};
 use crate::grpc::Grpc;

@@ -2,9 +2,9 @@
 //! watches, a revision has many events, or clients stop reading.
 
 use corestone_client::{DeleteRangeRequest, WatchRequest};
+use kit::process::CommandHook;
 use kit::runtime::block_on_within;
 use net::etcd::proto::etcdserverpb::{self as pb, WatchCreateRequest, WatchResponse};
-use tests::process::CommandHook;
 
 use crate::capped::{Capped, GROWTH_BYTES_MAX, free_large_buffers, key};
 use crate::grpc::{Call, Grpc};

@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use kit::process::{Cluster, IoDriver, Member, Mount, Program, corestone_binary};
 use kit::tool::Tool;
 use kit::wait::wait_for;
 use serde_json::Value;
-use tests::process::{Cluster, IoDriver, Member, Mount, Program, corestone_binary};
 
 const CHECKS: &str = "kernel io-uring system-calls memlock open-files tasks directory file-system \
     mount-options free-space direct-io disk-cache disk-scheduler disk-rotation sync-latency placement \

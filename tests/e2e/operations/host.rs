@@ -6,10 +6,10 @@ use std::os::unix::net::UnixStream;
 use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 
+use kit::process::{IoDriver, LogCapture, Member, Program, corestone_binary, uring};
+use kit::skip;
 use kit::wait::TIMEOUT;
 use serde_json::Value;
-use tests::process::{IoDriver, LogCapture, Member, Program, corestone_binary, uring};
-use tests::skip;
 
 use crate::monitoring::rpc;
 use crate::tracer::Tracer;

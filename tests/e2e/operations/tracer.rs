@@ -3,9 +3,9 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
+use kit::process::{Member, installed};
+use kit::skip;
 use tempfile::NamedTempFile;
-use tests::process::{Member, installed};
-use tests::skip;
 
 pub struct Tracer {
     strace: Child,

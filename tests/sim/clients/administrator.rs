@@ -13,11 +13,11 @@ use api::wire::{KeyspaceRequest, Message, VersionRequest};
 use super::keyspaces::{Keyspaces, Requested, Requests};
 use super::protocol::log_in;
 use super::session::{Client, Connection, Context, Phase, WorldRequest};
+use crate::coverage::Counter;
 use crate::model::Failure;
-use crate::sim::coverage::Counter;
-use crate::sim::plan::KeyspacePlan;
-use crate::sim::random::Random;
-use crate::sim::trace::Level;
+use crate::plan::KeyspacePlan;
+use crate::random::Random;
+use crate::trace::Level;
 
 /// A request that the administrator can send.
 #[derive(Clone, Debug)]

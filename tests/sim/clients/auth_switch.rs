@@ -9,8 +9,8 @@ use shard::input::ListenerKind;
 
 use super::protocol::{PASSWORD, USER};
 use super::session::{Client, Context, Phase, WorldRequest};
-use crate::sim::random::Random;
-use crate::sim::trace::Level;
+use crate::random::Random;
+use crate::trace::Level;
 
 /// The requests, in their order. The last three repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

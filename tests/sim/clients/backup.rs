@@ -11,10 +11,10 @@ use engine::mvcc::version::Position;
 use super::protocol::{PASSWORD, USER};
 use super::workload::{Seen, Workload};
 use crate::check::restores::Backup;
+use crate::member::fake_hash;
 use crate::model::{Event, Range, Request, Store};
-use crate::sim::member::fake_hash;
-use crate::sim::plan::{Plan, Shares};
-use crate::sim::random::Random;
+use crate::plan::{Plan, Shares};
+use crate::random::Random;
 
 /// The number in the backup's values, which no caller has.
 const AUTHOR: u64 = 0;

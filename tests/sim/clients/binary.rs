@@ -8,7 +8,7 @@ use api::wire::{
 };
 use shard::input::{ConnectionId, ListenerKind};
 
-use crate::sim::member::SimMember;
+use crate::member::SimMember;
 
 /// An error response.
 #[derive(Clone, Debug, PartialEq, Eq)]

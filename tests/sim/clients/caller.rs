@@ -17,12 +17,12 @@ use super::session::{Client, Connection, Context, Phase, WorldRequest, soon_us};
 use super::workload::Workload;
 use crate::check::history::NEVER_US;
 use crate::check::{Call, Outcome};
+use crate::coverage::Counter;
 use crate::model::failure::LEARNER;
 use crate::model::{Failure, Range, Request, Response};
-use crate::sim::coverage::Counter;
-use crate::sim::plan::Plan;
-use crate::sim::random::Random;
-use crate::sim::trace::Level;
+use crate::plan::Plan;
+use crate::random::Random;
+use crate::trace::Level;
 
 /// A client that makes calls and records them.
 #[derive(Debug)]

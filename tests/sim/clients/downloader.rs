@@ -1,6 +1,7 @@
 //! A simulated client that downloads backups from random members, slowly enough for compactions and
 //! faults to happen meanwhile. It has one download at a time, and accepts any refusal.
 
+use kit::backup_file::Backup;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use shard::input::ListenerKind;
@@ -8,11 +9,11 @@ use shard::input::ListenerKind;
 use super::grpc::slow_call::SlowCall;
 use super::session::{Client, Context, Phase, WorldRequest};
 use crate::check::Violation;
-use crate::check::backups::{self, Backup};
+use crate::check::backups;
 use crate::check::compaction::Compactions;
+use crate::coverage::Counter;
 use crate::model::Store;
-use crate::sim::coverage::Counter;
-use crate::sim::random::Random;
+use crate::random::Random;
 
 /// The longest pause between two reads.
 const PAUSE_US_MAX: u64 = 60_000;
@@ -77,7 +78,7 @@ impl Client for Downloader {
         }
         let Some(end) = &call.end else { return };
         if end.is_ok() {
-            let backup = Backup::read(file);
+            let backup = backups::read(file);
             let compacted = Compactions::of(context.history).lower_bound(context.now_us);
             if backup.as_ref().is_ok_and(|backup| backup.revision < compacted) {
                 context.coverage.add(Counter::BackupOutlivedCompaction);

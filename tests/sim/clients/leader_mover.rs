@@ -5,9 +5,9 @@
 use api::wire::{ClusterRequest, Message};
 
 use super::session::{Client, Connection, Context, Phase, WorldRequest, soon_us};
-use crate::sim::random::Random;
-use crate::sim::trace::Level;
-use crate::sim::world::process::initial_member;
+use crate::random::Random;
+use crate::trace::Level;
+use crate::world::process::initial_member;
 
 /// A client that requests leadership transfers.
 #[derive(Debug)]

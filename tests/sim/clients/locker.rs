@@ -8,7 +8,7 @@
 use super::workload::Workload;
 use crate::check::{History, Outcome};
 use crate::model::{Delete, Extended, FenceStep, Holder, Op, Put, Request, Response, Txn};
-use crate::sim::random::Random;
+use crate::random::Random;
 
 /// The chance, per turn, that a caller without the lock takes it.
 const TAKE_PERMILLE: u64 = 100;

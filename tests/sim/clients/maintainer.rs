@@ -12,9 +12,9 @@ use shard::input::ListenerKind;
 
 use super::session::{Client, Context, Phase, WorldRequest};
 use crate::check::Violation;
-use crate::sim::coverage::Counter;
-use crate::sim::random::Random;
-use crate::sim::trace::Level;
+use crate::coverage::Counter;
+use crate::random::Random;
+use crate::trace::Level;
 
 /// A client that sends maintenance requests.
 #[derive(Debug)]

@@ -21,12 +21,12 @@ use shard::input::ListenerKind;
 use super::peer_port;
 use super::session::{Client, Connection, Context, Phase, WorldRequest, soon_us};
 use crate::check::members::Ledger;
+use crate::coverage::Counter;
 use crate::model::Failure;
-use crate::sim::coverage::Counter;
-use crate::sim::plan::Churn;
-use crate::sim::random::Random;
-use crate::sim::trace::Level;
-use crate::sim::world::process::peer_url;
+use crate::plan::Churn;
+use crate::random::Random;
+use crate::trace::Level;
+use crate::world::process::peer_url;
 
 /// A request that the operator can send.
 #[derive(Clone, Copy, Debug)]

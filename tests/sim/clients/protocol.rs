@@ -17,8 +17,8 @@ use super::session::Protocol;
 use crate::check::watches::WatchMessage;
 use crate::model::watch::WatchSpec;
 use crate::model::{Failure, Request, Response};
-use crate::sim::plan::Plan;
-use crate::sim::random::Random;
+use crate::plan::Plan;
+use crate::random::Random;
 
 /// Something that a client received.
 #[derive(Debug)]

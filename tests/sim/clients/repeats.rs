@@ -10,7 +10,7 @@ use api::wire::ClientRequest;
 use api::{Stamp, Stamper};
 
 use crate::model::{Failure, Request};
-use crate::sim::random::Random;
+use crate::random::Random;
 
 /// How many finished writes may still have a copy under way.
 const STRAGGLERS_MAX: usize = 16;

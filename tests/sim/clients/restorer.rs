@@ -16,11 +16,11 @@ use super::session::{Client, Connection, Context, Phase, WorldRequest, soon_us};
 use crate::check::Violation;
 use crate::check::history::NEVER_US;
 use crate::check::restores::{Backup, Restore};
+use crate::coverage::Counter;
 use crate::model::Failure;
 use crate::model::failure::{LEARNER, OLD_LOGIN, TOO_MANY_REQUESTS};
-use crate::sim::coverage::Counter;
-use crate::sim::random::Random;
-use crate::sim::trace::Level;
+use crate::random::Random;
+use crate::trace::Level;
 
 /// The share of restorers that plan to give up.
 const ABANDONED_PERMILLE: u64 = 150;

@@ -7,8 +7,8 @@ use super::session::{Client, Connection, Context, Phase, WorldRequest};
 use crate::check::history::NEVER_US;
 use crate::check::{Call, Outcome};
 use crate::model::{Put, Request, Response};
-use crate::sim::random::Random;
-use crate::sim::trace::Level;
+use crate::random::Random;
+use crate::trace::Level;
 
 /// The deadline of a call.
 pub const TIMEOUT_US: u64 = 1_500_000;

@@ -12,9 +12,9 @@ use super::keyspaces::Keyspaces;
 use super::protocol::new_session;
 use super::workload::Seen;
 use crate::check::History;
-use crate::sim::coverage::Coverage;
-use crate::sim::random::Random;
-use crate::sim::trace::Trace;
+use crate::coverage::Coverage;
+use crate::random::Random;
+use crate::trace::Trace;
 
 /// The phases of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

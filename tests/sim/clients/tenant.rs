@@ -18,10 +18,10 @@ use super::workload::{Seen, Workload};
 use super::{Program, backup};
 use crate::check::History;
 use crate::check::restores::Backup;
-use crate::sim::faults::outage::OutageKind;
-use crate::sim::plan::Plan;
-use crate::sim::random::Random;
-use crate::sim::world::group::Group;
+use crate::faults::outage::OutageKind;
+use crate::plan::Plan;
+use crate::random::Random;
+use crate::world::group::Group;
 
 /// The clients of one group.
 #[derive(Debug, Default)]

@@ -11,11 +11,11 @@ use api::EventList;
 use super::protocol::{Incoming, ProtocolKind, ProtocolSession};
 use super::session::{Client, Connection, Context, Phase, WorldRequest, soon_us};
 use crate::check::watches::{WatchHistory, WatchMessage};
+use crate::coverage::Counter;
 use crate::model::watch::{ObservedEvent, WatchSpec};
-use crate::sim::coverage::Counter;
-use crate::sim::plan::{FaultKind, Plan};
-use crate::sim::random::Random;
-use crate::sim::trace::Level;
+use crate::plan::{FaultKind, Plan};
+use crate::random::Random;
+use crate::trace::Level;
 
 /// A client with one watch.
 #[derive(Debug)]

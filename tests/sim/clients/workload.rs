@@ -7,8 +7,8 @@
 mod coordination;
 
 use crate::model::{Compare, Delete, Op, Put, Range, Relation, Request, Txn, Value};
-use crate::sim::plan::Shares;
-use crate::sim::random::Random;
+use crate::plan::Shares;
+use crate::random::Random;
 
 /// The request generator of one client.
 #[derive(Debug)]

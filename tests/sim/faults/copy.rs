@@ -9,12 +9,12 @@
 use super::disaster::durable_disk;
 use crate::check::Violation;
 use crate::check::log_lines::Cause;
-use crate::sim::coverage::Counter;
-use crate::sim::trace::Level;
-use crate::sim::world::membership::Members;
-use crate::sim::world::network::Host;
-use crate::sim::world::process::{Member, Standing, peer_url};
-use crate::sim::world::{World, lifecycle, links};
+use crate::coverage::Counter;
+use crate::trace::Level;
+use crate::world::membership::Members;
+use crate::world::network::Host;
+use crate::world::process::{Member, Standing, peer_url};
+use crate::world::{World, lifecycle, links};
 
 /// Copies the member in `slot`. While a copy runs, starts its original instead.
 pub(crate) fn start(world: &mut World, slot: usize) {

@@ -13,9 +13,9 @@
 use engine::page::layout::{checksum_page, header_mut};
 use engine::page::map::{Cause, PAGE_SIZE_BYTES, PageNumber, checksum};
 
-use crate::sim::coverage::Counter;
-use crate::sim::trace::Level;
-use crate::sim::world::{World, lifecycle};
+use crate::coverage::Counter;
+use crate::trace::Level;
+use crate::world::{World, lifecycle};
 
 const META_PAGES: u64 = 2;
 /// The share of flipped bits that leave the cached copy of their page intact.

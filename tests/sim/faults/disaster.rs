@@ -20,16 +20,16 @@ use engine::wal::group::GroupState;
 use engine::wal::recovered::Recovered;
 use net::peer::Watermark;
 
-use crate::sim::clients::session::Phase;
-use crate::sim::coverage::Counter;
-use crate::sim::random::Random;
-use crate::sim::trace::Level;
-use crate::sim::world::group::Group;
-use crate::sim::world::membership::Members;
-use crate::sim::world::process::Standing;
-use crate::sim::world::sectors::Survival;
-use crate::sim::world::storage::{DiskImage, logs_of};
-use crate::sim::world::{World, lifecycle};
+use crate::clients::session::Phase;
+use crate::coverage::Counter;
+use crate::random::Random;
+use crate::trace::Level;
+use crate::world::group::Group;
+use crate::world::membership::Members;
+use crate::world::process::Standing;
+use crate::world::sectors::Survival;
+use crate::world::storage::{DiskImage, logs_of};
+use crate::world::{World, lifecycle};
 
 /// The last entry, the current term and the vote of a group in a disk's WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -16,10 +16,10 @@ use std::fmt::Display;
 use engine::page::map::{Cause, PAGE_SIZE_BYTES, PageNumber};
 use shard::StartError;
 
-use crate::sim::coverage::Counter;
-use crate::sim::plan::FaultKind;
-use crate::sim::trace::Level;
-use crate::sim::world::{World, lifecycle};
+use crate::coverage::Counter;
+use crate::plan::FaultKind;
+use crate::trace::Level;
+use crate::world::{World, lifecycle};
 
 /// Makes one block of the corrupt member's disk unreadable.
 pub(crate) fn break_block(world: &mut World) {

@@ -17,11 +17,11 @@ use engine::page::checkpoint::PageWrite;
 use engine::page::heap::HeapPages;
 use engine::page::map::{Cause, PAGE_SIZE_BYTES, PageNumber, checksum};
 
-use crate::sim::coverage::Counter;
-use crate::sim::random::Random;
-use crate::sim::trace::Level;
-use crate::sim::world::World;
-use crate::sim::world::group::Group;
+use crate::coverage::Counter;
+use crate::random::Random;
+use crate::trace::Level;
+use crate::world::World;
+use crate::world::group::Group;
 
 /// Which upcoming page write of a member will be lost or misdirected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

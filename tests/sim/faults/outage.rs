@@ -8,14 +8,14 @@
 //! replace it. So a crawling disk keeps its links, and with two faulty members a bad disk allows no partial cut.
 
 use crate::check::Violation;
-use crate::sim::clients::session::Phase;
-use crate::sim::coverage::Counter;
-use crate::sim::trace::Level;
-use crate::sim::world::group::Group;
-use crate::sim::world::network::Host;
-use crate::sim::world::process::initial_member;
-use crate::sim::world::queue::Event;
-use crate::sim::world::{World, lifecycle};
+use crate::clients::session::Phase;
+use crate::coverage::Counter;
+use crate::trace::Level;
+use crate::world::group::Group;
+use crate::world::network::Host;
+use crate::world::process::initial_member;
+use crate::world::queue::Event;
+use crate::world::{World, lifecycle};
 
 /// When the outage begins and ends.
 pub const BEGIN_US: u64 = 5_000_000;

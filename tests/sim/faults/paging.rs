@@ -3,8 +3,8 @@
 
 use engine::page::map::PageNumber;
 
-use crate::sim::coverage::Counter;
-use crate::sim::world::World;
+use crate::coverage::Counter;
+use crate::world::World;
 
 /// Drops a random share of a running member's pages from the page cache.
 pub(crate) fn drop_pages(world: &mut World, slot: usize) {

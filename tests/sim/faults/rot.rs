@@ -16,12 +16,12 @@ use std::collections::VecDeque;
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::position::SegmentId;
 
-use crate::sim::coverage::Counter;
-use crate::sim::random::Random;
-use crate::sim::trace::Level;
-use crate::sim::world::storage::DiskImage;
-use crate::sim::world::wal_files::WalFiles;
-use crate::sim::world::{World, lifecycle};
+use crate::coverage::Counter;
+use crate::random::Random;
+use crate::trace::Level;
+use crate::world::storage::DiskImage;
+use crate::world::wal_files::WalFiles;
+use crate::world::{World, lifecycle};
 
 /// The number of newest synced writes of each WAL that are never corrupted.
 const NEWEST_WRITES: usize = 4;

@@ -11,13 +11,13 @@
 
 use raft::Role;
 
-use crate::sim::clients::session::Phase;
-use crate::sim::random::Random;
-use crate::sim::trace::Level;
-use crate::sim::world::group::Group;
-use crate::sim::world::network::Host;
-use crate::sim::world::queue::Event;
-use crate::sim::world::{World, lifecycle};
+use crate::clients::session::Phase;
+use crate::random::Random;
+use crate::trace::Level;
+use crate::world::group::Group;
+use crate::world::network::Host;
+use crate::world::queue::Event;
+use crate::world::{World, lifecycle};
 
 /// The targeted fault that is waiting for a member to change its Raft role.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

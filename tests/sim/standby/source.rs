@@ -13,8 +13,8 @@ use engine::mvcc::version::Position;
 use shard::call::StandbyState;
 
 use crate::model::{Event, Kv, Store};
-use crate::sim::plan::Plan;
-use crate::sim::random::Random;
+use crate::plan::Plan;
+use crate::random::Random;
 
 const SOURCE_ID: u64 = 0x50;
 /// Much less than a run, so a standby that expired leases would differ from the model.

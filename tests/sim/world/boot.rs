@@ -22,9 +22,9 @@ use super::cores::Core;
 use super::group::Group;
 use super::process::{Member, Process, core_of_host};
 use super::wal_files::WalFiles;
-use crate::sim::clients::session::Phase;
-use crate::sim::coverage::Counter;
-use crate::sim::trace::Level;
+use crate::clients::session::Phase;
+use crate::coverage::Counter;
+use crate::trace::Level;
 
 /// Why no process runs after a start.
 pub(super) enum Failure {

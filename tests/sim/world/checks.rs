@@ -24,8 +24,8 @@ use crate::check::raft_log::{DiskEntry, DiskLog, RaftChecker};
 use crate::check::replicas::Checkpoints;
 use crate::check::trees::Trees;
 use crate::check::{Violation, bounds, log_lines, paging};
-use crate::sim::plan::{FaultKind, Plan};
-use crate::sim::trace::{Level, Trace};
+use crate::plan::{FaultKind, Plan};
+use crate::trace::{Level, Trace};
 
 /// The state of the checkers that observe a run in progress.
 #[derive(Default)]

@@ -12,9 +12,9 @@ use shard::input::{ConnectionId, ListenerKind};
 use super::network::{End, Host};
 use super::queue::Event;
 use super::{World, hosting, links, membership};
-use crate::sim::clients::Clients;
-use crate::sim::clients::session::{Client, Context, WorldRequest};
-use crate::sim::clients::tenant::Tenant;
+use crate::clients::Clients;
+use crate::clients::session::{Client, Context, WorldRequest};
+use crate::clients::tenant::Tenant;
 
 fn begin_connect(world: &mut World, client: usize, member: usize, listener: ListenerKind) {
     let slot = &mut world.clients.slots[client];

@@ -11,7 +11,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use engine::page::heap::HeapPages;
 use engine::wal::writer::WalWrite;
 use shard::Shard;
 use shard::call::Message;
@@ -25,7 +24,7 @@ use super::process::core_of_host;
 use super::queue::Event;
 use super::{World, effects, hosting, page_io};
 use crate::check::bounds::Bound;
-use crate::sim::coverage::Counter;
+use crate::coverage::Counter;
 
 /// One core of a running process.
 pub struct Core {

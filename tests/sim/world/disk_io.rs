@@ -7,7 +7,7 @@
 //!   result. The data may stay readable.
 
 use engine::page::checkpoint::PageWrite;
-use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
+use engine::page::map::{PAGE_SIZE_BYTES, PageMap, PageNumber};
 use engine::wal::position::SegmentId;
 use engine::wal::writer::WalWrite;
 use shard::effect::{Effect, SegmentOrigin};
@@ -18,13 +18,13 @@ use super::queue::Event;
 use super::sectors::{SECTOR_SIZE_BYTES, Survival};
 use super::{World, cores, lifecycle};
 use crate::check::bounds::Bound;
-use crate::sim::clients::session::Phase;
-use crate::sim::coverage::Counter;
-use crate::sim::faults::misdirected;
-use crate::sim::faults::rot::SyncedWrite;
-use crate::sim::plan::FaultKind;
-use crate::sim::random::Random;
-use crate::sim::trace::Level;
+use crate::clients::session::Phase;
+use crate::coverage::Counter;
+use crate::faults::misdirected;
+use crate::faults::rot::SyncedWrite;
+use crate::plan::FaultKind;
+use crate::random::Random;
+use crate::trace::Level;
 
 /// Who has requested a disk operation: a core, for its WAL or for the files of `group`.
 #[derive(Clone, Copy, Debug)]

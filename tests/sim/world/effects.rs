@@ -2,7 +2,7 @@
 //! line, in place of the real server's I/O code. These actions are called effects. Those that
 //! concern the disk are passed to `disk_io`, `page_io` and `spill_io`.
 
-use crate::sim::standby;
+use crate::standby;
 use shard::call::SOURCE_THREAD;
 use shard::effect::{Effect, LogLevel};
 use shard::input::Input;
@@ -14,9 +14,9 @@ use super::process::{Process, Standing};
 use super::queue::Event;
 use super::{World, cores, disk_io, hosting, lifecycle, links, membership, spill_io};
 use crate::check::Violation;
-use crate::sim::faults::{copy, disaster, latent, targeted};
-use crate::sim::member::password_outcome;
-use crate::sim::trace::Level;
+use crate::faults::{copy, disaster, latent, targeted};
+use crate::member::password_outcome;
+use crate::trace::Level;
 
 /// Performs one effect of a step.
 pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usize, effect: Effect) {

@@ -16,9 +16,9 @@ use super::network::Host;
 use super::queue::Event;
 use super::{World, boot, cores, disk_io, hosted_checks, lifecycle, links, page_io};
 use crate::check::log_lines::Cause;
-use crate::sim::clients::session::Phase;
-use crate::sim::coverage::Counter;
-use crate::sim::trace::Level;
+use crate::clients::session::Phase;
+use crate::coverage::Counter;
+use crate::trace::Level;
 
 /// The end of an operation on a hosted group's files.
 #[derive(Clone, Debug, PartialEq, Eq)]

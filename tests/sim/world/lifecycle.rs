@@ -9,10 +9,10 @@ use super::queue::Event;
 use super::sectors::Survival;
 use super::{World, boot, cores};
 use crate::check::Violation;
-use crate::sim::clients::session::Phase;
-use crate::sim::coverage::Counter;
-use crate::sim::faults::latent;
-use crate::sim::trace::Level;
+use crate::clients::session::Phase;
+use crate::coverage::Counter;
+use crate::faults::latent;
+use crate::trace::Level;
 
 /// Starts the member's process, unless it is running or permanently gone.
 pub(crate) fn start(world: &mut World, slot: usize) {

@@ -10,7 +10,7 @@ use super::network::{End, Host, LinkId};
 use super::queue::Event;
 use super::{World, client_io, cores};
 use crate::check::bounds::Bound;
-use crate::sim::coverage::Counter;
+use crate::coverage::Counter;
 
 /// Sends bytes on a member's connection.
 pub(crate) fn transmit(world: &mut World, slot: usize, connection: ConnectionId, bytes: Vec<u8>) {

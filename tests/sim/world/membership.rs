@@ -27,11 +27,11 @@ use super::queue::Event;
 use super::sectors::Survival;
 use super::{World, boot, lifecycle};
 use crate::check::log_lines::Cause;
-use crate::sim::clients::session::Phase;
-use crate::sim::coverage::Counter;
-use crate::sim::plan::Plan;
-use crate::sim::random::Random;
-use crate::sim::trace::Level;
+use crate::clients::session::Phase;
+use crate::coverage::Counter;
+use crate::plan::Plan;
+use crate::random::Random;
+use crate::trace::Level;
 
 /// Every member that a run has had, including removed ones. A member's index is called its slot.
 pub struct Members {

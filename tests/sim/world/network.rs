@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use shard::input::ConnectionId;
 
 use super::queue::{Event, Queue};
-use crate::sim::random::Random;
+use crate::random::Random;
 
 /// The simulator's ID for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -21,10 +21,10 @@ use super::sectors::SECTOR_SIZE_BYTES;
 use super::{World, cores};
 use crate::check::bounds::Bound;
 use crate::check::paging;
-use crate::sim::clients::session::Phase;
-use crate::sim::coverage::Counter;
-use crate::sim::member::digested;
-use crate::sim::trace::Level;
+use crate::clients::session::Phase;
+use crate::coverage::Counter;
+use crate::member::digested;
+use crate::trace::Level;
 
 /// A stage of a read of the page file, or the end of a job for a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -21,11 +21,11 @@ use super::group::{CLUSTER_ID, Group};
 use super::network::LinkId;
 use super::page_io::ReadsInFlight;
 use super::storage::DiskImage;
-use crate::sim::faults::misdirected::Misdirection;
-use crate::sim::faults::rot::SyncedWrites;
-use crate::sim::member::keep_resident;
-use crate::sim::plan::Plan;
-use crate::sim::random::Random;
+use crate::faults::misdirected::Misdirection;
+use crate::faults::rot::SyncedWrites;
+use crate::member::keep_resident;
+use crate::plan::Plan;
+use crate::random::Random;
 
 /// Whether a member's process is restarted when it ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -361,7 +361,7 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
             heartbeat_interval_us: plan.heartbeat_interval_us,
             election_timeout_us: plan.election_timeout_us,
             leader_priority: plan.leader_priorities[number % plan.leader_priorities.len()],
-            ..crate::sim::member::config().raft
+            ..crate::member::config().raft
         },
         clients: ClientOptions {
             auth_token_ttl_us: 300_000_000,
@@ -369,7 +369,7 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
             // A run has few clients.
             owner_connections_first: (birth_id >> 24) as u32 % 3,
             watch_progress_interval_us: random.between(1_000_000, 600_000_000),
-            ..crate::sim::member::config().clients
+            ..crate::member::config().clients
         },
         storage: StorageOptions {
             quota_backend_bytes,
@@ -387,9 +387,9 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
                 first_bytes: plan.wal_segment_size_bytes,
                 other_bytes: plan.wal_segment_size_bytes + (birth_id >> 62 & 1) * (64 << 10),
             },
-            ..crate::sim::member::config().storage
+            ..crate::member::config().storage
         },
-        ..crate::sim::member::config()
+        ..crate::member::config()
     };
     if let Some(pages) = *Random::new(birth_id).pick(plan.paging.resident_pages) {
         keep_resident(&mut config, pages);

@@ -15,8 +15,8 @@ use super::group::Group;
 use super::hosting::StoreEvent;
 use super::network::LinkId;
 use super::page_io::ReadEvent;
-use crate::sim::faults::outage::Stage;
-use crate::sim::faults::targeted::Action;
+use crate::faults::outage::Stage;
+use crate::faults::targeted::Action;
 
 /// A scheduled event. One with a `generation` is ignored if that process has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]

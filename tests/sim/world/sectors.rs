@@ -16,7 +16,7 @@ use std::convert::Infallible;
 
 use shard::settle::CachedFile;
 
-use crate::sim::random::Random;
+use crate::random::Random;
 
 /// The unit that a disk writes atomically.
 pub const SECTOR_SIZE_BYTES: usize = 512;

@@ -10,9 +10,9 @@ use super::World;
 use super::group::Group;
 use super::page_io::{ReadEvent, draw_end_us, schedule};
 use crate::check::bounds::Bound;
-use crate::sim::clients::session::Phase;
-use crate::sim::coverage::Counter;
-use crate::sim::member::hashed_bytes;
+use crate::clients::session::Phase;
+use crate::coverage::Counter;
+use crate::member::hashed_bytes;
 
 /// The share of jobs that fail, and that of the reads that return a wrong byte.
 const FAULT_PERMILLE: u64 = 10;

@@ -18,7 +18,7 @@ use shard::settle::{CachedFile, LastStop, settle};
 use super::group::Group;
 use super::sectors::{SectorFile, Survival, Unreadable};
 use super::wal_files::WalFiles;
-use crate::sim::random::Random;
+use crate::random::Random;
 
 /// A member's files, which outlive its processes.
 #[derive(Clone, Debug)]

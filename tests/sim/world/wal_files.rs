@@ -12,7 +12,7 @@ use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::SegmentFile;
 
 use super::sectors::{SectorFile, Survival};
-use crate::sim::random::Random;
+use crate::random::Random;
 
 /// The segments of one WAL.
 #[derive(Clone, Debug, Default)]

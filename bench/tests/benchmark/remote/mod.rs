@@ -17,8 +17,8 @@ use bench::client::{BlockingClient, Endpoint};
 use bench::cluster::{Certificates, Kind, Program, raise_file_limit};
 use bench::results::{FlushVerdict, Protocol, Results, ServerKind, Setup};
 use kit::namespace::Namespace;
+use kit::process::{LogCapture, Mount};
 use kit::relay::Relay;
-use tests::process::{LogCapture, Mount};
 
 use crate::clusters::{ForeignData, client_flags, corestone, etcd};
 

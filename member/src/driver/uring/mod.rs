@@ -17,7 +17,7 @@ pub mod probe;
 pub mod read_ring;
 pub mod ring;
 #[cfg(test)]
-#[path = "../../../../tests/skip.rs"]
+#[path = "../../../../tests/kit/skip.rs"]
 mod skip;
 
 use std::io;

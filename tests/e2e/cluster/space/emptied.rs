@@ -2,9 +2,9 @@
 
 use std::process::Command;
 
-use ::tests::process::{Member, corestone_binary};
 use corestone_client::Txn;
 use kit::fields::number;
+use kit::process::{Member, corestone_binary};
 use kit::runtime::block_on;
 
 use super::{compact, connect};

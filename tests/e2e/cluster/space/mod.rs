@@ -4,8 +4,8 @@ mod emptied;
 mod recovery;
 mod sizes;
 
-use ::tests::process::Member;
 use corestone_client::{Client, Options};
+use kit::process::Member;
 
 use crate::TIMEOUT;
 use crate::query::ctl;

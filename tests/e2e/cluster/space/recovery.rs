@@ -8,10 +8,10 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use ::tests::process::{Member, Mount};
 use api::RequestOp;
 use api::status::NO_SPACE;
 use corestone_client::{Client, DeleteRangeRequest, PutRequest, RangeRequest, Txn};
+use kit::process::{Member, Mount};
 use kit::random::Random;
 use kit::runtime::block_on;
 use kit::wait::Wait;

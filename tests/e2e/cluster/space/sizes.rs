@@ -2,8 +2,8 @@
 
 use std::fmt::Write;
 
-use ::tests::process::{Member, Program, etcd};
 use kit::fields::number;
+use kit::process::{Member, Program, etcd};
 use kit::random::Random;
 
 use crate::query::retry_rpc;

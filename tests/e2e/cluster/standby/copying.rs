@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use ::tests::process::{Cluster, Member};
 use kit::fields::{id, list, text};
+use kit::process::{Cluster, Member};
 use kit::random::{duration_below, for_this_run, fork};
 
 use super::writes::Writes;

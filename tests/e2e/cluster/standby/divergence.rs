@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::process::{Cluster, Program, corestone_binary, etcd_3_4_binary};
 use kit::fields::list;
+use kit::process::{Cluster, Program, corestone_binary, etcd_3_4_binary};
 use prost_reflect::DynamicMessage;
 
 use super::copying::{SMALL_QUOTA, kill_and_raise_quota, put_megabytes, wait_for_full_store};

@@ -1,7 +1,7 @@
 //! Tests what clients rely on across a cut-over besides keys: their leases, the Raft term and the quota.
 
-use ::tests::process::{Cluster, Program};
 use kit::fields::{id, number};
+use kit::process::{Cluster, Program};
 
 use super::{
     QUICK_ELECTIONS, assert_refused, crash, ctl, follow_flag, for_each_source, get, grant, head,
@@ -138,7 +138,7 @@ fn a_standby_with_the_sources_cluster_id_has_a_higher_term() {
 
 #[test]
 fn a_standby_follows_beyond_the_sources_quota_but_is_not_promoted_there() {
-    let Some(etcd) = ::tests::process::etcd_binary() else { return };
+    let Some(etcd) = kit::process::etcd_binary() else { return };
     let (_guard, quota) = (run_exclusively(), "--quota-backend-bytes=6000000");
     let source =
         Cluster::start(&Program::Etcd(etcd), 1, &[&QUICK_ELECTIONS[..], &[quota]].concat());

@@ -9,9 +9,9 @@ mod security;
 mod serving;
 mod writes;
 
-use ::tests::process::{Cluster, Member, Program, etcd};
 use kit::fields::{list, number, text};
 use kit::http;
+use kit::process::{Cluster, Member, Program, etcd};
 use kit::tool::{Outcome, Tool};
 use prost_reflect::DynamicMessage;
 use serde_json::Value;

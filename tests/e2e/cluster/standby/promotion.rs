@@ -3,8 +3,8 @@
 
 use std::process::Command;
 
-use ::tests::process::{Member, etcd, etcdutl_binary};
 use kit::fields::{id, list};
+use kit::process::{Member, etcd, etcdutl_binary};
 use kit::random::for_this_run;
 
 use super::writes::Writes;

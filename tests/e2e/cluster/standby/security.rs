@@ -1,9 +1,9 @@
 //! Tests a standby of a source that requires a client certificate and a user.
 
-use ::tests::process::{Cluster, Member};
 use kit::ca::CertificateAuthority;
 use kit::fields::text;
 use kit::grpc::{Client, Method};
+use kit::process::{Cluster, Member};
 use kit::runtime::block_on;
 use rcgen::ExtendedKeyUsagePurpose::ClientAuth;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use ::tests::process::{Member, corestone_binary};
+use kit::process::{Member, corestone_binary};
 use regex::bytes::Regex;
 
 use super::{

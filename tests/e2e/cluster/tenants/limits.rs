@@ -1,8 +1,8 @@
 //! Tests the operator's limits through all three protocols, in keyspaces of every kind.
 
-use ::tests::process::{Cluster, Member};
 use kit::fields::text;
 use kit::grpc::{Client, Method};
+use kit::process::{Cluster, Member};
 use kit::runtime::{block_on, with_timeout};
 use kit::scrape::Scrape;
 

@@ -3,8 +3,8 @@
 mod credentials;
 mod limits;
 
-use ::tests::process::Member;
 use kit::http;
+use kit::process::Member;
 use serde_json::Value;
 
 use crate::corestone;

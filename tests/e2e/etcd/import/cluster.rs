@@ -3,9 +3,9 @@
 use std::process::Command;
 use std::time::Duration;
 
-use ::tests::process::{Cluster, Member, Program, etcdutl_binary};
 use kit::fields::id;
 use kit::grpc::{Client, Metadata};
+use kit::process::{Cluster, Member, Program, etcdutl_binary};
 use kit::runtime::block_on;
 
 use super::{

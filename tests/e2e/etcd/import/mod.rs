@@ -13,11 +13,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ::tests::process::{
-    IoDriver, Member, Program, StartError, etcd_3_4_binary, older_etcd_binaries,
-};
 use kit::fields::{id, is_set, list, number, text, value};
 use kit::grpc::{Client, Metadata, Method};
+use kit::process::{IoDriver, Member, Program, StartError, etcd_3_4_binary, older_etcd_binaries};
 use kit::runtime::block_on;
 use kit::wait::Wait;
 use prost_reflect::DynamicMessage;

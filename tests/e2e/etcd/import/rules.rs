@@ -1,9 +1,9 @@
 //! Tests the import of requests that only etcd's WAL has, and about which corestone or some releases
 //! of etcd decide differently. The real etcd is the oracle.
 
-use ::tests::process::{Member, Program};
 use api::random::Random;
 use kit::fields::text;
+use kit::process::{Member, Program};
 use kit::runtime::block_on;
 
 use super::single::database_of;

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use ::tests::process::{Member, Program, StartError, etcdutl_binary};
 use api::random::Random;
 use kit::fields::{id, list};
 use kit::grpc::Metadata;
+use kit::process::{Member, Program, StartError, etcdutl_binary};
 use kit::runtime::block_on;
 
 use super::{

@@ -1,8 +1,8 @@
 //! Tests that the term in responses does not go down in an import or a restore.
 
-use ::tests::process::{Cluster, Member};
 use kit::fields::id;
 use kit::grpc::Metadata;
+use kit::process::{Cluster, Member};
 use kit::runtime::block_on;
 
 use super::cluster::{REPLACED, import};

@@ -33,10 +33,10 @@ mod run;
 
 use std::path::PathBuf;
 
+use kit::process::{Cluster, Member, Program};
 use kit::runtime::{block_on, new_runtime};
 pub use parse::{Case, Script, Step};
 pub use run::Runner;
-use tests::process::{Cluster, Member, Program};
 
 /// The path of the script `name`.
 pub fn script_path(name: &str) -> PathBuf {

@@ -2,7 +2,7 @@
 //! expected responses. Also writes a script back with newly recorded responses. The parent module
 //! describes the format.
 
-use ::tests::process::Program;
+use kit::process::Program;
 
 /// A request with its expected responses.
 #[derive(Debug, Default)]
@@ -222,7 +222,7 @@ mod tests {
         assert_eq!(script.flags, ["--a=1", "--b"]);
         let Item::Step(step) = &script.items[3] else { panic!("{:?}", script.items[3]) };
         assert_eq!(step.command, "KV.Put key: \"a\" value: \"b\"");
-        let corestone = Program::Corestone(::tests::process::IoDriver::Auto);
+        let corestone = Program::Corestone(kit::process::IoDriver::Auto);
         assert_eq!(*step.expected(&corestone), ["header: +2"]);
         assert_eq!(*step.expected(&Program::Etcd("etcd".into())), ["header: +1"]);
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kit::fields::{id, list, number, value};
 use kit::grpc::{Client, Metadata, Method, Stream};
-use tests::process::Member;
+use kit::process::Member;
 use tokio::time::{Instant, timeout};
 
 use super::expand::expand;

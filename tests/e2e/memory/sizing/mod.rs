@@ -8,10 +8,10 @@ mod site;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use kit::process::corestone_binary;
 use serde_json::Value;
 use shard::resource_plan::ResourcePlan;
 use site::{KEYS, PASS_BYTES, Site, Usage, WAIT, count_keys};
-use tests::process::corestone_binary;
 
 /// The numbers of cores in the manual's table.
 const CORES: [u64; 4] = [1, 4, 16, 64];

@@ -5,8 +5,8 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use corestone_client::{Client, KeyspaceOptions, Options};
+use kit::process::{Cluster, IoDriver, Member, Program, Release};
 use kit::runtime::block_on;
-use tests::process::{Cluster, IoDriver, Member, Program, Release};
 
 use super::site::{KEYS, Site, WAIT, connect, count_keys, ctl, files_of, put_all};
 use crate::TIMEOUT;

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use corestone_client::{Error, RangeRequest, ShardedClient};
+use kit::process::{IoDriver, Member, Mount, Program};
 use kit::runtime::block_on;
 use kit::tool::{Outcome, Tool};
 use kit::wait::Wait;
 use shard::resource_plan::ResourcePlan;
-use tests::process::{IoDriver, Member, Mount, Program};
 
 use crate::TIMEOUT;
 

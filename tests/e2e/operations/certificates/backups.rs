@@ -4,11 +4,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::{Value, json};
-use tests::process::{
+use kit::process::{
     Member, Program, corestone_binary, etcd_binary, etcdctl_binary, older_etcd_binaries,
 };
-use tests::skip;
+use kit::skip;
+use serde_json::{Value, json};
 
 use super::{CORESTONE, post, unstarted};
 

@@ -5,10 +5,10 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use kit::process::{Member, Program, corestone_binary, etcdctl_binary};
 use kit::tool::Tool;
 use kit::wait::TIMEOUT;
 use rustls::version::{TLS12, TLS13};
-use tests::process::{Member, Program, corestone_binary, etcdctl_binary};
 
 use super::cases::{Cases, Verdict};
 use super::handshake::{admits, request, serve};

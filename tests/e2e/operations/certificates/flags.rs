@@ -1,8 +1,8 @@
 //! Tests what `--client-cert-auth` and its relatives do without a CA file.
 
 use kit::ca::CertificateAuthority;
+use kit::process::StartError;
 use rustls::version::TLS13;
-use tests::process::StartError;
 
 use super::handshake::{admits, request};
 use super::{CORESTONE, logged, programs, unstarted, use_client_tls, use_files, use_peer_tls};

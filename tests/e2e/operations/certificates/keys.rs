@@ -1,10 +1,10 @@
 //! Tests the key formats that openssl writes, for TLS and for signed tokens.
 
+use kit::process::{Member, Program, StartError};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::version::{TLS12, TLS13};
 use serde_json::json;
-use tests::process::{Member, Program, StartError};
 
 use super::handshake::request;
 use super::openssl::{ED25519, Openssl, P256, P384, P521, RSA, Recipe, WEAK_RSA};

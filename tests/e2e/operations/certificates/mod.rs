@@ -13,9 +13,9 @@ mod reload;
 use std::path::Path;
 
 use kit::http;
+use kit::process::{IoDriver, Member, Program, etcd};
 use kit::wait::TIMEOUT;
 use serde_json::Value;
-use tests::process::{IoDriver, Member, Program, etcd};
 
 const CORESTONE: Program = Program::Corestone(IoDriver::Portable);
 

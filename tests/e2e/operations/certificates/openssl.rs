@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+use kit::process::installed;
+use kit::skip;
 use tempfile::TempDir;
-use tests::process::installed;
-use tests::skip;
 
 /// A temporary directory in which `openssl` runs.
 pub struct Openssl(TempDir);

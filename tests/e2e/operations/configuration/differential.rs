@@ -5,7 +5,7 @@
 //! turns. corestone must start whenever etcd does. It must also refuse what etcd 3.7 refuses,
 //! because the generator avoids the spellings that only corestone accepts.
 
-use ::tests::process::corestone_binary;
+use kit::process::corestone_binary;
 use serde_json::{Value, json};
 
 use super::generate;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use ::tests::sim::random::Random;
+use kit::choices::Random;
 use serde_json::json;
 
 use super::catalog::{DURATIONS, INVALID, Kind, SETTINGS};

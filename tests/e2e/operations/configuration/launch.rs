@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ::tests::process::{IoDriver, LogCapture, Member, Program, etcd_binary, older_etcd_binaries};
+use kit::process::{IoDriver, LogCapture, Member, Program, etcd_binary, older_etcd_binaries};
 use kit::wait::TIMEOUT;
 use serde_json::Value;
 

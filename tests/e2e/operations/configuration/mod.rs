@@ -8,7 +8,7 @@ mod words;
 
 use std::process::Command;
 
-use ::tests::process::corestone_binary;
+use kit::process::corestone_binary;
 use launch::{Addresses, Configuration, Outcome, etcd_releases};
 use regex::Regex;
 use serde_json::json;

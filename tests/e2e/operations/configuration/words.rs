@@ -3,7 +3,7 @@
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use ::tests::process::corestone_binary;
+use kit::process::corestone_binary;
 
 /// Runs a command line, whose first word is the program's name. Returns its status and output.
 fn run(line: &str) -> (i32, String) {

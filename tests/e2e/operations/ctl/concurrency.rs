@@ -1,6 +1,6 @@
 //! Tests the `lock` and `elect` commands of `corestone ctl`, alone and together with etcdctl's.
 
-use ::tests::process::{Cluster, Member};
+use kit::process::{Cluster, Member};
 use kit::tool::{CORESTONE, Outcome, Running, Tool, binary_endpoint, member};
 use kit::wait::TIMEOUT;
 use rustix::process::Signal;

@@ -3,8 +3,8 @@
 
 use std::net::TcpListener;
 
-use ::tests::process::Member;
 use kit::ca::CertificateAuthority;
+use kit::process::Member;
 use kit::relay::Relay;
 use kit::tool::{CORESTONE, Tool, binary_endpoint, member};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};

@@ -1,6 +1,6 @@
 //! Tests the `alarm` and `defrag` commands of `corestone ctl`.
 
-use ::tests::process::Cluster;
+use kit::process::Cluster;
 use kit::tool::{CORESTONE, Tool, binary_endpoint, member};
 
 use super::compare::assert_same_as_etcdctl;

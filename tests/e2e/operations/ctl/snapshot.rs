@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::mpsc;
 
-use ::tests::process::{Member, corestone_binary};
+use kit::process::{Member, corestone_binary};
 use kit::relay::{Relay, Verdict};
 use kit::tool::{CORESTONE, Outcome, Tool, binary_endpoint, member};
 use kit::wait::TIMEOUT;

@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use ::tests::process::{Member, corestone_binary, etcd};
+use kit::process::{Member, corestone_binary, etcd};
 use kit::tool::{CORESTONE, Outcome, Running, Tool, member};
 use kit::wait::TIMEOUT;
 

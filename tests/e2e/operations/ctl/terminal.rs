@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::process::{Child, Command};
 use std::sync::mpsc;
 
-use ::tests::process::{corestone_binary, installed};
+use kit::process::{corestone_binary, installed};
 use kit::tool::{Tool, member, spawn};
 use kit::wait::TIMEOUT;
 

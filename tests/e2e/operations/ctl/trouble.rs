@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ::tests::process::{Cluster, Member, Program, etcd};
+use kit::process::{Cluster, Member, Program, etcd};
 use kit::tool::{CORESTONE, Tool, in_parallel, member};
 
 const MINUTE: Duration = Duration::from_secs(60);

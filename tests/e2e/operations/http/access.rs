@@ -1,7 +1,7 @@
 //! Tests `--cors` and `--host-whitelist`. The same expectations are checked against etcd, if it is
 //! installed.
 
-use ::tests::process::{Member, Program, etcd};
+use kit::process::{Member, Program, etcd};
 use kit::runtime::block_on_within;
 use kit::wait::TIMEOUT;
 use net::etcd::proto::etcdserverpb::StatusRequest;

@@ -4,10 +4,10 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
-use ::tests::process::{IoDriver, Member, Program};
 use bytes::Bytes;
 use h2::client::SendRequest;
 use kit::ca::CertificateAuthority;
+use kit::process::{IoDriver, Member, Program};
 use kit::wait::TIMEOUT;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub const CORESTONE: Program = Program::Corestone(IoDriver::Auto);
 
 pub fn free_address() -> String {
-    format!("127.0.0.1:{}", tests::ports::free_port())
+    format!("127.0.0.1:{}", kit::ports::free_port())
 }
 
 pub fn address_of(url: &str) -> String {

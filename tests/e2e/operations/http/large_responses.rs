@@ -4,8 +4,8 @@
 use std::io::Read;
 use std::net::TcpStream;
 
-use ::tests::process::Member;
 use corestone_client::Client;
+use kit::process::Member;
 use kit::runtime::block_on_within;
 use kit::tool::binary_endpoint;
 use kit::wait::TIMEOUT;

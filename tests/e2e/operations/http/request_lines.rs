@@ -1,8 +1,8 @@
 //! Tests the log lines about slow requests and failed logins, for gRPC, the JSON gateway and the
 //! binary protocol.
 
-use ::tests::process::Member;
 use corestone_client::{Client, Credentials, Options};
+use kit::process::Member;
 use kit::runtime::block_on_within;
 use kit::tool::binary_endpoint;
 use kit::wait::TIMEOUT;

@@ -3,8 +3,8 @@
 
 use std::io::Read;
 
-use ::tests::process::Member;
 use api::wire::{ClientHello, ClientSession, Opcode, check_frame};
+use kit::process::Member;
 use kit::runtime::block_on_within;
 use kit::tool::binary_endpoint;
 use kit::wait::TIMEOUT;

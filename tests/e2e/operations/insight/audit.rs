@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use ::tests::process::Member;
+use kit::process::Member;
 use kit::scrape::Scrape;
 use kit::tool::{CORESTONE, Tool, member};
 use serde_json::{Value, json};

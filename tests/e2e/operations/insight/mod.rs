@@ -7,8 +7,8 @@ mod summary;
 mod top;
 mod usage;
 
-use ::tests::process::Member;
 use base64::Engine;
+use kit::process::Member;
 use kit::tool::Tool;
 use kit::wait::{TIMEOUT, Wait};
 use serde_json::{Value, json};

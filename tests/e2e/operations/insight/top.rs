@@ -1,6 +1,6 @@
 //! Tests `corestone ctl top` with planted load, a watcher that does not read, and a restricted user.
 
-use ::tests::process::Cluster;
+use kit::process::Cluster;
 use kit::tool::{CORESTONE, Tool, binary_endpoint, member};
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::process::Member;
+use kit::process::Member;
 
 use super::{CORESTONE, assert_refused, call, logged, named};
 

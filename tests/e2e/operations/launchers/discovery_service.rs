@@ -3,9 +3,9 @@
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
-use ::tests::process::{LogCapture, Member, Program, corestone_binary};
-use ::tests::skip;
 use kit::ca::CertificateAuthority;
+use kit::process::{LogCapture, Member, Program, corestone_binary};
+use kit::skip;
 use kit::wait::TIMEOUT;
 use rustix::process::{Pid, Signal, kill_process};
 

@@ -3,8 +3,8 @@
 
 use std::process::Command;
 
-use ::tests::process::Member;
 use kit::ca::CertificateAuthority;
+use kit::process::Member;
 
 use super::private_dns::{Zone, with_private_dns};
 use super::{

@@ -1,7 +1,7 @@
 //! Tests joining a cluster through URLs that lead elsewhere, and through Unix sockets.
 
-use ::tests::process::Member;
 use kit::ca::CertificateAuthority;
+use kit::process::Member;
 
 use super::{CORESTONE, assert_refused, call, etcd, membership_of, named};
 

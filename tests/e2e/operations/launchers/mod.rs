@@ -6,8 +6,8 @@ mod dns;
 mod joining;
 pub mod private_dns;
 
-use ::tests::process::{IoDriver, Member, Program, StartError, etcd};
 use kit::grpc::Client;
+use kit::process::{IoDriver, Member, Program, StartError, etcd};
 use kit::runtime::block_on_within;
 use kit::wait::TIMEOUT;
 use prost::Message;

@@ -11,8 +11,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
 
-use ::tests::process::corestone_binary;
-use ::tests::skip;
+use kit::process::corestone_binary;
+use kit::skip;
 
 const INSIDE_VARIABLE: &str = "CORESTONE_TEST_IN_PRIVATE_DNS";
 const TYPE_A: u16 = 1;

@@ -2,9 +2,9 @@
 //! reads the log until a line shows whether the member still belongs to its cluster. If not, the
 //! script deletes the data directory.
 
+use kit::process::{Cluster, Member};
 use kit::tool::Tool;
 use kit::wait::TIMEOUT;
-use tests::process::{Cluster, Member};
 
 use super::{PROGRAM, id_of, line};
 

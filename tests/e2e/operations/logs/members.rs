@@ -1,9 +1,9 @@
 //! Tests the lines about changes to the membership.
 
+use kit::process::{Cluster, Member};
 use kit::tool::Tool;
 use kit::wait::wait_for;
 use serde_json::json;
-use tests::process::{Cluster, Member};
 
 use super::{PROGRAM, id_of, line};
 

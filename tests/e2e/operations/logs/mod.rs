@@ -5,9 +5,9 @@ mod launch_script;
 mod members;
 mod peers;
 
+use kit::process::{IoDriver, Member, Program};
 use kit::wait::TIMEOUT;
 use serde_json::Value;
-use tests::process::{IoDriver, Member, Program};
 
 const PROGRAM: Program = Program::Corestone(IoDriver::Portable);
 

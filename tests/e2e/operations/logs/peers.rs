@@ -1,7 +1,7 @@
 //! Tests the lines about peers that are lost, and about peer URLs that lead to something else.
 
+use kit::process::{Cluster, Member, Program, etcd_binary};
 use kit::tool::Tool;
-use tests::process::{Cluster, Member, Program, etcd_binary};
 
 use super::{PROGRAM, id_of, line};
 

@@ -1,6 +1,6 @@
 //! Injects the causes of etcd's alerts, and checks the metrics that those alerts read.
 
-use ::tests::process::{Cluster, Member};
+use kit::process::{Cluster, Member};
 use kit::scrape::Scrape;
 
 use super::{CORESTONE, rpc, try_rpc};

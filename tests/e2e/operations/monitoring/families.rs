@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use ::tests::process::{Cluster, Program, etcd_binary};
 use kit::http;
+use kit::process::{Cluster, Program, etcd_binary};
 use kit::scrape::Scrape;
 
 use super::{CORESTONE, promtool, read, rpc};

@@ -1,7 +1,7 @@
 //! Tests what an operator sees of the keyspaces that are created at run time: their series, their
 //! part in the member's totals, and their log lines.
 
-use ::tests::process::Member;
+use kit::process::Member;
 use kit::scrape::Scrape;
 use kit::tool::Tool;
 use kit::wait::TIMEOUT;

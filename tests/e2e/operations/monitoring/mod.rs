@@ -10,8 +10,8 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use ::tests::process::{IoDriver, Program, configured_or_installed};
 use kit::grpc::Client;
+use kit::process::{IoDriver, Program, configured_or_installed};
 use kit::runtime::block_on_within;
 use kit::wait::TIMEOUT;
 use prost_reflect::DynamicMessage;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ::tests::process::Member;
+use kit::process::Member;
 use kit::scrape::Scrape;
 use regex::Regex;
 use serde_json::{Value, json};

@@ -2,9 +2,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use ::tests::process::{IoDriver, Member, Program};
 use kit::grpc::{Client, Method};
 use kit::http;
+use kit::process::{IoDriver, Member, Program};
 use kit::runtime::block_on_within;
 use kit::scrape::Scrape;
 use kit::wait::TIMEOUT;

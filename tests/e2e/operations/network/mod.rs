@@ -10,8 +10,8 @@ use std::io::{Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-use ::tests::process::{IoDriver, Member, Program, etcd};
 use kit::ca::CertificateAuthority;
+use kit::process::{IoDriver, Member, Program, etcd};
 use kit::wait::TIMEOUT;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rustls::{ClientConnection, StreamOwned};
@@ -65,7 +65,7 @@ fn with_tls<S: Read + Write>(
 }
 
 fn free_address() -> String {
-    format!("127.0.0.1:{}", tests::ports::free_port())
+    format!("127.0.0.1:{}", kit::ports::free_port())
 }
 
 /// The `host:port` of a URL.

@@ -4,7 +4,8 @@
 //! A message that does not decode, lacks its header or has the wrong type is a server bug, so the
 //! decoder panics.
 
-use api::{Event, EventType, KeyValue, KvList};
+use api::{Event, EventType, KvList};
+use kit::backup_file::kv;
 use net::etcd::method::Method;
 use net::etcd::proto::{etcdserverpb as pb, mvccpb};
 use pb::response_op::Response as OneOp;
@@ -116,17 +117,6 @@ pub(super) fn decode<M: Message + Default>(message: &[u8]) -> M {
 /// Packs decoded key-values.
 pub fn kvs<'a>(decoded: impl IntoIterator<Item = &'a mvccpb::KeyValue>) -> KvList {
     decoded.into_iter().map(kv).collect()
-}
-
-fn kv(kv: &mvccpb::KeyValue) -> KeyValue<'_> {
-    KeyValue {
-        key: &kv.key,
-        value: &kv.value,
-        create_revision: kv.create_revision,
-        mod_revision: kv.mod_revision,
-        version: kv.version,
-        lease: kv.lease,
-    }
 }
 
 fn range(decoded: pb::RangeResponse) -> RangeResponse {

@@ -20,10 +20,10 @@ use net::grpc::framing::{PREFIX_SIZE_BYTES, decode_prefix, message_prefix};
 use super::http2::{Event, Http2, Http2Options};
 use super::{request, response};
 use crate::check::watches::WatchMessage;
+use crate::clients::protocol::Incoming;
 use crate::model::watch::WatchSpec;
 use crate::model::{Failure, Request};
-use crate::sim::clients::protocol::Incoming;
-use crate::sim::random::Random;
+use crate::random::Random;
 
 /// How a client uses gRPC.
 #[derive(Clone, Debug)]

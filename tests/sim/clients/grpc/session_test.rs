@@ -5,8 +5,8 @@ use api::{EventType, KvList};
 use shard::input::{ConnectionId, ListenerKind};
 
 use super::*;
+use crate::member::{SimMember, Storage, config};
 use crate::model::{Delete, Put, Range, Response};
-use crate::sim::member::{SimMember, Storage, config};
 
 struct Fixture {
     member: SimMember,

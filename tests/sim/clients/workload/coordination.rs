@@ -6,7 +6,7 @@ use super::{LEASES_MAX, Seen, Workload};
 use crate::model::{
     Compare, ComputedPut, Delete, Extended, List, Op, Put, Relation, Request, Txn, Value,
 };
-use crate::sim::random::Random;
+use crate::random::Random;
 
 /// Few adds have the same effect, so one that is applied twice rarely passes for another.
 const DELTA_MAX: i64 = 1_000;

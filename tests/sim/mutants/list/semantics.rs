@@ -142,7 +142,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "a watch without credit loses the event",
         rule: "a watch without credit becomes unsynced and catches up later",
         members: 1,
-        focus: "tests watches a_slow_watch_misses_nothing_and_receives_progress_last",
+        focus: "tests scenarios watches::a_slow_watch_misses_nothing_and_receives_progress_last",
         edits: &[edit(
             REGISTRY,
             "                Credit::Refused => self.unsync(number, revision),",

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::process::etcdctl_binary;
+use kit::process::etcdctl_binary;
 use kit::tool::{Outcome, Tool};
 
 use super::script::{ANY_STATE, lines};

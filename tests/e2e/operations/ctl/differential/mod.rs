@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::process::{Program, corestone_binary, etcd, etcdctl_binary};
+use kit::process::{Program, corestone_binary, etcd, etcdctl_binary};
 use kit::tool::{CORESTONE, Outcome, in_parallel};
 use script::{ANY_STATE, Line, all_lines, lines};
 use site::{Site, regex};

@@ -6,8 +6,8 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::LazyLock;
 
-use ::tests::process::{Member, Program};
 use kit::ca::CertificateAuthority;
+use kit::process::{Member, Program};
 use kit::tool::{Outcome, Tool};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use regex::{Captures, Regex};

@@ -1,4 +1,5 @@
-//! The simulator's seeded random generator, with helpers for ranges, probabilities and choices.
+//! A seeded random generator with helpers for ranges, probabilities and choices. They are inlined, so that
+//! the simulator gets optimised copies.
 
 /// A sequence of pseudo-random numbers.
 #[derive(Clone, Debug)]
@@ -6,37 +7,44 @@ pub struct Random(api::random::Random);
 
 impl Random {
     /// The sequence of a seed.
+    #[inline]
     pub fn new(seed: u64) -> Random {
         Random(api::random::Random::new(seed))
     }
 
     /// The next 64 bits.
+    #[inline]
     pub fn bits(&mut self) -> u64 {
         self.0.bits()
     }
 
     /// Splits off an independent generator, which later draws from this one do not affect.
+    #[inline]
     pub fn fork(&mut self) -> Random {
         Random::new(self.bits())
     }
 
     /// A number in `from..to`.
+    #[inline]
     pub fn between(&mut self, from: u64, to: u64) -> u64 {
         assert!(from < to);
         from + self.0.below(to - from)
     }
 
     /// An index in `0..to`.
+    #[inline]
     pub fn slot(&mut self, to: usize) -> usize {
         self.between(0, to as u64) as usize
     }
 
     /// True with a probability of `permille` in a thousand.
+    #[inline]
     pub fn chance(&mut self, permille: u64) -> bool {
         self.0.below(1_000) < permille
     }
 
     /// A random element of `among`.
+    #[inline]
     pub fn pick<'a, T>(&mut self, among: &'a [T]) -> &'a T {
         &among[self.slot(among.len())]
     }

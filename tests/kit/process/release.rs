@@ -18,7 +18,7 @@ pub struct Release {
 impl Release {
     /// Every release, oldest first.
     pub fn all() -> Vec<Release> {
-        let lines = include_str!("../releases.txt").lines();
+        let lines = include_str!("../../releases.txt").lines();
         let parse = |line: &'static str| match line.split(' ').collect::<Vec<_>>()[..] {
             [name, commit, version] => {
                 Release { name, commit, cluster_version: version.parse().expect("a number") }

@@ -1,18 +1,12 @@
-//! Checks that a backup which a member sent in full holds exactly the keys that the store had at the
-//! backup's revision. It does not examine leases or users, which have no revisions.
+//! Reads the live keys of a backup in etcd's format.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use api::KvList;
+use api::{KeyValue, KvList};
 use net::etcd::backup::record::{self, RevisionKey};
 use net::etcd::backup::{CHECKSUM_SIZE_BYTES, Checksum, Reader, Source};
-
-use super::history::Violation;
-use crate::model::{Range, RangeResponse, Store};
-use crate::sim::clients::grpc::response::kvs;
-
-const CHECK: &str = "backups";
+use net::etcd::proto::mvccpb;
 
 struct Pages<'a>(&'a [u8]);
 
@@ -36,15 +30,8 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Reads a file that ends with its checksum.
-    ///
-    /// # Errors
-    /// The file is malformed.
-    pub fn read(file: &[u8]) -> Result<Backup, Violation> {
-        Backup::parse(file).ok_or_else(|| Violation::new(CHECK, "a backup is malformed"))
-    }
-
-    fn parse(file: &[u8]) -> Option<Backup> {
+    /// Reads a file that ends with its checksum. Returns `None` if it is malformed.
+    pub fn read(file: &[u8]) -> Option<Backup> {
         let (pages, expected) = file.split_last_chunk::<CHECKSUM_SIZE_BYTES>()?;
         let mut checksum = Checksum::default();
         checksum.update(pages);
@@ -61,19 +48,18 @@ impl Backup {
             live.insert(kv.key.clone(), (!is_deletion).then_some(kv));
         }
         (checksum.finish() == *expected)
-            .then(|| Backup { revision, kvs: kvs(live.values().flatten()) })
+            .then(|| Backup { revision, kvs: live.values().flatten().map(kv).collect() })
     }
 }
 
-/// Compares a backup with the model.
-///
-/// # Errors
-/// The store never had that state at that revision.
-pub fn check(Backup { revision, kvs }: &Backup, store: &Store) -> Result<(), Violation> {
-    let all = Range { range_end: vec![0], ..Range::key(&[0]) };
-    let held = RangeResponse { kvs: kvs.clone(), is_more: false, count: kvs.len() as i64 };
-    if *revision <= store.revision() && store.is_response(&all, *revision, &held) {
-        return Ok(());
+/// Borrows etcd's message as the store's own type.
+pub fn kv(kv: &mvccpb::KeyValue) -> KeyValue<'_> {
+    KeyValue {
+        key: &kv.key,
+        value: &kv.value,
+        create_revision: kv.create_revision,
+        mod_revision: kv.mod_revision,
+        version: kv.version,
+        lease: kv.lease,
     }
-    Err(Violation::new(CHECK, format!("a backup differs from the store at revision {revision}")))
 }

@@ -79,8 +79,8 @@ mod tests {
     use engine::page::map::PAGE_SIZE_BYTES;
 
     use super::*;
-    use crate::sim::clients::binary::SimClient;
-    use crate::sim::member::{SimMember, Storage, config};
+    use crate::clients::binary::SimClient;
+    use crate::member::{SimMember, Storage, config};
 
     fn written() -> HeapPages {
         let mut member = SimMember::start(config(), Storage::default(), 1).expect("a fresh start");

@@ -1,0 +1,5 @@
+//! Scripted tests of one simulated member, whose I/O completes at once.
+
+mod one_member;
+mod probes;
+mod watches;
