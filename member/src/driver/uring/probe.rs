@@ -107,7 +107,7 @@ fn probe_here(open: OpenSegment) -> Result<(), ProbeError> {
     })
 }
 
-/// Tries the first io_uring calls directly, because glommio panics if the kernel refuses them.
+/// Tries the first io_uring calls directly, because glommio's error lacks the kernel's error number.
 fn probe_bare_ring() -> io::Result<()> {
     let ring = io_uring::IoUring::new(BARE_RING_ENTRIES)?;
     ring.submitter().register_probe(&mut io_uring::Probe::new())
