@@ -17,6 +17,7 @@
 //! - `member` runs one member from startup to exit.
 //!
 //! `tests/tidy.rs` checks that order, and lists the files that may use `unsafe`.
+#![deny(clippy::print_stdout, clippy::print_stderr, reason = "they panic if the reader has left")]
 
 pub mod base;
 pub mod config;

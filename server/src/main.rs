@@ -1,12 +1,14 @@
 //! The `corestone` binary: runs a member, or one of the subcommands `backup`, `ctl`, `doctor`,
 //! `generate`, `inspect`, `pod` and `snapshot`. Under the name `etcdctl`, it is the client.
+#![deny(clippy::print_stdout, clippy::print_stderr, reason = "they panic if the reader has left")]
 
 #[cfg(target_env = "gnu")]
 mod static_resolver;
 mod words;
 
+use std::env::consts::{ARCH, OS};
 use std::ffi::OsString;
-use std::io::Write;
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 use member::Ended;
@@ -42,15 +44,8 @@ fn main() -> ExitCode {
     let (arguments, environment) = (as_text(command_line.into_iter()), environment());
     let settings = config::read(&arguments, &environment).and_then(|invocation| match invocation {
         Invocation::Run(values) => Settings::check(values),
-        Invocation::Version => {
-            print_version();
-            std::process::exit(0);
-        }
-        Invocation::Help(text) => {
-            // A pager may close the pipe before the end.
-            let _ = std::io::stdout().write_all(text.as_bytes());
-            std::process::exit(0);
-        }
+        Invocation::Version => print_and_exit(&versions()),
+        Invocation::Help(text) => print_and_exit(&text),
     });
     match settings {
         Ok(settings) => std::process::exit(run(&settings)),
@@ -76,16 +71,22 @@ fn environment() -> Vec<(String, String)> {
     std::env::vars_os().map(|(key, value)| (text(key), text(value))).collect()
 }
 
-/// Prints the versions. The first line has an etcd version, because tools parse it.
-fn print_version() {
-    println!("etcd Version: {ETCD_VERSION}");
-    println!("corestone Version: {}", env!("CARGO_PKG_VERSION"));
-    println!("Git SHA: {}", env!("CORESTONE_GIT_SHA"));
-    println!("OS/Arch: {}/{}", std::env::consts::OS, std::env::consts::ARCH);
+/// The text of `--version`. The first line has an etcd version, because tools parse it.
+fn versions() -> String {
+    let (release, commit) = (env!("CARGO_PKG_VERSION"), env!("CORESTONE_GIT_SHA"));
+    format!(
+        "etcd Version: {ETCD_VERSION}\ncorestone Version: {release}\nGit SHA: {commit}\nOS/Arch: {OS}/{ARCH}\n"
+    )
+}
+
+fn print_and_exit(text: &str) -> ! {
+    // A pager or `grep -q` may close the pipe before the end.
+    let _ = io::stdout().write_all(text.as_bytes());
+    std::process::exit(0);
 }
 
 fn fail(error: &ConfigError) -> ! {
-    eprintln!("{}", error.to_string().trim_end());
+    let _ = writeln!(io::stderr(), "{}", error.to_string().trim_end());
     std::process::exit(error.exit_code());
 }
 
@@ -98,7 +99,7 @@ fn run(settings: &Settings) -> i32 {
     let logger = match started {
         Ok(logger) => logger,
         Err(error) => {
-            eprintln!("cannot open the log: {error}; check --log-outputs");
+            let _ = writeln!(io::stderr(), "cannot open the log: {error}; check --log-outputs");
             return 1;
         }
     };

@@ -42,7 +42,7 @@ pub fn run_from(words: impl Iterator<Item = OsString>) -> ExitCode {
     match written {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
-            eprintln!("Error: {message}");
+            let _ = writeln!(io::stderr(), "Error: {message}");
             ExitCode::FAILURE
         }
     }

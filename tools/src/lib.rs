@@ -6,6 +6,7 @@
 //! - `archive` is `corestone backup`, the continuous backup.
 //! - `pod` has the steps of the Helm chart.
 //! - `generate` writes man pages and shell completions.
+#![deny(clippy::print_stdout, clippy::print_stderr, reason = "they panic if the reader has left")]
 
 pub mod archive;
 mod common;

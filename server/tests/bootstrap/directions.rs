@@ -110,3 +110,22 @@ fn a_refused_restore_names_the_remedy() {
     check("ctl auth enable", 0, "");
     check("ctl keyspace restore k good", 1, "with --user");
 }
+
+#[test]
+fn a_reader_that_has_left_does_not_change_the_exit_code() {
+    let base = tempfile::tempdir().unwrap();
+    for (line, code) in [
+        ("--version", 0),
+        ("--help", 0),
+        ("ctl --help", 0),
+        ("--no-such-flag", 2),
+        ("--log-outputs=/dev/null/log", 1),
+        ("generate man /dev/null/man", 1),
+    ] {
+        let closed_pipe = || std::io::pipe().unwrap().1;
+        let mut command = Command::new(env!("CARGO_BIN_EXE_corestone"));
+        command.args(line.split(' ')).current_dir(&base).env_clear();
+        let status = command.stdout(closed_pipe()).stderr(closed_pipe()).status().unwrap();
+        assert_eq!(status.code(), Some(code), "{line}: {status}");
+    }
+}
