@@ -10,4 +10,4 @@ jobs:
     uses: ./.github/workflows/script.yml
     with:
       command: .ci/run
-      minutes: 90
+      minutes: 150

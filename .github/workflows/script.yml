@@ -39,6 +39,14 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      # The compiled dependencies, releases and etcd.
+      - uses: actions/cache@v4
+        if: inputs.command == '.ci/run'
+        with:
+          path: |
+            ~/.cache/corestone
+            ~/.cache/go-build
+          key: ${{ hashFiles('Cargo.*', '.ci/*.sh', 'tests/releases.txt', '.github/workflows/script.yml') }}
       - run: git config --system safe.directory '*' && rustup component add clippy rustfmt
       - run: bash -c "$COMMAND"
         env:

@@ -5,6 +5,9 @@ set -euo pipefail
 source "$(dirname "$0")/pods.sh"
 manifest=$repository/tuning/kubernetes/statefulset.yaml
 
+expect "Apache License" cat "$1/usr/share/doc/corestone/LICENSE"
+expect "GNU C Library" cat "$1/usr/share/doc/corestone/copyright"
+
 create_pod defaults 10.0.0.2
 start_pod defaults corestone
 await_pods defaults

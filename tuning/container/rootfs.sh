@@ -6,7 +6,9 @@ umask 022
 
 root=$(realpath -m "${1:?name the directory to fill}")
 shift
-"$(dirname "$0")/../release.sh" "$@" --binary-only "$root/usr/local/bin"
+repository=$(dirname "$0")/../..
+"$repository/tuning/release.sh" "$@" --binary-only "$root/usr/local/bin"
+install -D -m 644 -t "$root/usr/share/doc/corestone" "$repository"/{LICENSE,tuning/debian/copyright}
 # Manifests that were written for etcd's image run these names.
 ln -sfn corestone "$root/usr/local/bin/etcd"
 ln -sfn corestone "$root/usr/local/bin/etcdctl"
