@@ -117,8 +117,8 @@ build_etcd() {
 
 prepare_etcd() {
     has go || return 0
-    build_etcd v3.7.1
-    export CORESTONE_TEST_ETCD="$tools/etcd-v3.7.1/etcd" CORESTONE_TEST_ETCDCTL="$tools/etcd-v3.7.1/etcdctl"
+    build_etcd v3.7.5
+    export CORESTONE_TEST_ETCD="$tools/etcd-v3.7.5/etcd" CORESTONE_TEST_ETCDCTL="$tools/etcd-v3.7.5/etcdctl"
 }
 
 # Prints the names of the releases, oldest first.

@@ -8,7 +8,9 @@
 set -euo pipefail
 
 [[ $# -le 1 && ${1:-} != -* ]] || { sed -n '2,7s/^# \{0,1\}//p' "$0"; exit 2; }
-pattern=${1:-.} module=k8s.io/apiserver@v0.37.4
+pattern=${1:-.} module=k8s.io/apiserver@v0.38.0
+# That module needs a newer Go than the other tests do. The go command downloads it.
+export GOTOOLCHAIN=go1.27.3
 # shellcheck source=tests/upstream/common.sh
 source "$(dirname "$0")/common.sh"
 

@@ -4,11 +4,11 @@
 package testserver
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"testing"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -17,13 +17,15 @@ import (
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 )
 
-// RunEtcd starts a member with the client-visible parts of config, and kills it when the test ends.
-func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
+// RunEtcd starts a member with the client-visible parts of the test's configuration, and kills it when
+// the test ends.
+func RunEtcd(t T, changes ...func(*embed.Config)) *kubernetes.Client {
 	t.Helper()
-	if config == nil {
-		autoPortLock.Lock()
-		defer autoPortLock.Unlock()
-		config = NewTestConfig(t)
+	autoPortLock.Lock()
+	defer autoPortLock.Unlock()
+	config := newTestConfig(t)
+	for _, change := range changes {
+		change(config)
 	}
 	client, peer := config.ListenClientUrls[0].String(), config.ListenPeerUrls[0].String()
 	flags := []string{
@@ -60,8 +62,11 @@ func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(func() { connected.Close() })
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
 	// The tests count requests, so wait for the member before installing the recorder.
-	if _, err := connected.Client.Get(t.Context(), "ready"); err != nil {
+	if _, err := connected.Client.Get(ctx, "ready"); err != nil {
 		t.Fatal(err)
 	}
 	recorder := storagetesting.NewKubernetesRecorder(connected.Kubernetes)

@@ -44,6 +44,14 @@ impl Client {
                 r#"(?m), [\d.]+, \d+, \d+$|,"corestone":\{.*?\}|^"(Release|ClusterVersion).*\n"#;
             outcome.stdout = regex(added).replace_all(&outcome.stdout, "").into_owned();
         }
+        if line.has("status") {
+            // etcdctl 3.7.1 printed the term twice, as corestone still does.
+            let repeated_term = regex(r#"("RaftIndex" : \d+\n)"RaftTerm" : \d+\n"#);
+            outcome.stdout = repeated_term.replace_all(&outcome.stdout, "$1").into_owned();
+        }
+        if let Some(versions) = outcome.stdout.strip_prefix("etcdctl version: 3.7.") {
+            outcome.stdout = versions.trim_start_matches(char::is_numeric).to_owned();
+        }
         outcome
     }
 
