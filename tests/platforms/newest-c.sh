@@ -8,7 +8,9 @@ root=$(realpath -m "${1:?name a new directory}")
 repository=$(realpath "$(dirname "$0")/../..")
 
 if [ $$ != 1 ]; then
-    mmdebstrap --quiet --variant=essential --include=gcc,libc6-dev,git,curl,etcd-client unstable "$root" </dev/null
+    # The index of unstable expires within a week, and a mirror may be older. Its signature is still checked.
+    mmdebstrap --variant=essential --aptopt='Acquire::Check-Valid-Until "false"' \
+        --include=gcc,libc6-dev,git,curl,etcd-client unstable "$root" </dev/null
     git clone --quiet "$repository" "$root/source"
     # The mounts and the members end with these namespaces.
     exec unshare --net --pid --mount-proc --kill-child "$0" "$root"
