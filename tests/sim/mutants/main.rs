@@ -346,6 +346,9 @@ mod tests {
             grep.args(["grep", "-qF", &format!("fn {name}()"), "--", test.package]);
             let status = grep.current_dir(root).status().expect("git runs");
             assert!(status.success(), "update the mutant that names the test {name}");
+            let manifest = std::fs::read_to_string(root.join(test.package).join("Cargo.toml"));
+            let suite = format!("[[test]]\nname = \"{}\"", test.target);
+            assert!(manifest.expect(test.package).contains(&suite), "update the suite of {name}");
         }
     }
 

@@ -88,7 +88,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     mutant(
         "a snapshot counts before it is durable",
         "a follower acknowledges a snapshot only once a crash cannot lose it",
-        "raft snapshots a_snapshot_replaces_the_log_and_the_configuration",
+        "raft consensus snapshots::a_snapshot_replaces_the_log_and_the_configuration",
         &[edit(
             REPLICATION,
             "self.respond_to_append(from, AppendOutcome::Accepted { matched: last.index });",
