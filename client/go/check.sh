@@ -36,10 +36,10 @@ stage_tests() {
     (cd etcdadapter && run_tests -skip=TestFleet .)
 }
 
-# Runs this client's tests with the server of the last release, and that release's tests with this server.
-beside_last_release() {
+# Runs this client's tests with the server of the release $1, and that release's tests with this server.
+beside_release() {
     local name commit version server tree
-    read -r name commit version < <(tail -n 1 ../../tests/releases.txt)
+    read -r name commit version < <(grep "^$1 " ../../tests/releases.txt)
     server=${CORESTONE_TEST_RELEASES:-}/corestone-$name
     [ -f "$server" ] || { skip "release $name is not built" && return; }
     CORESTONE_TEST_BINARY=$server run_tests . -cluster-version="$version"
@@ -60,7 +60,9 @@ stage_nightly() {
     else
         skip "release 0.2.0 is not built"
     fi
-    beside_last_release
+    # The last release that cannot repeat writes.
+    beside_release 0.2.1
+    beside_release "$(tail -n 1 ../../tests/releases.txt | cut -d ' ' -f 1)"
     run_tests -run=NONE -fuzz=FuzzDecoder -fuzztime=60s .
     run_tests -run=NONE -fuzz=FuzzReader -fuzztime=30s ./internal/wire
     CORESTONE_TEST_SEEDS=${CORESTONE_TEST_SEEDS:-0..14} run_tests -race ./internal/coordination
