@@ -14,18 +14,28 @@ restore_dependencies() {
     [ ! -e "$target" ] || return 0
     is_target_new=true
     [ -d "$kept_dependencies" ] || return 0
+    touch "$kept_dependencies"
     cp -a "$kept_dependencies" "$target"
     step "the compiled dependencies are restored"
 }
 
+# copy_dependencies TARGET COPY PROFILE
+copy_dependencies() {
+    local folder=$1/${3/#dev/debug}
+    # Hard links save copying the workspace's files, but need one file system.
+    mkdir -p "$2" && { cp -al "$folder" "$2" 2>/dev/null || cp -a "$folder" "$2"; } &&
+        CARGO_TARGET_DIR=$2 cargo clean --quiet --workspace --profile "$3"
+}
+
 keep_dependencies() {
-    local copy=$kept_dependencies.$$
+    local links=${tools:?}/dependencies copy=$kept_dependencies.$$
     $is_target_new && [ ! -d "$kept_dependencies" ] || return 0
-    rm -rf "$cache"/dependencies-*
-    mkdir -p "$copy"
-    (cd "$target" && cp -a --parents debug release lint/debug "$copy")
-    cargo clean --quiet --workspace --target-dir "$copy"
-    cargo clean --quiet --workspace --target-dir "$copy" --release
-    cargo clean --quiet --workspace --target-dir "$copy/lint"
-    mv -T "$copy" "$kept_dependencies"
+    # Another run may be using a recent one.
+    find "$cache" -maxdepth 1 -name 'dependencies-*' -mmin +180 -exec rm -rf {} + &&
+        copy_dependencies "$target" "$links" dev &&
+        copy_dependencies "$target" "$links" release &&
+        copy_dependencies "$target/lint" "$links/lint" dev &&
+        cp -a "$links" "$copy" && mv -T "$copy" "$kept_dependencies" && return
+    rm -rf "$copy"
+    echo "the compiled dependencies were not kept, so the next run compiles them again"
 }

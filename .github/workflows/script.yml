@@ -46,7 +46,8 @@ jobs:
           path: |
             ~/.cache/corestone
             ~/.cache/go-build
-          key: ${{ hashFiles('Cargo.*', '.ci/*.sh', 'tests/releases.txt', '.github/workflows/script.yml') }}
+          key: ci-${{ hashFiles('Cargo.*', '.ci/*.sh', 'tests/releases.txt', '.github/workflows/script.yml') }}
+          restore-keys: ci-
       - run: git config --system safe.directory '*' && rustup component add clippy rustfmt
       - run: bash -c "$COMMAND"
         env:
