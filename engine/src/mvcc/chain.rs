@@ -24,6 +24,7 @@ impl Trees {
     /// Walks back from `newest` to the last version at or before `last`. Returns `None` if the key
     /// was not live then. `last` must be in an intact revision, so every event on the way
     /// still exists.
+    #[inline(always)]
     pub(crate) fn version_up_to<'s>(
         &'s self,
         newest: Version<'s>,

@@ -238,6 +238,7 @@ impl<'s> Cursor<'s> {
         self.steps[self.height() - 1].slot == 0
     }
 
+    #[inline(always)]
     fn entry(&self) -> LeafCell<'s> {
         assert!(self.on_entry, "a cursor off the tree has no entry");
         let leaf = self.steps[self.height() - 1];
