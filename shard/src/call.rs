@@ -37,6 +37,7 @@ use bytes::BytesMut;
 pub use errors::error_status;
 pub use insight::{InsightCall, InsightResponse, TopQuery};
 pub use keyspace::{KeyspaceCall, KeyspaceResponse};
+use net::etcd::method::Held;
 use net::etcd::proto::corestonepb::GroupSummary;
 pub use observed::{ObservedCall, Sample};
 pub(crate) use observed::{PERIOD_S_MAX, Recent};
@@ -322,6 +323,16 @@ pub enum Call {
 }
 
 impl Call {
+    /// The call that releases what the replica holds for an RPC.
+    pub(crate) fn releasing(held: Held) -> Option<Call> {
+        match held {
+            Held::Nothing => None,
+            Held::Read => Some(Call::Abandon),
+            Held::Write => Some(Call::Withdraw),
+            Held::Watches => Some(Call::WatchStreamClosed),
+        }
+    }
+
     /// Lets a read of keys be served from what this member has applied.
     pub fn make_serializable(&mut self) {
         match self {

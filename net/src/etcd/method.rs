@@ -1,8 +1,7 @@
-//! The table of all gRPC methods that the server implements, with the ID, path and streaming
-//! kind of each.
+//! The table of all gRPC methods that the server implements, with the paths and the properties of each.
 //!
-//! To add a method, add a row to `methods!`. The Health methods stay last, because the JSON
-//! gateway's generated tables are indexed by ID and do not include them.
+//! To add a method, add a row to `methods!`, in the order of the `.proto` files. The Health methods stay
+//! last, because the JSON gateway's generated tables are indexed by ID and do not include them.
 //!
 //! Invariants:
 //! - Method IDs run from 1 without gaps and do not change within a release.
@@ -31,28 +30,78 @@ impl Kind {
     }
 }
 
+/// How a connection treats the RPCs of one method.
+#[derive(Clone, Copy, Debug)]
+pub struct Properties {
+    /// What the replica holds for an RPC in progress.
+    pub held: Held,
+    /// A stream that the client resets counts against its limit on concurrent streams until the
+    /// response arrives, because the write may be in the log.
+    pub outlives_reset: bool,
+    /// The RPC waits for other clients or another cluster by design, so it is never logged as slow.
+    pub may_block: bool,
+    /// The RPC only asks how the member is doing, so `top` leaves it out.
+    pub is_monitoring: bool,
+}
+
+/// State in the replica that must be released when an RPC ends early.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Held {
+    /// Nothing, or only what a recipe releases itself.
+    Nothing,
+    /// A read, or a request to a standby's source thread, that may be queued or running.
+    Read,
+    /// A write, which may not be in a log yet.
+    Write,
+    /// The stream's watches.
+    Watches,
+}
+
+const PLAIN: Properties = Properties {
+    held: Held::Nothing,
+    outlives_reset: false,
+    may_block: false,
+    is_monitoring: false,
+};
+/// A read that can run long.
+const READ: Properties = Properties { held: Held::Read, ..PLAIN };
+const WRITE: Properties = Properties { held: Held::Write, ..PLAIN };
+const KEY_WRITE: Properties = Properties { outlives_reset: true, ..WRITE };
+/// A read or a write, depending on its operations.
+const TXN: Properties = Properties { outlives_reset: true, ..READ };
+const WATCH: Properties = Properties { held: Held::Watches, ..PLAIN };
+/// Waits for other clients.
+const WAIT: Properties = Properties { may_block: true, ..PLAIN };
+/// Waits for a standby's source.
+const OF_SOURCE: Properties = Properties { may_block: true, ..READ };
+const PROBE: Properties = Properties { is_monitoring: true, ..PLAIN };
+/// A probe that waits for other groups or members.
+const SURVEY: Properties = Properties { may_block: true, ..PROBE };
+
 macro_rules! methods {
-    ($($name:ident = $id:literal, $service:literal, $method:literal, $kind:ident;)*) => {
+    ($($service:literal {
+        $($name:ident: $method:literal, $kind:ident, $properties:ident, $paths:expr;)*
+    })*) => {
         /// A method of one of the services.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[repr(u32)]
         #[allow(missing_docs)]
         pub enum Method {
-            $($name = $id,)*
+            $($($name,)*)*
         }
 
         impl Method {
             /// Every method, in the order of the ids.
-            pub const ALL: &'static [Method] = &[$(Method::$name),*];
+            pub const ALL: &'static [Method] = &[$($(Method::$name,)*)*];
 
             /// The method of an HTTP/2 `:path`, e.g. `/etcdserverpb.KV/Range`.
             #[allow(non_upper_case_globals)]
             pub fn from_path(path: &[u8]) -> Option<Method> {
-                $(
+                $($(
                     const $name: &[u8] = concat!("/", $service, "/", $method).as_bytes();
-                )*
+                )*)*
                 match path {
-                    $($name => Some(Method::$name),)*
+                    $($($name => Some(Method::$name),)*)*
                     _ => None,
                 }
             }
@@ -60,111 +109,153 @@ macro_rules! methods {
             /// The HTTP/2 `:path`.
             pub fn path(self) -> &'static str {
                 match self {
-                    $(Method::$name => concat!("/", $service, "/", $method),)*
+                    $($(Method::$name => concat!("/", $service, "/", $method),)*)*
                 }
             }
 
             /// The service's full name, e.g. `etcdserverpb.KV`.
             pub fn service(self) -> &'static str {
                 match self {
-                    $(Method::$name => $service,)*
+                    $($(Method::$name => $service,)*)*
                 }
             }
 
             /// The name within the service, e.g. `Range`.
             pub fn name(self) -> &'static str {
                 match self {
-                    $(Method::$name => $method,)*
+                    $($(Method::$name => $method,)*)*
                 }
             }
 
             /// Which side sends how many messages.
             pub fn kind(self) -> Kind {
                 match self {
-                    $(Method::$name => Kind::$kind,)*
+                    $($(Method::$name => Kind::$kind,)*)*
+                }
+            }
+
+            /// How a connection treats the method's RPCs.
+            #[inline]
+            pub fn properties(self) -> Properties {
+                match self {
+                    $($(Method::$name => $properties,)*)*
+                }
+            }
+
+            /// The paths in the JSON gateway below `/v3/`. Empty if it does not serve the method.
+            pub(crate) fn gateway_paths(self) -> &'static [&'static str] {
+                match self {
+                    $($(Method::$name => &$paths,)*)*
                 }
             }
         }
     };
 }
 
+// The columns: the name in the service, the kind, the properties, and the gateway's paths below `/v3/`.
 methods! {
-    Range = 1, "etcdserverpb.KV", "Range", Unary;
-    RangeStream = 2, "etcdserverpb.KV", "RangeStream", ServerStream;
-    Put = 3, "etcdserverpb.KV", "Put", Unary;
-    DeleteRange = 4, "etcdserverpb.KV", "DeleteRange", Unary;
-    Txn = 5, "etcdserverpb.KV", "Txn", Unary;
-    Compact = 6, "etcdserverpb.KV", "Compact", Unary;
-    Watch = 7, "etcdserverpb.Watch", "Watch", BidiStream;
-    LeaseGrant = 8, "etcdserverpb.Lease", "LeaseGrant", Unary;
-    LeaseRevoke = 9, "etcdserverpb.Lease", "LeaseRevoke", Unary;
-    LeaseKeepAlive = 10, "etcdserverpb.Lease", "LeaseKeepAlive", BidiStream;
-    LeaseTimeToLive = 11, "etcdserverpb.Lease", "LeaseTimeToLive", Unary;
-    LeaseLeases = 12, "etcdserverpb.Lease", "LeaseLeases", Unary;
-    MemberAdd = 13, "etcdserverpb.Cluster", "MemberAdd", Unary;
-    MemberRemove = 14, "etcdserverpb.Cluster", "MemberRemove", Unary;
-    MemberUpdate = 15, "etcdserverpb.Cluster", "MemberUpdate", Unary;
-    MemberList = 16, "etcdserverpb.Cluster", "MemberList", Unary;
-    MemberPromote = 17, "etcdserverpb.Cluster", "MemberPromote", Unary;
-    Alarm = 18, "etcdserverpb.Maintenance", "Alarm", Unary;
-    Status = 19, "etcdserverpb.Maintenance", "Status", Unary;
-    Defragment = 20, "etcdserverpb.Maintenance", "Defragment", Unary;
-    Hash = 21, "etcdserverpb.Maintenance", "Hash", Unary;
-    HashKv = 22, "etcdserverpb.Maintenance", "HashKV", Unary;
-    Snapshot = 23, "etcdserverpb.Maintenance", "Snapshot", ServerStream;
-    MoveLeader = 24, "etcdserverpb.Maintenance", "MoveLeader", Unary;
-    Downgrade = 25, "etcdserverpb.Maintenance", "Downgrade", Unary;
-    AuthEnable = 26, "etcdserverpb.Auth", "AuthEnable", Unary;
-    AuthDisable = 27, "etcdserverpb.Auth", "AuthDisable", Unary;
-    AuthStatus = 28, "etcdserverpb.Auth", "AuthStatus", Unary;
-    Authenticate = 29, "etcdserverpb.Auth", "Authenticate", Unary;
-    UserAdd = 30, "etcdserverpb.Auth", "UserAdd", Unary;
-    UserGet = 31, "etcdserverpb.Auth", "UserGet", Unary;
-    UserList = 32, "etcdserverpb.Auth", "UserList", Unary;
-    UserDelete = 33, "etcdserverpb.Auth", "UserDelete", Unary;
-    UserChangePassword = 34, "etcdserverpb.Auth", "UserChangePassword", Unary;
-    UserGrantRole = 35, "etcdserverpb.Auth", "UserGrantRole", Unary;
-    UserRevokeRole = 36, "etcdserverpb.Auth", "UserRevokeRole", Unary;
-    RoleAdd = 37, "etcdserverpb.Auth", "RoleAdd", Unary;
-    RoleGet = 38, "etcdserverpb.Auth", "RoleGet", Unary;
-    RoleList = 39, "etcdserverpb.Auth", "RoleList", Unary;
-    RoleDelete = 40, "etcdserverpb.Auth", "RoleDelete", Unary;
-    RoleGrantPermission = 41, "etcdserverpb.Auth", "RoleGrantPermission", Unary;
-    RoleRevokePermission = 42, "etcdserverpb.Auth", "RoleRevokePermission", Unary;
-    Campaign = 43, "v3electionpb.Election", "Campaign", Unary;
-    Proclaim = 44, "v3electionpb.Election", "Proclaim", Unary;
-    Leader = 45, "v3electionpb.Election", "Leader", Unary;
-    Observe = 46, "v3electionpb.Election", "Observe", ServerStream;
-    Resign = 47, "v3electionpb.Election", "Resign", Unary;
-    Lock = 48, "v3lockpb.Lock", "Lock", Unary;
-    Unlock = 49, "v3lockpb.Lock", "Unlock", Unary;
-    StandbyStatus = 50, "corestonepb.Standby", "Status", Unary;
-    StandbyPromote = 51, "corestonepb.Standby", "Promote", Unary;
-    StandbyHistory = 52, "corestonepb.Standby", "History", Unary;
-    Usage = 53, "corestonepb.Insight", "Usage", Unary;
-    Top = 54, "corestonepb.Insight", "Top", Unary;
-    Overview = 55, "corestonepb.Insight", "Overview", Unary;
-    KeyspacesSummary = 56, "corestonepb.Keyspaces", "Summary", Unary;
-    KeyspacesUpdate = 57, "corestonepb.Keyspaces", "Update", Unary;
-    KeyspacesDisarm = 58, "corestonepb.Keyspaces", "Disarm", Unary;
-    KeyspacesConfigure = 59, "corestonepb.Keyspaces", "Configure", Unary;
-    KeyspacesStatus = 60, "corestonepb.Keyspaces", "Status", Unary;
-    KeyspacesResetRoot = 61, "corestonepb.Keyspaces", "ResetRoot", Unary;
-    KeyspacesAccess = 62, "corestonepb.Keyspaces", "Access", Unary;
-    Add = 63, "corestonepb.Coordination", "Add", Unary;
-    Append = 64, "corestonepb.Coordination", "Append", Unary;
-    PutWithTtl = 65, "corestonepb.Coordination", "PutWithTTL", Unary;
-    ExtendedTxn = 66, "corestonepb.Coordination", "Txn", Unary;
-    List = 67, "corestonepb.Coordination", "List", Unary;
-    HealthCheck = 68, "grpc.health.v1.Health", "Check", Unary;
-    HealthWatch = 69, "grpc.health.v1.Health", "Watch", ServerStream;
-    HealthList = 70, "grpc.health.v1.Health", "List", Unary;
+    "etcdserverpb.KV" {
+        Range: "Range", Unary, READ, ["kv/range"];
+        RangeStream: "RangeStream", ServerStream, READ, [];
+        Put: "Put", Unary, KEY_WRITE, ["kv/put"];
+        DeleteRange: "DeleteRange", Unary, KEY_WRITE, ["kv/deleterange"];
+        Txn: "Txn", Unary, TXN, ["kv/txn"];
+        Compact: "Compact", Unary, KEY_WRITE, ["kv/compaction"];
+    }
+    "etcdserverpb.Watch" {
+        Watch: "Watch", BidiStream, WATCH, ["watch"];
+    }
+    "etcdserverpb.Lease" {
+        LeaseGrant: "LeaseGrant", Unary, WRITE, ["lease/grant"];
+        LeaseRevoke: "LeaseRevoke", Unary, WRITE, ["lease/revoke", "kv/lease/revoke"];
+        LeaseKeepAlive: "LeaseKeepAlive", BidiStream, PLAIN, ["lease/keepalive"];
+        LeaseTimeToLive: "LeaseTimeToLive", Unary, READ, ["lease/timetolive", "kv/lease/timetolive"];
+        LeaseLeases: "LeaseLeases", Unary, READ, ["lease/leases", "kv/lease/leases"];
+    }
+    "etcdserverpb.Cluster" {
+        MemberAdd: "MemberAdd", Unary, WRITE, ["cluster/member/add"];
+        MemberRemove: "MemberRemove", Unary, WRITE, ["cluster/member/remove"];
+        MemberUpdate: "MemberUpdate", Unary, WRITE, ["cluster/member/update"];
+        MemberList: "MemberList", Unary, PLAIN, ["cluster/member/list"];
+        MemberPromote: "MemberPromote", Unary, WRITE, ["cluster/member/promote"];
+    }
+    "etcdserverpb.Maintenance" {
+        Alarm: "Alarm", Unary, WRITE, ["maintenance/alarm"];
+        Status: "Status", Unary, PROBE, ["maintenance/status"];
+        Defragment: "Defragment", Unary, PLAIN, ["maintenance/defragment"];
+        Hash: "Hash", Unary, READ, ["maintenance/hash"];
+        HashKv: "HashKV", Unary, READ, ["maintenance/hashkv"];
+        Snapshot: "Snapshot", ServerStream, READ, ["maintenance/snapshot"];
+        MoveLeader: "MoveLeader", Unary, WRITE, ["maintenance/transfer-leadership"];
+        Downgrade: "Downgrade", Unary, PLAIN, ["maintenance/downgrade"];
+    }
+    "etcdserverpb.Auth" {
+        AuthEnable: "AuthEnable", Unary, WRITE, ["auth/enable"];
+        AuthDisable: "AuthDisable", Unary, WRITE, ["auth/disable"];
+        AuthStatus: "AuthStatus", Unary, PLAIN, ["auth/status"];
+        Authenticate: "Authenticate", Unary, PLAIN, ["auth/authenticate"];
+        UserAdd: "UserAdd", Unary, WRITE, ["auth/user/add"];
+        UserGet: "UserGet", Unary, PLAIN, ["auth/user/get"];
+        UserList: "UserList", Unary, PLAIN, ["auth/user/list"];
+        UserDelete: "UserDelete", Unary, WRITE, ["auth/user/delete"];
+        UserChangePassword: "UserChangePassword", Unary, WRITE, ["auth/user/changepw"];
+        UserGrantRole: "UserGrantRole", Unary, WRITE, ["auth/user/grant"];
+        UserRevokeRole: "UserRevokeRole", Unary, WRITE, ["auth/user/revoke"];
+        RoleAdd: "RoleAdd", Unary, WRITE, ["auth/role/add"];
+        RoleGet: "RoleGet", Unary, PLAIN, ["auth/role/get"];
+        RoleList: "RoleList", Unary, PLAIN, ["auth/role/list"];
+        RoleDelete: "RoleDelete", Unary, WRITE, ["auth/role/delete"];
+        RoleGrantPermission: "RoleGrantPermission", Unary, WRITE, ["auth/role/grant"];
+        RoleRevokePermission: "RoleRevokePermission", Unary, WRITE, ["auth/role/revoke"];
+    }
+    "v3electionpb.Election" {
+        Campaign: "Campaign", Unary, WAIT, ["election/campaign"];
+        Proclaim: "Proclaim", Unary, PLAIN, ["election/proclaim"];
+        Leader: "Leader", Unary, PLAIN, ["election/leader"];
+        Observe: "Observe", ServerStream, PLAIN, ["election/observe"];
+        Resign: "Resign", Unary, PLAIN, ["election/resign"];
+    }
+    "v3lockpb.Lock" {
+        Lock: "Lock", Unary, WAIT, ["lock/lock"];
+        Unlock: "Unlock", Unary, PLAIN, ["lock/unlock"];
+    }
+    "corestonepb.Standby" {
+        StandbyStatus: "Status", Unary, OF_SOURCE, ["standby/status"];
+        StandbyPromote: "Promote", Unary, OF_SOURCE, ["standby/promote"];
+        StandbyHistory: "History", Unary, PLAIN, ["standby/history"];
+    }
+    "corestonepb.Insight" {
+        Usage: "Usage", Unary, READ, ["insight/usage"];
+        Top: "Top", Unary, PROBE, ["insight/top"];
+        Overview: "Overview", Unary, PROBE, ["insight/overview"];
+    }
+    "corestonepb.Keyspaces" {
+        KeyspacesSummary: "Summary", Unary, SURVEY, ["keyspaces/summary"];
+        KeyspacesUpdate: "Update", Unary, WRITE, ["keyspaces/update"];
+        KeyspacesDisarm: "Disarm", Unary, PLAIN, ["keyspaces/disarm"];
+        KeyspacesConfigure: "Configure", Unary, WRITE, ["keyspaces/configure"];
+        KeyspacesStatus: "Status", Unary, SURVEY, ["keyspaces/status"];
+        KeyspacesResetRoot: "ResetRoot", Unary, PLAIN, ["keyspaces/reset-root"];
+        KeyspacesAccess: "Access", Unary, PLAIN, ["keyspaces/access"];
+    }
+    "corestonepb.Coordination" {
+        Add: "Add", Unary, KEY_WRITE, ["coordination/add"];
+        Append: "Append", Unary, KEY_WRITE, ["coordination/append"];
+        PutWithTtl: "PutWithTTL", Unary, KEY_WRITE, ["coordination/put-with-ttl"];
+        ExtendedTxn: "Txn", Unary, KEY_WRITE, ["coordination/txn"];
+        List: "List", Unary, READ, ["coordination/list"];
+    }
+    "grpc.health.v1.Health" {
+        HealthCheck: "Check", Unary, PROBE, [];
+        HealthWatch: "Watch", ServerStream, PLAIN, [];
+        HealthList: "List", Unary, PLAIN, [];
+    }
 }
 
 impl Method {
     /// The method's number, from 1.
     pub fn id(self) -> u32 {
-        self as u32
+        self as u32 + 1
     }
 
     /// The method of a number from [`Method::id`].

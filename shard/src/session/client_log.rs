@@ -17,7 +17,6 @@ use serde_json::json;
 
 use super::by_connection::ByConnection;
 use super::call_record::CallRecord;
-use super::method::properties;
 use crate::call::errors::BUSY;
 use crate::call::{Claim, SlowCall};
 use crate::catalog::Catalog;
@@ -78,7 +77,7 @@ impl ClientLog {
         catalog: Option<&Arc<Catalog>>,
         now_us: u64,
     ) {
-        if properties(call.method).may_block || call.method.kind() != Kind::Unary {
+        if call.method.properties().may_block || call.method.kind() != Kind::Unary {
             return;
         }
         let Some(left_out) = self.slow_limiter.take(now_us) else { return };

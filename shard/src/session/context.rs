@@ -14,7 +14,6 @@ use super::call_record::CallRecord;
 use super::client_log::ClientLog;
 use super::directory::Directory;
 use super::entry_arena::EntryArena;
-use super::method::properties;
 use super::route::Route;
 use super::sampler::Sampler;
 use crate::call::{Call, Claim, InsightCall, LeaderState, ObservedCall, Origin, Sample};
@@ -290,7 +289,9 @@ impl Context {
     #[inline(never)]
     fn sample(&mut self, call: &CallRecord, claim: &Claim, status: &Status, priority: Option<f64>) {
         let is_request = call.method.kind() == Kind::Unary || call.method == Method::RangeStream;
-        if !is_request || properties(call.method).may_block || properties(call.method).is_monitoring
+        if !is_request
+            || call.method.properties().may_block
+            || call.method.properties().is_monitoring
         {
             return;
         }

@@ -29,7 +29,6 @@ mod grpc;
 mod http;
 mod inbox;
 mod meter;
-mod method;
 mod moving;
 mod output_buffer;
 mod output_meter;

@@ -23,7 +23,6 @@ use crate::session::Context;
 use crate::session::connection::Client;
 use crate::session::http::http2_streams::PlainStreams;
 use crate::session::meter::Meter;
-use crate::session::method::properties;
 use crate::session::protocol::{self, Protocol};
 use crate::session::route::Route;
 use crate::session::waiting::Destination;
@@ -236,7 +235,7 @@ impl Application for Handler<'_> {
             self.plain.forget(id.0, self.context);
             return Work::Cancelled;
         };
-        if properties(stream.method).outlives_reset && 0 < stream.pending_responses {
+        if stream.method.properties().outlives_reset && 0 < stream.pending_responses {
             if let Some(route) = stream.destination.route() {
                 self.context.send(route, (self.connection, u64::from(id.0)), Call::Withdraw);
             }

@@ -22,7 +22,6 @@ use crate::metrics::Scalar;
 use crate::session::Context;
 use crate::session::call_record::{Api, CallRecord};
 use crate::session::concurrency::{Recipe, RecipeOutput};
-use crate::session::method::properties;
 use crate::session::route::Route;
 use crate::session::waiting::Destination;
 
@@ -252,7 +251,7 @@ pub(super) fn end_at_replica(
         context.metrics.subtract(Scalar::WatchStreams, 1);
     }
     if let Some((route, call)) =
-        stream.destination.route().zip(properties(stream.method).held.release())
+        stream.destination.route().zip(Call::releasing(stream.method.properties().held))
     {
         context.send(route, (connection, u64::from(id)), call);
     }

@@ -18,7 +18,7 @@
 use api::status::{Code, Status};
 use api::{Charge, status};
 use net::etcd::json::{self, JsonPieces};
-use net::etcd::method::{Kind, Method};
+use net::etcd::method::{Held, Kind, Method};
 use net::grpc::metadata::MalformedTimeout;
 
 use super::response_writer::{Backlog, ResponseWriter};
@@ -30,7 +30,6 @@ use crate::session::concurrency::{Recipe, RecipeOutput};
 use crate::session::grpc::large_response::{LARGE_RESPONSE_BYTES_MIN, LargeResponse};
 use crate::session::grpc::request::Action;
 use crate::session::grpc::{backup, request, response};
-use crate::session::method::{Held, properties};
 use crate::session::route::Route;
 use crate::session::waiting::Destination;
 use crate::session::{Context, grpc};
@@ -529,9 +528,9 @@ impl GatewayCall {
             return recipe.end(is_given_up, context);
         }
         let Some(route) = self.destination.route() else { return };
-        let held = properties(self.method).held;
+        let held = self.method.properties().held;
         if (is_given_up || held == Held::Watches)
-            && let Some(call) = held.release()
+            && let Some(call) = Call::releasing(held)
         {
             context.send(route, (self.connection, self.number), call);
         }
