@@ -13,6 +13,7 @@
 //! - A watch's events and progress notifications share one queue, so a notification never overtakes
 //!   the events that it covers.
 
+mod admin;
 mod auth;
 pub(crate) mod errors;
 mod insight;
@@ -30,6 +31,7 @@ mod watch;
 
 use std::sync::Arc;
 
+pub use admin::{AdminRead, AdminResponse, LeaseQuery};
 use api::keyspace::{GroupKey, HostedId};
 use api::{AlarmType, Charge, ClusterVersion};
 pub use auth::{AuthCall, AuthResponse, Claim, Login};
@@ -235,8 +237,6 @@ pub enum Call {
         /// Whether to list the attached keys.
         keys: bool,
     },
-    /// List all leases.
-    LeaseLeases,
     /// Get this member's status.
     Status,
     /// Return all free space to the file system. There is nothing else to defragment.
@@ -258,16 +258,8 @@ pub enum Call {
     },
     /// Get the first or next piece of a backup.
     Backup,
-    /// List the active alarms.
-    AlarmList {
-        /// The type to list, or `None` for all types.
-        alarm: Option<AlarmType>,
-    },
-    /// List the members.
-    MemberList {
-        /// Whether a local, possibly stale list is acceptable.
-        serializable: bool,
-    },
+    /// List alarms, members or leases.
+    Admin(AdminRead),
     /// Change the cluster's membership.
     MemberChange(MemberChange),
     /// Switch to the newest cluster version.

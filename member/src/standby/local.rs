@@ -9,8 +9,8 @@ use api::keyspace::GroupKey;
 use api::status::TOO_MANY_REQUESTS;
 use api::{RangeRequest, RangeResponse};
 use shard::call::{
-    Call, CallResponse, Claim, KeySummary, Message, Origin, Outcome, OwnedRange, SOURCE_THREAD,
-    StandbyCall, StandbyResponse, StandbyState, error_status,
+    AdminRead, Call, CallResponse, Claim, KeySummary, Message, Origin, Outcome, OwnedRange,
+    SOURCE_THREAD, StandbyCall, StandbyResponse, StandbyState, error_status,
 };
 use shard::input::{ConnectionId, CoreId};
 use tokio::sync::oneshot;
@@ -114,7 +114,7 @@ impl Local {
 
     /// Like [`Local::state`], and includes every entry that was committed before the call.
     pub async fn current_state(&self) -> Result<StandbyState, Status> {
-        self.call(Call::MemberList { serializable: false }).await?;
+        self.call(Call::Admin(AdminRead::Members { serializable: false })).await?;
         self.state().await
     }
 

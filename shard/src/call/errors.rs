@@ -144,12 +144,10 @@ pub fn error_status(outcome: &Outcome) -> Option<Status> {
         | Outcome::Backup(Ok(_))
         | Outcome::LeaseKeepAlive { .. }
         | Outcome::LeaseTimeToLive(_)
-        | Outcome::LeaseLeases { .. }
         | Outcome::Status(_)
         | Outcome::Auth(_)
         | Outcome::Hash { .. }
-        | Outcome::AlarmList { .. }
-        | Outcome::MemberList(_)
+        | Outcome::Admin(_)
         | Outcome::MembersChanged { .. }
         | Outcome::Done
         | Outcome::Upgraded(_)

@@ -7,8 +7,8 @@ use engine::history_ids::HistoryIds;
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
 use super::{
-    AuthResponse, InsightResponse, KeyspaceResponse, MemberChangeKind, Origin, RangeChunk,
-    StandbyResponse,
+    AdminResponse, AuthResponse, InsightResponse, KeyspaceResponse, MemberChangeKind, Origin,
+    RangeChunk, StandbyResponse,
 };
 
 /// The response to a call.
@@ -68,13 +68,6 @@ pub enum Outcome {
     },
     /// Remaining time of a lease.
     LeaseTimeToLive(LeaseTimeToLive),
-    /// All leases.
-    LeaseLeases {
-        /// Store revision.
-        revision: i64,
-        /// The lease IDs.
-        ids: Vec<i64>,
-    },
     /// This member's status.
     Status(Box<Status>),
     /// The result of an [`AuthCall`](super::AuthCall).
@@ -92,15 +85,8 @@ pub enum Outcome {
     HashKv(Result<HashKv, api::Reject>),
     /// A piece of a backup.
     Backup(Result<Box<BackupPiece>, PinLoss>),
-    /// The active alarms.
-    AlarmList {
-        /// Store revision.
-        revision: i64,
-        /// Pairs of member ID and alarm type.
-        alarms: Vec<(u64, AlarmType)>,
-    },
-    /// The member list.
-    MemberList(Vec<Member>),
+    /// The result of an [`AdminRead`](super::AdminRead).
+    Admin(AdminResponse),
     /// A membership change was applied.
     MembersChanged {
         /// The kind of change.
@@ -138,9 +124,7 @@ impl Outcome {
                 let sizes = lease.keys.iter().map(|key| LeaseTimeToLive::key_size(key));
                 sizes.fold(ResponseSize::default(), |sum, size| sum + size)
             }
-            Outcome::LeaseLeases { ids, .. } => {
-                ResponseSize { bytes: ids.len() * LISTED_LEASE_SIZE_BYTES, items: ids.len() }
-            }
+            Outcome::Admin(response) => response.size(),
             Outcome::Range(Err(_))
             | Outcome::ReadTxn(Err(_))
             | Outcome::LeaseKeepAlive { .. }
@@ -150,8 +134,6 @@ impl Outcome {
             | Outcome::Hash { .. }
             | Outcome::HashKv(_)
             | Outcome::Backup(_)
-            | Outcome::AlarmList { .. }
-            | Outcome::MemberList(_)
             | Outcome::MembersChanged { .. }
             | Outcome::Done
             | Outcome::Upgraded(_)
@@ -165,8 +147,6 @@ impl Outcome {
     }
 }
 
-/// The memory charged per lease in a list of all leases.
-const LISTED_LEASE_SIZE_BYTES: usize = 12;
 /// The memory charged per key in a lease's key list, besides the key itself: its `Vec` and the
 /// allocator's overhead.
 const LISTED_KEY_OVERHEAD_BYTES: usize = 48;

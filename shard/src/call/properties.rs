@@ -99,16 +99,13 @@ impl Call {
             Call::Range(range) => {
                 Properties::read(range.is_serializable()).on_learners(range.is_serializable())
             }
-            Call::ReadTxn { serializable, .. } | Call::MemberList { serializable } => {
-                Properties::read(*serializable)
-            }
+            Call::ReadTxn { serializable, .. } => Properties::read(*serializable),
             Call::Health { serializable, .. } => {
                 Properties::read(*serializable).on_learners(true).with(Credentials::Ignored)
             }
-            Call::LeaseKeepAlive { .. } | Call::LeaseTimeToLive { .. } | Call::AlarmList { .. } => {
-                LINEARIZABLE
-            }
-            Call::LeaseLeases | Call::Hash | Call::HashKv { .. } => SERIALIZABLE,
+            Call::LeaseKeepAlive { .. } | Call::LeaseTimeToLive { .. } => LINEARIZABLE,
+            Call::Admin(read) => Properties::read(read.is_serializable()),
+            Call::Hash | Call::HashKv { .. } => SERIALIZABLE,
             // The cursor has the revision and the authenticated caller.
             Call::NextChunk(_) => SERIALIZABLE.on_learners(true).with(Credentials::Ignored),
             Call::Backup => SERIALIZABLE.on_learners(true),

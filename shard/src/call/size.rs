@@ -2,7 +2,7 @@
 //!
 //! Invariant: the match over [`Call`] is exhaustive, so a new call does not compile without a size.
 
-use api::{Member, allocated_bytes};
+use api::allocated_bytes;
 
 use super::{
     AuthCall, AuthResponse, Call, Claim, InsightCall, InsightResponse, KeyspaceCall,
@@ -14,11 +14,11 @@ const PASSWORD_BYTES_KEPT: usize = 73;
 /// What a `Top` call holds in references to samples, at most.
 const TOP_SAMPLES_BYTES: usize = 4 << 10;
 
-fn text_bytes(text: &String) -> usize {
+pub(super) fn text_bytes(text: &String) -> usize {
     allocated_bytes(text.capacity())
 }
 
-fn texts_bytes(texts: &[String]) -> usize {
+pub(super) fn texts_bytes(texts: &[String]) -> usize {
     size_of_val(texts) + texts.iter().map(text_bytes).sum::<usize>()
 }
 
@@ -54,6 +54,7 @@ impl Call {
                 claim.heap_bytes() + size_of::<Call>() + call.heap_bytes()
             }
             Call::Observed(observed) => size_of::<ObservedCall>() + observed.call.heap_bytes(),
+            Call::Admin(read) => read.heap_bytes(),
             Call::Auth(call) => call.heap_bytes(),
             Call::Keyspace(call) => call.heap_bytes(),
             Call::Insight(call) => size_of::<InsightCall>() + call.heap_bytes(),
@@ -67,15 +68,12 @@ impl Call {
             Call::MemberChange(MemberChange::Remove { .. } | MemberChange::Promote { .. })
             | Call::LeaseKeepAlive { .. }
             | Call::LeaseTimeToLive { .. }
-            | Call::LeaseLeases
             | Call::Status
             | Call::Defragment
             | Call::Downgrade(_)
             | Call::Hash
             | Call::HashKv { .. }
             | Call::Backup
-            | Call::AlarmList { .. }
-            | Call::MemberList { .. }
             | Call::ClusterUpgrade
             | Call::MoveLeader { .. }
             | Call::WatchCancel { .. }
@@ -151,10 +149,6 @@ impl Outcome {
     /// cannot request these in pages.
     #[inline(never)]
     pub(crate) fn listing_bytes(&self) -> usize {
-        let member_bytes = |Member { name, peer_urls, client_urls, binary_urls, .. }: &Member| {
-            let urls = [peer_urls, client_urls, binary_urls].map(|urls| texts_bytes(urls));
-            text_bytes(name) + urls.iter().sum::<usize>()
-        };
         let range_bytes = |key: &[u8], end: &[u8]| {
             2 * size_of::<Vec<u8>>() + allocated_bytes(key.len()) + allocated_bytes(end.len())
         };
@@ -163,12 +157,11 @@ impl Outcome {
             Outcome::Auth(AuthResponse::Permissions { permissions, .. }) => {
                 permissions.iter().map(|((key, end), _)| range_bytes(key, end)).sum()
             }
-            Outcome::AlarmList { alarms, .. } => size_of_val(&alarms[..]),
+            Outcome::Admin(response) => response.size().bytes,
             Outcome::Status(status) => {
                 size_of_val(&status.alarms[..])
                     + status.history.as_ref().map_or(0, |ids| size_of_val(&ids.spans[..]))
             }
-            Outcome::MemberList(members) => members.iter().map(member_bytes).sum(),
             Outcome::Keyspace(KeyspaceResponse::List(all)) => size_of_val(&all[..]),
             Outcome::Insight(response) => match &**response {
                 InsightResponse::Overview(it) => {

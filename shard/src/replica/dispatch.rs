@@ -25,8 +25,8 @@ use super::write::add_gate::PeerProposal;
 use super::write::forward::call_of;
 use super::{Replica, insight, messages, oversight, repair, standby};
 use crate::call::{
-    Call, CallResponse, Claim, InsightCall, KeyspaceCall, Need, Origin, Outcome, REMOTE_CORE,
-    Unavailable, WatchNoticeKind,
+    AdminRead, Call, CallResponse, Claim, InsightCall, KeyspaceCall, Need, Origin, Outcome,
+    REMOTE_CORE, Unavailable, WatchNoticeKind,
 };
 use crate::config::Config;
 use crate::effect::Effects;
@@ -232,12 +232,10 @@ impl Replica {
             | Call::ReadTxn { .. }
             | Call::LeaseKeepAlive { .. }
             | Call::LeaseTimeToLive { .. }
-            | Call::LeaseLeases
             | Call::Hash
             | Call::HashKv { .. }
             | Call::Backup
-            | Call::AlarmList { .. }
-            | Call::MemberList { .. }
+            | Call::Admin(_)
             | Call::Health { .. } => unreachable!("{call:?} is a read, and goes to the read queue"),
             Call::Claimed(..) | Call::Observed(_) => unreachable!("the call was unwrapped"),
         }
@@ -255,8 +253,10 @@ impl Replica {
             Call::Status => return false,
             Call::Keyspace(KeyspaceCall::Summary | KeyspaceCall::Survey) => return false,
             Call::Insight(_) if call.properties().read.is_none() => return false,
-            Call::AlarmList { alarm } => maintenance::alarm_list(cx, *alarm),
-            Call::MemberList { serializable: true } => maintenance::member_list(&cx.members),
+            Call::Admin(AdminRead::Alarms(alarm)) => maintenance::alarm_list(cx, *alarm),
+            Call::Admin(AdminRead::Members { serializable: true }) => {
+                maintenance::member_list(&cx.members)
+            }
             Call::WatchCreate(_) => {
                 self.watches.refuse(cx, origin, WatchNoticeKind::RefusedStopped);
                 return true;

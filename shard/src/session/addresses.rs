@@ -17,14 +17,14 @@ use net::url::{Place, Url};
 
 use super::connection::{Client, Codec, Session};
 use super::directory::{Directory, KeyspaceHost};
-use crate::call::{CallResponse, Outcome, Unavailable};
+use crate::call::{AdminResponse, CallResponse, Outcome, Unavailable};
 use crate::input::ListenerKind;
 
 /// Adapts `response`, if it lists members.
 #[inline]
 pub(super) fn adapt(response: &mut CallResponse, session: &Session, directory: &Directory) {
-    let is_list = matches!(response.outcome, Outcome::MemberList(_));
-    let (Outcome::MemberList(members) | Outcome::MembersChanged { members, .. }) =
+    let is_list = matches!(response.outcome, Outcome::Admin(AdminResponse::Members(_)));
+    let (Outcome::Admin(AdminResponse::Members(members)) | Outcome::MembersChanged { members, .. }) =
         &mut response.outcome
     else {
         return;

@@ -12,7 +12,7 @@ use api::keyspace::GroupKey;
 use api::{Charge, MemoryBudget, Response};
 use net::http2::InputPurpose;
 
-use crate::call::{AuthResponse, Outcome};
+use crate::call::{AdminResponse, AuthResponse, Outcome};
 use crate::core_memory::CoreMemory;
 use crate::memory::{OffHeap, Pool};
 
@@ -126,7 +126,7 @@ impl Meter {
             | Outcome::Auth(AuthResponse::Status { .. })
             | Outcome::Health(_)
             | Outcome::Status(_)
-            | Outcome::MemberList(_) => self.on_named(group, memory),
+            | Outcome::Admin(AdminResponse::Members(_)) => self.on_named(group, memory),
             _ => self.on_proven(group, memory),
         }
     }

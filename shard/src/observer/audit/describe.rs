@@ -105,12 +105,10 @@ pub(super) fn line_of(call: &Call) -> Option<AuditLine> {
         | Call::ReadTxn { .. }
         | Call::LeaseKeepAlive { .. }
         | Call::LeaseTimeToLive { .. }
-        | Call::LeaseLeases
         | Call::Status
         | Call::Hash
         | Call::HashKv { .. }
-        | Call::AlarmList { .. }
-        | Call::MemberList { .. }
+        | Call::Admin(_)
         | Call::Insight(_)
         | Call::Observed(_)
         | Call::Health { .. }

@@ -17,7 +17,7 @@ use engine::command;
 use engine::engine::Engine;
 use engine::page::map::PageError;
 
-use crate::call::{AuthCall, Call, Credentials, InsightCall, KeyspaceCall};
+use crate::call::{AdminRead, AuthCall, Call, Credentials, InsightCall, KeyspaceCall, LeaseQuery};
 use crate::replica::context::Context;
 
 /// The most pages that one attempt to authorize the list of leases requests.
@@ -132,7 +132,7 @@ pub(crate) fn authorize(
         Call::LeaseKeepAlive { .. } if is_stranger(cx, identity) => Err(Reject::PermissionDenied),
         Call::LeaseKeepAlive { id } => check_lease(Access::Write, *id)?,
         Call::LeaseTimeToLive { id, keys: true } => check_lease(Access::Read, *id)?,
-        Call::LeaseLeases if auth.check_root(caller).is_err() => {
+        Call::Admin(AdminRead::Leases(LeaseQuery::Ids)) if auth.check_root(caller).is_err() => {
             match auth.check_authenticated(caller) {
                 Ok(()) => pager.without_blocking(|| authorize_all_leases(engine, caller))?,
                 refused => refused,
@@ -152,12 +152,11 @@ pub(crate) fn authorize(
         | Call::Downgrade(_) => auth.check_root(caller),
         Call::Propose { .. }
         | Call::LeaseTimeToLive { keys: false, .. }
-        | Call::LeaseLeases
+        | Call::Admin(AdminRead::Leases(_))
         | Call::Status
         // Its response is limited to what the caller may read.
         | Call::Insight(_)
-        | Call::AlarmList { .. }
-        | Call::MemberList { .. } => auth.check_authenticated(caller),
+        | Call::Admin(AdminRead::Alarms(_) | AdminRead::Members { .. }) => auth.check_authenticated(caller),
         Call::Claimed(_, call) => return authorize(cx, identity, call),
         Call::Observed(_) => unreachable!("the observer has unwrapped the call"),
         Call::Health { .. }
@@ -179,7 +178,7 @@ pub(crate) fn authorize(
 fn needs_contents(call: &Call) -> bool {
     match call {
         Call::Claimed(_, call) => needs_contents(call),
-        Call::Status | Call::AlarmList { .. } | Call::MemberList { .. } => false,
+        Call::Status | Call::Admin(AdminRead::Alarms(_) | AdminRead::Members { .. }) => false,
         Call::MoveLeader { .. } | Call::Propose { .. } => false,
         Call::Keyspace(KeyspaceCall::Group(_)) => false,
         Call::Keyspace(KeyspaceCall::Summary | KeyspaceCall::Survey | KeyspaceCall::Disarm(_)) => {

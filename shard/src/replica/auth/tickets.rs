@@ -12,7 +12,7 @@ use api::Reject;
 use api::policy::TICKET_PREFIX;
 
 use super::access::Identity;
-use crate::call::{AuthCall, Call, Credentials, StandbyCall, Ticket};
+use crate::call::{AdminRead, AuthCall, Call, Credentials, StandbyCall, Ticket};
 
 /// A further ticket ends the oldest, whose holder then asks again.
 const TICKETS_MAX: usize = 16;
@@ -57,7 +57,7 @@ impl Tickets {
             Call::Backup
             | Call::Range(_)
             | Call::WatchCreate(_)
-            | Call::LeaseLeases
+            | Call::Admin(AdminRead::Leases(_))
             | Call::LeaseTimeToLive { .. }
             | Call::HashKv { .. }
             | Call::Status

@@ -29,7 +29,7 @@ use super::repair::pages::Need;
 use super::write::Writes;
 use super::write::pending::Waiter;
 use super::write::propose::encoded;
-use crate::call::{Call, LeaseTimeToLive, Outcome};
+use crate::call::{AdminResponse, Call, LeaseQuery, LeaseTimeToLive, Outcome};
 use crate::limits::{EXPIRIES_IN_FLIGHT_MAX, EXPIRY_SCAN_US, LEASE_GRACE_TIMEOUTS};
 use crate::metrics::{Metrics, Scalar};
 
@@ -125,13 +125,21 @@ impl Leases {
         }
     }
 
-    /// The IDs of all leases, earliest deadline first. During a load, this is `None` or the page that
-    /// the load waits for.
-    pub fn ids(&self) -> Result<Option<Vec<i64>>, PageError> {
-        match &self.load {
-            None => Ok(Some(self.clock.ids_by_deadline())),
-            Some(load) => load.waiting.map_or(Ok(None), |(error, _)| Err(error)),
+    /// Lists leases. During a load, this is `None` or the page that the load waits for.
+    pub fn list(
+        &self,
+        engine: &Engine,
+        query: &LeaseQuery,
+    ) -> Result<Option<AdminResponse>, PageError> {
+        if let Some(load) = &self.load {
+            return load.waiting.map_or(Ok(None), |(error, _)| Err(error));
         }
+        Ok(Some(match query {
+            LeaseQuery::Ids => AdminResponse::LeaseIds {
+                revision: engine.revision(),
+                ids: self.clock.ids_by_deadline(),
+            },
+        }))
     }
 
     /// Extends the leases that a confirmed round renews. They count from now, however long their

@@ -8,7 +8,7 @@ use api::{AuthChange, Command, RangeRequest};
 use engine::command;
 
 use super::keys;
-use crate::call::{AuthCall, Call, InsightCall, ProposalClass};
+use crate::call::{AdminRead, AuthCall, Call, InsightCall, LeaseQuery, ProposalClass};
 use crate::memory::SMALL_CALL_BYTES_MAX;
 use crate::replica::context::Context;
 
@@ -64,7 +64,7 @@ pub(super) fn of(call: &Call, is_root: impl Fn() -> bool) -> Demand<'_> {
         Call::Range(_)
         | Call::ReadTxn { .. }
         | Call::LeaseTimeToLive { keys: true, .. }
-        | Call::LeaseLeases
+        | Call::Admin(AdminRead::Leases(LeaseQuery::Ids))
         | Call::Hash
         | Call::HashKv { .. }
         | Call::Backup => Demand::Read,
@@ -74,8 +74,7 @@ pub(super) fn of(call: &Call, is_root: impl Fn() -> bool) -> Demand<'_> {
         Call::LeaseKeepAlive { .. } | Call::Defragment | Call::MoveLeader { .. } => Demand::Free,
         Call::Status
         | Call::Health { .. }
-        | Call::AlarmList { .. }
-        | Call::MemberList { .. }
+        | Call::Admin(AdminRead::Alarms(_) | AdminRead::Members { .. })
         | Call::MemberChange(_)
         | Call::ClusterUpgrade
         | Call::Downgrade(_)

@@ -24,7 +24,7 @@ use raft::{MEMBERS_COUNT_MAX, RaftNode};
 
 use super::change::{is_lagging, is_lagging_learner};
 use super::members::Members;
-use crate::call::{Call, CallResponse, Claim, Message, Origin, Outcome};
+use crate::call::{AdminRead, AdminResponse, Call, CallResponse, Claim, Message, Origin, Outcome};
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::Effects;
 use crate::replica::checkpoint::Checkpoints;
@@ -105,7 +105,10 @@ impl Mirror {
         self.has_changed = false;
         self.busy_in_term = Some(cx.term());
         let origin = Origin::of_replica(&cx.config, cx.term());
-        let call = Call::Claimed(Claim::Member, Box::new(Call::MemberList { serializable: false }));
+        let call = Call::Claimed(
+            Claim::Member,
+            Box::new(Call::Admin(AdminRead::Members { serializable: false })),
+        );
         cx.step.send(DEFAULT_OWNER, Message::Call(origin, call));
     }
 
@@ -128,8 +131,8 @@ impl Mirror {
         cx.step.run_again();
         match outcome {
             // The default keyspace has not applied its initial members yet.
-            Outcome::MemberList(members) if members.is_empty() => {}
-            Outcome::MemberList(members) if cx.is_settled_leader() => {
+            Outcome::Admin(AdminResponse::Members(members)) if members.is_empty() => {}
+            Outcome::Admin(AdminResponse::Members(members)) if cx.is_settled_leader() => {
                 self.follow(cx, writes, checkpoints, members);
             }
             _ => self.next_us = cx.step.now_us() + WAIT_US,

@@ -16,7 +16,7 @@ use super::range_stream::CHUNK_LIMIT_BYTES;
 use super::usage::Measurement;
 use super::waiting::Wait;
 use super::work::{Running, Work};
-use crate::call::{Call, InsightCall, Origin, Outcome, OwnedRange};
+use crate::call::{AdminRead, Call, InsightCall, Origin, Outcome, OwnedRange};
 use crate::metrics::{Metrics, Scalar, Series};
 use crate::replica::auth::access::{Identity, authorize};
 use crate::replica::lease;
@@ -69,7 +69,7 @@ impl Executor<'_> {
             return self.queue.renewals.push(read);
         }
         // Authorizing a list of all leases takes as long as making it, so both wait for their turn.
-        if !matches!(read.call, Call::LeaseLeases) {
+        if !matches!(read.call, Call::Admin(AdminRead::Leases(_))) {
             match self.authorize(&read) {
                 Ok(true) => {}
                 Ok(false) => return,
@@ -216,7 +216,7 @@ impl Executor<'_> {
                     Err(reject) => return self.finish(origin, Outcome::Refused(reject)),
                 }
             }
-            Call::LeaseLeases => Work::LeaseLeases,
+            Call::Admin(AdminRead::Leases(query)) => Work::Leases(query),
             Call::LeaseTimeToLive { id, keys } => {
                 let lease = match self.leases.time_to_live(
                     &self.cx.engine,
@@ -250,10 +250,10 @@ impl Executor<'_> {
                 }
                 None => return self.queue.count -= 1,
             },
-            Call::AlarmList { alarm } => {
+            Call::Admin(AdminRead::Alarms(alarm)) => {
                 return self.finish(origin, maintenance::alarm_list(self.cx, alarm));
             }
-            Call::MemberList { .. } => {
+            Call::Admin(AdminRead::Members { .. }) => {
                 return self.finish(origin, maintenance::member_list(&self.cx.members));
             }
             Call::Keyspace(_) => {
@@ -294,7 +294,7 @@ impl Executor<'_> {
         }
         match running.work {
             // This list is made in one slice, which waits until a step has budget left.
-            Work::LeaseLeases => self.queue.running.push_back(running),
+            Work::Leases(_) => self.queue.running.push_back(running),
             _ => self.run_slice(running, allowance, Turn::First, metrics),
         }
     }

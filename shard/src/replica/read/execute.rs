@@ -24,7 +24,9 @@ use super::backup::Backup;
 use super::queue::{Read, ReadQueue};
 use super::range_stream;
 use super::work::{Running, Work};
-use crate::call::{Call, HashKv, LeaseTimeToLive, Origin, Outcome, Unavailable, WaitCause};
+use crate::call::{
+    AdminRead, Call, HashKv, LeaseTimeToLive, Origin, Outcome, Unavailable, WaitCause,
+};
 use crate::limits::{STEP_GATHERED_BYTES_MAX, TURN_WORK_UNITS};
 use crate::memory::Pool;
 use crate::metrics::{Histogram, Metrics, Series};
@@ -402,14 +404,15 @@ impl Executor<'_> {
                 }
                 Err(_) => return Ok(Slice::Outdated),
             },
-            Work::LeaseLeases => match authorize(self.cx, identity, &Call::LeaseLeases)? {
-                Ok(()) => {
-                    let Some(ids) = self.leases.ids()? else { return Ok(Slice::More) };
-                    budget.spend((ids.len() / LISTED_PER_UNIT) as u32);
-                    Outcome::LeaseLeases { revision: engine.revision(), ids }
+            Work::Leases(query) => {
+                let call = Call::Admin(AdminRead::Leases(query.clone()));
+                if let Err(reject) = authorize(self.cx, identity, &call)? {
+                    return Ok(Slice::Done(Outcome::Refused(reject)));
                 }
-                Err(reject) => Outcome::Refused(reject),
-            },
+                let Some(list) = self.leases.list(engine, query)? else { return Ok(Slice::More) };
+                budget.spend((list.size().items / LISTED_PER_UNIT) as u32);
+                Outcome::Admin(list)
+            }
             Work::Usage(measurement) => match measurement.step(self.cx, identity, budget)? {
                 Some(outcome) => outcome,
                 None => return Ok(Slice::More),

@@ -5,7 +5,7 @@
 use api::AlarmType;
 use api::wire::HistoryPoint;
 
-use crate::call::{Call, HealthReport, Outcome, Status, Unavailable};
+use crate::call::{AdminResponse, Call, HealthReport, Outcome, Status, Unavailable};
 use crate::limits::QUOTA_DEFAULT_BYTES;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::context::Context;
@@ -39,11 +39,11 @@ pub(crate) fn status(cx: &Context, checkpoints: &Checkpoints) -> Outcome {
 pub(crate) fn alarm_list(cx: &Context, wanted: Option<AlarmType>) -> Outcome {
     let mut alarms = cx.alarms();
     alarms.retain(|(_, alarm)| wanted.is_none_or(|wanted| wanted == *alarm));
-    Outcome::AlarmList { revision: cx.revision(), alarms }
+    Outcome::Admin(AdminResponse::Alarms { revision: cx.revision(), alarms })
 }
 
 pub(crate) fn member_list(members: &Members) -> Outcome {
-    Outcome::MemberList(members.list().to_vec())
+    Outcome::Admin(AdminResponse::Members(members.list().to_vec()))
 }
 
 pub(super) fn health(cx: &Context, read_failure: Option<Unavailable>) -> Outcome {

@@ -395,13 +395,7 @@ mod tests {
             stream: 1,
         };
         let identity = Identity::Anonymous;
-        Read {
-            origin,
-            call: Call::LeaseLeases,
-            identity,
-            deadline_us: 1_000,
-            charge: Charge::default(),
-        }
+        Read { origin, call: Call::Hash, identity, deadline_us: 1_000, charge: Charge::default() }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::backup::Backup;
 use super::range_stream::Stream;
 use super::usage::Measurement;
 use super::waiting::Wait;
-use crate::call::{Call, LeaseTimeToLive, Origin, WaitCause};
+use crate::call::{Call, LeaseQuery, LeaseTimeToLive, Origin, WaitCause};
 use crate::replica::auth::access::Identity;
 use crate::replica::context::Context;
 
@@ -67,7 +67,7 @@ pub(super) enum Work {
         lease: Box<LeaseTimeToLive>,
         read: Box<LeaseKeysRead>,
     },
-    LeaseLeases,
+    Leases(LeaseQuery),
     Backup {
         backup: Box<Backup>,
     },
@@ -118,7 +118,7 @@ impl Running {
             Work::OpenTxn { .. } => size_of::<OpenTxn>(),
             Work::HashKv { .. } => size_of::<HashRead>(),
             Work::LeaseKeys { .. } => size_of::<(LeaseTimeToLive, LeaseKeysRead)>(),
-            Work::Deferred { .. } | Work::LeaseLeases | Work::Backup { .. } | Work::Usage(_) => {
+            Work::Deferred { .. } | Work::Leases(_) | Work::Backup { .. } | Work::Usage(_) => {
                 return;
             }
         };
@@ -142,7 +142,7 @@ impl Running {
             Work::Txn { read, .. } => read.restart(),
             Work::LeaseKeys { read, .. } => read.restart(),
             Work::HashKv { read, .. } => read.restart(),
-            Work::Deferred { .. } | Work::LeaseLeases => {}
+            Work::Deferred { .. } | Work::Leases(_) => {}
             Work::OpenTxn { .. } | Work::Backup { .. } | Work::Usage(_) => return,
         }
         self.charge = Charge::default();
@@ -161,7 +161,7 @@ impl Work {
             | Work::Txn { .. }
             | Work::OpenTxn { .. }
             | Work::LeaseKeys { .. }
-            | Work::LeaseLeases => None,
+            | Work::Leases(_) => None,
         }
     }
 
@@ -178,7 +178,7 @@ impl Work {
             }
             Work::Deferred { .. }
             | Work::HashKv { .. }
-            | Work::LeaseLeases
+            | Work::Leases(_)
             | Work::Usage(_)
             | Work::Backup { .. } => ResponseSize::default(),
         }
@@ -193,7 +193,7 @@ impl Work {
             Work::HashKv { read, .. } => read.scratch_size_bytes(),
             Work::Deferred { .. }
             | Work::LeaseKeys { .. }
-            | Work::LeaseLeases
+            | Work::Leases(_)
             | Work::Usage(_)
             | Work::Backup { .. } => 0,
         }
@@ -209,7 +209,7 @@ impl Work {
             Work::LeaseKeys { read, .. } => read.place(),
             Work::Backup { backup } => backup.place(),
             Work::Usage(measurement) => measurement.place(),
-            Work::Deferred { .. } | Work::LeaseLeases => 0,
+            Work::Deferred { .. } | Work::Leases(_) => 0,
         }
     }
 }

@@ -27,7 +27,10 @@ use super::range_streams::RangeStreams;
 use super::response::versions;
 use super::selection::{Bound, Choice, Selection};
 use super::watch::{Watch, WatchState};
-use crate::call::{AuthCall, Call, Claim, KeyspaceCall, MemberChange, OwnedRange, WatchCreate};
+use crate::call::{
+    AdminRead, AuthCall, Call, Claim, KeyspaceCall, LeaseQuery, MemberChange, OwnedRange,
+    WatchCreate,
+};
 use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::call_record::{Api, CallRecord};
@@ -507,7 +510,7 @@ fn call_of(
         Request::LeaseRevoke { id } => admission::lease_revoke(context, id),
         Request::LeaseKeepAlive { id } => Ok(Call::LeaseKeepAlive { id }),
         Request::LeaseTimeToLive { id, keys } => Ok(Call::LeaseTimeToLive { id, keys }),
-        Request::Leases => Ok(Call::LeaseLeases),
+        Request::Leases => Ok(Call::Admin(AdminRead::Leases(LeaseQuery::Ids))),
         Request::Status => Ok(Call::Status),
         Request::WatchCancel | Request::WatchProgress => {
             unreachable!("a message about a watch goes to the watch's own shard")
@@ -540,7 +543,7 @@ fn cluster_call(request: ClusterRequest<'_>) -> Result<Call, Status> {
     };
     Ok(Call::MemberChange(match request {
         ClusterRequest::MemberList { is_linearizable } => {
-            return Ok(Call::MemberList { serializable: !is_linearizable });
+            return Ok(Call::Admin(AdminRead::Members { serializable: !is_linearizable }));
         }
         ClusterRequest::MoveLeader { target_id } => {
             return Ok(Call::MoveLeader { target: target_id });

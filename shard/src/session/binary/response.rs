@@ -15,8 +15,8 @@ use net::etcd::method::Method;
 use super::in_flight::Kind;
 use crate::call::errors::status_of;
 use crate::call::{
-    AuthResponse, CallResponse, KeyspaceResponse, MemberChangeKind, Outcome, StandbyResponse,
-    Unavailable,
+    AdminResponse, AuthResponse, CallResponse, KeyspaceResponse, MemberChangeKind, Outcome,
+    StandbyResponse, Unavailable,
 };
 use crate::session::Context;
 
@@ -73,7 +73,7 @@ pub(super) fn send(
                 WireResponse::LeaseTimeToLive { revision, lease: &time_to_live },
             );
         }
-        Outcome::LeaseLeases { revision, ids } => {
+        Outcome::Admin(AdminResponse::LeaseIds { revision, ids }) => {
             outbox.respond(id, term, WireResponse::Leases { revision: *revision, ids });
         }
         Outcome::Status(status) if matches!(kind, Kind::Leader) => {
@@ -90,7 +90,7 @@ pub(super) fn send(
             outbox.respond(id, term, WireResponse::Status { revision, status: &status });
         }
         Outcome::Failed(why) => outbox.error(id, &status_of(*why)),
-        Outcome::MemberList(members) => {
+        Outcome::Admin(AdminResponse::Members(members)) => {
             outbox.respond(id, term, WireResponse::MemberList { members });
         }
         Outcome::MembersChanged { kind, members } => {
@@ -136,7 +136,7 @@ pub(super) fn send(
         | Outcome::Hash { .. }
         | Outcome::HashKv(Ok(_))
         | Outcome::Backup(_)
-        | Outcome::AlarmList { .. }
+        | Outcome::Admin(_)
         | Outcome::NoDowngrade
         | Outcome::Health(_) => {
             unreachable!("the binary protocol has no request with this outcome")

@@ -84,15 +84,13 @@ impl LargeResponse {
             | Outcome::ReadTxn(Err(_))
             | Outcome::LeaseKeepAlive { .. }
             | Outcome::LeaseTimeToLive(_)
-            | Outcome::LeaseLeases { .. }
             | Outcome::Status(_)
             | Outcome::Auth(_)
             | Outcome::Refused(_)
             | Outcome::Hash { .. }
             | Outcome::HashKv(_)
             | Outcome::Backup(_)
-            | Outcome::AlarmList { .. }
-            | Outcome::MemberList(_)
+            | Outcome::Admin(_)
             | Outcome::MembersChanged { .. }
             | Outcome::Done
             | Outcome::Upgraded(_)

@@ -18,8 +18,8 @@ use net::etcd::{check, encode};
 
 use super::auth::{self, AuthMethod};
 use crate::call::{
-    AuthCall, Call, InsightCall, KeyspaceCall, MemberChange, OwnedRange, StandbyCall, Unavailable,
-    WatchCreate,
+    AdminRead, AuthCall, Call, InsightCall, KeyspaceCall, LeaseQuery, MemberChange, OwnedRange,
+    StandbyCall, Unavailable, WatchCreate,
 };
 use crate::ids::ConnectionId;
 use crate::session::call_record::CallRecord;
@@ -161,10 +161,10 @@ fn decode_action(
             let request = decode::decode_lease_time_to_live(body)?;
             Call::LeaseTimeToLive { id: request.id, keys: request.keys }
         }
-        Method::LeaseLeases => Call::LeaseLeases,
+        Method::LeaseLeases => Call::Admin(AdminRead::Leases(LeaseQuery::Ids)),
         Method::MemberList => {
             let request: etcdserverpb::MemberListRequest = decode::decode_message(body)?;
-            Call::MemberList { serializable: !request.linearizable }
+            Call::Admin(AdminRead::Members { serializable: !request.linearizable })
         }
         Method::Alarm => return alarm(body, context),
         Method::Status => Call::Status,
@@ -284,7 +284,7 @@ fn watch(request: WatchRequest<'_>) -> Action {
 fn alarm(body: &[u8], context: &mut Context) -> Result<Action, Status> {
     let request: etcdserverpb::AlarmRequest = decode::decode_message(body)?;
     match AlarmRequest::try_from(&request)? {
-        AlarmRequest::Show { alarm } => Ok(Action::Call(Call::AlarmList { alarm })),
+        AlarmRequest::Show { alarm } => Ok(Action::Call(Call::Admin(AdminRead::Alarms(alarm)))),
         AlarmRequest::Change { action, member_id, alarm } => {
             admission::alarm_change(context, action, member_id, alarm).map(Action::Call)
         }

@@ -20,8 +20,8 @@ use super::stream::{Stream, finish, respond};
 use super::{auth, backup, large_response, range_stream};
 use crate::call::errors::{OK, error_status};
 use crate::call::{
-    CallResponse, InsightResponse, KeyspaceResponse, MemberChangeKind, Outcome, StandbyResponse,
-    WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
+    AdminResponse, CallResponse, InsightResponse, KeyspaceResponse, MemberChangeKind, Outcome,
+    StandbyResponse, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
 };
 use crate::limits::SHARED_EVENTS_BYTES_MIN;
 use crate::session::Context;
@@ -100,7 +100,7 @@ pub(crate) fn encode(
             let header = responder.at(lease.revision);
             encode::encode_lease_time_to_live(out, &header, &time_to_live, keys);
         }
-        Outcome::LeaseLeases { revision, ids } => {
+        Outcome::Admin(AdminResponse::LeaseIds { revision, ids }) => {
             encode::encode_lease_leases(out, &responder.at(*revision), ids.iter().copied());
         }
         Outcome::Status(status) => encode_status(out, responder, status, context),
@@ -115,13 +115,13 @@ pub(crate) fn encode(
             hash.compact_revision,
             hash.hash_revision,
         ),
-        Outcome::AlarmList { revision, alarms } => {
+        Outcome::Admin(AdminResponse::Alarms { revision, alarms }) => {
             let alarms = alarms
                 .iter()
                 .map(|(member_id, alarm)| AlarmMember { member_id: *member_id, alarm: *alarm });
             encode::encode_alarms(out, &responder.at(*revision), alarms);
         }
-        Outcome::MemberList(members) => {
+        Outcome::Admin(AdminResponse::Members(members)) => {
             let message = etcdserverpb::MemberListResponse {
                 header: Some(responder.at(0).into()),
                 members: proto_members(members),

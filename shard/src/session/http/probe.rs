@@ -11,7 +11,9 @@ use api::status::KEYSPACE_NOT_FOUND;
 use api::{AlarmType, Member};
 
 use crate::call::errors::status_of;
-use crate::call::{Call, CallResponse, Claim, HealthReport, Outcome, Status, Unavailable};
+use crate::call::{
+    AdminRead, AdminResponse, Call, CallResponse, Claim, HealthReport, Outcome, Status, Unavailable,
+};
 use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
 use crate::session::Context;
@@ -176,7 +178,7 @@ impl Probe {
                 return Ok(Route::OWN);
             }
             Probe::Vars => as_member(Call::Status),
-            Probe::Members => as_member(Call::MemberList { serializable: true }),
+            Probe::Members => as_member(Call::Admin(AdminRead::Members { serializable: true })),
             Probe::Health { .. } | Probe::Checks(_) => {
                 let serializable = !self.needs_linearizable_read();
                 Call::Health { serializable, skip_read_on: self.alarms_that_count() }
@@ -199,7 +201,9 @@ impl Probe {
         context: &mut Context,
     ) -> HttpResponse {
         match (self, &response.outcome) {
-            (Probe::Members, Outcome::MemberList(members)) => members_response(members),
+            (Probe::Members, Outcome::Admin(AdminResponse::Members(members))) => {
+                members_response(members)
+            }
             (_, Outcome::Failed(why)) => failed_response(*why),
             (Probe::Vars, Outcome::Status(status)) => {
                 vars_response(context.config.member_id, response.raft_term, status)

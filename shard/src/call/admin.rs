@@ -1,0 +1,81 @@
+//! The *administrative reads*, which list what a replica keeps in memory, and their responses. The
+//! matches over [`Call`](super::Call) treat them alike, except for permissions and limits.
+
+use api::{AlarmType, Member, ResponseSize};
+
+use super::size::{text_bytes, texts_bytes};
+
+/// An administrative read.
+#[derive(Clone, Debug)]
+pub enum AdminRead {
+    /// List the active alarms of one type, or of all types.
+    Alarms(Option<AlarmType>),
+    /// List the members.
+    Members {
+        /// Whether a local, possibly stale list is acceptable.
+        serializable: bool,
+    },
+    /// List leases.
+    Leases(LeaseQuery),
+}
+
+/// Which leases to list, and how.
+#[derive(Clone, Debug)]
+pub enum LeaseQuery {
+    /// The IDs of all, earliest deadline first.
+    Ids,
+}
+
+/// The response to an [`AdminRead`].
+#[derive(Debug)]
+#[allow(missing_docs)]
+pub enum AdminResponse {
+    /// Each alarm with the ID of its member.
+    Alarms {
+        revision: i64,
+        alarms: Vec<(u64, AlarmType)>,
+    },
+    Members(Vec<Member>),
+    LeaseIds {
+        revision: i64,
+        ids: Vec<i64>,
+    },
+}
+
+/// The memory charged per lease in a list of all leases.
+const LISTED_LEASE_SIZE_BYTES: usize = 12;
+
+impl AdminRead {
+    pub(super) fn is_serializable(&self) -> bool {
+        match self {
+            AdminRead::Alarms(_) => false,
+            AdminRead::Members { serializable } => *serializable,
+            AdminRead::Leases(query) => matches!(query, LeaseQuery::Ids),
+        }
+    }
+
+    /// The memory that the call owns, besides the value itself.
+    pub(super) fn heap_bytes(&self) -> usize {
+        match self {
+            AdminRead::Alarms(_) | AdminRead::Members { .. } => 0,
+            AdminRead::Leases(LeaseQuery::Ids) => 0,
+        }
+    }
+}
+
+impl AdminResponse {
+    /// The memory that the list takes.
+    #[inline(never)]
+    pub(crate) fn size(&self) -> ResponseSize {
+        let member_bytes = |Member { name, peer_urls, client_urls, binary_urls, .. }: &Member| {
+            let urls = [peer_urls, client_urls, binary_urls].map(|urls| texts_bytes(urls));
+            text_bytes(name) + urls.iter().sum::<usize>()
+        };
+        let (bytes, items) = match self {
+            AdminResponse::Alarms { alarms, .. } => (size_of_val(&alarms[..]), alarms.len()),
+            AdminResponse::Members(all) => (all.iter().map(member_bytes).sum(), all.len()),
+            AdminResponse::LeaseIds { ids, .. } => (ids.len() * LISTED_LEASE_SIZE_BYTES, ids.len()),
+        };
+        ResponseSize { bytes, items }
+    }
+}
