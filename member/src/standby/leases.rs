@@ -19,7 +19,7 @@ use crate::remote::source::{Revision, Source};
 /// The TTL of a lease that a key has, and that the source has already ended. It is an unusual one,
 /// because each poll checks the leases that have it: etcd's leader may not have applied a grant yet.
 const ENDED_TTL_S: i64 = 7;
-/// The other leases whose TTLs one poll reads again.
+/// The other leases whose TTLs one poll reads again, if each needs a call.
 const RECHECKED_PER_POLL: usize = 64;
 
 /// The TTLs in seconds, by lease ID.
@@ -45,8 +45,14 @@ impl LeasePoll {
         source: &Source,
     ) -> Result<Vec<Step<'static>>, Status> {
         let (revision, own) = (local.state().await?.revision, local.leases().await?);
-        let unsure = self.update(source.lease_ids().await?, &own);
-        let mut steps = grants(source.lease_ttls(&unsure).await?, &own);
+        let ttls = match source.all_lease_ttls().await? {
+            Some(all) => {
+                self.ids = all.iter().map(|(id, _)| *id).collect();
+                all
+            }
+            None => source.lease_ttls(&self.update(source.lease_ids().await?, &own)).await?,
+        };
+        let mut steps = grants(ttls, &own);
         steps.extend(self.ends(&own, revision));
         Ok(steps)
     }

@@ -223,6 +223,7 @@ methods! {
         StandbyStatus: "Status", Unary, OF_SOURCE, ["standby/status"];
         StandbyPromote: "Promote", Unary, OF_SOURCE, ["standby/promote"];
         StandbyHistory: "History", Unary, PLAIN, ["standby/history"];
+        StandbyLeases: "Leases", Unary, READ, ["standby/leases"];
     }
     "corestonepb.Insight" {
         Usage: "Usage", Unary, READ, ["insight/usage"];

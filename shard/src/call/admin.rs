@@ -1,7 +1,10 @@
 //! The *administrative reads*, which list what a replica keeps in memory, and their responses. The
 //! matches over [`Call`](super::Call) treat them alike, except for permissions and limits.
 
+use api::status::{Code, Status};
 use api::{AlarmType, Member, ResponseSize};
+use net::etcd::decode::decode_message;
+use net::etcd::proto::corestonepb::{LeasesRequest, LeasesResponse};
 
 use super::size::{text_bytes, texts_bytes};
 
@@ -24,6 +27,10 @@ pub enum AdminRead {
 pub enum LeaseQuery {
     /// The IDs of all, earliest deadline first.
     Ids,
+    /// A page of IDs and TTLs: the one after this ID, or the first.
+    Page(Option<i64>),
+    /// The TTLs of those of these that exist.
+    Among(Box<[i64]>),
 }
 
 /// The response to an [`AdminRead`].
@@ -40,6 +47,7 @@ pub enum AdminResponse {
         revision: i64,
         ids: Vec<i64>,
     },
+    LeaseTtls(LeasesResponse),
 }
 
 /// The memory charged per lease in a list of all leases.
@@ -58,7 +66,33 @@ impl AdminRead {
     pub(super) fn heap_bytes(&self) -> usize {
         match self {
             AdminRead::Alarms(_) | AdminRead::Members { .. } => 0,
-            AdminRead::Leases(LeaseQuery::Ids) => 0,
+            AdminRead::Leases(LeaseQuery::Ids | LeaseQuery::Page(_)) => 0,
+            AdminRead::Leases(LeaseQuery::Among(ids)) => size_of_val(&**ids),
+        }
+    }
+}
+
+impl LeaseQuery {
+    /// The leases in a page.
+    pub const PAGE_SIZE: usize = 16_384;
+    /// The leases that one call may name.
+    pub const IDS_MAX: usize = 1_024;
+
+    /// Decodes a [`LeasesRequest`].
+    pub(crate) fn decode(body: &[u8]) -> Result<LeaseQuery, Status> {
+        const TOO_MANY: Status = Status::fixed(
+            Code::InvalidArgument,
+            "corestone: the request names too many leases; ask for at most 1024 at a time",
+        );
+        // A number takes 1 to 11 bytes here, and 8 once it is decoded.
+        if 11 * (LeaseQuery::IDS_MAX + 1) < body.len() {
+            return Err(TOO_MANY);
+        }
+        let LeasesRequest { after_id, ids } = decode_message(body)?;
+        match ids.len() {
+            0 => Ok(LeaseQuery::Page(Some(after_id).filter(|id| *id != 0))),
+            1..=LeaseQuery::IDS_MAX => Ok(LeaseQuery::Among(ids.into())),
+            _ => Err(TOO_MANY),
         }
     }
 }
@@ -75,6 +109,7 @@ impl AdminResponse {
             AdminResponse::Alarms { alarms, .. } => (size_of_val(&alarms[..]), alarms.len()),
             AdminResponse::Members(all) => (all.iter().map(member_bytes).sum(), all.len()),
             AdminResponse::LeaseIds { ids, .. } => (ids.len() * LISTED_LEASE_SIZE_BYTES, ids.len()),
+            AdminResponse::LeaseTtls(it) => (size_of_val(&it.leases[..]), it.leases.len()),
         };
         ResponseSize { bytes, items }
     }

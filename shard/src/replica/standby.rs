@@ -129,12 +129,12 @@ pub(super) fn serve(cx: &mut Context, leases: &Leases, origin: Origin, call: Sta
             Some(state(cx))
         }
         StandbyCall::LeasesAmong(ids) => {
-            let ttl = |id| Some((id, leases.clock.remaining_s(id, cx.step.now_us())?.1));
-            let ttls = ids.into_iter().filter_map(ttl);
+            let ttls = leases.clock.ttls_among(&ids);
             (!leases.is_loading()).then(|| StandbyResponse::Leases(ttls.collect()))
         }
         StandbyCall::Leases => {
-            (!leases.is_loading()).then(|| StandbyResponse::Leases(leases.clock.ttls()))
+            let ttls = leases.clock.ttls_after(None);
+            (!leases.is_loading()).then(|| StandbyResponse::Leases(ttls.collect()))
         }
         StandbyCall::Keys(from) => list_keys(cx, from),
     };

@@ -13,11 +13,12 @@
 
 mod changes;
 mod history;
+mod leases;
 mod operator;
 
 use std::io::Write;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api::status::{
@@ -28,13 +29,11 @@ pub use changes::{Change, Changes, ChangesError, Revision};
 use corestone_client::Credentials;
 use engine::command::standby::AuthVersion;
 pub use engine::history_ids::Verdict;
-use futures_util::{StreamExt, TryStreamExt, stream};
 pub use history::History;
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::{StandbyStatusRequest, StandbyStatusResponse};
 use net::etcd::proto::etcdserverpb::{
-    AuthStatusRequest, AuthStatusResponse, LeaseLeasesRequest, LeaseLeasesResponse,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, SnapshotRequest,
+    AuthStatusRequest, AuthStatusResponse, RangeRequest, RangeResponse, SnapshotRequest,
     SnapshotResponse, StatusRequest, StatusResponse,
 };
 pub use operator::Operator;
@@ -52,8 +51,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const REFUSAL_DELAY: Duration = Duration::from_millis(100);
 /// The wait for each piece of a snapshot. corestone reads its whole store before it sends the first.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(1_800);
-/// The leases whose TTLs are requested at the same time.
-const LEASE_CALLS_MAX: usize = 256;
 /// More than pings and small responses amount to in one wait.
 const TRANSFER_BYTES_MIN: usize = 8 << 10;
 
@@ -82,6 +79,8 @@ pub struct Source {
     received_bytes: Arc<AtomicUsize>,
     /// Counts the repeated logins, so that the calls that fail together make only one.
     logins: Arc<Mutex<u64>>,
+    /// Whether the member lists TTLs in pages, once a call has shown that.
+    has_lease_pages: Arc<OnceLock<bool>>,
     operator: Option<Operator>,
     credentials: Option<Credentials>,
 }
@@ -148,6 +147,7 @@ impl SourceAddress {
             endpoint: endpoint.clone(),
             received_bytes: connection.received_bytes(),
             logins: Arc::default(),
+            has_lease_pages: Arc::default(),
             connection: Arc::new(Mutex::new(connection)),
             credentials: self.credentials.clone(),
             operator: self.operator.clone(),
@@ -236,31 +236,6 @@ impl Source {
             })?;
         }
         Ok(())
-    }
-
-    /// The IDs of the leases that this member knows, in ascending order.
-    pub async fn lease_ids(&self) -> Result<Vec<i64>, Status> {
-        let list: LeaseLeasesResponse =
-            self.call(Method::LeaseLeases, LeaseLeasesRequest {}).await?;
-        let mut ids: Vec<_> = list.leases.iter().map(|lease| lease.id).collect();
-        ids.sort_unstable();
-        Ok(ids)
-    }
-
-    /// Returns each lease's ID with the TTL in seconds that it was granted, in ascending order. Leases
-    /// that do not exist any more are left out.
-    pub async fn lease_ttls(&self, ids: &[i64]) -> Result<Vec<(i64, i64)>, Status> {
-        let leases = self.lease_times(ids).await?.into_iter().filter(|it| 0 < it.granted_ttl);
-        let mut ttls: Vec<_> = leases.map(|lease| (lease.id, lease.granted_ttl)).collect();
-        ttls.sort_unstable();
-        Ok(ttls)
-    }
-
-    /// The remaining and the granted TTL of each lease, in any order.
-    pub async fn lease_times(&self, ids: &[i64]) -> Result<Vec<LeaseTimeToLiveResponse>, Status> {
-        let call =
-            |id| self.call(Method::LeaseTimeToLive, LeaseTimeToLiveRequest { id, keys: false });
-        stream::iter(ids.to_vec()).map(call).buffer_unordered(LEASE_CALLS_MAX).try_collect().await
     }
 
     /// The version of the users and roles, or `None` for etcd 3.4, which does not report it. Only a

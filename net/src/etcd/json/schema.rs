@@ -524,6 +524,18 @@ pub(super) static CORESTONEPB_HISTORYSPAN: Message = Message { fields: &[
     Field { number: 1, name: "id", json_name: "id", kind: Kind::Uint64, is_repeated: false, union: None },
     Field { number: 2, name: "after_revision", json_name: "afterRevision", kind: Kind::Int64, is_repeated: false, union: None },
 ] };
+pub(super) static CORESTONEPB_LEASESREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "after_id", json_name: "afterId", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 2, name: "ids", json_name: "ids", kind: Kind::Int64, is_repeated: true, union: None },
+] };
+pub(super) static CORESTONEPB_LEASESRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "leases", json_name: "leases", kind: Kind::Message(&CORESTONEPB_GRANTEDLEASE), is_repeated: true, union: None },
+    Field { number: 2, name: "more", json_name: "more", kind: Kind::Bool, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_GRANTEDLEASE: Message = Message { fields: &[
+    Field { number: 1, name: "id", json_name: "id", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 2, name: "ttl_s", json_name: "ttlS", kind: Kind::Int64, is_repeated: false, union: None },
+] };
 pub(super) static CORESTONEPB_USAGEREQUEST: Message = Message { fields: &[
     Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, is_repeated: false, union: None },
     Field { number: 2, name: "depth", json_name: "depth", kind: Kind::Uint32, is_repeated: false, union: None },
@@ -743,8 +755,13 @@ pub(super) static CORESTONEPB_KEYSPACESTATUSRESPONSE: Message = Message { fields
     Field { number: 2, name: "is_auth_enabled", json_name: "isAuthEnabled", kind: Kind::Bool, is_repeated: false, union: None },
     Field { number: 3, name: "root_password", json_name: "rootPassword", kind: Kind::Enum(&CORESTONEPB_KEYSPACESTATUSRESPONSE_ROOTPASSWORD), is_repeated: false, union: None },
     Field { number: 4, name: "policy", json_name: "policy", kind: Kind::Message(&CORESTONEPB_POLICYSTATUS), is_repeated: false, union: None },
+    Field { number: 5, name: "core", json_name: "core", kind: Kind::Message(&CORESTONEPB_CORESTATUS), is_repeated: false, union: None },
 ] };
 pub(super) static CORESTONEPB_KEYSPACESTATUSRESPONSE_ROOTPASSWORD: Enum = Enum { values: &[(0, "NONE"), (1, "OWN"), (2, "INHERITED"), (3, "COPIED"), ] };
+pub(super) static CORESTONEPB_CORESTATUS: Message = Message { fields: &[
+    Field { number: 1, name: "number", json_name: "number", kind: Kind::Uint32, is_repeated: false, union: None },
+    Field { number: 2, name: "busy_percent", json_name: "busyPercent", kind: Kind::Uint32, is_repeated: false, union: None },
+] };
 pub(super) static CORESTONEPB_RESETROOTREQUEST: Message = Message { fields: &[
     Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_repeated: false, union: None },
     Field { number: 2, name: "shard", json_name: "shard", kind: Kind::Uint32, is_repeated: false, union: None },
@@ -888,6 +905,7 @@ pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/corestonepb.Standby/Status", request: &CORESTONEPB_STANDBYSTATUSREQUEST, response: &CORESTONEPB_STANDBYSTATUSRESPONSE },
     MethodMessages { path: "/corestonepb.Standby/Promote", request: &CORESTONEPB_PROMOTEREQUEST, response: &CORESTONEPB_PROMOTERESPONSE },
     MethodMessages { path: "/corestonepb.Standby/History", request: &CORESTONEPB_HISTORYREQUEST, response: &CORESTONEPB_HISTORYRESPONSE },
+    MethodMessages { path: "/corestonepb.Standby/Leases", request: &CORESTONEPB_LEASESREQUEST, response: &CORESTONEPB_LEASESRESPONSE },
     MethodMessages { path: "/corestonepb.Insight/Usage", request: &CORESTONEPB_USAGEREQUEST, response: &CORESTONEPB_USAGERESPONSE },
     MethodMessages { path: "/corestonepb.Insight/Top", request: &CORESTONEPB_TOPREQUEST, response: &CORESTONEPB_TOPRESPONSE },
     MethodMessages { path: "/corestonepb.Insight/Overview", request: &CORESTONEPB_OVERVIEWREQUEST, response: &CORESTONEPB_OVERVIEWRESPONSE },

@@ -73,6 +73,27 @@ pub struct HistorySpan {
     pub after_revision: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeasesRequest {
+    #[prost(int64, tag = "1")]
+    pub after_id: i64,
+    #[prost(int64, repeated, tag = "2")]
+    pub ids: ::prost::alloc::vec::Vec<i64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LeasesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub leases: ::prost::alloc::vec::Vec<GrantedLease>,
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GrantedLease {
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+    #[prost(int64, tag = "2")]
+    pub ttl_s: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UsageRequest {
     #[prost(bytes = "bytes", tag = "1")]
     pub prefix: ::prost::bytes::Bytes,
@@ -687,6 +708,8 @@ pub struct KeyspaceStatusResponse {
     pub root_password: i32,
     #[prost(message, optional, tag = "4")]
     pub policy: ::core::option::Option<PolicyStatus>,
+    #[prost(message, optional, tag = "5")]
+    pub core: ::core::option::Option<CoreStatus>,
 }
 /// Nested message and enum types in `KeyspaceStatusResponse`.
 pub mod keyspace_status_response {
@@ -732,6 +755,13 @@ pub mod keyspace_status_response {
             }
         }
     }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CoreStatus {
+    #[prost(uint32, tag = "1")]
+    pub number: u32,
+    #[prost(uint32, tag = "2")]
+    pub busy_percent: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ResetRootRequest {

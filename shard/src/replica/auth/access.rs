@@ -132,7 +132,7 @@ pub(crate) fn authorize(
         Call::LeaseKeepAlive { .. } if is_stranger(cx, identity) => Err(Reject::PermissionDenied),
         Call::LeaseKeepAlive { id } => check_lease(Access::Write, *id)?,
         Call::LeaseTimeToLive { id, keys: true } => check_lease(Access::Read, *id)?,
-        Call::Admin(AdminRead::Leases(LeaseQuery::Ids)) if auth.check_root(caller).is_err() => {
+        Call::Admin(AdminRead::Leases(LeaseQuery::Ids | LeaseQuery::Page(_))) if auth.check_root(caller).is_err() => {
             match auth.check_authenticated(caller) {
                 Ok(()) => pager.without_blocking(|| authorize_all_leases(engine, caller))?,
                 refused => refused,

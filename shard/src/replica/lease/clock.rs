@@ -12,6 +12,7 @@
 //! Source: docs/format/cluster-version.md.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use api::tree_entry_bytes;
 
@@ -131,9 +132,15 @@ impl LeaseClock {
         Some(((remaining_us / 1_000_000) as i64, lease.ttl_s))
     }
 
-    /// The ID and granted TTL of each lease, in ascending order.
-    pub fn ttls(&self) -> Vec<(i64, i64)> {
-        self.leases.iter().map(|(id, lease)| (*id, lease.ttl_s)).collect()
+    /// The ID and granted TTL of each lease after this ID, or of all, in ascending order.
+    pub fn ttls_after(&self, id: Option<i64>) -> impl Iterator<Item = (i64, i64)> {
+        let start = id.map_or(Bound::Unbounded, Bound::Excluded);
+        self.leases.range((start, Bound::Unbounded)).map(|(id, lease)| (*id, lease.ttl_s))
+    }
+
+    /// The ID and granted TTL of those of these leases that exist.
+    pub fn ttls_among(&self, ids: &[i64]) -> impl Iterator<Item = (i64, i64)> {
+        ids.iter().filter_map(|id| Some((*id, self.leases.get(id)?.ttl_s)))
     }
 
     /// The lease IDs, earliest deadline first.

@@ -20,6 +20,7 @@ use clock::LeaseClock;
 use engine::engine::Engine;
 use engine::lease::{Lease, LeaseScan};
 use engine::page::map::PageError;
+use net::etcd::proto::corestonepb::{GrantedLease, LeasesResponse};
 use renewals::LeaseLog;
 
 use super::auth::access::authorize;
@@ -134,11 +135,21 @@ impl Leases {
         if let Some(load) = &self.load {
             return load.waiting.map_or(Ok(None), |(error, _)| Err(error));
         }
+        let granted = |(id, ttl_s)| GrantedLease { id, ttl_s };
         Ok(Some(match query {
             LeaseQuery::Ids => AdminResponse::LeaseIds {
                 revision: engine.revision(),
                 ids: self.clock.ids_by_deadline(),
             },
+            LeaseQuery::Page(after) => {
+                let mut rest = self.clock.ttls_after(*after);
+                let leases = rest.by_ref().take(LeaseQuery::PAGE_SIZE).map(granted).collect();
+                AdminResponse::LeaseTtls(LeasesResponse { leases, more: rest.next().is_some() })
+            }
+            LeaseQuery::Among(ids) => {
+                let leases = self.clock.ttls_among(ids).map(granted).collect();
+                AdminResponse::LeaseTtls(LeasesResponse { leases, more: false })
+            }
         }))
     }
 

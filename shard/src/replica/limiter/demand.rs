@@ -64,13 +64,15 @@ pub(super) fn of(call: &Call, is_root: impl Fn() -> bool) -> Demand<'_> {
         Call::Range(_)
         | Call::ReadTxn { .. }
         | Call::LeaseTimeToLive { keys: true, .. }
-        | Call::Admin(AdminRead::Leases(LeaseQuery::Ids))
+        | Call::Admin(AdminRead::Leases(LeaseQuery::Ids | LeaseQuery::Page(_)))
         | Call::Hash
         | Call::HashKv { .. }
         | Call::Backup => Demand::Read,
         Call::WatchCreate(_) => Demand::Watch,
         // A promoted standby keeps a lease alive for as long as this shows it alive.
         Call::LeaseTimeToLive { keys: false, .. } => Demand::Free,
+        // A copy asks for the TTL of each new key, and the write was counted.
+        Call::Admin(AdminRead::Leases(LeaseQuery::Among(_))) => Demand::Free,
         Call::LeaseKeepAlive { .. } | Call::Defragment | Call::MoveLeader { .. } => Demand::Free,
         Call::Status
         | Call::Health { .. }

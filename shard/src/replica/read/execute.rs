@@ -25,7 +25,7 @@ use super::queue::{Read, ReadQueue};
 use super::range_stream;
 use super::work::{Running, Work};
 use crate::call::{
-    AdminRead, Call, HashKv, LeaseTimeToLive, Origin, Outcome, Unavailable, WaitCause,
+    AdminRead, Call, HashKv, LeaseQuery, LeaseTimeToLive, Origin, Outcome, Unavailable, WaitCause,
 };
 use crate::limits::{STEP_GATHERED_BYTES_MAX, TURN_WORK_UNITS};
 use crate::memory::Pool;
@@ -410,7 +410,10 @@ impl Executor<'_> {
                     return Ok(Slice::Done(Outcome::Refused(reject)));
                 }
                 let Some(list) = self.leases.list(engine, query)? else { return Ok(Slice::More) };
-                budget.spend((list.size().items / LISTED_PER_UNIT) as u32);
+                budget.spend(match query {
+                    LeaseQuery::Ids | LeaseQuery::Page(_) => list.size().items / LISTED_PER_UNIT,
+                    LeaseQuery::Among(ids) => ids.len(),
+                } as u32);
                 Outcome::Admin(list)
             }
             Work::Usage(measurement) => match measurement.step(self.cx, identity, budget)? {

@@ -244,6 +244,7 @@ fn decode_action(
             Call::Standby(Box::new(StandbyCall::Status(decode::decode_message(body)?)))
         }
         Method::StandbyHistory => Call::Standby(Box::new(StandbyCall::History)),
+        Method::StandbyLeases => Call::Admin(AdminRead::Leases(LeaseQuery::decode(body)?)),
         Method::StandbyPromote => {
             Call::Standby(Box::new(StandbyCall::Promote(decode::decode_message(body)?)))
         }

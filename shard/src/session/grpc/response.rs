@@ -103,6 +103,7 @@ pub(crate) fn encode(
         Outcome::Admin(AdminResponse::LeaseIds { revision, ids }) => {
             encode::encode_lease_leases(out, &responder.at(*revision), ids.iter().copied());
         }
+        Outcome::Admin(AdminResponse::LeaseTtls(list)) => encode::encode_message(out, list),
         Outcome::Status(status) => encode_status(out, responder, status, context),
         Outcome::Auth(response) => auth::encode(out, responder, response),
         Outcome::Hash { revision, hash } => {

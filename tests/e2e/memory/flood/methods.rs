@@ -95,6 +95,7 @@ pub fn requests(method: Method) -> (&'static str, Value) {
         Method::StandbyStatus => ("standby/status", json!([{}])),
         Method::StandbyPromote => ("standby/promote", json!([{"wait_ms": 60_000}])),
         Method::StandbyHistory => ("standby/history", json!([{}])),
+        Method::StandbyLeases => ("standby/leases", json!([{}, {"ids": vec![1; 1_024]}])),
         Method::Usage => ("insight/usage", json!([{"prefix": "*"}])),
         Method::Top => ("insight/top", json!([{"prefix": "*"}])),
         Method::Overview => ("insight/overview", json!([{}])),

@@ -17,6 +17,7 @@ use crate::archive::segment::{Lease, Mark, Revision};
 const SETTLE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The batches of requests that are in flight while revisions arrive.
 const LOOKUPS_MAX: usize = 4;
+/// The leases in a batch, if each needs a call.
 const LOOKUP_SIZE_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -71,7 +72,8 @@ impl Leases {
             self.found.extend(found.unwrap_or_default());
         }
         while !self.wanted.is_empty() && self.lookups.len() < LOOKUPS_MAX {
-            let ids = self.wanted.split_off(self.wanted.len().saturating_sub(LOOKUP_SIZE_MAX));
+            let count = LOOKUP_SIZE_MAX.max(self.source.ttls_per_call());
+            let ids = self.wanted.split_off(self.wanted.len().saturating_sub(count));
             let source = self.source.clone();
             self.lookups.spawn(async move { source.lease_ttls(&ids).await.unwrap_or_default() });
         }

@@ -54,14 +54,14 @@ impl Observer {
         let ((sender, queue), hurry) = (mpsc::channel(QUEUED_MAX), Arc::new(Notify::new()));
         let (mut task, hurried) = (JoinSet::new(), Arc::clone(&hurry));
         task.spawn(async move {
-            let (mut ticks, mut leases) = (interval(period), LeaseTable::default());
+            let (mut ticks, mut leases) = (interval(period), LeasePoll::default());
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            for poll in 0.. {
+            loop {
                 tokio::select! {
                     _ = ticks.tick() => {}
                     () = hurried.notified() => {}
                 }
-                if sender.send(observe(&source, &mut leases, poll).await).await.is_err() {
+                if sender.send(observe(&source, &mut leases).await).await.is_err() {
                     return;
                 }
             }
@@ -80,14 +80,10 @@ impl Observer {
     }
 }
 
-async fn observe(
-    source: &Source,
-    leases: &mut LeaseTable,
-    poll: usize,
-) -> Result<Observation, Status> {
+async fn observe(source: &Source, leases: &mut LeasePoll) -> Result<Observation, Status> {
     let started_at_us = uptime_us();
     let (listed, auth) = tokio::join!(
-        timeout(DETAILS_TIMEOUT, update_leases(source, leases, poll)),
+        timeout(DETAILS_TIMEOUT, leases.update(source)),
         timeout(DETAILS_TIMEOUT, source.auth_version())
     );
     let asked_at_us = uptime_us();
@@ -96,13 +92,35 @@ async fn observe(
         asked_at_us,
         received_at_us: uptime_us(),
         revision,
-        leases: matches!(listed, Ok(Ok(()))).then(|| Arc::clone(leases)),
+        leases: matches!(listed, Ok(Ok(()))).then(|| Arc::clone(&leases.table)),
         auth: auth.ok().and_then(Result::ok).flatten().map(|auth| (auth, started_at_us)),
     })
 }
 
+#[derive(Debug, Default)]
+struct LeasePoll {
+    table: LeaseTable,
+    count: usize,
+    /// The last poll ran out of time or failed.
+    is_unfinished: bool,
+}
+
+impl LeasePoll {
+    /// Each page takes a round trip. If the time was too short for all, the next poll lists only the IDs.
+    async fn update(&mut self, source: &Source) -> Result<(), Status> {
+        let is_slow = std::mem::replace(&mut self.is_unfinished, true);
+        match if is_slow { None } else { source.all_lease_ttls().await? } {
+            Some(all) if all.iter().map(|(id, ttl_s)| (id, ttl_s)).eq(&*self.table) => {}
+            Some(all) => self.table = Arc::new(all.into_iter().collect()),
+            None => update_from_ids(source, &mut self.table, self.count).await?,
+        }
+        (self.count, self.is_unfinished) = (self.count + 1, false);
+        Ok(())
+    }
+}
+
 /// If it is cancelled, the next call goes on where it stopped.
-async fn update_leases(
+async fn update_from_ids(
     source: &Source,
     leases: &mut LeaseTable,
     poll: usize,
@@ -121,7 +139,7 @@ async fn update_leases(
     let leases = Arc::make_mut(leases);
     leases.retain(|id, _| ids.binary_search(id).is_ok());
     ids.retain(|id| *id != 0 && !leases.contains_key(id));
-    for ids in ids.chunks(TTLS_PER_STEP) {
+    for ids in ids.chunks(TTLS_PER_STEP.max(source.ttls_per_call())) {
         leases.extend(source.lease_ttls(ids).await?);
     }
     Ok(())
