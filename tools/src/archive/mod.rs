@@ -15,6 +15,7 @@ mod error;
 #[doc(hidden)]
 pub mod fuzz;
 mod group;
+mod leases;
 mod moment;
 mod periods;
 mod rebuild;
@@ -134,6 +135,7 @@ async fn show(arguments: &SurveyArguments, depth: Depth<'_>) -> Result<ExitCode,
     let survey =
         survey::survey(&store, arguments.keyspace.as_ref(), arguments.timeline, depth).await?;
     let _ = report::print(&survey, arguments.write_out, &mut io::stdout());
+    let _ = report::warn(&survey, &mut io::stderr());
     let is_intact = survey.timelines().all(|timeline| timeline.defects.is_empty());
     Ok(ExitCode::from(u8::from(!is_intact)))
 }

@@ -7,14 +7,14 @@
 //! - A restore to a time has no write that was made after that time, and lacks none that was made
 //!   more than [`UNCERTAINTY_US_MAX`] before it. If the archive cannot promise that, it refuses.
 
-use std::collections::{BTreeMap, HashMap};
 use std::pin::pin;
 
 use futures_util::TryStreamExt;
 use member::base::progress;
 
 use super::error::{ArchiveError, defect_of};
-use super::segment::{Base, Header, Lease, Mark, Record, Revision};
+use super::leases::Leases;
+use super::segment::{Base, Header, Record, Revision};
 use super::series::{SEGMENT_UNRELATED, Series, Span};
 use super::{periods, time};
 
@@ -193,9 +193,8 @@ impl Moment {
         mut visit: impl FnMut(&Revision) -> Result<(), ArchiveError>,
     ) -> Result<Replayed, ArchiveError> {
         let Base { replay_from, revision, .. } = self.base;
-        let leases = leases.iter().copied().collect();
-        let mut state =
-            Replayed { revision, leases, other_ttls: HashMap::new(), has_newer_users: false };
+        let leases = Leases::of_base(revision, leases);
+        let mut state = Replayed { revision, leases, has_newer_users: false };
         let bar = progress::percent("Reading the segments", self.sequence + 1 - replay_from);
         let mut segments = pin!(series.segments(replay_from..=self.sequence));
         let mut previous: Option<Header> = None;
@@ -203,6 +202,7 @@ impl Moment {
         while self.target != Target::Revision(state.revision)
             && let Some(segment) = segments.try_next().await?
         {
+            state.leases.begin(&segment);
             let header = segment.header;
             let is_linked = match &previous {
                 Some(previous) => header.follows(previous),
@@ -210,11 +210,6 @@ impl Moment {
             };
             if !is_linked {
                 return Err(series.defect(header.sequence, SEGMENT_UNRELATED).into());
-            }
-            for record in &segment.records {
-                if let Record::LeaseTtl(Lease { id, ttl_s }) = record {
-                    state.other_ttls.insert(*id, *ttl_s);
-                }
             }
             let end_us = match self.target {
                 Target::Time { time_us, .. } if self.timed_from <= header.sequence => time_us,
@@ -247,15 +242,12 @@ impl Moment {
                     }
                     (Record::Mark(mark), _) => {
                         mark_us = mark_us.max(mark.time_us);
-                        // What came before the base's revision is older than the base.
-                        if revision <= position {
-                            state.apply(mark);
-                        }
                         state.has_newer_users |=
                             mark.has_newer_users && self.base.sequence < header.sequence;
                     }
                     (Record::LeaseTtl(_), _) => {}
                 }
+                state.leases.add(record);
             }
             previous = Some(header);
             bar.inc(1);
@@ -268,22 +260,9 @@ impl Moment {
 #[derive(Debug)]
 pub(super) struct Replayed {
     pub revision: i64,
-    /// The leases that were last seen, with their TTLs.
-    pub leases: BTreeMap<i64, i64>,
-    /// The TTLs of further leases, which keys may have.
-    pub other_ttls: HashMap<i64, i64>,
+    pub leases: Leases,
     /// Whether users or roles changed between the base and the moment.
     pub has_newer_users: bool,
-}
-
-impl Replayed {
-    fn apply(&mut self, mark: &Mark) {
-        if mark.has_all_leases {
-            self.other_ttls.extend(std::mem::take(&mut self.leases));
-        }
-        self.other_ttls.extend(mark.ended.iter().filter_map(|id| self.leases.remove_entry(id)));
-        self.leases.extend(mark.granted.iter().map(|lease| (lease.id, lease.ttl_s)));
-    }
 }
 
 fn place(revision: i64, time_us: i64) -> String {

@@ -5,7 +5,7 @@
 //! each live key, and no values.
 //!
 //! Invariants:
-//! - The same moment gives the same bytes.
+//! - The same moment gives the same bytes, unless the TTLs of some leases are unknown.
 //! - Every lease that a key has is in the file.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -16,6 +16,7 @@ use api::KeyValue;
 use aws_lc_rs::digest::{SHA256, digest};
 use engine::mvcc::version::Position;
 use member::base::progress;
+use member::base::safe_text::Quoted;
 use member::restore::file::BackupFile;
 use member::restore::{SnapshotError, versions};
 use net::etcd::backup::record::{self, RevisionKey};
@@ -23,14 +24,17 @@ use net::etcd::backup::{Checksum, Plan, Writer, users};
 use prost::Message;
 
 use super::error::{ArchiveError, in_thread};
-use super::moment::{Moment, Replayed};
+use super::leases::{ENDED_TTL_S, Ttl};
+use super::moment::Moment;
 use super::segment::{Change, Revision};
 use super::series::Series;
 use super::store::Scratch;
 use super::time;
 
-/// The TTL of a lease that had ended before the backup could ask for its TTL.
-const UNKNOWN_TTL_S: i64 = 60;
+/// The default for a TTL that is unknown. A key that stays too long can still be deleted.
+pub(super) const UNKNOWN_TTL_S: i64 = 365 * 86_400;
+/// The keys with unknown TTLs that a message names.
+const NAMED_KEYS_MAX: usize = 3;
 /// How much of the file is passed on at a time.
 const PIECE_SIZE_BYTES: usize = 1 << 20;
 
@@ -48,7 +52,8 @@ pub(super) struct Rebuilt {
     /// The positions of the versions that are live, in order.
     live: Vec<Position>,
     /// By their IDs' bits, which is the order in the file.
-    leases: BTreeMap<u64, i64>,
+    leases: BTreeMap<u64, Ttl>,
+    pub unknown_ttl_s: i64,
     /// Whether the file has the deletions of its revision.
     keeps_deletions: bool,
     /// How and why the result differs from the cluster at that moment.
@@ -105,13 +110,24 @@ impl Rebuilt {
         let file = BufWriter::new(scratch.file()?);
         let mut changes = ChangesWriter { file, size_bytes: 0, whole_bytes: 0 };
         let keep = |part: &Revision| changes.add(part).map_err(Scratch::failed);
-        let state = moment.replay(series, &contents.leases, keep).await?;
+        let mut state = moment.replay(series, &contents.leases, keep).await?;
         let changes = in_thread(move || changes.finish()).await.map_err(Scratch::failed)?;
         let versions = Versions { base, changes };
         let (found, versions) = in_thread(move || (versions.find_live(), versions)).await;
         let (live, used_leases) =
             found.map_err(|error| series.unusable_base(&moment.base, error))?;
+        state.leases.look_ahead(&used_leases, series, scratch).await?;
+        let ids = state.leases.listed().chain(&used_leases);
+        let leases: BTreeMap<_, _> =
+            ids.map(|id| (id.cast_unsigned(), state.leases.ttl_of(*id))).collect();
         let mut warnings = Vec::new();
+        let ended = leases.values().filter(|ttl| **ttl == Ttl::Ended).count();
+        if 0 < ended {
+            warnings.push(format!(
+                "leases that ended before the backup could read their TTLs get {ENDED_TTL_S} s; \
+                 there are {ended}"
+            ));
+        }
         if state.has_newer_users {
             warnings.push(format!(
                 "users or roles changed shortly before this moment; those of {} are restored",
@@ -123,7 +139,8 @@ impl Rebuilt {
             revision: state.revision,
             term: contents.term.max(1),
             live,
-            leases: leases_of(&state, &used_leases, &mut warnings),
+            leases,
+            unknown_ttl_s: UNKNOWN_TTL_S,
             keeps_deletions: !contents.may_lack_deletions || contents.revision < state.revision,
             warnings,
         })
@@ -141,6 +158,26 @@ impl Rebuilt {
             }
             Ok(())
         })
+    }
+
+    /// Describes the keys whose TTLs are unknown, if there are any.
+    pub(super) fn keys_without_ttl(&self) -> Result<Option<String>, SnapshotError> {
+        if !self.leases.values().any(|ttl| *ttl == Ttl::Unknown) {
+            return Ok(None);
+        }
+        let (mut count, mut names) = (0, Vec::new());
+        self.for_each_key(|kv| {
+            if self.leases.get(&kv.lease.cast_unsigned()) == Some(&Ttl::Unknown) {
+                names.extend((count < NAMED_KEYS_MAX).then(|| Quoted(kv.key).to_string()));
+                count += 1;
+            }
+        })?;
+        names.extend((NAMED_KEYS_MAX < count).then(|| "...".to_owned()));
+        Ok(Some(format!(
+            "{count} {} ({})",
+            if count == 1 { "key" } else { "keys" },
+            names.join(", ")
+        )))
     }
 
     pub(super) fn write(&self, sink: Sink<'_>) -> Result<(), SnapshotError> {
@@ -198,8 +235,13 @@ impl Rebuilt {
         writer: &mut Writer,
         bytes: &mut Vec<u8>,
     ) -> Result<(), SnapshotError> {
-        for (id, ttl_s) in &self.leases {
-            let (key, value) = record::encode_lease(id.cast_signed(), *ttl_s);
+        for (id, ttl) in &self.leases {
+            let ttl_s = match *ttl {
+                Ttl::Seconds(ttl_s) => ttl_s,
+                Ttl::Ended => ENDED_TTL_S,
+                Ttl::Unknown => self.unknown_ttl_s,
+            };
+            let (key, value) = record::encode_lease(id.cast_signed(), ttl_s);
             writer.put(&key, &value, bytes);
         }
         writer.end_bucket(record::LEASES, bytes);
@@ -282,26 +324,4 @@ fn read_change(changes: &mut impl BufRead) -> io::Result<Option<Change>> {
     let mut change = Vec::new();
     changes.take(u32::from_le_bytes(size_bytes).into()).read_to_end(&mut change)?;
     Change::decode(bytes::Bytes::from(change)).map(Some).map_err(io::Error::other)
-}
-
-/// The leases that were last seen, and those that keys have besides.
-fn leases_of(
-    state: &Replayed,
-    used: &BTreeSet<i64>,
-    warnings: &mut Vec<String>,
-) -> BTreeMap<u64, i64> {
-    let mut unknown = 0;
-    let mut ttl_of = |id: &i64| {
-        let ttl_s = state.leases.get(id).or_else(|| state.other_ttls.get(id));
-        unknown += usize::from(ttl_s.is_none());
-        (id.cast_unsigned(), ttl_s.copied().unwrap_or(UNKNOWN_TTL_S))
-    };
-    let leases = state.leases.keys().chain(used).map(&mut ttl_of).collect();
-    if 0 < unknown {
-        warnings.push(format!(
-            "leases that ended before the backup could read their TTLs get {UNKNOWN_TTL_S} s; \
-             there are {unknown}"
-        ));
-    }
-    leases
 }

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
+use super::leases::Gap;
 use super::survey::{GroupSurvey, Range, Survey, TimelineSurvey};
 use super::time;
 use crate::common::size::human_size;
@@ -29,6 +30,22 @@ pub(super) fn print(survey: &Survey, format: Format, out: &mut impl Write) -> io
         let bases: usize = survey.timelines().map(|it| it.bases.len()).sum();
         let segments: usize = survey.timelines().map(|it| it.segments).sum();
         writeln!(out, "bases: {bases}, segments: {segments}, problems: {problems}")?;
+    }
+    Ok(())
+}
+
+/// Prints what makes a restore inexact, although no file is defective.
+pub(super) fn warn(survey: &Survey, out: &mut impl Write) -> io::Result<()> {
+    for GroupSurvey { group, timelines, .. } in &survey.groups {
+        for TimelineSurvey { name, unknown_ttls, .. } in timelines {
+            let Some(Gap { leases, from_revision }) = unknown_ttls else { continue };
+            writeln!(
+                out,
+                "Warning: keyspace {group}, timeline {name}: from revision {from_revision} on, the \
+                 archive lacks the TTLs of leases ({leases} in all); let the backup catch up, or \
+                 restore with --unknown-ttl"
+            )?;
+        }
     }
     Ok(())
 }
@@ -82,8 +99,8 @@ fn print_timeline(survey: &TimelineSurvey, indent: &str, out: &mut impl Write) -
     survey.defects.iter().try_for_each(|defect| writeln!(out, "{indent}problem: {defect}"))
 }
 
-/// The ranges, the uncovered revisions, the bases and the problems.
-fn lists_of(survey: &TimelineSurvey) -> [Vec<Value>; 4] {
+/// The ranges, the uncovered revisions, the bases, the problems and the unknown TTLs.
+fn lists_of(survey: &TimelineSurvey) -> [Vec<Value>; 5] {
     let ranges = survey.ranges.iter().map(|Range { revisions: (first, last), times_us }| {
         json!({
             "from_revision": (first <= last).then_some(first),
@@ -104,18 +121,20 @@ fn lists_of(survey: &TimelineSurvey) -> [Vec<Value>; 4] {
         })
     });
     let problems = survey.defects.iter().map(|it| json!({ "path": it.path, "reason": it.reason }));
-    [ranges.collect(), uncovered.collect(), bases.collect(), problems.collect()]
+    let gap = |it: &Gap| json!({ "leases": it.leases, "from_revision": it.from_revision });
+    let gaps = survey.unknown_ttls.iter().map(gap);
+    [ranges.collect(), uncovered.collect(), bases.collect(), problems.collect(), gaps.collect()]
 }
 
 fn json_of(survey: &GroupSurvey) -> Value {
-    let mut lists: [Vec<Value>; 4] = Default::default();
+    let mut lists: [Vec<Value>; 5] = Default::default();
     for timeline in &survey.timelines {
         for (list, mut items) in lists.iter_mut().zip(lists_of(timeline)) {
             items.iter_mut().for_each(|item| item["timeline"] = timeline.name.to_string().into());
             list.extend(items);
         }
     }
-    let [ranges, uncovered, bases, problems] = lists;
+    let [ranges, uncovered, bases, problems, unknown_ttls] = lists;
     let doubtful = survey.doubtful.iter().map(|period| {
         json!({
             "from_time": time::show(period.from_us),
@@ -133,6 +152,7 @@ fn json_of(survey: &GroupSurvey) -> Value {
         "bases": bases,
         "segments": survey.timelines.iter().map(|it| it.segments).sum::<usize>(),
         "problems": problems,
+        "unknown_ttls": unknown_ttls,
         "timelines": survey.timelines.iter().map(|it| it.name.to_string()).collect::<Value>(),
         "doubtful_times": doubtful.collect::<Value>(),
     })

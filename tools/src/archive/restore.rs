@@ -1,13 +1,15 @@
 //! `corestone backup restore`: rebuilds the chosen moment as a backup file, and either
 //! saves that file or restores a member from it as `corestone snapshot restore` does.
 //!
-//! Invariant: the members of one cluster are never restored from a target that moves as the archive
+//! Invariant: the members of one cluster are never restored to a state that may change as the archive
 //! grows, because their stores must be identical.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
+use engine::limits::LEASE_TTL_S_MAX;
+use member::config::duration;
 use member::restore::SnapshotError;
 use member::restore::file::BackupFile;
 use tokio::runtime::Runtime;
@@ -16,7 +18,7 @@ use super::choice::{Choice, Request};
 use super::error::{ArchiveError, failed};
 use super::group::{Group, Selector};
 use super::moment::Target;
-use super::rebuild::Rebuilt;
+use super::rebuild::{Rebuilt, UNKNOWN_TTL_S};
 use super::series::parse_timeline;
 use super::store::{Scratch, Store};
 use super::time;
@@ -56,6 +58,9 @@ pub(super) struct RestoreArguments {
     /// Start from this base, if a file that the moment's own needs is missing or corrupt
     #[arg(long, value_name = "NUMBER")]
     base: Option<u64>,
+    /// The TTL of the leases for which the archive has none, in seconds or such as 24h [default: a year]
+    #[arg(long, value_name = "TTL", value_parser = parse_ttl)]
+    unknown_ttl: Option<i64>,
     /// Write a backup file instead of a data directory; for a sharded keyspace, a directory.
     /// `corestone ctl keyspace restore` takes either
     #[arg(long, value_name = "PATH", conflicts_with = "MemberArguments")]
@@ -94,10 +99,11 @@ pub(super) fn restore(
         runtime.block_on(name_others(&store, &groups))?;
     }
     let rebuild = |group: &Group| {
-        let rebuilt = runtime.block_on(async {
+        let mut rebuilt = runtime.block_on(async {
             let (series, moment) = request.moment_in(&store, group, timeline).await?;
             Rebuilt::read(&series, &moment, scratch).await
         })?;
+        settle_unknown_ttls(arguments, &mut rebuilt)?;
         for warning in &rebuilt.warnings {
             // The restore goes on even if this cannot be written.
             let _ = writeln!(io::stderr(), "Warning: keyspace {group}: {warning}");
@@ -132,6 +138,32 @@ pub(super) fn restore(
             Ok(format!("saved the {shards} shards of keyspace {keyspace} in {}", path.display()))
         }
     }
+}
+
+fn parse_ttl(text: &str) -> Result<i64, String> {
+    let in_units = || Some(duration::parse_us(text)?.div_ceil(1_000_000).cast_signed());
+    let ttl_s = text.parse().ok().or_else(in_units).filter(|it| (1..=LEASE_TTL_S_MAX).contains(it));
+    ttl_s.ok_or_else(|| format!("give 1 to {LEASE_TTL_S_MAX} seconds, or a duration such as 24h"))
+}
+
+fn settle_unknown_ttls(
+    arguments: &RestoreArguments,
+    rebuilt: &mut Rebuilt,
+) -> Result<(), ArchiveError> {
+    let Some(keys) = rebuilt.keys_without_ttl()? else { return Ok(()) };
+    if arguments.member.has_other_members() {
+        return Err(ArchiveError::Refused(format!(
+            "the archive lacks the TTL of {keys}, and may gain it before the other members are \
+             restored; write one file with --output, and restore all members from that"
+        )));
+    }
+    let ttl_s = arguments.unknown_ttl.unwrap_or(UNKNOWN_TTL_S);
+    rebuilt.unknown_ttl_s = ttl_s;
+    rebuilt.warnings.push(format!(
+        "the archive lacks the TTL of {keys}, which is set to {ttl_s} s; choose another with \
+         --unknown-ttl or, if the backup still runs, restore again once it has caught up"
+    ));
+    Ok(())
 }
 
 /// Names the archive's keyspaces that a restore of `groups` leaves out.

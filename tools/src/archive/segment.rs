@@ -35,7 +35,7 @@ pub(super) struct Header {
     pub group: String,
     #[prost(uint64, tag = "3")]
     pub sequence: u64,
-    /// A random number by which a process recognises its own segment.
+    /// A random number by which a process recognises its own segment. It changes with each connection.
     #[prost(fixed64, tag = "4")]
     pub writer: u64,
     /// The first segment of this *chain*, a run of segments with consecutive revisions.

@@ -11,8 +11,9 @@ use member::restore::versions;
 
 use super::error::{ArchiveError, Defect, defect_of};
 use super::group::{Group, Selector};
+use super::leases::{Gap, Leases};
 use super::periods::{self, Period};
-use super::segment::{Base, Doubt, Header};
+use super::segment::{Base, Doubt, Header, Segment};
 use super::series::{SEGMENT_UNRELATED, Series, Span, no_timeline};
 use super::store::{Scratch, Store};
 
@@ -50,6 +51,8 @@ pub(super) struct TimelineSurvey {
     pub bases: Vec<(Base, String)>,
     pub segments: usize,
     pub defects: Vec<Defect>,
+    /// Only the contents show this.
+    pub unknown_ttls: Option<Gap>,
 }
 
 /// Consecutive revisions, and the times of the first and the last moment. The ends are included.
@@ -127,12 +130,22 @@ async fn survey_timeline(
 ) -> Result<TimelineSurvey, ArchiveError> {
     series.sequences.retain(|sequence| series.scope.contains(sequence));
     let (mut defects, mut bad_bases) = (series.defects.clone(), Vec::new());
-    if let Depth::Contents(_) = depth {
-        check_segments(&series, &mut defects).await?;
-    }
+    // A base settles the leases of all revisions up to its own, so only the last one matters.
+    let mut leases = None;
     for Span { base, .. } in &series.spans {
-        bad_bases.extend(defect_of(check_base(&series, base, depth).await)?.err());
+        match defect_of(check_base(&series, base, depth).await)? {
+            Ok(of_base) => leases = of_base.map(|it| (base.replay_from, it)),
+            Err(defect) => bad_bases.push(defect),
+        }
     }
+    if let Depth::Contents(_) = depth {
+        let visit = |segment: &Segment| match &mut leases {
+            Some((first, leases)) if *first <= segment.header.sequence => leases.add_all(segment),
+            _ => {}
+        };
+        check_segments(&series, &mut defects, visit).await?;
+    }
+    let unknown_ttls = leases.and_then(|(_, leases)| leases.gap());
     if !defects.is_empty() || !bad_bases.is_empty() {
         // Files that expired while they were examined are not missing.
         let first = Series::open(store, &series.group).await?.retained_from();
@@ -149,10 +162,14 @@ async fn survey_timeline(
     defects.extend(bad_bases);
     let bases = series.spans.iter().map(|span| (span.base.clone(), series.base_path(&span.base)));
     let (bases, segments) = (bases.collect(), series.sequences.len());
-    Ok(TimelineSurvey { name: series.timeline(), ranges, bases, segments, defects })
+    Ok(TimelineSurvey { name: series.timeline(), ranges, bases, segments, defects, unknown_ttls })
 }
 
-async fn check_segments(series: &Series, defects: &mut Vec<Defect>) -> Result<(), ArchiveError> {
+async fn check_segments(
+    series: &Series,
+    defects: &mut Vec<Defect>,
+    mut visit: impl FnMut(&Segment),
+) -> Result<(), ArchiveError> {
     let bar = progress::percent("Verifying the segments", series.sequences.len() as u64);
     let mut segments = pin!(series.segments(series.sequences.iter().copied()));
     let mut previous: Option<Header> = None;
@@ -161,6 +178,7 @@ async fn check_segments(series: &Series, defects: &mut Vec<Defect>) -> Result<()
         match defect_of(segment)? {
             Err(defect) => defects.push(defect),
             Ok(segment) => {
+                visit(&segment);
                 let header = segment.header;
                 let is_next = |previous: &Header| previous.sequence + 1 == header.sequence;
                 let is_linked = previous.filter(is_next).is_none_or(|it| header.follows(&it));
@@ -174,12 +192,20 @@ async fn check_segments(series: &Series, defects: &mut Vec<Defect>) -> Result<()
     Ok(())
 }
 
-async fn check_base(series: &Series, base: &Base, depth: Depth<'_>) -> Result<(), ArchiveError> {
-    let Depth::Contents(scratch) = depth else { return series.find_base(base).await };
+/// Returns the base's leases, if its contents are read.
+async fn check_base(
+    series: &Series,
+    base: &Base,
+    depth: Depth<'_>,
+) -> Result<Option<Leases>, ArchiveError> {
+    let Depth::Contents(scratch) = depth else {
+        return series.find_base(base).await.map(|()| None);
+    };
     let (backup, contents) = series.fetch_base(base, scratch).await?;
     let bar = progress::percent("Verifying a base", contents.versions_count);
     let checked = versions::for_each(&backup, &bar, |_, _, _| Ok(()));
-    checked.map_err(|error| series.unusable_base(base, error))
+    checked.map_err(|error| series.unusable_base(base, error))?;
+    Ok(Some(Leases::of_base(base.revision, &contents.leases)))
 }
 
 /// Cuts each span at its first defective segment, and joins the spans that continue each other.

@@ -150,6 +150,8 @@ impl Appender {
         self.header.identity = history.identity();
         self.header.history_id = history.id_at(self.header.last_revision);
         self.partial_digest = None;
+        // A reader can then rely on the first list of leases.
+        self.header.writer = self.header.writer.wrapping_add(1);
     }
 
     /// Begins an era if the clock's setting has changed. It costs no request while the clocks agree.

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a slow or failed request delays a segment by at most [`SETTLE_TIMEOUT`].
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +19,8 @@ const SETTLE_TIMEOUT: Duration = Duration::from_millis(500);
 const LOOKUPS_MAX: usize = 4;
 /// The leases in a batch, if each needs a call.
 const LOOKUP_SIZE_MAX: usize = 64;
+/// Beyond these, a restore learns of a lease's end from any later mark that names a lease.
+const MISSING_MAX: usize = 65_536;
 
 #[derive(Debug)]
 pub(super) struct Leases {
@@ -31,12 +33,14 @@ pub(super) struct Leases {
     wanted: Vec<i64>,
     lookups: JoinSet<Vec<(i64, i64)>>,
     found: Vec<(i64, i64)>,
+    /// The leases of keys whose TTLs the series lacks, each with the uptime at which its key arrived.
+    missing: HashMap<i64, i64>,
 }
 
 impl Leases {
     pub(super) fn new(source: Source) -> Leases {
-        let (seen, wanted, lookups, found) = Default::default();
-        Leases { source, recorded: None, seen, wanted, lookups, found }
+        let (seen, wanted, lookups, found, missing) = Default::default();
+        Leases { source, recorded: None, seen, wanted, lookups, found, missing }
     }
 
     /// Makes the next mark list all leases. A new base may have some that no observation saw.
@@ -44,8 +48,9 @@ impl Leases {
         self.recorded = None;
     }
 
-    /// Adds the difference between the recorded leases and `table` to `mark`.
-    pub(super) fn record(&mut self, table: LeaseTable, mark: &mut Mark) {
+    /// Adds the difference between the recorded leases and `table` to `mark`. A lease that began and
+    /// ended between two polls is named too, because a mark without changes looks like a failed poll.
+    pub(super) fn record(&mut self, table: LeaseTable, asked_at_us: i64, mark: &mut Mark) {
         let old = self.recorded.replace(Arc::clone(&table));
         mark.has_all_leases = old.is_none();
         let old = old.unwrap_or_default();
@@ -54,14 +59,20 @@ impl Leases {
             mark.granted = granted.map(|(id, ttl_s)| Lease { id: *id, ttl_s: *ttl_s }).collect();
             mark.ended = old.keys().filter(|id| !table.contains_key(id)).copied().collect();
         }
+        self.missing.retain(|id, _| !table.contains_key(id));
+        let ended = self.missing.extract_if(|_, arrived_at_us| *arrived_at_us < asked_at_us);
+        mark.ended.extend(ended.map(|(id, _)| id));
     }
 
     /// Notes the leases of a revision's keys that are not recorded.
-    pub(super) fn note(&mut self, revision: &Revision) {
+    pub(super) fn note(&mut self, revision: &Revision, arrived_at_us: i64) {
         for id in revision.changes.iter().map(|change| change.kv.lease).filter(|id| *id != 0) {
             let is_recorded = self.recorded.as_ref().is_some_and(|table| table.contains_key(&id));
             if !is_recorded && self.seen.insert(id) {
                 self.wanted.push(id);
+                if self.missing.len() < MISSING_MAX {
+                    self.missing.insert(id, arrived_at_us);
+                }
             }
         }
     }
@@ -88,10 +99,13 @@ impl Leases {
                 self.request();
             }
         };
-        // A lease that is still alive is in a later mark anyway.
+        // A lease that is still alive is in a later mark, where a restore finds it.
         let _ = timeout(SETTLE_TIMEOUT, finish).await;
         self.seen.clear();
         self.wanted.clear();
+        for (id, _) in &self.found {
+            self.missing.remove(id);
+        }
         let found = self.found.drain(..).filter(|(id, _)| *id != 0);
         found.map(|(id, ttl_s)| Lease { id, ttl_s }).collect()
     }

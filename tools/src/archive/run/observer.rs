@@ -36,7 +36,8 @@ pub(super) struct Observation {
     /// This revision was written before this time.
     pub received_at_us: i64,
     pub revision: i64,
-    pub leases: Option<LeaseTable>,
+    /// With a time before they were requested.
+    pub leases: Option<(LeaseTable, i64)>,
     /// With a time before it was requested.
     pub auth: Option<(AuthVersion, i64)>,
 }
@@ -92,7 +93,7 @@ async fn observe(source: &Source, leases: &mut LeasePoll) -> Result<Observation,
         asked_at_us,
         received_at_us: uptime_us(),
         revision,
-        leases: matches!(listed, Ok(Ok(()))).then(|| Arc::clone(&leases.table)),
+        leases: matches!(listed, Ok(Ok(()))).then(|| (Arc::clone(&leases.table), started_at_us)),
         auth: auth.ok().and_then(Result::ok).flatten().map(|auth| (auth, started_at_us)),
     })
 }

@@ -171,7 +171,7 @@ impl<'a> Session<'a> {
             // An observation that waits for this revision may have known of it earlier.
             let observed_at_us = self.pending.front().map_or(i64::MAX, |it| it.received_at_us);
             let (history_id, revision) = (revision.history_id, Revision::from(revision));
-            self.leases.note(&revision);
+            self.leases.note(&revision, received_at_us);
             self.series.add_revision(revision, history_id, received_at_us.min(observed_at_us));
             if self.series.is_full() {
                 self.flush().await?;
@@ -189,8 +189,8 @@ impl<'a> Session<'a> {
                 return self.pending.push_front(observation);
             }
             let mut mark = Mark::default();
-            if let Some(table) = observation.leases {
-                self.leases.record(table, &mut mark);
+            if let Some((table, asked_at_us)) = observation.leases {
+                self.leases.record(table, asked_at_us, &mut mark);
             }
             if let Some((base, (auth, time_us))) =
                 self.series.header().base.as_ref().zip(observation.auth)
