@@ -32,7 +32,7 @@ use crate::start::bootstrap;
 use crate::start::shard_config::shard_config;
 
 /// What `--bump-revision` adds to the term: more elections than a cluster has after a backup.
-const TERM_BUMP: u64 = 1_000_000;
+pub const TERM_BUMP: u64 = 1_000_000;
 /// A higher term is from a corrupt file, and could overflow.
 const TERM_MAX: u64 = 1 << 62;
 

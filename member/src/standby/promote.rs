@@ -185,7 +185,8 @@ async fn force(cx: &Context, bump: i64) -> Result<PromoteResponse, Status> {
     if !standby.is_complete(revision) {
         return Err(Status::failed_precondition(format!(
             "the standby has only a part of what follows revision {revision}; save that revision \
-             with `corestone ctl snapshot save`, and restore it with --bump-revision"
+             with `corestone ctl snapshot save`, and restore it with --bump-revision=1000000000 \
+             --mark-compacted"
         )));
     }
     writer.write(&Step::Promote { bump }).await.map_err(|error| {

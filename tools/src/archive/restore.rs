@@ -22,6 +22,7 @@ use super::rebuild::{Rebuilt, UNKNOWN_TTL_S};
 use super::series::parse_timeline;
 use super::store::{Scratch, Store};
 use super::time;
+use crate::common::bump::{BUMP_FLAGS, Bump, BumpArguments};
 use crate::common::part_file::PartFile;
 use crate::common::shards::PartDirectory;
 use crate::snapshot::{self, MemberArguments};
@@ -67,6 +68,8 @@ pub(super) struct RestoreArguments {
     output: Option<PathBuf>,
     #[command(flatten)]
     member: MemberArguments,
+    #[command(flatten)]
+    bump: BumpArguments,
 }
 
 /// Runs the command, and returns the line that describes the result.
@@ -85,6 +88,7 @@ pub(super) fn restore(
              --to-revision or --to-time, or restore all from one file that --output has written",
         );
     }
+    let bump = arguments.bump.check().map_err(refusal)?;
     let store = Store::open(&arguments.from)?;
     let &RestoreArguments { ref keyspace, keyspace_id, timeline, base, .. } = arguments;
     let request = Request { keyspace, keyspace_id, timeline, target, base };
@@ -116,28 +120,31 @@ pub(super) fn restore(
                 let opened = rebuild(group).and_then(|rebuilt| as_backup(&rebuilt, scratch));
                 opened.map_err(|error| SnapshotError::Usage(error.with_remedy()))
             };
-            snapshot::restore_member(&arguments.member, open)
-                .map_err(|error| ArchiveError::Refused(error.with_remedy()))
+            snapshot::restore_member(&arguments.member, bump, open).map_err(refusal)
         }
         ([group], Some(path)) => {
-            let revision = save(path, || rebuild(group))?;
+            let revision = save(path, bump, || rebuild(group))?;
             Ok(format!("saved keyspace {group} at revision {revision} in {}", path.display()))
         }
-        (_, None) => refused(
+        (_, None) => refused(&format!(
             "a sharded keyspace cannot be a member's data directory; give --output a directory, and \
-             load that with `corestone ctl keyspace restore`",
-        ),
+             load that with `corestone ctl keyspace restore {BUMP_FLAGS}`"
+        )),
         (groups, Some(path)) => {
             let unwritable = |error| failed(format_args!("cannot write {}", path.display()), error);
             let directory = PartDirectory::create(path).map_err(unwritable)?;
             for group in groups {
-                save(&directory.file_of(group.shard), || rebuild(group))?;
+                save(&directory.file_of(group.shard), bump, || rebuild(group))?;
             }
             let Group { keyspace, shards, .. } = &groups[0];
             directory.commit(keyspace, *shards).map_err(unwritable)?;
             Ok(format!("saved the {shards} shards of keyspace {keyspace} in {}", path.display()))
         }
     }
+}
+
+fn refusal(error: SnapshotError) -> ArchiveError {
+    ArchiveError::Refused(error.with_remedy())
 }
 
 fn parse_ttl(text: &str) -> Result<i64, String> {
@@ -177,7 +184,8 @@ async fn name_others(store: &Store, groups: &[Group]) -> Result<(), ArchiveError
         let _ = writeln!(
             io::stderr(),
             "Note: this restores keyspace {restored} alone, and leaves out {}; run it for each \
-             with --keyspace and --output, and load the result with `corestone ctl keyspace restore`",
+             with --keyspace and --output, and load the result with `corestone ctl keyspace restore \
+             {BUMP_FLAGS}`",
             others.join(", ")
         );
     }
@@ -187,6 +195,7 @@ async fn name_others(store: &Store, groups: &[Group]) -> Result<(), ArchiveError
 /// Writes a new backup file, and returns its revision.
 fn save(
     path: &Path,
+    bump: Bump,
     rebuild: impl FnOnce() -> Result<Rebuilt, ArchiveError>,
 ) -> Result<i64, ArchiveError> {
     let unwritable = |error: io::Error| SnapshotError::File(path.into(), error.to_string());
@@ -197,7 +206,8 @@ fn save(
     // Find out before the long part whether the file can be written, and leave nothing behind if that
     // part is interrupted.
     drop(PartFile::create(path).map_err(unwritable)?);
-    let rebuilt = rebuild()?;
+    let mut rebuilt = rebuild()?;
+    rebuilt.raise_to(bump.raise(rebuilt.revision).map_err(refusal)?);
     let mut file = PartFile::create(path).map_err(unwritable)?;
     rebuilt.write(&mut |bytes| file.write_all(bytes).map_err(unwritable))?;
     file.commit().map_err(unwritable)?;

@@ -21,6 +21,7 @@ use member::restore::contents::{Contents, REVISION_MAX};
 use member::restore::file::BackupFile;
 use member::restore::{SnapshotError, versions};
 
+use super::bump::Bump;
 use super::directions::{Kind, misplaced};
 use super::shards;
 
@@ -41,6 +42,7 @@ struct Part {
     file: BackupFile,
     contents: Contents,
     shards: Range<u16>,
+    bump: Bump,
 }
 
 /// An encoded batch for one shard.
@@ -55,13 +57,13 @@ pub(crate) struct ShardBatch {
 impl KeyspaceBackup {
     /// Opens a backup file, which is to be split among `shards`, or the directory of a sharded
     /// backup. For a directory, `shards` must be 1 or its number of shards.
-    pub(crate) fn open(path: &Path, shards: u16) -> Result<KeyspaceBackup, String> {
-        KeyspaceBackup::read(path, shards).map_err(|error| {
+    pub(crate) fn open(path: &Path, shards: u16, bump: Bump) -> Result<KeyspaceBackup, String> {
+        KeyspaceBackup::read(path, shards, bump).map_err(|error| {
             misplaced(path, &[Kind::File, Kind::Shards]).unwrap_or_else(|| error.with_remedy())
         })
     }
 
-    fn read(path: &Path, shards: u16) -> Result<KeyspaceBackup, SnapshotError> {
+    fn read(path: &Path, shards: u16, bump: Bump) -> Result<KeyspaceBackup, SnapshotError> {
         let files = match path.is_dir() {
             true => {
                 let files = shards::open(path, shards)?.into_iter().zip(0..);
@@ -76,8 +78,8 @@ impl KeyspaceBackup {
         }
         let mut backup = KeyspaceBackup { parts: Vec::new(), shards: count, warnings: Vec::new() };
         for (file, shards) in files {
-            let part = Part { contents: Contents::read(&file)?, file, shards };
-            part.contents.revisions(part.contents.revision, &mut backup.warnings);
+            let part = Part { contents: Contents::read(&file)?, file, shards, bump };
+            part.contents.revisions(bump.raise(part.contents.revision)?, &mut backup.warnings);
             part.for_each_record(count, "Checking", &mut backup.warnings, &mut |_, _| Ok(()))?;
             part.finish()?;
             backup.parts.push(part);
@@ -194,7 +196,8 @@ impl Part {
 
     fn finish(&self) -> Result<Record<'_>, SnapshotError> {
         let Part { file, contents, .. } = self;
-        let (revision, compact_revision) = contents.revisions(contents.revision, &mut Vec::new());
+        let (revision, compact_revision) =
+            contents.revisions(self.bump.raise(contents.revision)?, &mut Vec::new());
         if REVISION_MAX < revision {
             return Err(file.refuse("its revision is out of range"));
         }

@@ -1,6 +1,7 @@
 //! What several commands share: flags, output, exit codes and backup files.
 
 pub(crate) mod batches;
+pub(crate) mod bump;
 pub(crate) mod directions;
 pub(crate) mod failure;
 pub(crate) mod part_file;

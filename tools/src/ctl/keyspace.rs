@@ -22,6 +22,7 @@ use super::policy::PolicyArguments;
 use super::printer::Format::{Json, Simple, Table};
 use super::printer::{Output, Printer};
 use super::{capacity, json, keyspace_status, restore, root};
+use crate::common::bump::BumpArguments;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 use crate::common::root_password::RootArguments;
 use crate::common::size::human_size;
@@ -46,6 +47,8 @@ pub(super) enum KeyspaceCommand {
         /// A backup of corestone or etcd, or the directory of a sharded keyspace's backup
         #[arg(value_name = "FILE|DIR")]
         source: PathBuf,
+        #[command(flatten)]
+        bump: BumpArguments,
         #[command(flatten)]
         settings: Settings,
     },
@@ -231,11 +234,11 @@ pub(super) async fn run(command: KeyspaceCommand, ctl: &Invocation) -> Result<()
             let created = settings.create(&name, settings.options()?, root, &options).await;
             printer.show_at(created.map_err(|(failure, _)| failure)?, &(name, "created"), None)
         }
-        KeyspaceCommand::Restore { name, source, settings } => {
+        KeyspaceCommand::Restore { name, source, bump, settings } => {
             let (options, printer) = start(ctl, CHANGE).await?;
             settings.limits.warn_of_absurd_quota();
             capacity::check(&name, settings.shards, &options).await?;
-            let header = restore::run(&name, &source, &settings, &options).await?;
+            let header = restore::run(&name, &source, bump, &settings, &options).await?;
             printer.show_at(header, &(name, "restored"), None)
         }
         KeyspaceCommand::List => {

@@ -25,7 +25,8 @@ use super::connection::{connect, with_keyspace};
 use super::keyspace::Settings;
 use super::options::CtlOptions;
 use crate::common::batches::{KeyspaceBackup, ShardBatch};
-use crate::common::failure::{EXIT_ERROR, Failure};
+use crate::common::bump::BumpArguments;
+use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 use crate::common::root_password::INHERITED;
 use crate::common::signals::StopSignals;
 
@@ -40,11 +41,13 @@ const QUEUED_BATCHES_MAX: usize = 2;
 pub(super) async fn run(
     name: &str,
     source: &Path,
+    bump: BumpArguments,
     settings: &Settings,
     options: &CtlOptions,
 ) -> Result<ResponseHeader, Failure> {
     let shape = settings.options()?;
-    let mut backup = KeyspaceBackup::open(source, shape.shards).map_err(failure)?;
+    let bump = bump.check().map_err(|error| Failure::new(EXIT_BAD_ARGUMENTS, error.to_string()))?;
+    let mut backup = KeyspaceBackup::open(source, shape.shards, bump).map_err(failure)?;
     for warning in backup.warnings() {
         writeln!(io::stderr(), "Warning: {warning}")?;
     }

@@ -26,12 +26,13 @@ use std::process::ExitCode;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use member::base::secrets::redact;
 use member::config::{self, Invocation, Settings};
-use member::restore::contents::{Contents, REVISION_MAX};
+use member::restore::contents::Contents;
 use member::restore::destination::Destination;
 use member::restore::file::BackupFile;
 use member::restore::{SnapshotError, build};
 use net::etcd::backup::Checksum;
 
+use crate::common::bump::{BUMP_FLAGS, Bump, BumpArguments};
 use crate::common::directions::{self, BACKUP_COMMANDS, Kind};
 use crate::common::root_password::{INHERITED, RootArguments};
 use crate::inspect::InspectError;
@@ -72,6 +73,8 @@ struct RestoreArguments {
     skip_hash_check: bool,
     #[command(flatten)]
     member: MemberArguments,
+    #[command(flatten)]
+    bump: BumpArguments,
 }
 
 // The flags that describe a restored member. `corestone backup restore` has them too.
@@ -99,13 +102,6 @@ pub(crate) struct MemberArguments {
     /// Further keyspaces that the member will run with, as NAME=URL,...; they start empty
     #[arg(long)]
     listen_keyspace_urls: Option<String>,
-    /// Raise the revision by this much, and the term by a million, so that neither goes back for
-    /// clients of the old cluster; requires --mark-compacted
-    #[arg(long, default_value_t = 0)]
-    bump_revision: u64,
-    /// Compact at the raised revision, so that watchers must list again; requires --bump-revision
-    #[arg(long)]
-    mark_compacted: bool,
     /// Give root the password in this file, and turn authentication on; use the same for all members
     #[arg(long, value_name = "FILE")]
     root_password_file: Option<PathBuf>,
@@ -163,7 +159,7 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
     let open = || BackupFile::open(&arguments.file, arguments.skip_hash_check);
-    restore_member(&arguments.member, open)
+    restore_member(&arguments.member, arguments.bump.check()?, open)
 }
 
 impl MemberArguments {
@@ -178,25 +174,17 @@ impl MemberArguments {
 /// once the flags and the directories have been checked.
 pub(crate) fn restore_member(
     arguments: &MemberArguments,
+    bump: Bump,
     open: impl FnOnce() -> Result<BackupFile, SnapshotError>,
 ) -> Result<String, SnapshotError> {
-    if (0 < arguments.bump_revision) != arguments.mark_compacted {
-        let reason =
-            "--mark-compacted and --bump-revision must be used together; give both or neither";
-        return Err(SnapshotError::Usage(reason.to_owned()));
-    }
     let settings = settings_of(arguments)?;
     let destination = Destination::check(&settings)?;
     let backup = open()?;
     let mut contents = Contents::read(&backup)?;
     replace_root(arguments, &mut contents).map_err(SnapshotError::Usage)?;
-    let bump = i64::try_from(arguments.bump_revision)
-        .ok()
-        .and_then(|bump| contents.revision.checked_add(bump))
-        .filter(|revision| *revision <= REVISION_MAX)
-        .ok_or_else(|| SnapshotError::Usage("--bump-revision is too large; lower it".to_owned()))?;
+    let raised = bump.raise(contents.revision)?;
     let destination = destination.prepare(&settings)?;
-    let fill = |store: &mut _| build::fill(store, &backup, &contents, bump);
+    let fill = |store: &mut _| build::fill(store, &backup, &contents, raised);
     let built = build::build_member(&settings, &destination, fill);
     let build::Restored { revision, warnings, .. } = built
         .and_then(|restored| destination.finish().map(|()| restored))
@@ -204,7 +192,8 @@ pub(crate) fn restore_member(
     let empty = settings.keyspaces.iter().map(|keyspace| {
         format!(
             "keyspace {0} starts empty and without authentication. To fill it from a backup, \
-             restore and start without its name, and run `corestone ctl keyspace restore {0} FILE`",
+             restore and start without its name, and run `corestone ctl keyspace restore {0} FILE \
+             {BUMP_FLAGS}`",
             keyspace.name
         )
     });

@@ -9,6 +9,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::common::bump::BUMP_FLAGS;
 use serde::Serialize;
 
 use super::choice::{Choice, Row};
@@ -78,7 +79,7 @@ pub(super) fn plan(choice: &Choice<'_>) -> Vec<Step> {
                     added to the command. Start the member there, without the old --wal-dir. Give \
                     it --listen-keyspace-urls only after the last step";
         let (file, data) = (format!("{SAVED}/default.db"), format!("{}.new", choice.base.data_dir));
-        let restore = "corestone snapshot restore --bump-revision=1000000000 --mark-compacted";
+        let restore = &format!("corestone snapshot restore {BUMP_FLAGS}");
         let restore = command(restore, &[&file, "--name", base, "--data-dir", &data]);
         add(Action::Rebuild, base, text, vec![restore]);
     } else {
@@ -134,7 +135,7 @@ impl Commands {
                 self.restore.push(command("corestone ctl keyspace drop --yes", &[keyspace]));
             }
             let restore = command("corestone ctl keyspace restore", &[keyspace, &backup]);
-            self.restore.push([restore, flags.clone()].concat());
+            self.restore.push([restore, flags.clone(), command(BUMP_FLAGS, &[])].concat());
         }
     }
 
