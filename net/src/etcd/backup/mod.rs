@@ -8,6 +8,7 @@
 //! Source: bbolt's file format, version 2.
 
 mod checksum;
+mod cursor;
 mod export;
 mod page;
 mod reader;
@@ -16,6 +17,7 @@ pub mod users;
 mod writer;
 
 pub use checksum::{CHECKSUM_SIZE_BYTES, Checksum};
+pub use cursor::Cursor;
 pub use export::{Export, Piece};
 pub use reader::{BackupError, Reader, Source};
 pub use writer::{Plan, Writer};

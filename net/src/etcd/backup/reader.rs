@@ -1,17 +1,10 @@
 //! Reads the buckets of a bbolt backup file, which may come from etcd or from corestone and may be
 //! corrupt.
-//!
-//! Invariants:
-//! - Every offset and size read from the file is checked against its page or the end of the file.
-//! - A tree walk visits no page twice, so a cycle of pages ends in an error.
 
-use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use super::page::{
-    BUCKET_SIZE_BYTES, ELEMENT_IS_BUCKET, ELEMENT_SIZE_BYTES, HEADER_SIZE_BYTES, Header, Kind,
-    Meta, u32_at, u64_at,
-};
+use super::cursor::Cursor;
+use super::page::{HEADER_SIZE_BYTES, Meta};
 
 /// Random access to the bytes of a file.
 pub trait Source {
@@ -45,12 +38,9 @@ pub enum BackupError<E> {
 /// An open backup.
 #[derive(Debug)]
 pub struct Reader<S> {
-    source: S,
-    meta: Meta,
+    pub(super) source: S,
+    pub(super) meta: Meta,
 }
-
-/// Called for each entry with its key, its value, and whether the value is a bucket.
-type Visit<'v> = dyn FnMut(&[u8], &[u8], bool) -> ControlFlow<()> + 'v;
 
 impl<S: Source> Reader<S> {
     /// Opens a file.
@@ -98,11 +88,12 @@ impl<S: Source> Reader<S> {
     /// # Errors
     /// The file is corrupt or cannot be read.
     pub fn buckets(&self) -> Result<Vec<String>, BackupError<S::Error>> {
-        let mut names = Vec::new();
-        self.walk(self.meta.root, &mut |name, _, is_bucket| {
-            names.extend(is_bucket.then(|| String::from_utf8_lossy(name).into_owned()));
-            ControlFlow::Continue(())
-        })?;
+        let (mut names, mut cursor) = (Vec::new(), Cursor::of_buckets(self));
+        while cursor.advance()? {
+            names.extend(
+                cursor.is_bucket().then(|| String::from_utf8_lossy(cursor.key()).into_owned()),
+            );
+        }
         Ok(names)
     }
 
@@ -116,123 +107,38 @@ impl<S: Source> Reader<S> {
         bucket: &str,
         mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
     ) -> Result<bool, BackupError<S::Error>> {
-        let mut found = None;
-        self.walk(self.meta.root, &mut |name, value, is_bucket| {
-            if is_bucket && name == bucket.as_bytes() {
-                found = Some(value.to_vec());
-                return ControlFlow::Break(());
-            }
-            ControlFlow::Continue(())
-        })?;
-        let Some(value) = found else { return Ok(false) };
-        let corrupt = || BackupError::CorruptPage(self.meta.root);
-        let root = u64_at(&value, 0).ok_or_else(corrupt)?;
-        let mut previous: Option<Vec<u8>> = None;
-        let mut is_ordered = true;
-        let mut visit = |key: &[u8], value: &[u8], _: bool| {
-            is_ordered = previous.as_deref().is_none_or(|previous| previous < key);
-            key.clone_into(previous.get_or_insert_default());
-            if is_ordered { visit(key, value) } else { ControlFlow::Break(()) }
-        };
-        if root != 0 {
-            self.walk(root, &mut visit)?;
-        } else {
-            // A small bucket is stored inline in its value.
-            let page = value.get(BUCKET_SIZE_BYTES..).ok_or_else(corrupt)?;
-            let header = Header::decode(page).ok_or_else(corrupt)?;
-            visit_leaf(page, &header, &mut visit).ok_or_else(corrupt).map(drop)?;
-        }
-        if is_ordered { Ok(true) } else { Err(BackupError::KeyOrder(bucket.to_owned())) }
+        let Some(mut cursor) = self.cursor(bucket)? else { return Ok(false) };
+        let mut buffer = Vec::new();
+        while cursor.advance()? && visit(cursor.key(), cursor.value(&mut buffer)?).is_continue() {}
+        Ok(true)
     }
 
-    /// Visits the entries of a tree in order.
-    fn walk(&self, root: u64, visit: &mut Visit<'_>) -> Result<(), BackupError<S::Error>> {
-        // The meta page's count of pages is no bound: it may be far larger than the file.
-        let mut seen = BTreeSet::from([root]);
-        // Stack of pages to visit.
-        let mut stack = vec![root];
-        while let Some(number) = stack.pop() {
-            let corrupt = || BackupError::CorruptPage(number);
-            let page = self.page(number)?;
-            let header = Header::decode(&page).ok_or_else(corrupt)?;
-            if header.flags == Kind::Leaf as u16 {
-                if visit_leaf(&page, &header, visit).ok_or_else(corrupt)?.is_break() {
-                    return Ok(());
-                }
-            } else if header.flags == Kind::Branch as u16 {
-                for slot in (0..usize::from(header.count)).rev() {
-                    let at = HEADER_SIZE_BYTES + slot * ELEMENT_SIZE_BYTES + 8;
-                    let child = u64_at(&page, at).filter(|child| seen.insert(*child));
-                    stack.push(child.ok_or_else(corrupt)?);
-                }
-            } else {
-                return Err(corrupt());
+    /// Returns a cursor before the first record of a bucket, if that exists.
+    ///
+    /// # Errors
+    /// The file is corrupt or cannot be read.
+    pub fn cursor(&self, bucket: &str) -> Result<Option<Cursor<'_, S>>, BackupError<S::Error>> {
+        let mut buckets = Cursor::of_buckets(self);
+        while buckets.advance()? {
+            if buckets.is_bucket() && buckets.key() == bucket.as_bytes() {
+                return buckets.enter(bucket).map(Some);
             }
         }
-        Ok(())
+        Ok(None)
     }
-
-    /// Reads a page together with its overflow pages.
-    fn page(&self, number: u64) -> Result<Vec<u8>, BackupError<S::Error>> {
-        let page_size = u64::from(self.meta.page_size_bytes);
-        let corrupt = || BackupError::CorruptPage(number);
-        if number < PAGE_FIRST || self.meta.pages <= number {
-            return Err(corrupt());
-        }
-        let mut bytes = vec![0; page_size as usize];
-        let offset = number.checked_mul(page_size).ok_or_else(corrupt)?;
-        self.source.read_exact_at(offset, &mut bytes).map_err(BackupError::Source)?;
-        let header = Header::decode(&bytes).ok_or_else(corrupt)?;
-        let more = u64::from(header.overflow);
-        if header.number != number || self.meta.pages - number <= more {
-            return Err(corrupt());
-        }
-        if 0 < more {
-            if OVERFLOW_SIZE_BYTES_MAX < more * page_size {
-                return Err(corrupt());
-            }
-            // Nothing is allocated for pages that the file does not have.
-            let last = offset.checked_add(more * page_size).ok_or_else(corrupt)?;
-            self.source.read_exact_at(last, &mut [0]).map_err(BackupError::Source)?;
-            bytes.resize(((1 + more) * page_size) as usize, 0);
-            let rest = &mut bytes[page_size as usize..];
-            self.source.read_exact_at(offset + page_size, rest).map_err(BackupError::Source)?;
-        }
-        Ok(bytes)
-    }
-}
-
-/// Visits the entries of a leaf. Returns `None` if the leaf is corrupt.
-fn visit_leaf(page: &[u8], header: &Header, visit: &mut Visit<'_>) -> Option<ControlFlow<()>> {
-    for slot in 0..usize::from(header.count) {
-        let at = HEADER_SIZE_BYTES + slot * ELEMENT_SIZE_BYTES;
-        let number = |field: usize| Some(u32_at(page, at + field * 4)? as usize);
-        let (flags, offset) = (number(0)?, number(1)?);
-        let (key_size, value_size) = (number(2)?, number(3)?);
-        let (key, rest) = page.get(at + offset..)?.split_at_checked(key_size)?;
-        let is_bucket = flags as u32 & ELEMENT_IS_BUCKET != 0;
-        if visit(key, rest.get(..value_size)?, is_bucket).is_break() {
-            return Some(ControlFlow::Break(()));
-        }
-    }
-    Some(ControlFlow::Continue(()))
 }
 
 /// The page sizes that are accepted.
 const PAGE_SIZES_BYTES: [u32; 7] = [1 << 10, 1 << 11, 1 << 12, 1 << 13, 1 << 14, 1 << 15, 1 << 16];
 /// Header and contents of a meta page.
 const META_END_BYTES: usize = HEADER_SIZE_BYTES + 64;
-/// The first page after the meta pages.
-const PAGE_FIRST: u64 = 2;
-/// A page with more overflow than this is corrupt: no request is that large.
-const OVERFLOW_SIZE_BYTES_MAX: u64 = 1 << 30;
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::super::Writer;
-    use super::super::page::PAGE_SIZE_BYTES;
+    use super::super::page::{Header, Kind, PAGE_SIZE_BYTES};
     use super::*;
 
     impl Source for &[u8] {
