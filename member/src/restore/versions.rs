@@ -5,17 +5,22 @@
 //!   loader (`Engine::load`) asserts that its input is valid, so this module checks the same
 //!   conditions first.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
 use api::KeyValue;
 use engine::command::import::CHANGES_MAX;
 use engine::limits::PUT_KEY_SIZE_BYTES_MAX;
 use engine::mvcc::version::Position;
 use engine::page::limits::VALUE_SIZE_BYTES_MAX;
 use indicatif::ProgressBar;
+use net::etcd::backup::Cursor;
 use net::etcd::backup::record::{self, RevisionKey};
+use net::etcd::proto::mvccpb;
 
 use super::SnapshotError;
 use super::contents::REVISION_MAX;
-use super::file::BackupFile;
+use super::file::{BackupFile, FileSource};
 use crate::base::safe_text::Quoted;
 
 /// Visits every version of `backup`, oldest first, with whether it is a deletion.
@@ -24,9 +29,58 @@ pub fn for_each(
     bar: &ProgressBar,
     mut visit: impl FnMut(Position, KeyValue<'_>, bool) -> Result<(), SnapshotError>,
 ) -> Result<(), SnapshotError> {
-    let mut previous = None;
-    backup.for_each(record::KEYS, |place, value| {
+    merge(&[backup], bar, |_, at, kv, is_deletion| visit(at, kv, is_deletion))
+}
+
+/// Visits the versions of several backups by revision, then by backup, and then by their position in
+/// it. Each comes with the index of its backup. One value at a time is in memory.
+pub fn merge(
+    backups: &[&BackupFile],
+    bar: &ProgressBar,
+    mut visit: impl FnMut(usize, Position, KeyValue<'_>, bool) -> Result<(), SnapshotError>,
+) -> Result<(), SnapshotError> {
+    let mut all = backups.iter().map(|it| Versions::of(it)).collect::<Result<Vec<_>, _>>()?;
+    let (mut next, mut buffer) = (BinaryHeap::new(), Vec::new());
+    for (index, versions) in all.iter_mut().enumerate() {
+        next.extend(versions.advance()?.map(|revision| Reverse((revision, index))));
+    }
+    while let Some(Reverse((_, index))) = next.pop() {
         bar.inc(1);
+        if let Some((at, kv, is_deletion)) = all[index].read(&mut buffer)? {
+            visit(index, at, KeyValue::from(&kv), is_deletion)?;
+        }
+        next.extend(all[index].advance()?.map(|revision| Reverse((revision, index))));
+    }
+    Ok(())
+}
+
+/// A position among the versions of one backup.
+struct Versions<'a> {
+    backup: &'a BackupFile,
+    cursor: Cursor<'a, FileSource>,
+    previous: Option<Position>,
+}
+
+impl Versions<'_> {
+    fn of(backup: &BackupFile) -> Result<Versions<'_>, SnapshotError> {
+        let cursor = backup.reader().cursor(record::KEYS).map_err(|error| backup.refuse(error))?;
+        let cursor = cursor.ok_or_else(|| backup.refuse("it has no bucket of keys"))?;
+        Ok(Versions { backup, cursor, previous: None })
+    }
+
+    /// Moves to the next record, and returns its revision. [`Versions::read`] refuses a corrupt one.
+    fn advance(&mut self) -> Result<Option<i64>, SnapshotError> {
+        let exists = self.cursor.advance().map_err(|error| self.backup.refuse(error))?;
+        Ok(exists.then(|| RevisionKey::decode(self.cursor.key()).unwrap_or_default().0.main))
+    }
+
+    /// `None` for a revision without a change, which `etcdutl snapshot restore --bump-revision` writes.
+    fn read(
+        &mut self,
+        buffer: &mut Vec<u8>,
+    ) -> Result<Option<(Position, mvccpb::KeyValue, bool)>, SnapshotError> {
+        let (backup, place) = (self.backup, self.cursor.key());
+        let value = self.cursor.value(buffer).map_err(|error| backup.refuse(error))?;
         let corrupt = || backup.refuse(format_args!("the record {} is corrupt", Quoted(place)));
         let decoded = record::decode_key_value(value).map_err(|_| corrupt())?;
         let kv = KeyValue::from(&decoded);
@@ -35,19 +89,17 @@ pub fn for_each(
             return Err(backup.refuse(format_args!("key {key} has a corrupt revision")));
         };
         if value.is_empty() && place.main <= REVISION_MAX {
-            // A revision without a change, which `etcdutl snapshot restore --bump-revision` writes.
-            return Ok(());
+            return Ok(None);
         }
-        let at = check(place, &kv, is_deletion, previous).map_err(|reason| {
+        let at = check(place, &kv, is_deletion, self.previous).map_err(|reason| {
             let (key, revision) = (Quoted(kv.key), place.main);
             backup.refuse(format_args!(
                 "key {key} at revision {revision} cannot be restored: {reason}"
             ))
         })?;
-        previous = Some(at);
-        visit(at, kv, is_deletion)
-    })?;
-    Ok(())
+        self.previous = Some(at);
+        Ok(Some((at, decoded, is_deletion)))
+    }
 }
 
 /// Validates a version. Returns the position to load it at, or why it is invalid.

@@ -4,22 +4,19 @@
 //! Invariants:
 //! - The whole backup is validated when it is opened, so a bad file is refused before a keyspace is
 //!   created for it.
-//! - Each key goes to the shard that its name maps to. A file that is split among several shards
-//!   gives all of its leases, users and roles to each of them.
 //! - The finishing batches come last, so no shard serves before all have their contents.
 
-use std::ops::Range;
+mod accounts;
+mod part;
+
 use std::path::Path;
 
-use api::keyspace::shard_of;
+use api::keyspace::SHARDS_MAX;
 use api::policy::Root;
-use engine::command::import::{Batch, Finish, RECORDS_MAX, Record, begin_batch};
-use engine::lease::Lease;
-use member::base::progress;
-use member::base::safe_text::Quoted;
-use member::restore::contents::{Contents, REVISION_MAX};
+use engine::command::import::{RECORDS_MAX, Record, begin_batch};
+use member::restore::SnapshotError;
 use member::restore::file::BackupFile;
-use member::restore::{SnapshotError, versions};
+use part::{Part, Shards};
 
 use super::bump::Bump;
 use super::directions::{Kind, misplaced};
@@ -36,15 +33,6 @@ pub(crate) struct KeyspaceBackup {
     warnings: Vec<String>,
 }
 
-/// One file, and the shards that it fills.
-#[derive(Debug)]
-struct Part {
-    file: BackupFile,
-    contents: Contents,
-    shards: Range<u16>,
-    bump: Bump,
-}
-
 /// An encoded batch for one shard.
 #[derive(Debug)]
 pub(crate) struct ShardBatch {
@@ -55,36 +43,39 @@ pub(crate) struct ShardBatch {
 }
 
 impl KeyspaceBackup {
-    /// Opens a backup file, which is to be split among `shards`, or the directory of a sharded
-    /// backup. For a directory, `shards` must be 1 or its number of shards.
-    pub(crate) fn open(path: &Path, shards: u16, bump: Bump) -> Result<KeyspaceBackup, String> {
+    /// Opens a backup file or the directory of a sharded backup, for a keyspace with `shards`, or with
+    /// as many as the backup.
+    pub(crate) fn open(
+        path: &Path,
+        shards: Option<u16>,
+        bump: Bump,
+    ) -> Result<KeyspaceBackup, String> {
         KeyspaceBackup::read(path, shards, bump).map_err(|error| {
             misplaced(path, &[Kind::File, Kind::Shards]).unwrap_or_else(|| error.with_remedy())
         })
     }
 
-    fn read(path: &Path, shards: u16, bump: Bump) -> Result<KeyspaceBackup, SnapshotError> {
+    fn read(path: &Path, shards: Option<u16>, bump: Bump) -> Result<KeyspaceBackup, SnapshotError> {
+        if shards.is_some_and(|shards| !(1..=SHARDS_MAX).contains(&shards)) {
+            return Err(SnapshotError::Usage(format!("--shards must be from 1 to {SHARDS_MAX}")));
+        }
         let files = match path.is_dir() {
-            true => {
-                let files = shards::open(path, shards)?.into_iter().zip(0..);
-                files.map(|(file, shard)| (file, shard..shard + 1)).collect()
-            }
-            false => vec![(BackupFile::open(path, false)?, 0..shards)],
+            true => shards::open(path, shards.unwrap_or(0))?,
+            false => vec![BackupFile::open(path, false)?],
         };
-        let count = files.last().map_or(0, |(_, shards)| shards.end);
-        if shards != 1 && shards != count {
-            let (path, reason) = (path.into(), format!("the backup has {count} shards"));
-            return Err(SnapshotError::Backup { path, reason, remedy: "leave out --shards" });
-        }
-        let mut backup = KeyspaceBackup { parts: Vec::new(), shards: count, warnings: Vec::new() };
-        for (file, shards) in files {
-            let part = Part { contents: Contents::read(&file)?, file, shards, bump };
-            part.contents.revisions(bump.raise(part.contents.revision)?, &mut backup.warnings);
-            part.for_each_record(count, "Checking", &mut backup.warnings, &mut |_, _| Ok(()))?;
-            part.finish()?;
-            backup.parts.push(part);
-        }
-        Ok(backup)
+        let (saved, mut warnings) = (files.len() as u16, Vec::new());
+        let shards = shards.unwrap_or(saved);
+        let mut read = |files, from, to| Part::read(files, from, to, bump, &mut warnings);
+        let parts = if shards == saved {
+            // Each shard keeps its own revision, leases and users.
+            let one = |shard| Shards { own: shard..shard + 1, count: shards };
+            let files = files.into_iter().zip(0..);
+            files.map(|(file, it)| read(vec![file], one(it), one(it))).collect::<Result<_, _>>()?
+        } else {
+            let all = |count| Shards { own: 0..count, count };
+            vec![read(files, all(saved), all(shards))?]
+        };
+        Ok(KeyspaceBackup { parts, shards, warnings })
     }
 
     /// The number of shards that the keyspace needs.
@@ -99,17 +90,17 @@ impl KeyspaceBackup {
 
     /// Whether the backup has authentication on.
     pub(crate) fn has_authentication(&self) -> bool {
-        self.parts.iter().any(|part| part.contents.accounts.is_enabled())
+        self.parts.iter().any(|part| part.accounts.is_enabled())
     }
 
     /// Whether root needs a password that only the cluster of the backup can check.
     pub(crate) fn inherits_root(&self) -> bool {
-        self.parts.iter().any(|part| part.contents.accounts.inherits_root())
+        self.parts.iter().any(|part| part.accounts.inherits_root())
     }
 
     /// Lets the keyspace have authentication on, with these credentials for root.
     pub(crate) fn set_root(&mut self, root: &Root) {
-        self.parts.iter_mut().for_each(|part| part.contents.accounts.set_root(root));
+        self.parts.iter_mut().for_each(|part| part.accounts.set_root(root));
     }
 
     /// Passes all batches to `send`, until that returns false. Each shard gets at least one batch
@@ -144,69 +135,23 @@ impl KeyspaceBackup {
                 }
                 batch.bytes.extend_from_slice(&encoded);
                 batch.records += 1;
+                // Otherwise every shard could hold a large value.
+                if !batch.can_hold(0) {
+                    send(batch.take(false))?;
+                }
                 Ok(())
             };
-            part.for_each_record(self.shards, "Restoring", &mut Vec::new(), &mut add)?;
+            part.for_each_record(&mut add)?;
         }
         open.iter_mut().try_for_each(|batch| send(batch.take(false)))?;
         for part in &self.parts {
-            for shard in part.shards.clone() {
+            for shard in part.to.own.clone() {
                 let batch = &mut open[usize::from(shard)];
                 part.finish()?.encode(&mut batch.bytes);
                 send(batch.take(true))?;
             }
         }
         Ok(())
-    }
-}
-
-impl Part {
-    /// Visits every record but the finish, with its shard in a keyspace that has `shards`.
-    fn for_each_record(
-        &self,
-        shards: u16,
-        label: &'static str,
-        warnings: &mut Vec<String>,
-        visit: &mut dyn FnMut(u16, &Record<'_>) -> Result<(), SnapshotError>,
-    ) -> Result<(), SnapshotError> {
-        let Part { file, contents, .. } = self;
-        let mut to_all = |record| self.shards.clone().try_for_each(|shard| visit(shard, &record));
-        for (id, ttl_s) in &contents.leases {
-            to_all(Record::Lease(Lease { id: *id, ttl_s: *ttl_s }))?;
-        }
-        for (subject, change) in contents.accounts.changes(file, warnings)? {
-            let mut alone = begin_batch(0, 0);
-            Record::Account(change).encode(&mut alone);
-            Batch::decode(&alone).map_err(|_| subject.refuse_size())?;
-            to_all(Record::Account(change))?;
-        }
-        let bar = progress::percent(label, contents.versions_count);
-        versions::for_each(file, &bar, |at, kv, is_deletion| {
-            let shard = shard_of(kv.key, shards);
-            if !self.shards.contains(&shard) {
-                let key = Quoted(kv.key);
-                return Err(file.refuse(format_args!("key {key} belongs to shard {shard}")));
-            }
-            match is_deletion {
-                true => visit(shard, &Record::Deletion { at, key: kv.key }),
-                false => visit(shard, &Record::Put { at, kv }),
-            }
-        })
-    }
-
-    fn finish(&self) -> Result<Record<'_>, SnapshotError> {
-        let Part { file, contents, .. } = self;
-        let (revision, compact_revision) =
-            contents.revisions(self.bump.raise(contents.revision)?, &mut Vec::new());
-        if REVISION_MAX < revision {
-            return Err(file.refuse("its revision is out of range"));
-        }
-        Ok(Record::Finish(Finish {
-            revision,
-            compact_revision,
-            auth_revision: contents.accounts.revision(),
-            root_password_hash: contents.accounts.root_password_hash(file)?,
-        }))
     }
 }
 

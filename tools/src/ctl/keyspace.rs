@@ -40,7 +40,7 @@ pub(super) enum KeyspaceCommand {
         #[command(flatten)]
         settings: Settings,
     },
-    /// Create a keyspace from a backup; with --shards, a backup file is split among the shards
+    /// Create a keyspace from a backup, with any number of shards
     Restore {
         /// The new keyspace's name
         name: String,
@@ -90,9 +90,10 @@ pub(super) enum KeyspaceCommand {
 /// The settings of a new keyspace. The flags have the meaning of the member's flags.
 #[derive(Clone, Debug, Args)]
 pub(super) struct Settings {
-    /// Spread the keys over this many Raft groups; etcd's clients cannot use more than one
-    #[arg(long, default_value_t = 1)]
-    shards: u16,
+    /// Spread the keys over this many Raft groups; etcd's clients cannot use more than one [default: 1, or
+    /// as many as the backup has]
+    #[arg(long)]
+    pub shards: Option<u16>,
     #[command(flatten)]
     limits: Limits,
     #[command(flatten)]
@@ -125,7 +126,8 @@ enum CompactionMode {
 
 impl Settings {
     pub(super) fn options(&self) -> Result<KeyspaceOptions, Failure> {
-        let (shards, quota_bytes) = (self.shards, self.limits.quota_backend_bytes.unwrap_or(0));
+        let (shards, quota_bytes) =
+            (self.shards.unwrap_or(1), self.limits.quota_backend_bytes.unwrap_or(0));
         let retention = self.limits.retention()?;
         Ok(KeyspaceOptions { shards, quota_bytes, retention, ..KeyspaceOptions::default() })
     }
@@ -229,7 +231,7 @@ pub(super) async fn run(command: KeyspaceCommand, ctl: &Invocation) -> Result<()
         KeyspaceCommand::Create { name, settings } => {
             let (options, printer) = start(ctl, CHANGE).await?;
             settings.limits.warn_of_absurd_quota();
-            capacity::check(&name, settings.shards, &options).await?;
+            capacity::check(&name, settings.shards.unwrap_or(1), &options).await?;
             let root = settings.root.read_or_ask(None, None).map_err(bad_arguments)?;
             let created = settings.create(&name, settings.options()?, root, &options).await;
             printer.show_at(created.map_err(|(failure, _)| failure)?, &(name, "created"), None)
@@ -237,7 +239,7 @@ pub(super) async fn run(command: KeyspaceCommand, ctl: &Invocation) -> Result<()
         KeyspaceCommand::Restore { name, source, bump, settings } => {
             let (options, printer) = start(ctl, CHANGE).await?;
             settings.limits.warn_of_absurd_quota();
-            capacity::check(&name, settings.shards, &options).await?;
+            capacity::check(&name, settings.shards.unwrap_or(1), &options).await?;
             let header = restore::run(&name, &source, bump, &settings, &options).await?;
             printer.show_at(header, &(name, "restored"), None)
         }

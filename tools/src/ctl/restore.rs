@@ -36,8 +36,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The batches that are read ahead of the one in flight.
 const QUEUED_BATCHES_MAX: usize = 2;
 
-/// Restores `source` as the keyspace `name`. If `settings` has one shard, the keyspace gets as many as
-/// the backup has. Returns the header of the response to its creation.
+/// Restores `source` as the keyspace `name`. Returns the header of the response to its creation.
 pub(super) async fn run(
     name: &str,
     source: &Path,
@@ -47,7 +46,7 @@ pub(super) async fn run(
 ) -> Result<ResponseHeader, Failure> {
     let shape = settings.options()?;
     let bump = bump.check().map_err(|error| Failure::new(EXIT_BAD_ARGUMENTS, error.to_string()))?;
-    let mut backup = KeyspaceBackup::open(source, shape.shards, bump).map_err(failure)?;
+    let mut backup = KeyspaceBackup::open(source, settings.shards, bump).map_err(failure)?;
     for warning in backup.warnings() {
         writeln!(io::stderr(), "Warning: {warning}")?;
     }
