@@ -1,6 +1,7 @@
-// The Overview page: the members, the charts and the keyspaces.
+// The Overview page: the members, the charts, the cores and the keyspaces.
 
 import { chart } from "./chart.js";
+import { coresCard } from "./cores.js";
 import { h, update } from "./dom.js";
 import { count, duration, hexId, number, percent, rounded, size } from "./format.js";
 import { alarmsOf, lagOf, leaderOf, memberName, stateOf } from "./health.js";
@@ -150,6 +151,7 @@ export function overviewPage(monitor, signal) {
         summary(monitor.reading),
         members(monitor),
         charts(monitor),
+        coresCard(monitor),
         keyspacesCard(monitor.reading),
         limitsCard(monitor.reading),
       ),

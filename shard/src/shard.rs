@@ -53,6 +53,8 @@ pub struct Shard {
     observer: Observer,
     counted: Counted,
     busy: BusyMeter,
+    /// Unlike `busy`, this includes the driver's work.
+    awake: BusyMeter,
     /// The keyspace that this core owns, if any. Core 0 owns the default keyspace.
     local: Option<LocalReplica>,
     wal: ShardWal,
@@ -241,6 +243,15 @@ impl Shard {
         context.metrics.end_step(us);
         if let Some(until_us) = self.busy.on_step(context.now_us, us) {
             context.memory.shared.census.set_busy_until(self.core, until_us);
+        }
+    }
+
+    /// Records a time in which the core was not waiting for work.
+    pub fn observe_awake_us(&mut self, began_us: u64, us: u64) {
+        let context = &mut self.sessions.context;
+        context.metrics.add_busy_us(us);
+        if let Some(percent) = self.awake.add(began_us, us) {
+            context.memory.shared.census.set_awake_percent(self.core, percent as u32);
         }
     }
 

@@ -9,12 +9,13 @@ use api::AlarmType;
 use api::keyspace::{KeyspaceOptions, KeyspaceRecord};
 use engine::command::Operation;
 use shard::config::HostedShard;
+use shard::input::CoreId;
 use shard::method_labels;
 use shard::metrics::hosted::{self, GroupMetrics};
 use shard::metrics::process::{ProcessUsage, render_audit_drops};
 use shard::metrics::refusals::{Cause, Refusals};
 use shard::metrics::states::{self, StateGauge};
-use shard::metrics::{Identity, Metrics, Series, render};
+use shard::metrics::{Identity, Metrics, Series, cores, render};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
 const UPDATE: &str = "UPDATE=1 cargo test --workspace --test metrics_reference";
@@ -181,7 +182,7 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
     ),
     ("Standby", &["corestone_is_standby", "corestone_standby_"], ""),
     ("Audit log", &["corestone_audit_"], ""),
-    ("Event loop", &["corestone_step", "corestone_io_"], ""),
+    ("Event loop", &["corestone_step", "corestone_io_", "corestone_core_busy"], ""),
     ("Process", &["process_", "os_"], "These cover the entire process, with all its keyspaces."),
 ];
 
@@ -239,12 +240,13 @@ fn served_text() -> String {
     });
     let (mut of_group, group) = GroupMetrics::new(HostedShard { keyspace, shard: 0 }, &metrics);
     of_group.set_alarms(&[(1, AlarmType::NoSpace), (1, AlarmType::Corrupt)]);
-    let (mut state, refusals) = (StateGauge::new("example", 0), Refusals::default());
+    let (mut state, refusals) = (StateGauge::new("example", 0, CoreId(0)), Refusals::default());
     for is_served in [false, true] {
         refusals.add(Cause::ReadOnly, is_served);
     }
     state.refusals = Some(refusals);
     render(&[metrics.counters().snapshot()], &identity)
+        + &cores::render([(CoreId(0), metrics.counters())])
         + &hosted::render(&[group])
         + &states::render(&[state])
 }

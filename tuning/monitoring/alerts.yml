@@ -129,15 +129,12 @@ groups:
           summary: "An event loop of {{ $labels.instance }} stalls. Check for CPU throttling, swapping and major page faults."
 
       - alert: CorestoneOverloaded
-        expr: >-
-          rate(corestone_io_steps_total{mode="backpressure"}[5m])
-          / ignoring (mode) rate(corestone_steps_total[5m])
-          > 0.5
+        expr: max without (core) (rate(corestone_core_busy_seconds_total[5m])) > 0.85
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} receives requests faster than it can process them."
+          summary: "A core of {{ $labels.instance }} is full. corestone_keyspace_core shows which keyspaces it runs."
 
       - alert: CorestoneStandbyLagging
         expr: corestone_standby_lag_seconds > 30

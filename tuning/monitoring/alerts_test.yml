@@ -165,11 +165,10 @@ tests:
 
   - interval: 1m
     input_series:
-      - { series: 'corestone_io_steps_total{job="c",instance="a",mode="backpressure"}', values: 0+8000x30 }
-      - { series: 'corestone_steps_total{job="c",instance="a"}', values: 0+10000x30 }
-      - { series: 'corestone_io_steps_total{job="c",instance="b",mode="backpressure"}', values: 0+1000x30 }
-      - { series: 'corestone_io_steps_total{job="c",instance="b",mode="wait"}', values: 0+9000x30 }
-      - { series: 'corestone_steps_total{job="c",instance="b"}', values: 0+10000x30 }
+      - { series: 'corestone_core_busy_seconds_total{job="c",instance="a",core="0"}', values: 0+1x30 }
+      - { series: 'corestone_core_busy_seconds_total{job="c",instance="a",core="1"}', values: 0+57x30 }
+      - { series: 'corestone_core_busy_seconds_total{job="c",instance="b",core="0"}', values: 0+45x30 }
+      - { series: 'corestone_core_busy_seconds_total{job="c",instance="b",core="1"}', values: 0+45x30 }
     alert_rule_test:
       - { alertname: CorestoneOverloaded, eval_time: 10m, exp_alerts: [] }
       - alertname: CorestoneOverloaded
@@ -177,7 +176,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, job: c, instance: a }
             exp_annotations:
-              summary: "a receives requests faster than it can process them."
+              summary: "A core of a is full. corestone_keyspace_core shows which keyspaces it runs."
 
   - interval: 1m
     input_series:

@@ -14,6 +14,7 @@ pub(crate) static FILES: &[(&str, &[u8])] = files![
     "chart.js",
     "comparison.js",
     "content.js",
+    "cores.js",
     "data.css",
     "decoder.js",
     "details.js",

@@ -219,6 +219,12 @@ impl Mesh {
         published.map(Counters::snapshot).collect()
     }
 
+    /// The metrics of all cores that have started.
+    pub fn counters(&self) -> impl Iterator<Item = (CoreId, &Counters)> {
+        let cores = (0..self.cores.len() as u16).map(CoreId);
+        cores.filter_map(|core| Some((core, self.mailbox(core).counters.get()?)))
+    }
+
     /// Makes the metrics of a core's hosted groups readable by all cores, in place of earlier ones.
     pub fn publish_groups(&self, core: CoreId, groups: Vec<GroupMetrics>) {
         *self.mailbox(core).groups.lock().expect("a panic ends the process") = groups.into();

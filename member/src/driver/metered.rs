@@ -43,6 +43,10 @@ impl Program for ShardProgram {
         self.shard.metrics().observe(histogram, took.as_micros() as u64);
     }
 
+    fn observe_awake_us(&mut self, began_us: u64, us: u64) {
+        self.shard.observe_awake_us(began_us, us);
+    }
+
     fn is_core_busy(&self, core: CoreId, now_us: u64) -> bool {
         self.shard.is_core_busy(core, now_us)
     }

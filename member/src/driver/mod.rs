@@ -63,6 +63,8 @@ pub trait Program {
     fn counters(&self) -> &Counters;
     /// Records a duration that the driver measured.
     fn observe(&self, _histogram: Histogram, _took: Duration) {}
+    /// Records a time in which the core was not waiting for work.
+    fn observe_awake_us(&mut self, _began_us: u64, _us: u64) {}
     /// Whether new connections should avoid a core.
     fn is_core_busy(&self, _core: CoreId, _now_us: u64) -> bool {
         false

@@ -12,6 +12,7 @@
 //!   alerts work.
 
 pub(crate) mod client;
+pub mod cores;
 pub mod counters;
 mod distribution;
 mod health;
@@ -331,7 +332,8 @@ pub struct Metrics {
 
 /// Where each table begins in a core's counters. The scalars come first.
 const LAST_STEP_AT: usize = SCALARS.len();
-const HISTOGRAMS_AT: usize = LAST_STEP_AT + 1;
+const BUSY_AT: usize = LAST_STEP_AT + 1;
+const HISTOGRAMS_AT: usize = BUSY_AT + 1;
 const HEALTH_AT: usize = HISTOGRAMS_AT + distribution::COUNTERS;
 const PEERS_AT: usize = HEALTH_AT + health::COUNTERS;
 const CLIENTS_AT: usize = PEERS_AT + peer::COUNTERS;
@@ -452,6 +454,11 @@ impl Metrics {
         for Group { series, earlier_us, count } in self.step_work.drain() {
             series.observe(&self.counters, HISTOGRAMS_AT, earlier_us + us, count);
         }
+    }
+
+    /// Adds to the time in which the core was not waiting for work.
+    pub(crate) fn add_busy_us(&mut self, us: u64) {
+        self.counters.add(BUSY_AT, us);
     }
 
     /// The duration of the core's last step.

@@ -1,4 +1,5 @@
-//! Decides whether a core is *busy*, from the time that its steps take.
+//! Measures the share of a core's time that some work takes, and decides from that of its steps whether
+//! the core is *busy*.
 
 /// A core is judged over periods of at least this length, and stays busy for two of them.
 const PERIOD_US: u64 = 500_000;
@@ -8,22 +9,28 @@ const BUSY_PERCENT: u64 = 40;
 #[derive(Debug, Default)]
 pub(crate) struct BusyMeter {
     period_began_us: u64,
-    steps_us: u64,
+    work_us: u64,
 }
 
 impl BusyMeter {
-    /// Counts a step. At the end of a period, returns until when the core counts as busy.
+    /// Counts some work. At the end of a period, returns the share of all, in percent.
     #[inline]
-    pub fn on_step(&mut self, began_us: u64, took_us: u64) -> Option<u64> {
-        self.steps_us += took_us;
-        let (now_us, period_us) =
-            (began_us + took_us, began_us.saturating_sub(self.period_began_us));
+    pub fn add(&mut self, began_us: u64, took_us: u64) -> Option<u64> {
+        self.work_us += took_us;
+        let now_us = began_us + took_us;
+        let period_us = now_us.saturating_sub(self.period_began_us);
         if period_us < PERIOD_US {
             return None;
         }
-        let is_busy = BUSY_PERCENT * period_us <= 100 * self.steps_us;
-        *self = BusyMeter { period_began_us: now_us, steps_us: 0 };
-        Some(if is_busy { now_us + 2 * PERIOD_US } else { 0 })
+        self.period_began_us = now_us;
+        Some(100 * std::mem::take(&mut self.work_us) / period_us)
+    }
+
+    /// Counts a step. At the end of a period, returns until when the core counts as busy.
+    #[inline]
+    pub fn on_step(&mut self, began_us: u64, took_us: u64) -> Option<u64> {
+        let is_busy = BUSY_PERCENT <= self.add(began_us, took_us)?;
+        Some(if is_busy { began_us + took_us + 2 * PERIOD_US } else { 0 })
     }
 }
 

@@ -23,6 +23,8 @@ pub(crate) struct Census {
     /// By the core that runs their group, wherever they are.
     by_owner: ByCore,
     busy_until_us: Box<[AtomicU64]>,
+    /// The share of its recent time in which each core was not waiting for work.
+    awake_percent: ByCore,
 }
 
 /// One connection's entry in the [`Census`].
@@ -38,7 +40,16 @@ impl Census {
     pub fn new(cores: u16, slots: usize) -> Census {
         let by_slot = (0..slots).map(|_| OnceLock::new()).collect();
         let busy_until_us = (0..cores).map(|_| AtomicU64::new(0)).collect();
-        Census { all: zeros(cores.into()), by_slot, by_owner: zeros(cores.into()), busy_until_us }
+        let [all, by_owner, awake_percent] = [(); 3].map(|()| zeros(cores.into()));
+        Census { all, by_slot, by_owner, busy_until_us, awake_percent }
+    }
+
+    pub fn set_awake_percent(&self, core: CoreId, percent: u32) {
+        self.awake_percent[usize::from(core.0)].store(percent, Relaxed);
+    }
+
+    pub fn awake_percent(&self, core: CoreId) -> u32 {
+        self.awake_percent[usize::from(core.0)].load(Relaxed)
     }
 
     pub fn set_busy_until(&self, core: CoreId, until_us: u64) {

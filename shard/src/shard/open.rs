@@ -115,6 +115,7 @@ impl Shard {
             observer: Observer::default(),
             counted: Counted::default(),
             busy: Default::default(),
+            awake: Default::default(),
             local: None,
             wal,
             hosted,

@@ -90,7 +90,7 @@ impl Summary {
     }
 
     fn add(&mut self, id: u64, (name, shard, shards): (&str, u16, u16), address: Address) {
-        let gauge = StateGauge::new(name, shard);
+        let gauge = StateGauge::new(name, shard, address.0);
         let (keyspace, shard, shards) = (name.to_owned(), shard.into(), shards.into());
         let entry = Entry {
             reported: GroupSummary { id, keyspace, shard, shards, ..GroupSummary::default() },

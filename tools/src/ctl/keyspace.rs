@@ -65,7 +65,7 @@ pub(super) enum KeyspaceCommand {
         #[command(flatten)]
         root: RootArguments,
     },
-    /// Print a keyspace's limits, and its use of them at one member
+    /// Print a keyspace's cores and limits, and their use at one member
     Status {
         /// The keyspace's name
         name: String,

@@ -1,8 +1,11 @@
-//! `corestone ctl keyspace status`, which shows a keyspace's limits beside their use at one member.
+//! `corestone ctl keyspace status`, which shows a keyspace's cores, and its limits beside their use, at one
+//! member.
+
+use std::collections::BTreeMap;
 
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::keyspace_status_response::RootPassword;
-use net::etcd::proto::corestonepb::{KeyspaceStatusRequest, KeyspaceStatusResponse};
+use net::etcd::proto::corestonepb::{CoreStatus, KeyspaceStatusRequest, KeyspaceStatusResponse};
 use serde::Serialize;
 
 use super::admin::client::AdminClient;
@@ -23,6 +26,15 @@ pub(super) struct Report {
     auth_enabled: bool,
     root_password: String,
     limits: Vec<Row>,
+    /// Empty if the member's release does not report them.
+    cores: Vec<Core>,
+}
+
+#[derive(Serialize)]
+struct Core {
+    core: u32,
+    busy_percent: u32,
+    shards: Vec<usize>,
 }
 
 #[derive(Serialize)]
@@ -83,6 +95,11 @@ fn show_settings(out: &mut Text, report: &Report) {
         "State: {state}\nLimit mode: {limit_mode}\nAuthentication: {auth}{required}\n\
          Root password: {root_password}"
     ));
+    for Core { core, busy_percent, shards } in &report.cores {
+        let noun = if shards.len() == 1 { "shard" } else { "shards" };
+        let shards = Vec::from_iter(shards.iter().map(usize::to_string)).join(" ");
+        out.line(format!("Core {core}: {busy_percent}% busy ({noun} {shards})"));
+    }
 }
 
 impl Report {
@@ -91,6 +108,12 @@ impl Report {
         let policy = shards[0].policy.clone().unwrap_or_default();
         let root_password = shards.iter().map(|it| it.root_password()).max().unwrap_or_default();
         let auth_enabled = shards.iter().all(|shard| shard.is_auth_enabled);
+        let mut cores = BTreeMap::new();
+        for (shard, status) in shards.iter().enumerate() {
+            let Some(CoreStatus { number: core, busy_percent }) = status.core else { continue };
+            let new = Core { core, busy_percent, shards: Vec::new() };
+            cores.entry(core).or_insert(new).shards.push(shard);
+        }
         let rows = shards.into_iter().enumerate().flat_map(|(shard, status)| {
             status.policy.unwrap_or_default().limits.into_iter().map(move |it| Row {
                 shard,
@@ -109,6 +132,7 @@ impl Report {
             auth_enabled,
             root_password: root_password.as_str_name().to_ascii_lowercase(),
             limits: rows.collect(),
+            cores: cores.into_values().collect(),
         }
     }
 }

@@ -95,6 +95,8 @@ struct Core<P> {
     events: Vec<Event>,
     /// The consecutive polls that neither slept nor found an event.
     empty_polls: u32,
+    /// The start of the waking time that the program has not been given yet.
+    awake_since_us: u64,
     connections: Connections,
     fair_polling: FairPolling,
     rejections: RejectionLog,
@@ -164,6 +166,7 @@ impl<P: Program> Core<P> {
             epoll,
             events: Vec::with_capacity(EVENTS_PER_WAIT_MAX),
             empty_polls: 0,
+            awake_since_us: parts.clock.now_us(),
             connections: Connections::new(parts.spare_input_bytes),
             fair_polling: FairPolling::default(),
             rejections: RejectionLog::default(),
@@ -194,6 +197,7 @@ impl<P: Program> Core<P> {
     fn turn(&mut self, next: Next) -> Result<Next, Fault> {
         let is_ready = self.wait(next)?;
         let now_us = self.gather(is_ready)?;
+        self.count_awake(now_us);
         self.effects.begin_step();
         self.program.step(now_us, &mut self.inputs, &mut self.effects);
         self.inputs.clear();

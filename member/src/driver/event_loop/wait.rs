@@ -53,6 +53,11 @@ impl<P: Program> Core<P> {
             Next::Again | Next::Stopped => Some(Duration::ZERO),
         };
         let may_sleep = timeout != Some(Duration::ZERO) && self.prepare_sleep();
+        // A pause with work left is no idle time.
+        let is_idle = may_sleep && next != Next::Again;
+        if is_idle {
+            self.count_awake(self.context.clock.now_us());
+        }
         let timeout = match self.coalescing_left() {
             _ if !may_sleep => Some(Duration::ZERO),
             Some(left) => {
@@ -66,6 +71,9 @@ impl<P: Program> Core<P> {
         let capacity = rustix::buffer::spare_capacity(&mut self.events);
         let waited = epoll::wait(&self.epoll, capacity, timespec.as_ref());
         self.waker.mark_awake();
+        if is_idle {
+            self.awake_since_us = self.context.clock.now_us();
+        }
         let is_spinning = timeout == Some(Duration::ZERO) && self.events.is_empty();
         self.empty_polls = if is_spinning { self.empty_polls.saturating_add(1) } else { 0 };
         if self.coalescing_left().is_some() {
@@ -78,6 +86,11 @@ impl<P: Program> Core<P> {
             Err(rustix::io::Errno::INTR) => Ok(true),
             Err(error) => Err(Fault::EventLoop(error.into())),
         }
+    }
+
+    pub(super) fn count_awake(&mut self, now_us: u64) {
+        let since_us = std::mem::replace(&mut self.awake_since_us, now_us);
+        self.program.observe_awake_us(since_us, now_us - since_us);
     }
 
     /// Whether long work must pause for a WAL write. The kernel threads that carry out the write may be

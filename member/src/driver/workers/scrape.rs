@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use shard::input::{CoreId, Input};
-use shard::metrics::{hosted, states};
+use shard::metrics::{cores, hosted, states};
 
 use super::optional::OptionalWorker;
 use super::thread::Worker;
@@ -83,6 +83,7 @@ impl Worker for Renderer {
         hosted::add_to_totals(&mut cores[0], &groups);
         let mut text = (self.render)(&cores);
         if self.has_groups {
+            text.extend_from_slice(cores::render(self.mesh.counters()).as_bytes());
             text.extend_from_slice(hosted::render(&groups).as_bytes());
             text.extend_from_slice(states::render(&self.mesh.states()).as_bytes());
         }

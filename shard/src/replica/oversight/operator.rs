@@ -5,7 +5,7 @@
 
 use api::{ClusterVersion, Command, Reject};
 use engine::auth::ROOT;
-use net::etcd::proto::corestonepb::{AccessResponse, KeyspaceStatusResponse};
+use net::etcd::proto::corestonepb::{AccessResponse, CoreStatus, KeyspaceStatusResponse};
 
 use crate::call::{
     GroupAction, GroupCall, KeyspaceCall, KeyspaceResponse, Origin, Outcome, ProposalClass,
@@ -55,6 +55,10 @@ impl Replica {
                 shards,
                 is_auth_enabled: cx.rules().is_enabled(),
                 root_password: root_password(cx).into(),
+                core: Some(CoreStatus {
+                    number: cx.config.core.0.into(),
+                    busy_percent: cx.memory.shared.census.awake_percent(cx.config.core),
+                }),
                 policy: Some(self.policy_status(self.limited_users())),
             })),
             GroupAction::Access(ticket) => {
