@@ -219,7 +219,7 @@ impl Context {
     }
 
     /// The best of the working voters: one that reaches the others, then by the length of its log, and then
-    /// by its priority.
+    /// by its priority. Groups take turns among equals, so that a member that stops spreads them.
     pub fn best_successor(&self) -> Option<ReplicaId> {
         let status = self.raft.status();
         let voters = &status.configuration.voters;
@@ -229,11 +229,18 @@ impl Context {
                 && !peer.disk.is_stuck
                 && self.members.reach.works(peer.id.0)
         });
-        peers
-            .max_by_key(|peer| {
-                (self.may_lead(peer.id.0), peer.matched, self.priority_of(peer.id.0), peer.id)
-            })
-            .map(|peer| peer.id)
+        let rank = |ReplicaId(id), matched| (self.may_lead(id), matched, self.priority_of(id));
+        let best = peers.clone().map(|peer| rank(peer.id, peer.matched)).max()?;
+        let equals = peers.filter(|peer| rank(peer.id, peer.matched) == best);
+        let mut equals: Vec<_> = equals.map(|peer| peer.id).collect();
+        equals.sort_unstable_by(|a, b| b.cmp(a));
+        // A member leads one of every `voters.len()` slots or shards.
+        let round = |number: u16| usize::from(number) / voters.len();
+        let turn = match &self.config.hosted {
+            Some(hosted) => round(hosted.keyspace.first_slot) + round(hosted.shard),
+            None => self.config.core.0.into(),
+        };
+        Some(equals[turn % equals.len()])
     }
 
     /// Whether the log is being repaired or the store is not open yet. To the other members, such a
