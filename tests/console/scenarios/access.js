@@ -93,6 +93,10 @@ export function access(fixture) {
     await eventually(async () =>
       assert.deepEqual((await tab.rows("Keyspaces"))[0].slice(0, 3), ["orders", "Up", "1"]),
     );
+    await eventually(async () => {
+      const [, busy] = (await tab.rows("Cores")).find((row) => row[2].includes("orders"));
+      assert.match(busy, /\d.*%/);
+    });
     const showsLimit = async () => {
       const row = (await tab.rows("Use of limits"))[1];
       assert.deepEqual(row.slice(0, 4), ["orders", "All", "keys", "1 of 5"]);

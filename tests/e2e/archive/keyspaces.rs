@@ -1,7 +1,7 @@
 //! Backs up keyspaces that are created, sharded, fixed, dropped and created again while the backup runs.
 
 use kit::archive::{Archive, OFTEN, now_us};
-use kit::blocking::Client;
+use kit::blocking::{Client, State};
 use kit::process::Member;
 use kit::tool::{CORESTONE, Outcome, Tool, binary_endpoint};
 use kit::wait::wait_for;
@@ -30,6 +30,14 @@ fn a_sharded_keyspace_is_restored_into_a_running_cluster() {
     let directory = archive.save("users", &["--keyspace=users", &moment]);
     ctl(&member).ok(&format!("keyspace restore copy {}", directory.display()));
     assert_eq!(states("copy"), expected);
+    let flags = ["--keyspace=users", &moment, "--bump-revision=100", "--mark-compacted"];
+    ctl(&member)
+        .ok(&format!("keyspace restore raised {}", archive.save("raised", &flags).display()));
+    assert_eq!(
+        states("raised"),
+        expected.clone().map(|it| State { revision: it.revision + 100, ..it })
+    );
+    ctl(&member).fails("--keyspace=raised/0 get '' --prefix --rev=100", 1, "compacted");
     archive.try_restore(&["--keyspace=users", &moment]).1.fails_with("give --output a directory");
     let mut by_revision =
         archive.command("restore", &["--keyspace=users", "--to-revision=2", "--output"]);

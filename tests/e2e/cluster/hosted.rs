@@ -6,6 +6,7 @@ use std::process::Command;
 
 use kit::fields::{list, value};
 use kit::process::{Cluster, Release, etcdctl_binary};
+use kit::scrape::Scrape;
 use kit::tool::Outcome;
 
 use crate::load::{Load, verify, verify_at};
@@ -222,4 +223,22 @@ fn a_keyspace_with_a_port_follows_the_members_and_is_forced_with_them() {
     survivor.restart();
     verify_at(&[survivor.keyspace_url()], &records);
     assert_eq!(ctl(survivor).ok("--keyspace parts get --prefix k"), "");
+}
+
+#[test]
+fn a_member_that_stops_spreads_its_groups() {
+    const LED: &str = "corestone_keyspace_is_leader";
+    let _guard = run_exclusively();
+    let mut cluster = crate::three_members_on_tmpfs();
+    ctl(cluster.member(0)).ok("keyspace create wide --shards=24");
+    let urls = ALL.map(|number| cluster.client_url(number));
+    for url in &urls {
+        Scrape::wait_until(url, LED, |groups| groups == 8.0);
+        Scrape::wait_for(url, "corestone_hosted_groups_quiescent", 24.0);
+    }
+    cluster.member(0).terminate();
+    let led = WAIT.until("a leader for each group", || {
+        Some([1, 2].map(|it| Scrape::of(&urls[it]).sum(LED))).filter(|it| it[0] + it[1] == 24.0)
+    });
+    assert_eq!(led, [12.0; 2]);
 }

@@ -154,7 +154,7 @@ fn a_sharded_keyspace_is_saved_restored_and_salvaged() {
     let (_, note) = shell.run("--keyspace split snapshot save shards");
     assert!(note.contains("not of one instant"), "{note}");
     shell.assert_refused("--keyspace split snapshot save shards", "new or empty directory");
-    shell.assert_refused("keyspace restore copy shards --shards 2", "has 3 shards");
+    shell.assert_refused("keyspace restore copy shards --shards 0", "from 1 to 256");
     shell.run("keyspace restore copy shards");
     assert_eq!(shell.keys("--keyspace copy"), shell.keys("--keyspace split"));
     let path = |name| shell.directory.path().join(name);

@@ -28,6 +28,7 @@ mod partition;
 mod pause;
 mod pins;
 mod query;
+mod resharding;
 mod round_trips;
 mod schedule;
 mod sharded;

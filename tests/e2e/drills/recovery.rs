@@ -104,7 +104,8 @@ pub fn back_up_and_restore(site: &mut Site) {
     site.bootstrap();
     for name in others {
         let quota = if name == "users" { QUOTA } else { "" };
-        site.ctl(at, &format!("keyspace restore {name} {name}.db {quota}"));
+        let bump = "--bump-revision=1000000000 --mark-compacted";
+        site.ctl(at, &format!("keyspace restore {name} {name}.db {bump} {quota}"));
     }
     site.wait_for_signal(at);
     site.oracle.start_writers();

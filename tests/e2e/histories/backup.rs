@@ -1,15 +1,18 @@
 //! Runs the continuous backup, damages its archive, and checks what can be restored from it.
 
-use std::collections::BTreeSet;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use api::random::Random;
 use kit::archive;
 use kit::archive::{Archive, now_us};
 use kit::blocking::{Client, Read};
 use kit::process::Mount;
+use kit::relay::Relay;
 use kit::tool::{Outcome, endpoint_of};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -20,9 +23,14 @@ use crate::oracle::{Oracle, Violation};
 use crate::plan::{Fault, Plan, between, pick};
 use crate::programs::{start, unstarted};
 use crate::source::Source;
+use crate::writes::{LEASES, Write, ttl_of};
 
 /// A restore to a time may lack the writes of this long before it.
 const UNCERTAINTY_US: i64 = 5_000_000;
+/// At this rate, the keys of a burst arrive seconds before the last of their TTLs.
+const SLOW_LINK_BYTES_PER_S: u64 = 10_000;
+/// A base may be ahead of the keys on that link.
+const SLOW_LINK_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub struct Backup<'a> {
     pub process: Option<archive::Backup>,
@@ -40,6 +48,8 @@ pub struct Backup<'a> {
     archived: Vec<(i64, Arc<State>)>,
     /// So many of those came before the last loss of files.
     archived_before_loss: usize,
+    /// The backup has had the time to read the TTLs of the bursts' leases up to this ID.
+    settled_lease: i64,
 
     random: Random,
     oracle: &'a Oracle,
@@ -77,6 +87,7 @@ impl<'a> Backup<'a> {
             has_lost_files: false,
             archived: Vec::new(),
             archived_before_loss: 0,
+            settled_lease: 0,
 
             random,
             oracle,
@@ -186,13 +197,66 @@ impl<'a> Backup<'a> {
         let what = format!("a restore with {moment}");
         self.oracle.check(&what, &state);
         if let Some(kv) =
-            state.keys.values().find(|it| it.lease != 0 && !leases.contains(&it.lease))
+            state.keys.values().find(|it| it.lease != 0 && !leases.contains_key(&it.lease))
         {
             self.oracle.fail(Violation::WrongData, format!("{what} lacks the lease of {kv:?}"));
         }
+        self.check_ttls(&what, &leases, &outcome.stderr);
         let flag = moment.split('=').next().unwrap();
         self.oracle.count(format!("archive: a restore with {flag} is checked"));
         Ok(state)
+    }
+
+    /// A TTL is the granted one, unless a warning gives a true reason.
+    fn check_ttls(&self, what: &str, leases: &BTreeMap<i64, i64>, warnings: &str) {
+        let is_right = |id: i64, ttl_s: i64| match ttl_s.cmp(&ttl_of(id)) {
+            Ordering::Equal => true,
+            Ordering::Less => id <= LEASES && warnings.contains("leases that ended"),
+            Ordering::Greater => {
+                (id <= LEASES || self.settled_lease < id) && warnings.contains("lacks the TTL")
+            }
+        };
+        if let Some((id, ttl_s)) = leases.iter().find(|(id, ttl_s)| !is_right(**id, **ttl_s)) {
+            let text = format!("{what} gave lease {id} a TTL of {ttl_s} s, not {}", ttl_of(*id));
+            self.oracle.fail(Violation::LostData, text);
+        }
+        if warnings.contains("lacks the TTL") {
+            self.oracle.count("archive: a restore reports unknown TTLs");
+        }
+    }
+
+    /// Writes keys with TTLs while the backup is down. It reads them over a slow link, and is killed again.
+    pub fn check_burst(&mut self, source: &mut Source<'_>, sets: std::ops::Range<i64>) {
+        self.kill();
+        sets.for_each(|set| source.write(Write::Burst(set)));
+        let revision = source.state.revision;
+        let link = Relay::to(source.member.client_url().trim_start_matches("http://"));
+        link.set_rate(SLOW_LINK_BYTES_PER_S);
+        let direct = std::mem::replace(&mut self.endpoint, format!("http://{}", link.address));
+        self.restart();
+        let began = Instant::now();
+        self.oracle.wait("the burst", || match self.restore("--latest", &[]) {
+            Ok(state) if state.revision == revision => Ok(()),
+            _ if SLOW_LINK_TIME_MAX < began.elapsed() => Ok(()),
+            _ => Err("the archive lacks it".to_owned()),
+        });
+        self.endpoint = direct;
+        self.restart();
+        self.catch_up(source);
+        self.oracle.wait("the TTLs of the burst", || {
+            let warnings = Outcome::checked(&mut self.archive.command("verify", &[])).stderr;
+            let newest = self.archive.survey("list")[0]["timelines"].take();
+            let name = newest.as_array().and_then(|all| all.last()?.as_str()).unwrap_or("1");
+            if warnings.contains(&format!("timeline {name}: from")) {
+                Err(warnings)
+            } else {
+                Ok(())
+            }
+        });
+        self.settled_lease = *source.leases.last().unwrap();
+        if self.restore_revision(revision, &[]).is_ok() {
+            self.oracle.count("archive: the TTLs of a burst are checked");
+        }
     }
 
     fn restore_revision(&self, revision: i64, flags: &[String]) -> Result<State, String> {

@@ -74,8 +74,8 @@ impl State {
             .collect()
     }
 
-    /// Reads a backup file, which costs much less than starting a member. Also returns its leases.
-    pub fn of_file(path: &Path) -> (State, BTreeSet<i64>) {
+    /// Reads a backup file, which costs much less than starting a member. Also returns its leases' TTLs.
+    pub fn of_file(path: &Path) -> (State, BTreeMap<i64, i64>) {
         let reader = Reader::open(BackupFile(File::open(path).unwrap())).unwrap();
         let for_each = |bucket, visit: &mut dyn FnMut(&[u8], &[u8])| {
             let visited = reader.for_each(bucket, |key, value| {
@@ -84,7 +84,7 @@ impl State {
             });
             visited.unwrap();
         };
-        let (mut state, mut leases) = (State::empty(), BTreeSet::new());
+        let (mut state, mut leases) = (State::empty(), BTreeMap::new());
         for_each(record::KEYS, &mut |place, value| {
             let (place, is_deletion) = RevisionKey::decode(place).unwrap();
             state.revision = place.main;
@@ -99,7 +99,7 @@ impl State {
             }
         });
         for_each(record::LEASES, &mut |_, value| {
-            leases.insert(record::decode_lease(value).unwrap().0);
+            leases.extend([record::decode_lease(value).unwrap()]);
         });
         (state, leases)
     }

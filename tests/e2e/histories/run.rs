@@ -11,7 +11,7 @@ use kit::random::{chance, fork};
 use crate::backup::Backup;
 use crate::clock::{self, Clock};
 use crate::oracle::Oracle;
-use crate::plan::{Activity, Fault, Loss, Plan, Round, SourceKind, pick};
+use crate::plan::{Activity, Fault, Loss, Plan, Round, SourceKind, between, pick};
 use crate::programs::{SourceTools, freeze, start, unstarted};
 use crate::source::Source;
 use crate::standby::{self, Standby};
@@ -69,6 +69,12 @@ impl Run<'_> {
         self.settle();
         for round in self.plan.rounds.iter().take_while(|_| !self.oracle.has_failed()) {
             self.round(round);
+        }
+        for first in [0, 3].into_iter().take_while(|_| !self.oracle.has_failed()) {
+            let sets = first..first + between(&mut self.random, 2, 3);
+            self.backup.check_burst(&mut self.source, sets);
+            self.work();
+            self.settle();
         }
         self.source.check_model();
         self.backup.check_revisions(&self.source);

@@ -20,7 +20,7 @@ use crate::model::State;
 use crate::oracle::Oracle;
 use crate::plan::{Loss, between, pick};
 use crate::programs::{SourceTools, ctl, freeze, start};
-use crate::writes::Write;
+use crate::writes::{Write, ttl_of};
 
 /// A backup file or a copy of the data directory.
 #[derive(Clone)]
@@ -105,7 +105,7 @@ impl<'a> Source<'a> {
                 && put.lease != 0
                 && self.leases.insert(put.lease)
             {
-                let grant = pb::LeaseGrantRequest { id: put.lease, ttl: 10_000 };
+                let grant = pb::LeaseGrantRequest { id: put.lease, ttl: ttl_of(put.lease) };
                 self.client.call::<()>(Method::LeaseGrant, grant);
             }
         }

@@ -17,6 +17,7 @@ use crate::oracle::{Oracle, Violation};
 use crate::plan::between;
 use crate::programs::{ctl, start};
 use crate::source::Source;
+use crate::writes::ttl_of;
 
 pub struct Standby<'a> {
     pub member: Member,
@@ -175,6 +176,10 @@ impl<'a> Standby<'a> {
         self.oracle.wait("the standby's leases", || match client.leases() {
             Ok(leases) if leases == source.leases => Ok(()),
             other => Err(format!("{other:?}, not {:?}", source.leases)),
+        });
+        self.oracle.wait("the standby's TTLs", || {
+            let wrong = client.state().leases.into_iter().find(|(id, ttl_s)| *ttl_s != ttl_of(*id));
+            wrong.map_or(Ok(()), |(id, ttl_s)| Err(format!("lease {id} has {ttl_s} s")))
         });
         self.wait_for_probes([true; 3]);
         self.oracle.wait("a status without an error", || {

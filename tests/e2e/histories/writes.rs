@@ -29,10 +29,17 @@ pub enum Write {
         set: i64,
         key_size_bytes: usize,
     },
+    /// A hundred keys, each with a lease of its own that is never revoked.
+    Burst(i64),
     DeleteAll(&'static str),
 }
 
-const LEASES: i64 = 3;
+/// The leases up to this ID are shared, and may be revoked.
+pub const LEASES: i64 = 3;
+
+pub fn ttl_of(lease: i64) -> i64 {
+    10_000 + lease
+}
 
 impl Write {
     pub fn random(random: &mut Random) -> Write {
@@ -64,6 +71,10 @@ impl Write {
             Write::Lock(key) => vec![put(format!("locks/{key}"), "held", 1 + history % LEASES)],
             Write::Bulk { set, key_size_bytes } => (0..100)
                 .map(|key| put(format!("bulk/{set}/{key:-<key_size_bytes$}"), "x", 0))
+                .collect(),
+            Write::Burst(set) => (100..200)
+                .map(|key| 100 * set + key)
+                .map(|lease| put(format!("t/{lease}"), "", lease))
                 .collect(),
             Write::DeleteAll(prefix) => vec![delete_all(prefix)],
         }

@@ -16,6 +16,8 @@ mod error;
 pub mod fuzz;
 mod group;
 mod leases;
+#[cfg(test)]
+mod leases_test;
 mod moment;
 mod periods;
 mod rebuild;

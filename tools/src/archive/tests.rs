@@ -27,7 +27,7 @@ fn segments_in(root: &Path) -> Vec<PathBuf> {
     files_in(&root.join(Group::default_keyspace().segments_directory()))
 }
 
-fn copy_of_fixture() -> tempfile::TempDir {
+pub(super) fn copy_of_fixture() -> tempfile::TempDir {
     let (root, group) = (tempfile::tempdir().unwrap(), Group::default_keyspace());
     for directory in [group.segments_directory(), group.bases_directory(), String::new()] {
         std::fs::create_dir_all(root.path().join(&directory)).unwrap();

@@ -20,6 +20,7 @@ use net::etcd::backup::record::{self, RevisionKey};
 use net::etcd::backup::{Checksum, Writer, users};
 
 use crate::common::batches::KeyspaceBackup;
+use crate::common::bump::Bump;
 
 const GENESIS: Command<'static> = Command::Genesis {
     page_size_bytes: 4096,

@@ -4,6 +4,7 @@
 mod copying;
 mod divergence;
 mod handover;
+mod lease_pages;
 mod promotion;
 mod security;
 mod serving;

@@ -1,6 +1,7 @@
 //! Tests the metrics, and the alerts and the dashboard that are built on them.
 
 mod causes;
+mod cores;
 mod families;
 mod keyspaces;
 mod rules;
