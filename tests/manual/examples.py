@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 import contents
 
 TESTED_SECTIONS = ["Start", "Move from etcd", "Recover"]
+TESTED_PAGES = ["docs/growing.md", "docs/upgrading.md"]
 HEADING_OR_BLOCK = re.compile(
     r"^#+ (?P<heading>[^\n]+)"
     r"|^ *(?P<fence>```+|~~~+)(?P<language>[^\n]*)\n(?P<code>.*?)\n *(?P=fence)$"
@@ -83,7 +84,7 @@ def parse(path, text):
 
 
 def all_examples():
-    paths = [page.path for page in contents.pages(TESTED_SECTIONS)]
+    paths = [page.path for page in contents.pages(TESTED_SECTIONS)] + TESTED_PAGES
     return [example for path in paths for example in parse(path, contents.read(path))]
 
 

@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Runs the commands of the manual's sections Start, Move from etcd and Recover, and checks their output.
+# Runs the commands of the manual's pages that examples.py lists, and checks their output.
 #
 #   tests/manual/run.sh [SCENARIO...]
 #
-#   CORESTONE_TEST_BINARY  the server; the default is target/debug/corestone
-#   CORESTONE_TEST_ETCD    etcd 3.7, with its etcdctl and etcdutl beside it
+#   CORESTONE_TEST_BINARY    the server; the default is target/debug/corestone
+#   CORESTONE_TEST_ETCD      etcd 3.7, with its etcdctl and etcdutl beside it
+#   CORESTONE_TEST_RELEASES  a directory with the last release's server, as corestone-VERSION
 #
 # It needs root, and the programs that are listed below.
 set -euo pipefail
@@ -13,7 +14,10 @@ root=$(realpath "$(dirname "$0")/../..")
 source "$root/tests/skip.sh"
 
 [ -n "${CORESTONE_TEST_ETCD:-}" ] || { skip "CORESTONE_TEST_ETCD is not set" && exit 0; }
-for program in python3 ip curl openssl kube-apiserver kubectl; do
+[ -n "${CORESTONE_TEST_RELEASES:-}" ] || { skip "CORESTONE_TEST_RELEASES is not set" && exit 0; }
+programs=(python3 ip curl openssl)
+[ $# -gt 0 ] || programs+=(kube-apiserver kubectl)
+for program in "${programs[@]}"; do
     command -v "$program" >/dev/null || { skip "$program is not on the PATH" && exit 0; }
 done
 unshare --net --mount --pid --fork true || { skip "namespaces are unavailable" && exit 0; }
