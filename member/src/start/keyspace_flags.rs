@@ -92,7 +92,8 @@ fn give_up_empty(settings: &Settings, directory: &mut DataDirectory, logger: &Lo
         if !is_named && is_empty {
             directory.remove_keyspace(&name);
             let message = "the forced cluster lacks a fixed keyspace that this member never received; \
-                           restore it from a backup with `corestone ctl keyspace restore`";
+                           restore it from a backup with `corestone ctl keyspace restore \
+                           --bump-revision=1000000000 --mark-compacted`";
             logger.warn(message, &[("keyspace", json!(name))]);
         }
     }

@@ -46,9 +46,9 @@ pub(super) struct Leases {
     base_revision: i64,
     /// The leases that were last seen.
     listed: BTreeMap<i64, i64>,
-    /// Those whose TTLs were read for their keys.
+    /// Those whose TTLs were read for the keys of the last segment, or after the moment.
     found: HashMap<i64, i64>,
-    /// Those that were listed earlier. A new key with such an ID may have a new lease.
+    /// Those that were listed or found earlier. A new key with such an ID may have a new lease.
     former: HashMap<i64, i64>,
     /// The other leases of keys, unless they have ended, each with the revision of its first key.
     unknown: HashMap<i64, i64>,
@@ -58,8 +58,10 @@ pub(super) struct Leases {
     revision: i64,
     /// The list of the next mark was made after this revision.
     listed_after: i64,
-    /// Some marks were not read, so what the next ones leave out proves nothing.
+    /// The chain is broken, so what the next marks leave out proves nothing.
     lacks_marks: bool,
+    /// A file that could not be read may have a TTL, and another copy of the archive may have that file.
+    lacks_files: bool,
     /// The moment has passed, and records only supply unknown TTLs.
     is_past: bool,
 }
@@ -74,8 +76,15 @@ impl Leases {
         self.revision = header.after_revision;
         if let Some((previous, _)) = self.place.replace((header.clone(), 0)) {
             self.lacks_marks |= !header.follows(&previous);
+            self.lacks_files |= header.sequence != previous.sequence + 1;
             if header.writer != previous.writer {
                 self.listed_after = self.revision;
+            }
+        }
+        if !self.is_past {
+            for (id, ttl_s) in self.found.drain() {
+                self.listed.entry(id).and_modify(|listed| *listed = ttl_s.max(*listed));
+                self.former.insert(id, ttl_s);
             }
         }
         for record in records {
@@ -118,7 +127,7 @@ impl Leases {
         self.lacks_marks &= !has_all_leases;
         // A mark that names no lease may come from a poll that failed to list them.
         let has_list = *has_all_leases || !granted.is_empty() || !ended.is_empty();
-        if has_list && !self.lacks_marks {
+        if has_list && !self.lacks_marks && !self.lacks_files {
             self.end_through(self.listed_after);
             for id in ended {
                 self.unknown.remove(id);
@@ -144,7 +153,7 @@ impl Leases {
 
     /// A list from after `revision` lacks the leases that are still unknown.
     fn end_through(&mut self, revision: i64) {
-        self.unknown.retain(|_, first| revision < *first);
+        self.unknown.retain(|_, first| self.lacks_files || revision < *first);
     }
 
     /// Reads on from the moment, until no lease in `used` is unknown or the timeline ends. A missing
@@ -164,7 +173,7 @@ impl Leases {
             && let Some(segment) = segments.next().await
         {
             let Ok(segment) = defect_of(segment)? else {
-                self.lacks_marks = true;
+                self.lacks_files = true;
                 continue;
             };
             let header = &segment.header;
@@ -175,9 +184,11 @@ impl Leases {
             } else {
                 self.add_all(&segment);
             }
-            if let Some(base) = header.base.as_ref().filter(|it| it.sequence == header.sequence)
-                && let Ok((_, contents)) = defect_of(series.fetch_base(base, scratch).await)?
-            {
+            if let Some(base) = header.base.as_ref().filter(|it| it.sequence == header.sequence) {
+                let Ok((_, contents)) = defect_of(series.fetch_base(base, scratch).await)? else {
+                    self.lacks_files = true;
+                    continue;
+                };
                 self.supply(contents.leases.into_iter());
                 self.end_through(base.revision);
             }
@@ -194,7 +205,8 @@ impl Leases {
         if self.unknown.contains_key(&id) {
             return Ttl::Unknown;
         }
-        let ttl_s = self.listed.get(&id).or_else(|| self.found.get(&id));
+        // If both have the ID, it may have been granted again.
+        let ttl_s = self.listed.get(&id).max(self.found.get(&id));
         ttl_s.or_else(|| self.former.get(&id)).map_or(Ttl::Ended, |ttl_s| Ttl::Seconds(*ttl_s))
     }
 

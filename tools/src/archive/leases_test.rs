@@ -134,7 +134,10 @@ fn check(ttl_s: i64, scripts: &[&str]) {
 
 #[test]
 fn a_missing_ttl_comes_from_the_first_later_record() {
-    check(LEASE.ttl_s, &["key ttl", "key granted", "key | | ttl", "key | base"]);
+    check(
+        LEASE.ttl_s,
+        &["key ttl", "key granted", "key | | ttl", "key | base", "short | restart key ttl"],
+    );
     check(LEASE.ttl_s, &["key empty empty | granted ended short", "key none | granted"]);
     check(LEASE.ttl_s, &["key | lost another another | granted", "short ended | key | granted"]);
 }
@@ -142,14 +145,13 @@ fn a_missing_ttl_comes_from_the_first_later_record() {
 #[test]
 fn a_lease_that_a_later_list_lacks_has_ended() {
     check(ENDED_TTL_S, &["key ended", "key empty | another | short", "key | restart none"]);
-    check(ENDED_TTL_S, &["key | lost empty none"]);
 }
 
 #[test]
 fn any_other_lease_may_live() {
     check(UNKNOWN_TTL_S, &["key", "key empty empty", "key another", "key | none"]);
     check(UNKNOWN_TTL_S, &["key | timeline granted", "key | lost another another ended"]);
-    check(UNKNOWN_TTL_S, &["short ended key"]);
+    check(UNKNOWN_TTL_S, &["key | lost empty none", "short ended key", "ttl | key"]);
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub(super) fn warn(survey: &Survey, out: &mut impl Write) -> io::Result<()> {
                 out,
                 "Warning: keyspace {group}, timeline {name}: from revision {from_revision} on, the \
                  archive lacks the TTLs of leases ({leases} in all); let the backup catch up, or \
-                 restore with --unknown-ttl"
+                 restore with --output and --unknown-ttl"
             )?;
         }
     }

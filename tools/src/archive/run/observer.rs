@@ -142,6 +142,9 @@ async fn update_from_ids(
     ids.retain(|id| *id != 0 && !leases.contains_key(id));
     for ids in ids.chunks(TTLS_PER_STEP.max(source.ttls_per_call())) {
         leases.extend(source.lease_ttls(ids).await?);
+        // etcd's leader may have lagged behind the member that listed them.
+        let absent = Vec::from_iter(ids.iter().copied().filter(|id| !leases.contains_key(id)));
+        leases.extend(source.lease_ttls(&absent).await?);
     }
     Ok(())
 }
