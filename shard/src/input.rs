@@ -81,6 +81,8 @@ pub enum PasswordOutcome {
     Mismatch,
     /// The password is too long for bcrypt.
     TooLong,
+    /// The operating system gave no random bytes for a salt or a token.
+    NoRandomness,
 }
 
 impl std::fmt::Debug for PasswordOutcome {
@@ -91,6 +93,7 @@ impl std::fmt::Debug for PasswordOutcome {
             PasswordOutcome::Match { .. } => "Same",
             PasswordOutcome::Mismatch => "Different",
             PasswordOutcome::TooLong => "TooLong",
+            PasswordOutcome::NoRandomness => "NoRandomness",
         })
     }
 }

@@ -34,7 +34,7 @@ create_pod() {
     [ $# = 2 ] || echo "$2 $1.$3" >>"$root/etc/hosts"
     mkdir "$root/proc" "$root/dev"
     mount -t proc none "$root/proc"
-    # Every container has these. A static server waits for /dev/random before it draws a password's salt.
+    # Every container has these. Some subcommands of a static server need /dev/random.
     cp -a /dev/{null,zero,full,random,urandom} "$root/dev"
     ip netns add "$1"
     ip link add "$1" type veth peer name eth0 netns "$1"

@@ -238,7 +238,7 @@ pub enum DirectoryError {
     },
 }
 
-/// A fatal error in a running member.
+/// A fatal error in a running member. A failure that concerns only one request is never one.
 ///
 /// The operation is never retried, because the disk's contents are unknown after a failed write or
 /// sync. The process exits, and the next start recovers from what is durable.
@@ -303,9 +303,6 @@ pub enum Fault {
     /// The data directory is a copy. [`DirectoryError::Copy`] has the remedy.
     #[error("another process responds at this member's stored peer URL")]
     Copy,
-    /// bcrypt or the random number source failed.
-    #[error("cannot hash or verify a password: {0}")]
-    Password(String),
     /// The named thread exited.
     #[error("the {0} thread exited unexpectedly")]
     ThreadEnded(&'static str),

@@ -25,12 +25,14 @@ mod lock;
 pub mod settle;
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use hosted::HostedFiles;
 pub(crate) use lock::{Lock, take_lock};
+use rustix::io::retry_on_intr;
+use rustix::rand::{GetRandomFlags, getrandom};
 use serde_json::json;
 use settle::FailedWrite;
 pub use shard::keyspace::DEFAULT_NAME as DEFAULT_KEYSPACE;
@@ -349,9 +351,17 @@ pub fn replace_file(path: &Path, text: &str) -> io::Result<()> {
 
 /// Returns 64 random bits from the operating system.
 pub fn random_u64() -> io::Result<u64> {
-    let mut bytes = [0; 8];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(u64::from_le_bytes(bytes))
+    random_bytes().map(u64::from_le_bytes)
+}
+
+/// Returns random bytes that are fit for secrets. This needs no file descriptor, unlike the `getrandom`
+/// crate in a static program, and so `bcrypt::hash`.
+pub fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
+    let (mut bytes, mut filled) = ([0_u8; N], 0);
+    while filled < N {
+        filled += retry_on_intr(|| getrandom(&mut bytes[filled..], GetRandomFlags::empty()))?;
+    }
+    Ok(bytes)
 }
 
 /// The name of the identity file.

@@ -143,7 +143,7 @@ pub(crate) fn fill_keys(
 /// Writes a WAL that only records the term, and that everything up to `last` is in the page file.
 fn write_initial_wal(path: &Path, last: Option<EntryId>, term: u64) -> Result<(), SnapshotError> {
     let directory = WalDirectory::open(path, None).map_err(system("open the WAL directory"))?;
-    let log_id = LogId(random_u64().map_err(system("read /dev/urandom"))?);
+    let log_id = LogId(random_u64().map_err(system("call getrandom"))?);
     let mut writer = Writer::new(Start::fresh(log_id, RunNumber(1)));
     let wanted = writer.wants_segment().expect("a new log has no segment");
     let (segment, ready) = (wanted.id, directory.worker(None).create(wanted)?);

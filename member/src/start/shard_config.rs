@@ -23,7 +23,7 @@ pub(crate) fn shard_config(
 ) -> Result<Config, StartError> {
     let identity = &directory.identity;
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let random = random_u64().map_err(system("read /dev/urandom"))?;
+    let random = random_u64().map_err(system("call getrandom"))?;
     let response_memory_bytes = settings.memory.response_bytes() as usize;
     let (memory_budget_bytes, resident_bytes_min) =
         settings.memory.keyspace_share(1 + identity.keyspaces.len());

@@ -72,6 +72,11 @@ const KEYSPACE_FAILED: Status = Status::fixed(
     "corestone: this member cannot open the keyspace; see its log, and use another member",
 );
 
+const NO_RANDOMNESS: Status = Status::fixed(
+    Code::Unavailable,
+    "corestone: this member cannot get random bytes, and did not run the request; use another member",
+);
+
 const NO_SOURCE: Status = Status::fixed(
     Code::FailedPrecondition,
     "corestone: this member runs without --follow, so it cannot reach a source; restart it with \
@@ -167,6 +172,7 @@ pub(crate) fn status_of(why: Unavailable) -> Status {
         Unavailable::NoSource => NO_SOURCE,
         Unavailable::TimedOut => status::TIMEOUT,
         Unavailable::PasswordTooLong => status::PASSWORD_TOO_LONG,
+        Unavailable::NoRandomness => NO_RANDOMNESS,
         Unavailable::TokensReadOnly => status::TOKENS_READ_ONLY,
         Unavailable::NoLeader => status::NO_LEADER,
         Unavailable::Behind => BEHIND,

@@ -259,6 +259,8 @@ pub enum Unavailable {
     NoSource,
     /// The password is too long for bcrypt.
     PasswordTooLong,
+    /// The operating system gave no random bytes for a salt or a token. The call had no effect.
+    NoRandomness,
     /// This member can verify signed tokens but has no key to sign them.
     TokensReadOnly,
     /// The downgrade target is not a version number.

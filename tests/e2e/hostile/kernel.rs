@@ -61,6 +61,14 @@ fn cores_that_are_refused_io_uring_use_the_portable_driver() {
     witness.check(&mut member);
 }
 
+#[test]
+fn a_member_does_not_start_without_random_bytes() {
+    let mut member = Member::unstarted(&crate::portable(), &[]);
+    member.set_command_hook(|command| refuse(command, libc::SYS_getrandom));
+    let log = crate::directory::refused(&mut member);
+    assert!(log.contains("cannot call getrandom"), "{log}");
+}
+
 pub fn refused_pin(program: &Program) {
     let mut member = Member::unstarted(program, &["--cores=1", "--pin"]);
     member.set_command_hook(|command| refuse(command, libc::SYS_sched_setaffinity));

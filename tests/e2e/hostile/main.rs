@@ -12,6 +12,7 @@ mod cold_store;
 mod connections;
 mod corrupt_pages;
 mod corrupt_wal;
+mod descriptors;
 mod directory;
 mod disk;
 mod failed_writes;
@@ -72,6 +73,7 @@ tests! {
     fn page_file_truncated(program) { unreadable_pages::truncated(program) }
     fn page_read_error(program) { unreadable_pages::read_error(program) }
     fn large_requests_allowed(program) { bytes::large_requests_allowed(program) }
+    fn login_without_descriptors(program) { descriptors::login(program) }
     fn oversized_frames(program) { bytes::oversized(program) }
     fn power_cut_under_fuse(program) { power_cut::check(program, power_cut::Layer::Fuse) }
     fn power_cut_under_overlayfs(program) { power_cut::check(program, power_cut::Layer::Overlay) }

@@ -1,12 +1,16 @@
 //! Hashes and verifies passwords with bcrypt on a worker thread. One operation takes about 100 ms,
 //! which must not delay other requests.
+//!
+//! Invariant: a job that gets no random bytes fails alone, and uses no weaker ones.
+
+use std::io;
 
 use shard::effect::PasswordJob;
 use shard::input::PasswordOutcome;
 
 use super::thread::Worker;
 use crate::base::error::Fault;
-use crate::files::data_directory::random_u64;
+use crate::files::data_directory::random_bytes;
 
 /// bcrypt ignores bytes beyond this length. Like etcd, corestone refuses to hash a longer password.
 const PASSWORD_SIZE_BYTES_MAX: usize = 72;
@@ -15,12 +19,35 @@ const PASSWORD_SIZE_BYTES_MAX: usize = 72;
 #[derive(Debug)]
 pub struct PasswordWorker {
     cost: u32,
+    random: fn() -> io::Result<[u8; 16]>,
 }
 
 impl PasswordWorker {
-    /// `cost` is the bcrypt cost factor. Each increment doubles the time per hash.
+    /// `cost` is the bcrypt cost factor, from 4 to 31. Each increment doubles the time per hash.
     pub fn new(cost: u32) -> PasswordWorker {
-        PasswordWorker { cost }
+        PasswordWorker { cost, random: random_bytes::<16> }
+    }
+
+    fn perform(&self, job: PasswordJob) -> io::Result<PasswordOutcome> {
+        let random = self.random;
+        Ok(match job {
+            PasswordJob::Hash { password } if PASSWORD_SIZE_BYTES_MAX < password.len() => {
+                PasswordOutcome::TooLong
+            }
+            PasswordJob::Hash { password } => {
+                let hash = bcrypt::hash_with_salt(password, self.cost, random()?);
+                PasswordOutcome::Hashed(hash.expect("the settings have a valid cost").to_string())
+            }
+            PasswordJob::Compare { password, password_hash } => {
+                // These come first, so that a failure does not reveal whether the password is right.
+                let (secret, login_key) = (random()?, random()?);
+                match bcrypt::verify(password, &password_hash) {
+                    Ok(true) => PasswordOutcome::Match { secret, login_key },
+                    // A malformed hash matches no password.
+                    Ok(false) | Err(_) => PasswordOutcome::Mismatch,
+                }
+            }
+        })
     }
 }
 
@@ -33,33 +60,8 @@ impl Worker for PasswordWorker {
         &mut self,
         (number, job): (u64, PasswordJob),
     ) -> Result<Option<(u64, PasswordOutcome)>, Fault> {
-        let outcome = match job {
-            PasswordJob::Hash { password } if PASSWORD_SIZE_BYTES_MAX < password.len() => {
-                PasswordOutcome::TooLong
-            }
-            PasswordJob::Hash { password } => match bcrypt::hash(password, self.cost) {
-                Ok(hash) => PasswordOutcome::Hashed(hash),
-                Err(error) => return Err(Fault::Password(error.to_string())),
-            },
-            // A malformed hash matches no password.
-            PasswordJob::Compare { password, password_hash } => {
-                match bcrypt::verify(password, &password_hash) {
-                    Ok(true) => PasswordOutcome::Match { secret: secret()?, login_key: secret()? },
-                    Ok(false) | Err(_) => PasswordOutcome::Mismatch,
-                }
-            }
-        };
-        Ok(Some((number, outcome)))
+        Ok(Some((number, self.perform(job).unwrap_or(PasswordOutcome::NoRandomness))))
     }
-}
-
-/// Returns the unguessable prefix for a new auth token.
-fn secret() -> Result<[u8; 16], Fault> {
-    let draw = || random_u64().map_err(|error| Fault::Password(error.to_string()));
-    let mut secret = [0; 16];
-    secret[..8].copy_from_slice(&draw()?.to_le_bytes());
-    secret[8..].copy_from_slice(&draw()?.to_le_bytes());
-    Ok(secret)
 }
 
 #[cfg(test)]
@@ -70,6 +72,24 @@ mod tests {
         let (number, outcome) = PasswordWorker::new(4).work((7, job)).unwrap().unwrap();
         assert_eq!(number, 7);
         outcome
+    }
+
+    #[test]
+    fn each_hash_has_its_own_salt() {
+        let hash = || done(PasswordJob::Hash { password: "a".to_owned() });
+        assert_ne!(hash(), hash());
+    }
+
+    #[test]
+    fn a_job_without_random_bytes_fails_alone() {
+        let mut worker = PasswordWorker { cost: 4, random: || Err(io::Error::other("refused")) };
+        let compare = |password: &str| PasswordJob::Compare {
+            password: password.to_owned(),
+            password_hash: bcrypt::hash("a", 4).unwrap(),
+        };
+        for job in [PasswordJob::Hash { password: "a".to_owned() }, compare("a"), compare("b")] {
+            assert_eq!(worker.work((7, job)).unwrap(), Some((7, PasswordOutcome::NoRandomness)));
+        }
     }
 
     #[test]

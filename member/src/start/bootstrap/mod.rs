@@ -135,7 +135,7 @@ fn identity(
 ) -> Result<Identity, StartError> {
     let (cluster_id, member_id, birth) = membership;
     let birth_id =
-        random_u64().map_err(|error| StartError::System { what: "read /dev/urandom", error })?;
+        random_u64().map_err(|error| StartError::System { what: "call getrandom", error })?;
     Ok(Identity {
         format_version: FORMAT_VERSION,
         birth_id,

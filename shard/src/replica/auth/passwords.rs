@@ -195,6 +195,7 @@ impl Passwords {
         for Waiter { origin, purpose, charge } in waiters {
             match (purpose, &outcome, &attempt) {
                 (_, PasswordOutcome::TooLong, _) => cx.fail(origin, Unavailable::PasswordTooLong),
+                (_, PasswordOutcome::NoRandomness, _) => cx.fail(origin, Unavailable::NoRandomness),
                 (_, PasswordOutcome::Mismatch, _) => {
                     cx.respond(origin, Outcome::Refused(Reject::AuthFailed))
                 }

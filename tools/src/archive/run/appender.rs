@@ -69,7 +69,7 @@ impl Appender {
             cluster_id: job.route.cluster_id,
             group: series.group.directory_name(),
             sequence: last + 1,
-            writer: random_u64().map_err(|error| failed("cannot read /dev/urandom", error))?,
+            writer: random_u64().map_err(|error| failed("cannot call getrandom", error))?,
             retained_from: series.retained_from(),
             dropped_for_us: 0,
             ..series.tail.clone().unwrap_or_default().next()

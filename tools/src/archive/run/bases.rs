@@ -163,7 +163,7 @@ async fn save(
     let size_bytes = file.metadata().map_err(Scratch::failed)?.len();
     let base = Base {
         replay_from,
-        nonce: random_u64().map_err(|error| failed("cannot read /dev/urandom", error))?,
+        nonce: random_u64().map_err(|error| failed("cannot call getrandom", error))?,
         revision,
         size_bytes,
         sha256: stated_checksum(&file, size_bytes).map_err(Scratch::failed)?,

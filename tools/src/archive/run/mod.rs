@@ -83,7 +83,7 @@ pub(super) async fn run(
         marker: Default::default(),
         clock: Default::default(),
         clock_warning: Default::default(),
-        run: random_u64().map_err(|error| failed("cannot read /dev/urandom", error))?,
+        run: random_u64().map_err(|error| failed("cannot call getrandom", error))?,
         scratch,
         retention: arguments.retention,
         base_interval: arguments.base_interval,
