@@ -11,13 +11,16 @@ use std::time::Duration;
 pub fn with_descriptor<T>(mut open: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     for _ in 0..RETRIES_MAX {
         match open() {
-            Err(error) if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE)) => {
-                std::thread::sleep(RETRY_INTERVAL)
-            }
+            Err(error) if lacks_descriptor(&error) => std::thread::sleep(RETRY_INTERVAL),
             outcome => return outcome,
         }
     }
     open()
+}
+
+/// Whether an error means that the process or the host has no free descriptor.
+pub fn lacks_descriptor(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
 const RETRIES_MAX: u32 = 1_000;

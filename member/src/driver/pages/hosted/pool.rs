@@ -17,6 +17,7 @@ use engine::wal::record::Install;
 use shard::turns::{KeyspaceId, Turns};
 
 use super::files::{Directory, open_failed};
+use crate::base::descriptors::lacks_descriptor;
 use crate::base::error::{Fault, is_disk_full};
 use crate::driver::pages::mapped_file::SharedFile;
 use crate::driver::pages::page_file::PageFileMap;
@@ -258,10 +259,7 @@ impl Shared {
             },
             Task::Remove(group, store) => {
                 drop(store);
-                match self.directory.remove(group) {
-                    Ok(()) => self.reports.push((group, Report::Removed)),
-                    Err(fault) => self.fail(group, &fault),
-                }
+                self.finish_removal(group, self.directory.remove(group));
             }
             Task::Sweep(files) => files.iter().for_each(|file| file.drop_retired()),
         }
@@ -287,6 +285,17 @@ impl Shared {
         }
     }
 
+    fn finish_removal(&self, group: HostedId, outcome: Result<(), Fault>) {
+        match outcome {
+            Ok(()) => self.reports.push((group, Report::Removed)),
+            // No sync has failed. Each attempt waits for a descriptor, so this does not spin.
+            Err(Fault::Pages { error, .. }) if lacks_descriptor(&error) => {
+                self.state().push(group, Job::Remove);
+            }
+            Err(fault) => self.fail(group, &fault),
+        }
+    }
+
     fn fail(&self, group: HostedId, fault: &Fault) {
         self.reports.push((group, Report::Failed(self.directory.name_in(group, fault))));
     }
@@ -300,9 +309,32 @@ impl Shared {
 /// everything again that it depends on.
 fn is_shortage(fault: &Fault) -> bool {
     let Fault::Pages { error, .. } = fault else { return false };
-    is_disk_full(error)
-        || error.kind() == io::ErrorKind::OutOfMemory
-        || matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
+    is_disk_full(error) || error.kind() == io::ErrorKind::OutOfMemory || lacks_descriptor(error)
 }
 
 const POISONED: &str = "a panic ends the process";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removal_is_repeated_only_if_it_lacked_a_descriptor() {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = Directory { path: temporary.path().to_owned(), reserve: None };
+        let pool = StorePool::new(directory, Waker::new().unwrap());
+        let fail_with = |number| {
+            let error = io::Error::from_raw_os_error(number);
+            let fault = Fault::Pages { what: "delete", first: 0, error };
+            pool.shared.finish_removal(HostedId::new(7, 1), Err(fault));
+        };
+        fail_with(libc::ENFILE);
+        assert!(pool.pop().is_none());
+        let again = pool.shared.state().take_task(Instant::now()).unwrap();
+        pool.shared.run(again);
+        assert!(matches!(pool.pop(), Some((_, Report::Removed))));
+        fail_with(libc::EIO);
+        assert!(matches!(pool.pop(), Some((_, Report::Failed(_)))));
+        assert!(pool.is_idle());
+    }
+}
