@@ -7,7 +7,7 @@ need helm
 export KUBECONFIG=/dev/null
 
 render() {
-    helm template db "$chart" --kube-version 1.27.0 "$@" 2>&1 | grep -v 'found symbolic link'
+    helm template db "$chart" --kube-version 1.27.0 "$@" 2>&1
 }
 
 for values in "$chart/values.yaml" "$here"/values/*.yaml; do
@@ -52,6 +52,7 @@ same "an upgrade's objects" "$full" "$(render -f "$here/values/full.yaml" --is-u
 alerts=$(grep -o 'alert: .*' "$repository/tuning/monitoring/alerts.yml")$(printf '\nalert: Corestone%s' MemberAbsent QuorumAbsent QuorumOnOneNode)
 same "the alerts" "$alerts"$'\nalert: CorestoneBackupAbsent' "$(grep -o 'alert: .*' <<<"$full")"
 same "the alerts without a backup" "$alerts" "$(render --set monitoring.podMonitor=true,monitoring.alerts=true | grep -o 'alert: .*')"
+[ -z "$(find "$chart" -type l)" ] || fail "the chart has a symbolic link, which Flux would drop"
 cmp "$chart/files/alerts.yml" "$repository/tuning/monitoring/alerts.yml"
 same "the network policy's rules without clients" 1 "$(grep -c ' from:' <<<"$full")"
 same "the extra volumes and mounts" "2 4" "$(grep -c 'secretName: jwt' <<<"$full") $(grep -c 'mountPath: /jwt' <<<"$full")"
@@ -86,7 +87,7 @@ same "the plain manifest's selectors" "PodDisruptionBudget Service Service" \
 parent=$(mktemp -d)
 trap 'rm -r "$parent"' EXIT
 mkdir "$parent/charts"
-cp -rL "$chart" "$parent/charts/corestone"
+cp -r "$chart" "$parent/charts/corestone"
 cat >"$parent/Chart.yaml" <<'END'
 {apiVersion: v2, name: parent, version: 1.0.0, dependencies: [
   {name: corestone, version: "*", alias: new}, {name: corestone, version: "*", alias: old}]}

@@ -1,5 +1,6 @@
 # Prometheus alert rules for what only corestone reports. Load them beside etcd's mixin.
 # docs/monitoring.md gives the remedy for each. The label `job` identifies a cluster.
+# Edit tuning/monitoring/alerts.yml, and copy it to tuning/helm/files/alerts.yml.
 groups:
   - name: corestone
     rules:

@@ -25,8 +25,8 @@ spec:
         {{- end }}
 {{- end }}
 {{- if .Values.monitoring.alerts }}
-{{- /* The file is a link to the project's rules. Each is limited to this release's jobs. */}}
-{{- $groups := (.Files.Get "files/alerts.yml" | fromYaml).groups | required "files/alerts.yml has no rules; check the repository out with symbolic links" }}
+{{- /* The file is a copy of the project's rules. Each is limited to this release's jobs. */}}
+{{- $groups := (.Files.Get "files/alerts.yml" | fromYaml).groups | required "files/alerts.yml has no rules" }}
 {{- range $groups }}
   {{- range .rules }}
     {{- $_ := set . "expr" (printf "(%s) and on (job) up{job=~\"%s/(etcd|backup)\"}" .expr $job) }}
