@@ -31,3 +31,16 @@ install_release --wait
 check_selectors corestone
 check_selectors db
 check_writes
+
+step "a release takes over the manifest's volumes, whose peer URLs lack the cluster's domain"
+stop_writer
+quietly kubectl delete -f "$repository/tuning/kubernetes/statefulset.yaml"
+uninstall_release
+quietly helm install corestone "$chart" -f node-values.yaml --wait
+start_writer default
+
+step "an empty pod joins those members, in place of its former one"
+lose_volumes corestone-1
+await_log corestone-1.promote "is a voter"
+same "the voters" "$(seq -f 'corestone-%g false' 0 2)" "$(ctl member list | awk -F ', ' '{print $3, $6}' | sort)"
+check_writes

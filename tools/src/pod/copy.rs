@@ -12,7 +12,7 @@ use member::files::identity::{Identity, StoredOrigin};
 use net::url::Url;
 
 use super::announcement::{Announcement, Announcer, Phase};
-use super::pods::{PODS_MAX, Pods, replicas};
+use super::pods::{PODS_MAX, Pods, is_name_of, replicas};
 use super::retry::{Result, repeat, report};
 use super::{census, force, volume};
 
@@ -52,15 +52,16 @@ fn find_original(
     recorded: Option<String>,
 ) -> Option<Original> {
     let stored = members.iter().find(|member| member.id == identity.member_id);
-    let hosts = match (stored, recorded) {
-        (Some(member), _) => hosts_of(&member.peer_urls).collect(),
-        (None, Some(host)) => vec![host],
-        (None, None) => first_hosts(identity),
+    let hosts: Vec<String> =
+        stored.into_iter().flat_map(|member| hosts_of(&member.peer_urls)).collect();
+    // A stored host without a namespace would fit a copy in any other, so the record decides then too.
+    let lacks_namespace = |host: &String| host.split('.').count() <= 2;
+    let hosts = match recorded {
+        Some(host) if hosts.iter().all(lacks_namespace) => vec![host],
+        None if stored.is_none() => first_hosts(identity),
+        _ => hosts,
     };
-    // The plain manifest leaves out the cluster's domain.
-    let is_own = |host: &String| {
-        host == own_host || host.ends_with(".svc") && own_host.starts_with(&format!("{host}."))
-    };
+    let is_own = |host: &String| is_name_of(host, own_host);
     let host = hosts.first().filter(|_| !hosts.iter().any(is_own))?.clone();
     Some(Original { host, is_only_member: stored.is_some() && members.len() == 1 })
 }
@@ -173,6 +174,9 @@ mod tests {
         assert_eq!(judge("other", &two, None), Some(false));
         assert_eq!(judge(PROD, &[(1, STAGING)], None), Some(true));
         assert_eq!(judge(PROD, &[(1, "db-1.db-peers.prod.svc")], None), None);
+        assert_eq!(judge(STAGING, &[(1, "db-1.db-peers.prod")], None), Some(true));
+        assert_eq!(judge(PROD, &[(1, "db-1.db-peers")], None), None);
+        assert_eq!(judge(STAGING, &[(1, "db-1.db-peers")], Some(PROD)), Some(true));
     }
 
     #[test]

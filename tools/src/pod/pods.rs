@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use member::remote::grpc_client::Options;
 use member::tls::{KeyFiles, client_config};
+use net::url::{Place, Url};
 
 use super::retry::Result;
 use crate::common::password;
@@ -76,7 +77,12 @@ impl Pods {
 
     /// The pod of the member that has these URLs. A member outside the release has none.
     pub(super) fn at(&self, peer_urls: &[String]) -> Option<u8> {
-        (0..PODS_MAX).find(|pod| peer_urls.contains(&self.peer_url(*pod)))
+        peer_urls.iter().find_map(|url| {
+            let url = Url::parse_allowing_slash(url).ok()?;
+            let Place::Tcp { host, port } = url.place() else { return None };
+            let is_peer_port = port == "2380" && url.uses_tls() == self.tls_directory.is_some();
+            (0..PODS_MAX).find(|pod| is_peer_port && is_name_of(host, &self.host(*pod)))
+        })
     }
 
     pub(super) fn client_options(&self) -> Result<Options> {
@@ -103,6 +109,14 @@ impl Pods {
         }
         Ok(flags)
     }
+}
+
+/// Whether `name` leads to the pod `POD.SERVICE.NAMESPACE.svc.DOMAIN` from within its namespace. The
+/// search domains there complete a name that ends with the service, the namespace or `svc`.
+pub(super) fn is_name_of(name: &str, host: &str) -> bool {
+    let mut short_names = host.match_indices('.').skip(1).take(3).map(|(end, _)| &host[..end]);
+    name.strip_suffix('.').unwrap_or(name).eq_ignore_ascii_case(host)
+        || short_names.any(|short| name.eq_ignore_ascii_case(short))
 }
 
 /// The chart's value `replicas`, which `kubectl scale` does not change.
@@ -143,4 +157,31 @@ fn options(tls_directory: Option<&str>) -> Result<Options> {
         response_bytes_max: 64 << 20,
         reconnects: false,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_found_under_each_spelling_of_its_pods_host() {
+        let pods = Pods { domain: "db-peers.prod.svc.cluster.local".to_owned(), ..Pods::example() };
+        for (url, pod) in [
+            ("http://db-1.db-peers.prod.svc.cluster.local:2380", Some(1)),
+            ("http://db-1.db-peers.prod.svc.cluster.local.:2380", Some(1)),
+            ("http://db-2.db-peers.prod.svc:2380", Some(2)),
+            ("http://DB-1.db-peers.prod:2380/", Some(1)),
+            ("http://db-1.db-peers:2380", Some(1)),
+            ("http://db-1:2380", None),
+            ("http://db-1.db-peers.pro:2380", None),
+            ("http://db-1.db-peers.prod.svc.:2380", None),
+            ("http://db-1.db-peers.prod.svc.cluster:2380", None),
+            ("http://db-1.db-peers.prod.svc.other.local:2380", None),
+            ("http://db-1.db-peers.staging.svc:2380", None),
+            ("http://db-1.db-peers.prod.svc:2390", None),
+            ("https://db-1.db-peers.prod.svc:2380", None),
+        ] {
+            assert_eq!(pods.at(&["http://other:2380".to_owned(), url.to_owned()]), pod, "{url}");
+        }
+    }
 }
