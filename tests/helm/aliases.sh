@@ -57,6 +57,7 @@ check_clusters
 step "install chart 0.2.1, whose pods lack the cluster's label, with one alias"
 stop_writer
 quietly helm uninstall both
+quietly kubectl delete jobs --all
 await has_pods 0
 quietly kubectl delete pvc -l app.kubernetes.io/instance=both
 rm acknowledged.default

@@ -23,6 +23,7 @@ await_update second
 check_one_at_a_time
 
 step "the members and the backup can be scraped"
+quietly kubectl delete jobs --all
 await has_pods 4
 for address in $(kubectl get pods -o 'jsonpath={..podIP}'); do
     await curl --fail --max-time 10 "http://[$address]:2381/metrics"

@@ -62,6 +62,17 @@ same "the annotated pods" "backup hook member" "$(grep -oP ' mesh: \K\w+' <<<"$f
 same "whether drained nodes count, for hosts and zones" "Ignore Honor" "$(grep -oP 'nodeTaintsPolicy: \K\w+' <<<"$full" | xargs)"
 same "the hook's override" "0 1" "$(grep -c skip-check <<<"$full") $(render --set skipUpgradeCheck=true | grep -c skip-check)"
 
+# Prints the pods' grace period, and the one that they announce.
+grace_periods() {
+    render -s templates/statefulset.yaml "$@" | grep -oP '(^ {6}terminationGracePeriodSeconds: |GRACE_SECONDS, value: )\K"?\d+"?' | uniq | xargs
+}
+same "the default grace period" "3600 3600" "$(grace_periods)"
+same "a chosen grace period" "1800 1800" "$(grace_periods -f "$here/values/full.yaml")"
+warnings_for() {
+    helm install db "$chart" --dry-run=client --set "terminationGracePeriodSeconds=$1" | grep -c Karpenter
+}
+same "the warnings about an hour and a day" "0 1" "$(warnings_for 3600) $(warnings_for 86400)"
+
 pods_for() {
     render -f "$here/values/full.yaml" --set "replicas=$1" -s templates/statefulset.yaml -s templates/backup.yaml \
         -s templates/certificate.yaml | grep -v '^  replicas:'

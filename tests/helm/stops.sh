@@ -47,6 +47,8 @@ for pod in db-{1,0}; do
     quietly upgrade --set image.tag=second
     await has_tag "$pod" second
     quietly helm rollback db
+    kubectl logs -l app.kubernetes.io/component=hook >hook.log
+    grep -q "kubectl delete pod $pod.* db-2 stops.* 3600 s ends" hook.log || fail "the hook names no pod or no deadline: $(cat hook.log)"
     check_stays db-2
     replace pod "$pod"
     start_pods "$pod"

@@ -132,8 +132,9 @@ topologySpread:
 # For the members' pods.
 affinity: {}
 podAnnotations: {}
-# How long a deleted pod keeps its member running, if the quorum needs it.
-terminationGracePeriodSeconds: 86400
+# How long a deleted pod keeps its member running, if the quorum needs it. Keep this well below the
+# nodes' own grace period, or Karpenter deletes the pods without regard to the disruption budget.
+terminationGracePeriodSeconds: 3600
 # For all pods.
 podLabels: {}
 nodeSelector: {}

@@ -24,7 +24,7 @@ serviceAccount: {annotations: {role: backup}}
 podLabels: {team: storage}
 podAnnotations: {mesh: member}
 hookPodAnnotations: {mesh: hook}
-terminationGracePeriodSeconds: 3600
+terminationGracePeriodSeconds: 1800
 nodeSelector: {disk: nvme}
 tolerations: [{key: storage, operator: Exists}]
 priorityClassName: system-cluster-critical

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use member::files::data_directory::random_u64;
 
 use super::pods::Pods;
@@ -56,11 +57,15 @@ pub(super) struct Announcement {
     pub revision: Option<String>,
     /// The update that created this pod has not yet made the first pod ready, which it replaces last.
     pub is_updating: bool,
+    /// The grace period of a voter's pod, from release 0.2.3 on. An upgrade changes only that of new pods.
+    pub grace_s: Option<u32>,
+    /// When that period began.
+    pub deleted_at: Option<Timestamp>,
 }
 
 impl Announcement {
     pub(super) fn new(phase: Phase) -> Announcement {
-        Announcement { phase, revision: None, is_updating: false }
+        Announcement { phase, revision: None, is_updating: false, grace_s: None, deleted_at: None }
     }
 
     /// Reads the announcement of `host`, if that makes one at this address.
@@ -73,17 +78,23 @@ impl Announcement {
     fn parse(host: &str, line: &str) -> Option<Announcement> {
         let words: Vec<_> = line.strip_suffix('\n')?.split(' ').collect();
         let [name, phase, rest @ ..] = &words[..] else { return None };
+        let value = |prefix: &str| rest.iter().find_map(|it| it.strip_prefix(prefix));
         (*name == host).then_some(Announcement {
             phase: PHASES.iter().find(|it| it.1 == *phase)?.0,
-            revision: rest.iter().find_map(|it| it.strip_prefix("revision=")).map(str::to_owned),
+            revision: value("revision=").map(str::to_owned),
             is_updating: rest.contains(&"updating"),
+            grace_s: value("grace=").and_then(|it| it.parse().ok()),
+            deleted_at: value("deleted=").and_then(|it| it.parse().ok()),
         })
     }
 
     fn line(&self, host: &str) -> String {
         let phase = PHASES.iter().find(|it| it.0 == self.phase).expect("all are listed").1;
         let revision = self.revision.as_ref().map_or(String::new(), |it| format!(" revision={it}"));
-        format!("{host} {phase}{revision}{}\n", if self.is_updating { " updating" } else { "" })
+        let updating = if self.is_updating { " updating" } else { "" };
+        let grace = self.grace_s.map_or(String::new(), |it| format!(" grace={it}"));
+        let deleted = self.deleted_at.map_or(String::new(), |it| format!(" deleted={it}"));
+        format!("{host} {phase}{revision}{updating}{grace}{deleted}\n")
     }
 }
 
@@ -136,7 +147,13 @@ mod tests {
             assert_eq!(Announcement::parse("a", line), Some(Announcement::new(Phase::Voter)));
         }
         for (phase, _) in PHASES {
-            let full = Announcement { phase, revision: Some("db-1f".into()), is_updating: true };
+            let full = Announcement {
+                phase,
+                revision: Some("db-1f".into()),
+                is_updating: true,
+                grace_s: Some(3600),
+                deleted_at: Some(Timestamp::UNIX_EPOCH),
+            };
             assert_eq!(Announcement::parse("a", &full.line("a")), Some(full));
         }
     }

@@ -137,6 +137,11 @@ pub(super) fn revision() -> Option<String> {
     std::fs::read_to_string(REVISION_FILE).ok()
 }
 
+/// This pod's grace period. Charts before 0.2.3 do not pass it.
+pub(super) fn grace_s() -> Option<u32> {
+    env::var("CORESTONE_POD_GRACE_SECONDS").ok()?.parse().ok()
+}
+
 fn required(name: &str) -> Result<String> {
     let unset = |_| format!("{name} is not set; run this command in a pod of the Helm chart");
     Ok(env::var(name).map_err(unset)?)

@@ -16,7 +16,7 @@ use signal_hook::consts::SIGTERM;
 use signal_hook::iterator::Signals;
 
 use super::announcement::{Announcement, Announcer, Phase};
-use super::pods::{Pods, replicas, revision};
+use super::pods::{Pods, grace_s, replicas, revision};
 use super::quorum::{Quorum, authenticate};
 use super::retry::{Result, repeat, report};
 use super::{census, stop, volume};
@@ -40,6 +40,8 @@ pub(super) fn run(pods: &Pods, exits_on_signal: &AtomicBool) -> Result {
         phase: Phase::Voter,
         revision: revision(),
         is_updating: is_updating(pods) == Some(true),
+        grace_s: grace_s(),
+        deleted_at: None,
     };
     let announcer = Announcer::start(pods, first)?;
     report(&format!("member {id:x} is a voter"));

@@ -16,6 +16,8 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
+use jiff::Timestamp;
+
 use super::announcement::{Announcer, Phase, STATE_PORT};
 use super::census;
 use super::pods::{Pods, replicas};
@@ -46,7 +48,7 @@ pub(super) fn allow() -> Result {
 
 /// Returns when the member `id` may stop.
 pub(super) fn decide(pods: &Pods, own: u8, id: u64, announcer: &Announcer) -> Result {
-    announcer.with(|it| it.phase = Phase::Deleted);
+    announcer.with(|it| (it.phase, it.deleted_at) = (Phase::Deleted, Some(Timestamp::now())));
     sleep(NOTICE);
     let (mut last_ready, mut unsurveyed_since) = (Duration::ZERO, None);
     let reason = repeat(Duration::MAX, |waited| {

@@ -6,12 +6,13 @@
 //!   of the pods that go.
 //! - A release whose pods show that it has no quorum can be changed in any other way, because that may
 //!   be its repair. Silence does not show that, and neither do missing or refused credentials.
-//! - An update that is stuck can be replaced. The pods then protect the quorum themselves.
+//! - An update that is stuck can be replaced. The pods then protect the quorum themselves, for their grace period.
 
 use std::time::Duration;
 
 use api::status::{AUTH_FAILED, NO_LEADER, PERMISSION_DENIED, USER_EMPTY};
 use clap::{Args, value_parser};
+use jiff::Timestamp;
 
 use super::announcement::{Announcement, Phase};
 use super::census::{self, State};
@@ -112,9 +113,8 @@ impl Upgrade {
         }
         match check_first_restart(pods, self.replicas, &quorum, &survey) {
             Err(reason) if self.skip_check || is_guarded_update(&seen.announcements) => {
-                report(&format!(
-                    "Warning: {reason}. After this upgrade, delete the pod that is stuck"
-                ));
+                let remedy = stuck_remedy(pods, &seen.announcements, Timestamp::now());
+                report(&format!("Warning: {reason}. {remedy}"));
                 Ok(())
             }
             outcome => outcome,
@@ -146,6 +146,36 @@ fn is_settled(announcements: &[Option<Announcement>]) -> bool {
 fn is_guarded_update(announcements: &[Option<Announcement>]) -> bool {
     matches!(announcements.last(), Some(Some(last)) if last.revision.is_some())
         && announcements.iter().flatten().any(|it| it.is_updating || it.phase == Phase::Waiting)
+}
+
+/// Names the pods to delete, and the time for which a deleted pod can keep the quorum without them.
+fn stuck_remedy(pods: &Pods, announcements: &[Option<Announcement>], now: Timestamp) -> String {
+    let (mut stuck, mut running) = (Vec::new(), Vec::new());
+    for (pod, announcement) in (0..).zip(announcements) {
+        match announcement {
+            Some(it) if !matches!(it.phase, Phase::Empty | Phase::Copy | Phase::Separating) => {
+                running.push((pods.name(pod), it));
+            }
+            _ => stuck.push(pods.name(pod)),
+        }
+    }
+    let action = match stuck.is_empty() {
+        true => "After this upgrade, delete the pod that is stuck".to_owned(),
+        false => format!("After this upgrade, run `kubectl delete pod {}`", stuck.join(" ")),
+    };
+    // If no pod has been deleted yet, this upgrade deletes the last one.
+    let first =
+        running.iter().rev().min_by_key(|(_, it)| (it.phase == Phase::Voter, it.deleted_at));
+    let Some((name, first)) = first else { return action };
+    let deadline = first.grace_s.and_then(|grace_s| {
+        let began_s = first.deleted_at.unwrap_or(now).as_second();
+        let end = Timestamp::from_second(began_s + i64::from(grace_s)).ok()?;
+        Some(format!("of {grace_s} s ends, at about {end}"))
+    });
+    let deadline = deadline.as_deref().unwrap_or("ends, at the pod's `deletionTimestamp`");
+    format!(
+        "{action}. Otherwise {name} stops, and the quorum is lost, when its grace period {deadline}"
+    )
 }
 
 fn require_labels(pods: &Pods, announcements: &[Option<Announcement>]) -> Result {
@@ -228,6 +258,8 @@ mod tests {
             phase: if letter == 'w' { Phase::Waiting } else { Phase::Voter },
             revision: (letter != 'o').then(|| letter.to_lowercase().to_string()),
             is_updating: letter == 'B',
+            grace_s: (letter != 'o').then_some(3600),
+            deleted_at: (letter == 'w').then_some(Timestamp::UNIX_EPOCH),
         };
         letters.chars().map(|letter| (letter != '-').then(|| of(letter))).collect()
     }
@@ -273,6 +305,25 @@ mod tests {
                 (settled, guarded),
                 "{letters}"
             );
+        }
+    }
+
+    #[test]
+    fn a_stuck_update_names_the_pods_to_delete_and_the_deadline() {
+        let now = Timestamp::from_second(600).unwrap();
+        for (letters, action, deadline) in [
+            (
+                "a-B",
+                "pod db-1`. Otherwise db-2 stops",
+                "3600 s ends, at about 1970-01-01T01:10:00Z",
+            ),
+            ("-wB", "pod db-0`. Otherwise db-1 stops", "1970-01-01T01:00:00Z"),
+            ("-a-BB", "pod db-0 db-2`. Otherwise db-4 stops", "01:10:00Z"),
+            ("aaB", "the pod that is stuck", "01:10:00Z"),
+            ("-oo", "pod db-0`", "`deletionTimestamp`"),
+        ] {
+            let remedy = stuck_remedy(&Pods::example(), &announced(letters), now);
+            assert!(remedy.contains(action) && remedy.ends_with(deadline), "{letters}: {remedy}");
         }
     }
 

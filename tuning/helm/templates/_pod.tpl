@@ -27,6 +27,11 @@ imagePullSecrets:
 {{- end }}
 {{- end }}
 
+{{/* An upgrade with --reuse-values lacks the defaults of newer values. */}}
+{{- define "corestone.graceSeconds" -}}
+{{ .Values.terminationGracePeriodSeconds | default 3600 | int64 }}
+{{- end }}
+
 {{/* Ends with the list of mounts, which the caller may continue. */}}
 {{- define "corestone.container" -}}
 {{- $tls := include "corestone.tlsSecret" . -}}
@@ -45,6 +50,7 @@ env:
       fieldRef: {fieldPath: metadata.name}
   - {name: CORESTONE_POD_SET, value: {{ include "corestone.name" . | quote }}}
   - {name: CORESTONE_POD_DOMAIN, value: {{ include "corestone.domain" . }}}
+  - {name: CORESTONE_POD_GRACE_SECONDS, value: {{ include "corestone.graceSeconds" . | quote }}}
   {{- if $tls }}
   - {name: CORESTONE_POD_TLS, value: /etc/corestone/tls}
   - {name: CORESTONE_POD_PEER_TLS, value: /etc/corestone/peer-tls}

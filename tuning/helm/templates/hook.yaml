@@ -6,7 +6,8 @@ kind: Job
     app.kubernetes.io/component: hook
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    # A job that has passed stays too, because its log may name a pod to delete.
+    helm.sh/hook-delete-policy: before-hook-creation
 spec:
   # It must not go on removing members after Helm has given up.
   backoffLimit: 0

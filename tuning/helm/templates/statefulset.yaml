@@ -20,8 +20,7 @@ spec:
     spec:
       {{- include "corestone.pod" . | nindent 6 }}
       serviceAccountName: {{ quote $name }}
-      {{- /* An upgrade with --reuse-values lacks the defaults of newer values. */}}
-      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds | default 86400 | int64 }}
+      terminationGracePeriodSeconds: {{ include "corestone.graceSeconds" . }}
       {{- with .Values.affinity }}
       affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
