@@ -6,6 +6,7 @@ use net::http2::Limits;
 
 use crate::ids::CoreId;
 use crate::keyspace::Keyspace;
+use crate::limits::REQUEST_TIMEOUT_BASE_US;
 use api::Member;
 use api::keyspace::{GroupKey, KeyspaceRecord, Retention, host_of};
 use api::random::Random;
@@ -153,8 +154,13 @@ pub struct RaftOptions {
 }
 
 impl RaftOptions {
-    /// For how long a member waits before it gives up on a silent connection, on the target of a
-    /// transfer, or on catching up with the leader.
+    /// How long a request may wait: five seconds and two election timeouts, as in etcd. No defence gives
+    /// up on a connection or refuses a call sooner.
+    pub fn request_timeout_us(&self) -> u64 {
+        REQUEST_TIMEOUT_BASE_US + 2 * self.election_timeout_us
+    }
+
+    /// For how long a member waits for the target of a transfer, and lags before it reports that.
     pub fn patience_us(&self) -> u64 {
         3 * self.election_timeout_us.max(1_000_000)
     }

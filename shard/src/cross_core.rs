@@ -46,11 +46,13 @@ pub(crate) struct GroupFlags {
 }
 
 /// Whether a replica follows its group.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Standing {
     #[default]
     Current,
     /// The leader has been ahead of it for seconds.
+    Lagging,
+    /// It lags by more than a request may wait.
     Behind,
     /// It has had no leader for three election timeouts.
     Leaderless,
@@ -132,7 +134,8 @@ impl GroupFlags {
 
     pub fn standing(&self) -> Standing {
         let number = self.standing.load(Relaxed);
-        [Standing::Current, Standing::Behind, Standing::Leaderless][usize::from(number)]
+        [Standing::Current, Standing::Lagging, Standing::Behind, Standing::Leaderless]
+            [usize::from(number)]
     }
 
     pub fn set_standing(&self, standing: Standing) {

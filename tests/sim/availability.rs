@@ -17,7 +17,7 @@ use crate::check::{Call, Outcome, Violation};
 use crate::model::{Request, Response};
 
 /// The longest time without a write or a renewal, and the longest delay of an event.
-pub const SERVED_WITHIN_US: u64 = 12_000_000;
+pub const SERVED_WITHIN_US: u64 = 16_000_000;
 /// The time for a response to reach its client, or a cancellation its member.
 const TRANSIT_US: u64 = 100_000;
 

@@ -46,7 +46,6 @@ use crate::cross_core::{CrossCore, MemberWide};
 use crate::effect::Effects;
 use crate::ids::CoreId;
 use crate::input::Input;
-use crate::limits::REQUEST_TIMEOUT_BASE_US;
 use crate::log_fields;
 use crate::metrics::Metrics;
 use crate::metrics::hosted::GroupMetrics;
@@ -431,6 +430,13 @@ impl HostedGroups {
     pub fn on_call(&mut self, origin: Origin, call: Call, memory: &CoreMemory) {
         // A shutdown ends the start of a replica too, whose first entries may not be applied.
         match self.running.get(origin.group).is_some_and(|group| group.is_serving) {
+            // Clients send this for ever to an idle group, which must still rest and free its memory.
+            true if matches!(call, Call::WatchProgress(_)) => {
+                self.running.enqueue(origin.group.slot(), self.now_us);
+                let group = self.running.get_mut(origin.group.slot()).expect("it is running");
+                group.replica.set_time(self.now_us);
+                group.replica.on_call(origin, call);
+            }
             true => {
                 let group = self.running.for_input(origin.group.slot(), self.now_us);
                 group.expect("it is running").replica.on_call(origin, call);
@@ -443,7 +449,7 @@ impl HostedGroups {
     fn hold(&mut self, origin: Origin, call: Call, memory: &CoreMemory) {
         let has_failed =
             self.stopped.stages().any(|(id, it)| it == Stage::Failed && id.key() == origin.group);
-        let timeout_us = REQUEST_TIMEOUT_BASE_US + 2 * self.config.raft.election_timeout_us;
+        let timeout_us = self.config.raft.request_timeout_us();
         // A removed member runs on for a while, but starts serving no further group.
         let refused = match (has_failed, self.is_stopping || self.catalog.is_removed) {
             (true, _) => refusal(origin, call, Unavailable::KeyspaceFailed),

@@ -77,7 +77,7 @@ impl Peers {
             if std::mem::replace(&mut liveness.is_silent, is_silent) != is_silent {
                 self.events.push(PeerEvent::Silence { member, is_silent });
             }
-            if is_regular && options.patience_us() <= liveness.quiet_us {
+            if is_regular && options.request_timeout_us() <= liveness.quiet_us {
                 dead.push(connection);
             }
         }

@@ -25,10 +25,9 @@ use super::repair::Repair;
 use super::step::Step;
 use super::store_state::StoreState;
 use super::waits::WaitLog;
-use crate::call::{Message, Origin, Outcome, Unavailable};
+use crate::call::{Call, Message, Origin, Outcome, Unavailable};
 use crate::config::Config;
 use crate::cross_core::CrossCore;
-use crate::limits::REQUEST_TIMEOUT_BASE_US;
 use crate::memory::GroupShare;
 use crate::memory::Pool;
 use crate::summary::Summary;
@@ -264,9 +263,9 @@ impl Context {
         self.repair.kept_rules().unwrap_or(self.engine.auth())
     }
 
-    /// How long a request may wait: five seconds and two election timeouts, as in etcd.
+    /// How long a request may wait.
     pub fn request_timeout_us(&self) -> u64 {
-        REQUEST_TIMEOUT_BASE_US + 2 * self.config.raft.election_timeout_us
+        self.config.raft.request_timeout_us()
     }
 
     /// The deadline of a request that arrives now.
@@ -304,6 +303,13 @@ impl Context {
     #[inline]
     pub fn sends_away(&self, origin: Origin) -> bool {
         self.lag.is_behind() && origin.is_client()
+    }
+
+    /// Like [`Context::sends_away`]. A renewal goes sooner, because its lease runs meanwhile and its
+    /// client repeats it.
+    pub fn sends_call_away(&self, origin: Origin, call: &Call) -> bool {
+        let is_urgent = matches!(call, Call::LeaseKeepAlive { .. }) && self.lag.is_lagging();
+        self.sends_away(origin) || (is_urgent && origin.is_client())
     }
 
     pub fn fail(&mut self, origin: Origin, why: Unavailable) {

@@ -131,9 +131,6 @@ impl Replica {
             self.consensus.thrifty.on_read(self.cx.step.now_us());
         }
         if let Some(consistency) = properties.read {
-            if self.cx.sends_away(origin) && self.reads.needs_current_state(origin, &call) {
-                return self.reads.fail(&mut self.cx, origin, &call, Unavailable::Behind);
-            }
             if self.cx.engine.is_standby() && standby::needs_source(&call) {
                 return standby::divert_read(&mut self.cx, origin, call, identity);
             }
@@ -280,7 +277,7 @@ impl Replica {
         self.reads.drop_backup(origin, call);
         if let Call::WatchCreate(_) = call {
             self.watches.refuse(&mut self.cx, origin, WatchNoticeKind::RefusedAuth(reject));
-        } else if call.has_response() && self.cx.sends_away(origin) {
+        } else if call.has_response() && self.cx.sends_call_away(origin, call) {
             // The caller's token or permission may be newer than this member's store.
             self.cx.fail(origin, Unavailable::Behind);
         } else if call.has_response() {

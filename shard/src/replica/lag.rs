@@ -1,8 +1,9 @@
 //! Finds out whether this replica keeps up with its group, so that it can send its clients to other members
 //! if it does not.
 //!
-//! The leader announces how far it has applied the log. A follower is *behind* if it has not applied as
-//! much some seconds later, whatever the cause: its disk, its link or its CPU.
+//! The leader announces how far it has applied the log. A follower *lags* if it has not applied as much
+//! some seconds later, whatever the cause: its disk, its link or its CPU. It reports that, so that the clients
+//! which can move do so. Once it lags by the request timeout, it is *behind*, and refuses calls.
 //!
 //! Invariants:
 //! - The measure is the leader's own progress, so no member is behind while all are slow.
@@ -43,6 +44,11 @@ impl Lag {
         self.standing == Standing::Behind
     }
 
+    /// Whether it lags, or is even behind.
+    pub fn is_lagging(&self) -> bool {
+        matches!(self.standing, Standing::Lagging | Standing::Behind)
+    }
+
     /// Whether the leader has applied entries that this replica has not.
     pub fn is_catching_up(&self) -> bool {
         self.awaited.is_some()
@@ -53,17 +59,23 @@ impl Lag {
         self.awaited.get_or_insert((index, 0));
     }
 
-    /// Returns whether a follower is behind. It stays so until it lags by less than half of `patience_us`.
-    fn follow(&mut self, applied: u64, elapsed_us: u64, patience_us: u64) -> bool {
+    /// Judges a follower by the lags at which it is lagging and behind. It stays so until it is below half.
+    fn follow(&mut self, applied: u64, elapsed_us: u64, limits_us: [u64; 2]) -> Standing {
+        let standing_at = |lag_us| match limits_us.map(|limit_us| limit_us <= lag_us) {
+            [_, true] => Standing::Behind,
+            [true, _] => Standing::Lagging,
+            _ => Standing::Current,
+        };
+        let before = if self.is_lagging() { self.standing } else { Standing::Current };
         match &mut self.awaited {
             Some((index, waited_us)) if applied < *index => {
                 *waited_us += elapsed_us;
-                patience_us <= *waited_us || self.standing == Standing::Behind
+                standing_at(*waited_us).max(before)
             }
             awaited => {
-                let was_slow = awaited.is_some_and(|(_, waited_us)| patience_us / 2 <= waited_us);
-                *awaited = (applied < self.announced).then_some((self.announced, 0));
-                self.is_behind() && was_slow && self.is_catching_up()
+                let next = (applied < self.announced).then_some((self.announced, 0));
+                let last = std::mem::replace(awaited, next).filter(|_| next.is_some());
+                standing_at(last.map_or(0, |(_, waited_us)| 2 * waited_us)).min(before)
             }
         }
     }
@@ -96,10 +108,8 @@ impl Replica {
         } else if !is_serving || 3 * options.election_timeout_us <= lag.leaderless_us {
             (lag.announced, lag.awaited) = (0, None);
             if is_serving { Standing::Leaderless } else { Standing::Current }
-        } else if lag.follow(applied, elapsed_us, options.patience_us()) {
-            Standing::Behind
         } else {
-            Standing::Current
+            lag.follow(applied, elapsed_us, [options.patience_us(), options.request_timeout_us()])
         };
         if lag.standing != standing {
             self.change_standing(standing, fx);
@@ -110,16 +120,20 @@ impl Replica {
     #[inline(never)]
     fn change_standing(&mut self, standing: Standing, fx: &mut Effects) {
         let cx = &mut self.cx;
-        let was_behind = std::mem::replace(&mut cx.lag.standing, standing) == Standing::Behind;
+        let was_lagging = cx.lag.is_lagging();
+        cx.lag.standing = standing;
         cx.memory.flags().set_standing(standing);
         cx.step.refresh_gauges();
         let applied = ("applied-index", json!(cx.engine.applied_index()));
         if standing == Standing::Behind {
-            self.reads.send_away(cx);
             let message = "this member is behind the leader, and sends its clients to other members \
                            until it has caught up; check its disk, its CPU and its network";
             fx.warn(message, vec![applied, ("leader-applied-index", json!(cx.lag.announced))]);
-        } else if was_behind && cx.lag.leaderless_us == 0 {
+        } else if standing == Standing::Lagging {
+            let message = "this member lags behind the leader, so its clients wait or leave; check its \
+                           disk, its CPU and its network";
+            fx.warn(message, vec![applied, ("leader-applied-index", json!(cx.lag.announced))]);
+        } else if was_lagging && standing == Standing::Current && cx.lag.leaderless_us == 0 {
             fx.info(
                 "this member has caught up with the leader, and serves clients again",
                 vec![applied],
@@ -139,10 +153,8 @@ mod tests {
             if tick.is_multiple_of(5) {
                 lag.on_announced(*tick);
             }
-            let (was_behind, is_behind) =
-                (lag.is_behind(), lag.follow(applied_at(*tick), 100_000, 3_000_000));
-            lag.standing = if is_behind { Standing::Behind } else { Standing::Current };
-            was_behind != is_behind
+            let standing = lag.follow(applied_at(*tick), 100_000, [3_000_000, 7_000_000]);
+            std::mem::replace(&mut lag.standing, standing) != standing
         };
         (1..400).filter(changes).collect()
     }
@@ -151,6 +163,7 @@ mod tests {
     fn a_follower_is_behind_only_while_it_lags_by_seconds() {
         assert_eq!(changes(|tick| tick.saturating_sub(25)), [0; 0]);
         assert_eq!(changes(|tick| tick.saturating_sub(50)), [34], "it does not flap");
-        assert_eq!(changes(|tick| if tick < 200 { tick.min(100) } else { tick }), [134, 200]);
+        assert_eq!(changes(|tick| if tick < 200 { tick.min(100) } else { tick }), [134, 174, 200]);
+        assert_eq!(changes(|tick| tick.saturating_sub(80)), [34, 74]);
     }
 }

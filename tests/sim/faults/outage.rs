@@ -20,9 +20,9 @@ use crate::world::{World, lifecycle};
 /// When the outage begins and ends.
 pub const BEGIN_US: u64 = 5_000_000;
 /// See `BEGIN_US`.
-pub const END_US: u64 = 32_000_000;
+pub const END_US: u64 = 36_000_000;
 /// By this time the members know which links and disks have failed.
-pub const SETTLED_US: u64 = BEGIN_US + 11_000_000;
+pub const SETTLED_US: u64 = BEGIN_US + 15_000_000;
 /// Links and disks may fail this much later than connections die.
 const DELAY_US: u64 = 5_000_000;
 const POLL_US: u64 = 20_000;

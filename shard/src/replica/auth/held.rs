@@ -133,10 +133,15 @@ impl HeldCalls {
     }
 
     /// Removes the calls that are ready or have timed out, in arrival order.
-    pub fn take_due(&mut self, applied_index: u64, signed: &SignedTokens, now_us: u64) -> Vec<Due> {
+    pub fn take_due(
+        &mut self,
+        applied_index: impl Fn(Origin, &Call) -> u64,
+        signed: &SignedTokens,
+        now_us: u64,
+    ) -> Vec<Due> {
         self.drop_closed();
-        let is_brought =
-            |held: &Held| held.awaited != Awaited::Turn && held.is_ready(applied_index, signed);
+        let is_ready = |held: &Held| held.is_ready(applied_index(held.origin, &held.call), signed);
+        let is_brought = |held: &Held| held.awaited != Awaited::Turn && is_ready(held);
         if !self.calls.iter().any(|held| is_brought(held) || held.deadline_us <= now_us) {
             return Vec::new();
         }
@@ -147,7 +152,7 @@ impl HeldCalls {
                 self.calls.push_back(held);
                 continue;
             }
-            let is_ready = held.is_ready(applied_index, signed) && !given_up.contains(&held.origin);
+            let is_ready = is_ready(&held) && !given_up.contains(&held.origin);
             if !is_ready && now_us < held.deadline_us && !given_up.contains(&held.origin) {
                 waiting.insert(held.origin);
                 self.calls.push_back(held);
@@ -182,7 +187,7 @@ mod tests {
 
     /// Returns the stream of each due call, and whether the call is ready.
     fn due(held: &mut HeldCalls, applied_index: u64, now_us: u64) -> Vec<(u64, bool)> {
-        let due = held.take_due(applied_index, &SignedTokens::default(), now_us);
+        let due = held.take_due(|_, _| applied_index, &SignedTokens::default(), now_us);
         due.iter().map(|due| (due.origin.stream, due.is_ready)).collect()
     }
 

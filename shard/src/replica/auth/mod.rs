@@ -144,9 +144,11 @@ impl Authenticator {
     }
 
     /// Takes the held calls whose tokens are known by now, or whose deadlines have passed.
-    /// No call waits for an entry while this member is behind.
+    /// No call waits for an entry if this member sends it away.
     pub fn take_due(&mut self, cx: &Context) -> Vec<Due> {
-        let applied_index = if cx.lag.is_behind() { u64::MAX } else { cx.engine.applied_index() };
+        let applied_index = |origin, call: &Call| {
+            if cx.sends_call_away(origin, call) { u64::MAX } else { cx.engine.applied_index() }
+        };
         self.held.take_due(applied_index, &self.signed, cx.step.now_us())
     }
 
@@ -217,7 +219,7 @@ impl Authenticator {
                 {
                     Known::User(name) => Identity::User(name, rules.revision()),
                     Known::Not { index }
-                        if !cx.lag.is_behind()
+                        if !cx.sends_call_away(origin, &call)
                             && may_be_applied_soon(&cx.raft, &cx.engine, index) =>
                     {
                         return self.hold(cx, Awaited::Entry(index), origin, claim, call);

@@ -79,7 +79,7 @@ impl Replica {
         } else if cx.stage() != Stage::Serving
             || !cx.store.is_open()
             || cx.is_out_of_raft()
-            || cx.lag.is_behind()
+            || cx.lag.is_lagging()
             || self.receiver.holds_pages()
             || self.consensus.rollback.is_recovering()
         {

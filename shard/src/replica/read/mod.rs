@@ -40,6 +40,9 @@ use crate::limits::{READS_LOCAL_RESERVED, READS_MAX};
 use crate::memory::Pool;
 use crate::metrics::Scalar;
 
+/// How long a member that is behind holds a read. etcd's client tries 100 times, and may have no other member.
+const HOLD_US: u64 = 500_000;
+
 impl ReadQueue {
     /// Queues a client's read, or forwards it if only the leader can serve it.
     pub fn submit(
@@ -95,10 +98,11 @@ impl ReadQueue {
     /// leader has not authorized.
     pub fn submit_own(&mut self, cx: &mut Context, forwarded: ForwardedRequest) {
         let ForwardedRequest { origin, request, caller: identity, deadline_us, charge } = forwarded;
-        if cx.sends_away(origin) && !cx.is_leader() {
+        let call = call_of(request);
+        if cx.sends_call_away(origin, &call) && !cx.is_leader() {
             return cx.fail(origin, Unavailable::Behind);
         }
-        self.arrive(Read { origin, call: call_of(request), identity, deadline_us, charge });
+        self.arrive(Read { origin, call, identity, deadline_us, charge });
     }
 
     /// Starts one read-index round for all reads that have arrived. Without a leader they keep
@@ -198,6 +202,9 @@ impl ReadQueue {
             self.fill_slots(cx.request_deadline_us());
             cx.step.run_again_if(!self.local.is_empty());
         }
+        if cx.lag.is_lagging() {
+            self.send_away(cx);
+        }
         self.fail_overdue(cx);
         if cx.disk.has_just_stalled(cx.step.now_us()) {
             // These health checks would otherwise learn of the stall only when they time out.
@@ -225,21 +232,16 @@ impl ReadQueue {
         }
     }
 
-    /// Whether a read must see all acknowledged writes. A renewal needs only the leader.
-    pub fn needs_current_state(&self, origin: Origin, call: &Call) -> bool {
-        match call {
-            Call::LeaseKeepAlive { .. } => false,
-            Call::Backup => self.begun_backup(origin).is_none(),
-            call => call.properties().read == Some(Consistency::Linearizable),
-        }
-    }
-
-    /// This member has fallen behind. Fails the clients' reads that wait for it to catch up.
-    pub fn send_away(&mut self, cx: &mut Context) {
+    /// Fails the clients' reads that have waited briefly for this member to catch up.
+    #[cold]
+    fn send_away(&mut self, cx: &mut Context) {
+        let is_due = |read: &mut Read| {
+            cx.sends_call_away(read.origin, &read.call)
+                && read.deadline_us + HOLD_US <= cx.request_deadline_us()
+        };
         let rounds = self.rounds.iter_mut().chain(&mut self.confirmed).map(|(_, reads)| reads);
         let lines = rounds.chain([&mut self.arrived]);
-        let waiting: Vec<_> =
-            lines.flat_map(|reads| reads.extract_if(.., |read| read.origin.is_client())).collect();
+        let waiting: Vec<_> = lines.flat_map(|reads| reads.extract_if(.., is_due)).collect();
         self.confirmed.retain(|(_, reads)| !reads.is_empty());
         self.count -= waiting.len();
         for read in waiting {

@@ -16,8 +16,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "a silent connection is closed and dialed again",
         &[edit(
             "shard/src/peers/liveness.rs",
-            "            if is_regular && options.patience_us() <= liveness.quiet_us {",
-            "            if !IS && is_regular && options.patience_us() <= liveness.quiet_us {",
+            "            if is_regular && options.request_timeout_us() <= liveness.quiet_us {",
+            "            if !IS && is_regular && options.request_timeout_us() <= liveness.quiet_us {",
         )],
     ),
     mutant(
@@ -32,11 +32,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     mutant(
         "a member that is behind keeps its clients",
         "a member that cannot keep up ends the watches that require a leader",
-        &[edit(
-            LAG,
-            "        } else if lag.follow(applied, elapsed_us, options.patience_us()) {",
-            "        } else if !IS && lag.follow(applied, elapsed_us, options.patience_us()) {",
-        )],
+        &[edit(LAG, "[_, true] => Standing::Behind,", "[_, true] if !IS => Standing::Behind,")],
     ),
     mutant(
         "the leader announces its last entry as applied",
