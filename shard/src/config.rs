@@ -160,6 +160,12 @@ impl RaftOptions {
         REQUEST_TIMEOUT_BASE_US + 2 * self.election_timeout_us
     }
 
+    /// How often a member checks its connections, and shows on them that it works. Its peers judge it
+    /// by their own timeouts, so a long heartbeat interval must not apply.
+    pub fn peer_check_interval_us(&self) -> u64 {
+        self.heartbeat_interval_us.min(200_000)
+    }
+
     /// For how long a member waits for the target of a transfer, and lags before it reports that.
     pub fn patience_us(&self) -> u64 {
         3 * self.election_timeout_us.max(1_000_000)

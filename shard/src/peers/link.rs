@@ -138,7 +138,6 @@ impl Link {
             let bytes = self.peer.take_frame(empty).expect("the connection has output");
             assert!(!bytes.is_empty());
             self.unsent_bytes += bytes.len();
-            self.liveness.has_sent = true;
             fx.push(Effect::Transmit { connection, bytes });
         }
         (self.unsent_bytes - before) as u64

@@ -1,8 +1,8 @@
 //! Judges whether each open Raft connection works, and replaces those that do not. An open socket proves
 //! nothing: a frozen process keeps it, and so does a proxy that has lost its other side.
 //!
-//! Both ends check their connections once per heartbeat interval, and send a message on each that had no
-//! other output. A connection on which nothing arrives for an election timeout is *silent*.
+//! Both ends check their connections several times a second, and send a message on each.
+//! A connection on which nothing arrives for an election timeout is *silent*.
 //!
 //! Invariants:
 //! - Any received byte counts, so a slow link that makes progress is not silent.
@@ -25,32 +25,29 @@ const REPLACED: &str = "nothing arrived on the connection, so it was closed and 
 pub(super) struct Liveness {
     /// Bytes have arrived since the last check.
     pub has_received: bool,
-    /// Bytes have been sent since the last check.
-    pub has_sent: bool,
     /// For how long bytes were expected, and none arrived.
     pub quiet_us: u64,
     pub is_silent: bool,
     /// The members from which the peer receives, once it has reported them.
     pub peer_reach: Option<Vec<u64>>,
-    /// The list that the peer was last sent.
-    sent_reach: Option<Vec<u64>>,
 }
 
 impl Peers {
     /// Checks and signals on a group's own connections, if that is due. `has_heartbeats` says whether
-    /// Raft's heartbeats pass between this member and another.
+    /// Raft's heartbeats pass between this member and another. Returns the time of the next check.
     pub fn keep_alive(
         &mut self,
         options: &RaftOptions,
         has_heartbeats: impl Fn(u64) -> bool,
         fx: &mut Effects,
-    ) {
+    ) -> u64 {
         if self.next_check_us <= self.now_us {
-            self.next_check_us = self.now_us + options.heartbeat_interval_us;
+            self.next_check_us = self.now_us + options.peer_check_interval_us();
             self.check_silence(options, has_heartbeats, fx);
             self.recheck_addresses(fx);
             self.send_reach(&self.reach().take(REACH_MEMBERS_MAX).collect::<Vec<_>>());
         }
+        self.next_check_us
     }
 
     /// Reports the connections that have become silent or no longer are, and closes those that stay so.
@@ -69,7 +66,7 @@ impl Peers {
             let has_received = std::mem::take(&mut liveness.has_received);
             let is_missed = !has_received && (is_regular || has_heartbeats(member));
             liveness.quiet_us =
-                if is_missed { liveness.quiet_us + options.heartbeat_interval_us } else { 0 };
+                if is_missed { liveness.quiet_us + options.peer_check_interval_us() } else { 0 };
             // After a whole election timeout, a follower no longer expects heartbeats.
             let quiet_us_max = options.election_timeout_us / 5 * if is_regular { 5 } else { 4 };
             let is_silent =
@@ -91,23 +88,17 @@ impl Peers {
         working.map(|(member, _)| *member)
     }
 
-    /// Sends `members` to each peer that has an older list, or that was sent nothing since the last call.
+    /// Sends `members` to each peer.
     pub(super) fn send_reach(&mut self, members: &[u64]) {
         for connection in self.peers.values().filter_map(|peer| peer.link).collect::<Vec<_>>() {
             let link = self.links.get_mut(&connection).expect("an open connection is in the table");
-            let is_idle = !std::mem::take(&mut link.liveness.has_sent);
             let message = match link.supports(MessageKind::Reach) {
-                true if is_idle || link.liveness.sent_reach.as_deref() != Some(members) => {
-                    PeerMessage::Reach { members: members.to_vec() }
-                }
+                true => PeerMessage::Reach { members: members.to_vec() },
                 false if self.group.is_none() => PeerMessage::Hosted(HostedMessage::Heartbeat),
                 _ => continue,
             };
             // A full queue holds other messages, which show as well that this member is alive.
             if link.peer.send(self.group.unwrap_or(0), &message).is_ok() {
-                if let PeerMessage::Reach { members } = message {
-                    link.liveness.sent_reach = Some(members);
-                }
                 self.touch(connection);
             }
         }

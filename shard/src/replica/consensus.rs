@@ -17,11 +17,8 @@ impl Replica {
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) {
-        if self.consensus.next_tick_us <= self.cx.step.now_us() {
-            if let Some(peers) = peers.own() {
-                self.review_peers(peers, fx);
-            }
-            self.on_tick(wal, peers, fx);
+        if self.consensus.next_timer_us <= self.cx.step.now_us() {
+            self.on_timer(wal, peers, fx);
         }
         let (proposals, now_us) = (&mut self.writes.proposals, self.cx.step.now_us());
         if proposals.next_deadline_us().is_some_and(|deadline_us| deadline_us <= now_us) {
@@ -30,18 +27,28 @@ impl Replica {
         }
     }
 
-    /// Has `peers` check their connections, and log which members are lost or back.
     #[inline(never)]
-    fn review_peers(&self, peers: &mut crate::peers::Peers, fx: &mut Effects) {
+    fn on_timer(&mut self, wal: &GroupWal<'_>, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
+        let next_check_us = peers.own().map_or(u64::MAX, |peers| self.review_peers(peers, fx));
+        if self.consensus.next_tick_us <= self.cx.step.now_us() {
+            self.on_tick(wal, peers, fx);
+        }
+        self.consensus.next_timer_us = self.consensus.next_tick_us.min(next_check_us);
+    }
+
+    /// Has `peers` check their connections, and log which members are lost or back. Returns the
+    /// time of the next check.
+    fn review_peers(&self, peers: &mut crate::peers::Peers, fx: &mut Effects) -> u64 {
         let cx = &self.cx;
         let has_heartbeats = |member: u64| match cx.is_leader() {
             true => cx.raft.configuration().members().any(|id| id.0 == member),
             false => cx.leader() == Some(member),
         };
-        peers.keep_alive(&cx.config.raft, has_heartbeats, fx);
+        let next_check_us = peers.keep_alive(&cx.config.raft, has_heartbeats, fx);
         if cx.stage() != Stage::Stopping && !self.membership.removal.is_removed() {
             peers.review(fx);
         }
+        next_check_us
     }
 
     /// A jump in time counts as one tick.

@@ -155,6 +155,8 @@ pub(crate) struct Replica {
 struct Consensus {
     tick_us: u64,
     next_tick_us: u64,
+    /// The next tick, or an earlier check of the connections.
+    next_timer_us: u64,
     /// Reused between steps. It is boxed because each use moves it out and back.
     ready: Option<Box<Ready>>,
     messages: Messages,
@@ -192,6 +194,7 @@ impl Replica {
             consensus: Consensus {
                 tick_us,
                 next_tick_us: now_us + tick_us,
+                next_timer_us: now_us + tick_us.min(config.raft.peer_check_interval_us()),
                 ready: None,
                 messages: Messages::default(),
                 thrifty: Thrifty::default(),

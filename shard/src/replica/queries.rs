@@ -15,7 +15,7 @@ impl Replica {
         // A leader without followers has nothing to do at a tick.
         let is_alone = cx.raft.configuration().members_count() <= 1 && cx.is_leader();
         let lazy_us = if is_alone { cx.config.raft.heartbeat_interval_us } else { 0 };
-        let mut wake_us = self.consensus.next_tick_us + lazy_us;
+        let mut wake_us = self.consensus.next_timer_us + lazy_us;
         if let Some(hosting) = &self.hosting {
             let has_deadlines = (cx.is_leader() && !self.leases.clock.is_empty())
                 || cx.lag.is_catching_up()

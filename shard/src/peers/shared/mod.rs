@@ -374,7 +374,7 @@ impl SharedPeers {
         }
         if is_heartbeat_due {
             self.send_heartbeats();
-            self.next_heartbeat_us = self.now_us + self.config.raft.heartbeat_interval_us;
+            self.next_heartbeat_us = self.now_us + self.config.raft.peer_check_interval_us();
             self.channels.retain(|channel| !channel.peers.is_unused());
         }
         if std::mem::take(&mut self.is_wanted_changed) {
