@@ -253,6 +253,9 @@ impl Member {
                     }
                     return Ended::Start(self.directory.copy_error().into());
                 }
+                (Some(ProcessEvent::CoreEnded(Err(CoreError::Fault(Fault::PossibleCopy)))), _) => {
+                    return Ended::Start(self.directory.possible_copy_error().into());
+                }
                 (Some(ProcessEvent::CoreEnded(Err(CoreError::Fault(fault)))), _) => {
                     return Ended::Fault(fault);
                 }

@@ -427,6 +427,8 @@ pub enum Effect {
     /// Another process with this member's ID responds at its stored peer URL. End the process at once,
     /// and refuse later starts on this data directory.
     EndAsCopy,
+    /// The same at the URL in this member's own records, which may be outdated. Only end the process.
+    EndAsPossibleCopy,
     /// This member cannot continue safely. End the process at once, as after a disk fault.
     Fail {
         /// The explanation for the operator.

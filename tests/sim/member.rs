@@ -729,7 +729,9 @@ impl SimMember {
                 unreachable!("a scripted member runs no hosted group")
             }
             Effect::EndProcess => self.has_exited = true,
-            Effect::EndAsCopy => unreachable!("no scripted member is a copy"),
+            Effect::EndAsCopy | Effect::EndAsPossibleCopy => {
+                unreachable!("no scripted member is a copy")
+            }
             Effect::Fail { reason } => {
                 (self.has_exited, self.has_failed) = (true, true);
                 self.warnings.push(reason);

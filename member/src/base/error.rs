@@ -56,6 +56,14 @@ pub enum StartError {
 /// Why a data directory or a WAL directory cannot be used.
 #[derive(Debug, Error)]
 pub enum DirectoryError {
+    /// Another process had this member's ID, and responded at a peer URL that may be outdated.
+    #[error(
+        "this data directory is a copy of member {0:x}, which still runs at the peer URL that the \
+         directory has stored. If the member has moved here, stop the other process for good, and \
+         start this one again. To make the copy a cluster of its own, start it once with \
+         --force-new-cluster"
+    )]
+    PossibleCopy(u64),
     /// Another process had this member's ID, and responded at its stored peer URL.
     #[error(
         "this data directory is a copy of member {member_id:x}: another process responded at that \
@@ -303,6 +311,9 @@ pub enum Fault {
     /// The data directory is a copy. [`DirectoryError::Copy`] has the remedy.
     #[error("another process responds at this member's stored peer URL")]
     Copy,
+    /// The member's own records say so. [`DirectoryError::PossibleCopy`] has the remedy.
+    #[error("another process responds at the peer URL in this member's records")]
+    PossibleCopy,
     /// The named thread exited.
     #[error("the {0} thread exited unexpectedly")]
     ThreadEnded(&'static str),

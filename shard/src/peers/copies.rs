@@ -272,7 +272,7 @@ impl Peers {
         }
         let verdict = self.judge(own, process, None, fx);
         if verdict == Verdict::Copy {
-            fx.push(Effect::EndAsCopy);
+            fx.push(Effect::EndAsPossibleCopy);
         }
         matches!(verdict, Verdict::Admitted | Verdict::Unverified)
     }

@@ -130,3 +130,18 @@ fn a_copy_stays_out_when_it_or_the_cluster_runs_a_release_without_the_check() {
     assert_undisturbed(cluster.member(1));
     assert!(!older.log().contains("ready to serve"));
 }
+
+#[test]
+fn a_member_that_has_moved_starts_once_its_former_process_has_stopped() {
+    let _guard = run_in_pairs();
+    let mut cluster = start_cluster(None);
+    let id = crate::query::member_id(&cluster.client_url(2));
+    let mut moved = copy_of(cluster.member(2));
+    ctl(cluster.member(0)).ok(&format!("member update {id:x} --peer-urls={}", moved.peer_url()));
+    cluster.member(2).restart();
+    moved.spawn();
+    assert_ends_as_copy(&mut moved);
+    cluster.member(2).kill();
+    moved.restart();
+    assert_eq!(value_at(&moved), "before");
+}

@@ -170,6 +170,7 @@ impl<P: Program> Core<P> {
             }
             Effect::EndProcess => self.context.mesh.request_shutdown(),
             Effect::EndAsCopy => return Err(Fault::Copy),
+            Effect::EndAsPossibleCopy => return Err(Fault::PossibleCopy),
             Effect::Fail { reason } => return Err(Fault::Shard(reason)),
             Effect::Stop => self.is_stopped = true,
         }

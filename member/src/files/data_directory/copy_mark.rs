@@ -32,6 +32,11 @@ impl DataDirectory {
         DirectoryError::Copy { member_id: self.identity.member_id, mark: self.copy_mark() }
     }
 
+    /// This leaves no mark, because a member that has moved does not know its new URL yet.
+    pub(crate) fn possible_copy_error(&self) -> DirectoryError {
+        DirectoryError::PossibleCopy(self.identity.member_id)
+    }
+
     fn copy_mark(&self) -> PathBuf {
         self.path.join(format!("copy-{:x}-{}", self.identity.birth_id, self.identity.epoch))
     }
