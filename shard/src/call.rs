@@ -57,7 +57,9 @@ pub use standby::{
 };
 pub(crate) use waits::WaitCause;
 pub use waits::Waits;
-pub use watch::{WatchBatch, WatchCreate, WatchDelivery, WatchNotice, WatchNoticeKind};
+pub use watch::{
+    ProgressRequest, WatchBatch, WatchCreate, WatchDelivery, WatchNotice, WatchNoticeKind,
+};
 
 use crate::catalog::{Catalog, HostReport};
 use crate::config::Config;
@@ -293,12 +295,8 @@ pub enum Call {
         /// The watch's ID within its stream.
         watch_id: i64,
     },
-    /// Request a progress notice for the stream, which is sent if all its watches are synced.
-    WatchProgress {
-        /// Whether to send the notice later if they are not. Otherwise the client must request it
-        /// again.
-        waits: bool,
-    },
+    /// Request notices of how far the stream's watches are.
+    WatchProgress(ProgressRequest),
     /// Flow control: the stream has consumed events and may be sent as many bytes again.
     WatchCredit {
         /// The number of bytes consumed.

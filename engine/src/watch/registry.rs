@@ -345,6 +345,16 @@ impl Registry {
         (state.unsynced == 0 && state.future == 0).then_some(self.revision)
     }
 
+    /// The revision up to which a watcher has received its events, unless that is before its start.
+    pub fn position(&self, id: WatcherId) -> Option<i64> {
+        let watcher = self.watcher(id)?;
+        let revision = match watcher.state {
+            WatcherState::Synced => self.revision,
+            WatcherState::Unsynced { next } => self.revision.min(next - 1),
+        };
+        (watcher.start_revision <= revision).then_some(revision)
+    }
+
     /// Runs the periodic progress notification. Calls `notify` with the ID, owner, tag and revision
     /// of each watcher that requested it, is up to date, and had no events since the last call.
     pub fn tick_progress(&mut self, notify: &mut dyn FnMut(WatcherId, WatchOwner, i64, i64)) {

@@ -32,6 +32,14 @@ pub(crate) fn login_needed(reject: Reject) -> Option<Status> {
         .then_some(Status::fixed(Code::Unavailable, text))
 }
 
+/// The status that ends a stream whose watches are all revoked. etcd's Go client shows no error for a canceled
+/// watch. After this it creates them again, and so continues or shows the refusal.
+pub(crate) fn all_revoked(reject: Reject) -> Status {
+    let reason = status::from_reject(reject).message;
+    let text = format!("corestone: the user has lost access to this stream's watches ({reason})");
+    login_needed(reject).unwrap_or_else(|| Status::new(Code::Unavailable, text))
+}
+
 const TRANSFEREE_CUT_OFF: Status = Status::fixed(
     Code::FailedPrecondition,
     "corestone: the target does not respond, or cannot reach another voter, so the leader stays; \

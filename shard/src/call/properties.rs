@@ -138,7 +138,7 @@ impl Call {
                 Properties::IMMEDIATE.on_learners(!matches!(call.action, GroupAction::ResetRoot(_)))
             }
             Call::WatchCreate(_) => Properties { has_response: false, ..Properties::IMMEDIATE },
-            Call::WatchCancel { .. } | Call::WatchProgress { .. } => Properties::STREAM,
+            Call::WatchCancel { .. } | Call::WatchProgress(_) => Properties::STREAM,
             Call::WatchCredit { .. }
             | Call::WatchStreamClosed
             | Call::Withdraw

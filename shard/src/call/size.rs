@@ -77,7 +77,7 @@ impl Call {
             | Call::ClusterUpgrade
             | Call::MoveLeader { .. }
             | Call::WatchCancel { .. }
-            | Call::WatchProgress { .. }
+            | Call::WatchProgress(_)
             | Call::WatchCredit { .. }
             | Call::WatchStreamClosed
             | Call::Withdraw

@@ -134,4 +134,26 @@ pub enum WatchNoticeKind {
     RefusedAuth(api::Reject),
     /// The watch ended because its caller has lost the access, or must log in.
     Revoked(api::Reject),
+    /// All watches of the stream are about to be revoked. Only gRPC acts on this.
+    AllRevoked(api::Reject),
+    /// Like `Progress`, for a stream that the member is about to end. Only gRPC sends it.
+    Position,
+}
+
+/// Which notices of progress a stream gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProgressRequest {
+    /// One, if all its watches are synced. Otherwise the client must ask again.
+    IfSynced,
+    /// One, as soon as they are.
+    OnceSynced,
+    /// Each watch's position, from which its client can resume it.
+    Positions,
+}
+
+impl WatchNoticeKind {
+    /// Whether it prepares the end of a stream that etcd's clients then resume.
+    pub(crate) fn is_only_for_grpc(self) -> bool {
+        matches!(self, WatchNoticeKind::AllRevoked(_) | WatchNoticeKind::Position)
+    }
 }

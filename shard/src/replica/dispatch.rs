@@ -209,7 +209,7 @@ impl Replica {
             }
             Call::WatchCreate(create) => self.watches.create(cx, origin, &create, &identity),
             Call::WatchCancel { watch_id } => self.watches.cancel(cx, origin, watch_id),
-            Call::WatchProgress { waits } => self.watches.request_progress(cx, origin, waits),
+            Call::WatchProgress(request) => self.watches.request_progress(cx, origin, request),
             Call::WatchCredit { size_bytes } => self.watches.on_credit(origin, size_bytes),
             Call::WatchStreamClosed => self.watches.on_stream_closed(origin),
             Call::Withdraw => self.withdrawn.add(origin),

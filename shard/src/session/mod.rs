@@ -519,6 +519,9 @@ impl SessionLayer {
         for connection in connections_of(&self.sessions) {
             let session = self.sessions.get_mut(&connection).expect("the key was listed above");
             session.drain();
+            if let Codec::Grpc(grpc) = &session.codec {
+                grpc.request_positions(connection, &mut self.context);
+            }
             self.touch(connection);
         }
     }

@@ -114,7 +114,7 @@ pub(super) fn line_of(call: &Call) -> Option<AuditLine> {
         | Call::Health { .. }
         | Call::WatchCreate(_)
         | Call::WatchCancel { .. }
-        | Call::WatchProgress { .. }
+        | Call::WatchProgress(_)
         | Call::WatchCredit { .. }
         | Call::WatchStreamClosed
         | Call::Withdraw

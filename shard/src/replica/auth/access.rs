@@ -163,7 +163,7 @@ pub(crate) fn authorize(
         // It is checked for the caller that its cursor names.
         | Call::NextChunk(_)
         | Call::WatchCancel { .. }
-        | Call::WatchProgress { .. }
+        | Call::WatchProgress(_)
         | Call::WatchCredit { .. }
         | Call::WatchStreamClosed
         | Call::Withdraw

@@ -84,7 +84,7 @@ pub(super) fn of(call: &Call, is_root: impl Fn() -> bool) -> Demand<'_> {
         | Call::Standby(_)
         | Call::NextChunk(_)
         | Call::WatchCancel { .. }
-        | Call::WatchProgress { .. }
+        | Call::WatchProgress(_)
         | Call::WatchCredit { .. }
         | Call::WatchStreamClosed
         | Call::Withdraw

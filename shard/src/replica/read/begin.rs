@@ -275,7 +275,7 @@ impl Executor<'_> {
             | Call::MoveLeader { .. }
             | Call::WatchCreate(_)
             | Call::WatchCancel { .. }
-            | Call::WatchProgress { .. }
+            | Call::WatchProgress(_)
             | Call::WatchCredit { .. }
             | Call::WatchStreamClosed
             | Call::Withdraw

@@ -41,7 +41,7 @@ use super::auth::access::Identity;
 use super::context::Context;
 use super::memory::Memory;
 use super::repair::pages::Need;
-use crate::call::{Origin, WatchCreate, WatchNotice, WatchNoticeKind};
+use crate::call::{Origin, ProgressRequest, WatchCreate, WatchNotice, WatchNoticeKind};
 use crate::config::Config;
 use crate::effect::Effects;
 use crate::limits::WATCH_CREDIT_BYTES;
@@ -80,6 +80,8 @@ pub(super) struct Watches {
     next_warning_us: u64,
     /// The numbers of watches and of unsynced watches, as last published in the metrics.
     published: (usize, usize),
+    /// The revocations that are not logged yet.
+    revoked: Option<Box<access::Revocations>>,
     /// The events of the entry that is being applied.
     events: EventList,
     /// Whether that entry lists its events.
@@ -109,6 +111,7 @@ impl Watches {
             next_progress_us: now_us + progress_interval_us,
             next_warning_us: 0,
             published: (0, 0),
+            revoked: None,
             events: EventList::default(),
             are_events_listed: false,
         }
@@ -208,14 +211,26 @@ impl Watches {
         self.notify(cx, origin, watch_id, WatchNoticeKind::Canceled);
     }
 
-    /// Sends a progress notice if all of the stream's watches are synced. Otherwise, if `waits`, it
-    /// is sent when they are.
-    pub fn request_progress(&mut self, cx: &mut Context, origin: Origin, waits: bool) {
+    pub fn request_progress(&mut self, cx: &mut Context, origin: Origin, request: ProgressRequest) {
         let Some(owner) = self.streams.find(origin) else { return };
-        if self.registry.progress(owner).is_some() {
+        if request == ProgressRequest::Positions {
+            self.send_positions(cx, owner);
+        } else if self.registry.progress(owner).is_some() {
             self.notify(cx, origin, NO_WATCH, WatchNoticeKind::Progress);
-        } else if waits {
+        } else if request == ProgressRequest::OnceSynced {
             self.awaiting_progress.insert(owner);
+        }
+    }
+
+    /// A client resumes a watch after its last message, which for a quiet key may be compacted.
+    #[cold]
+    fn send_positions(&mut self, cx: &mut Context, owner: WatchOwner) {
+        let (stream, kind) = (&self.streams[owner], WatchNoticeKind::Position);
+        // Nothing may come between the fragments of a response.
+        for (&watch_id, watcher) in stream.watches.iter().filter(|_| stream.unfinished.is_none()) {
+            let Some(revision) = self.registry.position(*watcher) else { continue };
+            let (origin, raft_term) = (stream.origin, cx.term());
+            parts::send(WatchNotice { origin, watch_id, raft_term, revision, kind }, &mut cx.step);
         }
     }
 
@@ -356,6 +371,9 @@ impl Watches {
             metrics.set(Scalar::Watchers, counts.0 as u64);
             metrics.set(Scalar::SlowWatchers, counts.1 as u64);
         }
+        if let Some(revoked) = self.revoked.take() {
+            revoked.log(fx);
+        }
         self.waits_for_memory = false;
         // A scan whose watches were all canceled still has to end and free its events.
         let is_scanning = self.catch_up.is_active() || self.catch_up.holds_pages();
@@ -381,7 +399,7 @@ impl Watches {
         let held_bytes = if self.catch_up.is_active() { self.catch_up.size_bytes() } else { 0 };
         self.memory.resize(&mut self.scan_charge, held_bytes + self.waiting.size_bytes());
         for owner in std::mem::take(&mut self.awaiting_progress) {
-            self.request_progress(cx, self.streams[owner].origin, true);
+            self.request_progress(cx, self.streams[owner].origin, ProgressRequest::OnceSynced);
         }
         if self.next_progress_us <= cx.step.now_us() {
             self.next_progress_us = cx.step.now_us() + self.progress_interval_us;

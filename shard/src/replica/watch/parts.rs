@@ -69,6 +69,6 @@ impl Watches {
     }
 }
 
-fn send(notice: WatchNotice, step: &mut Step) {
+pub(super) fn send(notice: WatchNotice, step: &mut Step) {
     step.send(notice.origin.core, Message::Watch(notice));
 }

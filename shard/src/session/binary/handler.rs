@@ -29,7 +29,7 @@ use super::selection::{Bound, Choice, Selection};
 use super::watch::{Watch, WatchState};
 use crate::call::{
     AdminRead, AuthCall, Call, Claim, KeyspaceCall, LeaseQuery, MemberChange, OwnedRange,
-    WatchCreate,
+    ProgressRequest, WatchCreate,
 };
 use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
@@ -334,7 +334,7 @@ impl Handler<'_> {
             // the watch's creation.
             Request::WatchCancel => return self.call_watch(id, Call::WatchCancel { watch_id: 0 }),
             Request::WatchProgress => {
-                return self.call_watch(id, Call::WatchProgress { waits: true });
+                return self.call_watch(id, Call::WatchProgress(ProgressRequest::OnceSynced));
             }
             Request::Status => outbox.request_shard().unwrap_or(0),
             _ => self.calls.selection.number_for_data(outbox.request_shard())?,

@@ -381,6 +381,9 @@ impl BinarySession {
     }
 
     pub fn on_notice(&mut self, notice: &WatchNotice, context: &mut Context) {
+        if notice.kind.is_only_for_grpc() {
+            return;
+        }
         let id = notice.origin.stream;
         let connection = notice.origin.connection;
         let Some(watch) = self.calls.watches.get_mut(&id) else { return };

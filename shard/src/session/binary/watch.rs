@@ -56,6 +56,9 @@ impl Backlog {
         let mut compact_revision = 0;
         let reason = match notice.kind {
             WatchNoticeKind::Created => return None,
+            WatchNoticeKind::AllRevoked(_) | WatchNoticeKind::Position => {
+                unreachable!("the session drops these")
+            }
             WatchNoticeKind::Progress => return Some(Backlog::Progress(header)),
             WatchNoticeKind::Canceled | WatchNoticeKind::CanceledCompacted => "",
             WatchNoticeKind::Compacted { compact_revision: oldest, is_too_large } => {

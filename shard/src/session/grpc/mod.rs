@@ -38,7 +38,7 @@ use super::http::http2_streams::PlainStreams;
 use super::meter::Meter;
 use super::moving::Footprint;
 use super::output_buffer::next_output_buffer;
-use crate::call::errors::{DEADLINE_EXCEEDED, OK, login_needed};
+use crate::call::errors::{BEHIND, DEADLINE_EXCEEDED, OK, all_revoked};
 use crate::call::{
     CallResponse, Origin, PutAck, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
 };
@@ -120,9 +120,15 @@ impl GrpcSession {
             self.end_stream(connection, id, &DEADLINE_EXCEEDED, context);
         }
         for id in ids_where(&self.streams, |stream| stream.dismissal(context).is_some()) {
-            if let Some(status) = self.streams.get(id).and_then(|stream| stream.dismissal(context))
-            {
-                self.end_stream(connection, id, &status, context);
+            let stream = self.streams.get_mut(id).expect("the key was listed above");
+            match stream.dismissal(context) {
+                // The replica responds before the next tick. After any other status, no client resumes.
+                Some(status) if status == BEHIND && 0 < stream.watches && !stream.is_dismissed => {
+                    stream.is_dismissed = true;
+                    stream.request_positions(connection, id, context);
+                }
+                Some(status) => self.end_stream(connection, id, &status, context),
+                None => {}
             }
         }
     }
@@ -219,6 +225,14 @@ impl GrpcSession {
 
     pub fn drain(&mut self) {
         self.connection.drain();
+    }
+
+    /// Lets the watches learn where to resume, some time before [`GrpcSession::end_streams`].
+    pub fn request_positions(&self, connection: ConnectionId, context: &mut Context) {
+        for id in ids_where(&self.streams, |stream| 0 < stream.watches) {
+            let stream = self.streams.get(id).expect("the key was listed above");
+            stream.request_positions(connection, id, context);
+        }
     }
 
     /// Ends all active streams with the status for a stopping member.
@@ -339,16 +353,20 @@ impl GrpcSession {
             return self.plain.on_notice(transmit, notice, context);
         };
         let Some(recipe) = &mut stream.recipe else {
-            if let WatchNoticeKind::Revoked(reject) = notice.kind
-                && let Some(status) = login_needed(reject)
-            {
-                return self.end_stream(notice.origin.connection, id, &status, context);
+            if let WatchNoticeKind::AllRevoked(reject) = notice.kind {
+                return self.end_stream(
+                    notice.origin.connection,
+                    id,
+                    &all_revoked(reject),
+                    context,
+                );
             }
             response::send_notice(transmit, id, notice, context);
             let is_end = !matches!(
                 notice.kind,
                 WatchNoticeKind::Created
                     | WatchNoticeKind::Progress
+                    | WatchNoticeKind::Position
                     | WatchNoticeKind::CanceledCompacted
             );
             stream.watches -= u32::from(is_end);

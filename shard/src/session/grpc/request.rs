@@ -19,7 +19,7 @@ use net::etcd::{check, encode};
 use super::auth::{self, AuthMethod};
 use crate::call::{
     AdminRead, AuthCall, Call, InsightCall, KeyspaceCall, LeaseQuery, MemberChange, OwnedRange,
-    StandbyCall, Unavailable, WatchCreate,
+    ProgressRequest, StandbyCall, Unavailable, WatchCreate,
 };
 use crate::ids::ConnectionId;
 use crate::session::call_record::CallRecord;
@@ -261,7 +261,7 @@ fn watch(request: WatchRequest<'_>) -> Action {
     match request {
         WatchRequest::Missing => Action::Nothing,
         WatchRequest::Cancel { watch_id } => Action::Call(Call::WatchCancel { watch_id }),
-        WatchRequest::Progress => Action::Call(Call::WatchProgress { waits: false }),
+        WatchRequest::Progress => Action::Call(Call::WatchProgress(ProgressRequest::IfSynced)),
         WatchRequest::Create(create) => {
             let key = if create.key.is_empty() { vec![0] } else { create.key.to_vec() };
             Action::Call(Call::WatchCreate(WatchCreate {

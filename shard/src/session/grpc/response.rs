@@ -399,7 +399,10 @@ pub(crate) fn encode_notice(out: &mut Vec<u8>, notice: &WatchNotice, context: &C
                 ..WatchHead::default()
             }
         }
-        WatchNoticeKind::Progress => WatchHead { watch_id, ..WatchHead::default() },
+        WatchNoticeKind::AllRevoked(_) => unreachable!("it ends the stream, or is dropped"),
+        WatchNoticeKind::Progress | WatchNoticeKind::Position => {
+            WatchHead { watch_id, ..WatchHead::default() }
+        }
     };
     let is_compacted = matches!(notice.kind, WatchNoticeKind::Compacted { .. });
     let header = if is_compacted { Header { revision: 0, ..header } } else { header };

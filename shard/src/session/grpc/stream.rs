@@ -15,7 +15,7 @@ use net::http2::{StreamId, StreamMap, Transmit};
 
 use super::large_response::LargeResponse;
 use crate::call::errors::{BEHIND, OK};
-use crate::call::{Call, Claim, RangeCursor, WatchBatch, WatchDelivery};
+use crate::call::{Call, Claim, ProgressRequest, RangeCursor, WatchBatch, WatchDelivery};
 use crate::cross_core::Standing;
 use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
@@ -50,6 +50,8 @@ pub(super) struct Stream {
     /// The number of request messages that have not had a response.
     pub pending_responses: u32,
     pub is_half_closed: bool,
+    /// The member was behind, and has asked for the positions of the watches.
+    pub is_dismissed: bool,
     /// Bytes of events sent for which no credit has been returned yet.
     pub uncredited_bytes: usize,
     /// The number of watches that were requested and have not ended.
@@ -83,6 +85,7 @@ impl Stream {
             requires_leader: metadata.has_leader,
             pending_responses: 0,
             is_half_closed: false,
+            is_dismissed: false,
             uncredited_bytes: 0,
             watches: 0,
             large_response: None,
@@ -125,7 +128,18 @@ impl Stream {
             return Some(status::NO_LEADER);
         }
         let needs_events = matches!(self.method, Method::Watch | Method::Observe);
-        (needs_events && standing == Some(Standing::Behind)).then_some(BEHIND)
+        let is_behind = self.is_dismissed || standing == Some(Standing::Behind);
+        (needs_events && is_behind).then_some(BEHIND)
+    }
+
+    pub fn request_positions(&self, connection: ConnectionId, id: u32, context: &mut Context) {
+        if let Some(route) = self.destination.route() {
+            context.send(
+                route,
+                (connection, id.into()),
+                Call::WatchProgress(ProgressRequest::Positions),
+            );
+        }
     }
 
     /// Whether this is a watch stream with no watches left whose client has half-closed, so that

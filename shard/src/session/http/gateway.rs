@@ -371,7 +371,7 @@ impl GatewayCall {
         http: &mut dyn ResponseWriter,
         context: &mut Context,
     ) {
-        if self.is_ending() {
+        if self.is_ending() || notice.kind.is_only_for_grpc() {
             return;
         }
         if let Some(recipe) = &mut self.recipe {
