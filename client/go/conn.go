@@ -51,6 +51,8 @@ type conn struct {
 	attention signal
 	queue     turn
 
+	lastRefresh sync.Once
+
 	mu      sync.Mutex
 	output  []byte
 	lastID  uint64
@@ -268,7 +270,7 @@ func (c *conn) isDrained() bool {
 			return false
 		}
 	}
-	return c.retired
+	return c.retired && len(c.watches) == 0
 }
 
 func (c *conn) close() { c.fail(errLeft) }

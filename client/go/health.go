@@ -107,7 +107,7 @@ func (c *conn) monitor() {
 	ticker := time.NewTicker(tick)
 	defer ticker.Stop()
 	reports := make(chan []byte, 1)
-	isProbing, ticks := false, 0
+	isProbing, ticks, probes := false, 0, 0
 	for {
 		h := *c.health.Load()
 		select {
@@ -129,7 +129,8 @@ func (c *conn) monitor() {
 				h.isSilent = ticks >= silentTicks
 				c.health.Store(&h)
 			case ticks >= probeTicks || h.badReports > 0:
-				isProbing, ticks = true, 0
+				isProbing, ticks, probes = true, 0, probes+1
+				c.refreshWithProbe(probes)
 				go c.report(reports)
 			}
 		}

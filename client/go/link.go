@@ -170,6 +170,7 @@ func (l *link) improve(old *conn) {
 	}
 	switch {
 	case isBetter || old.active.Err() != nil:
+		old.refreshBeforeMove()
 		// The calls at the old member would only time out.
 		old.close()
 		l.install(found)
@@ -182,6 +183,7 @@ func (l *link) improve(old *conn) {
 
 func (l *link) install(found *conn) {
 	if old := l.current(); old != nil {
+		old.refreshBeforeMove()
 		old.retire()
 	}
 	if l == l.client.home {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math/rand/v2"
 	"time"
 
 	"corestone.example/corestone/internal/wire"
@@ -42,6 +43,10 @@ type attachment struct {
 	conn  *conn
 	id    uint64
 	ended chan error
+
+	turn      int // which probes refresh it
+	asker     asker
+	refreshed signal
 
 	// The fragments of a revision that is not complete yet, and their size.
 	fragments []Event
@@ -105,6 +110,7 @@ func (f *feed) follow(ctx context.Context, conn *conn) error {
 	select {
 	case err = <-a.ended:
 	case <-conn.active.Done():
+		conn.refreshBeforeMove()
 		err = errLost
 	case <-ctx.Done():
 		err = causeOf(ctx)
@@ -124,7 +130,7 @@ func (f *feed) attach(conn *conn, gap *CompactedError) (a *attachment, err error
 	}
 	credit := f.window - f.unread
 	f.gap, f.owed = gap, min(credit, 0)
-	a = &attachment{feed: f, conn: conn, ended: make(chan error, 1)}
+	a = &attachment{feed: f, conn: conn, ended: make(chan error, 1), turn: rand.N(probesPerRefresh)}
 	if a.id, err = conn.openWatch(a, f.shard, f.watch.request.appendBody(nil, f.next, max(credit, 0))); err == nil {
 		f.current = a
 	}
@@ -167,7 +173,9 @@ func (a *attachment) receive(m wire.Message) {
 		next.response.Events, next.joined = append(a.fragments, next.response.Events...), a.joined
 		a.fragments, a.joined = nil, 0
 		err = f.queueLocked(next)
-	case m.Opcode == wire.WatchProgressed || len(next.response.Events) > 0:
+	case m.Opcode == wire.WatchProgressed:
+		err = a.onProgressLocked(next)
+	case len(next.response.Events) > 0:
 		err = f.queueLocked(next)
 	}
 	if err != nil {
@@ -232,6 +240,7 @@ func (f *feed) onReadLocked(d *delivery) {
 
 func (f *feed) requestProgressLocked() {
 	if a := f.current; a != nil {
+		a.asker = askedByProgram
 		a.conn.sendToWatch(a.id, wire.WatchProgress, nil)
 	}
 }

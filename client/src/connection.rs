@@ -24,6 +24,7 @@ use crate::error::Error;
 use crate::health::Health;
 use crate::logins::{Login, Logins};
 use crate::range_stream::Rest;
+use crate::refresh::Refresh;
 use crate::response::ResponseHeader;
 use crate::watch_table::{Opened, WatchTable};
 
@@ -135,6 +136,7 @@ pub(crate) struct Connection {
     /// The streamed ranges that have had their first chunk, by request ID.
     streams: BTreeMap<u64, mpsc::UnboundedSender<Outcome>>,
     pub(crate) watch_keys: BTreeMap<u64, u64>,
+    pub(crate) refresh: Refresh,
     opened_id_last: u64,
     taken_id_last: u64,
     cluster_id: u64,
@@ -158,6 +160,7 @@ impl Connection {
             waiters: BTreeMap::new(),
             streams: BTreeMap::new(),
             watch_keys: BTreeMap::new(),
+            refresh: Refresh::default(),
             opened_id_last: 0,
             taken_id_last: 0,
             cluster_id: server.identity.cluster_id,
@@ -235,9 +238,11 @@ impl Connection {
     }
 
     /// Probes the member if that is due, and cancels the calls that their callers have given up.
-    pub(crate) fn on_tick(&mut self) {
+    pub(crate) fn on_tick(&mut self, watches: &mut WatchTable) {
+        self.refresh.on_tick();
         let has_failover = self.session.has_failover();
         if self.health.on_tick() {
+            self.refresh_some_watches(watches);
             self.opened_id_last = match has_failover {
                 true => self
                     .session
@@ -274,6 +279,7 @@ impl Connection {
     pub(crate) fn is_done(&self) -> bool {
         self.retired
             && self.waiters.is_empty()
+            && !self.refresh.is_pending()
             && self.streams.is_empty()
             && self.session.output().is_empty()
     }
@@ -368,6 +374,7 @@ impl Connection {
             Message::WatchProgressed { watch_id, header } => {
                 if let Some(key) = watch_keys.get(&watch_id) {
                     watches.on_progress(*key, header);
+                    self.refresh.on_progress(watch_id);
                 }
             }
             Message::WatchCanceled { watch_id, canceled, .. } => {

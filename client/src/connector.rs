@@ -81,6 +81,7 @@ async fn connect(shared: &Arc<Shared>, need: &Need) -> Option<()> {
     let target = dialed.greeting.target.clone();
     let login = log_in(&mut dialed, &destination).await;
     login.map_err(|failure| shared.on_dial_failed(failure, Some(target), epoch)).ok()?;
+    shared.refresh_watches().await;
     shared.accepts(need, &dialed.greeting).then(|| adopt(shared, dialed, epoch))?
 }
 

@@ -41,6 +41,7 @@ async fn try_to_move(shared: &Arc<Shared>) -> Option<()> {
         (is_unchanged() && dialed.greeting.trouble() == Trouble::NONE).then_some(())?;
     }
     dialed.log_in(&destination).await.ok()?;
+    shared.refresh_watches().await;
     is_unchanged().then(|| adopt(shared, dialed, epoch))?
 }
 

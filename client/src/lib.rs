@@ -86,6 +86,7 @@ mod logins;
 mod options;
 mod pipeline;
 mod range_stream;
+mod refresh;
 mod renewals;
 mod response;
 mod search;

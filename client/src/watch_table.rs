@@ -4,6 +4,8 @@
 //! Invariants:
 //! - Each message on a watch's stream holds complete revisions, in order.
 //! - A watch resumes after the last revision delivered, however often the connection fails.
+//! - A quiet watch is *refreshed*: the client asks for its progress, so that it can resume after a
+//!   compaction. The user does not get those notices.
 //! - A watch's *credit* is the number of bytes that the server may still send for it. The credit
 //!   equals the watch's flow-control window minus the bytes that the user has not read yet.
 //!
@@ -34,6 +36,14 @@ pub(crate) struct WatchEntry {
     attachment: Option<(u64, u64)>,
     queued_bytes: i64,
     requires_leader: bool,
+    /// Who has asked for the next notice of progress.
+    asker: Option<Asker>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Asker {
+    User,
+    Client,
 }
 
 /// All watches of a client.
@@ -70,6 +80,7 @@ impl WatchTable {
         self.key_last += 1;
         let entry = WatchEntry {
             next_revision: request.start_revision,
+            asker: None,
             request,
             shard,
             messages,
@@ -109,7 +120,9 @@ impl WatchTable {
                 filter: entry.request.filter,
             });
             match open(entry.shard, &request, *key) {
-                Opened::WithId(id) => entry.attachment = Some((generation, id)),
+                Opened::WithId(id) => {
+                    (entry.attachment, entry.asker) = (Some((generation, id)), None)
+                }
                 Opened::NotYet => {}
                 Opened::TooLarge => too_large.push(*key),
             }
@@ -203,9 +216,18 @@ impl WatchTable {
         self.end_where(&error, is_affected);
     }
 
-    /// The generation of the connection that carries a watch, and the watch's ID on it.
-    pub(crate) fn attachment(&self, key: u64) -> Option<(u64, u64)> {
-        self.entries.get(&key)?.attachment
+    /// The user asks for a watch's progress. Returns the watch's attachment.
+    pub(crate) fn on_progress_requested(&mut self, key: u64) -> Option<(u64, u64)> {
+        let entry = self.entries.get_mut(&key)?;
+        entry.asker = Some(Asker::User);
+        entry.attachment
+    }
+
+    /// Returns whether to ask for a watch's progress. A member may merge two notices, so a request of
+    /// the user stands for both.
+    pub(crate) fn begin_refresh(&mut self, key: u64) -> bool {
+        let entry = self.entries.get_mut(&key);
+        entry.is_some_and(|it| *it.asker.get_or_insert(Asker::Client) == Asker::Client)
     }
 
     pub(crate) fn remove(&mut self, key: u64) -> Option<(u64, u64)> {
@@ -257,9 +279,15 @@ impl WatchTable {
         let Some(entry) = self.on_message(key, header) else {
             return;
         };
-        entry.next_revision = entry.next_revision.max(revision + 1);
-        let events = EventList::default();
-        let _ = entry.messages.send(Ok(WatchMessage { revision, events }));
+        let is_shown = entry.asker != Some(Asker::Client);
+        // A refresh stops one short, because a watch that starts in the future gets no notices.
+        entry.next_revision = entry.next_revision.max(revision + i64::from(is_shown));
+        // A slow member may owe several notices. Only a periodic one can come without a request.
+        entry.asker.take_if(|_| is_shown || entry.request.progress_notify);
+        if is_shown {
+            let events = EventList::default();
+            let _ = entry.messages.send(Ok(WatchMessage { revision, events }));
+        }
     }
 
     pub(crate) fn on_canceled(&mut self, key: u64, compact_revision: i64, reason: &str) {

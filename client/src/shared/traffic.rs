@@ -51,8 +51,11 @@ impl Shared {
         else {
             return Ok(ConnectionState::Done);
         };
-        let mut notices = Vec::new();
+        let (mut notices, was_refreshing) = (Vec::new(), connection.refresh.is_pending());
         let fed = connection.on_received(bytes, watches, &self.permits, &mut notices);
+        if was_refreshing && !connection.refresh.is_pending() {
+            self.changed.notify_waiters();
+        }
         for notice in notices {
             self.on_notice(&mut state, generation, notice)?;
         }
@@ -106,6 +109,7 @@ impl Shared {
             state.current.take_if(|connection| connection.generation == generation)
         {
             connection.retired = true;
+            connection.refresh_all_watches(&mut state.watches);
             state.retired.push(connection);
             self.changed.notify_waiters();
         }
@@ -127,8 +131,9 @@ impl Shared {
     /// proofs, and watches that are attached to no connection.
     pub(crate) fn on_tick(&self, generation: u64) -> Result<(), Error> {
         let state = &mut *self.lock();
-        let connection = state.connection(generation).ok_or(Error::Closed)?;
-        connection.on_tick();
+        let mut all = state.current.iter_mut().chain(&mut state.retired);
+        let connection = all.find(|it| it.generation == generation).ok_or(Error::Closed)?;
+        connection.on_tick(&mut state.watches);
         if let Some(ticks) = connection.health.silent_ticks.checked_sub(PROBE_TICKS)
             && self.options.keep_alive_timeout <= self.options.tick() * ticks
         {

@@ -1,6 +1,6 @@
 //! Connects the client's table of watches with its connections.
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{Shared, State};
 use crate::watch::WatchRequest;
@@ -38,12 +38,33 @@ impl Shared {
 
     pub(crate) fn request_watch_progress(&self, key: u64) {
         let mut state = self.lock();
-        if let Some((generation, id)) = state.watches.attachment(key)
+        if let Some((generation, id)) = state.watches.on_progress_requested(key)
             && let Some(connection) = state.connection(generation)
         {
             connection.session.watch_progress(id);
             connection.outgoing.notify_one();
         }
+    }
+
+    /// Waits briefly until the watches know how far they are on the connections that they will leave.
+    pub(crate) async fn refresh_watches(&self) {
+        if let State { current: Some(current), watches, .. } = &mut *self.lock() {
+            current.refresh_all_watches(watches);
+        }
+        let is_pending = |state: &State| {
+            state.current.iter().chain(&state.retired).any(|it| it.refresh.is_pending())
+        };
+        let refreshed = async {
+            loop {
+                let changed = self.changed.notified();
+                if !is_pending(&self.lock()) {
+                    return;
+                }
+                changed.await;
+            }
+        };
+        // The others resume after their last messages.
+        let _ = timeout(self.options.tick() / 2, refreshed).await;
     }
 
     /// A search has found no member that serves every shard.

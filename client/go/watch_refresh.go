@@ -1,0 +1,92 @@
+package corestone
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"corestone.example/corestone/internal/wire"
+)
+
+// A watch resumes after its last message, which for a quiet key would be older than any retention. So the
+// client refreshes it, by asking for its progress. The program does not get those responses.
+const (
+	// Each watch is refreshed with one of this many probes.
+	probesPerRefresh = 5
+	// A watch that is behind gets no response, so a move waits only this long.
+	refreshTimeout = tick / 2
+)
+
+// An asker is who has asked for a watch's next notice of progress.
+type asker int
+
+const (
+	notAsked asker = iota
+	askedByProgram
+	askedByClient
+)
+
+func (c *conn) attachments() []*attachment {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Collect(maps.Values(c.watches))
+}
+
+// refreshWithProbe refreshes the watches whose turn the probe with this number is.
+func (c *conn) refreshWithProbe(probe int) {
+	for _, a := range c.attachments() {
+		if a.turn == probe%probesPerRefresh {
+			a.refresh()
+		}
+	}
+}
+
+// refreshBeforeMove waits briefly until all watches are refreshed. None may move before that, because
+// the proof of the next member's history covers only what has been received.
+func (c *conn) refreshBeforeMove() {
+	c.lastRefresh.Do(func() {
+		attachments := c.attachments()
+		if len(attachments) == 0 || c.health.Load().isSilent {
+			return
+		}
+		ctx, cancel := context.WithTimeout(c.open, refreshTimeout)
+		defer cancel()
+		var pending []signal
+		for _, a := range attachments {
+			pending = append(pending, a.refresh())
+		}
+		for _, refreshed := range pending {
+			select {
+			case <-refreshed:
+			case <-ctx.Done():
+			}
+		}
+	})
+}
+
+// refresh returns a signal that the next notice raises. A member may merge two notices, so a request of
+// the program stands for both.
+func (a *attachment) refresh() signal {
+	a.feed.watch.mu.Lock()
+	defer a.feed.watch.mu.Unlock()
+	if a.refreshed = make(signal, 1); a.asker != askedByProgram {
+		a.asker = askedByClient
+		a.conn.sendToWatch(a.id, wire.WatchProgress, nil)
+	}
+	return a.refreshed
+}
+
+func (a *attachment) onProgressLocked(notice *delivery) error {
+	f := a.feed
+	isShown := a.asker != askedByClient
+	// A slow member may owe several notices. Only a periodic one can come without a request.
+	if isShown || f.watch.request.ProgressNotify {
+		a.asker = notAsked
+	}
+	if a.refreshed.raise(); isShown {
+		return f.queueLocked(notice)
+	}
+	// This stops one short, because a watch that starts in the future gets no notices.
+	f.next = max(f.next, notice.response.Revision)
+	return nil
+}
