@@ -343,6 +343,11 @@ impl Config {
         std::iter::once(DEFAULT_OWNER).chain(helpers).collect()
     }
 
+    /// Distinguishes this run of the process, all of whose cores have one seed.
+    pub fn process_id(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(&self.seed.to_le_bytes()).max(1)
+    }
+
     /// The core that runs the hosted group with this key.
     #[inline]
     pub fn core_of(&self, key: GroupKey) -> CoreId {

@@ -21,11 +21,12 @@ pub const SERVED_WITHIN_US: u64 = 16_000_000;
 /// The time for a response to reach its client, or a cancellation its member.
 const TRANSIT_US: u64 = 100_000;
 
-/// Checks the clients of one tenant, unless its group did not serve before the outage.
+/// Checks the clients of one tenant, unless its group did not serve before the outage. Returns whether
+/// it has checked them.
 ///
 /// # Errors
 /// The first client that was not served as promised.
-pub fn check(world: &World, tenant: usize, auditor: &Watcher) -> Result<(), Violation> {
+pub fn check(world: &World, tenant: usize, auditor: &Watcher) -> Result<bool, Violation> {
     let history = &world.clients.tenants[tenant].history.calls;
     let programs =
         world.clients.slots.iter().filter(|it| it.tenant == tenant).map(|it| &it.program);
@@ -33,7 +34,7 @@ pub fn check(world: &World, tenant: usize, auditor: &Watcher) -> Result<(), Viol
         |roamer: &Roamer| roamer.calls.iter().map(|at| &history[*at]).collect::<Vec<_>>();
     let has_served = |call: &Call| call.is_effective() && call.returned_us + TIMEOUT_US < BEGIN_US;
     let Some(kind) = world.plan.outage.filter(|_| history.iter().any(has_served)) else {
-        return Ok(());
+        return Ok(false);
     };
     for program in programs {
         let checked = match (program, kind) {
@@ -52,7 +53,7 @@ pub fn check(world: &World, tenant: usize, auditor: &Watcher) -> Result<(), Viol
         };
         checked.map_err(|what| Violation::new("availability", what))?;
     }
-    Ok(())
+    Ok(true)
 }
 
 fn check_gaps(calls: &[&Call]) -> Result<(), String> {

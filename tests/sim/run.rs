@@ -198,7 +198,9 @@ fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
         return verify_history(&audited_part(history, auditor), auditor, restored).map(|_| ());
     }
     let (replayed, compactions) = verify_history(history, auditor, restored)?;
-    availability::check(world, tenant, auditor)?;
+    if availability::check(world, tenant, auditor)? {
+        world.coverage.add(Counter::OutageChecked);
+    }
     for slot in world.clients.slots.iter_mut().filter(|slot| slot.tenant == tenant) {
         match &mut slot.program {
             Program::Watcher(watcher) => verify_watcher(watcher, &replayed, &compactions)?,

@@ -161,6 +161,7 @@ fn clients_are_served_during_an_outage() {
     for (seed, members) in [(0, 3), (2, 3), (3, 5), (1_798_700_752, 3)] {
         let report = run(Plan::focused(seed, members, Focus::Outage), Level::Silent, false);
         assert_eq!(report.violation, None, "seed {seed}");
+        assert!(0 < report.coverage.count(Counter::OutageChecked), "seed {seed}");
         coverage.merge(&report.coverage);
     }
     assert!(0 < coverage.count(Counter::ConnectionDied), "{coverage}");

@@ -46,7 +46,6 @@ use shared::HostPair;
 use traffic::{ROUND_TRIP_US_MAX, TimedHeartbeat};
 pub(crate) use view::GroupPeers;
 use warnings::Warnings;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::{Effect, Effects};
@@ -181,8 +180,7 @@ impl Peers {
             cluster_version_max: ClusterVersion::NEWEST.number(),
             leader_priority: config.raft.leader_priority,
             witnessed: Watermark::default(),
-            // All cores of a process have one seed.
-            process_id: xxh3_64(&config.seed.to_le_bytes()).max(1),
+            process_id: config.process_id(),
         };
         Peers {
             own_hello,

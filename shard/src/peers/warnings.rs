@@ -126,6 +126,7 @@ impl Warnings {
         let fields = vec![
             ("remote-peer-id", hex_id(hello.from_member)),
             ("advertised-peer-urls", url_list(&hello.peer_urls)),
+            ("run-id", hex_id(hello.process_id)),
         ];
         let message = "refused a copy of a member; stop the copy, or start it with \
                        --force-new-cluster to make it a cluster of its own";

@@ -16,10 +16,9 @@ const EXPECTED: &[(Cause, &str)] = &[
     (Cause::LostBytes, "refused a client that speaks the wrong protocol for the port"),
     (Cause::Disruption, "the disk has stalled"),
     (Cause::Disruption, "this member is behind the leader"),
+    (Cause::Disruption, "this member lags behind the leader"),
     (Cause::Disruption, "this member has no quorum, so the snapshot"),
     (Cause::Disruption, "admitted a member that does not respond at its stored peer URL"),
-    // A hello may be delayed until after its sender has restarted.
-    (Cause::Disruption, "refused a copy of a member"),
     (Cause::Rot, "the WAL is corrupt"),
     (Cause::Rot, "a page that the start needs is corrupt"),
     (Cause::Rot, "the store is lost"),

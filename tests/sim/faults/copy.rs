@@ -71,6 +71,19 @@ pub(crate) fn on_ended(world: &mut World, slot: usize) {
     lifecycle::end_process(world, slot, false);
 }
 
+/// Whether a log line refuses a real copy, or a process that has ended since its hello.
+pub(crate) fn is_right_refusal(
+    members: &Members,
+    message: &str,
+    fields: &[(&'static str, serde_json::Value)],
+) -> bool {
+    let Some((_, id)) = fields.iter().find(|(name, _)| *name == "run-id") else { return false };
+    let id = id.as_str().and_then(|id| u64::from_str_radix(id, 16).ok()).expect("a hexadecimal ID");
+    let is_wronged =
+        |it: &Member| it.process_id == id && it.process.is_some() && !it.standing.is_copy();
+    message.starts_with("refused a copy of a member") && !members.iter().any(is_wronged)
+}
+
 /// Checks that no copy is left at the end of a run.
 pub(crate) fn check_end(members: &Members) -> Result<(), Violation> {
     running_copy(members).map_or(Ok(()), |slot| {

@@ -50,6 +50,7 @@ pub(super) fn start(world: &mut World, slot: usize) -> Result<(), Failure> {
             (owners.len() + world.random.slot(world.plan.cores_max.into())) as u16;
     }
     let config = Config { seed, ..member.config.clone() };
+    member.process_id = config.process_id();
     member.disk.add_wals(config.cores.into());
     for (group, wal) in owners.iter().zip(&member.disk.wals) {
         let install = shard::pending_install(wal, group.id().0);

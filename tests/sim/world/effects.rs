@@ -148,6 +148,9 @@ fn log(
     if latent::is_expected_failure(world, slot, message, fields) {
         return latent::lose_member(world, slot, &message);
     }
+    if copy::is_right_refusal(&world.members, message, fields) {
+        return;
+    }
     world.checks.on_log_line(slot, level, message, fields);
     let Some(group) = group_of(world.members[slot].process_mut(), core, fields) else { return };
     if message.starts_with("repaired a corrupt page")

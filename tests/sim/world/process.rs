@@ -72,6 +72,8 @@ pub struct Member {
     /// The number of processes started so far. Events carry it, so that those of an earlier process
     /// are dropped.
     pub generation: u64,
+    /// The ID in the hellos of the last process.
+    pub process_id: u64,
     /// Without power, dials to the member time out instead of being refused.
     pub has_power: bool,
     /// (extra latency of every sync, time at which that ends).
@@ -249,6 +251,7 @@ impl Member {
             clock: Clock::new(now_us, random.between(1, 1 << 40), rate),
             process: None,
             generation: 0,
+            process_id: 0,
             has_power: true,
             slow_disk: (0, 0),
             syncs_hang_until_us: 0,
