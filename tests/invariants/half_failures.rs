@@ -179,7 +179,7 @@ fn a_member_with_a_hung_disk_sends_clients_away_and_passes_on_authorized_renewal
     let (root, ann) = (login(&mut group, leader, "root"), login(&mut group, leader, "ann"));
     group.advance(SECOND_US);
     group.member(hung).hold_disk(true);
-    for _ in 0..700 {
+    for _ in 0..1_100 {
         call(&mut group, leader, &root, "kv/put", r#"{"key":"Yg=="}"#);
     }
     let (newer, last) =
@@ -191,7 +191,10 @@ fn a_member_with_a_hung_disk_sends_clients_away_and_passes_on_authorized_renewal
         (&newer, "lease/keepalive", LEASE),
         ("", "auth/authenticate", r#"{"name":"ann","password":"pw"}"#),
     ] {
-        let response = call_now(&mut group, hung, token, path, body);
+        let begun_us = group.now_us;
+        let response = call(&mut group, hung, token, path, body);
+        let is_read = !["kv/put", "lease/keepalive"].contains(&path);
+        assert_eq!((group.now_us - begun_us) / (SECOND_US / 2), u64::from(is_read), "{path}");
         assert!(
             response.contains(BEHIND) && response.contains(r#""code":14"#),
             "{path}: {response}"
@@ -312,5 +315,57 @@ fn a_backup_waits_for_acknowledged_writes_and_is_marked_without_a_quorum() {
             (is_logged, group.member(follower).metric(Scalar::Puts)),
             (!has_quorum, has_quorum.into())
         );
+    }
+}
+
+#[test]
+fn calls_outlast_six_seconds_without_packets() {
+    let mut group = Group::serving_with(3, |it| it.raft.election_timeout_us = SECOND_US);
+    let [leader, follower, _] = roles(&mut group);
+    sever(&mut group, leader, follower);
+    let put = send(&mut group, follower, "", "kv/put", PUT);
+    group.advance(6 * SECOND_US);
+    group.hold(leader, follower, false);
+    group.hold(follower, leader, false);
+    group.advance(SECOND_US / 2);
+    let response = received(&mut group, follower, put);
+    assert!(response.contains(r#""revision":"2""#), "{response}");
+}
+
+#[test]
+fn a_member_that_lags_briefly_sends_away_only_a_renewal_that_would_wait() {
+    let mut group = auth::group();
+    let [leader, hung, _] = roles(&mut group);
+    call(&mut group, leader, "", "auth/enable", "{}");
+    let root = login(&mut group, leader, "root");
+    group.advance(SECOND_US);
+    group.member(hung).hold_disk(true);
+    while !group.member(hung).log.iter().any(|line| line.contains("lags behind the leader")) {
+        assert!(call(&mut group, leader, &root, "kv/put", PUT).starts_with("HTTP/1.1 200 "));
+        assert!(group.now_us < 100 * SECOND_US);
+    }
+    let newer = login(&mut group, leader, "root");
+    assert!(call_now(&mut group, hung, &newer, "lease/keepalive", LEASE).contains(BEHIND));
+    let calls = [(&root, "kv/put", PUT), (&root, "kv/range", GET), (&newer, "kv/range", GET)];
+    let calls = calls.map(|(token, path, body)| send(&mut group, hung, token, path, body));
+    group.advance(SECOND_US);
+    group.member(hung).hold_disk(false);
+    group.advance(SECOND_US);
+    for response in calls.map(|call| received(&mut group, hung, call)) {
+        assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+    }
+}
+
+#[test]
+fn a_member_with_a_long_heartbeat_interval_is_not_taken_for_silent() {
+    let mut group = Group::serving_with(3, |it| {
+        let interval_us = if it.member_id == id_of(2) { 2 * SECOND_US } else { 50_000 };
+        (it.raft.heartbeat_interval_us, it.raft.election_timeout_us) =
+            (interval_us, 10 * interval_us);
+    });
+    group.advance(10 * SECOND_US);
+    for slot in 0..3 {
+        let log = &group.member(slot).log;
+        assert!(!log.iter().any(|line| line.contains("became inactive")), "{log:?}");
     }
 }

@@ -23,6 +23,7 @@ mod learners;
 mod leases;
 mod load;
 mod membership;
+mod moved_watches;
 mod open_loop;
 mod partition;
 mod pause;

@@ -1,0 +1,137 @@
+//! Tests that a watch of a quiet key keeps its place when a member or the Rust client moves it.
+
+use corestone_client::{Client, Options, WatchRequest};
+use kit::fields::{is_set, number, text};
+use kit::grpc::{self, Method, Stream};
+use kit::process::Member;
+use kit::runtime::block_on_within;
+use kit::tool::{Tool, binary_endpoint};
+
+use crate::query::ctl;
+use crate::{TIMEOUT, corestone, run_in_pairs, three_members_on_tmpfs};
+
+/// Returns the revision at which it has compacted.
+fn write_and_compact(ctl: &Tool) -> i64 {
+    let [_, _, last] = [(); 3].map(|()| ctl.ok("put other value -w json"));
+    let last: serde_json::Value = serde_json::from_str(&last).unwrap();
+    ctl.ok(&format!("compaction {}", last["header"]["revision"]));
+    last["header"]["revision"].as_i64().unwrap()
+}
+
+async fn watch(client: &grpc::Client, token: Option<&str>, requests: &[&str]) -> Stream {
+    let metadata = Vec::from_iter(token.map(|token| ("token".to_owned(), token.to_owned())));
+    let mut stream = client.open(&Method::named("Watch.Watch"), &metadata);
+    for request in requests {
+        stream.send(&format!("create_request {{ {request} }}")).await;
+        assert!(is_set(&stream.receive().await.unwrap().unwrap(), "created"));
+    }
+    stream
+}
+
+/// The ID and the revision of each further message, and the text of the status after them.
+async fn rest_of(mut stream: Stream) -> (Vec<(i64, i64)>, String) {
+    let mut messages = Vec::new();
+    loop {
+        match stream.receive().await.unwrap() {
+            Ok(it) => messages.push((number(&it, "watch_id"), number(&it, "header.revision"))),
+            Err(status) => {
+                assert_eq!(status.code(), tonic::Code::Unavailable);
+                return (messages, status.message().to_owned());
+            }
+        }
+    }
+}
+
+#[test]
+fn a_stream_that_the_member_ends_gets_the_positions_of_its_begun_watches() {
+    let _guard = run_in_pairs();
+    let mut member = Member::start(&corestone(), &["--bcrypt-cost=4"]);
+    for words in [
+        "user add root:x",
+        "user grant-role root root",
+        "user add ann:x",
+        "role add r",
+        "role grant-permission r read a",
+        "role grant-permission r read b",
+        "user grant-role ann r",
+        "auth enable",
+    ] {
+        ctl(&member).ok(words);
+    }
+    let root = ctl(&member).with("--user=root:x");
+    block_on_within(2 * TIMEOUT, async {
+        let client = grpc::Client::connect(&member.client_url()).await;
+        let login = client.rpc("Auth.Authenticate", r#"name: "ann" password: "x""#).await;
+        let token = text(&login.unwrap(), "token");
+        let [a, b, future] = [r#"key: "a""#, r#"key: "b""#, r#"key: "a" start_revision: 99"#];
+        let revoked = watch(&client, Some(&token), &[a, future, a]).await;
+        let mut mixed = watch(&client, Some(&token), &[a, b]).await;
+        let revision = write_and_compact(&root);
+
+        root.ok("role revoke-permission r a");
+        let (positions, error) = rest_of(revoked).await;
+        assert_eq!(positions, [(0, revision), (2, revision)]);
+        assert!(error.contains("permission denied"), "{error}");
+        let canceled = mixed.receive().await.unwrap().unwrap();
+        assert!(text(&canceled, "cancel_reason").contains("permission denied"));
+        let line = member.log().wait_for("ended watches", TIMEOUT).unwrap();
+        assert!(line.contains(r#""watches":4,"user-name":"ann""#), "{line}");
+
+        let stop = tokio::task::spawn_blocking(move || member.terminate());
+        assert_eq!(rest_of(mixed).await.0, [(1, revision)]);
+        stop.await.unwrap();
+    });
+}
+
+#[test]
+fn the_clients_quiet_watch_survives_a_move_a_stop_and_a_crash_after_compactions() {
+    let _guard = run_in_pairs();
+    let mut cluster = three_members_on_tmpfs();
+    let endpoints = Vec::from_iter(cluster.members().iter().map(binary_endpoint));
+    let ctl = Tool::ctl_at(&endpoints.join(","));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let options = Options { request_timeout: TIMEOUT, ..Options::new(&endpoints[..1]) };
+    let client = runtime.block_on(Client::connect_with(options.clone())).unwrap();
+    let mut watch = runtime.block_on(client.watch(WatchRequest::key("quiet"))).unwrap();
+    for (step, at) in [("move", 0), ("stop", 1), ("crash", 1)] {
+        write_and_compact(&ctl);
+        // The watch's member has then applied the writes.
+        runtime.block_on(client.get("other")).unwrap();
+        let member = cluster.member(at);
+        match step {
+            "move" => client.set_endpoints(&endpoints[1..2]).unwrap(),
+            "stop" => drop(member.terminate()),
+            _ => {
+                // Two periods of the refresh show nothing.
+                let next = async {
+                    tokio::time::timeout(5 * options.keep_alive_interval, watch.next()).await
+                };
+                assert!(runtime.block_on(next).is_err());
+                member.kill();
+            }
+        }
+        if !member.is_running() {
+            member.restart();
+        }
+        runtime.block_on(async {
+            if step == "crash" {
+                // The watch is created again with the connection, and gets progress without a write.
+                client.get("other").await.unwrap();
+                let _later = client.watch(WatchRequest::key("later")).await.unwrap();
+                watch.request_progress();
+                let notice = tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap();
+                assert!(notice.unwrap().expect(step).events.is_empty());
+            }
+            client.put("quiet", step).await.unwrap();
+            let message = loop {
+                let next = tokio::time::timeout(TIMEOUT, watch.next()).await.unwrap();
+                // A request that overlaps a refresh yields a second notice.
+                match next.unwrap().expect(step) {
+                    notice if step == "crash" && notice.events.is_empty() => {}
+                    message => break message,
+                }
+            };
+            assert_eq!(message.events.iter().next().unwrap().kv.value, step.as_bytes());
+        });
+    }
+}
