@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
 # Checks the Go modules, with the server in CORESTONE_TEST_BINARY.
 #
-#   client/go/check.sh [lints] [tests] [nightly]
+#   client/go/check.sh [lints] [tests] [nightly] [troubles] [troubles_on_etcd]
 #
 # The default is lints and tests. The lints need no server. The stage nightly runs the adapter under the race
 # detector, fleets of clients and 100 faults, tests beside older releases, fuzzes, runs the seeds in CORESTONE_TEST_SEEDS, and tries the benchmarks.
+# The last two run the seeds of ordinary troubles; see tests/README.md.
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=tests/skip.sh
@@ -72,6 +73,23 @@ stage_nightly() {
     else
         skip "CORESTONE_TEST_ETCD is not set"
     fi
+}
+
+# A member that waits for a busy CPU has a second trouble, so the suite runs at a raised priority.
+run_troubles() {
+    unshare --net true || { skip "namespaces are unavailable" && return; }
+    hash ip nft || { skip "iproute2 or nftables is not installed" && return; }
+    (cd etcdadapter/internal/troubles &&
+        run_tests -v -exec='nice -n -10' -parallel="${CORESTONE_TEST_PARALLEL:-$(nproc)}" . "$@")
+}
+
+stage_troubles() {
+    run_troubles
+}
+
+stage_troubles_on_etcd() {
+    [ -n "${CORESTONE_TEST_ETCD:-}" ] || { skip "CORESTONE_TEST_ETCD is not set" && return; }
+    run_troubles -etcd
 }
 
 [ $# -gt 0 ] || set -- lints tests
