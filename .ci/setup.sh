@@ -185,6 +185,7 @@ install_tools() {
     install_etcd_3_4 || skip "etcd 3.4 is not installed"
     compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || install_debian libfaketime
     has ip || install_debian iproute2
+    has nft || install_debian nftables
     has curl || install_debian curl
     has openssl || install_debian openssl
     has script || install_debian bsdutils
