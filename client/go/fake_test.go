@@ -16,6 +16,7 @@ const fakeInFlightMax = 8
 
 // A fake is a member that completes handshakes and probes, and leaves other requests to its test.
 type fake struct {
+	ignored   atomic.Int32 // an opcode
 	t         *testing.T
 	ctx       context.Context
 	listener  net.Listener
@@ -65,6 +66,7 @@ func (m *fake) serve(socket net.Conn, of cluster) {
 				report = wire.AppendInts(report, epoch)
 			}
 			r.send(r.opcode.Reply(), report)
+		case wire.Opcode(m.ignored.Load()):
 		default:
 			m.requests <- r
 		}

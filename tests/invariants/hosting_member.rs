@@ -189,6 +189,18 @@ impl HostingMember {
         std::array::from_fn(|core| self.cores[core].0.metrics().value(scalar))
     }
 
+    /// Returns a reader of a gauge, summed over the core's hosted groups. It can be taken once.
+    pub fn hosted_gauge(&mut self, core: usize, scalar: Scalar) -> impl Fn() -> u64 + use<> {
+        let shard = &mut self.cores[core].0;
+        let groups = shard.take_hosted_metrics().unwrap();
+        let count = shard.metrics().counters().snapshot().len();
+        move || {
+            let mut totals = vec![0; count];
+            shard::metrics::hosted::add_to_totals(&mut totals, &groups);
+            totals[scalar as usize]
+        }
+    }
+
     pub fn run_for(&mut self, us: u64) {
         for _ in 0..us.div_ceil(TICK_US) {
             self.settle();

@@ -190,6 +190,28 @@ fn each_stream_of_a_connection_reaches_its_own_keyspace() {
 }
 
 #[test]
+fn an_idle_keyspace_frees_its_memory_while_its_watch_is_refreshed() {
+    let member = &mut member();
+    let log_bytes = member.hosted_gauge(1, Scalar::MemoryLog);
+    let mut client = Grpc::connect(member, 1, &[]);
+    let watched = client.begin("a", Method::Watch, &watch("quiet"));
+    for _ in 0..20 {
+        client.call::<pb::PutResponse>(member, ("a", Method::Put), &put("k", 100_000)).unwrap();
+    }
+    member.run_for(LONG_US);
+    let busy_bytes = log_bytes();
+    let progress = pb::watch_request::RequestUnion::ProgressRequest(Default::default());
+    let body = pb::WatchRequest { request_union: Some(progress) }.encode_to_vec();
+    for _ in 0..30 {
+        client.http2.send(watched, &[&message_prefix(body.len())[..], &body].concat(), false);
+        client.exchange(member);
+        member.run_for(5_000_000);
+    }
+    assert_eq!(client.messages::<pb::WatchResponse>(watched).len(), 31);
+    assert!(log_bytes() < busy_bytes / 2, "{} of {busy_bytes}", log_bytes());
+}
+
+#[test]
 fn a_watch_gets_its_credit_from_its_own_keyspace() {
     let member = &mut member();
     let mut client = Grpc::connect(member, 2, &[]);
