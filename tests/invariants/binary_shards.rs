@@ -442,7 +442,7 @@ fn credit_cancellation_and_closing_reach_the_right_shard() {
     fixture.step(vec![Input::Closed { connection: fixture.connection }]);
     let expected = [
         (first, Call::WatchCredit { size_bytes: 50_000 }),
-        (first, Call::WatchProgress { waits: true }),
+        (first, Call::WatchProgress(shard::call::ProgressRequest::OnceSynced)),
         (first, Call::WatchCancel { watch_id: 0 }),
         (first, Call::WatchStreamClosed),
         (second, Call::WatchStreamClosed),
