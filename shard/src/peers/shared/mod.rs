@@ -378,6 +378,7 @@ impl SharedPeers {
             self.channels.retain(|channel| !channel.peers.is_unused());
         }
         if std::mem::take(&mut self.is_wanted_changed) {
+            self.close_outdated(fx);
             self.update_channels();
             fx.step_again();
         }
@@ -466,6 +467,19 @@ impl SharedPeers {
         let reach: BTreeSet<_> = self.channels.iter().flat_map(|it| it.peers.reach()).collect();
         let reach: Vec<_> = reach.into_iter().take(REACH_MEMBERS_MAX).collect();
         self.channels.iter_mut().for_each(|channel| channel.peers.send_reach(&reach));
+    }
+
+    /// Closes the connections to a member's former process, if the new one has another number of hosts.
+    /// A frozen process that returns must send a new hello, because the groups' routes follow the last.
+    #[cold]
+    fn close_outdated(&mut self, fx: &mut Effects) {
+        for Channel { peers, open, .. } in &mut self.channels {
+            for (member, _) in open.iter().filter(|(id, hosts)| self.remotes[id].hosts != **hosts) {
+                if let Some(connection) = peers.connection_of(*member) {
+                    peers.close_because(connection, "the peer has another number of cores", fx);
+                }
+            }
+        }
     }
 
     /// Gives each channel the members that a group wants to reach through it.
