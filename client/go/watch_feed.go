@@ -45,7 +45,7 @@ type attachment struct {
 	ended chan error
 
 	turn      int // which probes refresh it
-	asker     asker
+	requester requester
 	refreshed signal
 
 	// The fragments of a revision that is not complete yet, and their size.
@@ -240,7 +240,7 @@ func (f *feed) onReadLocked(d *delivery) {
 
 func (f *feed) requestProgressLocked() {
 	if a := f.current; a != nil {
-		a.asker = askedByProgram
+		a.requester = askedByProgram
 		a.conn.sendToWatch(a.id, wire.WatchProgress, nil)
 	}
 }

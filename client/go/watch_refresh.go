@@ -17,11 +17,11 @@ const (
 	refreshTimeout = tick / 2
 )
 
-// An asker is who has asked for a watch's next notice of progress.
-type asker int
+// A requester is who has asked for a watch's next notice of progress.
+type requester int
 
 const (
-	notAsked asker = iota
+	notAsked requester = iota
 	askedByProgram
 	askedByClient
 )
@@ -69,8 +69,8 @@ func (c *conn) refreshBeforeMove() {
 func (a *attachment) refresh() signal {
 	a.feed.watch.mu.Lock()
 	defer a.feed.watch.mu.Unlock()
-	if a.refreshed = make(signal, 1); a.asker != askedByProgram {
-		a.asker = askedByClient
+	if a.refreshed = make(signal, 1); a.requester != askedByProgram {
+		a.requester = askedByClient
 		a.conn.sendToWatch(a.id, wire.WatchProgress, nil)
 	}
 	return a.refreshed
@@ -78,10 +78,10 @@ func (a *attachment) refresh() signal {
 
 func (a *attachment) onProgressLocked(notice *delivery) error {
 	f := a.feed
-	isShown := a.asker != askedByClient
+	isShown := a.requester != askedByClient
 	// A slow member may owe several notices. Only a periodic one can come without a request.
 	if isShown || f.watch.request.ProgressNotify {
-		a.asker = notAsked
+		a.requester = notAsked
 	}
 	if a.refreshed.raise(); isShown {
 		return f.queueLocked(notice)

@@ -37,11 +37,11 @@ pub(crate) struct WatchEntry {
     queued_bytes: i64,
     requires_leader: bool,
     /// Who has asked for the next notice of progress.
-    asker: Option<Asker>,
+    requester: Option<Requester>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Asker {
+enum Requester {
     User,
     Client,
 }
@@ -80,7 +80,7 @@ impl WatchTable {
         self.key_last += 1;
         let entry = WatchEntry {
             next_revision: request.start_revision,
-            asker: None,
+            requester: None,
             request,
             shard,
             messages,
@@ -121,7 +121,7 @@ impl WatchTable {
             });
             match open(entry.shard, &request, *key) {
                 Opened::WithId(id) => {
-                    (entry.attachment, entry.asker) = (Some((generation, id)), None)
+                    (entry.attachment, entry.requester) = (Some((generation, id)), None)
                 }
                 Opened::NotYet => {}
                 Opened::TooLarge => too_large.push(*key),
@@ -219,7 +219,7 @@ impl WatchTable {
     /// The user asks for a watch's progress. Returns the watch's attachment.
     pub(crate) fn on_progress_requested(&mut self, key: u64) -> Option<(u64, u64)> {
         let entry = self.entries.get_mut(&key)?;
-        entry.asker = Some(Asker::User);
+        entry.requester = Some(Requester::User);
         entry.attachment
     }
 
@@ -227,7 +227,7 @@ impl WatchTable {
     /// the user stands for both.
     pub(crate) fn begin_refresh(&mut self, key: u64) -> bool {
         let entry = self.entries.get_mut(&key);
-        entry.is_some_and(|it| *it.asker.get_or_insert(Asker::Client) == Asker::Client)
+        entry.is_some_and(|it| *it.requester.get_or_insert(Requester::Client) == Requester::Client)
     }
 
     pub(crate) fn remove(&mut self, key: u64) -> Option<(u64, u64)> {
@@ -279,11 +279,11 @@ impl WatchTable {
         let Some(entry) = self.on_message(key, header) else {
             return;
         };
-        let is_shown = entry.asker != Some(Asker::Client);
+        let is_shown = entry.requester != Some(Requester::Client);
         // A refresh stops one short, because a watch that starts in the future gets no notices.
         entry.next_revision = entry.next_revision.max(revision + i64::from(is_shown));
         // A slow member may owe several notices. Only a periodic one can come without a request.
-        entry.asker.take_if(|_| is_shown || entry.request.progress_notify);
+        entry.requester.take_if(|_| is_shown || entry.request.progress_notify);
         if is_shown {
             let events = EventList::default();
             let _ = entry.messages.send(Ok(WatchMessage { revision, events }));
