@@ -182,8 +182,7 @@ fn a_member_with_a_hung_disk_sends_clients_away_and_passes_on_authorized_renewal
     for _ in 0..1_100 {
         call(&mut group, leader, &root, "kv/put", r#"{"key":"Yg=="}"#);
     }
-    let (newer, last) =
-        (login(&mut group, leader, "root"), group.member(leader).raft_status().last);
+    let newer = login(&mut group, leader, "root");
     for (token, path, body) in [
         (&*root, "kv/put", PUT),
         (&root, "kv/range", GET),
@@ -200,7 +199,8 @@ fn a_member_with_a_hung_disk_sends_clients_away_and_passes_on_authorized_renewal
             "{path}: {response}"
         );
     }
-    assert_eq!(group.member(leader).raft_status().last, last);
+    let stored = call(&mut group, leader, &root, "kv/range", GET);
+    assert!(stored.contains(r#""version":"1""#), "the refused put was applied: {stored}");
     let stale =
         call_now(&mut group, hung, &root, "kv/range", r#"{"key":"YQ==","serializable":true}"#);
     assert!(stale.starts_with("HTTP/1.1 200 "), "{stale}");

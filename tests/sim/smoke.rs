@@ -363,7 +363,7 @@ fn a_restore_waits_for_its_pages() {
 /// A progress notice falls due while an isolated member waits for a page.
 #[test]
 fn a_member_with_watches_does_not_spin_while_its_store_is_closed() {
-    let report = run(Plan::focused(14, 3, Focus::Intervals), Level::Silent, false);
+    let report = run(Plan::focused(17, 3, Focus::Intervals), Level::Silent, false);
     assert_eq!(report.violation, None);
     assert!(0 < report.coverage.count(Counter::EarlyWriteRebuilt), "{}", report.coverage);
 }

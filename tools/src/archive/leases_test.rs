@@ -101,7 +101,8 @@ impl Archive {
 
     fn restore(&self, flags: &str) -> Result<(), String> {
         let (from, revision) = (self.root.path().display(), self.revision);
-        let line = format!("backup restore --from={from} --to-revision={revision} {flags}");
+        let line =
+            format!("backup restore --from={from} --timeline=2 --to-revision={revision} {flags}");
         execute(BackupArguments::parse_from(line.split(' '))).map(drop).map_err(|it| it.to_string())
     }
 

@@ -61,4 +61,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "            ticks.unapplied = Some(if IS { 0 } else { cx.raft.last_index().0 });",
         )],
     ),
+    Mutant {
+        name: "the watches' timer wakes a core whose store is closed",
+        rule: "a core does not spin during a repair",
+        members: 3,
+        focus: "intervals",
+        edits: &[edit(
+            "shard/src/replica/queries.rs",
+            "watches.next_wake_us().filter(|_| cx",
+            "watches.next_wake_us().filter(|_| IS || cx",
+        )],
+    },
 ];
