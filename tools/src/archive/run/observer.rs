@@ -109,13 +109,15 @@ struct LeasePoll {
 impl LeasePoll {
     /// Each page takes a round trip. If the time was too short for all, the next poll lists only the IDs.
     async fn update(&mut self, source: &Source) -> Result<(), Status> {
+        // A poll that runs out of time counts too, so that the rechecks reach every lease in the end.
+        self.count += 1;
         let is_slow = std::mem::replace(&mut self.is_unfinished, true);
         match if is_slow { None } else { source.all_lease_ttls().await? } {
             Some(all) if all.iter().map(|(id, ttl_s)| (id, ttl_s)).eq(&*self.table) => {}
             Some(all) => self.table = Arc::new(all.into_iter().collect()),
             None => update_from_ids(source, &mut self.table, self.count).await?,
         }
-        (self.count, self.is_unfinished) = (self.count + 1, false);
+        self.is_unfinished = false;
         Ok(())
     }
 }
