@@ -17,7 +17,7 @@ const (
 	refreshTimeout = tick / 2
 )
 
-// A requester is who has asked for a watch's next notice of progress.
+// A requester is the source of a watch's pending progress request.
 type requester int
 
 const (

@@ -36,7 +36,7 @@ pub(crate) struct WatchEntry {
     attachment: Option<(u64, u64)>,
     queued_bytes: i64,
     requires_leader: bool,
-    /// Who has asked for the next notice of progress.
+    /// The requester of the next progress notification.
     requester: Option<Requester>,
 }
 
