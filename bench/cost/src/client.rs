@@ -1,5 +1,5 @@
-//! A simulated client: one connection, held in memory. It encodes calls for gRPC or the binary protocol,
-//! and counts the responses. It decodes only those of lists and watches.
+//! A simulated client: one connection, held in memory. It encodes calls for gRPC, the binary protocol
+//! or the JSON gateway, and counts the responses. It decodes little, and panics if a call is refused.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,8 +14,10 @@ use api::{
     Stamper, TxnRequest,
 };
 use net::etcd::protobuf::writer::{bytes, message, uint64};
+use shard::input::ListenerKind;
 
-use crate::grpc::Http2;
+use crate::gateway::Gateway;
+use crate::grpc::{self, Http2};
 
 /// The protocol of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +26,31 @@ pub enum Protocol {
     Binary,
     /// etcd's.
     Grpc,
+    /// etcd's JSON over HTTP/1.1. A client only gets and watches, one call at a time.
+    Gateway,
+}
+
+impl Protocol {
+    /// The listener that accepts its connections.
+    pub fn listener(self) -> ListenerKind {
+        match self {
+            Protocol::Binary => ListenerKind::Binary,
+            Protocol::Grpc | Protocol::Gateway => ListenerKind::Client,
+        }
+    }
+}
+
+/// What a client takes from the response to a gRPC call.
+#[derive(Clone, Copy, Debug)]
+pub enum Reply {
+    /// Nothing.
+    Ignored,
+    /// The token for its further calls.
+    Token,
+    /// The number of leases, users or roles, which count as key-values.
+    Items,
+    /// The number of a lease's keys, likewise.
+    LeaseKeys,
 }
 
 /// The client side of one connection.
@@ -35,6 +62,10 @@ pub struct Client {
     pub received_bytes: u64,
     /// The listed keys and the events received so far.
     pub key_values: u64,
+    /// The progress notices received so far.
+    pub notices: u64,
+    /// The gRPC watches and streams that the member has ended.
+    pub canceled: u64,
     /// The store's revision, according to the last list.
     pub listed_revision: u64,
 }
@@ -42,6 +73,7 @@ pub struct Client {
 enum Session {
     Binary(Box<ClientSession>, InFlight),
     Grpc(Http2),
+    Gateway(Gateway),
 }
 
 /// The requests of the binary protocol whose responses are more than counted.
@@ -73,7 +105,10 @@ pub(crate) enum Received {
         keys: u64,
         revision: u64,
     },
+    /// Without events, this is a progress notice.
     Events(u64),
+    Canceled,
+    Token(Vec<u8>),
 }
 
 impl Client {
@@ -88,8 +123,17 @@ impl Client {
                 Session::Binary(Box::new(session), InFlight::default())
             }
             Protocol::Grpc => Session::Grpc(Http2::new()),
+            Protocol::Gateway => Session::Gateway(Gateway::default()),
         };
-        Client { session, outstanding: 0, received_bytes: 0, key_values: 0, listed_revision: 0 }
+        Client {
+            session,
+            outstanding: 0,
+            received_bytes: 0,
+            key_values: 0,
+            notices: 0,
+            canceled: 0,
+            listed_revision: 0,
+        }
     }
 
     /// Takes the bytes that are ready to send.
@@ -97,6 +141,7 @@ impl Client {
         match &mut self.session {
             Session::Binary(session, _) => session.take_output(Vec::new()),
             Session::Grpc(http) => http.take_output(),
+            Session::Gateway(gateway) => gateway.take_output(),
         }
     }
 
@@ -120,8 +165,9 @@ impl Client {
                 );
             }
             Session::Grpc(http) => {
-                http.call(b"/etcdserverpb.KV/Put", &put_message(key, value));
+                http.call(b"/etcdserverpb.KV/Put", &put_message(key, value), None);
             }
+            Session::Gateway(_) => panic!("{GATEWAY_LIMIT}"),
         }
     }
 
@@ -134,8 +180,9 @@ impl Client {
                 session.request(&Request::Range(range)).expect("a small request fits");
             }
             Session::Grpc(http) => {
-                http.call(b"/etcdserverpb.KV/Range", &range_message(key));
+                http.call(b"/etcdserverpb.KV/Range", &range_message(key), None);
             }
+            Session::Gateway(gateway) => gateway.get(key),
         }
     }
 
@@ -164,8 +211,9 @@ impl Client {
                 });
                 message(&mut txn, 2, 0, |op| bytes(op, 2, &put_message(key, value)));
                 message(&mut txn, 3, 0, |op| bytes(op, 1, &range_message(key)));
-                http.call(b"/etcdserverpb.KV/Txn", &txn);
+                http.call(b"/etcdserverpb.KV/Txn", &txn, None);
             }
+            Session::Gateway(_) => panic!("{GATEWAY_LIMIT}"),
         }
     }
 
@@ -177,7 +225,11 @@ impl Client {
                 let range = RangeRequest { key, range_end, ..RangeRequest::default() };
                 lists.push(session.request(&Request::Range(range)).expect("a small request fits"));
             }
-            Session::Grpc(http) => http.list(&interval_message(key, range_end)),
+            Session::Grpc(http) => {
+                let request = interval_message(key, range_end);
+                http.call(b"/etcdserverpb.KV/Range", &request, Some(grpc::decode_list));
+            }
+            Session::Gateway(_) => panic!("{GATEWAY_LIMIT}"),
         }
     }
 
@@ -194,22 +246,75 @@ impl Client {
             Session::Grpc(http) => {
                 let mut request = Vec::new();
                 bytes(&mut request, 1, &interval_message(key, range_end));
-                http.watch(&request);
+                let stream = http.open(WATCH, Some(grpc::decode_watch));
+                http.send(stream, &request);
             }
+            Session::Gateway(gateway) => gateway.watch(key, range_end),
         }
+    }
+
+    /// Queues any gRPC call with one request, and returns its stream.
+    pub fn call(&mut self, path: &str, request: &[u8], reply: Reply) -> u32 {
+        let decode: Option<grpc::Decode> = match reply {
+            Reply::Ignored => None,
+            Reply::Token => Some(grpc::decode_login),
+            Reply::Items => Some(grpc::decode_items::<2>),
+            Reply::LeaseKeys => Some(grpc::decode_items::<5>),
+        };
+        self.outstanding += 1;
+        self.http().call(path.as_bytes(), request, decode)
+    }
+
+    /// Opens a gRPC stream for watches.
+    pub fn open_watches(&mut self) -> u32 {
+        self.http().open(WATCH, Some(grpc::decode_watch))
+    }
+
+    /// Opens a gRPC stream for the renewals of leases.
+    pub fn open_renewals(&mut self) -> u32 {
+        self.http().open(b"/etcdserverpb.Lease/LeaseKeepAlive", Some(grpc::decode_renewal))
+    }
+
+    /// Queues the creation of a watch, or a renewal.
+    pub fn request_on(&mut self, stream: u32, request: &[u8]) {
+        self.outstanding += 1;
+        self.send_on(stream, request);
+    }
+
+    /// Queues a message that does not count as a request in flight.
+    pub fn send_on(&mut self, stream: u32, request: &[u8]) {
+        self.http().send(stream, request);
+    }
+
+    /// Cancels a gRPC stream.
+    pub fn reset(&mut self, stream: u32) {
+        self.http().reset(stream);
+    }
+
+    /// Adds a header to all further gRPC calls.
+    pub fn set_header(&mut self, name: &'static str, value: &[u8]) {
+        self.http().metadata.insert(name, value.to_vec());
+    }
+
+    fn http(&mut self) -> &mut Http2 {
+        let Session::Grpc(http) = &mut self.session else { panic!("this needs a gRPC client") };
+        http
     }
 
     /// Consumes received bytes and returns the number of calls that they complete.
     pub fn take_responses(&mut self, bytes: &[u8]) -> u64 {
         self.received_bytes += bytes.len() as u64;
-        let mut responses = 0;
+        let (mut responses, mut token) = (0, None);
         let mut on_received = |received| match received {
             Received::Response => responses += 1,
             Received::List { keys, revision } => {
                 self.key_values += keys;
                 self.listed_revision = revision;
             }
+            Received::Events(0) => self.notices += 1,
             Received::Events(count) => self.key_values += count,
+            Received::Canceled => self.canceled += 1,
+            Received::Token(received) => token = Some(received),
         };
         match &mut self.session {
             Session::Binary(session, in_flight) => {
@@ -218,6 +323,10 @@ impl Client {
                 session.feed(bytes, &mut on_message).expect("the shard speaks the protocol");
             }
             Session::Grpc(http) => http.feed(bytes, &mut on_received),
+            Session::Gateway(gateway) => gateway.feed(bytes, &mut on_received),
+        }
+        if let Some(token) = token {
+            self.set_header("token", &token);
         }
         self.outstanding -= responses as usize;
         responses
@@ -275,6 +384,9 @@ fn put_message(key: &[u8], value: &[u8]) -> Vec<u8> {
     bytes(&mut put, 2, value);
     put
 }
+
+const WATCH: &[u8] = b"/etcdserverpb.Watch/Watch";
+const GATEWAY_LIMIT: &str = "a client of the gateway only gets and watches";
 
 /// Values of the protobuf enumerations in a comparison.
 const RESULT_GREATER: u64 = 1;

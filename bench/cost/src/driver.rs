@@ -1,25 +1,26 @@
 //! Runs a `Shard` with simulated I/O. Disk writes complete by the next call of `Shard::step`, and the
 //! network has no delay. A [`Driver`] is one core, and reaches the member's other cores through channels.
 
+use std::collections::BTreeSet;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::{Duration, Instant};
 
 use api::keyspace::{HostedId, host_of};
 use engine::page::checkpoint::{PageBytes, PageWrite};
 use engine::page::heap::HeapPages;
-use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
-use engine::wal::position::SegmentId;
-use engine::wal::source::{ReadFailed, SegmentSource};
-use engine::wal::writer::{SegmentFile, SegmentSizes};
+use engine::page::map::PageNumber;
+use engine::wal::writer::SegmentSizes;
 use net::http2::Limits;
 use shard::config::{
     AutoCompaction, ClientOptions, Config, InitialMember, MemberOrigin, RaftOptions, StorageOptions,
 };
 use shard::cross_core::MemberWide;
-use shard::effect::{Effect, Effects};
-use shard::input::{ConnectionId, CoreId, Input};
+use shard::effect::{Effect, Effects, IoHint, PasswordJob};
+use shard::input::{ConnectionId, CoreId, Input, PasswordOutcome};
 use shard::keyspace::Keyspace;
 use shard::{DEFAULT_GROUP, HostOptions, RecoveredWal, Shard};
+
+use crate::files::{Files, Pages};
 
 /// What one core shares with the other cores of its member.
 pub struct Mesh {
@@ -49,8 +50,13 @@ impl Mesh {
 pub struct Driver {
     shard: Shard,
     mesh: Mesh,
-    now_us: u64,
+    config: Config,
+    files: Files,
     fx: Effects,
+    /// The simulated time.
+    pub now_us: u64,
+    /// The connections that must not be read.
+    pub paused: BTreeSet<ConnectionId>,
     /// The inputs of the next step.
     pub inputs: Vec<Input>,
     /// The bytes that the shard has sent, by connection.
@@ -66,6 +72,7 @@ pub struct Driver {
     /// The time spent in the measured steps.
     pub spent: Duration,
     serves: bool,
+    logins: u128,
 }
 
 impl Driver {
@@ -79,32 +86,31 @@ impl Driver {
         let mut config = config(CoreId(0), 1);
         config.storage.interval_bytes_max /= u64::from(divisor);
         config.storage.interval_pages_max /= divisor;
-        Driver::start(Mesh::of_member(1).remove(0), config)
+        Driver::start(Mesh::of_member(1).remove(0), config, Files::default())
+    }
+
+    /// Like [`Driver::serving`], but with other settings, and with a WAL that outlasts a restart.
+    pub fn restartable(configure: impl FnOnce(&mut Config)) -> Driver {
+        let mut config = config(CoreId(0), 1);
+        configure(&mut config);
+        Driver::start(Mesh::of_member(1).remove(0), config, Files::keeping_wal())
     }
 
     /// Creates one core of a one-member cluster. Core 0 is stepped until it is ready.
     pub fn of_core(mesh: Mesh) -> Driver {
         let config = config(mesh.core, mesh.senders.len() as u16);
-        Driver::start(mesh, config)
+        Driver::start(mesh, config, Files::default())
     }
 
-    fn start(mesh: Mesh, config: Config) -> Driver {
-        let is_owner = config.is_owner();
-        let options = HostOptions { member: Some(mesh.budget.clone()), ..HostOptions::default() };
-        let shard = if is_owner {
-            let wal = RecoveredWal::read(&config, &NoSegments, Some(&[None, None]));
-            let wal = wal.expect("an empty WAL is read");
-            Shard::open_with(config, (wal, options), Box::<Pages>::default(), &[None, None], 0)
-                .expect("an empty store opens")
-        } else {
-            let wal = RecoveredWal::fresh(&config);
-            Shard::host(config, wal, options)
-        };
+    fn start(mesh: Mesh, config: Config, mut files: Files) -> Driver {
         let mut driver = Driver {
-            shard,
+            shard: open(&mesh, &config, &mut files, 0),
             mesh,
-            now_us: 0,
+            config,
+            files,
             fx: Effects::default(),
+            now_us: 0,
+            paused: BTreeSet::new(),
             inputs: Vec::new(),
             sent: Vec::new(),
             is_measured: false,
@@ -113,12 +119,43 @@ impl Driver {
             checkpoints: 0,
             spent: Duration::ZERO,
             serves: false,
+            logins: 0,
         };
-        while is_owner && !driver.serves {
+        while driver.config.is_owner() && !driver.serves {
             driver.now_us += START_UP_STEP_US;
             driver.step();
         }
         driver
+    }
+
+    /// Kills a member of one core, and opens its files again. It serves after some steps.
+    pub fn restart(&mut self) {
+        let hosted = self.shard.hosted_replicas().map(|replica| Some(replica.id));
+        for group in hosted.chain([None]).collect::<Vec<_>>() {
+            let heap = std::mem::take(self.heap(group));
+            self.files.close(group, heap);
+        }
+        self.mesh = Mesh::of_member(1).remove(0);
+        self.shard = open(&self.mesh, &self.config, &mut self.files, self.now_us);
+        (self.serves, self.fx) = (false, Effects::default());
+        self.fx.step_again();
+        self.inputs.clear();
+        self.paused.clear();
+    }
+
+    /// The shard.
+    pub fn shard(&self) -> &Shard {
+        &self.shard
+    }
+
+    /// Whether the shard accepts clients.
+    pub fn serves(&self) -> bool {
+        self.serves
+    }
+
+    /// What the last step wants to happen before the next, and when that is due at the latest.
+    pub fn next(&self) -> (IoHint, Option<u64>) {
+        (self.fx.hint, self.fx.wake_at_us)
     }
 
     /// Lets time pass without requests, until the shard has written its changes to durable pages.
@@ -149,6 +186,7 @@ impl Driver {
     pub fn step(&mut self) {
         self.now_us += STEP_US;
         self.inputs.extend(self.mesh.receiver.try_iter());
+        self.fx.begin_step();
         if self.is_measured {
             self.measured_step();
         } else {
@@ -156,7 +194,6 @@ impl Driver {
         }
         self.inputs.clear();
         self.fx.spent_inputs.clear();
-        self.fx.wake_at_us = None;
         let mut list = std::mem::take(&mut self.fx.list);
         for effect in list.drain(..) {
             let completion = self.on_effect(effect, None);
@@ -184,11 +221,14 @@ impl Driver {
             }
             Effect::WalWrite(write) => {
                 self.wal_writes += u64::from(self.is_measured);
+                self.files.write_wal(&write);
                 return Some(Input::WalSynced { end: write.end, buffer: write.buffer });
             }
-            Effect::WalSegmentPrepare { segment, .. } => {
+            Effect::WalSegmentPrepare { segment, size_bytes, origin, .. } => {
+                self.files.prepare_segment(segment, size_bytes, origin);
                 return Some(Input::WalSegmentReady { segment });
             }
+            Effect::WalSegmentDelete { segment } => self.files.delete_segment(segment),
             Effect::PageWrite { first, bytes } => self.write(group, first, bytes),
             Effect::PageFetch { first, count, .. } => {
                 let is_read = self.heap(group).fetch(PageNumber(first), count);
@@ -208,10 +248,19 @@ impl Driver {
                 return Some(Input::MetaSynced { interval });
             }
             Effect::StoreOpen { group, .. } => {
-                let meta_pages = [Some(Vec::new()), Some(Vec::new())];
-                self.shard.on_store_opened(group, Box::<Pages>::default(), meta_pages);
+                let (pages, meta_pages) = self.files.open(Some(group));
+                self.shard.on_store_opened(group, pages, meta_pages);
+                self.fx.step_again();
             }
+            Effect::StoreRemove { group } => return Some(Input::StoreRemoved { group }),
+            Effect::Password { number, job } => {
+                return Some(Input::PasswordDone { number, outcome: self.on_password(job) });
+            }
+            Effect::PauseReceive { connection, .. } => drop(self.paused.insert(connection)),
+            Effect::ResumeReceive { connection } => drop(self.paused.remove(&connection)),
             Effect::OfGroup { group, effect } => {
+                // The same step may have dropped the group.
+                self.shard.hosted_page_map_mut(group)?;
                 let input = Box::new(self.on_effect(*effect, Some(group))?);
                 return Some(Input::OfGroup { group, input });
             }
@@ -230,6 +279,17 @@ impl Driver {
         None
     }
 
+    /// Every password matches.
+    fn on_password(&mut self, job: PasswordJob) -> PasswordOutcome {
+        match job {
+            PasswordJob::Hash { .. } => PasswordOutcome::Hashed(format!("$2b$10${:.<53}", "")),
+            PasswordJob::Compare { .. } => {
+                self.logins += 1;
+                PasswordOutcome::Match { secret: self.logins.to_le_bytes(), login_key: [1; 16] }
+            }
+        }
+    }
+
     fn write(&mut self, group: Option<HostedId>, first: u64, bytes: PageBytes) {
         self.heap(group).write(&PageWrite { first: PageNumber(first), bytes });
     }
@@ -242,6 +302,18 @@ impl Driver {
         let pages = pages.expect("a group's effects come from the core that has its pages");
         &mut pages.downcast_mut::<Pages>().heap
     }
+}
+
+fn open(mesh: &Mesh, config: &Config, files: &mut Files, now_us: u64) -> Shard {
+    let (member, stored_groups) = (Some(mesh.budget.clone()), files.stored_groups());
+    let options = HostOptions { member, stored_groups, ..HostOptions::default() };
+    if !config.is_owner() {
+        return Shard::host(config.clone(), RecoveredWal::fresh(config), options);
+    }
+    let (pages, meta_pages) = files.open(None);
+    let wal = RecoveredWal::read(config, files, Some(&meta_pages)).expect("the WAL is intact");
+    Shard::open_with(config.clone(), (wal, options), pages, &meta_pages, now_us)
+        .expect("the store is intact")
 }
 
 fn config(core: CoreId, cores: u16) -> Config {
@@ -312,34 +384,6 @@ fn config(core: CoreId, cores: u16) -> Config {
             writer_retention: Default::default(),
             wal_segment_sizes: SegmentSizes::default(),
         },
-    }
-}
-
-/// Heap pages that are verified on every read, as the server's are.
-#[derive(Default)]
-struct Pages {
-    heap: HeapPages,
-}
-
-impl PageMap for Pages {
-    fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError> {
-        let start = first.0 as usize * PAGE_SIZE_BYTES;
-        let bytes = &self.heap.bytes()[start..start + count as usize * PAGE_SIZE_BYTES];
-        assert!(engine::page::map::checksum(bytes) == expected);
-        Ok(bytes)
-    }
-}
-
-/// An empty WAL, as on a first start.
-struct NoSegments;
-
-impl SegmentSource for NoSegments {
-    fn segments(&self) -> Vec<SegmentFile> {
-        Vec::new()
-    }
-
-    fn read(&self, _: SegmentId, _: u64, _: &mut [u8]) -> Result<(), ReadFailed> {
-        Err(ReadFailed)
     }
 }
 

@@ -14,12 +14,21 @@ pub(crate) struct Http2 {
     received: Vec<u8>,
     /// The bytes of DATA frames since the last window update.
     window_used: u32,
-    /// The streams whose messages are decoded, by ID.
-    decoded: BTreeMap<u32, Stream>,
+    /// The open streams, by ID.
+    streams: BTreeMap<u32, Stream>,
+    /// The headers that each call has besides the usual ones.
+    pub metadata: BTreeMap<&'static str, Vec<u8>>,
 }
 
+/// Interprets one message of a response.
+pub(crate) type Decode = fn(&[u8]) -> Received;
+
+#[derive(Default)]
 struct Stream {
-    decode: fn(&[u8]) -> Received,
+    decode: Option<Decode>,
+    /// It has one request, so its end is the response.
+    is_call: bool,
+    has_data: bool,
     /// The beginning of the next message.
     received: Vec<u8>,
 }
@@ -37,24 +46,21 @@ impl Http2 {
         std::mem::take(&mut self.output)
     }
 
-    /// Queues a unary call, and returns its stream.
-    pub fn call(&mut self, path: &[u8], request: &[u8]) -> u32 {
-        let stream = self.open(path, request);
+    /// Queues a call with one request, and returns its stream.
+    pub fn call(&mut self, path: &[u8], request: &[u8], decode: Option<Decode>) -> u32 {
+        let stream = self.open(path, decode);
+        self.streams.entry(stream).and_modify(|it| it.is_call = true);
+        self.send(stream, request);
         push_frame(&mut self.output, DATA, END_STREAM, stream, &[]);
         stream
     }
 
-    pub fn list(&mut self, request: &[u8]) {
-        let stream = self.call(b"/etcdserverpb.KV/Range", request);
-        self.decoded.insert(stream, Stream { decode: decode_list, received: Vec::new() });
+    pub fn reset(&mut self, stream: u32) {
+        self.streams.remove(&stream);
+        push_frame(&mut self.output, RESET, 0, stream, &CANCEL);
     }
 
-    pub fn watch(&mut self, request: &[u8]) {
-        let stream = self.open(b"/etcdserverpb.Watch/Watch", request);
-        self.decoded.insert(stream, Stream { decode: decode_watch, received: Vec::new() });
-    }
-
-    fn open(&mut self, path: &[u8], request: &[u8]) -> u32 {
+    pub fn open(&mut self, path: &[u8], decode: Option<Decode>) -> u32 {
         let stream = 2 * self.calls + 1;
         let mut block = vec![0x83, 0x86];
         encode::literal(4, path, &mut block);
@@ -66,13 +72,23 @@ impl Http2 {
         } else {
             [65, 64, 63, 62].iter().for_each(|index| encode::indexed(*index, &mut block));
         }
+        for (name, value) in &self.metadata {
+            encode::literal_new(name.as_bytes(), value, &mut block);
+        }
         self.calls += 1;
         push_frame(&mut self.output, HEADERS, END_HEADERS, stream, &block);
+        self.streams.insert(stream, Stream { decode, ..Stream::default() });
+        stream
+    }
+
+    /// Queues a message. It does not wait for window, so the caller bounds its messages in flight.
+    pub fn send(&mut self, stream: u32, request: &[u8]) {
         let mut message = vec![0];
         message.extend_from_slice(&(request.len() as u32).to_be_bytes());
         message.extend_from_slice(request);
-        push_frame(&mut self.output, DATA, 0, stream, &message);
-        stream
+        for piece in message.chunks(FRAME_BYTES_MAX) {
+            push_frame(&mut self.output, DATA, 0, stream, piece);
+        }
     }
 
     pub fn feed(&mut self, bytes: &[u8], on_received: &mut impl FnMut(Received)) {
@@ -86,13 +102,20 @@ impl Http2 {
             match (kind, flags) {
                 (DATA, _) => {
                     self.window_used += size;
-                    if let Some(stream) = self.decoded.get_mut(&id) {
+                    if let Some(stream) = self.streams.get_mut(&id) {
                         stream.feed(payload, on_received);
                     }
                 }
                 (HEADERS, _) if flags & END_STREAM != 0 => {
-                    self.decoded.remove(&id);
-                    on_received(Received::Response);
+                    if let Some(stream) = self.streams.remove(&id) {
+                        let trailers = payload.escape_ascii();
+                        assert!(stream.has_data, "a call was refused: {trailers}");
+                        on_received(if stream.is_call {
+                            Received::Response
+                        } else {
+                            Received::Canceled
+                        });
+                    }
                 }
                 (SETTINGS, 0) => push_frame(&mut self.output, SETTINGS, ACK, 0, &[]),
                 (PING, 0) => push_frame(&mut self.output, PING, ACK, 0, payload),
@@ -111,27 +134,50 @@ impl Http2 {
 
 impl Stream {
     fn feed(&mut self, bytes: &[u8], on_received: &mut impl FnMut(Received)) {
+        self.has_data = true;
+        let Some(decode) = self.decode else { return };
         self.received.extend_from_slice(bytes);
-        while let Some(([_, size @ ..], rest)) = self.received.split_first_chunk::<5>() {
-            let Some(message) = rest.get(..u32::from_be_bytes(*size) as usize) else { break };
-            on_received((self.decode)(message));
-            self.received.drain(..5 + message.len());
+        let mut unread = &self.received[..];
+        while let Some(([_, size @ ..], rest)) = unread.split_first_chunk::<5>()
+            && let Some((message, rest)) = rest.split_at_checked(u32::from_be_bytes(*size) as usize)
+        {
+            on_received(decode(message));
+            unread = rest;
         }
+        self.received.drain(..self.received.len() - unread.len());
     }
 }
 
-fn decode_list(response: &[u8]) -> Received {
+pub(crate) fn decode_list(response: &[u8]) -> Received {
     let header = fields(response, RESPONSE_HEADER).next().and_then(|header| header.bytes().ok());
     let revision = header.and_then(|header| fields(header, HEADER_REVISION).next()?.uint64().ok());
     let keys = fields(response, RANGE_KVS).count() as u64;
     Received::List { keys, revision: revision.expect("a response has a revision") }
 }
 
-fn decode_watch(response: &[u8]) -> Received {
-    match fields(response, WATCH_CREATED).next() {
-        Some(_) => Received::Response,
-        None => Received::Events(fields(response, WATCH_EVENTS).count() as u64),
+/// Counts the values of a repeated field as listed keys.
+pub(crate) fn decode_items<const FIELD: u32>(response: &[u8]) -> Received {
+    Received::List { keys: fields(response, FIELD).count() as u64, revision: 0 }
+}
+
+pub(crate) fn decode_watch(response: &[u8]) -> Received {
+    let has = |field| fields(response, field).next().is_some();
+    match (has(WATCH_CREATED), has(WATCH_CANCELED)) {
+        (true, true) => panic!("a watch was refused: {}", response.escape_ascii()),
+        (true, false) => Received::Response,
+        (false, true) => Received::Canceled,
+        (false, false) => Received::Events(fields(response, WATCH_EVENTS).count() as u64),
     }
+}
+
+pub(crate) fn decode_renewal(response: &[u8]) -> Received {
+    assert!(fields(response, RENEWAL_TTL).next().is_some(), "a lease has expired");
+    Received::Response
+}
+
+pub(crate) fn decode_login(response: &[u8]) -> Received {
+    let token = fields(response, LOGIN_TOKEN).next().and_then(|token| token.bytes().ok());
+    Received::Token(token.expect("a login returns a token").to_vec())
 }
 
 /// The values of one field of a protobuf message.
@@ -158,6 +204,8 @@ const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
 const ACK: u8 = 1;
 const END_HEADERS: u8 = 4;
+const CANCEL: [u8; 4] = [0, 0, 0, 8];
+const FRAME_BYTES_MAX: usize = 16 << 10;
 const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
 
 /// A window so large that flow control never delays a response.
@@ -168,4 +216,7 @@ const RESPONSE_HEADER: u32 = 1;
 const HEADER_REVISION: u32 = 3;
 const RANGE_KVS: u32 = 2;
 const WATCH_CREATED: u32 = 3;
+const WATCH_CANCELED: u32 = 4;
 const WATCH_EVENTS: u32 = 11;
+const RENEWAL_TTL: u32 = 3;
+const LOGIN_TOKEN: u32 = 2;

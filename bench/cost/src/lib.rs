@@ -3,5 +3,7 @@
 
 pub mod client;
 pub mod driver;
+mod files;
+mod gateway;
 mod grpc;
 pub mod load;

@@ -1,6 +1,6 @@
 //! Connects simulated clients to one core, and keeps their pipelines full.
 
-use shard::input::{ConnectionId, Input, ListenerKind};
+use shard::input::{ConnectionId, Input};
 
 use crate::client::{Client, Protocol};
 use crate::driver::Driver;
@@ -16,10 +16,7 @@ pub struct Load {
 impl Load {
     /// Opens the connections, and exchanges their handshakes.
     pub fn connected(mut driver: Driver, protocol: Protocol, connections: usize) -> Load {
-        let listener = match protocol {
-            Protocol::Binary => ListenerKind::Binary,
-            Protocol::Grpc => ListenerKind::Client,
-        };
+        let listener = protocol.listener();
         for connection in (0..connections as u64).map(ConnectionId) {
             driver.inputs.push(Input::Accepted { connection, listener });
         }

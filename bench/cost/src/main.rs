@@ -1,9 +1,12 @@
 //! `corestone-cost PROTOCOL OPERATION` runs one fixed workload through `Shard::step`, and prints how many
-//! operations it performed. `bench/cost/check.sh` runs it under callgrind.
+//! operations it performed. `bench/cost/check.sh` runs it under callgrind. `corestone-cost steps` is the gate on
+//! the longest step (`steps/`).
 //!
 //! Invariants:
 //! - The shard's inputs, including its clock, are the same in every run.
 //! - A workload whose calls fail ends with a panic, so that a refusal never passes for a cheap call.
+
+mod steps;
 
 use std::process::ExitCode;
 
@@ -39,6 +42,9 @@ const OPERATIONS: [(&str, Operation); 5] = [
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
+    if let Some(("steps", rest)) = arguments.split_first().map(|(first, rest)| (&**first, rest)) {
+        return steps::main(rest);
+    }
     let chosen = workloads().find(|(names, ..)| arguments == names);
     if let Some((_, protocol, operation)) = chosen {
         println!("{}", operation(&mut Workload::filled(protocol)));
@@ -46,6 +52,7 @@ fn main() -> ExitCode {
         workloads().for_each(|(names, ..)| println!("{}", names.join(" ")));
     } else {
         eprintln!("usage: corestone-cost PROTOCOL OPERATION; --list prints the choices");
+        eprintln!("       {}", steps::USAGE);
         return ExitCode::from(2);
     }
     ExitCode::SUCCESS
