@@ -1,17 +1,23 @@
-//! Merges the permissions of a user's roles into a set of keys, and caches the result.
+//! Merges the permissions of roles into sets of keys, and caches the results.
+//!
+//! A user's keys are the union of a few sets. Each role has its own, which all its holders share. Of a
+//! user with many roles, the smallest are merged into one.
 //!
 //! Invariants:
-//! - Users with the same roles share one set.
+//! - A change of a role drops only the sets that contain it.
 //! - The cache is bounded by the size of the users and roles, however those are combined.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use api::{Access, allocated_bytes, tree_entry_bytes, tree_root_bytes};
+use api::{Access, allocated_bytes, tree_entry_bytes};
 
-use super::{Auth, ROOT, User};
+use super::{Auth, Interval, ROOT, User};
 
+/// The most sets that a check searches.
+pub(super) const SETS_MAX: usize = 8;
 /// The cache starts over once it takes twice as much as the users and roles, and this much more.
 const SLACK_BYTES: usize = 256 << 10;
 
@@ -42,15 +48,16 @@ impl<T> PartialEq for Derived<T> {
 
 impl<T> Eq for Derived<T> {}
 
-/// The keys that one user may read and write, while the cache has them.
-pub(super) type UserRanges = Derived<[RefCell<Weak<RangeSet>>; 2]>;
+/// The sets of one user for reading and for writing, while the cache has them.
+pub(super) type UserRanges = Derived<[RefCell<Vec<Weak<RangeSet>>>; 2]>;
 pub(super) type Cache = Derived<Shared>;
-/// Whether a set is for reading, and the roles that it was merged from.
-type SetKey = (bool, BTreeSet<String>);
+/// Sets by whether they are for reading, and by the roles that they were merged from, in ascending order.
+type Sets = RefCell<BTreeMap<(bool, Vec<String>), Arc<RangeSet>>>;
 
 #[derive(Debug, Default)]
 pub(super) struct Shared {
-    sets: RefCell<BTreeMap<SetKey, Arc<RangeSet>>>,
+    of_one_role: Sets,
+    of_several_roles: Sets,
     size_bytes: Cell<usize>,
 }
 
@@ -58,24 +65,44 @@ impl Cache {
     pub fn size_bytes(&self) -> usize {
         self.0.size_bytes.get()
     }
+
+    /// Drops the sets that contain the permissions of `role`.
+    pub fn forget(&mut self, role: &str) {
+        let Shared { of_one_role, of_several_roles, size_bytes } = &mut self.0;
+        let role = role.to_string();
+        for is_read in [false, true] {
+            let set = of_one_role.get_mut().remove(&(is_read, vec![role.clone()]));
+            *size_bytes.get_mut() -= set.map_or(0, |set| set.size_bytes);
+        }
+        let has_role =
+            |(_, roles): &(bool, Vec<String>), _: &mut _| roles.binary_search(&role).is_ok();
+        for (_, set) in of_several_roles.get_mut().extract_if(.., has_role) {
+            *size_bytes.get_mut() -= set.size_bytes;
+        }
+    }
 }
 
 /// A set of keys, as ascending ranges that neither touch nor overlap.
 #[derive(Debug)]
 pub(super) struct RangeSet {
-    pub ranges: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    ranges: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    /// Its memory, with its entry in the cache.
+    size_bytes: usize,
 }
 
 impl RangeSet {
-    fn of(auth: &Auth, user: &User, wanted: Access) -> RangeSet {
-        if user.roles.contains(ROOT) {
-            return RangeSet { ranges: vec![(Vec::new(), None)] };
+    fn of(auth: &Auth, roles: &[String], wanted: Access) -> RangeSet {
+        if roles == [ROOT] {
+            return RangeSet::new(vec![(Vec::new(), None)], roles);
         }
-        let permissions = user.roles.iter().filter_map(|role| auth.roles.get(role)).flatten();
-        let mut all: Vec<_> = permissions
+        let permissions = roles.iter().filter_map(|role| auth.roles.get(role)).flatten();
+        let all = permissions
             .filter(|(_, access)| **access == wanted || **access == Access::ReadWrite)
-            .map(|((key, range_end), _)| (key.clone(), end_of(key, range_end)))
-            .collect();
+            .map(|((key, range_end), _)| (key.clone(), end_of(key, range_end)));
+        RangeSet::new(all.collect(), roles)
+    }
+
+    fn new(mut all: Vec<(Vec<u8>, Option<Vec<u8>>)>, roles: &[String]) -> RangeSet {
         all.sort_unstable();
         let mut ranges: Vec<(Vec<u8>, Option<Vec<u8>>)> = Vec::new();
         for (start, end) in all {
@@ -89,60 +116,147 @@ impl RangeSet {
                 _ => ranges.push((start, end)),
             }
         }
-        RangeSet { ranges }
-    }
-
-    fn size_bytes(&self) -> usize {
-        let keys = self.ranges.iter().flat_map(|(start, end)| end.iter().chain([start]));
-        size_of_val(&self.ranges[..]) + keys.map(|key| allocated_bytes(key.len())).sum::<usize>()
+        ranges.shrink_to_fit();
+        let keys = ranges.iter().flat_map(|(start, end)| end.iter().chain([start]));
+        let texts = keys.map(Vec::len).chain(roles.iter().map(String::len));
+        let parts = [size_of_val(&ranges[..]), size_of_val(roles), 2 * size_of::<RangeSet>()];
+        let size_bytes = tree_entry_bytes::<((bool, Vec<String>), Arc<RangeSet>)>()
+            + texts.chain(parts).map(allocated_bytes).sum::<usize>();
+        RangeSet { ranges, size_bytes }
     }
 
     /// The end of the range that contains `key`, or `None` if no range does.
-    pub fn end_of_range_containing(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+    fn end_of_range_containing(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         let after = self.ranges.partition_point(|(start, _)| start.as_slice() <= key);
         let (_, end) = self.ranges.get(after.checked_sub(1)?)?;
         let end = end.as_deref();
         end.is_none_or(|end| key < end).then_some(end)
     }
+}
+
+/// The keys to which a user has some access.
+#[derive(Default)]
+pub(super) struct Permitted([Option<Arc<RangeSet>>; SETS_MAX]);
+
+impl Permitted {
+    fn sets(&self) -> impl Iterator<Item = &RangeSet> {
+        self.0.iter().map_while(Option::as_deref)
+    }
+
+    /// The end of a range that contains `key`, or `None` if no range does. Another may continue there.
+    pub fn end_of_range_containing(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+        self.sets().find_map(|set| set.end_of_range_containing(key))
+    }
 
     pub fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
-        match (self.end_of_range_containing(key), end_of(key, range_end)) {
-            (None, _) | (Some(Some(_)), None) => false,
-            (Some(None), _) => true,
-            (Some(Some(end)), Some(wanted_end)) => wanted_end.as_slice() <= end,
+        let mut from = key;
+        loop {
+            match (self.end_of_range_containing(from), range_end) {
+                (None, _) => return false,
+                (Some(None), _) | (Some(_), []) => return true,
+                (Some(Some(end)), _) if range_end != [0] && range_end <= end => return true,
+                (Some(Some(end)), _) => from = end,
+            }
         }
+    }
+
+    /// The keys, as ascending ranges that neither touch nor overlap.
+    pub fn intervals(&self) -> Vec<Interval> {
+        let all = self.sets().flat_map(|set| set.ranges.iter().cloned());
+        let ranges = RangeSet::new(all.collect(), &[]).ranges;
+        ranges.into_iter().map(|(start, end)| Interval { start, end }).collect()
     }
 }
 
 impl Auth {
     /// The keys to which a user has the `wanted` access.
     #[inline]
-    pub(super) fn permitted_ranges(&self, user: &User, wanted: Access) -> Arc<RangeSet> {
+    pub(super) fn permitted_ranges(&self, user: &User, wanted: Access) -> Permitted {
         let mut known = user.permissions.0[usize::from(wanted != Access::Read)].borrow_mut();
-        known.upgrade().unwrap_or_else(|| {
-            let ranges = self.find_or_merge(user, wanted);
-            *known = Arc::downgrade(&ranges);
-            ranges
-        })
+        let (mut permitted, mut is_complete) = (Permitted::default(), !known.is_empty());
+        for (place, set) in permitted.0.iter_mut().zip(known.iter()) {
+            *place = set.upgrade();
+            is_complete &= place.is_some();
+        }
+        if !is_complete {
+            permitted = self.find_sets(user, wanted);
+            *known = permitted.0.iter().flatten().map(Arc::downgrade).collect();
+        }
+        permitted
     }
 
     #[cold]
-    fn find_or_merge(&self, user: &User, wanted: Access) -> Arc<RangeSet> {
-        let Shared { sets, size_bytes } = &self.cache.0;
-        let mut sets = sets.borrow_mut();
+    fn find_sets(&self, user: &User, wanted: Access) -> Permitted {
+        let Shared { of_one_role, of_several_roles, size_bytes } = &self.cache.0;
         if 2 * self.records_bytes + SLACK_BYTES < size_bytes.get() {
-            sets.clear();
+            of_one_role.borrow_mut().clear();
+            of_several_roles.borrow_mut().clear();
             size_bytes.set(0);
         }
-        Arc::clone(sets.entry((wanted == Access::Read, user.roles.clone())).or_insert_with(|| {
-            let set = RangeSet::of(self, user, wanted);
-            let names = user
-                .roles
-                .iter()
-                .map(|it| tree_entry_bytes::<String>() + allocated_bytes(it.len()));
-            let key_bytes = tree_root_bytes::<String>() + names.sum::<usize>();
-            size_bytes.set(size_bytes.get() + key_bytes + set.size_bytes());
+        let mut roles = match user.roles.get(ROOT) {
+            Some(root) => vec![root.clone()],
+            None => user.roles.iter().cloned().collect(),
+        };
+        let mut permitted = Permitted::default();
+        if SETS_MAX < roles.len() {
+            roles.sort_by_cached_key(|role| Reverse(self.roles.get(role).map_or(0, BTreeMap::len)));
+            let mut smallest = roles.split_off(SETS_MAX - 1);
+            smallest.sort_unstable();
+            permitted.0[SETS_MAX - 1] =
+                Some(self.find_or_merge(of_several_roles, smallest, wanted));
+        }
+        for (place, role) in permitted.0.iter_mut().zip(roles) {
+            *place = Some(self.find_or_merge(of_one_role, vec![role], wanted));
+        }
+        permitted
+    }
+
+    fn find_or_merge(&self, sets: &Sets, roles: Vec<String>, wanted: Access) -> Arc<RangeSet> {
+        let merge = |(_, roles): &(bool, Vec<String>)| {
+            let set = RangeSet::of(self, roles, wanted);
+            self.cache.0.size_bytes.update(|size_bytes| size_bytes + set.size_bytes);
             Arc::new(set)
-        }))
+        };
+        let mut sets = sets.borrow_mut();
+        Arc::clone(sets.entry((wanted == Access::Read, roles)).or_insert_with_key(merge))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::AuthChange;
+
+    use super::*;
+
+    fn grant(auth: &mut Auth, role: &str, key: &str) {
+        let (access, key) = (Access::Read, key.as_bytes());
+        let change = AuthChange::RoleGrantPermission { role, access, key, range_end: b"" };
+        auth.change(&change).unwrap();
+    }
+
+    #[test]
+    fn a_common_role_is_merged_once_and_outlives_the_changes_of_others() {
+        let mut auth = Auth::default();
+        auth.change(&AuthChange::RoleAdd { role: "common" }).unwrap();
+        (0..200).for_each(|number| grant(&mut auth, "common", &format!("common/{number}")));
+        let mut common: Option<Weak<RangeSet>> = None;
+        for number in 0..50 {
+            let name = &format!("user{number}");
+            auth.change(&AuthChange::UserAdd { name, password_hash: "" }).unwrap();
+            auth.change(&AuthChange::UserGrantRole { name, role: "common" }).unwrap();
+            // Some have more roles than sets.
+            for role in &Vec::from_iter((0..number).map(|it| format!("{name}/{it}"))) {
+                auth.change(&AuthChange::RoleAdd { role }).unwrap();
+                grant(&mut auth, role, role);
+                auth.change(&AuthChange::UserGrantRole { name, role }).unwrap();
+            }
+            let permitted = auth.permitted_ranges(&auth.users[name], Access::Read);
+            assert_eq!(permitted.intervals().len(), 200 + number);
+            let set = Arc::downgrade(permitted.0[0].as_ref().unwrap());
+            assert!(common.get_or_insert(set.clone()).ptr_eq(&set), "{name}");
+        }
+        let roles: Vec<_> = auth.roles.keys().cloned().collect();
+        roles.iter().for_each(|role| auth.cache.forget(role));
+        assert_eq!(auth.cache.size_bytes(), 0);
     }
 }

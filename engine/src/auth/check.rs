@@ -93,8 +93,7 @@ impl Auth {
         if !self.is_enabled {
             return Ok(vec![Interval::default()]);
         }
-        let set = self.permitted_ranges(self.user_of(caller)?, Access::Read);
-        Ok(set.ranges.iter().cloned().map(|(start, end)| Interval { start, end }).collect())
+        Ok(self.permitted_ranges(self.user_of(caller)?, Access::Read).intervals())
     }
 
     /// Checks that the caller has the `wanted` access to every key of a lease. This takes one

@@ -14,6 +14,7 @@
 mod cache;
 mod check;
 mod interval;
+mod loss;
 mod record;
 mod size;
 
@@ -24,6 +25,7 @@ use api::{Access, AuthChange, Reject};
 use cache::{Cache, UserRanges};
 pub use check::is_valid_range;
 pub use interval::Interval;
+pub use loss::LostAccess;
 pub(crate) use record::{Edit, reconcile_records};
 
 /// The name of the user and of the role that have every permission.
@@ -51,7 +53,9 @@ pub struct Auth {
     revision: u64,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, BTreeMap<KeyRange, Access>>,
-    /// The memory of `users` and `roles`.
+    /// Each role that is held, with each user who holds it.
+    holders: BTreeSet<(String, String)>,
+    /// The memory of `users`, `roles` and `holders`.
     records_bytes: usize,
     cache: Cache,
 }
@@ -64,6 +68,7 @@ impl Default for Auth {
             revision: 1,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
+            holders: BTreeSet::new(),
             records_bytes: 0,
             cache: Cache::default(),
         }
@@ -91,6 +96,12 @@ impl Auth {
         &self.roles
     }
 
+    /// The users who hold a role, in ascending order.
+    fn holders_of(&self, role: &str) -> impl Iterator<Item = &String> {
+        let from_role = self.holders.range((role.to_string(), String::new())..);
+        from_role.take_while(move |(held, _)| held == role).map(|(_, name)| name)
+    }
+
     fn change_uncounted(&mut self, change: &AuthChange<'_>) -> Result<Vec<Edit>, Reject> {
         let revision = self.revision;
         let mut edits = match change {
@@ -110,6 +121,17 @@ impl Auth {
                 Vec::new()
             }
         };
+        for edit in &edits {
+            if let Edit::Grant { name, role, exists } = edit {
+                let holder = (role.clone(), name.clone());
+                let is_change = if *exists {
+                    self.holders.insert(holder)
+                } else {
+                    self.holders.remove(&holder)
+                };
+                assert!(is_change, "the holders mirror the users' roles");
+            }
+        }
         if !edits.is_empty() {
             assert!(self.revision - revision <= 1);
             edits.push(self.state());
@@ -289,10 +311,9 @@ impl Auth {
                 let permissions = self.roles.remove(role).ok_or(Reject::RoleNotFound)?;
                 let edit = |range| Edit::Permission { role: owned.clone(), range, access: None };
                 let mut edits: Vec<_> = permissions.into_keys().map(edit).collect();
-                for (name, user) in &mut self.users {
-                    if user.roles.remove(role) {
-                        edits.push(grant_edit(name, role, false));
-                    }
+                for name in Vec::from_iter(self.holders_of(role).cloned()) {
+                    self.users.get_mut(&name).expect("a holder is a user").roles.remove(role);
+                    edits.push(grant_edit(&name, role, false));
                 }
                 edits.push(Edit::Role { role: owned, exists: false });
                 edits
@@ -316,7 +337,7 @@ impl Auth {
             }
             other => unreachable!("{other:?} does not change a role"),
         };
-        self.cache = Cache::default();
+        self.cache.forget(role);
         self.revision += 1;
         Ok(edits)
     }

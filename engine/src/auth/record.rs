@@ -178,6 +178,7 @@ impl Auth {
             let name = text(take_part(&mut rest));
             let user = auth.users.get_mut(&name).expect("a role grant belongs to an existing user");
             user.roles.insert(text(rest));
+            auth.holders.insert((text(rest), name));
         })?;
         for_each(store, system, PERMISSION_PREFIX, &mut |mut rest, access| {
             let role = text(take_part(&mut rest));

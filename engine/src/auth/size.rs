@@ -21,7 +21,8 @@ fn role_bytes(role: &str) -> usize {
 
 /// Deleting a user copies its name for each grant, so that counts too.
 fn grant_bytes(name: &str, role: &str) -> usize {
-    tree_root_bytes::<String>() + allocated_bytes(role.len()) + name.len()
+    let holder_bytes = tree_entry_bytes::<(String, String)>() + allocated_bytes(name.len());
+    tree_root_bytes::<String>() + holder_bytes + 2 * allocated_bytes(role.len()) + name.len()
 }
 
 /// Deleting a role copies its name for each permission.

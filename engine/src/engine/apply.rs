@@ -313,6 +313,7 @@ impl Engine {
             is_copy: false,
             alarms_changed: false,
             auth_changed: false,
+            lost_access: None,
             password_change: None,
             members_changed: false,
             catalog_changed: false,

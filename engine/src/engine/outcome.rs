@@ -3,6 +3,7 @@
 
 use api::{Charge, KeyRange, OverBudget, ProposalId, Response};
 
+use crate::auth::LostAccess;
 use crate::lease::LeaseChange;
 use crate::mvcc::read::open_txn::OpenTxn;
 
@@ -46,6 +47,8 @@ pub struct Outcome {
     pub is_copy: bool,
     /// Whether the authentication state may have changed.
     pub auth_changed: bool,
+    /// Whose access that change may have taken away.
+    pub lost_access: Option<Box<LostAccess>>,
     /// For a change of a password: the user, and the auth revision since which the old one was valid.
     pub password_change: Option<Box<(String, u64)>>,
     /// Whether alarms may have changed.

@@ -9,6 +9,7 @@
 //!   on.
 
 use api::{Reject, Response, ResponseOp, TxnResponse};
+use engine::auth::LostAccess;
 use engine::command::{self, Operation};
 use engine::engine::{
     Applied, ApplyError, EventsState, Followed, Imported, Outcome as EntryOutcome,
@@ -291,11 +292,8 @@ impl Replica {
     fn on_entry_done(&mut self, outcome: EntryOutcome, metrics: &mut Metrics, fx: &mut Effects) {
         if outcome.auth_changed {
             self.auth.on_rules_changed(&mut self.cx, &outcome.response);
-            if !matches!(outcome.response, Response::Authenticated { .. }) {
-                self.cx
-                    .grants
-                    .on_rules_changed(self.cx.engine.auth(), outcome.password_change.as_deref());
-                self.watches.review_access(&mut self.cx);
+            if let Some(lost) = &outcome.lost_access {
+                self.on_access_lost(lost, outcome.password_change.as_deref());
             }
             self.cx.charge_records(
                 self.leases.clock.size_bytes() + self.limiter.size_bytes() as usize,
@@ -358,6 +356,17 @@ impl Replica {
         }
     }
 
+    /// Ends the tokens and the calls that the rules no longer allow.
+    #[cold]
+    #[inline(never)]
+    fn on_access_lost(&mut self, lost: &LostAccess, password: Option<&(String, u64)>) {
+        self.auth.review_tokens(self.cx.engine.auth(), lost);
+        self.cx.grants.on_rules_changed(self.cx.engine.auth(), lost, password);
+        if self.cx.rules().is_enabled() {
+            self.watches.review_access(&mut self.cx);
+        }
+    }
+
     fn on_granted(&mut self, lease: Lease, metrics: &mut Metrics) {
         metrics.add(Scalar::LeasesGranted, 1);
         metrics.observe(Histogram::LeaseTtl, lease.ttl_s.max(0) as u64);
@@ -387,7 +396,7 @@ impl Replica {
         // Root's password may have changed, and the other members should serve without a delay.
         let revision = self.cx.engine.revision();
         self.auth.on_rules_changed(&mut self.cx, &Response::Done { revision });
-        self.watches.review_access(&mut self.cx);
+        self.on_access_lost(&LostAccess::Anyone, None);
         self.restart_leases();
         if self.cx.stage() != Stage::Starting {
             let keys = self.cx.engine.keys_count();

@@ -109,7 +109,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ("shard/src/replica/auth/signed.rs", &[
         ("TOKEN_SIZE_BYTES_MAX", Bytes, "Signed token"),
     ]),
-    ("shard/src/replica/auth/tokens.rs", &[("TOKENS_MAX", Count, "Simple tokens")]),
+    ("shard/src/replica/auth/token_table.rs", &[("TOKENS_MAX", Count, "Simple tokens")]),
     ("shard/src/replica/compaction/mod.rs", &[
         ("HELD_COMPACTIONS_MAX", Count, "Physical compactions that wait"),
     ]),

@@ -8,6 +8,7 @@ use api::{
 };
 
 use super::Stage;
+use crate::auth::LostAccess;
 use crate::command::properties::{Alarms, properties};
 use crate::engine::changed_ranges::changed_ranges;
 use crate::engine::{ApplyError, Engine, EventsState, Genesis, Outcome};
@@ -126,6 +127,7 @@ impl Engine {
                 Ok(followed) => {
                     outcome.catalog_changed = followed.has_accounts;
                     outcome.auth_changed = followed.has_accounts;
+                    outcome.lost_access = followed.has_accounts.then(|| LostAccess::Anyone.into());
                     outcome.followed = Some(Box::new(followed));
                     self.done()
                 }
@@ -160,6 +162,7 @@ impl Engine {
             }
             Command::RootReset(root) => {
                 (outcome.auth_changed, outcome.catalog_changed) = (true, true);
+                outcome.lost_access = Some(LostAccess::Anyone.into());
                 self.reset_root(root).map(|()| self.done())?
             }
             Command::TrimWriters { size_bytes_max } => {
@@ -183,7 +186,11 @@ impl Engine {
                 {
                     outcome.password_change = Some(Box::new(((*name).to_owned(), user.since)));
                 }
-                self.apply_auth(change)?
+                let (lost, response) = (self.auth.lost_by(change), self.apply_auth(change)?);
+                if !matches!(response, Response::Rejected { .. }) {
+                    outcome.lost_access = lost.map(Box::new);
+                }
+                response
             }
             Command::AsUser { .. } => unreachable!("the caller was split from its command"),
         };

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::{Caller, Reject};
-use engine::auth::Auth;
+use engine::auth::{Auth, LostAccess};
 
 use super::access::Identity;
 
@@ -28,7 +28,12 @@ pub(crate) struct Grants {
 impl Grants {
     /// An entry has changed the rules. If it changed a password, `password` has the user and the revision
     /// since which the old one was valid.
-    pub fn on_rules_changed(&mut self, rules: &Auth, password: Option<&(String, u64)>) {
+    pub fn on_rules_changed(
+        &mut self,
+        rules: &Auth,
+        lost: &LostAccess,
+        password: Option<&(String, u64)>,
+    ) {
         if let Some((name, before)) = password
             && let Some(user) = rules.users().get(name)
         {
@@ -36,8 +41,18 @@ impl Grants {
             let first = earlier.map_or(*before, |(first, _)| *first);
             self.changes.insert(name.clone(), (first, user.since));
         }
-        self.changes
-            .retain(|name, (_, last)| rules.users().get(name).is_some_and(|it| it.since == *last));
+        let is_current = |name: &str, (_, last): &(u64, u64)| {
+            rules.users().get(name).is_some_and(|user| user.since == *last)
+        };
+        match lost {
+            LostAccess::Anyone => self.changes.retain(|name, change| is_current(name, change)),
+            LostAccess::User(name) => {
+                if self.changes.get(name).is_some_and(|change| !is_current(name, change)) {
+                    self.changes.remove(name);
+                }
+            }
+            LostAccess::Holders(_) | LostAccess::FormerHolders(_) => {}
+        }
     }
 
     /// The identity by which the current rules judge a call that was admitted as `admitted`.

@@ -29,13 +29,14 @@ mod passwords;
 mod proofs;
 mod signed;
 mod tickets;
+mod token_table;
 mod tokens;
 
 use std::sync::Arc;
 
 use access::{Identity, is_current_password, is_stranger};
 use api::{Access, Reject, Response};
-use engine::auth::ROOT;
+use engine::auth::{Auth, LostAccess, ROOT};
 use engine::engine::Engine;
 use held::{Awaited, Due, HeldCalls};
 use open_keyspace::OpenKeyspace;
@@ -57,7 +58,6 @@ use crate::memory::Pool;
 
 /// A call waits for its token's entry only if that is at most this far ahead of the commit index.
 const TOKEN_ENTRIES_AHEAD_MAX: u64 = 1 << 16;
-const TOKEN_EXPIRY_INTERVAL_US: u64 = 60_000_000;
 
 /// The result of authenticating a call.
 pub(super) enum Admission {
@@ -77,7 +77,6 @@ pub(super) struct Authenticator {
     signed: SignedTokens,
     passwords: Passwords,
     held: HeldCalls,
-    next_expiry_us: u64,
     pub open_keyspace: OpenKeyspace,
     pub tickets: Tickets,
 }
@@ -87,21 +86,15 @@ impl Authenticator {
         let [valid, unchecked] =
             [Pool::Tokens, Pool::AnonymousCalls].map(|pool| memory.budget(pool));
         let mut new = Authenticator::default();
-        (new.tokens.memory, new.held.memory) = (valid.clone(), unchecked.clone());
-        (new.signed.memory, new.signed.unchecked_memory) = (valid.clone(), unchecked.clone());
+        (new.tokens, new.held.memory) = (Tokens::new(valid.clone()), unchecked.clone());
+        new.signed = SignedTokens::new(valid.clone(), unchecked.clone());
         new
     }
 
-    /// Frees the tokens that have expired, if that is due.
+    /// Frees some of the tokens that have ended. Called at each tick.
     pub fn expire_tokens(&mut self, now_us: u64) {
-        let is_due = self.next_expiry_us <= now_us;
-        if is_due {
-            self.next_expiry_us = now_us + TOKEN_EXPIRY_INTERVAL_US;
-            self.tokens.expire(now_us);
-        }
-        if is_due || self.signed.has_expired_invalid(now_us) {
-            self.signed.expire(now_us);
-        }
+        self.tokens.sweep(now_us);
+        self.signed.sweep(now_us);
     }
 
     #[inline]
@@ -300,23 +293,20 @@ impl Authenticator {
         // Followers must not go on serving by the old rules, so the commit notice is not held back.
         cx.raft.broadcast_commit();
         cx.step.run_again();
-        let auth = cx.engine.auth();
-        let Response::Authenticated { name, token, .. } = response else {
-            return self.tokens.retain_valid(auth);
-        };
-        let user = auth.users().get(name).expect("the user was just given a token");
+        let Response::Authenticated { name, token, .. } = response else { return };
+        let user = cx.engine.auth().users().get(name).expect("the user was just given a token");
         let expires_us = cx.step.now_us() + cx.config.clients.auth_token_ttl_us;
-        self.tokens.insert(
-            token.clone(),
-            (name, &user.password_hash),
-            cx.step.now_us(),
-            expires_us,
-        );
+        self.tokens.insert(token, (name, &user.password_hash), expires_us);
+    }
+
+    /// Ends the simple tokens that a change of the `rules` has made invalid.
+    pub fn review_tokens(&mut self, rules: &Auth, lost: &LostAccess) {
+        self.tokens.review(rules, lost);
     }
 
     /// Drops all simple tokens, because a snapshot may have skipped entries that invalidated some.
     pub fn forget_tokens(&mut self) {
-        self.tokens.expire(u64::MAX);
+        self.tokens.end_all();
     }
 
     /// Serves a read of users or roles, or begins a login. `None` means that the response comes later.

@@ -19,19 +19,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::keyspace::HostedId;
-use api::{Charge, MemoryBudget, Reject, Response, tree_entry_bytes};
+use api::{Charge, MemoryBudget, Reject, Response, allocated_bytes, tree_entry_bytes};
 
 use super::access::{Identity, is_current_password};
 use super::isolation::issuer;
-use super::tokens::must_evict;
+use super::token_table::TokenTable;
 use crate::call::{Origin, Outcome, Unavailable};
 use crate::effect::TokenJob;
 use crate::input::TokenOutcome;
 use crate::memory::Pool;
 use crate::replica::context::Context;
 
-/// Maximum number of cached valid tokens. An evicted token is verified again when it is used.
-const TOKENS_MAX: usize = 64 << 10;
 /// Maximum number of cached invalid tokens. It is low because any client can make them up.
 const INVALID_TOKENS_MAX: usize = 1_024;
 /// A longer token is invalid. The largest signature, of 16,384 bits, takes 2,731 characters.
@@ -44,14 +42,15 @@ const ENTRY_BYTES: usize = tree_entry_bytes::<(Box<[u8]>, State)>();
 
 #[derive(Debug, Default)]
 pub(crate) struct SignedTokens {
+    /// With the user and the auth revision. An evicted token is verified again when it is used.
+    valid: TokenTable<(Arc<str>, u64)>,
+    /// All other tokens.
     by_text: BTreeMap<Box<[u8]>, State>,
     invalid_count: usize,
     /// When the oldest invalid token expires.
     invalid_until_us: Option<u64>,
-    /// For valid tokens.
-    pub memory: MemoryBudget,
-    /// For all other tokens.
-    pub unchecked_memory: MemoryBudget,
+    /// For the tokens that are not known to be valid.
+    unchecked_memory: MemoryBudget,
     next_number: u64,
     jobs: Vec<(u64, TokenJob)>,
     waiting: BTreeMap<u64, (Waiting, Charge)>,
@@ -60,7 +59,6 @@ pub(crate) struct SignedTokens {
 #[derive(Debug)]
 enum State {
     Verifying,
-    Valid { user: Arc<str>, revision: u64, expires_us: u64, _charge: Charge },
     Invalid { until_us: u64, _charge: Charge },
 }
 
@@ -97,12 +95,13 @@ pub(crate) enum Signed {
 }
 
 impl SignedTokens {
+    pub fn new(memory: MemoryBudget, unchecked_memory: MemoryBudget) -> SignedTokens {
+        SignedTokens { valid: TokenTable::new(memory), unchecked_memory, ..SignedTokens::default() }
+    }
+
     /// The user of a token that has been verified, for a log line.
     pub fn user_of(&self, token: &[u8]) -> Option<&str> {
-        match self.by_text.get(token)? {
-            State::Valid { user, .. } => Some(user),
-            State::Verifying | State::Invalid { .. } => None,
-        }
+        self.valid.get(token).map(|token| &*token.holder.0)
     }
 
     /// Looks up a token, and starts its verification if it is not cached.
@@ -110,18 +109,22 @@ impl SignedTokens {
         if TOKEN_SIZE_BYTES_MAX < token.len() {
             return Signed::Invalid;
         }
+        if let Some(token) = self.valid.get(token) {
+            let ((user, revision), is_live) = (&token.holder, now_us < token.expires_us);
+            return if is_live {
+                Signed::User(Arc::clone(user), *revision)
+            } else {
+                Signed::Invalid
+            };
+        }
         match self.by_text.get(token) {
             Some(State::Verifying) => return Signed::Verifying,
-            Some(State::Valid { user, revision, expires_us, .. }) if now_us < *expires_us => {
-                return Signed::User(Arc::clone(user), *revision);
-            }
-            Some(State::Valid { .. }) => return Signed::Invalid,
             Some(State::Invalid { until_us, .. }) if now_us < *until_us => return Signed::Invalid,
             Some(State::Invalid { .. }) | None => {}
         }
         // The cache, the job and the waiter each have a copy.
         let size_bytes = ENTRY_BYTES + JOB_BYTES + 3 * token.len();
-        self.evict_invalid(size_bytes, now_us);
+        self.evict_invalid(size_bytes);
         let Some(charge) = self.unchecked_memory.try_charge(size_bytes) else {
             return Signed::Busy;
         };
@@ -136,36 +139,25 @@ impl SignedTokens {
         Signed::Verifying
     }
 
-    fn evict_invalid(&mut self, size_bytes: usize, now_us: u64) {
+    fn evict_invalid(&mut self, size_bytes: usize) {
         let is_short = 0 < self.invalid_count && !self.unchecked_memory.fits(size_bytes);
         if INVALID_TOKENS_MAX <= self.invalid_count || is_short {
-            self.expire(now_us);
+            self.forget_invalid();
         }
     }
 
-    /// Evicts the expired tokens from a full cache, and then all if it is still full.
-    fn evict_valid(&mut self, size_bytes: usize, now_us: u64) {
-        for until_us in [now_us, u64::MAX] {
-            let count = self.by_text.len();
-            if TOKENS_MAX <= count || must_evict(&self.memory, count, size_bytes) {
-                self.expire(until_us);
-            }
+    /// Frees some of the tokens that have expired, and the invalid ones once they would be verified
+    /// again anyway.
+    pub fn sweep(&mut self, now_us: u64) {
+        self.valid.sweep(now_us, |_| false);
+        if self.invalid_until_us.is_some_and(|until_us| until_us <= now_us) {
+            self.forget_invalid();
         }
     }
 
-    /// Whether an invalid token is cached that would be verified again anyway.
-    pub fn has_expired_invalid(&self, now_us: u64) -> bool {
-        self.invalid_until_us.is_some_and(|until_us| until_us <= now_us)
-    }
-
-    /// Removes the invalid tokens, and the valid ones that expire by `until_us`.
-    pub fn expire(&mut self, until_us: u64) {
+    fn forget_invalid(&mut self) {
         (self.invalid_count, self.invalid_until_us) = (0, None);
-        self.by_text.retain(|_, state| match state {
-            State::Valid { expires_us, .. } => until_us < *expires_us,
-            State::Verifying => true,
-            State::Invalid { .. } => false,
-        });
+        self.by_text.retain(|_, state| matches!(state, State::Verifying));
     }
 
     /// Whether a token is still being verified.
@@ -197,24 +189,22 @@ impl SignedTokens {
         own: Option<HostedId>,
         now_us: u64,
     ) {
-        let state = match outcome {
+        let before = self.by_text.remove(&token);
+        assert!(matches!(before, Some(State::Verifying)), "a token has one verification at a time");
+        match outcome {
             TokenOutcome::Valid { user, revision, group, valid_for_us, .. } if group == own => {
-                let expires_us = now_us.saturating_add(valid_for_us);
-                let size_bytes = ENTRY_BYTES + token.len() + user.len();
-                self.evict_valid(size_bytes, now_us);
-                let charge = self.memory.charge(size_bytes);
-                State::Valid { user: user.into(), revision, expires_us, _charge: charge }
+                let holder = ((user.as_str().into(), revision), allocated_bytes(user.len()));
+                self.valid.insert(token, holder, now_us.saturating_add(valid_for_us));
             }
             TokenOutcome::Valid { .. } | TokenOutcome::Invalid => {
+                let until_us = now_us + INVALID_US;
                 self.invalid_count += 1;
-                self.invalid_until_us.get_or_insert(now_us + INVALID_US);
+                self.invalid_until_us.get_or_insert(until_us);
                 let charge = self.unchecked_memory.charge(ENTRY_BYTES + token.len());
-                State::Invalid { until_us: now_us + INVALID_US, _charge: charge }
+                self.by_text.insert(token, State::Invalid { until_us, _charge: charge });
             }
             other => unreachable!("a token verification ended with {other:?}"),
-        };
-        let before = self.by_text.insert(token, state);
-        assert!(matches!(before, Some(State::Verifying)), "a token has one verification at a time");
+        }
     }
 
     /// Issues a token to a user whose password matched `password_hash`.
@@ -282,6 +272,7 @@ impl SignedTokens {
 
 #[cfg(test)]
 mod tests {
+    use super::super::token_table::TOKENS_MAX;
     use super::*;
 
     fn ann_in(group: Option<HostedId>) -> TokenOutcome {

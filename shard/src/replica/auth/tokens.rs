@@ -9,33 +9,25 @@
 //!   is disabled.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-use api::{Charge, MemoryBudget, allocated_bytes, tree_entry_bytes};
-use engine::auth::Auth;
+use api::{MemoryBudget, allocated_bytes, tree_entry_bytes};
+use engine::auth::{Auth, LostAccess};
 
-/// Maximum number of tokens. Beyond it, or beyond their budget, the tokens that expire first are evicted.
-const TOKENS_MAX: usize = 64 << 10;
-/// A shard keeps this much even if the keyspace's other shards have used up the budget.
-const KEPT_BYTES_MIN: usize = 64 << 10;
-
-/// Whether a table of `count` tokens lacks the memory for another of `size_bytes`.
-pub(super) fn must_evict(memory: &MemoryBudget, count: usize, size_bytes: usize) -> bool {
-    KEPT_BYTES_MIN < count * size_bytes && !memory.fits(size_bytes)
-}
+use super::access::is_current_password;
+use super::token_table::TokenTable;
 
 #[derive(Debug, Default)]
 pub(crate) struct Tokens {
-    by_text: BTreeMap<String, Token>,
-    pub memory: MemoryBudget,
+    table: TokenTable<Weak<Account>>,
+    /// The users who have tokens. Removing one ends all its tokens, which later sweeps free.
+    accounts: BTreeMap<Arc<str>, Arc<Account>>,
 }
 
 #[derive(Debug)]
-struct Token {
+struct Account {
     name: Arc<str>,
     password_hash: String,
-    expires_us: u64,
-    _charge: Charge,
 }
 
 /// The result of looking up a token.
@@ -48,60 +40,86 @@ pub(crate) enum Known {
 }
 
 impl Tokens {
+    pub fn new(memory: MemoryBudget) -> Tokens {
+        Tokens { table: TokenTable::new(memory), accounts: BTreeMap::new() }
+    }
+
     /// The user of a token, for a log line. The token is not renewed.
     pub fn user_of(&self, token: &[u8]) -> Option<&str> {
-        self.by_text.get(std::str::from_utf8(token).ok()?).map(|token| &*token.name)
+        let account = self.table.get(token)?.holder.upgrade()?;
+        self.accounts.get(&account.name).map(|account| &*account.name)
     }
 
     /// Looks up a token and renews its TTL.
-    pub fn find(&mut self, token: &[u8], now_us: u64, ttl_us: u64) -> Known {
-        let Ok(text) = std::str::from_utf8(token) else { return Known::Not { index: 0 } };
-        match self.by_text.get_mut(text) {
-            Some(token) if now_us < token.expires_us => {
+    pub fn find(&mut self, text: &[u8], now_us: u64, ttl_us: u64) -> Known {
+        let Some(token) = self.table.get_mut(text) else {
+            let parts = std::str::from_utf8(text).ok().and_then(|text| text.rsplit_once('.'));
+            return Known::Not { index: parts.and_then(|it| it.1.parse().ok()).unwrap_or(0) };
+        };
+        match token.holder.upgrade() {
+            Some(account) if now_us < token.expires_us => {
                 token.expires_us = now_us + ttl_us;
-                Known::User(Arc::clone(&token.name))
+                Known::User(Arc::clone(&account.name))
             }
-            Some(_) => Known::Not { index: 0 },
-            None => {
-                let index = text.rsplit_once('.').and_then(|(_, index)| index.parse().ok());
-                Known::Not { index: index.unwrap_or(0) }
-            }
+            _ => Known::Not { index: 0 },
         }
     }
 
-    /// Adds a token that is valid until `expires_us`.
-    pub fn insert(&mut self, text: String, user: (&str, &str), now_us: u64, expires_us: u64) {
-        assert!(now_us <= expires_us);
-        let texts = [text.capacity(), user.0.len(), user.1.len()].map(allocated_bytes);
-        let size_bytes = tree_entry_bytes::<(String, Token)>() + texts.iter().sum::<usize>();
-        let count = self.by_text.len();
-        if TOKENS_MAX <= count || must_evict(&self.memory, count, size_bytes) {
-            // The half that expires first goes. Their clients log in again.
-            let mut ends: Vec<u64> = self.by_text.values().map(|token| token.expires_us).collect();
-            ends.sort_unstable();
-            self.expire(now_us.max(ends[ends.len() / 2]));
+    /// Adds a token that is valid until `expires_us`, for a user with its current password.
+    pub fn insert(&mut self, text: &str, (name, password_hash): (&str, &str), expires_us: u64) {
+        // A replay after a repair issues old tokens again. They must end with their password.
+        if self.accounts.get(name).is_some_and(|account| account.password_hash != password_hash) {
+            self.accounts.remove(name);
         }
-        let (name, password_hash) = (Arc::from(user.0), user.1.to_string());
-        let charge = self.memory.charge(size_bytes);
-        self.by_text.insert(text, Token { name, password_hash, expires_us, _charge: charge });
-    }
-
-    /// Removes the tokens that expire by `until_us`.
-    pub fn expire(&mut self, until_us: u64) {
-        self.by_text.retain(|_, token| until_us < token.expires_us);
-    }
-
-    /// Removes the tokens that a change of users, of passwords or of the auth setting made invalid.
-    pub fn retain_valid(&mut self, auth: &Auth) {
-        self.by_text.retain(|_, token| {
-            let user = auth.users().get(&*token.name);
-            auth.is_enabled() && user.is_some_and(|user| user.password_hash == token.password_hash)
+        let account = self.accounts.entry(name.into()).or_insert_with_key(|name| {
+            Arc::new(Account { name: Arc::clone(name), password_hash: password_hash.into() })
         });
+        // Any of the user's tokens may be the last, so each pays for the account.
+        let parts = [name.len(), password_hash.len(), size_of::<Account>()].map(allocated_bytes);
+        let size_bytes =
+            tree_entry_bytes::<(Arc<str>, Arc<Account>)>() + parts.iter().sum::<usize>();
+        let holder = (Arc::downgrade(account), size_bytes);
+        let evicted = self.table.insert(text.as_bytes().into(), holder, expires_us);
+        self.release(evicted);
+    }
+
+    /// Frees some of the tokens that have expired or become invalid.
+    pub fn sweep(&mut self, now_us: u64) {
+        let removed = self.table.sweep(now_us, |account| account.strong_count() == 0);
+        self.release(removed);
+    }
+
+    /// Removes the accounts whose last tokens these were.
+    fn release(&mut self, holders: Vec<Weak<Account>>) {
+        for holder in holders {
+            if let Some(account) = holder.upgrade().filter(|_| holder.weak_count() == 1) {
+                self.accounts.remove(&account.name);
+            }
+        }
+    }
+
+    pub fn end_all(&mut self) {
+        self.accounts.clear();
+    }
+
+    /// Ends the tokens that a change of users, of passwords or of the auth setting made invalid.
+    pub fn review(&mut self, auth: &Auth, lost: &LostAccess) {
+        let is_valid = |it: &Account| is_current_password(auth, &it.name, &it.password_hash);
+        match lost {
+            LostAccess::Anyone => self.accounts.retain(|_, account| is_valid(account)),
+            LostAccess::User(name) => {
+                if self.accounts.get(&**name).is_some_and(|account| !is_valid(account)) {
+                    self.accounts.remove(&**name);
+                }
+            }
+            LostAccess::Holders(_) | LostAccess::FormerHolders(_) => {}
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::token_table::TOKENS_MAX;
     use super::*;
 
     fn user(name: &str) -> Known {
@@ -111,7 +129,7 @@ mod tests {
     #[test]
     fn a_token_lives_as_long_as_it_is_used() {
         let mut tokens = Tokens::default();
-        tokens.insert("abc.7".to_string(), ("ann", "hash"), 0, 100);
+        tokens.insert("abc.7", ("ann", "hash"), 100);
         assert_eq!(tokens.find(b"abc.7", 90, 100), user("ann"));
         assert_eq!(tokens.find(b"abc.7", 189, 100), user("ann"));
         assert_eq!(tokens.find(b"abc.7", 289, 100), Known::Not { index: 0 });
@@ -125,8 +143,8 @@ mod tests {
     fn the_table_is_bounded() {
         let mut tokens = Tokens::default();
         for number in 0..3 * TOKENS_MAX as u64 {
-            tokens.insert(format!("t.{number}"), ("ann", "hash"), 0, 1_000 + number);
-            assert!(tokens.by_text.len() <= TOKENS_MAX);
+            tokens.insert(&format!("t.{number}"), ("ann", "hash"), 1_000 + number);
+            assert!(tokens.table.len() <= TOKENS_MAX);
             assert_eq!(
                 tokens.find(format!("t.{number}").as_bytes(), 0, 1_000 + number),
                 user("ann")
@@ -136,12 +154,31 @@ mod tests {
 
     #[test]
     fn tokens_with_long_names_stay_within_their_budget() {
-        let mut tokens = Tokens { memory: MemoryBudget::new(1 << 20, 0), ..Tokens::default() };
+        let memory = MemoryBudget::new(1 << 20, 0);
+        let mut tokens = Tokens::new(memory.clone());
         for number in 0..100 {
-            tokens.insert(format!("t.{number}"), (&"n".repeat(100_000), "hash"), 0, 1 + number);
-            assert!((100_000..=1 << 20).contains(&tokens.memory.used_bytes()));
+            let name = format!("{number}{}", "n".repeat(100_000));
+            tokens.insert(&format!("t.{number}"), (&name, "hash"), 1 + number);
+            assert!((100_000..=1 << 20).contains(&memory.used_bytes()));
+            assert_eq!(tokens.accounts.len(), tokens.table.len());
         }
-        tokens.expire(100);
-        assert_eq!(tokens.memory.used_bytes(), 0);
+        tokens.sweep(100);
+        assert_eq!((memory.used_bytes(), tokens.accounts.len()), (0, 0));
+    }
+
+    #[test]
+    fn a_token_that_has_ended_stays_invalid_when_its_user_returns() {
+        let mut tokens = Tokens::default();
+        tokens.insert("old.1", ("ann", "hash"), 100);
+        tokens.insert("other.2", ("bob", "hash"), 100);
+        tokens.review(&Auth::default(), &LostAccess::User("ann".into()));
+        tokens.insert("new.3", ("ann", "hash"), 100);
+        assert_eq!(tokens.find(b"old.1", 0, 100), Known::Not { index: 0 });
+        tokens.sweep(0);
+        assert_eq!(tokens.table.len(), 2);
+        assert_eq!(tokens.find(b"new.3", 0, 100), user("ann"));
+        assert_eq!(tokens.find(b"other.2", 0, 100), user("bob"));
+        tokens.insert("later.4", ("bob", "another hash"), 100);
+        assert_eq!(tokens.find(b"other.2", 0, 100), Known::Not { index: 0 });
     }
 }
