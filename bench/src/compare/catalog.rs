@@ -16,11 +16,16 @@ const PAGE_KEYS: u32 = 500;
 /// Each call in flight of the Kubernetes mix needs an object of its own.
 const OBJECTS_MIN: u64 = 64;
 
+/// The watches of `watch-resume` and `watch-resume-oldest`.
+pub(super) fn resuming_watches(arguments: &Arguments) -> usize {
+    if arguments.quick { 200 } else { 2000 }
+}
+
 /// A named load, and how it is measured.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Workload {
     pub name: &'static str,
-    /// `{keys}` and `{size}` stand for the number of keys and the size of a value.
+    /// `{keys}`, `{watches}` and `{idle}` stand for numbers, and `{size}` for the size of a value.
     description: &'static str,
     pub method: Method,
     pub operation: Operation,
@@ -43,10 +48,21 @@ pub(super) enum Method {
     Rounds(Focus),
     /// Rounds, while other clients list the data set.
     BesideLists,
+    /// Rounds, while many other connections are idle.
+    BesideIdle,
+    /// Rounds, in each of which many watches resume in the data set's history.
+    Resume(Start),
     Sweep,
     Timeline(Disturbance),
     /// Rounds at a fixed rate, each of which may end with a job. The pacing finds the capacity.
     Steady(Rate, Option<Disturbance>),
+}
+
+/// Where in the history the watches resume.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Start {
+    Scattered,
+    Oldest,
 }
 
 /// The rate of a steady workload, as a part of a server's capacity.
@@ -71,7 +87,11 @@ impl Method {
         match self {
             Method::Timeline(disturbance) => Some(disturbance),
             Method::Steady(_, job) => job,
-            Method::Rounds(_) | Method::BesideLists | Method::Sweep => None,
+            Method::Rounds(_)
+            | Method::BesideLists
+            | Method::BesideIdle
+            | Method::Resume(_)
+            | Method::Sweep => None,
         }
     }
 }
@@ -104,6 +124,8 @@ pub(super) enum Data {
     Small,
     /// The same with ten times the keys, up to a million.
     Many,
+    /// Like `Many`, with one revision for each key. A quick run has no more keys than in `Small`.
+    History,
     /// Values of 1 KiB, written in advance.
     Large,
     /// Values of 1 to 16 KiB, written in advance.
@@ -118,13 +140,14 @@ pub(super) enum Data {
 
 impl Data {
     pub fn needs_fill(self) -> bool {
-        matches!(self, Data::Small | Data::Many | Data::Large | Data::Objects)
+        matches!(self, Data::Small | Data::Many | Data::History | Data::Large | Data::Objects)
     }
 
     fn keys(self, arguments: &Arguments) -> u64 {
         match (self, arguments.keys()) {
             (Data::Objects, keys) => (keys / 20).max(OBJECTS_MIN),
-            (Data::Many, keys) => (10 * keys).min(1_000_000).max(keys),
+            (Data::History, keys) if arguments.quick => keys,
+            (Data::Many | Data::History, keys) => (10 * keys).min(1_000_000).max(keys),
             (Data::Counter, _) => 1,
             (_, keys) => keys,
         }
@@ -134,7 +157,7 @@ impl Data {
     pub fn value_bytes(self, arguments: &Arguments) -> usize {
         let objects = KUBERNETES_OBJECT_SIZES_BYTES;
         match self {
-            Data::Small | Data::Many => arguments.value_bytes.unwrap_or(256),
+            Data::Small | Data::Many | Data::History => arguments.value_bytes.unwrap_or(256),
             Data::Large => arguments.value_bytes.unwrap_or(1024),
             Data::Empty(_, default) => arguments.value_bytes.unwrap_or(default),
             Data::Objects => objects.start().midpoint(*objects.end()),
@@ -158,6 +181,7 @@ impl Data {
         let name = match self {
             Data::Small => "s",
             Data::Many => "m",
+            Data::History => "h",
             Data::Large => "l",
             Data::Objects => "o",
             Data::Swapped => "x",
@@ -180,11 +204,26 @@ impl Workload {
             bytes if bytes % 1024 == 0 => format!("{} KiB", bytes / 1024),
             bytes => format!("{bytes} B"),
         };
-        let keys = indicatif::HumanCount(self.data.keys(arguments)).to_string();
-        let load = self.description.replace("{keys}", &keys).replace("{size}", &size);
+        let mut load = self.description.replace("{size}", &size);
+        for (name, count) in [
+            ("{keys}", self.data.keys(arguments)),
+            ("{watches}", resuming_watches(arguments) as u64),
+            ("{idle}", self.idle_connections(arguments) as u64),
+        ] {
+            load = load.replace(name, &indicatif::HumanCount(count).to_string());
+        }
         match self.method {
             Method::Steady(_, Some(job)) => format!("{load}, through a {}", job.noun()),
             _ => load,
+        }
+    }
+
+    /// The connections that it holds open beside those of its load.
+    pub fn idle_connections(&self, arguments: &Arguments) -> usize {
+        match self.method {
+            Method::BesideIdle if arguments.quick => 200,
+            Method::BesideIdle => 10_000,
+            _ => 0,
         }
     }
 
@@ -192,7 +231,9 @@ impl Workload {
     pub fn load(&self, prefix: &str, arguments: &Arguments) -> Load {
         let data = self.data.under(prefix, arguments);
         let (calls_in_flight, rate_per_s) = match self.pacing {
-            _ if matches!(self.method, Method::Sweep | Method::Steady(..)) => (None, None),
+            _ if matches!(self.method, Method::Sweep | Method::Steady(..) | Method::Resume(_)) => {
+                (None, None)
+            }
             Pacing::Closed { outstanding } => (Some(outstanding), None),
             Pacing::Open { per_s } => (None, Some(f64::from(per_s))),
         };
@@ -210,6 +251,7 @@ impl Workload {
     /// What counts as one operation.
     pub fn unit(&self) -> &'static str {
         match self.operation {
+            _ if matches!(self.method, Method::Resume(_)) => "catch-up",
             Operation::Put | Operation::Watch { .. } => "put",
             Operation::Get | Operation::SerializableGet => "get",
             Operation::Swap => "swap",
@@ -226,6 +268,7 @@ impl Workload {
     /// About how many versions of keys an operation writes.
     pub fn writes_per_operation(&self) -> f64 {
         match self.operation {
+            _ if matches!(self.method, Method::Resume(_)) => 0.0,
             Operation::Get | Operation::SerializableGet | Operation::List { .. } => 0.0,
             Operation::Mixed { get_percent } => 1.0 - f64::from(get_percent) / 100.0,
             Operation::Lease | Operation::Queue { .. } => 2.0,
@@ -325,6 +368,20 @@ const COUNTER: Workload = Workload {
     ..PUT
 };
 
+/// Its operation and pacing write the history.
+const RESUME: Workload = Workload {
+    name: "watch-resume",
+    description: "{watches} watches resume at scattered places in {keys} revisions",
+    method: Method::Resume(Start::Scattered),
+    data: Data::History,
+    connections: 200,
+    pacing: closed(1024),
+    extent: Extent::All,
+    larger_cluster: Extent::All,
+    binary: Extent::All,
+    ..PUT
+};
+
 const BACKUP: Workload = Workload {
     name: "backup",
     description: "1,000 puts/s through a backup of {keys} keys of {size}",
@@ -350,7 +407,7 @@ const STEADY: Workload = Workload {
 
 /// All workloads, in the order in which they run. Those that share a data set are neighbours, with
 /// the readers first, so that the data is written once.
-pub(super) const WORKLOADS: [Workload; 32] = [
+pub(super) const WORKLOADS: [Workload; 35] = [
     GET,
     Workload {
         name: "get-serializable",
@@ -406,6 +463,25 @@ pub(super) const WORKLOADS: [Workload; 32] = [
         larger_cluster: Extent::All,
         binary: Extent::All,
         ..GET
+    },
+    RESUME,
+    Workload {
+        name: "watch-resume-oldest",
+        description: "{watches} watches resume at the oldest of {keys} revisions",
+        method: Method::Resume(Start::Oldest),
+        ..RESUME
+    },
+    Workload {
+        name: "put-beside-idle",
+        description: "500 puts/s of {size} beside {idle} idle connections",
+        method: Method::BesideIdle,
+        connections: 4,
+        pacing: Pacing::Open { per_s: 500 },
+        length: 3,
+        extent: Extent::All,
+        larger_cluster: Extent::All,
+        binary: Extent::All,
+        ..PUT
     },
     Workload {
         name: "put-single",

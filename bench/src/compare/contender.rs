@@ -13,7 +13,7 @@ use crate::client::{BlockingClient, Endpoint, Protocol};
 use crate::cluster::{Cluster, Kind};
 use crate::error::BenchError;
 use crate::interrupt;
-use crate::load::{DataSet, Operation, Pacing, Plan, Running};
+use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Running};
 use crate::results::Setup;
 
 /// corestone begins a checkpoint one second after the last write.
@@ -161,7 +161,11 @@ impl<'a> Contender<'a> {
     /// Writes every key of the workload's data set.
     pub fn fill(&mut self, workload: &Workload) -> Result<(), BenchError> {
         let plan = self.plan(workload, Protocol::Grpc)?;
-        Plan { calls: None, ..plan }.fill().map_err(|error| self.cluster.explain(error))?;
+        let filled = match workload.data {
+            Data::History => write_history(plan),
+            _ => Plan { calls: None, ..plan }.fill(),
+        };
+        filled.map_err(|error| self.cluster.explain(error))?;
         interrupt::check()?;
         self.filled.push(workload.data);
         Ok(())
@@ -248,4 +252,12 @@ impl<'a> Contender<'a> {
             }
         }
     }
+}
+
+/// Writes each key of the plan's data set in a revision of its own.
+fn write_history(plan: Plan) -> Result<(), BenchError> {
+    let (calls, data) = (Some(plan.data.keys()), plan.data.ordered(Distribution::Ascending));
+    let tally = Plan { calls, data, connections: 16, ..plan }.start()?.join()?;
+    let error = |failure| BenchError::Call(format!("writing the history: {failure}"));
+    tally.failure.map(error).map_or(Ok(()), Err)
 }

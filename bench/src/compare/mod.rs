@@ -16,8 +16,10 @@ mod disturbance;
 mod facts;
 mod fleet;
 mod host_probe;
+mod idle;
 mod intervals;
 mod progress;
+mod resume;
 mod scenario;
 mod schedule;
 mod search;
@@ -55,7 +57,7 @@ use crate::{cluster, interrupt, report};
 pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
     let (false, Some(out)) = (arguments.list, &arguments.out) else {
         let line = |workload: &catalog::Workload| {
-            format!("{:19}{}\n", workload.name, workload.describe(arguments))
+            format!("{:18} {}\n", workload.name, workload.describe(arguments))
         };
         print(&WORKLOADS.iter().map(line).collect::<String>());
         return Ok(());
@@ -66,7 +68,9 @@ pub fn run(arguments: &Arguments) -> Result<(), BenchError> {
     let mut fleet = Fleet::open(arguments, &mut results)?;
     let jobs;
     (jobs, results.skipped) = schedule::jobs(arguments, &fleet.setups());
-    let Some(connections) = jobs.iter().map(|job| job.workload.connections).max() else {
+    let connections =
+        |job: &Job| job.workload.connections + job.workload.idle_connections(arguments);
+    let Some(connections) = jobs.iter().map(connections).max() else {
         return Err(nothing_measured(&results));
     };
     cluster::raise_file_limit(connections)?;
@@ -161,7 +165,10 @@ fn run_jobs<'a>(
             let stage = &mut Stage { job, arguments, contenders, progress, observations };
             match job.workload.method {
                 _ if stage.contenders.is_empty() => {}
-                Method::Rounds(_) | Method::BesideLists => scenario::run(stage, results)?,
+                Method::Rounds(_)
+                | Method::BesideLists
+                | Method::BesideIdle
+                | Method::Resume(_) => scenario::run(stage, results)?,
                 Method::Sweep => sweep::run(stage, results)?,
                 Method::Steady(rate, job) => steady::run(stage, (rate, job), results)?,
                 Method::Timeline(kind) => results.timelines.push(timeline::run(stage, kind)?),

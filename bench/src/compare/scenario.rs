@@ -63,7 +63,11 @@ pub(super) fn run(stage: &mut Stage<'_, '_>, results: &mut Results) -> Result<()
         name: workload.name.to_owned(),
         description: workload.describe(stage.arguments),
         operation: workload.unit().to_owned(),
-        focus: if let Method::Rounds(focus) = workload.method { focus } else { Focus::Latency },
+        focus: match workload.method {
+            Method::Rounds(focus) => focus,
+            Method::Resume(_) => Focus::Cpu,
+            _ => Focus::Latency,
+        },
         setup: stage.job.setup,
         load: stage.load(),
         measurements,

@@ -50,7 +50,10 @@ impl Job {
         let preparation = if quick { 0.3 } else { priming + 2.0 * self.setup.members as f64 };
         preparation
             + match workload.method {
-                Method::Rounds(_) | Method::BesideLists => round * arguments.rounds() as f64,
+                Method::Rounds(_)
+                | Method::BesideLists
+                | Method::BesideIdle
+                | Method::Resume(_) => round * arguments.rounds() as f64,
                 Method::Sweep => round * if quick { 6.0 } else { 11.0 },
                 Method::Timeline(_) => 3.0 + 14.0 * arguments.round().as_secs_f64(),
                 Method::Steady(_, job) => {
@@ -137,6 +140,9 @@ fn obstacle(workload: &Workload, arguments: &Arguments, setups: &[Setup]) -> Opt
     if lists_at_once && LIST_BYTES_MAX < arguments.keys() * key_value_bytes as u64 {
         return Some("One response would exceed 1 GiB. Lower --keys or --value-bytes.");
     }
+    if workload.method == Method::BesideIdle && setups.iter().any(|setup| setup.auth) {
+        return Some("Each of its connections would log in. Measure it without a user.");
+    }
     let is_default = !arguments.all && arguments.only.is_empty();
     if arguments.is_remote() && is_default && QUOTA_HUNGRY.contains(&workload.name) {
         return Some("It would use much of a target's quota. --only or --all includes it.");
@@ -190,7 +196,9 @@ mod tests {
                 let is_long = workload.name.starts_with("steady")
                     && workload.name != "steady-short"
                     || workload.name == "put-large-store" && flags == "--quick";
-                let is_left_out = is_long || ["counter", "queue"].contains(&workload.name);
+                let is_left_out = is_long
+                    || workload.name.starts_with("watch-resume")
+                    || ["counter", "queue", "put-beside-idle"].contains(&workload.name);
                 assert_eq!(jobs.iter().any(|job| job.workload.name == workload.name), !is_left_out);
             }
             assert_eq!(jobs.last().unwrap().title(), "kubernetes (3 members, TLS)");

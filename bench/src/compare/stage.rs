@@ -5,12 +5,13 @@
 
 use std::time::Instant;
 
-use super::Arguments;
+use super::catalog::Method;
 use super::contender::Contender;
 use super::progress::Progress;
 use super::schedule::Job;
 use super::warnings::Observations;
 use super::window::{self, Measured};
+use super::{Arguments, resume};
 use crate::client::Protocol;
 use crate::error::BenchError;
 use crate::load::Plan;
@@ -91,7 +92,13 @@ impl Stage<'_, '_> {
                 .sum()
         };
         let (start, cpu_before_s) = (Instant::now(), neighbors_cpu_s());
-        let measured = window::measure(contender, &self.job.workload, plan, self.arguments)?;
+        let (workload, arguments) = (&self.job.workload, self.arguments);
+        let measured = match workload.method {
+            Method::Resume(start) => {
+                resume::measure(contender, workload, (plan, start), arguments)?
+            }
+            _ => window::measure(contender, workload, plan, arguments)?,
+        };
         let neighbor_share = (neighbors_cpu_s() - cpu_before_s) / start.elapsed().as_secs_f64();
         self.observations.note_window(&self.job.title(), neighbor_share, measured.is_cut_short);
         if measured.is_cut_short && self.arguments.may_compact() {

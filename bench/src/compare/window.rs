@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use super::Arguments;
 use super::catalog::{LISTERS, Method, Workload};
 use super::contender::Contender;
+use super::idle::Idle;
 use crate::client::Protocol;
 use crate::error::{BenchError, io_error};
 use crate::interrupt;
@@ -66,6 +67,13 @@ fn measure_running(
     let is_list = matches!(plan.operation, Operation::List { .. });
     let has_listers = workload.method == Method::BesideLists;
     let listers = has_listers.then(|| start_listers(contender, &plan)).transpose()?;
+    let idle = match workload.idle_connections(arguments) {
+        0 => None,
+        count => Some(Idle::open(&plan, count)?),
+    };
+    if idle.is_some() {
+        contender.settle(None)?;
+    }
     let running = plan.start()?;
     if is_list {
         wait(&running, arguments.warm_up())?;
@@ -97,6 +105,10 @@ fn measure_running(
     contender.settle(workload.writes().then(Instant::now))?;
     let (idle_after, disk_after) = (cluster.usage(), cluster.disk_written_bytes());
     running.stop()?;
+    if let Some(idle) = idle {
+        idle.close()?;
+        contender.settle(None)?;
+    }
     if matches!(workload.operation, Operation::Lock { .. } | Operation::Kubernetes { .. }) {
         // Stopping has revoked their leases. That is not charged, but must not outlast the turn.
         contender.settle(Some(Instant::now()))?;

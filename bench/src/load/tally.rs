@@ -25,7 +25,7 @@ pub struct Tally {
     pub events: u64,
     /// The size of the keys and values received.
     pub received_bytes: u64,
-    pub(super) calls: u64,
+    pub(crate) calls: u64,
     /// When the last successful call completed.
     pub(super) last_call: Option<Instant>,
     /// The time of the busiest generator thread.

@@ -117,6 +117,29 @@ fn the_counter_and_the_queue_are_measured_on_both_servers_and_protocols() {
 }
 
 #[test]
+fn resumed_watches_and_idle_connections_are_measured_on_both_servers_and_protocols() {
+    let Some(etcd) = etcd_binary() else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let words = "compare --out out --only watch-resume,watch-resume-oldest,put-beside-idle \
+                 --members 1 --rounds 2 --quick --keys 2000";
+    let mut command = bench(directory.path(), words);
+    command.arg("--etcd").arg(etcd).arg("--corestone").arg(corestone_binary());
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", errors(&output));
+
+    let results = results(directory.path());
+    assert_eq!((results.scenarios.len(), &results.skipped[..]), (3, &[][..]));
+    for scenario in &results.scenarios {
+        assert_eq!(scenario.measurements.len(), 3, "{scenario:?}");
+        for measurement in &scenario.measurements {
+            assert!(measurement.failures == 0 && measurement.cpu_per_operation_us.is_some());
+            // Each of 200 watches became current in each round.
+            assert!(measurement.latency.samples == 400 || scenario.name == "put-beside-idle");
+        }
+    }
+}
+
+#[test]
 fn an_interrupted_run_cleans_up_and_keeps_what_it_measured() {
     let directory = tempfile::tempdir().unwrap();
     let (_cluster, flags, mut client) = target(directory.path());

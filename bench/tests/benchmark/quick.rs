@@ -112,7 +112,9 @@ fn check_coverage(results: &Results) {
     let list = String::from_utf8(list).unwrap();
     let mut listed: BTreeSet<&str> = list.lines().filter_map(|it| it.split(' ').next()).collect();
     listed.retain(|name| !name.starts_with("steady") || *name == "steady-short");
-    assert!(["put-large-store", "counter", "queue"].iter().all(|name| listed.remove(name)));
+    listed.retain(|name| !name.starts_with("watch-resume"));
+    let on_request = ["put-large-store", "put-beside-idle", "counter", "queue"];
+    assert!(on_request.iter().all(|name| listed.remove(name)));
     let measured = (results.scenarios.iter().map(|scenario| &*scenario.name))
         .chain(results.sweeps.iter().map(|sweep| &*sweep.name))
         .chain(results.steady.iter().map(|steady| &*steady.name))
