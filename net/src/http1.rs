@@ -97,7 +97,6 @@ pub struct Http1 {
     refusal: Option<u16>,
     head: Head,
     body: Vec<u8>,
-    now_ms: u64,
     /// When the first bytes of the incomplete request arrived.
     begun_ms: Option<u64>,
     /// Headers for the next response only.
@@ -234,7 +233,6 @@ impl Http1 {
 
     /// Advances the time, which is monotonic with any origin. Call this at least once per second.
     pub fn tick(&mut self, now_ms: u64) {
-        self.now_ms = now_ms;
         let is_receiving = !matches!(
             self.stage,
             Stage::Complete | Stage::Taken | Stage::Responding | Stage::Message
@@ -249,6 +247,11 @@ impl Http1 {
         if self.stage != Stage::Closed && REQUEST_MS_MAX <= now_ms.saturating_sub(begun_ms) {
             self.refuse(408);
         }
+    }
+
+    /// Whether the last tick has found a request incomplete, which later ticks will time out.
+    pub fn has_timer(&self) -> bool {
+        self.begun_ms.is_some()
     }
 
     /// Returns the next request once it is complete and the previous response has ended.

@@ -516,3 +516,20 @@ fn stream_errors_leave_the_connection_alone() {
     assert_eq!(server.app.log.last().unwrap(), "half_close 7");
     assert!(!server.connection.is_finished());
 }
+
+#[test]
+fn a_rest_ends_before_the_next_ping_and_does_not_count_as_a_stall() {
+    const HOUR_MS: u64 = 3_600_000;
+    let mut server =
+        Server::with(Limits { keep_alive_interval_ms: 2 * HOUR_MS, ..Limits::default() });
+    server.feed(&hello(&[])).tick(0).tick(2_000);
+    assert!(!server.connection.try_rest(2 * HOUR_MS + 1));
+    assert!(server.connection.try_rest(2 * HOUR_MS));
+    server.connection.set_time(HOUR_MS);
+    server.feed(&headers(1, &call_block(PUT_PATH, &[])));
+    server.feed(&frame(kind::DATA, 0, 1, &message(&[7; 100])[..50]));
+    let stalled_ms = HOUR_MS + net::http2::limits::STALLED_PROGRESS_MS_MAX;
+    assert_eq!(server.tick(HOUR_MS).tick(stalled_ms - 1).goaway(), None);
+    assert!(!server.connection.try_rest(stalled_ms));
+    assert!(server.tick(stalled_ms).goaway().is_some());
+}

@@ -19,6 +19,7 @@ mod compaction_pace;
 mod connections;
 mod copies;
 mod corruption;
+mod crowds;
 mod disaster;
 mod disk_stalls;
 mod divergence;

@@ -234,6 +234,11 @@ impl FrameBudget {
         }
     }
 
+    /// Whether a refill would add nothing.
+    pub fn is_full(&self) -> bool {
+        self.left == BUDGET_MAX
+    }
+
     /// Whether the connection must wait for a refill.
     pub fn is_spent(&self) -> bool {
         self.left < 0

@@ -152,6 +152,11 @@ impl<T> StreamMap<T> {
         self.free.len() * size_of::<Option<T>>()
     }
 
+    /// The number of streams.
+    pub fn count(&self) -> usize {
+        self.index.count()
+    }
+
     /// Returns a stream's value.
     #[inline]
     pub fn get(&self, id: u32) -> Option<&T> {

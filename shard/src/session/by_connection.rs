@@ -1,9 +1,7 @@
 //! A hash map keyed by connection ID. Sending any response needs a lookup in such a map, so the
 //! hash function is cheap. It is also deterministic.
 //!
-//! Invariants:
-//! - Code that visits every entry does so in ID order, using [`connections_of`], because the map's
-//!   own order is undefined.
+//! Invariant: nothing depends on the map's own order, which is undefined.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -12,13 +10,6 @@ use crate::ids::ConnectionId;
 
 /// A map from connection ID to `T`.
 pub(super) type ByConnection<T> = HashMap<ConnectionId, T, BuildHasherDefault<ConnectionHasher>>;
-
-/// The map's connection IDs in ascending order.
-pub(super) fn connections_of<T>(map: &ByConnection<T>) -> Vec<ConnectionId> {
-    let mut connections: Vec<ConnectionId> = map.keys().copied().collect();
-    connections.sort_unstable();
-    connections
-}
 
 /// A multiplicative hash without a random key. Clients cannot choose connection IDs, and live IDs
 /// differ in the low bits that the map uses to pick a bucket.

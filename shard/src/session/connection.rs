@@ -15,6 +15,7 @@ use super::meter::Meter;
 use super::moving::Footprint;
 use super::output_meter::OutputMeter;
 use super::protocol::{self, Protocol};
+use super::visits::Visited;
 use crate::call::Claim;
 use crate::effect::{Effect, Effects};
 use crate::ids::ConnectionId;
@@ -70,6 +71,11 @@ pub(super) struct Session {
     /// Whether a closing connection has requested a step to learn that its output was sent.
     is_step_requested: bool,
     pub is_touched: bool,
+    /// A response has been encoded, and may not have been handed to the driver.
+    has_response: bool,
+    /// It is in the queue of the connections that have events to send.
+    pub has_events: bool,
+    pub visited: Visited,
     /// It is in the queue of the connections that wait for memory.
     pub is_queued: bool,
     /// A call of the connection has been routed, so it no longer moves to another core unasked.
@@ -113,6 +119,9 @@ impl Session {
             taken_us: now_us,
             is_step_requested: false,
             is_touched: false,
+            has_response: false,
+            has_events: false,
+            visited: Visited::default(),
             is_queued: false,
             is_settled: false,
             registration: None,
@@ -208,6 +217,29 @@ impl Session {
         }
     }
 
+    /// Marks the session for the next `flush`, ahead of the sessions that have only events.
+    #[inline]
+    pub fn on_responded(&mut self, connection: ConnectionId, touched: &mut Touched) {
+        self.has_response = true;
+        self.touch(connection, touched);
+    }
+
+    /// Whether its output can wait for the turn of its events.
+    #[inline]
+    pub fn has_only_events(&self) -> bool {
+        self.has_events && !self.has_response
+    }
+
+    /// Whether a flush could send something, close the connection, or pause or resume it.
+    pub fn needs_flush(&self) -> bool {
+        0 < self.waiting_bytes()
+            || self.is_closing
+            || self.is_paused
+            || self.awaits_memory()
+            || !self.codec.wants_input()
+            || self.codec.is_finished()
+    }
+
     /// Returns the number of unprocessed bytes at the end.
     pub fn feed(&mut self, connection: ConnectionId, bytes: &[u8], context: &mut Context) -> usize {
         if let Codec::Unknown(sniffed) = &mut self.codec {
@@ -227,6 +259,7 @@ impl Session {
         while !self.is_close_sent && self.unsent_bytes < unsent_bytes_max {
             let bytes = self.codec.take_output(connection, &mut self.meter, context);
             if bytes.is_empty() {
+                self.has_response = false;
                 break;
             }
             let sent = match self.codec {
@@ -338,6 +371,26 @@ impl Codec {
             }
         }
         0
+    }
+
+    /// Whether a stream may get events.
+    pub fn may_watch(&self, stream: u64) -> bool {
+        match self {
+            Codec::Unknown(_) | Codec::Refused(_) => false,
+            Codec::Binary(binary) => binary.has_watch(stream),
+            Codec::Grpc(grpc) => grpc.may_watch(stream as u32),
+            Codec::Http(http) => http.may_watch(),
+        }
+    }
+
+    /// Whether some of the connection's streams may belong to the JSON gateway.
+    #[inline]
+    pub fn uses_json(&self) -> bool {
+        match self {
+            Codec::Unknown(_) | Codec::Refused(_) | Codec::Binary(_) => false,
+            Codec::Grpc(grpc) => grpc.has_plain_streams(),
+            Codec::Http(_) => true,
+        }
     }
 
     /// What the connection counts for on its core, or `None` if it cannot leave the core now.

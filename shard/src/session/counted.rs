@@ -34,10 +34,9 @@ impl Counted {
         }
     }
 
-    /// Finds the connections that have moved to another core, where they have new IDs.
+    /// Releases the connections that have moved to another core, where they have new IDs.
     pub fn review(&mut self, layer: &mut SessionLayer) {
-        let gone = self.0.iter().map(|it| it.0).filter(|it| !layer.sessions.contains_key(it));
-        for connection in gone.collect::<Vec<_>>() {
+        for connection in std::mem::take(&mut layer.departed) {
             self.on_closed(connection, layer);
         }
     }

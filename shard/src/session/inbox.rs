@@ -159,7 +159,7 @@ impl SessionLayer {
         }
         let keyspace = self.context.directory.turn_of(origin.group);
         let Some(call) = call else {
-            self.pacing.remote_output.on_use(keyspace, self.context.now_us);
+            self.senders.remote_output.on_use(keyspace, self.context.now_us);
             return false;
         };
         self.contention.on_use(keyspace, self.context.now_us);
@@ -212,7 +212,7 @@ impl SessionLayer {
             fx.step_again();
         } else if !self.inbox.is_empty() {
             // The sync brings a step sooner, unless the disk hangs.
-            fx.wake_at(self.next_tick_us);
+            fx.wake_at(self.visits.next_tick_us);
         }
         std::mem::take(&mut self.inbox.due)
     }

@@ -15,6 +15,7 @@ mod binary;
 mod by_connection;
 mod call_record;
 mod client_log;
+mod closed;
 mod concurrency;
 mod connection;
 mod context;
@@ -23,6 +24,7 @@ pub(crate) mod counted;
 mod deferred;
 mod directory;
 mod entry_arena;
+mod events;
 mod eviction;
 mod forwarding;
 mod grpc;
@@ -36,24 +38,27 @@ mod pacing;
 mod protocol;
 mod route;
 mod sampler;
+mod sending;
+mod visits;
 mod waiting;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use api::OverBudget;
-use by_connection::{ByConnection, connections_of};
+use by_connection::ByConnection;
+use closed::Closed;
 use connection::{Codec, Session, Touched};
 pub(crate) use context::Context;
 use deferred::Deferred;
-use grpc::shared_events::SharedEvents;
+use events::EventQueue;
+use eviction::Evictions;
 use inbox::Inbox;
 use pacing::Pacing;
+use sending::Senders;
+use visits::Visits;
 
-use crate::call::{
-    CallResponse, Claim, Message, Origin, Outcome, PutAck, Unavailable, Waits, WatchBatch,
-    WatchNotice, WatchNoticeKind,
-};
+use crate::call::{CallResponse, Claim, Message, Origin, Outcome, PutAck, Unavailable, Waits};
 use crate::catalog::Catalog;
 use crate::core_memory::CoreMemory;
 use crate::effect::{Effects, MovedSession};
@@ -63,13 +68,8 @@ use crate::limits::{MEMORY_POLL_US, SESSIONS_MAX};
 use crate::metrics::Scalar;
 use crate::turns::{Contention, KeyspaceId};
 
-/// A connection is closed if its protocol is still unknown after this long. The TLS handshake
-/// happens earlier and does not count.
-const SILENCE_US_MAX: u64 = 1_000 * net::http2::limits::PREFACE_MS_MAX;
 /// The maximum number of HTTP connections on the peer port.
 const PEER_PORT_SESSIONS_MAX: usize = 32;
-/// How often sessions check their timeouts.
-const SESSION_TICK_US: u64 = 250_000;
 
 /// All sessions of a core.
 pub(crate) struct SessionLayer {
@@ -79,6 +79,11 @@ pub(crate) struct SessionLayer {
     touched: Touched,
     deferred: Deferred,
     pacing: Pacing,
+    events: EventQueue,
+    senders: Senders,
+    visits: Visits,
+    evictions: Evictions,
+    closed: Closed,
     pub inbox: Inbox,
     /// Whether several keyspaces use this core, through their connections or their replicas.
     pub contention: Contention,
@@ -87,7 +92,8 @@ pub(crate) struct SessionLayer {
     /// The addresses of the latest connections on the peer port, which have no session yet and may
     /// never get one.
     peer_port_remotes: VecDeque<(ConnectionId, String)>,
-    next_tick_us: u64,
+    /// The connections that have moved to other cores since the last tick.
+    departed: Vec<ConnectionId>,
     /// The connections that wait for memory for their next request, oldest first.
     awaiting_memory: Vec<ConnectionId>,
 }
@@ -101,11 +107,16 @@ impl SessionLayer {
             touched: Touched::default(),
             deferred: Deferred::default(),
             pacing: Pacing::default(),
+            events: EventQueue::default(),
+            senders: Senders::default(),
+            visits: Visits::default(),
+            evictions: Evictions::default(),
+            closed: Closed::default(),
             inbox: Inbox::default(),
             contention: Contention::default(),
             peer_port_sessions: VecDeque::new(),
             peer_port_remotes: VecDeque::new(),
-            next_tick_us: 0,
+            departed: Vec::new(),
             awaiting_memory: Vec::new(),
         }
     }
@@ -123,6 +134,7 @@ impl SessionLayer {
             );
         }
         session.is_closing = is_full || self.context.is_stopping;
+        self.visits.wake(connection, &mut session.visited);
         let known = self.sessions.insert(connection, session);
         assert!(known.is_none(), "connection IDs are never reused");
         self.context.metrics.add(Scalar::Connections, 1);
@@ -187,15 +199,16 @@ impl SessionLayer {
     #[inline]
     pub fn move_connections(&mut self, fx: &mut Effects) {
         if !self.touched.unsettled.is_empty() || !self.context.moves.is_empty() {
-            let SessionLayer { context, sessions, touched, deferred, .. } = self;
-            moving::depart(sessions, &touched.unsettled, deferred, context, fx);
+            let SessionLayer { context, sessions, touched, deferred, departed, .. } = self;
+            moving::depart(sessions, &touched.unsettled, deferred, departed, context, fx);
         }
     }
 
     /// Continues a session that comes from another core, or that could not leave this one.
     pub fn on_moved(&mut self, connection: ConnectionId, moved: MovedSession, fx: &mut Effects) {
         let is_full = SESSIONS_MAX <= self.sessions.len();
-        let (session, unread) = moved.arrive(connection, is_full, &mut self.context);
+        let (mut session, unread) = moved.arrive(connection, is_full, &mut self.context);
+        self.visits.wake(connection, &mut session.visited);
         let known = self.sessions.insert(connection, session);
         assert!(known.is_none(), "connection IDs are never reused");
         self.touch(connection);
@@ -211,13 +224,7 @@ impl SessionLayer {
     fn on_catalog(&mut self, catalog: Arc<Catalog>) {
         self.context.memory.on_catalog(&catalog);
         self.context.directory.on_catalog(catalog);
-        for connection in connections_of(&self.sessions) {
-            let session = self.sessions.get_mut(&connection).expect("the key was listed above");
-            if !session.is_closing {
-                session.review_keyspaces(connection, &mut self.context);
-                session.touch(connection, &mut self.touched);
-            }
-        }
+        self.visit_all();
     }
 
     /// Returns the number of unprocessed bytes at the end.
@@ -272,28 +279,22 @@ impl SessionLayer {
         session.touch(connection, &mut self.touched);
     }
 
-    pub fn on_closed(&mut self, connection: ConnectionId) {
-        let Some(mut session) = self.sessions.remove(&connection) else { return };
-        self.context.metrics.subtract(Scalar::Connections, 1);
-        match &mut session.codec {
-            Codec::Unknown(_) | Codec::Refused(_) => {}
-            Codec::Grpc(grpc) => grpc.on_closed(connection, &mut session.meter, &mut self.context),
-            Codec::Http(http) => http.on_closed(&mut self.context),
-            Codec::Binary(binary) => binary.on_closed(connection, &mut self.context),
-        }
-        self.context.log.on_closed(connection);
-    }
-
     /// Handles a message from the replica. It is borrowed to avoid a move, and only a large
-    /// response is taken out of it.
+    /// response or what must wait is taken out of it.
     pub fn on_message(&mut self, message: &mut Message) {
+        if !self.events.is_empty()
+            && let Message::Response(CallResponse { origin, .. })
+            | Message::Put(PutAck { origin, .. }) = *message
+            && self.holds_back(origin, message)
+        {
+            return;
+        }
         match message {
             Message::Response(response) => self.on_response(response),
             Message::Put(response) => self.on_put(response),
             Message::Waits(origin, waits) => self.on_waits(*origin, waits),
             Message::Copy(_) => {}
-            Message::Events(batch) => self.on_events(batch),
-            Message::Watch(notice) => self.on_notice(notice),
+            Message::Events(_) | Message::Watch(_) => self.on_watch_message(message),
             Message::Leader(state) => self.context.observe_leader(*state),
             Message::Budget(shared) => {
                 self.context.memory = CoreMemory::new(self.context.memory.shared.adopt(shared));
@@ -343,7 +344,7 @@ impl SessionLayer {
             }
             Codec::Binary(binary) => binary.on_put(response, &mut self.context),
         }
-        session.touch(connection, &mut self.touched);
+        session.on_responded(connection, &mut self.touched);
     }
 
     /// Adds to the account that a request keeps for its log line.
@@ -388,62 +389,7 @@ impl SessionLayer {
             Codec::Binary(binary) => binary.on_response(response, &mut self.context),
         }
         session.charge_output();
-        session.touch(connection, &mut self.touched);
-    }
-
-    #[inline(never)]
-    fn on_events(&mut self, batch: &WatchBatch) {
-        self.context.raft_term = batch.raft_term;
-        let mut shared = SharedEvents::default();
-        for deliveries in
-            batch.deliveries.chunk_by(|a, b| a.origin.connection == b.origin.connection)
-        {
-            let connection = deliveries[0].origin.connection;
-            let Some(session) = self.sessions.get_mut(&connection) else { continue };
-            let events = deliveries.iter().map(|delivery| u64::from(delivery.slots_count));
-            self.context.metrics.add(Scalar::Events, events.sum());
-            match &mut session.codec {
-                Codec::Grpc(grpc) => {
-                    for of_stream in deliveries.chunk_by(|a, b| a.origin.stream == b.origin.stream)
-                    {
-                        grpc.on_events(batch, of_stream, &mut shared, &mut self.context);
-                    }
-                }
-                Codec::Binary(binary) => {
-                    binary.on_events(batch, deliveries, &mut shared, &mut self.context);
-                }
-                Codec::Http(http) => {
-                    for delivery in deliveries {
-                        http.on_events(batch, delivery, &mut self.context);
-                    }
-                }
-                Codec::Unknown(_) | Codec::Refused(_) => {
-                    unreachable!("a session without a protocol has no watches")
-                }
-            }
-            // Charge before the batch releases its own charge, because another core may take the
-            // freed budget at once.
-            session.charge_output();
-            session.touch(connection, &mut self.touched);
-        }
-    }
-
-    #[inline(never)]
-    fn on_notice(&mut self, notice: &WatchNotice) {
-        let connection = notice.origin.connection;
-        let Some(session) = self.sessions.get_mut(&connection) else { return };
-        if notice.kind == WatchNoticeKind::Created {
-            session.meter.on_proven(notice.origin.group, &self.context.memory);
-        }
-        match &mut session.codec {
-            Codec::Grpc(grpc) => grpc.on_notice(notice, &mut self.context),
-            Codec::Binary(binary) => binary.on_notice(notice, &mut self.context),
-            Codec::Http(http) => http.on_notice(notice, &mut self.context),
-            Codec::Unknown(_) | Codec::Refused(_) => {
-                unreachable!("a session without a protocol has no watches")
-            }
-        }
-        self.touch(connection);
+        session.on_responded(connection, &mut self.touched);
     }
 
     /// Delivers rendered metrics. The token is the ID of the connection that requested them.
@@ -457,92 +403,13 @@ impl SessionLayer {
                 unreachable!("only HTTP sessions request metrics")
             }
         }
-        self.touch(connection);
-    }
-
-    /// Runs the sessions' timeout checks if they are due, and returns whether they were.
-    pub fn tick(&mut self, fx: &mut Effects) -> bool {
-        let is_due = self.next_tick_us <= self.context.now_us;
-        if is_due {
-            self.tick_sessions();
-            self.close_stalled(fx);
-        }
-        if !self.sessions.is_empty() || !self.context.sampler.is_empty() {
-            fx.wake_at(self.next_tick_us);
-        }
-        is_due
-    }
-
-    #[inline(never)]
-    fn tick_sessions(&mut self) {
-        let now_us = self.context.now_us;
-        self.next_tick_us = now_us + SESSION_TICK_US;
-        for connection in connections_of(&self.sessions) {
-            let session = self.sessions.get_mut(&connection).expect("the key was listed above");
-            if !session.is_closing {
-                session.review_keyspaces(connection, &mut self.context);
-            }
-            match &mut session.codec {
-                Codec::Grpc(grpc) => grpc.tick(connection, &mut session.meter, &mut self.context),
-                Codec::Http(http) => http.tick(connection, &mut self.context),
-                Codec::Binary(binary) => binary.tick(),
-                Codec::Unknown(_) | Codec::Refused(_) => {}
-            }
-            let is_silent = match &session.codec {
-                Codec::Unknown(_) => true,
-                Codec::Binary(binary) => !binary.is_open(),
-                Codec::Grpc(_) | Codec::Http(_) | Codec::Refused(_) => false,
-            };
-            if is_silent && session.opened_us + SILENCE_US_MAX <= now_us {
-                if !std::mem::replace(&mut session.is_closing, true) {
-                    self.context.log.on_ended(
-                        connection,
-                        "it has begun no protocol in 20 s",
-                        now_us,
-                    );
-                }
-            } else if let Codec::Binary(_) | Codec::Unknown(_) = session.codec
-                && !session.is_closing
-                // A session that waited for its keyspace may have output now.
-                && !session.is_paused
-            {
-                session.charge_state(&mut self.context);
-                continue;
-            }
-            self.touch(connection);
-        }
-    }
-
-    /// Starts a graceful shutdown: requests in progress finish, and new ones are refused.
-    pub fn on_shutdown(&mut self) {
-        self.context.is_stopping = true;
-        for connection in connections_of(&self.sessions) {
-            let session = self.sessions.get_mut(&connection).expect("the key was listed above");
-            session.drain();
-            if let Codec::Grpc(grpc) = &session.codec {
-                grpc.request_positions(connection, &mut self.context);
-            }
-            self.touch(connection);
-        }
-    }
-
-    /// Ends every stream with etcd's error for a stopping member.
-    pub fn end_streams(&mut self) {
-        for connection in connections_of(&self.sessions) {
-            let session = self.sessions.get_mut(&connection).expect("the key was listed above");
-            match &mut session.codec {
-                Codec::Grpc(grpc) => grpc.end_streams(&mut self.context),
-                Codec::Http(http) => http.end_call(connection, &mut self.context),
-                Codec::Binary(_) | Codec::Unknown(_) | Codec::Refused(_) => {}
-            }
-            session.is_closing = true;
-            self.touch(connection);
-        }
+        session.on_responded(connection, &mut self.touched);
     }
 
     /// Whether this core has a connection, or one on another core still needs it.
     pub fn has_clients(&self) -> bool {
         !self.sessions.is_empty()
+            || !self.closed.is_empty()
             || !self.inbox.is_empty()
             || self.context.memory.shared.census.has_clients_of(self.context.core())
     }
@@ -555,23 +422,29 @@ impl SessionLayer {
             // Another core may free the memory without waking this one.
             fx.wake_at(self.context.now_us + MEMORY_POLL_US);
         }
-        let mut overdrawn = Vec::new();
-        for &connection in &self.touched.all {
-            let Some(session) = self.sessions.get_mut(&connection) else { continue };
-            let before_bytes = session.meter.state.size_bytes();
-            session.charge_state(&mut self.context);
-            if session.awaits_memory() && !std::mem::replace(&mut session.is_queued, true) {
-                self.awaiting_memory.push(connection);
-            }
-            let meter = &session.meter;
-            let may_have_grown =
-                before_bytes < meter.state.size_bytes() || 0 < meter.output.size_bytes();
-            if may_have_grown && meter.overdrawn().is_some() {
-                overdrawn.push(connection);
-            }
+        for index in 0..self.touched.all.len() {
+            self.charge(self.touched.all[index]);
         }
-        if !overdrawn.is_empty() {
-            self.evict_overdrawn(&overdrawn, fx);
+        if !self.evictions.is_empty() {
+            self.evict_overdrawn(fx);
+        }
+    }
+
+    /// Charges a session that has been active, and has it visited at the next tick.
+    #[inline]
+    fn charge(&mut self, connection: ConnectionId) {
+        let Some(session) = self.sessions.get_mut(&connection) else { return };
+        self.visits.wake(connection, &mut session.visited);
+        let before_bytes = session.meter.state.size_bytes();
+        session.charge_state(&mut self.context);
+        if session.awaits_memory() && !std::mem::replace(&mut session.is_queued, true) {
+            self.awaiting_memory.push(connection);
+        }
+        let meter = &session.meter;
+        let may_have_grown =
+            before_bytes < meter.state.size_bytes() || 0 < meter.output.size_bytes();
+        if may_have_grown && meter.overdrawn().is_some() {
+            self.evictions.suspect(connection);
         }
     }
 

@@ -39,12 +39,13 @@ struct InTransit {
 }
 
 /// Settles those of the `unsettled` sessions that have queued a call, and sends away the sessions that
-/// belong on another core.
+/// belong on another core. Adds those to `departed`.
 #[inline(never)]
 pub(super) fn depart(
     sessions: &mut ByConnection<Session>,
     unsettled: &[ConnectionId],
     deferred: &mut Deferred,
+    departed: &mut Vec<ConnectionId>,
     context: &mut Context,
     fx: &mut Effects,
 ) {
@@ -85,6 +86,7 @@ pub(super) fn depart(
         }
     }
     for (connection, (to, state)) in leaving {
+        departed.push(connection);
         let session = Box::new(MovedSession { from, state });
         fx.push(Effect::MoveSession { connection, to, session });
     }
@@ -121,6 +123,7 @@ impl MovedSession {
             context.log.on_described(connection, remote);
         }
         (session.is_touched, session.is_queued, session.pausing_cores) = (false, false, 0);
+        (session.has_events, session.visited) = Default::default();
         session.registration.iter_mut().for_each(|it| it.move_to(core));
         session.codec.on_moved(connection);
         session.meter.move_charges(&context.memory);

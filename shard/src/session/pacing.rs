@@ -1,8 +1,8 @@
-//! Decides in which step a connection's input is decoded and its output is sent. A connection counts
-//! for the keyspace of its latest call.
+//! Decides in which step a connection's input is decoded. A connection counts for the keyspace
+//! of its latest call.
 //!
 //! Invariants:
-//! - While several keyspaces are active, each gets one turn per step for input and one for output.
+//! - While several keyspaces are active, each gets one turn per step.
 //! - A keyspace's backlog then pauses only its own connections, until the core holds
 //!   [`DEFERRED_BYTES_MAX`].
 //!
@@ -11,9 +11,10 @@
 use std::collections::BTreeSet;
 
 use super::SessionLayer;
+use super::deferred::Deferred;
 use crate::effect::Effects;
 use crate::ids::ConnectionId;
-use crate::turns::{Contention, KeyspaceId, Shares, Turns};
+use crate::turns::{KeyspaceId, Shares};
 use crate::wal::ShardWal;
 
 /// With more input waiting, a keyspace's connections are not read until all of it is decoded.
@@ -26,31 +27,39 @@ const SLICE_BYTES: usize = 4 << 10;
 /// backlog stays in front of the log.
 const CALL_UNITS: usize = 4;
 const DECODED_PER_UNIT_BYTES: usize = 1 << 10;
-/// The costs of output, which include the driver's system call.
-const SEND_UNITS: usize = 16;
-const SENT_PER_UNIT_BYTES: usize = 2 << 10;
 
 /// The turns of a core's sessions.
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
     input: Shares,
-    output: Shares,
     /// The keyspaces whose input waits in this step, because they exceed their share of the WAL.
     awaiting_wal: Vec<KeyspaceId>,
     /// The keyspaces whose connections are not read.
     paused: BTreeSet<KeyspaceId>,
     /// The same, once for each other core on which too many of their calls wait.
     paused_remotely: Vec<KeyspaceId>,
-    /// The keyspaces whose output comes from other cores. They compete only for sending.
-    pub remote_output: Contention,
-    /// The connections that wait for a turn to send, as a queue and as a set.
-    senders: Turns<ConnectionId>,
-    queued_senders: BTreeSet<ConnectionId>,
 }
 
 impl Pacing {
     fn may_decode(&self, keyspace: KeyspaceId) -> bool {
         self.input.has_turn(keyspace) && !self.awaiting_wal.contains(&keyspace)
+    }
+
+    /// Whether input waits only for a step. What waits for the WAL gets one from the sync, or from the
+    /// sessions' next tick.
+    pub fn has_decodable(&self, deferred: &Deferred) -> bool {
+        deferred.has_any(|keyspace| !self.awaiting_wal.contains(&keyspace))
+    }
+
+    #[inline]
+    pub fn has_paused(&self) -> bool {
+        !self.paused.is_empty() || !self.paused_remotely.is_empty()
+    }
+
+    /// Whether the connections of a keyspace are not to be read.
+    #[inline]
+    pub fn is_paused(&self, keyspace: KeyspaceId) -> bool {
+        self.paused.contains(&keyspace) || self.paused_remotely.contains(&keyspace)
     }
 }
 
@@ -86,27 +95,6 @@ impl SessionLayer {
             self.defer(connection, &bytes[decoded..]);
         }
         fx.spent_inputs.push(bytes);
-    }
-
-    /// Hands the output of marked sessions to the driver, up to each connection's limit.
-    pub fn flush(&mut self, fx: &mut Effects) {
-        self.charge_touched(fx);
-        if self.is_output_contended()
-            || !self.pacing.paused_remotely.is_empty()
-            || !self.pacing.senders.is_empty()
-            || !self.pacing.paused.is_empty()
-        {
-            self.flush_in_turns(fx);
-        }
-        for connection in self.touched.all.drain(..) {
-            let Some(session) = self.sessions.get_mut(&connection) else { continue };
-            session.is_touched = false;
-            session.flush(connection, &mut self.context, fx);
-            session.update_pause(connection, false, fx);
-        }
-        // A flush can lift backpressure, which lets sessions parse more calls.
-        self.move_connections(fx);
-        self.touched.unsettled.clear();
     }
 
     #[inline(never)]
@@ -165,72 +153,24 @@ impl SessionLayer {
             && KEYSPACE_DEFERRED_BYTES_MAX < self.deferred.size_bytes_of(keyspace)
             && self.pacing.paused.insert(keyspace)
         {
-            self.touch_keyspace(keyspace);
+            self.visit_all();
         }
     }
 
-    /// Queues the marked sessions, flushes those that have a turn, and requests a step for the rest.
+    /// Lets the connections of the keyspaces whose input has been decoded be read again.
     #[inline(never)]
-    fn flush_in_turns(&mut self, fx: &mut Effects) {
-        while let Some(&keyspace) =
-            self.pacing.paused.iter().find(|it| self.deferred.size_bytes_of(**it) == 0)
-        {
-            self.pacing.paused.remove(&keyspace);
-            self.touch_keyspace(keyspace);
+    pub(super) fn resume_decoded_keyspaces(&mut self) {
+        let count = self.pacing.paused.len();
+        self.pacing.paused.retain(|keyspace| 0 < self.deferred.size_bytes_of(*keyspace));
+        if self.pacing.paused.len() < count {
+            self.visit_all();
         }
-        let is_contended = self.is_output_contended();
-        let SessionLayer { context, sessions, touched, pacing, deferred, .. } = self;
-        let Pacing {
-            output, paused, paused_remotely, senders, queued_senders, awaiting_wal, ..
-        } = pacing;
-        for &connection in &touched.all {
-            let Some(session) = sessions.get_mut(&connection) else { continue };
-            if !session.is_settled {
-                // A flush may produce its first call, which can move it only in this step.
-                session.flush(connection, context, fx);
-            } else if queued_senders.insert(connection) {
-                senders.push(session.turn(), connection);
-            }
-        }
-        output.begin_step();
-        while let Some(connection) = senders.pop_if(|it| !is_contended || output.has_turn(it)) {
-            queued_senders.remove(&connection);
-            let Some(session) = sessions.get_mut(&connection) else { continue };
-            let before_bytes = session.unsent_bytes;
-            session.flush(connection, context, fx);
-            session.touch(connection, touched);
-            if let sent_bytes @ 1.. = session.unsent_bytes - before_bytes {
-                let units = SEND_UNITS + sent_bytes / SENT_PER_UNIT_BYTES;
-                output.spend(session.turn(), units as u32);
-            }
-        }
-        for connection in touched.all.drain(..) {
-            let Some(session) = sessions.get_mut(&connection) else { continue };
-            session.is_touched = false;
-            // A probe may half-close after its request. Reading that end would lose what still waits.
-            let awaits_turn = match session.is_settled {
-                true => session.is_paused && queued_senders.contains(&connection),
-                false => deferred.has(connection),
-            };
-            let turn = session.turn();
-            let is_paused = paused.contains(&turn) || paused_remotely.contains(&turn);
-            session.update_pause(connection, awaits_turn || is_paused, fx);
-        }
-        // Input that waits for the WAL gets a step from the sync, or from the sessions' next tick.
-        if !senders.is_empty() || deferred.has_any(|it| !awaiting_wal.contains(&it)) {
-            fx.step_again();
-        }
-    }
-
-    #[inline]
-    fn is_output_contended(&self) -> bool {
-        self.contention.is_contended_with(&self.pacing.remote_output, self.context.now_us)
     }
 
     #[cold]
     pub(super) fn pause_keyspace(&mut self, keyspace: KeyspaceId) {
         self.pacing.paused_remotely.push(keyspace);
-        self.touch_keyspace(keyspace);
+        self.visit_all();
     }
 
     #[cold]
@@ -238,17 +178,11 @@ impl SessionLayer {
         let paused = &mut self.pacing.paused_remotely;
         let index = paused.iter().position(|it| *it == keyspace);
         paused.swap_remove(index.expect("a core resumes only what it has paused"));
-        self.touch_keyspace(keyspace);
+        self.visit_all();
     }
 
     fn keyspace_of(&self, connection: ConnectionId) -> KeyspaceId {
         self.sessions.get(&connection).map_or(KeyspaceId::UNKNOWN, |session| session.turn())
-    }
-
-    fn touch_keyspace(&mut self, keyspace: KeyspaceId) {
-        let of_keyspace = self.sessions.iter().filter(|(_, session)| session.turn() == keyspace);
-        let in_order: BTreeSet<_> = of_keyspace.map(|(connection, _)| *connection).collect();
-        in_order.into_iter().for_each(|connection| self.touch(connection));
     }
 }
 

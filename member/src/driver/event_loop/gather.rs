@@ -139,7 +139,9 @@ impl<P: Program> Core<P> {
                     };
                     let inputs = &mut self.inputs;
                     let size = self.connections.on_ready(&self.epoll, id, flags, inputs);
-                    budget = budget.saturating_sub(size);
+                    let has_closed = matches!(inputs.last(), Some(Input::Closed { connection }) if *connection == id);
+                    budget =
+                        budget.saturating_sub(size + usize::from(has_closed) * CLOSE_COST_BYTES);
                 }
             }
         }
@@ -208,3 +210,5 @@ impl<P: Program> Core<P> {
 
 /// The most that is read from all connections before one step.
 const RECEIVE_PER_STEP_BYTES_MAX: usize = 4 << 20;
+/// Closing a socket takes long, so a turn closes at most 128.
+const CLOSE_COST_BYTES: usize = RECEIVE_PER_STEP_BYTES_MAX / 128;

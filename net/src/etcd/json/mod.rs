@@ -16,12 +16,14 @@ mod response;
 mod route;
 #[rustfmt::skip]
 mod schema;
+mod watch_line;
 
 pub use command::write_command;
 pub use pieces::JsonPieces;
 pub use request::next_request;
 pub use response::{write_error, write_response, write_stream_error, write_stream_response};
 pub use route::method_of_path;
+pub use watch_line::WatchLine;
 
 use crate::base64;
 use crate::etcd::method::Method;

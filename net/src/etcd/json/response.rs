@@ -164,7 +164,7 @@ fn write_enum(out: &mut Vec<u8>, names: &Enum, number: i32) {
     }
 }
 
-fn write_number(out: &mut Vec<u8>, number: impl std::fmt::Display) {
+pub(super) fn write_number(out: &mut Vec<u8>, number: impl std::fmt::Display) {
     use std::io::Write;
     write!(out, "{number}").expect("writing to a Vec cannot fail");
 }

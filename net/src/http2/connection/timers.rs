@@ -44,6 +44,8 @@ pub(super) struct Clock {
     client_ping_strikes: u32,
     /// When the client last sent a ping while it was receiving responses.
     responding_ms: Option<u64>,
+    /// Ticks may have been left out since the last one.
+    is_resting: bool,
 }
 
 impl Clock {
@@ -91,7 +93,7 @@ impl Clock {
 
 impl Connection {
     /// Advances the time, which is monotonic with any origin, and runs the timers that are due.
-    /// Call this at least once per second, ideally before each `feed`.
+    /// Call this at least once per second, except after [`Connection::try_rest`].
     pub fn tick(&mut self, now_ms: u64, app: &mut impl Application) {
         if self.is_closed() {
             return;
@@ -110,6 +112,11 @@ impl Connection {
             };
         }
         self.clock.now_ms = now_ms;
+        if std::mem::take(&mut self.clock.is_resting) {
+            // The rest does not count as a stall, and earns no budget beyond the full one.
+            (self.clock.output_ms, self.clock.progress_ms) = (now_ms, now_ms);
+            self.clock.refilled_ms = self.clock.refilled_ms.max(self.clock.input_ms);
+        }
         self.refill_budget();
         self.narrow_window(app);
         if let Err(error) = self.check_deadlines() {
@@ -121,6 +128,23 @@ impl Connection {
             self.keep_alive();
             self.finish_input(app);
         }
+    }
+
+    /// Returns whether the ticks before `until_ms` may be left out, for as long as the connection has
+    /// neither input nor output. Call this right after a tick.
+    pub fn try_rest(&mut self, until_ms: u64) -> bool {
+        let interval_ms = self.transmit.limits.keep_alive_interval_ms;
+        self.clock.is_resting = self.stage == Stage::Running
+            && self.drain == Drain::NotStarted
+            && self.block.is_none()
+            && self.unsent_bytes() + self.held_bytes() + self.window_reserved_bytes == 0
+            && self.credited_bytes == 0
+            && self.transmit.awaiting_grant.is_empty()
+            && !self.transmit.is_full()
+            && self.transmit.budget.is_full()
+            && self.clock.ping_sent_ms.is_none()
+            && (interval_ms == 0 || until_ms <= self.clock.input_ms.saturating_add(interval_ms));
+        self.clock.is_resting
     }
 
     /// Sets the time for the next input without running any timers.

@@ -255,6 +255,15 @@ impl BinarySession {
         }
     }
 
+    /// Whether ticks would change nothing.
+    pub fn may_rest(&self, meter: &Meter) -> bool {
+        self.is_open() && !self.calls.selection.is_waiting() && meter.input.size_bytes() == 0
+    }
+
+    pub fn has_watch(&self, id: u64) -> bool {
+        self.calls.watches.contains_key(&id)
+    }
+
     /// Ends what a dropped keyspace leaves behind, and resumes input that waited for a keyspace.
     pub fn review_keyspace(&mut self, connection: ConnectionId, context: &mut Context) {
         let was_waiting = self.calls.selection.is_waiting();
@@ -275,12 +284,24 @@ impl BinarySession {
         self.calls.in_flight.on_moved(connection);
     }
 
-    pub fn on_closed(&mut self, connection: ConnectionId, context: &mut Context) {
-        let Calls { selection, in_flight, watches, .. } = &mut self.calls;
-        for (id, watch) in std::mem::take(watches) {
+    /// Ends up to `count_max` watches of a connection that has closed, and returns their number.
+    pub fn close_watches(
+        &mut self,
+        count_max: usize,
+        connection: ConnectionId,
+        context: &mut Context,
+    ) -> usize {
+        let count = count_max.min(self.calls.watches.len());
+        for (id, watch) in std::iter::from_fn(|| self.calls.watches.pop_first()).take(count) {
             context.metrics.subtract(Scalar::WatchStreams, 1);
             context.send(watch.route, (connection, id), Call::WatchStreamClosed);
         }
+        count
+    }
+
+    pub fn on_closed(&mut self, connection: ConnectionId, context: &mut Context) {
+        self.close_watches(usize::MAX, connection, context);
+        let Calls { selection, in_flight, .. } = &mut self.calls;
         let mut busy_shards = BTreeSet::new();
         for (_, pending) in in_flight.take_all() {
             let target = selection.in_use(pending.shard);

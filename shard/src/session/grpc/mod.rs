@@ -20,6 +20,7 @@ pub(crate) mod response;
 pub(crate) mod shared_events;
 mod stream;
 
+use api::keyspace::GroupKey;
 use api::status;
 use api::status::Status;
 use handler::Handler;
@@ -131,6 +132,32 @@ impl GrpcSession {
                 None => {}
             }
         }
+    }
+
+    /// Returns whether the ticks before `until_us` may be left out. The group of each stream that
+    /// requires a leader must allow that too.
+    pub fn try_rest(&mut self, until_us: u64, mut allows: impl FnMut(GroupKey) -> bool) -> bool {
+        self.streams.iter().all(|(_, stream)| stream.may_rest(until_us, &mut allows))
+            && self.plain.may_rest(until_us)
+            && self.connection.try_rest(until_us / 1_000)
+    }
+
+    pub fn stream_count(&self) -> usize {
+        self.streams.count() + self.plain.count()
+    }
+
+    /// Whether the connection has requests that are not gRPC.
+    #[inline]
+    pub fn has_plain_streams(&self) -> bool {
+        0 < self.plain.count()
+    }
+
+    /// Whether a stream may get events.
+    pub fn may_watch(&self, id: u32) -> bool {
+        self.streams.get(id).map_or_else(
+            || self.plain.may_watch(id),
+            |stream| stream.method == Method::Watch || stream.recipe.is_some(),
+        )
     }
 
     /// Ends the requests whose keyspace is gone or has not appeared in time, and continues those
@@ -324,7 +351,7 @@ impl GrpcSession {
         match self.streams.get(id).map(|stream| stream.recipe.is_some()) {
             None => {
                 for delivery in deliveries {
-                    self.plain.on_events(transmit, id, (batch, delivery), context);
+                    self.plain.on_events(transmit, id, (batch, delivery), shared, context);
                 }
             }
             Some(false) => {

@@ -4,7 +4,7 @@
 //! Invariants:
 //! - A protobuf encoding that several connections share counts only once against the memory limit
 //!   for responses. It counts until all of those connections have sent it.
-//! - Only small events get a template, which lives no longer than the handling of its batch.
+//! - Only small events get a template or a line of JSON, which lives no longer than their batch.
 
 use std::sync::Arc;
 
@@ -12,9 +12,13 @@ use api::wire::{EventsMessage, WireResponseHeader};
 use api::{Charge, Event, MemoryBudget};
 use bytes::Bytes;
 use net::etcd::encode::{Header, WatchTemplate, encode_events};
+use net::etcd::json::WatchLine;
 
+use super::large_response::LARGE_RESPONSE_BYTES_MIN;
+use super::response;
 use crate::call::{WatchBatch, WatchDelivery};
 use crate::limits::SHARED_EVENTS_BYTES_MIN;
+use crate::session::Context;
 
 /// Encoded events, which are charged to the budget until they are dropped.
 struct Encoded {
@@ -37,6 +41,11 @@ pub(crate) struct SharedEvents {
     template: [Option<WatchTemplate>; 2],
     protobuf: [Option<Bytes>; 2],
     binary: [Option<Arc<EventsMessage>>; 2],
+    json: [Option<WatchLine>; 2],
+    /// Holds a line with its watch ID.
+    line: Vec<u8>,
+    /// The number and the size of the events that were converted to JSON and not reported yet.
+    converted: (usize, usize),
 }
 
 impl SharedEvents {
@@ -84,9 +93,41 @@ impl SharedEvents {
         })
     }
 
+    /// The gateway's line for a delivery, unless that is too large to be converted at once.
+    pub fn json(
+        &mut self,
+        batch: &WatchBatch,
+        delivery: &WatchDelivery,
+        context: &Context,
+    ) -> Option<&[u8]> {
+        self.select(delivery);
+        let line = &mut self.json[usize::from(delivery.prev_kv)];
+        if line.is_none() {
+            self.converted.0 += delivery.slots_count as usize;
+            self.converted.1 += delivery.size_bytes;
+        }
+        if LARGE_RESPONSE_BYTES_MIN <= delivery.size_bytes {
+            return None;
+        }
+        let line = line.get_or_insert_with(|| {
+            let mut message = Vec::with_capacity(delivery.size_bytes);
+            let anonymous = WatchDelivery { watch_id: 0, ..*delivery };
+            response::encode_events(&mut message, batch, &anonymous, context);
+            WatchLine::new(&message).expect("this server encoded the message")
+        });
+        Some(line.for_watch(delivery.watch_id, &mut self.line))
+    }
+
+    /// The number and the size of the events that were converted to JSON since the last call.
+    #[inline]
+    pub fn take_converted(&mut self) -> (usize, usize) {
+        std::mem::take(&mut self.converted)
+    }
+
     fn select(&mut self, delivery: &WatchDelivery) {
         if self.slots_start != delivery.slots_start {
-            *self = SharedEvents { slots_start: delivery.slots_start, ..SharedEvents::default() };
+            self.slots_start = delivery.slots_start;
+            (self.template, self.protobuf, self.binary, self.json) = Default::default();
         }
     }
 }

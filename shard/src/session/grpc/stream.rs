@@ -7,6 +7,7 @@
 //! Invariants:
 //! - Every gRPC status that is sent is also counted in the metrics of the stream's method.
 
+use api::keyspace::GroupKey;
 use api::status;
 use api::status::Status;
 use net::etcd::method::{Kind, Method};
@@ -109,6 +110,14 @@ impl Stream {
     /// Whether the caller's deadline has passed.
     pub fn is_late(&self, now_us: u64) -> bool {
         self.large_response.is_none() && self.deadline_us.is_some_and(|at_us| at_us <= now_us)
+    }
+
+    /// Whether no tick before `until_us` can end the stream, if its group `allows` it to stay.
+    pub fn may_rest(&self, until_us: u64, allows: impl FnOnce(GroupKey) -> bool) -> bool {
+        let Some(route) = self.destination.route() else { return false };
+        !self.is_late(until_us)
+            && !self.is_dismissed
+            && (!self.requires_leader || allows(route.group()))
     }
 
     /// The status that ends a stream which requires a leader, if the member no longer follows one. A unary

@@ -29,6 +29,7 @@ use crate::session::call_record::{Api, CallRecord};
 use crate::session::concurrency::{Recipe, RecipeOutput};
 use crate::session::grpc::large_response::{LARGE_RESPONSE_BYTES_MIN, LargeResponse};
 use crate::session::grpc::request::Action;
+use crate::session::grpc::shared_events::SharedEvents;
 use crate::session::grpc::{backup, request, response};
 use crate::session::route::Route;
 use crate::session::waiting::Destination;
@@ -271,6 +272,16 @@ impl GatewayCall {
         self.deadline_us.is_some_and(|at_us| at_us <= now_us)
     }
 
+    /// Whether no tick before `until_us` can end the RPC.
+    pub fn may_rest(&self, until_us: u64) -> bool {
+        !self.is_late(until_us) && self.destination.route().is_some()
+    }
+
+    /// Whether the RPC may get events.
+    pub fn may_watch(&self) -> bool {
+        self.method == Method::Watch || self.recipe.is_some()
+    }
+
     /// Whether this RPC is request `number` of its connection.
     pub fn is_for(&self, number: u64) -> bool {
         self.number == number
@@ -344,6 +355,7 @@ impl GatewayCall {
         &mut self,
         batch: &WatchBatch,
         delivery: &WatchDelivery,
+        shared: &mut SharedEvents,
         http: &mut dyn ResponseWriter,
         context: &mut Context,
     ) {
@@ -352,6 +364,14 @@ impl GatewayCall {
         }
         self.uncredited_bytes += delivery.size_bytes;
         if self.recipe.is_none() {
+            if self.backlog.is_empty()
+                && let Some(line) = shared.json(batch, delivery, context)
+            {
+                self.record.response_bytes = delivery.size_bytes;
+                context.metrics.grpc_sent(self.method.id() as usize - 1);
+                self.begin_stream(http);
+                return http.send_chunk(line);
+            }
             let mut message = Vec::new();
             response::encode_events(&mut message, batch, delivery, context);
             return self.send_message(message, http, context);

@@ -22,6 +22,7 @@ use crate::call::{CallResponse, Unavailable, WatchBatch, WatchDelivery, WatchNot
 use crate::ids::ConnectionId;
 use crate::session::Context;
 use crate::session::connection::Client;
+use crate::session::grpc::shared_events::SharedEvents;
 use crate::session::meter::Meter;
 use crate::session::route::Route;
 use crate::session::waiting::Destination;
@@ -163,10 +164,11 @@ impl PlainStreams {
         transmit: &mut Transmit,
         id: u32,
         (batch, delivery): (&WatchBatch, &WatchDelivery),
+        shared: &mut SharedEvents,
         context: &mut Context,
     ) {
         self.with_call(transmit, id, context, |call, writer, context| {
-            call.on_events(batch, delivery, writer, context);
+            call.on_events(batch, delivery, shared, writer, context);
         });
     }
 
@@ -239,6 +241,25 @@ impl PlainStreams {
                 Pending::Body(_) | Pending::Probe(..) => true,
             }
         });
+    }
+
+    #[inline]
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether the ticks before `until_us` would change nothing.
+    pub fn may_rest(&self, until_us: u64) -> bool {
+        self.0.values().all(|(pending, _)| match pending {
+            Pending::Probe(..) => true,
+            Pending::Body(_) => false,
+            Pending::Call(call) => call.may_rest(until_us),
+        })
+    }
+
+    /// Whether a request may get events.
+    pub fn may_watch(&self, id: u32) -> bool {
+        matches!(self.0.get(&id), Some((Pending::Call(call), _)) if call.may_watch())
     }
 
     /// Whether no request awaits this core's rendering of the metrics.

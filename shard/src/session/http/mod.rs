@@ -22,6 +22,7 @@ use response_writer::ResponseWriter;
 
 use super::Context;
 use super::connection::Client;
+use super::grpc::shared_events::SharedEvents;
 use super::meter::Meter;
 use super::moving::Footprint;
 use super::route::Route;
@@ -235,11 +236,12 @@ impl HttpSession {
         &mut self,
         batch: &WatchBatch,
         delivery: &WatchDelivery,
+        shared: &mut SharedEvents,
         context: &mut Context,
     ) {
         let request_id = (delivery.origin.connection, delivery.origin.stream);
         self.with_call(request_id, context, |call, http, context| {
-            call.on_events(batch, delivery, http, context);
+            call.on_events(batch, delivery, shared, http, context);
         });
         if let Some(Pending::Gateway(call)) = &mut self.pending
             && self.http.output().is_empty()
@@ -342,6 +344,17 @@ impl HttpSession {
             // here.
             self.take_messages(connection, context);
         }
+    }
+
+    /// Whether the ticks before `until_us` would change nothing.
+    pub fn may_rest(&self, until_us: u64) -> bool {
+        !self.http.has_timer()
+            && !matches!(&self.pending, Some(Pending::Gateway(call)) if !call.may_rest(until_us))
+    }
+
+    /// Whether the request in progress may get events.
+    pub fn may_watch(&self) -> bool {
+        matches!(&self.pending, Some(Pending::Gateway(call)) if call.may_watch())
     }
 
     /// Ends the request if its keyspace is gone or has not appeared in time, and continues it if the

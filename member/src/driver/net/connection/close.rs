@@ -74,13 +74,17 @@ impl Connections {
     /// its socket would make the kernel discard the data in flight and send a reset.
     pub fn on_deadline(&mut self, epoll: &OwnedFd, now_us: u64, inputs: &mut Vec<Input>) {
         self.now_us = now_us;
-        while self.measurement_us().is_some_and(|at_us| at_us <= now_us) {
-            self.measure_next(epoll, inputs);
-        }
-        while let Some((at_us, id)) = self.deadlines.front().copied() {
-            if now_us < at_us {
+        for _ in 0..DEADLINES_PER_TURN_MAX {
+            if self.measurement_us().is_none_or(|at_us| now_us < at_us) {
                 break;
             }
+            self.measure_next(epoll, inputs);
+        }
+        for _ in 0..DEADLINES_PER_TURN_MAX {
+            let Some(&(_, id)) = self.deadlines.front().filter(|(at_us, _)| *at_us <= now_us)
+            else {
+                break;
+            };
             self.deadlines.pop_front();
             if self.find(id).is_some_and(Connection::extend_linger) {
                 self.deadlines.push_back((now_us + CLOSE_WAIT_US_MAX, id));
@@ -158,6 +162,8 @@ impl Connection {
 pub(super) const CLOSE_WAIT_US_MAX: u64 = 1_000_000;
 /// The time for a client to read what the kernel holds of an ended connection.
 pub(super) const DRAIN_US_MAX: u64 = 20_000_000;
+/// The most measurements, and the most deadlines of closing connections, in one turn. Each takes a system call.
+pub(super) const DEADLINES_PER_TURN_MAX: usize = 128;
 /// The most connections of the peer listener that may be closing at once.
 const CLOSING_PEERS_MAX: usize = 32;
 /// The most deadlines that a closing connection can reach before it is dropped.

@@ -19,7 +19,7 @@ use rustls::{
 use shard::input::ListenerKind;
 use socket2::{Domain, Type};
 
-use super::close::CLOSE_WAIT_US_MAX;
+use super::close::{CLOSE_WAIT_US_MAX, DEADLINES_PER_TURN_MAX};
 use super::send::{SENT_BUFFER_BYTES_MAX, SENT_BUFFERS_MAX};
 use super::*;
 
@@ -183,4 +183,37 @@ fn a_closing_connection_lingers_while_the_remote_end_keeps_sending() {
     assert!(inputs.is_empty(), "closed while the client was still active: {inputs:?}");
     connections.on_deadline(&epoll, 2 * CLOSE_WAIT_US_MAX, &mut inputs);
     assert!(matches!(inputs[..], [Input::Closed { .. }]), "{inputs:?}");
+}
+
+#[test]
+fn peers_are_sent_to_before_clients() {
+    let (epoll, mut connections, client, _client_end) = accepted();
+    let (socket, _peer_end) = Socket::pair(Domain::UNIX, Type::STREAM, None).unwrap();
+    let peer = connections.add(&epoll, socket, None, false, None, None).unwrap();
+    connections.transmit(&epoll, client, b"event".to_vec(), 0);
+    connections.transmit(&epoll, peer, b"heartbeat".to_vec(), 0);
+    connections.flush(&epoll);
+    let mut inputs = Vec::new();
+    connections.take_inputs(&mut inputs);
+    let [Input::Transmitted { connection: first, .. }, Input::Transmitted { .. }] = inputs[..]
+    else {
+        panic!("{inputs:?}")
+    };
+    assert_eq!(first, peer);
+}
+
+#[test]
+fn a_turn_ends_a_bounded_number_of_closing_connections() {
+    let (epoll, mut connections, ..) = accepted();
+    for _ in 0..=DEADLINES_PER_TURN_MAX {
+        let socket = Socket::new(Domain::UNIX, Type::STREAM, None).unwrap();
+        let id = connections.add(&epoll, socket, None, false, None, None).unwrap();
+        connections.close(&epoll, id, 0);
+    }
+    for count in [DEADLINES_PER_TURN_MAX, 1] {
+        assert_eq!(connections.deadline_us(), Some(CLOSE_WAIT_US_MAX));
+        let mut inputs = Vec::new();
+        connections.on_deadline(&epoll, CLOSE_WAIT_US_MAX, &mut inputs);
+        assert_eq!(inputs.len(), count);
+    }
 }

@@ -57,8 +57,8 @@ pub struct Connections {
     unneeded_buffers: (usize, u64),
     /// Buffers that have been sent and cleared, for the shard to reuse.
     sent_buffers: Vec<Vec<u8>>,
-    /// The slots that the next `flush` must visit, to send or to shut down.
-    dirty: Vec<u32>,
+    /// The slots that the next `flush` must visit, to send or to shut down: the peers', then the clients'.
+    dirty: [Vec<u32>; 2],
     /// The slots with sent bytes that have not been reported to the shard yet.
     unreported: Vec<u32>,
     /// Closing connections, ordered by deadline.
@@ -336,7 +336,8 @@ impl Connections {
         let Some(connection) = self.find(id) else { return };
         if !connection.is_dirty {
             connection.is_dirty = true;
-            self.dirty.push(slot_of(id));
+            let is_client = connection.is_client();
+            self.dirty[usize::from(is_client)].push(slot_of(id));
         }
     }
 }

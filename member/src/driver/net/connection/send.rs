@@ -39,13 +39,15 @@ impl Connections {
 
     /// The number of connections that may have something to send.
     pub fn dirty_count(&self) -> usize {
-        self.dirty.len()
+        self.dirty.iter().map(Vec::len).sum()
     }
 
-    /// Sends what the step queued, normally with one system call per connection.
+    /// Sends what the step queued, normally with one system call per connection. Peers come first, so
+    /// that Raft waits for no client, and clients follow in the order of the step's effects.
     pub fn flush(&mut self, epoll: &OwnedFd) {
         let mut dirty = std::mem::take(&mut self.dirty);
-        for slot in dirty.drain(..) {
+        let [peers, clients] = &mut dirty;
+        for slot in peers.drain(..).chain(clients.drain(..)) {
             let id = id_of(slot, self.slots[slot as usize].generation);
             if self.flush_one(epoll, slot, id).is_err() {
                 let mut pending = std::mem::take(&mut self.pending);
