@@ -6,7 +6,9 @@ use std::sync::Arc;
 use api::wire::{Request, WatchCreateRequest};
 use api::{Event, EventList, EventType, KeyValue, PutRequest};
 use net::etcd::method::Method;
+use net::grpc::framing::message_prefix;
 use net::http1::REQUEST_MS_MAX;
+use prost::Message as _;
 use shard::call::{Message, Origin, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind};
 use shard::input::{ConnectionId, CoreId, ListenerKind};
 use shard::metrics::Scalar;
@@ -24,6 +26,16 @@ const GET: (&str, &str) = ("kv/range", r#"{"key":"aw==","serializable":true}"#);
 
 fn start() -> SimMember {
     SimMember::start(config(), Storage::default(), 1_000_000).expect("the member starts")
+}
+
+fn http2() -> Http2 {
+    Http2::new(Http2Options {
+        uses_table: true,
+        allows_table: true,
+        window_bytes: 1 << 20,
+        connection_window_bytes: 1 << 30,
+        is_slow: false,
+    })
 }
 
 /// Queues a request to the gateway on a new connection.
@@ -155,6 +167,42 @@ fn the_watches_of_one_binary_connection_are_released_over_several_steps() {
 }
 
 #[test]
+fn the_streams_of_one_grpc_connection_begin_and_end_over_several_steps() {
+    let (mut member, mut http2) = (start(), http2());
+    let connection = member.connect(ListenerKind::Client);
+    let body = super::routing::watch("k").encode_to_vec();
+    let mut open = |member: &mut SimMember, fields: &[(&'static str, String)]| {
+        for _ in 0..CROWD {
+            let stream = http2.open(Method::Watch.path(), fields);
+            http2.send(stream, &[&message_prefix(body.len())[..], &body].concat(), false);
+        }
+        member.receive(connection, http2.take_output());
+        member.step();
+        assert!((1..CROWD as u64 / 2).contains(&member.metric(Scalar::WatchStreams)));
+        member.settle();
+        assert_eq!(member.metric(Scalar::WatchStreams), CROWD as u64);
+        http2.feed(&member.take_sent(connection), &mut |_| {});
+    };
+    let end = |member: &mut SimMember| {
+        for _ in 0..100_000 {
+            let before = member.metric(Scalar::WatchStreams);
+            member.step();
+            match member.metric(Scalar::WatchStreams) {
+                0 => return assert!(before <= 256),
+                after => assert!(before - after <= 256),
+            }
+        }
+        panic!("the streams do not end");
+    };
+    open(&mut member, &[("grpc-timeout", "100m".to_owned())]);
+    end(&mut member);
+    member.settle();
+    open(&mut member, &[]);
+    member.disconnect(connection);
+    end(&mut member);
+}
+
+#[test]
 fn a_shutdown_ends_the_streams_of_a_crowd_over_several_steps() {
     let mut member = start();
     let crowd = watchers(&mut member, CROWD);
@@ -194,13 +242,7 @@ fn the_timeouts_of_idle_connections_fire_within_a_tick() {
 fn idle_streams_that_require_a_leader_end_soon_after_its_loss() {
     let mut group = Group::serving(3);
     let slot = group.follower();
-    let mut http2 = Http2::new(Http2Options {
-        uses_table: true,
-        allows_table: true,
-        window_bytes: 1 << 20,
-        connection_window_bytes: 1 << 30,
-        is_slow: false,
-    });
+    let mut http2 = http2();
     let connection = group.member(slot).connect(ListenerKind::Client);
     http2.open(Method::Watch.path(), &[("hasleader", "true".to_owned())]);
     let mut has_ended = |group: &mut Group| {

@@ -10,8 +10,8 @@ use crate::effect::Effects;
 use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
 
-/// A step releases this many connections and streams, and the rest of its last gRPC connection's.
-const STEP_RELEASES_MAX: usize = 512;
+/// A step releases this many connections and streams.
+const STEP_RELEASES_MAX: usize = 256;
 
 /// The sessions whose connections have closed, oldest first.
 #[derive(Default)]
@@ -53,9 +53,13 @@ impl SessionLayer {
         while let left @ 1.. = STEP_RELEASES_MAX.saturating_sub(self.closed.releases)
             && let Some((connection, mut session)) = self.closed.sessions.pop_front()
         {
-            if let Codec::Binary(binary) = &mut session.codec
-                && let count @ 1.. = binary.close_watches(left, connection, &mut self.context)
-            {
+            let (Session { codec, meter, .. }, context) = (&mut *session, &mut self.context);
+            let count = match codec {
+                Codec::Binary(binary) => binary.close_watches(left, connection, context),
+                Codec::Grpc(grpc) => grpc.close_streams(left, connection, meter, context),
+                Codec::Http(_) | Codec::Unknown(_) | Codec::Refused(_) => 0,
+            };
+            if 0 < count {
                 self.closed.releases += count;
                 self.closed.sessions.push_front((connection, session));
             } else {

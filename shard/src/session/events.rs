@@ -15,9 +15,9 @@ use crate::turns::Turns;
 
 /// The most that a step encodes, in the cost of one small delivery over gRPC. That is more than a
 /// replica delivers in a step, so events wait only if they need JSON or come from several steps.
-const STEP_COST_MAX: usize = 16 << 10;
+const STEP_COST_MAX: usize = 8 << 10;
 const CONNECTION_COST: usize = 3;
-const NOTICE_COST: usize = 4;
+const NOTICE_COST: usize = 3;
 const COPIED_PER_COST_BYTES: usize = 512;
 /// Converting an event or a notice to JSON.
 const JSON_COST: usize = 24;

@@ -242,6 +242,7 @@ impl SessionLayer {
                 session.keyspace = named;
             }
             self.contention.on_use(named, self.context.now_us);
+            self.pacing.on_decoded(self.context.calls.len() - calls, session.codec.uses_json());
         }
         let received = match (&session.codec, session.client.port) {
             (Codec::Binary(_), _) | (Codec::Unknown(_), ListenerKind::Binary) => {

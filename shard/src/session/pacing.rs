@@ -21,7 +21,12 @@ use crate::wal::ShardWal;
 pub(super) const KEYSPACE_DEFERRED_BYTES_MAX: usize = 512 << 10;
 /// With more input waiting on a core, no client is read.
 const DEFERRED_BYTES_MAX: usize = 8 << 20;
-/// A turn decodes this much at a time.
+/// A step decodes this many calls, and the rest of its last slice. Further input is deferred.
+const STEP_DECODED_CALLS_MAX: usize = 512;
+/// A call of the JSON gateway counts as this many.
+const JSON_CALLS: usize = 4;
+/// A step decodes this much at a time, and a turn this much.
+const STEP_SLICE_BYTES: usize = 8 << 10;
 const SLICE_BYTES: usize = 4 << 10;
 /// The costs of input, in work units. A call costs as much as applying a put, so that a keyspace's
 /// backlog stays in front of the log.
@@ -32,6 +37,8 @@ const DECODED_PER_UNIT_BYTES: usize = 1 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Pacing {
     input: Shares,
+    /// The calls that this step has decoded.
+    calls: usize,
     /// The keyspaces whose input waits in this step, because they exceed their share of the WAL.
     awaiting_wal: Vec<KeyspaceId>,
     /// The keyspaces whose connections are not read.
@@ -41,6 +48,11 @@ pub(super) struct Pacing {
 }
 
 impl Pacing {
+    #[inline]
+    pub fn on_decoded(&mut self, calls: usize, uses_json: bool) {
+        self.calls += calls * if uses_json { JSON_CALLS } else { 1 };
+    }
+
     fn may_decode(&self, keyspace: KeyspaceId) -> bool {
         self.input.has_turn(keyspace) && !self.awaiting_wal.contains(&keyspace)
     }
@@ -80,7 +92,7 @@ impl SessionLayer {
     /// Begins a step, and decodes input that earlier steps deferred.
     #[inline]
     pub fn begin_step(&mut self, wal: &ShardWal) {
-        self.context.inflated_bytes = 0;
+        (self.context.inflated_bytes, self.pacing.calls) = (0, 0);
         self.pacing.awaiting_wal.clear();
         if self.is_contended() || !self.deferred.is_empty() {
             self.decode_deferred(wal);
@@ -103,7 +115,7 @@ impl SessionLayer {
         if !self.needs_backpressure() {
             self.pacing.awaiting_wal.extend(wal.keyspaces_to_delay(self.context.now_us));
         }
-        while !self.context.is_step_full()
+        while !self.has_decoded_enough()
             && let Some((connection, mut unread)) =
                 self.deferred.pop_if(|keyspace| self.pacing.may_decode(keyspace))
         {
@@ -118,18 +130,27 @@ impl SessionLayer {
     /// Returns the number of bytes that were decoded.
     #[inline]
     fn decode(&mut self, connection: ConnectionId, bytes: &[u8]) -> usize {
-        match self.is_contended() {
-            true => self.decode_in_turn(connection, bytes),
-            false if self.context.is_step_full() => 0,
-            false => bytes.len() - self.feed_session(connection, bytes),
+        if self.is_contended() {
+            return self.decode_in_turn(connection, bytes);
         }
+        let mut decoded = 0;
+        while decoded < bytes.len() && !self.has_decoded_enough() {
+            let slice = &bytes[decoded..bytes.len().min(decoded + STEP_SLICE_BYTES)];
+            decoded += slice.len() - self.feed_session(connection, slice);
+        }
+        decoded
+    }
+
+    #[inline]
+    fn has_decoded_enough(&self) -> bool {
+        STEP_DECODED_CALLS_MAX <= self.pacing.calls || self.context.is_step_full()
     }
 
     #[inline(never)]
     fn decode_in_turn(&mut self, connection: ConnectionId, bytes: &[u8]) -> usize {
         let (mut decoded, mut keyspace) = (0, self.keyspace_of(connection));
         while decoded < bytes.len()
-            && !self.context.is_step_full()
+            && !self.has_decoded_enough()
             && self.pacing.may_decode(keyspace)
         {
             let slice = &bytes[decoded..bytes.len().min(decoded + SLICE_BYTES)];

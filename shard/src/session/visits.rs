@@ -24,7 +24,8 @@ use crate::memory::Pool;
 const TICK_US: u64 = 250_000;
 /// The time between two visits of a resting session.
 const REST_US: u64 = 20 * TICK_US;
-/// A step visits this many connections and gRPC streams, and the rest of its last connection's.
+/// A step visits this many connections and gRPC streams. It looks at the other streams of its last
+/// connection too, but ends at most this many of them.
 const STEP_VISITS_MAX: usize = 256;
 /// A connection is closed if its protocol is still unknown after this long. The TLS handshake
 /// happens earlier and does not count.
@@ -242,6 +243,14 @@ impl SessionLayer {
         let has_tick = std::mem::replace(&mut session.visited.ticks, visits.ticks) != visits.ticks;
         if has_tick {
             session.tick(connection, context);
+            if let Codec::Grpc(grpc) = &mut session.codec
+                && !grpc.end_due_streams(STEP_VISITS_MAX, connection, context)
+            {
+                // Its tick continues in a later step.
+                session.visited.ticks -= 1;
+                session.touch(connection, touched);
+                return visits.due.push_back(connection);
+            }
         }
         if session.visited.shutdown < visits.shutdown {
             session.follow_shutdown(visits.shutdown, connection, context);

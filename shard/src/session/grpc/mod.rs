@@ -26,11 +26,11 @@ use api::status::Status;
 use handler::Handler;
 use net::etcd::encode::encode_header_only;
 use net::etcd::method::Method;
-use net::http2::{Connection, Limits, StreamId};
+use net::http2::{Application, Connection, Limits, StreamId};
 use shared_events::SharedEvents;
 use stream::{
-    Stream, Streams, credit, end_at_replica, feed_recipe, finish, ids_where, is_keep_alive,
-    respond, send_recipe_output,
+    Stream, Streams, abandon, credit, end_at_replica, feed_recipe, finish, ids_where,
+    is_keep_alive, respond, send_recipe_output,
 };
 
 use super::Context;
@@ -117,21 +117,43 @@ impl GrpcSession {
             self.streams = Streams::default();
         }
         self.plain.tick(self.connection.transmit(), context);
-        for id in ids_where(&self.streams, |stream| stream.is_late(context.now_us)) {
-            self.end_stream(connection, id, &DEADLINE_EXCEEDED, context);
-        }
-        for id in ids_where(&self.streams, |stream| stream.dismissal(context).is_some()) {
-            let stream = self.streams.get_mut(id).expect("the key was listed above");
-            match stream.dismissal(context) {
-                // The replica responds before the next tick. After any other status, no client resumes.
+    }
+
+    /// Ends up to `count_max` streams that are late or have lost their leader. Returns whether that was
+    /// all of them.
+    pub fn end_due_streams(
+        &mut self,
+        count_max: usize,
+        connection: ConnectionId,
+        context: &mut Context,
+    ) -> bool {
+        let (mut ending, mut behind) = (Vec::new(), Vec::new());
+        for (id, stream) in self.streams.iter() {
+            let is_late = stream.is_late(context.now_us);
+            match is_late.then_some(DEADLINE_EXCEEDED).or_else(|| stream.dismissal(context)) {
                 Some(status) if status == BEHIND && 0 < stream.watches && !stream.is_dismissed => {
-                    stream.is_dismissed = true;
-                    stream.request_positions(connection, id, context);
+                    behind.push(id);
                 }
-                Some(status) => self.end_stream(connection, id, &status, context),
+                Some(status) => ending.push((id, status)),
                 None => {}
             }
+            if count_max < ending.len() {
+                break;
+            }
         }
+        for (id, status) in ending.iter().take(count_max) {
+            self.end_stream(connection, *id, status, context);
+        }
+        if count_max < ending.len() {
+            return false;
+        }
+        // The replica responds before the next tick. After any other status, no client resumes.
+        for id in behind {
+            let stream = self.streams.get_mut(id).expect("the key was listed above");
+            stream.is_dismissed = true;
+            stream.request_positions(connection, id, context);
+        }
+        true
     }
 
     /// Returns whether the ticks before `until_us` may be left out. The group of each stream that
@@ -276,6 +298,26 @@ impl GrpcSession {
         }
     }
 
+    /// Ends `count` streams of a connection that has closed, if it has more. Returns their number.
+    pub fn close_streams(
+        &mut self,
+        count: usize,
+        connection: ConnectionId,
+        meter: &mut Meter,
+        context: &mut Context,
+    ) -> usize {
+        if self.stream_count() <= count {
+            return 0;
+        }
+        let GrpcSession { client, streams, plain, .. } = self;
+        let ids = streams.iter().map(|(id, _)| id).chain(plain.ids()).take(count);
+        for id in ids.collect::<Vec<_>>() {
+            Handler { connection, client, streams, plain, meter, context }.aborted(StreamId(id), 0);
+            abandon(streams, connection, id, context);
+        }
+        count
+    }
+
     pub fn on_closed(
         &mut self,
         connection: ConnectionId,
@@ -286,9 +328,7 @@ impl GrpcSession {
         http2.closed(&mut Handler { connection, client, streams, plain, meter, context });
         plain.forget_all(context);
         for id in ids_where(streams, |_| true) {
-            let stream = streams.remove(id).expect("the key was listed above");
-            end_at_replica(connection, id, &stream, context);
-            context.log_call(&stream.record, &stream.claim, &status::CANCELED);
+            abandon(streams, connection, id, context);
         }
     }
 

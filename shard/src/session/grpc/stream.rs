@@ -260,6 +260,19 @@ pub(super) fn feed_recipe(
     }
 }
 
+/// Drops a stream that has outlived its reset, because its connection has closed.
+pub(super) fn abandon(
+    streams: &mut Streams,
+    connection: ConnectionId,
+    id: u32,
+    context: &mut Context,
+) {
+    if let Some(stream) = streams.remove(id) {
+        end_at_replica(connection, id, &stream, context);
+        context.log_call(&stream.record, &stream.claim, &status::CANCELED);
+    }
+}
+
 /// Makes the replica release what it holds for a stream that has ended.
 pub(super) fn end_at_replica(
     connection: ConnectionId,

@@ -248,6 +248,10 @@ impl PlainStreams {
         self.0.len()
     }
 
+    pub fn ids(&self) -> impl Iterator<Item = u32> {
+        self.0.keys().copied()
+    }
+
     /// Whether the ticks before `until_us` would change nothing.
     pub fn may_rest(&self, until_us: u64) -> bool {
         self.0.values().all(|(pending, _)| match pending {
