@@ -12,7 +12,7 @@
 //!   quorum, and to the others after a bounded delay. If a follower has no readers or watches, a
 //!   message that carries only a new commit index is delayed too. The heartbeats that confirm a lone
 //!   read are sent like entries.
-//! - **Backpressure.** If a step leaves received requests unprocessed, no client socket is read
+//! - **Backpressure.** If a step leaves over 512 KiB of requests unprocessed, no client socket is read
 //!   before the next step.
 //! - **Coalescing.** If clients only write, in bulk, and are slower than the server, their sockets
 //!   are read at intervals of up to 2 ms, which makes the batches larger.

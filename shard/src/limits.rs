@@ -19,7 +19,8 @@ pub const STEP_OUTPUT_BYTES_MAX: usize = 256 << 10;
 pub const DIAL_TIMEOUT_US: u64 = 1_000_000;
 /// The default number of applied entries kept in memory (`--snapshot-catchup-entries`).
 pub const LOG_TAIL_ENTRIES: u64 = 5_000;
-/// The maximum number of calls that a core accepts per step. Further input is deferred.
+/// The maximum number of calls that a core accepts per step, however they arise. Sessions stop decoding
+/// new input much earlier.
 pub const STEP_CALLS_MAX: usize = 4096;
 /// While several keyspaces are active on a core, the work that each gets in one stage of a step. A
 /// unit takes about a microsecond.

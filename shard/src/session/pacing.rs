@@ -86,7 +86,14 @@ impl SessionLayer {
     #[inline]
     pub fn needs_backpressure(&self) -> bool {
         !self.deferred.is_empty()
-            && (!self.is_contended() || DEFERRED_BYTES_MAX < self.deferred.size_bytes())
+            && match self.is_contended() {
+                true => DEFERRED_BYTES_MAX < self.deferred.size_bytes(),
+                // Compressed input is far larger than it seems.
+                false => {
+                    KEYSPACE_DEFERRED_BYTES_MAX < self.deferred.size_bytes()
+                        || self.context.is_step_full()
+                }
+            }
     }
 
     /// Begins a step, and decodes input that earlier steps deferred.
@@ -112,7 +119,7 @@ impl SessionLayer {
     #[inline(never)]
     fn decode_deferred(&mut self, wal: &ShardWal) {
         self.pacing.input.begin_step();
-        if !self.needs_backpressure() {
+        if self.is_contended() && !self.needs_backpressure() {
             self.pacing.awaiting_wal.extend(wal.keyspaces_to_delay(self.context.now_us));
         }
         while !self.has_decoded_enough()

@@ -81,7 +81,8 @@ impl SessionLayer {
         // A flush can lift backpressure, which lets sessions parse more calls.
         self.move_connections(fx);
         self.touched.unsettled.clear();
-        if self.visits.has_due() || !self.evictions.is_empty() {
+        let has_input = !self.deferred.is_empty() && self.pacing.has_decodable(&self.deferred);
+        if has_input || self.visits.has_due() || !self.evictions.is_empty() {
             fx.step_again();
         }
         self.visits.end_step();
@@ -102,7 +103,8 @@ impl SessionLayer {
             if !session.has_only_events() {
                 units += send(connection, session, &mut self.context, fx);
             }
-            session.update_pause(connection, false, fx);
+            let awaits_turn = !session.is_settled && self.deferred.has(connection);
+            session.update_pause(connection, awaits_turn, fx);
         }
         self.touched.all.clear();
     }
@@ -145,7 +147,7 @@ impl SessionLayer {
             };
             session.update_pause(connection, awaits_turn || pacing.is_paused(session.turn()), fx);
         }
-        if !senders.responses.is_empty() || pacing.has_decodable(deferred) {
+        if !senders.responses.is_empty() {
             fx.step_again();
         }
     }
