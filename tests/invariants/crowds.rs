@@ -1,5 +1,5 @@
 //! Tests a member with very many connections: no step serves all of them, other calls pass their
-//! events, and their timeouts fire on time although idle ones are seldom visited.
+//! events, and their timeouts fire on time although idle ones are rarely visited.
 
 use std::sync::Arc;
 

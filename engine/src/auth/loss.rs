@@ -1,4 +1,4 @@
-//! Finds out whose access a change of the rules can take away. Nobody else's tokens and watches need
+//! Finds out whose access a change of the rules can take away. No other user's tokens and watches need
 //! to be checked again.
 
 use api::{Access, AuthChange};
