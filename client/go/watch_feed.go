@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"sync/atomic"
 	"time"
 
 	"corestone.example/corestone/internal/wire"
@@ -47,6 +48,7 @@ type attachment struct {
 	turn      int // which probes refresh it
 	requester requester
 	refreshed signal
+	isIdle    atomic.Bool // the last notice had no new revision
 
 	// The fragments of a revision that is not complete yet, and their size.
 	fragments []Event
@@ -130,7 +132,7 @@ func (f *feed) attach(conn *conn, gap *CompactedError) (a *attachment, err error
 	}
 	credit := f.window - f.unread
 	f.gap, f.owed = gap, min(credit, 0)
-	a = &attachment{feed: f, conn: conn, ended: make(chan error, 1), turn: rand.N(probesPerRefresh)}
+	a = &attachment{feed: f, conn: conn, ended: make(chan error, 1), turn: rand.N(probesPerIdleRefresh)}
 	if a.id, err = conn.openWatch(a, f.shard, f.watch.request.appendBody(nil, f.next, max(credit, 0))); err == nil {
 		f.current = a
 	}

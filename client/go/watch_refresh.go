@@ -13,6 +13,8 @@ import (
 const (
 	// Each watch is refreshed with one of this many probes.
 	probesPerRefresh = 5
+	// The same once a refresh has found no new revision. Each one wakes the keyspace at the member.
+	probesPerIdleRefresh = 6 * probesPerRefresh
 	// A watch that is behind gets no response, so a move waits only this long.
 	refreshTimeout = tick / 2
 )
@@ -35,10 +37,17 @@ func (c *conn) attachments() []*attachment {
 // refreshWithProbe refreshes the watches whose turn the probe with this number is.
 func (c *conn) refreshWithProbe(probe int) {
 	for _, a := range c.attachments() {
-		if a.turn == probe%probesPerRefresh {
+		if a.isDue(probe) {
 			a.refresh()
 		}
 	}
+}
+
+func (a *attachment) isDue(probe int) bool {
+	if a.isIdle.Load() {
+		return (probe+a.turn)%probesPerIdleRefresh == 0
+	}
+	return (probe+a.turn)%probesPerRefresh == 0
 }
 
 // refreshBeforeMove waits briefly until all watches are refreshed. None may move before that, because
@@ -79,6 +88,7 @@ func (a *attachment) refresh() signal {
 func (a *attachment) onProgressLocked(notice *delivery) error {
 	f := a.feed
 	isShown := a.requester != askedByClient
+	a.isIdle.Store(notice.response.Revision <= f.next)
 	// A slow member may owe several notices. Only a periodic one can come without a request.
 	if isShown || f.watch.request.ProgressNotify {
 		a.requester = notAsked

@@ -11,6 +11,8 @@ use crate::watch_table::WatchTable;
 
 /// Each watch is refreshed with one of this many probes, in whose packet the request travels.
 const PROBES_PER_REFRESH: u64 = 5;
+/// The same once a refresh has found no new revision. Each one wakes the keyspace at the member.
+const PROBES_PER_IDLE_REFRESH: u64 = 6 * PROBES_PER_REFRESH;
 /// A watch that is behind gets no notice, so the wait ends within this many ticks.
 const WAIT_TICKS: u32 = 2;
 
@@ -42,15 +44,15 @@ impl Refresh {
 impl Connection {
     /// Call this with each probe.
     pub(crate) fn refresh_some_watches(&mut self, watches: &mut WatchTable) {
-        self.refresh.probes = (self.refresh.probes + 1) % PROBES_PER_REFRESH;
-        let turn = self.refresh.probes;
-        self.request_progress(watches, |key| key % PROBES_PER_REFRESH == turn);
+        self.refresh.probes += 1;
+        let probe = self.refresh.probes;
+        self.request_progress(watches, |watches, key| is_due(watches, key, probe));
     }
 
     /// The watches are about to move.
     pub(crate) fn refresh_all_watches(&mut self, watches: &mut WatchTable) {
         if self.health.trouble() != Trouble::SILENT {
-            self.refresh.awaited = self.request_progress(watches, |_| true);
+            self.refresh.awaited = self.request_progress(watches, |_, _| true);
             self.refresh.ticks_left = WAIT_TICKS;
             self.outgoing.notify_one();
         }
@@ -59,16 +61,44 @@ impl Connection {
     fn request_progress(
         &mut self,
         watches: &mut WatchTable,
-        is_due: impl Fn(u64) -> bool,
+        is_due: impl Fn(&WatchTable, u64) -> bool,
     ) -> BTreeSet<u64> {
         // Any other server may be an adapter for an old etcd, whose notices can overtake its events.
         if !self.session.has_repeats() {
             return BTreeSet::new();
         }
-        let due =
-            self.watch_keys.iter().filter(|(_, key)| is_due(**key) && watches.begin_refresh(**key));
+        let due = self
+            .watch_keys
+            .iter()
+            .filter(|(_, key)| is_due(watches, **key) && watches.begin_refresh(**key));
         let ids: BTreeSet<_> = due.map(|(id, _)| *id).collect();
         ids.iter().for_each(|id| self.session.watch_progress(*id));
         ids
+    }
+}
+
+fn is_due(watches: &WatchTable, key: u64, probe: u64) -> bool {
+    let probes = if watches.is_idle(key) { PROBES_PER_IDLE_REFRESH } else { PROBES_PER_REFRESH };
+    (probe + key).is_multiple_of(probes)
+}
+
+#[cfg(test)]
+mod tests {
+    use api::wire::WireResponseHeader;
+
+    use super::*;
+    use crate::WatchRequest;
+
+    #[test]
+    fn a_watch_is_refreshed_less_often_while_its_keyspace_is_idle() {
+        let mut watches = WatchTable::default();
+        let (key, ..) =
+            watches.open(None, WatchRequest { start_revision: 11, ..Default::default() });
+        for (revision, refreshes_per_minute) in [(10, 2), (50, 12), (50, 2)] {
+            assert!(watches.begin_refresh(key));
+            watches.on_progress(key, WireResponseHeader { revision, raft_term: 1 });
+            let due = (0..60).filter(|probe| is_due(&watches, key, *probe));
+            assert_eq!(due.count(), refreshes_per_minute);
+        }
     }
 }

@@ -38,6 +38,8 @@ pub(crate) struct WatchEntry {
     requires_leader: bool,
     /// The requester of the next progress notification.
     requester: Option<Requester>,
+    /// The last of those had no new revision.
+    is_idle: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,6 +83,7 @@ impl WatchTable {
         let entry = WatchEntry {
             next_revision: request.start_revision,
             requester: None,
+            is_idle: false,
             request,
             shard,
             messages,
@@ -230,6 +233,10 @@ impl WatchTable {
         entry.is_some_and(|it| *it.requester.get_or_insert(Requester::Client) == Requester::Client)
     }
 
+    pub(crate) fn is_idle(&self, key: u64) -> bool {
+        self.entries.get(&key).is_some_and(|it| it.is_idle)
+    }
+
     pub(crate) fn remove(&mut self, key: u64) -> Option<(u64, u64)> {
         self.entries.remove(&key)?.attachment
     }
@@ -280,6 +287,7 @@ impl WatchTable {
             return;
         };
         let is_shown = entry.requester != Some(Requester::Client);
+        entry.is_idle = revision <= entry.next_revision;
         // A refresh stops one short, because a watch that starts in the future gets no notices.
         entry.next_revision = entry.next_revision.max(revision + i64::from(is_shown));
         // A slow member may owe several notices. Only a periodic one can come without a request.
