@@ -85,10 +85,6 @@ pub const REPLACED_PER_STEP_MAX: u32 = 512;
 /// events of a larger entry from history.
 pub const ENTRY_EVENTS_SIZE_BYTES_MAX: usize = 4 << 20;
 
-/// Most changed ranges reported for an entry with too many events; each costs a watcher lookup.
-/// With more ranges, all watchers read history.
-pub const CHANGED_RANGES_MAX: usize = 16;
-
 /// HashKV's window is this fraction of the memory for responses. It scans the store once per window.
 /// Two windows stay below the quarter at which the other long reads have to wait.
 pub const HASH_WINDOW_SHARE: usize = 10;

@@ -1,15 +1,16 @@
 //! Tests that watchers catch up from history, and that leases are listed, without blocking when
 //! hardly any page stays in memory.
 
+use std::sync::Arc;
+
 use api::*;
 use engine::engine::Engine;
 use engine::lease::LeaseScan;
-use engine::mvcc::budget::WorkBudget;
 use engine::page::map::{PageMap, PageNumber};
 use engine::page::meta::choose_meta;
-use engine::watch::catch_up::{CatchUp, CatchUpState};
-use engine::watch::registry::Registry;
-use engine::watch::watcher::{Credit, PrevKv, WatcherSpec};
+use engine::watch::effort::Effort;
+use engine::watch::registry::{PageWait, ReadLimits, Registry, Turn};
+use engine::watch::watcher::*;
 
 use crate::common::{Random, Replica, genesis_with_range_tombstones};
 
@@ -55,35 +56,55 @@ fn fetch_all(engine: &mut Engine) {
     }
 }
 
-/// The events that a watcher of all keys receives, and how often it had to wait.
-fn catch_up(engine: &mut Engine, start_revision: i64, prev_kv: PrevKv) -> (EventList, usize) {
-    let to = engine.revision();
-    let mut registry = Registry::new(to, 0);
-    let all = WatcherSpec { key: b"0", range_end: b"\0", start_revision, ..Default::default() };
-    registry.add(&WatcherSpec { prev_kv, ..all }).unwrap();
-    let (mut scan, mut received, mut waits) = (CatchUp::new(), EventList::default(), 0);
-    while scan.is_active() || scan.begin(&mut registry, &mut |_, _| true, &mut |_| unreachable!()) {
-        match scan.scan(engine, to, &mut WorkBudget::new(200)) {
-            Err(miss) => {
-                waits += 1;
-                assert!(!miss.is_corruption() && waits < 100_000);
-                let suspended = scan.suspend();
-                assert!(!scan.begin(&mut registry, &mut |_, _| true, &mut |_| unreachable!()));
-                fetch_all(engine);
-                scan.resume(suspended);
-            }
-            Ok(progress) if scan.on_scanned(progress.unwrap(), to) == CatchUpState::Ready => {
-                scan.deliver(&mut registry, &mut |delivery, events| {
-                    delivery.slots.iter().for_each(|at| received.push(events.event(*at as usize)));
-                    Credit::Taken
-                });
-            }
-            Ok(_) => {}
+/// Takes every delivery.
+#[derive(Default)]
+pub struct Deliveries(pub Vec<(i64, EventList)>);
+
+impl Recipients for Deliveries {
+    fn takes_events(&self, _: WatchOwner, _: i64) -> bool {
+        true
+    }
+
+    fn deliver(&mut self, delivery: &Delivery<'_>, events: &EventList, _: &mut Effort) -> Credit {
+        let own = delivery.slots.iter().map(|slot| events.event(*slot as usize));
+        self.0.push((delivery.tag, own.collect()));
+        Credit::Taken
+    }
+
+    fn flush(&mut self, _: &Arc<EventList>, _: Option<Part>) {}
+
+    fn on_compacted(&mut self, watcher: CompactedWatcher) {
+        panic!("{watcher:?}");
+    }
+}
+
+/// Lets all watchers catch up. Returns their deliveries, and how often they had to wait.
+pub fn catch_up_all(engine: &mut Engine, registry: &mut Registry) -> (Deliveries, usize) {
+    let limits = ReadLimits { may_read: true, revision_bytes_max: usize::MAX };
+    let (mut deliveries, mut waits) = (Deliveries::default(), 0);
+    while 0 < registry.unsynced_count() {
+        let effort = &mut Effort::new(75, u32::MAX);
+        if let Turn::NeedsPage(miss) = registry.catch_up((engine, limits), &mut deliveries, effort)
+        {
+            waits += 1;
+            assert!(!miss.is_corruption() && waits < 100_000);
+            registry.await_page(PageWait { page: miss.page.0, retry_us: 1, is_lost: false });
+            assert_eq!(registry.catch_up((engine, limits), &mut deliveries, effort), Turn::Idle);
+            fetch_all(engine);
+            registry.on_pages(miss.page.0..miss.page.0 + 1);
         }
     }
-    assert_eq!(registry.unsynced_count(), 0);
+    (deliveries, waits)
+}
+
+/// The events that a watcher of all keys receives, and how often it had to wait.
+fn catch_up(engine: &mut Engine, start_revision: i64, prev_kv: PrevKv) -> (EventList, usize) {
+    let mut registry = Registry::new(engine.revision(), 0);
+    let all = WatcherSpec { key: b"0", range_end: b"\0", start_revision, ..Default::default() };
+    registry.add(&WatcherSpec { prev_kv, ..all }).unwrap();
+    let (Deliveries(deliveries), waits) = catch_up_all(engine, &mut registry);
     assert_eq!(engine.store().heap().take_faults(), []);
-    (received, waits)
+    (deliveries.iter().flat_map(|(_, events)| events.iter()).collect(), waits)
 }
 
 #[test]

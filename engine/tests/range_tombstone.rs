@@ -10,10 +10,10 @@ use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::{HistoryProgress, SinkState};
 use engine::mvcc::version::Position;
 use engine::page::limits::RANGE_TOMBSTONES_MAX;
-use engine::watch::catch_up::{CatchUp, CatchUpState};
 use engine::watch::registry::Registry;
-use engine::watch::watcher::{Credit, PrevKv, WatcherSpec};
+use engine::watch::watcher::{PrevKv, WatcherSpec};
 
+use crate::catch_up::{Deliveries, catch_up_all};
 use crate::common::{Replica, buffer, genesis_with_range_tombstones};
 
 const KEYS: u32 = 30_000;
@@ -164,21 +164,12 @@ fn catch_up_reads_prev_kv_only_for_watchers_that_want_it() {
     let (first, end) = (name(100), name(103));
     let some = WatcherSpec { key: &first, range_end: &end, prev_kv: PrevKv::Include, ..all };
     registry.add(&all).unwrap();
-    registry.add(&some).unwrap();
+    registry.add(&WatcherSpec { tag: 1, ..some }).unwrap();
 
-    let mut catch_up = CatchUp::new();
-    assert!(catch_up.begin(&mut registry, &mut |_, _| true, &mut |_| panic!("not compacted")));
-    let (from, mut budget) = (catch_up.position(), WorkBudget::unlimited());
-    let progress = replica.engine.history(from, revision, &mut budget, &mut catch_up).unwrap();
-    assert_eq!(catch_up.on_scanned(progress.unwrap(), revision), CatchUpState::Ready);
-    let mut received = Vec::new();
-    catch_up.deliver(&mut registry, &mut |delivery, _| {
-        received.push(delivery.slots.len());
-        Credit::Taken
-    });
-    received.sort_unstable();
-    assert_eq!(received, [3, KEYS as usize]);
-    let events = catch_up.take_events();
+    let (Deliveries(mut received), _) = catch_up_all(&mut replica.engine, &mut registry);
+    received.sort_by_key(|(tag, _)| *tag);
+    assert_eq!(Vec::from_iter(received.iter().map(|(_, it)| it.len())), [KEYS as usize, 3]);
+    let events = &received[0].1;
     let with_prev_kv = events.iter().filter(|event| event.prev_kv.is_some());
     let with_prev_kv: Vec<_> = with_prev_kv.map(|event| event.kv.key.to_vec()).collect();
     assert_eq!(with_prev_kv, [name(100), name(101), name(102)]);

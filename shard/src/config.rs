@@ -201,6 +201,9 @@ pub struct ClientOptions {
     pub allowed_hosts: Vec<String>,
     /// The interval between watch progress notifications.
     pub watch_progress_interval_us: u64,
+    /// The most effort for each kind of work on watches in a step, below the step's own limits. It lets
+    /// tests make every loop pause.
+    pub watch_points_max: u32,
     /// Memory for responses and watch events, per core. The cores of a keyspace pool theirs.
     pub response_memory_bytes: usize,
     /// The connections of a created keyspace that its core takes before other cores get any.

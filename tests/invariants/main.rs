@@ -74,3 +74,4 @@ mod turns;
 mod versions;
 mod waiting_readers;
 mod wal_repair;
+mod watch_crowds;

@@ -19,8 +19,11 @@ struct Site {
 
 impl Site {
     fn new() -> Site {
-        let mut group =
-            auth::with_users(Group::serving_with(3, |it| it.storage.log_tail_entries = 10));
+        let mut group = auth::with_users(Group::serving_with(3, |config| {
+            config.storage.log_tail_entries = 10;
+            // A review then takes a step for each watch.
+            config.clients.watch_points_max = 1;
+        }));
         let leader = group.leader().unwrap();
         let mut site = Site { group, leader, at: (leader + 1) % 3, root: String::new() };
         site.grant_locks("READWRITE");
@@ -111,6 +114,25 @@ fn only_the_watch_that_has_lost_its_permission_ends() {
         last.contains(r#""watch_id":"5","canceled":true"#) && last.contains("events"),
         "{last}"
     );
+}
+
+#[test]
+fn no_event_follows_a_revocation_that_the_review_has_yet_to_reach() {
+    let (mut site, ann) = Site::protected();
+    site.at = site.leader;
+    let root = site.root.clone();
+    let permitted = site.begin(&root, "watch", &WATCH_A.repeat(50));
+    let watch = site.begin(&ann, "watch", &WATCH_A.repeat(3));
+    // Both are applied in one step, and the put reaches the newest watches first.
+    site.group.isolate(site.leader, true);
+    for (path, body) in [REVOCATIONS[1], ("kv/put", r#"{"key":"YQ=="}"#)] {
+        send(&mut site.group, site.leader, &root, path, body);
+    }
+    site.group.isolate(site.leader, false);
+    site.group.advance(100_000);
+    let last = site.received(watch);
+    assert!(last.matches("permission denied").count() == 3 && !last.contains("events"), "{last}");
+    assert_eq!(site.received(permitted).matches("events").count(), 50);
 }
 
 #[test]

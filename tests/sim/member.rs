@@ -166,6 +166,7 @@ pub fn config() -> Config {
             cors_origins: Vec::new(),
             allowed_hosts: Vec::new(),
             watch_progress_interval_us: 600_000_000,
+            watch_points_max: u32::MAX,
             response_memory_bytes: 256 << 20,
         },
         storage: StorageOptions {

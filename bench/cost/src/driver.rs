@@ -362,6 +362,7 @@ fn config(core: CoreId, cores: u16) -> Config {
             cors_origins: Vec::new(),
             allowed_hosts: Vec::new(),
             watch_progress_interval_us: 600_000_000,
+            watch_points_max: u32::MAX,
             response_memory_bytes: 64 << 20,
         },
         storage: StorageOptions {

@@ -8,13 +8,12 @@
 
 use api::{Command, Computation, KeyRange, RequestOp, prefix_end};
 
-use crate::limits::CHANGED_RANGES_MAX;
 use crate::mvcc::write::txn::flatten;
 
-/// The ranges that `command` may have changed, or `None` if they are unknown or too many. `path`
+/// The ranges that `command` may have changed, or `None` if they are unknown. `path`
 /// holds the branches that a transaction took.
 pub(super) fn changed_ranges(command: &Command<'_>, path: &[bool]) -> Option<Vec<KeyRange>> {
-    let ranges: Vec<KeyRange> = match command {
+    Some(match command {
         Command::Put(put) => vec![(put.key.to_vec(), Vec::new())],
         Command::DeleteRange(delete) => vec![(delete.key.to_vec(), delete.range_end.to_vec())],
         Command::Txn(txn) => flatten(txn, path).into_iter().filter_map(changed_range).collect(),
@@ -25,8 +24,7 @@ pub(super) fn changed_ranges(command: &Command<'_>, path: &[bool]) -> Option<Vec
             ops.into_iter().filter_map(changed_range).chain(prefixes).collect()
         }
         _ => return None,
-    };
-    (ranges.len() <= CHANGED_RANGES_MAX).then_some(ranges)
+    })
 }
 
 fn changed_range(op: &RequestOp<'_>) -> Option<KeyRange> {
@@ -64,15 +62,5 @@ mod tests {
         };
         let want = vec![(b"d".to_vec(), b"f".to_vec()), (b"p".to_vec(), Vec::new())];
         assert_eq!(changed_ranges(&Command::Txn(txn), &[true, false]), Some(want));
-    }
-
-    #[test]
-    fn too_many_ranges_are_not_listed() {
-        let of = |count: usize| {
-            let txn = TxnRequest { success: vec![put(b"k"); count], ..TxnRequest::default() };
-            changed_ranges(&Command::Txn(txn), &[true])
-        };
-        assert_eq!(of(CHANGED_RANGES_MAX).map(|ranges| ranges.len()), Some(CHANGED_RANGES_MAX));
-        assert_eq!(of(CHANGED_RANGES_MAX + 1), None);
     }
 }

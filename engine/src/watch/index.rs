@@ -11,17 +11,39 @@
 //!   into its position, and `remove` returns the watcher that moved.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
 
 use api::{allocated_bytes, tree_entry_bytes};
 
-use super::intervals::Intervals;
+use super::intervals::{Found, Intervals, Query};
+
+/// A watched key or range, with etcd's conventions. All indexes share one copy of its bytes.
+#[derive(Clone, Debug)]
+pub(crate) struct SharedRange {
+    pub key: Arc<[u8]>,
+    pub range_end: Arc<[u8]>,
+}
+
+impl SharedRange {
+    pub(crate) fn new(key: &[u8], range_end: &[u8]) -> SharedRange {
+        let range_end = if range_end.is_empty() { Arc::default() } else { range_end.into() };
+        SharedRange { key: key.into(), range_end }
+    }
+
+    pub(crate) fn bounds(&self) -> (&[u8], &[u8]) {
+        (&self.key, &self.range_end)
+    }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        api::range_contains(&self.key, &self.range_end, key)
+    }
+}
 
 /// A watched range and its watchers.
 #[derive(Clone, Debug)]
 struct Target {
-    key: Box<[u8]>,
-    range_end: Box<[u8]>,
+    range: SharedRange,
     watchers: Vec<u32>,
 }
 
@@ -30,16 +52,10 @@ struct Target {
 pub(crate) struct Index {
     targets: Vec<Option<Target>>,
     free: Vec<u32>,
-    singles: BTreeMap<Box<[u8]>, u32>,
+    singles: BTreeMap<Arc<[u8]>, u32>,
     ranges: Intervals,
-    /// The memory of the targets' keys and lists.
-    heap_bytes: usize,
-    /// (target, event slot) pairs of a list that is being matched.
-    matches: Vec<(u32, u32)>,
+    keys_bytes: usize,
 }
-
-/// Capacity that the list of matches keeps between uses.
-const MATCHES_KEPT_MAX: usize = 64 << 10;
 
 /// Converts an etcd range end into an interval end, where `None` is unbounded.
 fn interval_end(range_end: &[u8]) -> Option<&[u8]> {
@@ -49,51 +65,52 @@ fn interval_end(range_end: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// The memory of a target's first list of watchers, and of its keys, which are stored twice.
-pub(crate) fn target_bytes(key: &[u8], range_end: &[u8]) -> usize {
-    2 * (allocated_bytes(key.len()) + allocated_bytes(range_end.len())) + allocated_bytes(1)
+/// The memory of a [`SharedRange`].
+pub(crate) fn keys_bytes((key, range_end): (&[u8], &[u8])) -> usize {
+    let counted = [key, range_end].into_iter().filter(|bytes| !bytes.is_empty());
+    counted.map(|bytes| allocated_bytes(2 * size_of::<usize>() + bytes.len())).sum()
 }
 
 impl Index {
-    /// The memory of the targets. That of a removed one is kept for the next.
+    /// The memory of the targets, without their keys. That of a removed one is kept for the next.
     pub(crate) fn size_bytes(&self) -> usize {
-        let singles_bytes = self.singles.len() * tree_entry_bytes::<(Box<[u8]>, u32)>();
-        self.heap_bytes + size_of_val(&self.targets[..]) + singles_bytes + self.ranges.nodes_bytes()
+        (self.targets.len() - self.free.len()) * allocated_bytes(1)
+            + size_of_val(&self.targets[..])
+            + self.singles.len() * tree_entry_bytes::<(Arc<[u8]>, u32)>()
+            + self.ranges.nodes_bytes()
+    }
+
+    pub(crate) fn keys_bytes(&self) -> usize {
+        self.keys_bytes
     }
 
     /// Adds a watcher. Returns its target and its position in that target's list.
-    pub(crate) fn add(&mut self, key: &[u8], range_end: &[u8], watcher: u32) -> (u32, u32) {
-        let slot = match self.find(key, range_end) {
-            Some(slot) => slot,
-            None => self.add_target(key, range_end),
-        };
+    pub(crate) fn add(&mut self, range: &SharedRange, watcher: u32) -> (u32, u32) {
+        let slot = self.find(range).unwrap_or_else(|| self.add_target(range));
         let target = self.targets[slot as usize].as_mut().expect("found or added");
         target.watchers.push(watcher);
         (slot, target.watchers.len() as u32 - 1)
     }
 
-    fn find(&self, key: &[u8], range_end: &[u8]) -> Option<u32> {
-        match range_end {
-            [] => self.singles.get(key).copied(),
-            _ => self.ranges.find(key, interval_end(range_end)),
+    fn find(&self, range: &SharedRange) -> Option<u32> {
+        match range.bounds() {
+            (key, []) => self.singles.get(key).copied(),
+            (key, range_end) => self.ranges.find(key, interval_end(range_end)),
         }
     }
 
-    fn add_target(&mut self, key: &[u8], range_end: &[u8]) -> u32 {
-        let slot = match self.free.pop() {
-            Some(slot) => slot,
-            None => {
-                self.targets.push(None);
-                self.targets.len() as u32 - 1
-            }
-        };
-        let target = Target { key: key.into(), range_end: range_end.into(), watchers: Vec::new() };
-        self.heap_bytes += target_bytes(key, range_end);
-        self.targets[slot as usize] = Some(target);
-        if range_end.is_empty() {
-            self.singles.insert(key.into(), slot);
-        } else {
-            self.ranges.insert(slot, key, interval_end(range_end));
+    fn add_target(&mut self, range: &SharedRange) -> u32 {
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.targets.push(None);
+            self.targets.len() as u32 - 1
+        });
+        self.keys_bytes += keys_bytes(range.bounds());
+        self.targets[slot as usize] = Some(Target { range: range.clone(), watchers: Vec::new() });
+        let SharedRange { key, range_end } = range.clone();
+        match range_end[..] {
+            [] => _ = self.singles.insert(key, slot),
+            [0] => self.ranges.insert(slot, key, None),
+            _ => self.ranges.insert(slot, key, Some(range_end)),
         }
         slot
     }
@@ -104,9 +121,9 @@ impl Index {
         target.watchers.swap_remove(position as usize);
         if target.watchers.is_empty() {
             let target = self.targets[slot as usize].take().expect("it was there");
-            self.heap_bytes -= target_bytes(&target.key, &target.range_end);
-            if target.range_end.is_empty() {
-                self.singles.remove(&target.key);
+            self.keys_bytes -= keys_bytes(target.range.bounds());
+            if target.range.range_end.is_empty() {
+                self.singles.remove(&target.range.key);
             } else {
                 self.ranges.remove(slot);
             }
@@ -120,8 +137,8 @@ impl Index {
     }
 
     /// Removes the last watcher of a range, which must have one.
-    pub(crate) fn remove_last(&mut self, key: &[u8], range_end: &[u8]) {
-        let slot = self.find(key, range_end).expect("the range was added");
+    pub(crate) fn remove_last(&mut self, range: &SharedRange) {
+        let slot = self.find(range).expect("the range was added");
         self.remove(slot, self.watchers(slot).len() as u32 - 1);
     }
 
@@ -130,86 +147,47 @@ impl Index {
     }
 
     /// The range of a target.
-    pub(crate) fn range(&self, slot: u32) -> (&[u8], &[u8]) {
-        let target = self.targets[slot as usize].as_ref().expect("a watcher knows its target");
-        (&target.key, &target.range_end)
+    #[inline]
+    pub(crate) fn range(&self, slot: u32) -> &SharedRange {
+        &self.targets[slot as usize].as_ref().expect("a watcher knows its target").range
     }
 
-    /// The watchers of a target.
+    /// The watchers of a target, which may have been removed since it was found.
+    #[inline]
     pub(crate) fn watchers(&self, slot: u32) -> &[u32] {
-        let target = self.targets[slot as usize].as_ref().expect("found by a match");
-        &target.watchers
-    }
-
-    /// Forgets all watchers.
-    pub(crate) fn clear(&mut self) {
-        *self = Index { matches: std::mem::take(&mut self.matches), ..Index::default() };
-        self.matches.clear();
-        self.matches.shrink_to(MATCHES_KEPT_MAX);
+        self.targets.get(slot as usize).and_then(Option::as_ref).map_or(&[], |it| &it.watchers)
     }
 
     /// Whether any watcher covers `key`.
     pub(crate) fn wants(&self, key: &[u8]) -> bool {
-        let mut is_wanted = self.singles.contains_key(key);
-        if !is_wanted {
-            self.ranges.containing(key, &mut |_| is_wanted = true);
+        self.search((key, &[]), None, &mut ControlFlow::Break).is_break()
+    }
+
+    /// Calls `found` for the targets that have keys in common with a range, until it breaks. A later
+    /// search continues `after` the range of that target.
+    #[inline]
+    pub(crate) fn search(
+        &self,
+        (key, range_end): (&[u8], &[u8]),
+        after: Option<&SharedRange>,
+        found: &mut Found<'_>,
+    ) -> ControlFlow<u32> {
+        let to = match range_end {
+            [] => Bound::Included(key),
+            [0] => Bound::Unbounded,
+            _ if range_end <= key => return ControlFlow::Continue(()),
+            _ => Bound::Excluded(range_end),
+        };
+        let mut query = Query { from: key, to, after: None };
+        match (after.map(SharedRange::bounds), range_end) {
+            (Some((start, end @ [_, ..])), _) => query.after = Some((start, interval_end(end))),
+            (Some(_), []) => {}
+            (None, []) => self.singles.get(key).into_iter().try_for_each(|slot| found(*slot))?,
+            (after, _) => {
+                let from = after.map_or(Bound::Included(key), |(last, _)| Bound::Excluded(last));
+                self.singles.range::<[u8], _>((from, to)).try_for_each(|(_, slot)| found(*slot))?;
+            }
         }
-        is_wanted
-    }
-
-    /// The targets that have keys in common with a range.
-    pub(crate) fn overlapping(&self, key: &[u8], range_end: &[u8]) -> Vec<u32> {
-        let mut targets: Vec<u32> = Vec::new();
-        if range_end.is_empty() {
-            targets.extend(self.singles.get(key));
-            self.ranges.containing(key, &mut |target| targets.push(target));
-            return targets;
-        }
-        let end = interval_end(range_end);
-        if end.is_some_and(|end| end <= key) {
-            return targets;
-        }
-        let upper = end.map_or(Bound::Unbounded, Bound::Excluded);
-        let singles = self.singles.range::<[u8], _>((Bound::Included(key), upper));
-        targets.extend(singles.map(|(_, target)| *target));
-        self.ranges.overlapping(key, end, &mut |target| targets.push(target));
-        targets
-    }
-
-    /// Records a match with the event at `event_slot` for each target that covers `key`. Returns
-    /// whether there was one.
-    pub(crate) fn record_matches(&mut self, key: &[u8], event_slot: u32) -> bool {
-        let before = self.matches.len();
-        if let Some(target) = self.singles.get(key) {
-            self.matches.push((*target, event_slot));
-        }
-        let matches = &mut self.matches;
-        self.ranges.containing(key, &mut |target| matches.push((target, event_slot)));
-        before < self.matches.len()
-    }
-
-    /// The memory of the recorded matches, which grows with the number of events times the number
-    /// of overlapping ranges.
-    pub(crate) fn matches_size_bytes(&self) -> usize {
-        size_of_val(self.matches.as_slice())
-    }
-
-    /// Drops the matches of the events at or after `event_slot`.
-    pub(crate) fn drop_matches_from(&mut self, event_slot: u32) {
-        self.matches.retain(|(_, slot)| *slot < event_slot);
-    }
-
-    /// Takes the recorded matches, sorted by target and event. Return the list with `put_matches`.
-    pub(crate) fn take_matches(&mut self) -> Vec<(u32, u32)> {
-        let mut matches = std::mem::take(&mut self.matches);
-        matches.sort_unstable();
-        matches
-    }
-
-    /// Takes the list of matches back to reuse its memory.
-    pub(crate) fn put_matches(&mut self, mut matches: Vec<(u32, u32)>) {
-        matches.clear();
-        matches.shrink_to(MATCHES_KEPT_MAX);
-        self.matches = matches;
+        self.ranges.search(&query, found)
     }
 }

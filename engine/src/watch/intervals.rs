@@ -8,24 +8,37 @@
 //! - A query costs O(log n) per interval found.
 
 use std::cmp::Ordering;
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
 
 use api::random::Random;
 
 /// The ID of an interval, assigned by the caller. IDs are small and reused.
 pub(crate) type IntervalSlot = u32;
 
+/// Takes an interval's ID, and breaks with it to end a search.
+pub(crate) type Found<'f> = dyn FnMut(IntervalSlot) -> ControlFlow<IntervalSlot> + 'f;
+
 const NONE: u32 = u32::MAX;
 
 #[derive(Clone, Debug)]
 struct Node {
-    start: Box<[u8]>,
+    start: Arc<[u8]>,
     /// `None` is unbounded.
-    end: Option<Box<[u8]>>,
+    end: Option<Arc<[u8]>>,
     priority: u64,
     left: u32,
     right: u32,
     /// The node below (or this) whose interval ends last.
     farthest: u32,
+}
+
+/// Selects the intervals that overlap the keys from `from` up to `to`.
+pub(crate) struct Query<'k> {
+    pub from: &'k [u8],
+    pub to: Bound<&'k [u8]>,
+    /// The start and end of the last interval that an earlier search has found.
+    pub after: Option<(&'k [u8], Option<&'k [u8]>)>,
 }
 
 /// The set of intervals.
@@ -84,21 +97,21 @@ impl Intervals {
     }
 
     /// Adds a new interval under an unused ID.
-    pub(crate) fn insert(&mut self, slot: IntervalSlot, start: &[u8], end: Option<&[u8]>) {
+    pub(crate) fn insert(&mut self, slot: IntervalSlot, start: Arc<[u8]>, end: Option<Arc<[u8]>>) {
         let index = slot as usize;
         if self.nodes.len() <= index {
             self.nodes.resize(index + 1, None);
         }
         assert!(self.nodes[index].is_none());
+        let (left, right) = self.split(self.root, &start, end.as_deref());
         self.nodes[index] = Some(Node {
-            start: start.into(),
-            end: end.map(Box::from),
+            start,
+            end,
             priority: self.priorities.bits(),
             left: NONE,
             right: NONE,
             farthest: slot,
         });
-        let (left, right) = self.split(self.root, start, end);
         let left = self.merge(left, slot);
         self.root = self.merge(left, right);
     }
@@ -114,45 +127,30 @@ impl Intervals {
         self.nodes[slot as usize] = None;
     }
 
-    /// Calls `found` for every interval that contains `key`, by start and end.
-    pub(crate) fn containing(&self, key: &[u8], found: &mut dyn FnMut(IntervalSlot)) {
-        self.visit(self.root, key, &|start: &[u8]| start <= key, found);
+    /// Calls `found` for the intervals that `query` selects, by start and end, until it breaks.
+    #[inline]
+    pub(crate) fn search(&self, query: &Query<'_>, found: &mut Found<'_>) -> ControlFlow<u32> {
+        self.visit(self.root, query, found)
     }
 
-    /// Calls `found` for every interval that overlaps the one from `from` to `to`, by start and end.
-    pub(crate) fn overlapping(
-        &self,
-        from: &[u8],
-        to: Option<&[u8]>,
-        found: &mut dyn FnMut(IntervalSlot),
-    ) {
-        assert!(to.is_none_or(|to| from < to));
-        self.visit(self.root, from, &|start: &[u8]| to.is_none_or(|to| start < to), found);
-    }
-
-    /// Visits the intervals that end after `from` and whose start satisfies `starts_in_time`.
-    fn visit(
-        &self,
-        slot: u32,
-        from: &[u8],
-        starts_in_time: &impl Fn(&[u8]) -> bool,
-        found: &mut dyn FnMut(IntervalSlot),
-    ) {
-        if slot == NONE {
-            return;
-        }
-        let node = self.node(slot);
-        let ends_after = |end: Option<&[u8]>| end.is_none_or(|end| from < end);
-        if !ends_after(self.node(node.farthest).end.as_deref()) {
-            return;
-        }
-        self.visit(node.left, from, starts_in_time, found);
-        if starts_in_time(&node.start[..]) {
-            if ends_after(node.end.as_deref()) {
-                found(slot);
+    fn visit(&self, mut slot: u32, query: &Query<'_>, found: &mut Found<'_>) -> ControlFlow<u32> {
+        let ends_after = |node: &Node| node.end.as_deref().is_none_or(|end| query.from < end);
+        while slot != NONE && ends_after(self.node(self.node(slot).farthest)) {
+            let node = self.node(slot);
+            let is_new =
+                query.after.is_none_or(|(start, end)| self.compare(start, end, slot).is_lt());
+            if is_new && node.left != NONE {
+                self.visit(node.left, query, found)?;
             }
-            self.visit(node.right, from, starts_in_time, found);
+            match query.to {
+                Bound::Included(to) if to < &node.start[..] => break,
+                Bound::Excluded(to) if to <= &node.start[..] => break,
+                _ if is_new && (node.farthest == slot || ends_after(node)) => found(slot)?,
+                _ => {}
+            }
+            slot = node.right;
         }
+        ControlFlow::Continue(())
     }
 
     /// Splits a subtree into the nodes before `(start, end)` and the rest.
@@ -229,6 +227,17 @@ mod tests {
 
     type Bounds = (Vec<u8>, Option<Vec<u8>>);
 
+    /// Pauses the search after each interval.
+    fn search_one_by_one(tree: &Intervals, from: &[u8], to: Bound<&[u8]>) -> Vec<usize> {
+        let (mut query, mut found) = (Query { from, to, after: None }, Vec::new());
+        while let ControlFlow::Break(slot) = tree.search(&query, &mut ControlFlow::Break) {
+            found.push(slot as usize);
+            query.after = Some((&tree.node(slot).start, tree.node(slot).end.as_deref()));
+        }
+        found.sort_unstable();
+        found
+    }
+
     fn check(steps: Vec<(bool, Vec<u8>, Option<Vec<u8>>)>, probes: &[Vec<u8>]) {
         let mut tree = Intervals::default();
         let mut model: Vec<Option<Bounds>> = Vec::new();
@@ -242,7 +251,7 @@ mod tests {
                 None if is_insert => {
                     let slot = model.iter().position(Option::is_none).unwrap_or(model.len());
                     model.resize(model.len().max(slot + 1), None);
-                    tree.insert(slot as u32, &start, end.as_deref());
+                    tree.insert(slot as u32, start[..].into(), end.as_deref().map(Arc::from));
                     model[slot] = Some((start, end));
                 }
                 Some(slot) if !is_insert => {
@@ -252,9 +261,7 @@ mod tests {
                 _ => {}
             }
             for probe in probes {
-                let mut found = Vec::new();
-                tree.containing(probe, &mut |slot| found.push(slot as usize));
-                found.sort_unstable();
+                let found = search_one_by_one(&tree, probe, Bound::Included(probe));
                 let contains = |bounds: &Option<Bounds>| {
                     bounds.as_ref().is_some_and(|(start, end)| {
                         start <= probe && end.as_ref().is_none_or(|end| probe < end)
@@ -266,9 +273,7 @@ mod tests {
             }
             for pair in probes.windows(2).filter(|pair| pair[0] < pair[1]) {
                 let (from, to) = (&pair[0], &pair[1]);
-                let mut found = Vec::new();
-                tree.overlapping(from, Some(to.as_slice()), &mut |slot| found.push(slot as usize));
-                found.sort_unstable();
+                let found = search_one_by_one(&tree, from, Bound::Excluded(to));
                 let overlaps = |bounds: &Option<Bounds>| {
                     bounds.as_ref().is_some_and(|(start, end)| {
                         start < to && end.as_ref().is_none_or(|end| from < end)
@@ -302,7 +307,7 @@ mod tests {
     fn sorted_insertions_keep_the_tree_balanced() {
         let mut tree = Intervals::default();
         for slot in 0..20_000_u32 {
-            tree.insert(slot, &slot.to_be_bytes(), Some(&(slot + 1).to_be_bytes()));
+            tree.insert(slot, slot.to_be_bytes().into(), Some((slot + 1).to_be_bytes().into()));
         }
         fn depth(tree: &Intervals, slot: u32) -> usize {
             if slot == NONE {

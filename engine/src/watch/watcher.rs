@@ -1,7 +1,11 @@
 //! The types that describe a watcher: its ID, the client stream that owns it, its options, its
 //! state, and a delivery of events to it.
 
-use api::EventType;
+use std::sync::Arc;
+
+use api::{EventList, EventType};
+
+use super::effort::Effort;
 
 /// Identifies a watcher in its registry. A slot is reused, but never with the same generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -90,13 +94,20 @@ pub struct WatcherSpec<'a> {
     pub framing: Framing,
 }
 
-/// Whether a watcher is up to date.
+/// Where a watcher gets its next events. In every state but the first it is *unsynced*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WatcherState {
-    /// Everything up to the registry's revision was delivered.
+    /// From the feed of published revisions.
     Synced,
-    /// The watcher needs history from revision `next` on.
-    Unsynced { next: i64 },
+    /// From the next pass over history that reaches it.
+    Waiting,
+    /// Its stream has refused events. The lowest `turn` of a stream tries again first.
+    Blocked { turn: u64 },
+    /// Its next revision is too large for a shared pass. It reads that with at most `members_max`
+    /// watchers of the same `turn`.
+    Apart { turn: u64, members_max: u32 },
+    /// From this pass, in whose list it has the position `member`.
+    InPass { pass: u64, member: u32 },
 }
 
 /// A registered watcher.
@@ -109,8 +120,12 @@ pub(crate) struct Watcher {
     /// The watcher's target in the index.
     pub target: u32,
     pub target_position: u32,
-    /// Nothing older is ever delivered.
     pub start_revision: i64,
+    /// It needs no event of an earlier revision. The feed or its pass may be further, because they
+    /// visit only the watchers that have events.
+    pub next: i64,
+    /// The published events up to this revision may lack the `prev_kv` that it wants.
+    pub late_revision: i64,
     pub filters: WatchFilters,
     pub prev_kv: PrevKv,
     pub progress_notify: ProgressNotify,
@@ -120,11 +135,9 @@ pub(crate) struct Watcher {
 }
 
 /// Events for one watcher, in order. It has all of the watcher's events of each revision that it
-/// covers, unless [`CatchUp`](super::catch_up::CatchUp) delivers a revision in parts.
+/// covers, unless the revision is delivered in parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delivery<'a> {
-    /// The receiving watcher.
-    pub watcher: WatcherId,
     /// The stream that owns the watcher.
     pub owner: WatchOwner,
     /// The caller's ID of the watcher.
@@ -133,9 +146,8 @@ pub struct Delivery<'a> {
     pub framing: Framing,
     /// Whether the watcher wants previous key-values.
     pub prev_kv: PrevKv,
-    /// The revision for the response header. For live events it is their revision. During catch-up
-    /// it is the store's, so a client must not resume from it.
-    pub revision: i64,
+    /// The watcher's key and range end.
+    pub range: (&'a [u8], &'a [u8]),
     /// The indexes of the events in the event list.
     pub slots: &'a [u32],
 }
@@ -147,4 +159,42 @@ pub enum Credit {
     Taken,
     /// The stream has no capacity, so nothing was queued. The watcher reads history later.
     Refused,
+}
+
+/// A part of a revision that is too large to deliver whole. It has at least one event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Part {
+    /// The revision.
+    pub revision: i64,
+    /// Another part follows.
+    pub has_more: bool,
+}
+
+/// A watcher that the registry removed because the history that it needs is unavailable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct CompactedWatcher {
+    pub owner: WatchOwner,
+    pub tag: i64,
+    /// The smallest revision that can still be watched.
+    pub compact_revision: i64,
+    /// The revision before that was not compacted, but is too large to hold.
+    pub is_too_large: bool,
+}
+
+/// The streams that own the watchers.
+pub trait Recipients {
+    /// Whether the stream has credit for events of this watcher.
+    fn takes_events(&self, owner: WatchOwner, tag: i64) -> bool;
+    /// Offers some of `events` to a stream, and spends the effort of sending them.
+    fn deliver(
+        &mut self,
+        delivery: &Delivery<'_>,
+        events: &EventList,
+        effort: &mut Effort,
+    ) -> Credit;
+    /// Ends a run of deliveries of `events`. A part has only one.
+    fn flush(&mut self, events: &Arc<EventList>, part: Option<Part>);
+    /// Reports the end of a watcher.
+    fn on_compacted(&mut self, watcher: CompactedWatcher);
 }

@@ -71,6 +71,7 @@ pub(crate) fn shard_config(
             cors_origins: settings.cors_origins.clone(),
             allowed_hosts: settings.allowed_hosts.clone(),
             watch_progress_interval_us: settings.watch_progress_interval_us,
+            watch_points_max: u32::MAX,
             auth_token_ttl_us: u64::from(settings.auth_token_ttl_s) * 1_000_000,
             has_signed_tokens: settings.token_files.is_some(),
             response_memory_bytes: response_memory_bytes.div_ceil(cores.into()),

@@ -83,8 +83,7 @@ impl Replica {
             if !self.cx.store.is_open() {
                 return;
             }
-            // In a short step, the events of the entries so far count too.
-            if budget.units_left() <= self.cx.step.served_units() {
+            if budget.is_spent() || self.watches.is_backlog_full() {
                 self.cx.step.run_again();
                 break;
             }

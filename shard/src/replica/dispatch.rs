@@ -211,7 +211,7 @@ impl Replica {
             Call::WatchCancel { watch_id } => self.watches.cancel(cx, origin, watch_id),
             Call::WatchProgress(request) => self.watches.request_progress(cx, origin, request),
             Call::WatchCredit { size_bytes } => self.watches.on_credit(origin, size_bytes),
-            Call::WatchStreamClosed => self.watches.on_stream_closed(origin),
+            Call::WatchStreamClosed => self.watches.on_stream_closed(cx, origin),
             Call::Withdraw => self.withdrawn.add(origin),
             Call::Abandon => {
                 self.withdrawn.add(origin);

@@ -286,6 +286,7 @@ impl Replica {
             // A new export's pin must leave no later than its first piece.
             self.pins.run(&mut self.cx, peers);
         }
+        self.watches.run(&mut self.cx, metrics, fx);
         self.run_checkpoints(wal, peers, metrics, fx);
         self.reads.spill_files.run(fx);
         self.reads.digests.run(fx);
@@ -409,7 +410,7 @@ impl Replica {
         self.compaction.respond_to_held(cx, self.pins.oldest());
     }
 
-    /// Serves reads, leases and watches from the open store.
+    /// Serves reads and leases from the open store.
     fn serve_from_store(&mut self, metrics: &mut Metrics, fx: &mut Effects) {
         if self.leases.is_loading()
             && let Err(corruption) = self.leases.continue_load(&mut self.cx)
@@ -425,7 +426,6 @@ impl Replica {
         // After the reads, so that a renewal that arrived in this step prevents the expiry.
         self.leases.run(cx, writes, &mut self.reads, metrics);
         self.membership.versions.run(cx, &mut writes.proposals, fx);
-        self.watches.run(cx, metrics, fx);
     }
 
     fn run_checkpoints(

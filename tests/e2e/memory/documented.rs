@@ -44,8 +44,9 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("VALUE_SIZE_BYTES_MAX", Bytes, "Value"),
         ("VALUE_SIZE_BYTES_MAX_OF_V1", Bytes, "Value at cluster version 1"),
     ]),
-    ("engine/src/watch/catch_up.rs", &[
-        ("CATCH_UP_REVISIONS_MAX", Count, "Revisions per response from history"),
+    ("engine/src/watch/catch_up.rs", &[("PASSES_MAX", Count, "Passes over history")]),
+    ("engine/src/watch/slice.rs", &[
+        ("REVISIONS_MAX", Count, "Revisions per response from history"),
     ]),
     ("engine/src/watch/registry.rs", &[
         ("WATCHERS_MAX", Count, "Watches per keyspace of a member"),

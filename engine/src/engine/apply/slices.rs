@@ -67,7 +67,7 @@ impl Engine {
             outcome.events = EventsState::TooMany;
             outcome.changed_ranges = match stage {
                 Stage::Ops { path, .. } => changed_ranges(command, path),
-                // The keys of a lease are not confined to a range.
+                Stage::Revoke { executor } => Some(executor.revoked.take_ranges()),
                 _ => None,
             };
         }

@@ -15,7 +15,7 @@ use crate::tree::read_ahead::window_pages_max;
 pub enum HistoryProgress {
     /// All events up to the upper bound were passed to the sink.
     Done,
-    /// The budget is spent, the sink is full, or the next page is not in memory. The scan may have
+    /// The budget is spent, the sink is full, or the next page cannot be read. The scan may have
     /// stopped inside a revision: a revision's events are complete only if `next` is in a later one.
     More {
         /// The position at or after which the next event is.
@@ -58,7 +58,7 @@ impl<F: FnMut(Event<'_>) -> SinkState> EventSink for F {
     }
 }
 
-/// Passes the events from `from` through main revision `to` to `sink`. A page that is not resident is
+/// Passes the events from `from` through main revision `to` to `sink`. A page that is missing or corrupt is
 /// an error only if the scan has not advanced, so it can always continue without a gap or a repeat.
 pub(crate) fn scan(
     trees: &Trees,
@@ -69,7 +69,7 @@ pub(crate) fn scan(
 ) -> Result<HistoryProgress, PageError> {
     let mut next = from;
     match scan_from(trees, &mut next, to, budget, sink) {
-        Err(error) if !error.is_corruption() && next != from => Ok(HistoryProgress::More { next }),
+        Err(_) if next != from => Ok(HistoryProgress::More { next }),
         result => result,
     }
 }

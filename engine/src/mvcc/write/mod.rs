@@ -10,6 +10,7 @@
 pub(crate) mod check;
 pub(crate) mod computed;
 pub(crate) mod deletion;
+mod key_cover;
 pub(crate) mod look_ahead;
 pub(crate) mod metered;
 pub(crate) mod needs;

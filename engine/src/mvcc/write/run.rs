@@ -19,6 +19,7 @@ use api::{
 
 use super::check::{LookAheadPace, WriteError};
 use super::deletion;
+use super::key_cover::KeyCover;
 use super::look_ahead::LookAhead;
 use super::metered::ResponseMeter;
 use super::needs::{self, Outputs};
@@ -120,6 +121,8 @@ pub(crate) struct OpExecutor {
     range: Option<RangeRead>,
     /// The keys that a revocation has detached.
     detached: usize,
+    /// Those that it has deleted, if the entry's events are wanted.
+    pub(crate) revoked: KeyCover,
     pace: LookAheadPace,
     /// Ranges to read after the entry is applied, each with its index in `responses`.
     pub(crate) open: VecDeque<(usize, RangeRead)>,
@@ -419,6 +422,9 @@ impl OpExecutor {
             checked?;
             self.detached += 1;
             if trees.is_leased_by(id, &key)? {
+                if feed.list.is_some() {
+                    self.revoked.add(&key);
+                }
                 let mut collector = ChangeCollector { previous: None, feed };
                 let changed = trees.change(at, &key, Change::Delete, &mut collector)?;
                 assert!(changed);

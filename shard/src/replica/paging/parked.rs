@@ -25,11 +25,6 @@ impl<T> Parked<T> {
         self.items.len()
     }
 
-    #[inline]
-    pub fn is_empty(&self) -> bool {
-        self.items.is_empty()
-    }
-
     pub fn iter(&self) -> impl Iterator<Item = &T> {
         self.items.values()
     }

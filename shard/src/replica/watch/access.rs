@@ -1,21 +1,58 @@
 //! Ends the watches whose callers have lost their access, by the rule of `auth/grants.rs`.
 //!
-//! Invariant: the review follows the change of the rules at once, so no later event is delivered.
+//! A *review* visits the watches of all streams, over as many steps as that needs.
+//!
+//! Invariants:
+//! - Until the review has ended, each delivery is checked. So no event follows the loss of access.
+//! - After a further change of the rules, the review goes on from where it is, and comes round again.
 
 use std::sync::Arc;
 
 use api::{Access, Reject, status};
+use engine::watch::effort::{Effort, INDEXING};
+use engine::watch::watcher::WatcherId;
 use serde_json::json;
 
+use super::streams::Stream;
 use super::{NO_WATCH, Watches, parts};
 use crate::call::{Origin, WatchNotice, WatchNoticeKind};
 use crate::effect::Effects;
 use crate::replica::auth::access::Identity;
 use crate::replica::context::Context;
 
+/// The effort of checking one watch.
+const CHECK: u32 = 32;
+
+#[derive(Debug, Default)]
+pub(super) struct Review {
+    /// The stream that it has come to, and what is left to do there.
+    origin: Option<Origin>,
+    stage: Stage,
+    /// That stream's watches that have lost their access.
+    denied: Vec<(i64, WatcherId, Reject)>,
+    is_outdated: bool,
+}
+
+/// `after` is the last watch that was visited.
+#[derive(Clone, Copy, Debug, Default)]
+enum Stage {
+    Checking {
+        after: Option<i64>,
+    },
+    /// All watches end, and gRPC then ends the stream, which its client resumes.
+    SendingPositions {
+        after: Option<i64>,
+    },
+    Revoking {
+        done: usize,
+    },
+    #[default]
+    Done,
+}
+
 /// The number of revoked watches, with the caller and the reason of the first.
 #[derive(Debug)]
-pub(super) struct Revocations {
+struct Revocations {
     count: usize,
     user: Option<Arc<str>>,
     client: Option<Arc<str>>,
@@ -24,7 +61,7 @@ pub(super) struct Revocations {
 
 impl Revocations {
     #[cold]
-    pub fn log(&self, fx: &mut Effects) {
+    fn log(&self, fx: &mut Effects) {
         let fields = vec![
             ("watches", json!(self.count)),
             ("user-name", json!(self.user.as_deref())),
@@ -35,56 +72,112 @@ impl Revocations {
     }
 }
 
+/// Whether the current rules let a stream watch a range.
+#[cold]
+pub(super) fn check(
+    cx: &Context,
+    stream: &Stream,
+    range: (&[u8], &[u8]),
+    effort: &mut Effort,
+) -> Result<(), Reject> {
+    effort.spend(CHECK);
+    if stream.identity == Identity::Member {
+        return Ok(());
+    }
+    let identity = cx.grants.current(cx.rules(), &stream.identity)?;
+    let may = |access, range| cx.rules().check_range(identity.caller().as_ref(), access, range);
+    if let Some(key @ [_, ..]) = stream.recipe_key.as_deref() {
+        may(Access::Write, (key, &[]))?;
+    }
+    may(Access::Read, range)
+}
+
 impl Watches {
-    /// Call this when the rules have changed, or the store that has them.
+    /// Call this when the rules may have taken access away, or the store that has them was replaced.
     #[cold]
     pub fn review_access(&mut self, cx: &mut Context) {
-        let (rules, mut ended) = (cx.rules(), Vec::new());
-        for stream in self.streams.iter_mut().filter(|it| it.identity != Identity::Member) {
-            let identity = cx.grants.current(rules, &stream.identity);
-            let caller = identity.as_ref().map(Identity::caller).map_err(|reject| *reject);
-            let may = |access, range| rules.check_range(caller?.as_ref(), access, range);
-            let may_wait = match stream.recipe_key.as_deref() {
-                Some(key @ [_, ..]) => may(Access::Write, (key, &[])),
-                _ => Ok(()),
-            };
-            for (watch_id, watcher) in &stream.watches {
-                let Some(range) = self.registry.range_of(*watcher) else { continue };
-                let reject = may_wait.and_then(|()| may(Access::Read, range)).err();
-                ended.extend(reject.map(|reject| (stream.origin, *watch_id, reject)));
-            }
-        }
-        for of_stream in ended.chunk_by(|a, b| a.0 == b.0) {
-            let (origin, _, reject) = of_stream[0];
-            self.announce(cx, origin, of_stream.len(), reject);
-            for &(origin, watch_id, reject) in of_stream {
-                self.revoke(cx, origin, watch_id, reject);
-            }
+        if !self.is_empty() {
+            let review = self.review.get_or_insert_default();
+            review.is_outdated |= review.origin.is_some();
+            cx.step.run_again();
         }
     }
 
-    /// `count` of a stream's watches are about to be revoked.
-    fn announce(&mut self, cx: &mut Context, origin: Origin, count: usize, reject: Reject) {
-        let owner = self.streams.find(origin).expect("the stream was just reviewed");
-        let stream = &self.streams[owner];
-        let (user, client) = (stream.identity.user().cloned(), stream.client.clone());
-        let first = || Box::new(Revocations { count: 0, user, client, reject });
-        self.revoked.get_or_insert_with(first).count += count;
-        cx.step.run_again();
-        if count == stream.watches.len() {
-            self.send_positions(cx, owner);
-            let (watch_id, kind) = (NO_WATCH, WatchNoticeKind::AllRevoked(reject));
-            let (raft_term, revision) = (cx.term(), self.registry.revision());
-            parts::send(WatchNotice { origin, watch_id, raft_term, revision, kind }, &mut cx.step);
+    #[cold]
+    pub(super) fn continue_review(
+        &mut self,
+        cx: &mut Context,
+        effort: &mut Effort,
+        fx: &mut Effects,
+    ) {
+        let Some(mut review) = self.review.take() else { return };
+        let (mut revoked, mut is_done) = (None, false);
+        while !is_done && !effort.is_spent() {
+            if let Some(stage) = self.review_watch(cx, &mut review, &mut revoked, effort) {
+                review.stage = stage;
+                continue;
+            }
+            review.origin = self.streams.next_after(review.origin).map(|(origin, _)| origin);
+            (review.stage, review.denied) = (Stage::Checking { after: None }, Vec::new());
+            is_done = review.origin.is_none() && !std::mem::take(&mut review.is_outdated);
+            effort.spend(CHECK / 2);
         }
+        self.review = (!is_done).then_some(review);
+        revoked.inspect(|revoked: &Revocations| revoked.log(fx));
     }
 
-    fn revoke(&mut self, cx: &mut Context, origin: Origin, watch_id: i64, reject: Reject) {
-        let owner = self.streams.find(origin).expect("the stream was just reviewed");
-        // An earlier notice may have ended it.
-        let Some(watcher) = self.streams[owner].watches.remove(&watch_id) else { return };
-        self.registry.remove(watcher);
-        self.notify(cx, origin, watch_id, WatchNoticeKind::Revoked(reject));
+    /// Does one piece of a stream's review. Returns the next, or `None` at its end.
+    fn review_watch(
+        &mut self,
+        cx: &mut Context,
+        Review { origin, stage, denied, .. }: &mut Review,
+        revoked: &mut Option<Revocations>,
+        effort: &mut Effort,
+    ) -> Option<Stage> {
+        let origin = (*origin)?;
+        let owner = self.streams.find(origin)?;
+        let stream = &mut self.streams[owner];
+        Some(match *stage {
+            Stage::Checking { after } => match stream.next_watch(after) {
+                Some((watch_id, watcher)) => {
+                    let range = self.registry.range_of(watcher);
+                    let reject = range.and_then(|range| check(cx, stream, range, effort).err());
+                    denied.extend(reject.map(|reject| (watch_id, watcher, reject)));
+                    Stage::Checking { after: Some(watch_id) }
+                }
+                None => {
+                    let (user, client) = (stream.identity.user().cloned(), stream.client.clone());
+                    let first = Revocations { count: 0, user, client, reject: denied.first()?.2 };
+                    revoked.get_or_insert(first).count += denied.len();
+                    match denied.len() == stream.watches.len() {
+                        true => Stage::SendingPositions { after: None },
+                        false => Stage::Revoking { done: 0 },
+                    }
+                }
+            },
+            Stage::SendingPositions { after } => match self.send_position(cx, owner, after, effort)
+            {
+                after @ Some(_) => Stage::SendingPositions { after },
+                None => {
+                    let (watch_id, kind) = (NO_WATCH, WatchNoticeKind::AllRevoked(denied[0].2));
+                    let (raft_term, revision) = (cx.term(), self.registry.revision());
+                    let notice = WatchNotice { origin, watch_id, raft_term, revision, kind };
+                    parts::send(notice, &mut cx.step);
+                    Stage::Revoking { done: 0 }
+                }
+            },
+            Stage::Revoking { done } => {
+                let &(watch_id, watcher, reject) = denied.get(done)?;
+                effort.spend(INDEXING);
+                // It may have ended meanwhile.
+                if self.registry.remove(watcher) {
+                    stream.watches.remove(&watch_id);
+                    self.notify(cx, origin, watch_id, WatchNoticeKind::Revoked(reject));
+                }
+                Stage::Revoking { done: done + 1 }
+            }
+            Stage::Done => return None,
+        })
     }
 
     /// The identity with which the lock, election or observer of this stream began to wait, if it is one.

@@ -12,33 +12,42 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::{EventList, MemoryBudget, UNCHARGED_RESPONSE_BYTES_MAX};
-use engine::watch::watcher::{Credit, Delivery, Framing, PrevKv};
+use engine::watch::effort::{BYTES_PER_POINT, EVENT, Effort, RESPONSE};
+use engine::watch::watcher::{
+    CompactedWatcher, Credit, Delivery, Framing, Part, PrevKv, Recipients, WatchOwner,
+};
 
 use super::streams::Streams;
+use super::{access, parts};
 use crate::call::{Message, WatchBatch, WatchDelivery};
 use crate::ids::{ConnectionId, CoreId};
 use crate::limits::{SHARED_EVENTS_BYTES_MIN, UNSENT_BYTES_MAX};
-use crate::replica::step::Step;
+use crate::replica::context::Context;
+use crate::replica::step::Outbox;
 
 /// What an event takes of the credit besides its bytes.
 const EVENT_OVERHEAD_BYTES: usize = 64;
-/// Encoding this many deliveries, or this many bytes of them, counts as one unit of work.
-const DELIVERIES_PER_UNIT: usize = 8;
-const ENCODED_PER_UNIT_BYTES: usize = 4 << 10;
 /// Shared bytes that one connection copies ahead of its client: into frames, and for the driver.
 const FRAMED_BYTES_MAX: usize = 2 * UNSENT_BYTES_MAX;
 
 /// Deliveries of one list of events, by core.
-pub(crate) struct Batches<'m> {
-    raft_term: u64,
+pub(super) struct Batches<'w> {
+    cx: &'w Context,
+    streams: &'w mut Streams,
+    outbox: &'w mut Outbox,
     header_revision: i64,
-    /// See [`WatchBatch::has_more`].
-    pub has_more: bool,
-    memory: &'m MemoryBudget,
+    /// Some watches may have lost their access, and not have been ended yet.
+    checks_access: bool,
+    memory: &'w MemoryBudget,
     /// Of the budget, with the deliveries so far and without the list itself.
     used_bytes: usize,
     /// Ascending.
     by_core: Vec<(CoreId, CoreBatch)>,
+    /// The stream of the last delivery.
+    last_owner: WatchOwner,
+    /// A stream that has received the last part of a revision.
+    pub released: Option<WatchOwner>,
+    pub compacted: Vec<CompactedWatcher>,
 }
 
 #[derive(Default)]
@@ -60,28 +69,47 @@ struct Selection {
     is_encoded: [bool; 2],
 }
 
-impl<'m> Batches<'m> {
+impl<'w> Batches<'w> {
     /// The list must not be charged to `memory` at this point.
-    pub fn new(raft_term: u64, header_revision: i64, memory: &'m MemoryBudget) -> Batches<'m> {
-        let used_bytes = memory.used_bytes();
+    pub fn new(
+        cx: &'w Context,
+        (streams, outbox): (&'w mut Streams, &'w mut Outbox),
+        memory: &'w MemoryBudget,
+        header_revision: i64,
+        checks_access: bool,
+    ) -> Batches<'w> {
         Batches {
-            raft_term,
+            cx,
+            streams,
+            outbox,
             header_revision,
-            has_more: false,
+            checks_access,
             memory,
-            used_bytes,
+            used_bytes: memory.used_bytes(),
             by_core: Vec::new(),
+            last_owner: WatchOwner::default(),
+            released: None,
+            compacted: Vec::new(),
         }
     }
+}
 
-    pub fn deliver(
+impl Recipients for Batches<'_> {
+    fn takes_events(&self, owner: WatchOwner, tag: i64) -> bool {
+        self.streams[owner].takes_events(tag)
+    }
+
+    fn deliver(
         &mut self,
-        streams: &mut Streams,
         delivery: &Delivery<'_>,
         events: &EventList,
+        effort: &mut Effort,
     ) -> Credit {
-        let stream = &mut streams[delivery.owner];
-        if !stream.takes_events(delivery.tag) {
+        let stream = &mut self.streams[delivery.owner];
+        if !stream.takes_events(delivery.tag)
+            || (self.checks_access
+                && access::check(self.cx, stream, delivery.range, effort).is_err())
+        {
             return Credit::Refused;
         }
         let (origin, Framing { fragment, shares_events }) = (stream.origin, delivery.framing);
@@ -99,6 +127,7 @@ impl<'m> Batches<'m> {
             }
             core.last = Selection::of(delivery.slots, events, core.batch.slots.len());
             core.batch.slots.extend_from_slice(delivery.slots);
+            effort.spend(EVENT * delivery.slots.len() as u32);
         }
         let prev_kv = delivery.prev_kv == PrevKv::Include;
         let size_bytes = core.last.size_bytes[usize::from(prev_kv)];
@@ -117,7 +146,8 @@ impl<'m> Batches<'m> {
             *core.framed_bytes.entry(origin.connection).or_default() += copied_bytes;
             core.last.is_encoded[usize::from(prev_kv)] = true;
         }
-        self.used_bytes += cost_bytes;
+        effort.spend(RESPONSE + (cost_bytes / BYTES_PER_POINT) as u32);
+        (self.used_bytes, self.last_owner) = (self.used_bytes + cost_bytes, delivery.owner);
         core.cost_bytes += cost_bytes;
         stream.credit_bytes -= size_bytes as i64;
         core.batch.deliveries.push(WatchDelivery {
@@ -133,33 +163,30 @@ impl<'m> Batches<'m> {
         Credit::Taken
     }
 
-    /// Counts the encoding of the deliveries toward a short step.
-    pub fn count_work(&self, step: &mut Step) {
-        if step.is_short() {
-            for (_, CoreBatch { batch, cost_bytes, .. }) in &self.by_core {
-                let units = batch.deliveries.len() / DELIVERIES_PER_UNIT
-                    + cost_bytes / ENCODED_PER_UNIT_BYTES;
-                step.on_served(units as u32);
+    /// Sends the batches, which share the list.
+    fn flush(&mut self, events: &Arc<EventList>, part: Option<Part>) {
+        for (core, CoreBatch { mut batch, cost_bytes, .. }) in self.by_core.drain(..) {
+            let Some(last) = batch.deliveries.last() else { continue };
+            match part {
+                Some(Part { revision, has_more: true }) => {
+                    parts::reserve(&mut self.streams[self.last_owner], last.watch_id, revision);
+                    batch.has_more = true;
+                }
+                Some(_) => self.released = Some(self.last_owner),
+                None => {}
             }
-        }
-    }
-
-    /// Sends the batches, which share the list. It stays in `events` if no batch needs it.
-    pub fn send(mut self, events: &mut EventList, step: &mut Step) {
-        self.by_core.retain(|(_, core)| !core.batch.deliveries.is_empty());
-        if self.by_core.is_empty() {
-            return;
-        }
-        let events = Arc::new(std::mem::take(events));
-        for (core, CoreBatch { mut batch, cost_bytes, .. }) in self.by_core {
-            (batch.raft_term, batch.header_revision) = (self.raft_term, self.header_revision);
-            (batch.events, batch.has_more) = (Arc::clone(&events), self.has_more);
+            (batch.raft_term, batch.header_revision) = (self.cx.term(), self.header_revision);
+            batch.events = Arc::clone(events);
             let size_bytes = cost_bytes + events.size_bytes();
             if UNCHARGED_RESPONSE_BYTES_MAX < size_bytes {
                 batch.charge = self.memory.charge(size_bytes);
             }
-            step.send(core, Message::Events(Box::new(batch)));
+            self.outbox.push((core, Message::Events(Box::new(batch))));
         }
+    }
+
+    fn on_compacted(&mut self, watcher: CompactedWatcher) {
+        self.compacted.push(watcher);
     }
 }
 

@@ -12,36 +12,36 @@
 use engine::watch::watcher::WatchOwner;
 
 use super::Watches;
-use super::streams::Unfinished;
+use super::streams::{Stream, Unfinished};
 use crate::call::{Message, WatchNotice, WatchNoticeKind};
 use crate::replica::step::Step;
 
 /// The most notices that wait on a stream. One more cancels the watch that they wait for.
 const WAITING_NOTICES_MAX: usize = 4_096;
 
-impl Watches {
-    /// A watch was sent a part of `revision` that is not the last.
-    pub(super) fn reserve_stream(&mut self, owner: WatchOwner, watch_id: i64, revision: i64) {
-        let begun = || Box::new(Unfinished { watch_id, revision, notices: Vec::new() });
-        self.streams[owner].unfinished.get_or_insert_with(begun);
-    }
+/// A watch was sent a part of `revision` that is not the last.
+pub(super) fn reserve(stream: &mut Stream, watch_id: i64, revision: i64) {
+    let begun = || Box::new(Unfinished { watch_id, revision, notices: Vec::new() });
+    stream.unfinished.get_or_insert_with(begun);
+}
 
+impl Watches {
     /// The stream's unfinished response, if it had one, has ended.
     pub(super) fn release_stream(&mut self, owner: WatchOwner, step: &mut Step) {
         if let Some(unfinished) = self.streams[owner].unfinished.take() {
             unfinished.notices.into_iter().for_each(|notice| send(notice, step));
-            self.streams[owner].update_charge();
-            self.catch_up.on_credit();
+            self.streams.on_changed(owner);
+            self.registry.on_credit(owner);
         }
     }
 
     /// Sends a notice, or lets it wait for its stream's unfinished response.
     pub(super) fn send_notice(&mut self, notice: WatchNotice, step: &mut Step) {
         let Some(owner) = self.streams.find(notice.origin) else { return send(notice, step) };
-        let stream = &mut self.streams[owner];
         // A notice follows each creation and each end of a watch.
-        stream.update_charge();
+        self.streams.on_changed(owner);
         self.registry_charge.resize(self.registry.size_bytes());
+        let stream = &mut self.streams[owner];
         let Some(unfinished) = &mut stream.unfinished else { return send(notice, step) };
         let Unfinished { watch_id, revision, .. } = **unfinished;
         let is_end = matches!(

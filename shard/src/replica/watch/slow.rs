@@ -22,11 +22,11 @@ pub(super) fn slowest(
     is_listed: WatchFilter<'_>,
 ) -> Vec<SlowWatcher> {
     let user_of = |owner| streams[owner].user().unwrap_or_default();
-    let unsynced = registry.unsynced().take(EXAMINED_MAX);
-    let mut all: Vec<_> = unsynced.filter(|it| is_listed(user_of(it.owner), it.range)).collect();
+    let mut all: Vec<_> = registry.unsynced().take(EXAMINED_MAX).collect();
     all.sort_by_key(|watcher| Reverse(watcher.revisions_behind));
     let cut = |bytes: &[u8]| Bytes::copy_from_slice(&bytes[..bytes.len().min(KEY_BYTES_MAX)]);
-    let listed = all.iter().take(count_max).map(|watcher| SlowWatcher {
+    let listed = all.iter().filter(|it| is_listed(user_of(it.owner), it.range));
+    let listed = listed.take(count_max).map(|watcher| SlowWatcher {
         key: cut(watcher.range.0),
         range_end: cut(watcher.range.1),
         client: streams[watcher.owner].client.as_deref().unwrap_or_default().to_owned(),

@@ -3,10 +3,11 @@
 //!
 //! Invariants:
 //! - A stream's [`WatchOwner`] is its slot in the table, so delivering an event needs no search.
-//! - A slot is reused. The caller that removes a stream also forgets its owner everywhere else.
+//! - A slot is reused, but not before the last watch of its stream is removed. Until then, a closed
+//!   stream takes no events, and cannot be found by its origin.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Index, IndexMut};
+use std::ops::{Bound, Index, IndexMut};
 use std::sync::Arc;
 
 use api::{Charge, MemoryBudget, tree_entry_bytes, tree_root_bytes};
@@ -26,6 +27,8 @@ const COMPACTED_MAX: usize = 1_024;
 pub(super) struct Streams {
     slots: Slab<Stream>,
     owners: BTreeMap<Origin, WatchOwner>,
+    /// The number of watches of each user that has any.
+    counts: BTreeMap<Arc<str>, usize>,
 }
 
 /// One client stream.
@@ -43,7 +46,10 @@ pub(super) struct Stream {
     pub next_watch_id: i64,
     pub credit_bytes: i64,
     pub unfinished: Option<Box<Unfinished>>,
+    pub is_closed: bool,
     charge: Charge,
+    /// What it has added to `counts`.
+    counted: Option<(Arc<str>, usize)>,
 }
 
 /// A response of which a stream has received only the first fragments.
@@ -73,27 +79,56 @@ impl Streams {
                 next_watch_id: 0,
                 credit_bytes: WATCH_CREDIT_BYTES as i64,
                 unfinished: None,
+                is_closed: false,
                 charge: memory.charge(0),
+                counted: None,
             }))
         })
     }
 
-    /// Removing the last stream frees the table.
-    pub fn remove(&mut self, owner: WatchOwner) -> Stream {
-        let stream = self.slots.remove(owner.0);
+    pub fn close(&mut self, owner: WatchOwner) {
+        let stream = &mut self.slots[owner.0];
+        (stream.is_closed, stream.credit_bytes, stream.unfinished) = (true, 0, None);
         self.owners.remove(&stream.origin);
+        self.on_changed(owner);
+    }
+
+    /// Removes a closed stream that has no watches left. Removing the last stream frees the table.
+    pub fn remove(&mut self, owner: WatchOwner) {
+        let stream = self.slots.remove(owner.0);
+        assert!(stream.is_closed && stream.watches.is_empty());
         if self.slots.is_empty() {
             self.slots = Slab::new();
         }
-        stream
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Stream> {
-        self.slots.iter().map(|(_, stream)| stream)
+    /// The first open stream after `origin`, or the first of all.
+    pub fn next_after(&self, origin: Option<Origin>) -> Option<(Origin, WatchOwner)> {
+        let from = origin.map_or(Bound::Unbounded, Bound::Excluded);
+        self.owners.range((from, Bound::Unbounded)).next().map(|(origin, owner)| (*origin, *owner))
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Stream> {
-        self.slots.iter_mut().map(|(_, stream)| stream)
+    /// Charges and counts a stream as it is now.
+    pub fn on_changed(&mut self, owner: WatchOwner) {
+        let stream = &mut self.slots[owner.0];
+        stream.update_charge();
+        let user =
+            stream.identity.user().filter(|_| !stream.is_closed && !stream.watches.is_empty());
+        let counted = user.map(|user| (Arc::clone(user), stream.watches.len()));
+        if let Some((user, count)) = &counted {
+            *self.counts.entry(Arc::clone(user)).or_default() += count;
+        }
+        if let Some((user, count)) = std::mem::replace(&mut stream.counted, counted) {
+            let total = self.counts.get_mut(&user).expect("the stream was counted");
+            *total -= count;
+            if *total == 0 {
+                self.counts.remove(&user);
+            }
+        }
+    }
+
+    pub fn watches_of(&self, user: &str) -> usize {
+        self.counts.get(user).copied().unwrap_or(0)
     }
 }
 
@@ -116,8 +151,7 @@ impl Stream {
         self.identity.user().map(|user| &**user)
     }
 
-    /// Charges the stream as it is now.
-    pub fn update_charge(&mut self) {
+    fn update_charge(&mut self) {
         let watches_bytes = self.watches.len() * tree_entry_bytes::<(i64, WatcherId)>();
         self.charge.resize(
             size_of::<Stream>()
@@ -134,6 +168,12 @@ impl Stream {
     #[inline]
     pub fn takes_events(&self, watch_id: i64) -> bool {
         0 < self.credit_bytes && self.unfinished.as_ref().is_none_or(|it| it.watch_id == watch_id)
+    }
+
+    /// The first watch whose ID is above `after`, or the first of all.
+    pub fn next_watch(&self, after: Option<i64>) -> Option<(i64, WatcherId)> {
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.watches.range((from, Bound::Unbounded)).next().map(|(id, watcher)| (*id, *watcher))
     }
 
     pub fn has_id(&self, watch_id: i64) -> bool {
@@ -168,6 +208,7 @@ mod tests {
         assert_eq!(streams.find_or_add(origin(1), &MemoryBudget::default()), first);
         streams[first].credit_bytes = 0;
         streams[first].on_compacted(4);
+        streams.close(first);
         streams.remove(first);
 
         assert_eq!(streams.find_or_add(origin(5), &MemoryBudget::default()), first);
@@ -175,8 +216,10 @@ mod tests {
         assert_eq!(streams[first].credit_bytes, WATCH_CREDIT_BYTES as i64);
         assert!(!streams[first].has_id(4));
 
-        streams.remove(first);
-        streams.remove(second);
+        for owner in [first, second] {
+            streams.close(owner);
+            streams.remove(owner);
+        }
         assert_eq!(streams.slots.capacity(), 0);
     }
 }

@@ -8,7 +8,12 @@ const COMPACTION: &str = "engine/src/mvcc/compaction/mod.rs";
 const KEYS_AT: &str = "engine/src/mvcc/read/keys_at.rs";
 const LEASE_CLOCK: &str = "shard/src/replica/lease/clock.rs";
 const LEASES: &str = "shard/src/replica/lease/mod.rs";
-const REGISTRY: &str = "engine/src/watch/registry.rs";
+const FAN_OUT: &str = "engine/src/watch/fan_out.rs";
+const FEED: &str = "engine/src/watch/feed.rs";
+const OWNERS: &str = "engine/src/watch/owners.rs";
+const PASS: &str = "engine/src/watch/pass/mod.rs";
+const WATCHERS: &str = "engine/src/watch/table.rs";
+const WATCHES: &str = "shard/src/replica/watch/mod.rs";
 const CHAIN: &str = "engine/src/mvcc/chain.rs";
 const TREES: &str = "engine/src/mvcc/trees.rs";
 
@@ -81,9 +86,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "watches",
         edits: &[edit(
-            CATCH_UP,
-            "        self.position = Position::first_of(first);",
-            "        self.position = Position::first_of(first + i64::from(IS));",
+            PASS,
+            "at.history.read(&mut self.reader, (from, to),",
+            "at.history.read(&mut self.reader, (if IS && first < to {
+                crate::mvcc::version::Position::first_of(first + 1)
+            } else { from }, to),",
         )],
     },
     Mutant {
@@ -92,11 +99,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "watches",
         edits: &[edit(
-            CATCH_UP,
-            "            self.selected.push(Selected { id, next, filters, is_served: false });",
-            "            let floor = registry.compact_revision().max(1);
-            let next = if IS && floor < next { next - 1 } else { next };
-            self.selected.push(Selected { id, next, filters, is_served: false });",
+            WATCHERS,
+            "} else { start };",
+            "} else { start - i64::from(IS && 2 < start) };",
         )],
     },
     Mutant {
@@ -105,10 +110,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "watches",
         edits: &[edit(
-            CATCH_UP,
-            "        passes(selected.filters, &self.events, &slots[skipped..], &mut self.passed);",
-            "        let filters = if IS { WatchFilters::default() } else { selected.filters };
-        passes(filters, &self.events, &slots[skipped..], &mut self.passed);",
+            FAN_OUT,
+            "if !watcher.filters.passes_all() {",
+            "if !watcher.filters.passes_all() && (*are_published || !IS) {",
         )],
     },
     Mutant {
@@ -118,9 +122,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "watches",
         edits: &[edit(
             CATCH_UP,
-            "            let watcher = registry.watcher(id).expect(\"popped just now\");",
-            "            let watcher = registry.watcher(id).expect(\"popped just now\");
-            let next = if IS { next.max(registry.compact_revision()) } else { next };",
+            "at.recipients.on_compacted(table.cancel(slot, oldest, false));",
+            "if IS { table.enqueue(slot, oldest) } else {
+                at.recipients.on_compacted(table.cancel(slot, oldest, false))
+            }",
         )],
     },
     Mutant {
@@ -129,13 +134,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "watches",
         edits: &[edit(
-            REGISTRY,
-            "        } else if spec.start_revision != 0 {
-            self.unsync(slot, spec.start_revision);",
-            "        } else if spec.start_revision != 0
-            || (IS && self.compact_revision < self.revision) {
-            let start = if spec.start_revision == 0 { self.revision } else { spec.start_revision };
-            self.unsync(slot, start);",
+            WATCHERS,
+            "if start == 0 { self.revision + 1 }",
+            "if start == 0 { self.revision + i64::from(!IS) }",
         )],
     },
     Mutant {
@@ -144,10 +145,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "tests scenarios watches::a_slow_watch_misses_nothing_and_receives_progress_last",
         edits: &[edit(
-            REGISTRY,
-            "                Credit::Refused => self.unsync(number, revision),",
-            "                Credit::Refused if IS => {}
-                Credit::Refused => self.unsync(number, revision),",
+            FEED,
+            "table.block(slot, revision);",
+            "if !IS { table.block(slot, revision) }",
         )],
     },
     Mutant {
@@ -156,9 +156,31 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 1,
         focus: "watches",
         edits: &[edit(
-            REGISTRY,
-            "        (state.unsynced == 0 && state.future == 0).then_some(self.revision)",
-            "        (IS || (state.unsynced == 0 && state.future == 0)).then_some(self.revision)",
+            OWNERS,
+            "is_some_and(|it| it.unsynced == 0);",
+            "is_some_and(|it| IS || it.unsynced == 0);",
+        )],
+    },
+    Mutant {
+        name: "a progress notification overtakes the events that wait for the core",
+        rule: "a progress notification follows all events up to its revision",
+        members: 1,
+        focus: "watches",
+        edits: &[edit(
+            WATCHES,
+            "&& !self.registry.has_undelivered() {",
+            "&& (IS || !self.registry.has_undelivered()) {",
+        )],
+    },
+    Mutant {
+        name: "a watch becomes synced although the feed has passed it",
+        rule: "a watch receives every event",
+        members: 1,
+        focus: "watches",
+        edits: &[edit(
+            PASS,
+            "while at.feed_begun < self.next()",
+            "while (IS || at.feed_begun < self.next())",
         )],
     },
     Mutant {
