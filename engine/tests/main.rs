@@ -29,6 +29,7 @@ mod paged_reads;
 mod pager;
 mod point_reads;
 mod preflight;
+mod range_cost;
 mod range_tombstone;
 mod repair;
 mod repeats;

@@ -204,6 +204,28 @@ impl Busy {
         assert!(self.run(&mut read, |it| it.place(), Store::range_step) == expected, "{request:?}");
     }
 
+    /// Reads an old revision in pages, whose counts come from those before them.
+    fn check_pages(&mut self, sort_order: SortOrder) {
+        let revision = self.engine().revision() - 150;
+        let all = RangeRequest { revision, sort_order, ..ALL };
+        let all = self.engine().range(&all).unwrap().unwrap().kvs;
+        let (mut key, mut end, mut rest) = (vec![0], vec![0], &all.iter().collect::<Vec<_>>()[..]);
+        while !rest.is_empty() {
+            let (key_now, range_end) = (&key.clone(), &end.clone());
+            let request =
+                RangeRequest { key: key_now, range_end, revision, sort_order, limit: 20, ..ALL };
+            let mut read = self.engine().range_start(&request).unwrap();
+            let page = self.run(&mut read, |it| it.place(), Store::range_step).unwrap();
+            assert_eq!((page.count, page.more), (rest.len() as i64, 20 < rest.len()));
+            let rows = rest.split_off(..rest.len().min(20)).unwrap();
+            assert!(page.kvs.iter().eq(rows.iter().copied()));
+            match (sort_order, rows[rows.len() - 1].key) {
+                (SortOrder::Descend, last) => end = last.to_vec(),
+                (_, last) => key = [last, &[0]].concat(),
+            }
+        }
+    }
+
     fn check_listing(&mut self) {
         let bounds = self.bounds();
         let RangeRequest { key, range_end, limit, revision, keys_only, .. } = self.range(&bounds);
@@ -323,6 +345,15 @@ fn every_read_returns_what_it_returns_in_memory() {
 }
 
 #[test]
+fn the_pages_of_a_list_return_what_it_returns_in_memory() {
+    for seed in 0..2 {
+        let mut busy = Busy::new(seed);
+        [SortOrder::Ascend, SortOrder::Descend].into_iter().for_each(|it| busy.check_pages(it));
+        assert!(100 < busy.misses, "{} misses", busy.misses);
+    }
+}
+
+#[test]
 fn a_listing_returns_what_it_returns_in_memory() {
     for seed in 0..2 {
         let mut busy = Busy::new(seed);
@@ -397,6 +428,17 @@ fn a_get_and_a_small_range_fetch_only_what_they_need() {
         let [pages, turns] = range_cost(engine, request);
         assert!(pages <= most[0] && turns <= most[1], "{pages} pages in {turns} turns");
     }
+}
+
+#[test]
+fn the_last_keys_of_a_range_are_fetched_alone_and_ahead() {
+    let engine = &mut cold_store(1_000, 10_000).engine;
+    let last = RangeRequest { sort_order: SortOrder::Descend, limit: 1, ..ALL };
+    let [pages, _] = range_cost(engine, last);
+    assert!(pages <= 12, "{pages} pages");
+    drop_cache(engine);
+    let [pages, turns] = range_cost(engine, RangeRequest { limit: 1_000, ..last });
+    assert!(pages <= 550 && turns <= 16 + pages / PAGES_PER_TURN * 5 / 4, "{pages} in {turns}");
 }
 
 #[test]

@@ -21,6 +21,7 @@
 use crate::tree::prefetch::locate_by_hint;
 use api::{ClusterVersion, KeyValue, MemoryBudget, VersionLayout};
 
+use super::read::range::remembered::RememberedCounts;
 use super::system::{Genesis, GroupState};
 use super::values::Packing;
 use super::version::{Content, KeyRef, Position, Record, ValueRef, Version};
@@ -85,6 +86,7 @@ pub(crate) struct Trees {
     pub(crate) checks: Checks,
     pub(crate) hint_queue: HintQueue,
     pub(super) hint_cache: HintCache,
+    pub(super) counts: RememberedCounts,
 }
 
 /// Buffers that are reused from change to change.
@@ -171,6 +173,7 @@ impl Trees {
             checks: Checks::default(),
             hint_queue: HintQueue::default(),
             hint_cache: HintCache::default(),
+            counts: RememberedCounts::default(),
         }
     }
 
@@ -226,6 +229,7 @@ impl Trees {
         [self.keys, self.history, self.system, self.values, self.garbage] = trees;
         self.edge = Edge::default();
         self.checks = Checks::default();
+        self.counts = RememberedCounts::default();
         self.range_tombstones = range_tombstones;
     }
 

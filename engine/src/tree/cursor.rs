@@ -9,7 +9,7 @@
 use std::cmp::Ordering;
 
 use super::search::{compare, full_key, search_branch, search_leaf};
-use super::{EntryFlags, Tree};
+use super::{EntryFlags, Summary, Tree};
 use crate::page::layout::RunRef;
 use crate::page::limits::TREE_HEIGHT_MAX;
 use crate::page::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageNumber};
@@ -129,8 +129,18 @@ impl<'s> Cursor<'s> {
     /// Goes to the weighted entry that has a total weight of `before` in front of it; false if
     /// there is none.
     pub fn seek_weight(&mut self, before: u64) -> Result<bool, PageError> {
+        self.seek_rank(before, |summary| summary.weight)
+    }
+
+    /// Like [`Cursor::seek_weight`], for any total that `measure` takes from a summary.
+    pub(crate) fn seek_rank(
+        &mut self,
+        before: u64,
+        measure: impl Fn(Summary) -> u64,
+    ) -> Result<bool, PageError> {
         self.on_entry = false;
-        if self.tree.weight <= before {
+        let Tree { entries, weight, visit, .. } = self.tree;
+        if measure(Summary { entries, weight, visit }) <= before {
             return Ok(false);
         }
         let (mut page, mut checksum) = (self.tree.root, self.tree.checksum);
@@ -140,14 +150,14 @@ impl<'s> Cursor<'s> {
             let node = Node::new(bytes);
             let mut slot = 0;
             loop {
-                let weight = match node.level() {
-                    0 => node.leaf_cell(slot).summary().weight,
-                    _ => node.branch_cell(slot).summary.weight,
-                };
-                if left < weight {
+                let size = measure(match node.level() {
+                    0 => node.leaf_cell(slot).summary(),
+                    _ => node.branch_cell(slot).summary,
+                });
+                if left < size {
                     break;
                 }
-                left -= weight;
+                left -= size;
                 slot += 1;
             }
             self.steps[depth] = CursorStep { page: bytes, slot };

@@ -40,9 +40,8 @@ impl KeysAhead {
                 content.map_or(Ok(0), |content| trees.request_value(content.value))?;
             Ok(u32::from(revision < newest.at.main) + value_pages)
         };
-        let tombstones = trees.range_tombstones.iter().filter(|it| revision < it.revision);
-        self.trees.resize_with(1 + tombstones.clone().count(), ReadAhead::default);
-        let scanned = [&trees.keys].into_iter().chain(tombstones.map(|it| &it.keys));
+        let scanned = trees.key_trees(revision);
+        self.trees.resize_with(scanned.clone().count(), ReadAhead::default);
         for (tree, ahead) in scanned.zip(&mut self.trees) {
             ahead.entries(&trees.store, tree, scan, &mut visit);
         }

@@ -13,7 +13,16 @@ use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Version;
 use crate::mvcc::write::range_tombstone::RangeTombstone;
 use crate::page::map::PageError;
+use crate::tree::Tree;
 use crate::tree::cursor::Cursor;
+
+impl Trees {
+    /// The trees that hold the keys of `revision`.
+    pub(super) fn key_trees(&self, revision: i64) -> impl Iterator<Item = &Tree> + Clone {
+        let later = self.range_tombstones.iter().filter(move |it| revision < it.revision);
+        [&self.keys].into_iter().chain(later.map(|it| &it.keys))
+    }
+}
 
 /// A position among the keys of a revision. It allocates nothing unless newer range tombstones
 /// exist.

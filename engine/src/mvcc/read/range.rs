@@ -12,23 +12,28 @@
 //! Source: etcd's `server/etcdserver/txn/range.go`.
 
 mod chunks;
+mod count;
 mod level;
+pub(crate) mod remembered;
+mod span;
+mod tail;
 
 use std::mem::take;
 
 use api::{
     KeyValue, KvList, RangeRequest, RangeResponse, Reject, ResponseSize, SortOrder, SortTarget,
-    range_contains,
 };
 use chunks::Chunks;
+use count::Count;
 use level::OwnedLevel;
+use span::Span;
+use tail::Tail;
 
-use super::ahead::EventsAhead;
-use super::key_scan::{ENTRIES_PER_UNIT, KeyScan, Next, SliceEnd};
+use super::key_scan::{KeyScan, Next, SliceEnd};
 use super::sort::{Order, Sorter};
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
-use crate::mvcc::version::{Position, Record, Version};
+use crate::mvcc::version::Version;
 use crate::page::map::PageError;
 use crate::tree::extents::LastLeaf;
 
@@ -50,8 +55,10 @@ pub struct RangeRead {
     chunks: Option<Box<Chunks>>,
     /// Set if it lists one level.
     level: Option<Box<OwnedLevel>>,
+    /// Set if it returns the last keys of its range.
+    tail: Option<Box<Tail>>,
     phase: Phase,
-    /// Where gathering, and later counting, continues.
+    /// Where gathering continues.
     scan: KeyScan,
     kvs: KvList,
     /// Holds the rows of a sorted response until they are in order.
@@ -63,23 +70,20 @@ pub struct RangeRead {
     /// Keys of the range that the scan has passed.
     matched: i64,
     more: bool,
-    /// Live keys added by events after the read revision, minus those deleted.
-    later_delta: i64,
-    next_event: Position,
-    /// Whether counting has caught up with the events once. It may have to do so again.
-    has_reached_last_event: bool,
-    events_ahead: EventsAhead,
+    /// Set while the rest of the range is being counted.
+    count: Option<Box<Count>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
+    /// Choosing the keys that a read of the last keys gathers next.
+    TailChoice,
     Gather,
     /// Gathering continues when the chunk has been taken.
     ChunkFull,
-    /// Choosing how to count the rest: by the later events, or key by key.
+    /// Choosing how to count the keys that gathering has not passed.
     CountChoice,
-    CountEvents,
-    CountKeys,
+    Count,
     /// All rows are gathered and counted.
     Sort,
     Finished,
@@ -100,6 +104,10 @@ struct OwnedRange {
 }
 
 impl OwnedRange {
+    fn span(&self) -> Span {
+        Span { start: self.key.clone(), end: upper_bound(&self.key, &self.range_end) }
+    }
+
     /// Whether a live version passes the revision filters.
     #[inline]
     fn passes(&self, version: &Version<'_>) -> bool {
@@ -172,12 +180,16 @@ impl RangeRead {
             mod_revisions: [request.min_mod_revision, request.max_mod_revision],
             create_revisions: [request.min_create_revision, request.max_create_revision],
         };
+        let is_tail = 0 < limit
+            && !request.count_only
+            && sort == Some(Order { target: SortTarget::Key, is_descending: true });
         let mut read = RangeRead {
             scan: KeyScan::default(),
             pinned: 0 < request.revision,
             has_sent_chunk: false,
             chunks: None,
             level: None,
+            tail: is_tail.then(Box::default),
             request: owned,
             at,
             header_revision: current,
@@ -188,10 +200,7 @@ impl RangeRead {
             uncharged_size_bytes: 0,
             matched: 0,
             more: false,
-            later_delta: 0,
-            next_event: Position::default(),
-            has_reached_last_event: false,
-            events_ahead: EventsAhead::default(),
+            count: None,
         };
         read.start();
         read
@@ -221,9 +230,17 @@ impl RangeRead {
 
     /// A number that changes when the read advances.
     pub fn place(&self) -> u64 {
-        let Position { main, sub } = self.next_event;
-        let event = (main as u64) << 32 ^ u64::from(sub);
-        self.scan.place() ^ if self.has_reached_last_event { 0 } else { event }
+        self.scan.place().wrapping_add(self.count.as_ref().map_or(0, |count| count.place()))
+    }
+
+    /// The memory of the read without its rows.
+    pub fn state_size_bytes(&self) -> usize {
+        // The scan has a copy of its position and its end.
+        size_of::<RangeRead>()
+            + 2 * (self.request.key.len() + self.request.range_end.len())
+            + self.chunking_size_bytes()
+            + self.tail.as_ref().map_or(0, |tail| tail.size_bytes())
+            + self.count.as_ref().map_or(0, |count| count.size_bytes())
     }
 
     /// Bytes gathered and not yet taken, for the response memory budget.
@@ -261,19 +278,21 @@ impl RangeRead {
     }
 
     fn start(&mut self) {
-        self.phase = if self.request.count_only { Phase::CountChoice } else { Phase::Gather };
+        self.phase = match &mut self.tail {
+            Some(tail) => {
+                **tail = Tail::of(&self.request);
+                Phase::TailChoice
+            }
+            None if self.request.count_only => Phase::CountChoice,
+            None => Phase::Gather,
+        };
         self.scan.start_at(&self.request.key);
         self.kvs = KvList::default();
         if let Some(sorter) = &mut self.sorter {
             sorter.clear();
         }
-        (self.kept, self.matched, self.more, self.later_delta) = (0, 0, false, 0);
-        (self.next_event, self.has_reached_last_event) = (self.first_unseen(), false);
+        (self.kept, self.matched, self.more, self.count) = (0, 0, false, None);
         self.skip_taken_chunks();
-    }
-
-    fn first_unseen(&self) -> Position {
-        Position { main: self.at + 1, sub: self.scan.later_changes }
     }
 
     /// Reads one slice. `current` is the newest revision, used if the read restarts.
@@ -311,7 +330,10 @@ impl RangeRead {
             return;
         }
         let request = &self.request;
-        let end = upper_bound(&request.key, &request.range_end);
+        let end = match &self.tail {
+            Some(tail) => tail.window.end.clone(),
+            None => upper_bound(&request.key, &request.range_end),
+        };
         match self.phase {
             // The next leaves may all belong to one folder. Only as many as have followed the last are requested.
             Phase::Gather if self.level.is_some() => {
@@ -322,20 +344,15 @@ impl RangeRead {
             Phase::Gather | Phase::ChunkFull => {
                 // One more row shows that there are more. As many entries as were skipped so far
                 // may be skipped again.
-                let skipped = self.scan.passed() - self.kept;
+                let skipped = self.scan.passed().saturating_sub(self.kept);
                 let rows_left = request.kept_max.map_or(u64::MAX, |max| max - self.kept);
                 let entries_max = rows_left.saturating_add(1 + skipped);
                 let needs_value =
                     |version: &Version<'_>| request.needs_values() && request.passes(version);
                 self.scan.read_ahead(trees, self.at, end.as_deref(), entries_max, &needs_value);
             }
-            Phase::CountKeys => {
-                self.scan.read_ahead(trees, self.at, end.as_deref(), u64::MAX, &|_| false)
-            }
-            Phase::CountEvents => {
-                self.events_ahead.run(trees, self.next_event, i64::MAX, &|_| false)
-            }
-            Phase::CountChoice | Phase::Sort | Phase::Finished => {}
+            Phase::Count => self.count.iter_mut().for_each(|count| count.read_ahead(trees)),
+            Phase::TailChoice | Phase::CountChoice | Phase::Sort | Phase::Finished => {}
         }
     }
 
@@ -343,6 +360,7 @@ impl RangeRead {
     fn advance(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<bool, PageError> {
         loop {
             match self.phase {
+                Phase::TailChoice => self.choose_window(trees, budget)?,
                 Phase::Gather => match &mut self.sorter {
                     Some(sorter) if sorter.needs_cut() => {
                         if !sorter.cut(budget) {
@@ -353,10 +371,7 @@ impl RangeRead {
                 },
                 Phase::ChunkFull => return Ok(false),
                 Phase::CountChoice => self.choose_count(trees)?,
-                Phase::CountEvents => {
-                    trees.store.pager().scanning(|| self.count_events(trees, budget))?
-                }
-                Phase::CountKeys => self.count_keys(trees, budget)?,
+                Phase::Count => self.count_rest(trees, budget)?,
                 Phase::Sort => self.sort(budget),
                 Phase::Finished => return Ok(true),
             }
@@ -375,7 +390,11 @@ impl RangeRead {
         }
         // The scan and the range are lent out, so that the visits may change the rest.
         let (mut scan, end) = (take(&mut self.scan), take(&mut self.request.range_end));
-        let bound = (end != [0]).then_some(end.as_slice());
+        let tail = self.tail.take();
+        let bound = match &tail {
+            Some(tail) => tail.window.end.as_deref(),
+            None => (end != [0]).then_some(end.as_slice()),
+        };
         let mut reader = Default::default();
         let ended = scan.slice(trees, self.at, budget, bound, |key, version, budget| {
             if !self.keep(trees, key, version, &mut reader, budget)? {
@@ -385,12 +404,12 @@ impl RangeRead {
             let needs_cut = self.sorter.as_ref().is_some_and(|sorter| sorter.needs_cut());
             Ok(if needs_cut { Next::Pause } else { Next::Continue })
         });
-        (self.scan, self.request.range_end) = (scan, end);
+        (self.scan, self.request.range_end, self.tail) = (scan, end, tail);
         match ended? {
             SliceEnd::Paused => {}
             SliceEnd::Stopped if !self.more => self.phase = Phase::ChunkFull,
             SliceEnd::Stopped => self.phase = Phase::CountChoice,
-            SliceEnd::EndOfRange => self.phase = self.phase_after_scan(),
+            SliceEnd::EndOfRange => self.phase = self.phase_after_window(),
         }
         Ok(())
     }
@@ -484,83 +503,27 @@ impl RangeRead {
         }
     }
 
-    /// Chooses the cheaper method of counting the rest of the range: by the events since the
-    /// revision, or key by key.
     fn choose_count(&mut self, trees: &Trees) -> Result<(), PageError> {
-        let end = upper_bound(&self.request.key, &self.request.range_end);
-        if is_empty_range(self.scan.next_key(), end.as_deref()) {
+        let range = self.request.span();
+        let rest = match &self.tail {
+            Some(tail) => Span { start: range.start.clone(), end: Some(tail.window.start.clone()) },
+            None => Span { start: self.scan.next_key().to_vec(), end: range.end.clone() },
+        };
+        if rest.is_empty() {
             self.phase = self.phase_after_scan();
             return Ok(());
         }
-        let from = self.first_unseen().to_key();
-        let events = trees.settled_history().count_range(&trees.store, &from, None)?;
-        let mut keys =
-            trees.keys.count_range(&trees.store, self.scan.next_key(), end.as_deref())?;
-        for tombstone in
-            trees.range_tombstones.iter().filter(|tombstone| self.at < tombstone.revision)
-        {
-            keys +=
-                tombstone.keys.count_range(&trees.store, self.scan.next_key(), end.as_deref())?;
-        }
-        self.phase = if events <= keys { Phase::CountEvents } else { Phase::CountKeys };
+        let count =
+            Count::new(trees, (self.at, self.scan.later_changes), range, rest, self.matched)?;
+        (self.count, self.phase) = (Some(Box::new(count)), Phase::Count);
         Ok(())
     }
 
-    /// Counts by correcting the current key count with the later events. New events may arrive
-    /// between slices, so the current count is taken in the slice that reaches the last event.
-    fn count_events(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<(), PageError> {
-        let mut cursor = trees.history.cursor(&trees.store);
-        let mut on_entry = cursor.seek_at_or_after(&self.next_event.to_key())?;
-        budget.spend(1);
-        let mut steps = 0_u32;
-        while on_entry {
-            let at = Position::from_key(cursor.key()?);
-            steps += 1;
-            if steps.is_multiple_of(ENTRIES_PER_UNIT) {
-                budget.spend(1);
-                if budget.is_spent() {
-                    self.next_event = at;
-                    return Ok(());
-                }
-            }
-            let record = Record::decode(cursor.value());
-            let key = trees.event_key(record.key)?;
-            let counted = self.scan.next_key() <= key
-                && range_contains(&self.request.key, &self.request.range_end, key);
-            if counted {
-                let was_live = record.undo.is_some_and(|version| !version.is_tombstone());
-                self.later_delta += i64::from(!record.is_deletion) - i64::from(was_live);
-            }
-            self.next_event = at.successor();
-            on_entry = cursor.next()?;
-        }
-        self.has_reached_last_event = true;
-        let end = upper_bound(&self.request.key, &self.request.range_end);
-        let mut now =
-            trees.keys.weight_range(&trees.store, self.scan.next_key(), end.as_deref())?;
-        // Keys under later range tombstones existed at the revision, apart from what the events
-        // correct.
-        for tombstone in
-            trees.range_tombstones.iter().filter(|tombstone| self.at < tombstone.revision)
-        {
-            now +=
-                tombstone.keys.weight_range(&trees.store, self.scan.next_key(), end.as_deref())?;
-        }
-        let rest = i64::try_from(now).expect("fewer than 2^63 keys") - self.later_delta;
-        assert!(0 <= rest);
-        self.matched += rest;
-        self.phase = self.phase_after_scan();
-        Ok(())
-    }
-
-    fn count_keys(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<(), PageError> {
-        let end = upper_bound(&self.request.key, &self.request.range_end);
-        let ended = self.scan.slice(trees, self.at, budget, end.as_deref(), |_, _, _| {
-            self.matched += 1;
-            Ok(Next::Continue)
-        })?;
-        if ended == SliceEnd::EndOfRange {
-            self.phase = self.phase_after_scan();
+    fn count_rest(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<(), PageError> {
+        let count = self.count.as_mut().expect("the method of counting was chosen");
+        if let Step::Done(rest) = count.step(trees, budget)? {
+            self.matched += rest;
+            (self.count, self.phase) = (None, self.phase_after_scan());
         }
         Ok(())
     }
@@ -597,11 +560,6 @@ fn kept_max(request: &RangeRequest<'_>, limit: u64, is_sorted: bool) -> Option<u
 /// Whether a revision lies in `[min, max]`, where 0 is no bound.
 fn passes(revision: i64, [min, max]: [i64; 2]) -> bool {
     (min == 0 || min <= revision) && (max == 0 || revision <= max)
-}
-
-/// Whether nothing can lie in `[start, end)`.
-pub(crate) fn is_empty_range(start: &[u8], end: Option<&[u8]>) -> bool {
-    end.is_some_and(|end| end <= start)
 }
 
 /// Bytes copied into a response per work unit. Most of the cost is the first access to the source

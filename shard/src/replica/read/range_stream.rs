@@ -14,7 +14,7 @@ use api::{LARGE_RESPONSE_BYTES_MIN, MemoryBudget, ResponseSize};
 use engine::mvcc::read::range::RangeRead;
 
 use super::execute::Executor;
-use super::work::{Running, Work, range_state_bytes};
+use super::work::{Running, Work};
 use crate::call::{Origin, Outcome, RangeChunk, RangeCursor, Unavailable};
 use crate::memory::Pool;
 use crate::metrics::{Metrics, Series};
@@ -106,7 +106,7 @@ impl Executor<'_> {
 
 /// The memory that a full chunk and its cursor need.
 pub(super) fn chunk_size(read: &RangeRead) -> ResponseSize {
-    let bytes = read.gathered_size().bytes + range_state_bytes(read);
+    let bytes = read.gathered_size().bytes + read.state_size_bytes();
     ResponseSize { bytes: bytes.max(FULL_CHUNK.bytes), ..FULL_CHUNK }
 }
 

@@ -113,7 +113,7 @@ impl Running {
     /// Adds the work's own state to the charge of a read that outlasts its first slice.
     pub fn charge_work(&mut self) {
         let work_bytes = match &self.work {
-            Work::Range { read, .. } => range_state_bytes(read),
+            Work::Range { read, .. } => read.state_size_bytes(),
             Work::Txn { command, .. } => size_of::<(TxnRead, RangeRead)>() + command.capacity(),
             Work::OpenTxn { .. } => size_of::<OpenTxn>(),
             Work::HashKv { .. } => size_of::<HashRead>(),
@@ -212,10 +212,4 @@ impl Work {
             Work::Deferred { .. } | Work::Leases(_) => 0,
         }
     }
-}
-
-/// The memory of a range read without its rows. The scan has a copy of its position and its end.
-pub(super) fn range_state_bytes(read: &RangeRead) -> usize {
-    let (key, range_end) = read.key_range();
-    size_of::<RangeRead>() + 2 * (key.len() + range_end.len()) + read.chunking_size_bytes()
 }

@@ -50,7 +50,7 @@ impl RangeRead {
     }
 
     /// The memory that the read needs for its chunks, besides their rows.
-    pub fn chunking_size_bytes(&self) -> usize {
+    pub(super) fn chunking_size_bytes(&self) -> usize {
         self.chunks.as_ref().map_or(0, |_| size_of::<Chunks>() + 2 * self.scan.next_key().len())
     }
 
