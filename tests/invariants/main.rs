@@ -51,6 +51,7 @@ mod proofs;
 mod proposals;
 mod quota;
 mod range_stream;
+mod read_turns;
 mod reads;
 mod reconfiguration;
 mod relocation;

@@ -8,8 +8,9 @@ use engine::mvcc::read::point::{Found, Lookups};
 use engine::page::map::PageError;
 use engine::tree::PREFETCH_KEYS_MAX;
 
+use super::allowance::{Allowance, Turn};
 use super::backup::Backup;
-use super::execute::{Allowance, Executor, Turn};
+use super::execute::Executor;
 use super::maintenance;
 use super::queue::Read;
 use super::range_stream::CHUNK_LIMIT_BYTES;
@@ -33,6 +34,7 @@ impl Executor<'_> {
         allowance: &mut Allowance,
         metrics: &mut Metrics,
     ) {
+        allowance.begin_batch(&reads);
         let (mut reads, mut lookups) = (reads.into_iter(), Lookups::default());
         while 0 < reads.len() {
             let next = if allowance.takes_new_reads() { reads.as_slice() } else { &[] };
@@ -57,9 +59,7 @@ impl Executor<'_> {
         allowance: &mut Allowance,
         metrics: &mut Metrics,
     ) {
-        if !allowance.takes_new_reads()
-            && matches!(read.call, Call::Range(_) | Call::ReadTxn { .. } | Call::Auth(_))
-        {
+        if allowance.postpones(&read.call) {
             // It needs no further round, so it begins with the local reads of the next step.
             return self.queue.local.push(read);
         }

@@ -20,6 +20,7 @@ use engine::page::fetches::Priority;
 use engine::page::map::PageError;
 use engine::page::pager::OnMiss;
 
+use super::allowance::{Allowance, Turn};
 use super::backup::Backup;
 use super::queue::{Read, ReadQueue};
 use super::range_stream;
@@ -27,7 +28,6 @@ use super::work::{Running, Work};
 use crate::call::{
     AdminRead, Call, HashKv, LeaseQuery, LeaseTimeToLive, Origin, Outcome, Unavailable, WaitCause,
 };
-use crate::limits::{STEP_GATHERED_BYTES_MAX, TURN_WORK_UNITS};
 use crate::memory::Pool;
 use crate::metrics::{Histogram, Metrics, Series};
 use crate::replica::auth::Authenticator;
@@ -39,12 +39,8 @@ use crate::replica::pins::Pins;
 use crate::replica::repair::pages::Need;
 use crate::replica::write::propose::Proposals;
 
-/// The engine work that a step's reads get in addition to what applying left over.
-const READ_WORK_UNITS: u32 = 2_000;
 /// The slice of a job that other jobs have left no budget.
 const JOB_SLICE_UNITS_MIN: u32 = 32;
-/// Responses that are still being read may take a quarter of the memory budget.
-const UNFINISHED_SHARE: usize = 4;
 /// Listing this many leases counts as one unit of work.
 const LISTED_PER_UNIT: usize = 8;
 
@@ -56,38 +52,6 @@ pub(crate) struct Executor<'a> {
     pub auth: &'a mut Authenticator,
     pub pins: &'a mut Pins,
     pub proposals: &'a mut Proposals,
-}
-
-/// What the reads of one step may still use.
-pub(super) struct Allowance {
-    pub work: WorkBudget,
-    /// The bytes that unfinished reads held before the step.
-    held_bytes: usize,
-    /// The bytes that new and resumed reads have collected in this step.
-    pub new_bytes: usize,
-    new_bytes_max: usize,
-    unfinished_bytes_max: usize,
-}
-
-impl Allowance {
-    pub(super) fn takes_new_reads(&self) -> bool {
-        self.new_bytes < self.new_bytes_max
-    }
-
-    fn is_memory_full(&self) -> bool {
-        self.unfinished_bytes_max <= self.held_bytes + self.new_bytes
-    }
-}
-
-/// Which slice of a read runs, which decides where the read is queued if it needs another.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Turn {
-    First,
-    /// The slice after a page has arrived.
-    Resumed,
-    RoundRobin,
-    /// The read stays first in line.
-    Exclusive,
 }
 
 /// How a slice ended, unless at a missing page.
@@ -107,21 +71,13 @@ impl Executor<'_> {
     pub fn run(&mut self, metrics: &mut Metrics) {
         let on_miss =
             self.cx.engine.store().pager().replace_on_miss(OnMiss::Fetch(Priority::Request));
-        let step = &self.cx.step;
-        let mut units = step.work_units_left() + step.part_of(READ_WORK_UNITS);
-        let mut allowance = Allowance {
-            work: WorkBudget::new(units),
-            held_bytes: self.queue.gathered_size_bytes(),
-            new_bytes: 0,
-            new_bytes_max: step.part_of(STEP_GATHERED_BYTES_MAX) as usize,
-            unfinished_bytes_max: self.queue.memory.limit_bytes() / UNFINISHED_SHARE,
-        };
-        if self.queue.waiting.has_resumed() {
+        let mut allowance = Allowance::new(&self.cx.step, self.queue);
+        if self.queue.waiting.has_resumed() || self.queue.has_parked() {
+            allowance.fill_reserve(&self.cx.step);
             self.resume_waiting(&mut allowance, metrics);
-        }
-        if self.queue.has_parked() {
             self.resume_parked(&mut allowance, metrics);
         }
+        allowance.fill_reserve(&self.cx.step);
         let local = std::mem::take(&mut self.queue.local);
         self.begin_all(local, &mut allowance, metrics);
         while let Some((index, _)) = self.queue.confirmed.front()
@@ -131,14 +87,10 @@ impl Executor<'_> {
             self.begin_all(reads, &mut allowance, metrics);
         }
         if !self.queue.running.is_empty() {
-            if self.cx.step.is_short() && allowance.work.is_spent() {
-                // A few new reads fill a short step, and must not starve the long ones.
-                allowance.work = WorkBudget::new(TURN_WORK_UNITS);
-                units += TURN_WORK_UNITS;
-            }
+            allowance.begin_turns(&self.cx.step);
             self.take_turns(&mut allowance, metrics);
         }
-        self.cx.step.on_served(units - allowance.work.units_left());
+        self.cx.step.on_served(allowance.used_units());
         self.cx.engine.store().pager().replace_on_miss(on_miss);
     }
 
@@ -240,11 +192,14 @@ impl Executor<'_> {
         // These hold no response memory, so finishing them first would free none.
         let is_uncharged = matches!(running.work, Work::Backup { .. } | Work::Usage(_));
         running.is_exclusive = turn == Turn::Exclusive && !is_uncharged;
+        let units = allowance.take_slice(turn);
+        let mut slice = WorkBudget::new(units);
         // Other reads wait for the memory of an exclusive one, so it gets no less work than they would.
         let sliced = match running.work.job().filter(|_| !running.is_exclusive) {
-            Some(job) => self.work_in_background(job, &mut running, &mut allowance.work),
-            None => self.work(&mut running, &mut allowance.work),
+            Some(job) => self.work_in_background(job, &mut running, &mut slice),
+            None => self.work(&mut running, &mut slice),
         };
+        allowance.spend(units - slice.units_left());
         let size = match &sliced {
             Ok(Slice::Done(outcome)) => outcome.size(),
             Ok(Slice::Chunk(size)) => *size,

@@ -1,6 +1,7 @@
 //! The read path of a replica. This file admits reads and starts the read-index rounds that make
 //! them linearizable. `queue.rs` holds the reads while they wait for those or for memory, and
-//! `waiting.rs` while they wait for a page. `begin.rs` and `execute.rs` run them.
+//! `waiting.rs` while they wait for a page. `begin.rs` and `execute.rs` run them, within the
+//! limits of `allowance.rs`.
 //!
 //! Invariants:
 //! - A linearizable read waits for a round that begins after the read arrived. It is served from a
@@ -12,6 +13,7 @@
 //!
 //! Source: Raft thesis, section 6.4.
 
+mod allowance;
 mod backup;
 mod begin;
 mod digests;
