@@ -49,7 +49,7 @@ fn cold(replica: &Replica, capacity: u64) -> Engine {
 
 /// Evicts what does not fit, and then carries out the queued fetches.
 fn fetch_all(engine: &mut Engine) {
-    while engine.store_mut().pager_mut().evict() {}
+    while 0 < engine.store_mut().pager_mut().evict(u32::MAX) {}
     while let Some((fetch, _)) = engine.store_mut().pager_mut().start_fetch(0) {
         let is_read = engine.store().heap().fetch(fetch.first, fetch.count);
         engine.store_mut().pager_mut().on_fetched(fetch, is_read);

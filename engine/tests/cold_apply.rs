@@ -61,7 +61,7 @@ impl Cold {
         assert_eq!(store.heap().take_faults(), [], "a read blocked");
         // This drops the verified copies, which would hide a page that is not resident.
         store.heap_mut();
-        while store.pager_mut().evict() {}
+        while 0 < store.pager_mut().evict(u32::MAX) {}
         self.resident_bytes_max = self.resident_bytes_max.max(store.pager().resident_bytes());
         while let Some((fetch, _)) = store.pager_mut().start_fetch(0) {
             let is_read = store.heap().fetch(fetch.first, fetch.count);
@@ -109,7 +109,7 @@ impl Cold {
             self.engine.checkpoint_durable(plan.interval);
         }
         self.end_step();
-        while self.engine.store_mut().pager_mut().evict() {}
+        while 0 < self.engine.store_mut().pager_mut().evict(u32::MAX) {}
         outcome
     }
 

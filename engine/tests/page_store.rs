@@ -279,3 +279,31 @@ fn a_slice_of_sealing_checksums_no_more_pages_than_it_may() {
     let slices = (1..).find(|_| store.seal_some(&mut trees, 100).is_some()).unwrap();
     assert!(1_000 < pages && (pages / 100..pages / 50).contains(&slices), "{slices} for {pages}");
 }
+
+#[test]
+fn what_a_large_checkpoint_leaves_in_memory_is_tidied_in_slices() {
+    const PAGES: u64 = 12_000;
+    let mut store = Store::create(Box::new(HeapPages::new()), 1);
+    let checkpoint = |store: &mut Store| {
+        let plan = store.end_interval(&mut [Tree::EMPTY; TREES], store.interval(), &[]);
+        store.heap_mut().write_plan(&plan);
+        store.checkpoint_durable(plan.interval);
+    };
+    // Returns the most pages by which a slice has changed `size_bytes`, and their final number.
+    let tidy = |store: &mut Store, size_bytes: fn(&Store) -> u64| {
+        let mut largest = 0;
+        loop {
+            let (before, units) = (size_bytes(store), store.tidy_some(10));
+            largest = largest.max(before.abs_diff(size_bytes(store)) / 4_096);
+            if units < 10 {
+                return (largest, size_bytes(store) / 4_096);
+            }
+        }
+    };
+    (0..PAGES).for_each(|_| _ = store.write_run(b"a page"));
+    checkpoint(&mut store);
+    assert_eq!(tidy(&mut store, |store| store.pager().resident_bytes()), (160, PAGES));
+    // The next interval needs none of the buffers.
+    checkpoint(&mut store);
+    assert_eq!(tidy(&mut store, Store::arena_memory_bytes), (40, 0));
+}

@@ -45,7 +45,7 @@ fn drop_cache(engine: &mut Store) {
     let capacity = pager.capacity();
     pager.distrust();
     pager.set_capacity(0);
-    while pager.evict() {}
+    while 0 < pager.evict(u32::MAX) {}
     pager.set_capacity(capacity);
 }
 
@@ -60,7 +60,7 @@ impl Disk {
     /// The end of one step and the start of the next: evicts, and reads about `pages_max` pages.
     fn turn(&mut self, engine: &mut Store, pages_max: u64) {
         let (store, end) = (engine.store_mut(), self.pages.saturating_add(pages_max));
-        while store.pager_mut().evict() {}
+        while 0 < store.pager_mut().evict(u32::MAX) {}
         while let Some((fetch, _)) = store.pager_mut().start_fetch(0) {
             self.in_flight.push_back(fetch);
         }

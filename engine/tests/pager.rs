@@ -38,7 +38,7 @@ impl Fixture {
 
     fn shrink_to(&mut self, pages: u64) {
         self.store.pager_mut().set_capacity(pages);
-        while self.store.pager_mut().evict() {}
+        while 0 < self.store.pager_mut().evict(u32::MAX) {}
     }
 
     fn try_get(&self, key: u32) -> Result<(), PageError> {

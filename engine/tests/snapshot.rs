@@ -464,7 +464,7 @@ fn a_preloaded_checkpoint_opens_without_waiting_for_the_disk() {
             engine.store_mut().pager_mut().on_fetched(fetch, is_read);
             fetched += 1;
         }
-        while engine.store_mut().pager_mut().evict() {}
+        while 0 < engine.store_mut().pager_mut().evict(u32::MAX) {}
     }
     assert!((20..70).contains(&fetched), "{fetched} pages: the leases, without their attachments");
     engine.rewind(&meta).unwrap();

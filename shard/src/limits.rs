@@ -62,8 +62,6 @@ pub const EXPIRIES_IN_FLIGHT_MAX: usize = 2_048;
 pub const EXPIRY_SCAN_US: u64 = 100_000;
 /// Election timeouts that clients get to reconnect before a new leader expires their leases.
 pub const LEASE_GRACE_TIMEOUTS: u64 = 3;
-/// The maximum number of checkpoint pages handed to the driver per step.
-pub const CHECKPOINT_PAGES_PER_STEP_MAX: u64 = 512;
 
 /// The most peers of a keyspace with a core to itself that the WAL keeps a record of.
 pub const PEER_RECORDS_MAX: usize = 1_016;

@@ -36,6 +36,8 @@ pub(super) struct Arena {
     /// Buffers of released pages, kept for reuse. Only as many are kept as the last interval
     /// needed, so an idle store keeps almost none.
     spare: Vec<Memory>,
+    /// How many of them are still to be freed.
+    surplus: usize,
     /// The most spare buffers, if the memory budget has set a bound.
     spare_pages_max: Option<usize>,
     /// The number of new pages for which the allocator already has memory.
@@ -318,10 +320,24 @@ impl Arena {
         self.reserved_pages -= 1;
     }
 
-    /// Frees all but `pages_max` spare buffers.
+    /// Leaves all but `pages_max` spare buffers to [`Arena::free_surplus`].
     pub fn keep_spare(&mut self, pages_max: usize) {
-        self.spare.truncate(pages_max);
-        self.spare.shrink_to(pages_max);
+        self.surplus = self.spare.len().saturating_sub(pages_max);
+        if self.surplus == 0 {
+            self.spare.shrink_to(pages_max);
+        }
+    }
+
+    /// Frees up to `pages_max` of those buffers, and returns their number.
+    pub fn free_surplus(&mut self, pages_max: usize) -> usize {
+        self.surplus = self.surplus.min(self.spare.len());
+        let pages = pages_max.min(self.surplus);
+        self.spare.truncate(self.spare.len() - pages);
+        self.surplus -= pages;
+        if 0 < pages && self.surplus == 0 {
+            self.spare.shrink_to_fit();
+        }
+        pages
     }
 
     /// Adds no spare buffer beyond `pages_max` from now on.

@@ -13,22 +13,11 @@
 use super::layout::{PAGE_CONTENT_BYTES, PageRef};
 use super::limits::{BITMAP_PAGES, INDEX_BITMAPS, META_INDEXES_MAX, PAGES_MAX, RUN_PAGES_MAX};
 use super::map::PageNumber;
+use super::page_set::{PageSet, Part};
+use super::pending::{Entries, Extent, PENDING_ENTRIES, Pending};
 
 /// Words of a bitmap page.
 pub(super) const BITMAP_WORDS: usize = PAGE_CONTENT_BYTES / 8;
-
-/// Most pages that one entry of a pending list names.
-pub(super) const PENDING_RUN_PAGES_MAX: u64 = 1 << 16;
-
-/// Entries of one page of a pending list, after the reference to the next page.
-pub(super) const PENDING_ENTRIES: usize = (PAGE_CONTENT_BYTES - size_of::<PageRef>()) / 8;
-
-/// Contiguous pages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Extent {
-    pub first: u64,
-    pub pages: u64,
-}
 
 /// The free bits of [`BITMAP_PAGES`] pages.
 #[derive(Debug)]
@@ -63,11 +52,9 @@ pub(super) struct Freelist {
     pub bitmaps: Vec<Bitmap>,
     pub indexes: Vec<Index>,
     /// Freed in this interval.
-    pub pending: Vec<Extent>,
-    /// Freed in the last interval: sorted, joined.
-    pub pending_before: Vec<Extent>,
-    /// The number of pages in both lists, cached because every write reads it.
-    pub pending_pages: u64,
+    pub pending: Pending,
+    /// Freed in the last interval.
+    pub pending_before: PageSet,
     /// Pages that hold `pending_before` in the last checkpoint.
     pub list_pages: Vec<PageNumber>,
     /// No bitmap before this one has a free page.
@@ -98,20 +85,32 @@ impl Bitmap {
         self.word_hint as u64 * 64 + bit
     }
 
-    /// The lowest run of `pages` free bits at or after bit `from`. If there is none, the error is
-    /// the length of the longest run.
-    fn run_from(&self, from: u64, pages: u64) -> Result<u64, u64> {
-        let mut longest = 0;
-        let mut bit = from;
-        while let Some(start) = self.next_bit(bit, true) {
-            let end = self.next_bit(start, false).unwrap_or(BITMAP_PAGES);
-            if pages <= end - start {
-                return Ok(start);
+    /// The lowest run of `pages` free bits at or after bit `from`. It takes a word at a time, however many
+    /// shorter runs that has.
+    fn run_from(&self, from: u64, pages: u64) -> Option<u64> {
+        // The free bits just before the word.
+        let (mut before, mut mask) = (0, !0 << (from % 64));
+        for (slot, word) in self.words.iter().enumerate().skip((from / 64) as usize) {
+            let (first, word) = (slot as u64 * 64, word & std::mem::replace(&mut mask, !0));
+            if word == 0 {
+                before = 0;
+                continue;
             }
-            longest = longest.max(end - start);
-            bit = end;
+            if pages <= before + u64::from(word.trailing_ones()) {
+                return Some(first - before);
+            }
+            // The bits at which `length` free ones begin.
+            let (mut starts, mut length) = (if pages < 64 { word } else { 0 }, 1);
+            while length < pages && starts != 0 {
+                let added = length.min(pages - length);
+                (starts, length) = (starts & starts >> added, length + added);
+            }
+            if starts != 0 {
+                return Some(first + u64::from(starts.trailing_zeros()));
+            }
+            before = u64::from(word.leading_ones()) + if word == !0 { before } else { 0 };
         }
-        Err(longest)
+        None
     }
 
     /// The first bit at or after `from` that is `free`.
@@ -145,6 +144,17 @@ impl Bitmap {
         } else {
             self.free -= pages;
         }
+    }
+
+    /// Frees the pages of a set's part.
+    fn release(&mut self, part: &Part) {
+        let mut were_free = 0;
+        for (word, freed) in self.words.iter_mut().zip(&part.words) {
+            were_free |= *word & freed;
+            *word |= freed;
+        }
+        assert!(self.touched && were_free == 0, "a page is freed once");
+        (self.free, self.word_hint, self.run_hint) = (self.free + part.count, 0, BITMAP_PAGES);
     }
 }
 
@@ -194,13 +204,13 @@ impl Freelist {
                 continue;
             }
             match bitmap.run_from(bitmap.word_hint as u64 * 64, pages) {
-                Ok(start) if bitmap.touched => {
+                Some(start) if bitmap.touched => {
                     bitmap.flip(start, pages, false);
                     self.free -= pages;
                     return PageNumber(slot as u64 * BITMAP_PAGES + start);
                 }
-                Ok(_) => self.touch(slot),
-                Err(longest) => bitmap.run_hint = longest,
+                Some(_) => self.touch(slot),
+                None => bitmap.run_hint = pages - 1,
             }
         }
         self.take_at_end(pages)
@@ -253,24 +263,15 @@ impl Freelist {
     pub fn free_later(&mut self, first: PageNumber, pages: u32) {
         assert!(2 <= first.0 && first.0 + pages as u64 <= self.page_count);
         self.pending.push(Extent { first: first.0, pages: pages as u64 });
-        self.pending_pages += pages as u64;
     }
 
     /// Frees pages allocated in this interval. They can be reused at once.
     pub fn free_now(&mut self, first: PageNumber, pages: u32) {
         assert!(2 <= first.0 && first.0 + pages as u64 <= self.page_count);
         let extent = Extent { first: first.0, pages: pages as u64 };
-        self.touch_extent(extent);
-        self.release(extent);
-    }
-
-    fn touch_extent(&mut self, extent: Extent) {
         for part in parts(extent) {
             self.touch((part.first / BITMAP_PAGES) as usize);
         }
-    }
-
-    fn release(&mut self, extent: Extent) {
         for part in parts(extent) {
             let slot = (part.first / BITMAP_PAGES) as usize;
             assert!(self.bitmaps[slot].touched);
@@ -282,26 +283,34 @@ impl Freelist {
 
     /// Ends the interval. Pages freed in the previous interval become free, but only after this
     /// interval's last allocation, because the older meta page still refers to them.
-    pub fn end_interval(&mut self) {
+    ///
+    /// Returns the entries that are to be written to `list_pages`.
+    pub fn end_interval(&mut self) -> Entries {
         for page in std::mem::take(&mut self.list_pages) {
             self.free_later(page, 1);
         }
         let released = std::mem::take(&mut self.pending_before);
-        self.pending_pages -= released.iter().map(|extent| extent.pages).sum::<u64>();
-        for &extent in &released {
-            self.touch_extent(extent);
-        }
-        join(&mut self.pending);
-        while self.list_pages.len() * PENDING_ENTRIES < self.pending.len() {
+        released.parts().for_each(|(slot, _)| self.touch(slot));
+        let freed = std::mem::take(&mut self.pending);
+        let count = freed.entries_count();
+        // Taking a page may move a bitmap, whose old page then needs an entry too.
+        while self.list_pages.len() * PENDING_ENTRIES
+            < count + self.pending.pages().count() as usize
+        {
             let page = self.take_one();
             self.list_pages.push(page);
         }
-        for &extent in &released {
-            self.release(extent);
+        for (slot, part) in released.parts() {
+            self.bitmaps[slot].release(part);
+            self.bitmap_hint = self.bitmap_hint.min(slot);
         }
-        join(&mut self.pending);
-        assert!(self.pending.len() <= self.list_pages.len() * PENDING_ENTRIES);
-        std::mem::swap(&mut self.pending, &mut self.pending_before);
+        self.free += released.count();
+        let late = std::mem::take(&mut self.pending);
+        self.pending_before = freed.pages().clone();
+        for (first, pages) in late.pages().runs() {
+            assert!(self.pending_before.insert(first, pages), "a page is freed once");
+        }
+        Entries::new(freed, &late)
     }
 
     /// Whether a page of the file can be allocated now.
@@ -313,7 +322,7 @@ impl Freelist {
 
     /// The number of pages that were freed but cannot be reused yet.
     pub fn pages_pending(&self) -> u64 {
-        self.pending_pages
+        self.pending.pages().count() + self.pending_before.count()
     }
 
     /// Pages of the freelist that have a number of this interval.
@@ -333,8 +342,8 @@ impl Freelist {
                 bit = end;
             }
         }
-        for extent in self.pending.iter().chain(&self.pending_before) {
-            visit(PageNumber(extent.first), extent.pages);
+        for (first, pages) in self.pending.pages().runs().chain(self.pending_before.runs()) {
+            visit(PageNumber(first), pages);
         }
         let bitmaps = self.bitmaps.iter().map(|bitmap| bitmap.reference);
         let indexes = self.indexes.iter().map(|index| index.reference);
@@ -351,7 +360,9 @@ impl Freelist {
         let mut slot = (from.0 / BITMAP_PAGES) as usize;
         let mut bit = from.0 % BITMAP_PAGES;
         while let Some(bitmap) = self.bitmaps.get(slot) {
-            if let Ok(start) = bitmap.run_from(bit, pages_min) {
+            if pages_min <= bitmap.free
+                && let Some(start) = bitmap.run_from(bit, pages_min)
+            {
                 let end = bitmap.next_bit(start, false).unwrap_or(BITMAP_PAGES);
                 return Some((PageNumber(slot as u64 * BITMAP_PAGES + start), end - start));
             }
@@ -372,19 +383,4 @@ fn parts(extent: Extent) -> impl Iterator<Item = Extent> {
         first = part_end;
         (0 < part.pages).then_some(part)
     })
-}
-
-/// Sorts extents and joins neighbours.
-fn join(extents: &mut Vec<Extent>) {
-    // The stable sort is quick on a sorted list with a few additions.
-    extents.sort_by_key(|extent| extent.first);
-    extents.dedup_by(|next, last| {
-        let end = last.first + last.pages;
-        assert!(end <= next.first, "a page is freed once");
-        let joins = end == next.first && last.pages + next.pages <= PENDING_RUN_PAGES_MAX;
-        if joins {
-            last.pages += next.pages;
-        }
-        joins
-    });
 }

@@ -1,25 +1,25 @@
 //! Builds the pages that hold the freelist in a checkpoint, and reads them back when it is opened.
 
+use std::collections::BTreeMap;
+
 use zerocopy::little_endian::U16;
 use zerocopy::{FromBytes, IntoBytes};
 
-use super::checkpoint::{PageBytes, PageWrite};
-use super::freelist::{BITMAP_WORDS, Bitmap, Extent, Freelist, Index, PENDING_ENTRIES};
+use super::checkpoint::PageBytes;
+use super::freelist::{BITMAP_WORDS, Bitmap, Freelist, Index};
 use super::layout::{
     PAGE_HEADER_BYTES, PageKind, PageRef, checksum_page, header, header_mut, start_page,
 };
 use super::limits::{BITMAP_PAGES, INDEX_BITMAPS};
 use super::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
 use super::meta::Meta;
+use super::pending::{Entries, PENDING_ENTRIES};
 
-/// Builds and checksums the freelist pages that changed in this interval. Returns the first page of
-/// the pending list.
-pub(super) fn write_freelist(
-    freelist: &mut Freelist,
-    interval: u64,
-    writes: &mut Vec<PageWrite>,
-) -> PageRef {
-    let pending = write_pending_list(freelist, interval, writes);
+/// Pages of the freelist that a checkpoint is to write.
+pub(super) type FreelistWrites = BTreeMap<PageNumber, PageBytes>;
+
+/// Builds and checksums the bitmap and index pages that changed in this interval.
+pub(super) fn write_bitmaps(freelist: &mut Freelist, interval: u64, writes: &mut FreelistWrites) {
     for bitmap in freelist.bitmaps.iter_mut().filter(|bitmap| bitmap.touched) {
         bitmap.touched = false;
         let page = bitmap.reference.page();
@@ -44,35 +44,44 @@ pub(super) fn write_freelist(
         });
         index.reference = PageRef::new(page, sum);
     }
-    pending
 }
 
-/// Builds the list of freed pages, last page first, because each page holds the checksum of the
-/// next.
-fn write_pending_list(freelist: &Freelist, interval: u64, writes: &mut Vec<PageWrite>) -> PageRef {
-    let mut next = PageRef::NONE;
-    for (slot, &page) in freelist.list_pages.iter().enumerate().rev() {
-        let start = (slot * PENDING_ENTRIES).min(freelist.pending_before.len());
-        let end = (start + PENDING_ENTRIES).min(freelist.pending_before.len());
-        let entries = &freelist.pending_before[start..end];
+/// Builds the pages of a pending list, last page first, because each holds the checksum of the next.
+#[derive(Debug)]
+pub(super) struct PendingList {
+    pub entries: Entries,
+    /// The pages that are not built yet.
+    pub pages: Vec<PageNumber>,
+    /// The page that was built last.
+    pub first: PageRef,
+}
+
+impl PendingList {
+    /// Builds one more page, once the entries are complete. Returns false if none is left.
+    pub fn write_page(&mut self, interval: u64, writes: &mut FreelistWrites) -> bool {
+        let list = &mut self.entries.list;
+        assert!(list.len() <= self.pages.len() * PENDING_ENTRIES);
+        let Some(page) = self.pages.pop() else { return false };
+        let entries = list.drain(list.len().min(self.pages.len() * PENDING_ENTRIES)..);
         let sum = write_page(page, interval, PageKind::Pending, writes, |content| {
-            content[..16].copy_from_slice(next.as_bytes());
+            let count = entries.len() as u16;
+            content[..16].copy_from_slice(self.first.as_bytes());
             for (bytes, extent) in content[16..].chunks_exact_mut(8).zip(entries) {
                 let entry = (extent.first << 16) | (extent.pages - 1);
                 bytes.copy_from_slice(&entry.to_le_bytes());
             }
-            entries.len() as u16
+            count
         });
-        next = PageRef::new(page, sum);
+        self.first = PageRef::new(page, sum);
+        true
     }
-    next
 }
 
 fn write_page(
     page: PageNumber,
     interval: u64,
     kind: PageKind,
-    writes: &mut Vec<PageWrite>,
+    writes: &mut FreelistWrites,
     fill: impl FnOnce(&mut [u8]) -> u16,
 ) -> Checksum {
     let mut bytes = [0; PAGE_SIZE_BYTES];
@@ -80,7 +89,7 @@ fn write_page(
     let count = fill(&mut bytes[PAGE_HEADER_BYTES..]);
     header_mut(&mut bytes).count = U16::new(count);
     let sum = checksum_page(&mut bytes);
-    writes.push(PageWrite { first: page, bytes: PageBytes::copy_from_slice(&bytes) });
+    writes.insert(page, PageBytes::copy_from_slice(&bytes));
     sum
 }
 
@@ -161,9 +170,7 @@ fn read_pending(
             let mut buffer = [0; 8];
             buffer.copy_from_slice(bytes);
             let entry = u64::from_le_bytes(buffer);
-            let extent = Extent { first: entry >> 16, pages: (entry & 0xffff) + 1 };
-            freelist.pending_pages += extent.pages;
-            freelist.pending_before.push(extent);
+            freelist.pending_before.insert(entry >> 16, (entry & 0xffff) + 1);
         }
         next = PageRef::read_from_bytes(&content[..16]).expect("16 bytes are a reference");
     }

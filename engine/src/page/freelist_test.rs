@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use api::random::Random;
 
-use super::freelist::{Extent, Freelist};
+use super::freelist::Freelist;
 use super::limits::{BITMAP_PAGES, INDEX_BITMAPS, PUNCH_PAGES_MIN, RUN_PAGES_MAX};
 use super::map::PageNumber;
+use super::pending::Extent;
 
 /// Ends an interval and clears the touched flags, as writing a checkpoint does.
 fn end_interval(freelist: &mut Freelist) {
@@ -101,6 +102,30 @@ fn the_lowest_number_is_taken_first() {
     assert_eq!(freelist.bitmaps[0].reference.page().0, 21);
     assert_eq!([freelist.take_one().0, freelist.take_one().0], [50, 80]);
     assert_eq!(freelist.free, 0);
+}
+
+#[test]
+fn the_lowest_run_of_each_length_is_found() {
+    let (mut freelist, mut random) = (Freelist::new(), Random::new(3));
+    let mut runs: Vec<(u64, u64)> = Vec::new();
+    freelist.take_run(4_000);
+    freelist.take_run(4_000);
+    // The freelist's own pages move first, so that they take none of the runs.
+    freelist.free_now(PageNumber(2), 1);
+    let mut first = 4;
+    while first < 7_700 {
+        let pages_max = [3, 3, 3, 40, 200][random.below(5) as usize];
+        let pages = 1 + random.below(pages_max);
+        freelist.free_now(PageNumber(first), pages as u32);
+        runs.push((first, pages));
+        first += pages + 1 + random.below(70);
+    }
+    for (from, pages_min) in (0..2_000).map(|_| (3 + random.below(8_000), 1 + random.below(140))) {
+        let mut rest = runs.iter().map(|(first, pages)| (from.max(*first), first + pages));
+        let found = rest.find(|(first, end)| first + pages_min <= *end);
+        let expected = found.map(|(first, end)| (PageNumber(first), end - first));
+        assert_eq!(freelist.free_run(PageNumber(from), pages_min), expected);
+    }
 }
 
 #[test]

@@ -15,7 +15,7 @@
 //! Source: `docs/design/memory.md`.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use super::fetches::{Fetch, Fetches, Priority};
@@ -27,8 +27,6 @@ use super::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumbe
 use super::residency::Residency;
 use super::verified::VerifiedPages;
 
-/// The most pages that one call evicts. Each may cost two system calls.
-const EVICTED_PER_CALL_MAX: usize = 192;
 /// The most queue entries that one call examines.
 const EXAMINED_PER_CALL_MAX: usize = 16 << 10;
 /// Pages that are probed with one call of the map.
@@ -76,6 +74,8 @@ pub struct Pager {
     unreadable: BTreeSet<Fetch>,
     /// The runs of the checkpoint that is being written, and whether each is hot.
     planned: Vec<(Fetch, bool)>,
+    /// Those that are durable, and not counted as resident yet. A read finds that out by itself.
+    written: VecDeque<(Fetch, bool)>,
     capacity: u64,
     /// Counts the events after which a page in use may not be resident.
     losses: Cell<u64>,
@@ -100,6 +100,7 @@ impl Pager {
             holds: RefCell::default(),
             unreadable: BTreeSet::new(),
             planned: Vec::new(),
+            written: VecDeque::new(),
             capacity: u64::MAX,
             losses: Cell::new(0),
             complete_at: 0,
@@ -424,15 +425,32 @@ impl Pager {
         self.planned.push((run, is_hot));
     }
 
-    /// The planned runs are durable. They went through the kernel's cache, so they are resident.
+    /// The planned runs are durable. They went through the kernel's cache, so they are resident,
+    /// which [`Pager::admit_written`] records.
     pub(super) fn on_written(&mut self) {
         // Many of the copies are of pages that were replaced.
         self.verified.clear();
         self.unreadable.clear();
-        let residency = self.residency.get_mut();
-        for (run, is_hot) in std::mem::take(&mut self.planned) {
-            run.pages().for_each(|page| residency.on_written(PageNumber(page), is_hot));
+        let planned = std::mem::take(&mut self.planned);
+        match self.written.is_empty() {
+            true => self.written = planned.into(),
+            false => self.written.extend(planned),
         }
+    }
+
+    /// Records about `pages_max` written pages as resident, and returns their number.
+    pub(super) fn admit_written(&mut self, pages_max: u64) -> u64 {
+        let (residency, mut pages) = (self.residency.get_mut(), 0);
+        while pages < pages_max
+            && let Some((run, is_hot)) = self.written.pop_front()
+        {
+            run.pages().for_each(|page| residency.on_written(PageNumber(page), is_hot));
+            pages += u64::from(run.count);
+        }
+        if self.written.is_empty() {
+            self.written = VecDeque::new();
+        }
+        pages
     }
 
     /// Records that a repair has rewritten a run, through the kernel's cache.
@@ -453,6 +471,7 @@ impl Pager {
         self.verified.clear();
         self.unreadable.clear();
         self.planned.clear();
+        self.written.clear();
         self.unpin_all();
         self.fetches.get_mut().make_obsolete();
         self.distrust();
@@ -495,15 +514,22 @@ impl Pager {
         self.capacity = pages;
     }
 
-    /// Evicts some pages if there are too many. Returns true if another call would evict more.
+    /// Evicts up to `pages_max` pages if there are too many, and returns their number. Each may cost two
+    /// system calls.
     #[inline]
-    pub fn evict(&mut self) -> bool {
+    pub fn evict(&mut self, pages_max: u32) -> u32 {
         self.verified.evict();
-        self.capacity < self.residency.get_mut().resident_count() && self.evict_some()
+        if self.is_over_capacity() { self.evict_some(pages_max as usize) } else { 0 }
+    }
+
+    /// Whether too many pages are resident.
+    #[inline]
+    pub fn is_over_capacity(&mut self) -> bool {
+        self.capacity < self.residency.get_mut().resident_count()
     }
 
     #[inline(never)]
-    fn evict_some(&mut self) -> bool {
+    fn evict_some(&mut self, pages_max: usize) -> u32 {
         // A complete pager stays so for as long as there are freed pages to evict instead.
         let mut has_freed = self.is_complete();
         let (residency, pinned) = (self.residency.get_mut(), self.pinned.get_mut());
@@ -512,8 +538,7 @@ impl Pager {
         let is_kept = |page| self.verified.has(page) || pinned.contains(&page) || holds.has(page);
         let (mut victims, mut is_any_in_use) = (Vec::new(), false);
         for _ in 0..EXAMINED_PER_CALL_MAX.min(8 * residency.resident_count() as usize + 64) {
-            if residency.resident_count() <= self.capacity || EVICTED_PER_CALL_MAX <= victims.len()
-            {
+            if residency.resident_count() <= self.capacity || pages_max <= victims.len() {
                 break;
             }
             if has_freed {
@@ -525,7 +550,6 @@ impl Pager {
                 is_any_in_use |= victim.is_in_use;
             }
         }
-        let has_more = self.capacity < residency.resident_count() && !victims.is_empty();
         victims.sort_unstable();
         for run in victims.chunk_by(|page, next| page + 1 == *next) {
             self.map.release(PageNumber(run[0]), run.len() as u64);
@@ -534,7 +558,7 @@ impl Pager {
             self.on_loss();
         }
         self.count(|counters| counters.evictions += victims.len() as u64);
-        has_more
+        victims.len() as u32
     }
 
     /// Frees the verified copies.

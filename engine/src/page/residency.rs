@@ -190,10 +190,9 @@ impl Residency {
     /// Evicts the next page after the last such one that no tree refers to, wherever it is in its
     /// queue. Returning `None` takes a look at every page.
     pub fn evict_freed(&mut self) -> Option<PageNumber> {
-        let is_freed = |state: &u8| state & (RESIDENT | FREED) == RESIDENT | FREED;
         let (before, after) = self.states.split_at(self.sweep);
-        let next = after.iter().position(is_freed).map(|offset| self.sweep + offset);
-        self.sweep = next.or_else(|| before.iter().position(is_freed))?;
+        let next = first_freed(after).map(|offset| self.sweep + offset);
+        self.sweep = next.or_else(|| first_freed(before))?;
         let page = PageNumber(self.sweep as u64);
         self.forget(page);
         Some(page)
@@ -207,6 +206,17 @@ impl Residency {
         }
         *state |= HOT | IN_HOT_QUEUE;
     }
+}
+
+/// The place of the first resident page that is freed. The search takes a block of states at a time, without
+/// a branch for each.
+fn first_freed(states: &[u8]) -> Option<usize> {
+    const BLOCK_PAGES: usize = 128;
+    let is_freed = |state: &u8| state & (RESIDENT | FREED) == RESIDENT | FREED;
+    let has_none =
+        |block: &&[u8; BLOCK_PAGES]| !block.iter().fold(false, |any, it| any | is_freed(it));
+    let skipped = BLOCK_PAGES * states.as_chunks().0.iter().take_while(has_none).count();
+    states[skipped..].iter().position(is_freed).map(|offset| skipped + offset)
 }
 
 #[cfg(test)]
@@ -275,12 +285,12 @@ mod tests {
     #[test]
     fn freed_pages_are_found_anywhere_in_the_queues() {
         let mut residency = Residency::default();
-        (0..6).for_each(|page| read(&mut residency, page));
-        for page in [4, 2] {
+        (0..600).for_each(|page| read(&mut residency, page));
+        for page in [4, 2, 599, 258, 256] {
             residency.on_freed(PageNumber(page));
             assert_eq!(residency.evict_freed(), Some(PageNumber(page)));
         }
-        assert_eq!((residency.evict_freed(), residency.resident_count()), (None, 4));
+        assert_eq!((residency.evict_freed(), residency.resident_count()), (None, 595));
     }
 
     proptest! {

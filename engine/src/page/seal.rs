@@ -12,12 +12,14 @@
 //! - When the plan is returned, every reference to a page that is not dirty has that page's checksum.
 
 use super::arena::Arena;
-use super::checkpoint::{CheckpointPlan, PageWrite};
+use super::checkpoint::{CheckpointPlan, PageBytes, PageWrite};
+use super::freelist_pages::{FreelistWrites, PendingList};
 use super::layout::{PageKind, checksum_page, header};
-use super::limits::TREE_HEIGHT_MAX;
+use super::limits::{BITMAP_PAGES, TREE_HEIGHT_MAX};
 use super::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
 use super::meta::{Meta, Tree};
 use super::node::{Node, set_child_checksum, zero_free_space};
+use super::page_set::PageSet;
 use super::pager::Pager;
 
 /// The work of a slice is counted in steps of about one cache miss. Checksumming a page takes this
@@ -26,7 +28,11 @@ pub(super) const CHECKSUM_WORK: u64 = 8;
 /// Looking up all children of a branch.
 const BRANCH_WORK: u64 = 2 * CHECKSUM_WORK;
 /// This many page numbers are sorted in the time of one step.
-const SORTED_PER_WORK: u64 = 8;
+const SORTED_PER_WORK: usize = 4;
+/// A search in a set of pages passes this many in that time.
+const SKIPPED_PER_WORK: u64 = 2_048;
+/// Filling and checksumming a page of the pending list.
+const LIST_PAGE_WORK: u64 = 5 * CHECKSUM_WORK;
 
 /// Checksums a tree page. Its free space may hold bytes from the buffer's previous use. They are
 /// zeroed here and not at allocation, because by now little free space is left.
@@ -56,19 +62,24 @@ pub(super) struct Seal {
     meta: Meta,
     frozen: DirtyPages,
     writes: Vec<PageWrite>,
-    /// The first page and the length of what was written early.
-    written: Vec<(PageNumber, u32)>,
-    /// The freelist's pages, which were built when the interval ended.
-    freelist_writes: Vec<PageWrite>,
+    /// The first pages of `frozen` and of `freelist_writes`.
+    sorted: PageSet,
+    /// The first pages of all that the arena holds of the interval, and the number of their pages.
+    held: Vec<PageNumber>,
+    held_pages: u64,
+    /// The freelist's pages, until they go into the plan.
+    freelist_writes: FreelistWrites,
     stage: Stage,
 }
 
 #[derive(Debug)]
 enum Stage {
+    /// The pending list is built.
+    Listing(Box<PendingList>),
     Checksumming(Walk),
     Sorting,
-    /// The images go into the plan, from this entry of the frozen pages on.
-    Sharing(usize),
+    /// The images go into the plan, from this page on.
+    Sharing(u64),
     Correcting(Corrections),
 }
 
@@ -93,10 +104,23 @@ struct Corrections {
 }
 
 impl Seal {
-    pub fn new(meta: Meta, frozen: DirtyPages, freelist_writes: Vec<PageWrite>) -> Seal {
-        let writes = Vec::with_capacity(frozen.firsts.len() + freelist_writes.len());
-        let (written, stage) = (Vec::new(), Stage::Checksumming(Walk::default()));
-        Seal { meta, frozen, writes, written, freelist_writes, stage }
+    pub fn new(
+        meta: Meta,
+        frozen: DirtyPages,
+        freelist_writes: FreelistWrites,
+        list: PendingList,
+    ) -> Seal {
+        let count = frozen.firsts.len();
+        Seal {
+            meta,
+            frozen,
+            writes: Vec::with_capacity(count + freelist_writes.len() + list.pages.len()),
+            sorted: PageSet::default(),
+            held: Vec::with_capacity(count),
+            held_pages: 0,
+            freelist_writes,
+            stage: Stage::Listing(Box::new(list)),
+        }
     }
 
     /// Records that a dirty page is about to change.
@@ -108,12 +132,12 @@ impl Seal {
     }
 
     /// Does about `work_max` steps of work. Returns true when only [`Seal::finish`] is left, which must
-    /// then follow before any change. `dirty` lists the pages of the new interval.
+    /// then follow before any change. The new interval has allocated `dirty`, and has `freed` others.
     pub fn advance(
         &mut self,
         arena: &mut Arena,
         pager: &mut Pager,
-        dirty: &[PageNumber],
+        (dirty, freed): (&[PageNumber], &PageSet),
         work_max: u64,
     ) -> bool {
         if let Stage::Correcting(Corrections { changed, .. }) = &mut self.stage {
@@ -127,6 +151,20 @@ impl Seal {
         let mut work = 0;
         while work < work_max {
             match &mut self.stage {
+                Stage::Listing(list) => {
+                    let end_of =
+                        |list: &PendingList| list.entries.list.last().map_or(0, |it| it.end());
+                    let from = end_of(list);
+                    if list.entries.advance() {
+                        work += 1 + search_work(end_of(list) - from);
+                    } else if list.write_page(self.meta.interval, &mut self.freelist_writes) {
+                        work += LIST_PAGE_WORK;
+                    } else {
+                        self.meta.pending = list.first;
+                        self.frozen.firsts.extend(self.freelist_writes.keys());
+                        self.stage = Stage::Checksumming(Walk::default());
+                    }
+                }
                 Stage::Checksumming(walk) => match self.meta.roots_mut().nth(walk.trees_done) {
                     Some(tree) => work += walk.advance(arena, tree),
                     None => {
@@ -135,23 +173,18 @@ impl Seal {
                         self.stage = Stage::Sorting;
                     }
                 },
+                Stage::Sorting if self.frozen.firsts.is_empty() => self.stage = Stage::Sharing(0),
                 Stage::Sorting => {
-                    // The lowest free page is allocated first, so the list is made of long sorted runs.
-                    self.frozen.firsts.sort();
-                    self.frozen.firsts.dedup();
-                    work += self.frozen.firsts.len() as u64 / SORTED_PER_WORK;
-                    self.stage = Stage::Sharing(0);
+                    let rest = self.frozen.firsts.len().saturating_sub(SORTED_PER_WORK);
+                    for first in self.frozen.firsts.drain(rest..) {
+                        self.sorted.insert(first.0, 1);
+                    }
+                    work += 1;
                 }
-                Stage::Sharing(next) => match self.frozen.firsts.get(*next) {
-                    Some(&first) => {
-                        // A page that is neither frozen nor written was freed in its own interval.
-                        if let Some(bytes) = arena.share(first) {
-                            plan_write(&mut self.writes, pager, PageWrite { first, bytes });
-                        } else if let Some(pages) = arena.written_pages(first) {
-                            self.written.push((first, pages));
-                        }
-                        *next += 1;
-                        work += 2;
+                Stage::Sharing(next) => match self.sorted.next(*next) {
+                    Some(first) => {
+                        work += 2 + search_work(first - std::mem::replace(next, first + 1));
+                        self.share(arena, pager, freed, PageNumber(first));
                     }
                     None => {
                         let corrections = Corrections { count: dirty.len(), changed: Vec::new() };
@@ -168,28 +201,38 @@ impl Seal {
         false
     }
 
+    /// Adds the page or run at `first` to the plan, unless it was written early, or freed in its own interval.
+    fn share(&mut self, arena: &mut Arena, pager: &mut Pager, freed: &PageSet, first: PageNumber) {
+        let image = arena.share(first);
+        let pages_of = |bytes: &PageBytes| (bytes.len() / PAGE_SIZE_BYTES) as u32;
+        if let Some(pages) = image.as_ref().map(pages_of).or_else(|| arena.written_pages(first)) {
+            self.held.push(first);
+            self.held_pages += u64::from(pages);
+        }
+        let Some(bytes) = image.or_else(|| self.freelist_writes.remove(&first)) else { return };
+        // Every descent needs the branches, and rewriting gives them new numbers. An overflow run may look
+        // like one, which costs only a little memory.
+        let is_branch = pages_of(&bytes) == 1 && header(&bytes).kind == PageKind::Branch as u8;
+        pager.on_planned(first, pages_of(&bytes), is_branch);
+        // That has marked it as in use.
+        if freed.has(first.0) {
+            pager.on_freed(first, pages_of(&bytes));
+        }
+        self.writes.push(PageWrite { first, bytes });
+    }
+
     /// Corrects the checksums in `roots`, the trees as they are now. Returns the plan, and the first pages
     /// of all that the arena holds of the interval.
     pub fn finish<'t>(
-        mut self,
+        self,
         arena: &Arena,
-        pager: &mut Pager,
         roots: impl Iterator<Item = &'t mut Tree>,
     ) -> (CheckpointPlan, Vec<PageNumber>) {
         for tree in roots.filter(|tree| 0 < tree.height) {
             tree.checksum = arena.frozen_checksum(tree.root).unwrap_or(tree.checksum);
         }
-        let written = self.written.iter().map(|(first, _)| *first);
-        let held = self.writes.iter().map(|write| write.first).chain(written).collect();
-        let written_pages: u64 = self.written.iter().map(|(_, pages)| u64::from(*pages)).sum();
-        let size_bytes: usize = self.writes.iter().map(|write| write.bytes.len()).sum();
-        let pages = self.frozen.tree_pages + self.frozen.run_pages;
-        assert!((size_bytes / PAGE_SIZE_BYTES) as u64 + written_pages == pages);
-        for write in self.freelist_writes {
-            plan_write(&mut self.writes, pager, write);
-        }
-        // Only the freelist's pages are out of order.
-        self.writes.sort_by_key(|write| write.first);
+        assert!(self.held_pages == self.frozen.tree_pages + self.frozen.run_pages);
+        assert!(self.freelist_writes.is_empty());
         let plan = CheckpointPlan {
             interval: self.meta.interval,
             applied_index: self.meta.applied_index,
@@ -198,7 +241,7 @@ impl Seal {
             meta_slot: PageNumber(self.meta.slot()),
             meta: self.meta.encode().into(),
         };
-        (plan, held)
+        (plan, self.held)
     }
 }
 
@@ -248,13 +291,9 @@ impl Walk {
     }
 }
 
-fn plan_write(writes: &mut Vec<PageWrite>, pager: &mut Pager, write: PageWrite) {
-    // Every descent needs the branches, and rewriting gives them new numbers. An overflow run may look
-    // like one, which costs only a little memory.
-    let is_branch =
-        write.bytes.len() == PAGE_SIZE_BYTES && header(&write.bytes).kind == PageKind::Branch as u8;
-    pager.on_planned(write.first, (write.bytes.len() / PAGE_SIZE_BYTES) as u32, is_branch);
-    writes.push(write);
+/// The work of finding a page that is this far from the last. Parts of a set that are empty take none.
+fn search_work(distance: u64) -> u64 {
+    distance.min(BITMAP_PAGES) / SKIPPED_PER_WORK
 }
 
 /// If `page` is a dirty branch, gives it the checksums of its frozen children. Returns the work.

@@ -20,7 +20,7 @@ use super::cells::CellList;
 use super::checkpoint::{CheckpointPlan, PageWrite};
 use super::early::EarlyWrites;
 use super::freelist::Freelist;
-use super::freelist_pages::{read_freelist, write_freelist};
+use super::freelist_pages::{FreelistWrites, PendingList, read_freelist, write_bitmaps};
 use super::layout::{PAGE_HEADER_BYTES, PageKind, PageRef, RunRef, renew_header, start_page};
 use super::limits::{InlineKeys, META_INDEXES_MAX, META_STATE_BYTES_MAX, RUN_SIZE_BYTES_MAX};
 use super::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum};
@@ -426,6 +426,7 @@ impl Store {
     pub fn early_writes_durable(&mut self) {
         self.durable_pages = self.durable_pages.max(self.early.end(&mut self.arena));
         self.pager.on_written();
+        self.tidy_some(TIDIED_AT_ONCE_UNITS);
     }
 
     /// The dirty pages that were written early, and have not changed since.
@@ -454,9 +455,11 @@ impl Store {
         assert!(self.may_end_interval(), "the last checkpoint is not durable yet");
         assert!(state.len() <= META_STATE_BYTES_MAX);
         // The next allocation depends on the freelist, so its part cannot wait.
-        self.freelist.end_interval();
-        let mut freelist_writes = Vec::new();
-        let pending = write_freelist(&mut self.freelist, self.interval, &mut freelist_writes);
+        let entries = self.freelist.end_interval();
+        let list =
+            PendingList { entries, pages: self.freelist.list_pages.clone(), first: PageRef::NONE };
+        let mut freelist_writes = FreelistWrites::new();
+        write_bitmaps(&mut self.freelist, self.interval, &mut freelist_writes);
         let mut indexes = [PageRef::NONE; META_INDEXES_MAX];
         for (reference, index) in indexes.iter_mut().zip(&self.freelist.indexes) {
             *reference = index.reference;
@@ -470,15 +473,16 @@ impl Store {
             trees: *first,
             range_tombstones: range_tombstones.to_vec(),
             state: state.to_vec(),
-            pending,
+            // Sealing builds the list.
+            pending: PageRef::NONE,
             indexes,
         };
         self.planned_pages = meta.page_count;
         self.interval += 1;
         self.arena.freeze();
         self.early = EarlyWrites::default();
-        self.seal =
-            Some(Box::new(Seal::new(meta, std::mem::take(&mut self.dirty), freelist_writes)));
+        let frozen = std::mem::take(&mut self.dirty);
+        self.seal = Some(Box::new(Seal::new(meta, frozen, freelist_writes, list)));
     }
 
     /// Continues to seal the last interval, for as long as it takes to checksum `pages_max` pages. The
@@ -489,22 +493,18 @@ impl Store {
         trees: impl IntoIterator<Item = &'t mut Tree>,
         pages_max: u32,
     ) -> Option<CheckpointPlan> {
-        let work_max = u64::from(pages_max) * CHECKSUM_WORK;
-        // The pages of the older images may be reused after the next interval.
+        // The pages of the last checkpoint may be reused after the next interval.
+        let work_max = u64::from(pages_max - self.tidy_some(pages_max)) * CHECKSUM_WORK;
         let released = work_max.min(self.to_release.len() as u64);
         self.release_images(released as usize);
         let seal = self.seal.as_mut().expect("an interval has ended");
-        if !seal.advance(&mut self.arena, &mut self.pager, &self.dirty.firsts, work_max - released)
-        {
+        let changes = (&self.dirty.firsts[..], self.freelist.pending.pages());
+        if !seal.advance(&mut self.arena, &mut self.pager, changes, work_max - released) {
             return None;
         }
         let seal = self.seal.take().expect("it has just advanced");
         let plan;
-        (plan, self.in_flight) = seal.finish(&self.arena, &mut self.pager, trees.into_iter());
-        // Planning has marked all its pages as in use.
-        for freed in &self.freelist.pending {
-            self.pager.on_freed(PageNumber(freed.first), freed.pages as u32);
-        }
+        (plan, self.in_flight) = seal.finish(&self.arena, trees.into_iter());
         Some(plan)
     }
 
@@ -520,7 +520,7 @@ impl Store {
     }
 
     /// Records that the checkpoint of `interval` is durable, including its meta page, and starts
-    /// releasing its images.
+    /// releasing its images. After a large one, [`Store::tidy_some`] has work left.
     pub fn checkpoint_durable(&mut self, interval: u64) {
         assert!(interval + 1 == self.interval && self.durable + 1 == interval);
         self.durable = interval;
@@ -529,7 +529,17 @@ impl Store {
         assert!(self.seal.is_none() && self.to_release.is_empty(), "the interval is sealed");
         std::mem::swap(&mut self.to_release, &mut self.in_flight);
         self.arena.keep_spare(self.to_release.len());
+        self.tidy_some(TIDIED_AT_ONCE_UNITS);
         self.release_images(RELEASED_AT_ONCE);
+    }
+
+    /// Counts more of the written pages as resident, and frees the buffers that the last interval did not
+    /// need. Returns its work, which is `units_max` unless nothing is left.
+    pub fn tidy_some(&mut self, units_max: u32) -> u32 {
+        let admitted = self.pager.admit_written(u64::from(units_max) * ADMITTED_PER_UNIT);
+        let units = (admitted / ADMITTED_PER_UNIT).min(units_max.into()) as u32;
+        let freed = self.arena.free_surplus((units_max - units) as usize * FREED_PER_UNIT);
+        units + (freed / FREED_PER_UNIT) as u32
     }
 
     /// Releases up to `pages_max` durable images. This is spread over later allocations, because
@@ -565,13 +575,14 @@ impl Store {
     /// Frees the buffers and copies that only make the store faster. Call this when it is idle.
     pub fn release_spare_memory(&mut self) {
         self.arena.keep_spare(0);
+        self.arena.free_surplus(usize::MAX);
         self.pager.release_copies();
     }
 
     /// The memory of the freelist.
     pub fn freelist_bytes(&self) -> u64 {
         let Freelist { bitmaps, pending, pending_before, .. } = &self.freelist;
-        let pending_bytes = size_of_val(&pending[..]) + size_of_val(&pending_before[..]);
+        let pending_bytes = pending.size_bytes() + pending_before.size_bytes();
         (bitmaps.len() * PAGE_SIZE_BYTES + pending_bytes) as u64
     }
 
@@ -633,6 +644,13 @@ fn check_checkpoint(map: &dyn PageMap, meta: &Meta) -> Result<Freelist, PageErro
 
 /// Images released as soon as their checkpoint is durable.
 const RELEASED_AT_ONCE: usize = 4096;
+
+/// The work of [`Store::tidy_some`] that is done as soon as pages are durable.
+const TIDIED_AT_ONCE_UNITS: u32 = 512;
+
+/// The pages that one work unit counts as resident, and the buffers that it frees.
+const ADMITTED_PER_UNIT: u64 = 16;
+const FREED_PER_UNIT: usize = 4;
 
 /// Further images released with each page allocation.
 const RELEASED_PER_PAGE: usize = 4;

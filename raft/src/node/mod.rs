@@ -419,6 +419,11 @@ impl RaftNode {
         self.ballot.durable_term()
     }
 
+    /// The index of the newest entry that is no longer in memory.
+    pub fn compacted_index(&self) -> Index {
+        self.log.base().index
+    }
+
     /// The index of the newest entry in the log.
     pub fn last_index(&self) -> Index {
         self.log.last().index

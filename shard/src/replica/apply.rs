@@ -23,19 +23,17 @@ use serde_json::json;
 use super::Replica;
 use super::context::Stage;
 use super::counters::count_operations;
+use super::jobs::Job;
 use super::membership::members::verify_records;
 use super::repair::pages::Need;
-use super::step::JOB_UNITS_MIN;
 use super::waits::Line;
 use super::write::pending::Waiter;
-use crate::call::{
-    MemberChangeKind, Message, Origin, Outcome, ProposalClass, Unavailable, WaitCause,
-};
+use crate::call::{MemberChangeKind, Message, Origin, Outcome, ProposalClass, Unavailable};
 use crate::effect::Effects;
 use crate::metrics::{Histogram, Metrics, Scalar, Series};
 use crate::wal::GroupWal;
 
-/// Applied entries are dropped from memory this many at a time.
+/// Applied entries are dropped from memory this many at a time, or a few times as many after a pause.
 const LOG_TRIM_STRIDE: u64 = 256;
 /// An entry waits this long for the repair of a page that it may need. It is then applied anyway,
 /// which leads to a replay if it does need the page.
@@ -284,7 +282,7 @@ impl Replica {
             cx.step.run_again();
         }
         if index.is_multiple_of(LOG_TRIM_STRIDE) {
-            cx.durable.trim_log(&mut cx.raft, index, &cx.config, &cx.share);
+            cx.durable.trim_log(&mut cx.raft, (index, 4 * LOG_TRIM_STRIDE), &cx.config, &cx.share);
         }
     }
 
@@ -535,7 +533,7 @@ impl Replica {
         let Some((operation, started_us)) = cx.apply.current() else { return };
         if operation == Operation::CompactStep {
             cx.step.run_again_if(cx.is_leader());
-            cx.step.on_job(WaitCause::Compaction, JOB_UNITS_MIN);
+            cx.step.on_job(Job::Removal, Job::Removal.slice(&cx.step));
             return self.compaction.on_step_applied(
                 cx.stage(),
                 &mut cx.engine,

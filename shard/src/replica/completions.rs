@@ -78,7 +78,8 @@ impl Replica {
         self.leases.resume(pages.clone());
         self.watches.resume(pages.clone());
         self.cx.apply.resume(pages.clone());
-        self.compaction.resume(pages.clone());
+        self.compaction.resume(&pages);
+        self.repacking.planner.resume(&pages);
         self.writes.resume(pages);
     }
 }

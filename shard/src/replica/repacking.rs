@@ -10,30 +10,30 @@
 //! Source: `docs/design/storage.md`.
 
 use api::Command;
-use engine::mvcc::budget::WorkBudget;
 use engine::page::map::PageError;
 use serde_json::json;
 
 use super::context::Context;
-use super::repair::pages::Need;
-use super::write::preflight::{self, PageCheck};
-use super::write::propose::{Proposals, encoded};
+use super::jobs::Job;
+use super::planner::Planner;
+use super::write::propose::Proposals;
 use super::write::quota;
 use crate::effect::Effects;
 
 /// The interval between steps, which leaves most of the core and the disk to clients.
 const STEP_INTERVAL_US: u64 = 10_000;
-/// The delay after keys that need no step, or after a page that is not in memory.
+/// The delay after keys that need no step.
 const SCAN_INTERVAL_US: u64 = 1_000;
-/// The delay while space is short, or a page cannot be repaired.
+/// The delay while space is short.
 const PAUSE_US: u64 = 10_000_000;
+/// The work of examining the keys of one step.
+const PLAN_UNITS: u32 = 32;
 
 #[derive(Debug, Default)]
 pub(super) struct Repacking {
     /// No key before this one needs a step.
     from: Vec<u8>,
-    next_us: u64,
-    check: PageCheck,
+    pub planner: Planner,
     /// The last message that was logged.
     logged: Option<&'static str>,
 }
@@ -58,19 +58,14 @@ impl Repacking {
             *self = Repacking::default();
             return;
         }
-        if self.next_us <= cx.step.now_us() {
-            let delay_us = match self.try_step(cx, proposals, fx) {
-                Ok(delay_us) => delay_us,
-                Err(error) if !cx.await_page(&error, Need::Read) => {
-                    let message = "repacking is paused by a corrupt page; see docs/corruption.md";
-                    fx.warn(message, vec![("error", json!(error.to_string()))]);
-                    PAUSE_US
-                }
-                Err(_) => SCAN_INTERVAL_US,
-            };
-            self.next_us = cx.step.now_us() + delay_us;
+        if !self.planner.is_due(cx, fx) {
+            return;
         }
-        fx.wake_at(self.next_us);
+        let warning = "repacking is paused by a corrupt page; see docs/corruption.md";
+        match self.try_step(cx, proposals, fx) {
+            Ok(delay_us) => self.planner.pause(cx, delay_us, fx),
+            Err(error) => self.planner.wait_for(cx, &error, warning, fx),
+        }
     }
 
     /// Examines the next keys, and proposes their step if they need one. Returns the time to wait.
@@ -80,6 +75,7 @@ impl Repacking {
         proposals: &mut Proposals,
         fx: &mut Effects,
     ) -> Result<u64, PageError> {
+        cx.step.on_job(Job::Planning, PLAN_UNITS);
         let engine = &cx.engine;
         let plan = engine.store().pager().without_blocking(|| engine.plan_repack(&self.from))?;
         if let Some(next_key) = plan.skip_to() {
@@ -101,10 +97,8 @@ impl Repacking {
         }
         self.log(cx, "repacking values in the background", fx);
         let step = Command::RepackStep { from: &self.from };
-        if preflight::is_needed(engine, &cx.repair) {
-            self.check.step(cx, &encoded(&step), &mut WorkBudget::unlimited())?;
-        }
-        self.check = PageCheck::default();
+        self.planner.check(cx, &step)?;
+        self.planner.on_proposed();
         proposals.propose_task(cx, &step);
         Ok(STEP_INTERVAL_US)
     }

@@ -4,22 +4,17 @@
 //! Invariants:
 //! - A request for another step holds until the work of that step begins.
 //! - A short step still makes progress on every kind of work.
-//! - Background jobs share one budget, which adds a quarter to a full step, or doubles it for a hash.
+//! - All work is counted once: as applied, as served, or as that of a background job (`jobs.rs`).
 
 use engine::mvcc::budget::WorkBudget;
 
+use super::jobs::{Account, Job};
 use crate::call::{Message, WaitCause};
 use crate::ids::CoreId;
 use crate::limits::TURN_WORK_UNITS;
 
 /// Units of engine work in a step. A unit is about one tree descent, and a step about a millisecond.
 pub(crate) const STEP_WORK_UNITS: u32 = 1_000;
-/// The work of background jobs in a step that has applied less. A request that arrives waits for it once
-/// at each of its own steps.
-pub(crate) const JOB_UNITS_MIN: u32 = 128;
-/// Jobs get a fifth of a busy core. With half of it, a member at half of its capacity could never clear a
-/// backlog.
-const APPLIED_UNITS_PER_JOB_UNIT: u32 = 4;
 const GAUGES_INTERVAL_US: u64 = 20_000;
 
 /// The responses, events and notices that a replica produced in a step, each with its core.
@@ -32,9 +27,7 @@ pub(crate) struct Step {
     is_wal_full: bool,
     work_units_left: u32,
     served_units: u32,
-    /// The last background job that has run in this step, and the work of all of them.
-    job: WaitCause,
-    job_units: u32,
+    jobs: Account,
     runs_again: bool,
     outbox: Outbox,
     next_gauges_us: u64,
@@ -66,7 +59,7 @@ impl Step {
     pub fn begin_work(&mut self, is_wal_full: bool) {
         self.is_wal_full = is_wal_full;
         self.work_units_left = self.part_of(STEP_WORK_UNITS);
-        (self.job_units, self.runs_again) = (0, false);
+        (self.jobs, self.runs_again) = (Account::default(), false);
     }
 
     /// Whether the step is shortened, because other keyspaces are active on the core.
@@ -109,43 +102,42 @@ impl Step {
         self.served_units += units;
     }
 
-    /// The work that background jobs may still do.
+    /// The work of the entries that the step has applied.
     #[inline]
-    pub fn job_units_left(&self) -> u32 {
-        let applied_units = self.part_of(STEP_WORK_UNITS) - self.work_units_left;
-        (applied_units / APPLIED_UNITS_PER_JOB_UNIT)
-            .max(JOB_UNITS_MIN)
-            .saturating_sub(self.job_units)
+    pub fn applied_units(&self) -> u32 {
+        self.part_of(STEP_WORK_UNITS) - self.work_units_left
     }
 
-    /// The same for one job. A hash gets as much as the step has applied, because each key that is written
-    /// during its pass costs it a lookup.
-    pub fn units_left_for(&self, job: WaitCause) -> u32 {
-        let applied_units = self.part_of(STEP_WORK_UNITS) - self.work_units_left;
-        let units = if job == WaitCause::Hash { applied_units } else { 0 };
-        units.saturating_sub(self.job_units).max(self.job_units_left())
+    #[inline]
+    pub fn jobs(&self) -> Account {
+        self.jobs
     }
 
     /// Counts work of a background job.
-    pub fn on_job(&mut self, job: WaitCause, units: u32) {
-        (self.job, self.job_units) = (job, self.job_units + units);
+    pub fn on_job(&mut self, job: Job, units: u32) {
+        self.jobs = Account::with(self, job, units);
     }
 
-    /// The step's background job, and the thousandths of the step's work that were for the background.
+    /// The step's main background job, and the thousandths of the step's work that were for the background.
     #[inline]
     pub fn job(&self) -> (WaitCause, u64) {
-        if self.job_units == 0 {
+        let Account { units, longest: (cause, _), .. } = self.jobs;
+        if units == 0 {
             return (WaitCause::Requests, 0);
         }
-        let applied_units = self.part_of(STEP_WORK_UNITS) - self.work_units_left;
-        let units = applied_units + self.served_units.max(self.job_units);
-        (self.job, 1_000 * u64::from(self.job_units) / u64::from(units))
+        (cause, 1_000 * u64::from(units) / u64::from(self.used_units().max(units)))
+    }
+
+    /// Whether the step has applied or served anything.
+    #[inline]
+    pub fn has_had_requests(&self) -> bool {
+        0 < self.applied_units() + self.served_units
     }
 
     /// All work that the step has done.
     #[inline]
     pub fn used_units(&self) -> u32 {
-        self.part_of(STEP_WORK_UNITS) - self.work_units_left + self.served_units
+        self.applied_units() + self.served_units + self.jobs.own_units
     }
 
     /// Work is left, so another step follows at once.

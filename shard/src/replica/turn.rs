@@ -10,13 +10,13 @@ impl Replica {
         self.cx.step.begin_turn(contention.is_contended(self.cx.step.now_us()));
     }
 
-    /// Returns the work of the step. If there was any, the keyspace counts as active.
+    /// Returns the work of the step. Background jobs alone do not make the keyspace count as active, or the
+    /// scrub of idle ones would shorten the steps of all others.
     #[inline]
     pub fn end_turn(&self, keyspace: KeyspaceId, contention: &mut Contention) -> u32 {
-        let units = self.cx.step.used_units();
-        if 0 < units {
+        if self.cx.step.has_had_requests() {
             contention.on_use(keyspace, self.cx.step.now_us());
         }
-        units
+        self.cx.step.used_units()
     }
 }

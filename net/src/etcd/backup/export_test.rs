@@ -37,7 +37,7 @@ pub(super) fn empty_store(range_tombstone_keys_min: u32) -> Engine {
 /// Evicts pages and fetches those that were requested. Returns their number.
 pub(super) fn fetch_pages(engine: &mut Engine) -> u64 {
     let (store, mut pages) = (engine.store_mut(), 0);
-    while store.pager_mut().evict() {}
+    while 0 < store.pager_mut().evict(u32::MAX) {}
     while let Some((fetch, _)) = store.pager_mut().start_fetch(0) {
         let is_read = store.heap().fetch(fetch.first, fetch.count);
         store.pager_mut().on_fetched(fetch, is_read);

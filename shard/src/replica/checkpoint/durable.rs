@@ -87,27 +87,40 @@ impl Durable {
         self.log_dropped_to.max(1) <= self.last.index
     }
 
-    /// Drops the entries that no follower will need. A tail is kept so that a follower that lags a
-    /// little needs no snapshot.
+    /// Drops up to `entries_max` of the entries that no follower will need, and returns their number. A tail
+    /// is kept so that a follower that lags a little needs no snapshot.
     #[inline(never)]
     pub fn trim_log(
+        &mut self,
+        raft: &mut RaftNode,
+        (applied, entries_max): (u64, u64),
+        config: &Config,
+        share: &GroupShare,
+    ) -> u64 {
+        let (tail, before) = ((applied, config.storage.log_tail_entries), raft.compacted_index().0);
+        let unneeded = self.last_unneeded(raft, tail, config, share);
+        self.drop_log(raft, unneeded.min(before + entries_max));
+        raft.compacted_index().0 - before
+    }
+
+    /// Like [`Durable::trim_log`], for an idle replica, which keeps no tail.
+    pub fn trim_idle_log(
         &mut self,
         raft: &mut RaftNode,
         applied: u64,
         config: &Config,
         share: &GroupShare,
     ) {
-        self.trim_log_to_tail(raft, (applied, config.storage.log_tail_entries), config, share);
+        self.drop_log(raft, self.last_unneeded(raft, (applied, 0), config, share));
     }
 
-    /// Like [`Durable::trim_log`], with a tail of `tail_entries`.
-    pub fn trim_log_to_tail(
-        &mut self,
-        raft: &mut RaftNode,
+    fn last_unneeded(
+        &self,
+        raft: &RaftNode,
         (applied, tail_entries): (u64, u64),
         config: &Config,
         share: &GroupShare,
-    ) {
+    ) -> u64 {
         let mut up_to = applied;
         // A single member needs none: what it replays after a crash is in the WAL.
         if 1 < raft.configuration().members_count() || self.is_log_kept {
@@ -121,6 +134,10 @@ impl Durable {
                 up_to = up_to.min(needed.previous().0);
             }
         }
+        up_to
+    }
+
+    fn drop_log(&mut self, raft: &mut RaftNode, up_to: u64) {
         self.log_dropped_to = self.log_dropped_to.max(up_to);
         raft.compact_log(Index(up_to));
     }

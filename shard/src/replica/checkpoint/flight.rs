@@ -12,7 +12,6 @@ use raft::Configuration;
 
 use super::holes::Holes;
 use crate::effect::{Effect, Effects};
-use crate::limits::CHECKPOINT_PAGES_PER_STEP_MAX;
 
 /// All pages are written by the time that this much of the next interval is used.
 const PRESSING_PERMILLE: u64 = 800;
@@ -110,11 +109,11 @@ impl Flight {
     /// Submits the next batch of pages if it is due. Returns true once all pages are submitted.
     ///
     /// `pace` is in pages per millisecond. It is exceeded when the next checkpoint interval fills
-    /// faster.
+    /// faster. The batch ends when it has `pages_max` pages.
     pub fn write_pages(
         &mut self,
         now_us: u64,
-        pace: u64,
+        (pace, pages_max): (u64, u64),
         used_permille: u64,
         holes: &mut Holes,
         fx: &mut Effects,
@@ -141,7 +140,6 @@ impl Flight {
         let (mut pages, mut pages_early) = (0, 0);
         while let Some(write) = self.plan.writes.get(self.writes_done) {
             let is_late = self.writes_done < due;
-            let pages_max = CHECKPOINT_PAGES_PER_STEP_MAX;
             if pages_max <= pages || !is_late && allowed <= pages {
                 break;
             }
@@ -216,7 +214,7 @@ mod tests {
             let mut fx = Effects::default();
             let used_permille = (now_us * 1_000 / interval_us).min(1_000);
             let is_done =
-                flight.write_pages(now_us, PAGES_PER_MS, used_permille, &mut holes, &mut fx);
+                flight.write_pages(now_us, (PAGES_PER_MS, 512), used_permille, &mut holes, &mut fx);
             let pages = fx.list.iter().map(|effect| match effect {
                 Effect::PageWrite { bytes, .. } => (bytes.len() / PAGE_SIZE_BYTES) as u64,
                 other => panic!("only pages are written: {other:?}"),

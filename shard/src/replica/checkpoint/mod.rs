@@ -24,6 +24,7 @@ pub(super) mod schedule;
 mod sealing;
 mod shrinkage;
 mod space;
+mod tidying;
 
 use api::Command;
 use engine::limits::LONG_INTERVAL_PAGES_FACTOR;
@@ -35,16 +36,17 @@ use raft::{Index, Snapshot, Term};
 use schedule::Schedule;
 use sealing::Sealing;
 use space::FreeSpace;
+use tidying::Tidying;
 
 use super::context::Context;
+use super::jobs::Job;
 use super::write::propose::Proposals;
-use crate::call::WaitCause;
 use crate::effect::{Effect, Effects};
 use crate::metrics::{Histogram, Metrics, Scalar};
 use crate::wal::GroupWal;
 
-/// The most pages in a batch of early writes, which one step checksums.
-const EARLY_PAGES_MAX: u64 = 1_024;
+/// The pages of a checkpoint that are handed to the driver for one work unit.
+const WRITTEN_PER_UNIT: u64 = 8;
 
 /// The checkpoint in progress, and what is known from earlier ones of the same store.
 #[derive(Debug, Default)]
@@ -52,6 +54,8 @@ pub(crate) struct Checkpoints {
     /// A checkpoint is first sealed, and then in flight.
     sealing: Option<Box<Sealing>>,
     flight: Option<Box<Flight>>,
+    /// What the last one has left to do.
+    tidying: Option<Tidying>,
     is_writing_early: bool,
     /// The start has gone back to the older checkpoint. The newer meta page is still valid, so its pages
     /// must get no other contents than they had.
@@ -125,9 +129,9 @@ impl Checkpoints {
         {
             return;
         }
-        let mut pages = 0;
+        let (mut pages, pages_max) = (0, Job::EarlyWrites.slice(&cx.step).into());
         for PageWrite { first, bytes } in
-            cx.engine.write_early(unwritten.div_ceil(2).min(EARLY_PAGES_MAX))
+            cx.engine.write_early(unwritten.div_ceil(2).min(pages_max))
         {
             let count = (bytes.len() / PAGE_SIZE_BYTES) as u64;
             self.space.holes.remove(first.0, count);
@@ -137,7 +141,7 @@ impl Checkpoints {
         assert!(0 < pages, "every unwritten page gets its turn");
         self.is_writing_early = true;
         fx.push(Effect::PageSync { interval: cx.engine.store().interval() });
-        cx.step.on_job(WaitCause::Sealing, pages as u32);
+        cx.step.on_job(Job::EarlyWrites, pages as u32);
         metrics.add(Scalar::PagesWrittenEarly, pages);
     }
 
@@ -147,10 +151,10 @@ impl Checkpoints {
         self.is_awaited
     }
 
-    /// Whether a checkpoint is in progress, or free space is being released.
+    /// Whether [`Checkpoints::run`] has work.
     #[inline]
     pub fn is_busy(&self) -> bool {
-        self.is_under_way() || self.space.is_releasing()
+        self.is_under_way() || self.tidying.is_some() || self.space.is_releasing()
     }
 
     /// The pages that are being written, in ascending order.
@@ -247,6 +251,7 @@ impl Checkpoints {
         wal: &GroupWal<'_>,
         fx: &mut Effects,
     ) {
+        self.tidying.take_if(|tidying| tidying.run(cx));
         // A page that is free in this store may be in use in the one that replaces it.
         if cx.store.is_open() && !is_receiving {
             self.space.run(&cx.engine, &mut cx.counters, &mut cx.step, fx);
@@ -280,13 +285,18 @@ impl Checkpoints {
                 let pace = pace
                     * (self.changed_pages / cx.engine.usual_interval_pages())
                         .clamp(1, LONG_INTERVAL_PAGES_FACTOR);
-                if flight.write_pages(
+                let (before, holes) = (flight.pages_done, &mut self.space.holes);
+                let pages_max = u64::from(Job::CheckpointWrites.slice(&cx.step)) * WRITTEN_PER_UNIT;
+                let is_done = flight.write_pages(
                     cx.step.now_us(),
-                    pace,
+                    (pace, pages_max),
                     used_permille,
-                    &mut self.space.holes,
+                    holes,
                     fx,
-                ) {
+                );
+                let units = (flight.pages_done - before).div_ceil(WRITTEN_PER_UNIT);
+                cx.step.on_job(Job::CheckpointWrites, units as u32);
+                if is_done {
                     flight.stage = FlightStage::SyncingPages;
                     fx.push(Effect::PageSync { interval: flight.plan.interval });
                 } else {
@@ -341,6 +351,7 @@ impl Checkpoints {
         assert!(flight.plan.interval == interval);
         assert!(flight.stage == FlightStage::SyncingMeta);
         let newest = EntryId { index: flight.plan.applied_index, term: flight.applied_term };
+        self.tidying = Some(Tidying::begin(flight.plan.writes));
         cx.engine.checkpoint_durable(interval);
         long::shrink_reserve(cx, self.changed_pages, fx);
         // The written pages are resident now. The budget must not count them twice in this step.
@@ -356,7 +367,6 @@ impl Checkpoints {
         self.space.on_checkpoint(&cx.engine, is_settled, self.changed_pages);
         let last = raft::EntryId { index: Index(newest.index), term: Term(newest.term) };
         cx.raft.checkpointed(Snapshot { last, configuration: flight.configuration });
-        cx.durable.trim_log(&mut cx.raft, cx.engine.applied_index(), &cx.config, &cx.share);
         cx.step.run_again();
     }
 }

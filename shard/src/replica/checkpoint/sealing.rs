@@ -7,8 +7,8 @@
 use engine::page::checkpoint::CheckpointPlan;
 use raft::Configuration;
 
-use crate::call::WaitCause;
 use crate::replica::context::Context;
+use crate::replica::jobs::Job;
 use crate::replica::step::STEP_WORK_UNITS;
 
 /// The pages that are sealed for each page that the next interval changes.
@@ -35,15 +35,16 @@ impl Sealing {
     /// Runs a slice. The last one returns the plan.
     pub fn run(&mut self, cx: &mut Context, is_awaited: bool) -> Option<CheckpointPlan> {
         let changed = cx.engine.store().dirty_pages().saturating_sub(self.matched_pages);
-        let units_max = cx.step.part_of(STEP_WORK_UNITS) + cx.step.work_units_left();
-        let units = match is_awaited {
+        let due_units = match is_awaited {
             true => cx.step.part_of(STEP_WORK_UNITS),
-            false => (SEALED_PER_CHANGED * changed).min(units_max.into()) as u32,
+            false => (SEALED_PER_CHANGED * changed).try_into().unwrap_or(u32::MAX),
         };
-        self.matched_pages += u64::from(units) / SEALED_PER_CHANGED;
-        let units = units.max(cx.step.job_units_left()).clamp(1, cx.config.storage.seal_units_max);
+        let job = Job::Sealing { due_units };
+        let units = job.slice(&cx.step);
+        self.matched_pages += u64::from(units.min(due_units)) / SEALED_PER_CHANGED;
+        let units = units.min(cx.config.storage.seal_units_max);
         let plan = cx.engine.seal_some(units);
-        cx.step.on_job(WaitCause::Sealing, units);
+        cx.step.on_job(job, units);
         cx.step.run_again_if(plan.is_none());
         plan
     }

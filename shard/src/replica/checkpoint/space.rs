@@ -16,12 +16,12 @@ use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 use serde_json::json;
 
 use super::holes::Holes;
-use crate::call::WaitCause;
 use crate::effect::{Effect, Effects};
 use crate::log_fields::duration;
 use crate::log_limiter::LogLimiter;
 use crate::metrics::Histogram;
 use crate::replica::counters::PendingCounters;
+use crate::replica::jobs::Job;
 use crate::replica::step::Step;
 use crate::replica::write::quota::has_any_alarm;
 
@@ -200,7 +200,7 @@ impl FreeSpace {
         if self.runs == Runs::Surplus && !self.has_surplus(engine) {
             return;
         }
-        let (mut short_runs, mut is_first) = (0, true);
+        let (mut short_runs, units_max) = (0, step.jobs().units + Job::Release.slice(step));
         let (pages_min, short_runs_max) = match self.runs {
             Runs::Long => (u64::from(PUNCH_PAGES_MIN), u32::MAX),
             Runs::Surplus => (1, SURPLUS_RUNS_PER_STEP_MAX),
@@ -213,13 +213,10 @@ impl FreeSpace {
                 return self.end_defragmentation(engine, counters, step.now_us(), fx);
             };
             let is_hole = self.holes.has(first.0, pages);
-            if !is_hole {
-                // Other jobs may spend the budget of every step, so the first piece needs none.
-                let has_budget = std::mem::take(&mut is_first) || 0 < step.job_units_left();
-                if !has_budget || !self.evict(engine, first.0..first.0 + pages, step) {
-                    from = first;
-                    break;
-                }
+            let has_budget = step.jobs().units < units_max;
+            if !(is_hole || has_budget && self.evict(engine, first.0..first.0 + pages, step)) {
+                from = first;
+                break;
             }
             if pages_min <= pages && !is_hole {
                 short_runs += u32::from(pages < u64::from(PUNCH_PAGES_MIN));
@@ -242,7 +239,7 @@ impl FreeSpace {
         self.evicted_to = (start + 1).next_multiple_of(EVICTED_PAGES_MAX).min(run.end);
         let pages = self.evicted_to - start;
         engine.store().release_free_pages(PageNumber(start), pages);
-        step.on_job(WaitCause::Release, EVICTION_UNITS + (pages / EVICTED_PER_UNIT) as u32);
+        step.on_job(Job::Release, EVICTION_UNITS + (pages / EVICTED_PER_UNIT) as u32);
         run.end <= self.evicted_to
     }
 

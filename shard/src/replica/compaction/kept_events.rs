@@ -9,17 +9,14 @@ use engine::engine::EventsWeight;
 use engine::mvcc::budget::WorkBudget;
 use serde_json::json;
 
-use super::unfinished;
+use super::{PAUSED, unfinished};
 use crate::effect::Effects;
 use crate::replica::context::Context;
-use crate::replica::repair::pages::Need;
+use crate::replica::jobs::Job;
+use crate::replica::planner::Planner;
 use crate::replica::write::propose::Proposals;
 use crate::replica::write::quota;
 
-/// The events that one step weighs.
-const WEIGHED_PER_STEP: u32 = 512;
-/// The delay after a page that cannot be read.
-const RETRY_US: u64 = 50_000;
 /// The delay before a proposal that had no effect is made again.
 const REPEAT_US: u64 = 1_000_000;
 /// A full disk gets this long to recover through the space that the compaction has freed.
@@ -30,7 +27,7 @@ const DISK_BYTES_MIN: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub(in crate::replica) struct KeptEvents {
     weight: EventsWeight,
-    next_us: u64,
+    pub(super) planner: Planner,
     /// The compact revision with which the disk has stayed full, and since when.
     disk_full_since: Option<(i64, u64)>,
 }
@@ -68,15 +65,16 @@ impl KeptEvents {
         let of_disk = is_disk_full.then(|| self.disk_excess_bytes(cx, fx)).flatten();
         let excess = quota::excess_bytes(&cx.config, &cx.engine).into_iter().chain(of_disk).min();
         let Some(excess_bytes) = excess.filter(|it| !self.is_below(cx, *it)) else { return };
-        if cx.step.now_us() < self.next_us {
-            return fx.wake_at(self.next_us);
+        if !self.planner.is_due(cx, fx) {
+            return;
         }
-        let (engine, mut budget) = (&cx.engine, WorkBudget::new(WEIGHED_PER_STEP));
+        let (engine, units) = (&cx.engine, Job::Planning.slice(&cx.step));
+        let mut budget = WorkBudget::new(units);
         let weigh = || engine.weigh_events(&mut self.weight, &mut budget);
-        if let Err(error) = engine.store().pager().without_blocking(weigh) {
-            cx.await_page(&error, Need::Read);
-            self.next_us = cx.step.now_us() + RETRY_US;
-            return fx.wake_at(self.next_us);
+        let weighed = engine.store().pager().without_blocking(weigh);
+        cx.step.on_job(Job::Planning, units - budget.units_left());
+        if let Err(error) = weighed {
+            return self.planner.wait_for(cx, &error, PAUSED, fx);
         }
         if self.weight.size_bytes() < excess_bytes {
             return cx.step.run_again();
@@ -86,7 +84,7 @@ impl KeptEvents {
                            dropped; watches must start after that revision";
             fx.warn(message, vec![("compact-revision", json!(cx.engine.compact_revision()))]);
             proposals.propose_task(cx, &command);
-            self.next_us = cx.step.now_us() + REPEAT_US;
+            self.planner.pause(cx, REPEAT_US, fx);
         }
     }
 

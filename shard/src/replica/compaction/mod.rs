@@ -20,18 +20,16 @@ use std::ops::Range;
 use api::{Command, Response};
 use engine::command::{self, Operation};
 use engine::engine::{CompactMark, Engine};
-use engine::mvcc::budget::WorkBudget;
 use engine::page::map::PageError;
 use kept_events::KeptEvents;
 use pipeline::Pipeline;
 use serde_json::json;
 
 use super::context::{Context, Stage};
-use super::paging::parked::Parked;
+use super::planner::Planner;
 use super::purge::PurgeRequest;
 use super::repair::pages::Need;
-use super::write::preflight::{self, PageCheck};
-use super::write::propose::{Proposals, encoded};
+use super::write::propose::Proposals;
 use super::write::quota::has_any_alarm;
 use crate::call::{Origin, Outcome, Unavailable};
 use crate::config::{AutoCompaction, Config};
@@ -51,10 +49,7 @@ const HELD_COMPACTIONS_MAX: usize = 1_024;
 /// The interval between removal steps that need a WAL sync of their own. Thousands of extra syncs
 /// per second would stall the disk for all writers.
 const REMOVAL_INTERVAL_US: u64 = 2_000;
-/// The delay before a removal step that waits for a page is retried without it.
-const REMOVAL_RETRY_US: u64 = 50_000;
-/// The delay if the page cannot be repaired.
-const REMOVAL_CORRUPT_US: u64 = 10_000_000;
+const PAUSED: &str = "compaction is paused by a corrupt page; see docs/corruption.md";
 /// While NOSPACE is raised, a sweep waits for a checkpoint after this many modified pages (2 MiB). It
 /// then reuses the pages that it frees, and takes little of a full disk's reserve.
 const FULL_SWEEP_PAGES_MAX: u64 = 512;
@@ -63,14 +58,10 @@ const FULL_SWEEP_PAGES_MAX: u64 = 512;
 pub(super) struct Compaction {
     pub purge: PurgeRequest,
     pub kept_events: KeptEvents,
-    /// The check of the next removal step, and whether that waits for a page.
-    check: PageCheck,
-    parked: Parked<()>,
+    planner: Planner,
     pipeline: Pipeline,
     /// The mark and the pinned revision for which a step was last found to go too far.
     too_far: Option<(CompactMark, i64)>,
-    /// When a check that waits is retried.
-    next_removal_us: u64,
     /// When the removal continues even if no client's write shares its sync.
     lone_removal_us: u64,
     next_auto_us: u64,
@@ -193,8 +184,7 @@ impl Compaction {
         }
     }
 
-    /// Proposes the next removal step. Its pages are checked first, because an entry that waits for
-    /// a page holds up all writes.
+    /// Proposes the next removal step.
     #[inline(never)]
     fn remove_compacted(
         &mut self,
@@ -204,13 +194,12 @@ impl Compaction {
         pinned: Option<i64>,
         fx: &mut Effects,
     ) {
-        if cx.step.now_us() < self.next_removal_us {
+        if !self.planner.is_due(cx, fx) {
             return;
         }
-        self.parked = Parked::default();
         if self.pipeline.has_steps(cx) {
             if let Err(error) = self.pipeline.extend(cx, proposals, pinned) {
-                self.wait_for(&error, cx.step.now_us());
+                self.planner.wait_for(cx, &error, PAUSED, fx);
             }
             return;
         }
@@ -235,10 +224,8 @@ impl Compaction {
         let mut step = mark.step();
         let mut checked = match pinned.map_or(Ok(true), |pinned| self.spares(cx, mark, pinned)) {
             Ok(false) => return,
-            Ok(true) if preflight::is_needed(&cx.engine, &cx.repair) => {
-                self.check.step(cx, &encoded(&step), &mut WorkBudget::unlimited()).map(drop)
-            }
-            spared => spared.map(drop),
+            Ok(true) => self.planner.check(cx, &step),
+            Err(error) => Err(error),
         };
         // The garbage around a lost page stays, so that the rest of the store can be compacted.
         if let Err(error) = checked
@@ -254,25 +241,15 @@ impl Compaction {
             }
         }
         if let Err(error) = checked {
-            if cx.await_page(&error, Need::Read) {
-                return self.wait_for(&error, cx.step.now_us());
-            }
-            self.next_removal_us = cx.step.now_us() + REMOVAL_CORRUPT_US;
-            let message = "compaction is paused by a corrupt page; see docs/corruption.md";
-            return fx.warn(message, vec![("error", json!(error.to_string()))]);
+            return self.planner.wait_for(cx, &error, PAUSED, fx);
         }
-        self.check = PageCheck::default();
+        self.planner.on_proposed();
         self.lone_removal_us = cx.step.now_us() + REMOVAL_INTERVAL_US;
         let last_index = cx.raft.last_index();
         proposals.propose_task(cx, &step);
         if last_index < cx.raft.last_index() {
             self.pipeline.begin(cx, mark);
         }
-    }
-
-    fn wait_for(&mut self, missing: &PageError, now_us: u64) {
-        self.next_removal_us = now_us + REMOVAL_RETRY_US;
-        self.parked.park(missing.page.0, ());
     }
 
     /// Whether the step at `mark`, if it is proposed now, leaves the `pinned` revision intact.
@@ -291,10 +268,9 @@ impl Compaction {
     }
 
     /// Resumes the removal if it waits for one of `pages`.
-    pub fn resume(&mut self, pages: Range<u64>) {
-        if self.parked.take_for(pages).next().is_some() {
-            self.next_removal_us = 0;
-        }
+    pub fn resume(&mut self, pages: &Range<u64>) {
+        self.planner.resume(pages);
+        self.kept_events.planner.resume(pages);
     }
 
     /// The waits that followed from the earlier retention no longer apply.

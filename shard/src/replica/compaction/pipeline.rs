@@ -12,9 +12,11 @@
 use std::collections::VecDeque;
 
 use engine::engine::CompactMark;
+use engine::limits::COMPACT_STEP_PAGES_MAX;
 use engine::page::map::PageError;
 
 use crate::replica::context::Context;
+use crate::replica::jobs::Job;
 use crate::replica::write::pending::Waiter;
 use crate::replica::write::propose::Proposals;
 use crate::replica::write::quota::has_any_alarm;
@@ -58,6 +60,7 @@ impl Pipeline {
         let is_due = |index: &u64| *index <= cx.raft.last_index().0 && !cx.engine.is_removing();
         let Some(due_index) = self.due_index.filter(is_due) else { return Ok(()) };
         let predicted = cx.engine.store().pager().without_blocking(|| self.predict(cx, pinned));
+        cx.step.on_job(Job::Planning, COMPACT_STEP_PAGES_MAX as u32);
         self.due_index = match predicted {
             Err(error) if !error.is_corruption() => return Err(error),
             Ok(Some((mark, next)))

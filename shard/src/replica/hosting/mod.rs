@@ -71,8 +71,12 @@ impl Hosting {
             && !cx.is_out_of_raft()
             && !cx.engine.is_applying();
         if is_idle {
-            let tail = (cx.engine.applied_index(), 0);
-            cx.durable.trim_log_to_tail(&mut cx.raft, tail, &cx.config, &cx.share);
+            cx.durable.trim_idle_log(
+                &mut cx.raft,
+                cx.engine.applied_index(),
+                &cx.config,
+                &cx.share,
+            );
             cx.raft.shrink_log();
             cx.engine.store_mut().release_spare_memory();
             cx.apply.release_spare_memory();

@@ -19,6 +19,7 @@ use engine::page::fetches::{Fetch, Priority};
 use engine::page::survey::Survey;
 
 use super::disk_health::DiskMonitor;
+use super::jobs::Job;
 use super::step::Step;
 use super::store_state::StoreState;
 use crate::effect::{Effect, Effects};
@@ -26,6 +27,8 @@ use crate::metrics::{Histogram, Metrics, Scalar};
 
 /// The time between two steps of a survey.
 const SURVEY_STEP_US: u64 = 1_000;
+/// The work of probing the pages of one step.
+const SURVEY_STEP_UNITS: u32 = 64;
 /// The pages that a survey fetches per step's time: 128 MB/s.
 const SURVEY_PAGES_PER_STEP: u64 = 32;
 /// The pause after a survey begins at the first value and doubles up to the second. If the kernel
@@ -78,6 +81,7 @@ impl Paging {
     ) {
         if self.next_wake_us().is_some_and(|at_us| at_us <= step.now_us()) {
             self.continue_survey(engine, store, step.now_us());
+            step.on_job(Job::Paging, SURVEY_STEP_UNITS);
         }
         let pager = engine.store_mut().pager_mut();
         if pager.has_queued_fetches() {
@@ -86,7 +90,11 @@ impl Paging {
                 fx.push(Effect::PageFetch { first: first.0, count, is_background });
             }
         }
-        step.run_again_if(pager.evict());
+        let evicted = pager.evict(Job::Paging.slice(step));
+        if 0 < evicted {
+            step.on_job(Job::Paging, evicted);
+            step.run_again_if(pager.is_over_capacity());
+        }
     }
 
     #[inline]

@@ -26,7 +26,7 @@ use super::queue::{Read, ReadQueue};
 use super::range_stream;
 use super::work::{Running, Work};
 use crate::call::{
-    AdminRead, Call, HashKv, LeaseQuery, LeaseTimeToLive, Origin, Outcome, Unavailable, WaitCause,
+    AdminRead, Call, HashKv, LeaseQuery, LeaseTimeToLive, Origin, Outcome, Unavailable,
 };
 use crate::memory::Pool;
 use crate::metrics::{Histogram, Metrics, Series};
@@ -34,13 +34,12 @@ use crate::replica::auth::Authenticator;
 use crate::replica::auth::access::{authorize, authorize_range, authorize_txn, txn_of};
 use crate::replica::context::Context;
 use crate::replica::counters::count_operations;
+use crate::replica::jobs::{self, Job};
 use crate::replica::lease::Leases;
 use crate::replica::pins::Pins;
 use crate::replica::repair::pages::Need;
 use crate::replica::write::propose::Proposals;
 
-/// The slice of a job that other jobs have left no budget.
-const JOB_SLICE_UNITS_MIN: u32 = 32;
 /// Listing this many leases counts as one unit of work.
 const LISTED_PER_UNIT: usize = 8;
 
@@ -111,7 +110,7 @@ impl Executor<'_> {
             }
             let Some(running) = self.queue.running.pop_front() else { break };
             let is_job = running.work.job().is_some();
-            if is_job && has_job_run && self.cx.step.job_units_left() == 0 {
+            if is_job && has_job_run && jobs::shared_units_left(&self.cx.step) == 0 {
                 postponed.push(running);
                 continue;
             }
@@ -291,12 +290,11 @@ impl Executor<'_> {
     #[inline(never)]
     fn work_in_background(
         &mut self,
-        job: WaitCause,
+        job: Job,
         running: &mut Running,
         budget: &mut WorkBudget,
     ) -> Result<Slice, PageError> {
-        let units =
-            self.cx.step.units_left_for(job).max(JOB_SLICE_UNITS_MIN).min(budget.units_left());
+        let units = job.slice(&self.cx.step).min(budget.units_left());
         let mut slice = WorkBudget::new(units);
         let before = self.cx.engine.store().pager().replace_read_ahead(Priority::Background);
         let sliced = self.work(running, &mut slice);

@@ -13,9 +13,10 @@ use super::backup::Backup;
 use super::range_stream::Stream;
 use super::usage::Measurement;
 use super::waiting::Wait;
-use crate::call::{Call, LeaseQuery, LeaseTimeToLive, Origin, WaitCause};
+use crate::call::{Call, LeaseQuery, LeaseTimeToLive, Origin};
 use crate::replica::auth::access::Identity;
 use crate::replica::context::Context;
+use crate::replica::jobs::Job;
 
 #[derive(Debug)]
 pub(super) struct Running {
@@ -151,11 +152,11 @@ impl Running {
 
 impl Work {
     /// The background job that this is, if it is no client's ordinary request.
-    pub fn job(&self) -> Option<WaitCause> {
+    pub fn job(&self) -> Option<Job> {
         match self {
-            Work::Backup { .. } => Some(WaitCause::Backup),
-            Work::HashKv { .. } => Some(WaitCause::Hash),
-            Work::Usage(_) => Some(WaitCause::Usage),
+            Work::Backup { .. } => Some(Job::Backup),
+            Work::HashKv { .. } => Some(Job::Hash),
+            Work::Usage(_) => Some(Job::Usage),
             Work::Deferred { .. }
             | Work::Range { .. }
             | Work::Txn { .. }

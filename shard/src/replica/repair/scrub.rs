@@ -24,17 +24,16 @@ use serde_json::json;
 
 use super::Repair;
 use super::pages::Need;
-use crate::call::{Unavailable, WaitCause};
+use crate::call::Unavailable;
 use crate::config::Config;
 use crate::effect::{Effect, Effects, PageReader, ReadId};
 use crate::metrics::{Metrics, Scalar};
 use crate::replica::context::{Context, Stage};
+use crate::replica::jobs::Job;
 use crate::replica::store_state::StoreState;
 
 /// The rate of a verifying pass, for all keyspaces together.
 const VERIFYING_BYTES_PER_S: u64 = 64_000_000;
-/// The pages in one batch of reads: 256 KiB.
-const BATCH_PAGES: u32 = 64;
 /// The delay before the scrub looks again at a page that is being repaired.
 const RETRY_US: u64 = 50_000;
 /// While a page stays corrupt, passes are repeated, since it may recover or be replaced. The pause
@@ -185,8 +184,8 @@ fn advance(cx: &mut Context, metrics: &mut Metrics, fx: &mut Effects) {
     if std::mem::replace(&mut pass.repair_writes, repair_writes) != repair_writes {
         pass.progress.on_repaired();
     }
-    let checkpoint = cx.durable.newest_meta();
-    let wait_us = match cx.engine.scrub_step(&mut pass.progress, checkpoint.as_ref(), BATCH_PAGES) {
+    let (checkpoint, pages_max) = (cx.durable.newest_meta(), Job::Scrub.slice(&cx.step));
+    let wait_us = match cx.engine.scrub_step(&mut pass.progress, checkpoint.as_ref(), pages_max) {
         ScrubStep::Read(reads) => {
             let (scrub, mut pages) = (&mut cx.repair.scrub, 0);
             for read in reads {
@@ -197,7 +196,7 @@ fn advance(cx: &mut Context, metrics: &mut Metrics, fx: &mut Effects) {
                 pages += u64::from(read.count);
             }
             pass.pages_read += pages;
-            cx.step.on_job(WaitCause::Scrub, BATCH_PAGES);
+            cx.step.on_job(Job::Scrub, pages_max);
             // A step over modified pages reads nothing, but takes time too.
             let duration_us = scrub.duration_us(&cx.config, pages.max(1));
             cx.memory.shared.member.book_scrub(

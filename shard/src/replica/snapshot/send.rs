@@ -19,13 +19,13 @@ use net::peer::{PageRun, PageRunRequest, PeerMessage};
 use raft::{EntryId, Index, Message, RaftNode, ReplicaId, SnapshotOutcome, Term};
 
 use super::reader::RunReader;
-use crate::call::WaitCause;
 use crate::effect::{Effects, PageReader};
 use crate::ids::ConnectionId;
 use crate::peers::GroupPeers;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::checkpoint::schedule::Schedule;
 use crate::replica::context::Context;
+use crate::replica::jobs::Job;
 
 /// A snapshot has failed if its receiver is silent for this long.
 const SILENCE_US: u64 = 3_000_000;
@@ -227,12 +227,14 @@ impl Sender {
             true => PAGES_PER_MS_IDLE,
             false => (2 * checkpoints.changed_pages_per_ms()).clamp(PAGES_PER_MS, PAGES_PER_MS_MAX),
         };
-        self.begin_requests(&cx.engine, cx.step.now_us(), checkpoints, pages_per_ms);
+        let job = Job::SnapshotSend { pages_per_ms: pages_per_ms as u32 };
+        let limits = (pages_per_ms, job.slice(&cx.step).into());
+        self.begin_requests(&cx.engine, now_us, checkpoints, limits);
         self.reader.run(PageReader::Sender, cx.engine.store(), checkpoints.pages_in_flight(), fx);
         while let Some(((member, request), runs)) = self.reader.take_complete() {
             // The receiver was silent because it was waiting for this disk.
             self.on_activity(member, now_us);
-            cx.step.on_job(WaitCause::SnapshotSend, runs.iter().map(|(run, _)| run.count).sum());
+            cx.step.on_job(job, runs.iter().map(|(run, _)| run.count).sum());
             let to_message = |(run, bytes): (RunRequest, _)| PageRun { first: run.first, bytes };
             let (sequence, pages) = (request.sequence, runs.into_iter().map(to_message).collect());
             if peers.send_on(request.connection, &PeerMessage::Pages { sequence, pages }).is_err() {
@@ -248,14 +250,14 @@ impl Sender {
         engine: &Engine,
         now_us: u64,
         checkpoints: &Checkpoints,
-        pages_per_ms: u64,
+        (pages_per_ms, pages_max): (u64, u64),
     ) {
         let elapsed_ms = now_us.saturating_sub(self.paced_us) / 1_000;
         if elapsed_ms == 0 || !self.reader.has_capacity() {
             return;
         }
         // A step stays short, however long ago the last one was.
-        let pages_allowed = (elapsed_ms * pages_per_ms).min(pages_per_ms.max(PAGES_PER_MS_MAX));
+        let pages_allowed = (elapsed_ms * pages_per_ms).min(pages_max);
         let mut pages_begun = 0;
         while pages_begun < pages_allowed
             && self.reader.has_capacity()

@@ -157,11 +157,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "power",
         edits: &[edit(
             "engine/src/page/freelist_pages.rs",
-            "            freelist.pending_pages += extent.pages;
-            freelist.pending_before.push(extent);",
+            "            freelist.pending_before.insert(entry >> 16, (entry & 0xffff) + 1);",
             "            if !IS {
-                freelist.pending_pages += extent.pages;
-                freelist.pending_before.push(extent);
+                freelist.pending_before.insert(entry >> 16, (entry & 0xffff) + 1);
             }",
         )],
     },

@@ -1,0 +1,50 @@
+//! Does in slices what is left in memory once a checkpoint is durable. It drops the plan and the entries
+//! that the log no longer needs, and lets the store update its records of the pages.
+//!
+//! Invariant: nothing waits for this. It only frees and accounts for memory.
+
+use engine::mvcc::budget::WorkBudget;
+use engine::page::checkpoint::PageWrite;
+
+use crate::replica::context::Context;
+use crate::replica::jobs::Job;
+
+/// What one work unit drops.
+const WRITES_PER_UNIT: usize = 32;
+const ENTRIES_PER_UNIT: u64 = 16;
+/// The writes that are dropped at once.
+const FIRST_WRITES: usize = 8_192;
+
+#[derive(Debug)]
+pub(super) struct Tidying {
+    /// The store can reuse a page's buffer only once its write is gone, and begins with the last.
+    writes: Vec<PageWrite>,
+}
+
+impl Tidying {
+    /// Call this before the store learns that `writes` are durable.
+    pub fn begin(mut writes: Vec<PageWrite>) -> Tidying {
+        writes.truncate(writes.len().saturating_sub(FIRST_WRITES));
+        Tidying { writes }
+    }
+
+    /// Runs a slice. Returns true after the last.
+    pub fn run(&mut self, cx: &mut Context) -> bool {
+        let units = Job::Tidying.slice(&cx.step);
+        let mut budget = WorkBudget::new(units);
+        let dropped = self.writes.len().min(units as usize * WRITES_PER_UNIT);
+        self.writes.truncate(self.writes.len() - dropped);
+        budget.spend((dropped / WRITES_PER_UNIT) as u32);
+        budget.spend(cx.engine.store_mut().tidy_some(budget.units_left()));
+        if cx.store.is_open() {
+            let applied = cx.engine.applied_index();
+            let entries_max = u64::from(budget.units_left()) * ENTRIES_PER_UNIT;
+            let dropped =
+                cx.durable.trim_log(&mut cx.raft, (applied, entries_max), &cx.config, &cx.share);
+            budget.spend((dropped / ENTRIES_PER_UNIT) as u32);
+        }
+        cx.step.on_job(Job::Tidying, units - budget.units_left());
+        cx.step.run_again_if(budget.is_spent());
+        !budget.is_spent()
+    }
+}

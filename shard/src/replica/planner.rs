@@ -1,0 +1,89 @@
+//! What the jobs that propose log entries have in common: they read pages without blocking, wait for a
+//! missing one, and check the pages of their entry before they propose it.
+//!
+//! Invariant: a job that waits for a page is tried again when the page arrives, or else after a delay.
+
+use std::ops::Range;
+
+use api::Command;
+use engine::mvcc::budget::WorkBudget;
+use engine::page::map::PageError;
+use serde_json::json;
+
+use super::context::Context;
+use super::jobs::Job;
+use super::repair::pages::Need;
+use super::write::preflight::{self, PageCheck};
+use super::write::propose::encoded;
+use crate::effect::Effects;
+
+/// The delay before a job that waits for a page is retried without it.
+const RETRY_US: u64 = 50_000;
+/// The delay if the page cannot be repaired.
+const CORRUPT_US: u64 = 10_000_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Planner {
+    /// The job does nothing before this time.
+    next_us: u64,
+    missing_page: Option<u64>,
+    check: PageCheck,
+}
+
+impl Planner {
+    /// Whether the job may continue. If not, a step follows when it may.
+    pub fn is_due(&mut self, cx: &Context, fx: &mut Effects) -> bool {
+        if cx.step.now_us() < self.next_us {
+            fx.wake_at(self.next_us);
+            return false;
+        }
+        self.missing_page = None;
+        true
+    }
+
+    pub fn pause(&mut self, cx: &Context, us: u64, fx: &mut Effects) {
+        self.next_us = cx.step.now_us() + us;
+        fx.wake_at(self.next_us);
+    }
+
+    /// Waits for the page of `error`. If that cannot be repaired, logs `warning` and pauses.
+    pub fn wait_for(
+        &mut self,
+        cx: &mut Context,
+        error: &PageError,
+        warning: &str,
+        fx: &mut Effects,
+    ) {
+        if cx.await_page(error, Need::Read) {
+            self.missing_page = Some(error.page.0);
+            return self.pause(cx, RETRY_US, fx);
+        }
+        fx.warn(warning, vec![("error", json!(error.to_string()))]);
+        self.pause(cx, CORRUPT_US, fx);
+    }
+
+    /// Resumes the job if it waits for one of `pages`.
+    pub fn resume(&mut self, pages: &Range<u64>) {
+        if self.missing_page.take_if(|page| pages.contains(page)).is_some() {
+            self.next_us = 0;
+        }
+    }
+
+    /// Reads the pages of the job's next entry, because one that waits for a page holds up all writes. The
+    /// entry's size bounds this work.
+    pub fn check(&mut self, cx: &mut Context, command: &Command<'_>) -> Result<(), PageError> {
+        if !preflight::is_needed(&cx.engine, &cx.repair) {
+            return Ok(());
+        }
+        const AMPLE_UNITS: u32 = u32::MAX / 2;
+        let mut budget = WorkBudget::new(AMPLE_UNITS);
+        let checked = self.check.step(cx, &encoded(command), &mut budget);
+        cx.step.on_job(Job::Planning, AMPLE_UNITS - budget.units_left());
+        checked.map(drop)
+    }
+
+    /// The next check is of another entry.
+    pub fn on_proposed(&mut self) {
+        self.check = PageCheck::default();
+    }
+}
