@@ -19,7 +19,7 @@ impl Engine {
         !self.trees.is_intact(revision)
     }
 
-    /// Whether a revision that was once readable is still intact. A step that waits for a page has
+    /// Whether a revision that was once readable is still intact. A step that has paused has
     /// already removed its events, so it counts too.
     pub(super) fn is_intact(&self, revision: i64) -> Result<bool, PageError> {
         match self.compact_step().filter(|_| revision < self.compact_revision()) {
@@ -28,7 +28,7 @@ impl Engine {
         }
     }
 
-    /// Whether a removal step has begun and waits for a page.
+    /// Whether a removal step has begun, and has paused or waits for a page.
     pub fn is_removing(&self) -> bool {
         self.compact_step().is_some()
     }

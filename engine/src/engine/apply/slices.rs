@@ -30,7 +30,9 @@ impl Engine {
         let context = self.context(outcome.proposal);
         if let Stage::Compact(step) = stage {
             let is_full = self.is_full();
-            step.finish(&mut self.trees, is_full)?;
+            if !step.advance(&mut self.trees, is_full, budget)? {
+                return Ok(false);
+            }
         } else if let Stage::Repack(step) = stage {
             return step.advance(&mut self.trees, budget);
         } else if let Stage::Revoke { executor } = stage {

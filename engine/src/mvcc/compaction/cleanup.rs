@@ -4,6 +4,7 @@
 //! Invariant: a step may pause between any two cleanups. They remove only what no read can see.
 
 use crate::lease;
+use crate::limits::{SWEEP_STEP_LEAVES_MAX, SWEEP_STEP_WINDOWS_MAX};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{KeyRef, Position, Record, ValueRef, Version};
 use crate::page::layout::RunRef;
@@ -60,6 +61,18 @@ impl Cleanup {
             KeyRef::Run(run) => Cleanup::TombstoneOfLongKey(at, run),
         });
         value.into_iter().chain(tombstone)
+    }
+
+    /// The work units of the edit.
+    pub(super) fn units(&self) -> u32 {
+        match self {
+            Cleanup::Sweep { .. } => (SWEEP_STEP_LEAVES_MAX / SWEEP_STEP_WINDOWS_MAX) as u32,
+            Cleanup::Run(_) | Cleanup::Packed(_) | Cleanup::Unlist(_) | Cleanup::List(_) => 1,
+            Cleanup::Tombstone(..)
+            | Cleanup::TombstoneOfLongKey(..)
+            | Cleanup::Attachment(..)
+            | Cleanup::Rewrite { .. } => 2,
+        }
     }
 
     /// Makes the edit.

@@ -27,11 +27,11 @@ use super::budget::WorkBudget;
 use super::trees::Trees;
 use super::version::{Position, Version};
 use super::write::check::{LOOK_AHEAD_CHANGES, LookAheadPace, WriteError};
-use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX, SWEEP_STEP_LEAVES_MAX};
+use crate::limits::{COMPACT_STEP_PAGES_MAX, REPLACED_PER_STEP_MAX};
 use crate::page::map::PageError;
 use crate::tree::{Misses, Trimmed, trim};
 
-/// A compaction step that has begun. It may wait for pages between its cleanups.
+/// A compaction step that has begun. It may pause, or wait for pages, between its cleanups.
 #[derive(Debug)]
 pub(crate) struct StepInProgress {
     cleanups: Vec<Cleanup>,
@@ -167,8 +167,7 @@ fn preflight_cleanups(
 }
 
 impl StepInProgress {
-    /// Begins to remove some data before the compact revision. A step is not sliced, so its cost
-    /// reduces the budget for later work.
+    /// Begins to remove some data before the compact revision. This part is not sliced.
     pub(crate) fn begin(
         trees: &mut Trees,
         budget: &mut WorkBudget,
@@ -177,23 +176,22 @@ impl StepInProgress {
         assert!(mark < end(trees) || sweep::position(trees).is_some());
         let (cleanups, ending) = match Phase::of(trees, mark) {
             Phase::History(bound) => {
-                let (cleanups, ending) = trim_history(trees, mark, bound)?;
-                budget.spend((COMPACT_STEP_PAGES_MAX + 2 * cleanups.len()) as u32);
-                (cleanups, ending)
+                budget.spend(COMPACT_STEP_PAGES_MAX as u32);
+                trim_history(trees, mark, bound)?
             }
             Phase::RangeTombstone => {
                 budget.spend(2 * COMPACT_STEP_PAGES_MAX as u32);
                 trim_range_tombstone(trees, mark)?
             }
             Phase::Replaced => {
-                budget.spend(REPLACED_PER_STEP_MAX);
+                budget.spend(REPLACED_PER_STEP_MAX / 4);
                 trees.close_history();
                 let (cleanups, next) = replaced::plan(trees, mark)?;
                 (cleanups, Ending::At(next))
             }
             Phase::Sweep(from) => {
                 let (cleanups, next) = sweep::plan(trees, from)?;
-                budget.spend((SWEEP_STEP_LEAVES_MAX + cleanups.len()) as u32);
+                budget.spend(COMPACT_STEP_PAGES_MAX as u32);
                 (cleanups, Ending::Sweep(next))
             }
         };
@@ -201,9 +199,14 @@ impl StepInProgress {
         Ok(StepInProgress { cleanups, done: 0, ending, pace: LookAheadPace::default() })
     }
 
-    /// Completes the step and advances the mark. Call it again after [`WriteError::Waiting`].
-    /// The store `is_full` while NOSPACE is raised.
-    pub(crate) fn finish(&mut self, trees: &mut Trees, is_full: bool) -> Result<(), WriteError> {
+    /// Runs a slice of the cleanups. After the last, it advances the mark and returns true. Call it again
+    /// after [`WriteError::Waiting`]. The store `is_full` while NOSPACE is raised.
+    pub(crate) fn advance(
+        &mut self,
+        trees: &mut Trees,
+        is_full: bool,
+        budget: &mut WorkBudget,
+    ) -> Result<bool, WriteError> {
         while let Some(cleanup) = self.cleanups.get(self.done) {
             let checked = trees.check(|| cleanup.preflight(trees, false));
             if checked.is_err() && self.pace.is_due(self.done) {
@@ -215,6 +218,10 @@ impl StepInProgress {
             checked?;
             cleanup.apply(trees)?;
             self.done += 1;
+            budget.spend(cleanup.units());
+            if budget.is_spent() && self.done < self.cleanups.len() {
+                return Ok(false);
+            }
         }
         let mark = trees.read_or_wait(|| self.next_mark(trees))?;
         if let Ending::AfterRangeTombstone = self.ending {
@@ -227,7 +234,7 @@ impl StepInProgress {
         } else if end(trees) <= mark {
             sweep::begin_if_due(trees, is_full);
         }
-        Ok(())
+        Ok(true)
     }
 
     /// The mark after this step.
