@@ -16,6 +16,7 @@ mod cluster_version;
 pub mod extended;
 mod fence;
 pub mod keyspace;
+mod lease_lists;
 pub mod list;
 mod memory;
 mod packed;
@@ -30,6 +31,8 @@ pub use auth::{Access, AuthChange, Caller, LoginKey, LoginProof};
 pub use cluster_version::ClusterVersion;
 pub use extended::{Computation, Computed, ExtendedOp, ExtendedResponse, ExtendedTxn};
 pub use fence::{FENCES_REMOVED_MAX, Fence, FenceRequest};
+#[doc(hidden)]
+pub use lease_lists::{LeaseIds, LeaseKeys};
 pub use list::{Level, ListRequest};
 pub use memory::{
     Charge, LARGE_RESPONSE_BYTES_MIN, MemoryBudget, OverBudget, PoolSize, Pools, ResponseSize,

@@ -322,7 +322,7 @@ impl Busy {
         self.engine().lease_keys(1, &mut |key| expected.push(key.to_vec())).unwrap();
         let mut read = self.engine().lease_keys_start(1);
         let listed = self.run(&mut read, |it| it.place(), Store::lease_keys_step);
-        listed.map(|keys| assert!(keys == expected)).is_ok()
+        listed.map(|keys| assert!(keys.iter().eq(&expected))).is_ok()
     }
 }
 

@@ -35,6 +35,7 @@ mod hosted_core;
 mod hosting_member;
 mod keyspaces;
 mod lease_expiry;
+mod lease_slices;
 mod limits;
 mod listed;
 mod logs;

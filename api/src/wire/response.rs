@@ -17,8 +17,8 @@ use super::reader::{Reader, check_flags, check_reserved, flag, push_text, size_f
 use super::txn;
 use super::versions::{VersionRequest, Versions};
 use crate::{
-    DeleteRangeResponse, ExtendedResponse, KvList, Member, PutResponse, RangeResponse, Response,
-    TxnResponse,
+    DeleteRangeResponse, ExtendedResponse, KvList, LeaseKeys, Member, PutResponse, RangeResponse,
+    Response, TxnResponse,
 };
 
 /// The start of every response and every watch message.
@@ -84,6 +84,8 @@ pub enum WireResponse<'a> {
     LeaseRevoke { revision: i64 },
     LeaseKeepAlive { revision: i64, id: i64, ttl_s: i64 },
     LeaseTimeToLive { revision: i64, lease: &'a LeaseTimeToLive },
+    // The same response, with further keys.
+    LeaseKeys { revision: i64, lease: &'a LeaseTimeToLive, keys: &'a LeaseKeys },
     Leases { revision: i64, ids: &'a [i64] },
     Status { revision: i64, status: &'a MemberStatus },
     MemberList { members: &'a [Member] },
@@ -133,7 +135,9 @@ impl<'a> WireResponse<'a> {
             WireResponse::LeaseGrant { .. } => Opcode::LeaseGrantReply,
             WireResponse::LeaseRevoke { .. } => Opcode::LeaseRevokeReply,
             WireResponse::LeaseKeepAlive { .. } => Opcode::LeaseKeepAliveReply,
-            WireResponse::LeaseTimeToLive { .. } => Opcode::LeaseTimeToLiveReply,
+            WireResponse::LeaseTimeToLive { .. } | WireResponse::LeaseKeys { .. } => {
+                Opcode::LeaseTimeToLiveReply
+            }
             WireResponse::Leases { .. } => Opcode::LeasesReply,
             WireResponse::Status { .. } => Opcode::StatusReply,
             WireResponse::MemberList { .. } => Opcode::MemberListReply,
@@ -161,6 +165,7 @@ impl<'a> WireResponse<'a> {
             | WireResponse::LeaseRevoke { revision }
             | WireResponse::LeaseKeepAlive { revision, .. }
             | WireResponse::LeaseTimeToLive { revision, .. }
+            | WireResponse::LeaseKeys { revision, .. }
             | WireResponse::Leases { revision, .. }
             | WireResponse::Keyspace { revision, .. }
             | WireResponse::Status { revision, .. } => *revision,
@@ -193,10 +198,12 @@ impl<'a> WireResponse<'a> {
                 output.extend_from_slice(&ttl_s.to_le_bytes());
             }
             WireResponse::LeaseTimeToLive { lease, .. } => lease.encode(output),
+            WireResponse::LeaseKeys { lease, keys, .. } => {
+                lease.encode(output);
+                output.extend_from_slice(keys.as_bytes());
+            }
             WireResponse::Leases { ids, .. } => {
-                for id in *ids {
-                    output.extend_from_slice(&id.to_le_bytes());
-                }
+                output.extend(ids.iter().flat_map(|id| id.to_le_bytes()));
             }
             WireResponse::Status { status, .. } => status.encode(output),
             WireResponse::MemberAdd { id, members } => {

@@ -9,8 +9,8 @@ use api::keyspace::GroupKey;
 use api::status::TOO_MANY_REQUESTS;
 use api::{RangeRequest, RangeResponse};
 use shard::call::{
-    AdminRead, Call, CallResponse, Claim, KeySummary, Message, Origin, Outcome, OwnedRange,
-    SOURCE_THREAD, StandbyCall, StandbyResponse, StandbyState, error_status,
+    AdminRead, Call, CallResponse, Claim, KeySummary, LeaseQuery, Message, Origin, Outcome,
+    OwnedRange, SOURCE_THREAD, StandbyCall, StandbyResponse, StandbyState, error_status,
 };
 use shard::input::{ConnectionId, CoreId};
 use tokio::sync::oneshot;
@@ -170,7 +170,16 @@ impl Local {
     }
 
     pub async fn leases(&self) -> Result<Ttls, Status> {
-        self.ask_leases(|| StandbyCall::Leases).await
+        let mut all = Ttls::new();
+        loop {
+            let after = all.last_key_value().map(|(id, _)| *id);
+            let page = self.ask_leases(|| StandbyCall::Leases(after)).await?;
+            let is_last = page.len() < LeaseQuery::PAGE_SIZE;
+            all.extend(page);
+            if is_last {
+                return Ok(all);
+            }
+        }
     }
 
     pub async fn leases_among(&self, ids: &[i64]) -> Result<Ttls, Status> {

@@ -45,13 +45,10 @@ pub enum AdminResponse {
     Members(Vec<Member>),
     LeaseIds {
         revision: i64,
-        ids: Vec<i64>,
+        ids: api::LeaseIds,
     },
     LeaseTtls(LeasesResponse),
 }
-
-/// The memory charged per lease in a list of all leases.
-const LISTED_LEASE_SIZE_BYTES: usize = 12;
 
 impl AdminRead {
     pub(super) fn is_serializable(&self) -> bool {
@@ -108,7 +105,7 @@ impl AdminResponse {
         let (bytes, items) = match self {
             AdminResponse::Alarms { alarms, .. } => (size_of_val(&alarms[..]), alarms.len()),
             AdminResponse::Members(all) => (all.iter().map(member_bytes).sum(), all.len()),
-            AdminResponse::LeaseIds { ids, .. } => (ids.len() * LISTED_LEASE_SIZE_BYTES, ids.len()),
+            AdminResponse::LeaseIds { ids, .. } => return ids.size(),
             AdminResponse::LeaseTtls(it) => (size_of_val(&it.leases[..]), it.leases.len()),
         };
         ResponseSize { bytes, items }

@@ -67,7 +67,7 @@ pub enum Outcome {
         ttl_s: i64,
     },
     /// Remaining time of a lease.
-    LeaseTimeToLive(LeaseTimeToLive),
+    LeaseTimeToLive(Box<LeaseTimeToLive>),
     /// This member's status.
     Status(Box<Status>),
     /// The result of an [`AuthCall`](super::AuthCall).
@@ -120,10 +120,7 @@ impl Outcome {
             Outcome::RangeChunk(chunk) => chunk.kvs.size(),
             Outcome::ReadTxn(Ok(txn)) => txn.size(),
             Outcome::Applied(response) => response.size(),
-            Outcome::LeaseTimeToLive(lease) => {
-                let sizes = lease.keys.iter().map(|key| LeaseTimeToLive::key_size(key));
-                sizes.fold(ResponseSize::default(), |sum, size| sum + size)
-            }
+            Outcome::LeaseTimeToLive(lease) => lease.keys.size(),
             Outcome::Admin(response) => response.size(),
             Outcome::Range(Err(_))
             | Outcome::ReadTxn(Err(_))
@@ -144,17 +141,6 @@ impl Outcome {
             | Outcome::Health(_)
             | Outcome::Failed(_) => ResponseSize::default(),
         }
-    }
-}
-
-/// The memory charged per key in a lease's key list, besides the key itself: its `Vec` and the
-/// allocator's overhead.
-const LISTED_KEY_OVERHEAD_BYTES: usize = 48;
-
-impl LeaseTimeToLive {
-    /// What one key adds to the response.
-    pub fn key_size(key: &[u8]) -> ResponseSize {
-        ResponseSize { bytes: key.len() + LISTED_KEY_OVERHEAD_BYTES, items: 1 }
     }
 }
 
@@ -289,7 +275,15 @@ pub struct LeaseTimeToLive {
     pub id: i64,
     pub ttl_s: i64,
     pub granted_ttl_s: i64,
-    pub keys: Vec<Vec<u8>>,
+    pub keys: api::LeaseKeys,
+}
+
+impl LeaseTimeToLive {
+    /// The response without its keys, for etcd's protocol.
+    pub(crate) fn times(&self) -> net::etcd::encode::LeaseTimeToLive {
+        let LeaseTimeToLive { id, ttl_s, granted_ttl_s, .. } = *self;
+        net::etcd::encode::LeaseTimeToLive { id, ttl_s, granted_ttl_s }
+    }
 }
 
 /// This member's status, as in etcd's `Status` response.

@@ -32,8 +32,8 @@ pub enum StandbyCall {
     ReportCurrent(bool),
     /// Makes a leader campaign above this Raft term, and returns the state too.
     RaiseTerm(u64),
-    /// Lists the leases.
-    Leases,
+    /// Lists a [page](super::LeaseQuery::PAGE_SIZE) of leases: the one after this ID, or the first.
+    Leases(Option<i64>),
     /// Lists those of these leases that exist.
     LeasesAmong(Vec<i64>),
     /// Lists some of the keys from this one on, with the changes that are not published.

@@ -132,8 +132,9 @@ pub(super) fn serve(cx: &mut Context, leases: &Leases, origin: Origin, call: Sta
             let ttls = leases.clock.ttls_among(&ids);
             (!leases.is_loading()).then(|| StandbyResponse::Leases(ttls.collect()))
         }
-        StandbyCall::Leases => {
-            let ttls = leases.clock.ttls_after(None);
+        StandbyCall::Leases(after) => {
+            let page = leases.clock.after(after).take(crate::call::LeaseQuery::PAGE_SIZE);
+            let ttls = page.map(|lease| (lease.id, lease.ttl_s));
             (!leases.is_loading()).then(|| StandbyResponse::Leases(ttls.collect()))
         }
         StandbyCall::Keys(from) => list_keys(cx, from),

@@ -104,7 +104,8 @@ impl Standby {
     fn on_state(&mut self, state: StandbyState, phase: Phase) -> (Purpose, Call) {
         let standby = state.standby.expect("the cluster began as a standby");
         let propose = |step: Step<'_>| step_proposal(&step, standby.sequence);
-        let leases = || (Purpose::Leases(state), Call::Standby(Box::new(StandbyCall::Leases)));
+        let leases =
+            || (Purpose::Leases(state), Call::Standby(Box::new(StandbyCall::Leases(None))));
         match self.random.between(0, 10) {
             0..5 if standby.is_promoted => leases(),
             // The newest revision is read as 0, which takes other paths than a past one.

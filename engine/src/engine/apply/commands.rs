@@ -26,6 +26,9 @@ use crate::mvcc::write::txn::{PathResolver, has_put};
 use crate::mvcc::{members, system};
 use crate::page::map::{PAGE_SIZE_BYTES, PageError};
 
+/// The work of finding and changing the record of a lease, and then its deadline.
+const LEASE_CHANGE_UNITS: u32 = 3;
+
 impl Engine {
     /// Applies a short command completely. For a long command, runs the first checks and returns
     /// the stage to continue from. The stage is boxed because it is large and most commands have
@@ -86,6 +89,7 @@ impl Engine {
             }
             Command::Fence(request) => self.apply_fence(request, budget)?,
             Command::LeaseRevoke { id, .. } => {
+                budget.spend(LEASE_CHANGE_UNITS);
                 if self.lease(*id)?.is_some() {
                     return Ok(Some(Box::new(Stage::Revoke { executor: OpExecutor::default() })));
                 }
@@ -109,6 +113,7 @@ impl Engine {
             }
             Command::RepackStep { .. } => self.done(),
             Command::LeaseGrant { id, ttl_s } => {
+                budget.spend(LEASE_CHANGE_UNITS);
                 self.apply_lease_grant(Lease { id: *id, ttl_s: *ttl_s }, outcome)?
             }
             Command::Alarm { action, member_id, alarm } => {
@@ -298,7 +303,7 @@ impl Engine {
         let Trees { store, system, .. } = &mut self.trees;
         for id in ids {
             lease::renew(store, system, *id, self.lease_clock_ms)?;
-            budget.spend(1);
+            budget.spend(LEASE_CHANGE_UNITS);
         }
         Ok(self.done())
     }

@@ -23,7 +23,7 @@ use crate::page::map::PageError;
 use crate::tree::read_ahead::{ReadAhead, Scan};
 
 /// The keys of a lease, in order.
-pub type LeaseKeys = Vec<Vec<u8>>;
+pub type LeaseKeys = BTreeSet<Vec<u8>>;
 
 /// A read of a lease's keys in progress.
 #[derive(Clone, Debug)]
@@ -87,7 +87,7 @@ impl LeaseKeysRead {
         let is_done =
             pager.scanning(|| Ok(self.list(trees, budget)? && self.correct(trees, budget)?));
         if is_done == Ok(true) {
-            return Ok(Ok(Step::Done(std::mem::take(&mut self.keys).into_iter().collect())));
+            return Ok(Ok(Step::Done(std::mem::take(&mut self.keys))));
         }
         if pager.may_miss() {
             self.read_ahead(trees);
@@ -101,7 +101,6 @@ impl LeaseKeysRead {
         let prefix = lease::attachments_prefix(self.id);
         let mut cursor = trees.system.cursor(&trees.store);
         let mut on_entry = cursor.seek_at_or_after(from)?;
-        let mut steps = 0_u32;
         while on_entry {
             let attachment = cursor.key()?;
             let Some(key) = attachment.strip_prefix(&prefix) else { break };
@@ -111,8 +110,8 @@ impl LeaseKeysRead {
                 self.set(key, true);
             }
             self.next_attachment = Some(successor(attachment));
-            steps += 1;
-            budget.spend(u32::from(!is_certain || steps.is_multiple_of(ENTRIES_PER_UNIT / 2)));
+            // Adding a key to the set costs as much as a descent.
+            budget.spend(1 + u32::from(!is_certain));
             if budget.is_spent() {
                 return Ok(false);
             }

@@ -178,6 +178,15 @@ fn events_of(list: &EventList, filters: WatchFilters, prev_kv: bool) -> Vec<mvcc
         .collect()
 }
 
+fn in_small_pieces(mut pieces: ResponsePieces) -> Vec<u8> {
+    let (mut joined, size_bytes) = (Vec::new(), pieces.size_bytes());
+    while 0 < pieces.size_bytes() {
+        pieces.encode_some(&mut joined, 30);
+    }
+    assert_eq!(joined.len(), size_bytes);
+    joined
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None,
         ..ProptestConfig::default() })]
@@ -265,6 +274,13 @@ proptest! {
             written(|out| encode_lease_time_to_live(
                 out, &header, &lease, keys.iter().map(Vec::as_slice))),
             wanted.encode_to_vec());
+        let pieces = ResponsePieces::of_lease_keys(&header, &lease, keys.iter().collect());
+        prop_assert_eq!(in_small_pieces(pieces), wanted.encode_to_vec());
+        let mut list = api::LeaseIds::default();
+        ids.iter().filter(|id| **id != 0).for_each(|id| list.push(*id));
+        prop_assert_eq!(
+            written(|out| encode_lease_leases(out, &header, list.as_slice().iter().copied())),
+            in_small_pieces(ResponsePieces::of_lease_ids(&header, list.clone())));
         let wanted = pb::LeaseLeasesResponse {
             header: Some(header.into()),
             leases: ids.iter().map(|&id| pb::LeaseStatus { id }).collect() };

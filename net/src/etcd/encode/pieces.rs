@@ -12,11 +12,13 @@
 use std::collections::VecDeque;
 
 use api::{
-    DeleteRangeResponse, ExtendedResponse, KvList, KvQueue, RangeResponse, ResponseOp, TxnResponse,
+    DeleteRangeResponse, ExtendedResponse, KvList, KvQueue, LeaseIds, LeaseKeys, RangeResponse,
+    ResponseOp, TxnResponse,
 };
 
 use super::coordination::{extended_tail, list_tail};
 use super::kv::{delete_range_body, key_value, key_value_field_size_bytes, put_body};
+use super::lease::{self, LeaseTimeToLive, encode_lease_time_to_live};
 use super::{Header, Responder};
 use crate::etcd::protobuf::writer;
 
@@ -35,6 +37,10 @@ enum Part {
         field: u32,
         queue: KvQueue,
     },
+    /// Leases, from the one at this position on.
+    LeaseIds(LeaseIds, usize),
+    /// A lease's keys, from the one at this offset on.
+    LeaseKeys(LeaseKeys, usize),
 }
 
 impl ResponsePieces {
@@ -69,6 +75,28 @@ impl ResponsePieces {
         pieces
     }
 
+    /// An `etcdserverpb.LeaseLeasesResponse`.
+    pub fn of_lease_ids(header: &Header, ids: LeaseIds) -> ResponsePieces {
+        let mut pieces = ResponsePieces::default();
+        pieces.bytes(|out| header.encode(out));
+        let size_bytes = ids.size().items * lease::STATUS_HEAD_BYTES + ids.varints_size_bytes();
+        pieces.part(size_bytes, Part::LeaseIds(ids, 0));
+        pieces
+    }
+
+    /// An `etcdserverpb.LeaseTimeToLiveResponse`.
+    pub fn of_lease_keys(
+        header: &Header,
+        lease: &LeaseTimeToLive,
+        keys: LeaseKeys,
+    ) -> ResponsePieces {
+        let mut pieces = ResponsePieces::default();
+        pieces.bytes(|out| encode_lease_time_to_live(out, header, lease, []));
+        let heads_bytes = keys.size().items * writer::key_size_bytes(lease::KEYS_FIELD);
+        pieces.part(heads_bytes + keys.delimited_size_bytes(), Part::LeaseKeys(keys, 0));
+        pieces
+    }
+
     /// Bytes that are left.
     pub fn size_bytes(&self) -> usize {
         self.size_bytes
@@ -95,6 +123,25 @@ impl ResponsePieces {
                     }
                     is_taken
                 }),
+                Part::LeaseIds(ids, next) => {
+                    while let Some(&id) = ids.as_slice().get(*next)
+                        && fits(out, lease::STATUS_BYTES_MAX)
+                    {
+                        lease::lease_status(out, id);
+                        *next += 1;
+                    }
+                    *next == ids.as_slice().len()
+                }
+                Part::LeaseKeys(keys, offset) => {
+                    let field = lease::KEYS_FIELD;
+                    while let Some((key, next)) = keys.key_at(*offset)
+                        && fits(out, writer::length_delimited_size_bytes(field, key.len()))
+                    {
+                        writer::bytes_element(out, field, key);
+                        *offset = next;
+                    }
+                    keys.key_at(*offset).is_none()
+                }
             };
             if !is_complete {
                 break;
@@ -110,17 +157,21 @@ impl ResponsePieces {
     fn bytes(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = Vec::new();
         write(&mut bytes);
-        if !bytes.is_empty() {
-            self.size_bytes += bytes.len();
-            self.parts.push_back(Part::Bytes(bytes));
-        }
+        self.part(bytes.len(), Part::Bytes(bytes));
     }
 
     fn key_values(&mut self, field: u32, list: KvList) {
         if !list.is_empty() {
-            self.size_bytes +=
+            let size_bytes =
                 list.len() * writer::key_size_bytes(field) + list.messages_size_bytes();
-            self.parts.push_back(Part::KeyValues { field, queue: list.into() });
+            self.part(size_bytes, Part::KeyValues { field, queue: list.into() });
+        }
+    }
+
+    fn part(&mut self, size_bytes: usize, part: Part) {
+        if 0 < size_bytes {
+            self.size_bytes += size_bytes;
+            self.parts.push_back(part);
         }
     }
 

@@ -17,7 +17,7 @@ use engine::command;
 use engine::engine::Engine;
 use engine::page::map::PageError;
 
-use crate::call::{AdminRead, AuthCall, Call, Credentials, InsightCall, KeyspaceCall, LeaseQuery};
+use crate::call::{AdminRead, AuthCall, Call, Credentials, InsightCall, KeyspaceCall};
 use crate::replica::context::Context;
 
 /// The most pages that one attempt to authorize the list of leases requests.
@@ -132,12 +132,6 @@ pub(crate) fn authorize(
         Call::LeaseKeepAlive { .. } if is_stranger(cx, identity) => Err(Reject::PermissionDenied),
         Call::LeaseKeepAlive { id } => check_lease(Access::Write, *id)?,
         Call::LeaseTimeToLive { id, keys: true } => check_lease(Access::Read, *id)?,
-        Call::Admin(AdminRead::Leases(LeaseQuery::Ids | LeaseQuery::Page(_))) if auth.check_root(caller).is_err() => {
-            match auth.check_authenticated(caller) {
-                Ok(()) => pager.without_blocking(|| authorize_all_leases(engine, caller))?,
-                refused => refused,
-            }
-        }
         Call::Auth(call) => authorize_auth_call(auth, caller, call),
         Call::Keyspace(KeyspaceCall::Summary) => auth.check_authenticated(caller),
         Call::Hash
@@ -152,6 +146,7 @@ pub(crate) fn authorize(
         | Call::Downgrade(_) => auth.check_root(caller),
         Call::Propose { .. }
         | Call::LeaseTimeToLive { keys: false, .. }
+        // Its slices check each lease.
         | Call::Admin(AdminRead::Leases(_))
         | Call::Status
         // Its response is limited to what the caller may read.
@@ -239,15 +234,17 @@ pub(crate) fn authorize_txn(
     if is_restricted(cx, identity) { check() } else { Ok(()) }
 }
 
-/// Checks that the caller may read the keys of all leases. The check goes on after a missing page,
+/// Checks that the caller may read the keys of these leases. The check goes on after a missing page,
 /// so that the next attempt finds many more.
-fn authorize_all_leases(
-    engine: &Engine,
-    caller: Option<&Caller<'_>>,
+pub(crate) fn authorize_leases(
+    cx: &Context,
+    identity: &Identity,
+    ids: impl Iterator<Item = i64>,
 ) -> Result<Result<(), Reject>, PageError> {
-    let mut errors: Vec<PageError> = Vec::new();
-    for lease in engine.leases()? {
-        match engine.check_lease(caller, Access::Read, lease.id) {
+    let (engine, caller, mut errors) = (&cx.engine, identity.caller(), Vec::<PageError>::new());
+    for id in ids {
+        let check = || engine.check_lease(caller.as_ref(), Access::Read, id);
+        match engine.store().pager().without_blocking(check) {
             Ok(Ok(())) => {}
             Ok(refused) => return Ok(refused),
             Err(_) if LEASE_PAGES_REQUESTED_MAX <= errors.len() => break,

@@ -11,7 +11,7 @@
 //!
 //! Source: docs/format/cluster-version.md.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map, btree_set};
 use std::ops::Bound;
 
 use api::tree_entry_bytes;
@@ -23,8 +23,19 @@ struct Lease {
     is_revoking: bool,
 }
 
+/// A lease in a list.
+#[derive(Clone, Copy, Debug)]
+pub struct Listed {
+    pub id: i64,
+    pub ttl_s: i64,
+    pub deadline_us: u64,
+}
+
+/// The two tables of a clock that was reset.
+type Forgotten = (btree_map::IntoIter<i64, Lease>, btree_set::IntoIter<(u64, i64)>);
+
 /// Deadlines of all leases.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub struct LeaseClock {
     leases: BTreeMap<i64, Lease>,
     /// (deadline, id) of every lease that is not being revoked.
@@ -32,13 +43,29 @@ pub struct LeaseClock {
     /// When the last load ended. Deadlines count from then.
     origin_us: u64,
     is_stopped: bool,
+    /// Freeing a million leases takes too long for one step.
+    forgotten: Vec<Forgotten>,
 }
 
 impl LeaseClock {
     /// Forgets all leases, and stops the clock while they are loaded again. Their clients cannot
     /// renew them meanwhile, so that time must not count.
     pub fn begin_load(&mut self) {
-        *self = LeaseClock { is_stopped: true, ..LeaseClock::default() };
+        let LeaseClock { leases, deadlines, mut forgotten, .. } = std::mem::take(self);
+        forgotten.push((leases.into_iter(), deadlines.into_iter()));
+        *self = LeaseClock { is_stopped: true, forgotten, ..LeaseClock::default() };
+    }
+
+    /// Frees up to `count_max` of the forgotten leases. Returns whether none is left.
+    pub fn free_forgotten(&mut self, mut count_max: usize) -> bool {
+        self.forgotten.retain_mut(|(leases, deadlines)| {
+            let count = count_max.min(leases.len());
+            leases.take(count).for_each(drop);
+            deadlines.take(count).for_each(drop);
+            count_max -= count;
+            0 < leases.len()
+        });
+        self.forgotten.is_empty()
     }
 
     /// Adds a stored lease, given its id, its TTL and the microseconds since its last renewal, unless
@@ -132,26 +159,16 @@ impl LeaseClock {
         Some(((remaining_us / 1_000_000) as i64, lease.ttl_s))
     }
 
-    /// The ID and granted TTL of each lease after this ID, or of all, in ascending order.
-    pub fn ttls_after(&self, id: Option<i64>) -> impl Iterator<Item = (i64, i64)> {
+    /// The leases after this ID, or all, in ascending order.
+    pub fn after(&self, id: Option<i64>) -> impl Iterator<Item = Listed> {
         let start = id.map_or(Bound::Unbounded, Bound::Excluded);
-        self.leases.range((start, Bound::Unbounded)).map(|(id, lease)| (*id, lease.ttl_s))
+        let leases = self.leases.range((start, Bound::Unbounded));
+        leases.map(|(&id, &Lease { ttl_s, deadline_us, .. })| Listed { id, ttl_s, deadline_us })
     }
 
     /// The ID and granted TTL of those of these leases that exist.
     pub fn ttls_among(&self, ids: &[i64]) -> impl Iterator<Item = (i64, i64)> {
         ids.iter().filter_map(|id| Some((*id, self.leases.get(id)?.ttl_s)))
-    }
-
-    /// The lease IDs, earliest deadline first.
-    pub fn ids_by_deadline(&self) -> Vec<i64> {
-        let revoking_count = self.revoking_count();
-        let revoking = self.leases.iter().filter(|(_, lease)| lease.is_revoking);
-        let revoking = revoking.map(|(id, lease)| (lease.deadline_us, *id)).take(revoking_count);
-        let mut all: Vec<_> = revoking.chain(self.deadlines.iter().copied()).collect();
-        // Most elements are already in order, which makes the stable sort fast.
-        all.sort();
-        all.into_iter().map(|(_, id)| id).collect()
     }
 
     /// Takes at most `count_max` expired leases. The caller proposes their revocation.
@@ -191,6 +208,23 @@ mod tests {
     use super::*;
 
     const SECOND_US: u64 = 1_000_000;
+
+    fn ids_by_deadline(clock: &LeaseClock) -> Vec<i64> {
+        let mut leases: Vec<_> = clock.after(None).collect();
+        leases.sort_by_key(|lease| lease.deadline_us);
+        leases.iter().map(|lease| lease.id).collect()
+    }
+
+    #[test]
+    fn forgotten_leases_are_freed_in_slices() {
+        let mut clock = LeaseClock::default();
+        for count in [5, 4] {
+            (1..=count).for_each(|id| clock.start(id, 5, 0));
+            clock.begin_load();
+        }
+        assert!(clock.is_empty());
+        assert_eq!([(); 4].map(|()| clock.free_forgotten(3)), [false, false, true, true]);
+    }
 
     #[test]
     fn a_lease_that_was_loaded_before_its_entry_ended_has_one_deadline() {
@@ -248,13 +282,13 @@ mod tests {
         for (id, ttl_s) in [(1, 9), (2, 5), (3, 3), (4, 4)] {
             clock.start(id, ttl_s, 0);
         }
-        assert_eq!(clock.ids_by_deadline(), [3, 4, 2, 1]);
+        assert_eq!(ids_by_deadline(&clock), [3, 4, 2, 1]);
         assert_eq!(clock.take_expired(5 * SECOND_US, 10), [3, 4, 2]);
-        assert_eq!(clock.ids_by_deadline(), [3, 4, 2, 1]);
+        assert_eq!(ids_by_deadline(&clock), [3, 4, 2, 1]);
         clock.put_back(4);
-        assert_eq!(clock.ids_by_deadline(), [3, 4, 2, 1]);
+        assert_eq!(ids_by_deadline(&clock), [3, 4, 2, 1]);
         clock.forget(3);
-        assert_eq!(clock.ids_by_deadline(), [4, 2, 1]);
+        assert_eq!(ids_by_deadline(&clock), [4, 2, 1]);
     }
 
     #[test]
@@ -271,7 +305,7 @@ mod tests {
         clock.load((1, 5, SECOND_US), 0);
         clock.load((7, 5, 2 * SECOND_US), 0);
         clock.finish_load(60 * SECOND_US);
-        assert_eq!(clock.ids_by_deadline(), [1, 7]);
+        assert_eq!(ids_by_deadline(&clock), [1, 7]);
         assert_eq!(clock.remaining_s(1, 61 * SECOND_US), Some((2, 5)), "the load took no time");
         assert_eq!(clock.remaining_s(7, 61 * SECOND_US), Some((3, 5)));
     }

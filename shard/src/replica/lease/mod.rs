@@ -11,6 +11,7 @@
 //! Source: docs/design/replication.md.
 
 mod clock;
+pub(crate) mod listing;
 mod renewals;
 
 use std::ops::Range;
@@ -20,7 +21,6 @@ use clock::LeaseClock;
 use engine::engine::Engine;
 use engine::lease::{Lease, LeaseScan};
 use engine::page::map::PageError;
-use net::etcd::proto::corestonepb::{GrantedLease, LeasesResponse};
 use renewals::LeaseLog;
 
 use super::auth::access::authorize;
@@ -30,12 +30,17 @@ use super::repair::pages::Need;
 use super::write::Writes;
 use super::write::pending::Waiter;
 use super::write::propose::encoded;
-use crate::call::{AdminResponse, Call, LeaseQuery, LeaseTimeToLive, Outcome};
+use crate::call::{Call, LeaseTimeToLive, Outcome};
 use crate::limits::{EXPIRIES_IN_FLIGHT_MAX, EXPIRY_SCAN_US, LEASE_GRACE_TIMEOUTS};
 use crate::metrics::{Metrics, Scalar};
 
-/// The deadlines that one step loads, which takes about a millisecond.
-const LOADED_PER_STEP: usize = 4_096;
+/// The work of one slice of a load, or of the expiries that one step proposes. Each counts as served work.
+const SLICE_UNITS: u32 = 512;
+/// The deadlines that one unit loads, and those of the earlier load that it frees.
+const LOADED_PER_UNIT: usize = 2;
+const FREED_PER_UNIT: usize = 32;
+/// The work of proposing an expiry, which checks its pages.
+const EXPIRY_UNITS: u32 = 2;
 /// A load that waits for a page tries again after this long, in case its fetch was dropped.
 const LOAD_RETRY_US: u64 = 250_000;
 
@@ -45,7 +50,7 @@ pub(super) struct Leases {
     log: LeaseLog,
     load: Option<Box<Load>>,
     next_scan_us: u64,
-    /// The last scan left expired leases behind, because too many expiries were in flight.
+    /// The last scan left expired leases behind, because its slice was full.
     has_backlog: bool,
 }
 
@@ -96,12 +101,23 @@ impl Leases {
             return Ok(());
         }
         load.waiting = None;
+        let units = cx.step.part_of(SLICE_UNITS);
+        if !self.clock.free_forgotten(units as usize * FREED_PER_UNIT) {
+            cx.step.on_served(units);
+            cx.step.run_again();
+            return Ok(());
+        }
         let grace_us = LEASE_GRACE_TIMEOUTS * cx.config.raft.election_timeout_us;
+        let mut count = 0;
         let mut sink = |lease: Lease, age_ms: u64| {
+            count += 1;
             self.clock.load((lease.id, lease.ttl_s, age_ms * 1_000), grace_us);
         };
-        let step = || cx.engine.lease_ages_step(&mut load.scan, LOADED_PER_STEP, &mut sink);
-        match cx.engine.store().pager().without_blocking(step) {
+        let count_max = units as usize * LOADED_PER_UNIT;
+        let step = || cx.engine.lease_ages_step(&mut load.scan, count_max, &mut sink);
+        let loaded = cx.engine.store().pager().without_blocking(step);
+        cx.step.on_served(count / LOADED_PER_UNIT as u32);
+        match loaded {
             Ok(false) => cx.step.run_again(),
             Ok(true) => {
                 cx.on_leases_loaded(load.term);
@@ -124,33 +140,6 @@ impl Leases {
         if let Some(load) = &mut self.load {
             load.waiting.take_if(|(error, _)| pages.contains(&error.page.0));
         }
-    }
-
-    /// Lists leases. During a load, this is `None` or the page that the load waits for.
-    pub fn list(
-        &self,
-        engine: &Engine,
-        query: &LeaseQuery,
-    ) -> Result<Option<AdminResponse>, PageError> {
-        if let Some(load) = &self.load {
-            return load.waiting.map_or(Ok(None), |(error, _)| Err(error));
-        }
-        let granted = |(id, ttl_s)| GrantedLease { id, ttl_s };
-        Ok(Some(match query {
-            LeaseQuery::Ids => AdminResponse::LeaseIds {
-                revision: engine.revision(),
-                ids: self.clock.ids_by_deadline(),
-            },
-            LeaseQuery::Page(after) => {
-                let mut rest = self.clock.ttls_after(*after);
-                let leases = rest.by_ref().take(LeaseQuery::PAGE_SIZE).map(granted).collect();
-                AdminResponse::LeaseTtls(LeasesResponse { leases, more: rest.next().is_some() })
-            }
-            LeaseQuery::Among(ids) => {
-                let leases = self.clock.ttls_among(ids).map(granted).collect();
-                AdminResponse::LeaseTtls(LeasesResponse { leases, more: false })
-            }
-        }))
     }
 
     /// Extends the leases that a confirmed round renews. They count from now, however long their
@@ -190,7 +179,6 @@ impl Leases {
         engine: &Engine,
         now_us: u64,
         id: i64,
-        lists_keys: bool,
     ) -> Result<LeaseTimeToLive, PageError> {
         let revision = engine.revision();
         let remaining_s = match self.clock.remaining_s(id, now_us) {
@@ -203,11 +191,7 @@ impl Leases {
         let Some((ttl_s, granted_ttl_s)) = remaining_s else {
             return Ok(LeaseTimeToLive { revision, id, ttl_s: -1, ..LeaseTimeToLive::default() });
         };
-        let mut keys = Vec::new();
-        if lists_keys {
-            engine.lease_keys(id, &mut |key| keys.push(key.to_vec()))?;
-        }
-        Ok(LeaseTimeToLive { revision, id, ttl_s, granted_ttl_s, keys })
+        Ok(LeaseTimeToLive { revision, id, ttl_s, granted_ttl_s, ..LeaseTimeToLive::default() })
     }
 
     /// Proposes the renewals, clock ticks and expiries that are due.
@@ -220,11 +204,17 @@ impl Leases {
         metrics: &mut Metrics,
     ) {
         self.run_log(cx, &mut writes.proposals, reads, metrics);
-        let has_capacity = || self.clock.revoking_count() <= EXPIRIES_IN_FLIGHT_MAX / 2;
-        let is_due = self.next_scan_us <= cx.step.now_us() || (self.has_backlog && has_capacity());
+        let is_due = self.next_scan_us <= cx.step.now_us() || self.can_reduce_backlog();
         if is_due && cx.is_settled_leader() {
             self.revoke_expired(cx, writes, reads);
         }
+    }
+
+    /// Whether expired leases are left, and a whole slice of them may be in flight.
+    #[inline]
+    fn can_reduce_backlog(&self) -> bool {
+        let slice = (SLICE_UNITS / EXPIRY_UNITS) as usize;
+        self.has_backlog && self.clock.revoking_count() + slice <= EXPIRIES_IN_FLIGHT_MAX
     }
 
     #[inline(never)]
@@ -240,8 +230,11 @@ impl Leases {
             // The deadlines are loaded again at the end of the restore, or at the promotion.
             return;
         }
-        let count_max = EXPIRIES_IN_FLIGHT_MAX.saturating_sub(self.clock.revoking_count());
+        let in_flight = self.clock.revoking_count();
+        let slice = cx.step.part_of(SLICE_UNITS / EXPIRY_UNITS) as usize;
+        let count_max = slice.min(EXPIRIES_IN_FLIGHT_MAX.saturating_sub(in_flight));
         for lease in self.clock.take_expired(cx.step.now_us(), count_max) {
+            cx.step.on_served(EXPIRY_UNITS);
             let revoke = Command::LeaseRevoke { id: lease, cause: RevokeCause::Expired };
             let waiter = Waiter::Expiry { lease };
             if writes.propose(cx, encoded(&revoke), waiter, Charge::default()).is_err() {
@@ -249,7 +242,8 @@ impl Leases {
             }
         }
         // After refused proposals the count is lower, so the next attempt waits for the next scan.
-        self.has_backlog = EXPIRIES_IN_FLIGHT_MAX <= self.clock.revoking_count();
+        self.has_backlog = in_flight + count_max <= self.clock.revoking_count();
+        cx.step.run_again_if(self.can_reduce_backlog());
     }
 }
 

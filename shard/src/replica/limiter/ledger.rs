@@ -17,6 +17,8 @@ use crate::call::{CallResponse, Message, Origin, Outcome};
 use crate::ids::{ConnectionId, CoreId};
 
 const SIZE_BYTES_MAX: usize = 16 << 20;
+/// The leases that one slice of a sweep looks up.
+const SWEPT_PER_SLICE: usize = 1_024;
 
 /// Identifies an account. A user's is a hash of its name, which may be long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +60,8 @@ pub(super) struct Ledger {
     connections: BTreeSet<(CoreId, ConnectionId, AccountId)>,
     /// The users that were granted leases through this member.
     owners: BTreeMap<i64, AccountId>,
+    /// The lease with which a sweep in progress continues.
+    next_swept: Option<i64>,
 }
 
 impl Ledger {
@@ -156,16 +160,48 @@ impl Ledger {
     }
 
     /// Removes idle accounts, and what has ended unnoticed, such as a lease that a snapshot lacks.
-    pub fn sweep(&mut self, now_us: u64, has_ended: impl Fn(i64) -> bool) {
+    /// Returns false if the sweep needs another slice.
+    pub fn sweep(&mut self, now_us: u64, has_ended: impl Fn(i64) -> bool) -> bool {
+        let mut rest = self.owners.range(self.next_swept.unwrap_or(i64::MIN)..).map(|it| *it.0);
+        let ended: Vec<_> =
+            rest.by_ref().take(SWEPT_PER_SLICE).filter(|it| has_ended(*it)).collect();
+        self.next_swept = rest.next();
+        ended.into_iter().for_each(|lease| self.on_lease_ended(lease));
+        if self.next_swept.is_some() {
+            return false;
+        }
         let overdue = self.reservations.iter().filter(|(_, it)| it.deadline_us <= now_us);
         for key in overdue.map(|(key, _)| *key).collect::<Vec<_>>() {
             self.release(key);
         }
-        for lease in self.owners.keys().copied().filter(|it| has_ended(*it)).collect::<Vec<_>>() {
-            self.on_lease_ended(lease);
-        }
         self.accounts.retain(|_, Account { rates, held, .. }| {
             held.iter().any(|it| 0 < *it) || rates.iter().any(|it| 0 < it.per_second(now_us))
         });
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn a_sweep_looks_up_each_lease_once_and_only_a_slice_at_a_time() {
+        let (mut ledger, user) = (Ledger::default(), AccountId::of(Some("user")));
+        let count = 2 * SWEPT_PER_SLICE + 2;
+        ledger.owners.extend((-5..).take(count).map(|lease| (lease, user)));
+        *ledger.held(user, Limit::Leases) = count as u64;
+        let slices = [(); 3].map(|()| {
+            let lookups = Cell::new(0);
+            let is_done = ledger.sweep(0, |lease| {
+                lookups.set(lookups.get() + 1);
+                lease % 2 == 0
+            });
+            (lookups.get(), is_done)
+        });
+        assert_eq!(slices, [(SWEPT_PER_SLICE, false), (SWEPT_PER_SLICE, false), (2, true)]);
+        assert_eq!(*ledger.held(user, Limit::Leases), count as u64 / 2);
     }
 }

@@ -310,14 +310,16 @@ impl Replica {
     /// Takes note of the step's responses, and logs. Call it at the end of a step.
     #[inline(never)]
     pub(super) fn run_limiter(&mut self, fx: &mut Effects) {
-        let (cx, limiter, leases) = (&self.cx, &mut self.limiter, &self.leases);
+        let (cx, limiter, leases) = (&mut self.cx, &mut self.limiter, &self.leases);
         cx.step.messages().for_each(|message| limiter.ledger.on_message(message));
         limiter.lines.drain(..).for_each(|(message, fields)| fx.warn(message, fields));
         if limiter.next_sweep_us <= cx.step.now_us() && !leases.is_loading() {
-            limiter.next_sweep_us = cx.step.now_us() + SWEEP_INTERVAL_US;
-            limiter.ledger.sweep(cx.step.now_us(), |id| {
-                leases.clock.remaining_s(id, cx.step.now_us()).is_none()
-            });
+            let now_us = cx.step.now_us();
+            match limiter.ledger.sweep(now_us, |id| leases.clock.remaining_s(id, now_us).is_none())
+            {
+                true => limiter.next_sweep_us = now_us + SWEEP_INTERVAL_US,
+                false => cx.step.run_again(),
+            }
         }
     }
 }

@@ -21,6 +21,7 @@ use crate::call::{AdminRead, Call, InsightCall, Origin, Outcome, OwnedRange};
 use crate::metrics::{Metrics, Scalar, Series};
 use crate::replica::auth::access::{Identity, authorize};
 use crate::replica::lease;
+use crate::replica::lease::listing::{KeyListing, Listing};
 use crate::replica::membership::keyspaces;
 use crate::replica::waits::Line;
 use crate::replica::write::forward::{ForwardedRequest, leader_request_of};
@@ -68,13 +69,10 @@ impl Executor<'_> {
         if for_leader.is_some() && self.cx.is_leader() {
             return self.queue.renewals.push(read);
         }
-        // Authorizing a list of all leases takes as long as making it, so both wait for their turn.
-        if !matches!(read.call, Call::Admin(AdminRead::Leases(_))) {
-            match self.authorize(&read) {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(error) => return self.defer(read, wait, &error, metrics),
-            }
+        match self.authorize(&read) {
+            Ok(true) => {}
+            Ok(false) => return,
+            Err(error) => return self.defer(read, wait, &error, metrics),
         }
         if let Some(request) = for_leader {
             let Read { origin, deadline_us, charge, .. } = read;
@@ -216,25 +214,20 @@ impl Executor<'_> {
                     Err(reject) => return self.finish(origin, Outcome::Refused(reject)),
                 }
             }
-            Call::Admin(AdminRead::Leases(query)) => Work::Leases(query),
+            Call::Admin(AdminRead::Leases(query)) => Work::Leases(Box::new(Listing::new(query))),
             Call::LeaseTimeToLive { id, keys } => {
-                let lease = match self.leases.time_to_live(
-                    &self.cx.engine,
-                    self.cx.step.now_us(),
-                    id,
-                    false,
-                ) {
-                    Ok(lease) => lease,
-                    Err(error) => {
-                        let read = Read { origin, call, identity, deadline_us, charge };
-                        return self.defer(read, wait, &error, metrics);
-                    }
-                };
+                let lease =
+                    match self.leases.time_to_live(&self.cx.engine, self.cx.step.now_us(), id) {
+                        Ok(lease) => lease,
+                        Err(error) => {
+                            let read = Read { origin, call, identity, deadline_us, charge };
+                            return self.defer(read, wait, &error, metrics);
+                        }
+                    };
                 if !keys || lease.ttl_s < 0 {
-                    return self.finish(origin, Outcome::LeaseTimeToLive(lease));
+                    return self.finish(origin, Outcome::LeaseTimeToLive(Box::new(lease)));
                 }
-                let read = Box::new(engine.lease_keys_start(id));
-                Work::LeaseKeys { lease: Box::new(lease), read }
+                Work::LeaseKeys(Box::new(KeyListing::new(lease, engine.lease_keys_start(id))))
             }
             Call::LeaseKeepAlive { id } => {
                 return self.renew(
@@ -293,7 +286,7 @@ impl Executor<'_> {
             return self.await_page(running, &error, metrics);
         }
         match running.work {
-            // This list is made in one slice, which waits until a step has budget left.
+            // A call that names its leases is made in one slice, which waits until a step has budget left.
             Work::Leases(_) => self.queue.running.push_back(running),
             _ => self.run_slice(running, allowance, Turn::First, metrics),
         }

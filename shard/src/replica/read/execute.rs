@@ -25,13 +25,11 @@ use super::backup::Backup;
 use super::queue::{Read, ReadQueue};
 use super::range_stream;
 use super::work::{Running, Work};
-use crate::call::{
-    AdminRead, Call, HashKv, LeaseQuery, LeaseTimeToLive, Origin, Outcome, Unavailable,
-};
+use crate::call::{Call, HashKv, Origin, Outcome, Unavailable};
 use crate::memory::Pool;
 use crate::metrics::{Histogram, Metrics, Series};
 use crate::replica::auth::Authenticator;
-use crate::replica::auth::access::{authorize, authorize_range, authorize_txn, txn_of};
+use crate::replica::auth::access::{authorize_range, authorize_txn, txn_of};
 use crate::replica::context::Context;
 use crate::replica::counters::count_operations;
 use crate::replica::jobs::{self, Job};
@@ -39,9 +37,6 @@ use crate::replica::lease::Leases;
 use crate::replica::pins::Pins;
 use crate::replica::repair::pages::Need;
 use crate::replica::write::propose::Proposals;
-
-/// Listing this many leases counts as one unit of work.
-const LISTED_PER_UNIT: usize = 8;
 
 /// The parts that executing a read may need, borrowed for one step.
 pub(crate) struct Executor<'a> {
@@ -258,9 +253,10 @@ impl Executor<'_> {
     fn begin_again(&mut self, running: Running) {
         let Running { origin, identity, work, deadline_us, call_charge: charge, .. } = running;
         let (call, queue) = match work {
-            Work::LeaseKeys { lease, .. } => {
-                (Call::LeaseTimeToLive { id: lease.id, keys: true }, &mut self.queue.arrived)
-            }
+            Work::LeaseKeys(listing) => (
+                Call::LeaseTimeToLive { id: listing.lease_id(), keys: true },
+                &mut self.queue.arrived,
+            ),
             Work::Backup { backup } => {
                 let unconfirmed = (origin, self.cx.request_deadline_us());
                 self.queue.unconfirmed_backups.extend(backup.may_be_behind.then_some(unconfirmed));
@@ -345,29 +341,16 @@ impl Executor<'_> {
                 })),
                 Err(reject) => Outcome::HashKv(Err(reject)),
             },
-            Work::LeaseKeys { lease, read } => match engine.lease_keys_step(read, budget)? {
+            Work::LeaseKeys(listing) => match listing.step(self.cx, identity, budget)? {
                 Ok(Step::More) => return Ok(Slice::More),
-                Ok(Step::Done(keys)) => {
-                    // `authorize` did not see the keys that a half-applied entry had detached.
-                    let check = |key: &Vec<u8>| authorize_range(self.cx, identity, (key, &[]));
-                    match keys.iter().try_for_each(check) {
-                        Ok(()) => Outcome::LeaseTimeToLive(LeaseTimeToLive { keys, ..**lease }),
-                        Err(reject) => Outcome::Refused(reject),
-                    }
-                }
+                Ok(Step::Done(outcome)) => outcome,
                 Err(_) => return Ok(Slice::Outdated),
             },
-            Work::Leases(query) => {
-                let call = Call::Admin(AdminRead::Leases(query.clone()));
-                if let Err(reject) = authorize(self.cx, identity, &call)? {
-                    return Ok(Slice::Done(Outcome::Refused(reject)));
+            Work::Leases(listing) => {
+                match listing.step(self.cx, (self.leases, identity), budget)? {
+                    Some(outcome) => outcome,
+                    None => return Ok(Slice::More),
                 }
-                let Some(list) = self.leases.list(engine, query)? else { return Ok(Slice::More) };
-                budget.spend(match query {
-                    LeaseQuery::Ids | LeaseQuery::Page(_) => list.size().items / LISTED_PER_UNIT,
-                    LeaseQuery::Among(ids) => ids.len(),
-                } as u32);
-                Outcome::Admin(list)
             }
             Work::Usage(measurement) => match measurement.step(self.cx, identity, budget)? {
                 Some(outcome) => outcome,

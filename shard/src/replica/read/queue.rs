@@ -185,7 +185,7 @@ impl ReadQueue {
     pub(super) fn is_behind_a_list(&self, running: &Running) -> bool {
         self.parked[LISTS].front().is_some_and(|first| first.deadline_us < running.deadline_us)
             && running.charge.size_bytes() < LARGE_RESPONSE_BYTES_MIN
-            && matches!(running.work, Work::Range { .. } | Work::Txn { .. })
+            && matches!(running.work, Work::Range { .. } | Work::Txn { .. } | Work::Leases(_))
     }
 
     pub fn has_parked(&self) -> bool {

@@ -4,7 +4,6 @@
 
 use api::{Charge, MemoryBudget, OverBudget, ResponseSize};
 use engine::mvcc::read::hash::HashRead;
-use engine::mvcc::read::lease_keys::LeaseKeysRead;
 use engine::mvcc::read::open_txn::OpenTxn;
 use engine::mvcc::read::range::RangeRead;
 use engine::mvcc::read::txn_read::TxnRead;
@@ -13,10 +12,11 @@ use super::backup::Backup;
 use super::range_stream::Stream;
 use super::usage::Measurement;
 use super::waiting::Wait;
-use crate::call::{Call, LeaseQuery, LeaseTimeToLive, Origin};
+use crate::call::{Call, Origin};
 use crate::replica::auth::access::Identity;
 use crate::replica::context::Context;
 use crate::replica::jobs::Job;
+use crate::replica::lease::listing::{KeyListing, Listing};
 
 #[derive(Debug)]
 pub(super) struct Running {
@@ -63,12 +63,8 @@ pub(super) enum Work {
         read: Box<HashRead>,
         is_whole: bool,
     },
-    /// The keys that `lease` still lacks.
-    LeaseKeys {
-        lease: Box<LeaseTimeToLive>,
-        read: Box<LeaseKeysRead>,
-    },
-    Leases(LeaseQuery),
+    LeaseKeys(Box<KeyListing>),
+    Leases(Box<Listing>),
     Backup {
         backup: Box<Backup>,
     },
@@ -118,10 +114,9 @@ impl Running {
             Work::Txn { command, .. } => size_of::<(TxnRead, RangeRead)>() + command.capacity(),
             Work::OpenTxn { .. } => size_of::<OpenTxn>(),
             Work::HashKv { .. } => size_of::<HashRead>(),
-            Work::LeaseKeys { .. } => size_of::<(LeaseTimeToLive, LeaseKeysRead)>(),
-            Work::Deferred { .. } | Work::Leases(_) | Work::Backup { .. } | Work::Usage(_) => {
-                return;
-            }
+            Work::LeaseKeys(_) => size_of::<KeyListing>(),
+            Work::Leases(_) => size_of::<Listing>(),
+            Work::Deferred { .. } | Work::Backup { .. } | Work::Usage(_) => return,
         };
         self.call_charge.resize(size_of::<Running>() + work_bytes);
     }
@@ -141,9 +136,10 @@ impl Running {
         match &mut self.work {
             Work::Range { read, .. } => read.restart(),
             Work::Txn { read, .. } => read.restart(),
-            Work::LeaseKeys { read, .. } => read.restart(),
+            Work::LeaseKeys(listing) => listing.restart(),
+            Work::Leases(listing) => listing.restart(),
             Work::HashKv { read, .. } => read.restart(),
-            Work::Deferred { .. } | Work::Leases(_) => {}
+            Work::Deferred { .. } => {}
             Work::OpenTxn { .. } | Work::Backup { .. } | Work::Usage(_) => return,
         }
         self.charge = Charge::default();
@@ -161,7 +157,7 @@ impl Work {
             | Work::Range { .. }
             | Work::Txn { .. }
             | Work::OpenTxn { .. }
-            | Work::LeaseKeys { .. }
+            | Work::LeaseKeys(_)
             | Work::Leases(_) => None,
         }
     }
@@ -172,16 +168,11 @@ impl Work {
             Work::Range { read, .. } => read.gathered_size(),
             Work::OpenTxn { txn } => txn.gathered_size(),
             Work::Txn { read, .. } => read.gathered_size(),
-            Work::LeaseKeys { read, .. } => {
-                let (items, keys_size_bytes) = read.gathered();
-                let bytes = keys_size_bytes + items * LeaseTimeToLive::key_size(&[]).bytes;
-                ResponseSize { bytes, items }
+            Work::LeaseKeys(listing) => listing.gathered_size(),
+            Work::Leases(listing) => listing.gathered_size(),
+            Work::Deferred { .. } | Work::HashKv { .. } | Work::Usage(_) | Work::Backup { .. } => {
+                ResponseSize::default()
             }
-            Work::Deferred { .. }
-            | Work::HashKv { .. }
-            | Work::Leases(_)
-            | Work::Usage(_)
-            | Work::Backup { .. } => ResponseSize::default(),
         }
     }
 
@@ -193,24 +184,25 @@ impl Work {
             Work::Txn { read, .. } => read.scratch_size_bytes(),
             Work::HashKv { read, .. } => read.scratch_size_bytes(),
             Work::Deferred { .. }
-            | Work::LeaseKeys { .. }
+            | Work::LeaseKeys(_)
             | Work::Leases(_)
             | Work::Usage(_)
             | Work::Backup { .. } => 0,
         }
     }
 
-    /// A number that changes when the read advances. Some reads are made in one go, and never do.
+    /// A number that changes when the read advances.
     pub fn place(&self) -> u64 {
         match self {
             Work::Range { read, .. } => read.place(),
             Work::OpenTxn { txn } => txn.place(),
             Work::Txn { read, .. } => read.place(),
             Work::HashKv { read, .. } => read.place(),
-            Work::LeaseKeys { read, .. } => read.place(),
+            Work::LeaseKeys(listing) => listing.place(),
+            Work::Leases(listing) => listing.place(),
             Work::Backup { backup } => backup.place(),
             Work::Usage(measurement) => measurement.place(),
-            Work::Deferred { .. } | Work::Leases(_) => 0,
+            Work::Deferred { .. } => 0,
         }
     }
 }

@@ -488,14 +488,9 @@ impl Proposals {
             }
             LeaderResponse::TimeToLive { ttl_s, granted_ttl_s, keys } => {
                 let LeaderRequest::LeaseTimeToLive { id, .. } = forwarded.request else { return };
-                let keys = keys.iter().map(|key| key.to_vec()).collect();
-                Outcome::LeaseTimeToLive(LeaseTimeToLive {
-                    revision,
-                    id,
-                    ttl_s,
-                    granted_ttl_s,
-                    keys,
-                })
+                let keys = keys.iter().collect();
+                let lease = LeaseTimeToLive { revision, id, ttl_s, granted_ttl_s, keys };
+                Outcome::LeaseTimeToLive(Box::new(lease))
             }
             LeaderResponse::Moved => Outcome::Done,
             LeaderResponse::Failed { reason } => Outcome::Failed(match reason {
@@ -617,7 +612,7 @@ fn leader_response_of(outcome: Outcome) -> LeaderResponse {
         Outcome::LeaseTimeToLive(lease) => LeaderResponse::TimeToLive {
             ttl_s: lease.ttl_s,
             granted_ttl_s: lease.granted_ttl_s,
-            keys: lease.keys.into_iter().map(Bytes::from).collect(),
+            keys: lease.keys.iter().map(Bytes::copy_from_slice).collect(),
         },
         Outcome::Done => LeaderResponse::Moved,
         // The peer finds the cause itself, once it has applied as much.

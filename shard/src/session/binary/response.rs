@@ -64,17 +64,21 @@ pub(super) fn send(
                 id: lease.id,
                 ttl_s: lease.ttl_s,
                 granted_ttl_s: lease.granted_ttl_s,
-                keys: std::mem::take(&mut lease.keys),
+                keys: Vec::new(),
             };
-            let revision = lease.revision;
+            let (revision, keys) = (lease.revision, &lease.keys);
             outbox.respond(
                 id,
                 term,
-                WireResponse::LeaseTimeToLive { revision, lease: &time_to_live },
+                WireResponse::LeaseKeys { revision, lease: &time_to_live, keys },
             );
         }
         Outcome::Admin(AdminResponse::LeaseIds { revision, ids }) => {
-            outbox.respond(id, term, WireResponse::Leases { revision: *revision, ids });
+            outbox.respond(
+                id,
+                term,
+                WireResponse::Leases { revision: *revision, ids: ids.as_slice() },
+            );
         }
         Outcome::Status(status) if matches!(kind, Kind::Leader) => {
             // The caller may not have logged in, so it does not learn the revision.

@@ -13,7 +13,7 @@ use net::http2::{StreamId, Transmit};
 
 use super::stream::{Stream, finish};
 use crate::call::errors::OK;
-use crate::call::{CallResponse, Outcome, Unavailable};
+use crate::call::{AdminResponse, CallResponse, Outcome, Unavailable};
 use crate::session::Context;
 
 /// A response with at least this many bytes of key-values is sent in pieces.
@@ -67,6 +67,13 @@ impl LargeResponse {
             Outcome::ReadTxn(Ok(txn)) | Outcome::Applied(Response::Txn(txn)) => {
                 Body::Message(ResponsePieces::of_txn(&responder, txn))
             }
+            Outcome::Admin(AdminResponse::LeaseIds { revision, ids }) => {
+                Body::Message(ResponsePieces::of_lease_ids(&responder.at(revision), ids))
+            }
+            Outcome::LeaseTimeToLive(lease) => {
+                let (header, times) = (responder.at(lease.revision), lease.times());
+                Body::Message(ResponsePieces::of_lease_keys(&header, &times, lease.keys))
+            }
             // These have no encoder that works in pieces.
             Outcome::Applied(
                 Response::Put(_)
@@ -83,7 +90,6 @@ impl LargeResponse {
             | Outcome::RangeChunk(_)
             | Outcome::ReadTxn(Err(_))
             | Outcome::LeaseKeepAlive { .. }
-            | Outcome::LeaseTimeToLive(_)
             | Outcome::Status(_)
             | Outcome::Auth(_)
             | Outcome::Refused(_)

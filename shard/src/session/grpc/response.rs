@@ -91,17 +91,15 @@ pub(crate) fn encode(
             encode::encode_lease_keep_alive(out, &responder.at(*revision), *id, *ttl_s);
         }
         Outcome::LeaseTimeToLive(lease) => {
-            let time_to_live = encode::LeaseTimeToLive {
-                id: lease.id,
-                ttl_s: lease.ttl_s,
-                granted_ttl_s: lease.granted_ttl_s,
-            };
-            let keys = lease.keys.iter().map(Vec::as_slice);
             let header = responder.at(lease.revision);
-            encode::encode_lease_time_to_live(out, &header, &time_to_live, keys);
+            encode::encode_lease_time_to_live(out, &header, &lease.times(), lease.keys.iter());
         }
         Outcome::Admin(AdminResponse::LeaseIds { revision, ids }) => {
-            encode::encode_lease_leases(out, &responder.at(*revision), ids.iter().copied());
+            encode::encode_lease_leases(
+                out,
+                &responder.at(*revision),
+                ids.as_slice().iter().copied(),
+            );
         }
         Outcome::Admin(AdminResponse::LeaseTtls(list)) => encode::encode_message(out, list),
         Outcome::Status(status) => encode_status(out, responder, status, context),

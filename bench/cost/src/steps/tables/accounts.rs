@@ -115,7 +115,7 @@ pub fn roles(member: &mut Member, count: u64) {
 /// Users with a watch each, who share a role with many permissions.
 pub fn watching_users(member: &mut Member, count: u64) {
     const PERMISSIONS: u64 = 200;
-    const CHANGES: u64 = 50;
+    let changes = 50.min(count / 2);
     let other = |number: u64| format!("other/{number}").into_bytes();
     let root = enable(member);
     member.call(root, |client| permit(client, "common", KEYS.0, KEYS.1));
@@ -124,21 +124,21 @@ pub fn watching_users(member: &mut Member, count: u64) {
     member.phase("create");
     member.calls(&clients, count, |client, number| client.watch(&key(number), b""));
     member.phase("add-roles");
-    member.calls(&[root], CHANGES, |it, number| call(it, "Auth/RoleAdd", named(role(number))));
+    member.calls(&[root], changes, |it, number| call(it, "Auth/RoleAdd", named(role(number))));
     member.phase("grant");
-    member.calls(&[root], CHANGES, |client, number| permit(client, &role(number), KEYS.0, b""));
+    member.calls(&[root], changes, |client, number| permit(client, &role(number), KEYS.0, b""));
     member
-        .calls(&[root], CHANGES, |client, number| grant_role(client, &user(number), &role(number)));
+        .calls(&[root], changes, |client, number| grant_role(client, &user(number), &role(number)));
     member.phase("revoke-unused");
-    member.calls(&[root], CHANGES / 10, |client, number| {
+    member.calls(&[root], changes / 10, |client, number| {
         call(client, "Auth/RoleRevokePermission", named("common").bytes(2, other(number)));
     });
     member.phase("revoke-some");
     member.expect(
         |it| it.canceled,
-        CHANGES,
+        changes,
         |member| {
-            member.calls(&[root], CHANGES, |client, number| {
+            member.calls(&[root], changes, |client, number| {
                 call(client, "Auth/UserRevokeRole", named(user(number)).bytes(2, "common"));
             });
         },
@@ -146,7 +146,7 @@ pub fn watching_users(member: &mut Member, count: u64) {
     member.phase("use");
     member.expect(
         |it| it.key_values,
-        count - CHANGES,
+        count - changes,
         |member| {
             member.calls(&[root], count, |client, number| client.put(&key(number), b"value"));
         },
@@ -155,7 +155,7 @@ pub fn watching_users(member: &mut Member, count: u64) {
     let revocation = named("common").bytes(2, KEYS.0).bytes(3, KEYS.1);
     member.expect(
         |it| it.canceled,
-        count - CHANGES,
+        count - changes,
         |member| {
             member.call(root, |client| call(client, "Auth/RoleRevokePermission", revocation));
         },

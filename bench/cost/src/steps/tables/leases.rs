@@ -33,6 +33,9 @@ pub fn leases(member: &mut Member, count: u64) {
     expect_leases(member, client, count);
     member.phase("idle");
     member.idle();
+    member.phase("backup");
+    // No thread hashes the backup, so it stops after its first pieces.
+    member.client(client).call("/etcdserverpb.Maintenance/Snapshot", &[], Reply::Ignored);
     member.phase("restart");
     member.restart();
     let client = member.connect_one();
