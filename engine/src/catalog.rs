@@ -32,6 +32,7 @@ use crate::tree::{EntryFlags, Tree};
 pub(crate) const KEYSPACE_PREFIX: u8 = b'N';
 /// The same for a policy.
 pub(crate) const POLICY_PREFIX: u8 = b'Q';
+const KEYSPACES_PER_UNIT: usize = 32;
 
 /// The keyspaces, by name.
 #[derive(Debug, Default)]
@@ -66,6 +67,11 @@ impl Catalog {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<KeyspaceRecord>> {
         self.records.values()
+    }
+
+    /// The work that a change counts as. It and its publication each visit all keyspaces.
+    pub(crate) fn change_units(&self) -> u32 {
+        (self.records.len() / KEYSPACES_PER_UNIT) as u32
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&Arc<KeyspaceRecord>> {
@@ -217,13 +223,17 @@ impl Catalog {
         if self.records.contains_key(name) {
             return Err(Reject::KeyspaceExists);
         }
-        let mut taken: Vec<_> = self.iter().map(|it| (it.first_slot, it.options.shards)).collect();
-        if GROUPS_MAX < taken.iter().map(|(_, shards)| shards).sum::<u16>() + options.shards {
+        let (mut shards_from, mut groups) = ([0; GROUPS_MAX as usize + 1], options.shards);
+        for keyspace in self.iter() {
+            shards_from[usize::from(keyspace.first_slot)] = keyspace.options.shards;
+            groups += keyspace.options.shards;
+        }
+        if GROUPS_MAX < groups {
             return Err(Reject::TooManyGroups);
         }
-        taken.sort_unstable();
+        let taken = (0..).zip(shards_from).filter(|(_, shards)| 0 < *shards);
         let mut free = 1;
-        for (first_slot, shards) in taken.into_iter().chain([(GROUPS_MAX + 1, 0)]) {
+        for (first_slot, shards) in taken.chain([(GROUPS_MAX + 1, 0)]) {
             if free + options.shards <= first_slot {
                 return Ok(free);
             }

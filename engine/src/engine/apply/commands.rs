@@ -161,6 +161,7 @@ impl Engine {
             | Command::KeyspaceUpdate { .. }
             | Command::KeyspaceConfigure(_)
             | Command::KeyspaceDrop { .. } => {
+                budget.spend(self.catalog.change_units());
                 let response = self.apply_keyspace(command)?;
                 outcome.catalog_changed = matches!(response, Response::Done { .. });
                 response

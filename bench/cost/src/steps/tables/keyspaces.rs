@@ -7,9 +7,6 @@ use cost::client::{Client, Protocol};
 use crate::steps::member::Member;
 use crate::steps::requests::{KEYS, key};
 
-/// The changes of the catalog that are in flight.
-const CHANGES: u64 = 16;
-
 fn name(number: u64) -> String {
     format!("keyspace-{number}")
 }
@@ -33,15 +30,10 @@ fn call_each(member: &mut Member, count: u64, call: fn(&mut Client)) {
 pub fn keyspaces(member: &mut Member, count: u64) {
     let operator = member.connect(Protocol::Binary, 1);
     member.phase("create");
-    member.pipeline(
-        &operator,
-        (count, CHANGES),
-        |it| it.responses,
-        |client, number| {
-            let options = KeyspaceOptions::default();
-            client.request_to(None, &KeyspaceRequest::Create { name: &name(number), options });
-        },
-    );
+    member.calls(&operator, count, |client, number| {
+        let options = KeyspaceOptions::default();
+        client.request_to(None, &KeyspaceRequest::Create { name: &name(number), options });
+    });
     await_serving(member, count);
     member.phase("use");
     call_each(member, count, |client| client.put(&key(0), b"value"));
@@ -56,13 +48,8 @@ pub fn keyspaces(member: &mut Member, count: u64) {
     member.expect(|it| it.key_values, count, list);
     member.phase("drop");
     let operator = member.connect(Protocol::Binary, 1);
-    member.pipeline(
-        &operator,
-        (count, CHANGES),
-        |it| it.responses,
-        |client, number| {
-            client.request_to(None, &KeyspaceRequest::Drop { name: &name(number) });
-        },
-    );
+    member.calls(&operator, count, |client, number| {
+        client.request_to(None, &KeyspaceRequest::Drop { name: &name(number) });
+    });
     await_serving(member, 0);
 }
