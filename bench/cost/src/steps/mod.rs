@@ -11,12 +11,16 @@ mod tables;
 
 use std::path::{Path, PathBuf};
 use std::process::{ExitCode, Stdio};
+use std::sync::Mutex;
 
 use meter::{Meter, Phase};
 use tables::{TABLES, Table};
 
 pub const USAGE: &str =
     "corestone-cost steps check PROFILES [TABLE[=SIZE]...] | time TABLE[=SIZE] | list";
+
+/// The tables that run at the same time. The largest takes a few GiB of memory.
+const RUNS_MAX: usize = 4;
 
 pub fn main(arguments: &[String]) -> ExitCode {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
@@ -92,7 +96,14 @@ impl Case {
 fn check(root: &Path, cases: Vec<Case>) -> bool {
     println!("Millions of instructions at N and at 10 N:");
     println!("{:<42} {:>17} {:>19} {:>6}", "", "longest step", "total", "ratio");
-    cases.into_iter().filter(|case| !check_case(root, *case)).count() == 0
+    let cases = Mutex::new(cases.into_iter());
+    let next = || cases.lock().expect("taking a case does not panic").next();
+    let count_faults = || std::iter::from_fn(next).filter(|it| !check_case(root, *it)).count();
+    std::thread::scope(|scope| {
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        let threads: Vec<_> = (0..cpus.min(RUNS_MAX)).map(|_| scope.spawn(count_faults)).collect();
+        threads.into_iter().all(|thread| thread.join().is_ok_and(|faults| faults == 0))
+    })
 }
 
 fn check_case(root: &Path, large: Case) -> bool {
@@ -104,7 +115,7 @@ fn check_case(root: &Path, large: Case) -> bool {
         println!("{name} FAILED TO RUN");
         return false;
     };
-    let mut has_passed = true;
+    let (mut has_passed, _lines_stay_together) = (true, std::io::stdout().lock());
     for (small, phase) in at_small.iter().zip(&at_large) {
         let [a, b, c, d] =
             [small.longest, phase.longest, small.total, phase.total].map(|it| it as f64 / 1e6);
