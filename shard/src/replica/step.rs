@@ -96,6 +96,12 @@ impl Step {
         self.work_units_left = rest.units_left();
     }
 
+    /// The work that reads and watches have done.
+    #[inline]
+    pub fn served_units(&self) -> u32 {
+        self.served_units
+    }
+
     /// Counts work of reads or watches.
     #[inline]
     pub fn on_served(&mut self, units: u32) {
