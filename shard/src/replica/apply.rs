@@ -360,7 +360,7 @@ impl Replica {
         self.auth.review_tokens(self.cx.engine.auth(), lost);
         self.cx.grants.on_rules_changed(self.cx.engine.auth(), lost, password);
         if self.cx.rules().is_enabled() {
-            self.watches.review_access(&mut self.cx);
+            self.watches.review_access(&mut self.cx, lost);
         }
     }
 

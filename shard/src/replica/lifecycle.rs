@@ -11,6 +11,7 @@
 //!
 //! Source: docs/design/repair.md.
 
+use engine::auth::LostAccess;
 use engine::engine::OpenError;
 use engine::page::map::PageError;
 use raft::{ReadyNumber, Snapshot};
@@ -288,7 +289,7 @@ impl Replica {
         } else {
             self.continue_after_snapshot(installed, corruption.is_none(), wal);
         }
-        self.watches.review_access(&mut self.cx);
+        self.watches.review_access(&mut self.cx, &LostAccess::Anyone);
         let cx = &mut self.cx;
         cx.disk.report(&mut cx.raft, corruption.is_some());
         cx.step.run_again();

@@ -372,7 +372,7 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
             // A run has few clients.
             owner_connections_first: (birth_id >> 24) as u32 % 3,
             watch_progress_interval_us: random.between(1_000_000, 600_000_000),
-            watch_points_max: [1, 40, u32::MAX][(birth_id >> 32) as usize % 3],
+            watch_points_max: [1, 40, u32::MAX][(birth_id >> 48) as usize % 3],
             ..crate::member::config().clients
         },
         storage: StorageOptions {

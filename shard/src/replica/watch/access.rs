@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use api::{Access, Reject, status};
+use engine::auth::LostAccess;
 use engine::watch::effort::{Effort, INDEXING};
 use engine::watch::watcher::WatcherId;
 use serde_json::json;
@@ -23,8 +24,10 @@ use crate::replica::context::Context;
 /// The effort of checking one watch.
 const CHECK: u32 = 32;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Review {
+    /// The other users' streams are passed over.
+    lost: LostAccess,
     /// The stream that it has come to, and what is left to do there.
     origin: Option<Origin>,
     stage: Stage,
@@ -34,7 +37,7 @@ pub(super) struct Review {
 }
 
 /// `after` is the last watch that was visited.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 enum Stage {
     Checking {
         after: Option<i64>,
@@ -46,8 +49,6 @@ enum Stage {
     Revoking {
         done: usize,
     },
-    #[default]
-    Done,
 }
 
 /// The number of revoked watches, with the caller and the reason of the first.
@@ -95,10 +96,15 @@ pub(super) fn check(
 impl Watches {
     /// Call this when the rules may have taken access away, or the store that has them was replaced.
     #[cold]
-    pub fn review_access(&mut self, cx: &mut Context) {
-        if !self.is_empty() {
-            let review = self.review.get_or_insert_default();
+    pub fn review_access(&mut self, cx: &mut Context, lost: &LostAccess) {
+        if let Some(review) = &mut self.review {
+            review.lost = LostAccess::Anyone;
             review.is_outdated |= review.origin.is_some();
+        } else if !self.is_empty() {
+            let (lost, stage) = (lost.clone(), Stage::Checking { after: None });
+            let review =
+                Review { lost, origin: None, stage, denied: Vec::new(), is_outdated: false };
+            self.review = Some(Box::new(review));
             cx.step.run_again();
         }
     }
@@ -130,7 +136,7 @@ impl Watches {
     fn review_watch(
         &mut self,
         cx: &mut Context,
-        Review { origin, stage, denied, .. }: &mut Review,
+        Review { lost, origin, stage, denied, .. }: &mut Review,
         revoked: &mut Option<Revocations>,
         effort: &mut Effort,
     ) -> Option<Stage> {
@@ -138,6 +144,11 @@ impl Watches {
         let owner = self.streams.find(origin)?;
         let stream = &mut self.streams[owner];
         Some(match *stage {
+            Stage::Checking { .. }
+                if !lost.includes(cx.rules(), stream.user().unwrap_or_default()) =>
+            {
+                return None;
+            }
             Stage::Checking { after } => match stream.next_watch(after) {
                 Some((watch_id, watcher)) => {
                     let range = self.registry.range_of(watcher);
@@ -176,7 +187,6 @@ impl Watches {
                 }
                 Stage::Revoking { done: done + 1 }
             }
-            Stage::Done => return None,
         })
     }
 

@@ -22,7 +22,6 @@ use crate::config::Config;
 use crate::effect::Effects;
 use crate::replica::context::Context;
 use crate::replica::repair::pages::Need;
-use crate::replica::step::STEP_WORK_UNITS;
 
 /// The work units of a step for new revisions, for catching up, and for everything else.
 const FEED_UNITS: u32 = 750;
@@ -95,8 +94,7 @@ impl Pace {
     }
 
     fn catch_up_effort(&self, cx: &Context) -> Effort {
-        let applied_units = cx.step.part_of(STEP_WORK_UNITS) - cx.step.work_units_left();
-        Effort::new(cx.step.part_of(CATCH_UP_UNITS) + applied_units / 2, self.points_max)
+        Effort::new(cx.step.part_of(CATCH_UP_UNITS) + cx.step.applied_units() / 2, self.points_max)
     }
 }
 
