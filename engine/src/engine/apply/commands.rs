@@ -28,6 +28,8 @@ use crate::page::map::{PAGE_SIZE_BYTES, PageError};
 
 /// The work of finding and changing the record of a lease, and then its deadline.
 const LEASE_CHANGE_UNITS: u32 = 3;
+/// The work of changing one record of a user or a role.
+const AUTH_EDIT_UNITS: u32 = 3;
 
 impl Engine {
     /// Applies a short command completely. For a long command, runs the first checks and returns
@@ -192,7 +194,8 @@ impl Engine {
                 {
                     outcome.password_change = Some(Box::new(((*name).to_owned(), user.since)));
                 }
-                let (lost, response) = (self.auth.lost_by(change), self.apply_auth(change)?);
+                let (lost, response) =
+                    (self.auth.lost_by(change), self.apply_auth(change, budget)?);
                 if !matches!(response, Response::Rejected { .. }) {
                     outcome.lost_access = lost.map(Box::new);
                 }
@@ -333,7 +336,11 @@ impl Engine {
 
     #[cold]
     #[inline(never)]
-    fn apply_auth(&mut self, change: &AuthChange<'_>) -> Result<Response, PageError> {
+    fn apply_auth(
+        &mut self,
+        change: &AuthChange<'_>,
+        budget: &mut WorkBudget,
+    ) -> Result<Response, PageError> {
         let edits = match self.auth.change(change) {
             Ok(edits) => edits,
             Err(reject) => return Ok(self.rejected(reject)),
@@ -341,6 +348,7 @@ impl Engine {
         let Trees { store, system, .. } = &mut self.trees;
         for edit in edits {
             edit.write(store, system)?;
+            budget.spend(AUTH_EDIT_UNITS);
         }
         let AuthChange::Authenticate { name, nonce, .. } = change else { return Ok(self.done()) };
         // The entry's index makes the token unique.
