@@ -130,7 +130,7 @@ pub fn watching_users(member: &mut Member, count: u64) {
     member
         .calls(&[root], changes, |client, number| grant_role(client, &user(number), &role(number)));
     member.phase("revoke-unused");
-    member.calls(&[root], changes / 10, |client, number| {
+    member.calls(&[root], 5, |client, number| {
         call(client, "Auth/RoleRevokePermission", named("common").bytes(2, other(number)));
     });
     member.phase("revoke-some");
