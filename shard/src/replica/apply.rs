@@ -35,6 +35,8 @@ use crate::wal::GroupWal;
 
 /// Applied entries are dropped from memory this many at a time, or a few times as many after a pause.
 const LOG_TRIM_STRIDE: u64 = 256;
+/// The work of a page's first change in an interval, which verifies the page and its copy.
+const COPY_UNITS: u32 = 2;
 /// An entry waits this long for the repair of a page that it may need. It is then applied anyway,
 /// which leads to a replay if it does need the page.
 const REPAIR_WAIT_US: u64 = 1_000_000;
@@ -185,7 +187,7 @@ impl Replica {
         fx: &mut Effects,
     ) -> Attempt {
         let engine = &mut self.cx.engine;
-        let last_applied = engine.applied_index();
+        let (last_applied, copied_pages) = (engine.applied_index(), engine.store().copied_pages());
         let mut applied = match entry {
             Some(entry) => {
                 self.schedule.on_entry(&entry.data, self.cx.step.now_us());
@@ -194,6 +196,7 @@ impl Replica {
             }
             None => engine.try_apply_more(budget, self.watches.entry_events()),
         };
+        budget.spend(COPY_UNITS * (engine.store().copied_pages() - copied_pages) as u32);
         if let Err(ApplyError::Waiting(error)) = applied {
             if self.wait_for(&error) {
                 return Attempt::WaitsForPage;

@@ -68,9 +68,9 @@ impl Job {
                 (WaitCause::Hash, Shared(due_units.max(SLICE_UNITS_MIN)))
             }
             Job::Usage => (WaitCause::Usage, Shared(SLICE_UNITS_MIN)),
-            // It may take a step's budget, and what the requests have left of theirs.
+            // It may take most of a step's budget, and what the requests have left of theirs.
             Job::Sealing { due_units } => {
-                let units_max = step.part_of(STEP_WORK_UNITS)
+                let units_max = step.part_of(STEP_WORK_UNITS / 4 * 3)
                     + step.work_units_left().saturating_sub(step.served_units());
                 (WaitCause::Sealing, Shared(due_units.clamp(SLICE_UNITS_MIN, units_max)))
             }
@@ -195,8 +195,8 @@ mod tests {
     fn sealing_keeps_pace_within_what_the_requests_leave() {
         let mut step = step_after(400, false);
         let slice = |step: &Step, due_units| Job::Sealing { due_units }.slice(step);
-        assert_eq!([0, 700, 9_000].map(|due_units| slice(&step, due_units)), [128, 700, 1_600]);
+        assert_eq!([0, 700, 9_000].map(|due_units| slice(&step, due_units)), [128, 700, 1_350]);
         step.on_served(2_600);
-        assert_eq!(slice(&step, 9_000), 1_000);
+        assert_eq!(slice(&step, 9_000), 750);
     }
 }
