@@ -23,6 +23,7 @@ pub(crate) type Outbox = Vec<(CoreId, Message)>;
 #[derive(Debug, Default)]
 pub(crate) struct Step {
     now_us: u64,
+    /// Whether the step is shortened, because other keyspaces are active on the core.
     is_short: bool,
     is_wal_full: bool,
     work_units_left: u32,
@@ -60,12 +61,6 @@ impl Step {
         self.is_wal_full = is_wal_full;
         self.work_units_left = self.part_of(STEP_WORK_UNITS);
         (self.jobs, self.runs_again) = (Account::default(), false);
-    }
-
-    /// Whether the step is shortened, because other keyspaces are active on the core.
-    #[inline]
-    pub fn is_short(&self) -> bool {
-        self.is_short
     }
 
     /// Whether the WAL refused proposals when the work began.
