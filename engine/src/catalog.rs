@@ -32,6 +32,8 @@ use crate::tree::{EntryFlags, Tree};
 pub(crate) const KEYSPACE_PREFIX: u8 = b'N';
 /// The same for a policy.
 pub(crate) const POLICY_PREFIX: u8 = b'Q';
+/// The work of a change in an empty catalog, and the keyspaces that add a unit to it.
+const CHANGE_UNITS: u32 = 16;
 const KEYSPACES_PER_UNIT: usize = 32;
 
 /// The keyspaces, by name.
@@ -71,7 +73,7 @@ impl Catalog {
 
     /// The work that a change counts as. It and its publication each visit all keyspaces.
     pub(crate) fn change_units(&self) -> u32 {
-        (self.records.len() / KEYSPACES_PER_UNIT) as u32
+        CHANGE_UNITS + (self.records.len() / KEYSPACES_PER_UNIT) as u32
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&Arc<KeyspaceRecord>> {
