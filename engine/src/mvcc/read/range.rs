@@ -470,7 +470,8 @@ impl RangeRead {
         } else {
             &[]
         };
-        self.uncharged_size_bytes += key.len() + value.len();
+        self.uncharged_size_bytes +=
+            key.len() + value.len() + self.sorter.as_ref().map_or(0, |_| SORTED_ROW_BYTES);
         budget.spend((self.uncharged_size_bytes / KEPT_PER_UNIT_BYTES) as u32);
         self.uncharged_size_bytes %= KEPT_PER_UNIT_BYTES;
         self.kept += 1;
@@ -565,3 +566,5 @@ fn passes(revision: i64, [min, max]: [i64; 2]) -> bool {
 /// Bytes copied into a response per work unit. Most of the cost is the first access to the source
 /// and destination memory.
 pub(super) const KEPT_PER_UNIT_BYTES: usize = 256;
+/// Comparing a row and passing it to the sorter costs as much as keeping this many bytes.
+const SORTED_ROW_BYTES: usize = 128;
