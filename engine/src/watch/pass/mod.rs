@@ -182,7 +182,7 @@ impl Pass {
             self.probe(at, effort);
         }
         if self.is_between_slices() && !self.is_stalled {
-            while !effort.is_spent() && self.admit_next(at) {
+            while !effort.is_spent() && self.admit_next(at, to) {
                 effort.spend(INDEXING);
             }
         }
@@ -196,14 +196,14 @@ impl Pass {
     }
 
     /// Takes in one watcher. Returns false if none is due.
-    fn admit_next(
-        &mut self,
-        Surroundings { table, recipients, .. }: &mut Surroundings<'_>,
-    ) -> bool {
+    fn admit_next(&mut self, at: &mut Surroundings<'_>, to: i64) -> bool {
+        let Surroundings { table, recipients, .. } = at;
         let due = match self.kind {
             // A slice ends before the next waiting watcher. Those nearby join early, so that it is not tiny.
+            // Those beyond `to` are left to the pass there, or each merger would move them again.
             Kind::Shared => {
-                let near = ((table.revision - self.next()) / 2).clamp(0, REVISIONS_MAX as i64);
+                let near = ((table.revision - self.next()) / 2).min(to - self.next());
+                let near = near.clamp(0, REVISIONS_MAX as i64);
                 let first = table.first_waiting(self.next());
                 first.filter(|(next, _)| *next <= self.next() + near).map(|(_, slot)| slot)
             }
