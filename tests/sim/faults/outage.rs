@@ -110,10 +110,11 @@ pub(crate) fn kill_connections(world: &mut World, slot: usize, permille: u64) {
     }
 }
 
-/// Returns for how long, and a little more.
+/// Returns for how long, and a little more. Some pauses outlast the request timeout, after which a
+/// member that lags refuses calls.
 fn pause_followers(world: &mut World) -> u64 {
     let (leader, for_us) =
-        (world.members.leader(Group::Default), world.random.between(3_000_000, 5_000_000));
+        (world.members.leader(Group::Default), world.random.between(3_000_000, 9_000_000));
     for slot in (0..world.members.count()).filter(|slot| Some(*slot) != leader) {
         world.members[slot].syncs_hang_until_us = world.now_us + for_us;
     }
