@@ -1,7 +1,7 @@
 //! The pages that an interval has freed, and the entries of the *pending list* in which its checkpoint
 //! names them.
 //!
-//! An entry joins adjacent runs, from the lowest on, for as long as it has room for the next whole run. The
+//! An entry joins adjacent runs, from the lowest on, for as long as the next whole run fits in it. The
 //! number of entries decides how many pages the list takes, so it must be known as the interval ends. The
 //! entries themselves are made later, in slices.
 //!

@@ -9,7 +9,7 @@
 //! Invariants:
 //! - A covered pass waits for about eight times as long as its own distance would take, and then runs anyway.
 //! - Passes only move up. One that has lost its members goes to the next waiting watcher, so older
-//!   watchers that come and go starve nobody.
+//!   watchers that come and go starve no others.
 //! - Every pass that waits for a page is tried again in the end, even if the page never arrives.
 //! - Of the passes that run, and of those that wait for pages, one each may hold a large revision.
 
@@ -39,7 +39,7 @@ pub enum Turn {
     NeedsMemory,
     /// Some work was done.
     Taken,
-    /// A pass needs this page, and must be told to wait before the next turn.
+    /// A pass needs this page, and must be made to wait before the next turn.
     NeedsPage(PageError),
 }
 
@@ -232,11 +232,11 @@ impl CatchUp {
         let largest_bytes = running().map(|it| it.pass.size_bytes()).max().unwrap_or(0);
         let can_run = |Scheduled { pass, is_covered, patience, wait, .. }: &Scheduled| {
             let is_joined = |other: &Pass| other.is_dissolving() && other.next() == pass.next();
-            let is_crowded =
+            let yields_memory =
                 2 * SLICE_BYTES < pass.size_bytes() && pass.size_bytes() < largest_bytes;
             !pass.is_reading()
                 || wait.is_none()
-                    && !is_crowded
+                    && !yields_memory
                     && (!pass.is_between_slices()
                         || may_read
                             && (!is_covered || *patience <= 0)
@@ -277,10 +277,10 @@ impl CatchUp {
     /// Lets the pass of the last turn wait for a page.
     pub fn await_page(&mut self, wait: PageWait) {
         let is_large = |it: &Scheduled| WAITING_BYTES < it.pass.size_bytes();
-        let is_crowded = self.passes.iter().any(|it| it.wait.is_some() && is_large(it));
+        let has_large = self.passes.iter().any(|it| it.wait.is_some() && is_large(it));
         let last = self.passes.iter_mut().find(|it| it.last_turn == self.turns);
         let last = last.expect("a pass has taken the last turn");
-        if is_crowded && is_large(last) {
+        if has_large && is_large(last) {
             last.pass.rewind();
         }
         if wait.is_lost {

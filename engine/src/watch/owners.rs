@@ -1,5 +1,5 @@
 //! Counts the watchers of each stream, and decides when a stream that has asked for its progress can
-//! be told.
+//! be notified.
 //!
 //! Invariant: a stream is due at a revision only if all its watchers are synced and have started by
 //! then, and none has received a later revision from history.

@@ -69,7 +69,7 @@ fn a_watcher_waits_in_proportion_to_its_own_distance() {
 }
 
 #[test]
-fn older_watchers_that_come_and_go_starve_nobody() {
+fn older_watchers_that_come_and_go_starve_no_others() {
     for is_removed in [false, true] {
         let mut world = with_history();
         let mut older = watch(&mut world, "older", 2);

@@ -98,7 +98,7 @@ pub struct Client {
     start_revision: i64,
     first: i64,
     pub received: Vec<Position>,
-    /// The highest revision that it was told it has.
+    /// The highest revision that was reported to it.
     progress: i64,
 }
 
@@ -138,7 +138,7 @@ pub struct Clients {
     pub refused: usize,
     pub parts: usize,
     pub compacted: Vec<CompactedWatcher>,
-    /// Each answer to a request for progress.
+    /// Each response to a request for progress.
     pub progress: Vec<(WatchOwner, i64)>,
     /// The tags that have had a periodic notice.
     pub periodic: Vec<i64>,

@@ -56,7 +56,7 @@ enum Share {
 }
 
 impl Job {
-    /// The table of shares, with what a request that waits for the job is told.
+    /// The table of shares, with the cause that a request which waits for the job reports.
     #[inline(always)]
     fn row(self, step: &Step) -> (WaitCause, Share) {
         use Share::{Fixed, Shared};

@@ -1,4 +1,4 @@
-//! The watchers of one pass, with an index of their ranges. It tells the pass which events to read.
+//! The watchers of one pass, with an index of their ranges. The pass reads only their events.
 //!
 //! Invariant: a member's state names its position in `list`, which names its position in `index`.
 

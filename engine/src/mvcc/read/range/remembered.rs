@@ -53,13 +53,15 @@ impl RememberedCounts {
     /// Remembers the count of what a page has left of `range`. It replaces those that the page has passed,
     /// so that a list needs one.
     pub(super) fn insert(&self, first_unseen: Position, range: &Span, rest: &Span, count: i64) {
-        let Some(room_bytes) = SIZE_BYTES_MAX.checked_sub(size_bytes_of(rest)) else { return };
+        let Some(others_bytes_max) = SIZE_BYTES_MAX.checked_sub(size_bytes_of(rest)) else {
+            return;
+        };
         let mut counts = self.0.borrow_mut();
         counts.retain(|Known { first_unseen: unseen, span, .. }| {
             *unseen != first_unseen || !span.contains(rest) || !range.contains(span)
         });
         let mut size_bytes: usize = counts.iter().map(|known| size_bytes_of(&known.span)).sum();
-        while room_bytes < size_bytes {
+        while others_bytes_max < size_bytes {
             size_bytes -= size_bytes_of(&counts.pop_front().expect("it has a size").span);
         }
         counts.push_back(Known { first_unseen, span: rest.clone(), count });
