@@ -29,6 +29,9 @@ use crate::replica::step::Outbox;
 const EVENT_OVERHEAD_BYTES: usize = 64;
 /// Shared bytes that one connection copies ahead of its client: into frames, and for the driver.
 const FRAMED_BYTES_MAX: usize = 2 * UNSENT_BYTES_MAX;
+/// A delivery of shared events costs the effort of at most this many bytes. Each step's batch has its own
+/// encoding, so a large event must reach many watches in one. The sessions pace its sending.
+const SHARED_PAID_BYTES_MAX: usize = 64 << 10;
 
 /// Deliveries of one list of events, by core.
 pub(super) struct Batches<'w> {
@@ -146,7 +149,8 @@ impl Recipients for Batches<'_> {
             *core.framed_bytes.entry(origin.connection).or_default() += copied_bytes;
             core.last.is_encoded[usize::from(prev_kv)] = true;
         }
-        effort.spend(RESPONSE + (cost_bytes / BYTES_PER_POINT) as u32);
+        let paid_bytes = if is_shared { cost_bytes.min(SHARED_PAID_BYTES_MAX) } else { cost_bytes };
+        effort.spend(RESPONSE + (paid_bytes / BYTES_PER_POINT) as u32);
         (self.used_bytes, self.last_owner) = (self.used_bytes + cost_bytes, delivery.owner);
         core.cost_bytes += cost_bytes;
         stream.credit_bytes -= size_bytes as i64;
