@@ -75,27 +75,33 @@ impl History {
         leases: &BTreeSet<i64>,
     ) {
         let acknowledged = requests.acknowledged.len();
+        let mut unexplained = Vec::new();
         for (revision, events) in observed {
             assert_eq!(revision, self.newest + 1, "a revision is missing");
-            let operation = match requests.acknowledged.remove(&revision) {
-                Some(operation) => operation,
-                None => self.take_unacknowledged(
-                    revision,
-                    &events,
-                    &mut requests.unacknowledged,
-                    leases,
+            let fits = |operation: &Operation| operation.effect(&self.state) == effect_of(&events);
+            match requests.acknowledged.remove(&revision) {
+                Some(operation) => assert!(
+                    fits(&operation),
+                    "revision {revision} has {events:?}, but its request was {operation:?}"
                 ),
-            };
-            let effect = operation.effect(&self.state);
-            assert_eq!(
-                effect,
-                effect_of(&events),
-                "revision {revision} does not match its acknowledged request: {operation:?}"
-            );
+                None => {
+                    let open = requests.unacknowledged.iter().enumerate();
+                    let open = open.filter(|(_, it)| may_have_applied(it, leases) && fits(it));
+                    unexplained.push((revision, open.map(|(place, _)| place).collect()));
+                }
+            }
             self.check_metadata(revision, &events);
             apply(&mut self.state, &events);
             self.revisions.insert(revision, events);
             self.newest = revision;
+        }
+        if let Some(revision) = first_unmatched(&unexplained) {
+            panic!(
+                "revision {revision} matches no request, or only part of one: {:?}; the leases are \
+                 {leases:?}, and the open requests would now change {:?}",
+                self.revisions[&revision],
+                Vec::from_iter(requests.unacknowledged.iter().map(|it| it.effect(&self.state)))
+            );
         }
         assert!(
             requests.acknowledged.is_empty(),
@@ -112,36 +118,6 @@ impl History {
             );
             let effect = operation.effect(&self.state_at(*revision));
             assert!(effect.is_empty(), "{operation:?} should have changed {effect:?}");
-        }
-    }
-
-    /// Removes and returns the unacknowledged request that explains a revision.
-    fn take_unacknowledged(
-        &self,
-        revision: i64,
-        events: &Events,
-        unacknowledged: &mut Vec<Operation>,
-        leases: &BTreeSet<i64>,
-    ) -> Operation {
-        let observed = effect_of(events);
-        let fits = |operation: &Operation| operation.effect(&self.state) == observed;
-        // A revoke took effect only if its lease is gone. Prefer it to a deletion of the same key,
-        // so that both requests are matched whichever was applied first.
-        let is_revoke = |operation: &Operation| match operation {
-            Operation::Revoke { lease } => !leases.contains(lease),
-            Operation::Changes(_) => false,
-        };
-        let is_change = |operation: &Operation| matches!(operation, Operation::Changes(_));
-        let place = unacknowledged
-            .iter()
-            .position(|operation| is_revoke(operation) && fits(operation))
-            .or_else(|| unacknowledged.iter().position(|one| is_change(one) && fits(one)));
-        match place {
-            Some(place) => unacknowledged.swap_remove(place),
-            None => panic!(
-                "revision {revision} matches no request, or only part of one: \
-                 {events:?}"
-            ),
         }
     }
 
@@ -162,6 +138,35 @@ impl History {
     }
 }
 
+/// A revoke took effect only if its lease is gone.
+fn may_have_applied(operation: &Operation, leases: &BTreeSet<i64>) -> bool {
+    !matches!(operation, Operation::Revoke { lease } if leases.contains(lease))
+}
+
+/// Gives each revision a request of its own, from those that fit it. Returns the first revision for which no
+/// assignment leaves one. Two requests can fit one revision, of which only one fits a later revision.
+fn first_unmatched(fitting: &[(i64, Vec<usize>)]) -> Option<i64> {
+    fn assign(
+        revision: usize,
+        fitting: &[(i64, Vec<usize>)],
+        (owners, tried): (&mut BTreeMap<usize, usize>, &mut BTreeSet<usize>),
+    ) -> bool {
+        fitting[revision].1.iter().any(|&request| {
+            let owner = owners.get(&request).copied();
+            let is_free = tried.insert(request)
+                && owner.is_none_or(|other| assign(other, fitting, (owners, tried)));
+            if is_free {
+                owners.insert(request, revision);
+            }
+            is_free
+        })
+    }
+    let mut owners = BTreeMap::new();
+    (0..fitting.len())
+        .find(|&revision| !assign(revision, fitting, (&mut owners, &mut BTreeSet::new())))
+        .map(|revision| fitting[revision].0)
+}
+
 fn apply(state: &mut State, events: &Events) {
     for (key, change) in events {
         match change {
@@ -176,8 +181,12 @@ fn effect_of(events: &Events) -> Effect {
     events.iter().map(|(key, state)| (key.clone(), effect(state))).collect()
 }
 
-/// Adds the events of a watch message to `observed`, checking their order.
+/// Adds the events of a watch message to `observed`, checking their order and that revisions are whole.
 pub fn collect(message: &WatchMessage, observed: &mut BTreeMap<i64, Events>) {
+    if let Some(first) = message.events.iter().next() {
+        let revision = first.kv.mod_revision;
+        assert!(!observed.contains_key(&revision), "revision {revision} came in two messages");
+    }
     for event in message.events.iter() {
         let revision = event.kv.mod_revision;
         let state = match event.event_type {
@@ -239,5 +248,25 @@ mod tests {
         assert!(!extended(BTreeMap::new(), done()), "lost");
         assert!(!extended(complete(), Requests::default()), "never requested");
         assert!(!extended(observed(3, &[("a", "1"), ("b", "2")]), unacknowledged()), "a gap");
+    }
+
+    #[test]
+    fn a_revoke_and_a_deletion_with_the_same_effect_are_matched_in_either_order() {
+        let leased = |revision, key: &str| {
+            let value = crate::operation::ValueDigest::of(b"");
+            let (create_revision, mod_revision) = (revision, revision);
+            let state = KeyState { value, create_revision, mod_revision, version: 1, lease: 7 };
+            let put = Change::Put { key: key.into(), value: Vec::new(), lease: 7 };
+            ((revision, Events::from([(key.into(), Some(state))])), Operation::Changes(vec![put]))
+        };
+        let deleted = |revision, key: &str| (revision, Events::from([(key.into(), None)]));
+        let ((first, put_a), (second, put_b)) = (leased(2, "a"), leased(4, "b"));
+        let observed = BTreeMap::from([first, deleted(3, "a"), second, deleted(5, "b")]);
+        let delete = Operation::Changes(vec![Change::Delete { key: "a".into() }]);
+        let all = vec![put_a, put_b, Operation::Revoke { lease: 7 }, delete];
+        let requests = |unacknowledged| Requests { unacknowledged, ..Requests::default() };
+        assert!(extended(observed.clone(), requests(all.clone())));
+        assert!(extended(observed.clone(), requests(all.iter().rev().cloned().collect())));
+        assert!(!extended(observed, requests(all[..3].to_vec())), "one revoke for two revisions");
     }
 }
