@@ -25,6 +25,8 @@ pub struct KvList {
 }
 
 const KV_HEADER_SIZE_BYTES: usize = 40;
+/// The size up to which a list's first buffer grows. Growing copies it; adding a block does not.
+const GROWN_BYTES_MAX: usize = BLOCK_BYTES / 4;
 
 impl KvList {
     /// Creates an empty list with capacity for `size_bytes` of packed data.
@@ -119,7 +121,8 @@ impl KvList {
     #[doc(hidden)]
     #[inline]
     pub fn push_in(&mut self, kv: KeyValue<'_>, memory: &MemoryBudget) {
-        let is_long = !self.is_empty() && BLOCK_BYTES < self.bytes.len() + kv.packed_size_bytes();
+        let size_bytes = self.bytes.len() + kv.packed_size_bytes();
+        let is_long = !self.is_empty() && GROWN_BYTES_MAX < size_bytes;
         if is_long && self.blocks.is_none() {
             self.blocks = memory.spare_blocks().map(|spare| Box::new(Blocks::new(spare.clone())));
         }
