@@ -69,6 +69,9 @@ pub struct Settings {
     pub rounds: u32,
     /// The shortest measured window of a round.
     pub round_s: f64,
+    /// The time whose calls a fixed rate sent together (`--tick`).
+    #[serde(default)]
+    pub tick_us: Option<f64>,
     /// The directory that held the members' data. Absent for remote targets.
     pub data_directory: Option<String>,
     /// The CPUs that all members of a cluster shared. Empty for remote targets.
@@ -400,6 +403,10 @@ pub struct Window {
     pub generator_cpu_share: f64,
     /// Why the generator was the limit, if it was.
     pub generator_limit: Option<GeneratorLimit>,
+    /// The share of the time that a hypervisor took from the generator's machine, on the CPU that lost
+    /// most. Absent for less than half a second.
+    #[serde(default)]
+    pub stolen_share: Option<f64>,
 }
 
 /// How the generator limited a figure.
@@ -521,12 +528,15 @@ pub struct Stretch {
     pub generator_limited: bool,
     /// Durable 4 KiB writes to the servers' disk in the same time. No samples for a remote target.
     pub host_latency: Latency,
+    /// As in [`Window`].
+    #[serde(default)]
+    pub stolen_share: Option<f64>,
 }
 
-/// Puts at a fixed rate through one disturbance.
+/// Calls at a fixed rate through one disturbance: gets in `burst`, and otherwise puts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Timeline {
-    /// A stable name: `compaction`, `backup`, `leader-kill`.
+    /// A stable name: `compaction`, `backup`, `burst`, `leader-kill`.
     pub name: String,
     /// The load and the disturbance in a phrase.
     pub description: String,
@@ -547,12 +557,15 @@ pub struct Trace {
     pub server: String,
     /// When the disturbance began.
     pub event_start_s: f64,
-    /// When the compaction or backup had finished, or a put succeeded under a new leader.
+    /// When the compaction, backup or burst had finished, or a put succeeded under a new leader.
     pub event_end_s: f64,
     /// Whether the generator was the limit.
     pub generator_limited: bool,
     /// Calls that were still waiting for a response at the end. They are in no interval.
     pub unfinished_calls: u64,
+    /// As in [`Window`].
+    #[serde(default)]
+    pub stolen_share: Option<f64>,
     /// Consecutive intervals.
     pub intervals: Vec<Interval>,
 }
@@ -589,7 +602,8 @@ pub struct Skipped {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Warning {
     /// A stable name: `tmpfs`, `debug-build`, `shared-cpu`, `spread`, `flush`, `failures`,
-    /// `busy-neighbor`, `short-window`, `missing`, `cluster`, `quick`, `cleanup`. More can be added.
+    /// `busy-neighbor`, `short-window`, `stolen-time`, `missing`, `cluster`, `quick`, `cleanup`. More
+    /// can be added.
     pub code: String,
     /// What is wrong and what to do, in sentences.
     pub message: String,

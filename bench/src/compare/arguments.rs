@@ -106,6 +106,10 @@ pub struct Arguments {
     #[arg(long, value_name = "TIME", default_value = "20ms", value_parser = latency)]
     #[arg(help_heading = LOAD)]
     pub p99: Duration,
+    /// At a fixed rate, send the calls of each such time together, such as 1ms. The generator then
+    /// wakes less often, which a virtual machine with a CPU quota needs
+    #[arg(long, value_name = "TIME", value_parser = tick, help_heading = LOAD)]
+    pub tick: Option<Duration>,
 
     /// Measure this running cluster instead of starting servers; repeatable
     #[arg(long, value_name = "NAME=URL,...", help_heading = REMOTE)]
@@ -178,6 +182,11 @@ fn latency(text: &str) -> Result<Duration, &'static str> {
     time.map(|time| time.unsigned_abs()).ok_or("expected a time with its unit, such as 10ms")
 }
 
+pub(crate) fn tick(text: &str) -> Result<Duration, &'static str> {
+    let time = latency(text).ok().filter(|time| *time <= Duration::from_millis(100));
+    time.ok_or("expected a time of at most 100ms, such as 1ms")
+}
+
 /// The command line as the report shows it: `--password` and the password in `--user` are masked.
 pub(super) fn recorded_command(words: impl IntoIterator<Item = String>) -> Vec<String> {
     let mask = |flag: &str, value: &str| match (flag, value.split_once(':')) {
@@ -224,6 +233,8 @@ mod tests {
         for flags in [
             "--p99 10",
             "--p99 0ms",
+            "--tick 0ms",
+            "--tick 1s",
             "--seconds NaN",
             "--rounds 0",
             "--members 2",

@@ -54,6 +54,8 @@ pub(super) enum Method {
     Resume(Start),
     Sweep,
     Timeline(Disturbance),
+    /// A timeline of its calls, before and after a burst of puts.
+    Burst,
     /// Rounds at a fixed rate, each of which may end with a job. The pacing finds the capacity.
     Steady(Rate, Option<Disturbance>),
 }
@@ -91,6 +93,7 @@ impl Method {
             | Method::BesideLists
             | Method::BesideIdle
             | Method::Resume(_)
+            | Method::Burst
             | Method::Sweep => None,
         }
     }
@@ -128,6 +131,8 @@ pub(super) enum Data {
     History,
     /// Values of 1 KiB, written in advance.
     Large,
+    /// Values of 300 bytes, written in advance, overwritten in random order, and compacted.
+    Used,
     /// Values of 1 to 16 KiB, written in advance.
     Objects,
     /// Starts empty. The fields are the prefix and the default size of a value.
@@ -140,7 +145,7 @@ pub(super) enum Data {
 
 impl Data {
     pub fn needs_fill(self) -> bool {
-        matches!(self, Data::Small | Data::Many | Data::History | Data::Large | Data::Objects)
+        !matches!(self, Data::Empty(..) | Data::Swapped | Data::Counter)
     }
 
     fn keys(self, arguments: &Arguments) -> u64 {
@@ -159,6 +164,7 @@ impl Data {
         match self {
             Data::Small | Data::Many | Data::History => arguments.value_bytes.unwrap_or(256),
             Data::Large => arguments.value_bytes.unwrap_or(1024),
+            Data::Used => arguments.value_bytes.unwrap_or(300),
             Data::Empty(_, default) => arguments.value_bytes.unwrap_or(default),
             Data::Objects => objects.start().midpoint(*objects.end()),
             Data::Swapped => 8192,
@@ -183,6 +189,7 @@ impl Data {
             Data::Many => "m",
             Data::History => "h",
             Data::Large => "l",
+            Data::Used => "u",
             Data::Objects => "o",
             Data::Swapped => "x",
             Data::Counter => "n",
@@ -288,7 +295,8 @@ impl Workload {
     /// Whether it writes as fast as the server allows, so that it leaves much history behind, and
     /// more in the faster server.
     pub fn writes_in_bulk(&self) -> bool {
-        self.writes() && matches!(self.pacing, Pacing::Closed { outstanding } if 1 < outstanding)
+        let is_closed = matches!(self.pacing, Pacing::Closed { outstanding } if 1 < outstanding);
+        (self.writes() && is_closed) || self.method == Method::Burst
     }
 
     /// The measured time of one round.
@@ -314,6 +322,11 @@ impl Workload {
 
 const fn closed(outstanding: usize) -> Pacing {
     Pacing::Closed { outstanding }
+}
+
+/// The puts of a burst.
+pub(super) fn burst_of(workload: &Workload) -> Workload {
+    Workload { data: workload.data, pacing: closed(1024), ..PUT }
 }
 
 const fn steady_through(name: &'static str, job: Disturbance) -> Workload {
@@ -407,7 +420,7 @@ const STEADY: Workload = Workload {
 
 /// All workloads, in the order in which they run. Those that share a data set are neighbours, with
 /// the readers first, so that the data is written once.
-pub(super) const WORKLOADS: [Workload; 35] = [
+pub(super) const WORKLOADS: [Workload; 40] = [
     GET,
     Workload {
         name: "get-serializable",
@@ -431,6 +444,30 @@ pub(super) const WORKLOADS: [Workload; 35] = [
         description: "Linearizable gets of {size} at rising rates",
         method: Method::Sweep,
         pacing: closed(256),
+        larger_cluster: Extent::All,
+        binary: Extent::All,
+        ..GET
+    },
+    Workload {
+        name: "get-used",
+        description: "Linearizable get of {size} among {keys} updated keys, 64 calls",
+        data: Data::Used,
+        extent: Extent::Default,
+        larger_cluster: Extent::All,
+        binary: Extent::All,
+        ..GET
+    },
+    Workload {
+        name: "list-used",
+        description: "List of {keys} updated keys of {size} in one response",
+        data: Data::Used,
+        extent: Extent::Default,
+        ..LIST
+    },
+    Workload {
+        name: "get-1kib",
+        data: Data::Large,
+        extent: Extent::Default,
         larger_cluster: Extent::All,
         binary: Extent::All,
         ..GET
@@ -503,6 +540,15 @@ pub(super) const WORKLOADS: [Workload; 35] = [
         ..PUT
     },
     Workload { length: 2, larger_cluster: Extent::Quick, ..PUT },
+    Workload {
+        name: "put-1kib",
+        data: Data::Empty("y", 1024),
+        length: 2,
+        extent: Extent::Default,
+        larger_cluster: Extent::All,
+        binary: Extent::All,
+        ..PUT
+    },
     Workload {
         name: "put-connections",
         description: "Put of {size} over 1,000 connections, one call each",
@@ -620,6 +666,17 @@ pub(super) const WORKLOADS: [Workload; 35] = [
         description: "1,000 puts/s through a compaction of {keys} old values",
         method: Method::Timeline(Disturbance::Compaction),
         ..BACKUP
+    },
+    Workload {
+        name: "burst",
+        description: "2,000 gets/s among {keys} keys of {size}, after a burst of puts",
+        method: Method::Burst,
+        data: Data::Many,
+        pacing: Pacing::Open { per_s: 2000 },
+        extent: Extent::All,
+        larger_cluster: Extent::All,
+        binary: Extent::All,
+        ..GET
     },
     Workload {
         name: "leader-kill",

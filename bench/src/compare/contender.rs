@@ -112,6 +112,7 @@ impl<'a> Contender<'a> {
             protocol,
             connections: workload.connections,
             pacing: workload.pacing,
+            tick: self.arguments.tick,
             threads: self.generator_threads,
             calls,
             ..Plan::new(self.endpoints(protocol)?, operation, data)
@@ -163,6 +164,7 @@ impl<'a> Contender<'a> {
         let plan = self.plan(workload, Protocol::Grpc)?;
         let filled = match workload.data {
             Data::History => write_history(plan),
+            Data::Used => plan.fill().and_then(|()| plan.overwrite()).and_then(|()| self.compact()),
             _ => Plan { calls: None, ..plan }.fill(),
         };
         filled.map_err(|error| self.cluster.explain(error))?;

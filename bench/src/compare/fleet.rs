@@ -309,7 +309,8 @@ fn lack_of_space(
     const WRITES_BYTES_MIN: u64 = 8 << 20;
     let (workload, data) = (&job.workload, job.workload.data);
     let fills = u64::from(data.needs_fill() && !contender.holds(data))
-        + u64::from(workload.method == Method::Timeline(Disturbance::Compaction));
+        + u64::from(workload.method == Method::Timeline(Disturbance::Compaction))
+        + u64::from(data == Data::Used && !contender.holds(data));
     let needed =
         fills * data.stored_bytes(arguments) + u64::from(workload.writes()) * WRITES_BYTES_MIN;
     let left = contender.cluster.space_left_bytes()?;

@@ -60,6 +60,12 @@ impl<'a> Recorder<'a> {
         Ok(())
     }
 
+    /// Ends the current interval without calls, because the load was paused.
+    pub fn skip(&mut self) {
+        self.running.begin_window();
+        self.intervals.push(self.interval_of(&Tally::default()));
+    }
+
     /// Returns the calls since the previous stretch. Those that are overdue count with their age, so
     /// that a stall belongs to the stretch in which it happens. The next interval has them too.
     pub fn end_stretch(&mut self) -> Tally {

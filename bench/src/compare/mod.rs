@@ -10,6 +10,7 @@
 //! Source: docs/reference/bench.md.
 
 mod arguments;
+mod burst;
 mod catalog;
 mod contender;
 mod disturbance;
@@ -35,7 +36,7 @@ use std::path::Path;
 use std::time::Instant;
 
 pub use arguments::Arguments;
-pub(crate) use arguments::{count, members, seconds};
+pub(crate) use arguments::{count, members, seconds, tick};
 pub(crate) use facts::host;
 pub(crate) use window::latency;
 
@@ -143,6 +144,7 @@ fn empty_results(arguments: &Arguments) -> Results {
             quick: arguments.quick,
             rounds: arguments.rounds() as u32,
             round_s: arguments.round().as_secs_f64(),
+            tick_us: arguments.tick.map(window::microseconds),
             ..Settings::default()
         },
         ..Results::default()
@@ -171,7 +173,9 @@ fn run_jobs<'a>(
                 | Method::Resume(_) => scenario::run(stage, results)?,
                 Method::Sweep => sweep::run(stage, results)?,
                 Method::Steady(rate, job) => steady::run(stage, (rate, job), results)?,
-                Method::Timeline(kind) => results.timelines.push(timeline::run(stage, kind)?),
+                Method::Timeline(_) | Method::Burst => {
+                    results.timelines.push(timeline::run(stage)?)
+                }
             }
             Ok(())
         });

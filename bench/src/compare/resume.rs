@@ -17,6 +17,7 @@ use super::window::{Measured, latency, microseconds};
 use super::{Arguments, idle};
 use crate::client::{Connection, Event, WatchOptions, block_on};
 use crate::error::BenchError;
+use crate::host::Stolen;
 use crate::interrupt;
 use crate::load::{Plan, Tally};
 use crate::results::Window;
@@ -50,7 +51,7 @@ pub(super) fn measure(
             let place = if start == Start::Scattered { number * 7_919 % count as i64 } else { 0 };
             (connection, key, revision + 1 - revisions + revisions * place / count as i64)
         });
-        let before = cluster.usage();
+        let (before, stolen_before) = (cluster.usage(), Stolen::now());
         let tally = catch_up(watches.collect(), revision).await?;
         let after = cluster.usage();
         let cpu = after.since(&before).cpu;
@@ -62,6 +63,7 @@ pub(super) fn measure(
             cpu_per_operation_us: cpu.map(microseconds),
             server_cpu_share: cpu.map(|cpu| cpu.div_duration_f64(tally.elapsed)),
             memory_bytes: after.resident_bytes,
+            stolen_share: Stolen::now().since(&stolen_before).share_of(tally.elapsed),
             ..Window::default()
         };
         Ok(Measured { window, tally, is_cut_short: false })

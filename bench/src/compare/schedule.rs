@@ -6,8 +6,8 @@
 //! - A remote target is never killed and gains no member. It is compacted, hashed or backed up only if a
 //!   flag allows it.
 
-use super::Arguments;
-use super::catalog::{Disturbance, Extent, Method, WORKLOADS, Workload};
+use super::catalog::{Data, Disturbance, Extent, Method, WORKLOADS, Workload};
+use super::{Arguments, burst};
 use crate::client::{Protocol, printable};
 use crate::error::BenchError;
 use crate::load::Operation;
@@ -16,8 +16,14 @@ use crate::results::{Setup, Skipped};
 /// A server holds several copies of a response in memory, and a gRPC message ends at 2 GiB.
 const LIST_BYTES_MAX: u64 = 1 << 30;
 /// The workloads that remote targets get only on request.
-const QUOTA_HUNGRY: [&str; 5] =
-    ["put-connections", "put-saturation", "put-large-store", "swap-large", "steady-short"];
+const QUOTA_HUNGRY: [&str; 6] = [
+    "put-1kib",
+    "put-connections",
+    "put-saturation",
+    "put-large-store",
+    "swap-large",
+    "steady-short",
+];
 
 /// One workload on clusters of one setup.
 #[derive(Clone, Debug)]
@@ -56,6 +62,7 @@ impl Job {
                 | Method::Resume(_) => round * arguments.rounds() as f64,
                 Method::Sweep => round * if quick { 6.0 } else { 11.0 },
                 Method::Timeline(_) => 3.0 + 14.0 * arguments.round().as_secs_f64(),
+                Method::Burst => 2.0 * (burst::ROUNDS * arguments.round()).as_secs_f64(),
                 Method::Steady(_, job) => {
                     let rounds = arguments.rounds() as f64 * if job.is_some() { 2.0 } else { 1.0 };
                     round * (rounds + 0.5)
@@ -124,7 +131,7 @@ pub(super) fn jobs(arguments: &Arguments, setups: &[Setup]) -> (Vec<Job>, Vec<Sk
 fn protocols(workload: &Workload, arguments: &Arguments, wants_binary: bool) -> Vec<Protocol> {
     let has_binary = arguments.protocol.contains(&Protocol::Binary)
         && workload.operation.runs_over(Protocol::Binary)
-        && !matches!(workload.method, Method::Timeline(_) | Method::Steady(..));
+        && !matches!(workload.method, Method::Timeline(_) | Method::Burst | Method::Steady(..));
     match (arguments.protocol.contains(&Protocol::Grpc), has_binary) {
         (false, true) => vec![Protocol::Binary],
         (true, true) if wants_binary => vec![Protocol::Grpc, Protocol::Binary],
@@ -147,10 +154,14 @@ fn obstacle(workload: &Workload, arguments: &Arguments, setups: &[Setup]) -> Opt
     if arguments.is_remote() && is_default && QUOTA_HUNGRY.contains(&workload.name) {
         return Some("It would use much of a target's quota. --only or --all includes it.");
     }
+    let compacts = workload.data == Data::Used
+        || workload.method.disturbance() == Some(Disturbance::Compaction);
+    if compacts && !arguments.may_compact() {
+        return Some(
+            "A compaction discards the history of all keys. --allow-compaction permits it.",
+        );
+    }
     match workload.method.disturbance()? {
-        Disturbance::Compaction if !arguments.may_compact() => {
-            Some("A compaction discards the history of all keys. --allow-compaction permits it.")
-        }
         Disturbance::Backup if arguments.is_remote() && !arguments.allow_backup => {
             Some("A backup reads the whole store. --allow-backup permits it.")
         }
@@ -195,10 +206,10 @@ mod tests {
             for workload in WORKLOADS {
                 let is_long = workload.name.starts_with("steady")
                     && workload.name != "steady-short"
-                    || workload.name == "put-large-store" && flags == "--quick";
+                    || workload.extent == Extent::Default && flags == "--quick";
                 let is_left_out = is_long
                     || workload.name.starts_with("watch-resume")
-                    || ["counter", "queue", "put-beside-idle"].contains(&workload.name);
+                    || ["counter", "queue", "put-beside-idle", "burst"].contains(&workload.name);
                 assert_eq!(jobs.iter().any(|job| job.workload.name == workload.name), !is_left_out);
             }
             assert_eq!(jobs.last().unwrap().title(), "kubernetes (3 members, TLS)");
@@ -222,7 +233,15 @@ mod tests {
     fn a_target_is_disturbed_only_with_permission() {
         let target = "--target a=http://127.0.0.1:1";
         let (jobs, skipped) = schedule(target, &[3]);
-        assert_eq!(skipped, [&QUOTA_HUNGRY[..], &["backup", "compaction", "leader-kill"]].concat());
+        assert_eq!(
+            skipped,
+            [
+                &["get-used", "list-used"],
+                &QUOTA_HUNGRY[..],
+                &["backup", "compaction", "leader-kill"]
+            ]
+            .concat()
+        );
         assert!(jobs.iter().all(|job| !matches!(job.workload.method, Method::Timeline(_))));
         let (_, skipped) =
             schedule(&format!("{target} --all --allow-backup --allow-compaction"), &[3]);

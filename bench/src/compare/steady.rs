@@ -239,6 +239,7 @@ impl Sample {
             generator_delay_p99_us: microseconds(self.calls.send_delay(0.99)),
             generator_limited: self.calls.is_generator_limited(),
             host_latency: latency(&self.host_writes),
+            stolen_share: self.calls.stolen_share(),
         }
     }
 }

@@ -1,30 +1,31 @@
-//! Records the latency of puts at a fixed rate before, during and after a disturbance: a backup, a
-//! compaction or the death of the leader.
+//! Records the latency of calls at a fixed rate before, during and after a disturbance: a backup, a
+//! compaction, a burst of writes or the death of the leader.
 //!
 //! Invariant: every cluster gets the same rate and holds the same data.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use super::Arguments;
-use super::catalog::Disturbance;
+use super::catalog::{Disturbance, Method};
 use super::contender::Contender;
 use super::disturbance::Event;
 use super::intervals::{Recorder, interval};
 use super::stage::Stage;
+use super::{Arguments, burst};
 use crate::error::BenchError;
 use crate::interrupt;
-use crate::load::Plan;
+use crate::load::{Plan, Running};
 use crate::results::{Timeline, Trace};
 
 /// etcd fails a put that it had forwarded to a dead leader after 7 s. The trace must include that.
 const LOST_CALL_TIME: Duration = Duration::from_millis(7500);
 
-pub(super) fn run(stage: &mut Stage<'_, '_>, kind: Disturbance) -> Result<Timeline, BenchError> {
+pub(super) fn run(stage: &mut Stage<'_, '_>) -> Result<Timeline, BenchError> {
     let (workload, arguments, lanes) = (stage.job.workload, stage.arguments, stage.lanes());
     let mut traces = Vec::new();
     for (turn, &lane) in lanes.iter().enumerate() {
         let done = turn as f64 / lanes.len() as f64;
-        if kind == Disturbance::Compaction {
+        if workload.method == Method::Timeline(Disturbance::Compaction) {
             stage.announce(lane, "writing the history", done);
             let contender = &mut *stage.contenders[lane.contender];
             contender.compact()?;
@@ -34,7 +35,10 @@ pub(super) fn run(stage: &mut Stage<'_, '_>, kind: Disturbance) -> Result<Timeli
         stage.announce(lane, "recording", done);
         let plan = stage.plan(lane)?;
         let contender = &mut *stage.contenders[lane.contender];
-        let trace = trace(contender, plan, kind, arguments);
+        let trace = match workload.method {
+            Method::Timeline(kind) => trace(contender, plan, kind, arguments),
+            _ => burst::trace(contender, &workload, plan, arguments),
+        };
         interrupt::check()?;
         traces.push(trace.map_err(|error| contender.cluster.explain(error))?);
         contender.cluster.check()?;
@@ -75,12 +79,19 @@ fn trace(
         end = end.max(event_start + LOST_CALL_TIME + arguments.round());
     }
     recorder.record_until(|elapsed| end <= elapsed)?;
-
-    let generator_limited = recorder.stretch().is_generator_limited();
-    let intervals = recorder.intervals;
-    let (has_ended, unfinished_calls) = (running.is_finished(), running.end_window().pending);
+    let trace = finish(contender, &running, recorder, event_start..event_end);
     running.stop()?;
-    if has_ended {
+    trace
+}
+
+/// The trace of a load that must still be running.
+pub(super) fn finish(
+    contender: &Contender<'_>,
+    running: &Running,
+    recorder: Recorder<'_>,
+    event: Range<Duration>,
+) -> Result<Trace, BenchError> {
+    if running.is_finished() {
         let name = contender.name();
         return Err(BenchError::Other(format!(
             "{name} has too little space left for the timeline; compact it, or raise its quota"
@@ -88,10 +99,11 @@ fn trace(
     }
     Ok(Trace {
         server: contender.name().to_owned(),
-        event_start_s: event_start.as_secs_f64(),
-        event_end_s: event_end.as_secs_f64(),
-        generator_limited,
-        unfinished_calls,
-        intervals,
+        event_start_s: event.start.as_secs_f64(),
+        event_end_s: event.end.as_secs_f64(),
+        generator_limited: recorder.stretch().is_generator_limited(),
+        unfinished_calls: running.end_window().pending,
+        stolen_share: recorder.stretch().stolen_share(),
+        intervals: recorder.intervals,
     })
 }

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::host::is_stolen;
 use crate::results::{FlushVerdict, Focus, Measurement, Results, Scenario, Warning};
 
 /// Rounds whose extremes are further apart than this share of the median get a warning.
@@ -110,6 +111,17 @@ pub(super) fn about_measurements(results: &Results, observations: Observations) 
             "Stop other work on the machine, or raise --seconds and --rounds.",
         ),
         (
+            "stolen-time",
+            with_stolen_time(results),
+            "A hypervisor took over 2 % of a round's time",
+            if results.settings.tick_us.is_some() {
+                "Other machines on this host are busy. Measure again later."
+            } else {
+                "A virtual machine with a CPU quota pauses when its CPUs wake often. Pass --tick \
+                 1ms to send fixed rates in ticks, or measure again later."
+            },
+        ),
+        (
             "busy-neighbor",
             observations.disturbed,
             "The server that was not being measured used over a tenth of a core",
@@ -128,6 +140,27 @@ pub(super) fn about_measurements(results: &Results, observations: Observations) 
         }
     }
     warnings
+}
+
+/// The jobs that have a round with stolen time.
+fn with_stolen_time(results: &Results) -> Vec<String> {
+    let scenarios = results.scenarios.iter().map(|it| {
+        let mut rounds = it.measurements.iter().flat_map(|it| &it.rounds);
+        (&it.name, it.setup, rounds.any(|it| is_stolen(it.stolen_share)))
+    });
+    let sweeps = results.sweeps.iter().map(|it| {
+        let mut points = it.curves.iter().flat_map(|it| &it.points);
+        (&it.name, it.setup, points.any(|it| is_stolen(it.window.stolen_share)))
+    });
+    let steady = results.steady.iter().map(|it| {
+        let rounds = it.runs.iter().flat_map(|it| &it.rounds);
+        let mut stretches = rounds.flat_map(|it| it.during_job.iter().chain([&it.alone]));
+        (&it.name, it.setup, stretches.any(|it| is_stolen(it.stolen_share)))
+    });
+    let timelines = (results.timelines.iter())
+        .map(|it| (&it.name, it.setup, it.traces.iter().any(|it| is_stolen(it.stolen_share))));
+    let jobs = scenarios.chain(sweeps).chain(steady).chain(timelines);
+    jobs.filter(|job| job.2).map(|(name, setup, _)| format!("{name} ({setup})")).collect()
 }
 
 /// The relative spread of the scenario's main result.
@@ -152,7 +185,7 @@ fn enumerate(mut names: Vec<String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::results::{ClusterRecord, Flush, Server, Spread};
+    use crate::results::{ClusterRecord, Flush, Server, Spread, Window};
 
     fn codes(warnings: &[Warning]) -> Vec<&str> {
         warnings.iter().map(|warning| warning.code.as_str()).collect()
@@ -166,6 +199,23 @@ mod tests {
         results.settings.generator_cpus = vec![0];
         let warnings = about_setup(&results, true);
         assert!(codes(&warnings).contains(&"tmpfs") && codes(&warnings).contains(&"shared-cpu"));
+    }
+
+    #[test]
+    fn stolen_time_is_reported_with_the_option_that_avoids_it() {
+        let warnings = |share| {
+            let rounds =
+                vec![Window::default(), Window { stolen_share: Some(share), ..Window::default() }];
+            let measurements = vec![Measurement { rounds, ..Measurement::default() }];
+            let scenarios = vec![Scenario { measurements, ..Scenario::default() }];
+            about_measurements(
+                &Results { scenarios, ..Results::default() },
+                Observations::default(),
+            )
+        };
+        assert!(warnings(0.02).is_empty());
+        assert_eq!(codes(&warnings(0.03)), ["stolen-time"]);
+        assert!(warnings(0.03)[0].message.contains("--tick 1ms"));
     }
 
     #[test]

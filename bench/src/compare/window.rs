@@ -140,6 +140,7 @@ fn measure_running(
         written_per_operation_bytes: written_bytes.and_then(|bytes| per_call(bytes as f64)),
         generator_cpu_share: tally.generator_cpu_share(),
         generator_limit: generator_limit(&tally, is_server_full && !is_open),
+        stolen_share: tally.stolen_share(),
     };
     Ok(Measured { window, tally, is_cut_short })
 }
@@ -183,7 +184,7 @@ fn start_listers(contender: &Contender<'_>, puts: &Plan) -> Result<Running, Benc
 }
 
 /// Lets the load run for `duration`. Returns false if it ended earlier.
-fn wait(running: &Running, duration: Duration) -> Result<bool, BenchError> {
+pub(super) fn wait(running: &Running, duration: Duration) -> Result<bool, BenchError> {
     let deadline = Instant::now() + duration;
     while !running.is_finished() {
         match deadline.checked_duration_since(Instant::now()) {

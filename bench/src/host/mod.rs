@@ -3,6 +3,7 @@
 //! Invariant: describing never fails. What cannot be read is `None`.
 
 mod disk;
+mod stolen;
 mod storage;
 
 use std::path::Path;
@@ -10,6 +11,8 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::disk::{Disk, DiskCounters};
+pub(crate) use self::stolen::Stolen;
+pub use self::stolen::{STOLEN_SHARE_MAX, is_stolen};
 pub use self::storage::Storage;
 pub(crate) use self::storage::free_bytes;
 use crate::affinity::Cores;

@@ -24,6 +24,8 @@ use crate::error::BenchError;
 pub(super) enum Job {
     /// Write the data set.
     Fill,
+    /// Write it again, in pseudo-random order.
+    Overwrite,
     /// Run the plan's operation.
     Operation,
 }
@@ -71,8 +73,8 @@ impl Control {
                     (stripe, stripe.of(plan.workers()).count(), plan.calls)
                 }
             };
-            let recorder = Mutex::new(Recorder::new(plan.pacing, stripe, workers, calls));
-            ThreadState { recorder, clock: ThreadClock::default() }
+            let recorder = Recorder::new(plan.pacing, stripe, workers, calls).in_ticks(plan.tick);
+            ThreadState { recorder: Mutex::new(recorder), clock: ThreadClock::default() }
         };
         Control {
             job,

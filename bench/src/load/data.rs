@@ -226,7 +226,7 @@ fn noise_for(size_bytes: usize) -> Bytes {
 
 /// Maps `index` through a pseudo-random permutation of `0..count`, without a table. It applies a
 /// bijection on the next power of two until the result is below `count` (cycle walking).
-fn shuffled(index: u64, count: u64) -> u64 {
+pub(super) fn shuffled(index: u64, count: u64) -> u64 {
     assert!(index < count);
     let bits = 64 - (count.max(2) - 1).leading_zeros();
     let mask = u64::MAX >> (64 - bits);

@@ -63,7 +63,12 @@ pub(super) struct Schedule {
     /// The rate of all threads together.
     pub per_s: u32,
     pub stripe: Stripe,
+    /// Each call becomes due at the next multiple of this time.
+    pub tick: Duration,
 }
+
+/// The tick that leaves each call its own time.
+pub(super) const NO_TICK: Duration = Duration::from_nanos(1);
 
 impl Schedule {
     /// When the thread's call `number` is due. Calls before `first` count as due at the start.
@@ -71,13 +76,15 @@ impl Schedule {
         let index = self.stripe.index(number.saturating_sub(self.first));
         let per_s = u64::from(self.per_s);
         let nanoseconds = (index % per_s * 1_000_000_000).div_ceil(per_s);
-        self.start + Duration::new(index / per_s, nanoseconds as u32)
+        let exact = Duration::new(index / per_s, nanoseconds as u32).as_nanos();
+        self.start + Duration::from_nanos(exact.next_multiple_of(self.tick.as_nanos()) as u64)
     }
 
     /// The number of the thread's first call that is not due at `now`.
     pub fn due_count(&self, now: Instant) -> u64 {
         let Some(elapsed) = now.checked_duration_since(self.start) else { return self.first };
-        let total = elapsed.as_nanos() * u128::from(self.per_s) / 1_000_000_000 + 1;
+        let last_tick = elapsed.as_nanos() - elapsed.as_nanos() % self.tick.as_nanos();
+        let total = last_tick * u128::from(self.per_s) / 1_000_000_000 + 1;
         self.first + self.stripe.count(total as u64)
     }
 }
@@ -116,14 +123,16 @@ mod tests {
     #[test]
     fn a_rate_that_does_not_divide_a_second_does_not_drift() {
         let start = Instant::now();
-        let schedule = Schedule { start, first: 0, per_s: 300_007, stripe: Stripe::WHOLE };
+        let schedule =
+            Schedule { start, first: 0, per_s: 300_007, stripe: Stripe::WHOLE, tick: NO_TICK };
         assert_eq!(schedule.due(300_007 * 3600), start + Duration::from_secs(3600));
     }
 
     #[test]
     fn a_call_is_counted_from_exactly_its_due_time() {
         let stripe = Stripe { first: 2, step: 3 };
-        let schedule = Schedule { start: Instant::now(), first: 40, per_s: 7, stripe };
+        let schedule =
+            Schedule { start: Instant::now(), first: 40, per_s: 7, stripe, tick: NO_TICK };
         for number in 40..100 {
             let due = schedule.due(number);
             assert_eq!(schedule.due_count(due - Duration::from_nanos(1)), number);
@@ -134,13 +143,28 @@ mod tests {
     #[test]
     fn threads_take_turns_at_even_intervals() {
         let start = Instant::now();
-        let of =
-            |first| Schedule { start, first: 0, per_s: 1000, stripe: Stripe { first, step: 3 } };
+        let of = |first| Schedule {
+            start,
+            first: 0,
+            per_s: 1000,
+            stripe: Stripe { first, step: 3 },
+            tick: NO_TICK,
+        };
         for index in 0..30 {
             assert_eq!(of(index % 3).due(index / 3), start + Duration::from_millis(index));
         }
         let counts = [0, 1, 2].map(|first| Stripe { first, step: 3 }.count(10));
         assert_eq!(counts, [4, 3, 3]);
+    }
+
+    #[test]
+    fn the_calls_of_a_tick_are_due_together_at_its_end() {
+        let (start, tick) = (Instant::now(), Duration::from_millis(1));
+        let schedule = Schedule { start, first: 0, per_s: 2500, stripe: Stripe::WHOLE, tick };
+        let due = (0..7).map(|number| (schedule.due(number) - start).as_micros());
+        assert!(due.eq([0, 1000, 1000, 2000, 2000, 2000, 3000]));
+        let counts = [999, 1000, 1999, 2000].map(|us| start + Duration::from_micros(us));
+        assert_eq!(counts.map(|now| schedule.due_count(now)), [1, 3, 3, 6]);
     }
 
     #[test]

@@ -95,6 +95,8 @@ pub struct Plan {
     pub connections: usize,
     /// When calls are made.
     pub pacing: Pacing,
+    /// If set, an open loop sends the calls of each such time together, and their latencies count from then.
+    pub tick: Option<Duration>,
     /// The most generator threads to use. They inherit the CPU affinity of the caller.
     pub threads: usize,
     /// The number of calls to make. `None` runs until stopped.
@@ -117,6 +119,7 @@ impl Plan {
             data,
             connections: 16,
             pacing: Pacing::Closed { outstanding: 256 },
+            tick: None,
             threads: 1,
             calls: None,
             lease_ids: lease_id_first..lease_id_first + (1 << 32),
@@ -141,6 +144,15 @@ impl Plan {
     pub fn fill_in_order(&self) -> Result<(), BenchError> {
         self.check()?;
         Running::start(Plan { connections: 1, ..fill::plan_for(self) }, Job::Fill)?.join().map(drop)
+    }
+
+    /// Like [`Plan::fill`], but in pseudo-random order, as updates leave a store after long use.
+    ///
+    /// # Errors
+    /// As for [`Plan::fill`].
+    pub fn overwrite(&self) -> Result<(), BenchError> {
+        self.check()?;
+        Running::start(fill::plan_for(self), Job::Overwrite)?.join().map(drop)
     }
 
     /// Starts the load, and returns once its connections and watches are set up.

@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::pacing::{Pacing, Schedule, Stripe};
+use super::pacing::{NO_TICK, Pacing, Schedule, Stripe};
 use super::tally::Tally;
 
 /// One call of a plan.
@@ -44,6 +44,7 @@ pub(super) enum Next {
 pub(super) struct Recorder {
     pub tally: Tally,
     pacing: Pacing,
+    tick: Duration,
     stripe: Stripe,
     /// Whether calls may begin.
     is_running: bool,
@@ -65,6 +66,7 @@ impl Recorder {
         Recorder {
             tally: Tally::default(),
             pacing,
+            tick: NO_TICK,
             stripe,
             is_running: false,
             schedule: None,
@@ -76,12 +78,17 @@ impl Recorder {
         }
     }
 
+    /// Lets the calls of an open loop become due together, once in each `tick`.
+    pub fn in_ticks(self, tick: Option<Duration>) -> Recorder {
+        Recorder { tick: tick.unwrap_or_default().max(NO_TICK), ..self }
+    }
+
     /// Lets calls begin. The next call of an open loop is due now.
     pub fn resume(&mut self, now: Instant) {
         self.is_running = true;
         if let Pacing::Open { per_s } = self.pacing {
-            let (first, stripe) = (self.next, self.stripe);
-            self.schedule = Some(Schedule { start: now, first, per_s, stripe });
+            let (first, stripe, tick) = (self.next, self.stripe, self.tick);
+            self.schedule = Some(Schedule { start: now, first, per_s, stripe, tick });
         }
     }
 

@@ -16,6 +16,7 @@ use super::tally::Tally;
 use super::thread_time::ThreadTime;
 use crate::cluster::member::cpu_time_of;
 use crate::error::{BenchError, io_error};
+use crate::host::Stolen;
 use crate::interrupt;
 
 /// The results of one measured window.
@@ -47,14 +48,18 @@ impl Outcome {
 pub struct Running {
     control: Arc<Control>,
     threads: Vec<JoinHandle<()>>,
-    /// When the current window began, and each thread's time then.
-    window: Mutex<(Instant, Vec<ThreadTime>)>,
+    /// When the current window began, and each thread's time and the stolen time then.
+    window: Mutex<(Instant, Vec<ThreadTime>, Stolen)>,
 }
 
 impl Running {
     pub(super) fn start(plan: Plan, job: Job) -> Result<Running, BenchError> {
         let control = Arc::new(Control::new(plan, job));
-        let window = (Instant::now(), vec![ThreadTime::default(); control.thread_count()]);
+        let window = (
+            Instant::now(),
+            vec![ThreadTime::default(); control.thread_count()],
+            Stolen::default(),
+        );
         let mut running = Running { control, threads: Vec::new(), window: Mutex::new(window) };
         // A thread drops its sender when it is ready, or when it ends.
         let (preparing, all_ready) = mpsc::channel::<()>();
@@ -85,7 +90,7 @@ impl Running {
     /// windows form a timeline, and add up with [`Tally::merge`].
     pub fn next_window(&self) -> Tally {
         let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
-        let (begin, times) = &mut *window;
+        let (begin, times, stolen) = &mut *window;
         let mut fresh: Vec<Tally> = times.iter().map(|_| Tally::default()).collect();
         let now = Instant::now();
         for (thread, tally) in fresh.iter_mut().enumerate() {
@@ -97,6 +102,8 @@ impl Running {
         let has_run_out = self.is_finished() && !self.control.is_stopping();
         let end = tally.last_call.filter(|_| has_run_out).unwrap_or(now);
         tally.elapsed = end.saturating_duration_since(std::mem::replace(begin, now));
+        let stolen_before = std::mem::replace(stolen, Stolen::now());
+        tally.stolen = stolen.since(&stolen_before);
         for (thread, before) in times.iter_mut().enumerate() {
             let time = self.control.clock(thread).read();
             let spent = time.since(std::mem::replace(before, time));

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 
 use super::thread_time::ThreadTime;
+use crate::host::Stolen;
 
 /// What a load recorded in one window.
 #[derive(Clone, Debug)]
@@ -30,6 +31,7 @@ pub struct Tally {
     pub(super) last_call: Option<Instant>,
     /// The time of the busiest generator thread.
     pub(super) generator: ThreadTime,
+    pub(crate) stolen: Stolen,
     latencies_ns: Histogram<u64>,
     send_delays_ns: Histogram<u64>,
 }
@@ -65,6 +67,11 @@ impl Tally {
         self.share_of(self.generator.running)
     }
 
+    /// The share of the window that a hypervisor took from this machine, if that is known.
+    pub fn stolen_share(&self) -> Option<f64> {
+        self.stolen.share_of(self.elapsed)
+    }
+
     /// How long after its due time an open loop sent a call, at `quantile`. Waiting for the server
     /// to complete earlier calls does not count. Zero in a closed loop.
     pub fn send_delay(&self, quantile: f64) -> Duration {
@@ -85,6 +92,7 @@ impl Tally {
         self.elapsed += other.elapsed;
         self.generator.running += other.generator.running;
         self.generator.waiting += other.generator.waiting;
+        self.stolen.add(&other.stolen);
         self.add_counts(other);
     }
 
@@ -141,6 +149,7 @@ impl Default for Tally {
             calls: 0,
             last_call: None,
             generator: ThreadTime::default(),
+            stolen: Stolen::default(),
             latencies_ns: histogram(3),
             send_delays_ns: histogram(2),
         }

@@ -19,6 +19,7 @@ use crate::cluster::member::{Member, MemberOptions, Program};
 use crate::cluster::raise_file_limit;
 use crate::error::BenchError;
 use crate::floor::{Floor, FloorProbe};
+use crate::host::is_stolen;
 use crate::interrupt;
 use crate::load::{
     DataSet, Distribution, KUBERNETES_OBJECT_SIZES_BYTES, Operation, Outcome, Pacing, Plan,
@@ -46,6 +47,9 @@ pub struct Arguments {
     /// watch: 200].
     #[arg(long)]
     rate: Option<u32>,
+    /// At a fixed rate, send the calls of each such time together, such as 1ms.
+    #[arg(long, value_parser = crate::compare::tick)]
+    tick: Option<Duration>,
     /// Number of generator threads [default: one for each core that the member does not use].
     #[arg(long)]
     threads: Option<usize>,
@@ -244,6 +248,7 @@ impl Arguments {
             connections: connections.clamp(1, connections_max.max(1)),
             pacing: rate
                 .map_or(Pacing::Closed { outstanding: clients }, |per_s| Pacing::Open { per_s }),
+            tick: self.tick,
             threads: self.threads.unwrap_or(cores),
             ..Plan::new(self.address.clone(), operation, data)
         })
@@ -314,6 +319,12 @@ fn describe(outcome: &Outcome) -> String {
     line += &format!(", generator cpu {:.0} %", 100.0 * tally.generator_cpu_share());
     if tally.is_generator_limited() {
         line += " (THE GENERATOR WAS THE LIMIT)";
+    }
+    if let Some(share) = tally.stolen_share().filter(|share| is_stolen(Some(*share))) {
+        line += &format!(
+            " ({:.0} % OF THE TIME WAS STOLEN; at a fixed rate, try --tick 1ms)",
+            100.0 * share
+        );
     }
     line
 }

@@ -11,6 +11,8 @@ pub const LIMITED: &str = "†";
 pub const FAILED: &str = "‡";
 /// Follows a value from rounds that ended early.
 pub const SHORT: &str = "§";
+/// Follows a value from rounds with stolen time.
+pub const STOLEN: &str = "¶";
 
 /// The text of a section that has no results.
 pub const NOT_MEASURED: &str = "Not measured in this run.";
@@ -21,6 +23,7 @@ pub struct Marks {
     pub limited: bool,
     pub failed: bool,
     pub short: bool,
+    pub stolen: bool,
 }
 
 impl Marks {
@@ -30,6 +33,7 @@ impl Marks {
             limited: union.limited || marks.limited,
             failed: union.failed || marks.failed,
             short: union.short || marks.short,
+            stolen: union.stolen || marks.stolen,
         })
     }
 
@@ -38,8 +42,9 @@ impl Marks {
         let limited = if self.limited { LIMITED } else { "" };
         let failed = if self.failed { FAILED } else { "" };
         let short = if self.short { SHORT } else { "" };
+        let stolen = if self.stolen { STOLEN } else { "" };
         let space = if self == Marks::default() { "" } else { "\u{a0}" };
-        format!("{text}{space}{limited}{failed}{short}")
+        format!("{text}{space}{limited}{failed}{short}{stolen}")
     }
 
     /// What each of the marks means.
@@ -50,7 +55,14 @@ impl Marks {
         );
         let failed = format!("{FAILED} Some calls failed. Only those that succeeded are counted.");
         let short = format!("{SHORT} Rounds ended early, to stay within the quota or the disk.");
-        let notes = [(self.limited, limited), (self.failed, failed), (self.short, short)];
+        let stolen =
+            format!("{STOLEN} A hypervisor took over 2 % of a round's time from this machine.");
+        let notes = [
+            (self.limited, limited),
+            (self.failed, failed),
+            (self.short, short),
+            (self.stolen, stolen),
+        ];
         notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect()
     }
 }

@@ -6,6 +6,7 @@
 
 use super::document::{Cell, Marks, Tone};
 use super::units;
+use crate::host::is_stolen;
 use crate::results::{
     Latency, Measurement, Protocol, Results, Scenario, Server, ServerKind, Setup, Spread,
 };
@@ -74,6 +75,7 @@ pub fn marks(measurement: &Measurement) -> Marks {
         limited: measurement.generator_limited,
         failed: 0 < measurement.failures,
         short: measurement.cut_short,
+        stolen: measurement.rounds.iter().any(|round| is_stolen(round.stolen_share)),
     }
 }
 

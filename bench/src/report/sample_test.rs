@@ -91,6 +91,7 @@ fn trace(server: &str, p99_us: f64, outage: u32) -> Trace {
         Interval { end_s, operations: 100, failures, p50_us: p99_us, p99_us, max_us: p99_us }
     };
     Trace {
+        stolen_share: None,
         server: server.to_owned(),
         event_start_s: 2.0,
         event_end_s: 2.0 + f64::from(outage) / 10.0,

@@ -8,6 +8,7 @@ use super::measurements::latency_axis;
 use super::metric::supported;
 use super::series::Series;
 use super::units;
+use crate::host::is_stolen;
 use crate::results::{Results, Spread, Steady, SteadyRound, SteadyRun, Stretch};
 
 pub fn section(results: &Results) -> Section {
@@ -40,6 +41,7 @@ fn marks(stretches: &[&Stretch]) -> Marks {
         limited: 0 < limited && stretches.len() <= 2 * limited,
         failed: stretches.iter().any(|it| 0 < it.failures),
         short: false,
+        stolen: stretches.iter().any(|it| is_stolen(it.stolen_share)),
     }
 }
 

@@ -6,6 +6,7 @@ use super::measurements::{introduced, latency_axis};
 use super::metric::supported;
 use super::series::Series;
 use super::units;
+use crate::host::is_stolen;
 use crate::results::{Curve, Results, Sweep, SweepPoint};
 
 pub fn section(results: &Results) -> Section {
@@ -37,6 +38,7 @@ fn marks(point: &SweepPoint) -> Marks {
         limited: point.window.generator_limit.is_some(),
         failed: 0 < point.window.failures,
         short: false,
+        stolen: is_stolen(point.window.stolen_share),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The section on latency over time, through a compaction, a backup and the loss of the leader.
+//! The section on latency over time, through a compaction, a backup, a burst and the loss of the leader.
 //!
 //! Invariant: time counts from the start of each server's own event, so the traces are aligned.
 
@@ -7,12 +7,14 @@ use super::document::{Block, Cell, Marks, NOT_MEASURED, Row, Section, Table};
 use super::measurements::latency_axis;
 use super::series::Series;
 use super::units;
+use crate::host::is_stolen;
 use crate::results::{Interval, Results, Spread, Timeline, Trace};
 
 pub fn section(results: &Results) -> Section {
     let text = "Puts arrive at a fixed rate while the cluster is disturbed. A compaction or a backup \
                 lasts until it has finished, and the loss of the leader until a put succeeds under \
-                a new one. Each timeline was recorded once.";
+                a new one. A burst is followed by gets instead, which pause while it lasts. Each \
+                timeline was recorded once.";
     let mut blocks =
         vec![Block::paragraph(if results.timelines.is_empty() { NOT_MEASURED } else { text })];
     let charts = results.timelines.iter().filter_map(|it| chart(results, it));
@@ -22,7 +24,11 @@ pub fn section(results: &Results) -> Section {
 }
 
 fn marks(trace: &Trace) -> Marks {
-    Marks { limited: trace.generator_limited, ..Marks::default() }
+    Marks {
+        limited: trace.generator_limited,
+        stolen: is_stolen(trace.stolen_share),
+        ..Marks::default()
+    }
 }
 
 fn event(timeline: &Timeline) -> String {
@@ -38,8 +44,8 @@ fn table(results: &Results) -> Table {
         "Event lasted",
         "Typical p99 before",
         "Worst p99 after its start",
-        "Slowest put",
-        "Failed puts",
+        "Slowest call",
+        "Failed calls",
         "Still waiting at the end",
     ];
     let mut table = Table::new(&["Server"], &columns);
@@ -86,14 +92,14 @@ fn chart(results: &Results, timeline: &Timeline) -> Option<Chart> {
     }
     let points = || lines.iter().flat_map(|line| &line.points);
     let mut note = format!(
-        "Each point covers {}; with fewer than 100 puts, its p99 is the slowest put.",
+        "Each point covers {}; with fewer than 100 calls, its p99 is the slowest call.",
         units::seconds(timeline.interval_s)
     );
     if points().any(|point| point.y.is_none()) {
-        note += " Gaps: no put succeeded.";
+        note += " Gaps: no call succeeded.";
     }
     if points().any(|point| point.has_failures) {
-        note += " Crosses: puts failed.";
+        note += " Crosses: calls failed.";
     }
     let times = points().map(|point| point.x).chain(spans.iter().map(|span| span.range[1]));
     let plot = Lines {

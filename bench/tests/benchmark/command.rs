@@ -140,6 +140,33 @@ fn resumed_watches_and_idle_connections_are_measured_on_both_servers_and_protoco
 }
 
 #[test]
+fn a_used_store_and_a_burst_are_measured_in_ticks() {
+    let Some(etcd) = etcd_binary() else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let words = "compare --out out --only get-used,list-used,burst --members 1 --rounds 1 --quick \
+                 --keys 300 --seconds 0.05 --protocol grpc --tick 2ms";
+    let mut command = bench(directory.path(), words);
+    command.arg("--etcd").arg(etcd).arg("--corestone").arg(corestone_binary());
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", errors(&output));
+
+    let results = results(directory.path());
+    assert_eq!((results.settings.tick_us, &results.skipped[..]), (Some(2000.0), &[][..]));
+    let measurements = results.scenarios.iter().flat_map(|scenario| &scenario.measurements);
+    assert_eq!(measurements.map(|it| it.failures).collect::<Vec<_>>(), [0; 4]);
+    assert_eq!(results.timelines[0].traces.len(), 2);
+    for trace in &results.timelines[0].traces {
+        let gets = |from_s: f64, to_s: f64| -> u64 {
+            let within = trace.intervals.iter().filter(|it| from_s < it.end_s && it.end_s <= to_s);
+            within.map(|it| it.operations).sum()
+        };
+        assert!(0.75 <= trace.event_end_s - trace.event_start_s, "{trace:?}");
+        assert_eq!(gets(trace.event_start_s, trace.event_end_s), 0, "{trace:?}");
+        assert!(0 < gets(trace.event_end_s, f64::MAX), "{trace:?}");
+    }
+}
+
+#[test]
 fn an_interrupted_run_cleans_up_and_keeps_what_it_measured() {
     let directory = tempfile::tempdir().unwrap();
     let (_cluster, flags, mut client) = target(directory.path());

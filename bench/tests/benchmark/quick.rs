@@ -114,7 +114,8 @@ fn check_coverage(results: &Results) {
     listed.retain(|name| !name.starts_with("steady") || *name == "steady-short");
     listed.retain(|name| !name.starts_with("watch-resume"));
     let on_request = ["put-large-store", "put-beside-idle", "counter", "queue"];
-    assert!(on_request.iter().all(|name| listed.remove(name)));
+    let not_quick = ["get-used", "list-used", "get-1kib", "put-1kib", "burst"];
+    assert!(on_request.iter().chain(&not_quick).all(|name| listed.remove(name)));
     let measured = (results.scenarios.iter().map(|scenario| &*scenario.name))
         .chain(results.sweeps.iter().map(|sweep| &*sweep.name))
         .chain(results.steady.iter().map(|steady| &*steady.name))

@@ -10,6 +10,8 @@ use std::rc::Rc;
 
 use crate::client::{CallError, Connection, Protocol};
 use crate::error::BenchError;
+use crate::load::control::Job;
+use crate::load::data::shuffled;
 use crate::load::generator::{Failure, Generator, Worker};
 use crate::load::recorder::{Call, Done};
 
@@ -45,16 +47,23 @@ impl Worker for Filler {
         connection: &Connection,
         call: Call,
     ) -> Result<Done, Failure> {
-        if let Err(error) = write_batch(generator.plan(), connection, call.index).await {
+        if let Err(error) = write_batch(generator, connection, call.index).await {
             generator.control.fail(BenchError::Call(format!("filling the data set: {error}")));
         }
         Ok(Done::default())
     }
 }
 
-async fn write_batch(plan: &Plan, connection: &Connection, index: u64) -> Result<(), CallError> {
+async fn write_batch(
+    generator: &Generator,
+    connection: &Connection,
+    index: u64,
+) -> Result<(), CallError> {
+    let plan = generator.plan();
     let (data, batch) = (&plan.data, batch_keys(plan));
     let key_of = |slot| {
+        let is_shuffled = generator.control.job == Job::Overwrite;
+        let slot = if is_shuffled { shuffled(slot, data.keys()) } else { slot };
         let mut key = Vec::new();
         match plan.operation {
             Operation::Kubernetes { .. } => kubernetes::write_object_key(data, slot, &mut key),

@@ -26,7 +26,7 @@ use crate::error::BenchError;
 
 /// Runs this thread's share of the plan.
 pub(super) async fn run(generator: &Rc<Generator>) -> Result<(), BenchError> {
-    if generator.control.job == Job::Fill {
+    if generator.control.job != Job::Operation {
         return fill::run(generator).await;
     }
     match generator.plan().operation {
