@@ -14,6 +14,7 @@ mod computed;
 #[path = "../../net/tests/counting/mod.rs"]
 mod counting;
 mod crash;
+mod damaged_values;
 mod device;
 mod fences;
 mod hash;

@@ -85,4 +85,9 @@ impl PageMap for Pages {
         assert!(engine::page::map::checksum(bytes) == expected);
         Ok(bytes)
     }
+
+    fn peek(&self, page: PageNumber, read: &mut dyn FnMut(&engine::page::map::Page)) -> bool {
+        read(&self.heap.bytes().as_chunks().0[page.0 as usize]);
+        true
+    }
 }

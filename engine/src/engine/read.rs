@@ -71,10 +71,10 @@ impl Engine {
         }
     }
 
-    /// Begins a range that may take several steps.
+    /// Begins a client's range, which may take several steps.
     pub fn range_start(&self, request: &RangeRequest<'_>) -> Result<RangeRead, Reject> {
         let at = resolve_revision(request.revision, self.revision, self.compact_revision())?;
-        Ok(RangeRead::new(request, at, self.revision))
+        Ok(RangeRead::new(request, at, self.revision).for_client())
     }
 
     /// Searches the keys of the next few reads together. `None` stands for a read of another kind.

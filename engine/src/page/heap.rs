@@ -7,7 +7,7 @@
 //! waited for the disk, and pages that are intact in memory but corrupt on the disk.
 //!
 //! Invariants:
-//! - Every page returned has been verified since it last changed.
+//! - Every page that [`PageMap::pages`] returns has been verified since it last changed.
 //! - A read uses a cached verification only if it names the same run and expects the same checksum.
 
 use std::cell::{Cell, RefCell};
@@ -15,7 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::checkpoint::{CheckpointPlan, PageWrite};
-use super::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum};
+use super::map::{
+    Cause, Checksum, PAGE_SIZE_BYTES, Page, PageError, PageMap, PageNumber, checksum,
+};
 use super::store::Store;
 
 /// Pages in one vector, as a file would hold them.
@@ -311,6 +313,16 @@ impl PageMap for HeapPages {
             verification.set(Some(Verification { expected, count, change: self.changes }));
         }
         Ok(bytes)
+    }
+
+    fn peek(&self, page: PageNumber, read: &mut dyn FnMut(&Page)) -> bool {
+        // The bytes of a decayed page are intact here, so only `pages` can show its damage.
+        let Some(bytes) = self.read(page, 1).filter(|_| self.decay_of(page, 1).is_none()) else {
+            return false;
+        };
+        self.on_read(page, self.load(page, 1));
+        read(bytes.try_into().expect("one page was read"));
+        true
     }
 
     fn probe(&self, first: PageNumber, cached: &mut [u8]) {

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - Every read verifies the pages against the checksum that the caller expects, because a page can
-//!   become corrupt at any time.
+//!   become corrupt at any time. The exception is [`PageMap::peek`], whose caller verifies what it takes.
 //! - The caller keeps no reference to a page from one pass of its event loop to the next.
 //! - Consecutive pages that are read together (a *run*) are contiguous in memory.
 
@@ -12,6 +12,9 @@ use std::fmt;
 
 /// Size of a page in the page file and in memory.
 pub const PAGE_SIZE_BYTES: usize = 4096;
+
+/// The bytes of one page.
+pub type Page = [u8; PAGE_SIZE_BYTES];
 
 /// Number of a page in a group's page file; pages 0 and 1 are the meta pages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -93,6 +96,12 @@ pub trait PageMap: Any {
     /// The bytes of `count` pages from `first`, contiguous. Every call verifies them against
     /// `expected`.
     fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError>;
+
+    /// Lends a page to `read` without verifying it. It may hold any bytes, and change meanwhile. Returns false if
+    /// `read` has not run or the page was unreadable.
+    fn peek(&self, _page: PageNumber, _read: &mut dyn FnMut(&Page)) -> bool {
+        false
+    }
 
     /// A verified copy of `count` pages from `first`, for a reader that will not need them again,
     /// such as a snapshot.

@@ -23,7 +23,7 @@ use super::heap::HeapPages;
 use super::holds::{Hold, Holds};
 use super::layout::{PageKind, header};
 use super::limits::PAGES_MAX;
-use super::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
+use super::map::{Cause, Checksum, PAGE_SIZE_BYTES, Page, PageError, PageMap, PageNumber};
 use super::residency::Residency;
 use super::verified::VerifiedPages;
 
@@ -43,6 +43,13 @@ pub enum OnMiss {
     /// As `Fetch`, for the entry that is next to be applied. Every page that the read uses or misses
     /// stays resident until [`Pager::unpin_all`], so that repeated attempts must succeed.
     FetchAndPin,
+}
+
+/// Whether the bytes of a page are known to be right.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Trust {
+    Unverified,
+    Verified,
 }
 
 /// Counts of events since they were last taken.
@@ -207,6 +214,35 @@ impl Pager {
             self.residency.borrow_mut().try_use(page);
         }
         self.verified.read_mapped(&*self.map, page, expected)
+    }
+
+    /// Lends a page to `read`, and verifies nothing. Returns `None` if the page is not known to be in memory
+    /// or cannot be read.
+    #[inline]
+    pub(super) fn peek(
+        &self,
+        page: PageNumber,
+        expected: Checksum,
+        read: &mut dyn FnMut(&Page),
+    ) -> Option<Trust> {
+        let trust = match self.verified.get(page, expected) {
+            Some(copy) => {
+                read(copy.try_into().expect("a copy is one page"));
+                Trust::Verified
+            }
+            None => self.peek_mapped(page, read).then_some(Trust::Unverified)?,
+        };
+        if trust == Trust::Unverified && !self.is_scanning.get() {
+            self.residency.borrow_mut().try_use(page);
+        }
+        self.hits.update(|hits| hits + 1);
+        Some(trust)
+    }
+
+    /// Like [`Pager::peek`], but only from the map, and it counts as no use.
+    #[inline]
+    pub(super) fn peek_mapped(&self, page: PageNumber, read: &mut dyn FnMut(&Page)) -> bool {
+        self.residency.borrow().is_confirmed(page) && self.map.peek(page, read)
     }
 
     /// A run of several pages.

@@ -23,9 +23,11 @@ use super::freelist::Freelist;
 use super::freelist_pages::{FreelistWrites, PendingList, read_freelist, write_bitmaps};
 use super::layout::{PAGE_HEADER_BYTES, PageKind, PageRef, RunRef, renew_header, start_page};
 use super::limits::{InlineKeys, META_INDEXES_MAX, META_STATE_BYTES_MAX, RUN_SIZE_BYTES_MAX};
-use super::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum};
+use super::map::{
+    Cause, Checksum, PAGE_SIZE_BYTES, Page, PageError, PageMap, PageNumber, checksum,
+};
 use super::meta::{Meta, Tree};
-use super::pager::Pager;
+use super::pager::{Pager, Trust};
 use super::seal::{CHECKSUM_WORK, DirtyPages, Seal, checksum_node};
 
 /// The page file of one group, with the changes of the current interval in its arena.
@@ -178,6 +180,33 @@ impl Store {
         match self.arena.find(page) {
             Place::Memory(image) => Ok(image),
             Place::File(written) => self.pager.page(page, written.unwrap_or(checksum)),
+        }
+    }
+
+    /// Lends a page to `read`, which must cope with any bytes. Returns `None` if only [`Store::page`] can
+    /// read it, or say why not.
+    #[inline]
+    pub(crate) fn peek(
+        &self,
+        page: PageNumber,
+        checksum: Checksum,
+        read: &mut dyn FnMut(&Page),
+    ) -> Option<Trust> {
+        match self.arena.find(page) {
+            Place::Memory(image) => {
+                read(image.try_into().ok()?);
+                Some(Trust::Verified)
+            }
+            Place::File(written) => self.pager.peek(page, written.unwrap_or(checksum), read),
+        }
+    }
+
+    /// Like [`Store::peek`], for a `read` that only prefetches.
+    #[inline]
+    pub(crate) fn peek_ahead(&self, page: PageNumber, read: &mut dyn FnMut(&Page)) {
+        match self.arena.image(page) {
+            Some(image) => image.first_chunk().into_iter().for_each(read),
+            None => _ = self.pager.peek_mapped(page, read),
         }
     }
 

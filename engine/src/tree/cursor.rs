@@ -275,6 +275,14 @@ impl<'s> Cursor<'s> {
         self.entry().value
     }
 
+    /// The values of the later entries in the same leaf.
+    pub(crate) fn later_values(&self) -> impl Iterator<Item = &'s [u8]> + use<'s> {
+        assert!(self.on_entry, "a cursor off the tree has no entry");
+        let CursorStep { page, slot } = self.steps[self.height() - 1];
+        let leaf = Node::new(page);
+        (slot + 1..leaf.count()).map(move |slot| leaf.leaf_cell(slot).value)
+    }
+
     /// The entry's flags. Panics off the tree.
     pub fn flags(&self) -> EntryFlags {
         self.entry().flags

@@ -92,6 +92,25 @@ impl KeyScan {
         end: Option<&[u8]>,
         mut visit: impl FnMut(&[u8], &Version<'_>, &mut WorkBudget) -> Result<Next, PageError>,
     ) -> Result<SliceEnd, PageError> {
+        self.slice_with_cursor(trees, revision, budget, end, |key, version, _, budget| {
+            visit(key, version, budget)
+        })
+    }
+
+    /// Like [`KeyScan::slice`], for a visitor that looks at the coming keys.
+    pub(super) fn slice_with_cursor<'s>(
+        &mut self,
+        trees: &'s Trees,
+        revision: i64,
+        budget: &mut WorkBudget,
+        end: Option<&[u8]>,
+        mut visit: impl FnMut(
+            &[u8],
+            &Version<'_>,
+            &KeysAt<'s>,
+            &mut WorkBudget,
+        ) -> Result<Next, PageError>,
+    ) -> Result<SliceEnd, PageError> {
         // The last key reached, and whether it is passed.
         let mut reached = None;
         let skips_tombstones = trees.last_deletion <= revision;
@@ -116,7 +135,7 @@ impl KeyScan {
                     budget.spend(1);
                 }
                 let next = match trees.version_up_to(newest, last)? {
-                    Some(version) => visit(key, &version, budget)?,
+                    Some(version) => visit(key, &version, &cursor, budget)?,
                     None => Next::Continue,
                 };
                 if next == Next::Stop {

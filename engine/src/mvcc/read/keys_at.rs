@@ -93,6 +93,11 @@ impl<'s> KeysAt<'s> {
         Version::decode(self.cursor().value())
     }
 
+    /// The newest versions of some of the next keys, for which no page is read.
+    pub(crate) fn coming(&self) -> impl Iterator<Item = Version<'s>> + use<'s> {
+        self.cursor().later_values().map(Version::decode)
+    }
+
     /// The current key's entries in the range tombstones, each with the tombstone's revision.
     pub(crate) fn deleted_entries(&self) -> Result<Vec<(i64, Version<'s>)>, PageError> {
         let mut entries = Vec::new();

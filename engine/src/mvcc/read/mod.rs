@@ -8,6 +8,7 @@
 
 pub mod ahead;
 mod by_revision;
+mod client_values;
 pub(crate) mod event_cursor;
 pub mod hash;
 pub mod history;

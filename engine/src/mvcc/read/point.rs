@@ -11,6 +11,7 @@ use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Version;
 use crate::mvcc::write::prefetch::is_worthwhile;
 use crate::page::map::PageError;
+use crate::tree::extents::LeavesAhead;
 use crate::tree::prefetch::{PREFETCH_KEYS_MAX, prefetch_paths};
 
 /// The index entries of up to [`PREFETCH_KEYS_MAX`] keys that were searched together, so that their
@@ -20,6 +21,8 @@ pub struct Lookups {
     entries: Vec<u8>,
     /// Where the entry of each request is in `entries`. It is empty if none was found.
     spans: [(u32, u32); PREFETCH_KEYS_MAX],
+    /// The leaves of their packed values.
+    leaves: LeavesAhead,
     revision: i64,
 }
 
@@ -27,6 +30,7 @@ pub struct Lookups {
 #[derive(Clone, Copy, Debug)]
 pub struct Found<'a> {
     entry: &'a [u8],
+    leaves: &'a LeavesAhead,
     revision: i64,
 }
 
@@ -62,6 +66,11 @@ impl Lookups {
             self.entries.extend_from_slice(entry.unwrap_or_default());
             self.spans[place] = (start, self.entries.len() as u32);
         }
+        if 0 < trees.packing.live_bytes {
+            let contents =
+                found.iter().flatten().filter_map(|entry| Version::decode(entry).content);
+            trees.prefetch_values(contents.map(|content| content.value), &mut self.leaves);
+        }
     }
 
     /// The entry for the request at this place in the batch.
@@ -69,7 +78,11 @@ impl Lookups {
     pub fn get(&self, place: usize) -> Option<Found<'_>> {
         let (start, end) = self.spans[place];
         let entry = &self.entries[start as usize..end as usize];
-        (!entry.is_empty()).then_some(Found { entry, revision: self.revision })
+        (!entry.is_empty()).then_some(Found {
+            entry,
+            leaves: &self.leaves,
+            revision: self.revision,
+        })
     }
 }
 
@@ -103,10 +116,11 @@ pub(crate) fn read(
     let mut kvs = KvList::default();
     if let Some(version) = version {
         let content = version.content.expect("a returned version is live");
-        let mut buffer = Vec::new();
+        let (mut buffer, no_leaves) = (Vec::new(), LeavesAhead::default());
+        let leaves = found.map_or(&no_leaves, |found| found.leaves);
         let row = KeyValue {
             key,
-            value: trees.value(content.value, &mut buffer)?,
+            value: trees.client_value(content.value, leaves, &mut buffer)?,
             create_revision: content.create,
             mod_revision: version.at.main,
             version: content.version,

@@ -29,13 +29,14 @@ use level::OwnedLevel;
 use span::Span;
 use tail::Tail;
 
+use super::client_values::RangeValues;
 use super::key_scan::{KeyScan, Next, SliceEnd};
+use super::keys_at::KeysAt;
 use super::sort::{Order, Sorter};
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Version;
 use crate::page::map::PageError;
-use crate::tree::extents::LastLeaf;
 
 /// A range read in progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +52,8 @@ pub struct RangeRead {
     pinned: bool,
     /// Whether the client has received part of the response.
     has_sent_chunk: bool,
+    /// Whether its rows go only to a client, and so may skip the checksums of their values' leaves.
+    is_for_client: bool,
     /// Set if the response is streamed.
     chunks: Option<Box<Chunks>>,
     /// Set if it lists one level.
@@ -187,6 +190,7 @@ impl RangeRead {
             scan: KeyScan::default(),
             pinned: 0 < request.revision,
             has_sent_chunk: false,
+            is_for_client: false,
             chunks: None,
             level: None,
             tail: is_tail.then(Box::default),
@@ -209,6 +213,11 @@ impl RangeRead {
     /// Pins the read, so that it never restarts at a newer revision.
     pub(crate) fn pinned(self) -> RangeRead {
         RangeRead { pinned: true, ..self }
+    }
+
+    /// Marks a read that is no part of an entry.
+    pub(crate) fn for_client(self) -> RangeRead {
+        RangeRead { is_for_client: true, ..self }
     }
 
     /// Lets a pinned read also see the first `count` changes of the next revision.
@@ -396,14 +405,20 @@ impl RangeRead {
             None => (end != [0]).then_some(end.as_slice()),
         };
         let mut reader = Default::default();
-        let ended = scan.slice(trees, self.at, budget, bound, |key, version, budget| {
-            if !self.keep(trees, key, version, &mut reader, budget)? {
-                return Ok(Next::Stop);
-            }
-            self.matched += 1;
-            let needs_cut = self.sorter.as_ref().is_some_and(|sorter| sorter.needs_cut());
-            Ok(if needs_cut { Next::Pause } else { Next::Continue })
-        });
+        let ended = scan.slice_with_cursor(
+            trees,
+            self.at,
+            budget,
+            bound,
+            |key, version, cursor, budget| {
+                if !self.keep(trees, key, version, (&mut reader, Some(cursor)), budget)? {
+                    return Ok(Next::Stop);
+                }
+                self.matched += 1;
+                let needs_cut = self.sorter.as_ref().is_some_and(|sorter| sorter.needs_cut());
+                Ok(if needs_cut { Next::Pause } else { Next::Continue })
+            },
+        );
         (self.scan, self.request.range_end, self.tail) = (scan, end, tail);
         match ended? {
             SliceEnd::Paused => {}
@@ -431,7 +446,7 @@ impl RangeRead {
         budget: &mut WorkBudget,
     ) -> Result<(), PageError> {
         if let Some(version) = trees.get_up_to(key, self.scan.last_seen(self.at))? {
-            let kept = self.keep(trees, key, &version, &mut Default::default(), budget)?;
+            let kept = self.keep(trees, key, &version, (&mut Default::default(), None), budget)?;
             assert!(kept);
             self.matched = 1;
         }
@@ -450,7 +465,7 @@ impl RangeRead {
         trees: &'s Trees,
         key: &[u8],
         version: &Version<'_>,
-        (last_leaf, buffer): &mut (LastLeaf<'s>, Vec<u8>),
+        (values, cursor): (&mut RangeValues<'s>, Option<&KeysAt<'s>>),
         budget: &mut WorkBudget,
     ) -> Result<bool, PageError> {
         let content = version.content.expect("a returned version is live");
@@ -465,10 +480,15 @@ impl RangeRead {
         if self.overflows_chunk(key, content.value) {
             return Ok(false);
         }
-        let value = if request.needs_values() {
-            trees.next_value(content.value, last_leaf, buffer)?
-        } else {
-            &[]
+        let value = match (request.needs_values(), self.is_for_client) {
+            (false, _) => &[],
+            (true, false) => values.verified(trees, content.value)?,
+            (true, true) => values.for_client(trees, content.value, || {
+                let rows_left = request.kept_max.map_or(u64::MAX, |max| max - self.kept - 1);
+                let coming = cursor.into_iter().flat_map(KeysAt::coming).take(rows_left as usize);
+                let at = self.at;
+                coming.filter(move |version| version.at.main <= at && request.passes(version))
+            })?,
         };
         self.uncharged_size_bytes +=
             key.len() + value.len() + self.sorter.as_ref().map_or(0, |_| SORTED_ROW_BYTES);

@@ -93,8 +93,10 @@ impl TxnRead {
         while let Some(op) = ops.get(self.responses.len()) {
             let range = range_of(op);
             let at = if 0 < range.revision { range.revision } else { self.revision };
-            let mut read =
-                self.range.take().unwrap_or_else(|| RangeRead::new(range, at, self.revision));
+            let mut read = self
+                .range
+                .take()
+                .unwrap_or_else(|| RangeRead::new(range, at, self.revision).for_client());
             match read.step(trees, self.revision, budget) {
                 Ok(Err(reject)) => return Ok(Err(reject)),
                 Ok(Ok(Step::Done(response))) => {

@@ -8,11 +8,13 @@
 //!
 //! Source: `docs/format/versions.md`.
 
+mod peek;
 mod write;
 
 use std::cmp::Ordering;
 use std::ops::{Deref, Range};
 
+pub(crate) use peek::{LeavesAhead, copy};
 pub(crate) use write::{append, preflight_rewrite, rewrite};
 
 use super::read_ahead::AdjacentLeaves;

@@ -1,12 +1,11 @@
-//! Computes the checksum of memory-mapped pages, and returns an ordinary error if the disk cannot
-//! read them.
+//! Reads memory-mapped pages, and returns an ordinary error if the disk cannot read them.
 //!
-//! The kernel reports a failed read of a mapped file as SIGBUS. If that happens during a checksum,
+//! The kernel reports a failed read of a mapped file as SIGBUS. If that happens during such a read,
 //! the signal handler maps zeros at the faulting address so that the computation can finish. The
 //! file's mapping is restored before the error is returned.
 //!
 //! Invariants:
-//! - The zeros are never visible outside [`checksum_mapped`].
+//! - The zeros are never visible outside [`read_mapped`], unless its caller copies them and ignores the error.
 //!
 //! Source: mmap(2), signal-safety(7).
 
@@ -14,12 +13,10 @@ use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, compiler_fence};
 
-use engine::page::map::{Checksum, checksum};
-
-/// The memory range that this thread is checksumming.
+/// The memory range that this thread is reading.
 struct Check {
     start: AtomicUsize,
-    /// 0 while no checksum runs.
+    /// 0 while no read runs.
     size_bytes: AtomicUsize,
     has_failed: AtomicBool,
 }
@@ -35,17 +32,23 @@ thread_local! {
     };
 }
 
-/// The checksum of `bytes`, or `None` if they cannot be read.
+/// What `read` makes of `bytes`, or `None` if they cannot be read. They may turn to zeros while it runs. It
+/// must not call this function.
 ///
 /// # Safety
 /// `bytes` must lie in a shared, read-only map of `file`, at `offset_bytes` of the file, and no
 /// other thread may use that map.
-pub unsafe fn checksum_mapped(bytes: &[u8], file: &File, offset_bytes: usize) -> Option<Checksum> {
+pub unsafe fn read_mapped<T>(
+    bytes: &[u8],
+    file: &File,
+    offset_bytes: usize,
+    read: impl FnOnce(&[u8]) -> T,
+) -> Option<T> {
     CHECK.with(|check| {
         check.start.store(bytes.as_ptr().addr(), Ordering::Relaxed);
         check.size_bytes.store(bytes.len(), Ordering::Relaxed);
         compiler_fence(Ordering::SeqCst);
-        let found = std::hint::black_box(checksum(bytes));
+        let found = std::hint::black_box(read(bytes));
         compiler_fence(Ordering::SeqCst);
         check.size_bytes.store(0, Ordering::Relaxed);
         if !check.has_failed.load(Ordering::Relaxed) {
@@ -72,7 +75,7 @@ pub unsafe fn checksum_mapped(bytes: &[u8], file: &File, offset_bytes: usize) ->
     })
 }
 
-/// Called by the SIGBUS handler. Returns true if the fault interrupted a checksum that can now go
+/// Called by the SIGBUS handler. Returns true if the fault interrupted a read that can now go
 /// on.
 pub fn recover_from_fault(address: usize) -> bool {
     CHECK.with(|check| {
@@ -84,7 +87,7 @@ pub fn recover_from_fault(address: usize) -> bool {
         check.has_failed.store(true, Ordering::Relaxed);
         // Up to the end of the run: each further unreadable page would wait for the disk again.
         let first = address - address % rustix::param::page_size();
-        // SAFETY: the range lies in the map that this thread is checksumming, and `checksum_mapped`
+        // SAFETY: the range lies in the map that this thread is reading, and `read_mapped`
         // maps the file there again. On Linux mmap is a plain system call, safe in a signal
         // handler.
         let mapped = unsafe {

@@ -18,7 +18,7 @@
 //!
 //! Invariants:
 //! - Every read verifies the pages against the checksum stored in their parent page, because the
-//!   kernel may have reloaded them from disk at any time.
+//!   kernel may have reloaded them from disk at any time. The caller of `peek` verifies its copy instead.
 //! - An unreadable page is returned as an error with its number.
 //!
 //! One read failure still ends the process with SIGBUS: the kernel evicts a page after a step has
@@ -34,13 +34,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use engine::page::map::{
-    Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber, checksum,
+    Cause, Checksum, PAGE_SIZE_BYTES, Page, PageError, PageMap, PageNumber, checksum,
 };
 use engine::page::meta::choose_meta;
 use engine::wal::record::Install;
 use rustix::fs::{Advice, fadvise};
 
-use super::checked_read::checksum_mapped;
+use super::checked_read::read_mapped;
 use super::mapped_file::{MappedFile, SharedFile, Usage};
 use super::page_cache;
 use super::page_worker::PageWorker;
@@ -172,6 +172,31 @@ impl PageFileMap {
         first.checked_add(u64::from(count)).is_some_and(|end| end <= self.length_pages())
     }
 
+    /// The mapped pages and what `read` makes of them, or `None` if they cannot be read.
+    #[inline]
+    fn read_through_map<T>(
+        &self,
+        first: PageNumber,
+        count: u32,
+        read: impl FnOnce(&[u8]) -> T,
+    ) -> Option<(&[u8], T)> {
+        assert!(1 <= count);
+        if !self.is_within(first.0, count) {
+            return None;
+        }
+        let offset = usize::try_from(first.0).expect("within the map") * PAGE_SIZE_BYTES;
+        let size_bytes = count as usize * PAGE_SIZE_BYTES;
+        let map = &self.mapped.map;
+        assert!(offset + size_bytes <= map.len());
+        // SAFETY: the range lies within the map (asserted) and within the file (`is_within`; the
+        // file never shrinks, point 3). The map lives as long as `self`, and nothing writes these
+        // pages while the reference lives (point 2).
+        let bytes = unsafe { std::slice::from_raw_parts(map.as_ptr().add(offset), size_bytes) };
+        // SAFETY: `bytes` lie at `offset` of the file's shared read-only map, which only the core
+        // that owns the store uses.
+        unsafe { read_mapped(bytes, &self.mapped.file, offset, read) }.map(|result| (bytes, result))
+    }
+
     /// Reads whole pages with pread and verifies their checksum.
     fn read(
         &self,
@@ -191,24 +216,18 @@ impl PageFileMap {
 
 impl PageMap for PageFileMap {
     fn pages(&self, first: PageNumber, count: u32, expected: Checksum) -> Result<&[u8], PageError> {
-        assert!(1 <= count);
-        if !self.is_within(first.0, count) {
-            return Err(PageError { page: first, count, expected, cause: Cause::Unreadable });
+        match self.read_through_map(first, count, checksum) {
+            Some((bytes, found)) if found == expected => Ok(bytes),
+            read => {
+                let cause = Cause::of(read.map(|(_, found)| found));
+                Err(PageError { page: first, count, expected, cause })
+            }
         }
-        let offset = usize::try_from(first.0).expect("within the map") * PAGE_SIZE_BYTES;
-        let size_bytes = count as usize * PAGE_SIZE_BYTES;
-        let map = &self.mapped.map;
-        assert!(offset + size_bytes <= map.len());
-        // SAFETY: the range lies within the map (asserted) and within the file (`is_within`; the
-        // file never shrinks, point 3). The map lives as long as `self`, and nothing writes these
-        // pages while the reference lives (point 2).
-        let bytes = unsafe { std::slice::from_raw_parts(map.as_ptr().add(offset), size_bytes) };
-        // SAFETY: `bytes` lie at `offset` of the file's shared read-only map, which only the core
-        // that owns the store uses.
-        match unsafe { checksum_mapped(bytes, &self.mapped.file, offset) } {
-            found if found == Some(expected) => Ok(bytes),
-            found => Err(PageError { page: first, count, expected, cause: Cause::of(found) }),
-        }
+    }
+
+    fn peek(&self, page: PageNumber, read: &mut dyn FnMut(&Page)) -> bool {
+        let read = |bytes: &[u8]| read(bytes.try_into().expect("one page is read"));
+        self.read_through_map(page, 1, read).is_some()
     }
 
     fn read_copy(

@@ -84,6 +84,23 @@ fn a_mapped_page_that_cannot_be_read_is_an_error_until_it_is_repaired() {
 }
 
 #[test]
+fn a_peek_sees_any_bytes_and_fails_for_a_page_that_cannot_be_read() {
+    let mut file = opened();
+    let raw = OpenOptions::new().write(true).open(&file.path).unwrap();
+    let peek = |map: &PageFileMap, number| {
+        let mut copy = Vec::new();
+        map.peek(PageNumber(number), &mut |page| copy.extend(&page[..2])).then_some(copy)
+    };
+    for fill in [1, 2] {
+        file.worker.work(PageJob::Write { pages: vec![(32, page(fill, 1))] }).unwrap();
+        raw.write_all_at(&[9], 32 * PAGE_SIZE_BYTES as u64).unwrap();
+        assert_eq!((peek(&file.map, 32), peek(&file.map, 33)), (Some(vec![9, fill]), None));
+        raw.set_len(0).unwrap();
+        assert_eq!(peek(&file.map, 32), None);
+    }
+}
+
+#[test]
 fn copying_pages_for_a_peer_does_not_mark_them_verified() {
     let mut file = opened();
     // Simulates a lost write: `new` never reaches the file.

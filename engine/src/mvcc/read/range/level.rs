@@ -44,7 +44,7 @@ impl RangeRead {
             ((end != [0]).then_some(end.as_slice()), Default::default(), None);
         let ended = scan.slice(trees, self.at, budget, bound, |key, version, budget| {
             let Some(folder) = level.folder_of(key).filter(|_| !self.is_full()) else {
-                let is_kept = self.keep(trees, key, version, &mut reader, budget)?;
+                let is_kept = self.keep(trees, key, version, (&mut reader, None), budget)?;
                 return Ok(if is_kept { Next::Continue } else { Next::Stop });
             };
             budget.spend(SKIP_UNITS + (folder.len() / KEPT_PER_UNIT_BYTES) as u32);
