@@ -43,6 +43,9 @@ const SHORT_RUNS_PER_STEP_MAX: u32 = 8;
 /// The number for a surplus, for which no one waits.
 const SURPLUS_RUNS_PER_STEP_MAX: u32 = 2;
 const SHORT_RUNS_PAUSE_US: u64 = 5_000;
+/// The pause after a full slice, unless all free pages are wanted back. Otherwise every request would find
+/// the core in a slice's system calls.
+const SLICE_PAUSE_US: u64 = 1_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct FreeSpace {
@@ -215,6 +218,9 @@ impl FreeSpace {
             let is_hole = self.holes.has(first.0, pages);
             let has_budget = step.jobs().units < units_max;
             if !(is_hole || has_budget && self.evict(engine, first.0..first.0 + pages, step)) {
+                if self.runs != Runs::All {
+                    self.paused_until_us = step.now_us() + SLICE_PAUSE_US;
+                }
                 from = first;
                 break;
             }
