@@ -73,7 +73,6 @@ const UNSAFE_FILES: &[&str] = &[
     "member/src/driver/pages/write_back.rs",
     "member/src/driver/uring/read_ring.rs",
     "member/src/driver/uring/ring.rs",
-    "member/src/start/resources/monitor.rs",
     "member/src/tls/aws_lc/certificate.rs",
     "member/src/tls/aws_lc/mod.rs",
     "member/src/tls/aws_lc/path.rs",

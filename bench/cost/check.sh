@@ -10,7 +10,7 @@ target=${CARGO_TARGET_DIR:-target}
 program=$target/release/corestone-cost
 profiles=$target/cost
 
-# The counts include the C library's allocator and copies.
+# The counts include the C library's copies.
 compiler="$(rustc --version), $(rustc --print host-tuple), $(getconf GNU_LIBC_VERSION)${RUSTFLAGS:+, $RUSTFLAGS}"
 
 # Prints the protocol $1, the operation $2, and its instructions.

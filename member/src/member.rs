@@ -76,9 +76,10 @@ enum ProcessEvent {
     Signal(i32),
 }
 
-/// Runs a member until it ends.
-pub fn run(settings: &Settings, logger: &Logger) -> Ended {
-    match Member::start(settings, logger) {
+/// Runs a member until it ends. `trim_heap` returns the allocator's free memory to the kernel, and must not
+/// stop the other threads.
+pub fn run(settings: &Settings, logger: &Logger, trim_heap: fn()) -> Ended {
+    match Member::start(settings, logger, trim_heap) {
         Ok(member) => {
             let ended = member.wait();
             member.audit.iter().for_each(AuditLog::flush);
@@ -101,7 +102,7 @@ struct Member {
 }
 
 impl Member {
-    fn start(settings: &Settings, logger: &Logger) -> Result<Member, StartError> {
+    fn start(settings: &Settings, logger: &Logger, trim_heap: fn()) -> Result<Member, StartError> {
         let is_starting = exit_on_signals_as_process_one()?;
         for warning in &settings.warnings {
             logger.warn(warning, &[]);
@@ -204,8 +205,13 @@ impl Member {
             logger: logger.clone(),
             audit: audit.clone(),
         });
-        resources::monitor::start(&plan, directory.path(), settings.memory.budget_bytes())
-            .map_err(system("start a thread"))?;
+        resources::monitor::start(
+            &plan,
+            directory.path(),
+            settings.memory.budget_bytes(),
+            trim_heap,
+        )
+        .map_err(system("start a thread"))?;
         if let Some(source) = source {
             standby::start(source, &mesh, directory.path().to_owned(), logger.clone())
                 .map_err(system("start a thread"))?;

@@ -2,6 +2,7 @@
 //! `generate`, `inspect`, `pod` and `snapshot`. Under the name `etcdctl`, it is the client.
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "they panic if the reader has left")]
 
+mod allocator;
 #[cfg(target_env = "gnu")]
 mod static_resolver;
 mod words;
@@ -30,11 +31,17 @@ fn main() -> ExitCode {
     let mut words = command_line.iter().cloned();
     match words.next() {
         Some(word) if word == "backup" => return archive::run_from(words),
-        Some(word) if word == "ctl" => return ctl::run_from(words),
+        Some(word) if word == "ctl" => {
+            allocator::allow_huge_pages();
+            return ctl::run_from(words);
+        }
         Some(word) if word == "doctor" => {
             return doctor::run(&as_text(words::without_program(words)), &environment());
         }
-        Some(word) if word == "etcdctl" => return ctl::run_as_etcdctl(words),
+        Some(word) if word == "etcdctl" => {
+            allocator::allow_huge_pages();
+            return ctl::run_as_etcdctl(words);
+        }
         Some(word) if word == "generate" => return generate::run_from(words),
         Some(word) if word == "inspect" => return inspect::run_from(words),
         Some(word) if word == "pod" => return pod::run_from(words),
@@ -103,7 +110,8 @@ fn run(settings: &Settings) -> i32 {
             return 1;
         }
     };
-    match member::run(settings, &logger) {
+    allocator::trim_only_on_request();
+    match member::run(settings, &logger, allocator::trim) {
         Ended::Start(StartError::Config(error)) => fail(&error),
         Ended::Start(error) => log_failure(&logger, "the member cannot start", &error.to_string()),
         // As in etcd, removal from the cluster is not a failure.

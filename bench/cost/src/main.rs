@@ -40,7 +40,13 @@ const OPERATIONS: [(&str, Operation); 5] = [
     ("listed-key", Workload::lists),
 ];
 
+/// The server's allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
+    // As in the server, no step returns memory to the kernel. Here that would also depend on the time.
+    mimalloc::option_set(mimalloc::sys::mi_option_purge_delay, -1);
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if let Some(("steps", rest)) = arguments.split_first().map(|(first, rest)| (&**first, rest)) {
         return steps::main(rest);

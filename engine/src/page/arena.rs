@@ -13,8 +13,6 @@
 //! - A checksummed image from an earlier interval never changes, because the checkpoint writer may be
 //!   reading it.
 
-use std::hint::black_box;
-
 use super::cache::{prefetch, prefetch_at};
 use super::checkpoint::PageBytes;
 use super::layout::PAGE_HEADER_BYTES;
@@ -40,8 +38,6 @@ pub(super) struct Arena {
     surplus: usize,
     /// The most spare buffers, if the memory budget has set a bound.
     spare_pages_max: Option<usize>,
-    /// The number of new pages for which the allocator already has memory.
-    reserved_pages: usize,
 }
 
 type OpenImages = PageTable<Box<[u8; PAGE_SIZE_BYTES]>, OPEN_CHUNK_PAGES>;
@@ -293,31 +289,14 @@ impl Arena {
 
     /// Takes a spare page buffer, if there is one. Its content is arbitrary.
     pub fn take_spare(&mut self) -> Option<Box<[u8]>> {
-        let spare = self.spare.pop().and_then(|memory| match memory {
+        self.spare.pop().and_then(|memory| match memory {
             Memory::Owned(page) => Some(page),
             // A buffer that a plan still shares cannot be reused, so it is dropped.
             Memory::Shared(page) => {
                 page.is_unique().then(|| Vec::<u8>::from(page).into_boxed_slice())
             }
             Memory::Written { .. } => None,
-        });
-        if spare.is_none() {
-            self.reserve_heap();
-        }
-        spare
-    }
-
-    /// Makes the allocator grow its heap in strides. A thread's heap grows only by what is missing,
-    /// which would be one system call per page; memory that is allocated and freed again stays in
-    /// the heap.
-    fn reserve_heap(&mut self) {
-        if self.reserved_pages == 0 {
-            self.reserved_pages = STRIDE_PAGES;
-            let page_size_bytes = PAGE_SIZE_BYTES + ALLOCATED_BYTES;
-            let stride = Vec::<u8>::with_capacity(STRIDE_PAGES * page_size_bytes);
-            drop(black_box(stride));
-        }
-        self.reserved_pages -= 1;
+        })
     }
 
     /// Leaves all but `pages_max` spare buffers to [`Arena::free_surplus`].
@@ -357,12 +336,6 @@ impl Arena {
         self.bytes
     }
 }
-
-/// Pages reserved at once. This stays below 128 KiB, from which allocators return freed memory to
-/// the system.
-const STRIDE_PAGES: usize = 28;
-/// The allocator's overhead per page.
-const ALLOCATED_BYTES: usize = 16;
 
 /// Pages per table chunk, which makes a chunk about 2 KiB. Chunks are small because an interval's
 /// pages may be far apart.

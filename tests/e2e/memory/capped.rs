@@ -110,10 +110,10 @@ pub fn status_bytes(member: &Member, name: &str) -> usize {
     kib.parse::<usize>().unwrap() << 10
 }
 
-/// Has glibc return large buffers to the kernel when they are freed, so that resident memory shows what
+/// Has the allocator return memory to the kernel when it is freed, so that resident memory shows what
 /// the member holds. By default it keeps a varying amount of them for reuse.
 pub fn free_large_buffers(command: &mut Command) {
-    command.env("MALLOC_MMAP_THRESHOLD_", "131072");
+    command.env("MIMALLOC_PURGE_DELAY", "0");
 }
 
 /// A new connection of the binary protocol.

@@ -49,10 +49,6 @@ impl Site {
         member.add_flag(&format!("--memory-budget-bytes={}", plan.memory_bytes_busy()));
         member
             .add_flag(&format!("--space-reserve-bytes={}", (plan.volume_bytes / 8).min(96 << 20)));
-        // glibc has this many heaps on a machine with 64 CPUs.
-        member.set_command_hook(|command| {
-            command.env("MALLOC_ARENA_MAX", "512");
-        });
         std::fs::create_dir(member.data_directory()).unwrap();
         let mount = Mount::tmpfs(&format!("{volume_mib}m"), &member.data_directory())?;
         Some(Site { _mount: mount, member, plan })
