@@ -39,11 +39,12 @@ pub fn spread(member: &mut Member, count: u64) {
     member.phase("create");
     let clients = watch_keys(member, CONNECTIONS, count);
     member.phase("use");
-    put_watched(member, writer, count, 10);
+    // At both sizes, these are enough keys for their deletion to list only its range, and not its events.
+    put_watched(member, writer, count, 2);
     member.phase("delete-range");
-    member.expect(|it| it.key_values, count / 10, |it| it.call(writer, requests::delete_keys));
+    member.expect(|it| it.key_values, count / 2, |it| it.call(writer, requests::delete_keys));
     member.phase("compact");
-    member.call(writer, |client| requests::compact(client, count / 10));
+    member.call(writer, |client| requests::compact(client, count / 2));
     member.phase("progress");
     clients.iter().for_each(|it| requests::request_progress(member.client(*it), STREAM));
     member.phase("idle");
