@@ -216,7 +216,7 @@ impl Pager {
         self.verified.read_mapped(&*self.map, page, expected)
     }
 
-    /// Lends a page to `read`, and verifies nothing. Returns `None` if the page is not known to be in memory
+    /// Lends a page to `read`, and verifies nothing. Returns `None` if the page is not in memory
     /// or cannot be read.
     #[inline]
     pub(super) fn peek(
@@ -242,7 +242,8 @@ impl Pager {
     /// Like [`Pager::peek`], but only from the map, and it counts as no use.
     #[inline]
     pub(super) fn peek_mapped(&self, page: PageNumber, read: &mut dyn FnMut(&Page)) -> bool {
-        self.residency.borrow().is_confirmed(page) && self.map.peek(page, read)
+        let is_confirmed = self.residency.borrow().is_confirmed(page);
+        (is_confirmed || self.confirm(Fetch { first: page, count: 1 })) && self.map.peek(page, read)
     }
 
     /// A run of several pages.

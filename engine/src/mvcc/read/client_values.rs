@@ -93,7 +93,7 @@ impl<'s> RangeValues<'s> {
         }
         if !self.ahead.has(packed.address) && trees.store.pager().is_complete() {
             let coming = coming().filter_map(|version| Some(version.content?.value));
-            let values = [value].into_iter().chain(coming.map(|value| -> ValueRef<'v> { value }));
+            let values = [ValueRef::Packed(packed)].into_iter().chain(coming);
             trees.prefetch_values(values.take(PREFETCH_KEYS_MAX), &mut self.ahead);
         }
         trees.client_value(value, &self.ahead, &mut self.buffer)

@@ -61,7 +61,7 @@ impl LeavesAhead {
     }
 }
 
-/// Copies what the leaves have for `span` to `buffer`. Returns `None` if a leaf is not known to be in memory,
+/// Copies what the leaves have for `span` to `buffer`. Returns `None` if a leaf is not in memory,
 /// cannot be read, or lacks its part. `ahead` must be of the same state of the tree.
 pub(crate) fn copy(
     (tree, store): (&Tree, &Store),
