@@ -362,7 +362,7 @@ pub(super) fn decode_range(
 pub(super) fn encode_put(put: &PutResponse, output: &mut Vec<u8>) {
     assert!(put.prev_kv.len() <= 1);
     output.extend_from_slice(&(put.prev_kv.size_bytes() as u64).to_le_bytes());
-    output.extend_from_slice(put.prev_kv.packed());
+    put.prev_kv.append_packed(output);
 }
 
 /// The body of a put response without a previous key-value: the header and a length of 0.
@@ -385,7 +385,7 @@ pub(super) fn decode_put(reader: &mut Reader<'_>, revision: i64) -> Result<PutRe
 pub(super) fn encode_delete_range(delete: &DeleteRangeResponse, output: &mut Vec<u8>) {
     output.extend_from_slice(&delete.deleted.to_le_bytes());
     output.extend_from_slice(&(delete.prev_kvs.size_bytes() as u64).to_le_bytes());
-    output.extend_from_slice(delete.prev_kvs.packed());
+    delete.prev_kvs.append_packed(output);
 }
 
 pub(super) fn decode_delete_range(
@@ -483,5 +483,25 @@ impl MemberStatus {
             status.errors.push(reader.text()?.to_owned());
         }
         Ok(status)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{KeyValue, KvList, MemoryBudget};
+
+    #[test]
+    fn previous_values_in_blocks_are_encoded_like_those_in_one_buffer() {
+        let kvs = [KeyValue { key: b"k", value: &[7; 1_000], ..KeyValue::default() }; 300];
+        let (memory, mut spread) = (MemoryBudget::new(1 << 30, 0), KvList::default());
+        kvs.iter().for_each(|kv| spread.push_in(*kv, &memory));
+        let [in_blocks, in_one] = [spread, kvs.into_iter().collect()].map(|prev_kvs| {
+            let mut output = Vec::new();
+            let delete = DeleteRangeResponse { revision: 2, deleted: 300, prev_kvs };
+            encode_delete_range(&delete, &mut output);
+            output
+        });
+        assert!(300_000 < in_one.len() && in_blocks == in_one);
     }
 }

@@ -199,7 +199,7 @@ pub(super) fn encode_events(header: WireResponseHeader, events: &EventList, outp
     header.encode(output);
     output.extend_from_slice(size_field(kinds).as_bytes());
     output.extend_from_slice(kinds);
-    output.extend_from_slice(kvs.packed());
+    kvs.append_packed(output);
 }
 
 pub(super) fn decode_events(body: &[u8]) -> Result<(WireResponseHeader, EventList), Malformed> {
