@@ -178,7 +178,9 @@ fn a_page_that_rots_after_it_was_read_is_refused_and_raises_the_alarm() {
         assert_eq!((single.refused_keys(), single.is_alarmed()), (Vec::new(), false));
         pages.iter().for_each(|page| single.member.alter_page(*page));
         let refused = single.refused_keys();
-        assert!(refused.contains(&key_number) && single.is_alarmed(), "{refused:?}");
+        // In a leaf of packed values, only the one that has the altered byte is refused.
+        let shares_page = |number: &usize| number.abs_diff(key_number) <= PAGE_SIZE_BYTES / 600;
+        assert!(refused.iter().any(shares_page) && single.is_alarmed(), "{refused:?}");
         if key_number != 0 {
             assert!(refused.len() < 20, "the other keys are served: {refused:?}");
             let put = single.put(&key(key_number), &value(key_number));
