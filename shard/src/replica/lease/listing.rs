@@ -21,7 +21,7 @@ use crate::replica::auth::access::{
 use crate::replica::context::Context;
 
 /// Collecting, ordering or copying this many items counts as one unit of work.
-const LISTED_PER_UNIT: usize = 4;
+const LISTED_PER_UNIT: usize = 2;
 /// The work of checking that the caller may read a lease's keys.
 const CHECK_UNITS: usize = 2;
 
