@@ -108,16 +108,18 @@ fn a_member_without_a_checkpoint_is_reported_in_full() {
     assert_eq!((report.status, &report.text[..]), (0, "no checkpoint yet\n"));
     let report = inspect(&["wal"], &directory);
     assert_eq!(report.status, 0, "{report:?}");
-    let lines: Vec<&str> = report.text.lines().collect();
+    // The next segment is prepared in the background, so a slow disk may not have it yet.
+    let is_spare = |line: &&str| *line == "  segment 2: 67108864 bytes";
+    let lines: Vec<&str> = report.text.lines().filter(|line| !is_spare(line)).collect();
     assert!(lines[0].starts_with("wal-0: log ") && lines[0].contains(", run 1, ends at 1:"));
     let is_counted = lines[1].starts_with("  ") && lines[1].contains(" intact frames with ");
     assert!(is_counted, "{report:?}");
-    assert_eq!(&lines[2..4], ["  segment 1: 4194304 bytes", "  segment 2: 67108864 bytes"]);
+    assert_eq!(lines[2], "  segment 1: 4194304 bytes");
     let of_group = "  group 1: term 1, vote ";
-    assert!(lines[4].starts_with(of_group), "{report:?}");
-    assert!(lines[4].contains(", checkpoint 0 of term 0, last entry "), "{report:?}");
-    assert!(lines[5].starts_with("    entries: "), "{report:?}");
-    assert_eq!(lines.len(), 6, "{report:?}");
+    assert!(lines[3].starts_with(of_group), "{report:?}");
+    assert!(lines[3].contains(", checkpoint 0 of term 0, last entry "), "{report:?}");
+    assert!(lines[4].starts_with("    entries: "), "{report:?}");
+    assert_eq!(lines.len(), 5, "{report:?}");
     assert_eq!(inspect(&["log"], &directory).status, 0);
     assert_eq!(files::tree(&directory), before, "something was written");
 }
