@@ -8,7 +8,8 @@ use mimalloc::sys::{mi_option_arena_purge_immediate_size, mi_option_purge_delay}
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Both are far beyond what a member reaches between two calls of [`trim`].
+/// The allocator returns a free block by itself after this long, or at once from this size on. A member
+/// reaches neither.
 const PURGE_DELAY_MS: i32 = i32::MAX;
 const PURGED_AT_ONCE_KIB: i32 = i32::MAX;
 

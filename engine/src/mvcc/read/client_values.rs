@@ -43,7 +43,7 @@ impl Trees {
         Ok(trust.is_some_and(|it| it == Trust::Verified || crc32c::crc32c(buffer) == packed.crc))
     }
 
-    /// Prefetches the packed ones of these values. This is only worth it while all pages are in memory.
+    /// Prefetches those values that are packed. This is only worth it while all pages are in memory.
     pub(super) fn prefetch_values<'v>(
         &self,
         values: impl Iterator<Item = ValueRef<'v>>,

@@ -215,7 +215,7 @@ impl RangeRead {
         RangeRead { pinned: true, ..self }
     }
 
-    /// Marks a read that is no part of an entry.
+    /// Marks a read whose rows go only to a client. A read within a log entry must not be marked.
     pub(crate) fn for_client(self) -> RangeRead {
         RangeRead { is_for_client: true, ..self }
     }
