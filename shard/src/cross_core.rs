@@ -13,7 +13,7 @@
 //! | The epoch of stamps | The group's replica | The log refuses a stamp whose epoch is too old |
 //! | Census of connections | Each core's sessions | It only affects the balance between cores |
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 
@@ -70,23 +70,30 @@ struct Machine {
     wals: AtomicU64,
     /// For each share of the budget, until when its continuous and its verifying passes have used up their rate.
     scrubbed_until_us: Box<[[AtomicU64; 2]]>,
+    /// Those of the default keyspace's cores. The first core to start creates them.
+    tables: OnceLock<Tables>,
 }
+
+/// The parts of a [`CrossCore`] that have an entry for each slot.
+type Tables = (ClientPools, Arc<Census>, Arc<[GroupFlags]>);
 
 impl CrossCore {
     pub(crate) fn new(member: MemberWide, config: &Config) -> CrossCore {
-        let slots = if config.follows_default() { 1 } else { 1 + usize::from(GROUPS_MAX) };
         let flags = |_| GroupFlags {
             is_protected: AtomicBool::new(false),
             condition: AtomicU8::new(Condition::Impaired as u8),
             standing: AtomicU8::new(Standing::Current as u8),
             epoch: AtomicU64::new(0),
         };
-        CrossCore {
-            member,
-            pools: ClientPools::new(config, slots),
-            census: Arc::new(Census::new(config.cores, slots)),
-            groups: (0..slots).map(flags).collect(),
-        }
+        let tables = |slots| -> Tables {
+            let census = Arc::new(Census::new(config.cores, slots));
+            (ClientPools::new(config, slots), census, (0..slots).map(flags).collect())
+        };
+        let (pools, census, groups) = match config.follows_default() {
+            true => tables(1),
+            false => member.0.tables.get_or_init(|| tables(1 + usize::from(GROUPS_MAX))).clone(),
+        };
+        CrossCore { member, pools, census, groups }
     }
 
     /// The handle of a core that takes over core 0's pools and flags. Its driver has given it the rest.
@@ -153,6 +160,7 @@ impl MemberWide {
             free_bytes: AtomicU64::new(plan.free_bytes),
             wals: AtomicU64::new(0),
             scrubbed_until_us: (0..shares).map(|_| Default::default()).collect(),
+            tables: OnceLock::new(),
         }))
     }
 

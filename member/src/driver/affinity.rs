@@ -31,7 +31,7 @@ use crate::files::identity::{Identity, StoredOrigin};
 
 /// Lets `thread`, or the calling one, run on all CPUs of the process.
 pub(super) fn unpin(thread: Option<Pid>) -> io::Result<()> {
-    cpu_mask::set(thread, &cpu_mask::get(Some(getpid()))?)
+    cpu_mask::copy(getpid(), thread)
 }
 
 /// The CPUs that a member pins its cores to.

@@ -43,9 +43,9 @@ struct Mailbox {
     batches: ArrayQueue<(CoreId, Vec<Message>)>,
     /// The messages in them. Each sender may exceed the limit by one batch.
     messages: AtomicUsize,
-    arrivals: ArrayQueue<Arrival>,
+    arrivals: ArrayQueue<Box<Arrival>>,
     /// Connections that another core accepted and then handed over to this one.
-    moved: ArrayQueue<MovedConnection>,
+    moved: ArrayQueue<Box<MovedConnection>>,
     /// Clients' connections that come to the core of their keyspace.
     moved_clients: ArrayQueue<Box<MovedClient>>,
     /// Connections that closed on this core since the accepting core last read the count.
@@ -140,7 +140,7 @@ impl Mesh {
     /// Sends a new connection to another core. Returns the connection if the queue is full.
     pub fn place(&self, to: CoreId, arrival: Arrival) -> Result<(), Arrival> {
         let mailbox = self.mailbox(to);
-        mailbox.arrivals.push(arrival)?;
+        mailbox.arrivals.push(Box::new(arrival)).map_err(|refused| *refused)?;
         mailbox.waker.wake();
         Ok(())
     }
@@ -165,21 +165,21 @@ impl Mesh {
 
     /// Takes the next new connection assigned to `core`.
     pub fn take_arrival(&self, core: CoreId) -> Option<Arrival> {
-        self.mailbox(core).arrivals.pop()
+        self.mailbox(core).arrivals.pop().map(|arrival| *arrival)
     }
 
     /// Hands an established connection over to another core. If the queue is full, the connection
     /// is closed and its remote end reconnects.
     pub fn move_to(&self, to: CoreId, moved: MovedConnection) {
         let mailbox = self.mailbox(to);
-        if mailbox.moved.push(moved).is_ok() {
+        if mailbox.moved.push(Box::new(moved)).is_ok() {
             mailbox.waker.wake();
         }
     }
 
     /// Takes the next connection handed over to `core`.
     pub fn take_moved(&self, core: CoreId) -> Option<MovedConnection> {
-        self.mailbox(core).moved.pop()
+        self.mailbox(core).moved.pop().map(|moved| *moved)
     }
 
     /// Sends a client's connection to another core. Returns the connection if the queue is full.

@@ -14,10 +14,10 @@
 mod count;
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc::{Sender, channel};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
 
 pub use count::{CoreRole, Needs, STANDBY_BLOCKING_THREADS, Uses, needs};
@@ -35,21 +35,37 @@ thread_local! {
 }
 
 /// A thread that runs the jobs sent to it, and ends when no more can come.
+///
+/// It allocates nothing while it waits, as a channel would. Each size that a thread allocates takes
+/// 12 KiB of its own heap, and a large host has hundreds of idle threads.
 struct IdleThread {
-    jobs: Sender<Box<dyn FnOnce() + Send>>,
+    jobs: Jobs,
     handle: JoinHandle<()>,
 }
+
+/// The sending end of a thread's queue. Dropping it closes the queue.
+struct Jobs(Arc<JobQueue>);
+
+#[derive(Default)]
+struct JobQueue {
+    /// `None` is the end.
+    jobs: Mutex<VecDeque<Option<Job>>>,
+    has_grown: Condvar,
+}
+
+type Job = Box<dyn FnOnce() + Send>;
 
 /// One of the optional workers that the process may have.
 struct Permit;
 
 impl IdleThread {
     fn start(name: &str, permit: Option<Permit>) -> io::Result<IdleThread> {
-        let (jobs, queue) = channel::<Box<dyn FnOnce() + Send>>();
+        let queue = Arc::<JobQueue>::default();
+        let jobs = Jobs(Arc::clone(&queue));
         let handle = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
             // Where a sandbox refuses this, no core is pinned either.
             let _ = unpin(None);
-            queue.into_iter().for_each(|job| job());
+            std::iter::from_fn(|| queue.pop()).for_each(|job| job());
             drop(permit);
         })?;
         Ok(IdleThread { jobs, handle })
@@ -63,7 +79,26 @@ impl IdleThread {
     }
 
     fn run(&self, job: impl FnOnce() + Send + 'static) {
-        self.jobs.send(Box::new(job)).expect("the thread outlives its sender");
+        self.jobs.0.push(Some(Box::new(job)));
+    }
+}
+
+impl JobQueue {
+    fn push(&self, job: Option<Job>) {
+        self.jobs.lock().expect("no job runs under the lock").push_back(job);
+        self.has_grown.notify_one();
+    }
+
+    fn pop(&self) -> Option<Job> {
+        let jobs = self.jobs.lock().expect("no job runs under the lock");
+        let jobs = self.has_grown.wait_while(jobs, |jobs| jobs.is_empty());
+        jobs.expect("no job runs under the lock").pop_front().flatten()
+    }
+}
+
+impl Drop for Jobs {
+    fn drop(&mut self) {
+        self.0.push(None);
     }
 }
 

@@ -18,16 +18,29 @@ type Mask = [c_ulong; CPUS_MAX / WORD_BITS];
 
 /// The CPUs of `thread`, or of the calling one, in ascending order.
 pub fn get(thread: Option<Pid>) -> io::Result<Vec<usize>> {
-    let (mut mask, id) = (mask_of(&[]), Pid::as_raw(thread));
-    // SAFETY: the call writes at most the given size, and a `cpu_set_t` is an array of these words.
-    let outcome =
-        unsafe { libc::sched_getaffinity(id, size_of::<Mask>(), mask.as_mut_ptr().cast()) };
-    if outcome == 0 { Ok(cpus_in(&mask)) } else { Err(io::Error::last_os_error()) }
+    get_mask(thread).map(|mask| cpus_in(&mask))
 }
 
 /// Confines `thread`, or the calling one, to `cpus`, which come from [`get`].
 pub fn set(thread: Option<Pid>, cpus: &[usize]) -> io::Result<()> {
-    let (mask, id) = (mask_of(cpus), Pid::as_raw(thread));
+    set_mask(thread, &mask_of(cpus))
+}
+
+/// Gives `thread`, or the calling one, the CPUs of `model`. It allocates nothing.
+pub fn copy(model: Pid, thread: Option<Pid>) -> io::Result<()> {
+    set_mask(thread, &get_mask(Some(model))?)
+}
+
+fn get_mask(thread: Option<Pid>) -> io::Result<Mask> {
+    let (mut mask, id) = (mask_of(&[]), Pid::as_raw(thread));
+    // SAFETY: the call writes at most the given size, and a `cpu_set_t` is an array of these words.
+    let outcome =
+        unsafe { libc::sched_getaffinity(id, size_of::<Mask>(), mask.as_mut_ptr().cast()) };
+    if outcome == 0 { Ok(mask) } else { Err(io::Error::last_os_error()) }
+}
+
+fn set_mask(thread: Option<Pid>, mask: &Mask) -> io::Result<()> {
+    let id = Pid::as_raw(thread);
     // SAFETY: the call reads at most the given size, and a `cpu_set_t` is an array of these words.
     let outcome = unsafe { libc::sched_setaffinity(id, size_of::<Mask>(), mask.as_ptr().cast()) };
     if outcome == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }

@@ -228,7 +228,8 @@ impl<W: Worker> Drop for WorkerThread<W> {
     }
 }
 
-const QUEUED_JOBS_MAX: usize = 1024;
+/// The queues are allocated in full, for each worker of each core. Further jobs wait in the backlog.
+const QUEUED_JOBS_MAX: usize = 128;
 /// The most jobs in the backlog: two checkpoint intervals of single-page writes.
 ///
 /// The limits on unwritten pages and on WAL segments keep the backlog below this. Kinds of job that
