@@ -13,9 +13,9 @@
 //! | The epoch of stamps | The group's replica | The log refuses a stamp whose epoch is too old |
 //! | Census of connections | Each core's sessions | It only affects the balance between cores |
 
-use std::sync::{Arc, OnceLock};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
+use std::sync::{Arc, OnceLock};
 
 use api::keyspace::{GROUPS_MAX, GroupKey};
 use api::wire::Condition;

@@ -59,6 +59,11 @@ impl Engine {
                 && (!self.interval_tends_to_be_long() || is_any_reached(self.long_uses(genesis)))
     }
 
+    /// Whether the interval has a `Checkpoint` entry.
+    pub fn is_interval_end_requested(&self) -> bool {
+        self.interval.is_end_requested
+    }
+
     /// Whether the interval has passed its usual size, and takes another entry.
     #[inline]
     pub fn interval_is_long(&self) -> bool {

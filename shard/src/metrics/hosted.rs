@@ -54,6 +54,14 @@ pub(super) const fn is_counted_for_member(scalar: Scalar) -> bool {
     matches!(
         scalar,
         Scalar::Checkpoints
+            | Scalar::DueFull
+            | Scalar::DueIdle
+            | Scalar::DueFreedSpace
+            | Scalar::DueMemory
+            | Scalar::DueDiskSpace
+            | Scalar::DueWal
+            | Scalar::DueLightLoad
+            | Scalar::DueMember
             | Scalar::PagesWrittenEarly
             | Scalar::ApplyWaits
             | Scalar::SlowApply

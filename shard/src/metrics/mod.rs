@@ -66,6 +66,8 @@ macro_rules! scalars {
 
 const MEMORY_USED: &str = "The memory that counts against the budget, by use. Resident pages get \
     what the other uses leave.";
+const CHECKPOINTS_DUE: &str = "Checkpoints that this member proposed, by reason. Every member also \
+    counts the intervals that ended because they were full.";
 const IO_STEPS: &str = "Steps, by what the core did next: wait for input, wait for a larger \
     batch of writes, continue at once, start a WAL write before applying, or stop reading from \
     clients.";
@@ -260,6 +262,14 @@ scalars! {
     WalWrites, Counter, "corestone_wal_writes_total",
         "WAL writes. Each one is synced and may hold many entries.";
     Checkpoints, Counter, "corestone_checkpoints_total", "Checkpoints completed.";
+    DueFull, Counter, "corestone_checkpoints_due_total{reason=\"full\"}", CHECKPOINTS_DUE;
+    DueIdle, Counter, "corestone_checkpoints_due_total{reason=\"idle\"}", CHECKPOINTS_DUE;
+    DueFreedSpace, Counter, "corestone_checkpoints_due_total{reason=\"freed_space\"}", CHECKPOINTS_DUE;
+    DueMemory, Counter, "corestone_checkpoints_due_total{reason=\"memory\"}", CHECKPOINTS_DUE;
+    DueDiskSpace, Counter, "corestone_checkpoints_due_total{reason=\"disk_space\"}", CHECKPOINTS_DUE;
+    DueWal, Counter, "corestone_checkpoints_due_total{reason=\"wal\"}", CHECKPOINTS_DUE;
+    DueLightLoad, Counter, "corestone_checkpoints_due_total{reason=\"light_load\"}", CHECKPOINTS_DUE;
+    DueMember, Counter, "corestone_checkpoints_due_total{reason=\"member\"}", CHECKPOINTS_DUE;
     PagesWrittenEarly, Counter, "corestone_pages_written_early_total",
         "Modified pages that were written before their checkpoint, for lack of memory or disk space.";
     ApplyWaits, Counter, "corestone_apply_waits_total",

@@ -78,6 +78,7 @@ use auth::Authenticator;
 use cancel::Cancellations;
 use checkpoint::Checkpoints;
 use checkpoint::comparison::Comparison;
+use checkpoint::due::Reason;
 use checkpoint::schedule::Schedule;
 use compaction::Compaction;
 use context::{Context, Stage};
@@ -347,7 +348,7 @@ impl Replica {
             self.compaction.sample_revision(&cx.config, &cx.engine, cx.step.now_us());
             // These take turns with one pending proposal. A checkpoint goes first, because it bounds
             // the pages that the others modify.
-            self.schedule.run(cx, &mut self.checkpoints, proposals, wal);
+            self.schedule.run(cx, &self.checkpoints, proposals, wal);
             self.compaction.purge.run(cx, proposals);
             if cx.engine.alarms().is_empty() {
                 self.compaction.kept_events.on_no_alarm();
@@ -404,7 +405,7 @@ impl Replica {
         self.membership.mirror.run(cx);
         if proposals.has_held_additions() {
             if cx.is_leader() && !cx.durable.can_seed_new_member() {
-                self.checkpoints.request(cx, proposals);
+                self.checkpoints.request(cx, proposals, Reason::Member);
             } else {
                 proposals.release_additions(cx, peers);
             }

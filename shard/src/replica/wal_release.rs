@@ -7,6 +7,7 @@
 use raft::Index;
 
 use super::checkpoint::Checkpoints;
+use super::checkpoint::due::Reason;
 use super::context::Context;
 use super::write::propose::Proposals;
 use crate::wal::GroupWal;
@@ -32,7 +33,7 @@ pub(super) fn rewrite(
             wal.on_checkpoint(cx.durable.last());
         } else if cx.is_settled_leader() {
             cx.durable.keep_log();
-            checkpoints.request(cx, proposals);
+            checkpoints.request(cx, proposals, Reason::Wal);
         }
         return 0;
     }

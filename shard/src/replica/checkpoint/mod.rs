@@ -16,6 +16,7 @@
 //! Source: docs/design/storage.md.
 
 pub(super) mod comparison;
+pub(super) mod due;
 pub(super) mod durable;
 mod flight;
 mod holes;
@@ -26,7 +27,7 @@ mod shrinkage;
 mod space;
 mod tidying;
 
-use api::Command;
+use due::Reason;
 use engine::limits::LONG_INTERVAL_PAGES_FACTOR;
 use engine::page::checkpoint::PageWrite;
 use engine::page::map::PAGE_SIZE_BYTES;
@@ -173,11 +174,11 @@ impl Checkpoints {
 
     /// Proposes a checkpoint, unless one is in progress or another task is pending.
     #[cold]
-    pub fn request(&mut self, cx: &mut Context, proposals: &mut Proposals) -> bool {
+    pub fn request(&mut self, cx: &mut Context, proposals: &mut Proposals, reason: Reason) -> bool {
         if self.await_flight() || proposals.is_task_pending() {
             return false;
         }
-        proposals.propose_task(cx, &Command::Checkpoint);
+        proposals.propose_checkpoint(cx, reason);
         proposals.is_task_pending()
     }
 
@@ -194,7 +195,7 @@ impl Checkpoints {
         }
         let needed = cx.durable.log_dropped_to().max(1);
         let lags = |peer: &raft::PeerStatus| peer.is_recently_active && peer.matched.0 < needed;
-        if cx.raft.status().peers.iter().any(lags) && self.request(cx, proposals) {
+        if cx.raft.status().peers.iter().any(lags) && self.request(cx, proposals, Reason::Member) {
             fx.info("making a checkpoint to send to a member that lags", Vec::new());
         }
     }
@@ -232,6 +233,9 @@ impl Checkpoints {
             return false;
         }
         cx.disk.observe_apply(false, cx.step.now_us());
+        if !cx.engine.is_interval_end_requested() {
+            cx.counters.count(Reason::Full.scalar());
+        }
         let lasted_ms = cx.step.now_us().saturating_sub(self.ended_us) / 1_000;
         self.changed_pages = cx.engine.store().dirty_pages();
         self.changed_pages_per_ms = self.changed_pages / lasted_ms.max(1);

@@ -1,27 +1,11 @@
-//! Decides when the leader proposes an early checkpoint. A checkpoint writes the store's changed
-//! pages to disk, and normally waits until enough changes have accumulated.
-//!
-//! The leader proposes a checkpoint sooner in six cases:
-//! - The store is idle. A checkpoint then lets the changed pages leave memory, leaves a restart
-//!   nothing to replay, and allows free space to be released.
-//! - The store has shrunk. Its space must return even if it is never idle.
-//! - NOSPACE is raised. The space of deleted keys must return even if requests that are retried
-//!   keep the store from becoming idle.
-//! - The WAL has grown long. Each small write takes a whole WAL block, so the WAL can grow large
-//!   while few pages change.
-//! - The leader's memory budget, WAL budget or free disk space is too small for a whole interval. The
-//!   size of an interval is the same on all members, so only a log entry can end one early.
-//! - The interval is long, but the load is too light for that to pay.
-//!
-//! A follower proposes one only if its WAL would otherwise exceed its share of the disk, or a long
-//! interval finds that disk nearly full.
+//! Gathers the facts by which `due.rs` decides on an early checkpoint, and proposes it.
 
-use api::Command;
 use engine::command;
 use engine::engine::Engine;
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::limits::SEGMENTS_MAX;
 
+use super::due::{Facts, Limit, Limits, Reason, Role, due};
 use super::shrinkage::Shrinkage;
 use super::{Checkpoints, long};
 use crate::config::Config;
@@ -110,67 +94,92 @@ impl Schedule {
     pub fn run(
         &mut self,
         cx: &mut Context,
-        checkpoints: &mut Checkpoints,
+        checkpoints: &Checkpoints,
         proposals: &mut Proposals,
         wal: &GroupWal<'_>,
     ) {
         if self.interval_start.0 != checkpoints.ended_us {
             self.interval_start = (checkpoints.ended_us, wal.size_bytes());
         }
-        let share_max = wal.interval_bytes_max();
-        let grown_bytes = wal.size_bytes() - self.interval_start.1;
-        let grown_bytes = if share_max <= grown_bytes
-            && has_entries_to_drop(&cx.config, &cx.engine, &cx.share, share_max)
-        {
-            grown_bytes
-        } else {
-            0
-        };
-        cx.share.wal_interval_bytes_max = share_max;
-        let may_propose = !proposals.is_task_pending() && !cx.engine.interval_is_full();
-        if !cx.is_settled_leader() {
-            // The margin lets a leader with the same share go first.
-            let lacks_space = share_max + share_max / 4 <= grown_bytes
-                || cx.engine.interval_is_long() && wal.is_space_short();
-            if lacks_space
-                && may_propose
-                && is_following(cx)
-                && !has_any_alarm(&cx.engine)
-                && !proposals.is_alarm_pending()
-            {
-                proposals.propose_task(cx, &Command::Checkpoint);
-            }
+        cx.share.wal_interval_bytes_max = wal.interval_bytes_max();
+        if proposals.is_task_pending() || cx.engine.interval_is_full() {
             return;
         }
         let has_alarm = has_any_alarm(&cx.engine);
-        let is_after = |pause_us| self.checkpoint_us + pause_us <= cx.step.now_us();
-        let may_free_space = !self.is_settled()
-            && (self.is_idle(cx.step.now_us())
-                || (has_alarm && is_after(IDLE_US))
-                || (0 < self.shrunk_checkpoints && is_after(SHRUNK_PAUSE_US)));
-        let is_full = has_alarm || wal.is_space_short();
-        let segments_max =
-            if is_full { SEGMENTS_PER_INTERVAL_MAX_FULL } else { SEGMENTS_PER_INTERVAL_MAX };
-        let wal_bytes_max = segments_max * wal.segment_bytes();
-        let is_wal_long = wal_bytes_max <= wal.size_bytes() - checkpoints.wal_size_bytes;
-        // Unwritten pages must still fit when a nearly full disk fills up. From then on the alarm
-        // bounds them, and applying must not wait for a checkpoint that may be waiting for space.
-        let is_filling = wal.is_space_short() && !has_alarm && !proposals.is_alarm_pending();
-        let disk_max = if is_filling { wal.segment_bytes() } else { u64::MAX };
-        // A long entry may fill the interval by itself, which shows only at its end.
-        let is_at_limit = !cx.engine.is_applying()
-            && (memory_uses(cx).iter().any(|(used, max)| disk_max.min(*max) <= *used)
-                || (share_max <= grown_bytes.max(cx.engine.interval_bytes())
-                    && !has_alarm
-                    && !proposals.is_alarm_pending()));
-        let is_light =
-            cx.engine.interval_is_long() && !long::is_quick(cx, checkpoints.began_us(cx));
-        let is_due = (may_free_space || is_wal_long || is_at_limit || is_light) && may_propose;
-        // Such a limit ends the interval even if applying then waits for the last checkpoint.
-        if is_due && (is_at_limit || !checkpoints.is_under_way()) {
-            proposals.propose_task(cx, &Command::Checkpoint);
+        let is_alarmed = has_alarm || proposals.is_alarm_pending();
+        let role = match cx.is_settled_leader() {
+            true => Role::Leader,
+            false if is_following(cx) && !is_alarmed => Role::Follower,
+            false => return,
+        };
+        let now_us = cx.step.now_us();
+        let is_after = |pause_us| self.checkpoint_us + pause_us <= now_us;
+        let segments_max = match has_alarm || wal.is_space_short() {
+            true => SEGMENTS_PER_INTERVAL_MAX_FULL,
+            false => SEGMENTS_PER_INTERVAL_MAX,
+        };
+        let is_long = cx.engine.interval_is_long();
+        let wal_growth = self.wal_growth(cx, wal);
+        let facts = Facts {
+            role,
+            is_under_way: checkpoints.is_under_way(),
+            is_applying: cx.engine.is_applying(),
+            limits: limits(cx, wal, wal_growth, is_alarmed),
+            segments: Limit {
+                reason: Reason::Wal,
+                used: wal.size_bytes() - checkpoints.wal_size_bytes,
+                allowed: segments_max * wal.segment_bytes(),
+            },
+            wal_growth,
+            is_long,
+            is_light: is_long && !long::is_quick(cx, checkpoints.began_us(cx)),
+            is_space_short: wal.is_space_short(),
+            is_newly_idle: !self.is_settled() && self.is_idle(now_us),
+            returns_space: !self.is_settled()
+                && ((has_alarm && is_after(IDLE_US))
+                    || (0 < self.shrunk_checkpoints && is_after(SHRUNK_PAUSE_US))),
+        };
+        if let Some(reason) = due(&facts) {
+            proposals.propose_checkpoint(cx, reason);
         }
     }
+
+    /// The growth of the WAL in this interval, if a checkpoint of this group would free it.
+    #[inline]
+    fn wal_growth(&self, cx: &Context, wal: &GroupWal<'_>) -> Limit {
+        let allowed = wal.interval_bytes_max();
+        let counts = has_entries_to_drop(&cx.config, &cx.engine, &cx.share, allowed);
+        let used = if counts { wal.size_bytes() - self.interval_start.1 } else { 0 };
+        Limit { reason: Reason::Wal, used, allowed }
+    }
+}
+
+/// `is_alarmed` says that an alarm is raised or proposed. It then bounds the unwritten pages, and applying
+/// must not wait for a checkpoint that may be waiting for space.
+#[inline]
+fn limits(cx: &Context, wal: &GroupWal<'_>, wal_growth: Limit, is_alarmed: bool) -> Limits {
+    let dirty_bytes = cx.engine.store().dirty_pages() * PAGE_SIZE_BYTES as u64;
+    let entry_bytes = cx.engine.interval_bytes();
+    let limit_if = |applies, reason, used, allowed| Limit {
+        reason,
+        used,
+        allowed: if applies { allowed } else { u64::MAX },
+    };
+    let covered_bytes = cx.extension.covered_bytes(&cx.engine);
+    let is_filling = wal.is_space_short() && !is_alarmed;
+    [
+        limit_if(true, Reason::Memory, dirty_bytes, cx.share.load_max.dirty_bytes),
+        limit_if(true, Reason::Memory, entry_bytes, cx.share.load_max.interval_bytes),
+        limit_if(
+            cx.engine.interval_tends_to_be_long(),
+            Reason::DiskSpace,
+            dirty_bytes,
+            covered_bytes,
+        ),
+        // Unwritten pages must still fit when a nearly full disk fills up.
+        limit_if(is_filling, Reason::DiskSpace, dirty_bytes.max(entry_bytes), wal.segment_bytes()),
+        limit_if(!is_alarmed, Reason::Wal, wal_growth.used.max(entry_bytes), wal_growth.allowed),
+    ]
 }
 
 /// Other groups make the WAL grow too. The few entries of a lightly used hosted group are cheaper to

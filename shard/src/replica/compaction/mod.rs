@@ -17,7 +17,7 @@ mod pipeline;
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use api::{Command, Response};
+use api::Response;
 use engine::command::{self, Operation};
 use engine::engine::{CompactMark, Engine};
 use engine::page::map::PageError;
@@ -25,6 +25,7 @@ use kept_events::KeptEvents;
 use pipeline::Pipeline;
 use serde_json::json;
 
+use super::checkpoint::due::Reason;
 use super::context::{Context, Stage};
 use super::planner::Planner;
 use super::purge::PurgeRequest;
@@ -211,7 +212,7 @@ impl Compaction {
             && FULL_SWEEP_PAGES_MAX <= cx.engine.store().dirty_pages()
         {
             if cx.engine.may_end_interval() && !cx.engine.interval_is_full() {
-                proposals.propose_task(cx, &Command::Checkpoint);
+                proposals.propose_checkpoint(cx, Reason::FreedSpace);
             }
             return;
         }

@@ -30,6 +30,7 @@ use crate::config::{Config, MemberOrigin};
 use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
 use crate::replica::checkpoint::Checkpoints;
+use crate::replica::checkpoint::due::Reason;
 use crate::replica::context::Context;
 use crate::replica::write::propose::Proposals;
 
@@ -121,7 +122,7 @@ pub(crate) fn advance(
     } else if checkpoints.is_under_way() {
         return;
     } else if cx.durable.last().index < cx.engine.applied_index() {
-        Command::Checkpoint
+        return proposals.propose_checkpoint(cx, Reason::Member);
     } else if !config.follows_default() && !cx.members.are_hosted_groups_serving {
         return;
     } else {

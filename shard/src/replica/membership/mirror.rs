@@ -28,6 +28,7 @@ use crate::call::{AdminRead, AdminResponse, Call, CallResponse, Claim, Message, 
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::Effects;
 use crate::replica::checkpoint::Checkpoints;
+use crate::replica::checkpoint::due::Reason;
 use crate::replica::context::Context;
 use crate::replica::step::Step;
 use crate::replica::write::Writes;
@@ -171,7 +172,7 @@ impl Mirror {
         match change.or(detour.as_ref()) {
             Some(Command::MemberAdd { .. }) if !cx.durable.can_seed_new_member() => {
                 cx.durable.keep_log();
-                checkpoints.request(cx, &mut writes.proposals);
+                checkpoints.request(cx, &mut writes.proposals, Reason::Member);
             }
             Some(change) => {
                 self.busy_in_term = Some(cx.term());

@@ -9,7 +9,6 @@
 //! - While a member replaces its store, it still votes and appends entries. It does not campaign,
 //!   and it gives up its leadership.
 
-use api::Command;
 use engine::page::map::PageError;
 use raft::{RaftNode, ReplicaId};
 use serde_json::json;
@@ -19,11 +18,11 @@ use super::replay::Replay;
 use crate::call::Unavailable;
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::metrics::{Metrics, Scalar};
+use crate::replica::checkpoint::due::Reason;
 use crate::replica::context::{Context, Stage};
 use crate::replica::membership::reach::Reach;
 use crate::replica::snapshot::receive::Receiver;
 use crate::replica::store_state::StoreState;
-use crate::replica::write::pending::Waiter;
 use crate::replica::write::propose::Proposals;
 
 /// Time between two attempts to re-seed.
@@ -141,7 +140,7 @@ pub(crate) fn run(
         }
         if receiver.is_idle() && !sources.is_empty() {
             // Only a checkpoint that is ahead of this store can replace it, and an idle cluster makes none.
-            proposals.propose_own(cx, &Command::Checkpoint, Waiter::Background);
+            proposals.propose_checkpoint(cx, Reason::Member);
             receiver.request_store_from(&sources);
         }
     }

@@ -25,6 +25,7 @@ use super::forward::Forwarding;
 use super::pending::{PendingProposals, Waiter};
 use crate::call::{MemberChangeKind, ProposalClass, Unavailable};
 use crate::config::Config;
+use crate::replica::checkpoint::due::Reason;
 use crate::replica::context::Context;
 use crate::replica::membership::change;
 use crate::replica::step::Step;
@@ -180,6 +181,15 @@ impl Proposals {
     /// Proposes a background task. The caller has checked that none is pending.
     pub fn propose_task(&mut self, cx: &mut Context, command: &Command<'_>) {
         self.is_task_pending = self.propose_own(cx, command, Waiter::Background);
+    }
+
+    /// Proposes a checkpoint as a task, and counts its reason.
+    #[cold]
+    pub fn propose_checkpoint(&mut self, cx: &mut Context, reason: Reason) {
+        if self.propose_own(cx, &Command::Checkpoint, Waiter::Background) {
+            self.is_task_pending = true;
+            cx.counters.count(reason.scalar());
+        }
     }
 
     /// Proposes an automatic compaction, which does not wait for other tasks.
