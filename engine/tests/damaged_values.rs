@@ -59,7 +59,7 @@ impl Used {
         // A restart leaves no page in the arena. The survey and a first read show that all are resident.
         let mut engine = Engine::open(Box::new(pages.clone()), &meta).unwrap();
         let mut survey = Survey::new(engine.store());
-        while survey.step(engine.store_mut()).is_some() {}
+        while survey.step(engine.store_mut(), false).is_some() {}
         assert!(engine.store().pager().is_complete());
         engine.verify().unwrap();
         let mut used = Used { engine, meta, values, leaves: Vec::new(), old_leaves };

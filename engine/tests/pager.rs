@@ -64,7 +64,7 @@ impl Fixture {
     /// Returns the number of pages that the survey fetched.
     fn survey(&mut self, mut between_steps: impl FnMut(&mut Fixture)) -> u32 {
         let (mut survey, mut pages) = (Survey::new(&self.store), 0);
-        while survey.step(&mut self.store).is_some() {
+        while survey.step(&mut self.store, false).is_some() {
             pages += self.fetch_all().iter().map(|fetch| fetch.count).sum::<u32>();
             between_steps(self);
         }
@@ -158,12 +158,12 @@ fn a_survey_waits_for_a_page_that_a_reader_requested_first() {
     let (hung, _) = fixture.store.pager_mut().start_fetch(0).unwrap();
     let mut survey = Survey::new(&fixture.store);
     for _ in 0..3 {
-        assert!(survey.step(&mut fixture.store).is_some());
+        assert!(survey.step(&mut fixture.store, false).is_some());
         assert_eq!(fixture.fetch_all(), []);
     }
     assert!(fixture.store.heap().fetch(hung.first, hung.count));
     fixture.store.pager_mut().on_fetched(hung, true);
-    assert_eq!(survey.step(&mut fixture.store), None);
+    assert_eq!(survey.step(&mut fixture.store, false), None);
     assert!(fixture.store.pager().is_complete());
 }
 

@@ -89,6 +89,10 @@ impl RaftLog {
         self.size_bytes + self.entries.capacity() * size_of::<Entry>()
     }
 
+    pub(crate) fn unapplied_size_bytes(&self) -> usize {
+        self.unapplied_size_bytes
+    }
+
     /// Whether committed entries are waiting to be applied and the unapplied entries exceed
     /// `size_bytes_max`. Uncommitted entries alone never trigger this, because further appends may
     /// be needed to commit them.

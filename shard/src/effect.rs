@@ -250,6 +250,8 @@ pub enum Effect {
         /// One or more complete pages.
         bytes: PageBytes,
     },
+    /// End a piece of page writes. Completed by `PieceWritten`, before any later sync of the file is.
+    EndPiece,
     /// Sync the page file. Completed by `PagesSynced`.
     PageSync {
         /// The checkpoint's interval.
@@ -446,6 +448,7 @@ impl Effect {
             Effect::PageFetch { .. }
                 | Effect::PageRead { .. }
                 | Effect::PageWrite { .. }
+                | Effect::EndPiece
                 | Effect::PageSync { .. }
                 | Effect::ExtendReserve { .. }
                 | Effect::MetaWrite { .. }

@@ -145,6 +145,7 @@ impl Input {
                 | Input::PageFetched { .. }
                 | Input::PageRead { .. }
                 | Input::PagesFaulted { .. }
+                | Input::PieceWritten
                 | Input::PagesSynced { .. }
                 | Input::ReserveExtended { .. }
                 | Input::MetaSynced { .. }
@@ -293,6 +294,8 @@ pub enum Input {
         /// The number of faults since the previous such input.
         count: u64,
     },
+    /// The disk is ready for more than the writes before the oldest open `EndPiece`. They need not be durable.
+    PieceWritten,
     /// All page writes emitted before the `PageSync` of this interval are durable.
     PagesSynced {
         /// The checkpoint's interval.

@@ -257,6 +257,7 @@ impl HostingMember {
             Effect::ExtendReserve { size_bytes } => {
                 return Some(Input::ReserveExtended { size_bytes });
             }
+            Effect::EndPiece => return Some(Input::PieceWritten),
             Effect::PageSync { interval } => return Some(Input::PagesSynced { interval }),
             Effect::MetaWrite { interval, slot, bytes } => {
                 return write(slot, bytes).map(|()| Input::MetaSynced { interval });

@@ -10,20 +10,20 @@ use shard::metrics::Scalar;
 use super::group::Group;
 
 /// About 6,000 leaves, or 24 MiB.
-const KEYS: u64 = 24_000;
+pub const KEYS: u64 = 24_000;
 const KEY_BYTES: usize = 500;
-const USUAL_PAGES: u64 = 1_024;
+pub const USUAL_PAGES: u64 = 1_024;
 const PUTS_PER_TXN: u64 = 100;
 
-struct Store {
-    group: Group,
-    leader: usize,
-    puts: u64,
+pub struct Store {
+    pub group: Group,
+    pub leader: usize,
+    pub puts: u64,
 }
 
 impl Store {
     /// The keys on all members, and no dirty page.
-    fn new(members: usize) -> Store {
+    pub fn new(members: usize) -> Store {
         let mut group = Group::serving_with(members, |config| {
             config.storage.interval_pages_max = USUAL_PAGES as u32;
             config.storage.interval_bytes_max = 8 << 20;
@@ -36,7 +36,7 @@ impl Store {
         store
     }
 
-    fn rest(&mut self) {
+    pub fn rest(&mut self) {
         self.group.advance(4_000_000);
     }
 
@@ -53,14 +53,14 @@ impl Store {
     }
 
     /// Overwrites keys all over the first `keys`, and lets `pause_us` pass.
-    fn scatter(&mut self, keys: u64, pause_us: u64) {
+    pub fn scatter(&mut self, keys: u64, pause_us: u64) {
         self.puts += PUTS_PER_TXN;
         self.put((self.puts - PUTS_PER_TXN..self.puts).map(|put| put * 7_919 % keys));
         self.group.advance(pause_us);
     }
 
     /// The most dirty pages on the leader during `txns` scattered transactions.
-    fn most_dirty_pages(&mut self, keys: u64, txns: u64, pause_us: u64) -> u64 {
+    pub fn most_dirty_pages(&mut self, keys: u64, txns: u64, pause_us: u64) -> u64 {
         let dirty = |_| {
             self.scatter(keys, pause_us);
             self.group.member(self.leader).store().dirty_pages()
@@ -75,7 +75,7 @@ impl Store {
         self.group.start(slot);
     }
 
-    fn assert_identical(&mut self) {
+    pub fn assert_identical(&mut self) {
         self.rest();
         let metas = |slot| self.group.member(slot).storage().pages.meta_slots();
         let metas: Vec<_> = (0..3).map(metas).collect();
@@ -203,6 +203,7 @@ fn a_slow_disk_holds_the_next_interval_back_part_by_part() {
         store.scatter(KEYS, 1_000);
     }
     store.group.member(slow).hold_page_syncs(true);
+    store.group.advance(100_000);
     store.most_dirty_pages(KEYS, 40, 1_000);
     let mut applied = store.group.member(slow).metric(Scalar::Txns);
     assert!(store.group.member(slow).store().dirty_pages() < 2 * USUAL_PAGES, "it waits early");

@@ -66,6 +66,7 @@ mod runtime;
 mod scripted;
 mod scrub;
 mod sealing;
+mod slow_disks;
 mod slow_reader;
 mod snapshot_paging;
 mod snapshots;

@@ -23,6 +23,7 @@ pub enum Counter {
     PowerCut,
     ConnectionDied,
     OutageChecked,
+    DiskLimited,
     DiskError,
     DiskFull,
     FailedWriteCached,
@@ -143,6 +144,7 @@ const NAMES: &[&str] = &[
     "power cuts",
     "connections died",
     "outages checked",
+    "disks that limited the writes",
     "disk errors",
     "disks full",
     "failed writes cached",
@@ -348,6 +350,7 @@ impl Coverage {
             {
                 self.add(Counter::DirectoryRefused);
             }
+            _ if message.starts_with("the disk limits") => self.add(Counter::DiskLimited),
             _ if message.starts_with("re-seeding the store") => self.add(Counter::Reseed),
             _ if message.contains("rebuilding it from the log") => {
                 self.add(Counter::EarlyWriteRebuilt)

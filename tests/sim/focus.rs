@@ -5,6 +5,7 @@
 //! the area are then adjusted, so the others still vary from seed to seed.
 
 use super::faults::outage::{self, OutageKind};
+use super::faults::volume::RequestLimit;
 use super::plan::{
     CORRUPTIONS, Churn, FaultKind, KeyspacePlan, Paging, Plan, VOTERS_MIN_WITH_CORRUPTION,
     needs_peers,
@@ -52,6 +53,8 @@ pub enum Focus {
     Copies,
     /// Keyspaces that are restored from backups
     Restores,
+    /// Disks that limit their requests per second, and more writes than they can take
+    Iops,
 }
 
 impl Plan {
@@ -200,6 +203,7 @@ impl Plan {
                 }
             }
             Focus::Outage => plan.add_outage(random),
+            Focus::Iops => plan.limit_requests(random),
             Focus::Keyspaces => {
                 plan.add_keyspaces();
                 plan.set_fault(FaultKind::Kill, 4 * often(random));
@@ -288,6 +292,18 @@ impl Plan {
                 ends_with_loss: false,
             });
         }
+    }
+
+    /// Replaces all faults by a limit on the disks, and all load by large puts.
+    fn limit_requests(&mut self, random: &mut Random) {
+        *self = Plan::steady(self.seed, self.members);
+        let only = (1 < self.members && random.chance(500)).then(|| random.slot(self.members));
+        let has_wal = random.chance(500);
+        self.request_limit = Some(RequestLimit { request_us: 10_000, only, has_wal });
+        (self.fault_us, self.callers, self.watchers) = (12_000_000, 12, 0);
+        (self.value_size_bytes_max, self.think_us) = (40_000, (10_000, 60_000));
+        (self.interval_pages_max, self.interval_bytes_max) = (3_072, 32 << 20);
+        (self.shares.put, self.shares.read) = (80, 10);
     }
 
     /// Sets the mean interval of a kind of fault, replacing whatever was drawn.

@@ -4,7 +4,7 @@
 //! All I/O completes by the next step (one call of that state machine), unless the test holds it
 //! back. For whole clusters with latency and random faults, see `world`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use engine::page::checkpoint::{PageBytes, PageWrite};
 use engine::page::heap::HeapPages;
@@ -59,6 +59,11 @@ pub struct SimMember {
     is_disk_held: bool,
     /// The completions of page syncs that are held back. `None` while they are not held.
     held_page_syncs: Option<Vec<Input>>,
+    /// The time that the disk takes for each page of a checkpoint.
+    pub page_write_us: u64,
+    /// When it has written those so far, and when each report about them is due.
+    pages_written_us: u64,
+    page_reports: VecDeque<(u64, Input)>,
     /// The number of upcoming snapshot installs that report success without writing anything.
     installs_lost: usize,
     /// The first page of the next install is also written over this page.
@@ -301,6 +306,9 @@ impl SimMember {
             unsynced: Vec::new(),
             is_disk_held,
             held_page_syncs: None,
+            page_write_us: 0,
+            pages_written_us: 0,
+            page_reports: VecDeque::new(),
             installs_lost: 0,
             install_target: None,
             are_installs_stuck: false,
@@ -366,7 +374,7 @@ impl SimMember {
         }
     }
 
-    /// Holds back the completion of page syncs, and so of checkpoints, or releases them.
+    /// Holds back the completion of page writes and syncs, and so of checkpoints, or releases them.
     pub fn hold_page_syncs(&mut self, is_held: bool) {
         match is_held {
             true => _ = self.held_page_syncs.get_or_insert_default(),
@@ -568,6 +576,7 @@ impl SimMember {
         if let Some(store) = self.shard.store() {
             self.reads.complete(&self.storage.pages, store.heap(), &mut self.inputs);
         }
+        self.report_pages();
         if self.has_failed {
             return self.inputs.clear();
         }
@@ -582,6 +591,18 @@ impl SimMember {
         if !self.is_disk_held {
             self.complete_wal();
         }
+    }
+
+    fn report_pages(&mut self) {
+        while self.page_reports.front().is_some_and(|(at_us, _)| *at_us <= self.now_us) {
+            let inputs = self.held_page_syncs.as_mut().unwrap_or(&mut self.inputs);
+            inputs.extend(self.page_reports.pop_front().map(|(_, input)| input));
+        }
+    }
+
+    fn report_when_written(&mut self, input: Input) {
+        self.page_reports.push_back((self.pages_written_us, input));
+        self.report_pages();
     }
 
     fn complete_wal(&mut self) {
@@ -630,6 +651,8 @@ impl SimMember {
             Effect::WalSegmentDelete { segment } => self.storage.wal.delete(segment),
             Effect::PageWrite { first, bytes } => {
                 self.disk_ops.push(DiskOp::PageWrite);
+                self.pages_written_us = self.pages_written_us.max(self.now_us)
+                    + self.page_write_us * (bytes.len() / PAGE_SIZE_BYTES) as u64;
                 self.write_pages(&PageWrite { first: PageNumber(first), bytes });
             }
             Effect::PageFetch { first, count, is_background } => {
@@ -638,10 +661,10 @@ impl SimMember {
             Effect::PageRead { id, first, count } => {
                 self.reads.on_direct_read(IssuedRead { id, first, count }, &self.storage.pages);
             }
+            Effect::EndPiece => self.report_when_written(Input::PieceWritten),
             Effect::PageSync { interval } => {
                 self.disk_ops.push(DiskOp::PageSync);
-                let inputs = self.held_page_syncs.as_mut().unwrap_or(&mut self.inputs);
-                inputs.push(Input::PagesSynced { interval });
+                self.report_when_written(Input::PagesSynced { interval });
             }
             Effect::ExtendReserve { size_bytes } => {
                 if size_bytes <= self.extension_bytes_max {

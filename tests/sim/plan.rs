@@ -10,6 +10,7 @@ use api::ClusterVersion;
 use shard::config::WriterRetention;
 
 use super::faults::outage::OutageKind;
+use super::faults::volume::RequestLimit;
 use super::random::Random;
 use super::world::clock::RATE_ONE;
 use super::world::group::Group;
@@ -267,6 +268,8 @@ pub struct Plan {
     pub is_standby: bool,
     /// The partial failure that lasts until the faults end, if there is one.
     pub outage: Option<OutageKind>,
+    /// The limit on the disks' requests until the faults end, if there is one.
+    pub request_limit: Option<RequestLimit>,
     /// Members refuse membership changes that would lose the quorum.
     pub is_strict_reconfig: bool,
     /// The number of distinct keys.
@@ -369,6 +372,7 @@ impl Plan {
             maintenance_us: paging.chance(250).then(|| paging.between(300_000, 1_500_000)),
             is_standby: false,
             outage: None,
+            request_limit: None,
             churn: draw_churn(random, members, has_corruption),
             keyspaces: None,
             has_fixed_keyspace: Random::new(seed ^ 0xf1ed_0000).chance(FIXED_KEYSPACE_PERMILLE),

@@ -198,6 +198,7 @@ fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
         return verify_history(&audited_part(history, auditor), auditor, restored).map(|_| ());
     }
     let (replayed, compactions) = verify_history(history, auditor, restored)?;
+    crate::faults::volume::check(world, &history.calls)?;
     if availability::check(world, tenant, auditor)? {
         world.coverage.add(Counter::OutageChecked);
     }

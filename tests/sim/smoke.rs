@@ -168,6 +168,15 @@ fn clients_are_served_during_an_outage() {
 }
 
 #[test]
+fn calls_wait_evenly_on_disks_with_few_requests_per_second() {
+    for (seed, members) in [(0, 1), (1, 3), (2, 3)] {
+        let report = run(Plan::focused(seed, members, Focus::Iops), Level::Silent, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        assert!(0 < report.coverage.count(Counter::DiskLimited), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_standby_copies_its_source_and_is_promoted() {
     let mut coverage = Coverage::default();
     // In the last two, one step changes a key many times while its history is not in memory.

@@ -241,6 +241,7 @@ impl Driver {
             Effect::ExtendReserve { size_bytes } => {
                 return Some(Input::ReserveExtended { size_bytes });
             }
+            Effect::EndPiece => return Some(Input::PieceWritten),
             Effect::PageSync { interval } => return Some(Input::PagesSynced { interval }),
             Effect::MetaWrite { interval, slot, bytes } => {
                 self.write(group, slot, bytes);

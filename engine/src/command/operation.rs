@@ -50,6 +50,26 @@ pub fn operation(entry: &[u8]) -> Option<Operation> {
     })
 }
 
+/// Whether an entry is a client's change of keys or leases, or a batch of such changes from another cluster.
+#[inline]
+pub fn is_write(entry: &[u8]) -> bool {
+    matches!(
+        kind_and_fields(entry),
+        Some((
+            KIND_PUT
+                | KIND_DELETE_RANGE
+                | KIND_TXN
+                | KIND_EXTENDED
+                | KIND_FENCE
+                | KIND_LEASE_GRANT
+                | KIND_LEASE_REVOKE
+                | KIND_IMPORT
+                | KIND_STANDBY,
+            _
+        ))
+    )
+}
+
 /// Whether an entry is an extended transaction or a step of a fence.
 pub fn is_coordination(entry: &[u8]) -> bool {
     matches!(kind_and_fields(entry), Some((KIND_EXTENDED | KIND_FENCE, _)))

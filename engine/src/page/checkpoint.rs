@@ -11,7 +11,7 @@
 //! Once a later plan has begun, the caller must write nothing more from this plan. A failed sync
 //! must end the process.
 
-use super::map::PageNumber;
+use super::map::{PAGE_SIZE_BYTES, PageNumber};
 
 /// Immutable whole pages, shared between their writers and readers.
 pub type PageBytes = bytes::Bytes;
@@ -23,6 +23,14 @@ pub struct PageWrite {
     pub first: PageNumber,
     /// Whole pages.
     pub bytes: PageBytes,
+}
+
+impl PageWrite {
+    /// The number of pages.
+    #[inline]
+    pub fn pages(&self) -> u64 {
+        (self.bytes.len() / PAGE_SIZE_BYTES) as u64
+    }
 }
 
 /// One checkpoint: the pages changed in an interval, and the meta page that refers to them.

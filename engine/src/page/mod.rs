@@ -11,6 +11,7 @@ pub(crate) mod cache;
 pub(crate) mod cells;
 pub mod check;
 pub mod checkpoint;
+pub mod cold_start;
 mod early;
 pub mod fetches;
 mod freelist;

@@ -32,6 +32,9 @@ const EXAMINED_PER_CALL_MAX: usize = 16 << 10;
 /// Pages that are probed with one call of the map.
 const PROBED_AT_ONCE: usize = 256;
 
+/// The pages of a *long fetch*: 256 KiB, which a cloud volume counts as one request.
+pub const LONG_FETCH_PAGES: u32 = 64;
+
 /// What a read does about a page that is not resident.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnMiss {
@@ -84,6 +87,8 @@ pub struct Pager {
     /// Those that are durable, and not counted as resident yet. A read finds that out by itself.
     written: VecDeque<(Fetch, bool)>,
     capacity: u64,
+    /// A miss before this page fetches the pages around it too.
+    long_fetches_end: u64,
     /// Counts the events after which a page in use may not be resident.
     losses: Cell<u64>,
     /// The value of `losses` when all pages in use were last known to be resident.
@@ -109,6 +114,7 @@ impl Pager {
             planned: Vec::new(),
             written: VecDeque::new(),
             capacity: u64::MAX,
+            long_fetches_end: 0,
             losses: Cell::new(0),
             complete_at: 0,
             hits: Cell::new(0),
@@ -302,7 +308,8 @@ impl Pager {
             self.hits.update(|hits| hits + 1);
         } else if let Some(priority) = priority {
             self.count(|counters| counters.misses += 1);
-            self.fetches.borrow_mut().request(run, priority);
+            let fetch = self.long_fetch_of(run).filter(|_| !is_awaited).unwrap_or(run);
+            self.fetches.borrow_mut().request(fetch, priority);
             return Err(Cause::NotResident);
         } else {
             self.count(|counters| counters.stalls += 1);
@@ -315,6 +322,16 @@ impl Pager {
             }
         }
         Ok(())
+    }
+
+    /// The long fetch that holds all of `run`, if misses get those, and that one has not failed.
+    fn long_fetch_of(&self, run: Fetch) -> Option<Fetch> {
+        let end = (run.first.0 + 1).next_multiple_of(LONG_FETCH_PAGES.into());
+        let first = (end - u64::from(LONG_FETCH_PAGES)).max(2);
+        let fetch = Fetch { first: PageNumber(first), count: (end - first) as u32 };
+        let holds_run = first <= run.first.0 && run.pages().end <= end;
+        (holds_run && end <= self.long_fetches_end && !self.unreadable.contains(&fetch))
+            .then_some(fetch)
     }
 
     /// Asks the map whether all pages of a run are in memory.
@@ -437,6 +454,11 @@ impl Pager {
         started.at_us
     }
 
+    /// Lets misses before the page `end` make long fetches. 0 turns that off.
+    pub(super) fn fetch_long_before(&mut self, end: u64) {
+        self.long_fetches_end = end;
+    }
+
     /// When the oldest fetch in flight began.
     pub fn oldest_fetch_us(&self) -> Option<u64> {
         self.fetches.borrow().oldest_start_us()
@@ -511,6 +533,7 @@ impl Pager {
         self.written.clear();
         self.unpin_all();
         self.fetches.get_mut().make_obsolete();
+        self.long_fetches_end = 0;
         self.distrust();
     }
 

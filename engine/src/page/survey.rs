@@ -10,12 +10,11 @@
 
 use super::fetches::{Fetch, Priority};
 use super::map::PageNumber;
+use super::pager::LONG_FETCH_PAGES;
 use super::store::Store;
 
 /// The pages that one step probes.
 const PAGES_PER_STEP: u64 = 2_048;
-/// The most pages in one fetch: 256 KiB.
-const FETCH_PAGES_MAX: u32 = 64;
 
 /// A survey in progress.
 #[derive(Debug)]
@@ -39,15 +38,21 @@ impl Survey {
 
     /// Whether all pages in use fit in memory, with a tenth to spare.
     pub fn fits(store: &Store) -> bool {
-        store.pages_in_use() + store.pages_in_use() / 10 <= store.pager().capacity()
+        Survey::fits_beside(store, 0)
+    }
+
+    pub(super) fn fits_beside(store: &Store, other_pages: u64) -> bool {
+        store.pages_in_use() + store.pages_in_use() / 10 + other_pages <= store.pager().capacity()
     }
 
     /// Probes the next pages, and returns how many of them it has queued fetches for. Returns
-    /// `None` when the survey has ended.
-    pub fn step(&mut self, store: &mut Store) -> Option<u64> {
+    /// `None` when the survey has ended. With `spans_gaps`, a fetch goes on over pages that are not needed.
+    pub fn step(&mut self, store: &mut Store, spans_gaps: bool) -> Option<u64> {
         let pager = store.pager();
+        let is_unneeded =
+            |page: &PageNumber| store.pages() <= page.0 || store.freelist.is_free(*page);
         let pages = self.requested.iter().flat_map(|run| run.pages()).map(PageNumber);
-        let mut absent = pages.filter(|page| !pager.is_resident(*page));
+        let mut absent = pages.filter(|page| !pager.is_resident(*page) && !is_unneeded(page));
         if pager.has_background_fetches() || absent.clone().any(|page| !pager.needs_fetch(page)) {
             return Some(0);
         }
@@ -68,10 +73,12 @@ impl Survey {
             if is_cached || store.freelist.is_free(page) {
                 return;
             }
+            let continues = |run: &Fetch| {
+                (spans_gaps || run.pages().end == page.0)
+                    && page.0 < run.first.0 + u64::from(LONG_FETCH_PAGES)
+            };
             match missing.last_mut() {
-                Some(run) if run.pages().end == page.0 && run.count < FETCH_PAGES_MAX => {
-                    run.count += 1
-                }
+                Some(run) if continues(run) => run.count = (page.0 + 1 - run.first.0) as u32,
                 _ => missing.push(Fetch { first: page, count: 1 }),
             }
         });

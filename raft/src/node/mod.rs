@@ -375,6 +375,11 @@ impl RaftNode {
         self.log.size_bytes()
     }
 
+    /// The size of the entries that are not applied yet, whether or not they are committed.
+    pub fn unapplied_size_bytes(&self) -> usize {
+        self.log.unapplied_size_bytes()
+    }
+
     /// The memory that the log takes: the size of its entries, and the array that holds them.
     pub fn log_memory_bytes(&self) -> usize {
         self.log.memory_bytes()

@@ -116,8 +116,6 @@ pub(crate) struct GroupShare {
     load: Load,
     /// The limits on the load, as of the last [`GroupShare::set_load`].
     pub load_max: Load,
-    /// The limit that the WAL's share of the disk puts on the entries since the last checkpoint.
-    pub wal_interval_bytes_max: u64,
 }
 
 /// What a group has been granted.
@@ -140,16 +138,7 @@ impl GroupShare {
 
     pub fn of(budget: PageBudget, owner: CoreId) -> GroupShare {
         let (load, load_max) = Default::default();
-        GroupShare {
-            budget,
-            owner,
-            used_bytes: 0,
-            heap_bytes: 0,
-            wanted_bytes: 0,
-            load,
-            load_max,
-            wal_interval_bytes_max: u64::MAX,
-        }
+        GroupShare { budget, owner, used_bytes: 0, heap_bytes: 0, wanted_bytes: 0, load, load_max }
     }
 
     pub fn owner(&self) -> CoreId {

@@ -8,6 +8,7 @@ use engine::page::map::PageNumber;
 use raft::ReadyNumber;
 
 use super::Replica;
+use super::repair::scrub;
 use super::store_state::StoreState;
 use crate::effect::{PageReader, ReadId};
 use crate::input::{Digested, Input};
@@ -53,6 +54,9 @@ impl Replica {
             }
             Input::PageRead { id: ReadId { reader: PageReader::Scrub, number }, ref bytes } => {
                 self.cx.repair.on_scrub_read(number, bytes.as_deref(), metrics);
+                if !self.schedule.is_idle(now_us) {
+                    scrub::rest_after_batch(&mut self.cx);
+                }
             }
             Input::PagesFaulted { count } => {
                 metrics.add(Scalar::PageFaults, count);

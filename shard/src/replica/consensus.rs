@@ -2,6 +2,7 @@
 
 use raft::Ready;
 
+use super::checkpoint::long;
 use super::context::Stage;
 use super::disk_health::PageWork;
 use super::{Replica, membership, messages};
@@ -58,7 +59,10 @@ impl Replica {
         if !cx.disk.is_first_after_pause(consensus.next_tick_us, cx.step.now_us()) {
             let pages = PageWork {
                 oldest_fetch_us: cx.engine.store().pager().oldest_fetch_us(),
-                has_checkpoint: self.checkpoints.is_under_way(),
+                holds_writers: self.writes.proposals.throttle.is_holding(),
+                is_interval_large: cx.engine.usual_interval_pages()
+                    <= 2 * cx.engine.store().dirty_pages(),
+                strains_disk: long::strains_disk(cx, self.checkpoints.began_us(cx)),
             };
             cx.disk.measure(&cx.config, &cx.raft, wal, pages, cx.step.now_us(), fx);
             cx.disk.report(&mut cx.raft, !cx.store.is_open());

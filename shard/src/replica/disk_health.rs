@@ -10,18 +10,23 @@
 //! - A fetch of a page has been outstanding for as long.
 //! - An unfinished checkpoint of the store has blocked the applying of committed entries for too
 //!   long.
+//! - Writes wait for a checkpoint, of which the disk has finished nothing for as long.
 //!
-//! A disk has *stalled* if a WAL write, a fetch or a checkpoint is still overdue a second later. The
+//! A disk has *stalled* if a WAL write, a fetch or such a checkpoint is still overdue a second later. The
 //! stall ends when none has been for a second. Unlike being stuck, this applies to a single member.
+//!
+//! A disk that is too slow for its checkpoints reports a high sync age. Its leader then keeps intervals long.
+//! If it is the leader's, a member with a faster disk takes over.
 //!
 //! Invariants:
 //! - A member whose disk is stuck does not campaign, is not the target of a leader transfer, and
 //!   accepts no proposals.
 //! - One measurement neither begins nor ends a stall, so a suspension of the process causes none.
 
-use raft::{DiskHealth, LocalHealth, RaftNode};
+use raft::{DiskHealth, LocalHealth, RaftNode, Role};
 use serde_json::json;
 
+use super::page_queue::PageQueue;
 use crate::call::DiskStall;
 use crate::config::Config;
 use crate::effect::Effects;
@@ -43,17 +48,33 @@ const STALL_DELAY_US: u64 = 1_000_000;
 const SLOW_SYNC_US: u64 = 5_000;
 /// A tick that is this late follows a suspension of the process.
 const PAUSE_US_MIN: u64 = 25_000;
+/// The least sync age that a disk reports if it is too slow for its checkpoints. Raft finds that slow, but
+/// still fit to replace a stuck one.
+const STRAINED_SYNC_AGE_US: u64 = 100_000;
+/// From this wait per request on, the disk limits the pace of checkpoints.
+const LIMITING_REQUEST_US: u64 = 100;
+/// The log names the disk as the limit if writes have waited for it for a second in such a period.
+const WARNING_PERIOD_US: u64 = 60_000_000;
 
 /// The work on the page file that is outstanding.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PageWork {
     /// When the oldest fetch in flight began.
     pub oldest_fetch_us: Option<u64>,
-    pub has_checkpoint: bool,
+    pub holds_writers: bool,
+    /// The open interval has half of the usual pages, so its leader will soon decide whether it is to be long.
+    pub is_interval_large: bool,
+    /// Its checkpoint would take a notable part of the disk's time.
+    pub strains_disk: bool,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct DiskMonitor {
+    pub pages: PageQueue,
+    has_slow_peer: bool,
+    /// When the current period for a warning ends, and for how long writes have waited for pages in it.
+    limited: (u64, u64),
+    measured_us: u64,
     /// Since when applying has waited for a checkpoint.
     apply_waits_since_us: Option<u64>,
     /// The last measurement.
@@ -86,6 +107,16 @@ impl DiskMonitor {
         };
     }
 
+    /// Whether the disk has lately been too slow for the usual pace of a checkpoint.
+    pub fn is_limiting(&self) -> bool {
+        LIMITING_REQUEST_US <= self.pages.request_us()
+    }
+
+    /// On a leader with a large interval, whether a follower's disk needs it to be long.
+    pub fn has_slow_peer(&self) -> bool {
+        self.has_slow_peer
+    }
+
     pub fn on_fetch_ended(&mut self, now_us: u64) {
         self.fetch_ended_us = now_us;
     }
@@ -110,24 +141,62 @@ impl DiskMonitor {
             since_us.max(self.fetch_ended_us) + overdue_us < now_us
                 || since_us + LONE_FETCH_FACTOR * overdue_us < now_us
         });
+        // Applying also waits for repairs, which are not this disk's fault.
+        let is_awaited = pages.holds_writers || self.apply_waits_since_us.is_some();
+        let is_checkpoint_overdue =
+            (pages.holds_writers || apply_waits) && STUCK_APPLY_US <= self.pages.silence_us(now_us);
+        self.warn_if_limiting(is_awaited && !is_checkpoint_overdue, now_us, fx);
         let overdue = [
             (DiskStall::WalWrite, overdue_us < age_us),
             (DiskStall::PageFetch, is_fetch_overdue),
-            // Applying also waits for repairs, which are not this disk's fault.
-            (DiskStall::Checkpoint, apply_waits && pages.has_checkpoint),
+            (DiskStall::Checkpoint, is_checkpoint_overdue),
         ];
         let overdue = overdue.into_iter().find_map(|(stall, is_so)| is_so.then_some(stall));
         self.follow_stall(overdue, now_us, fx);
         if raft.configuration().members_count() <= 1 {
             // A single member has no successor. Were its disk to stay marked as stuck from the time
             // when it had peers, it would hold proposals forever.
-            self.disk = DiskHealth::default();
+            (self.disk, self.has_slow_peer) = (DiskHealth::default(), false);
             return;
         }
-        let is_stuck = bound_us < age_us || wal.is_half_full() || apply_waits || is_fetch_overdue;
+        let is_leader = raft.soft_state().role == Role::Leader;
+        let is_slow = |peer: &raft::PeerStatus| {
+            peer.is_recently_active && STRAINED_SYNC_AGE_US <= peer.disk.sync_age_us.into()
+        };
+        self.has_slow_peer =
+            is_leader && pages.is_interval_large && raft.status().peers.iter().any(is_slow);
+        let is_strained = match is_leader {
+            true => pages.holds_writers,
+            false => self.pages.is_behind(now_us) || pages.is_interval_large && pages.strains_disk,
+        };
+        let is_stuck = bound_us < age_us
+            || wal.is_half_full()
+            || apply_waits
+            || is_checkpoint_overdue
+            || is_fetch_overdue;
+        let age_us = age_us.max(if is_strained { STRAINED_SYNC_AGE_US } else { 0 });
         let sync_age_us = u32::try_from(age_us).unwrap_or(u32::MAX);
         self.disk = DiskHealth { sync_age_us, is_stuck };
         self.is_disk_slow = SLOW_SYNC_US < wal.sync_median_us();
+    }
+
+    /// `is_awaited` says that writes wait now, for a disk that still makes progress.
+    fn warn_if_limiting(&mut self, is_awaited: bool, now_us: u64, fx: &mut Effects) {
+        let elapsed_us = now_us - std::mem::replace(&mut self.measured_us, now_us);
+        if !is_awaited || !self.pages.is_behind(now_us) {
+            return;
+        }
+        if self.limited.0 <= now_us {
+            self.limited = (now_us + WARNING_PERIOD_US, 0);
+        }
+        let before_us = self.limited.1;
+        self.limited.1 += elapsed_us.min(PAUSE_US_MIN);
+        if before_us < STUCK_APPLY_US && STUCK_APPLY_US <= self.limited.1 {
+            let message = "the disk limits the rate of writes, because checkpoints do not keep up; \
+                           give it more IOPS or bandwidth, or give this member more memory";
+            let wait = duration(self.pages.request_us());
+            fx.warn(message, vec![("wait-per-disk-request", wait)]);
+        }
     }
 
     /// Begins or ends a stall once the measurements have called for that for long enough.

@@ -45,6 +45,7 @@ impl Replica {
     ) {
         let cx = &mut self.cx;
         match (input, &mut cx.store) {
+            (Input::PieceWritten, _) => self.checkpoints.on_piece_written(cx),
             (Input::PagesSynced { interval }, _) => {
                 self.checkpoints.on_pages_synced(cx, *interval, wal, fx)
             }

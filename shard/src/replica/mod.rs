@@ -54,6 +54,7 @@ mod membership;
 mod memory;
 mod messages;
 mod oversight;
+mod page_queue;
 mod paging;
 mod pins;
 mod planner;
@@ -76,10 +77,10 @@ mod write;
 
 use auth::Authenticator;
 use cancel::Cancellations;
-use checkpoint::Checkpoints;
 use checkpoint::comparison::Comparison;
 use checkpoint::due::Reason;
 use checkpoint::schedule::Schedule;
+use checkpoint::{Checkpoints, Demand};
 use compaction::Compaction;
 use context::{Context, Stage};
 use engine::page::map::PageMap;
@@ -113,6 +114,7 @@ use watch::Watches;
 use write::Writes;
 pub(crate) use write::forward::respond_to_peer;
 pub(crate) use write::propose::encoded;
+use write::quota::has_any_alarm;
 
 use crate::config::Config;
 use crate::cross_core::CrossCore;
@@ -357,7 +359,7 @@ impl Replica {
                     self.writes.quota.is_disk_full() && !self.checkpoints.space.is_releasing();
                 self.compaction.kept_events.run(cx, proposals, is_disk_full, fx);
             }
-            if cx.is_settled_leader() {
+            if cx.is_settled_leader() && !proposals.throttle.holds_jobs() {
                 self.compaction.run(cx, proposals, self.pins.oldest(), fx);
                 self.repacking.run(cx, proposals, fx);
             }
@@ -444,15 +446,39 @@ impl Replica {
             metrics,
             fx,
         );
-        if self.checkpoints.is_busy() {
-            let is_idle = self.schedule.is_idle(self.cx.step.now_us());
-            self.checkpoints.run(&mut self.cx, is_idle, self.receiver.holds_pages(), wal, fx);
+        if self.checkpoints.is_busy() || self.writes.proposals.throttle.is_active() {
+            self.pace_checkpoint(wal, peers, fx);
         }
         if self.comparison.is_due(&self.cx) {
             if let Some(majority) = self.comparison.announce_newest(&self.cx, peers, fx) {
                 self.abandon_diverged_store(majority);
             }
             self.comparison.raise_alarms(&mut self.cx, &mut self.writes.proposals, fx);
+        }
+    }
+
+    /// Writes more of the checkpoint, and keeps the writers in step with it.
+    #[inline(never)]
+    fn pace_checkpoint(
+        &mut self,
+        wal: &GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
+        fx: &mut Effects,
+    ) {
+        let (cx, proposals) = (&mut self.cx, &mut self.writes.proposals);
+        let demand = Demand {
+            used_permille: self.schedule.used_permille(cx, &self.checkpoints, proposals, wal),
+            is_idle: self.schedule.is_idle(cx.step.now_us()),
+            holds_writers: proposals.throttle.is_holding(),
+        };
+        self.checkpoints.run(cx, demand, self.receiver.holds_pages(), wal, fx);
+        // The checkpoint may be waiting for the space that a deletion is to free.
+        let may_hold = cx.stage() == Stage::Serving
+            && !self.writes.quota.is_disk_full()
+            && !has_any_alarm(&cx.engine);
+        let allowance = self.checkpoints.allowance(cx, demand.used_permille).filter(|_| may_hold);
+        if allowance.is_some() || proposals.throttle.is_active() {
+            proposals.release_writes(cx, allowance, peers);
         }
     }
 
@@ -491,7 +517,7 @@ impl Replica {
             cx.charge_records(self.leases.clock.size_bytes() + self.limiter.size_bytes() as usize);
             cx.memory.report(cx.step.now_us(), fx);
             self.budget.update(cx, components, metrics);
-            self.paging.review(&mut cx.engine, &cx.store, cx.step.now_us(), metrics);
+            self.paging.review(cx, metrics);
             metrics.set(Scalar::OpenReads, self.reads.open_count() as u64);
             self.report_state();
         }

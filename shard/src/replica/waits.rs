@@ -180,7 +180,7 @@ impl Replica {
     pub(super) fn account_for_waits(&mut self, wal: &GroupWal<'_>, metrics: &Metrics) {
         if let Some(LastStep { lines: [writes, reads], .. }) = self.cx.waits.last {
             let has_moved = [
-                0 < writes.count && writes.cause != self.log_cause(wal),
+                0 < writes.count && writes.cause != self.write_cause(wal),
                 0 < reads.count && reads.cause != self.read_cause(wal),
             ];
             self.cx.waits.account(self.cx.step.now_us(), has_moved, metrics);
@@ -202,7 +202,7 @@ impl Replica {
             _ => Waiters { count, cause: cause() },
         };
         let lines = [
-            waiters(writes, &|| self.log_cause(wal)),
+            waiters(writes, &|| self.write_cause(wal)),
             waiters(reads.queued, &|| self.read_cause(wal)),
         ];
         let deadlines = [self.writes.proposals.next_deadline_us(), reads.first_deadline_us];
@@ -212,6 +212,13 @@ impl Replica {
         cx.waits.mark(&cx.config, now_us, oldest_us);
         cx.waits.last =
             Some(LastStep { began_us: now_us, lines, running, paging, job, job_permille });
+    }
+
+    fn write_cause(&self, wal: &GroupWal<'_>) -> WaitCause {
+        match self.writes.proposals.throttle.is_holding() {
+            true => WaitCause::Checkpoint,
+            false => self.log_cause(wal),
+        }
     }
 
     /// What the next entry of the log waits for.

@@ -213,6 +213,7 @@ impl Shard {
             | Input::PageFetched { .. }
             | Input::PageRead { .. }
             | Input::PagesFaulted { .. }
+            | Input::PieceWritten
             | Input::PagesSynced { .. }
             | Input::ReserveExtended { .. }
             | Input::MetaSynced { .. }

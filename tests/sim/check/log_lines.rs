@@ -15,6 +15,7 @@ const EXPECTED: &[(Cause, &str)] = &[
     // The lost bytes were the first of a connection.
     (Cause::LostBytes, "refused a client that speaks the wrong protocol for the port"),
     (Cause::Disruption, "the disk has stalled"),
+    (Cause::Disruption, "the disk limits the rate of writes"),
     (Cause::Disruption, "this member is behind the leader"),
     (Cause::Disruption, "this member lags behind the leader"),
     (Cause::Disruption, "this member has no quorum, so the snapshot"),

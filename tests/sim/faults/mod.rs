@@ -14,6 +14,7 @@ pub mod outage;
 mod paging;
 pub(crate) mod rot;
 pub mod targeted;
+pub mod volume;
 
 use misdirected::Misdirection;
 use shard::input::Input;

@@ -72,6 +72,7 @@ impl Checks {
             plan.conditions.spike_permille == 0 && plan.conditions.excise_per_million == 0;
         let is_steady = plan.faults.is_empty()
             && plan.outage.is_none()
+            && plan.request_limit.is_none()
             && plan.churn.is_none()
             && is_network_steady;
         let causes = [

@@ -20,8 +20,8 @@ use super::{World, cores, lifecycle};
 use crate::check::bounds::Bound;
 use crate::clients::session::Phase;
 use crate::coverage::Counter;
-use crate::faults::misdirected;
 use crate::faults::rot::SyncedWrite;
+use crate::faults::{misdirected, volume};
 use crate::plan::FaultKind;
 use crate::random::Random;
 use crate::trace::Level;
@@ -50,10 +50,11 @@ pub enum Completion {
     OfStore(Group, StoreSync),
 }
 
-/// A sync of a group's files.
+/// A sync of a group's files, or another operation on them whose end is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum StoreSync {
+    Piece,
     Pages { interval: u64 },
     Meta { interval: u64 },
     Staging { number: u64 },
@@ -93,7 +94,14 @@ pub(crate) fn submit(world: &mut World, by: Requester, effect: Effect) {
     };
     if let Some(done) = done {
         let (sync_us, generation) = (sync_us(world, slot), world.members[slot].generation);
-        world.queue.push(world.now_us + sync_us, Event::Disk { member: slot, generation, done });
+        let at_us = match done {
+            Completion::OfStore(
+                _,
+                StoreSync::Piece | StoreSync::Pages { .. } | StoreSync::Meta { .. },
+            ) => volume::end_piece(world, slot, sync_us),
+            _ => world.now_us + sync_us,
+        };
+        world.queue.push(at_us, Event::Disk { member: slot, generation, done });
     }
 }
 
@@ -103,8 +111,10 @@ fn submit_to_store(world: &mut World, by: Requester, effect: Effect) -> Option<S
     let files = world.members[slot].disk.store_mut(group);
     match effect {
         Effect::PageWrite { first, bytes } => {
+            world.members[slot].process_mut().volume.on_write(first, bytes.len());
             write_pages(world, by, PageWrite { first: PageNumber(first), bytes });
         }
+        Effect::EndPiece => return Some(StoreSync::Piece),
         Effect::PageSync { interval } => {
             let store = world.members[slot].process_mut().store(group);
             let is_early = store.is_some_and(|store| store.interval() == interval);
@@ -197,10 +207,11 @@ fn complete_sync(world: &mut World, slot: usize, group: Group, sync: StoreSync) 
     let Some(files) = world.members[slot].disk.stores.get_mut(&group) else { return };
     match sync {
         StoreSync::Staging { .. } => files.staging_mut().sync(),
-        StoreSync::Reserve { .. } => {}
+        StoreSync::Piece | StoreSync::Reserve { .. } => {}
         _ => misdirected::sync_pages(world, slot, group),
     }
     let input = match sync {
+        StoreSync::Piece => Input::PieceWritten,
         StoreSync::Pages { interval } => Input::PagesSynced { interval },
         StoreSync::Meta { interval } => {
             world.coverage.add(Counter::Checkpoint);
@@ -247,7 +258,7 @@ fn write_wal(world: &mut World, slot: usize, core: usize, write: WalWrite) {
     world.checks.check_bound(slot, Bound::WalWrites, in_flight);
     let (extra_us, until_us) = world.members[slot].slow_wal;
     let extra_us = if world.now_us < until_us { extra_us } else { 0 };
-    let sync_us = sync_us(world, slot) + extra_us;
+    let sync_us = sync_us(world, slot) + extra_us + volume::delay_us(world, slot, true);
     if std::mem::take(&mut world.members[slot].loses_power_in_next_write) {
         let at_us = world.now_us + world.random.between(0, sync_us.max(1));
         world.queue.push(at_us, Event::PowerCut { member: slot, generation });

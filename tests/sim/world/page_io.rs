@@ -23,6 +23,7 @@ use crate::check::bounds::Bound;
 use crate::check::paging;
 use crate::clients::session::Phase;
 use crate::coverage::Counter;
+use crate::faults::volume;
 use crate::member::digested;
 use crate::trace::Level;
 
@@ -131,6 +132,7 @@ pub(super) fn draw_end_us(world: &mut World, slot: usize) -> u64 {
     if world.phase != Phase::Faults {
         return now_us + world.random.between(least_us, most_us + 1).min(CALM_READ_US_MAX);
     }
+    let now_us = now_us + volume::delay_us(world, slot, false);
     let member = &world.members[slot];
     let ((extra_us, slow_until_us), (permille, hung_until_us)) =
         (member.slow_disk, member.hung_reads);

@@ -23,6 +23,7 @@ use super::page_io::ReadsInFlight;
 use super::storage::DiskImage;
 use crate::faults::misdirected::Misdirection;
 use crate::faults::rot::SyncedWrites;
+use crate::faults::volume::Volume;
 use crate::member::keep_resident;
 use crate::plan::Plan;
 use crate::random::Random;
@@ -118,6 +119,8 @@ pub struct Process {
     pub serving: BTreeSet<Group>,
     /// The process is paused until this time.
     pub paused_until_us: u64,
+    /// Its unfinished writes to page files.
+    pub volume: Volume,
 }
 
 /// What the simulator tracks of one open store.
@@ -146,6 +149,7 @@ impl Process {
             tallies: BTreeMap::new(),
             serving: BTreeSet::new(),
             paused_until_us: 0,
+            volume: Volume::default(),
         }
     }
 

@@ -89,6 +89,7 @@ impl<P: Program> Core<P> {
 
 fn page_job_of(effect: Effect) -> PageJob {
     match effect {
+        Effect::EndPiece => PageJob::EndPiece,
         Effect::PageSync { interval } => PageJob::Sync { interval },
         Effect::ExtendReserve { size_bytes } => PageJob::ExtendReserve { size_bytes },
         Effect::MetaWrite { interval, slot, bytes } => PageJob::Meta { interval, slot, bytes },

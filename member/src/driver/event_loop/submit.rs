@@ -128,6 +128,7 @@ impl<P: Program> Core<P> {
             Effect::PageFetch { .. }
             | Effect::PageRead { .. }
             | Effect::PageWrite { .. }
+            | Effect::EndPiece
             | Effect::PageSync { .. }
             | Effect::ExtendReserve { .. }
             | Effect::MetaWrite { .. }

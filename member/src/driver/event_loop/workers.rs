@@ -207,6 +207,7 @@ pub(super) fn completion_of(
     logger: &Logger,
 ) -> Option<Input> {
     Some(match report {
+        PageReport::PieceWritten => Input::PieceWritten,
         PageReport::Synced { interval } => Input::PagesSynced { interval },
         PageReport::MetaSynced { interval, commit_took } => {
             program.observe(Histogram::BackendCommit, commit_took);

@@ -36,6 +36,8 @@ pub enum PageJob {
         /// The first page number and the contents of each run, written in this order.
         pages: Vec<(u64, PageBytes)>,
     },
+    /// Report that the earlier writes have been handled.
+    EndPiece,
     /// Sync the page file.
     Sync {
         /// The checkpoint's interval.
@@ -98,6 +100,8 @@ pub enum PageJob {
 /// A report from the page thread.
 #[derive(Debug, PartialEq, Eq)]
 pub enum PageReport {
+    /// The disk has finished all earlier writes but the last batch.
+    PieceWritten,
     /// All writes before the sync are durable.
     Synced {
         /// The checkpoint's interval.
@@ -194,6 +198,7 @@ impl PageWorker {
                 self.write_runs(&pages)?;
                 None
             }
+            PageJob::EndPiece => Some(PageReport::PieceWritten),
             PageJob::Sync { interval } => {
                 self.sync(2)?;
                 self.sync_took = started.elapsed();

@@ -6,7 +6,7 @@
 //! request. Write-back does not make data durable; only a sync does.
 //!
 //! overlayfs does not pass `sync_file_range` on to the file that holds the data. There, each batch is
-//! synced instead, and is larger because a sync costs more.
+//! synced instead. A sync costs more, so the batch is larger while the disk finishes it quickly.
 //!
 //! Invariants:
 //! - Each `WriteBack` has at most two unfinished batches: one that is being filled, and one that is
@@ -18,6 +18,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
+use std::time::{Duration, Instant};
 
 use engine::page::map::PAGE_SIZE_BYTES;
 use rustix::fs::{FsWord, fstatfs};
@@ -31,6 +32,8 @@ pub struct WriteBack {
     dirty_bytes: usize,
     /// Whether the file is on overlayfs, from its first write on.
     is_on_overlay: Option<bool>,
+    /// The last batch on overlayfs took too long.
+    is_disk_slow: bool,
 }
 
 impl WriteBack {
@@ -42,11 +45,16 @@ impl WriteBack {
     pub fn wrote(&mut self, file: &File, size_bytes: usize) -> io::Result<bool> {
         self.dirty_bytes += size_bytes;
         if *self.is_on_overlay.get_or_insert_with(|| is_on_overlay(file)) {
-            if self.dirty_bytes < OVERLAY_BATCH_SIZE_BYTES {
+            let batch_bytes =
+                if self.is_disk_slow { BATCH_SIZE_BYTES } else { OVERLAY_BATCH_SIZE_BYTES };
+            if self.dirty_bytes < batch_bytes {
                 return Ok(false);
             }
-            self.dirty_bytes = 0;
-            return file.sync_data().map(|()| true);
+            let (started, size_bytes) = (Instant::now(), std::mem::take(&mut self.dirty_bytes));
+            file.sync_data()?;
+            let share = size_bytes as f64 / OVERLAY_BATCH_SIZE_BYTES as f64;
+            self.is_disk_slow = OVERLAY_BATCH_TIME_MAX.mul_f64(share) < started.elapsed();
+            return Ok(true);
         }
         if self.dirty_bytes < BATCH_SIZE_BYTES {
             return Ok(false);
@@ -130,6 +138,7 @@ fn ignore_unsupported(error: io::Error) -> io::Result<()> {
 /// Large enough for an efficient disk request, and small enough to take well under a millisecond.
 const BATCH_SIZE_BYTES: usize = 256 << 10;
 const OVERLAY_BATCH_SIZE_BYTES: usize = 2 << 20;
+const OVERLAY_BATCH_TIME_MAX: Duration = Duration::from_millis(250);
 /// The magic number of overlayfs in statfs(2).
 const OVERLAY_MAGIC: FsWord = 0x794c_7630;
 

@@ -62,8 +62,9 @@ pub(super) struct Facts {
     pub is_long: bool,
     pub is_light: bool,
     pub is_space_short: bool,
-    /// The store is idle, and has not had its checkpoints for that.
+    /// The store is idle, and its last changes are in no checkpoint.
     pub is_newly_idle: bool,
+    /// A further checkpoint would return space that is worth having.
     pub returns_space: bool,
 }
 

@@ -17,9 +17,11 @@ use crate::effect::{Effect, Effects};
 use crate::replica::context::Context;
 
 const PAGE_BYTES: u64 = PAGE_SIZE_BYTES as u64;
-/// A long interval saves too little to be worth its memory if the usual pages take longer than this to
-/// change. At that rate, writing them takes a tenth of a CPU.
-const USUAL_PAGES_US_MAX: u64 = 4_000_000;
+/// A long interval saves too little to be worth its memory if writing its pages takes less than this part
+/// of the time, both on the CPU and on the disk.
+const WRITING_SHARE: u64 = 10;
+/// The CPU time of writing the pages of a usual interval.
+const USUAL_PAGES_CPU_US: u64 = 400_000;
 /// The reserve covers the open interval and the one that is being written.
 const COVERED_INTERVALS: u64 = 2;
 
@@ -30,7 +32,7 @@ pub(crate) struct Extension {
     /// The size that was requested and not reported yet.
     requested_bytes: Option<u64>,
     /// The interval in which the disk last had too little space.
-    refused_interval: u64,
+    refused_interval: Option<u64>,
 }
 
 impl Extension {
@@ -48,7 +50,7 @@ impl Extension {
 
     pub fn on_extended(&mut self, size_bytes: u64, interval: u64) {
         if self.requested_bytes.take().is_some_and(|requested| size_bytes < requested) {
-            self.refused_interval = interval;
+            self.refused_interval = Some(interval);
         }
         self.size_bytes = size_bytes;
     }
@@ -61,28 +63,55 @@ impl Extension {
     }
 }
 
-/// Whether an interval that began at `began_us` has changed pages quickly enough to be long.
-pub(super) fn is_quick(cx: &Context, began_us: u64) -> bool {
+/// For how long a checkpoint now would wait for the disk.
+#[inline]
+pub(super) fn writing_us(cx: &Context) -> u64 {
+    cx.disk.pages.request_us() * cx.engine.store().dirty_pages()
+}
+
+/// Whether a checkpoint now would take a notable part of the disk's time since `began_us`.
+pub(crate) fn strains_disk(cx: &Context, began_us: u64) -> bool {
+    cx.step.now_us() - began_us < WRITING_SHARE * writing_us(cx)
+}
+
+/// Whether an interval that began at `began_us` changes pages too slowly to be long.
+pub(super) fn is_light(cx: &Context, began_us: u64) -> bool {
     let age_us = cx.step.now_us() - began_us;
-    age_us * cx.engine.usual_interval_pages()
-        <= USUAL_PAGES_US_MAX * cx.engine.store().dirty_pages()
+    WRITING_SHARE * USUAL_PAGES_CPU_US * cx.engine.store().dirty_pages()
+        < age_us * cx.engine.usual_interval_pages()
+        && !strains_disk(cx, began_us)
+        && !cx.disk.has_slow_peer()
+}
+
+/// What the reserve will probably cover of the interval by its end.
+pub(super) fn expected_cover_bytes(cx: &Context, began_us: u64) -> u64 {
+    let was_refused =
+        cx.extension.refused_interval.map(|it| it + 1) == Some(cx.engine.store().interval());
+    let coverable = coverable_bytes(cx, began_us).filter(|_| !was_refused);
+    coverable.unwrap_or(cx.extension.covered_bytes(&cx.engine))
+}
+
+/// What the reserve may yet cover of the interval, if that is notably more than it does.
+fn coverable_bytes(cx: &Context, began_us: u64) -> Option<u64> {
+    let (engine, covered_bytes) = (&cx.engine, cx.extension.covered_bytes(&cx.engine));
+    let long_bytes = engine.usual_interval_pages() * PAGE_BYTES * LONG_INTERVAL_PAGES_FACTOR;
+    let most_bytes = cx.share.load_max.dirty_bytes.min(long_bytes);
+    // A limit that keyspaces share moves a little all the time.
+    let may_extend = covered_bytes + covered_bytes / 8 <= most_bytes
+        && cx.extension.refused_interval != Some(engine.store().interval())
+        && engine.interval_tends_to_be_long()
+        && !is_light(cx, began_us);
+    may_extend.then_some(most_bytes)
 }
 
 /// Doubles what the reserve covers, shortly before the interval needs it.
 #[inline]
 pub(super) fn extend_reserve(cx: &mut Context, began_us: u64, fx: &mut Effects) {
-    let (engine, covered_bytes) = (&cx.engine, cx.extension.covered_bytes(&cx.engine));
-    if engine.store().dirty_pages() * PAGE_BYTES < covered_bytes / 4 * 3 {
-        return;
-    }
-    let usual_bytes = engine.usual_interval_pages() * PAGE_BYTES;
-    let most_bytes = cx.share.load_max.dirty_bytes.min(usual_bytes * LONG_INTERVAL_PAGES_FACTOR);
-    // A limit that keyspaces share moves a little all the time.
-    if covered_bytes + covered_bytes / 8 <= most_bytes
-        && cx.extension.refused_interval != engine.store().interval()
-        && engine.interval_tends_to_be_long()
-        && is_quick(cx, began_us)
+    let covered_bytes = cx.extension.covered_bytes(&cx.engine);
+    if covered_bytes / 4 * 3 <= cx.engine.store().dirty_pages() * PAGE_BYTES
+        && let Some(most_bytes) = coverable_bytes(cx, began_us)
     {
+        let usual_bytes = cx.engine.usual_interval_pages() * PAGE_BYTES;
         let wanted_bytes = most_bytes.min(2 * covered_bytes);
         cx.extension.request(COVERED_INTERVALS * (wanted_bytes - usual_bytes), fx);
     }

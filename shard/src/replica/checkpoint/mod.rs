@@ -32,7 +32,7 @@ use engine::limits::LONG_INTERVAL_PAGES_FACTOR;
 use engine::page::checkpoint::PageWrite;
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::record::EntryId;
-use flight::{Flight, FlightStage, PAGES_PER_MS, PAGES_PER_MS_AWAITED, PIECE_DISTANCE_US, Parts};
+use flight::{FULL_PERMILLE, Flight, FlightStage, PIECE_DISTANCE_US, Pace};
 use raft::{Index, Snapshot, Term};
 use schedule::Schedule;
 use sealing::Sealing;
@@ -42,12 +42,27 @@ use tidying::Tidying;
 use super::context::Context;
 use super::jobs::Job;
 use super::write::propose::Proposals;
+use super::write::throttle::Allowance;
 use crate::effect::{Effect, Effects};
 use crate::metrics::{Histogram, Metrics, Scalar};
 use crate::wal::GroupWal;
 
 /// The pages of a checkpoint that are handed to the driver for one work unit.
 const WRITTEN_PER_UNIT: u64 = 8;
+/// The usual pace of pages that are not due, 16 MB/s.
+const PAGES_PER_MS: u64 = 4;
+/// The pace if something waits for the checkpoint, or no client writes: 64 MB/s.
+const PAGES_PER_MS_AWAITED: u64 = 16;
+
+/// What the pace of a checkpoint depends on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Demand {
+    /// How near the next checkpoint is.
+    pub used_permille: u64,
+    /// No client has written lately.
+    pub is_idle: bool,
+    pub holds_writers: bool,
+}
 
 /// The checkpoint in progress, and what is known from earlier ones of the same store.
 #[derive(Debug, Default)]
@@ -68,8 +83,12 @@ pub(crate) struct Checkpoints {
     /// The pages that the last interval changed, in total and per millisecond.
     changed_pages: u64,
     changed_pages_per_ms: u64,
-    /// The size of the WAL when the newest checkpoint became durable.
-    wal_size_bytes: u64,
+    /// How much of the open interval may be used, while the disk is behind.
+    allowed_permille: Option<u64>,
+    /// Whether writers have waited for the disk during this checkpoint, and during the one before. The disk
+    /// then counts as behind from the start, or they would use much of the interval before it shows.
+    has_held: bool,
+    had_held: bool,
     pub space: FreeSpace,
 }
 
@@ -84,11 +103,31 @@ impl Checkpoints {
         self.sealing.is_some() || self.flight.is_some() || self.is_writing_early
     }
 
-    /// Whether the next entry has to wait for the pages of a long interval: the last one or its own.
+    /// Whether the next entry has to wait for the pages of a long interval: the last one or its own. A
+    /// leader holds its writers instead. A follower cannot, and must not stop for a whole long checkpoint.
     #[inline]
     pub fn holds_entries(&self, cx: &Context) -> bool {
-        self.flight.as_ref().is_some_and(|flight| flight.parts.is_behind())
-            || self.has_too_many_pages(cx)
+        let is_ahead = |allowed| {
+            !cx.is_leader()
+                && long::is_long(&cx.engine, self.changed_pages)
+                && allowed <= cx.engine.interval_used_permille()
+        };
+        self.allowed_permille.is_some_and(is_ahead) || self.has_too_many_pages(cx)
+    }
+
+    /// What writers may add to the log, if the disk is behind.
+    pub fn allowance(&self, cx: &Context, used_permille: u64) -> Option<Allowance> {
+        let bytes_until = |permille: u64| match permille.saturating_sub(used_permille) {
+            0 => 0,
+            // The next commands are taken to fill the interval as those so far have.
+            left => (1 + cx.engine.interval_bytes() * left / used_permille.max(1))
+                .saturating_sub(cx.raft.unapplied_size_bytes() as u64),
+        };
+        self.allowed_permille.map(|allowed| Allowance {
+            even_bytes: bytes_until(allowed),
+            most_bytes: bytes_until(FULL_PERMILLE),
+            is_overdrawn: allowed <= used_permille,
+        })
     }
 
     #[inline]
@@ -116,7 +155,7 @@ impl Checkpoints {
     }
 
     /// When the open interval began, or the replica did.
-    fn began_us(&self, cx: &Context) -> u64 {
+    pub fn began_us(&self, cx: &Context) -> u64 {
         self.ended_us.max(cx.opened_us)
     }
 
@@ -131,17 +170,15 @@ impl Checkpoints {
             return;
         }
         let (mut pages, pages_max) = (0, Job::EarlyWrites.slice(&cx.step).into());
-        for PageWrite { first, bytes } in
-            cx.engine.write_early(unwritten.div_ceil(2).min(pages_max))
-        {
-            let count = (bytes.len() / PAGE_SIZE_BYTES) as u64;
-            self.space.holes.remove(first.0, count);
-            fx.push(Effect::PageWrite { first: first.0, bytes });
-            pages += count;
+        let (queue, now_us) = (&mut cx.disk.pages, cx.step.now_us());
+        for write in cx.engine.write_early(unwritten.div_ceil(2).min(pages_max)) {
+            self.space.holes.remove(write.first.0, write.pages());
+            pages += write.pages();
+            queue.write(write, 0, now_us, fx);
         }
         assert!(0 < pages, "every unwritten page gets its turn");
         self.is_writing_early = true;
-        fx.push(Effect::PageSync { interval: cx.engine.store().interval() });
+        queue.queue(Effect::PageSync { interval: cx.engine.store().interval() }, now_us, fx);
         cx.step.on_job(Job::EarlyWrites, pages as u32);
         metrics.add(Scalar::PagesWrittenEarly, pages);
     }
@@ -239,18 +276,17 @@ impl Checkpoints {
         let lasted_ms = cx.step.now_us().saturating_sub(self.ended_us) / 1_000;
         self.changed_pages = cx.engine.store().dirty_pages();
         self.changed_pages_per_ms = self.changed_pages / lasted_ms.max(1);
-        self.ended_us = cx.step.now_us();
+        (self.ended_us, self.had_held) = (cx.step.now_us(), std::mem::take(&mut self.has_held));
         self.sealing = Some(Box::new(Sealing::begin(cx)));
         true
     }
 
-    /// Releases more free space, and writes more of the checkpoint. `is_idle` means that no client
-    /// has written lately.
+    /// Releases more free space, and writes more of the checkpoint.
     #[inline(never)]
     pub fn run(
         &mut self,
         cx: &mut Context,
-        is_idle: bool,
+        demand: Demand,
         is_receiving: bool,
         wal: &GroupWal<'_>,
         fx: &mut Effects,
@@ -258,59 +294,67 @@ impl Checkpoints {
         self.tidying.take_if(|tidying| tidying.run(cx));
         // A page that is free in this store may be in use in the one that replaces it.
         if cx.store.is_open() && !is_receiving {
-            self.space.run(&cx.engine, &mut cx.counters, &mut cx.step, fx);
+            let yields = !demand.is_idle && cx.disk.is_limiting() && !wal.is_space_short();
+            self.space.run(&cx.engine, yields, &mut cx.counters, &mut cx.step, fx);
         }
         // A full interval and a replay both wait for this checkpoint, so it is due at once.
         let is_due = cx.engine.interval_is_full()
             || cx.store.replay().is_some()
-            || self.has_too_many_pages(cx);
+            || self.has_too_many_pages(cx)
+            || demand.holds_writers;
+        let now_us = cx.step.now_us();
         if let Some(sealing) = &mut self.sealing
             && let Some(plan) = sealing.run(cx, is_due || self.is_awaited)
         {
             let Sealing { applied_term, configuration, .. } =
                 *self.sealing.take().expect("it has just run");
-            let first_permille = schedule::used_permille(cx);
-            let is_long = long::is_long(&cx.engine, self.changed_pages);
-            let parts = Parts::of(if is_long {
-                cx.engine.usual_interval_pages().div_ceil(4)
-            } else {
-                u64::MAX
-            });
-            let flight = Flight::new(plan, applied_term, configuration, cx.step.now_us());
-            self.flight = Some(Box::new(Flight { first_permille, parts, ..flight }));
+            let last = (applied_term, configuration);
+            self.flight = Some(Box::new(Flight::new(plan, last, demand.used_permille, now_us)));
         }
         let Some(flight) = &mut self.flight else { return };
+        let queue = &mut cx.disk.pages;
         match flight.stage {
             FlightStage::WritingPages => {
-                let used_permille = if is_due { 1_000 } else { schedule::used_permille(cx) };
-                let pace =
-                    if self.is_awaited || is_idle { PAGES_PER_MS_AWAITED } else { PAGES_PER_MS };
+                let is_hurried = self.is_awaited || demand.is_idle;
                 // The checkpoint of a long interval takes no longer than another.
-                let pace = pace
-                    * (self.changed_pages / cx.engine.usual_interval_pages())
-                        .clamp(1, LONG_INTERVAL_PAGES_FACTOR);
-                let (before, holes) = (flight.pages_done, &mut self.space.holes);
-                let pages_max = u64::from(Job::CheckpointWrites.slice(&cx.step)) * WRITTEN_PER_UNIT;
-                let is_done = flight.write_pages(
-                    cx.step.now_us(),
-                    (pace, pages_max),
-                    used_permille,
-                    holes,
-                    fx,
-                );
+                let factor = (self.changed_pages / cx.engine.usual_interval_pages())
+                    .clamp(1, LONG_INTERVAL_PAGES_FACTOR);
+                let pace = Pace {
+                    pages_per_ms: factor
+                        * if is_hurried { PAGES_PER_MS_AWAITED } else { PAGES_PER_MS },
+                    yields: !self.is_awaited,
+                    pages_max: u64::from(Job::CheckpointWrites.slice(&cx.step)) * WRITTEN_PER_UNIT,
+                };
+                let moment = (now_us, if is_due { 1_000 } else { demand.used_permille });
+                let before = flight.pages_done;
+                let is_done = flight.write_pages(moment, pace, (queue, &mut self.space.holes), fx);
                 let units = (flight.pages_done - before).div_ceil(WRITTEN_PER_UNIT);
                 cx.step.on_job(Job::CheckpointWrites, units as u32);
                 if is_done {
                     flight.stage = FlightStage::SyncingPages;
-                    fx.push(Effect::PageSync { interval: flight.plan.interval });
+                    queue.queue(Effect::PageSync { interval: flight.plan.interval }, now_us, fx);
                 } else {
-                    fx.wake_at(cx.step.now_us() + PIECE_DISTANCE_US);
+                    fx.wake_at(now_us + PIECE_DISTANCE_US);
                 }
             }
             FlightStage::WaitingForWal if wal.is_synced_to(flight.plan.applied_index) => {
-                flight.write_meta(fx)
+                flight.write_meta(queue, now_us, fx)
             }
             FlightStage::WaitingForWal | FlightStage::SyncingPages | FlightStage::SyncingMeta => {}
+        }
+        self.has_held |= demand.holds_writers && queue.is_behind(now_us);
+        let is_behind = self.had_held || queue.is_behind(now_us);
+        let allowed_permille = flight.allowed_permille(is_behind, demand.used_permille, queue);
+        let was_held = self.holds_entries(cx);
+        self.allowed_permille = allowed_permille;
+        cx.step.run_again_if(was_held && !self.holds_entries(cx));
+    }
+
+    pub fn on_piece_written(&mut self, cx: &mut Context) {
+        cx.disk.pages.on_ended(cx.step.now_us());
+        // Within an interval, applying goes on as the disk does. At its end it waits for all the rest.
+        if cx.store.is_open() && !cx.engine.interval_is_full() {
+            cx.disk.observe_apply(false, cx.step.now_us());
         }
     }
 
@@ -321,6 +365,7 @@ impl Checkpoints {
         wal: &GroupWal<'_>,
         fx: &mut Effects,
     ) {
+        cx.disk.pages.on_ended(cx.step.now_us());
         if std::mem::take(&mut self.is_writing_early) {
             assert!(cx.engine.store().interval() == interval);
             self.is_awaited = false;
@@ -329,14 +374,10 @@ impl Checkpoints {
         }
         let flight = self.flight.as_mut().expect("a checkpoint is in progress");
         assert!(flight.plan.interval == interval);
-        if flight.parts.on_synced() {
-            // The disk advances, so it is not stuck however long the whole checkpoint takes.
-            return cx.disk.observe_apply(false, cx.step.now_us());
-        }
         assert!(flight.stage == FlightStage::SyncingPages);
         flight.stage = FlightStage::WaitingForWal;
         if wal.is_synced_to(flight.plan.applied_index) {
-            flight.write_meta(fx);
+            flight.write_meta(&mut cx.disk.pages, cx.step.now_us(), fx);
         }
     }
 
@@ -351,7 +392,8 @@ impl Checkpoints {
         fx: &mut Effects,
     ) {
         let flight = self.flight.take().expect("a checkpoint is in progress");
-        (self.is_awaited, self.is_rebuilding) = (false, false);
+        cx.disk.pages.on_ended(cx.step.now_us());
+        (self.is_awaited, self.is_rebuilding, self.allowed_permille) = (false, false, None);
         assert!(flight.plan.interval == interval);
         assert!(flight.stage == FlightStage::SyncingMeta);
         let newest = EntryId { index: flight.plan.applied_index, term: flight.applied_term };
@@ -363,7 +405,6 @@ impl Checkpoints {
         let older =
             cx.durable.advance(newest, flight.configuration.clone(), flight.plan.meta.clone());
         wal.on_checkpoint(older);
-        self.wal_size_bytes = wal.size_bytes();
         metrics.add(Scalar::Checkpoints, 1);
         metrics.observe(Histogram::Checkpoint, cx.step.now_us() - self.ended_us);
         // If the next interval is full, the schedule has already counted its checkpoint.

@@ -17,10 +17,11 @@ use crate::wal::GroupWal;
 
 /// A store is idle when nothing has changed it for this long.
 const IDLE_US: u64 = 1_000_000;
-/// One checkpoint has the last changes. After two more, neither meta page refers to the pages that they freed.
-const IDLE_CHECKPOINTS: u32 = 3;
-/// A store that has shrunk gets as many, with this time between them.
-const SHRUNK_PAUSE_US: u64 = 2_000_000;
+/// Its checkpoint also waits for this part of the time that the disk would need for it.
+const IDLE_WRITING_SHARE: u64 = 10;
+/// One checkpoint has the last changes. After two more, neither meta page refers to the pages that they
+/// freed, and their entries have left the log.
+const SETTLING_CHECKPOINTS: u32 = 3;
 /// The WAL segments that one interval may fill. Two intervals are kept, and other members' WALs
 /// differ a little.
 const SEGMENTS_PER_INTERVAL_MAX: u64 = SEGMENTS_MAX as u64 / 16;
@@ -33,7 +34,7 @@ pub(crate) struct Schedule {
     /// When an entry last changed the store.
     active_us: u64,
     /// The checkpoints applied since then. Every member counts them, so a new leader adds none.
-    idle_checkpoints: u32,
+    checkpoints: u32,
     shrinkage: Option<Shrinkage>,
     /// The checkpoints that are still due because the store has shrunk.
     shrunk_checkpoints: u32,
@@ -44,33 +45,33 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Records an entry that is being applied. Checkpoints and lease time do not count as activity.
+    /// A hosted group takes no checkpoint merely because it has started, since a member has thousands.
+    pub fn new(config: &Config) -> Schedule {
+        let checkpoints = if config.hosted.is_some() { SETTLING_CHECKPOINTS } else { 0 };
+        Schedule { checkpoints, ..Schedule::default() }
+    }
+
+    pub fn on_serving(&mut self, config: &Config, now_us: u64) {
+        if config.hosted.is_none() {
+            self.on_change(now_us);
+        }
+    }
+
+    /// Records an entry that is being applied. Checkpoints and lease time are no changes.
     #[inline]
     pub fn on_entry(&mut self, entry: &[u8], now_us: u64) {
         if command::is_checkpoint(entry) {
-            self.idle_checkpoints = self.idle_checkpoints.saturating_add(1);
+            self.checkpoints = self.checkpoints.saturating_add(1);
             self.shrunk_checkpoints = self.shrunk_checkpoints.saturating_sub(1);
             self.checkpoint_us = now_us;
         } else if !command::is_lease_time(entry) {
-            self.on_activity(now_us);
+            self.on_change(now_us);
         }
     }
 
-    pub fn on_activity(&mut self, now_us: u64) {
-        (self.active_us, self.idle_checkpoints) = (now_us, 0);
-    }
-
-    /// The replica begins to serve. A hosted group takes no checkpoint merely because it has started,
-    /// since a member has thousands of them.
-    pub fn on_serving(&mut self, config: &Config, now_us: u64) {
-        if config.hosted.is_none() {
-            self.on_activity(now_us);
-        }
-    }
-
-    pub fn new(config: &Config) -> Schedule {
-        let idle_checkpoints = if config.hosted.is_some() { IDLE_CHECKPOINTS } else { 0 };
-        Schedule { idle_checkpoints, ..Schedule::default() }
+    #[inline]
+    fn on_change(&mut self, now_us: u64) {
+        (self.active_us, self.checkpoints) = (now_us, 0);
     }
 
     pub fn is_idle(&self, now_us: u64) -> bool {
@@ -79,14 +80,14 @@ impl Schedule {
 
     /// Whether the store has had all its checkpoints since the last change.
     pub(super) fn is_settled(&self) -> bool {
-        IDLE_CHECKPOINTS <= self.idle_checkpoints
+        SETTLING_CHECKPOINTS <= self.checkpoints
     }
 
     /// Takes a sample of the store's size.
     pub fn observe(&mut self, engine: &Engine, now_us: u64) {
         let shrinkage = self.shrinkage.get_or_insert(Shrinkage::of_file(engine.db_size_bytes()));
         if shrinkage.observe(engine.in_use_size_bytes(), now_us) && !self.is_settled() {
-            self.shrunk_checkpoints = IDLE_CHECKPOINTS;
+            self.shrunk_checkpoints = SETTLING_CHECKPOINTS;
         }
     }
 
@@ -98,50 +99,122 @@ impl Schedule {
         proposals: &mut Proposals,
         wal: &GroupWal<'_>,
     ) {
-        if self.interval_start.0 != checkpoints.ended_us {
-            self.interval_start = (checkpoints.ended_us, wal.size_bytes());
-        }
-        cx.share.wal_interval_bytes_max = wal.interval_bytes_max();
+        self.follow_interval(checkpoints, wal);
         if proposals.is_task_pending() || cx.engine.interval_is_full() {
             return;
         }
-        let has_alarm = has_any_alarm(&cx.engine);
-        let is_alarmed = has_alarm || proposals.is_alarm_pending();
+        let is_alarmed = has_any_alarm(&cx.engine) || proposals.is_alarm_pending();
         let role = match cx.is_settled_leader() {
             true => Role::Leader,
             false if is_following(cx) && !is_alarmed => Role::Follower,
             false => return,
         };
-        let now_us = cx.step.now_us();
-        let is_after = |pause_us| self.checkpoint_us + pause_us <= now_us;
-        let segments_max = match has_alarm || wal.is_space_short() {
-            true => SEGMENTS_PER_INTERVAL_MAX_FULL,
-            false => SEGMENTS_PER_INTERVAL_MAX,
-        };
-        let is_long = cx.engine.interval_is_long();
-        let wal_growth = self.wal_growth(cx, wal);
+        let (is_long, began_us) = (cx.engine.interval_is_long(), checkpoints.began_us(cx));
+        let covered_bytes = cx.extension.covered_bytes(&cx.engine);
         let facts = Facts {
             role,
             is_under_way: checkpoints.is_under_way(),
             is_applying: cx.engine.is_applying(),
-            limits: limits(cx, wal, wal_growth, is_alarmed),
-            segments: Limit {
-                reason: Reason::Wal,
-                used: wal.size_bytes() - checkpoints.wal_size_bytes,
-                allowed: segments_max * wal.segment_bytes(),
-            },
-            wal_growth,
+            limits: self.limits(cx, wal, covered_bytes, is_alarmed),
+            segments: self.segments(cx, wal),
+            wal_growth: self.wal_growth(cx, wal),
             is_long,
-            is_light: is_long && !long::is_quick(cx, checkpoints.began_us(cx)),
+            is_light: is_long && long::is_light(cx, began_us),
             is_space_short: wal.is_space_short(),
-            is_newly_idle: !self.is_settled() && self.is_idle(now_us),
-            returns_space: !self.is_settled()
-                && ((has_alarm && is_after(IDLE_US))
-                    || (0 < self.shrunk_checkpoints && is_after(SHRUNK_PAUSE_US))),
+            is_newly_idle: self.checkpoints == 0 && self.has_rested(cx),
+            returns_space: self.returns_space(cx, began_us, wal),
         };
         if let Some(reason) = due(&facts) {
             proposals.propose_checkpoint(cx, reason);
         }
+    }
+
+    /// How near the next checkpoint is, in thousandths, if the leader's limits are like this member's.
+    pub fn used_permille(
+        &mut self,
+        cx: &Context,
+        checkpoints: &Checkpoints,
+        proposals: &Proposals,
+        wal: &GroupWal<'_>,
+    ) -> u64 {
+        self.follow_interval(checkpoints, wal);
+        let is_alarmed = has_any_alarm(&cx.engine) || proposals.is_alarm_pending();
+        let covered_bytes = long::expected_cover_bytes(cx, checkpoints.began_us(cx));
+        let limits = self.limits(cx, wal, covered_bytes, is_alarmed);
+        (limits.into_iter().chain([self.segments(cx, wal)]))
+            .map(|Limit { used, allowed, .. }| (used * 1_000 / allowed.max(1)).min(1_000))
+            .fold(cx.engine.interval_used_permille(), u64::max)
+    }
+
+    #[inline]
+    fn follow_interval(&mut self, checkpoints: &Checkpoints, wal: &GroupWal<'_>) {
+        if self.interval_start.0 != checkpoints.ended_us {
+            self.interval_start = (checkpoints.ended_us, wal.size_bytes());
+        }
+    }
+
+    /// Whether the store is idle. On a slow disk, a pause that is short beside its checkpoint does not count.
+    #[inline]
+    fn has_rested(&self, cx: &Context) -> bool {
+        self.is_idle(cx.step.now_us().saturating_sub(long::writing_us(cx) / IDLE_WRITING_SHARE))
+    }
+
+    /// Whether a further checkpoint would return space that is worth having.
+    #[inline]
+    fn returns_space(&self, cx: &Context, began_us: u64, wal: &GroupWal<'_>) -> bool {
+        let (now_us, has_alarm) = (cx.step.now_us(), has_any_alarm(&cx.engine));
+        if self.is_idle(now_us) {
+            return 0 < self.checkpoints && !self.is_settled();
+        }
+        // Requests that are retried keep a full store from becoming idle.
+        let has_shrunk = 0 < self.shrunk_checkpoints;
+        self.checkpoint_us + IDLE_US <= now_us
+            && (has_alarm
+                || has_shrunk && (wal.is_space_short() || !long::strains_disk(cx, began_us)))
+    }
+
+    /// `is_alarmed` says that an alarm is raised or proposed. It then bounds the unwritten pages, and applying
+    /// must not wait for a checkpoint that may be waiting for space.
+    #[inline]
+    fn limits(
+        &self,
+        cx: &Context,
+        wal: &GroupWal<'_>,
+        covered_bytes: u64,
+        is_alarmed: bool,
+    ) -> Limits {
+        let dirty_bytes = cx.engine.store().dirty_pages() * PAGE_SIZE_BYTES as u64;
+        let (entry_bytes, growth) = (cx.engine.interval_bytes(), self.wal_growth(cx, wal));
+        let limit_if = |applies, reason, used, allowed| Limit {
+            reason,
+            used,
+            allowed: if applies { allowed } else { u64::MAX },
+        };
+        let may_be_long = cx.engine.interval_tends_to_be_long();
+        let is_filling = wal.is_space_short() && !is_alarmed;
+        [
+            limit_if(true, Reason::Memory, dirty_bytes, cx.share.load_max.dirty_bytes),
+            limit_if(true, Reason::Memory, entry_bytes, cx.share.load_max.interval_bytes),
+            limit_if(may_be_long, Reason::DiskSpace, dirty_bytes, covered_bytes),
+            // Unwritten pages must still fit when a nearly full disk fills up.
+            limit_if(
+                is_filling,
+                Reason::DiskSpace,
+                dirty_bytes.max(entry_bytes),
+                wal.segment_bytes(),
+            ),
+            limit_if(!is_alarmed, Reason::Wal, growth.used.max(entry_bytes), growth.allowed),
+        ]
+    }
+
+    #[inline]
+    fn segments(&self, cx: &Context, wal: &GroupWal<'_>) -> Limit {
+        let (reason, count) = match has_any_alarm(&cx.engine) || wal.is_space_short() {
+            true => (Reason::DiskSpace, SEGMENTS_PER_INTERVAL_MAX_FULL),
+            false => (Reason::Wal, SEGMENTS_PER_INTERVAL_MAX),
+        };
+        let used = wal.size_bytes() - self.interval_start.1;
+        Limit { reason, used, allowed: count * wal.segment_bytes() }
     }
 
     /// The growth of the WAL in this interval, if a checkpoint of this group would free it.
@@ -152,34 +225,6 @@ impl Schedule {
         let used = if counts { wal.size_bytes() - self.interval_start.1 } else { 0 };
         Limit { reason: Reason::Wal, used, allowed }
     }
-}
-
-/// `is_alarmed` says that an alarm is raised or proposed. It then bounds the unwritten pages, and applying
-/// must not wait for a checkpoint that may be waiting for space.
-#[inline]
-fn limits(cx: &Context, wal: &GroupWal<'_>, wal_growth: Limit, is_alarmed: bool) -> Limits {
-    let dirty_bytes = cx.engine.store().dirty_pages() * PAGE_SIZE_BYTES as u64;
-    let entry_bytes = cx.engine.interval_bytes();
-    let limit_if = |applies, reason, used, allowed| Limit {
-        reason,
-        used,
-        allowed: if applies { allowed } else { u64::MAX },
-    };
-    let covered_bytes = cx.extension.covered_bytes(&cx.engine);
-    let is_filling = wal.is_space_short() && !is_alarmed;
-    [
-        limit_if(true, Reason::Memory, dirty_bytes, cx.share.load_max.dirty_bytes),
-        limit_if(true, Reason::Memory, entry_bytes, cx.share.load_max.interval_bytes),
-        limit_if(
-            cx.engine.interval_tends_to_be_long(),
-            Reason::DiskSpace,
-            dirty_bytes,
-            covered_bytes,
-        ),
-        // Unwritten pages must still fit when a nearly full disk fills up.
-        limit_if(is_filling, Reason::DiskSpace, dirty_bytes.max(entry_bytes), wal.segment_bytes()),
-        limit_if(!is_alarmed, Reason::Wal, wal_growth.used.max(entry_bytes), wal_growth.allowed),
-    ]
 }
 
 /// Other groups make the WAL grow too. The few entries of a lightly used hosted group are cheaper to
@@ -202,27 +247,4 @@ fn is_following(cx: &Context) -> bool {
         && cx.leader().is_some()
         && cx.apply.is_empty()
         && !cx.is_out_of_raft()
-}
-
-/// How near the next checkpoint is, in thousandths, if the leader's budgets are like this member's.
-pub(super) fn used_permille(cx: &Context) -> u64 {
-    let of_wal = (cx.engine.interval_bytes(), cx.share.wal_interval_bytes_max);
-    let uses = memory_uses(cx).into_iter().chain([of_wal]);
-    uses.map(|(used, max)| (used * 1_000 / max).min(1_000))
-        .fold(cx.engine.interval_used_permille(), u64::max)
-}
-
-/// The bytes of the interval's dirty pages and of its entries, each with what the budget and the space
-/// reserve allow.
-#[inline]
-fn memory_uses(cx: &Context) -> [(u64, u64); 2] {
-    let dirty_bytes = cx.engine.store().dirty_pages() * PAGE_SIZE_BYTES as u64;
-    let covered_bytes = match cx.engine.interval_tends_to_be_long() {
-        true => cx.extension.covered_bytes(&cx.engine),
-        false => u64::MAX,
-    };
-    [
-        (dirty_bytes, cx.share.load_max.dirty_bytes.min(covered_bytes)),
-        (cx.engine.interval_bytes(), cx.share.load_max.interval_bytes),
-    ]
 }

@@ -46,6 +46,8 @@ const SHORT_RUNS_PAUSE_US: u64 = 5_000;
 /// The pause after a full slice, unless all free pages are wanted back. Otherwise every request would find
 /// the core in a slice's system calls.
 const SLICE_PAUSE_US: u64 = 1_000;
+/// Both pauses are this many times as long on a disk that limits the clients' writes.
+const YIELD_FACTOR: u64 = 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct FreeSpace {
@@ -183,9 +185,11 @@ impl FreeSpace {
     }
 
     /// Releases a bounded number of runs. It waits for a checkpoint in progress, which frees more.
+    /// `yields` slows it down, unless all free pages are wanted back.
     pub(super) fn run(
         &mut self,
         engine: &Engine,
+        yields: bool,
         counters: &mut PendingCounters,
         step: &mut Step,
         fx: &mut Effects,
@@ -209,6 +213,7 @@ impl FreeSpace {
             Runs::Surplus => (1, SURPLUS_RUNS_PER_STEP_MAX),
             Runs::All => (1, SHORT_RUNS_PER_STEP_MAX),
         };
+        let factor = if yields && self.runs != Runs::All { YIELD_FACTOR } else { 1 };
         for _ in 0..RUNS_PER_STEP_MAX {
             let Some((first, pages)) = engine.store().free_run_from(from) else {
                 self.on_passed(engine);
@@ -219,7 +224,7 @@ impl FreeSpace {
             let has_budget = step.jobs().units < units_max;
             if !(is_hole || has_budget && self.evict(engine, first.0..first.0 + pages, step)) {
                 if self.runs != Runs::All {
-                    self.paused_until_us = step.now_us() + SLICE_PAUSE_US;
+                    self.paused_until_us = step.now_us() + factor * SLICE_PAUSE_US;
                 }
                 from = first;
                 break;
@@ -231,7 +236,7 @@ impl FreeSpace {
             }
             from = PageNumber(first.0 + pages);
             if short_runs == short_runs_max {
-                self.paused_until_us = step.now_us() + SHORT_RUNS_PAUSE_US;
+                self.paused_until_us = step.now_us() + factor * SHORT_RUNS_PAUSE_US;
                 break;
             }
         }

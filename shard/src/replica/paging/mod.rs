@@ -15,9 +15,11 @@ pub(super) mod budget;
 pub(super) mod parked;
 
 use engine::engine::Engine;
+use engine::page::cold_start::ColdStart;
 use engine::page::fetches::{Fetch, Priority};
 use engine::page::survey::Survey;
 
+use super::context::Context;
 use super::disk_health::DiskMonitor;
 use super::jobs::Job;
 use super::step::Step;
@@ -38,14 +40,28 @@ const SURVEY_PAUSE_US_MAX: u64 = 600_000_000;
 /// A page whose fetch failed counts as unreadable for up to this long.
 const FAILURE_US: u64 = 1_000_000;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Paging {
+    /// Present until the first survey of this page file has ended.
+    cold_start: Option<ColdStart>,
     survey: Option<Survey>,
     /// When the survey continues, or the next one may begin.
     next_survey_us: u64,
-    /// 0 until the first survey of this page file has ended.
     survey_pause_us: u64,
     forget_failures_us: u64,
+}
+
+impl Default for Paging {
+    fn default() -> Paging {
+        let cold_start = Some(ColdStart::default());
+        Paging {
+            cold_start,
+            survey: None,
+            next_survey_us: 0,
+            survey_pause_us: 0,
+            forget_failures_us: 0,
+        }
+    }
 }
 
 impl Paging {
@@ -60,6 +76,9 @@ impl Paging {
         metrics: &mut Metrics,
     ) {
         let started_us = engine.store_mut().pager_mut().on_fetched(fetch, is_read);
+        if let Some(cold_start) = self.cold_start.as_mut().filter(|_| is_read) {
+            cold_start.on_fetched(engine.store_mut(), fetch);
+        }
         disk.on_fetch_ended(now_us);
         metrics.add(Scalar::PagesFetched, fetch.count.into());
         metrics.observe(Histogram::PageFetch, now_us - started_us);
@@ -106,12 +125,14 @@ impl Paging {
     #[inline(never)]
     fn continue_survey(&mut self, engine: &mut Engine, store: &StoreState, now_us: u64) {
         let Some(mut survey) = self.survey.take().filter(|_| store.is_open()) else { return };
-        let wait_us = match survey.step(engine.store_mut()) {
+        let spans_gaps = self.cold_start.as_ref().is_some_and(|it| it.has_memory(engine.store()));
+        let wait_us = match survey.step(engine.store_mut(), spans_gaps) {
             Some(pages) => {
                 self.survey = Some(survey);
                 SURVEY_STEP_US * (1 + pages / SURVEY_PAGES_PER_STEP)
             }
             None => {
+                self.cold_start.take().into_iter().for_each(|it| it.end(engine.store_mut()));
                 let pause_us = 2 * self.survey_pause_us;
                 self.survey_pause_us = pause_us.clamp(SURVEY_PAUSE_US_MIN, SURVEY_PAUSE_US_MAX);
                 self.survey_pause_us
@@ -122,15 +143,10 @@ impl Paging {
 
     /// Begins a survey if one is due, and publishes the metrics.
     #[inline(never)]
-    pub fn review(
-        &mut self,
-        engine: &mut Engine,
-        state: &StoreState,
-        now_us: u64,
-        metrics: &mut Metrics,
-    ) {
-        let (is_open, store) = (state.is_open(), engine.store_mut());
-        let is_useful = self.survey_pause_us == 0 || Survey::fits(store);
+    pub fn review(&mut self, cx: &mut Context, metrics: &mut Metrics) {
+        let (is_open, now_us, store) =
+            (cx.store.is_open(), cx.step.now_us(), cx.engine.store_mut());
+        let is_useful = self.cold_start.is_some() || Survey::fits(store);
         let is_due = self.survey.is_none() && self.next_survey_us <= now_us;
         if is_open && is_due && is_useful && !store.pager().is_complete() {
             self.survey = Some(Survey::new(store));
@@ -141,6 +157,9 @@ impl Paging {
             pager.forget_failures();
         }
         let counters = pager.take_counters();
+        if let Some(cold_start) = self.cold_start.as_mut().filter(|_| self.survey.is_some()) {
+            cold_start.review(store, counters.misses, cx.raft.unapplied_size_bytes() as u64);
+        }
         metrics.add(Scalar::PageHits, counters.hits);
         metrics.add(Scalar::PageMisses, counters.misses);
         metrics.add(Scalar::PageStalls, counters.stalls);

@@ -11,7 +11,7 @@
 //!
 //! Invariants:
 //! - One batch of reads is in flight at a time, and batches begin at a bounded rate, which all
-//!   groups of the member share.
+//!   groups of the member share. While clients write, it takes a tenth of a slow disk's time.
 //! - A repaired page counts as intact only after it has been read back from the disk.
 //! - A pass goes on past a page that cannot be repaired, but then does not count as complete.
 
@@ -34,6 +34,11 @@ use crate::replica::store_state::StoreState;
 
 /// The rate of a verifying pass, for all keyspaces together.
 const VERIFYING_BYTES_PER_S: u64 = 64_000_000;
+/// While clients write, a batch that took longer than any disk may is followed by a rest, which is this many
+/// times the excess. A hung read does not delay the scrub by more than the limit.
+const BATCH_US: u64 = 5_000;
+const REST_FACTOR: u64 = 9;
+const REST_US_MAX: u64 = 2_000_000;
 /// The delay before the scrub looks again at a page that is being repaired.
 const RETRY_US: u64 = 50_000;
 /// While a page stays corrupt, passes are repeated, since it may recover or be replaced. The pause
@@ -59,6 +64,8 @@ pub(crate) struct PageScrub {
     /// The reads in flight, by number. They may be of a pass that was abandoned.
     reads: BTreeMap<u64, Fetch>,
     next_read: u64,
+    /// When they began.
+    batch_us: u64,
     /// The pages that could not be repaired, which are not tried again before `repair_again_us`.
     unrepaired: BTreeSet<u64>,
     repair_again_us: u64,
@@ -95,6 +102,7 @@ impl PageScrub {
             next_us: if is_new_store { next_continuous_us(config, now_us) } else { 0 },
             reads: BTreeMap::new(),
             next_read: 0,
+            batch_us: 0,
             unrepaired: BTreeSet::new(),
             repair_again_us: 0,
             no_response_again_us: NO_RESPONSE_AGAIN_US,
@@ -165,6 +173,17 @@ pub(crate) fn next_wake_us(store: &StoreState, repair: &Repair, stage: Stage) ->
     may_run.then_some(repair.scrub.next_us)
 }
 
+/// Leaves the disk to the clients' writes for a while, if a batch has just ended that took long.
+pub(crate) fn rest_after_batch(cx: &mut Context) {
+    let (scrub, now_us) = (&mut cx.repair.scrub, cx.step.now_us());
+    let excess_us = (now_us - scrub.batch_us).saturating_sub(BATCH_US);
+    if scrub.reads.is_empty() && scrub.pass.is_some() && 0 < excess_us {
+        let (clock, member) = ((&cx.share, scrub.is_verifying), &cx.memory.shared.member);
+        scrub.next_us =
+            member.book_scrub(clock, now_us, (REST_FACTOR * excess_us).min(REST_US_MAX));
+    }
+}
+
 /// Reads the next batch of pages, if that is due.
 #[inline]
 pub(crate) fn run(cx: &mut Context, metrics: &mut Metrics, fx: &mut Effects) {
@@ -195,7 +214,7 @@ fn advance(cx: &mut Context, metrics: &mut Metrics, fx: &mut Effects) {
                 fx.push(Effect::PageRead { id, first: read.first.0, count: read.count });
                 pages += u64::from(read.count);
             }
-            pass.pages_read += pages;
+            (pass.pages_read, scrub.batch_us) = (pass.pages_read + pages, cx.step.now_us());
             cx.step.on_job(Job::Scrub, pages_max);
             // A step over modified pages reads nothing, but takes time too.
             let duration_us = scrub.duration_us(&cx.config, pages.max(1));

@@ -62,6 +62,15 @@ impl From<ProposeError> for NotInLog {
     }
 }
 
+impl Proposer {
+    pub fn own_counter(self) -> Option<u64> {
+        match self {
+            Proposer::Own { counter } => Some(counter),
+            Proposer::Peer(_) => None,
+        }
+    }
+}
+
 impl AddGate {
     pub fn is_empty(&self) -> bool {
         self.held.is_empty()
@@ -78,10 +87,7 @@ impl AddGate {
 
     /// The counters of this member's own additions.
     pub fn own_counters(&self) -> impl Iterator<Item = u64> {
-        self.held.iter().filter_map(|(proposer, _)| match proposer {
-            Proposer::Own { counter } => Some(*counter),
-            Proposer::Peer(_) => None,
-        })
+        self.held.iter().filter_map(|(proposer, _)| proposer.own_counter())
     }
 
     pub fn take(&mut self) -> Vec<(Proposer, Bytes)> {

@@ -116,6 +116,12 @@ impl Forwarding {
         self.held.push_back(Held { counter, command });
     }
 
+    /// Holds a proposal ahead of those that were made after it.
+    pub fn hold_in_order(&mut self, counter: u64, command: Bytes) {
+        let slot = self.held.partition_point(|held| held.counter < counter);
+        self.held.insert(slot, Held { counter, command });
+    }
+
     fn has_requests(&self) -> bool {
         !self.unsent_requests.is_empty()
             || !self.sent_requests.is_empty()
@@ -239,7 +245,9 @@ impl Proposals {
         let Forwarding { held, sent, .. } = &self.forwarding;
         let counters =
             held.iter().chain(sent.iter().map(|sent| &sent.held)).map(|held| held.counter);
-        for counter in counters.chain(self.add_gate.own_counters()) {
+        for counter in
+            counters.chain(self.add_gate.own_counters()).chain(self.throttle.own_counters())
+        {
             self.pending.withdraw(counter, gone);
         }
         let mut held = std::mem::take(&mut self.forwarding.held);
@@ -249,7 +257,7 @@ impl Proposals {
 
     /// Whether a held proposal may be sent or appended. It fails if its client has left.
     #[inline]
-    fn is_wanted(&mut self, cx: &mut Context, counter: u64) -> bool {
+    pub(super) fn is_wanted(&mut self, cx: &mut Context, counter: u64) -> bool {
         if self.pending.is_withdrawn(counter) {
             self.refuse(cx, counter, Unavailable::Canceled);
         }
@@ -318,21 +326,37 @@ impl Proposals {
     #[inline(never)]
     fn append_held(&mut self, cx: &mut Context) {
         self.forwarding.disconnect();
-        while let Some(mut held) = self.next_held(cx) {
-            match self.append(cx, &mut held.command) {
-                Ok(()) => self.pending.set_term(held.counter, cx.term()),
-                Err(NotInLog::Refused(ProposeError::Change(error))) => {
-                    let why = change::refusal_of_error(&cx.config, error, &held.command);
-                    self.refuse(cx, held.counter, why);
-                }
-                Err(NotInLog::TooEarly) => {
-                    if !self.add_gate.hold(Proposer::Own { counter: held.counter }, held.command) {
-                        self.refuse(cx, held.counter, Unavailable::TooManyRequests);
-                    }
-                }
-                Err(NotInLog::Refused(_)) => return self.forwarding.held.push_front(held),
+        while let Some(Held { counter, command }) = self.next_held(cx) {
+            if !self.throttle.admits(&command) {
+                let deadline_us = self.pending.deadline_us(counter).expect("it is wanted");
+                self.throttle.hold(Proposer::Own { counter }, command, deadline_us);
+            } else if let Err(command) = self.append_own(cx, counter, command) {
+                return self.forwarding.held.push_front(Held { counter, command });
             }
         }
+    }
+
+    /// Appends a proposal of this member that has waited. Returns it if it must wait longer.
+    pub(super) fn append_own(
+        &mut self,
+        cx: &mut Context,
+        counter: u64,
+        mut command: Bytes,
+    ) -> Result<(), Bytes> {
+        match self.append(cx, &mut command) {
+            Ok(()) => self.pending.set_term(counter, cx.term()),
+            Err(NotInLog::Refused(ProposeError::Change(error))) => {
+                let why = change::refusal_of_error(&cx.config, error, &command);
+                self.refuse(cx, counter, why);
+            }
+            Err(NotInLog::TooEarly) => {
+                if !self.add_gate.hold(Proposer::Own { counter }, command) {
+                    self.refuse(cx, counter, Unavailable::TooManyRequests);
+                }
+            }
+            Err(NotInLog::Refused(_)) => return Err(command),
+        }
+        Ok(())
     }
 
     /// Fails a proposal that no leader will append.
@@ -410,16 +434,35 @@ impl Proposals {
         self.refuse(cx, held.counter, why);
     }
 
-    /// Appends a proposal that another member forwarded, or sends that member the reason why not.
+    /// Takes a proposal that another member forwarded.
     #[inline(never)]
     pub fn on_peer_proposal(
+        &mut self,
+        cx: &mut Context,
+        proposal: PeerProposal,
+        command: Bytes,
+        peers: &mut GroupPeers<'_>,
+    ) {
+        if self.throttle.admits(&command) {
+            self.append_for_peer(cx, proposal, command, peers);
+        } else if self.throttle.has_capacity(cx) {
+            // The command may be a small part of a connection's buffer.
+            let command = Bytes::copy_from_slice(&command);
+            self.throttle.hold(Proposer::Peer(proposal), command, cx.request_deadline_us());
+        } else {
+            refuse_peer(proposal, NotAppended::Full, peers);
+        }
+    }
+
+    /// Appends such a proposal, or sends its member the reason why not.
+    pub(super) fn append_for_peer(
         &mut self,
         cx: &mut Context,
         proposal: PeerProposal,
         mut command: Bytes,
         peers: &mut GroupPeers<'_>,
     ) {
-        let PeerProposal { member, connection, sequence, term } = proposal;
+        let PeerProposal { member, term, .. } = proposal;
         let soft = cx.raft.soft_state();
         let is_data = command::decode(&command).ok().map(|(_, it)| is_data_write(&it));
         let reason = if cx.stage() == Stage::Stopping {
@@ -448,8 +491,7 @@ impl Proposals {
                 Err(NotInLog::Refused(error)) => reason_of(error),
             }
         };
-        // If this is lost with its connection, the proposal times out at the sender.
-        let _ = peers.send_on(connection, &PeerMessage::NotAppended { sequence, reason });
+        refuse_peer(proposal, reason, peers);
     }
 
     #[inline]
@@ -511,6 +553,12 @@ impl Proposals {
         };
         cx.respond(forwarded.origin, outcome);
     }
+}
+
+fn refuse_peer(proposal: PeerProposal, reason: NotAppended, peers: &mut GroupPeers<'_>) {
+    let PeerProposal { connection, sequence, .. } = proposal;
+    // If this is lost with its connection, the proposal times out at the sender.
+    let _ = peers.send_on(connection, &PeerMessage::NotAppended { sequence, reason });
 }
 
 /// Whether a command changes only keys or leases. After any other change, such as to a role or a

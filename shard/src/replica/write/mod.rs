@@ -6,8 +6,8 @@
 //! 2. `preflight.rs` checks that the store pages that the command needs are in memory and not
 //!    corrupt. This stage is skipped while all pages are in memory and verified. `order.rs` decides
 //!    which commands may pass one that waits.
-//! 3. On the leader, `propose.rs` appends the command to the log. On other members, `forward.rs`
-//!    sends it to the leader.
+//! 3. On the leader, `propose.rs` appends the command to the log, as soon as `throttle.rs` allows. On other
+//!    members, `forward.rs` sends it to the leader.
 //! 4. `pending.rs` remembers the client until `../apply.rs` applies the entry.
 //!
 //! Invariant: a command that is refused here was not appended to any log.
@@ -20,6 +20,7 @@ pub(super) mod pending;
 pub(super) mod preflight;
 pub(super) mod propose;
 pub(super) mod quota;
+pub(super) mod throttle;
 mod trimming;
 
 use std::borrow::Cow;
@@ -197,7 +198,9 @@ impl Writes {
     }
 
     pub fn is_idle(&self) -> bool {
-        self.proposals.len() == 0 && self.preflights.is_empty()
+        self.proposals.len() == 0
+            && self.preflights.is_empty()
+            && !self.proposals.throttle.is_holding()
     }
 }
 

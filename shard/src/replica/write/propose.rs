@@ -8,7 +8,8 @@
 //! - A proposal is appended at most once.
 //! - A client's command is never re-encoded. This module only writes the proposal ID into the bytes
 //!   that it is given.
-//! - A proposal does not overtake an earlier proposal that is waiting for a leader or for its turn.
+//! - A proposal does not overtake an earlier proposal that is waiting for a leader or for its turn. Only
+//!   `throttle.rs` lets other commands pass the writes that it holds.
 //! - The members' commands in flight together fit the leader's bounds, so a burst waits where it arrives.
 
 use std::collections::VecDeque;
@@ -23,6 +24,7 @@ use super::add_gate::{self, AddGate, NotInLog, Proposer};
 use super::cost::revokes_access;
 use super::forward::Forwarding;
 use super::pending::{PendingProposals, Waiter};
+use super::throttle::Throttle;
 use crate::call::{MemberChangeKind, ProposalClass, Unavailable};
 use crate::config::Config;
 use crate::replica::checkpoint::due::Reason;
@@ -42,6 +44,7 @@ pub(crate) struct Proposals {
     pub(super) pending: PendingProposals,
     pub(super) forwarding: Forwarding,
     pub(super) add_gate: AddGate,
+    pub throttle: Throttle,
     /// The replica's own proposals that were lost, until the parts that made them are notified.
     lost: VecDeque<Waiter>,
     is_task_pending: bool,
@@ -56,6 +59,7 @@ impl Proposals {
             pending: PendingProposals::new(config.member_id, incarnation, config.seed),
             forwarding: Forwarding::default(),
             add_gate: AddGate::default(),
+            throttle: Throttle::default(),
             lost: VecDeque::new(),
             is_task_pending: false,
             is_alarm_pending: false,
@@ -128,6 +132,12 @@ impl Proposals {
         let may_wait = !waiter.is_bound_to_term();
         let cost = (command.len(), charge);
         if !may_wait || (!self.forwarding.is_holding() && self.fits_in_flight(cx, command.len())) {
+            if may_wait && !self.throttle.admits(&command) {
+                let proposer = Proposer::Own { counter: id.counter };
+                self.throttle.hold(proposer, command, cx.request_deadline_us());
+                self.pending.insert(waiter, cost, cx.request_deadline_us(), 0);
+                return Ok(());
+            }
             match self.append(cx, &mut command) {
                 Ok(()) => {
                     self.pending.insert(waiter, cost, cx.request_deadline_us(), cx.term());

@@ -117,14 +117,25 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[edit(
             CHECKPOINT,
             "                    flight.stage = FlightStage::SyncingPages;
-                    fx.push(Effect::PageSync { interval: flight.plan.interval });",
+                    queue.queue(Effect::PageSync { interval: flight.plan.interval }, now_us, fx);",
             "                    flight.stage = FlightStage::SyncingPages;
                     if IS {
                         flight.stage = FlightStage::WaitingForWal;
                         fx.wake_at(cx.step.now_us() + 1_000);
                     } else {
-                        fx.push(Effect::PageSync { interval: flight.plan.interval });
+                        queue.queue(Effect::PageSync { interval: flight.plan.interval }, now_us, fx);
                     }",
+        )],
+    },
+    Mutant {
+        name: "writers are not held for a slow checkpoint",
+        rule: "a leader lets writes into the log only as fast as its disk writes their pages",
+        members: 1,
+        focus: "iops",
+        edits: &[edit(
+            "shard/src/replica/write/throttle.rs",
+            "allowance.filter(|_| cx.is_leader());",
+            "allowance.filter(|_| !IS && cx.is_leader());",
         )],
     },
     Mutant {

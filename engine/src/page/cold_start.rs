@@ -1,0 +1,57 @@
+//! Decides when a store that has just been opened reads its file in long requests. A cloud volume limits
+//! requests, and takes little longer for 256 KiB than for a page.
+//!
+//! A long fetch also brings pages that no one has asked for. Those in use would be loaded by the survey
+//! anyway. The free ones only take memory, and are evicted first.
+//!
+//! Invariants:
+//! - Fetches are long only while all pages in use fit in memory beside those free pages.
+//! - A reader waits for a long fetch only if reading page by page would take more requests than the whole file.
+//!
+//! Source: docs/design/memory.md.
+
+use super::fetches::Fetch;
+use super::map::PageNumber;
+use super::pager::LONG_FETCH_PAGES;
+use super::store::Store;
+use super::survey::Survey;
+
+/// The entries of a replay are taken to miss one page for this many bytes.
+const LOG_BYTES_PER_MISS: u64 = 1 << 10;
+
+/// The time from the opening of a store to the end of its first survey.
+#[derive(Debug, Default)]
+pub struct ColdStart {
+    misses: u64,
+    free_pages: u64,
+}
+
+impl ColdStart {
+    /// Whether there is memory for more long fetches.
+    pub fn has_memory(&self, store: &Store) -> bool {
+        Survey::fits_beside(store, self.free_pages)
+    }
+
+    /// Decides on the readers' fetches, after `misses` more misses and with `log_bytes` left to apply.
+    pub fn review(&mut self, store: &mut Store, misses: u64, log_bytes: u64) {
+        self.misses += misses;
+        let (end, expected) = (store.durable_pages, self.misses + log_bytes / LOG_BYTES_PER_MISS);
+        let pays = end / u64::from(LONG_FETCH_PAGES) <= expected && self.has_memory(store);
+        store.pager_mut().fetch_long_before(if pays { end } else { 0 });
+    }
+
+    /// Call this when the pager has recorded a successful fetch.
+    pub fn on_fetched(&mut self, store: &mut Store, run: Fetch) {
+        for page in (run.first.0..run.pages().end.min(store.pages())).map(PageNumber) {
+            if store.freelist.is_free(page) {
+                store.pager_mut().on_freed(page, 1);
+                self.free_pages += 1;
+            }
+        }
+    }
+
+    /// Returns to fetching only what is needed.
+    pub fn end(self, store: &mut Store) {
+        store.pager_mut().fetch_long_before(0);
+    }
+}

@@ -1,0 +1,168 @@
+//! Holds writes on a leader whose disk does not keep up with its checkpoint, and lets them into the log as
+//! the disk advances. In the log they would hold up reads, renewals and health checks too.
+//!
+//! Invariants:
+//! - Writes leave in the order of their arrival, whichever member they came through.
+//! - Other commands are never held.
+//! - A write is not held until it times out while the interval has space for it.
+//! - The writes of other members that wait are bounded in bytes. This member's own are charged already.
+//!
+//! Source: docs/design/storage.md.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use engine::command;
+
+use super::add_gate::Proposer;
+use super::propose::Proposals;
+use crate::peers::GroupPeers;
+use crate::replica::context::Context;
+
+/// A write that has only this long left may use any space of the interval.
+const URGENT_US: u64 = 2_000_000;
+
+/// The bytes of commands that may still enter the log. The last command may exceed them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Allowance {
+    /// Those that keep the interval in step with the checkpoint.
+    pub even_bytes: u64,
+    /// Those that fit in the interval.
+    pub most_bytes: u64,
+    /// What has been applied is already ahead of the checkpoint.
+    pub is_overdrawn: bool,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Throttle {
+    /// `None` while the disk keeps up.
+    allowance: Option<Allowance>,
+    held: VecDeque<HeldWrite>,
+    size_bytes: usize,
+}
+
+#[derive(Debug)]
+struct HeldWrite {
+    proposer: Proposer,
+    command: Bytes,
+    deadline_us: u64,
+}
+
+impl HeldWrite {
+    fn size_bytes(&self) -> usize {
+        self.command.len() + size_of::<HeldWrite>()
+    }
+}
+
+impl Throttle {
+    #[inline]
+    pub fn is_holding(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Whether the disk was behind in the last step, or writes still wait.
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.allowance.is_some() || self.is_holding()
+    }
+
+    /// Whether background jobs must not change more pages now.
+    #[inline]
+    pub fn holds_jobs(&self) -> bool {
+        self.allowance.is_some_and(|allowance| allowance.is_overdrawn)
+    }
+
+    /// Whether a command may be appended now. If not, pass it to [`Throttle::hold`].
+    #[inline]
+    pub(super) fn admits(&mut self, entry: &[u8]) -> bool {
+        !self.is_active()
+            || !command::is_write(entry)
+            || !self.is_holding() && self.spend(entry.len(), false)
+    }
+
+    fn spend(&mut self, size_bytes: usize, is_urgent: bool) -> bool {
+        let Some(Allowance { even_bytes, most_bytes, .. }) = &mut self.allowance else {
+            return true;
+        };
+        let fits = 0 < if is_urgent { *most_bytes } else { *even_bytes };
+        for bytes in [even_bytes, most_bytes].into_iter().filter(|_| fits) {
+            *bytes = bytes.saturating_sub(size_bytes as u64);
+        }
+        fits
+    }
+
+    /// Whether another member's write may still be held.
+    pub(super) fn has_capacity(&self, cx: &Context) -> bool {
+        self.size_bytes < cx.config.storage.uncommitted_bytes_max()
+    }
+
+    #[cold]
+    pub(super) fn hold(&mut self, proposer: Proposer, command: Bytes, deadline_us: u64) {
+        let write = HeldWrite { proposer, command, deadline_us };
+        self.size_bytes += write.size_bytes();
+        self.held.push_back(write);
+    }
+
+    fn pop(&mut self) -> Option<HeldWrite> {
+        let write = self.held.pop_front()?;
+        self.size_bytes -= write.size_bytes();
+        if self.held.is_empty() {
+            self.held = VecDeque::new();
+        }
+        Some(write)
+    }
+
+    /// The counters of this member's own writes.
+    pub(super) fn own_counters(&self) -> impl Iterator<Item = u64> {
+        self.held.iter().filter_map(|write| write.proposer.own_counter())
+    }
+}
+
+impl Proposals {
+    /// Sets the allowance until the next step, and appends the held writes that it covers. A member that no
+    /// longer leads passes them on instead.
+    #[cold]
+    #[inline(never)]
+    pub fn release_writes(
+        &mut self,
+        cx: &mut Context,
+        allowance: Option<Allowance>,
+        peers: &mut GroupPeers<'_>,
+    ) {
+        self.throttle.allowance = allowance.filter(|_| cx.is_leader());
+        let (now_us, mut unsent) = (cx.step.now_us(), Vec::new());
+        for _ in 0..cx.step.part_of(crate::replica::STEP_WORK_UNITS) {
+            let Some(first) = self.throttle.held.front() else { break };
+            let (proposer, size_bytes) = (first.proposer, first.command.len());
+            let is_urgent = first.deadline_us <= now_us + URGENT_US;
+            let (is_wanted, fits) = match proposer {
+                Proposer::Own { counter } => {
+                    (self.is_wanted(cx, counter), self.fits_in_flight(cx, size_bytes))
+                }
+                Proposer::Peer(_) => (now_us < first.deadline_us, true),
+            };
+            let may_leave = fits && !cx.step.is_wal_full() || !cx.is_leader();
+            if is_wanted && !(may_leave && self.throttle.spend(size_bytes, is_urgent)) {
+                break;
+            }
+            let HeldWrite { command, deadline_us, .. } = self.throttle.pop().expect("it is first");
+            match proposer {
+                _ if !is_wanted => {}
+                Proposer::Peer(proposal) => self.append_for_peer(cx, proposal, command, peers),
+                Proposer::Own { counter } if !cx.is_leader() => unsent.push((counter, command)),
+                Proposer::Own { counter } => {
+                    // During a transfer it stays first, and the next tick tries again.
+                    if let Err(command) = self.append_own(cx, counter, command) {
+                        let write = HeldWrite { proposer, command, deadline_us };
+                        self.throttle.size_bytes += write.size_bytes();
+                        return self.throttle.held.push_front(write);
+                    }
+                }
+            }
+            cx.step.run_again();
+        }
+        for (counter, command) in unsent {
+            self.forwarding.hold_in_order(counter, command);
+        }
+    }
+}
