@@ -305,6 +305,8 @@ pub struct Measurement {
     pub memory_bytes: Option<Spread>,
     /// Bytes that all members wrote to storage per operation.
     pub written_per_operation_bytes: Option<Spread>,
+    /// Reads and writes that the members' disks completed per operation.
+    pub disk_requests_per_operation: Option<Spread>,
     /// Failed calls in all rounds.
     pub failures: u64,
     /// The error of one failed call.
@@ -399,6 +401,8 @@ pub struct Window {
     pub memory_bytes: Option<u64>,
     /// Bytes that all members wrote to storage per operation, including deferred writes.
     pub written_per_operation_bytes: Option<f64>,
+    /// Reads and writes that the members' disks completed per operation, including those of other processes.
+    pub disk_requests_per_operation: Option<f64>,
     /// The share of one core that the generator's busiest thread used.
     pub generator_cpu_share: f64,
     /// Why the generator was the limit, if it was.

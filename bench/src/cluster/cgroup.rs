@@ -1,11 +1,12 @@
-//! Creates memory cgroups below this process's own, in version 1 or 2, and reads what they use.
+//! Creates cgroups that limit memory or disk requests below this process's own, in version 1 or 2, and
+//! reads the memory that they use.
 //!
 //! Version 2 lets a cgroup limit its children only while it has no processes itself. This process
 //! therefore moves into a child of its own for as long as [`Cgroups`] lives, and must have been
 //! alone in its cgroup.
 //!
 //! Invariants:
-//! - The processes of a [`Cgroup`] cannot swap.
+//! - The processes of a [`Cgroup`] with a memory limit cannot swap.
 //! - A [`Cgroup`] is removed however this process ends: a shell waits for a pipe to close, as in
 //!   `scratch.rs`.
 
@@ -25,11 +26,17 @@ enum Version {
     Two,
 }
 
+/// The names of a controller in version 1, in version 2, and in an error.
+type Controller = [&'static str; 3];
+const MEMORY: Controller = ["memory", "memory", "memory"];
+const DISKS: Controller = ["blkio", "io", "disk"];
+
 /// The cgroup in which this process started. It must outlive the cgroups that it creates.
 #[derive(Debug)]
 pub struct Cgroups {
     directory: PathBuf,
     version: Version,
+    controller: Controller,
     /// The child that this process has moved into.
     leaf: Option<PathBuf>,
 }
@@ -41,15 +48,32 @@ impl Cgroups {
     /// # Errors
     /// If it cannot. The error says how to get the permission.
     pub fn open() -> Result<Cgroups, BenchError> {
+        let cgroups = Cgroups::with(MEMORY)?;
+        cgroups.create(1 << 30)?;
+        Ok(cgroups)
+    }
+
+    /// Like [`Cgroups::open`], for [`Cgroups::limit_requests`].
+    ///
+    /// # Errors
+    /// As for that function.
+    pub fn open_for_disks() -> Result<Cgroups, BenchError> {
+        Cgroups::with(DISKS)
+    }
+
+    fn with(controller: Controller) -> Result<Cgroups, BenchError> {
         let [own, mounts] = ["/proc/self/cgroup", "/proc/self/mountinfo"].map(read);
-        let Some((version, directory)) = own.zip(mounts).and_then(|it| locate(&it.0, &it.1)) else {
-            return Err(refusal("no cgroup file system with a memory controller is mounted"));
+        let found = own.zip(mounts).and_then(|it| locate(&it.0, &it.1, controller));
+        let Some((version, directory)) = found else {
+            return Err(refusal(
+                controller,
+                "no cgroup file system with that controller is mounted",
+            ));
         };
-        let mut cgroups = Cgroups { directory, version, leaf: None };
+        let mut cgroups = Cgroups { directory, version, controller, leaf: None };
         if version == Version::Two {
             cgroups.enable_controller().map_err(|error| cgroups.refusal(&error))?;
         }
-        cgroups.create(1 << 30)?;
         Ok(cgroups)
     }
 
@@ -58,13 +82,37 @@ impl Cgroups {
     /// # Errors
     /// If the kernel refuses.
     pub fn create(&self, limit_bytes: u64) -> Result<Cgroup, BenchError> {
+        let cgroup = self.create_unlimited()?;
+        cgroup.gauge.limit(limit_bytes).map_err(|error| self.refusal(&error))?;
+        Ok(cgroup)
+    }
+
+    /// Creates an empty cgroup.
+    ///
+    /// # Errors
+    /// If the kernel refuses.
+    pub fn create_unlimited(&self) -> Result<Cgroup, BenchError> {
         let directory = self.new_child().map_err(|error| self.refusal(&error))?;
         let sweeper = shell(SWEEPER).arg(&directory).stdin(Stdio::piped()).spawn();
         let sweeper = sweeper.inspect_err(|_| drop(std::fs::remove_dir(&directory)));
         let sweeper = sweeper.map_err(io_error("starting /bin/sh"))?;
-        let cgroup = Cgroup { gauge: Gauge { directory, version: self.version }, sweeper };
-        cgroup.gauge.limit(limit_bytes).map_err(|error| self.refusal(&error))?;
-        Ok(cgroup)
+        Ok(Cgroup { gauge: Gauge { directory, version: self.version }, sweeper })
+    }
+
+    /// Limits a cgroup's reads per second on the disk with the number `device`, and its writes.
+    ///
+    /// # Errors
+    /// If the kernel refuses.
+    pub fn limit_requests(&self, of: &Cgroup, device: &str, per_s: u32) -> Result<(), BenchError> {
+        let set =
+            |file, limit| std::fs::write(of.directory().join(file), format!("{device} {limit}"));
+        let outcome = match self.version {
+            Version::One => ["blkio.throttle.read_iops_device", "blkio.throttle.write_iops_device"]
+                .into_iter()
+                .try_for_each(|file| set(file, per_s.to_string())),
+            Version::Two => set("io.max", format!("riops={per_s} wiops={per_s}")),
+        };
+        outcome.map_err(|error| self.refusal(&error))
     }
 
     fn new_child(&self) -> io::Result<PathBuf> {
@@ -76,16 +124,16 @@ impl Cgroups {
 
     fn enable_controller(&mut self) -> io::Result<()> {
         let control = self.directory.join("cgroup.subtree_control");
-        if read(&control).is_some_and(|enabled| has_memory(&enabled, ' ')) {
+        if read(&control).is_some_and(|enabled| has(&enabled, ' ', self.controller[1])) {
             return Ok(());
         }
         let leaf = self.leaf.insert(self.new_child()?);
         std::fs::write(leaf.join("cgroup.procs"), std::process::id().to_string())?;
-        std::fs::write(control, "+memory")
+        std::fs::write(control, format!("+{}", self.controller[1]))
     }
 
     fn refusal(&self, error: &io::Error) -> BenchError {
-        refusal(&format!("{}: {error}", shown(&self.directory)))
+        refusal(self.controller, &format!("{}: {error}", shown(&self.directory)))
     }
 }
 
@@ -93,14 +141,14 @@ impl Drop for Cgroups {
     fn drop(&mut self) {
         if let Some(leaf) = &self.leaf {
             let write = |file, text: &str| std::fs::write(self.directory.join(file), text);
-            let _ = write("cgroup.subtree_control", "-memory");
+            let _ = write("cgroup.subtree_control", &format!("-{}", self.controller[1]));
             let _ = write("cgroup.procs", &std::process::id().to_string());
             let _ = std::fs::remove_dir(leaf);
         }
     }
 }
 
-/// A memory cgroup. Drop it after its processes have ended.
+/// A cgroup. Drop it after its processes have ended.
 #[derive(Debug)]
 pub struct Cgroup {
     gauge: Gauge,
@@ -181,10 +229,10 @@ impl Gauge {
     }
 }
 
-/// The directory of a process's memory cgroup, from its files `cgroup` and `mountinfo` in /proc.
-fn locate(own: &str, mounts: &str) -> Option<(Version, PathBuf)> {
+/// The directory of a process's cgroup with a controller, from its files `cgroup` and `mountinfo` in /proc.
+fn locate(own: &str, mounts: &str, [name, ..]: Controller) -> Option<(Version, PathBuf)> {
     let entries = || own.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
-    let (version, path) = match entries().find(|(controllers, _)| has_memory(controllers, ',')) {
+    let (version, path) = match entries().find(|(controllers, _)| has(controllers, ',', name)) {
         Some((_, path)) => (Version::One, path),
         None => (Version::Two, entries().find(|(controllers, _)| controllers.is_empty())?.1),
     };
@@ -192,7 +240,7 @@ fn locate(own: &str, mounts: &str) -> Option<(Version, PathBuf)> {
         let (mount, file_system) = line.split_once(" - ")?;
         let (mut mount, mut file_system) = (mount.split(' ').skip(3), file_system.split(' '));
         let is_wanted = match (version, file_system.next()?) {
-            (Version::One, "cgroup") => has_memory(file_system.nth(1)?, ','),
+            (Version::One, "cgroup") => has(file_system.nth(1)?, ',', name),
             (Version::Two, "cgroup2") => true,
             _ => false,
         };
@@ -202,8 +250,8 @@ fn locate(own: &str, mounts: &str) -> Option<(Version, PathBuf)> {
     })
 }
 
-fn has_memory(controllers: &str, separator: char) -> bool {
-    controllers.split(separator).any(|controller| controller == "memory")
+fn has(controllers: &str, separator: char, name: &str) -> bool {
+    controllers.split(separator).any(|controller| controller == name)
 }
 
 /// The number in the line `name 123`.
@@ -211,9 +259,9 @@ fn counter(text: &str, name: &str) -> Option<u64> {
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
-fn refusal(cause: &str) -> BenchError {
+fn refusal([.., name]: Controller, cause: &str) -> BenchError {
     BenchError::Usage(format!(
-        "cannot create a memory cgroup ({cause}). With cgroup v2, give this program a cgroup of its \
+        "cannot create a {name} cgroup ({cause}). With cgroup v2, give this program a cgroup of its \
          own: `systemd-run --user --scope -p Delegate=yes corestone-bench ...`, or as root without \
          --user. With cgroup v1, run it as root. A container needs a writable /sys/fs/cgroup."
     ))
@@ -233,12 +281,12 @@ mod tests {
                       40 36 0:36 /pod /c/memory rw shared:9 - cgroup cgroup rw,memory\n\
                       46 36 0:42 / /c/unified rw - cgroup2 cgroup2 rw";
         let hybrid = "4:memory:/pod/a:b\n1:cpu:/\n0::/other";
-        assert_eq!(locate(hybrid, mounts), Some((Version::One, "/c/memory/a:b".into())));
+        assert_eq!(locate(hybrid, mounts, MEMORY), Some((Version::One, "/c/memory/a:b".into())));
         assert_eq!(
-            locate("0::/a.scope", mounts),
+            locate("0::/a.scope", mounts, MEMORY),
             Some((Version::Two, "/c/unified/a.scope".into()))
         );
-        assert_eq!(locate("4:memory:/elsewhere", mounts), None);
+        assert_eq!(locate("4:memory:/elsewhere", mounts, MEMORY), None);
     }
 
     #[test]
@@ -260,7 +308,7 @@ mod tests {
     fn a_refusal_says_what_to_do() {
         let parent = tempfile::tempdir().unwrap();
         let directory = parent.path().join("missing");
-        let cgroups = Cgroups { directory, version: Version::One, leaf: None };
+        let cgroups = Cgroups { directory, version: Version::One, controller: MEMORY, leaf: None };
         let refusal = cgroups.create(1 << 30).unwrap_err().to_string();
         assert!(refusal.contains("missing") && refusal.contains("Delegate=yes"), "{refusal}");
     }

@@ -153,7 +153,12 @@ mod tests {
                 members: [3, 3],
                 wal_syncs: Some(200),
                 in_memory: false,
-                disk: Some(DiskCounters { writes: 300, written_bytes: 0, flushes: Some(100) }),
+                disk: Some(DiskCounters {
+                    reads: 0,
+                    writes: 300,
+                    written_bytes: 0,
+                    flushes: Some(100),
+                }),
                 needs_flushes: true,
                 fastest_durable_write_us: Some(250.0),
             };
@@ -161,7 +166,7 @@ mod tests {
             observation.into_evidence().verdict
         };
         const UNFLUSHED: DiskCounters =
-            DiskCounters { writes: 300, written_bytes: 0, flushes: Some(3) };
+            DiskCounters { reads: 0, writes: 300, written_bytes: 0, flushes: Some(3) };
         assert_eq!(verdict(|_| ()), Confirmed);
         assert_eq!(verdict(|it| it.disk = None), Confirmed);
         assert_eq!(verdict(|it| it.wal_syncs = Some(199)), Contradicted);

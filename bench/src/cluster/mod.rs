@@ -229,10 +229,9 @@ impl Cluster {
         }
     }
 
-    /// What all processes have written to the disks of a local cluster, if the kernel counts that.
-    pub fn disk_written_bytes(&self) -> Option<u64> {
-        let disks = Disk::under(&self.local()?.directory);
-        Some(DiskCounters::of(&disks)?.written_bytes)
+    /// What all processes have done on the disks of a local cluster, if the kernel counts that.
+    pub(crate) fn disk_counters(&self) -> Option<DiskCounters> {
+        DiskCounters::of(&Disk::under(&self.local()?.directory))
     }
 
     /// Starts a new period for [`Usage::peak_resident_bytes`].

@@ -50,6 +50,8 @@ pub(super) enum Method {
     BesideLists,
     /// Rounds, while many other connections are idle.
     BesideIdle,
+    /// Rounds, while the disk limits each member's requests per second.
+    FewIops,
     /// Rounds, in each of which many watches resume in the data set's history.
     Resume(Start),
     Sweep,
@@ -92,6 +94,7 @@ impl Method {
             Method::Rounds(_)
             | Method::BesideLists
             | Method::BesideIdle
+            | Method::FewIops
             | Method::Resume(_)
             | Method::Burst
             | Method::Sweep => None,
@@ -420,7 +423,7 @@ const STEADY: Workload = Workload {
 
 /// All workloads, in the order in which they run. Those that share a data set are neighbours, with
 /// the readers first, so that the data is written once.
-pub(super) const WORKLOADS: [Workload; 40] = [
+pub(super) const WORKLOADS: [Workload; 41] = [
     GET,
     Workload {
         name: "get-serializable",
@@ -575,6 +578,18 @@ pub(super) const WORKLOADS: [Workload; 40] = [
         pacing: closed(1024),
         length: 10,
         extent: Extent::Default,
+        larger_cluster: Extent::All,
+        binary: Extent::All,
+        ..PUT
+    },
+    Workload {
+        name: "put-few-iops",
+        description: "3,000 puts/s of {size} on {keys} keys, on disks of 500 IOPS",
+        method: Method::FewIops,
+        data: Data::Many,
+        pacing: Pacing::Open { per_s: 3000 },
+        length: 60,
+        extent: Extent::All,
         larger_cluster: Extent::All,
         binary: Extent::All,
         ..PUT

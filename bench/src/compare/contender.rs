@@ -10,6 +10,7 @@ use super::Arguments;
 use super::catalog::{Data, Method, Workload};
 use super::schedule::Job;
 use crate::client::{BlockingClient, Endpoint, Protocol};
+use crate::cluster::cgroup::Cgroup;
 use crate::cluster::{Cluster, Kind};
 use crate::error::BenchError;
 use crate::interrupt;
@@ -25,6 +26,7 @@ const QUIET_AFTER_READS: Duration = Duration::from_millis(30);
 const QUIET_CPU_SHARE: f64 = 0.04;
 const QUIET_WRITTEN_BYTES: u64 = 64 * 1024;
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(10);
+const LIMITED_SETTLE_TIME_MAX: Duration = Duration::from_secs(300);
 /// A remote cluster gets a fixed time instead: it may have other clients, and each look at its
 /// metrics costs it CPU.
 const REMOTE_SETTLE_TIME: Duration = Duration::from_millis(400);
@@ -36,6 +38,8 @@ const WAL_VALUE_BYTES: usize = 256 << 10;
 /// A cluster under test.
 pub(super) struct Contender<'a> {
     pub cluster: Cluster,
+    /// Those that limit its members' disks. They are dropped after the members have ended.
+    pub cgroups: Vec<Cgroup>,
     pub setup: Setup,
     arguments: &'a Arguments,
     generator_threads: usize,
@@ -56,6 +60,7 @@ impl<'a> Contender<'a> {
         Contender {
             initial_space_bytes: initial_space_bytes.flatten(),
             cluster,
+            cgroups: Vec::new(),
             setup,
             arguments,
             generator_threads: threads,
@@ -64,6 +69,10 @@ impl<'a> Contender<'a> {
             window_space_share: 0.5,
             reserved_bytes: 0,
         }
+    }
+
+    pub fn within(self, cgroups: Vec<Cgroup>) -> Self {
+        Contender { cgroups, ..self }
     }
 
     pub fn limited_to(self, only_protocol: Option<Protocol>) -> Self {
@@ -242,7 +251,9 @@ impl<'a> Contender<'a> {
             return interrupt::sleep(checkpoint_after.map_or(span, |_| REMOTE_SETTLE_TIME));
         }
         let quiet_cpu = span.mul_f64(QUIET_CPU_SHARE * description.members as f64);
-        let deadline = Instant::now() + if is_hasty { 3 * span } else { SETTLE_TIME_MAX };
+        let time_max =
+            if self.cgroups.is_empty() { SETTLE_TIME_MAX } else { LIMITED_SETTLE_TIME_MAX };
+        let deadline = Instant::now() + if is_hasty { 3 * span } else { time_max };
         loop {
             let before = self.cluster.usage();
             interrupt::sleep(span)?;

@@ -14,10 +14,12 @@ use super::catalog::{Data, Disturbance, Method};
 use super::contender::Contender;
 use super::progress::Progress;
 use super::schedule::Job;
+use super::volume::Volumes;
 use super::warnings::warning;
 use super::{Arguments, facts};
 use crate::affinity::{Cores, pin_to};
 use crate::client::{SecurityFlags, printable};
+use crate::cluster::member::Placement;
 use crate::cluster::{
     self, Cluster, Kind, LocalOptions, Program, Protection, RemoteOptions, Target,
 };
@@ -43,6 +45,8 @@ pub(super) struct Fleet<'a> {
     served: Vec<Job>,
     /// Whether the data directory is in memory.
     pub is_in_memory: bool,
+    /// Present once a job has needed them, with the reason if the host has none. They outlast the clusters.
+    volumes: Option<Result<Volumes, String>>,
 }
 
 struct Local {
@@ -70,6 +74,7 @@ impl<'a> Fleet<'a> {
             generator_threads: generator.len(),
             served: Vec::new(),
             is_in_memory: false,
+            volumes: None,
         };
         if arguments.is_remote() {
             fleet.connect(results)?;
@@ -196,6 +201,16 @@ impl<'a> Fleet<'a> {
             self.restart(job)?;
         }
         self.served.push(job.clone());
+        let volumes = self.volumes.as_ref().filter(|_| job.workload.method == Method::FewIops);
+        if let Some(Err(cause)) = volumes {
+            let reason = format!("This host does not let it limit the disk: {cause}");
+            results.skipped.push(Skipped {
+                name: job.workload.name.to_owned(),
+                server: None,
+                reason,
+            });
+            return Ok(Vec::new());
+        }
         let disk_floor = self.local.as_ref().map(|local| &local.disk_floor);
         let (mut ready, mut filled) = (Vec::new(), Vec::new());
         for contender in self.contenders.iter_mut().filter(|it| it.setup == job.setup) {
@@ -231,6 +246,9 @@ impl<'a> Fleet<'a> {
         }
         for (contender, filled_at) in ready.iter().zip(filled) {
             filled_at.map_or(Ok(()), |at| contender.settle_after_fill(at))?;
+            if let Some(Ok(volumes)) = volumes {
+                contender.cgroups.iter().try_for_each(|cgroup| volumes.limit(cgroup))?;
+            }
         }
         Ok(ready)
     }
@@ -247,6 +265,7 @@ impl<'a> Fleet<'a> {
             || last.separates_protocols(self.arguments) != job.separates_protocols(self.arguments)
             || (last.workload.lists() && !workload.lists())
             || last.workload.method == Method::Timeline(Disturbance::LeaderKill)
+            || [last, job].iter().any(|job| job.workload.method == Method::FewIops)
         {
             false
         } else if self.arguments.quick {
@@ -262,6 +281,14 @@ impl<'a> Fleet<'a> {
         self.finish().into_iter().try_for_each(Err)?;
         self.served.clear();
         let Some(local) = &self.local else { return Ok(()) };
+        let open = || Volumes::open(&local.directory).map_err(|error| error.to_string());
+        let volumes = match job.workload.method {
+            Method::FewIops => match self.volumes.get_or_insert_with(open) {
+                Ok(volumes) => Some(&*volumes),
+                Err(_) => return Ok(()),
+            },
+            _ => None,
+        };
         let (setup, mut clusters) = (job.setup, Vec::new());
         for (name, program) in &local.programs {
             if program.kind() == Kind::Corestone && job.separates_protocols(self.arguments) {
@@ -271,7 +298,10 @@ impl<'a> Fleet<'a> {
             }
         }
         for (name, program, protocol) in clusters {
-            let cluster = Cluster::start(&LocalOptions {
+            let cgroups = volumes.iter().flat_map(|it| (0..setup.members).map(|_| it.create()));
+            let cgroups = cgroups.collect::<Result<Vec<_>, _>>()?;
+            let placements: Vec<_> = cgroups.iter().map(Placement::within).collect();
+            let options = LocalOptions {
                 program: program.clone(),
                 members: setup.members,
                 cores: self.arguments.server_cores,
@@ -282,10 +312,11 @@ impl<'a> Fleet<'a> {
                     _ => Protection::Plain,
                 },
                 flags: Vec::new(),
-            })?;
+            };
+            let cluster = Cluster::start_at(&options, &placements)?;
             let contender =
                 Contender::new(cluster.named(name), setup, self.arguments, self.generator_threads);
-            self.contenders.push(contender.limited_to(protocol));
+            self.contenders.push(contender.limited_to(protocol).within(cgroups));
         }
         Ok(())
     }

@@ -28,6 +28,7 @@ mod stage;
 mod steady;
 mod sweep;
 mod timeline;
+mod volume;
 mod warnings;
 mod window;
 
@@ -170,6 +171,7 @@ fn run_jobs<'a>(
                 Method::Rounds(_)
                 | Method::BesideLists
                 | Method::BesideIdle
+                | Method::FewIops
                 | Method::Resume(_) => scenario::run(stage, results)?,
                 Method::Sweep => sweep::run(stage, results)?,
                 Method::Steady(rate, job) => steady::run(stage, (rate, job), results)?,

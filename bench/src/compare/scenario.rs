@@ -126,6 +126,7 @@ fn summarize(server: String, lane: Lane, mut rounds: Vec<Measured>) -> Result<Me
         server_cpu_share: spread(|round| round.server_cpu_share),
         memory_bytes: spread(|round| round.memory_bytes.map(|bytes| bytes as f64)),
         written_per_operation_bytes: spread(|round| round.written_per_operation_bytes),
+        disk_requests_per_operation: spread(|round| round.disk_requests_per_operation),
         failures: total.failures,
         failure_example: total.failure.clone(),
         generator_limited: rounds.len() <= 2 * limited,

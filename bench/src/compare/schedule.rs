@@ -59,6 +59,7 @@ impl Job {
                 Method::Rounds(_)
                 | Method::BesideLists
                 | Method::BesideIdle
+                | Method::FewIops
                 | Method::Resume(_) => round * arguments.rounds() as f64,
                 Method::Sweep => round * if quick { 6.0 } else { 11.0 },
                 Method::Timeline(_) => 3.0 + 14.0 * arguments.round().as_secs_f64(),
@@ -131,7 +132,10 @@ pub(super) fn jobs(arguments: &Arguments, setups: &[Setup]) -> (Vec<Job>, Vec<Sk
 fn protocols(workload: &Workload, arguments: &Arguments, wants_binary: bool) -> Vec<Protocol> {
     let has_binary = arguments.protocol.contains(&Protocol::Binary)
         && workload.operation.runs_over(Protocol::Binary)
-        && !matches!(workload.method, Method::Timeline(_) | Method::Burst | Method::Steady(..));
+        && !matches!(
+            workload.method,
+            Method::Timeline(_) | Method::Burst | Method::Steady(..) | Method::FewIops
+        );
     match (arguments.protocol.contains(&Protocol::Grpc), has_binary) {
         (false, true) => vec![Protocol::Binary],
         (true, true) if wants_binary => vec![Protocol::Grpc, Protocol::Binary],
@@ -149,6 +153,9 @@ fn obstacle(workload: &Workload, arguments: &Arguments, setups: &[Setup]) -> Opt
     }
     if workload.method == Method::BesideIdle && setups.iter().any(|setup| setup.auth) {
         return Some("Each of its connections would log in. Measure it without a user.");
+    }
+    if workload.method == Method::FewIops && arguments.is_remote() {
+        return Some("The disks of a running cluster are never limited.");
     }
     let is_default = !arguments.all && arguments.only.is_empty();
     if arguments.is_remote() && is_default && QUOTA_HUNGRY.contains(&workload.name) {
@@ -209,7 +216,8 @@ mod tests {
                     || workload.extent == Extent::Default && flags == "--quick";
                 let is_left_out = is_long
                     || workload.name.starts_with("watch-resume")
-                    || ["counter", "queue", "put-beside-idle", "burst"].contains(&workload.name);
+                    || ["counter", "queue", "put-beside-idle", "put-few-iops", "burst"]
+                        .contains(&workload.name);
                 assert_eq!(jobs.iter().any(|job| job.workload.name == workload.name), !is_left_out);
             }
             assert_eq!(jobs.last().unwrap().title(), "kubernetes (3 members, TLS)");
@@ -245,7 +253,7 @@ mod tests {
         assert!(jobs.iter().all(|job| !matches!(job.workload.method, Method::Timeline(_))));
         let (_, skipped) =
             schedule(&format!("{target} --all --allow-backup --allow-compaction"), &[3]);
-        assert_eq!(skipped, ["steady-new-member", "leader-kill"]);
+        assert_eq!(skipped, ["put-few-iops", "steady-new-member", "leader-kill"]);
         let (jobs, _) = schedule(&format!("{target} --all"), &[3]);
         assert!(jobs.iter().all(|job| job.workload.method.disturbance().is_none()));
     }

@@ -1,6 +1,6 @@
 //! Measures one window: a stretch of load on one cluster, with what it cost the servers.
 //!
-//! Rates and latencies come from the window alone, after a warm-up. CPU and written bytes count
+//! Rates and latencies come from the window alone, after a warm-up. CPU and disk work count
 //! from before the warm-up until the cluster is idle again, and are divided by all operations in
 //! that time. Work that a server defers, such as a checkpoint, is therefore charged to it and does
 //! not run during the next server's window.
@@ -78,8 +78,8 @@ fn measure_running(
     if is_list {
         wait(&running, arguments.warm_up())?;
     }
-    let (idle_before, disk_before, _) = running
-        .pause_for(|| (cluster.usage(), cluster.disk_written_bytes(), running.begin_window()));
+    let (idle_before, disk_before, _) =
+        running.pause_for(|| (cluster.usage(), cluster.disk_counters(), running.begin_window()));
     let mut at_start = (idle_before, Instant::now());
     let mut charged_calls = 0;
     if !is_list {
@@ -103,7 +103,7 @@ fn measure_running(
         tally.failure = tally.failure.take().or(lists.failure);
     }
     contender.settle(workload.writes().then(Instant::now))?;
-    let (idle_after, disk_after) = (cluster.usage(), cluster.disk_written_bytes());
+    let (idle_after, disk_after) = (cluster.usage(), cluster.disk_counters());
     running.stop()?;
     if let Some(idle) = idle {
         idle.close()?;
@@ -116,9 +116,9 @@ fn measure_running(
 
     let charged = idle_after.since(&idle_before);
     // The members' count includes whole folios, and the disks' count includes other processes.
-    let of_disks =
-        disk_after.zip(disk_before).and_then(|(after, before)| after.checked_sub(before));
-    let written_bytes = charged.written_bytes.zip(of_disks).map(|(own, all)| own.min(all));
+    let of_disks = disk_after.zip(disk_before).map(|(after, before)| after.since(before));
+    let written_bytes =
+        charged.written_bytes.zip(of_disks).map(|(own, all)| own.min(all.written_bytes));
     // Beside lists, the server's work is not that of the measured calls.
     let per_call =
         |total: f64| (0 < charged_calls && !has_listers).then(|| total / charged_calls as f64);
@@ -138,6 +138,8 @@ fn measure_running(
         server_cpu_share,
         memory_bytes: at_end.0.resident_bytes,
         written_per_operation_bytes: written_bytes.and_then(|bytes| per_call(bytes as f64)),
+        disk_requests_per_operation: of_disks
+            .and_then(|it| per_call((it.reads + it.writes) as f64)),
         generator_cpu_share: tally.generator_cpu_share(),
         generator_limit: generator_limit(&tally, is_server_full && !is_open),
         stolen_share: tally.stolen_share(),

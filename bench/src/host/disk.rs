@@ -1,4 +1,4 @@
-//! Finds the disks under a directory, and reads the kernel's counts of their writes and flushes.
+//! Finds the disks under a directory, and reads the kernel's counts of their requests and flushes.
 //!
 //! Invariant: a [`Disk`] is a whole device at the bottom of the stack, never a partition, a
 //! logical volume or a RAID array, because the kernel counts flushes only there.
@@ -19,6 +19,7 @@ pub(crate) struct Disk(PathBuf);
 /// Completed requests, of all processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DiskCounters {
+    pub(crate) reads: u64,
     pub(crate) writes: u64,
     pub(crate) written_bytes: u64,
     /// `None` if the kernel has never counted one, as before Linux 5.5.
@@ -32,6 +33,7 @@ impl DiskCounters {
             let (sum, more) = (sum?, more?);
             let flushes = sum.flushes.zip(more.flushes).map(|(sum, more)| sum + more);
             Some(DiskCounters {
+                reads: sum.reads + more.reads,
                 writes: sum.writes + more.writes,
                 written_bytes: sum.written_bytes + more.written_bytes,
                 flushes,
@@ -42,6 +44,7 @@ impl DiskCounters {
     pub(crate) fn since(self, before: DiskCounters) -> DiskCounters {
         let flushes = self.flushes.map(|now| now.saturating_sub(before.flushes.unwrap_or(0)));
         DiskCounters {
+            reads: self.reads.saturating_sub(before.reads),
             writes: self.writes.saturating_sub(before.writes),
             written_bytes: self.written_bytes.saturating_sub(before.written_bytes),
             flushes,
@@ -87,6 +90,7 @@ impl Disk {
         let stat = self.attribute("stat")?;
         let column = |number: usize| stat.split_whitespace().nth(number)?.parse::<u64>().ok();
         Some(DiskCounters {
+            reads: column(0)?,
             writes: column(4)?,
             written_bytes: column(6)? * SECTOR_BYTES,
             flushes: column(15).filter(|count| *count != 0),
@@ -118,7 +122,8 @@ mod tests {
         std::fs::write(path("sda/stat"), " 1 2 3 4 50 6 7 8 9 10 11 12 13 14 15 160 17").unwrap();
         std::os::unix::fs::symlink(path("sda/sda1"), path("dm-0/slaves/sda1")).unwrap();
         assert_eq!(lowest_devices(path("dm-0")), [path("sda")]);
-        let counters = DiskCounters { writes: 50, written_bytes: 7 * 512, flushes: Some(160) };
+        let counters =
+            DiskCounters { reads: 1, writes: 50, written_bytes: 7 * 512, flushes: Some(160) };
         assert_eq!(Disk(path("sda")).counters(), Some(counters));
     }
 }

@@ -49,6 +49,12 @@ pub fn written(results: &Results) -> Section {
     metric_section(results, "written", "Bytes written per operation", Metric::Written, text)
 }
 
+pub fn disk_requests(results: &Results) -> Section {
+    let text = "The reads and writes that the disks completed, divided by the operations that \
+                succeeded. A cloud volume limits these. Other programs on the same disks count too.";
+    metric_section(results, "requests", "Disk requests per operation", Metric::DiskRequests, text)
+}
+
 fn metric_section(
     results: &Results,
     id: &'static str,
@@ -80,6 +86,7 @@ pub fn definition(metric: Metric) -> &'static str {
         Metric::Cpu => "CPU time of all members, per operation.",
         Metric::Memory => "Resident memory of all members, including mapped files.",
         Metric::Written => "Bytes that all members wrote to storage, per operation.",
+        Metric::DiskRequests => "Reads and writes of the members' disks, per operation.",
     }
 }
 

@@ -23,9 +23,11 @@ pub enum Metric {
     Cpu,
     Memory,
     Written,
+    DiskRequests,
 }
 
 impl Metric {
+    /// Those that the tables compare.
     pub const ALL: [Metric; 6] = [
         Metric::Throughput,
         Metric::P50,
@@ -43,6 +45,7 @@ impl Metric {
             Metric::Cpu => "CPU per operation",
             Metric::Memory => "Memory",
             Metric::Written => "Written per operation",
+            Metric::DiskRequests => "Disk requests per operation",
         }
     }
 
@@ -51,6 +54,7 @@ impl Metric {
             Metric::Throughput => units::rate(value),
             Metric::P50 | Metric::P99 | Metric::Cpu => units::duration(value),
             Metric::Memory | Metric::Written => units::bytes(value),
+            Metric::DiskRequests => units::number(value),
         }
     }
 
@@ -62,6 +66,7 @@ impl Metric {
             Metric::Cpu => measurement.cpu_per_operation_us,
             Metric::Memory => measurement.memory_bytes,
             Metric::Written => measurement.written_per_operation_bytes,
+            Metric::DiskRequests => measurement.disk_requests_per_operation,
         };
         let is_valid = |value: &f64| value.is_finite() && 0.0 <= *value;
         let spread = spread.filter(|it| [it.min, it.median, it.max].iter().all(is_valid));

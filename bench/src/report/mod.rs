@@ -97,6 +97,7 @@ fn document(results: &Results) -> Document {
             measurements::cpu(results),
             measurements::memory(results),
             measurements::written(results),
+            measurements::disk_requests(results),
             steady::section(results),
             timelines::section(results),
             measurements::spread(results),

@@ -32,6 +32,7 @@ pub fn measurement(server: &str, cpu_us: f64) -> Measurement {
         server_cpu_share: Some(spread(0.8)),
         memory_bytes: Some(spread(3e7 * cpu_us.ln())),
         written_per_operation_bytes: Some(spread(900.0 + cpu_us * 9.0)),
+        disk_requests_per_operation: Some(spread(cpu_us / 400.0)),
         rounds: vec![round; 3],
         ..Measurement::default()
     }

@@ -9,6 +9,7 @@ use bench::client::{BlockingClient, Protocol};
 use bench::cluster::{Cluster, LocalOptions, Program, Protection};
 use bench::results::Results;
 use kit::process::{corestone_binary, etcd_binary};
+use kit::skip;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The program with `words`, in `directory`.
@@ -163,6 +164,30 @@ fn a_used_store_and_a_burst_are_measured_in_ticks() {
         assert!(0.75 <= trace.event_end_s - trace.event_start_s, "{trace:?}");
         assert_eq!(gets(trace.event_start_s, trace.event_end_s), 0, "{trace:?}");
         assert!(0 < gets(trace.event_end_s, f64::MAX), "{trace:?}");
+    }
+}
+
+#[test]
+fn a_limited_disk_is_measured_where_the_host_allows_it() {
+    let Some(etcd) = etcd_binary() else { return };
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let words = "compare --out out --only put-few-iops,get --members 1 --rounds 1 --quick \
+                 --keys 300 --seconds 1 --protocol grpc";
+    let mut command = bench(directory.path(), words);
+    command.arg("--etcd").arg(etcd).arg("--corestone").arg(corestone_binary());
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", errors(&output));
+
+    let results = results(directory.path());
+    let Some(row) = results.scenarios.iter().find(|it| it.name == "put-few-iops") else {
+        let reason = &results.skipped[0].reason;
+        assert!(reason.starts_with("This host does not let it limit the disk"), "{reason}");
+        return skip("the requests of a disk cannot be limited");
+    };
+    assert_eq!(row.measurements.len(), 2);
+    for measurement in &row.measurements {
+        assert_eq!(measurement.failures, 0);
+        assert!(0.0 < measurement.disk_requests_per_operation.unwrap().median);
     }
 }
 

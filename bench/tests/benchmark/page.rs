@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::browser::{Browser, find_chromium};
 
-const SECTIONS: &str = "summary throughput sweeps percentiles cpu memory written steady timelines \
+const SECTIONS: &str = "summary throughput sweeps percentiles cpu memory written requests steady timelines \
                         spread environment floor flush skipped method";
 
 /// Describes the page as a [`Rendered`]. Only data is drawn in a colour other than grey.
