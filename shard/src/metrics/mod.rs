@@ -273,7 +273,7 @@ scalars! {
     PagesWrittenEarly, Counter, "corestone_pages_written_early_total",
         "Modified pages that were written before their checkpoint, for lack of memory or disk space.";
     ApplyWaits, Counter, "corestone_apply_waits_total",
-        "Steps in which committed entries could not be applied until a checkpoint finished.";
+        "Steps in which writes waited for a checkpoint, before or after they were committed.";
     DiskStalled, OwnerGauge, "corestone_disk_stalled",
         "1 while a WAL write, a page fetch or a checkpoint is so overdue that /health and /readyz \
          fail, otherwise 0.";

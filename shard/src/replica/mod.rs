@@ -448,6 +448,7 @@ impl Replica {
         );
         if self.checkpoints.is_busy() || self.writes.proposals.throttle.is_active() {
             self.pace_checkpoint(wal, peers, fx);
+            metrics.add(Scalar::ApplyWaits, self.writes.proposals.throttle.is_holding().into());
         }
         if self.comparison.is_due(&self.cx) {
             if let Some(majority) = self.comparison.announce_newest(&self.cx, peers, fx) {
