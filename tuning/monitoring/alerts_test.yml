@@ -150,6 +150,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'corestone_early_compactions_total{job="c",instance="a"}', values: 0x10 1x90 }
+    alert_rule_test:
+      - { alertname: CorestoneHistoryCutShort, eval_time: 5m, exp_alerts: [] }
+      - alertname: CorestoneHistoryCutShort
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a }
+            exp_annotations:
+              summary: "a compacts history before its retention has passed. Raise the quota, or shorten the retention."
+      - { alertname: CorestoneHistoryCutShort, eval_time: 90m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
       - { series: 'corestone_step_duration_seconds_count{job="c",instance="a"}', values: 0+10000x30 }
       - { series: 'corestone_step_duration_seconds_bucket{job="c",instance="a",le="0.131072"}', values: 0+9990x30 }
       - { series: 'corestone_step_duration_seconds_count{job="c",instance="b"}', values: 0+10000x30 }

@@ -14,7 +14,7 @@ use api::{ClusterVersion, Command};
 use super::{CompactMark, Engine};
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::read::event_cursor::EventCursor;
-use crate::mvcc::version::{KeyRef, Position};
+use crate::mvcc::version::{KeyRef, Position, Record};
 use crate::page::limits::{KEY_INLINE_BYTES_MAX, LONG_KEY_PREFIX_BYTES};
 use crate::page::map::{PAGE_SIZE_BYTES, PageError};
 
@@ -41,6 +41,21 @@ impl EventsWeight {
     pub fn is_complete_for(&self, revision: i64) -> bool {
         self.next == Position::last_of(revision)
     }
+}
+
+/// A high estimate of the space of an event, and of the version that it replaced.
+pub(super) fn event_bytes(record: &Record<'_>) -> u64 {
+    let (inline_bytes, run_pages) = match record.key {
+        // The cursor reads a long key of a range tombstone, so this one may have a run.
+        KeyRef::Inline(key) => (key.len(), usize::from(KEY_INLINE_BYTES_MAX < key.len())),
+        KeyRef::Run(run) => (LONG_KEY_PREFIX_BYTES, run.pages() as usize),
+    };
+    let key_bytes = match record.is_deletion {
+        true => DELETION_FACTOR * (ENTRY_BYTES + inline_bytes) + run_pages * PAGE_SIZE_BYTES,
+        false => ENTRY_BYTES + inline_bytes,
+    };
+    let replaced = record.undo.and_then(|version| version.content);
+    (key_bytes + replaced.map_or(0, |it| it.value.size_bytes())) as u64
 }
 
 impl Engine {
@@ -90,22 +105,8 @@ impl Engine {
         let mut cursor = EventCursor::new(&self.trees);
         let mut on_event = cursor.seek(weight.next)?;
         while on_event && cursor.position()?.main == revision {
-            let (at, record) = (cursor.position()?, cursor.record()?);
-            let (inline_bytes, run_pages) = match record.key {
-                // The cursor reads a long key of a range tombstone, so this one may have a run.
-                KeyRef::Inline(key) => (key.len(), usize::from(KEY_INLINE_BYTES_MAX < key.len())),
-                KeyRef::Run(run) => (LONG_KEY_PREFIX_BYTES, run.pages() as usize),
-            };
-            let key_bytes = match record.is_deletion {
-                true => {
-                    DELETION_FACTOR * (ENTRY_BYTES + inline_bytes) + run_pages * PAGE_SIZE_BYTES
-                }
-                false => ENTRY_BYTES + inline_bytes,
-            };
-            let replaced = record.undo.and_then(|version| version.content);
-            let size_bytes = key_bytes + replaced.map_or(0, |it| it.value.size_bytes());
-            (weight.next, weight.size_bytes) =
-                (at.successor(), weight.size_bytes + size_bytes as u64);
+            let (at, size_bytes) = (cursor.position()?, event_bytes(&cursor.record()?));
+            (weight.next, weight.size_bytes) = (at.successor(), weight.size_bytes + size_bytes);
             budget.spend(1);
             if budget.is_spent() {
                 return Ok(());

@@ -64,6 +64,7 @@ pub(super) const fn is_counted_for_member(scalar: Scalar) -> bool {
             | Scalar::DueMember
             | Scalar::PagesWrittenEarly
             | Scalar::ApplyWaits
+            | Scalar::EarlyCompactions
             | Scalar::SlowApply
             | Scalar::ProposalsFailed
             | Scalar::ThriftyNoticeTimeouts

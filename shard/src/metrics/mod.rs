@@ -274,6 +274,9 @@ scalars! {
         "Modified pages that were written before their checkpoint, for lack of memory or disk space.";
     ApplyWaits, Counter, "corestone_apply_waits_total",
         "Steps in which writes waited for a checkpoint, before or after they were committed.";
+    EarlyCompactions, Counter, "corestone_early_compactions_total",
+        "Automatic compactions that this member proposed before the retention had passed, because \
+         a store was near its quota.";
     DiskStalled, OwnerGauge, "corestone_disk_stalled",
         "1 while a WAL write, a page fetch or a checkpoint is so overdue that /health and /readyz \
          fail, otherwise 0.";

@@ -360,7 +360,7 @@ impl Replica {
                 self.compaction.kept_events.run(cx, proposals, is_disk_full, fx);
             }
             if cx.is_settled_leader() && !proposals.throttle.holds_jobs() {
-                self.compaction.run(cx, proposals, self.pins.oldest(), fx);
+                self.compaction.run(cx, proposals, &self.pins, fx);
                 self.repacking.run(cx, proposals, fx);
             }
         }
@@ -504,6 +504,8 @@ impl Replica {
                 self.schedule.observe(&cx.engine, cx.step.now_us());
                 self.writes.quota.review(cx, fx);
                 self.writes.review_writers(cx);
+                let is_near = compaction::early::is_near(cx);
+                self.pins.set_watched(is_near.then(|| self.watches.oldest_needed(cx)).flatten());
             }
             let components = ComponentBytes {
                 checkpoint: self.checkpoints.written_bytes(),

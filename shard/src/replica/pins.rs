@@ -1,6 +1,7 @@
 //! Tracks the revisions that exports are reading, on this member and on the others. Such a revision
 //! is *pinned*: the leader withholds the steps that would remove it after a compaction.
-//! A streamed range pins its revision as an export does, within tighter bounds.
+//! A streamed range pins its revision as an export does, within tighter bounds. Near the quota, so do the
+//! watches that are behind, for the sake of `compaction/early.rs`.
 //!
 //! Each member announces its oldest pin to all others, so a new leader knows the pins already.
 //!
@@ -67,6 +68,10 @@ pub(crate) struct Pins {
     /// When the notice is repeated and the bounds of time are checked.
     next_us: u64,
     oldest: Option<i64>,
+    /// The same, if no member were short of space.
+    needed: Option<i64>,
+    /// The oldest revision that this member's watches need, while that counts as a pin.
+    watched: Option<i64>,
 }
 
 impl OwnPin {
@@ -129,6 +134,15 @@ impl Pins {
         self.oldest
     }
 
+    /// The oldest revision that a pin needs, also if the pins are suspended.
+    pub fn needed(&self) -> Option<i64> {
+        self.needed
+    }
+
+    pub fn set_watched(&mut self, revision: Option<i64>) {
+        self.watched = revision;
+    }
+
     /// A member has connected, and may have lost the last notice.
     pub fn on_connected(&mut self) {
         self.next_us = 0;
@@ -145,7 +159,7 @@ impl Pins {
 
     #[inline]
     fn is_idle(&self) -> bool {
-        self.own.is_empty() && self.notices.is_empty()
+        self.own.is_empty() && self.notices.is_empty() && self.watched.or(self.needed).is_none()
     }
 
     pub fn next_wake_us(&self) -> Option<u64> {
@@ -168,12 +182,16 @@ impl Pins {
             .retain(|_, (it, until_us)| *it != PinNotice::Released && cx.step.now_us() < *until_us);
         let is_short = quota::is_space_short(&cx.config, &cx.engine);
         let own = self.oldest_own(&cx.engine, cx.step.now_us(), is_short);
+        // A watch from before the compact revision is about to end.
+        let watched = self.watched.filter(|revision| cx.engine.compact_revision() <= *revision);
+        let own = own.into_iter().chain(watched).min();
         let notices = || self.notices.values().map(|(notice, _)| *notice);
         let others = notices().filter_map(|notice| match notice {
             PinNotice::Revision(revision) if !cx.engine.is_removed(revision) => Some(revision),
             _ => None,
         });
         let wanted = others.chain(own).min();
+        self.needed = wanted;
         let is_any_short = is_short || notices().any(|notice| notice == PinNotice::NeedsSpace);
         let oldest = wanted.filter(|_| !is_any_short);
         cx.step.run_again_if(oldest != std::mem::replace(&mut self.oldest, oldest));

@@ -93,6 +93,13 @@ groups:
         annotations:
           summary: "Writes on {{ $labels.instance }} wait for checkpoints. Its disk is too slow for the write rate."
 
+      - alert: CorestoneHistoryCutShort
+        expr: increase(corestone_early_compactions_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} compacts history before its retention has passed. Raise the quota, or shorten the retention."
+
       - alert: CorestoneDiskStalled
         expr: corestone_disk_stalled > 0
         for: 1m

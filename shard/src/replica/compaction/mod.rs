@@ -11,6 +11,7 @@
 //!   complete or has to wait for an export, or an error if the removal stalls. In a store over its quota, the
 //!   removal includes any events that are dropped (`kept_events.rs`).
 
+pub(super) mod early;
 mod kept_events;
 mod pipeline;
 
@@ -18,6 +19,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use api::Response;
+use early::EarlyCompaction;
 use engine::command::{self, Operation};
 use engine::engine::{CompactMark, Engine};
 use engine::page::map::PageError;
@@ -27,6 +29,7 @@ use serde_json::json;
 
 use super::checkpoint::due::Reason;
 use super::context::{Context, Stage};
+use super::pins::Pins;
 use super::planner::Planner;
 use super::purge::PurgeRequest;
 use super::repair::pages::Need;
@@ -59,6 +62,7 @@ const FULL_SWEEP_PAGES_MAX: u64 = 512;
 pub(super) struct Compaction {
     pub purge: PurgeRequest,
     pub kept_events: KeptEvents,
+    early: EarlyCompaction,
     planner: Planner,
     pipeline: Pipeline,
     /// The mark and the pinned revision for which a step was last found to go too far.
@@ -96,12 +100,13 @@ impl Compaction {
         &mut self,
         cx: &mut Context,
         proposals: &mut Proposals,
-        pinned: Option<i64>,
+        pins: &Pins,
         fx: &mut Effects,
     ) {
         if let Some(mark) = cx.engine.compact_pending() {
-            self.remove_compacted(cx, proposals, mark, pinned, fx);
+            self.remove_compacted(cx, proposals, mark, pins.oldest(), fx);
         }
+        self.early.run(cx, proposals, pins.needed(), fx);
         if let Some(revision) = self.automatic_revision(&cx.config, &cx.engine, cx.step.now_us())
             && 0 < revision
             && !cx.engine.is_standby()
@@ -272,6 +277,7 @@ impl Compaction {
     pub fn resume(&mut self, pages: &Range<u64>) {
         self.planner.resume(pages);
         self.kept_events.planner.resume(pages);
+        self.early.planner.resume(pages);
     }
 
     /// The waits that followed from the earlier retention no longer apply.

@@ -167,6 +167,11 @@ impl Watches {
         slow::slowest(&self.registry, &self.streams, count_max, filter)
     }
 
+    /// The oldest revision that a watch has yet to read.
+    pub fn oldest_needed(&self, cx: &Context) -> Option<i64> {
+        slow::most_behind(&self.registry).map(|behind| cx.engine.revision() + 1 - behind)
+    }
+
     /// Notifies a stream that its watch was not created.
     pub fn refuse(&mut self, cx: &mut Context, origin: Origin, why: WatchNoticeKind) {
         self.notify(cx, origin, NO_WATCH, why);

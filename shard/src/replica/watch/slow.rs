@@ -1,4 +1,4 @@
-//! Lists the watches that are furthest behind the store, for `corestone ctl top`.
+//! Lists the watches that are furthest behind the store, for `corestone ctl top` and for early compactions.
 
 use std::cmp::Reverse;
 
@@ -14,6 +14,11 @@ const KEY_BYTES_MAX: usize = 128;
 
 /// Decides whether to list a watch, from its user, key and range end.
 pub(crate) type WatchFilter<'a> = &'a dyn Fn(&str, (&[u8], &[u8])) -> bool;
+
+/// By how many revisions the slowest watch is behind, if any is.
+pub(super) fn most_behind(registry: &Registry) -> Option<i64> {
+    registry.unsynced().take(EXAMINED_MAX).map(|watcher| watcher.revisions_behind).max()
+}
 
 pub(super) fn slowest(
     registry: &Registry,
