@@ -2,6 +2,9 @@ package corestone
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"math"
 	"time"
 )
 
@@ -17,7 +20,14 @@ type AddRequest struct {
 }
 
 // Bounds are the lowest and the highest sum that is allowed. Both apply, also if one is 0.
+// [AtLeast] and [AtMost] leave one side open.
 type Bounds struct{ Min, Max int64 }
+
+// AtLeast returns bounds without a highest sum.
+func AtLeast(lowest int64) *Bounds { return &Bounds{lowest, math.MaxInt64} }
+
+// AtMost returns bounds without a lowest sum.
+func AtMost(highest int64) *Bounds { return &Bounds{math.MinInt64, highest} }
 
 // An AddResponse has a counter's new value.
 type AddResponse struct {
@@ -70,7 +80,8 @@ func (c *Client) PutWithTTL(ctx context.Context, r PutWithTTLRequest) (Lease, er
 	return lease, err
 }
 
-// PutWithTTLIfAbsent is like [Client.PutWithTTL]. If the key exists, it grants and writes nothing.
+// PutWithTTLIfAbsent is like [Client.PutWithTTL]. If the key exists, it grants and writes nothing. It fails
+// with [ErrExpired] if the response took so long that the key is gone again, and another client may have it.
 func (c *Client) PutWithTTLIfAbsent(ctx context.Context, r PutWithTTLRequest) (lease Lease, created bool, err error) {
 	return c.putWithTTL(ctx, r, []Compare{{Key: r.Key, Field: FieldCreateRevision}})
 }
@@ -83,8 +94,11 @@ func (c *Client) putWithTTL(ctx context.Context, r PutWithTTLRequest, guards []C
 	lease := *response.Responses[0].PutWithTTL
 	// KeepAlive needs a deadline that is ahead. The put has happened, so a renewal's failure is not the call's.
 	if time.Until(lease.Deadline) <= lease.TTL/2 {
-		if renewed, err := c.renew(ctx, lease, patience); err == nil {
+		renewed, err := c.renew(ctx, lease, patience)
+		if err == nil {
 			lease = renewed
+		} else if len(guards) > 0 && errors.Is(err, ErrLeaseNotFound) {
+			return Lease{}, false, fmt.Errorf("the key was created, but has expired since: %w", ErrExpired)
 		}
 	}
 	lease.Header = response.Header

@@ -142,6 +142,27 @@ func TestALatePutWithATTLKeepsItsStampAndIsRenewed(t *testing.T) {
 	tc.Same(t, []any{lease.Revision, time.Until(lease.Deadline) > time.Minute}, []any{int64(2), true})
 }
 
+func TestALatePutIfAbsentFailsIfItsKeyHasExpired(t *testing.T) {
+	t.Parallel()
+	m := stampingFake(t)
+	c := m.connect()
+	put := begin(m.ctx, func(ctx context.Context, r PutWithTTLRequest) (bool, error) {
+		_, created, err := c.PutWithTTLIfAbsent(ctx, r)
+		return created, err
+	}, PutWithTTLRequest{Key: "k"})
+	m.expect(wire.ExtendedTxn).replyToPut(wire.AppendInts([]byte{computeLease}, 6, 0)...)
+	m.expect(wire.LeaseKeepAlive).reply(9, 1, 6, 0)
+	created, err := put()
+	tc.Is(t, err, ErrExpired)
+	tc.Same(t, created, false)
+}
+
+func TestAnAppliedWriteIsNotSaidToBeStillPossible(t *testing.T) {
+	gone := &Error{codeUnavailable, "corestone: the write was applied, but its results were compacted"}
+	tc.Is(t, outcomeUnknown(gone), ErrOutcomeUnknown)
+	tc.Same(t, outcomeUnknown(gone).Error(), gone.Message)
+}
+
 func TestARefusedRaiseBeginsAgainAndARefusedVerificationIsFinal(t *testing.T) {
 	ctx, c, m := oneFake(t)
 	get := begin(ctx, recordedFenced(c).Get, "k")

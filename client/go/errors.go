@@ -113,7 +113,13 @@ func invalid(format string, args ...any) error {
 	return &Error{codeInvalidArgument, "corestone: " + fmt.Sprintf(format, args...)}
 }
 
-func outcomeUnknown(err error) error { return fmt.Errorf("%w; %w", err, ErrOutcomeUnknown) }
+func outcomeUnknown(err error) error {
+	if strings.HasPrefix(refusalIn(err).Message, "corestone: the write was applied") {
+		// It matches too, because any other error would mean that nothing has changed.
+		return fmt.Errorf("%w%.0w", err, ErrOutcomeUnknown)
+	}
+	return fmt.Errorf("%w; %w", err, ErrOutcomeUnknown)
+}
 
 // gaveUp returns the error of a context that has ended, with the reason for the wait.
 func gaveUp(ctx context.Context, reason error) error {

@@ -23,7 +23,7 @@ async fn count_visit(client: &ShardedClient) -> Result<i64, Error> {
 
 async fn is_allowed(client: &ShardedClient, key: &str) -> Result<bool, Error> {
     let txn = ExtendedTxn::new()
-        .when(Compare::version(key).equal(0))
+        .when(Compare::lease(key).equal(0))
         .then(ExtendedOp::put_with_ttl(key, "1", 60))
         .or_else(ExtendedOp::add_within(key, 1, 1..=100));
     match client.extended_txn(&txn).await {
@@ -80,6 +80,9 @@ fn the_examples_in_rust_work_in_a_sharded_keyspace() {
             assert_eq!(is_allowed(&client, "rate/ann").await, Ok(number <= 100));
         }
         assert_eq!(client.leases().await.unwrap().len(), 1);
+        client.lease_revoke(client.leases().await.unwrap()[0]).await.unwrap();
+        client.add("rate/ann", 100).await.unwrap();
+        assert_eq!(is_allowed(&client, "rate/ann").await, Ok(true), "a late add has no window");
 
         let (jobs, mut claimed) = (Vec::from_iter((0..20).map(|it| it.to_string())), Vec::new());
         for job in &jobs {
@@ -106,7 +109,7 @@ fn the_examples_in_rust_work_in_a_sharded_keyspace() {
 #[test]
 fn the_examples_with_curl_print_what_the_page_shows() {
     let (member, examples, outputs) = (start(&[]), blocks("sh"), blocks("text"));
-    assert_eq!((examples.len(), outputs.len()), (5, 5));
+    assert_eq!((examples.len(), outputs.len()), (7, 7));
     let output_of = |example: &str| {
         let script = example.replace("http://127.0.0.1:2379", &member.client_url());
         Outcome::of(Command::new("bash").args(["-c", &script]), "").stdout
@@ -118,4 +121,10 @@ fn the_examples_with_curl_print_what_the_page_shows() {
     }
     let refusal = output_of(&examples[1].replace("100", "1").replace("curl -s", "curl -si"));
     assert!(refusal.starts_with("HTTP/1.1 400") && refusal.contains(r#""code":11"#), "{refusal}");
+    let refusal = output_of(&examples[1].replace("/v3/coordination/", "/v3/kv/"));
+    assert!(refusal.contains("works only at /v3/coordination/txn"), "{refusal}");
+    for field in [r#""ttl": 10"#, r#""TTL": -1"#] {
+        let refusal = output_of(&examples[3].replace(r#""TTL": 10"#, field));
+        assert!(refusal.contains("needs the field TTL"), "{refusal}");
+    }
 }

@@ -20,7 +20,7 @@ func countVisit(ctx context.Context, client *corestone.Client, page string) (int
 func allow(ctx context.Context, client *corestone.Client, user string) (bool, error) {
 	key := "rate/" + user
 	_, err := client.Txn(ctx, corestone.TxnRequest{
-		If:   []corestone.Compare{{Key: key, Field: corestone.FieldVersion, Number: 0}},
+		If:   []corestone.Compare{{Key: key, Field: corestone.FieldLease, Number: 0}},
 		Then: []corestone.Op{corestone.PutWithTTLRequest{Key: key, Value: []byte("1"), TTL: time.Minute}},
 		Else: []corestone.Op{corestone.AddRequest{Key: key, Delta: 1, Bounds: &corestone.Bounds{Max: 100}}},
 	})

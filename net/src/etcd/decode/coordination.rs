@@ -14,6 +14,11 @@ const IF_ABSENT_IN_TXN: Status = Status::fixed(
 const TWO_REQUESTS: Status =
     Status::fixed(Code::InvalidArgument, "corestone: an operation must have only one request");
 
+const TTL_MISSING: Status = Status::fixed(
+    Code::InvalidArgument,
+    "corestone: a put with a TTL needs the field TTL, in capitals, with at least 1 second",
+);
+
 /// Decodes a `corestonepb.AddRequest`.
 pub fn decode_add(message: &[u8]) -> Result<ExtendedTxn<'_>, Status> {
     Ok(read_add(message)?.into())
@@ -102,7 +107,7 @@ fn read_append(message: &[u8]) -> Result<ExtendedOp<'_>, Malformed> {
 }
 
 /// Returns the operation, and the comparison that `if_absent` stands for.
-fn read_put_with_ttl(message: &[u8]) -> Result<(ExtendedOp<'_>, Option<Compare<'_>>), Malformed> {
+fn read_put_with_ttl(message: &[u8]) -> Result<(ExtendedOp<'_>, Option<Compare<'_>>), Status> {
     let (mut key, mut content, mut ttl_s, mut if_absent) = (&[][..], &[][..], 0, false);
     let mut fields = Fields::new(message);
     while let Some((number, value)) = fields.next_field()? {
@@ -113,6 +118,9 @@ fn read_put_with_ttl(message: &[u8]) -> Result<(ExtendedOp<'_>, Option<Compare<'
             4 => if_absent = value.boolean()?,
             _ => {}
         }
+    }
+    if ttl_s < 1 {
+        return Err(TTL_MISSING);
     }
     let (target, operand) = (CompareTarget::Create, Operand::CreateRevision(0));
     let guard = if_absent.then(|| Compare { target, key, operand, ..Compare::default() });

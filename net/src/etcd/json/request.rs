@@ -5,6 +5,7 @@ use api::status;
 use api::status::Status;
 
 use super::reader::{DEPTH_MAX, Reader, Token, too_deep};
+use super::schema::{CORESTONEPB_EXTENDEDOP, ETCDSERVERPB_REQUESTOP};
 use super::{Enum, Field, Kind, Message, base64, messages_of};
 use crate::etcd::method::Method;
 use crate::etcd::protobuf::writer;
@@ -14,6 +15,12 @@ const MESSAGE_SIZE_GUESS_BYTES: usize = 64;
 
 /// Bound on the zeros that an exponent may add. Any more cannot fit in 64 bits.
 const DIGITS_MAX: usize = 40;
+
+/// Ignoring the field would leave an empty operation, which etcd refuses as "key not found".
+const MISPLACED_OP: Status = Status::fixed(
+    status::Code::InvalidArgument,
+    "corestone: this operation works only at /v3/coordination/txn, and not in a nested transaction",
+);
 
 /// Parses the first JSON object in `body` and appends it to `out` as the request message of
 /// `method`.
@@ -62,6 +69,10 @@ fn read_object(
         let found = schema.fields.iter().position(is_named);
         if let Some(position) = found {
             check_seen(reader, schema, position, seen, name_start)?;
+        } else if std::ptr::eq(schema, &ETCDSERVERPB_REQUESTOP)
+            && CORESTONEPB_EXTENDEDOP.fields.iter().any(is_named)
+        {
+            return Err(MISPLACED_OP);
         }
         reader.expect(b':')?;
         let start = reader.token_start();
