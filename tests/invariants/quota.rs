@@ -98,7 +98,7 @@ fn an_early_compaction_spares_a_followers_watch_while_that_frees_enough() {
     let follower = group.follower();
     let stalled = group.member(follower).connect(ListenerKind::Client);
     group.member(follower).stall(stalled);
-    let body = r#"{"create_request":{"key":"AAE=","start_revision":2}}"#;
+    let body = r#"{"create_request":{"key":"AAE=","start_revision":40}}"#;
     let request = format!(
         "POST /v3/watch HTTP/1.1\r\nHost: m\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
