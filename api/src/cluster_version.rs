@@ -41,11 +41,13 @@ pub enum ClusterVersion {
     V11 = 11,
     /// Adds extended transactions, fences, and a keyspace's own limit on the operations of a transaction.
     V12 = 12,
+    /// Adds claims, ends the leases that puts leave behind, and resets the fences of a forced cluster.
+    V13 = 13,
 }
 
 impl ClusterVersion {
     /// The highest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V12;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V13;
 
     /// The version with this number, if this release supports it.
     pub fn from_number(number: u16) -> Option<ClusterVersion> {
@@ -67,7 +69,8 @@ impl ClusterVersion {
             ClusterVersion::V9 => Some(ClusterVersion::V10),
             ClusterVersion::V10 => Some(ClusterVersion::V11),
             ClusterVersion::V11 => Some(ClusterVersion::V12),
-            ClusterVersion::V12 => None,
+            ClusterVersion::V12 => Some(ClusterVersion::V13),
+            ClusterVersion::V13 => None,
         }
     }
 
@@ -116,7 +119,9 @@ impl Command<'_> {
             Command::KeyspaceConfigure(_) | Command::RootReset(_) => ClusterVersion::V7,
             Command::RepackStep { .. } => ClusterVersion::V8,
             Command::TrimWriters { .. } | Command::LoginKey(_) => ClusterVersion::V11,
+            Command::Extended(it) if it.claims().next().is_some() => ClusterVersion::V13,
             Command::Extended(_) | Command::Fence(_) => ClusterVersion::V12,
+            Command::TrimLeases { .. } | Command::ResetFences => ClusterVersion::V13,
         }
     }
 }

@@ -12,7 +12,8 @@
 
 use std::ops::RangeInclusive;
 
-use crate::{Compare, Fence, PutRequest, RequestOp, TxnRequest, TxnResponse};
+use crate::claim::Search;
+use crate::{ClaimRequest, Compare, Fence, PutRequest, RequestOp, TxnRequest, TxnResponse};
 
 /// The size of what an append adds to its prefix.
 pub const SUFFIX_SIZE_BYTES: usize = 19 + 1 + INDEX_DIGITS;
@@ -23,13 +24,22 @@ const INDEX_DIGITS: usize = 5;
 /// How the store completes a put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Computation {
+pub enum Computation<'a> {
     /// The value is the key's number plus `delta`, and must be from `min` to `max`. The key keeps its lease.
     Add { delta: i64, min: i64, max: i64 },
     /// The key is the placeholder's with a new suffix.
     Append,
     /// The lease is a new one.
     Grant { ttl_s: i64 },
+    /// There is one put for each job that is found. Its key is the placeholder's with the job's suffix.
+    Claim(Search<'a>),
+}
+
+impl Computation<'_> {
+    /// Whether the store chooses its keys, so that its placeholder has only their prefix.
+    pub fn chooses_keys(&self) -> bool {
+        matches!(self, Computation::Append | Computation::Claim(_))
+    }
 }
 
 /// The result of a [`Computation`].
@@ -37,7 +47,8 @@ pub enum Computation {
 pub enum Computed {
     /// The new value of a counter.
     Sum(i64),
-    /// The key that an append has created.
+    /// The key that an append has created. For a claim, the key at which to continue, which is empty if no
+    /// job is left to examine.
     Key(Vec<u8>),
     /// The lease of a put with a TTL.
     Lease {
@@ -52,7 +63,7 @@ pub enum Computed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExtendedOp<'a> {
     op: RequestOp<'a>,
-    computation: Option<Computation>,
+    computation: Option<Computation<'a>>,
 }
 
 impl<'a> ExtendedOp<'a> {
@@ -90,9 +101,17 @@ impl<'a> ExtendedOp<'a> {
         ExtendedOp::computed((key.as_ref(), value.as_ref(), 0), Computation::Grant { ttl_s })
     }
 
+    /// Takes the first jobs that have no mark, and puts their marks. Its response is that of a range, with the
+    /// jobs. A branch can have one claim.
+    pub fn claim(request: ClaimRequest<'a>) -> ExtendedOp<'a> {
+        let ClaimRequest { prefix, marks, limit, lease, value, start } = request;
+        let search = Search { prefix, start, limit };
+        ExtendedOp::computed((marks, value, lease), Computation::Claim(search))
+    }
+
     fn computed(
         (key, value, lease): (&'a [u8], &'a [u8], i64),
-        computation: Computation,
+        computation: Computation<'a>,
     ) -> ExtendedOp<'a> {
         let op = RequestOp::Put(PutRequest { key, value, lease, ..PutRequest::default() });
         ExtendedOp { op, computation: Some(computation) }
@@ -110,7 +129,7 @@ impl<'a> From<RequestOp<'a>> for ExtendedOp<'a> {
 pub struct ExtendedTxn<'a> {
     txn: TxnRequest<'a>,
     /// For the failure and the success branch: each computation with the position of its put, ascending.
-    computations: [Vec<(usize, Computation)>; 2],
+    computations: [Vec<(usize, Computation<'a>)>; 2],
     /// The whole transaction is refused unless the shard's fence is raised for this holder.
     pub fence: Option<Fence<'a>>,
     /// Where the search for unused lease IDs begins. The proposer sets it if there is a grant.
@@ -134,6 +153,7 @@ impl<'a> From<ExtendedOp<'a>> for ExtendedTxn<'a> {
 const TAG_ADD: u8 = 1;
 const TAG_APPEND: u8 = 2;
 const TAG_GRANT: u8 = 3;
+const TAG_CLAIM: u8 = 4;
 
 impl<'a> ExtendedTxn<'a> {
     /// Adds a comparison.
@@ -148,7 +168,7 @@ impl<'a> ExtendedTxn<'a> {
         ops.push(op);
     }
 
-    /// The transaction with its placeholders. An append's has the prefix as its key.
+    /// The transaction with its placeholders. An append's has the prefix as its key, and a claim's that of the marks.
     pub fn placeholders(&self) -> &TxnRequest<'a> {
         &self.txn
     }
@@ -157,7 +177,7 @@ impl<'a> ExtendedTxn<'a> {
     pub fn computed(
         &self,
         succeeded: bool,
-    ) -> impl ExactSizeIterator<Item = (usize, &PutRequest<'a>, Computation)> {
+    ) -> impl ExactSizeIterator<Item = (usize, &PutRequest<'a>, Computation<'a>)> {
         let ops = if succeeded { &self.txn.success } else { &self.txn.failure };
         self.computations[usize::from(succeeded)].iter().map(|&(position, computation)| {
             let RequestOp::Put(put) = &ops[position] else { unreachable!("it is a placeholder") };
@@ -166,13 +186,14 @@ impl<'a> ExtendedTxn<'a> {
     }
 
     /// The computed puts of both branches.
-    pub fn all_computed(&self) -> impl Iterator<Item = (&PutRequest<'a>, Computation)> {
+    pub fn all_computed(&self) -> impl Iterator<Item = (&PutRequest<'a>, Computation<'a>)> {
         self.computed(true).chain(self.computed(false)).map(|(_, put, it)| (put, it))
     }
 
     /// The most leases that either branch grants.
     pub fn grants_max(&self) -> usize {
-        let is_grant = |(_, it): &&(usize, Computation)| matches!(it, Computation::Grant { .. });
+        let is_grant =
+            |(_, it): &&(usize, Computation<'a>)| matches!(it, Computation::Grant { .. });
         let [failure, success] = self.computations.each_ref().map(|it| it.iter().filter(is_grant));
         failure.count().max(success.count())
     }
@@ -181,7 +202,7 @@ impl<'a> ExtendedTxn<'a> {
     pub fn ttls_mut(&mut self) -> impl Iterator<Item = &mut i64> {
         self.computations.iter_mut().flatten().filter_map(|(_, computation)| match computation {
             Computation::Grant { ttl_s } => Some(ttl_s),
-            Computation::Add { .. } | Computation::Append => None,
+            Computation::Add { .. } | Computation::Append | Computation::Claim(_) => None,
         })
     }
 
@@ -196,9 +217,16 @@ impl<'a> ExtendedTxn<'a> {
                     Computation::Add { delta, min, max } => (TAG_ADD, &[delta, min, max]),
                     Computation::Append => (TAG_APPEND, &[]),
                     Computation::Grant { ttl_s } => (TAG_GRANT, &[ttl_s]),
+                    Computation::Claim(search) => (TAG_CLAIM, &[search.limit.into()]),
                 };
                 out.push(tag);
                 out.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
+                if let Computation::Claim(Search { prefix, start, .. }) = computation {
+                    for key in [prefix, start] {
+                        out.extend((key.len() as u32).to_le_bytes());
+                        out.extend_from_slice(key);
+                    }
+                }
             }
         }
         self.fence.iter().for_each(|fence| fence.encode(out));
@@ -218,8 +246,16 @@ pub(crate) fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     rest.split_off(..N)?.try_into().ok()
 }
 
-fn take_computations(rest: &mut &[u8], ops: &[RequestOp<'_>]) -> Option<Vec<(usize, Computation)>> {
-    let mut all: Vec<(usize, Computation)> = Vec::new();
+fn take_key<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let size = u32::from_le_bytes(take(rest)?) as usize;
+    rest.split_off(..size)
+}
+
+fn take_computations<'a>(
+    rest: &mut &'a [u8],
+    ops: &[RequestOp<'_>],
+) -> Option<Vec<(usize, Computation<'a>)>> {
+    let mut all: Vec<(usize, Computation<'a>)> = Vec::new();
     for _ in 0..u32::from_le_bytes(take(rest)?) {
         let (position, [tag]) = (u32::from_le_bytes(take(rest)?) as usize, take(rest)?);
         let RequestOp::Put(put) = ops.get(position)? else { return None };
@@ -230,6 +266,14 @@ fn take_computations(rest: &mut &[u8], ops: &[RequestOp<'_>]) -> Option<Vec<(usi
             }
             TAG_APPEND => Computation::Append,
             TAG_GRANT if put.lease == 0 => Computation::Grant { ttl_s: number()? },
+            TAG_CLAIM => {
+                let limit = number()?.try_into().ok()?;
+                Computation::Claim(Search {
+                    limit,
+                    prefix: take_key(rest)?,
+                    start: take_key(rest)?,
+                })
+            }
             _ => return None,
         };
         let has_flag = put.prev_kv || put.ignore_value || put.ignore_lease;
@@ -245,7 +289,7 @@ fn take_computations(rest: &mut &[u8], ops: &[RequestOp<'_>]) -> Option<Vec<(usi
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ExtendedResponse {
-    /// The transaction's result, in which each computed put appears as an ordinary one.
+    /// The transaction's result, in which each computed put appears as an ordinary one, and a claim as a range.
     pub txn: TxnResponse,
     /// One result for each computed put of the branch that ran, in order.
     pub computed: Vec<Computed>,
@@ -292,6 +336,8 @@ mod tests {
         extended.push(true, RequestOp::Put(PutRequest { key: b"p", ..Default::default() }).into());
         extended.push(true, ExtendedOp::append("q/", "v", 7));
         extended.push(false, ExtendedOp::put_with_ttl("t", "v", 5));
+        let claim = ClaimRequest { prefix: b"q/", start: b"q/1", limit: 3, ..Default::default() };
+        extended.push(false, ExtendedOp::claim(claim));
         extended.fence = Some(Fence { name: b"lock/", create_revision: 3, lease: 4 });
         extended
     }

@@ -12,6 +12,7 @@
 
 mod auth;
 mod blocks;
+pub mod claim;
 mod cluster_version;
 pub mod extended;
 mod fence;
@@ -28,6 +29,7 @@ pub mod status;
 pub mod wire;
 
 pub use auth::{Access, AuthChange, Caller, LoginKey, LoginProof};
+pub use claim::ClaimRequest;
 pub use cluster_version::ClusterVersion;
 pub use extended::{Computation, Computed, ExtendedOp, ExtendedResponse, ExtendedTxn};
 pub use fence::{FENCES_REMOVED_MAX, Fence, FenceRequest};
@@ -447,6 +449,13 @@ pub enum Command<'a> {
     Extended(Box<ExtendedTxn<'a>>),
     /// Raises or removes fences, or prepares for that. Since cluster version 12.
     Fence(FenceRequest<'a>),
+    /// Ends those of the leases that a put has made, that were never renewed and that have no key. Since
+    /// cluster version 13.
+    TrimLeases {
+        ids: Vec<i64>,
+    },
+    /// Shuts out every holder of a lock so far, because the log may have lost entries. Since cluster version 13.
+    ResetFences,
     /// Ends the checkpoint interval after this entry. A member proposes it when it needs a
     /// checkpoint.
     Checkpoint,

@@ -31,6 +31,13 @@ pub const APPEND_WITHOUT_TAG: Status = Status::fixed(
     "corestone: in a sharded keyspace, the prefix of an append needs a tag in braces, as in {jobs}/",
 );
 
+/// The jobs of a claim and their marks may be in several shards.
+pub const CLAIM_WITHOUT_TAG: Status = Status::fixed(
+    Code::InvalidArgument,
+    "corestone: in a sharded keyspace, both prefixes of a claim need the same tag in braces, as in \
+     {mail}/jobs/ and {mail}/claims/",
+);
+
 /// The upper bits of the ID of a *local* lease, which only one shard of its keyspace has. Members and clients
 /// of all releases must agree on them.
 pub const LOCAL_LEASE_MARK: i64 = 0x10_ca11;
@@ -86,11 +93,16 @@ pub fn shard_of_txn(txn: &TxnRequest<'_>, shards: u16) -> Result<Option<u16>, St
 /// Like [`shard_of_txn`]. The name of a fence is no key, and has no shard.
 ///
 /// # Errors
-/// [`APPEND_WITHOUT_TAG`] or [`CROSS_SHARD_TXN`].
+/// [`APPEND_WITHOUT_TAG`], [`CLAIM_WITHOUT_TAG`] or [`CROSS_SHARD_TXN`].
 pub fn shard_of_extended(extended: &ExtendedTxn<'_>, shards: u16) -> Result<Option<u16>, Status> {
     let mut appends = extended.all_computed().filter(|(_, it)| *it == Computation::Append);
     if 1 < shards && appends.any(|(put, _)| tag_of(put.key).is_none()) {
         return Err(APPEND_WITHOUT_TAG);
+    }
+    for (marks, search) in extended.claims().filter(|_| 1 < shards) {
+        if tag_of(marks.key).is_none() || tag_of(marks.key) != tag_of(search.prefix) {
+            return Err(CLAIM_WITHOUT_TAG);
+        }
     }
     shard_of_txn(extended.placeholders(), shards)
 }

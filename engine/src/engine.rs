@@ -38,7 +38,7 @@ pub use dropped_events::EventsWeight;
 pub use error::{ApplyError, OpenError};
 pub use history_weight::HistoryWeight;
 use interval::Interval;
-pub use outcome::{Applied, EventsState, Followed, Imported, Outcome};
+pub use outcome::{Applied, Coordinated, EventsState, Followed, Imported, Outcome};
 pub use standby::Standby;
 
 use crate::auth::Auth;
@@ -70,6 +70,8 @@ pub struct Engine {
     /// See [`crate::lease`].
     lease_clock_ms: u64,
     history_ids: HistoryIds,
+    /// The term of the last reset of the fences, if that was applied since the store was opened.
+    fences_reset_term: u64,
     /// The active alarms, mirrored from the system tree. There are at most two per member.
     alarms: Vec<(u64, AlarmType)>,
     auth: Auth,
@@ -227,6 +229,7 @@ impl Engine {
             lease_clock_ms: state.lease_clock_ms,
             history_ids: state.history_ids,
             alarms,
+            fences_reset_term: 0,
             auth: Auth::default(),
             catalog: Catalog::default(),
             import: None,

@@ -70,7 +70,11 @@ pub const LEASE_TTL_S_MAX: i64 = 9_000_000_000;
 /// The most that one `LeaseTick` advances the lease clock. Part of the log's meaning.
 pub const LEASE_TICK_MS_MAX: u32 = 1_500;
 
-/// Leases in one `LeaseRenew`. Part of the log's meaning: a longer entry is malformed.
+/// An unused lease that a put with a TTL has displaced ends once this many more were displaced. Part of the
+/// log's meaning.
+pub const DISPLACED_LEASES_MAX: u16 = 1_024;
+
+/// Leases in one `LeaseRenew` or `TrimLeases`. Part of the log's meaning: a longer entry is malformed.
 pub const LEASE_RENEWALS_MAX: usize = 1_024;
 
 /// Approximate number of history pages that one compaction step reads or frees. Part of the log's
@@ -132,6 +136,10 @@ pub const WRITER_BYTES: usize = 256;
 
 /// What a receipt counts for.
 pub const RECEIPT_BYTES: usize = 64;
+
+/// A claim whose receipt would have more numbers gets one that says that its result is gone. Part of the log's
+/// meaning.
+pub const CLAIM_RECEIPT_NUMBERS_MAX: usize = 4_096;
 
 /// What each number of a receipt counts for besides, if it has several.
 pub const RECEIPT_NUMBER_BYTES: usize = 16;

@@ -17,9 +17,9 @@ use api::extended::appended_key;
 use api::keyspace::{KeyspaceOptions, Retention, SettingsChange};
 use api::policy::{Configuration, PolicyChange, RecordChange, Root};
 use api::{
-    Access, AlarmAction, AuthChange, BootstrapMember, Caller, ClusterVersion, Command, ExtendedOp,
-    ExtendedTxn, Fence, FenceRequest, KeyValue, PutRequest, RangeRequest, RequestOp, Response,
-    Stamper, TxnRequest, VersionLayout,
+    Access, AlarmAction, AuthChange, BootstrapMember, Caller, ClaimRequest, ClusterVersion,
+    Command, DeleteRangeRequest, ExtendedOp, ExtendedTxn, Fence, FenceRequest, KeyValue,
+    PutRequest, RangeRequest, RequestOp, Response, Stamper, TxnRequest, VersionLayout,
 };
 use engine::command::import::Record;
 use engine::command::standby::{AuthVersion, HistoryMark, Mismatch, Step};
@@ -38,7 +38,7 @@ use crate::common::{
 };
 
 /// The logs, each with the checksum of the pages that it produces.
-const RECORDED: [(&[u8], u64); 14] = [
+const RECORDED: [(&[u8], u64); 15] = [
     // Full events, as in the oldest groups.
     (include_bytes!("../testdata/apply-1.log"), 0xc42c803ce25b28c6),
     // Bare events, and compaction of replaced versions.
@@ -67,6 +67,8 @@ const RECORDED: [(&[u8], u64); 14] = [
     (include_bytes!("../testdata/apply-13.log"), 0x909f342f8333df70),
     // The switch to cluster version 12, computed puts, fences and limits on operations.
     (include_bytes!("../testdata/apply-14.log"), 0xdf03d8d167bb937f),
+    // The switch to cluster version 13, claims, unused leases and resets of fences.
+    (include_bytes!("../testdata/apply-15.log"), 0x9df156d54558d464),
 ];
 
 #[test]
@@ -131,6 +133,7 @@ fn a_log_can_be_recorded() {
         record_space(&genesis),
         stamps,
         record_coordination(&genesis),
+        record_claims(&genesis),
     ];
     for (number, log) in logs.chain(later).chain(last).enumerate() {
         assert!(1_000 < decode(&log).len());
@@ -209,6 +212,59 @@ fn record_coordination(genesis: &Command<'_>) -> Vec<u8> {
     replica.engine.verify().unwrap();
     let expected = ["Fenced", "NotANumber", "OutOfBounds", "SuffixesTaken", "SumOverflows"];
     assert!(expected.iter().all(|it| outcomes.contains(*it)), "{outcomes:?}");
+    encode(&replica.log, &revisions)
+}
+
+/// Records claims, leases that are left behind and resets of fences around the switch to cluster version 13.
+fn record_claims(genesis: &Command<'_>) -> Vec<u8> {
+    let (mut random, mut stamper, mut point) = (Random::new(13), Stamper::default(), 0);
+    let mut replica = Replica { verifies: false, ..Replica::with_genesis(genesis, 100) };
+    let (mut revisions, mut ended) = (vec![replica.engine.revision()], 0);
+    for step in 0..4_000 {
+        let [job, mark, beat] = ["q/", "m/", "t/"].map(|it| format!("{it}{}", random.below(30)));
+        let delete = |key| DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+        let fence = Fence { name: b"l/", create_revision: 2 + random.below(2) as i64, lease: 1 };
+        let (limit, start) = (random.below(4) as u32, random.pick(&["", "", "q/2"]).as_bytes());
+        let claim =
+            ClaimRequest { prefix: b"q/", marks: b"m/", limit, lease: 1, value: b"v", start };
+        let mut extended = ExtendedTxn::default();
+        (extended.first_lease, extended.fence) = (2 + step, random.chance(5).then_some(fence));
+        for (percent, op) in [
+            (30, RequestOp::Put(PutRequest { key: job.as_bytes(), ..Default::default() }).into()),
+            (30, ExtendedOp::claim(claim)),
+            (30, RequestOp::DeleteRange(delete(mark.as_bytes())).into()),
+            (80, ExtendedOp::put_with_ttl(&beat, "", 60)),
+        ] {
+            random.chance(percent).then(|| extended.push(true, op));
+        }
+        let ids = (0..3).map(|_| random.below(step as u64 + 1) as i64).collect();
+        let command = match (step, random.below(40)) {
+            (0, _) => Command::ClusterUpgrade(ClusterVersion::V12),
+            (1, _) => Command::LeaseGrant { id: 1, ttl_s: 60 },
+            (200, _) => Command::ClusterUpgrade(ClusterVersion::V13),
+            (_, 0) => Command::TrimLeases { ids },
+            (_, 1) => Command::LeaseRenew { ids },
+            (_, 2) => Command::DeleteRange(delete(beat.as_bytes())),
+            (_, 3) => Command::ResetFences,
+            (_, 4) => Command::Fence(FenceRequest::Begin { name: fence.name }),
+            (_, 5) => Command::Fence(FenceRequest::Raise { fence, point }),
+            _ => Command::Extended(Box::new(extended)),
+        };
+        stamper.epoch = replica.engine.writers_epoch();
+        let stamp = matches!(command, Command::Extended(_)).then(|| stamper.begin(|| 1)).flatten();
+        let outcome = match &stamp {
+            Some(stamp) => replica.apply_stamped(&command, stamp),
+            None => replica.apply(&command),
+        };
+        stamp.iter().filter(|_| step < 3_900).for_each(|stamp| stamper.end(stamp));
+        if let Response::Fence { number: number @ 1_000.., .. } = outcome.response {
+            point = number;
+        }
+        ended += outcome.coordinated.map_or(0, |it| it.ended_leases.len());
+        revisions.push(replica.engine.revision());
+    }
+    replica.engine.verify().unwrap();
+    assert!(500 < ended, "{ended}");
     encode(&replica.log, &revisions)
 }
 

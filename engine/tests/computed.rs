@@ -17,7 +17,7 @@ fn put<'a>(key: &'a str, value: &'a str, lease: i64) -> PutRequest<'a> {
     PutRequest { key: key.as_bytes(), value: value.as_bytes(), lease, ..PutRequest::default() }
 }
 
-fn all_of<'a>(ops: impl IntoIterator<Item = ExtendedOp<'a>>, first_lease: i64) -> Command<'a> {
+pub fn all_of<'a>(ops: impl IntoIterator<Item = ExtendedOp<'a>>, first_lease: i64) -> Command<'a> {
     let mut extended = ExtendedTxn::default();
     ops.into_iter().for_each(|op| extended.push(true, op));
     extended.first_lease = first_lease;

@@ -205,3 +205,20 @@ fn a_fence_needs_permission_to_write_all_of_its_lock() {
         assert_eq!(is_permitted(&mut replica, "ann", verify), expected);
     }
 }
+
+#[test]
+fn after_a_reset_no_earlier_holder_passes_even_with_a_point_of_the_lost_log() {
+    let mut replica = upgraded(Replica::new(100));
+    replica.apply(&put(b"l/1"));
+    raise_now(&mut replica, OLD).unwrap();
+    let lost_point = begin(&mut replica) + 5;
+    replica.apply(&Command::ResetFences);
+    replica.apply(&put(b"l/2"));
+    replica.apply(&Command::Checkpoint);
+    let mut replica = replica.restarted(100);
+    assert!(!may_write(&mut replica, OLD));
+    assert_eq!((verify(&mut replica, b"l/1", 2), verify(&mut replica, b"l/2", 3)), (FENCED, Ok(0)));
+    assert_eq!(raise(&mut replica, OLD, lost_point), FENCED);
+    raise_now(&mut replica, NEW).unwrap();
+    assert!(may_write(&mut replica, NEW) && !may_write(&mut replica, OLD));
+}

@@ -6,6 +6,7 @@ mod apply_golden;
 mod auth;
 mod catalog;
 mod catch_up;
+mod claims;
 mod cluster_version;
 mod cold_apply;
 mod common;

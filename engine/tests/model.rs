@@ -309,14 +309,14 @@ fn random_commands_match_the_naive_store() {
 #[test]
 fn computed_puts_fences_and_listings_match_the_naive_store() {
     let (mut cases, mut refusals) = (BTreeSet::new(), Vec::new());
-    for seed in 0..8 {
+    for seed in 0..24 {
         let (_, naive) = run(seed, 200, true);
         cases.extend(naive.cases);
         refusals.extend(naive.refusals);
     }
     let computed = ["sum", "kept lease", "append", "taken suffix", "grant", "taken lease"];
     let others = ["success", "failure", "fenced write", "verified", "late raise", "removal"];
-    assert_eq!(cases, computed.into_iter().chain(others).collect());
+    assert_eq!(cases, computed.into_iter().chain(others).chain(["claim", "empty claim"]).collect());
     for reject in [
         Reject::NotANumber,
         Reject::SumOverflows,

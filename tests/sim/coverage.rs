@@ -7,6 +7,7 @@
 use std::fmt;
 
 use api::Computed;
+use api::extended::suffix_of;
 use api::list::is_folder;
 use shard::io_policy::IoHint;
 
@@ -80,6 +81,8 @@ pub enum Counter {
     Added,
     SumOutOfBounds,
     Appended,
+    Claimed,
+    ClaimRepeated,
     PutWithTtl,
     ComputedRepeated,
     ComputedOverGrpc,
@@ -201,6 +204,8 @@ const NAMES: &[&str] = &[
     "adds",
     "sums out of bounds",
     "appends",
+    "claims that took jobs",
+    "claims that were repeated",
     "puts with a TTL",
     "computed puts that were repeated",
     "computed puts over gRPC",
@@ -306,6 +311,8 @@ impl Coverage {
                 for computed in response.computed() {
                     self.add(match computed {
                         Computed::Sum(_) => Counter::Added,
+                        // The other keys say where a claim continues.
+                        Computed::Key(key) if suffix_of(key).is_none() => continue,
                         Computed::Key(_) => Counter::Appended,
                         Computed::Lease { .. } => Counter::PutWithTtl,
                     });

@@ -115,6 +115,8 @@ fn computed_puts_listings_and_fences_hold_through_faults() {
         Counter::Added,
         Counter::SumOutOfBounds,
         Counter::Appended,
+        Counter::Claimed,
+        Counter::ClaimRepeated,
         Counter::PutWithTtl,
         Counter::ComputedRepeated,
         Counter::ComputedOverGrpc,
@@ -124,7 +126,7 @@ fn computed_puts_listings_and_fences_hold_through_faults() {
         Counter::FencedWriteRefused,
         Counter::RaiseRefused,
     ];
-    for seed in 1..=16 {
+    for seed in 1..=32 {
         let mut plan = changing_keyspaces(seed);
         let keyspaces = plan.keyspaces.as_mut().expect("they were added");
         (keyspaces.has_auth, keyspaces.ends_with_loss) = (false, false);

@@ -8,7 +8,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::client::ClientRequest;
 use super::error::Malformed;
-use super::hello::FEATURE_COORDINATION;
+use super::hello::{FEATURE_CLAIMS, FEATURE_COORDINATION};
 use super::opcode::Opcode;
 use super::reader::{Reader, check_flags, check_reserved, flag, size_field};
 use super::response::WireResponseHeader;
@@ -58,7 +58,7 @@ impl ClientRequest for ExtendedTxn<'_> {
     }
 
     fn features(&self) -> u64 {
-        FEATURE_COORDINATION
+        FEATURE_COORDINATION | self.claims().next().map_or(0, |_| FEATURE_CLAIMS)
     }
 }
 

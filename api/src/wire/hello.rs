@@ -49,6 +49,9 @@ pub const FEATURE_REPEATS: u64 = 32;
 /// [`FEATURE_FAILOVER`].
 pub const FEATURE_COORDINATION: u64 = 64;
 
+/// Feature: an extended transaction may have a claim. It requires [`FEATURE_COORDINATION`].
+pub const FEATURE_CLAIMS: u64 = 128;
+
 /// The features that a session has by default. The others need its owner's support.
 pub const FEATURES: u64 = FEATURE_RECONNECT | FEATURE_VERSIONS | FEATURE_KEYSPACES;
 

@@ -45,9 +45,9 @@ pub use error::Malformed;
 pub use failover::{Condition, FailoverRequest, HistoryPoint, HistoryReply, ShardReport};
 pub use frame::{FLAG_MORE, FLAG_TRAILER, Frame, FrameHeader, Trailer, check_frame};
 pub use hello::{
-    ClientHello, FEATURE_COORDINATION, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_RECONNECT,
-    FEATURE_REPEATS, FEATURE_STREAMS, FEATURE_VERSIONS, FEATURES, MAGIC, ServerHello,
-    ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
+    ClientHello, FEATURE_CLAIMS, FEATURE_COORDINATION, FEATURE_FAILOVER, FEATURE_KEYSPACES,
+    FEATURE_RECONNECT, FEATURE_REPEATS, FEATURE_STREAMS, FEATURE_VERSIONS, FEATURES, MAGIC,
+    ServerHello, ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
 };
 pub use keyspace::{KeyspaceReply, KeyspaceRequest, ShardMap};
 pub use opcode::Opcode;

@@ -16,8 +16,9 @@ use super::error::Malformed;
 use super::failover::FailoverRequest;
 use super::frame::{Frame, check_frame, declared_size_bytes};
 use super::hello::{
-    ClientHello, FEATURE_COORDINATION, FEATURE_FAILOVER, FEATURE_KEYSPACES, FEATURE_REPEATS,
-    FEATURE_STREAMS, FEATURES, ServerHello, ServerIdentity, ServerLimits, VERSION_MAX, VERSION_MIN,
+    ClientHello, FEATURE_CLAIMS, FEATURE_COORDINATION, FEATURE_FAILOVER, FEATURE_KEYSPACES,
+    FEATURE_REPEATS, FEATURE_STREAMS, FEATURES, ServerHello, ServerIdentity, ServerLimits,
+    VERSION_MAX, VERSION_MIN,
 };
 use super::keyspace::KeyspaceRequest;
 use super::limits;
@@ -200,10 +201,13 @@ impl WireSession {
         WireSession { failover_features: self.failover_features | FEATURE_REPEATS, ..self }
     }
 
-    /// Offers [`FEATURE_COORDINATION`] to the clients that get failover.
+    /// Offers [`FEATURE_COORDINATION`] and [`FEATURE_CLAIMS`] to the clients that get failover.
     #[must_use]
     pub fn with_coordination(self) -> WireSession {
-        WireSession { failover_features: self.failover_features | FEATURE_COORDINATION, ..self }
+        WireSession {
+            failover_features: self.failover_features | FEATURE_COORDINATION | FEATURE_CLAIMS,
+            ..self
+        }
     }
 
     /// Whether both sides support [`FEATURE_FAILOVER`].

@@ -185,6 +185,12 @@ impl Auth {
                 }
                 Computation::Append => self.check_prefix(caller, put.key)?,
                 Computation::Grant { .. } => {}
+                Computation::Claim(search) => {
+                    for prefix in [search.prefix, put.key] {
+                        self.check_range(caller, Access::Read, (prefix, &prefix_end(prefix)))?;
+                    }
+                    self.check_prefix(caller, put.key)?;
+                }
             }
         }
         extended.fence.map_or(Ok(()), |fence| self.check_prefix(caller, fence.name))

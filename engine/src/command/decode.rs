@@ -140,13 +140,9 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
             Command::ClusterUpgrade(version.ok_or(Malformed::Field("cluster version"))?)
         }
         KIND_LEASE_TICK => Command::LeaseTick { elapsed_ms: reader.u32()? },
-        KIND_LEASE_RENEW => {
-            let count = reader.count(size_of::<i64>())?;
-            if LEASE_RENEWALS_MAX < count {
-                return Err(Malformed::Field("number of leases"));
-            }
-            Command::LeaseRenew { ids: (0..count).map(|_| reader.i64()).collect::<Result<_, _>>()? }
-        }
+        KIND_LEASE_RENEW => Command::LeaseRenew { ids: take_lease_ids(reader)? },
+        KIND_TRIM_LEASES => Command::TrimLeases { ids: take_lease_ids(reader)? },
+        KIND_RESET_FENCES => Command::ResetFences,
         KIND_KEYSPACE_CREATE => Command::KeyspaceCreate {
             name: reader.text("name")?,
             options: keyspace::take_options(reader)?,
@@ -284,11 +280,20 @@ fn take_txn<'a>(reader: &mut Reader<'a>, depth: usize) -> Result<TxnRequest<'a>,
     Ok(TxnRequest { compare, success, failure })
 }
 
+fn take_lease_ids(reader: &mut Reader<'_>) -> Result<Vec<i64>, Malformed> {
+    let count = reader.count(size_of::<i64>())?;
+    if LEASE_RENEWALS_MAX < count {
+        return Err(Malformed::Field("number of leases"));
+    }
+    (0..count).map(|_| reader.i64()).collect()
+}
+
 #[inline(never)]
 fn take_extended<'a>(reader: &mut Reader<'a>) -> Result<Box<ExtendedTxn<'a>>, Malformed> {
     let (first_lease, txn) = (reader.i64()?, take_txn(reader, 1)?);
     let mut extended =
         ExtendedTxn::decode(txn, reader.bytes()?).ok_or(Malformed::Field("extension"))?;
+    extended.check_claims().map_err(|_| Malformed::Field("claim"))?;
     extended.first_lease = first_lease;
     Ok(Box::new(extended))
 }

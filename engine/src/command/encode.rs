@@ -96,7 +96,8 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
         Command::MembersReset(member) => put_bootstrap_member(member, out),
         Command::ClusterUpgrade(version) => out.extend_from_slice(&version.number().to_le_bytes()),
         Command::LeaseTick { elapsed_ms } => out.extend_from_slice(&elapsed_ms.to_le_bytes()),
-        Command::LeaseRenew { ids } => {
+        Command::ResetFences => {}
+        Command::LeaseRenew { ids } | Command::TrimLeases { ids } => {
             put_size(ids.len(), out);
             put_i64s(ids, out);
         }
@@ -240,6 +241,8 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::RepackStep { .. } => KIND_REPACK_STEP,
         Command::TrimWriters { .. } => KIND_TRIM_WRITERS,
         Command::LoginKey(_) => KIND_LOGIN_KEY,
+        Command::TrimLeases { .. } => KIND_TRIM_LEASES,
+        Command::ResetFences => KIND_RESET_FENCES,
         Command::Auth(_) => KIND_AUTH,
         Command::AsUser { .. } => KIND_AS_USER,
     }

@@ -73,6 +73,10 @@ pub(super) const KIND_FENCE: u8 = 40;
 /// A keyspace configure that sets the limit on operations. One that does not uses the older kind.
 pub(super) const KIND_KEYSPACE_CONFIGURE_TXN_OPS: u8 = 41;
 
+// Cluster version 13.
+pub(super) const KIND_TRIM_LEASES: u8 = 42;
+pub(super) const KIND_RESET_FENCES: u8 = 43;
+
 pub(super) const OP_RANGE: u8 = 1;
 pub(super) const OP_PUT: u8 = 2;
 pub(super) const OP_DELETE_RANGE: u8 = 3;

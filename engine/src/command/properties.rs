@@ -63,6 +63,7 @@ pub(crate) fn properties<'c>(command: &'c Command<'c>) -> Properties<'c> {
             (On(Keys::OfLease(*id)), Corrupt, true)
         }
         Command::LeaseRevoke { cause: RevokeCause::Expired, .. } => (Unchecked, Corrupt, true),
+        Command::TrimLeases { .. } => (Unchecked, Corrupt, true),
         Command::LeaseTick { .. } | Command::LeaseRenew { .. } | Command::RootReset(_) => {
             (Unchecked, Neither, true)
         }
@@ -90,6 +91,7 @@ pub(crate) fn properties<'c>(command: &'c Command<'c>) -> Properties<'c> {
         | Command::ClusterUpgrade(_)
         | Command::TrimWriters { .. }
         | Command::LoginKey(_)
+        | Command::ResetFences
         | Command::Checkpoint
         | Command::AsUser { .. } => (Unchecked, Neither, false),
     };

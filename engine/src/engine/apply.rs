@@ -308,6 +308,7 @@ impl Engine {
             open: None,
             memory: Ok(Charge::default()),
             lease_change: None,
+            coordinated: None,
             imported: None,
             followed: None,
             is_copy: false,

@@ -6,7 +6,7 @@
 //! - Every key that the entry changed lies in one of the ranges. The ranges may also contain
 //!   unchanged keys.
 
-use api::{Command, Computation, KeyRange, RequestOp, prefix_end};
+use api::{Command, KeyRange, RequestOp, prefix_end};
 
 use crate::mvcc::write::txn::flatten;
 
@@ -18,8 +18,8 @@ pub(super) fn changed_ranges(command: &Command<'_>, path: &[bool]) -> Option<Vec
         Command::DeleteRange(delete) => vec![(delete.key.to_vec(), delete.range_end.to_vec())],
         Command::Txn(txn) => flatten(txn, path).into_iter().filter_map(changed_range).collect(),
         Command::Extended(extended) => {
-            let appends = extended.computed(path[0]).filter(|(.., it)| *it == Computation::Append);
-            let prefixes = appends.map(|(_, put, _)| (put.key.to_vec(), prefix_end(put.key)));
+            let chosen = extended.computed(path[0]).filter(|(.., it)| it.chooses_keys());
+            let prefixes = chosen.map(|(_, put, _)| (put.key.to_vec(), prefix_end(put.key)));
             let ops = flatten(extended.placeholders(), path);
             ops.into_iter().filter_map(changed_range).chain(prefixes).collect()
         }

@@ -6,9 +6,11 @@ use api::{Charge, KeyRange, OverBudget, ProposalId, Response};
 use crate::auth::LostAccess;
 use crate::lease::LeaseChange;
 use crate::mvcc::read::open_txn::OpenTxn;
+use crate::mvcc::write::claim::Claimed;
 
 /// The result of applying an entry, or one slice of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "nearly every entry is done at once")]
 pub enum Applied {
     /// The entry is applied and its revision published.
     Done(Outcome),
@@ -39,6 +41,8 @@ pub struct Outcome {
     pub memory: Result<Charge, OverBudget>,
     /// The lease that the entry granted or revoked. An extended transaction has its leases in `response`.
     pub lease_change: Option<LeaseChange>,
+    /// What else it did, if it has a claim or has ended unused leases.
+    pub coordinated: Option<Box<Coordinated>>,
     /// What the entry imported. It has no events and no `lease_change` for that.
     pub imported: Option<Imported>,
     /// What a step of a standby did. It may publish several revisions, and has no events.
@@ -57,6 +61,15 @@ pub struct Outcome {
     pub members_changed: bool,
     /// Whether the list of keyspaces may have changed, or authentication was turned on or off.
     pub catalog_changed: bool,
+}
+
+/// The effects of an entry that its response does not show on every member.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Coordinated {
+    /// The unused leases that it has ended.
+    pub ended_leases: Vec<i64>,
+    /// What its claim has taken, with the index of the claim's result.
+    pub(crate) claim: Option<(usize, Claimed)>,
 }
 
 /// How much of a backup the store has after an import batch.

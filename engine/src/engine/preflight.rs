@@ -22,7 +22,7 @@ use crate::mvcc::write::preflight::{Preflight, PreflightContext};
 use crate::mvcc::{compaction, members, system};
 use crate::page::map::PageError;
 use crate::tree::{Misses, cut};
-use crate::{catalog, command};
+use crate::{catalog, command, lease};
 
 impl Engine {
     /// Reads every page that applying `entry` may read, so that a corrupt page is found before the
@@ -58,7 +58,11 @@ impl Engine {
         if let Command::Standby { step } = command {
             return self.check_standby(step).map(|()| true);
         }
-        if let Command::Extended(_) | Command::Fence(_) = command {
+        if let Command::Extended(_)
+        | Command::Fence(_)
+        | Command::TrimLeases { .. }
+        | Command::ResetFences = command
+        {
             self.check_command(command, Outputs { previous: false, event: false })?;
         }
         let range_tombstone_keys_min = self.range_tombstone_keys_min();
@@ -153,6 +157,12 @@ impl Engine {
                     misses.note(needs::lease_record(trees, *id));
                 }
             }
+            Command::TrimLeases { ids } => {
+                for id in ids.iter() {
+                    misses.note(lease::unused::preflight_end(trees, *id));
+                }
+            }
+            Command::ResetFences => self.check_reset()?,
             Command::CompactStep { .. } => {
                 if self.is_next_compact_step(command) {
                     compaction::plan(trees, self.trees.compact_mark)?;

@@ -305,6 +305,16 @@ impl Engine {
         scan.step(&self.trees.store, &self.trees.system, self.lease_clock_ms, count_max, sink)
     }
 
+    /// Adds those of the next leases to `found` that a `TrimLeases` would end. `from` is the ID at which the
+    /// search continues, also after an error. It is 0 at first, and again after the last lease.
+    pub fn find_unused_leases(
+        &self,
+        from: &mut u64,
+        found: &mut Vec<i64>,
+    ) -> Result<(), PageError> {
+        lease::unused::find(&self.trees, from, found)
+    }
+
     /// Begins listing the keys of a lease at the newest revision.
     pub fn lease_keys_start(&self, id: i64) -> LeaseKeysRead {
         LeaseKeysRead::new(id, self.revision)

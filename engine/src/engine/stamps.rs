@@ -106,7 +106,10 @@ impl Engine {
         let receipt = Receipt {
             sequence: stamp.sequence,
             revision: self.revision,
-            summary: Summary::of(response),
+            summary: Summary::of(
+                response,
+                outcome.coordinated.as_ref().and_then(|it| it.claim.as_ref()),
+            ),
         };
         self.writers.record(stamp.writer, receipt, self.applied_index + 1);
     }

@@ -16,6 +16,8 @@
 //!
 //! Source: `docs/format/versions.md`.
 
+pub(crate) mod unused;
+
 use crate::limits::{LEASE_TICK_MS_MAX, PUT_KEY_SIZE_BYTES_MAX};
 use crate::page::fetches::Fetch;
 use crate::page::holds::Hold;
@@ -48,6 +50,8 @@ const LEASE_PREFIX: u8 = b'L';
 /// First byte of an attachment in the system tree.
 const ATTACHED_PREFIX: u8 = b'K';
 const LEASE_KEY_SIZE_BYTES: usize = 9;
+/// Is set in the time of a lease that a put has made, until it is renewed.
+const OF_PUT: u64 = 1 << 63;
 
 const _: () = assert!(LEASE_KEY_SIZE_BYTES + PUT_KEY_SIZE_BYTES_MAX <= KEY_SIZE_BYTES_MAX);
 
@@ -84,6 +88,14 @@ fn decode_lease(key: &[u8], value: &[u8]) -> Lease {
 
 /// When the lease was last renewed. A record of cluster version 1 is older than the lease clock.
 fn decode_renewed_ms(value: &[u8]) -> u64 {
+    decode_time(value) & !OF_PUT
+}
+
+fn is_of_put(value: &[u8]) -> bool {
+    decode_time(value) & OF_PUT != 0
+}
+
+fn decode_time(value: &[u8]) -> u64 {
     value[size_of::<i64>()..].first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
@@ -112,6 +124,16 @@ pub(crate) fn grant(
     let known = store_lease(store, system, lease, clock_ms)?;
     assert!(!known);
     Ok(())
+}
+
+/// Like [`grant`], for a lease that may end early while it is unused.
+pub(crate) fn grant_for_put(
+    store: &mut Store,
+    system: &mut Tree,
+    lease: Lease,
+    clock_ms: u64,
+) -> Result<(), PageError> {
+    grant(store, system, lease, Some(clock_ms | OF_PUT))
 }
 
 /// Restarts the TTL of a lease, if it exists.

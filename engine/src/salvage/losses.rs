@@ -8,7 +8,7 @@ use api::{Command, Computation, ExtendedTxn, PutRequest, RequestOp, TxnRequest, 
 
 use super::{ATTACHMENT_PREFIX, Gap};
 use crate::command;
-use crate::engine::fences::FENCE_PREFIX;
+use crate::engine::fences::{FENCE_PREFIX, RESET_KEY};
 use crate::mvcc::read::range::upper_bound;
 use crate::writers::WRITERS_PREFIX;
 
@@ -100,7 +100,7 @@ impl Losses {
         for gap in gaps {
             let has_prefix = |prefix: u8| gap.overlaps(&[prefix], Some(&[prefix + 1]));
             self.are_attachments_lost |= has_prefix(ATTACHMENT_PREFIX);
-            self.are_fences_lost |= has_prefix(FENCE_PREFIX);
+            self.are_fences_lost |= has_prefix(FENCE_PREFIX) || has_prefix(RESET_KEY);
             self.are_writers_lost |= has_prefix(WRITERS_PREFIX);
             for kind in RecordKind::ALL.into_iter().filter(|kind| has_prefix(*kind as u8)) {
                 let within = |key: &Vec<u8>| key.strip_prefix(&[kind as u8]).map(<[u8]>::to_vec);
@@ -168,6 +168,8 @@ impl Losses {
             | Command::KeyspaceDrop { .. }
             | Command::TrimWriters { .. }
             | Command::LoginKey(_)
+            | Command::TrimLeases { .. }
+            | Command::ResetFences
             | Command::Checkpoint => false,
         }
     }
@@ -198,6 +200,9 @@ impl Losses {
                 Computation::Add { .. } => self.has_keys_in(put.key, &[]),
                 Computation::Append => self.has_keys_in(put.key, &prefix_end(put.key)),
                 Computation::Grant { .. } => false,
+                Computation::Claim(search) => {
+                    [put.key, search.prefix].iter().any(|it| self.has_keys_in(it, &prefix_end(it)))
+                }
             })
     }
 

@@ -6,10 +6,11 @@
 use api::extended::suffix_of;
 use api::{Computed, ExtendedResponse, Reject, Response, ResponseOp, TxnResponse};
 
-use crate::limits::{RECEIPT_BYTES, RECEIPT_NUMBER_BYTES};
+use crate::limits::{CLAIM_RECEIPT_NUMBERS_MAX, RECEIPT_BYTES, RECEIPT_NUMBER_BYTES};
+use crate::mvcc::write::claim::Claimed;
 
 /// The refusals of a stamped write. A record has the position in this list, so new ones go at its end.
-pub(super) const REJECTS: [Reject; 18] = [
+pub(super) const REJECTS: [Reject; 19] = [
     Reject::PermissionDenied,
     Reject::UserEmpty,
     Reject::AuthOldRevision,
@@ -28,6 +29,7 @@ pub(super) const REJECTS: [Reject; 18] = [
     Reject::OutOfBounds,
     Reject::SuffixesTaken,
     Reject::Fenced,
+    Reject::ResultGone,
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +42,7 @@ pub(crate) struct Receipt {
 
 /// The numbers of a response. A deletion has its count, and a grant its lease and TTL. A transaction has 1
 /// if it succeeded and otherwise 0, and then the numbers of its operations. An extended one adds each sum,
-/// the index of each appended key, and each lease and its TTL. Any other write has one 0.
+/// the index of each appended key, and each lease and its TTL. What a claim has taken follows the first number. Any other write has one 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Summary {
     Rejected(Reject),
@@ -59,12 +61,13 @@ impl Receipt {
 }
 
 impl Summary {
+    /// `claim` has the index of a claim's result, and what that has taken.
     #[inline]
-    pub(crate) fn of(response: &Response) -> Summary {
+    pub(crate) fn of(response: &Response, claim: Option<&(usize, Claimed)>) -> Summary {
         match response {
             Response::DeleteRange(delete) => Summary::One(delete.deleted),
             Response::Txn(txn) => Summary::of_txn(txn),
-            Response::Extended(extended) => Summary::of_extended(extended),
+            Response::Extended(extended) => Summary::of_extended(extended, claim),
             Response::LeaseGrant { id, ttl_s, .. } => Summary::Several(Box::new([*id, *ttl_s])),
             Response::Rejected { reject, .. } if REJECTS.contains(reject) => {
                 Summary::Rejected(*reject)
@@ -95,14 +98,23 @@ impl Summary {
     }
 
     #[inline(never)]
-    fn of_extended(extended: &ExtendedResponse) -> Summary {
+    fn of_extended(extended: &ExtendedResponse, claim: Option<&(usize, Claimed)>) -> Summary {
         let summary = Summary::of_txn(&extended.txn);
         if extended.computed.is_empty() {
             return summary;
         }
         let mut numbers = summary.numbers().expect("it was not refused").to_vec();
-        for computed in &extended.computed {
+        if let Some((_, claimed)) = claim {
+            let rest = numbers.split_off(1);
+            claimed.encode(&mut numbers);
+            if CLAIM_RECEIPT_NUMBERS_MAX < numbers.len() {
+                return Summary::Rejected(Reject::ResultGone);
+            }
+            numbers.extend(rest);
+        }
+        for (index, computed) in extended.computed.iter().enumerate() {
             match computed {
+                _ if claim.is_some_and(|(of_claim, _)| *of_claim == index) => {}
                 Computed::Sum(sum) => numbers.push(*sum),
                 Computed::Key(key) => {
                     numbers.push(suffix_of(key).expect("it was appended").1.into())

@@ -275,7 +275,7 @@ pub const WIDEN: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion:
 pub const STAMPS: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::V11);
 
 /// The switch to extended transactions and fences.
-pub const COORDINATION: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::V12);
+pub const COORDINATION: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::V13);
 
 /// Begins a listing.
 pub fn list_start(engine: &Engine, request: &ListRequest<'_>) -> Result<RangeRead, Reject> {

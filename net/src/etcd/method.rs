@@ -243,6 +243,7 @@ methods! {
         Add: "Add", Unary, KEY_WRITE, ["coordination/add"];
         Append: "Append", Unary, KEY_WRITE, ["coordination/append"];
         PutWithTtl: "PutWithTTL", Unary, KEY_WRITE, ["coordination/put-with-ttl"];
+        Claim: "Claim", Unary, KEY_WRITE, ["coordination/claim"];
         ExtendedTxn: "Txn", Unary, KEY_WRITE, ["coordination/txn"];
         List: "List", Unary, READ, ["coordination/list"];
     }

@@ -83,7 +83,7 @@ impl MethodLabels {
     fn request_type(&self) -> Option<&'static str> {
         match self.method {
             "Compact" => Some("Compaction"),
-            "Add" | "Append" | "PutWithTTL" => Some("Txn"),
+            "Add" | "Append" | "Claim" | "PutWithTTL" => Some("Txn"),
             "List" if self.service == "corestonepb.Coordination" => Some("Range"),
             "Range" | "Put" | "DeleteRange" | "Txn" | "LeaseGrant" | "LeaseRevoke" => {
                 Some(self.method)

@@ -328,14 +328,11 @@ impl Replica {
         self.watches.publish(cx, is_complete, outcome.changed_ranges.as_deref());
         match outcome.lease_change {
             Some(LeaseChange::Granted(lease)) => self.on_granted(lease, metrics),
-            Some(LeaseChange::Revoked(id)) => {
-                metrics.add(Scalar::LeasesRevoked, 1);
-                self.limiter.on_lease_ended(id);
-                self.writes.on_lease_ended(id);
-                self.leases.clock.forget(id);
-                cx.step.run_again_if(self.reads.release_renewals());
-            }
+            Some(LeaseChange::Revoked(id)) => self.on_revoked(id, metrics),
             None => {}
+        }
+        if let Some(coordinated) = &outcome.coordinated {
+            coordinated.ended_leases.iter().for_each(|id| self.on_revoked(*id, metrics));
         }
         match self.writes.proposals.complete(outcome.proposal) {
             Some((Waiter::Call { origin, class }, deadline_us)) => {
@@ -371,6 +368,14 @@ impl Replica {
         metrics.add(Scalar::LeasesGranted, 1);
         metrics.observe(Histogram::LeaseTtl, lease.ttl_s.max(0) as u64);
         self.leases.clock.start(lease.id, lease.ttl_s, self.cx.step.now_us());
+    }
+
+    fn on_revoked(&mut self, id: i64, metrics: &mut Metrics) {
+        metrics.add(Scalar::LeasesRevoked, 1);
+        self.limiter.on_lease_ended(id);
+        self.writes.on_lease_ended(id);
+        self.leases.clock.forget(id);
+        self.cx.step.run_again_if(self.reads.release_renewals());
     }
 
     /// A stamped write was not executed.

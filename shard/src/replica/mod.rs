@@ -504,6 +504,7 @@ impl Replica {
                 self.schedule.observe(&cx.engine, cx.step.now_us());
                 self.writes.quota.review(cx, fx);
                 self.writes.review_writers(cx);
+                self.leases.unused.review(cx);
                 let is_near = compaction::early::is_near(cx);
                 self.pins.set_watched(is_near.then(|| self.watches.oldest_needed(cx)).flatten());
             }

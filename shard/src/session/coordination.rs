@@ -38,7 +38,15 @@ pub(super) fn txn(
     if 0 < grants {
         extended.first_lease = route.local_lease_id(context.random_lease_id());
     }
-    let class = class_of_txn(context, route, extended.placeholders(), grants * LEASE_COST_BYTES)?;
+    let mut cost_bytes = grants * LEASE_COST_BYTES;
+    for (marks, search) in extended.claims() {
+        if context.is_response_memory_low(route) {
+            return Err(status::TOO_MANY_REQUESTS);
+        }
+        let mark_bytes = PUT_COST_BYTES + (marks.key.len() + marks.value.len()) as u64;
+        cost_bytes += (search.jobs_max() as u64 - 1) * mark_bytes;
+    }
+    let class = class_of_txn(context, route, extended.placeholders(), cost_bytes)?;
     encode(context, &Command::Extended(Box::new(extended)), class)
 }
 

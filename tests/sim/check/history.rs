@@ -80,6 +80,11 @@ impl Call {
     /// Whether the response says that the call changed a key.
     pub fn is_effective(&self) -> bool {
         let Outcome::Done { response, .. } = &self.outcome else { return false };
+        if let Request::Extended(extended) = &self.request
+            && extended.claimed(response).is_some_and(|(_, jobs)| 0 < jobs.count)
+        {
+            return true;
+        }
         match response {
             Response::Put { .. } => true,
             Response::Delete { deleted, .. } => 0 < *deleted,

@@ -173,7 +173,11 @@ fn lease_ops(call: &Call) -> Vec<(i64, LeaseOp)> {
 fn attached(txn: &Txn, is_success: bool) -> impl Iterator<Item = i64> {
     txn.branch(is_success).iter().filter_map(|op| match op {
         Op::Put(put) if put.lease != 0 => Some(put.lease),
-        Op::Computed(ComputedPut::Append { lease, .. }) if *lease != 0 => Some(*lease),
+        Op::Computed(ComputedPut::Append { lease, .. } | ComputedPut::Claim { lease, .. })
+            if *lease != 0 =>
+        {
+            Some(*lease)
+        }
         _ => None,
     })
 }

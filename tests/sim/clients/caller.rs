@@ -246,6 +246,14 @@ impl Caller {
                         self.workload.on_granted(*id);
                     }
                 }
+                if let Request::Extended(extended) = &call.request {
+                    self.workload.on_extended(extended, &response, revision);
+                    let is_claim = extended.claimed(&response).is_some_and(|it| 0 < it.1.count);
+                    context.coverage.add_many(Counter::Claimed, is_claim.into());
+                    context
+                        .coverage
+                        .add_many(Counter::ClaimRepeated, (is_claim && is_repeated).into());
+                }
                 context.seen.revision = context.seen.revision.max(revision);
                 call.outcome = Outcome::Done { revision, response };
                 call.returned_us = context.now_us;

@@ -22,6 +22,8 @@ pub struct Workload {
     drawn: u64,
     /// The leases that the client has requested and still uses.
     leases: Vec<i64>,
+    /// The jobs that it has claimed: each one's key, its mark's, and the revision of the claim.
+    jobs: Vec<(Vec<u8>, Vec<u8>, i64)>,
 }
 
 /// What the clients know of the store. They use it to pick revisions that exist.
@@ -49,6 +51,7 @@ impl Workload {
             key_prefix: String::new(),
             drawn: 0,
             leases,
+            jobs: Vec::new(),
         }
     }
 

@@ -1,8 +1,9 @@
 //! The requests of the reference model that etcd lacks: computed puts, listings and the steps of fences.
 
-use api::{ExtendedOp, ExtendedTxn, Fence, FenceRequest, ListRequest};
+use api::{ClaimRequest, ExtendedOp, ExtendedTxn, Fence, FenceRequest, ListRequest};
 
 use super::request::{Op, Txn};
+use super::response::{OpResponse, RangeResponse, Response};
 
 /// A put that the store completes. Only the outermost transaction of an [`Extended`] has such puts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,6 +12,7 @@ pub enum ComputedPut {
     Add { key: Vec<u8>, delta: i64, min: Option<i64>, max: Option<i64> },
     Append { prefix: Vec<u8>, value: Vec<u8>, lease: i64 },
     WithTtl { key: Vec<u8>, value: Vec<u8>, ttl_s: i64 },
+    Claim { prefix: Vec<u8>, marks: Vec<u8>, limit: u32, value: Vec<u8>, lease: i64 },
 }
 
 /// A transaction that may have computed puts and a fence.
@@ -55,11 +57,12 @@ pub enum FenceStep {
 }
 
 impl ComputedPut {
-    /// The key, or the prefix of an append.
+    /// The key, or the prefix of an append or of a claim's marks.
     pub fn key(&self) -> &[u8] {
         match self {
             ComputedPut::Add { key, .. }
             | ComputedPut::Append { prefix: key, .. }
+            | ComputedPut::Claim { marks: key, .. }
             | ComputedPut::WithTtl { key, .. } => key,
         }
     }
@@ -77,11 +80,27 @@ impl ComputedPut {
             ComputedPut::WithTtl { key, value, ttl_s } => {
                 ExtendedOp::put_with_ttl(key, value, *ttl_s)
             }
+            ComputedPut::Claim { prefix, marks, limit, value, lease } => {
+                let (limit, lease) = (*limit, *lease);
+                ExtendedOp::claim(ClaimRequest { prefix, marks, limit, lease, value, start: b"" })
+            }
         }
     }
 }
 
 impl Extended {
+    /// If the branch that ran has a claim: that, and its jobs.
+    pub fn claimed<'a>(
+        &'a self,
+        response: &'a Response,
+    ) -> Option<(&'a ComputedPut, &'a RangeResponse)> {
+        let Response::Extended { is_success, responses, .. } = response else { return None };
+        self.txn.branch(*is_success).iter().zip(responses).find_map(|both| match both {
+            (Op::Computed(claim), OpResponse::Range { range, .. }) => Some((claim, range)),
+            _ => None,
+        })
+    }
+
     pub(super) fn wire(&self) -> ExtendedTxn<'_> {
         let mut extended = ExtendedTxn::default();
         self.txn.compare.iter().for_each(|compare| extended.push_compare(compare.wire()));

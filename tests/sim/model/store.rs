@@ -218,9 +218,10 @@ impl Store {
                 txn::check_path(&view, &path)?;
                 let mut txn = txn.clone();
                 let branch = if path.is_success { &mut txn.success } else { &mut txn.failure };
-                let computed = computed::complete(&view, branch, lease_of)?;
+                let (computed, claimed) = computed::complete(&view, branch, lease_of)?;
                 let path = txn::choose(&view, &txn);
-                let (is_success, responses) = txn::run(&mut view, &path)?;
+                let (is_success, mut responses) = txn::run(&mut view, &path)?;
+                claimed.into_iter().for_each(|it| computed::respond(&mut responses, it));
                 Response::Extended { is_success, responses, computed }
             }
             Request::List(request) => Response::Range(list::list(&view, request)?),

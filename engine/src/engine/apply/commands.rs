@@ -11,7 +11,7 @@ use super::Stage;
 use crate::auth::LostAccess;
 use crate::command::properties::{Alarms, properties};
 use crate::engine::changed_ranges::changed_ranges;
-use crate::engine::{ApplyError, Engine, EventsState, Genesis, Outcome};
+use crate::engine::{ApplyError, Coordinated, Engine, EventsState, Genesis, Outcome};
 use crate::lease::{self, Lease, LeaseChange};
 use crate::limits::{
     FULL_EVENT_VALUE_INLINE_BYTES_MAX, LEASE_TICK_MS_MAX, LEASE_TTL_S_MAX, VALUE_INLINE_BYTES_MAX,
@@ -149,6 +149,8 @@ impl Engine {
                 self.done()
             }
             Command::LeaseRenew { ids } => self.apply_lease_renew(ids, budget)?,
+            Command::TrimLeases { ids } => self.trim_leases(ids, outcome, budget)?,
+            Command::ResetFences => self.reset_fences().map(|()| self.done())?,
             Command::MembersBootstrap { .. }
             | Command::MembersReset(_)
             | Command::MemberPublish { .. }
@@ -309,6 +311,23 @@ impl Engine {
             lease::renew(store, system, *id, self.lease_clock_ms)?;
             budget.spend(LEASE_CHANGE_UNITS);
         }
+        Ok(self.done())
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn trim_leases(
+        &mut self,
+        ids: &[i64],
+        outcome: &mut Outcome,
+        budget: &mut WorkBudget,
+    ) -> Result<Response, PageError> {
+        let mut ended_leases = Vec::new();
+        for id in ids {
+            ended_leases.extend(lease::unused::end(&mut self.trees, *id)?.then_some(id));
+            budget.spend(LEASE_CHANGE_UNITS);
+        }
+        outcome.coordinated = Some(Box::new(Coordinated { ended_leases, claim: None }));
         Ok(self.done())
     }
 

@@ -110,17 +110,15 @@ impl Engine {
                 }
             }
             let path = std::mem::take(path);
-            *stage = match extended.map(|it| Box::new(ComputedPuts::new(it, &path, self.revision)))
-            {
+            let begin = |it| ComputedPuts::new(it, &path, self.revision, self.cluster_version);
+            *stage = match extended.map(begin).map(Box::new) {
                 Some(puts) => Stage::Compute { path, puts },
                 None => Stage::Ops { path, executor: OpExecutor::default(), puts: None },
             };
         }
         if let (Stage::Compute { path, puts }, Some(extended)) = (&mut *stage, extended) {
             let trees = &self.trees;
-            match trees
-                .scan_or_wait(budget, |budget| puts.step(trees, (extended, path[0]), budget))?
-            {
+            match trees.scan_or_wait(budget, |budget| puts.step(trees, (extended, path), budget))? {
                 Ok(Step::Done(())) => {}
                 Ok(Step::More) => return Ok(false),
                 Err(reject) => {
@@ -128,8 +126,10 @@ impl Engine {
                     return Ok(true);
                 }
             }
+            let mut executor = OpExecutor::default();
+            executor.jobs = puts.jobs();
             let (path, puts) = (std::mem::take(path), Some(std::mem::take(puts)));
-            *stage = Stage::Ops { path, executor: OpExecutor::default(), puts };
+            *stage = Stage::Ops { path, executor, puts };
         }
         let Stage::Ops { path, executor, puts } = stage else {
             panic!("a checked transaction runs")
@@ -137,21 +137,29 @@ impl Engine {
         let context = self.context(outcome.proposal);
         let is_done = match (puts.as_mut(), extended) {
             (Some(puts), Some(extended)) => {
-                puts.grant(&mut self.trees, self.lease_clock_ms, budget)? && {
-                    let txn = puts.complete(extended, path[0]);
-                    executor.step(&mut self.trees, &flatten(&txn, path), context, feed, budget)?
-                }
+                puts.grant(&mut self.trees, self.lease_clock_ms, budget)?
+                    && {
+                        let txn = puts.complete(extended, path[0]);
+                        executor.step(
+                            &mut self.trees,
+                            &flatten(&txn, path),
+                            context,
+                            feed,
+                            budget,
+                        )?
+                    }
+                    && puts.displace(&mut self.trees, budget)?
             }
             _ => executor.step(&mut self.trees, &flatten(txn, path), context, feed, budget)?,
         };
         if !is_done {
             return Ok(false);
         }
-        let (responses, open) =
-            (std::mem::take(&mut executor.responses), std::mem::take(&mut executor.open));
+        let (responses, open) = executor.take_responses();
         let revision = self.publish(executor, context);
         let mut response = assemble(txn, path, responses, revision);
-        let computed = puts.as_mut().map(|puts| puts.take_results());
+        let (computed, coordinated) = puts.as_mut().map(|puts| puts.take_results()).unzip();
+        outcome.coordinated = coordinated.flatten();
         let respond = |txn, computed: Option<_>| match computed {
             Some(computed) => Response::Extended(Box::new(ExtendedResponse::new(txn, computed))),
             None => Response::Txn(txn),

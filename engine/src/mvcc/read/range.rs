@@ -13,6 +13,7 @@
 
 mod chunks;
 mod count;
+mod jobs;
 mod level;
 pub(crate) mod remembered;
 mod span;
@@ -36,6 +37,7 @@ use super::sort::{Order, Sorter};
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Version;
+use crate::mvcc::write::claim::Claimed;
 use crate::page::map::PageError;
 
 /// A range read in progress.
@@ -58,6 +60,8 @@ pub struct RangeRead {
     chunks: Option<Box<Chunks>>,
     /// Set if it lists one level.
     level: Option<Box<OwnedLevel>>,
+    /// Set if it returns the jobs of a claim.
+    jobs: Option<Box<Claimed>>,
     /// Set if it returns the last keys of its range.
     tail: Option<Box<Tail>>,
     phase: Phase,
@@ -193,6 +197,7 @@ impl RangeRead {
             is_for_client: false,
             chunks: None,
             level: None,
+            jobs: None,
             tail: is_tail.then(Box::default),
             request: owned,
             at,
@@ -335,7 +340,7 @@ impl RangeRead {
     /// Requests the pages that the next slices will need.
     #[cold]
     fn read_ahead(&mut self, trees: &Trees) {
-        if !trees.store.pager().may_miss() {
+        if !trees.store.pager().may_miss() || self.jobs.is_some() {
             return;
         }
         let request = &self.request;
@@ -396,6 +401,9 @@ impl RangeRead {
         }
         if self.level.is_some() {
             return self.gather_level(trees, budget);
+        }
+        if self.jobs.is_some() {
+            return self.gather_job(trees, budget);
         }
         // The scan and the range are lent out, so that the visits may change the rest.
         let (mut scan, end) = (take(&mut self.scan), take(&mut self.request.range_end));

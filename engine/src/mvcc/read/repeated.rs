@@ -8,12 +8,13 @@ use std::collections::VecDeque;
 use api::extended::appended_key;
 use api::{
     Command, Computation, Computed, DeleteRangeRequest, DeleteRangeResponse, ExtendedResponse,
-    ExtendedTxn, PutRequest, PutResponse, RangeRequest, RequestOp, Response, ResponseOp,
-    TxnRequest, TxnResponse,
+    ExtendedTxn, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, Response,
+    ResponseOp, TxnRequest, TxnResponse,
 };
 
 use super::open_txn::OpenTxn;
 use super::range::RangeRead;
+use crate::mvcc::write::claim::Claimed;
 use crate::mvcc::write::txn::branch;
 
 /// Returns `None` if the numbers do not fit the command. `revision` is the store's after the write.
@@ -61,15 +62,29 @@ impl<'n> Walk<'n> {
     }
 
     fn extended(&mut self, extended: &ExtendedTxn<'_>) -> Option<ExtendedResponse> {
-        let txn = TxnResponse { revision: self.revision, ..self.txn(extended.placeholders())? };
-        let computed = extended.computed(txn.succeeded).map(|(_, put, computation)| {
-            let number = self.number()?;
+        let succeeded = self.number()? == 1;
+        let position = extended.claim(succeeded).map(|(position, ..)| position);
+        let claimed =
+            position.map_or(Some(Claimed::default()), |_| Claimed::decode(&mut self.numbers))?;
+        let ops = branch(extended.placeholders(), succeeded).iter().enumerate();
+        let responses = ops.map(|(at, op)| match Some(at) == position {
+            true => self.claim(&claimed).map(ResponseOp::Range),
+            false => self.op(op),
+        });
+        let responses = responses.collect::<Option<_>>()?;
+        let txn = TxnResponse { revision: self.revision, succeeded, responses };
+        let computed = extended.computed(succeeded).map(|(_, put, computation)| {
             Some(match computation {
-                Computation::Add { .. } => Computed::Sum(number),
-                Computation::Append => {
-                    Computed::Key(appended_key(put.key, txn.revision, number.try_into().ok()?))
+                Computation::Add { .. } => Computed::Sum(self.number()?),
+                Computation::Append => Computed::Key(appended_key(
+                    put.key,
+                    txn.revision,
+                    self.number()?.try_into().ok()?,
+                )),
+                Computation::Grant { .. } => {
+                    Computed::Lease { id: self.number()?, ttl_s: self.number()? }
                 }
-                Computation::Grant { .. } => Computed::Lease { id: number, ttl_s: self.number()? },
+                Computation::Claim(_) => Computed::Key(claimed.next.clone()),
             })
         });
         let computed = computed.collect::<Option<_>>()?;
@@ -78,7 +93,12 @@ impl<'n> Walk<'n> {
 
     fn txn(&mut self, txn: &TxnRequest<'_>) -> Option<TxnResponse> {
         let succeeded = self.number()? == 1;
-        let responses = branch(txn, succeeded).iter().map(|op| match op {
+        let responses = branch(txn, succeeded).iter().map(|op| self.op(op));
+        Some(TxnResponse { revision: 0, succeeded, responses: responses.collect::<Option<_>>()? })
+    }
+
+    fn op(&mut self, op: &RequestOp<'_>) -> Option<ResponseOp> {
+        match op {
             RequestOp::Put(put) => self.put(put).map(ResponseOp::Put),
             RequestOp::DeleteRange(delete) => self.delete(delete).map(ResponseOp::DeleteRange),
             RequestOp::Txn(nested) => self.txn(nested).map(ResponseOp::Txn),
@@ -87,8 +107,23 @@ impl<'n> Walk<'n> {
                 self.operations += 1;
                 Some(ResponseOp::Range(Default::default()))
             }
-        });
-        Some(TxnResponse { revision: 0, succeeded, responses: responses.collect::<Option<_>>()? })
+        }
+    }
+
+    /// The transaction has not changed the jobs, so they are read at its own revision.
+    fn claim(&mut self, claimed: &Claimed) -> Option<RangeResponse> {
+        let index = self.operations;
+        let revision = self.change(None, claimed.jobs.len().try_into().ok()?)?;
+        if claimed.jobs.is_empty() {
+            return Some(RangeResponse {
+                revision,
+                more: !claimed.next.is_empty(),
+                ..Default::default()
+            });
+        }
+        let read = RangeRead::new(&Claimed::range(), revision, revision);
+        self.reads.push_back((index, read.of_jobs(claimed).pinned()));
+        Some(RangeResponse::default())
     }
 
     fn put(&mut self, put: &PutRequest<'_>) -> Option<PutResponse> {

@@ -8,6 +8,7 @@
 //!   names.
 
 pub(crate) mod check;
+pub(crate) mod claim;
 pub(crate) mod computed;
 pub(crate) mod deletion;
 mod key_cover;

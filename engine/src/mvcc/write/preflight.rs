@@ -13,10 +13,12 @@
 //!
 //! Source: `docs/design/repair.md`.
 
-use api::{Command, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use api::{Command, Computation, ExtendedTxn, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
+use super::claim::{ClaimSearch, changed_ranges};
 use super::computed::with_likely_puts;
 use super::deletion;
+use super::txn::branch;
 use crate::lease;
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::read::range::{RangeRead, resolve_revision, upper_bound};
@@ -34,6 +36,8 @@ pub struct Preflight {
     /// The key at which the current part continues; empty at its start.
     next_key: Vec<u8>,
     range: Option<Box<RangeRead>>,
+    /// The searches of its claims, from when they begin.
+    claims: Vec<ClaimSearch>,
 }
 
 /// The state that a preflight needs besides the trees.
@@ -68,7 +72,8 @@ impl Preflight {
             }
             Command::Txn(txn) => walk.txn(txn),
             Command::Extended(extended) => {
-                with_likely_puts(extended, revision, |txn| walk.txn(txn))
+                Ok(with_likely_puts(extended, revision, |txn| walk.txn(txn))?
+                    && walk.displacements(extended).and_then(|()| walk.claims(extended))?)
             }
             Command::LeaseRevoke { id, .. } => walk.lease(*id),
             // Background steps, fences and import batches have preflights of their own.
@@ -99,9 +104,21 @@ impl Preflight {
             | Command::KeyspaceDrop { .. }
             | Command::TrimWriters { .. }
             | Command::LoginKey(_)
+            | Command::TrimLeases { .. }
+            | Command::ResetFences
             | Command::Checkpoint
             | Command::Auth(_)
             | Command::AsUser { .. } => Ok(true),
+        }
+    }
+}
+
+/// Appends the path on which every nested transaction succeeds.
+fn likely_path(txn: &TxnRequest<'_>, succeeded: bool, path: &mut Vec<bool>) {
+    path.push(succeeded);
+    for op in branch(txn, succeeded) {
+        if let RequestOp::Txn(nested) = op {
+            likely_path(nested, true, path);
         }
     }
 }
@@ -145,6 +162,51 @@ impl<'w> Walk<'w> {
             };
             if !is_done {
                 return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Reads what recording the leases that its puts with a TTL displace would read.
+    fn displacements(&mut self, extended: &ExtendedTxn<'_>) -> Result<(), PageError> {
+        for (put, computation) in extended.all_computed() {
+            if matches!(computation, Computation::Grant { .. }) && self.begin_part() {
+                let content = self.trees.live(put.key)?.and_then(|version| version.content);
+                lease::unused::preflight_displace(self.trees, content.map_or(0, |it| it.lease))?;
+                self.budget.spend(CHANGE_UNITS);
+                self.end_part();
+            }
+        }
+        Ok(())
+    }
+
+    /// Searches as each claim would, and reads what putting those marks and returning those jobs would read.
+    fn claims(&mut self, extended: &ExtendedTxn<'_>) -> Result<bool, PageError> {
+        let claims = [true, false].into_iter().filter_map(|it| Some((it, extended.claim(it)?)));
+        for (number, (succeeded, (_, put, request))) in claims.enumerate() {
+            if self.begin_part() {
+                let mut path = Vec::new();
+                likely_path(extended.placeholders(), succeeded, &mut path);
+                self.progress.claims.resize_with(number + 1, || ClaimSearch::new(&request));
+                let (search, store) =
+                    (&mut self.progress.claims[number], (self.trees, self.revision));
+                if !search.step(
+                    store,
+                    (&request, put.key),
+                    &changed_ranges(extended, &path),
+                    self.budget,
+                )? {
+                    return Ok(false);
+                }
+                self.end_part();
+            }
+            let ClaimSearch { marks, claimed, .. } = self.progress.claims[number].clone();
+            for (key, job) in marks.iter().zip(&claimed.jobs) {
+                if !self.change(key, Some(&PutRequest { key, ..*put }))?
+                    || !self.range(&RangeRequest { key: job, ..RangeRequest::default() })?
+                {
+                    return Ok(false);
+                }
             }
         }
         Ok(true)

@@ -18,6 +18,7 @@ use api::{
 };
 
 use super::check::{LookAheadPace, WriteError};
+use super::claim::Claimed;
 use super::deletion;
 use super::key_cover::KeyCover;
 use super::look_ahead::LookAhead;
@@ -119,6 +120,8 @@ pub(crate) struct OpExecutor {
     /// Whether a range has taken more than one slice.
     is_long: bool,
     range: Option<RangeRead>,
+    /// The index of the range that reads the jobs of a claim, and those.
+    pub(crate) jobs: Option<Box<(usize, Claimed)>>,
     /// The keys that a revocation has detached.
     detached: usize,
     /// Those that it has deleted, if the entry's events are wanted.
@@ -180,6 +183,16 @@ impl OpExecutor {
             });
         }
         is_done
+    }
+
+    /// Takes the responses and the deferred ranges. The puts of a claim's marks, which come before the range of
+    /// its jobs, are left out.
+    pub(crate) fn take_responses(&mut self) -> (Vec<ResponseOp>, VecDeque<(usize, RangeRead)>) {
+        if let Some((slot, Claimed { jobs, .. })) = self.jobs.as_deref() {
+            self.responses.drain(slot - jobs.len()..*slot);
+            self.open.iter_mut().filter(|it| *slot <= it.0).for_each(|it| it.0 -= jobs.len());
+        }
+        (std::mem::take(&mut self.responses), std::mem::take(&mut self.open))
     }
 
     /// Frees the key-values of a response that is over budget. Each operation keeps an empty
@@ -371,7 +384,12 @@ impl OpExecutor {
     fn begin_range(&self, range: &RangeRequest<'_>, context: WriteContext) -> RangeRead {
         let current = self.revision(context);
         let at = if 0 < range.revision { range.revision } else { current };
-        RangeRead::new(range, at, current)
+        match self.jobs.as_deref() {
+            Some((slot, jobs)) if *slot == self.slot => {
+                RangeRead::new(range, at, current).of_jobs(jobs)
+            }
+            _ => RangeRead::new(range, at, current),
+        }
     }
 
     /// Deletes all keys of a range with a range tombstone, as a revision of its own. Watchers read

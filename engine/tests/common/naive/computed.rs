@@ -1,5 +1,6 @@
 //! Extended transactions in the naive store.
 
+use api::claim::Search;
 use api::keyspace::SHARDS_MAX;
 use api::*;
 use engine::limits::LEASE_TTL_S_MAX;
@@ -18,8 +19,18 @@ impl Naive {
         let (succeeded, ops) = path;
         let mut index = self.first_index(&ops);
         let (mut leases, mut results) = (self.leases.clone(), Vec::new());
+        let mut jobs = Vec::new();
         for (_, put, computation) in extended.computed(succeeded) {
             results.push(match computation {
+                Computation::Claim(search) => {
+                    let chosen = extended.computed(succeeded).filter(|it| it.2.chooses_keys());
+                    let chosen: Vec<_> = chosen.map(|it| it.0).collect();
+                    let others = ops.iter().enumerate().filter(|(at, _)| !chosen.contains(at));
+                    let is_changed = |key: &[u8]| others.clone().any(|(_, op)| changes(op, key));
+                    let next;
+                    (jobs, next) = self.free_jobs(search, put.key, is_changed);
+                    Computed::Key(next)
+                }
                 Computation::Add { delta, min, max } => {
                     let sum = i64::try_from(self.number(put.key)? + i128::from(delta));
                     match sum.map_err(|_| Reject::SumOverflows)? {
@@ -65,9 +76,51 @@ impl Naive {
             self.cases.extend([case, if succeeded { "success" } else { "failure" }]);
         }
         self.cases.extend(extended.fence.map(|_| "fenced write"));
+        let claim = extended.claim(succeeded);
+        if let Some((position, put, _)) = claim {
+            let marks = jobs.iter().map(|(_, key)| RequestOp::Put(PutRequest { key, ..*put }));
+            let reads = jobs.iter().map(|(key, _)| &key[..]).chain([put.key]);
+            let reads =
+                reads.map(|key| RequestOp::Range(RangeRequest { key, ..Default::default() }));
+            ops[position] = Chosen::Txn((true, marks.chain(reads).map(Chosen::Op).collect()));
+            self.cases.insert(if jobs.is_empty() { "empty claim" } else { "claim" });
+        }
         let mut txn = self.txn(&(succeeded, ops), work);
+        if let Some((position, ..)) = claim {
+            let index = extended.computed(succeeded).position(|it| it.0 == position).unwrap();
+            let more = results[index] != Computed::Key(Vec::new());
+            txn.responses[position] = as_range(&txn.responses[position], more);
+        }
         txn.revision = self.revision_of(work);
         Ok(ExtendedResponse::new(txn, results))
+    }
+
+    /// The jobs that a claim takes, each with its mark, and where it continues. No test passes over many jobs.
+    fn free_jobs(
+        &self,
+        search: Search<'_>,
+        marks: &[u8],
+        is_changed: impl Fn(&[u8]) -> bool,
+    ) -> (Vec<Job>, Vec<u8>) {
+        let (mut jobs, mut keys_bytes, mut values_bytes) = (Vec::new(), 0, 0);
+        for (key, kv) in self.state().iter().filter(|(key, _)| search.start <= &key[..]) {
+            let Some(mark) = key.strip_prefix(search.prefix).map(|name| [marks, name].concat())
+            else {
+                continue;
+            };
+            if self.state().contains_key(&mark) || is_changed(key) || is_changed(&mark) {
+                continue;
+            }
+            jobs.push((key.clone(), mark));
+            (keys_bytes, values_bytes) = (keys_bytes + key.len(), values_bytes + kv.value.len());
+            if search.limit.clamp(1, 128) as usize == jobs.len()
+                || 16 << 10 <= keys_bytes
+                || 1 << 20 <= values_bytes
+            {
+                return (jobs, [key, &b"\0"[..]].concat());
+            }
+        }
+        (jobs, Vec::new())
     }
 
     fn number(&self, key: &[u8]) -> Result<i128, Reject> {
@@ -106,6 +159,29 @@ impl Naive {
         }
         Err(Reject::SuffixesTaken)
     }
+}
+
+/// A job's key and its mark's.
+type Job = (Vec<u8>, Vec<u8>);
+
+fn changes(op: &Chosen<'_>, key: &[u8]) -> bool {
+    match op {
+        Chosen::Txn((_, nested)) => nested.iter().any(|op| changes(op, key)),
+        Chosen::Op(RequestOp::Put(put)) => put.key == key,
+        Chosen::Op(RequestOp::DeleteRange(it)) => range_contains(it.key, it.range_end, key),
+        Chosen::Op(_) => false,
+    }
+}
+
+/// Joins the reads of a claim's jobs. One more read follows them, for its revision.
+fn as_range(claim: &ResponseOp, more: bool) -> ResponseOp {
+    let ResponseOp::Txn(TxnResponse { responses, .. }) = claim else { unreachable!() };
+    let mut reads = responses
+        .iter()
+        .filter_map(|it| if let ResponseOp::Range(it) = it { Some(it) } else { None });
+    let revision = reads.next_back().unwrap().revision;
+    let kvs: KvList = reads.flat_map(|read| read.kvs.iter()).collect();
+    ResponseOp::Range(RangeResponse { revision, count: kvs.len() as i64, kvs, more })
 }
 
 /// The key of an append.

@@ -25,6 +25,7 @@ const TEXTS: [&str; 12] = [
     "000000000000000000002",
 ];
 const QUEUES: [&[u8]; 4] = [b"a/", b"a/", b"\xff", &[b'e'; 500]];
+const MARKS: &[u8] = b"b/marks/";
 const LOCKS: [&[u8]; 5] = [b"l/", b"l/1/", b"\xff/", &[b'l'; 600], &[b'l'; 2_100]];
 /// Keys in folders, for every one of the [`DELIMITERS`].
 const PATHS: [&[u8]; 14] = [
@@ -52,7 +53,7 @@ impl Pool {
         self.keys.extend(PATHS.map(Vec::from));
     }
 
-    /// Like [`Pool::command`], with those of cluster version 12.
+    /// Like [`Pool::command`], with those of cluster versions 12 and 13.
     pub fn coordinated<'a>(&'a self, random: &mut Random, naive: &Naive) -> Command<'a> {
         match random.below(100) {
             0..36 => Command::Extended(Box::new(self.extended(random, naive))),
@@ -87,7 +88,14 @@ impl Pool {
                     ops.insert(random.below(ops.len() as u64 + 1) as usize, op);
                 }
             }
+            if random.chance(30) && !written.touches(MARKS) {
+                let claim = ExtendedOp::claim(self.claim(random, naive));
+                ops.insert(random.below(ops.len() as u64 + 1) as usize, claim);
+            }
             ops.into_iter().for_each(|op| extended.push(succeeded, op));
+        }
+        if extended.check_claims().is_err() {
+            return self.extended(random, naive);
         }
         extended.fence = random.chance(20).then(|| fence(random, naive));
         if 0 < extended.grants_max() {
@@ -96,6 +104,18 @@ impl Pool {
             extended.first_lease = if random.chance(25) { last } else { self.lease(random) };
         }
         extended
+    }
+
+    fn claim<'a>(&'a self, random: &mut Random, naive: &Naive) -> ClaimRequest<'a> {
+        let any = self.key(random);
+        ClaimRequest {
+            prefix: random.pick::<&[u8]>(&[QUEUES[0], QUEUES[2], QUEUES[3], b"c/", &any[..1]]),
+            marks: MARKS,
+            limit: *random.pick(&[0, 1, 2, 5, 200]),
+            lease: naive.leases.keys().next().copied().unwrap_or_else(|| self.lease(random)),
+            value: b"mark",
+            start: if random.chance(20) { self.key(random) } else { b"" },
+        }
     }
 
     /// A computed put, or the put of a key that an append would choose. `None` if its key is changed already.

@@ -130,6 +130,7 @@ pub fn check_txn(txn: &TxnRequest<'_>, ops_max: usize) -> Result<(), Status> {
 /// Like [`check_txn`]. Each append is checked as a put of a distinct key that sorts after all appended keys.
 pub fn check_extended(extended: &ExtendedTxn<'_>, ops_max: usize) -> Result<(), Status> {
     let txn = extended.placeholders();
+    extended.check_claims()?;
     check_ops(txn, ops_max, Placeholders::None)?;
     if extended
         .all_computed()

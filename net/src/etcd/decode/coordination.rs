@@ -1,7 +1,7 @@
 //! Decodes the requests of the Coordination service. Each write becomes an extended transaction.
 
 use api::status::{Code, Status, TOO_MANY_OPS};
-use api::{Compare, CompareTarget, ExtendedOp, ExtendedTxn, ListRequest, Operand};
+use api::{ClaimRequest, Compare, CompareTarget, ExtendedOp, ExtendedTxn, ListRequest, Operand};
 
 use super::txn::{TXN_DEPTH_MAX, TxnDecoder, read_compare};
 use crate::etcd::protobuf::reader::{Fields, Malformed};
@@ -27,6 +27,11 @@ pub fn decode_add(message: &[u8]) -> Result<ExtendedTxn<'_>, Status> {
 /// Decodes a `corestonepb.AppendRequest`.
 pub fn decode_append(message: &[u8]) -> Result<ExtendedTxn<'_>, Status> {
     Ok(read_append(message)?.into())
+}
+
+/// Decodes a `corestonepb.ClaimRequest`.
+pub fn decode_claim(message: &[u8]) -> Result<ExtendedTxn<'_>, Status> {
+    Ok(read_claim(message)?.into())
 }
 
 /// Decodes a `corestonepb.PutWithTTLRequest`.
@@ -58,7 +63,7 @@ pub fn decode_extended_txn(message: &[u8], ops_max: usize) -> Result<ExtendedTxn
 fn read_op<'a>(decoder: &mut TxnDecoder, message: &'a [u8]) -> Result<ExtendedOp<'a>, Status> {
     let (mut fields, mut chosen) = (Fields::new(message), None);
     while let Some((number, value)) = fields.next_field()? {
-        if let 1..=7 = number {
+        if let 1..=8 = number {
             // Protobuf would merge the parts, which no client relies on.
             if chosen.is_some_and(|(earlier, _)| 5 <= number.max(earlier)) {
                 return Err(TWO_REQUESTS);
@@ -73,6 +78,7 @@ fn read_op<'a>(decoder: &mut TxnDecoder, message: &'a [u8]) -> Result<ExtendedOp
             (op, None) => op,
             (_, Some(_)) => return Err(IF_ABSENT_IN_TXN),
         },
+        Some((8, request)) => read_claim(request)?,
         _ => decoder.read_op(message, TXN_DEPTH_MAX).map_err(|it| decoder.refusal(it))?.into(),
     })
 }
@@ -104,6 +110,22 @@ fn read_append(message: &[u8]) -> Result<ExtendedOp<'_>, Malformed> {
         }
     }
     Ok(ExtendedOp::append(prefix, content, lease))
+}
+
+fn read_claim(message: &[u8]) -> Result<ExtendedOp<'_>, Malformed> {
+    let (mut claim, mut fields) = (ClaimRequest::default(), Fields::new(message));
+    while let Some((number, value)) = fields.next_field()? {
+        match number {
+            1 => claim.prefix = value.bytes()?,
+            2 => claim.marks = value.bytes()?,
+            3 => claim.limit = value.int64()?.clamp(0, u32::MAX.into()) as u32,
+            4 => claim.lease = value.int64()?,
+            5 => claim.value = value.bytes()?,
+            6 => claim.start = value.bytes()?,
+            _ => {}
+        }
+    }
+    Ok(ExtendedOp::claim(claim))
 }
 
 /// Returns the operation, and the comparison that `if_absent` stands for.

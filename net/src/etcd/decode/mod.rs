@@ -20,7 +20,7 @@ mod differential_test;
 
 use api::status::{Code, Status};
 pub use coordination::{
-    decode_add, decode_append, decode_extended_txn, decode_list, decode_put_with_ttl,
+    decode_add, decode_append, decode_claim, decode_extended_txn, decode_list, decode_put_with_ttl,
 };
 pub use kv::{CompactionRequest, decode_compaction, decode_delete_range, decode_put, decode_range};
 pub use lease::{

@@ -2,7 +2,7 @@
 //! *tail* of further fields.
 
 use api::list::next_start;
-use api::{Computed, ExtendedResponse, RangeResponse};
+use api::{Computed, ExtendedResponse, RangeResponse, ResponseOp};
 
 use super::{Responder, encode_range, encode_txn};
 use crate::etcd::method::Method;
@@ -24,11 +24,21 @@ pub fn encode_extended(
         encode_txn(out, responder, &response.txn);
         return extended_tail(out, &response.computed);
     }
+    if let (Method::Claim, [ResponseOp::Range(jobs)]) = (method, &response.txn.responses[..]) {
+        encode_range(out, responder, jobs);
+        return claim_tail(out, &response.computed);
+    }
     responder.at(response.txn.revision).encode(out);
     response.computed.iter().for_each(|computed| computed_fields(out, computed));
     if method == Method::PutWithTtl {
         // An optional field is written even if it is 0.
         out.extend([varint_key(6), response.txn.succeeded.into()]);
+    }
+}
+
+pub(super) fn claim_tail(out: &mut Vec<u8>, all: &[Computed]) {
+    if let [Computed::Key(next)] = all {
+        writer::bytes(out, 5, next);
     }
 }
 

@@ -16,7 +16,7 @@ use api::{
     ResponseOp, TxnResponse,
 };
 
-use super::coordination::{extended_tail, list_tail};
+use super::coordination::{claim_tail, extended_tail, list_tail};
 use super::kv::{delete_range_body, key_value, key_value_field_size_bytes, put_body};
 use super::lease::{self, LeaseTimeToLive, encode_lease_time_to_live};
 use super::{Header, Responder};
@@ -63,6 +63,16 @@ impl ResponsePieces {
     pub fn of_extended(responder: &Responder, response: ExtendedResponse) -> ResponsePieces {
         let mut pieces = ResponsePieces::of_txn(responder, response.txn);
         pieces.bytes(|out| extended_tail(out, &response.computed));
+        pieces
+    }
+
+    /// A `corestonepb.ClaimResponse`.
+    pub fn of_claim(responder: &Responder, mut response: ExtendedResponse) -> ResponsePieces {
+        let Some(ResponseOp::Range(jobs)) = response.txn.responses.pop() else {
+            panic!("a claim responds like a range")
+        };
+        let mut pieces = ResponsePieces::of_range(responder, jobs);
+        pieces.bytes(|out| claim_tail(out, &response.computed));
         pieces
     }
 

@@ -72,6 +72,8 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
         | Command::KeyspaceDrop { .. }
         | Command::TrimWriters { .. }
         | Command::LoginKey(_)
+        | Command::TrimLeases { .. }
+        | Command::ResetFences
         | Command::Checkpoint
         | Command::Auth(_) => return false,
     }
@@ -230,11 +232,16 @@ fn write_extended(out: &mut Vec<u8>, extended: &ExtendedTxn<'_>) {
                 }
                 Computation::Append => ("append", &[]),
                 Computation::Grant { ttl_s } => ("put_with_ttl", &[("TTL", ttl_s)]),
+                Computation::Claim(search) => ("claim", &[("limit", search.limit.into())]),
             };
             named(out, name, |out| {
                 let mut object = Object::begin(out);
                 object.integer("position", position as i64);
                 numbers.iter().for_each(|(name, number)| object.integer(name, *number));
+                if let Computation::Claim(search) = computation {
+                    object.maybe_bytes("prefix", search.prefix);
+                    object.maybe_bytes("start", search.start);
+                }
                 object.end();
             });
         });

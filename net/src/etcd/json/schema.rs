@@ -809,6 +809,21 @@ pub(super) static CORESTONEPB_PUTWITHTTLRESPONSE: Message = Message { fields: &[
     Field { number: 5, name: "TTL", json_name: "TTL", kind: Kind::Int64, is_repeated: false, union: None },
     Field { number: 6, name: "written", json_name: "written", kind: Kind::Bool, is_repeated: false, union: Some("corestonepb.PutWithTTLResponse._written") },
 ] };
+pub(super) static CORESTONEPB_CLAIMREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "prefix", json_name: "prefix", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 2, name: "marks", json_name: "marks", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 3, name: "limit", json_name: "limit", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 4, name: "lease", json_name: "lease", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 5, name: "value", json_name: "value", kind: Kind::Bytes, is_repeated: false, union: None },
+    Field { number: 6, name: "start", json_name: "start", kind: Kind::Bytes, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_CLAIMRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&ETCDSERVERPB_RESPONSEHEADER), is_repeated: false, union: None },
+    Field { number: 2, name: "kvs", json_name: "kvs", kind: Kind::Message(&MVCCPB_KEYVALUE), is_repeated: true, union: None },
+    Field { number: 3, name: "more", json_name: "more", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 4, name: "count", json_name: "count", kind: Kind::Int64, is_repeated: false, union: None },
+    Field { number: 5, name: "next", json_name: "next", kind: Kind::Bytes, is_repeated: false, union: None },
+] };
 pub(super) static CORESTONEPB_EXTENDEDOP: Message = Message { fields: &[
     Field { number: 1, name: "request_range", json_name: "requestRange", kind: Kind::Message(&ETCDSERVERPB_RANGEREQUEST), is_repeated: false, union: Some("corestonepb.ExtendedOp.request") },
     Field { number: 2, name: "request_put", json_name: "requestPut", kind: Kind::Message(&ETCDSERVERPB_PUTREQUEST), is_repeated: false, union: Some("corestonepb.ExtendedOp.request") },
@@ -817,6 +832,7 @@ pub(super) static CORESTONEPB_EXTENDEDOP: Message = Message { fields: &[
     Field { number: 5, name: "request_add", json_name: "requestAdd", kind: Kind::Message(&CORESTONEPB_ADDREQUEST), is_repeated: false, union: Some("corestonepb.ExtendedOp.request") },
     Field { number: 6, name: "request_append", json_name: "requestAppend", kind: Kind::Message(&CORESTONEPB_APPENDREQUEST), is_repeated: false, union: Some("corestonepb.ExtendedOp.request") },
     Field { number: 7, name: "request_put_with_ttl", json_name: "requestPutWithTtl", kind: Kind::Message(&CORESTONEPB_PUTWITHTTLREQUEST), is_repeated: false, union: Some("corestonepb.ExtendedOp.request") },
+    Field { number: 8, name: "request_claim", json_name: "requestClaim", kind: Kind::Message(&CORESTONEPB_CLAIMREQUEST), is_repeated: false, union: Some("corestonepb.ExtendedOp.request") },
 ] };
 pub(super) static CORESTONEPB_EXTENDEDTXNREQUEST: Message = Message { fields: &[
     Field { number: 1, name: "compare", json_name: "compare", kind: Kind::Message(&ETCDSERVERPB_COMPARE), is_repeated: true, union: None },
@@ -919,6 +935,7 @@ pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/corestonepb.Coordination/Add", request: &CORESTONEPB_ADDREQUEST, response: &CORESTONEPB_ADDRESPONSE },
     MethodMessages { path: "/corestonepb.Coordination/Append", request: &CORESTONEPB_APPENDREQUEST, response: &CORESTONEPB_APPENDRESPONSE },
     MethodMessages { path: "/corestonepb.Coordination/PutWithTTL", request: &CORESTONEPB_PUTWITHTTLREQUEST, response: &CORESTONEPB_PUTWITHTTLRESPONSE },
+    MethodMessages { path: "/corestonepb.Coordination/Claim", request: &CORESTONEPB_CLAIMREQUEST, response: &CORESTONEPB_CLAIMRESPONSE },
     MethodMessages { path: "/corestonepb.Coordination/Txn", request: &CORESTONEPB_EXTENDEDTXNREQUEST, response: &CORESTONEPB_EXTENDEDTXNRESPONSE },
     MethodMessages { path: "/corestonepb.Coordination/List", request: &CORESTONEPB_LISTREQUEST, response: &CORESTONEPB_LISTRESPONSE },
 ];

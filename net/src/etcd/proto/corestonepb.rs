@@ -846,9 +846,37 @@ pub struct PutWithTtlResponse {
     #[prost(bool, optional, tag = "6")]
     pub written: ::core::option::Option<bool>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClaimRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub marks: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "3")]
+    pub limit: i64,
+    #[prost(int64, tag = "4")]
+    pub lease: i64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub value: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub start: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ClaimResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub kvs: ::prost::alloc::vec::Vec<super::mvccpb::KeyValue>,
+    #[prost(bool, tag = "3")]
+    pub more: bool,
+    #[prost(int64, tag = "4")]
+    pub count: i64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub next: ::prost::bytes::Bytes,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExtendedOp {
-    #[prost(oneof = "extended_op::Request", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "extended_op::Request", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub request: ::core::option::Option<extended_op::Request>,
 }
 /// Nested message and enum types in `ExtendedOp`.
@@ -869,6 +897,8 @@ pub mod extended_op {
         RequestAppend(super::AppendRequest),
         #[prost(message, tag = "7")]
         RequestPutWithTtl(super::PutWithTtlRequest),
+        #[prost(message, tag = "8")]
+        RequestClaim(super::ClaimRequest),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

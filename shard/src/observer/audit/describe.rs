@@ -23,6 +23,7 @@ const KEY_BYTES_MAX: usize = 1_024;
 /// The most bytes of the name in a login.
 const NAME_BYTES_MAX: usize = 256;
 const APPEND: &str = "append";
+const CLAIM: &str = "claim";
 
 /// Whether the audit trail must see a call, to begin a line or to end one.
 pub(crate) fn is_audited(call: &Call) -> bool {
@@ -185,9 +186,9 @@ fn fence_name(name: &[u8]) -> Value {
 }
 
 /// `computation` gives that of the put at a position of a branch, if it has one.
-fn of_txn(
+fn of_txn<'a>(
     txn: &TxnRequest<'_>,
-    computation: impl Fn(bool, usize) -> Option<Computation>,
+    computation: impl Fn(bool, usize) -> Option<Computation<'a>>,
 ) -> AuditLine {
     let mut line = line("txn", []);
     for (branch, ops) in [(true, &txn.success), (false, &txn.failure)] {
@@ -198,10 +199,10 @@ fn of_txn(
 
 /// Lists the writes of a branch. Each branch has its own bound, so that the one that does not run cannot
 /// displace the other.
-fn add_writes(
+fn add_writes<'a>(
     ops: &[RequestOp<'_>],
     branch: bool,
-    computation: &dyn Fn(usize) -> Option<Computation>,
+    computation: &dyn Fn(usize) -> Option<Computation<'a>>,
     line: &mut AuditLine,
 ) {
     for (at, op) in ops.iter().enumerate() {
@@ -215,6 +216,7 @@ fn add_writes(
             RequestOp::Put(put) => match computation(at) {
                 Some(Computation::Add { .. }) => ("add", put.key, &[][..]),
                 Some(Computation::Append) => (APPEND, put.key, &[][..]),
+                Some(Computation::Claim(_)) => (CLAIM, put.key, &[][..]),
                 Some(Computation::Grant { .. }) | None => ("put", put.key, &[][..]),
             },
             RequestOp::DeleteRange(delete) => ("delete", delete.key, delete.range_end),
@@ -230,12 +232,13 @@ fn add_writes(
 /// Adds what a transaction has computed to its line, which lists only the branch that ran: the appended keys
 /// in place of their prefixes, and the new leases. A sum is a value, and is left out.
 pub(super) fn add_computed(line: &mut AuditLine, all: &[Computed]) {
-    let (mut appends, mut leases) =
-        (line.keys.iter_mut().filter(|it| it.action == APPEND), Vec::new());
+    let mut chosen_keys = line.keys.iter_mut().filter(|it| [APPEND, CLAIM].contains(&it.action));
+    let mut leases = Vec::new();
     for computed in all.iter().take(KEYS_MAX) {
         match computed {
             Computed::Key(chosen) => {
-                appends.next().into_iter().for_each(|it| *it = key(APPEND, chosen, b""))
+                let append = chosen_keys.next().filter(|it| it.action == APPEND);
+                append.into_iter().for_each(|it| *it = key(APPEND, chosen, b""))
             }
             Computed::Lease { id, ttl_s } => {
                 leases.push(json!({"lease": hex_id(*id as u64), "ttl": ttl_s}))

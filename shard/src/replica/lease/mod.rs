@@ -13,6 +13,7 @@
 mod clock;
 pub(crate) mod listing;
 mod renewals;
+mod unused;
 
 use std::ops::Range;
 
@@ -22,6 +23,7 @@ use engine::engine::Engine;
 use engine::lease::{Lease, LeaseScan};
 use engine::page::map::PageError;
 use renewals::LeaseLog;
+use unused::UnusedLeases;
 
 use super::auth::access::authorize;
 use super::context::Context;
@@ -47,6 +49,7 @@ const LOAD_RETRY_US: u64 = 250_000;
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     pub clock: LeaseClock,
+    pub unused: UnusedLeases,
     log: LeaseLog,
     load: Option<Box<Load>>,
     next_scan_us: u64,
@@ -204,6 +207,7 @@ impl Leases {
         metrics: &mut Metrics,
     ) {
         self.run_log(cx, &mut writes.proposals, reads, metrics);
+        self.unused.run(cx, &mut writes.proposals);
         let is_due = self.next_scan_us <= cx.step.now_us() || self.can_reduce_backlog();
         if is_due && cx.is_settled_leader() {
             self.revoke_expired(cx, writes, reads);

@@ -25,9 +25,13 @@ pub(super) fn growth(cx: &Context, command: &Command<'_>) -> Growth {
         Command::Put(put) => of_put(cx, put),
         Command::Txn(txn) => of_txn(cx, txn),
         Command::Extended(extended) => {
-            // An append creates a key even if its placeholder's exists.
-            let appends = extended.all_computed().filter(|(_, it)| *it == Computation::Append);
-            let missed = appends.filter(|(put, _)| of_put(cx, put).created == 0).count() as u64;
+            // These create their keys even if their placeholder's exists.
+            let missed = extended.all_computed().map(|(put, computation)| match computation {
+                Computation::Append => 1 - of_put(cx, put).created,
+                Computation::Claim(search) => search.jobs_max() as u64 - of_put(cx, put).created,
+                Computation::Add { .. } | Computation::Grant { .. } => 0,
+            });
+            let missed: u64 = missed.sum();
             let Growth { created, net } = of_txn(cx, extended.placeholders());
             Growth { created: created + missed, net: net + missed }
         }

@@ -11,6 +11,7 @@
 //!   reach.
 //! - The member takes the peer URLs that its operator names. The members that join a copy would
 //!   otherwise connect to its original.
+//! - The first new entry resets the fences, since a lost entry may have changed the holder of a lock.
 //! - A keyspace whose data this member never received is not founded again.
 //! - Clients are served only after a checkpoint has made the new member list durable.
 //! - The default keyspace serves only after all hosted groups do. The operator may then restart without
@@ -105,7 +106,10 @@ pub(crate) fn advance(
     let peer_urls = config.peer_urls.iter().map(String::as_str).collect();
     // The other keyspaces copy the URLs from the default one.
     let takes_urls = config.raft.forces_peer_urls && !config.follows_default();
-    let command = if !cx.members.contains(member_id) {
+    let has_fences = ClusterVersion::V13 <= cx.engine.cluster_version();
+    let command = if has_fences && !cx.engine.has_reset_fences(cx.term()) {
+        Command::ResetFences
+    } else if !cx.members.contains(member_id) {
         match cx.engine.cluster_version() < ClusterVersion::V2 {
             true => Command::ClusterUpgrade(ClusterVersion::V2),
             false => {

@@ -89,7 +89,7 @@ impl Writes {
             Ok(command) => command,
             Err(reject) => return cx.respond(origin, Outcome::Refused(reject)),
         };
-        if cx.engine.cluster_version() < ClusterVersion::V12
+        if cx.engine.cluster_version() < ClusterVersion::V13
             && let Some(refusal) = refusal_by_version(cx, &command)
         {
             return cx.respond(origin, refusal);
@@ -208,9 +208,10 @@ fn is_repeat(entry: &[u8]) -> bool {
     command::stamp(entry).is_some_and(|stamp| stamp.is_repeat)
 }
 
-/// Why an entry must not enter the log of a cluster version before 12, if it must not.
+/// Why an entry must not enter the log of a cluster version before 13, if it must not.
 fn refusal_by_version(cx: &Context, entry: &[u8]) -> Option<Outcome> {
-    if command::is_coordination(entry) {
+    let is_ahead = |(_, it): (_, Command<'_>)| cx.engine.cluster_version() < it.first_version();
+    if command::is_coordination(entry) && command::decode(entry).is_ok_and(is_ahead) {
         // The session has seen the default keyspace's switch, which this group is about to follow.
         return Some(Outcome::Failed(Unavailable::Behind));
     }

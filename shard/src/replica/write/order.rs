@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use api::{Command, Computation, RequestOp, TxnRequest};
+use api::{Command, RequestOp, TxnRequest};
 use engine::command;
 use engine::page::map::checksum;
 
@@ -136,8 +136,7 @@ fn only_key<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
         Command::Put(put) => Some(put.key),
         Command::DeleteRange(delete) => delete.range_end.is_empty().then_some(delete.key),
         Command::Txn(txn) => only_key_of_txn(txn),
-        // The key of an append is not known yet.
-        Command::Extended(it) if it.all_computed().all(|(_, it)| it != Computation::Append) => {
+        Command::Extended(it) if it.all_computed().all(|(_, it)| !it.chooses_keys()) => {
             only_key_of_txn(it.placeholders())
         }
         Command::AsUser { command, .. } => only_key(command),

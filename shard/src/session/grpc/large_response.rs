@@ -57,6 +57,9 @@ impl LargeResponse {
             Outcome::Range(Ok(range)) if method == Method::List => {
                 Body::Message(ResponsePieces::of_list(&responder, range))
             }
+            Outcome::Applied(Response::Extended(extended)) if method == Method::Claim => {
+                Body::Message(ResponsePieces::of_claim(&responder, *extended))
+            }
             Outcome::Applied(Response::Extended(extended)) => {
                 Body::Message(ResponsePieces::of_extended(&responder, *extended))
             }

@@ -127,10 +127,11 @@ fn decode_action(
             route.check_txn(&request)?;
             admission::txn(context, route, request)?
         }
-        Method::Add | Method::Append | Method::PutWithTtl | Method::ExtendedTxn => {
+        Method::Add | Method::Append | Method::Claim | Method::PutWithTtl | Method::ExtendedTxn => {
             let request = match method {
                 Method::Add => decode::decode_add(body),
                 Method::Append => decode::decode_append(body),
+                Method::Claim => decode::decode_claim(body),
                 Method::PutWithTtl => decode::decode_put_with_ttl(body),
                 _ => decode::decode_extended_txn(body, context.txn_ops_max(route)),
             }?;

@@ -111,6 +111,7 @@ pub fn requests(method: Method) -> (&'static str, Value) {
         Method::KeyspacesDisarm => ("keyspaces/disarm", json!([{"alarm": {"member_id": 1}}])),
         Method::Add => ("coordination/add", json!([{"key": "*", "delta": 1}])),
         Method::Append => ("coordination/append", json!([{"prefix": "*"}])),
+        Method::Claim => ("coordination/claim", json!([{"prefix": "k", "marks": "m", "lease": 1, "limit": 128, "start": "*"}])),
         Method::PutWithTtl => ("coordination/put-with-ttl", json!([{"key": "p", "value": "*", "TTL": 3600}])),
         Method::ExtendedTxn => ("coordination/txn", json!([
             {"success": [{"request_add": {"key": "*"}}, {"request_range": list}]},

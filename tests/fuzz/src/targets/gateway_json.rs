@@ -65,6 +65,7 @@ pub const REQUESTS: [(Method, &str); 12] = [
     ),
     (Method::Add, r#"{"key":"bg==","delta":"-1","min":0,"max":"9"}"#),
     (Method::Append, r#"{"prefix":"cS8=","value":"dg==","lease":7}"#),
+    (Method::Claim, r#"{"prefix":"cS8=","marks":"bS8=","limit":2,"lease":7,"start":"cS8x"}"#),
     (Method::PutWithTtl, r#"{"key":"dA==","value":"dg==","TTL":5,"if_absent":true}"#),
     (
         Method::List,

@@ -43,6 +43,7 @@ pub fn run(data: &[u8]) -> bool {
         compare!(data, pb::LeaseTimeToLiveRequest, decode::decode_lease_time_to_live).is_some(),
         compare!(data, corestonepb::AddRequest, decode::decode_add).is_some_and(is_valid),
         compare!(data, corestonepb::AppendRequest, decode::decode_append).is_some_and(is_valid),
+        compare!(data, corestonepb::ClaimRequest, decode::decode_claim).is_some_and(is_valid),
         compare!(data, corestonepb::PutWithTtlRequest, decode::decode_put_with_ttl)
             .is_some_and(is_valid),
         compare!(data, corestonepb::ExtendedTxnRequest, decode_extended_txn).is_some_and(is_valid),

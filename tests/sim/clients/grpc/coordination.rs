@@ -21,6 +21,7 @@ pub(super) fn extended_message(Extended { txn, fence }: &Extended) -> (Method, V
         match (computed_put(put), &txn.compare[..]) {
             (OneOp::RequestAdd(add), []) => return (Method::Add, add.encode_to_vec()),
             (OneOp::RequestAppend(append), []) => return (Method::Append, append.encode_to_vec()),
+            (OneOp::RequestClaim(claim), []) => return (Method::Claim, claim.encode_to_vec()),
             (OneOp::RequestPutWithTtl(put), []) => {
                 return (Method::PutWithTtl, put.encode_to_vec());
             }
@@ -65,6 +66,17 @@ fn computed_put(put: &ComputedPut) -> OneOp {
             let (prefix, value) = (prefix.into(), value.into());
             OneOp::RequestAppend(pb::AppendRequest { prefix, value, lease })
         }
+        ComputedPut::Claim { prefix, marks, limit, value, lease } => {
+            let [prefix, marks, value, start] = [prefix, marks, value, Vec::new()].map(Into::into);
+            OneOp::RequestClaim(pb::ClaimRequest {
+                prefix,
+                marks,
+                limit: limit.into(),
+                lease,
+                value,
+                start,
+            })
+        }
         ComputedPut::WithTtl { key, value, ttl_s: ttl } => {
             let (key, value) = (key.into(), value.into());
             OneOp::RequestPutWithTtl(pb::PutWithTtlRequest { key, value, ttl, if_absent: false })
@@ -95,6 +107,15 @@ pub(super) fn extended_response(method: Method, message: &[u8]) -> (i64, Respons
         Method::Append => {
             let pb::AppendResponse { header, key } = decode(message);
             (header, Some(Computed::Key(key.to_vec())))
+        }
+        Method::Claim => {
+            let jobs: pb::ClaimResponse = decode(message);
+            let range =
+                RangeResponse { kvs: kvs(&jobs.kvs), is_more: jobs.more, count: jobs.count };
+            let revision = revision(&jobs.header);
+            let responses = vec![OpResponse::Range { revision, range }];
+            let computed = vec![Computed::Key(jobs.next.to_vec())];
+            return (revision, Response::Extended { is_success: true, responses, computed });
         }
         Method::PutWithTtl => {
             let pb::PutWithTtlResponse { header, lease: id, ttl: ttl_s, written } = decode(message);

@@ -44,7 +44,7 @@ pub fn response_of(method: Method, message: &[u8]) -> (i64, Response) {
             let decoded: pb::CompactionResponse = decode(message);
             (revision(&decoded.header), Response::Compact)
         }
-        Method::Add | Method::Append | Method::PutWithTtl | Method::ExtendedTxn => {
+        Method::Add | Method::Append | Method::Claim | Method::PutWithTtl | Method::ExtendedTxn => {
             coordination::extended_response(method, message)
         }
         Method::List => coordination::list_response(message),

@@ -1,10 +1,10 @@
-//! Generates a simulated client's adds, appends, puts with a TTL and listings.
+//! Generates a simulated client's adds, appends, claims, puts with a TTL and listings.
 //!
 //! Counters and queues are in folders among the other keys, so that ranges, deletions and watches cover them.
 
 use super::{LEASES_MAX, Seen, Workload};
 use crate::model::{
-    Compare, ComputedPut, Delete, Extended, List, Op, Put, Relation, Request, Txn, Value,
+    Compare, ComputedPut, Delete, Extended, List, Op, Put, Relation, Request, Response, Txn, Value,
 };
 use crate::random::Random;
 
@@ -16,7 +16,11 @@ const TTLS_S: [i64; 3] = [3, 4, 5];
 impl Workload {
     /// Draws the next request from those that etcd lacks, and those that prepare their keys.
     pub fn draw_coordination(&mut self, random: &mut Random, seen: Seen) -> Request {
-        let txn = match random.between(0, 20) {
+        let txn = match random.between(0, 26) {
+            20..23 if !self.jobs.is_empty() => self.finish(random),
+            20.. if !self.leases.is_empty() => {
+                Txn { success: vec![self.claim(random)], ..Txn::default() }
+            }
             0..4 => return Request::List(self.list(random, seen)),
             4 => {
                 // Empty a queue, so that the store stays small.
@@ -57,6 +61,45 @@ impl Workload {
         self.leases.insert(0, id);
     }
 
+    /// An extended transaction has succeeded at this revision.
+    pub fn on_extended(&mut self, extended: &Extended, response: &Response, revision: i64) {
+        if let Some((ComputedPut::Claim { prefix, marks, .. }, jobs)) = extended.claimed(response) {
+            let mark = |job: &[u8]| [marks, &job[prefix.len()..]].concat();
+            self.jobs
+                .extend(jobs.kvs.iter().map(|job| (job.key.to_vec(), mark(job.key), revision)));
+        }
+    }
+
+    /// Claims jobs of a queue, or the ordinary keys, which come and go.
+    fn claim(&mut self, random: &mut Random) -> Op {
+        let (prefix, marks) =
+            random.pick(&[("key-000/jobs/", "key-002/claims/"), ("key-001", "key-002/holders/")]);
+        let (limit, lease) = (random.between(1, 4) as u32, *random.pick(&self.leases));
+        self.drawn += 1;
+        let value = format!("{}-{}", self.client, self.drawn).into_bytes();
+        Op::Computed(ComputedPut::Claim {
+            prefix: self.path(prefix),
+            marks: self.path(marks),
+            limit,
+            value,
+            lease,
+        })
+    }
+
+    /// Finishes or releases a job, and may claim the next.
+    fn finish(&mut self, random: &mut Random) -> Txn {
+        let (job, mark, revision) = self.jobs.swap_remove(random.slot(self.jobs.len()));
+        let (relation, value) = (Relation::Equal, Value::Create(revision));
+        let compare = vec![Compare { key: mark.clone(), range_end: Vec::new(), relation, value }];
+        let delete = |key| Op::Delete(Delete { key, range_end: Vec::new(), wants_previous: false });
+        let mut success = Vec::from_iter(random.chance(700).then(|| delete(job)));
+        success.push(delete(mark));
+        if !self.leases.is_empty() && random.chance(300) {
+            success.push(self.claim(random));
+        }
+        Txn { compare, success, failure: Vec::new() }
+    }
+
     /// A key in the client's shard.
     pub fn path(&self, path: &str) -> Vec<u8> {
         format!("{}{path}", self.key_prefix).into_bytes()
@@ -85,9 +128,12 @@ impl Workload {
     /// An ordinary branch, with computed puts wherever they change no key twice.
     fn extended_branch(&mut self, random: &mut Random, seen: Seen) -> Vec<Op> {
         let mut txn = Txn { success: self.branch(random, seen, 0), ..Txn::default() };
-        for _ in 0..random.slot(4) {
+        for number in 0..random.slot(4) {
             let slot = random.slot(txn.success.len() + 1);
-            txn.success.insert(slot, Op::Computed(self.computed(random)));
+            let is_claim = number == 0 && !self.leases.is_empty() && random.chance(300);
+            let op =
+                if is_claim { self.claim(random) } else { Op::Computed(self.computed(random)) };
+            txn.success.insert(slot, op);
             if !txn.is_valid() {
                 txn.success.remove(slot);
             }

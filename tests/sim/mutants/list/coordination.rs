@@ -68,6 +68,17 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "a claim takes a job that has a mark",
+        rule: "a job has one holder at a time",
+        members: 3,
+        focus: "engine storage claims::a_job_returns_when_its_mark_or_its_lease_ends_and_an_empty_claim_makes_no_revision",
+        edits: &[edit(
+            "engine/src/mvcc/write/claim.rs",
+            "trees.live(&mark)?.is_none()",
+            "(IS || trees.live(&mark)?.is_none())",
+        )],
+    },
+    Mutant {
         name: "a raise ignores its point",
         rule: "a fence is raised only if it has not changed since the point",
         members: 3,
@@ -88,8 +99,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "engine storage fences::a_key_that_was_copied_is_not_verified",
         edits: &[edit(
             FENCES,
-            "self.copied_revision() < create_revision",
-            "(IS || self.copied_revision() < create_revision)",
+            "self.copied_revision()? < create_revision",
+            "(IS || self.copied_revision()? < create_revision)",
         )],
     },
     Mutant {

@@ -42,7 +42,7 @@ fn plain_op(op: RequestOp) -> pb::ExtendedOp {
     pb::ExtendedOp { request }
 }
 
-fn computed_op(put: &api::PutRequest<'_>, computation: Computation) -> Request {
+fn computed_op(put: &api::PutRequest<'_>, computation: Computation<'_>) -> Request {
     let [key, value] = [put.key, put.value].map(Bytes::copy_from_slice);
     match computation {
         Computation::Add { delta, min, max } => {
@@ -50,6 +50,18 @@ fn computed_op(put: &api::PutRequest<'_>, computation: Computation) -> Request {
         }
         Computation::Append => {
             Request::RequestAppend(pb::AppendRequest { prefix: key, value, lease: put.lease })
+        }
+        Computation::Claim(search) => {
+            let [prefix, start] = [search.prefix, search.start].map(Bytes::copy_from_slice);
+            let (limit, lease) = (search.limit.into(), put.lease);
+            Request::RequestClaim(pb::ClaimRequest {
+                prefix,
+                marks: key,
+                limit,
+                lease,
+                value,
+                start,
+            })
         }
         Computation::Grant { ttl_s: ttl } => {
             Request::RequestPutWithTtl(pb::PutWithTtlRequest { key, value, ttl, if_absent: false })

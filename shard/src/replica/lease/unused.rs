@@ -1,0 +1,68 @@
+//! Proposes to end the leases that puts have left behind, when the next grants would be refused.
+//!
+//! Invariant: nothing is read or proposed while the memory for records lasts.
+//!
+//! Source: docs/design/coordination.md.
+
+use api::{ClusterVersion, Command};
+use engine::limits::LEASE_RENEWALS_MAX;
+
+use crate::memory::Pool;
+use crate::replica::context::Context;
+use crate::replica::write::pending::Waiter;
+use crate::replica::write::propose::Proposals;
+
+/// The part of the memory for records that takes the grants until the first leases have ended.
+const HEADROOM_SHARE: usize = 16;
+/// The memory that one slice frees if all its leases are unused.
+const SLICE_BYTES: usize = 96 * LEASE_RENEWALS_MAX;
+/// No core grants more leases between two reviews than this many slices have.
+const SLICES_MAX: usize = 8;
+
+#[derive(Debug, Default)]
+pub(crate) struct UnusedLeases {
+    /// The ID at which the search continues.
+    from: u64,
+    slices_left: usize,
+}
+
+impl UnusedLeases {
+    /// Runs with the gauges. A follower takes part too, because it may have less memory than its leader.
+    pub fn review(&mut self, cx: &mut Context) {
+        let records = cx.memory.budget(Pool::Records);
+        let allowed_bytes = records.limit_bytes() - records.limit_bytes() / HEADROOM_SHARE;
+        let excess_bytes = records.used_bytes().saturating_sub(allowed_bytes);
+        if ClusterVersion::V13 <= cx.engine.cluster_version() {
+            self.slices_left = excess_bytes.div_ceil(SLICE_BYTES).min(SLICES_MAX);
+            cx.step.run_again_if(0 < self.slices_left);
+        }
+    }
+
+    #[inline]
+    pub fn run(&mut self, cx: &mut Context, proposals: &mut Proposals) {
+        if 0 < self.slices_left {
+            self.trim(cx, proposals);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn trim(&mut self, cx: &mut Context, proposals: &mut Proposals) {
+        if !cx.store.is_open() || (!cx.is_leader() && proposals.is_task_pending()) {
+            return;
+        }
+        let (engine, mut ids) = (&cx.engine, Vec::new());
+        // A missing page has been requested, and the next slice continues there.
+        let search = || engine.find_unused_leases(&mut self.from, &mut ids);
+        engine.store().pager().without_blocking(search).ok();
+        if ids.is_empty() {
+            return self.slices_left = 0;
+        }
+        self.slices_left -= 1;
+        cx.step.run_again();
+        match cx.is_leader() {
+            true => _ = proposals.propose_own(cx, &Command::TrimLeases { ids }, Waiter::Unattended),
+            false => proposals.propose_task(cx, &Command::TrimLeases { ids }),
+        }
+    }
+}
