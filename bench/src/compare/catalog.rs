@@ -271,6 +271,7 @@ impl Workload {
             Operation::Lock { .. } => "lock",
             Operation::Counter { .. } => "increment",
             Operation::Queue { .. } => "item",
+            Operation::Jobs { .. } => "job",
             Operation::Mixed { .. } | Operation::Kubernetes { .. } => "request",
         }
     }
@@ -283,6 +284,7 @@ impl Workload {
             Operation::Mixed { get_percent } => 1.0 - f64::from(get_percent) / 100.0,
             Operation::Lease | Operation::Queue { .. } => 2.0,
             Operation::Lock { .. } => 3.0,
+            Operation::Jobs { .. } => 4.0,
             _ => 1.0,
         }
     }
@@ -314,6 +316,7 @@ impl Workload {
         match self.operation {
             Operation::Counter { .. } => Operation::Counter { is_computed },
             Operation::Queue { .. } => Operation::Queue { is_computed },
+            Operation::Jobs { .. } => Operation::Jobs { is_computed },
             Operation::Kubernetes { .. } => {
                 let period = self.round(arguments) / 4;
                 Operation::Kubernetes { compact_every: arguments.may_compact().then_some(period) }
@@ -423,7 +426,7 @@ const STEADY: Workload = Workload {
 
 /// All workloads, in the order in which they run. Those that share a data set are neighbours, with
 /// the readers first, so that the data is written once.
-pub(super) const WORKLOADS: [Workload; 41] = [
+pub(super) const WORKLOADS: [Workload; 42] = [
     GET,
     Workload {
         name: "get-serializable",
@@ -649,6 +652,14 @@ pub(super) const WORKLOADS: [Workload; 41] = [
         description: "64 producers and 8 consumers of {size}, by Append or etcd's recipe",
         operation: Operation::Queue { is_computed: true },
         data: Data::Empty("q", 256),
+        pacing: closed(64),
+        ..COUNTER
+    },
+    Workload {
+        name: "jobs",
+        description: "64 consumers take jobs of {size} from a backlog, by Claim or etcd's recipe",
+        operation: Operation::Jobs { is_computed: true },
+        data: Data::Empty("j", 256),
         pacing: closed(64),
         ..COUNTER
     },

@@ -58,6 +58,11 @@ pub enum Operation {
         /// Whether to use corestone's Append. etcd's recipe needs gRPC.
         is_computed: bool,
     },
+    /// Adds a job to a queue with a backlog, takes the oldest and finishes it. Needs gRPC.
+    Jobs {
+        /// Whether to use corestone's Claim, or else etcd's recipe.
+        is_computed: bool,
+    },
     /// One request of a fixed mix that resembles those of Kubernetes' API server.
     Kubernetes {
         /// The time between compactions; `None` never compacts.
@@ -74,7 +79,8 @@ impl Operation {
 
     /// Whether `protocol` has the operation's calls.
     pub fn runs_over(self, protocol: Protocol) -> bool {
-        protocol == Protocol::Grpc || !matches!(self, Operation::Lock { .. })
+        protocol == Protocol::Grpc
+            || !matches!(self, Operation::Lock { .. } | Operation::Jobs { .. })
     }
 }
 
@@ -189,7 +195,10 @@ impl Plan {
     /// The number of generator threads.
     pub(super) fn thread_count(&self) -> usize {
         // Their checks need the results of all workers.
-        if matches!(self.operation, Operation::Counter { .. } | Operation::Queue { .. }) {
+        if matches!(
+            self.operation,
+            Operation::Counter { .. } | Operation::Queue { .. } | Operation::Jobs { .. }
+        ) {
             return 1;
         }
         self.threads.min(self.connections).min(self.workers().max(self.watchers()))

@@ -113,7 +113,8 @@ fn check_coverage(results: &Results) {
     let mut listed: BTreeSet<&str> = list.lines().filter_map(|it| it.split(' ').next()).collect();
     listed.retain(|name| !name.starts_with("steady") || *name == "steady-short");
     listed.retain(|name| !name.starts_with("watch-resume"));
-    let on_request = ["put-large-store", "put-few-iops", "put-beside-idle", "counter", "queue"];
+    let on_request =
+        ["put-large-store", "put-few-iops", "put-beside-idle", "counter", "queue", "jobs"];
     let not_quick = ["get-used", "list-used", "get-1kib", "put-1kib", "burst"];
     assert!(on_request.iter().chain(&not_quick).all(|name| listed.remove(name)));
     let measured = (results.scenarios.iter().map(|scenario| &*scenario.name))

@@ -201,6 +201,12 @@ fn check_counters_and_queues(store: &mut Store) {
         let claims = store.run(&queue).1 - 24;
         assert!(claims == 24 || is_computed && (3..24).contains(&claims), "{claims}");
         assert_eq!(store.count("t/queue/"), 0);
+        if store.protocol == Protocol::Grpc {
+            // The backlog is added first, and deleted at the end.
+            let jobs = store.plan("t/jobs/", Operation::Jobs { is_computed }, 24);
+            let revisions = 64 + 24 * if is_computed { 3 } else { 2 } + 1;
+            assert_eq!((store.run(&jobs).1, store.count("t/jobs/")), (revisions, 0));
+        }
     }
 }
 

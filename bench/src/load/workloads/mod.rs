@@ -4,6 +4,7 @@
 mod counter;
 pub(super) mod fill;
 mod get;
+mod jobs;
 pub(super) mod kubernetes;
 mod lease;
 mod list;
@@ -12,6 +13,7 @@ mod login;
 mod mixed;
 mod put;
 mod queue;
+mod queue_recipe;
 mod subscription;
 mod swap;
 pub(super) mod watch;
@@ -42,6 +44,7 @@ pub(super) async fn run(generator: &Rc<Generator>) -> Result<(), BenchError> {
         Operation::Lock { locks } => lock::run(generator, locks).await,
         Operation::Counter { is_computed } => counter::run(generator, is_computed).await,
         Operation::Queue { is_computed } => queue::run(generator, is_computed).await,
+        Operation::Jobs { is_computed } => jobs::run(generator, is_computed).await,
         Operation::Kubernetes { compact_every } => kubernetes::run(generator, compact_every).await,
     }
 }

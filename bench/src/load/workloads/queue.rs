@@ -11,17 +11,14 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use api::extended::suffix_of;
-use bytes::Bytes;
-use net::etcd::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use net::etcd::proto::etcdserverpb::request_op::Request;
-use net::etcd::proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RangeResponse};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use crate::client::{CallError, Connection, Event, Item, List, Taken, WatchOptions, prefix_end};
+use super::queue_recipe::Recipe;
+use crate::client::{CallError, Connection, List, Taken};
 use crate::error::BenchError;
 use crate::load::generator::{FAILURE_PAUSE, Failure, Generator, Worker};
 use crate::load::link::Link;
@@ -34,9 +31,8 @@ const CLAIM_ITEMS_MAX: i64 = 64;
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(generator: &Rc<Generator>, is_computed: bool) -> Result<(), BenchError> {
-    let prefix = Bytes::from(generator.unused_prefix().await?);
-    let end = prefix_end(&prefix).into();
-    let queue = Rc::new(Queue { prefix, end, is_computed, ledger: RefCell::default() });
+    let recipe = Recipe::new(generator.unused_prefix().await?.into());
+    let queue = Rc::new(Queue { recipe, is_computed, ledger: RefCell::default() });
     for consumer in 0..CONSUMERS {
         generator.spawn(queue.clone().consume(generator.clone(), generator.link(consumer)));
     }
@@ -45,8 +41,7 @@ pub(super) async fn run(generator: &Rc<Generator>, is_computed: bool) -> Result<
 }
 
 struct Queue {
-    prefix: Bytes,
-    end: Bytes,
+    recipe: Recipe,
     is_computed: bool,
     ledger: RefCell<Ledger>,
 }
@@ -62,9 +57,9 @@ impl Worker for Rc<Queue> {
         let value = [&call.index.to_le_bytes(), filler.unwrap_or_default()].concat();
         let claimed = self.ledger.borrow_mut().expect(call.index);
         if self.is_computed {
-            connection.append(&self.prefix, &value).await?;
+            connection.append(&self.recipe.prefix, &value).await?;
         } else {
-            while !connection.create(&self.key_of_now(), &value, 0).await?.succeeded {}
+            self.recipe.enqueue(connection, &value).await?;
         }
         self.ledger.borrow_mut().acknowledge(call.index);
         claimed.await.expect("the ledger outlives the calls");
@@ -73,18 +68,13 @@ impl Worker for Rc<Queue> {
 }
 
 impl Queue {
-    fn key_of_now(&self) -> Vec<u8> {
-        let now_ns = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-        [&self.prefix[..], now_ns.to_string().as_bytes()].concat()
-    }
-
     async fn consume(self: Rc<Self>, generator: Rc<Generator>, link: Rc<Link>) {
         loop {
             let connection = link.connection().await;
             let claimed = if self.is_computed {
                 self.claim_appended(&connection).await
             } else {
-                self.claim_oldest(&connection).await
+                self.recipe.dequeue(&connection).await
             };
             match claimed {
                 Ok(Taken { revision, items }) => items.iter().for_each(|item| {
@@ -101,56 +91,19 @@ impl Queue {
     }
 
     async fn claim_appended(&self, connection: &Connection) -> Result<Taken, CallError> {
-        let (key, range_end, limit) = (&self.prefix[..], &self.end[..], CLAIM_ITEMS_MAX);
+        let (key, range_end, limit) =
+            (&self.recipe.prefix[..], &self.recipe.end[..], CLAIM_ITEMS_MAX);
         let list = List { key, range_end, limit, keys_only: true, ..List::default() };
         let mut first = connection.list(&list).await?;
         if first.keys == 0 {
-            return self.next_put(connection, first.revision + 1).await.map(|_| Taken::default());
+            return self
+                .recipe
+                .next_put(connection, first.revision + 1)
+                .await
+                .map(|_| Taken::default());
         }
         first.last_key.push(0);
         connection.take(key, &first.last_key).await
-    }
-
-    async fn claim_oldest(&self, connection: &Connection) -> Result<Taken, CallError> {
-        let request = RangeRequest {
-            key: self.prefix.clone(),
-            range_end: self.end.clone(),
-            limit: 1,
-            sort_order: SortOrder::Ascend.into(),
-            sort_target: SortTarget::Mod.into(),
-            ..RangeRequest::default()
-        };
-        let read: RangeResponse = connection.call("/etcdserverpb.KV/Range", &request).await?;
-        let oldest = read.kvs.first().map(|kv| Item::new(&kv.key, &kv.value, kv.mod_revision));
-        if let Some(item) = oldest {
-            let taken = delete_unchanged(connection, item).await?;
-            if read.more || !taken.items.is_empty() {
-                return Ok(taken);
-            }
-        }
-        let item = self.next_put(connection, read.header.unwrap_or_default().revision).await?;
-        delete_unchanged(connection, item).await
-    }
-
-    /// Waits for the first item that is written at `start_revision` or later.
-    async fn next_put(
-        &self,
-        connection: &Connection,
-        start_revision: i64,
-    ) -> Result<Item, CallError> {
-        let (key, range_end) = (&self.prefix[..], &self.end[..]);
-        let options = WatchOptions { key, range_end, start_revision, ..WatchOptions::default() };
-        let (sender, mut puts) = mpsc::channel(1);
-        let on_event = move |event: &Event<'_>| {
-            if let (false, Ok(slot)) = (event.is_delete, sender.try_reserve()) {
-                slot.send(Item::new(event.key, event.value, event.revision));
-            }
-        };
-        let watch = connection.watch(&options, on_event).await?;
-        tokio::select! {
-            Some(item) = puts.recv() => Ok(item),
-            error = watch.ended() => Err(error),
-        }
     }
 
     async fn check(self: Rc<Self>) -> Result<(), BenchError> {
@@ -161,14 +114,6 @@ impl Queue {
         let defect = self.ledger.borrow_mut().defect();
         defect.map_or(Ok(()), |defect| Err(BenchError::Other(defect.to_owned())))
     }
-}
-
-async fn delete_unchanged(connection: &Connection, item: Item) -> Result<Taken, CallError> {
-    let delete = DeleteRangeRequest { key: item.key.clone().into(), ..Default::default() };
-    let delete = Request::RequestDeleteRange(delete);
-    let txn = connection.guarded(&item.key, item.mod_revision, delete, None).await?;
-    let items = Vec::from_iter(txn.succeeded.then_some(item));
-    Ok(Taken { revision: txn.header.unwrap_or_default().revision, items })
 }
 
 /// An item's place in the queue: a revision, and an index in it.
