@@ -29,6 +29,7 @@ type call struct {
 	done     chan error
 	stream   *stream // nil unless the call is part of a scan
 
+	hasClaim   bool
 	trailer    wire.Trailer
 	hasTrailer bool
 	attempts
@@ -40,6 +41,7 @@ var callPool = sync.Pool{New: func() any { return &call{done: make(chan error, 1
 func newCall(opcode wire.Opcode, kind kind, shard int, numbers ...int64) *call {
 	k := callPool.Get().(*call)
 	k.opcode, k.kind, k.shard, k.request = opcode, kind, shard, wire.AppendInts(k.request[:0], numbers...)
+	k.hasClaim = false
 	return k
 }
 

@@ -103,7 +103,8 @@ func (c *conn) submit(ctx context.Context, k *call) (uint64, error) {
 	if !c.fits(k.request) {
 		return 0, errTooLarge
 	}
-	if k.opcode.IsCoordination() && c.hello.Features&wire.FeatureCoordination == 0 {
+	if k.opcode.IsCoordination() && c.hello.Features&wire.FeatureCoordination == 0 ||
+		k.hasClaim && c.hello.Features&wire.FeatureClaims == 0 {
 		return 0, ErrMemberTooOld
 	}
 	if err := ctx.Err(); err != nil {

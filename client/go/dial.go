@@ -97,7 +97,7 @@ func (c *conn) greet(deadline time.Time) error {
 	}
 	c.socket.SetDeadline(deadline)
 	const features = wire.FeatureReconnect | wire.FeatureKeyspaces | wire.FeatureFailover | wire.FeatureStreams |
-		wire.FeatureRepeats | wire.FeatureCoordination
+		wire.FeatureRepeats | wire.FeatureCoordination | wire.FeatureClaims
 	hello := wire.AppendHello(nil, wire.FrameSizeMax, features, "corestone-go")
 	if _, err := stream.Write(wire.AppendFrame(nil, wire.Hello, 0, 0, hello, nil)); err != nil {
 		return err

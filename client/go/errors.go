@@ -14,7 +14,7 @@ var (
 	ErrOutcomeUnknown = errors.New("the write may still take effect")
 	// ErrClosed says that the client or the watch was closed.
 	ErrClosed = errors.New("corestone: closed")
-	// ErrExpired says that a lease may have expired, or that a lock is no longer held.
+	// ErrExpired says that a lease may have expired, or that a lock or a job is no longer held.
 	ErrExpired = errors.New("corestone: the lease or the lock has ended")
 	// ErrLocked is returned by [Session.TryLock].
 	ErrLocked = errors.New("corestone: the lock is taken")
@@ -42,8 +42,10 @@ var (
 	ErrFenced error = &Error{codeFailedPrecondition, "corestone: the lock is no longer held, or was taken before a " +
 		"restore or a promotion, so its fence has refused the call; release the lock, and take it again"}
 	// ErrMemberTooOld says that the member's release lacks a call.
-	ErrMemberTooOld error = &Error{codeUnimplemented, "corestone: this member's release has no adds, appends, puts " +
-		"with a TTL, listings or fences; upgrade all members"}
+	ErrMemberTooOld error = &Error{codeUnimplemented, "corestone: this member's release lacks this " +
+		"coordination call; upgrade all members"}
+	// ErrNoPermits says that a semaphore has no permits. See [Client.SetPermits].
+	ErrNoPermits error = &Error{codeFailedPrecondition, "corestone: the semaphore has no permits; set their number first"}
 )
 
 var (

@@ -3,6 +3,7 @@ package corestone
 import (
 	"context"
 	"math"
+	"slices"
 	"time"
 
 	"corestone.example/corestone/internal/wire"
@@ -16,6 +17,7 @@ const (
 	computeSum = iota + 1
 	computeKey
 	computeLease
+	computeClaim // its result is a key
 )
 
 // A computedOp is encoded as an ordinary put, and as a computation after the transaction.
@@ -33,6 +35,7 @@ func (c *Client) extendedTxn(ctx context.Context, shard int, r TxnRequest, fence
 func extendedCall(shard int, r TxnRequest, fence *holder) *call {
 	k := newCall(wire.ExtendedTxn, write, shard)
 	k.request = appendComputations(appendComputations(r.appendBody(k.request, shard), r.Then), r.Else)
+	k.hasClaim = slices.ContainsFunc(r.Then, isClaim) || slices.ContainsFunc(r.Else, isClaim)
 	if fence != nil {
 		k.request = fence.appendBody(k.request)
 	}
@@ -92,7 +95,11 @@ func (d *decoder) extendedResponse(request TxnRequest, shard int, sentAt time.Ti
 	d.Require(r.Succeeded || len(request.If) > 0, mismatch)
 	for i := 0; d.Require(len(r.Responses) == len(ops), mismatch) && i < len(ops); i++ {
 		if _, ok := ops[i].(computedOp); ok {
+			jobs := r.Responses[i].Range
 			r.Responses[i] = d.computed(Header{Revision: r.Revision}, shard, sentAt)
+			if next := r.Responses[i].Append; isClaim(ops[i]) && jobs != nil && next != nil {
+				r.Responses[i] = OpResponse{Claim: &ClaimResponse{next.Header, jobs.KVs, next.Key}}
+			}
 		}
 		d.Require(r.Responses[i].isFor(ops[i]), mismatch)
 	}
@@ -125,6 +132,8 @@ func (r OpResponse) isFor(op Op) bool {
 		return r.Add != nil
 	case AppendRequest:
 		return r.Append != nil
+	case ClaimRequest:
+		return r.Claim != nil
 	case PutWithTTLRequest:
 		return r.PutWithTTL != nil
 	}

@@ -49,12 +49,9 @@ const (
 )
 
 func (s *Session) acquire(ctx context.Context, name string, value []byte, m manner) (*Lock, error) {
-	q, err := s.client.queueOf(name)
-	if err = cmp.Or(err, s.Err()); err != nil {
+	q, err := s.queueOf(name)
+	if err != nil {
 		return nil, err
-	}
-	if s.home != nil && *s.home != s.client.ShardOf(q.prefix) {
-		return nil, invalid("the session is in another shard than %q; give both names the same {tag}, or start another session", name)
 	}
 	ctx, cancel := within(ctx, s.ctx)
 	defer cancel(nil)

@@ -21,7 +21,7 @@ func (c *Client) queueOf(name string) (queue, error) {
 			return queue{c, prefix}, nil
 		}
 	}
-	return queue{}, invalid("in a sharded keyspace, the name of a lock must not be empty or begin with }")
+	return queue{}, invalid("in a sharded keyspace, a name must not be empty or begin with }")
 }
 
 // read returns the first two keys in an order of creation, without those created after newest,

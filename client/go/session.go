@@ -1,20 +1,25 @@
 package corestone
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
-// A Session is a lease that is renewed in the background, under which a program takes locks and
-// joins elections. It is safe for concurrent use. After it has ended, create a new one.
+// A Session is a lease that is renewed in the background, under which a program takes locks, jobs
+// and permits. It is safe for concurrent use. After it has ended, create a new one.
 type Session struct {
 	client *Client
 	id     LeaseID
 	home   *int // the only shard that has the lease, or nil
 	ctx    context.Context
 	end    context.CancelCauseFunc
+
+	claims atomic.Uint64 // each claim's number is the value of its marks
+	guards sync.Map      // the last known version of each of its guard keys, unless that is 0
 
 	mu       sync.Mutex
 	deadline time.Time
@@ -48,6 +53,15 @@ func (c *Client) startSession(lease Lease, err error) (*Session, error) {
 	s.ctx, s.end = context.WithCancelCause(c.ctx)
 	go func() { s.end(c.KeepAlive(s.ctx, lease, s.onRenewed)) }()
 	return s, nil
+}
+
+// queueOf returns the keys with this name, if the session can use them.
+func (s *Session) queueOf(name string) (queue, error) {
+	q, err := s.client.queueOf(name)
+	if err = cmp.Or(err, s.Err()); err == nil && s.home != nil && *s.home != s.client.ShardOf(q.prefix) {
+		err = invalid("the session is in another shard than %q; give both names the same {tag}, or start another session", name)
+	}
+	return q, err
 }
 
 func (s *Session) onRenewed(lease Lease) {

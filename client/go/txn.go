@@ -15,7 +15,7 @@ type TxnRequest struct {
 }
 
 // An Op is a [RangeRequest], [PutRequest], [DeleteRequest] or [TxnRequest], and not a pointer to one.
-// The outermost transaction also takes an [AddRequest], [AppendRequest] or [PutWithTTLRequest].
+// The outermost transaction also takes an [AddRequest], [AppendRequest], [PutWithTTLRequest] or one [ClaimRequest].
 type Op interface {
 	appendOp(b []byte, shard int) []byte
 }
@@ -70,6 +70,7 @@ type OpResponse struct {
 	Add        *AddResponse
 	Append     *AppendResponse
 	PutWithTTL *Lease
+	Claim      *ClaimResponse
 }
 
 // Txn runs a transaction. A false comparison is not an error.
@@ -135,6 +136,8 @@ func (p *txnPlan) add(r TxnRequest, depth int) {
 				}
 			case PutWithTTLRequest:
 				p.addComputed(op.Key, depth)
+			case ClaimRequest:
+				p.addComputed(op.Marks, depth)
 			default:
 				p.err = invalid("an operation of a transaction is %T; pass a request by value", op)
 			}
@@ -145,7 +148,7 @@ func (p *txnPlan) add(r TxnRequest, depth int) {
 func (p *txnPlan) addComputed(key string, depth int) {
 	p.addRange(key, "")
 	if p.kind, p.isExtended = write, true; depth > 1 {
-		p.err = invalid("a nested transaction cannot have an add, an append or a put with a TTL")
+		p.err = invalid("a nested transaction cannot have an add, an append, a claim or a put with a TTL")
 	}
 }
 

@@ -5,7 +5,10 @@
 use std::ops::RangeInclusive;
 
 use api::wire::{Answer, Malformed};
-use api::{Computed, ExtendedOp, ExtendedResponse, FenceRequest, ListRequest, RangeResponse};
+use api::{
+    ClaimRequest, Computed, ExtendedOp, ExtendedResponse, FenceRequest, KvList, ListRequest,
+    RangeResponse, ResponseOp,
+};
 use tokio::time::Instant;
 
 use crate::client::Client;
@@ -17,6 +20,28 @@ use crate::txn::Compare;
 
 /// The error for a response whose results do not fit its request.
 pub(crate) const WRONG_RESULT: Error = Error::Protocol(Malformed::Field("result"));
+
+/// What a claim has taken. The revision of its response is the create revision of the marks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Claimed {
+    /// The jobs, in ascending order.
+    pub jobs: KvList,
+    /// Where to continue. It is empty if no job is left to examine.
+    pub next: Vec<u8>,
+}
+
+impl Claimed {
+    /// The result of a branch that is one claim.
+    pub(crate) fn of(mut response: ExtendedResponse) -> Result<Claimed, Error> {
+        match (response.txn.responses.pop(), response.computed.pop()) {
+            (Some(ResponseOp::Range(jobs)), Some(Computed::Key(next))) => {
+                Ok(Claimed { jobs: jobs.kvs, next })
+            }
+            _ => Err(WRONG_RESULT),
+        }
+    }
+}
 
 impl Client {
     /// Adds `delta` to the decimal number in `key`, and returns the sum. A key that does not exist counts
@@ -94,7 +119,19 @@ impl Client {
         Ok(Response { header, body: body.map(|it| lease_of(&it).ok_or(WRONG_RESULT)).transpose()? })
     }
 
-    /// Like [`Client::txn`], for a transaction that may add, append and put with a TTL. If the store refuses
+    /// Takes the first keys under a prefix that have no mark, and puts their marks. It does not wait, and may
+    /// find no job and still say where to continue. For a queue or a semaphore, use
+    /// [`Session::take`](crate::Session::take) or [`Session::acquire`](crate::Session::acquire).
+    ///
+    /// # Errors
+    /// [`Error::Status`] before cluster version 13. See also [`Client::extended_txn`].
+    pub async fn claim(&self, request: ClaimRequest<'_>) -> Result<Response<Claimed>, Error> {
+        let Response { header, body } =
+            self.call_extended(ExtendedOp::claim(request).into()).await?;
+        Ok(Response { header, body: Claimed::of(body)? })
+    }
+
+    /// Like [`Client::txn`], for a transaction that may add, append, claim and put with a TTL. If the store refuses
     /// one of these, the transaction changes nothing.
     ///
     /// # Errors

@@ -11,9 +11,9 @@ use std::io;
 use api::RangeRequest;
 use api::status::{AUTH_NOT_ENABLED, RESTORING};
 use api::wire::{
-    ClientHello, ClientSession, FEATURE_COORDINATION, FEATURE_FAILOVER, FEATURE_KEYSPACES,
-    FEATURE_REPEATS, FEATURE_STREAMS, FEATURES, FailoverRequest, KeyspaceReply, KeyspaceRequest,
-    Malformed, Message, Opcode, Password, Request, ShardMap, ShardReport,
+    ClientHello, ClientSession, FEATURE_CLAIMS, FEATURE_COORDINATION, FEATURE_FAILOVER,
+    FEATURE_KEYSPACES, FEATURE_REPEATS, FEATURE_STREAMS, FEATURES, FailoverRequest, KeyspaceReply,
+    KeyspaceRequest, Malformed, Message, Opcode, Password, Request, ShardMap, ShardReport,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, ToSocketAddrs};
@@ -289,8 +289,12 @@ async fn greet(
     endpoint: &Endpoint,
     options: &Options,
 ) -> Result<(Box<dyn Stream>, ClientSession), DialError> {
-    let features =
-        FEATURES | FEATURE_FAILOVER | FEATURE_STREAMS | FEATURE_REPEATS | FEATURE_COORDINATION;
+    let features = FEATURES
+        | FEATURE_FAILOVER
+        | FEATURE_STREAMS
+        | FEATURE_REPEATS
+        | FEATURE_COORDINATION
+        | FEATURE_CLAIMS;
     let session = exchange_hellos(&mut stream, endpoint, &options.client_name, features).await?;
     Ok((stream, session))
 }

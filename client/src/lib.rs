@@ -109,13 +109,14 @@ pub use api::wire::{
     Request, ServerHello, ShardMap, Versions, WatchFilter,
 };
 pub use api::{
-    CompareResult, CompareTarget, Computed, DeleteRangeRequest, DeleteRangeResponse, Event,
-    EventList, EventType, ExtendedOp, ExtendedResponse, KeyValue, KvList, ListRequest,
+    ClaimRequest, CompareResult, CompareTarget, Computed, DeleteRangeRequest, DeleteRangeResponse,
+    Event, EventList, EventType, ExtendedOp, ExtendedResponse, KeyValue, KvList, ListRequest,
     Member as ClusterMember, Operand, PutRequest, PutResponse, RangeRequest, RangeResponse,
     RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
 };
 pub use client::Client;
-pub use concurrency::{Fenced, Holder, LockGuard, Observer, Session};
+pub use concurrency::{Fenced, Holder, Job, LockGuard, Observer, Permit, Session};
+pub use coordination::Claimed;
 pub use error::Error;
 pub use extended_txn::ExtendedTxn;
 pub use in_order::InOrder;

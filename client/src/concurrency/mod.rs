@@ -1,29 +1,38 @@
-//! Sessions, locks, elections and fences.
+//! Sessions, locks, elections, fences, work queues and semaphores.
 //!
-//! Each participant creates the key `NAME/LEASE_ID` under its session's lease. The oldest key holds the
+//! Each participant in a lock creates the key `NAME/LEASE_ID` under its session's lease. The oldest key holds the
 //! lock or leads the election. etcd's clients and its Lock and Election services use the same keys, so
 //! they can all take part together.
 
+mod claimer;
 mod fenced;
 mod guard;
+mod jobs;
 mod observer;
+mod permits;
 mod place;
 mod queue;
 mod session;
 
 use std::time::Duration;
 
+use api::status::LEASE_NOT_FOUND;
 use api::wire::TOO_MANY_WATCHES;
 pub use fenced::Fenced;
 pub use guard::LockGuard;
+pub use jobs::Job;
 pub use observer::Observer;
+pub use permits::Permit;
 pub use queue::Holder;
 pub use session::Session;
 use tokio::time::sleep;
 
 use crate::error::Error;
+use crate::keeper::LeaseView;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The pause after a cleanup has failed. The next attempt may cost a login.
+const SWEEP_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether starting again may succeed, as after an election or a compaction. A lock that gets no watch is polled in
 /// this way.
@@ -31,6 +40,21 @@ fn may_retry(error: &Error) -> bool {
     error.is_transient()
         || matches!(error, Error::Compacted { .. })
         || *error == Error::from_status(&TOO_MANY_WATCHES)
+}
+
+/// Runs `work` until the lease may have expired.
+async fn while_alive<T>(
+    lease: &LeaseView,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let outcome = tokio::select! {
+        biased;
+        () = lease.clone().expired() => Err(Error::LeaseExpired),
+        outcome = work => outcome,
+    };
+    outcome.map_err(|error| {
+        if error == Error::from_status(&LEASE_NOT_FOUND) { Error::LeaseExpired } else { error }
+    })
 }
 
 /// Repeats an attempt for as long as that may help. The caller bounds the time.

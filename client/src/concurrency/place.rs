@@ -9,23 +9,18 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
-use api::status::LEASE_NOT_FOUND;
 use api::{EventType, PutRequest, RequestOp, ResponseOp, SortOrder};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::persist;
 use super::queue::{Holder, Queue};
+use super::{SWEEP_DELAY, persist};
 use crate::error::Error;
 use crate::keeper::LeaseView;
 use crate::txn::{Compare, Txn};
-
-/// The pause after a failed sweep. The next one may cost a login.
-const SWEEP_DELAY: Duration = Duration::from_secs(1);
 
 pub(super) struct Place {
     pub(super) queue: Queue,
@@ -81,14 +76,7 @@ impl Place {
         &self,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let outcome = tokio::select! {
-            biased;
-            () = self.lease.clone().expired() => Err(Error::LeaseExpired),
-            outcome = work => outcome,
-        };
-        outcome.map_err(|error| {
-            if error == Error::from_status(&LEASE_NOT_FOUND) { Error::LeaseExpired } else { error }
-        })
+        super::while_alive(&self.lease, work).await
     }
 
     /// Creates the key unless it exists, and returns its create revision.

@@ -92,7 +92,7 @@ impl Queue {
 }
 
 impl ShardedClient {
-    /// The shard that has the keys of a lock or an election. Use it for [`Client::leader`] and
+    /// The shard that has the keys of a lock, an election, a queue or a semaphore. Use it for [`Client::leader`] and
     /// [`Client::observe`], or for a session whose lease exists only there.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! [`Session`], a lease that is kept alive, under which a program takes locks and joins elections.
+//! [`Session`], a lease that is kept alive, under which a program takes locks, jobs and permits.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use api::status::LEASE_NOT_FOUND;
 
+use super::claimer::{Calls, Claimer, Names};
 use super::guard::LockGuard;
 use super::persist;
 use super::place::Place;
@@ -18,7 +19,7 @@ use crate::sharded::ShardedClient;
 /// A lease that is renewed in the background. Created by [`Client::session`].
 ///
 /// Clones share the lease, and still exclude each other from a lock. The renewals stop when the last
-/// clone and the last [`LockGuard`] are dropped. After a session has expired, create a new one.
+/// clone and the last guard, job and permit are dropped. After a session has expired, create a new one.
 #[derive(Clone)]
 pub struct Session(Arc<Inner>);
 
@@ -27,6 +28,7 @@ struct Inner {
     keeper: LeaseKeeper,
     /// By the prefix of their queue.
     places: Mutex<HashMap<Vec<u8>, Weak<Place>>>,
+    calls: Arc<Calls>,
 }
 
 /// Where the lease exists.
@@ -63,7 +65,7 @@ impl ShardedClient {
 
 impl Session {
     fn new(scope: Scope, keeper: LeaseKeeper) -> Session {
-        Session(Arc::new(Inner { scope, keeper, places: Mutex::default() }))
+        Session(Arc::new(Inner { scope, keeper, places: Mutex::default(), calls: Arc::default() }))
     }
 
     /// The ID of the lease, to which other keys can be attached too.
@@ -101,7 +103,7 @@ impl Session {
     /// # Errors
     /// See [`Session::lock`].
     pub async fn try_lock(&self, name: impl AsRef<[u8]>) -> Result<Option<LockGuard>, Error> {
-        self.acquire(name.as_ref(), b"", false).await
+        self.join(name.as_ref(), b"", false).await
     }
 
     /// Waits to lead an election. An election is a lock whose holder publishes a value, which others read
@@ -115,7 +117,7 @@ impl Session {
         value: impl AsRef<[u8]>,
     ) -> Result<LockGuard, Error> {
         Ok(self
-            .acquire(name.as_ref(), value.as_ref(), true)
+            .join(name.as_ref(), value.as_ref(), true)
             .await?
             .expect("waiting ends with a turn or an error"))
     }
@@ -136,7 +138,7 @@ impl Session {
         }
     }
 
-    async fn acquire(
+    async fn join(
         &self,
         name: &[u8],
         value: &[u8],
@@ -155,11 +157,24 @@ impl Session {
         place.while_alive(acquiring).await
     }
 
+    fn queue(&self, name: &[u8]) -> Result<Queue, Error> {
+        match &self.0.scope {
+            Scope::OneShard(client) => Queue::new(client, name),
+            Scope::AllShards(client) => Queue::new(client.shard_for_name(name)?, name),
+        }
+    }
+
+    pub(super) fn claimer(
+        &self,
+        name: &[u8],
+        names_of: fn(&Queue) -> Names,
+    ) -> Result<Arc<Claimer>, Error> {
+        let (queue, lease) = (self.queue(name)?, (self.lease_id(), self.0.keeper.view.clone()));
+        Ok(Claimer::new(&queue.client, names_of(&queue), lease, Arc::clone(&self.0.calls)))
+    }
+
     fn place(&self, name: &[u8]) -> Result<Arc<Place>, Error> {
-        let queue = match &self.0.scope {
-            Scope::OneShard(client) => Queue::new(client, name)?,
-            Scope::AllShards(client) => Queue::new(client.shard_for_name(name)?, name)?,
-        };
+        let queue = self.queue(name)?;
         let mut places = self.0.places.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(place) = places.get(&queue.prefix).and_then(Weak::upgrade) {
             return Ok(place);

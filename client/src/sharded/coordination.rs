@@ -3,9 +3,10 @@
 use std::ops::{Range, RangeInclusive};
 
 use api::routing::shard_of_extended;
-use api::{ExtendedOp, ExtendedResponse, ListRequest, RangeResponse, prefix_end};
+use api::{ClaimRequest, ExtendedOp, ExtendedResponse, ListRequest, RangeResponse, prefix_end};
 
 use super::{Cursor, Merged, ShardedClient, merge};
+use crate::coordination::Claimed;
 use crate::error::{Error, invalid_argument};
 use crate::extended_txn::ExtendedTxn;
 use crate::response::{Granted, Response};
@@ -73,7 +74,16 @@ impl ShardedClient {
         self.shard(self.shard_of(&key)).put_with_ttl_if_absent(key, value, ttl_s).await
     }
 
-    /// Like [`ShardedClient::txn`], for a transaction that may add, append and put with a TTL.
+    /// Takes jobs, like [`Client::claim`](crate::Client::claim). With several shards, both prefixes need the
+    /// same tag.
+    ///
+    /// # Errors
+    /// See [`ShardedClient::extended_txn`].
+    pub async fn claim(&self, request: ClaimRequest<'_>) -> Result<Response<Claimed>, Error> {
+        self.shard(self.shard_of_extended(&ExtendedOp::claim(request).into())?).claim(request).await
+    }
+
+    /// Like [`ShardedClient::txn`], for a transaction that may add, append, claim and put with a TTL.
     ///
     /// # Errors
     /// [`Error::Status`] with code 3 (invalid argument) if the transaction spans shards, or appends to a

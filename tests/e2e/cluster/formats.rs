@@ -137,6 +137,16 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
             ];
             assert_eq!(ctl(&member).run_words(&get).result().unwrap(), "stamped\nonce\n");
         }
+        if 13 <= format {
+            let claimed = ctl(&member).with("--keyspace=claimed");
+            let leases = claimed.ok("lease list");
+            assert!(leases.starts_with("found 2 leases"), "{leases}");
+            let claim = format!(
+                "claim q/jobs/ q/claims/ --limit=9 --lease={}",
+                leases.lines().last().unwrap()
+            );
+            assert_eq!(claimed.ok(&claim), "q/jobs/0000000000000000003-00000\nsecond\n");
+        }
         if 12 <= format {
             let all = ctl(&member).ok("--keyspace=computed get --prefix ''");
             let expected =

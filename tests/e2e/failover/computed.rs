@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use corestone_client::{Client, Computed, Error, ExtendedOp, ExtendedTxn, Options, RangeRequest};
 use kit::process::{Member, etcd, etcdutl_binary};
+use kit::scrape::metric;
 use kit::tool::{Outcome, Tool};
 use kit::wait::TIMEOUT;
 use serde_json::{Value, json};
@@ -66,6 +67,31 @@ fn the_total_of_256_clients_is_exact_through_leader_kills() {
         let log = RangeRequest { key: b"log/", range_end: b"log0", ..RangeRequest::default() };
         let stored = reader.range(log).await.unwrap();
         assert!(stored.kvs.iter().map(|kv| kv.key).eq(results.iter().map(|it| &it.1[..])));
+    });
+}
+
+#[test]
+fn the_leases_of_deleted_keys_end_only_when_grants_would_be_refused() {
+    run_within(3 * TIMEOUT, async {
+        // Its 16 MiB for records hold about 174,000 leases.
+        let member = start(&["--memory-budget-bytes=128MiB", "--auto-compaction-retention=1s"]);
+        let client = connect(options([&member])).await;
+        let granted = client.lease_grant(600).await.unwrap().id;
+        let used = client.put_with_ttl("used", "", 600).await.unwrap().id;
+        let keys = Vec::from_iter((0..100).map(|it| format!("k/{it}")));
+        let puts = keys.iter().map(|key| ExtendedOp::put_with_ttl(key, "", 600));
+        let puts = puts.fold(ExtendedTxn::new(), ExtendedTxn::then);
+        let deletions = keys.iter().fold(ExtendedTxn::new(), ExtendedTxn::then_delete);
+        let ended = || metric(&member.client_url(), "etcd_debugging_lease_revoked_total");
+        for round in 0..2_200 {
+            assert!(round != 1_500 || ended() == 0);
+            client.extended_txn(&puts).await.unwrap();
+            client.extended_txn(&deletions).await.unwrap();
+        }
+        assert!((40_000..80_000).contains(&ended()), "{}", ended());
+        for lease in [granted, used] {
+            client.lease_revoke(lease).await.unwrap();
+        }
     });
 }
 

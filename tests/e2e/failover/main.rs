@@ -5,6 +5,7 @@
 
 mod computed;
 mod coordination;
+mod endurance;
 mod fences;
 mod history;
 mod leases;
@@ -12,6 +13,7 @@ mod locks;
 mod members;
 mod older_release;
 mod protocol;
+mod queues;
 mod recipes;
 mod repeats;
 mod settings;

@@ -3,8 +3,7 @@
 use std::process::Command;
 
 use corestone_client::{
-    Compare, DeleteRangeRequest, Error, ExtendedOp, ExtendedTxn, KvList, LeaseKeeper, RangeRequest,
-    ShardedClient,
+    Compare, Error, ExtendedOp, ExtendedTxn, LeaseKeeper, RangeRequest, Session, ShardedClient,
 };
 use kit::tool::Outcome;
 use regex::Regex;
@@ -17,11 +16,11 @@ fn blocks(language: &str) -> Vec<&'static str> {
     PAGE.split("```").filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
 }
 
-async fn count_visit(client: &ShardedClient) -> Result<i64, Error> {
+pub async fn count_visit(client: &ShardedClient) -> Result<i64, Error> {
     Ok(client.add("visits", 1).await?.body)
 }
 
-async fn is_allowed(client: &ShardedClient, key: &str) -> Result<bool, Error> {
+pub async fn is_allowed(client: &ShardedClient, key: &str) -> Result<bool, Error> {
     let txn = ExtendedTxn::new()
         .when(Compare::lease(key).equal(0))
         .then(ExtendedOp::put_with_ttl(key, "1", 60))
@@ -32,26 +31,24 @@ async fn is_allowed(client: &ShardedClient, key: &str) -> Result<bool, Error> {
     }
 }
 
-async fn enqueue(client: &ShardedClient, job: &str) -> Result<(), Error> {
-    client.append("{jobs}/", job).await.map(drop)
+pub async fn work(session: &Session) -> Result<(), Error> {
+    let job = session.take("{mail}").await?;
+    // Send the mail in job.kv().value here. Dropping the job puts it back.
+    job.finish_with(vec![ExtendedOp::add("{mail}-sent", 1)]).await
 }
 
-async fn claim(client: &ShardedClient) -> Result<KvList, Error> {
-    let (key, range_end) = (b"{jobs}/", b"{jobs}0");
-    let first = RangeRequest { key, range_end, limit: 16, ..RangeRequest::default() };
-    let found = client.range(first).await?.body.kvs;
-    let Some(last) = found.iter().last() else { return Ok(found) };
-    let range_end = &[last.key, b"\0"].concat();
-    let claimed = client.delete_range(DeleteRangeRequest { key, range_end, prev_kv: true }).await?;
-    Ok(claimed.body.prev_kvs)
+pub async fn with_permit(session: &Session, export: impl Future<Output = ()>) -> Result<(), Error> {
+    let permit = session.acquire("exports").await?;
+    export.await;
+    permit.release().await
 }
 
-async fn register(client: &ShardedClient, key: &str) -> Result<Option<LeaseKeeper>, Error> {
+pub async fn register(client: &ShardedClient, key: &str) -> Result<Option<LeaseKeeper>, Error> {
     let lease = client.put_with_ttl_if_absent(key, "10.0.0.7:80", 10).await?.body;
     Ok(lease.map(|lease| client.keep_lease(lease.id, lease.ttl_s)))
 }
 
-async fn lead(client: &ShardedClient, workers: &[String]) -> Result<(), Error> {
+pub async fn lead(client: &ShardedClient, workers: &[String]) -> Result<(), Error> {
     let session = client.session(10).await?;
     let lock = session.lock("scheduler").await?;
     let fenced = client.fenced(&lock);
@@ -65,7 +62,7 @@ async fn lead(client: &ShardedClient, workers: &[String]) -> Result<(), Error> {
 #[test]
 fn the_examples_in_rust_work_in_a_sharded_keyspace() {
     let examples = blocks("rust");
-    assert_eq!(examples.len(), 5);
+    assert_eq!(examples.len(), 6);
     for example in examples {
         assert!(include_str!("recipes.rs").contains(example), "this file lacks:\n{example}");
     }
@@ -84,16 +81,15 @@ fn the_examples_in_rust_work_in_a_sharded_keyspace() {
         client.add("rate/ann", 100).await.unwrap();
         assert_eq!(is_allowed(&client, "rate/ann").await, Ok(true), "a late add has no window");
 
-        let (jobs, mut claimed) = (Vec::from_iter((0..20).map(|it| it.to_string())), Vec::new());
-        for job in &jobs {
-            enqueue(&client, job).await.unwrap();
+        let session = client.session(600).await.unwrap();
+        client.enqueue("{mail}", "hello").await.unwrap();
+        work(&session).await.unwrap();
+        assert_eq!(client.add("{mail}-sent", 0).await.unwrap().body, 1);
+        client.set_permits("exports", 1).await.unwrap();
+        for _ in 0..2 {
+            with_permit(&session, async {}).await.unwrap();
         }
-        for count in [16, 4, 0] {
-            let items = claim(&client).await.unwrap();
-            assert_eq!(items.len(), count);
-            claimed.extend(items.iter().map(|kv| String::from_utf8_lossy(kv.value).into_owned()));
-        }
-        assert_eq!(claimed, jobs);
+        session.close().await.unwrap();
 
         let keeper = register(&client, "services/web/1").await.unwrap();
         assert!(keeper.is_some() && register(&client, "services/web/1").await.unwrap().is_none());
@@ -109,7 +105,7 @@ fn the_examples_in_rust_work_in_a_sharded_keyspace() {
 #[test]
 fn the_examples_with_curl_print_what_the_page_shows() {
     let (member, examples, outputs) = (start(&[]), blocks("sh"), blocks("text"));
-    assert_eq!((examples.len(), outputs.len()), (7, 7));
+    assert_eq!((examples.len(), outputs.len()), (9, 9));
     let output_of = |example: &str| {
         let script = example.replace("http://127.0.0.1:2379", &member.client_url());
         Outcome::of(Command::new("bash").args(["-c", &script]), "").stdout
@@ -124,7 +120,7 @@ fn the_examples_with_curl_print_what_the_page_shows() {
     let refusal = output_of(&examples[1].replace("/v3/coordination/", "/v3/kv/"));
     assert!(refusal.contains("works only at /v3/coordination/txn"), "{refusal}");
     for field in [r#""ttl": 10"#, r#""TTL": -1"#] {
-        let refusal = output_of(&examples[3].replace(r#""TTL": 10"#, field));
+        let refusal = output_of(&examples[5].replace(r#""TTL": 10"#, field));
         assert!(refusal.contains("needs the field TTL"), "{refusal}");
     }
 }

@@ -11,10 +11,11 @@ use corestone_client::Cursor;
 use member::config::parse_size;
 
 use super::admin::AdminCommand;
-use super::computed::{AddArguments, AppendArguments};
+use super::computed::{AddArguments, AppendArguments, ClaimArguments};
 use super::concurrency::elect::ElectArguments;
 use super::concurrency::fence::FenceCommand;
 use super::concurrency::lock::LockArguments;
+use super::concurrency::queue::QueueCommand;
 use super::keyspace::KeyspaceCommand;
 use super::listing::LsArguments;
 use super::local::LocalCommand;
@@ -114,11 +115,13 @@ pub(super) enum CtlCommand {
     Add(AddArguments),
     /// Store a value under a new key that sorts after those appended before, and print the key
     Append(AppendArguments),
+    /// Take the first keys under a prefix that have no mark, put their marks, and print the keys
+    Claim(ClaimArguments),
     /// Run a transaction that is read from standard input
     ///
     /// The input has three sections, each ended by an empty line: comparisons such as mod("key") >
     /// "0", the requests to run if all comparisons hold, and the requests to run otherwise. A
-    /// request is a get, put, del, add or append command.
+    /// request is a get, put, del, add, append or claim command.
     Txn(TxnArguments),
     /// Print changes to a key or a range of keys as they happen
     Watch(WatchArguments),
@@ -153,6 +156,9 @@ pub(super) enum CtlCommand {
     Lock(LockArguments),
     /// Campaign in a named election and lead until this command is stopped, or observe it
     Elect(ElectArguments),
+    /// Add jobs to a work queue, or run a program for each
+    #[command(subcommand)]
+    Queue(QueueCommand),
     /// Remove the fences with which locks guard writes in other shards
     #[command(subcommand)]
     Fence(FenceCommand),
@@ -441,6 +447,7 @@ pub(super) enum TxnOp {
     Del(DelArguments),
     Add(AddArguments),
     Append(AppendArguments),
+    Claim(ClaimArguments),
 }
 
 /// Parses a Boolean in one of Go's spellings.

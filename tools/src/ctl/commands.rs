@@ -12,7 +12,7 @@ use super::arguments::{
     TxnArguments,
 };
 use super::computed::{self, OwnedComputed};
-use super::concurrency::{elect, fence, lock};
+use super::concurrency::{elect, fence, lock, queue};
 use super::connection::{connect, shards_of, without_keyspace};
 use super::invocation::Invocation;
 use super::output::{LINE, endpoints, keys};
@@ -78,6 +78,7 @@ async fn dispatch(ctl: &Invocation) -> Result<(), Failure> {
             computed::run(|| OwnedComputed::append(append, Some(&mut io::stdin())), false, ctl)
                 .await
         }
+        CtlCommand::Claim(claim) => computed::claim(claim, ctl).await,
         CtlCommand::Txn(txn) => run_txn(&txn, ctl).await,
         CtlCommand::Watch(watch) => watch::run(watch, ctl).await,
         CtlCommand::Lease(command) => lease::run(command, ctl).await,
@@ -95,6 +96,7 @@ async fn dispatch(ctl: &Invocation) -> Result<(), Failure> {
         CtlCommand::Admin(command) => admin::run(command, ctl).await,
         CtlCommand::Lock(lock) => lock::run(lock, ctl).await,
         CtlCommand::Elect(elect) => elect::run(elect, ctl).await,
+        CtlCommand::Queue(command) => queue::run(command, ctl).await,
         CtlCommand::Fence(command) => fence::run(command, ctl).await,
     }
 }

@@ -1,14 +1,15 @@
-//! The writes of `corestone ctl` that the member completes: `add`, `append` and `put --ttl`, alone or in a
+//! The writes of `corestone ctl` that the member completes: `add`, `append`, `claim` and `put --ttl`, alone or in a
 //! transaction.
 
 use std::ffi::OsString;
 use std::io::Read;
 use std::ops::RangeInclusive;
-use std::os::unix::ffi::OsStringExt;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use clap::Args;
 use corestone_client::{
-    Compare, Computed, ExtendedOp, ExtendedResponse, ExtendedTxn, Granted, Response,
+    ClaimRequest, Compare, Computed, ExtendedOp, ExtendedResponse, ExtendedTxn, Granted, Response,
+    ResponseOp,
 };
 use serde::Serialize;
 
@@ -48,12 +49,30 @@ pub(super) struct AppendArguments {
     lease: String,
 }
 
+#[derive(Clone, Debug, Args)]
+pub(super) struct ClaimArguments {
+    /// What the keys of the jobs begin with
+    prefix: OsString,
+    /// What their marks begin with instead; in a sharded keyspace, both need the same {tag}
+    marks: OsString,
+    /// The lease of the marks (ID in hexadecimal); the jobs return when it ends
+    #[arg(long)]
+    lease: String,
+    /// The most jobs to take
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=128))]
+    limit: u32,
+    /// The value of the marks
+    #[arg(long, default_value = "")]
+    value: OsString,
+}
+
 /// A computed put that owns its key and value.
 #[derive(Debug)]
 pub(super) enum OwnedComputed {
     Add { key: Vec<u8>, delta: i64, bounds: RangeInclusive<i64> },
     Append { prefix: Vec<u8>, value: Vec<u8>, lease: i64 },
     PutWithTtl { put: OwnedPut, ttl_s: i64 },
+    Claim { claim: ClaimArguments, lease: i64, start: Vec<u8> },
 }
 
 impl OwnedComputed {
@@ -78,6 +97,10 @@ impl OwnedComputed {
         Ok(OwnedComputed::Append { prefix: append.prefix.into_vec(), value, lease })
     }
 
+    pub(super) fn claim(claim: ClaimArguments) -> Result<OwnedComputed, Failure> {
+        Ok(OwnedComputed::Claim { lease: lease_flag(&claim.lease)?, claim, start: Vec::new() })
+    }
+
     pub(super) fn request(&self) -> ExtendedOp<'_> {
         match self {
             OwnedComputed::Add { key, delta, bounds } => {
@@ -89,9 +112,23 @@ impl OwnedComputed {
             OwnedComputed::PutWithTtl { put, ttl_s } => {
                 ExtendedOp::put_with_ttl(put.request().key, put.request().value, *ttl_s)
             }
+            OwnedComputed::Claim { claim, lease, start } => {
+                let [prefix, marks, value] =
+                    [&claim.prefix, &claim.marks, &claim.value].map(|it| it.as_bytes());
+                ExtendedOp::claim(ClaimRequest {
+                    prefix,
+                    marks,
+                    limit: claim.limit,
+                    lease: *lease,
+                    value,
+                    start,
+                })
+            }
         }
     }
 }
+
+pub(super) const RESULT: &Output<Computed> = &[(Simple, show_simple), (Json, show_json)];
 
 /// Runs one write and prints its result. `if_absent` is for a put.
 pub(super) async fn run(
@@ -99,7 +136,7 @@ pub(super) async fn run(
     if_absent: bool,
     ctl: &Invocation,
 ) -> Result<(), Failure> {
-    let (options, printer) = ctl.start(&[(Simple, show_simple), (Json, show_json)]).await?;
+    let (options, printer) = ctl.start(RESULT).await?;
     let write = read()?;
     let mut txn = ExtendedTxn::new().then(write.request());
     if let (OwnedComputed::PutWithTtl { put, .. }, true) = (&write, if_absent) {
@@ -111,14 +148,40 @@ pub(super) async fn run(
     printer.show_at(header, computed, None)
 }
 
+/// Claims until it has a job or has examined all, and prints the jobs as `get` does.
+pub(super) async fn claim(claim: ClaimArguments, ctl: &Invocation) -> Result<(), Failure> {
+    let (options, printer) = ctl.start(keys::GET).await?;
+    let (lease, mut start) = (lease_flag(&claim.lease)?, Vec::new());
+    let store = Store::connect(options).await?;
+    loop {
+        let write = OwnedComputed::Claim { claim: claim.clone(), lease, start };
+        let Response { header, mut body } =
+            store.extended_txn(&ExtendedTxn::new().then(write.request())).await?;
+        match (body.txn.responses.pop(), body.computed.pop()) {
+            (Some(ResponseOp::Range(jobs)), Some(Computed::Key(next)))
+                if jobs.kvs.is_empty() && jobs.more =>
+            {
+                start = next
+            }
+            (Some(ResponseOp::Range(jobs)), _) => return printer.show_at(header, &jobs, None),
+            _ => {
+                return Err(Failure::new(
+                    EXIT_ERROR,
+                    "the member's response is not that of a claim",
+                ));
+            }
+        }
+    }
+}
+
 /// A transaction's response, and whether each request of the branch that ran is a computed one.
 pub(super) const TXN: &Output<(ExtendedResponse, Vec<bool>)> = &[
     (Simple, |out, (response, are_computed)| {
         let mut results = response.computed.iter();
         let mut results = are_computed.iter().map(|it| it.then(|| results.next()).flatten());
         keys::simple_txn(out, &response.txn, |out, op| match results.next().flatten() {
-            Some(computed) => show_simple(out, computed),
-            None => keys::simple_op(out, op),
+            Some(computed) if matches!(op, ResponseOp::Put(_)) => show_simple(out, computed),
+            _ => keys::simple_op(out, op),
         });
     }),
     (Json, |out, (response, _)| {

@@ -80,7 +80,7 @@ pub(super) async fn prepare(arguments: &CtlArguments) -> Result<CtlOptions, Fail
 }
 
 fn grpc_settings(arguments: &CtlArguments, options: &ScopedOptions) -> grpc::Settings {
-    use CtlCommand::{Add, Append, Del, Get, Lease, Ls, Put, Txn, Watch};
+    use CtlCommand::{Add, Append, Claim, Del, Get, Lease, Ls, Put, Txn, Watch};
     let [request_bytes_max, response_bytes_max] =
         [arguments.max_request_bytes, arguments.max_recv_bytes]
             .map(|bytes| usize::try_from(bytes).ok().filter(|bytes| 0 < *bytes));
@@ -88,7 +88,16 @@ fn grpc_settings(arguments: &CtlArguments, options: &ScopedOptions) -> grpc::Set
     let is_limited = request_bytes_max.or(response_bytes_max).is_some()
         && matches!(
             arguments.command,
-            Put(_) | Get(_) | Del(_) | Txn(_) | Watch(_) | Lease(_) | Add(_) | Append(_) | Ls(_)
+            Put(_)
+                | Get(_)
+                | Del(_)
+                | Txn(_)
+                | Watch(_)
+                | Lease(_)
+                | Add(_)
+                | Append(_)
+                | Claim(_)
+                | Ls(_)
         );
     // A named keyspace may be sharded, which needs the binary protocol.
     let is_required = token.is_some() || is_limited && options.keyspace.is_none();

@@ -236,6 +236,7 @@ fn op(line: &str) -> Result<OwnedOp, Failure> {
         TxnOp::Get(get) => OwnedOp::Plain(PlainOp::Get(OwnedRange::from_arguments(get)?)),
         TxnOp::Del(del) => OwnedOp::Plain(PlainOp::Del(OwnedDelete::from_arguments(del)?)),
         TxnOp::Add(add) => OwnedOp::Computed(OwnedComputed::add(add)?),
+        TxnOp::Claim(claim) => OwnedOp::Computed(OwnedComputed::claim(claim)?),
         TxnOp::Append(append) => OwnedOp::Computed(OwnedComputed::append(append, None)?),
     })
 }

@@ -45,16 +45,27 @@ func TestTheRecipesRun(t *testing.T) {
 		tc.Same(t, tc.Must(allow(ctx, client, "ann"))(t), true)
 	})
 	t.Run("work queue", func(t *testing.T) {
-		for job := range byte(12) {
-			tc.Check(t, enqueue(ctx, client, []byte{job}))
+		session := tc.Must(client.NewSession(ctx, time.Minute))(t)
+		for job := range byte(3) {
+			tc.Must(client.Enqueue(ctx, "{mail}", []byte{job}))(t)
 		}
-		for _, want := range [][]byte{{0, 1, 2, 3, 4, 5, 6, 7, 8, 9}, {10, 11}, nil} {
-			var jobs []byte
-			for _, kv := range tc.Must(claim(ctx, client))(t) {
-				jobs = append(jobs, kv.Value...)
+		var sent []byte
+		send := func(mail []byte) error {
+			if sent = append(sent, mail...); len(sent)%2 == 0 {
+				return os.ErrClosed
 			}
-			tc.Same(t, jobs, want)
+			return nil
 		}
+		tc.Is(t, work(ctx, session, send), os.ErrClosed)
+		tc.Is(t, work(ctx, session, send), os.ErrClosed)
+		tc.Same(t, sent, []byte{0, 1, 1, 2})
+		tc.Same(t, string(tc.Must(client.Get(ctx, "{mail}-sent"))(t).Value), "2")
+	})
+	t.Run("semaphore", func(t *testing.T) {
+		session := tc.Must(client.NewSession(ctx, time.Minute))(t)
+		tc.Check(t, client.SetPermits(ctx, "exports", 1))
+		tc.Is(t, withPermit(ctx, session, func() error { return os.ErrClosed }), os.ErrClosed)
+		tc.Check(t, withPermit(ctx, session, func() error { return nil }))
 	})
 	t.Run("registration", func(t *testing.T) {
 		serving, stop := context.WithCancel(ctx)

@@ -30,20 +30,29 @@ func allow(ctx context.Context, client *corestone.Client, user string) (bool, er
 	return err == nil, err
 }
 
-func enqueue(ctx context.Context, client *corestone.Client, job []byte) error {
-	_, err := client.Append(ctx, corestone.AppendRequest{Prefix: "{jobs}/", Value: job})
-	return err
+// work sends the mails of a queue, to which producers add with client.Enqueue(ctx, "{mail}", mail).
+func work(ctx context.Context, session *corestone.Session, send func([]byte) error) error {
+	for {
+		job, err := session.Take(ctx, "{mail}")
+		if err != nil {
+			return err
+		}
+		if err := send(job.Value); err != nil {
+			return errors.Join(err, job.Release(ctx))
+		}
+		if err := job.Finish(ctx, corestone.AddRequest{Key: "{mail}-sent", Delta: 1}); err != nil {
+			return err
+		}
+	}
 }
 
-// claim takes up to 10 of the oldest jobs. It gets none if another consumer was faster.
-func claim(ctx context.Context, client *corestone.Client) ([]corestone.KeyValue, error) {
-	oldest, err := client.List(ctx, corestone.ListRequest{Prefix: "{jobs}/", Limit: 10, KeysOnly: true})
-	if err != nil || len(oldest.KVs) == 0 {
-		return nil, err
+// withPermit runs an export, but only as many at a time as client.SetPermits(ctx, "exports", 4) allows.
+func withPermit(ctx context.Context, session *corestone.Session, export func() error) error {
+	permit, err := session.Acquire(ctx, "exports")
+	if err != nil {
+		return err
 	}
-	last := oldest.KVs[len(oldest.KVs)-1].Key
-	claimed, err := client.Delete(ctx, corestone.DeleteRequest{Key: "{jobs}/", End: last + "\x00", Previous: true})
-	return claimed.Previous, err
+	return errors.Join(export(), permit.Release(ctx))
 }
 
 // register keeps a name until the context ends or the lease is lost.

@@ -8,6 +8,7 @@ const (
 	FeatureStreams      = 1 << 4
 	FeatureRepeats      = 1 << 5
 	FeatureCoordination = 1 << 6
+	FeatureClaims       = 1 << 7
 )
 
 const (

@@ -1,9 +1,10 @@
-//! Tests `add`, `append`, `put --ttl`, `ls`, `fence` and `--max-txn-ops`.
+//! Tests `add`, `append`, `claim`, `queue`, `put --ttl`, `ls`, `fence` and `--max-txn-ops`.
 
 use corestone_client::{Options, ShardedClient};
 use kit::runtime::block_on;
-use kit::tool::{Tool, binary_endpoint, member};
+use kit::tool::{Running, Tool, binary_endpoint, member};
 use kit::wait::TIMEOUT;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 fn json_of(ctl: &Tool, line: &str) -> Value {
@@ -21,6 +22,7 @@ fn the_commands_work_with_shards_without_them_and_over_grpc() {
         ctl.ok("del '' --prefix");
         lists(ctl);
         writes(ctl);
+        claims(ctl);
     }
     // `fence` must not make a released abbreviation ambiguous.
     assert_eq!(ctl.ok("f --help"), ctl.ok("follow --help"));
@@ -85,6 +87,39 @@ fn writes(ctl: &Tool) {
     let failed = json_of(ctl, txn);
     assert_eq!(failed["responses"][0]["Response"]["response_delete_range"]["deleted"], 1);
     assert_eq!(failed["computed"][0]["TTL"], 600);
+}
+
+fn claims(ctl: &Tool) {
+    let keys = ["a", "b", "c"].map(|job| ctl.ok(&format!("queue add {{q}} {job}")));
+    let lease = json_of(ctl, "lease grant 600")["ID"].as_i64().unwrap();
+    let claim = format!("claim {{q}}/jobs/ {{q}}/claims/ --lease={lease:x}");
+    assert_eq!(ctl.ok(&claim), format!("{}a\n", keys[0]));
+    let rest = ctl.ok(&format!("txn < \n{claim} --limit=9\nadd {{q}}n 1\n\n\n"));
+    assert_eq!(rest, format!("SUCCESS\n\n{}b\n{}c\n\n1\n", keys[1], keys[2]));
+    assert_eq!(ctl.ok(&claim), "");
+    ctl.fails("claim {q}/ {q}/claims/ --lease=1", 1, "neither may begin");
+    ctl.ok(&format!("lease revoke {lease:x}"));
+}
+
+#[test]
+fn a_worker_runs_a_program_for_each_job_and_puts_back_the_one_that_fails() {
+    let member = member(&["--cores=1"]);
+    let ctl = Tool::ctl(&member);
+    let keys = ["0", "0", "3"].map(|code| ctl.ok(&format!("queue add q {code}")));
+    let work = |script| ["queue", "work", "q", "--", "sh", "-c", script];
+    let failed = ctl.run_words(&work("echo $JOB_KEY; exit $(cat)"));
+    assert_eq!(failed.stdout, keys.concat());
+    failed.fails_with("exit status 3");
+    assert_eq!(ctl.ok("get q/ --prefix"), format!("{}3\n", keys[2]));
+
+    let worker = Running::start(&mut ctl.command(work("echo finished $(cat)")));
+    worker.line_with("finished 3");
+    ctl.ok("queue add q < later");
+    worker.line_with("finished later");
+    while !ctl.ok("get q/ --prefix").is_empty() {}
+    worker.signal(Signal::TERM);
+    worker.ends_with(0, "");
+    assert_eq!(ctl.ok("lease list"), "found 0 leases\n");
 }
 
 #[test]

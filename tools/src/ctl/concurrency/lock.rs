@@ -5,19 +5,15 @@
 //! - A signal does not release the lock while the program is still running.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::File;
-use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::process::Stdio;
 
 use clap::Args;
 use corestone_client::LockGuard;
-use rustix::process::{Pid, Signal, getpgrp, kill_process};
-use rustix::termios::tcgetpgrp;
 use tokio::process::Command;
 
-use super::{Participant, TTL_S_DEFAULT, connect};
-use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
+use super::{Participant, TTL_S_DEFAULT, child, connect};
+use crate::common::failure::{EXIT_BAD_ARGUMENTS, Failure};
 use crate::ctl::invocation::Invocation;
 use crate::ctl::output::{LINE, keys};
 
@@ -49,58 +45,24 @@ pub(in crate::ctl) async fn run(arguments: LockArguments, ctl: &Invocation) -> R
         let guard = holder.wait_for_turn(name.as_bytes(), b"").await?;
         match &printer {
             Some(printer) => holder.hold(&guard, printer).await,
-            None => run_program(&command[0], &command[1..], &guard, &mut holder).await,
+            None => run_program(command, &guard, &mut holder).await,
         }
     };
     held.await.and(holder.leave().await)
 }
 
-/// Runs the program to its end, passing signals on to it. Its failure is the command's failure.
 async fn run_program(
-    program: &OsStr,
     words: &[OsString],
     guard: &LockGuard,
     holder: &mut Participant,
 ) -> Result<(), Failure> {
-    let mut child = Command::new(program)
-        .args(words)
+    let mut command = Command::new(&words[0]);
+    command
+        .args(&words[1..])
         .env("ETCD_LOCK_KEY", OsStr::from_bytes(guard.holder().kv().key))
         .env("ETCD_LOCK_REV", guard.holder().header().revision.to_string())
-        .stdin(Stdio::null())
-        .spawn()
-        .map_err(|error| Failure::new(EXIT_ERROR, format!("cannot run {program:?}: {error}")))?;
-    let mut is_lost = false;
-    let status = loop {
-        let signal = tokio::select! {
-            status = child.wait() => break status?,
-            signal = holder.signals.next() => signal,
-            () = guard.lost(), if !is_lost => {
-                is_lost = true;
-                let warning = "the lock's lease has expired or its key was deleted, so another \
-                               client may take the lock while the command is still running";
-                let _ = writeln!(io::stderr(), "Warning: {warning}");
-                continue;
-            }
-        };
-        // The terminal sends Ctrl-C to the program too, which must not get it twice.
-        if !(signal == Signal::INT && is_in_foreground())
-            && let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed()))
-        {
-            // If the program may not be signalled, the lock is kept until it ends.
-            let _ = kill_process(pid, signal);
-        }
-    };
-    match status.code() {
-        Some(0) => Ok(()),
-        Some(code) => Err(Failure::new(code as u8, format!("exit status {code}"))),
-        None => Err(Failure::new(EXIT_SIGNALLED, status.to_string())),
-    }
+        .stdin(Stdio::null());
+    let warning = "the lock's lease has expired or its key was deleted, so another client may take \
+                   the lock while the command is still running";
+    child::run(&mut command, (guard.lost(), warning), &mut holder.signals).await.map(drop)
 }
-
-/// Whether this process receives the keys of a controlling terminal.
-fn is_in_foreground() -> bool {
-    File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()))
-}
-
-/// etcdctl's exit code when a signal ended the program.
-const EXIT_SIGNALLED: u8 = 255;

@@ -1,11 +1,13 @@
-//! The `corestone ctl` commands for locks. `lock` and `elect` share a session that signals interrupt.
+//! The `corestone ctl` commands for locks and queues. `lock`, `elect` and `queue work` share a session that signals interrupt.
 //!
 //! Invariant: a participant that ends revokes its lease, which deletes its key. If it cannot, the lease
 //! expires.
 
+mod child;
 pub(super) mod elect;
 pub(super) mod fence;
 pub(super) mod lock;
+pub(super) mod queue;
 
 use corestone_client::{Client, Error, Holder, LockGuard, RangeResponse, Session};
 
@@ -15,7 +17,7 @@ use super::store::Store;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
 use crate::common::signals::StopSignals;
 
-/// Returns a client of the shard that has the keys of a lock or an election.
+/// Returns a client of the shard that has the keys of a lock, an election or a queue.
 async fn connect(options: CtlOptions, name: &[u8]) -> Result<Client, Failure> {
     match Store::connect(options).await? {
         Store::Unsharded(client) => Ok(client),
@@ -26,7 +28,7 @@ async fn connect(options: CtlOptions, name: &[u8]) -> Result<Client, Failure> {
     }
 }
 
-/// A participant in a lock or an election.
+/// A participant in a lock, an election or a queue.
 struct Participant {
     session: Session,
     signals: StopSignals,
