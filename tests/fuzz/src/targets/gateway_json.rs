@@ -49,7 +49,7 @@ fn translate_requests(method: Method, mut body: &[u8]) -> bool {
     }
 }
 
-pub const REQUESTS: [(Method, &str); 12] = [
+pub const REQUESTS: [(Method, &str); 13] = [
     (Method::Range, r#"{"key":"YQ==","range_end":"Yg==","limit":1e1,"sortOrder":"DESCEND"}"#),
     (Method::Put, r#"{"key":"YQ==","value":"dg","lease":"7","x":[null,{"\ud83d\ude00":-1.5}]}"#),
     (Method::DeleteRange, r#"{"key":"YQ==","range_end":"AA==","prev_kv":true}"#),
