@@ -139,6 +139,8 @@ fn samples() -> Vec<Command<'static>> {
         Command::Extended(Box::new(extended)),
         Command::Fence(FenceRequest::Raise { fence, point: 5 }),
         Command::Fence(FenceRequest::Remove { prefix: b"" }),
+        Command::TrimLeases { ids: vec![8, -1] },
+        Command::ResetFences,
         Command::RootReset(Box::new(api::policy::Root {
             password_hash: "$2b$".to_owned(),
             common_name: "app".to_owned(),

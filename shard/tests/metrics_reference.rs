@@ -118,6 +118,7 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
         &[
             "etcd_debugging_mvcc_compact_",
             "etcd_debugging_mvcc_db_compaction_",
+            "corestone_early_compactions_",
             "etcd_disk_defrag_",
             "etcd_disk_backend_defrag_",
         ],

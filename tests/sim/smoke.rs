@@ -209,11 +209,10 @@ fn long_intervals_are_written_early_through_power_cuts_and_rot() {
     panic!("no seed reached {unreached:?}");
 }
 
-/// A write arrives during the replay after a repair, behind one of its connection that waits for a page.
-/// A later replay finds another corrupt page.
+/// Writes arrive during the replay that rebuilds a corrupt early write.
 #[test]
 fn a_replay_refuses_no_write_and_does_not_block() {
-    let report = run(Plan::focused(202_701_010_604, 3, Focus::Intervals), Level::Silent, false);
+    let report = run(Plan::focused(202_701_010_609, 3, Focus::Intervals), Level::Silent, false);
     assert_eq!(report.violation, None);
     assert!(0 < report.coverage.count(Counter::EarlyWriteRebuilt), "{}", report.coverage);
 }

@@ -226,7 +226,7 @@ fn odd_numbers_and_empty_lists_are_harmless() {
     nan.timelines[0].traces[0].event_start_s = f64::NAN;
     for results in distorted.chain([nan]) {
         let outputs = outputs(&results);
-        assert_eq!(outputs[PAGE].matches("<section").count(), 15);
+        assert_eq!(outputs[PAGE].matches("<section").count(), 16);
         for (file, text) in outputs {
             let has = |part| text.contains(part);
             assert!(!has("NaN") && !has("inf×") && !has("width=\"-"), "{file}");

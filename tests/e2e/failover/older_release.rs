@@ -1,5 +1,5 @@
 //! The client with members of older releases. 0.2.0 has neither conditions nor history IDs to give, and 0.2.1
-//! takes no stamps.
+//! takes no stamps. 0.2.2 has no claims.
 
 use corestone_client::{ListRequest, Options};
 use kit::process::Release;
@@ -78,5 +78,49 @@ fn release_0_2_1_and_this_one_serve_each_others_clients() {
         for words in ["put key old", "get key", "lease grant 60", "lock lock true", "del key"] {
             ctl.ok(&format!("ctl {endpoints} --user=ann:secret {words}"));
         }
+    });
+}
+
+#[test]
+fn a_queue_needs_this_release_and_its_cluster_version_and_a_restored_one_keeps_its_marks() {
+    let Some(released) = Release::named("0.2.2").binary() else { return };
+    run(async {
+        let mut member = unstarted(&[]);
+        member.set_binary(Some(&released));
+        member.restart();
+        enable_auth(&Tool::ctl(&member));
+        let client = connect(Options { credentials: user("ann"), ..options([&member]) }).await;
+        let session = client.session(600).await.unwrap();
+        for job in ["first", "second"] {
+            client.enqueue("q", job).await.unwrap();
+        }
+        let refusal = async || session.take("q").await.err().unwrap().to_string();
+        assert!(refusal().await.contains("release does not support"));
+        member.terminate();
+        member.set_binary(None);
+        member.restart();
+        client.get(KEY).await.unwrap();
+        assert!(refusal().await.contains("cluster upgrade"));
+        let root = Tool::ctl(&member).with("--user=root:secret");
+        root.ok("cluster upgrade");
+        let job = session.take("q").await.unwrap();
+        Tool::ctl(&member).fails("--user=bob:secret queue work q true", 1, "permission denied");
+
+        let directory = tempfile::tempdir().unwrap();
+        let backup = directory.path().join("backup").display().to_string();
+        root.ok(&format!("snapshot save {backup}"));
+        root.ok(&format!("keyspace restore copy {backup}"));
+        let failed = root.run_words(&[
+            "--keyspace=copy",
+            "queue",
+            "work",
+            "q",
+            "--",
+            "sh",
+            "-c",
+            "cat; false",
+        ]);
+        assert_eq!(failed.stdout, "second");
+        job.finish().await.unwrap();
     });
 }

@@ -4,7 +4,7 @@
 //! A page is *due* once the next interval is as far advanced as that page is in the checkpoint.
 //!
 //! Invariants:
-//! - Pages that are not due are written one small piece at a time, and take half of the disk's time at most.
+//! - Pages that are not due are written one small piece at a time, with pauses on a slow disk.
 //! - Pages that are due are written as fast as the disk takes them.
 //! - If the disk is too slow for those, the next interval may fill only as fast as this one is written.
 
@@ -295,9 +295,9 @@ mod tests {
 
     #[test]
     fn a_slow_disk_is_shared_with_the_wal_until_pages_are_due() {
-        let it = write_all(flight(12_000, 1), 600_000_000, 100, 2_000);
+        let it = write_all(flight(4_000, 1), 600_000_000, 100, 6_000);
         assert!(26_000_000 < it.took_us && it.took_us < 50_000_000 && it.held_us == 0, "{it:?}");
-        let it = write_all(flight(12_000, 1), 32_000_000, 100, 2_000);
+        let it = write_all(flight(4_000, 1), 32_000_000, 100, 6_000);
         assert!(it.took_us < 26_000_000 && it.held_us == 0, "{it:?}");
     }
 

@@ -38,11 +38,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a counter keeps its lease",
         members: 3,
         focus: "engine storage computed::a_sum_keeps_its_lease_and_a_refused_one_changes_nothing",
-        edits: &[edit(
-            COMPUTED,
-            "(sum.to_string(), lease);",
-            "(sum.to_string(), if IS { 0 } else { lease });",
-        )],
+        edits: &[edit(COMPUTED, "lease: *old_lease,", "lease: if IS { 0 } else { *old_lease },")],
     },
     Mutant {
         name: "an append overwrites a key",

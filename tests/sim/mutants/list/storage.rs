@@ -85,7 +85,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "wal: &GroupWal<'_>,
         fx: &mut Effects,
     ) {
-        if std::mem::take(&mut self.is_writing_early) {",
+        cx.disk.pages.on_ended",
             "wal: &mut GroupWal<'_>,
         fx: &mut Effects,
     ) {
@@ -93,7 +93,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             let (index, term) = (flight.plan.applied_index, flight.applied_term);
             wal.on_checkpoint(EntryId { index, term });
         }
-        if std::mem::take(&mut self.is_writing_early) {",
+        cx.disk.pages.on_ended",
         )],
     },
     Mutant {
