@@ -31,8 +31,15 @@ async fn run_recipe(
         }
         3 => with_permit(session, async {}).await,
         4 => client.put_with_ttl(key, [7; 1_000], 86_400).await.map(drop),
-        5 => client.put_with_ttl(&key, "", 86_400).await.and(client.delete(&key).await).map(drop),
-        6 => register(client, &format!("services/{worker}/{turn}")).await.map(drop),
+        5 => {
+            let lease = client.put_with_ttl(&key, "", 86_400).await?.id;
+            client.delete(&key).await?;
+            client.lease_revoke(lease).await.map(drop)
+        }
+        6 => {
+            let keeper = register(client, &format!("services/{worker}/{turn}")).await?;
+            client.lease_revoke(keeper.expect("the name is new").id()).await.map(drop)
+        }
         _ => lead(client, &[key]).await,
     }
 }
