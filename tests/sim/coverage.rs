@@ -25,6 +25,7 @@ pub enum Counter {
     ConnectionDied,
     OutageChecked,
     DiskLimited,
+    EventsDropped,
     DiskError,
     DiskFull,
     FailedWriteCached,
@@ -148,6 +149,7 @@ const NAMES: &[&str] = &[
     "connections died",
     "outages checked",
     "disks that limited the writes",
+    "full stores that dropped events",
     "disk errors",
     "disks full",
     "failed writes cached",
@@ -358,6 +360,7 @@ impl Coverage {
                 self.add(Counter::DirectoryRefused);
             }
             _ if message.starts_with("the disk limits") => self.add(Counter::DiskLimited),
+            _ if message.contains("keep the store full") => self.add(Counter::EventsDropped),
             _ if message.starts_with("re-seeding the store") => self.add(Counter::Reseed),
             _ if message.contains("rebuilding it from the log") => {
                 self.add(Counter::EarlyWriteRebuilt)

@@ -55,6 +55,8 @@ pub enum Focus {
     Restores,
     /// Disks that limit their requests per second, and more writes than they can take
     Iops,
+    /// A store that reaches its quota and is emptied, again and again
+    Full,
 }
 
 impl Plan {
@@ -204,6 +206,7 @@ impl Plan {
             }
             Focus::Outage => plan.add_outage(random),
             Focus::Iops => plan.limit_requests(random),
+            Focus::Full => plan.fill_and_empty(random),
             Focus::Keyspaces => {
                 plan.add_keyspaces();
                 plan.set_fault(FaultKind::Kill, 4 * often(random));
@@ -304,6 +307,19 @@ impl Plan {
         (self.value_size_bytes_max, self.think_us) = (40_000, (10_000, 60_000));
         (self.interval_pages_max, self.interval_bytes_max) = (3_072, 32 << 20);
         (self.shares.put, self.shares.read) = (80, 10);
+    }
+
+    /// Gives one member a small quota. Long keys with short values then make a deletion's events most of the store.
+    fn fill_and_empty(&mut self, random: &mut Random) {
+        self.small_quota =
+            Some((random.slot(self.members), random.between(192, 320) as i64 * 1_024));
+        // A member that is replaced would leave its alarm behind.
+        (self.churn, self.keyspaces, self.has_fixed_keyspace) = (None, None, false);
+        self.faults.retain(|(kind, _)| !matches!(kind, FaultKind::Force | FaultKind::Divergence));
+        self.set_fault(FaultKind::PowerCut, random.between(1_000_000, 6_000_000));
+        (self.keys, self.value_size_bytes_max, self.think_us) = (1_000, 20, (1_000, 10_000));
+        (self.callers, self.watchers, self.maintenance_us) = (4, 3, Some(200_000));
+        (self.shares.put, self.shares.delete, self.shares.compact) = (150, 0, 0);
     }
 
     /// Sets the mean interval of a kind of fault, replacing whatever was drawn.

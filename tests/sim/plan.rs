@@ -270,6 +270,8 @@ pub struct Plan {
     pub outage: Option<OutageKind>,
     /// The limit on the disks' requests until the faults end, if there is one.
     pub request_limit: Option<RequestLimit>,
+    /// The member whose quota is so small that the clients fill and empty the store, and that quota in bytes.
+    pub small_quota: Option<(usize, i64)>,
     /// Members refuse membership changes that would lose the quorum.
     pub is_strict_reconfig: bool,
     /// The number of distinct keys.
@@ -373,6 +375,7 @@ impl Plan {
             is_standby: false,
             outage: None,
             request_limit: None,
+            small_quota: None,
             churn: draw_churn(random, members, has_corruption),
             keyspaces: None,
             has_fixed_keyspace: Random::new(seed ^ 0xf1ed_0000).chance(FIXED_KEYSPACE_PERMILLE),

@@ -15,7 +15,7 @@ use crate::check::compaction::{self, Compactions};
 use crate::check::durable::{self, Replay};
 use crate::check::history::{Call, History, NEVER_US, Outcome};
 use crate::check::{Violation, fences, leases, linearizable, watches};
-use crate::model::failure::{CORRUPT, LEARNER};
+use crate::model::failure::{CORRUPT, LEARNER, NO_SPACE};
 use crate::model::{Request, Response, Store};
 
 /// The result of a run.
@@ -157,6 +157,14 @@ fn excuse_old_version(world: &mut World, tenant: usize) {
     }
 }
 
+/// Drops the calls that were refused because of a small quota. They must have no effect.
+fn excuse_full_store(world: &mut World, tenant: usize) {
+    if world.plan.small_quota.is_some() {
+        let calls = &mut world.clients.tenants[tenant].history.calls;
+        calls.retain(|call| !matches!(&call.outcome, Outcome::Refused(it) if it.is(NO_SPACE)));
+    }
+}
+
 /// Checks a group's restore, if it had one, and prepares its calls for the other checkers.
 fn check_restore(clients: &mut Clients, tenant: usize) -> Result<(), Violation> {
     let is_dropped = clients.is_dropped(tenant);
@@ -178,6 +186,7 @@ fn check_restore(clients: &mut Clients, tenant: usize) -> Result<(), Violation> 
 fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
     excuse_lost_pages(world, tenant);
     excuse_old_version(world, tenant);
+    excuse_full_store(world, tenant);
     check_restore(&mut world.clients, tenant)?;
     let Tenant { is_anonymous, history, backup, .. } = &world.clients.tenants[tenant];
     if *is_anonymous {
@@ -197,7 +206,8 @@ fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
     if world.clients.is_dropped(tenant) {
         return verify_history(&audited_part(history, auditor), auditor, restored).map(|_| ());
     }
-    let (replayed, compactions) = verify_history(history, auditor, restored)?;
+    let (replayed, mut compactions) = verify_history(history, auditor, restored)?;
+    compactions.may_drop_events = world.plan.small_quota.is_some();
     crate::faults::volume::check(world, &history.calls)?;
     if availability::check(world, tenant, auditor)? {
         world.coverage.add(Counter::OutageChecked);

@@ -179,6 +179,15 @@ fn calls_wait_evenly_on_disks_with_few_requests_per_second() {
 }
 
 #[test]
+fn a_full_store_drops_its_events_through_faults() {
+    for (seed, members) in [(0, 1), (1, 3), (2, 3)] {
+        let report = run(Plan::focused(seed, members, Focus::Full), Level::Silent, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        assert!(0 < report.coverage.count(Counter::EventsDropped), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_standby_copies_its_source_and_is_promoted() {
     let mut coverage = Coverage::default();
     // In the last two, one step changes a key many times while its history is not in memory.

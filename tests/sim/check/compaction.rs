@@ -19,6 +19,8 @@ const CHECK: &str = "compaction";
 pub struct Compactions {
     /// (revision, invocation time, return time) of every compaction that may have taken effect.
     calls: Vec<(i64, u64, u64)>,
+    /// Whether the store can become full.
+    pub may_drop_events: bool,
 }
 
 impl Compactions {
@@ -34,7 +36,14 @@ impl Compactions {
             }
             _ => None,
         };
-        Compactions { calls: history.calls.iter().filter_map(mark).collect() }
+        let calls = history.calls.iter().filter_map(mark).collect();
+        Compactions { calls, may_drop_events: false }
+    }
+
+    /// The highest revision that a canceled watch may name at `at_us`. A full store may drop the events of
+    /// its compact revision, and then names the next.
+    pub fn first_event_upper_bound(&self, at_us: u64) -> i64 {
+        self.upper_bound(at_us) + i64::from(self.may_drop_events)
     }
 
     /// The lowest possible compact revision at `at_us`.

@@ -40,6 +40,10 @@ const EXPECTED: &[(Cause, &str)] = &[
     (Cause::LostState, "recovery waits for every other voter"),
     (Cause::Maintenance, "abandoned a database snapshot before the client had all of it"),
     (Cause::Maintenance, "a backup cannot use a temporary file"),
+    (Cause::SmallQuota, "the store has reached"),
+    (Cause::SmallQuota, "alarm raised"),
+    (Cause::SmallQuota, "an alarm is still raised"),
+    (Cause::SmallQuota, "the events of the compact revision keep the store full"),
     (Cause::Authentication, "authentication is on in the default keyspace but off in this one"),
     (Cause::ForcedCluster, "forced a new cluster with this member alone"),
     (Cause::MembershipChange, "the member has been permanently removed from the cluster"),
@@ -91,6 +95,8 @@ pub enum Cause {
     ForcedCluster,
     /// A client requests backups, and may hang up before their end.
     Maintenance,
+    /// The clients fill a member's quota.
+    SmallQuota,
     /// Authentication is turned on in the default keyspace, and other keyspaces lack it.
     Authentication,
 }

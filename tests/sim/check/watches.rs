@@ -181,7 +181,7 @@ impl Checker<'_> {
     fn on_canceled(&mut self, at_us: u64, compact_revision: i64) -> Result<(), Violation> {
         let is_wrong = compact_revision != 0
             && (compact_revision <= self.next
-                || self.compactions.upper_bound(at_us) < compact_revision);
+                || self.compactions.first_event_upper_bound(at_us) < compact_revision);
         if is_wrong {
             return self.violation(format!("canceled by compaction to {compact_revision}"));
         }

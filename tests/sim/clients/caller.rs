@@ -18,7 +18,7 @@ use super::workload::Workload;
 use crate::check::history::NEVER_US;
 use crate::check::{Call, Outcome};
 use crate::coverage::Counter;
-use crate::model::failure::LEARNER;
+use crate::model::failure::{LEARNER, NO_SPACE};
 use crate::model::{Failure, Range, Request, Response};
 use crate::plan::Plan;
 use crate::random::Random;
@@ -279,6 +279,9 @@ impl Caller {
             }
         }
         context.coverage.on_call(call);
+        if let Request::Put(_) = call.request {
+            context.seen.is_full = matches!(&call.outcome, Outcome::Refused(it) if it.is(NO_SPACE));
+        }
         let is_backup =
             call.revision().is_some() && self.inspections.first() == Some(&call.request);
         context.coverage.add_many(Counter::BackupRead, is_backup.into());

@@ -1,6 +1,6 @@
 //! A simulated client that sends maintenance requests to random members, through the JSON gateway:
 //! hashes, backups and defragmentations. The first two read the whole store, so they wait for many
-//! pages and resume many times.
+//! pages and resume many times. If a member has a small quota, it also disarms that member's alarm.
 //!
 //! It has one request outstanding at a time, and accepts any refusal. It asks several members for
 //! the hash of the same revision, and those hashes must be equal.
@@ -22,6 +22,8 @@ pub struct Maintainer {
     random: Random,
     /// Mean time between two requests.
     mean_us: u64,
+    /// The ID of the member that raises NOSPACE.
+    alarmed: Option<u64>,
     /// When the next request begins, whether or not the last one has ended.
     next_us: u64,
     /// The last part of the path of the current request.
@@ -37,10 +39,11 @@ pub struct Maintainer {
 
 impl Maintainer {
     /// A client that sends a request about every `mean_us`.
-    pub fn new(random: Random, mean_us: u64) -> Maintainer {
+    pub fn new(random: Random, mean_us: u64, alarmed: Option<u64>) -> Maintainer {
         Maintainer {
             random,
             mean_us,
+            alarmed,
             next_us: mean_us,
             method: HASH_KV,
             revision: 0,
@@ -90,13 +93,15 @@ impl Client for Maintainer {
         context: &mut Context<'_>,
         requests: &mut Vec<WorldRequest>,
     ) {
-        self.method = *self.random.pick(&METHODS);
+        let disarmed = self.alarmed.filter(|_| self.random.chance(400));
+        self.method = if disarmed.is_some() { "alarm" } else { *self.random.pick(&METHODS) };
         if self.revision == 0 || self.random.chance(200) {
             self.revision = context.seen.revision;
         }
         self.response.clear();
-        let body = match self.method {
-            HASH_KV => format!("{{\"revision\":{}}}", self.revision),
+        let body = match (self.method, disarmed) {
+            (HASH_KV, _) => format!("{{\"revision\":{}}}", self.revision),
+            (_, Some(id)) => format!(r#"{{"action":2,"alarm":1,"memberID":{id}}}"#),
             _ => "{}".to_string(),
         };
         let (method, size) = (self.method, body.len());

@@ -313,7 +313,8 @@ fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {
     }
     // A forced cluster may lose writes, and then gives their revisions to others.
     if let Some(mean_us) = plan.maintenance_us.filter(|_| !plan.has(FaultKind::Force)) {
-        let maintainer = Maintainer::new(separate.fork(), mean_us);
+        let alarmed = plan.small_quota.map(|(slot, _)| initial_member(slot).id);
+        let maintainer = Maintainer::new(separate.fork(), mean_us, alarmed);
         clients.push(slot(Program::Maintainer(Box::new(maintainer))));
         clients.push(slot(Program::Downloader(Box::new(Downloader::new(separate.fork())))));
     }

@@ -34,10 +34,14 @@ pub struct Seen {
     /// The watch on all keys has received everything up to this revision. Later revisions must not
     /// be compacted.
     pub audited_revision: i64,
+    /// The last put that returned was refused for lack of space.
+    pub is_full: bool,
 }
 
 /// The maximum number of leases that a client uses at a time.
 const LEASES_MAX: usize = 4;
+/// The share of the requests to a full store that try to empty it.
+const EMPTYING_PERMILLE: u64 = 100;
 
 impl Workload {
     /// A generator for the client with this number.
@@ -58,6 +62,9 @@ impl Workload {
     /// Draws the next request.
     pub fn draw(&mut self, random: &mut Random, seen: Seen) -> Request {
         self.drawn += 1;
+        if seen.is_full && random.chance(EMPTYING_PERMILLE) {
+            return self.emptying(random, seen);
+        }
         let shares = &self.shares;
         let parts = [
             shares.put,
@@ -86,6 +93,18 @@ impl Workload {
             },
             _ => self.mistake(random, seen),
         }
+    }
+
+    /// Draws what the manual advises for a full store: a deletion, or a compaction at the newest revision.
+    fn emptying(&self, random: &mut Random, seen: Seen) -> Request {
+        if random.chance(500) {
+            return Request::Compact {
+                revision: seen.audited_revision,
+                is_physical: random.chance(300),
+            };
+        }
+        let key = if random.chance(800) { vec![0] } else { self.key(random) };
+        Request::Delete(Delete { key, range_end: vec![0], wants_previous: random.chance(300) })
     }
 
     fn key(&self, random: &mut Random) -> Vec<u8> {
@@ -277,7 +296,8 @@ mod tests {
         let mut random = Random::new(1);
         let mut values = BTreeSet::new();
         for _ in 0..2_000 {
-            let request = workload.draw(&mut random, Seen { revision: 50, audited_revision: 40 });
+            let request = workload
+                .draw(&mut random, Seen { revision: 50, audited_revision: 40, is_full: false });
             assert_eq!(check(&request), Ok(()), "{request:?}");
             if let Request::Put(put) = request {
                 assert!(values.insert(put.value));

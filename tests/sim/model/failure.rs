@@ -57,6 +57,8 @@ pub const COMPACTED: (u32, &str) = (11, "etcdserver: mvcc: required revision has
 /// The revision does not exist yet.
 pub const FUTURE_REVISION: (u32, &str) =
     (11, "etcdserver: mvcc: required revision is a future revision");
+/// The store is full. The request had no effect.
+pub const NO_SPACE: (u32, &str) = (8, "etcdserver: mvcc: database space exceeded");
 /// The lease does not exist.
 pub const LEASE_NOT_FOUND: (u32, &str) = (5, "etcdserver: requested lease not found");
 /// The lease ID is in use.

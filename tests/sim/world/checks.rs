@@ -84,6 +84,7 @@ impl Checks {
             (Cause::LostState, plan.has(FaultKind::Rollback) || plan.has_corruption()),
             (Cause::ForcedCluster, plan.has(FaultKind::Force)),
             (Cause::Maintenance, plan.maintenance_us.is_some()),
+            (Cause::SmallQuota, plan.small_quota.is_some()),
             (Cause::Authentication, plan.keyspaces.as_ref().is_some_and(|it| it.has_auth)),
         ];
         let causes =

@@ -349,7 +349,9 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
     let name = &own.name;
     let birth_id = random.bits();
     let number = host_of(&own.peer_urls[0]).unwrap_or(0);
-    let quota_backend_bytes = *random.pick(&[0, -1, 1 << 30]);
+    let large_quota = *random.pick(&[0, -1, 1 << 30]);
+    let small_quota = plan.small_quota.filter(|(slot, _)| *slot == number);
+    let quota_backend_bytes = small_quota.map_or(large_quota, |(_, bytes)| bytes);
     let mut config = Config {
         keyspaces: plan.owners().iter().map(|group| group.keyspace()).collect(),
         group: DEFAULT_GROUP,
