@@ -112,7 +112,7 @@ mod tests {
                 let mut item = n;
                 while let Err(back) = sender_queue.push(item) {
                     item = back;
-                    std::hint::spin_loop();
+                    std::thread::yield_now();
                 }
                 sender_waker.wake();
             }

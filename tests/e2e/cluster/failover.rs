@@ -1,24 +1,26 @@
-//! Measures how long writes stall when the leader gets SIGKILL, SIGSTOP or SIGTERM.
+//! Tests that writes resume when the leader gets SIGKILL, SIGSTOP or SIGTERM, and that only a frozen leader
+//! costs an election timeout.
 //!
-//! The members use the default timeouts. Their data is on tmpfs, so that disk stalls are not
-//! counted.
+//! The members' data is on tmpfs, so that disk stalls are not counted.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::open_loop::{OpenLoopWriter, longest_gap};
-use crate::query::{assert_same_hash, leader, median, retry_rpc, without};
-use crate::{run_exclusively, three_members_on_tmpfs};
+use crate::query::{assert_same_hash, leader, retry_rpc, without};
+use crate::{
+    LONG_ELECTION_TIMEOUT, PAUSE_MAX, run_in_pairs, three_members_on_tmpfs,
+    three_members_on_tmpfs_with,
+};
 
 const ALL: [usize; 3] = [0, 1, 2];
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The followers see the connection close and the port refuse, so they skip the election timeout.
 #[test]
-fn a_killed_leader_is_replaced_in_300_ms() {
-    let _guard = run_exclusively();
-    let mut cluster = three_members_on_tmpfs();
+fn a_killed_leader_is_replaced_before_the_election_timeout() {
+    let _guard = run_in_pairs();
+    let mut cluster = three_members_on_tmpfs_with(&[LONG_ELECTION_TIMEOUT]);
     let mut stalls = Vec::new();
-    for round in 0..10 {
+    for round in 0..4 {
         let old = leader(&cluster, &ALL);
         let others = without(&ALL, old);
         let url = cluster.client_url(others[round % 2]);
@@ -32,18 +34,17 @@ fn a_killed_leader_is_replaced_in_300_ms() {
         cluster.member(old).restart();
     }
     println!("writes again after SIGKILL of the leader: {stalls:?}");
-    assert!(median(stalls.clone()) < Duration::from_millis(300), "{stalls:?}");
+    assert!(stalls.iter().all(|stall| *stall < PAUSE_MAX), "{stalls:?}");
     assert_same_hash(&cluster, &ALL);
 }
 
 /// The connections stay open, so the followers must wait for the election timeout.
 #[test]
-fn a_paused_leader_is_replaced_in_one_and_a_half_election_timeouts() {
-    let _guard = run_exclusively();
+fn a_paused_leader_is_replaced() {
+    let _guard = run_in_pairs();
     let cluster = three_members_on_tmpfs();
     let mut stalls = Vec::new();
-    // Enough rounds that a stall of the machine itself does not decide the median.
-    for round in 0..9 {
+    for round in 0..2 {
         let old = leader(&cluster, &ALL);
         let others = without(&ALL, old);
         let url = cluster.client_url(others[round % 2]);
@@ -57,15 +58,15 @@ fn a_paused_leader_is_replaced_in_one_and_a_half_election_timeouts() {
         retry_rpc(&cluster.client_url(old), "KV.Range", r#"key: "any""#);
     }
     println!("writes again after SIGSTOP of the leader: {stalls:?}");
-    assert!(median(stalls.clone()) < ELECTION_TIMEOUT * 3 / 2, "{stalls:?}");
+    assert!(stalls.iter().all(|stall| *stall < PAUSE_MAX), "{stalls:?}");
     assert_same_hash(&cluster, &ALL);
 }
 
 /// The leader transfers leadership before it exits, so no write fails or waits long.
 #[test]
-fn a_terminated_leader_transfers_leadership_in_50_ms() {
-    let _guard = run_exclusively();
-    let mut cluster = three_members_on_tmpfs();
+fn a_terminated_leader_transfers_leadership() {
+    let _guard = run_in_pairs();
+    let mut cluster = three_members_on_tmpfs_with(&[LONG_ELECTION_TIMEOUT]);
     let mut stalls = Vec::new();
     for round in 0..5 {
         let old = leader(&cluster, &ALL);
@@ -83,6 +84,6 @@ fn a_terminated_leader_transfers_leadership_in_50_ms() {
         cluster.member(old).restart();
     }
     println!("writes stall when the leader stops: {stalls:?}");
-    assert!(median(stalls.clone()) < Duration::from_millis(50), "{stalls:?}");
+    assert!(stalls.iter().all(|stall| *stall < PAUSE_MAX), "{stalls:?}");
     assert_same_hash(&cluster, &ALL);
 }

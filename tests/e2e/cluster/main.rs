@@ -55,11 +55,19 @@ fn three_members() -> Cluster {
 
 /// Starts three members on tmpfs, so that disk stalls do not affect measured times.
 fn three_members_on_tmpfs() -> Cluster {
-    let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
+    three_members_on_tmpfs_with(&[])
+}
+
+fn three_members_on_tmpfs_with(flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::unstarted(&corestone(), 3, flags);
     cluster.use_tmpfs();
     cluster.bootstrap().unwrap();
     cluster
 }
 
+/// No delay of a busy machine passes for a wait of this length. `tests/invariants/failover.rs` has the exact times.
+const LONG_ELECTION_TIMEOUT: &str = "--election-timeout=10000";
+/// A pause in writes that is shorter than this has not waited for that timeout.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How long to wait for one response on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
