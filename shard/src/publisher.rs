@@ -87,9 +87,10 @@ impl Publisher {
         !self.has_work() && self.reports().is_some_and(|all| all.iter().all(|it| it.is_serving))
     }
 
-    /// Whether no hosted group needs this member any more.
-    pub fn have_groups_left(&self) -> bool {
-        let is_current = self.recording.is_none();
+    /// Whether no hosted group needs this member any more. A store that is still replaying its log may name
+    /// groups that have not opened yet, so its catalog is awaited if it `can_catch_up`.
+    pub fn have_groups_left(&self, can_catch_up: bool) -> bool {
+        let is_current = self.recording.is_none() && !(self.is_due && can_catch_up);
         is_current && self.reports().is_some_and(|all| all.iter().all(|report| report.has_left))
     }
 }

@@ -12,6 +12,7 @@ use sim::clients::binary::WatchUpdate;
 use sim::member::{SimMember, Storage};
 
 use super::group::{Group, id_of, initial_members, url_of};
+use super::long_intervals::{KEYS, Store};
 use super::scripted::{
     MEMBER, Scripted, accepted, append, entry_id, hello_of, start, vote_request,
 };
@@ -359,6 +360,28 @@ fn a_removal_is_announced_only_once_it_is_durable() {
         group.leader() == Some(follower) && voters(group, follower) == 1
     });
     group.run_until("the removed member exits", |group| group.member(leader).has_exited);
+}
+
+/// Until then, it does not know its keyspaces, one of which may need its vote to remove it.
+#[test]
+fn a_removed_member_does_not_exit_before_it_has_replayed_its_log() {
+    let mut store = Store::new(3);
+    (0..3).for_each(|_| store.scatter(KEYS, 20_000));
+    let (leader, group) = (store.leader, &mut store.group);
+    let follower = group.follower();
+    group.kill(follower);
+    let mut storage = Storage { holds_fetches: true, ..group.stored(follower).clone() };
+    storage.drop_cache();
+    group.restore(follower, storage);
+    group.start(follower);
+    let mut client = group.connect(leader);
+    group.call(leader, &mut client, &ClusterRequest::MemberRemove { id: id_of(follower) }).unwrap();
+    group.advance(3_000_000);
+    let member = group.member(follower);
+    assert!(member.warnings.iter().any(|it| it.contains("permanently removed")));
+    assert!(!member.has_exited);
+    member.reads.hold_fetches(false);
+    group.run_until("it exits", |group| group.member(follower).has_exited);
 }
 
 #[test]

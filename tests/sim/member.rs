@@ -42,6 +42,8 @@ pub struct Storage {
     pub staging: HeapPages,
     /// The size of the volume, from which the WAL's budget follows. Without it, the WAL has no bound.
     pub volume_bytes: Option<u64>,
+    /// A member that starts on these files holds back its fetches from the first one on.
+    pub holds_fetches: bool,
 }
 
 /// A running member, or one core of it.
@@ -330,6 +332,7 @@ impl SimMember {
             warnings: Vec::new(),
             log: Vec::new(),
         };
+        member.reads.hold_fetches(member.storage.holds_fetches);
         member.settle();
         Ok(member)
     }

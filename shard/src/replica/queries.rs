@@ -86,6 +86,14 @@ impl Replica {
         })
     }
 
+    /// Whether the store can apply what its own log has committed, without another member's help.
+    pub fn can_catch_up(&self) -> bool {
+        let repair = &self.cx.repair;
+        let needs_repair =
+            repair.is_repairing_log() || repair.has_page_work() || repair.has_lost_pages();
+        self.cx.store.is_open() && !needs_repair
+    }
+
     /// Whether a shutdown has nothing left to wait for.
     pub fn is_idle(&self) -> bool {
         let cx = &self.cx;

@@ -6,7 +6,6 @@ use crate::ids::ConnectionId;
 use crate::input::{Input, ListenerKind};
 use crate::metrics::Scalar;
 use crate::peers::{Diverted, GroupPeers, HandshakeContext};
-use crate::publisher::Publisher;
 use crate::replica::Replica;
 use crate::wal::GroupWal;
 
@@ -75,7 +74,10 @@ impl Shard {
         }
         if local.replica.has_left(fx)
             && self.stopping.is_none()
-            && local.publisher.as_ref().is_none_or(Publisher::have_groups_left)
+            && local
+                .publisher
+                .as_ref()
+                .is_none_or(|it| it.have_groups_left(local.replica.can_catch_up()))
         {
             self.on_removed(self.core, fx);
         }
