@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | Free disk space | The server's monitor | It is only a sample, and a full disk is handled when a write fails |
 //! | Number of WALs | Each WAL, when it comes into use | A WAL's share is too large only until its next step |
+//! | When the disk last finished page writes | Each replica | It is compared with a second, and only affects health |
 //! | The scrub's clock | Each scrubbing replica | It only paces reads |
 //! | Whether authentication is on | The group's replica | It only selects a pool; the replica checks the caller |
 //! | Condition, standing | The group's replica | They only advise clients, who ask again |
@@ -68,6 +69,7 @@ struct Machine {
     pages: PageBudget,
     free_bytes: AtomicU64,
     wals: AtomicU64,
+    pages_written_us: AtomicU64,
     /// For each share of the budget, until when its continuous and its verifying passes have used up their rate.
     scrubbed_until_us: Box<[[AtomicU64; 2]]>,
     /// Those of the default keyspace's cores. The first core to start creates them.
@@ -159,6 +161,7 @@ impl MemberWide {
             pages: PageBudget::new(shares),
             free_bytes: AtomicU64::new(plan.free_bytes),
             wals: AtomicU64::new(0),
+            pages_written_us: AtomicU64::new(0),
             scrubbed_until_us: (0..shares).map(|_| Default::default()).collect(),
             tables: OnceLock::new(),
         }))
@@ -205,6 +208,16 @@ impl MemberWide {
     /// Counts one more WAL as being in use, and returns their number.
     pub(crate) fn add_wal(&self) -> u64 {
         self.0.wals.fetch_add(1, Relaxed) + 1
+    }
+
+    /// Records that the disk has finished some page writes of a group.
+    pub(crate) fn on_pages_written(&self, now_us: u64) {
+        self.0.pages_written_us.fetch_max(now_us, Relaxed);
+    }
+
+    /// When it last did so, for any group.
+    pub(crate) fn pages_written_us(&self) -> u64 {
+        self.0.pages_written_us.load(Relaxed)
     }
 
     /// Records reads of a group's scrub that take `duration_us` at the rate of its share. Returns when the

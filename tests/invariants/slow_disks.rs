@@ -145,6 +145,21 @@ fn reads_renewals_and_probes_pass_the_writes_that_are_held() {
 }
 
 #[test]
+fn the_leaders_own_held_writes_leave_the_followers_their_bound() {
+    let store = &mut used(3);
+    let (leader, follower) = (store.leader, store.group.follower());
+    hang_until_held(store);
+    let (group, value) = (&mut store.group, vec![7; 1 << 20]);
+    let (mut own, mut client) = (group.connect(leader), group.connect(follower));
+    for _ in 0..=group.configs[leader].storage.uncommitted_bytes_max() >> 20 {
+        group.send(leader, &mut own, &put(b"large", &value));
+    }
+    let id = group.send(follower, &mut client, &put(b"k", b"v"));
+    group.advance(100_000);
+    assert_eq!(group.response(follower, &mut client, id), None, "it waits its turn");
+}
+
+#[test]
 fn a_write_is_not_held_until_it_fails_while_the_interval_has_space() {
     let store = &mut used(1);
     hang_until_held(store);

@@ -235,7 +235,11 @@ impl RaftNode {
         Ok(self.append_own(kind, std::mem::take(data)))
     }
 
-    fn check_may_propose(&self) -> Result<(), ProposeError> {
+    /// Checks what refuses every proposal, whatever its size.
+    ///
+    /// # Errors
+    /// This member does not lead, is handing over, or has a stuck disk.
+    pub fn check_may_propose(&self) -> Result<(), ProposeError> {
         if self.role != Role::Leader {
             return Err(ProposeError::NotLeader { leader: self.leader });
         }

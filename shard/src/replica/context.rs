@@ -119,7 +119,7 @@ impl Context {
             opened_us: now_us,
             store,
             repair,
-            disk: DiskMonitor::default(),
+            disk: DiskMonitor::new(shared.member.clone()),
             lag: Lag::default(),
             grants: Grants::default(),
             counters: PendingCounters::default(),

@@ -10,7 +10,7 @@
 //! - A fetch of a page has been outstanding for as long.
 //! - An unfinished checkpoint of the store has blocked the applying of committed entries for too
 //!   long.
-//! - Writes wait for a checkpoint, of which the disk has finished nothing for as long.
+//! - Writes wait for a checkpoint, and the disk has finished no group's page writes for as long.
 //!
 //! A disk has *stalled* if a WAL write, a fetch or such a checkpoint is still overdue a second later. The
 //! stall ends when none has been for a second. Unlike being stuck, this applies to a single member.
@@ -29,6 +29,7 @@ use serde_json::json;
 use super::page_queue::PageQueue;
 use crate::call::DiskStall;
 use crate::config::Config;
+use crate::cross_core::MemberWide;
 use crate::effect::Effects;
 use crate::log_fields::{duration, hex_id};
 use crate::wal::GroupWal;
@@ -42,6 +43,8 @@ const STUCK_APPLY_US: u64 = 1_000_000;
 const OVERDUE_US_MIN: u64 = 1_000_000;
 /// While other fetches complete, the disk is only busy, and a fetch may take this many times as long.
 const LONE_FETCH_FACTOR: u64 = 4;
+/// A piece of a checkpoint may wait this long for those of other groups, which share the disk.
+const LONE_PIECE_US: u64 = 30_000_000;
 /// A stall begins and ends this long after its cause does.
 const STALL_DELAY_US: u64 = 1_000_000;
 /// Above this median sync time, a leader commits without waiting for its own disk.
@@ -68,8 +71,9 @@ pub(crate) struct PageWork {
     pub strains_disk: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct DiskMonitor {
+    member: MemberWide,
     pub pages: PageQueue,
     has_slow_peer: bool,
     /// When the current period for a warning ends, and for how long writes have waited for pages in it.
@@ -90,6 +94,23 @@ pub(crate) struct DiskMonitor {
 }
 
 impl DiskMonitor {
+    pub fn new(member: MemberWide) -> DiskMonitor {
+        DiskMonitor {
+            member,
+            pages: PageQueue::default(),
+            has_slow_peer: false,
+            limited: (0, 0),
+            measured_us: 0,
+            apply_waits_since_us: None,
+            disk: DiskHealth::default(),
+            is_disk_slow: false,
+            was_paused: false,
+            fetch_ended_us: 0,
+            stall: None,
+            disputed_since_us: None,
+        }
+    }
+
     /// Whether the process was suspended before this tick, so that the age of a write says nothing
     /// about the disk. The second such tick in a row is measured anyway.
     pub fn is_first_after_pause(&mut self, due_us: u64, now_us: u64) -> bool {
@@ -121,6 +142,19 @@ impl DiskMonitor {
         self.fetch_ended_us = now_us;
     }
 
+    /// The oldest piece or sync of this group's pages has ended.
+    pub fn on_piece_ended(&mut self, now_us: u64) {
+        self.pages.on_ended(now_us);
+        self.member.on_pages_written(now_us);
+    }
+
+    /// Whether this group's pages wait for a disk that makes no progress.
+    fn are_pages_overdue(&self, now_us: u64) -> bool {
+        let silence_us = self.pages.silence_us(now_us);
+        let is_disk_silent = self.member.pages_written_us() + STUCK_APPLY_US <= now_us;
+        LONE_PIECE_US <= silence_us || STUCK_APPLY_US <= silence_us && is_disk_silent
+    }
+
     /// Measures the disk, and logs the start and the end of a stall. Called once per tick.
     pub fn measure(
         &mut self,
@@ -144,7 +178,7 @@ impl DiskMonitor {
         // Applying also waits for repairs, which are not this disk's fault.
         let is_awaited = pages.holds_writers || self.apply_waits_since_us.is_some();
         let is_checkpoint_overdue =
-            (pages.holds_writers || apply_waits) && STUCK_APPLY_US <= self.pages.silence_us(now_us);
+            (pages.holds_writers || apply_waits) && self.are_pages_overdue(now_us);
         self.warn_if_limiting(is_awaited && !is_checkpoint_overdue, now_us, fx);
         let overdue = [
             (DiskStall::WalWrite, overdue_us < age_us),
@@ -255,5 +289,25 @@ impl DiskMonitor {
             ("usual-sync-us", json!(wal.sync_median_us())),
         ];
         fx.info(message, fields);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::effect::Effect;
+
+    #[test]
+    fn pages_that_wait_for_those_of_other_groups_are_overdue_only_much_later() {
+        let (member, mut fx) = (MemberWide::unlimited(1), Effects::default());
+        let [mut waiting, mut other] = [(); 2].map(|()| DiskMonitor::new(member.clone()));
+        waiting.pages.queue(Effect::EndPiece, 0, &mut fx);
+        for now_us in (0..LONE_PIECE_US).step_by(STUCK_APPLY_US as usize / 2) {
+            other.pages.queue(Effect::EndPiece, now_us, &mut fx);
+            other.on_piece_ended(now_us);
+            assert!(!waiting.are_pages_overdue(now_us));
+            assert!(waiting.are_pages_overdue(now_us + STUCK_APPLY_US), "if the disk hangs now");
+        }
+        assert!(waiting.are_pages_overdue(LONE_PIECE_US));
     }
 }

@@ -351,7 +351,7 @@ impl Checkpoints {
     }
 
     pub fn on_piece_written(&mut self, cx: &mut Context) {
-        cx.disk.pages.on_ended(cx.step.now_us());
+        cx.disk.on_piece_ended(cx.step.now_us());
         // Within an interval, applying goes on as the disk does. At its end it waits for all the rest.
         if cx.store.is_open() && !cx.engine.interval_is_full() {
             cx.disk.observe_apply(false, cx.step.now_us());
@@ -365,7 +365,7 @@ impl Checkpoints {
         wal: &GroupWal<'_>,
         fx: &mut Effects,
     ) {
-        cx.disk.pages.on_ended(cx.step.now_us());
+        cx.disk.on_piece_ended(cx.step.now_us());
         if std::mem::take(&mut self.is_writing_early) {
             assert!(cx.engine.store().interval() == interval);
             self.is_awaited = false;
@@ -392,7 +392,7 @@ impl Checkpoints {
         fx: &mut Effects,
     ) {
         let flight = self.flight.take().expect("a checkpoint is in progress");
-        cx.disk.pages.on_ended(cx.step.now_us());
+        cx.disk.on_piece_ended(cx.step.now_us());
         (self.is_awaited, self.is_rebuilding, self.allowed_permille) = (false, false, None);
         assert!(flight.plan.interval == interval);
         assert!(flight.stage == FlightStage::SyncingMeta);

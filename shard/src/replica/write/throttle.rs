@@ -4,7 +4,8 @@
 //! Invariants:
 //! - Writes leave in the order of their arrival, whichever member they came through.
 //! - Other commands are never held.
-//! - A write is not held until it times out while the interval has space for it.
+//! - A write is not held until it times out while the interval has space for it. The time of another member's
+//!   write counts from its arrival.
 //! - The writes of other members that wait are bounded in bytes. This member's own are charged already.
 //!
 //! Source: docs/design/storage.md.
@@ -49,8 +50,12 @@ struct HeldWrite {
 }
 
 impl HeldWrite {
+    /// What it takes of the bound on other members' writes.
     fn size_bytes(&self) -> usize {
-        self.command.len() + size_of::<HeldWrite>()
+        match self.proposer {
+            Proposer::Own { .. } => 0,
+            Proposer::Peer(_) => self.command.len() + size_of::<HeldWrite>(),
+        }
     }
 }
 
@@ -141,7 +146,9 @@ impl Proposals {
                 }
                 Proposer::Peer(_) => (now_us < first.deadline_us, true),
             };
-            let may_leave = fits && !cx.step.is_wal_full() || !cx.is_leader();
+            // During a transfer it stays first, and the next tick tries again.
+            let may_append = fits && !cx.step.is_wal_full() && cx.raft.check_may_propose().is_ok();
+            let may_leave = may_append || !cx.is_leader();
             if is_wanted && !(may_leave && self.throttle.spend(size_bytes, is_urgent)) {
                 break;
             }
@@ -151,10 +158,9 @@ impl Proposals {
                 Proposer::Peer(proposal) => self.append_for_peer(cx, proposal, command, peers),
                 Proposer::Own { counter } if !cx.is_leader() => unsent.push((counter, command)),
                 Proposer::Own { counter } => {
-                    // During a transfer it stays first, and the next tick tries again.
+                    // While too much is uncommitted, it stays first too.
                     if let Err(command) = self.append_own(cx, counter, command) {
                         let write = HeldWrite { proposer, command, deadline_us };
-                        self.throttle.size_bytes += write.size_bytes();
                         return self.throttle.held.push_front(write);
                     }
                 }
