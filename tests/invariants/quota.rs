@@ -85,6 +85,18 @@ fn history_gives_way_only_where_automatic_compaction_is_on() {
 }
 
 #[test]
+fn history_gives_way_although_its_older_half_is_light() {
+    let group = &mut near_quota(HOUR);
+    let leader = group.leader().unwrap();
+    let mut client = group.connect(leader);
+    let small = Request::Put(PutRequest { key: b"k", ..Default::default() });
+    (0..1_000).for_each(|_| drop(group.call(leader, &mut client, &small).unwrap()));
+    assert_eq!(put_each(group, (0..600).map(|_| 1)), 600);
+    let [_, compacted, revision] = history(group);
+    assert!(150 < revision - compacted, "{compacted} {revision}");
+}
+
+#[test]
 fn a_store_of_live_keys_keeps_its_history() {
     let group = &mut near_quota(HOUR);
     assert!(put_each(group, 1..500) < 420);

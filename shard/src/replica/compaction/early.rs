@@ -1,7 +1,7 @@
 //! Compacts the oldest history before its retention has passed, when the store is just short of its quota.
 //!
 //! Invariants:
-//! - It acts only where automatic compaction is on, and only if that frees notable space.
+//! - It acts only where automatic compaction is on, and only if dropping history frees notable space.
 //! - A round drops the older half of the revisions at most.
 //! - It spares what pins and watches need, if the history before that frees notable space.
 //!
@@ -88,11 +88,13 @@ impl EarlyCompaction {
         if !self.planner.is_due(cx, fx) {
             return;
         }
+        // The space may all be in the newer half, which several rounds then reach. None reaches the last revision.
         let half = engine.compact_revision().max(0).midpoint(engine.revision());
+        let last = engine.revision() - 1;
         let share = if self.notable_revision.is_some() { WANTED_SHARE } else { NOTABLE_SHARE };
         let units = Job::Planning.slice(&cx.step);
         let mut budget = WorkBudget::new(units);
-        let weigh = || engine.weigh_history(&mut self.weight, (half, quota / share), &mut budget);
+        let weigh = || engine.weigh_history(&mut self.weight, (last, quota / share), &mut budget);
         let weighed = engine.store().pager().without_blocking(weigh);
         cx.step.on_job(Job::Planning, units - budget.units_left());
         match (weighed, self.notable_revision) {
@@ -105,7 +107,13 @@ impl EarlyCompaction {
             (Ok(true), None) => self.planner.pause(cx, REPEAT_US, fx),
             (Ok(true), Some(notable)) => {
                 let spared = needed.filter(|needed| notable <= *needed).unwrap_or(i64::MAX);
-                self.propose(cx, proposals, self.weight.revision().min(spared), quota, fx);
+                self.propose(
+                    cx,
+                    proposals,
+                    self.weight.revision().min(spared).min(half),
+                    quota,
+                    fx,
+                );
                 self.planner.pause(cx, REPEAT_US, fx);
             }
         }

@@ -13,7 +13,7 @@
 mod clock;
 pub(crate) mod listing;
 mod renewals;
-mod unused;
+pub(super) mod unused;
 
 use std::ops::Range;
 

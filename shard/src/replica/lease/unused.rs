@@ -1,6 +1,6 @@
 //! Proposes to end the leases that puts have left behind, when the next grants would be refused.
 //!
-//! Invariant: nothing is read or proposed while the memory for records lasts.
+//! Invariant: nothing is read or proposed while the memory for records and the operator's limit on leases last.
 //!
 //! Source: docs/design/coordination.md.
 
@@ -12,8 +12,8 @@ use crate::replica::context::Context;
 use crate::replica::write::pending::Waiter;
 use crate::replica::write::propose::Proposals;
 
-/// The part of the memory for records that takes the grants until the first leases have ended.
-const HEADROOM_SHARE: usize = 16;
+/// The part of the memory for records, or of a limit, that takes the grants until the first leases have ended.
+pub(in crate::replica) const HEADROOM_SHARE: usize = 16;
 /// The memory that one slice frees if all its leases are unused.
 const SLICE_BYTES: usize = 96 * LEASE_RENEWALS_MAX;
 /// No core grants more leases between two reviews than this many slices have.
@@ -24,16 +24,26 @@ pub(crate) struct UnusedLeases {
     /// The ID at which the search continues.
     from: u64,
     slices_left: usize,
+    /// Since the last review, a grant has reached the headroom of a limit on leases.
+    is_limit_near: bool,
 }
 
 impl UnusedLeases {
+    pub fn on_limit_near(&mut self) {
+        self.is_limit_near = true;
+    }
+
     /// Runs with the gauges. A follower takes part too, because it may have less memory than its leader.
     pub fn review(&mut self, cx: &mut Context) {
         let records = cx.memory.budget(Pool::Records);
         let allowed_bytes = records.limit_bytes() - records.limit_bytes() / HEADROOM_SHARE;
         let excess_bytes = records.used_bytes().saturating_sub(allowed_bytes);
+        // While the other pools are large, this one refuses well below its limit.
+        let is_short = std::mem::take(&mut self.is_limit_near)
+            || !records.fits(records.used_bytes() / HEADROOM_SHARE);
         if ClusterVersion::V13 <= cx.engine.cluster_version() {
-            self.slices_left = excess_bytes.div_ceil(SLICE_BYTES).min(SLICES_MAX);
+            self.slices_left =
+                excess_bytes.div_ceil(SLICE_BYTES).clamp(is_short.into(), SLICES_MAX);
             cx.step.run_again_if(0 < self.slices_left);
         }
     }

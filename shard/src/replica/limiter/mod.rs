@@ -27,6 +27,7 @@ use serde_json::{Value, json};
 use super::Replica;
 use super::auth::Admission;
 use super::auth::access::{Identity, is_root};
+use super::lease::unused::HEADROOM_SHARE;
 use crate::call::{Call, Message, Origin};
 use crate::catalog::Catalog;
 use crate::config::DEFAULT_OWNER;
@@ -202,6 +203,10 @@ impl Replica {
             Demand::Write(Some(Command::Extended(extended))) => extended.grants_max() as u64,
             _ => 0,
         };
+        if 0 < grants && !only_warns && scopes.iter().any(|it| self.is_short_of_leases(it, grants))
+        {
+            self.leases.unused.on_limit_near();
+        }
         let applies = |ledger: &Ledger, scope: &Scope<'_>, limit| match limit {
             Limit::Reads => matches!(demand, Demand::Read | Demand::Watch),
             Limit::Writes => matches!(demand, Demand::Write(_)),
@@ -256,6 +261,13 @@ impl Replica {
             }
         }
         Verdict::Serve
+    }
+
+    /// Whether these grants reach the headroom of a limit on leases.
+    fn is_short_of_leases(&mut self, scope: &Scope<'_>, grants: u64) -> bool {
+        scope.limits[Limit::Leases as usize].is_some_and(|max| {
+            self.would_exceed(scope, Limit::Leases, (grants, max - max / HEADROOM_SHARE as u64))
+        })
     }
 
     fn would_exceed(&mut self, scope: &Scope<'_>, limit: Limit, (added, max): (u64, u64)) -> bool {
