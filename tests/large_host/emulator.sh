@@ -14,6 +14,7 @@ cut_power() {
 }
 
 fail() {
+    grep -ah -A 2 ' panicked at ' ./*.log >&2 || true
     tail -n 40 ./*.log >&2
     echo "${kernel:?}: $1" >&2
     exit 1

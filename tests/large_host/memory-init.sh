@@ -15,7 +15,7 @@ fi
 
 export PATH=/bin
 /bin/busybox --install -s /bin
-mkdir -p /dev /proc /sys /tmp
+mkdir -p /dev /proc /sys /data
 mount -t devtmpfs dev /dev
 mount -t proc proc /proc
 mount -t sysfs sys /sys
@@ -31,7 +31,9 @@ echo 1000000 1000000 1000000 >/proc/sys/net/ipv4/tcp_mem
 # shellcheck disable=SC3045 # BusyBox has it.
 ulimit -n 20000
 until [ -b /dev/nvme0n1 ]; do sleep 0.5; done
-mount -t ext4 /dev/nvme0n1 /tmp
+# At /tmp, it would hide the schema of a checkout that is there.
+mount -t ext4 /dev/nvme0n1 /data
+export TMPDIR=/data
 
 status=0
 CORESTONE_TEST_BINARY=/init CORESTONE_TEST_CGROUP_MIB=512 CORESTONE_TEST_FLOOD=$(cat /floods) \
