@@ -85,7 +85,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "wal: &GroupWal<'_>,
         fx: &mut Effects,
     ) {
-        cx.disk.pages.on_ended",
+        cx.disk.on_piece_ended",
             "wal: &mut GroupWal<'_>,
         fx: &mut Effects,
     ) {
@@ -93,7 +93,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             let (index, term) = (flight.plan.applied_index, flight.applied_term);
             wal.on_checkpoint(EntryId { index, term });
         }
-        cx.disk.pages.on_ended",
+        cx.disk.on_piece_ended",
         )],
     },
     Mutant {
