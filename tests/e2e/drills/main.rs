@@ -82,13 +82,17 @@ fn drill(seed: u64) -> String {
         plan.insert(random.below(8) as usize, ("silent connections", faults::silence_connections));
     }
     // The cluster version cannot go back, so an upgrade comes first.
+    let is_from_last = seed.is_multiple_of(4) && !has_older_manual();
     let older = match seed % 4 {
-        0 if !has_older_manual() => Release::last().binary(),
+        _ if is_from_last => Release::last().binary(),
         0 | 2 => Release::named("0.2.0").binary(),
         _ => None,
     };
     if older.is_some() {
         plan.insert(0, ("upgrade", members::upgrade));
+        if is_from_last {
+            plan.insert(0, ("upgrade and going back", members::go_back));
+        }
     }
     let mut site = Site::start(random, shape, older.as_deref());
     site.oracle.start_writers();

@@ -1,9 +1,18 @@
 //! The procedures of docs/members.md and docs/upgrading.md that go from member to member.
 
+use std::path::Path;
+
+use kit::process::Release;
+
 use crate::oracle::eventually;
 use crate::site::Site;
 
 pub fn restart_each(site: &mut Site) {
+    restart_each_as(site, None);
+}
+
+/// Restarts each member with `binary`, or with this tree's.
+fn restart_each_as(site: &mut Site, binary: Option<&Path>) {
     for number in site.shuffled() {
         let (is_clean, cores) = (site.toss(), 2 + site.random.below(3));
         let member = &mut site.hosts[number].member;
@@ -13,11 +22,17 @@ pub fn restart_each(site: &mut Site) {
             member.kill();
         }
         site.oracle.assert_survives();
-        member.set_binary(None);
+        member.set_binary(binary);
         member.add_flag(&format!("--cores={cores}"));
         member.spawn();
         site.wait_for_signal(number);
     }
+}
+
+/// Gives up an upgrade from the last release before the version switch.
+pub fn go_back(site: &mut Site) {
+    restart_each(site);
+    restart_each_as(site, Some(&Release::last().binary().unwrap()));
 }
 
 pub fn upgrade(site: &mut Site) {
