@@ -7,9 +7,12 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 // A journal attributes each error of a seed's clients to the latest trouble.
@@ -67,9 +70,9 @@ func (j *journal) judge(allowed *table) {
 			// etcd gives these when it restarts slowly on a busy machine, which excuses nothing here.
 			j.t.Errorf("a brief trouble had a lasting effect: %v %v", r, counts)
 		case allowed.allows(r):
-		case *onEtcd:
-			// The table is a sample, and a row that it lacks only makes the suite stricter. That includes
-			// the time before the first trouble, in which etcd sometimes refuses a token that it just issued.
+		case *onEtcd && (r.situation != calm || strings.HasSuffix(r.kind, rpctypes.ErrInvalidAuthToken.Error())):
+			// The table is a sample, and a row that it lacks only makes the suite stricter. Even without
+			// a trouble, etcd sometimes refuses a token that it has just issued.
 			j.t.Logf("not recorded: %v %v", r, counts)
 		default:
 			j.t.Errorf("etcd gives no such error: %v %v", r, counts)
