@@ -180,7 +180,8 @@ const RESTARTS: usize = 3;
 /// The number of puts before each stop, so that the restart has entries to replay.
 const WRITES_BEFORE_STOP: u64 = 20_000;
 
-/// Memory counts as settled once it has not fallen for this long.
-const SETTLE: Duration = Duration::from_secs(4);
+/// Memory counts as settled once it has not fallen for this long. After a load, a member may keep freed
+/// memory for 8 s.
+const SETTLE: Duration = Duration::from_secs(10);
 const SETTLE_MAX: Duration = Duration::from_secs(30);
 const SETTLE_POLL: Duration = Duration::from_millis(100);
