@@ -208,14 +208,23 @@ fn replay(txns: u64, resident_pages: Option<u64>) -> (u64, u64, u64) {
     while group.member(0).metric(Scalar::ProposalsApplied)
         < group.member(0).raft_status().last.index.0
     {
-        // The survey gets no turn.
-        let reads = &mut group.member(0).reads;
-        for fetch in reads.held_fetches().into_iter().filter(|it| !it.is_background) {
-            reads.release_fetch(fetch.first);
-        }
-        group.advance(2_000);
+        release_readers(group);
         assert!(group.now_us < 100 * SECOND_US, "the replay is stuck after {revision}");
     }
+    fetches_for_readers(group)
+}
+
+/// Lets some time pass, in which the survey gets no turn.
+fn release_readers(group: &mut Group) {
+    let reads = &mut group.member(0).reads;
+    for fetch in reads.held_fetches().into_iter().filter(|it| !it.is_background) {
+        reads.release_fetch(fetch.first);
+    }
+    group.advance(2_000);
+}
+
+/// The number of those fetches, their pages, and the pages of the file.
+fn fetches_for_readers(group: &mut Group) -> (u64, u64, u64) {
     let member = group.member(0);
     let fetches = member.reads.fetches.iter().filter(|it| !it.is_background);
     let pages = fetches.clone().map(|it| u64::from(it.count)).sum();
@@ -230,6 +239,51 @@ fn a_replay_reads_in_long_requests_only_if_it_needs_much_of_a_store_that_fits() 
         let (fetches, pages, _) = replay(txns, resident_pages);
         assert!(0 < fetches && pages < 2 * fetches, "{fetches} requests for {pages} pages");
     }
+}
+
+/// The fetches for `gets` scattered gets and their pages, after the kernel has dropped the cache of a member
+/// that had loaded its store. It does so again after every `period` gets.
+fn read_after_drops(gets: u64, period: u64) -> (u64, u64, u64) {
+    let group = &mut used(1).group;
+    group.restart_cold(0);
+    group.run_until("all is in memory", |it| it.member(0).store().pager().is_complete());
+    group.advance(2 * SECOND_US);
+    group.member(0).reads.hold_fetches(true);
+    group.member(0).reads.fetches.clear();
+    let mut client = group.connect(0);
+    for get in 0..gets {
+        if get % period == 0 {
+            group.member(0).drop_cache();
+        }
+        let key = format!("{:08}", get * 101 % KEYS);
+        let range = RangeRequest { key: key.as_bytes(), ..Default::default() };
+        let id = group.send(0, &mut client, &Request::Range(range));
+        let began_us = group.now_us;
+        while group.response(0, &mut client, id).map(Result::unwrap).is_none() {
+            release_readers(group);
+            if began_us + 20_000 < group.now_us {
+                // The survey has asked for this page first.
+                group.member(0).reads.release_fetches();
+            }
+        }
+    }
+    fetches_for_readers(group)
+}
+
+#[test]
+fn readers_fetch_in_long_requests_after_the_kernel_has_dropped_the_cache() {
+    let (fetches, pages, file_pages) = read_after_drops(3_000, u64::MAX);
+    assert!(4 * fetches < pages, "{fetches} requests for {pages} pages");
+    assert!(fetches < file_pages / 32 + 200, "{fetches} requests for {file_pages} pages");
+    let (fetches, pages, _) = read_after_drops(20, u64::MAX);
+    assert!(0 < fetches && pages == fetches, "{fetches} requests for {pages} pages");
+}
+
+#[test]
+fn long_requests_end_if_the_kernel_keeps_dropping_the_cache() {
+    let (fetches, pages, file_pages) = read_after_drops(3_000, 100);
+    let expected = 2 * file_pages..3 * file_pages + fetches;
+    assert!(expected.contains(&pages), "{pages} pages of {file_pages}");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Decides when a store that has just been opened reads its file in long requests. A cloud volume limits
-//! requests, and takes little longer for 256 KiB than for a page.
+//! Decides when a store reads its file in long requests: after it has been opened, or after the kernel has
+//! dropped much of it. A cloud volume limits requests, and takes little longer for 256 KiB than for a page.
 //!
 //! A long fetch also brings pages that no one has asked for. Those in use would be loaded by the survey
 //! anyway. The free ones only take memory, and are evicted first.
@@ -7,6 +7,7 @@
 //! Invariants:
 //! - Fetches are long only while all pages in use fit in memory beside those free pages.
 //! - A reader waits for a long fetch only if reading page by page would take more requests than the whole file.
+//! - They end once the file has been read twice, because the kernel then drops what they bring.
 //!
 //! Source: docs/design/memory.md.
 
@@ -19,29 +20,42 @@ use super::survey::Survey;
 /// The entries of a replay are taken to miss one page for this many bytes.
 const LOG_BYTES_PER_MISS: u64 = 1 << 10;
 
-/// The time from the opening of a store to the end of its first survey.
+/// The time until the end of a survey.
 #[derive(Debug, Default)]
 pub struct ColdStart {
+    /// Much of the store is probably missing.
+    is_cold: bool,
     misses: u64,
+    fetched_pages: u64,
     free_pages: u64,
 }
 
 impl ColdStart {
-    /// Whether there is memory for more long fetches.
-    pub fn has_memory(&self, store: &Store) -> bool {
-        Survey::fits_beside(store, self.free_pages)
+    /// For a store that has just been opened. The default is for one that has lost pages, and maybe few.
+    pub fn after_opening() -> ColdStart {
+        ColdStart { is_cold: true, ..ColdStart::default() }
+    }
+
+    /// Whether the survey's fetches should be long.
+    pub fn reads_long(&self, store: &Store) -> bool {
+        self.is_cold
+            && self.fetched_pages < 2 * store.durable_pages
+            && Survey::fits_beside(store, self.free_pages)
     }
 
     /// Decides on the readers' fetches, after `misses` more misses and with `log_bytes` left to apply.
     pub fn review(&mut self, store: &mut Store, misses: u64, log_bytes: u64) {
         self.misses += misses;
         let (end, expected) = (store.durable_pages, self.misses + log_bytes / LOG_BYTES_PER_MISS);
-        let pays = end / u64::from(LONG_FETCH_PAGES) <= expected && self.has_memory(store);
+        let requests = end / u64::from(LONG_FETCH_PAGES);
+        self.is_cold |= requests < self.misses;
+        let pays = requests <= expected && self.reads_long(store);
         store.pager_mut().fetch_long_before(if pays { end } else { 0 });
     }
 
     /// Call this when the pager has recorded a successful fetch.
     pub fn on_fetched(&mut self, store: &mut Store, run: Fetch) {
+        self.fetched_pages += u64::from(run.count);
         for page in (run.first.0..run.pages().end.min(store.pages())).map(PageNumber) {
             if store.freelist.is_free(page) {
                 store.pager_mut().on_freed(page, 1);

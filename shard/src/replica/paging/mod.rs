@@ -42,7 +42,7 @@ const FAILURE_US: u64 = 1_000_000;
 
 #[derive(Debug)]
 pub(super) struct Paging {
-    /// Present until the first survey of this page file has ended.
+    /// Present during a survey, and before the first one of this page file.
     cold_start: Option<ColdStart>,
     survey: Option<Survey>,
     /// When the survey continues, or the next one may begin.
@@ -53,7 +53,7 @@ pub(super) struct Paging {
 
 impl Default for Paging {
     fn default() -> Paging {
-        let cold_start = Some(ColdStart::default());
+        let cold_start = Some(ColdStart::after_opening());
         Paging {
             cold_start,
             survey: None,
@@ -125,7 +125,7 @@ impl Paging {
     #[inline(never)]
     fn continue_survey(&mut self, engine: &mut Engine, store: &StoreState, now_us: u64) {
         let Some(mut survey) = self.survey.take().filter(|_| store.is_open()) else { return };
-        let spans_gaps = self.cold_start.as_ref().is_some_and(|it| it.has_memory(engine.store()));
+        let spans_gaps = self.cold_start.as_ref().is_some_and(|it| it.reads_long(engine.store()));
         let wait_us = match survey.step(engine.store_mut(), spans_gaps) {
             Some(pages) => {
                 self.survey = Some(survey);
@@ -150,6 +150,7 @@ impl Paging {
         let is_due = self.survey.is_none() && self.next_survey_us <= now_us;
         if is_open && is_due && is_useful && !store.pager().is_complete() {
             self.survey = Some(Survey::new(store));
+            self.cold_start.get_or_insert_default();
         }
         let pager = store.pager_mut();
         if self.forget_failures_us <= now_us {
