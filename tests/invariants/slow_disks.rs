@@ -223,7 +223,7 @@ fn release_readers(group: &mut Group) {
     group.advance(2_000);
 }
 
-/// The number of those fetches, their pages, and the pages of the file.
+/// The number of fetches that were made for readers, their pages, and the pages of the file.
 fn fetches_for_readers(group: &mut Group) -> (u64, u64, u64) {
     let member = group.member(0);
     let fetches = member.reads.fetches.iter().filter(|it| !it.is_background);

@@ -7,7 +7,7 @@
 //! Invariants:
 //! - Fetches are long only while all pages in use fit in memory beside those free pages.
 //! - A reader waits for a long fetch only if reading page by page would take more requests than the whole file.
-//! - They end once the file has been read twice, because the kernel then drops what they bring.
+//! - Long fetches end once the file has been read twice, because the kernel is then dropping what they bring.
 //!
 //! Source: docs/design/memory.md.
 
@@ -20,7 +20,7 @@ use super::survey::Survey;
 /// The entries of a replay are taken to miss one page for this many bytes.
 const LOG_BYTES_PER_MISS: u64 = 1 << 10;
 
-/// The time until the end of a survey.
+/// What a store has missed and fetched on its way to the end of one survey.
 #[derive(Debug, Default)]
 pub struct ColdStart {
     /// Much of the store is probably missing.
@@ -31,12 +31,13 @@ pub struct ColdStart {
 }
 
 impl ColdStart {
-    /// For a store that has just been opened. The default is for one that has lost pages, and maybe few.
+    /// For a store that has just been opened, and so is cold. The default is for a store that has lost
+    /// pages, which counts as cold only after many misses.
     pub fn after_opening() -> ColdStart {
         ColdStart { is_cold: true, ..ColdStart::default() }
     }
 
-    /// Whether the survey's fetches should be long.
+    /// Whether fetches may be long now. A reader's fetch must also pay, which [`ColdStart::review`] decides.
     pub fn reads_long(&self, store: &Store) -> bool {
         self.is_cold
             && self.fetched_pages < 2 * store.durable_pages
