@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"sync/atomic"
 	"time"
 
 	"corestone.example/corestone/internal/wire"
@@ -48,7 +47,7 @@ type attachment struct {
 	turn      int // which probes refresh it
 	requester requester
 	refreshed signal
-	isIdle    atomic.Bool // the last notice had no new revision
+	idleness  idleness
 
 	// The fragments of a revision that is not complete yet, and their size.
 	fragments []Event

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sync/atomic"
 
 	"corestone.example/corestone/internal/wire"
 )
@@ -13,8 +14,11 @@ import (
 const (
 	// Each watch is refreshed with one of this many probes.
 	probesPerRefresh = 5
-	// The same once a refresh has found no new revision. Each one wakes the keyspace at the member.
+	// The same while the keyspace is idle. Each refresh wakes it at the member.
 	probesPerIdleRefresh = 6 * probesPerRefresh
+	// A keyspace is idle once this many refreshes in a row have found no new revision. Fewer may only show
+	// a member in brief trouble.
+	refreshesUntilIdle = probesPerIdleRefresh / probesPerRefresh
 	// A watch that is behind gets no response, so a move waits only this long.
 	refreshTimeout = tick / 2
 )
@@ -27,6 +31,23 @@ const (
 	askedByProgram
 	askedByClient
 )
+
+// An idleness is what the refreshes of one attachment have found.
+type idleness struct {
+	revision int64
+	repeats  atomic.Int64
+}
+
+func (i *idleness) onRefreshedLocked(revision int64) {
+	if revision == i.revision {
+		i.repeats.Add(1)
+	} else {
+		i.revision = revision
+		i.repeats.Store(0)
+	}
+}
+
+func (i *idleness) isIdle() bool { return i.repeats.Load() >= refreshesUntilIdle }
 
 func (c *conn) attachments() []*attachment {
 	c.mu.Lock()
@@ -44,7 +65,7 @@ func (c *conn) refreshWithProbe(probe int) {
 }
 
 func (a *attachment) isDue(probe int) bool {
-	if a.isIdle.Load() {
+	if a.idleness.isIdle() {
 		return (probe+a.turn)%probesPerIdleRefresh == 0
 	}
 	return (probe+a.turn)%probesPerRefresh == 0
@@ -88,7 +109,6 @@ func (a *attachment) refresh() signal {
 func (a *attachment) onProgressLocked(notice *delivery) error {
 	f := a.feed
 	isShown := a.requester != askedByClient
-	a.isIdle.Store(notice.response.Revision <= f.next)
 	// A slow member may owe several notices. Only a periodic one can come without a request.
 	if isShown || f.watch.request.ProgressNotify {
 		a.requester = notAsked
@@ -96,6 +116,7 @@ func (a *attachment) onProgressLocked(notice *delivery) error {
 	if a.refreshed.raise(); isShown {
 		return f.queueLocked(notice)
 	}
+	a.idleness.onRefreshedLocked(notice.response.Revision)
 	// This stops one short, because a watch that starts in the future gets no notices.
 	f.next = max(f.next, notice.response.Revision)
 	return nil

@@ -44,12 +44,14 @@ func TestAQuietWatchResumesAtItsRefreshedRevision(t *testing.T) {
 	}
 }
 
-func TestAWatchIsRefreshedLessOftenWhileItsKeyspaceIsIdle(t *testing.T) {
+func TestAWatchIsRefreshedLessOftenOnlyAfter30SecondsWithoutARevision(t *testing.T) {
 	a := &attachment{feed: &feed{watch: &Watch{}, next: 11}, turn: 7, requester: askedByClient}
-	for _, notice := range []struct{ revision, refreshesPerMinute int64 }{{10, 2}, {50, 12}, {50, 2}} {
+	for _, notice := range []struct{ revision, times, refreshesPerMinute int64 }{{10, 6, 12}, {10, 1, 2}, {11, 1, 12}, {11, 6, 2}} {
 		d := &delivery{}
 		d.response.Revision = notice.revision
-		tc.Same(t, a.onProgressLocked(d), nil)
+		for range notice.times {
+			tc.Same(t, a.onProgressLocked(d), nil)
+		}
 		var refreshes int64
 		for probe := range 60 {
 			if a.isDue(probe) {

@@ -11,8 +11,11 @@ use crate::watch_table::WatchTable;
 
 /// Each watch is refreshed with one of this many probes, in whose packet the request travels.
 const PROBES_PER_REFRESH: u64 = 5;
-/// The same once a refresh has found no new revision. Each one wakes the keyspace at the member.
+/// The same while the keyspace is idle. Each refresh wakes it at the member.
 const PROBES_PER_IDLE_REFRESH: u64 = 6 * PROBES_PER_REFRESH;
+/// A keyspace is idle once this many refreshes in a row have found no new revision. Fewer may only
+/// show a member in brief trouble.
+const REFRESHES_UNTIL_IDLE: u64 = PROBES_PER_IDLE_REFRESH / PROBES_PER_REFRESH;
 /// A watch that is behind gets no notice, so the wait ends within this many ticks.
 const WAIT_TICKS: u32 = 2;
 
@@ -38,6 +41,24 @@ impl Refresh {
         if self.ticks_left == 0 {
             self.awaited.clear();
         }
+    }
+}
+
+/// What the refreshes of one watch have found on its current connection.
+#[derive(Default)]
+pub(crate) struct Idleness {
+    revision: i64,
+    repeats: u64,
+}
+
+impl Idleness {
+    pub(crate) fn on_refreshed(&mut self, revision: i64) {
+        let repeats = if revision == self.revision { self.repeats + 1 } else { 0 };
+        *self = Idleness { revision, repeats };
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        REFRESHES_UNTIL_IDLE <= self.repeats
     }
 }
 
@@ -88,17 +109,34 @@ mod tests {
 
     use super::*;
     use crate::WatchRequest;
+    use crate::watch_table::Opened;
 
-    #[test]
-    fn a_watch_is_refreshed_less_often_while_its_keyspace_is_idle() {
-        let mut watches = WatchTable::default();
-        let (key, ..) =
-            watches.open(None, WatchRequest { start_revision: 11, ..Default::default() });
-        for (revision, refreshes_per_minute) in [(10, 2), (50, 12), (50, 2)] {
+    fn attach(watches: &mut WatchTable, generation: u64) {
+        watches.attach_all(generation, 1, true, |_, _, _| Opened::WithId(1));
+    }
+
+    /// Refreshes the watch once for each revision, and returns how often it is then due in a minute.
+    fn refresh(watches: &mut WatchTable, key: u64, revisions: &[i64]) -> usize {
+        for &revision in revisions {
             assert!(watches.begin_refresh(key));
             watches.on_progress(key, WireResponseHeader { revision, raft_term: 1 });
-            let due = (0..60).filter(|probe| is_due(&watches, key, *probe));
-            assert_eq!(due.count(), refreshes_per_minute);
         }
+        (0..60).filter(|probe| is_due(watches, key, *probe)).count()
+    }
+
+    #[test]
+    fn a_watch_is_refreshed_less_often_only_after_30_s_without_a_revision_at_one_member() {
+        let watches = &mut WatchTable::default();
+        let (key, ..) =
+            watches.open(None, WatchRequest { start_revision: 11, ..Default::default() });
+        attach(watches, 1);
+        assert_eq!(refresh(watches, key, &[10; 6]), 12);
+        assert_eq!(refresh(watches, key, &[10]), 2);
+        assert_eq!(refresh(watches, key, &[11]), 12);
+        assert_eq!(refresh(watches, key, &[11; 6]), 2);
+
+        watches.detach(key, 1, 1);
+        attach(watches, 2);
+        assert_eq!(refresh(watches, key, &[]), 12);
     }
 }

@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::error::{Error, UNAVAILABLE, request_too_large};
 use crate::history::{Evidence, History};
+use crate::refresh::Idleness;
 use crate::response::ResponseHeader;
 use crate::watch::{WatchMessage, WatchRequest};
 
@@ -38,8 +39,7 @@ pub(crate) struct WatchEntry {
     requires_leader: bool,
     /// The requester of the next progress notification.
     requester: Option<Requester>,
-    /// The last of those had no new revision.
-    is_idle: bool,
+    idleness: Idleness,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -83,7 +83,7 @@ impl WatchTable {
         let entry = WatchEntry {
             next_revision: request.start_revision,
             requester: None,
-            is_idle: false,
+            idleness: Idleness::default(),
             request,
             shard,
             messages,
@@ -124,7 +124,8 @@ impl WatchTable {
             });
             match open(entry.shard, &request, *key) {
                 Opened::WithId(id) => {
-                    (entry.attachment, entry.requester) = (Some((generation, id)), None)
+                    (entry.attachment, entry.requester) = (Some((generation, id)), None);
+                    entry.idleness = Idleness::default();
                 }
                 Opened::NotYet => {}
                 Opened::TooLarge => too_large.push(*key),
@@ -234,7 +235,7 @@ impl WatchTable {
     }
 
     pub(crate) fn is_idle(&self, key: u64) -> bool {
-        self.entries.get(&key).is_some_and(|it| it.is_idle)
+        self.entries.get(&key).is_some_and(|it| it.idleness.is_idle())
     }
 
     pub(crate) fn remove(&mut self, key: u64) -> Option<(u64, u64)> {
@@ -287,7 +288,6 @@ impl WatchTable {
             return;
         };
         let is_shown = entry.requester != Some(Requester::Client);
-        entry.is_idle = revision <= entry.next_revision;
         // A refresh stops one short, because a watch that starts in the future gets no notices.
         entry.next_revision = entry.next_revision.max(revision + i64::from(is_shown));
         // A slow member may owe several notices. Only a periodic one can come without a request.
@@ -295,6 +295,8 @@ impl WatchTable {
         if is_shown {
             let events = EventList::default();
             let _ = entry.messages.send(Ok(WatchMessage { revision, events }));
+        } else {
+            entry.idleness.on_refreshed(revision);
         }
     }
 

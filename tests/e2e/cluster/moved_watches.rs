@@ -93,7 +93,12 @@ fn the_clients_quiet_watch_survives_a_move_a_stop_and_a_crash_after_compactions(
     let options = Options { request_timeout: TIMEOUT, ..Options::new(&endpoints[..1]) };
     let client = runtime.block_on(Client::connect_with(options.clone())).unwrap();
     let mut watch = runtime.block_on(client.watch(WatchRequest::key("quiet"))).unwrap();
-    for (step, at) in [("move", 0), ("stop", 1), ("crash", 1)] {
+    for (step, at) in [("move", 0), ("stop", 1), ("crash", 2)] {
+        if step == "crash" {
+            // The refresh before this move finds no new revision, as at a member that is cut off.
+            client.set_endpoints(&endpoints[at..]).unwrap();
+            runtime.block_on(client.get("other")).unwrap();
+        }
         write_and_compact(&ctl);
         // The watch's member has then applied the writes.
         runtime.block_on(client.get("other")).unwrap();
