@@ -429,8 +429,9 @@ impl Client for Operator {
 
 const NOT_FOUND: &str = "etcdserver: member not found";
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
-/// The errors with which etcd may refuse a change. They are deliberately written out again here.
-const REFUSALS: [&str; 11] = [
+/// The errors with which etcd may refuse a change, and last corestone's own for a transfer. They are
+/// deliberately written out again here.
+const REFUSALS: [&str; 12] = [
     UNHEALTHY,
     NOT_FOUND,
     "etcdserver: Peer URLs already exists",
@@ -442,6 +443,8 @@ const REFUSALS: [&str; 11] = [
     "etcdserver: not leader",
     "etcdserver: bad leader transferee",
     "etcdserver: too many requests",
+    "corestone: the target does not respond, or cannot reach another voter, so the leader stays; \
+     see `corestone ctl cluster check`",
 ];
 /// The interval of the client's timer.
 const WAKE_US: u64 = 50_000;
