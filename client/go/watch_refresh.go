@@ -16,8 +16,8 @@ const (
 	probesPerRefresh = 5
 	// The same while the keyspace is idle. Each refresh wakes it at the member.
 	probesPerIdleRefresh = 6 * probesPerRefresh
-	// A keyspace is idle once this many refreshes in a row have found no new revision. Fewer may only show
-	// a member in brief trouble.
+	// A keyspace is idle once this many refreshes in a row have found no new revision. One is not enough,
+	// because a member that is briefly cut off has none either.
 	refreshesUntilIdle = probesPerIdleRefresh / probesPerRefresh
 	// A watch that is behind gets no response, so a move waits only this long.
 	refreshTimeout = tick / 2

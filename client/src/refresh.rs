@@ -13,8 +13,8 @@ use crate::watch_table::WatchTable;
 const PROBES_PER_REFRESH: u64 = 5;
 /// The same while the keyspace is idle. Each refresh wakes it at the member.
 const PROBES_PER_IDLE_REFRESH: u64 = 6 * PROBES_PER_REFRESH;
-/// A keyspace is idle once this many refreshes in a row have found no new revision. Fewer may only
-/// show a member in brief trouble.
+/// A keyspace is idle once this many refreshes in a row have found no new revision. One is not
+/// enough, because a member that is briefly cut off has none either.
 const REFRESHES_UNTIL_IDLE: u64 = PROBES_PER_IDLE_REFRESH / PROBES_PER_REFRESH;
 /// A watch that is behind gets no notice, so the wait ends within this many ticks.
 const WAIT_TICKS: u32 = 2;

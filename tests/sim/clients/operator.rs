@@ -429,7 +429,7 @@ impl Client for Operator {
 
 const NOT_FOUND: &str = "etcdserver: member not found";
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
-/// The errors with which etcd may refuse a change, and last corestone's own for a transfer. They are
+/// The errors with which etcd may refuse a change, and one that only corestone gives. They are
 /// deliberately written out again here.
 const REFUSALS: [&str; 12] = [
     UNHEALTHY,
