@@ -178,6 +178,13 @@ fn calls_wait_evenly_on_disks_with_few_requests_per_second() {
     }
 }
 
+/// The leader has few resident pages and slow reads, and is thousands of entries behind when the clients stop.
+#[test]
+fn leases_expire_once_a_slow_leader_has_applied_its_log() {
+    let report = run(Plan::focused(92_948_613_188_514, 3, Focus::Intervals), Level::Silent, false);
+    assert_eq!(report.violation, None);
+}
+
 #[test]
 fn a_full_store_drops_its_events_through_faults() {
     for (seed, members) in [(0, 1), (1, 3), (2, 3)] {

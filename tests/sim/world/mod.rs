@@ -219,7 +219,7 @@ impl World {
         let election_us = self.plan.election_timeout_us;
         let (next, for_us) = match self.phase {
             Phase::Faults => (Phase::Calm, self.plan.calm_us),
-            Phase::Calm => (Phase::Quiet, LEASES_END_US + 3 * election_us),
+            Phase::Calm => (Phase::Quiet, LEASES_END_US + self.backlog_us().max(3 * election_us)),
             Phase::Quiet => match self.end_quiet_phase() {
                 true => (Phase::Probing, PROBING_US),
                 false => return self.queue.push(self.now_us + 6 * election_us, Event::Phase),
@@ -244,6 +244,17 @@ impl World {
             });
         }
         self.queue.push(self.now_us + for_us, Event::Phase);
+    }
+
+    /// The time that the slowest replica may need for its committed entries, at one read for each. With few
+    /// resident pages and slow reads, it applies less than clients write through the other members.
+    fn backlog_us(&self) -> u64 {
+        let statuses = self.members.iter().flat_map(|member| {
+            let groups = member.process.iter().flat_map(|process| process.groups());
+            groups.filter_map(|group| member.raft_status(group))
+        });
+        let entries = statuses.map(|status| status.commit.0.saturating_sub(status.applied.0)).max();
+        entries.unwrap_or_default() * self.plan.paging.read_us.1
     }
 
     /// Prepares the final probes. Returns false if they must wait, because a member has just been lost.
