@@ -178,6 +178,13 @@ fn calls_wait_evenly_on_disks_with_few_requests_per_second() {
     }
 }
 
+/// A follower has a much smaller WAL share than the leader, whose disk is slow.
+#[test]
+fn calls_wait_evenly_while_a_follower_ends_the_intervals() {
+    let report = run(Plan::focused(202_701_040_678, 3, Focus::Iops), Level::Silent, false);
+    assert_eq!(report.violation, None);
+}
+
 /// The leader has few resident pages and slow reads, and is thousands of entries behind when the clients stop.
 #[test]
 fn leases_expire_once_a_slow_leader_has_applied_its_log() {

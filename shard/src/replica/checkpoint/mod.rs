@@ -78,8 +78,10 @@ pub(crate) struct Checkpoints {
     is_rebuilding: bool,
     /// Something waits for the checkpoint in progress, so it is written faster.
     is_awaited: bool,
-    /// When the last interval ended.
+    /// When the last interval ended, the index of its last entry, and the size of its entries.
     ended_us: u64,
+    ended_index: u64,
+    ended_bytes: u64,
     /// The pages that the last interval changed, in total and per millisecond.
     changed_pages: u64,
     changed_pages_per_ms: u64,
@@ -274,6 +276,8 @@ impl Checkpoints {
             cx.counters.count(Reason::Full.scalar());
         }
         let lasted_ms = cx.step.now_us().saturating_sub(self.ended_us) / 1_000;
+        (self.ended_index, self.ended_bytes) =
+            (cx.engine.applied_index(), cx.engine.interval_bytes());
         self.changed_pages = cx.engine.store().dirty_pages();
         self.changed_pages_per_ms = self.changed_pages / lasted_ms.max(1);
         (self.ended_us, self.had_held) = (cx.step.now_us(), std::mem::take(&mut self.has_held));

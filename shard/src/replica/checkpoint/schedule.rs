@@ -129,7 +129,7 @@ impl Schedule {
         }
     }
 
-    /// How near the next checkpoint is, in thousandths, if the leader's limits are like this member's.
+    /// How near the next checkpoint is, in thousandths. A follower takes the leader's limits to be like its own.
     pub fn used_permille(
         &mut self,
         cx: &Context,
@@ -141,7 +141,14 @@ impl Schedule {
         let is_alarmed = has_any_alarm(&cx.engine) || proposals.is_alarm_pending();
         let covered_bytes = long::expected_cover_bytes(cx, checkpoints.began_us(cx));
         let limits = self.limits(cx, wal, covered_bytes, is_alarmed);
-        (limits.into_iter().chain([self.segments(cx, wal)]))
+        // A follower that has ended the last interval will probably end this one at the same size.
+        let of_follower =
+            proposals.has_follower_checkpoint_from(checkpoints.ended_index).then(|| Limit {
+                reason: Reason::Wal,
+                used: cx.engine.interval_bytes(),
+                allowed: checkpoints.ended_bytes,
+            });
+        (limits.into_iter().chain([self.segments(cx, wal)]).chain(of_follower))
             .map(|Limit { used, allowed, .. }| (used * 1_000 / allowed.max(1)).min(1_000))
             .fold(cx.engine.interval_used_permille(), u64::max)
     }

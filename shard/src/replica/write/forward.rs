@@ -474,6 +474,9 @@ impl Proposals {
             // A command that this release cannot decode must not enter the log.
             NotAppended::Full
         } else {
+            if command::is_checkpoint(&command) {
+                self.follower_checkpoint = cx.raft.last_index().0 + 1;
+            }
             match self.append(cx, &mut command) {
                 Ok(())
                     if is_data == Some(true)

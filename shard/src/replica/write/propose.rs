@@ -51,6 +51,8 @@ pub(crate) struct Proposals {
     is_alarm_pending: bool,
     /// This leader appended a command in the current step.
     has_appended: bool,
+    /// The index of the last checkpoint entry that this member appended for a follower.
+    pub(super) follower_checkpoint: u64,
 }
 
 impl Proposals {
@@ -64,6 +66,7 @@ impl Proposals {
             is_task_pending: false,
             is_alarm_pending: false,
             has_appended: false,
+            follower_checkpoint: 0,
         }
     }
 
@@ -182,6 +185,11 @@ impl Proposals {
     /// Proposes a command of the replica's own. Returns whether it was accepted.
     pub fn propose_own(&mut self, cx: &mut Context, command: &Command<'_>, waiter: Waiter) -> bool {
         self.propose(cx, encoded(command), waiter, Charge::default()).is_ok()
+    }
+
+    /// Whether a follower has proposed a checkpoint to this leader, at `index` or later.
+    pub fn has_follower_checkpoint_from(&self, index: u64) -> bool {
+        index <= self.follower_checkpoint
     }
 
     pub fn is_task_pending(&self) -> bool {
