@@ -37,7 +37,7 @@ install_tools() {
 
 # Builds the suite from a copy of its module, because Go's module cache is read-only.
 build_suite() (
-    local tests=go.etcd.io/etcd/tests/v3 root=go.etcd.io/etcd/v3
+    local tests=go.etcd.io/etcd/tests/v3 root=go.etcd.io/etcd/v3 served
     cd "$work/etcd"
     cp "$here"/etcd_module/go.{mod,sum} .
     go mod download "$tests" "$root"
@@ -48,6 +48,10 @@ build_suite() (
     sed -i 's/WithGoFailEnabled(true)/WithGoFailEnabled(false)/' tests/robustness/scenarios/scenarios.go
     sed -i 's/^func ReadWAL(/func readEtcdWAL(/' tests/robustness/report/wal.go
     cp "$here/read_log.go" tests/robustness/report/
+    # These expect the suite's own patch version from the server. The appended line keeps their import in use.
+    served=$("$CORESTONE" --version | sed -n 's/^etcd Version: //p')
+    sed -i -e "s/\bversion\.Version\b/\"$served\"/" -e "\$a var _ = version.Version" \
+        tests/e2e/{metrics,v3_cipher_suite,v3_curl_maintenance}_test.go
     go mod edit -replace "$tests=./tests"
     go test -c -tags e2e -vet=off -ldflags=-w -o "$work/$suite.test" "$tests/$suite"
 )
