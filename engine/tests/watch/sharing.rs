@@ -1,6 +1,7 @@
 //! Tests that watchers which are behind share their passes over history, and do not hold each other up.
 
 use api::EventType;
+use engine::watch::effort::Effort;
 use engine::watch::watcher::*;
 
 use super::world::{RETRY_STEPS, World};
@@ -102,6 +103,24 @@ fn many_watchers_of_a_busy_key_become_synced_while_it_is_written() {
         world.step();
         world.registry.unsynced_count() == 0
     }));
+    world.settle();
+    world.assert_all_synced();
+}
+
+#[test]
+fn watchers_that_the_feed_has_passed_miss_no_event() {
+    let mut world = World::new(POINTS);
+    world.put("busy");
+    (0..3_000).for_each(|_| _ = watch(&mut world, "busy", 2));
+    // No pass can hold a feed that is about to begin a round.
+    let committed = world.commit([("busy".into(), EventType::Put, 0)]);
+    world.publish(committed, true);
+    assert!((0..1_000).any(|_| {
+        world.step_with(Effort::default());
+        !world.clients.deliveries.is_empty()
+    }));
+    assert!(world.clients.deliveries.len() < 3_000, "the pass has not delivered its last slice");
+    world.put("busy");
     world.settle();
     world.assert_all_synced();
 }

@@ -330,8 +330,13 @@ impl World {
 
     /// Does what a replica does in a step. Returns whether it would ask for another.
     pub fn step(&mut self) -> bool {
+        self.step_with(self.effort())
+    }
+
+    /// The same, with this effort for the feed.
+    pub fn step_with(&mut self, mut feed: Effort) -> bool {
         self.steps += 1;
-        let [mut feed, mut upkeep, mut unblocking, mut effort] = [self.effort(); 4];
+        let [mut upkeep, mut unblocking, mut effort] = [self.effort(); 3];
         let World { registry, store, clients, revision_bytes_max, steps, .. } = self;
         let limits = ReadLimits { may_read: true, revision_bytes_max: *revision_bytes_max };
         let mut checker = Checker { clients, store, revision_bytes_max: *revision_bytes_max };

@@ -176,7 +176,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "a watch becomes synced although the feed has passed it",
         rule: "a watch receives every event",
         members: 1,
-        focus: "watches",
+        focus: "engine storage watch::sharing::watchers_that_the_feed_has_passed_miss_no_event",
         edits: &[edit(
             PASS,
             "while at.feed_begun < self.next()",
