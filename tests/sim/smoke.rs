@@ -192,6 +192,13 @@ fn leases_expire_once_a_slow_leader_has_applied_its_log() {
     assert_eq!(report.violation, None);
 }
 
+/// A follower has memory for three unwritten pages and slow syncs, and restarts far behind.
+#[test]
+fn a_follower_that_writes_early_after_each_entry_catches_up() {
+    let report = run(Plan::focused(435, 3, Focus::Intervals), Level::Silent, false);
+    assert_eq!(report.violation, None);
+}
+
 #[test]
 fn a_full_store_drops_its_events_through_faults() {
     for (seed, members) in [(0, 1), (1, 3), (2, 3)] {

@@ -246,15 +246,15 @@ impl World {
         self.queue.push(self.now_us + for_us, Event::Phase);
     }
 
-    /// The time that the slowest replica may need for its committed entries, at one read for each. With few
-    /// resident pages and slow reads, it applies less than clients write through the other members.
+    /// The time that the slowest replica may need for its committed entries, at one read and one sync for
+    /// each. With memory for few pages and a slow disk, it applies less than clients write through the others.
     fn backlog_us(&self) -> u64 {
         let statuses = self.members.iter().flat_map(|member| {
             let groups = member.process.iter().flat_map(|process| process.groups());
             groups.filter_map(|group| member.raft_status(group))
         });
         let entries = statuses.map(|status| status.commit.0.saturating_sub(status.applied.0)).max();
-        entries.unwrap_or_default() * self.plan.paging.read_us.1
+        entries.unwrap_or_default() * (self.plan.paging.read_us.1 + self.plan.sync_us.1)
     }
 
     /// Prepares the final probes. Returns false if they must wait, because a member has just been lost.
