@@ -62,7 +62,10 @@ fn put_all(group: &mut Group, slot: usize, client: &mut SimClient, model: &mut M
 
 /// An idle group whose members have checkpointed all writes to identical pages.
 fn written(count: usize) -> (Group, Model) {
-    let mut group = Group::serving(count);
+    written_to(Group::serving(count))
+}
+
+fn written_to(mut group: Group) -> (Group, Model) {
     let leader = group.leader().unwrap();
     let mut client = group.connect(leader);
     let mut model = Model::new();
@@ -204,24 +207,31 @@ fn an_entry_that_needs_a_corrupt_page_is_applied_after_the_repair() {
     assert_equal_pages(&mut group);
 }
 
-#[test]
-fn an_entry_that_fails_halfway_is_applied_once() {
-    let (mut group, mut model) = written(3);
-    let (leader, follower) = (group.leader().unwrap(), group.follower());
+/// Commits a transaction that puts two keys, and that fails on `follower` between them. Returns the keys.
+fn fail_halfway(group: &mut Group, follower: usize) -> [Vec<u8>; 2] {
     let keys = [key(0), key(KEYS - 1)];
     let gets = keys.each_ref().map(|key| RangeRequest { key, ..RangeRequest::default() });
-    let of_second_key = pages_that(&pages(&mut group, follower), |engine| {
+    let of_second_key = pages_that(&pages(group, follower), |engine| {
         engine.range(&gets[0]).is_ok() && engine.range(&gets[1]).is_err()
     });
     of_second_key.iter().for_each(|page| group.member(follower).alter_page(*page));
 
     let puts = keys.iter().map(|key| PutRequest { key, value: b"new", ..PutRequest::default() });
     let txn = TxnRequest { success: puts.map(RequestOp::Put).collect(), ..TxnRequest::default() };
+    let leader = group.leader().unwrap();
     let mut client = group.connect(leader);
-    write(&mut group, leader, &mut client, &[Request::Txn(txn)]);
+    write(group, leader, &mut client, &[Request::Txn(txn)]);
+    keys
+}
 
+#[test]
+fn an_entry_that_fails_halfway_is_applied_once() {
+    let (mut group, mut model) = written(3);
+    let follower = group.follower();
+    let keys = fail_halfway(&mut group, follower);
     let mut client = group.connect(follower);
-    for get in gets {
+    for key in &keys {
+        let get = RangeRequest { key, ..RangeRequest::default() };
         let (_, response) = group.call(follower, &mut client, &Request::Range(get)).unwrap();
         let Answer::Range(range) = response else { panic!("{response:?}") };
         assert_eq!(range.kvs.iter().map(|kv| kv.version).collect::<Vec<_>>(), [4]);
@@ -230,6 +240,36 @@ fn an_entry_that_fails_halfway_is_applied_once() {
     model.extend(keys.map(|key| (key, b"new".to_vec())));
     assert_reads(&mut group, follower, &model);
     assert_equal_pages(&mut group);
+}
+
+/// A progress notification falls due, which only an open store can send.
+#[test]
+fn a_member_with_a_watch_does_not_spin_while_its_store_is_closed() {
+    let (mut group, _) = written_to(Group::serving_with(3, |config| {
+        config.clients.watch_progress_interval_us = 1_000_000;
+    }));
+    let follower = group.follower();
+    let mut client = group.connect(follower);
+    let watch = WatchCreateRequest { key: &key(0), ..WatchCreateRequest::default() };
+    let id = group.send(follower, &mut client, &Request::WatchCreate(watch));
+    client.credit(id, 1 << 20);
+    client.flush(group.member(follower));
+    let mut has_event = |group: &mut Group| {
+        client.fetch(group.member(follower));
+        client.watch_updates.iter().any(|(_, update)| matches!(update, WatchUpdate::Events(_)))
+    };
+
+    // Its request for the page reaches no peer.
+    (0..3).for_each(|peer| group.hold(follower, peer, true));
+    fail_halfway(&mut group, follower);
+    group.advance(3_000_000);
+    assert!(!has_event(&mut group), "the store is open");
+    assert_ne!(group.member(follower).wakes_after_us(), Some(0), "the wait spins");
+
+    (0..3).for_each(|peer| group.hold(follower, peer, false));
+    group.advance(3_000_000);
+    assert!(group.member(follower).log.iter().any(|line| line.contains("in service again")));
+    assert!(has_event(&mut group));
 }
 
 #[test]

@@ -400,14 +400,6 @@ fn a_restore_waits_for_its_pages() {
     assert!(0 < report.coverage.count(Counter::GroupRestored), "{}", report.coverage);
 }
 
-/// A progress notice falls due while an isolated member waits for a page.
-#[test]
-fn a_member_with_watches_does_not_spin_while_its_store_is_closed() {
-    let report = run(Plan::focused(17, 3, Focus::Intervals), Level::Silent, false);
-    assert_eq!(report.violation, None);
-    assert!(0 < report.coverage.count(Counter::EarlyWriteRebuilt), "{}", report.coverage);
-}
-
 #[test]
 fn values_are_repacked_and_swept_through_power_cuts() {
     let mut plan = Plan::focused(2, 3, Focus::Watches);

@@ -65,7 +65,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "the watches' timer wakes a core whose store is closed",
         rule: "a core does not spin during a repair",
         members: 3,
-        focus: "intervals",
+        focus: "tests invariants page_repair::a_member_with_a_watch_does_not_spin_while_its_store_is_closed",
         edits: &[edit(
             "shard/src/replica/queries.rs",
             "watches.next_wake_us().filter(|_| cx",
