@@ -52,6 +52,8 @@ build_suite() (
     served=$("$CORESTONE" --version | sed -n 's/^etcd Version: //p')
     sed -i -e "s/\bversion\.Version\b/\"$served\"/" -e "\$a var _ = version.Version" \
         tests/e2e/{metrics,v3_cipher_suite,v3_curl_maintenance}_test.go
+    # Two members share one connection, which either may dial, so only both proxies together silence a peer.
+    sed -i 's/^\tproxy\.\(Blackhole[RT]x()\)$/&; observer.PeerProxy().\1/' tests/e2e/peer_stream_timeout_test.go
     go mod edit -replace "$tests=./tests"
     go test -c -tags e2e -vet=off -ldflags=-w -o "$work/$suite.test" "$tests/$suite"
 )
