@@ -100,6 +100,8 @@ fn main() -> ExitCode {
     }
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
+        // The reports of two threads would otherwise mix within a line.
+        let _stderr = std::io::stderr().lock();
         usual(panic);
         let (seed, members, focus) = RUNNING.get();
         eprintln!("seed {seed} panicked; again: {}", command(seed, members, focus));
