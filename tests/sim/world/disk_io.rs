@@ -119,6 +119,7 @@ fn submit_to_store(world: &mut World, by: Requester, effect: Effect) -> Option<S
             let store = world.members[slot].process_mut().store(group);
             let is_early = store.is_some_and(|store| store.interval() == interval);
             world.coverage.add_many(Counter::EarlyWrites, u64::from(is_early));
+            world.members[slot].process_mut().tally(group).has_written_early |= is_early;
             return Some(StoreSync::Pages { interval });
         }
         Effect::ExtendReserve { size_bytes } => return Some(StoreSync::Reserve { size_bytes }),

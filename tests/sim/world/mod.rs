@@ -38,7 +38,7 @@ use checks::Checks;
 use group::Group;
 use membership::Members;
 use network::{Arrival, Network};
-use process::Standing;
+use process::{Member, Standing};
 use queue::{Event, Queue};
 use shard::input::{DialFailure, Input};
 
@@ -246,15 +246,22 @@ impl World {
         self.queue.push(self.now_us + for_us, Event::Phase);
     }
 
-    /// The time that the slowest replica may need for its committed entries, at one read and one sync for
-    /// each. With memory for few pages and a slow disk, it applies less than clients write through the others.
+    /// The time that the slowest replica may need to apply its committed entries. Each entry may wait for one
+    /// read, and also for one sync if the replica has so little memory that it writes pages early.
     fn backlog_us(&self) -> u64 {
-        let statuses = self.members.iter().flat_map(|member| {
+        let of_replica = |member: &Member, group: Group| {
+            let status = member.raft_status(group)?;
+            let tally = member.process.as_ref()?.tallies.get(&group);
+            let writes_early = tally.is_some_and(|tally| tally.has_written_early);
+            let sync_us = if writes_early { self.plan.sync_us.1 } else { 0 };
+            let entries = status.commit.0.saturating_sub(status.applied.0);
+            Some(entries * (self.plan.paging.read_us.1 + sync_us))
+        };
+        let backlogs = self.members.iter().flat_map(|member| {
             let groups = member.process.iter().flat_map(|process| process.groups());
-            groups.filter_map(|group| member.raft_status(group))
+            groups.filter_map(move |group| of_replica(member, group))
         });
-        let entries = statuses.map(|status| status.commit.0.saturating_sub(status.applied.0)).max();
-        entries.unwrap_or_default() * (self.plan.paging.read_us.1 + self.plan.sync_us.1)
+        backlogs.max().unwrap_or_default()
     }
 
     /// Prepares the final probes. Returns false if they must wait, because a member has just been lost.

@@ -134,6 +134,8 @@ pub struct Tally {
     pub extension_bytes: u64,
     /// The group has been stepped since its store was opened.
     pub has_run: bool,
+    /// The store has written pages before their interval ended.
+    pub has_written_early: bool,
 }
 
 impl Process {
