@@ -48,7 +48,7 @@ build_suite() (
     sed -i 's/WithGoFailEnabled(true)/WithGoFailEnabled(false)/' tests/robustness/scenarios/scenarios.go
     sed -i 's/^func ReadWAL(/func readEtcdWAL(/' tests/robustness/report/wal.go
     cp "$here/read_log.go" tests/robustness/report/
-    # These expect the suite's own patch version from the server. The appended line keeps their import in use.
+    # These tests expect the server to report the suite's version. The appended line keeps their import in use.
     served=$("$CORESTONE" --version | sed -n 's/^etcd Version: //p')
     sed -i -e "s/\bversion\.Version\b/\"$served\"/" -e "\$a var _ = version.Version" \
         tests/e2e/{metrics,v3_cipher_suite,v3_curl_maintenance}_test.go
