@@ -158,6 +158,7 @@ functions! {
             lease: i64) -> ExtendedOp<'a>;
         fn put_with_ttl(key: &'a (impl AsRef<[u8]> + ?Sized), value: &'a (impl AsRef<[u8]> + ?Sized),
             ttl_s: i64) -> ExtendedOp<'a>;
+        fn claim(request: ClaimRequest<'a>) -> ExtendedOp<'a>;
     }
     ExtendedResponse {
         fn new(txn: TxnResponse, computed: Vec<Computed>) -> ExtendedResponse;
@@ -210,6 +211,14 @@ functions! {
         fn state(this: &LeaseKeeper) -> LeaseState;
         fn stop(this: LeaseKeeper);
         fn deadline(this: &LeaseKeeper) -> Instant;
+    }
+    Job {
+        fn kv(this: &Job) -> KeyValue<'_>;
+        fn comparison(this: &Job) -> Guard<'_>;
+    }
+    Permit {
+        fn kv(this: &Permit) -> KeyValue<'_>;
+        fn comparison(this: &Permit) -> Guard<'_>;
     }
     LockGuard {
         fn holder(this: &LockGuard) -> &Holder;
@@ -380,6 +389,10 @@ async_functions! {
             -> Result<Response<ExtendedResponse>, Error>;
         fn remove_fences(this: &Client, prefix: K) -> Result<u64, Error> where K: AsRef<[u8]>;
         fn list(this: &Client, list: ListRequest<'_>) -> Result<Response<RangeResponse>, Error>;
+        fn claim(this: &Client, request: ClaimRequest<'_>) -> Result<Response<Claimed>, Error>;
+        fn enqueue(this: &Client, name: N, value: V) -> Result<Response<Vec<u8>>, Error>
+            where N: AsRef<[u8]>, V: AsRef<[u8]>;
+        fn set_permits(this: &Client, name: N, count: u32) -> Result<(), Error> where N: AsRef<[u8]>;
     }
     Fenced {
         fn raise(this: &Fenced) -> Result<(), Error>;
@@ -401,12 +414,20 @@ async_functions! {
         fn connect(this: InOrder) -> Result<Client, Error>;
         fn connect_sharded(this: InOrder) -> Result<ShardedClient, Error>;
     }
+    Job {
+        fn finish(this: Job) -> Result<(), Error>;
+        fn finish_with(this: Job, results: Vec<ExtendedOp<'_>>) -> Result<(), Error>;
+        fn release(this: Job) -> Result<(), Error>;
+    }
     LeaseKeeper {
         fn changed(this: &mut LeaseKeeper) -> Option<LeaseState>;
     }
     LockGuard {
         fn proclaim(this: &LockGuard, value: V) -> Result<(), Error> where V: AsRef<[u8]>;
         fn release(this: LockGuard) -> Result<(), Error>;
+    }
+    Permit {
+        fn release(this: Permit) -> Result<(), Error>;
     }
     Pipeline {
         fn connect(endpoint: &str) -> Result<Pipeline, Error>;
@@ -425,6 +446,10 @@ async_functions! {
         fn campaign(this: &Session, name: N, value: V) -> Result<LockGuard, Error>
             where N: AsRef<[u8]>, V: AsRef<[u8]>;
         fn close(this: &Session) -> Result<(), Error>;
+        fn take(this: &Session, name: N) -> Result<Job, Error> where N: AsRef<[u8]>;
+        fn take_up_to(this: &Session, name: N, limit: u32) -> Result<Vec<Job>, Error>
+            where N: AsRef<[u8]>;
+        fn acquire(this: &Session, name: N) -> Result<Permit, Error> where N: AsRef<[u8]>;
     }
     ShardedClient {
         fn connect(options: ScopedOptions) -> Result<ShardedClient, Error>;
@@ -476,6 +501,12 @@ async_functions! {
             -> Result<Merged<RangeResponse>, Error>;
         fn list_at(this: &ShardedClient, list: ListRequest<'_>, cursor: &Cursor)
             -> Result<Merged<RangeResponse>, Error>;
+        fn claim(this: &ShardedClient, request: ClaimRequest<'_>)
+            -> Result<Response<Claimed>, Error>;
+        fn enqueue(this: &ShardedClient, name: N, value: V) -> Result<Response<Vec<u8>>, Error>
+            where N: AsRef<[u8]>, V: AsRef<[u8]>;
+        fn set_permits(this: &ShardedClient, name: N, count: u32) -> Result<(), Error>
+            where N: AsRef<[u8]>;
     }
     ShardedWatch {
         fn next(this: &mut ShardedWatch) -> Option<Result<(u16, WatchMessage), Error>>;

@@ -36,7 +36,7 @@ implemented! {
     [Clone + Debug + Default + Eq + AutoTraits] {
         ClusterMember, DeleteRangeResponse, EventList, KvList, LeaseTimeToLive, MemberAdded,
         MemberStatus, PutResponse, RangeResponse, ServerIdentity, ShardMap, Txn<'a>, TxnRequest<'a>,
-        TxnResponse, Versions, WatchRequest, ExtendedResponse, ExtendedTxn<'a>,
+        TxnResponse, Versions, WatchRequest, ExtendedResponse, ExtendedTxn<'a>, Claimed,
     }
     [Clone + Debug + Default + ThreadSafe] { Options }
     [Clone + Debug + Eq + AutoTraits] {
@@ -51,14 +51,14 @@ implemented! {
         CompareResult, CompareTarget, DeleteRangeRequest<'a>, EventListMark, Guard<'a>,
         KeyValue<'a>, KeyspaceOptions, Operand<'a>, PutRequest<'a>, RangeRequest<'a>,
         ResponseHeader, ResponseSize, Retention, ServerLimits, SortOrder, SortTarget,
-        WatchCreateRequest<'a>, WatchFilter, WireResponseHeader, ListRequest<'a>,
+        WatchCreateRequest<'a>, WatchFilter, WireResponseHeader, ListRequest<'a>, ClaimRequest<'a>,
     }
     [Copy + Debug + Eq + AutoTraits] {
         Event<'a>, EventType, Granted, InvalidCursor, KeyspaceKind, Malformed, Opcode, Password<'a>,
         Reject, SubmitError,
     }
     [Send + Unpin] { Observer }
-    [ThreadSafe] { LockGuard, RangeStream, ShardedWatch, WatchStream }
+    [ThreadSafe] { Job, LockGuard, Permit, RangeStream, ShardedWatch, WatchStream }
 
     [Hash + Display + FromStr<Err = InvalidCursor>] { Cursor }
     [std::error::Error + Display] { Error }

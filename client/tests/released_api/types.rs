@@ -58,6 +58,9 @@ macro_rules! growing_enums {
 }
 
 structs! {
+    ClaimRequest<'a> {
+        prefix: &'a [u8], marks: &'a [u8], limit: u32, lease: i64, value: &'a [u8], start: &'a [u8],
+    }
     ClusterMember {
         id: u64, name: String, peer_urls: Vec<String>, client_urls: Vec<String>,
         binary_urls: Vec<String>, is_learner: bool,
@@ -145,6 +148,10 @@ fn unit_and_tuple_structs(Password(text): Password<'_>) -> (Compare, Password<'_
 /// A user cannot build these structs, so they may gain fields.
 fn open_structs(completion: Completion<'_>, versions: Versions) -> (u64, String, u16, u16) {
     (completion.token, versions.release, versions.cluster_version, versions.cluster_version_max)
+}
+
+fn open_claimed(claimed: Claimed) -> (KvList, Vec<u8>) {
+    (claimed.jobs, claimed.next)
 }
 
 fn open_response(response: ExtendedResponse) -> (TxnResponse, Vec<Computed>) {
