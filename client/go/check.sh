@@ -34,7 +34,7 @@ stage_lints() {
 
 stage_tests() {
     run_tests -race -parallel=4 . ./internal/wire ./internal/manual
-    (cd etcdadapter && run_tests -skip=TestFleet .)
+    (cd etcdadapter && run_tests -skip=TestFleet . ./internal/responses)
 }
 
 # Runs this client's tests with the server of the release $1, and that release's tests with this server.

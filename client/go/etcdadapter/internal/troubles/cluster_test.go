@@ -5,11 +5,13 @@ package troubles
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
+	"corestone.example/corestone/etcdadapter/internal/responses"
 	tc "corestone.example/corestone/internal/testcluster"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
@@ -76,7 +78,26 @@ func (c *cluster) endpoints() (urls []string) {
 	return urls
 }
 
-// leader waits until all members name the same leader.
+// observe returns a function that reports which members have stopped or been behind since this call.
+func (c *cluster) observe() func() responses.Evidence {
+	processes, timesBehind := map[*member]*exec.Cmd{}, map[*member]int{}
+	for _, m := range c.members {
+		processes[m], timesBehind[m] = m.process, m.timesBehind()
+	}
+	return func() (evidence responses.Evidence) {
+		for _, m := range c.members {
+			if m.process != processes[m] {
+				evidence.Stopped = append(evidence.Stopped, m.id)
+			}
+			if m.timesBehind() > timesBehind[m] {
+				evidence.Behind = append(evidence.Behind, m.id)
+			}
+		}
+		return evidence
+	}
+}
+
+// leader waits until all members name the same leader. It also learns their IDs.
 func (c *cluster) leader() (leader *member) {
 	ctx := tc.Context(c.t)
 	tc.Eventually(c.t, func() error {
@@ -88,7 +109,8 @@ func (c *cluster) leader() (leader *member) {
 			if err != nil {
 				return err
 			}
-			byID[response.Header.MemberId], named = m, append(named, response.Leader)
+			m.id = response.Header.MemberId
+			byID[m.id], named = m, append(named, response.Leader)
 		}
 		if leader = byID[named[0]]; leader == nil || slices.Min(named) != slices.Max(named) {
 			return fmt.Errorf("the members name the leaders %x", named)

@@ -5,8 +5,6 @@ package troubles
 import (
 	"context"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -55,10 +53,16 @@ func (j *journal) record(client, operation string, err error) {
 	}
 }
 
-func (j *journal) rows() []row {
+// lines returns the errors that may be recorded.
+func (j *journal) lines() (lines []string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return slices.Collect(maps.Keys(j.failures))
+	for r := range j.failures {
+		if r.situation != calm {
+			lines = append(lines, r.String())
+		}
+	}
+	return lines
 }
 
 func (j *journal) judge(allowed *table) {

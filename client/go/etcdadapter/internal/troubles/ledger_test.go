@@ -83,10 +83,11 @@ func (w *workload) verifyWrites(member string, operator *clientv3.Client) (busy 
 }
 
 func (w *workload) verifyEvents(key string, want []int64) {
-	for _, each := range w.watches {
-		if each.key != key {
-			continue
-		}
+	w.verifyEventsOf(slices.DeleteFunc(slices.Clone(w.watches), func(each *watch) bool { return each.key != key }), want)
+}
+
+func (w *workload) verifyEventsOf(watches []*watch, want []int64) {
+	for _, each := range watches {
 		if got := each.await(w.t, slices.Max(want)); !slices.Equal(got, want) {
 			w.t.Errorf("the %s of %s has the wrong events:\ngot  %v\nwant %v", each.operation, each.client, got, want)
 		}

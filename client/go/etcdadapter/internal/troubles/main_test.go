@@ -39,20 +39,20 @@ func TestMain(m *testing.M) {
 	}
 }
 
-func TestTroublesGiveOnlyEtcdsErrors(t *testing.T) {
+func TestTroublesGiveOnlyEtcdsErrorsAndResponses(t *testing.T) {
 	var first, end int
 	tc.Must(fmt.Sscanf(cmp.Or(os.Getenv("CORESTONE_TEST_SEEDS"), "0..1"), "%d..%d", &first, &end))(t)
 	tc.Same(t, first < end, true)
 	isUpdate := os.Getenv("UPDATE") == "1"
 	if isUpdate && !*onEtcd {
-		t.Fatal("only etcd's errors may be recorded; add -etcd")
+		t.Fatal("only etcd's errors and responses may be recorded; add -etcd")
 	}
-	allowed := readTable(t)
+	allowedErrors, allowedResponses := readTable(t, errorsFile), readTable(t, responsesFile)
 	startRouter(t)
 	for seed := first; seed < end; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			j, starvation := newJournal(t), measureStarvation(t)
+			j, y, starvation := newJournal(t), newTally(t), measureStarvation(t)
 			// A seed that ends early still reports its errors.
 			defer func() {
 				j.log("the longest wait for a CPU was %v", starvation())
@@ -60,19 +60,21 @@ func TestTroublesGiveOnlyEtcdsErrors(t *testing.T) {
 					t.Error("the machine was too busy, so this seed is not recorded; lower CORESTONE_TEST_PARALLEL")
 				}
 				if isUpdate && !t.Failed() {
-					allowed.add(t, j.rows())
+					allowedErrors.add(t, j.lines())
+					allowedResponses.add(t, y.kinds())
 				}
-				j.judge(allowed)
+				j.judge(allowedErrors)
+				y.judge(allowedResponses)
 			}()
-			runSeed(t, seed, j)
+			runSeed(t, seed, j, y)
 		})
 	}
 }
 
-func runSeed(t *testing.T, seed int, j *journal) {
+func runSeed(t *testing.T, seed int, j *journal, y *tally) {
 	random := rand.New(rand.NewPCG(uint64(seed), 0))
 	c := startCluster(t, seed%3 != 2)
-	s := &scene{t: t, random: random, cluster: c, journal: j, load: startWorkload(t, c, j)}
+	s := &scene{t: t, random: random, cluster: c, journal: j, tally: y, load: startWorkload(t, c, j, y)}
 	s.play(seed)
 	s.load.verify()
 }

@@ -19,6 +19,7 @@ import (
 type member struct {
 	*host
 	name, path string
+	id         uint64
 	flags      []string
 	process    *exec.Cmd
 }
@@ -40,7 +41,7 @@ func (m *member) peerURL() string   { return "http://" + m.address + ":2380" }
 // start does not wait until the member serves.
 func (m *member) start() {
 	flags := append([]string{
-		"--name=" + m.name, "--data-dir=" + m.path, "--bcrypt-cost=4",
+		"--name=" + m.name, "--data-dir=" + m.path, "--bcrypt-cost=4", "--watch-progress-notify-interval=5s",
 		"--listen-client-urls=" + m.clientURL(), "--advertise-client-urls=" + m.clientURL(),
 		"--listen-peer-urls=" + m.peerURL(), "--initial-advertise-peer-urls=" + m.peerURL(),
 	}, m.flags...)
@@ -83,6 +84,11 @@ func (m *member) throttle(period, length time.Duration) {
 	for began := time.Now(); time.Since(began) < length; time.Sleep(period / 10) {
 		m.pause(period * 9 / 10)
 	}
+}
+
+// timesBehind returns how often corestone has logged that the member is behind its leader.
+func (m *member) timesBehind() int {
+	return bytes.Count(tc.Must(os.ReadFile(m.path+".log"))(m.t), []byte("this member is behind the leader, and sends its clients"))
 }
 
 func (m *member) close() {

@@ -30,8 +30,10 @@ func (w *workload) addRustClients() {
 			c.arguments = append(c.arguments, "--user="+w.cluster.user+":"+tc.Password)
 		}
 		name := "rust@" + m.name
+		by := watcher{name, true, c.follow}
+		w.watchers = append(w.watchers, by)
 		for operation, key := range watchedKeys {
-			w.watches = append(w.watches, &watch{client: name, operation: operation, key: key, isOurs: true, follow: c.follow})
+			w.watches = append(w.watches, w.newWatch(by, operation, key))
 		}
 		w.hold(name, c.holdLock)
 	}
@@ -46,10 +48,10 @@ func (c ctl) follow(ctx context.Context, into *watch, from int64) error {
 	// ctl does not print when its watch begins, so the first one starts with the history.
 	into.hasBegun.Store(true)
 	return c.run(ctx, fmt.Sprintf("watch %s --prefix --rev=%d -w json", into.key, max(from, 1)), func(line string) error {
-		var response struct{ Events []*clientv3.Event }
+		var response clientv3.WatchResponse
 		err := json.Unmarshal([]byte(line), &response)
-		for _, event := range response.Events {
-			into.deliver(event.Kv.ModRevision)
+		if err == nil {
+			into.receive(&response)
 		}
 		return err
 	})

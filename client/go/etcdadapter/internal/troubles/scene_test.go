@@ -15,6 +15,7 @@ type scene struct {
 	random  *rand.Rand
 	cluster *cluster
 	journal *journal
+	tally   *tally
 	load    *workload
 	leader  *member // when the latest trouble began
 }
@@ -60,9 +61,12 @@ func (s *scene) inflict(next trouble, m *member, length time.Duration) {
 	// This varies where the trouble falls between two calls and two heartbeats.
 	time.Sleep(s.milliseconds(0, 500))
 	s.journal.enter(now)
+	s.tally.enter(now)
 	s.journal.log("%s at the %s %s for %v", next.name, now.role, m.name, length)
+	gatherEvidence := s.cluster.observe()
 	next.inflict(s, m, length)
 	s.load.awaitRecovery()
+	s.tally.explain(gatherEvidence())
 	s.journal.log("all clients have recovered")
 }
 

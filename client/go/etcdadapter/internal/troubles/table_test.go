@@ -18,10 +18,16 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-const (
-	tablePath   = "testdata/etcd-errors.txt"
-	tableHeader = "# The kinds of error that etcd gave. Only runs with UPDATE=1 add to this file; see tests/README.md.\n" +
-		"# trouble     role     length operation           error\n"
+// A tableFile is where a table is kept.
+type tableFile struct{ path, header string }
+
+var (
+	errorsFile = tableFile{"testdata/etcd-errors.txt",
+		"# The kinds of error that etcd gave. Only runs with UPDATE=1 add to this file; see tests/README.md.\n" +
+			"# trouble     role     length operation           error\n"}
+	// These rows have no situation, because the table of errors already says when a watch may end.
+	responsesFile = tableFile{"testdata/etcd-responses.txt",
+		"# The kinds of response that etcd gave to a watch. Only runs with UPDATE=1 add to this file; see tests/README.md.\n"}
 )
 
 const (
@@ -65,34 +71,34 @@ var transportFailure = regexp.MustCompile(`error reading from server|transport|c
 
 // A table holds the recorded rows, as lines.
 type table struct {
+	file  tableFile
 	mu    sync.Mutex
 	lines []string
 }
 
-func readTable(t *testing.T) *table {
-	text := strings.TrimPrefix(string(tc.Must(os.ReadFile(tablePath))(t)), tableHeader)
-	return &table{lines: strings.FieldsFunc(text, func(r rune) bool { return r == '\n' })}
+func readTable(t *testing.T, file tableFile) *table {
+	text := strings.TrimPrefix(string(tc.Must(os.ReadFile(file.path))(t)), file.header)
+	return &table{file: file, lines: strings.FieldsFunc(text, func(r rune) bool { return r == '\n' })}
+}
+
+func (b *table) has(line string) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return slices.Contains(b.lines, line)
 }
 
 // allows also accepts the errors of a short trouble for a long one, which begins in the same way.
 func (b *table) allows(r row) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
 	shorter := r
 	shorter.length = short
-	return slices.Contains(b.lines, r.String()) || slices.Contains(b.lines, shorter.String())
+	return b.has(r.String()) || b.has(shorter.String())
 }
 
-func (b *table) add(t *testing.T, rows []row) {
+func (b *table) add(t *testing.T, lines []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.lines = readTable(t).lines
-	for _, r := range rows {
-		if r.situation != calm {
-			b.lines = append(b.lines, r.String())
-		}
-	}
+	b.lines = append(readTable(t, b.file).lines, lines...)
 	slices.Sort(b.lines)
 	b.lines = slices.Compact(b.lines)
-	tc.Check(t, os.WriteFile(tablePath, []byte(tableHeader+strings.Join(b.lines, "\n")+"\n"), 0o644))
+	tc.Check(t, os.WriteFile(b.file.path, []byte(b.file.header+strings.Join(b.lines, "\n")+"\n"), 0o644))
 }

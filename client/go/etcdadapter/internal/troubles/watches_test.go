@@ -12,17 +12,27 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"corestone.example/corestone/etcdadapter/internal/responses"
 	tc "corestone.example/corestone/internal/testcluster"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// A watch collects the events under a prefix, and is opened again after each error.
-type watch struct {
-	client, operation, key string
-	isOurs                 bool
-	// follow delivers the events from a revision on, or from now for 0, until the watch ends.
+// A watcher is a client of any library, as far as it watches.
+type watcher struct {
+	client string
+	isOurs bool
+	// follow passes on the responses from a revision on, or from now for 0, until the watch ends.
 	follow func(ctx context.Context, into *watch, from int64) error
+}
+
+// A watch collects the events under a prefix.
+type watch struct {
+	watcher
+	operation, key               string
+	requiresLeader, asksProgress bool
+	tally                        *tally
+	position                     responses.Position // only the goroutine that has opened the watch uses it
 
 	hasBegun  atomic.Bool
 	mu        sync.Mutex
@@ -31,31 +41,36 @@ type watch struct {
 
 var watchedKeys = map[string]string{"busy-watch": busyPrefix, "quiet-watch": quietKey}
 
+func (w *workload) newWatch(by watcher, operation, key string) *watch {
+	return &watch{watcher: by, operation: operation, key: key, tally: w.tally}
+}
+
 func (w *workload) addWatches(c client) {
-	withLeader := func(ctx context.Context, into *watch, from int64) error {
-		return c.follow(clientv3.WithRequireLeader(ctx), into, from)
-	}
+	by := watcher{c.name, c.isOurs, c.follow}
+	w.watchers = append(w.watchers, by)
 	for operation, key := range watchedKeys {
-		w.watches = append(w.watches,
-			&watch{client: c.name, operation: operation, key: key, isOurs: c.isOurs, follow: c.follow},
-			&watch{client: c.name, operation: operation + "+leader", key: key, isOurs: c.isOurs, follow: withLeader})
+		withLeader, withProgress := w.newWatch(by, operation+"+leader", key), w.newWatch(by, operation+"+progress", key)
+		withLeader.requiresLeader, withProgress.asksProgress = true, true
+		w.watches = append(w.watches, w.newWatch(by, operation, key), withLeader, withProgress)
 	}
 }
 
 func (c client) follow(ctx context.Context, into *watch, from int64) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	for response := range c.Watch(ctx, into.key, clientv3.WithPrefix(), clientv3.WithRev(from), clientv3.WithCreatedNotify()) {
+	if into.requiresLeader {
+		ctx = clientv3.WithRequireLeader(ctx)
+	}
+	options := []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithRev(from), clientv3.WithCreatedNotify()}
+	if into.asksProgress {
+		options = append(options, clientv3.WithProgressNotify())
+	}
+	for response := range c.Watch(ctx, into.key, options...) {
+		into.receive(&response)
 		if err := response.Err(); err != nil {
 			return err
 		}
-		if c.isOurs && response.IsProgressNotify() {
-			return errors.New("a progress notice that was not requested")
-		}
 		into.hasBegun.Store(true)
-		for _, event := range response.Events {
-			into.deliver(event.Kv.ModRevision)
-		}
 	}
 	return errors.New("the channel was closed without an error")
 }
@@ -70,10 +85,11 @@ func (w *workload) startWatches() {
 	}
 }
 
+// keepOpen opens the watch again after each error.
 func (w *workload) keepOpen(each *watch) {
 	// The quiet key does not change during the troubles, so skipping ahead stands for listing it again.
 	for from := int64(0); w.pace(reopenDelay); from = max(each.last(), w.deliveredRevision()) + 1 {
-		err := each.follow(w.t.Context(), each, from)
+		err := each.open(w.t.Context(), from)
 		w.journal.record(each.client, each.operation, err)
 		// Unlike etcd's client, corestone's keep their place through a restart too.
 		if each.isOurs && kindOf(err) == rpctypes.ErrCompacted.Error() {
@@ -93,10 +109,19 @@ func (w *workload) deliveredRevision() int64 {
 	return revision
 }
 
-func (w *watch) deliver(revision int64) {
+// open returns when the watch ends.
+func (w *watch) open(ctx context.Context, from int64) error {
+	w.position.Open(from)
+	return w.follow(ctx, w, from)
+}
+
+func (w *watch) receive(response *clientv3.WatchResponse) {
+	w.tally.record(w, response)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.revisions = append(w.revisions, revision)
+	for _, event := range response.Events {
+		w.revisions = append(w.revisions, event.Kv.ModRevision)
+	}
 }
 
 func (w *watch) last() int64 {

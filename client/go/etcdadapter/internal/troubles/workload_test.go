@@ -38,18 +38,20 @@ type workload struct {
 	t         *testing.T
 	cluster   *cluster
 	journal   *journal
+	tally     *tally
 	ledger    ledger
 	workers   sync.WaitGroup
 	clients   []client
 	callers   []*caller
-	watches   []*watch
+	watchers  []watcher
+	watches   []*watch // those that stay open
 	sessions  []*session
 	compacted atomic.Int64
 }
 
 // startWorkload returns once the last event of the quiet watches has left the history.
-func startWorkload(t *testing.T, c *cluster, j *journal) *workload {
-	w := &workload{t: t, cluster: c, journal: j, ledger: ledger{revisions: map[string]int64{}}}
+func startWorkload(t *testing.T, c *cluster, j *journal, y *tally) *workload {
+	w := &workload{t: t, cluster: c, journal: j, tally: y, ledger: ledger{revisions: map[string]int64{}}}
 	w.clients = w.connectClients()
 	operator := tc.Must(clientv3.New(clientConfig("root", c.endpoints()...)))(t)
 	t.Cleanup(func() { operator.Close() })
@@ -68,6 +70,10 @@ func startWorkload(t *testing.T, c *cluster, j *journal) *workload {
 	quietSince := tc.Must(operator.Put(tc.Context(t), quietKey, "first"))(t).Header.Revision
 	w.ledger.quietRevisions = append(w.ledger.quietRevisions, quietSince)
 	w.workers.Go(func() { w.compact(operator) })
+	// These use the wait for the first compaction, so they do not lengthen the seed.
+	w.replayHistory(operator)
+	w.crowdPrefix(operator)
+	j.log("the backlogs are delivered")
 	tc.Until(t, func() bool { return w.compacted.Load() > quietSince+1 })
 	w.awaitRecovery()
 	return w
@@ -114,6 +120,7 @@ func (w *workload) compact(operator *clientv3.Client) {
 		if due < 0 || revisions[due] <= w.compacted.Load() {
 			continue
 		}
+		w.tally.expectCompaction(revisions[due])
 		// Compactions are too few to record their errors, and the next makes up for one that fails.
 		ctx, cancel := context.WithTimeout(w.t.Context(), interval)
 		if _, err := operator.Compact(ctx, revisions[due]); err == nil {
