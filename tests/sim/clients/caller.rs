@@ -156,6 +156,9 @@ impl Caller {
                 continue;
             }
             call.connection = self.connection.number;
+            context.trace.log(Level::Calls, context.now_us, || {
+                format!("client {} repeats {:?}", self.number, call.request)
+            });
             let request_id = self.connection.protocol().call(&call.request, Some(&stamp), None);
             self.pending.insert(request_id, (slot, context.now_us));
         }
@@ -228,6 +231,9 @@ impl Caller {
         match result.map_err(|(failure, _)| failure) {
             Err(failure) if is_open => {
                 self.repeat_us = context.now_us + WAKE_US;
+                context.trace.log(Level::Calls, context.now_us, || {
+                    format!("client {} has an open outcome: {failure:?}", self.number)
+                });
                 if failure.message == api::status::WRITE_FORGOTTEN.message {
                     context.coverage.add(Counter::WriteForgotten);
                 }

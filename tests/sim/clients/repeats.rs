@@ -14,6 +14,8 @@ use crate::random::Random;
 
 /// How many finished writes may still have a copy under way.
 const STRAGGLERS_MAX: usize = 16;
+/// The gRPC status code of a refusal for lack of capacity.
+const RESOURCE_EXHAUSTED: u32 = 8;
 
 /// The writes are named by the index of their call in the history.
 #[derive(Debug, Default)]
@@ -76,12 +78,16 @@ impl Repeats {
     }
 
     /// A member has refused a copy without the log. Returns whether the call's outcome is still open.
+    ///
+    /// The refusal says nothing about an earlier copy. Like `corestone-client`, the caller sends another only if
+    /// the refusal can pass, and otherwise leaves the outcome unknown.
     pub fn on_refused(&mut self, slot: usize, failure: &Failure) -> bool {
-        if !failure.is_definite() || self.is_repeated(slot) {
+        let is_repeated = self.is_repeated(slot);
+        if !failure.is_definite() || (is_repeated && failure.code == RESOURCE_EXHAUSTED) {
             return self.on_lost(slot);
         }
         self.end(slot);
-        false
+        is_repeated
     }
 
     /// The log has refused a copy. Returns whether the call's outcome is still open.
@@ -112,5 +118,33 @@ impl Repeats {
     /// The caller no longer waits for a write.
     pub fn end(&mut self, slot: usize) -> Option<Stamp> {
         self.open.remove(&slot).inspect(|stamp| self.stamper.end(stamp))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::Put;
+    use crate::model::failure::{EMPTY_KEY, TOO_MANY_REQUESTS};
+
+    /// Returns whether the outcome is open after a refusal, and whether another copy is due.
+    fn refuse(is_repeated: bool, failure: (u32, &str)) -> (bool, bool) {
+        let mut repeats = Repeats::default();
+        repeats.on_epoch(1);
+        repeats.begin(0, &Request::Put(Put::default()), &mut Random::new(1)).expect("a stamp");
+        if is_repeated {
+            repeats.on_lost(0);
+            repeats.next_due().expect("a second copy");
+        }
+        (repeats.on_refused(0, &failure.into()), repeats.next_due().is_some())
+    }
+
+    #[test]
+    fn a_refused_copy_is_sent_again_only_if_the_refusal_can_pass() {
+        assert_eq!(refuse(false, EMPTY_KEY), (false, false));
+        assert_eq!(refuse(true, EMPTY_KEY), (true, false));
+        assert_eq!(refuse(false, TOO_MANY_REQUESTS), (false, false));
+        assert_eq!(refuse(true, TOO_MANY_REQUESTS), (true, true));
+        assert_eq!(refuse(false, (14, "etcdserver: no leader")), (true, true));
     }
 }
