@@ -280,13 +280,7 @@ fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {
     let mut clients = vec![slot(Program::Watcher(Box::new(auditor)))];
     for _ in 0..plan.watchers {
         let number = clients.len();
-        let spec = WatchSpec {
-            key: format!("key-{:03}", random.slot(plan.keys)).into_bytes(),
-            range_end: if random.chance(700) { b"key-999".to_vec() } else { Vec::new() },
-            wants_previous: random.chance(500),
-            is_without_puts: random.chance(100),
-            is_without_deletes: random.chance(200),
-        };
+        let spec = draw_watch(plan.keys, random);
         let watcher =
             Watcher::new(number, random.fork(), &protocol().without_slow_reads(), spec, 0);
         clients.push(slot(Program::Watcher(Box::new(watcher))));
@@ -328,7 +322,33 @@ fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {
     clients
 }
 
+/// Draws a watch on one of the workload's `keys`, or on that key and all later ones.
+fn draw_watch(keys: usize, random: &mut Random) -> WatchSpec {
+    WatchSpec {
+        key: format!("key-{:03}", random.slot(keys)).into_bytes(),
+        range_end: if random.chance(700) { b"key-~~~".to_vec() } else { Vec::new() },
+        wants_previous: random.chance(500),
+        is_without_puts: random.chance(100),
+        is_without_deletes: random.chance(200),
+    }
+}
+
 /// The share of restored backups that have authentication on.
 const RESTORED_AUTH_PERMILLE: u64 = 300;
 /// The factor by which a slow caller's longest pause between calls exceeds the usual one.
 const SLOW_FACTOR: u64 = 40;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A member refuses a watch on an empty range.
+    #[test]
+    fn every_drawn_watch_covers_its_first_key() {
+        let mut random = Random::new(1);
+        for _ in 0..20_000 {
+            let spec = draw_watch(1_000, &mut random);
+            assert!(spec.range_end.is_empty() || spec.key < spec.range_end, "{spec:?}");
+        }
+    }
+}
