@@ -8,7 +8,8 @@
 //! - each page is used exactly once, by a tree, a long value or the freelist.
 //!
 //! A wrong checksum is returned as a `Violation`. A structural error makes the engine panic
-//! instead.
+//! instead. The mark of a store that was made to diverge would be one, so the check removes it from
+//! its copy of the pages.
 //!
 //! Source: docs/design/storage.md.
 
@@ -17,6 +18,7 @@ use engine::page::heap::HeapPages;
 use engine::page::meta::{SlotState, choose_meta};
 
 use super::history::Violation;
+use crate::faults::mark;
 
 const CHECK: &str = "trees";
 
@@ -56,15 +58,16 @@ impl Trees {
 pub fn check(member: u64, pages: &HeapPages) -> Result<bool, Violation> {
     let violation = |what: String| Violation::new(CHECK, format!("member {member}: {what}"));
     let [zero, one] = pages.meta_slots();
-    let meta = match choose_meta(&zero, &one) {
+    let mut meta = match choose_meta(&zero, &one) {
         Ok(Some(meta)) => meta,
         Ok(None) => return Ok(false),
         // A power cut tore the very first meta page. The WAL still holds everything.
         Err(corrupt) if corrupt.slots.contains(&SlotState::NeverWritten) => return Ok(false),
         Err(corrupt) => return Err(violation(format!("no meta page is valid: {corrupt:?}"))),
     };
-    let interval = meta.interval;
-    let engine = Engine::open(Box::new(pages.clone()), &meta)
+    let (interval, mut pages) = (meta.interval, Box::new(pages.clone()));
+    mark::erase(&mut pages, &mut meta);
+    let engine = Engine::open(pages, &meta)
         .map_err(|failure| violation(format!("interval {interval} does not open: {failure:?}")))?;
     engine
         .verify()
@@ -76,13 +79,19 @@ pub fn check(member: u64, pages: &HeapPages) -> Result<bool, Violation> {
 mod tests {
     use api::PutRequest;
     use api::wire::Request;
-    use engine::page::map::PAGE_SIZE_BYTES;
+    use engine::page::layout::{checksum_page, header_mut};
+    use engine::page::map::{Checksum, PAGE_SIZE_BYTES, PageNumber};
+    use engine::page::meta::Meta;
 
     use super::*;
     use crate::clients::binary::SimClient;
     use crate::member::{SimMember, Storage, config};
 
     fn written() -> HeapPages {
+        stored().pages
+    }
+
+    fn stored() -> Storage {
         let mut member = SimMember::start(config(), Storage::default(), 1).expect("a fresh start");
         member.advance(5_000_000);
         let mut client = SimClient::connect(&mut member);
@@ -92,7 +101,58 @@ mod tests {
             client.call(&mut member, &Request::Put(put)).expect("it is stored");
         }
         member.advance(2_000_000);
-        member.kill().pages
+        member.kill()
+    }
+
+    fn newest_meta(pages: &HeapPages) -> Meta {
+        let [zero, one] = pages.meta_slots();
+        choose_meta(&zero, &one).expect("it is valid").expect("there is a checkpoint")
+    }
+
+    /// A store with valid checksums, after a change to the root of its system tree.
+    fn altered(alter: impl FnOnce(&mut [u8]) -> Checksum) -> Storage {
+        let mut storage = stored();
+        let mut meta = newest_meta(&storage.pages);
+        let tree = &mut meta.trees[mark::SYSTEM_TREE];
+        tree.checksum = alter(storage.pages.page_mut(tree.root));
+        storage.pages.page_mut(PageNumber(meta.slot())).copy_from_slice(&meta.encode());
+        storage
+    }
+
+    #[test]
+    fn a_marked_store_is_checked_like_any_other() {
+        let storage = altered(mark::plant);
+        assert_eq!(check(1, &storage.pages), Ok(true));
+        // The leases split the marked page.
+        let mut member = SimMember::start(config(), storage, 2).expect("a restart");
+        member.advance(5_000_000);
+        let mut client = SimClient::connect(&mut member);
+        for id in 1..500 {
+            let grant = Request::LeaseGrant { id, ttl_s: 1_000 };
+            client.call(&mut member, &grant).expect("it is granted");
+        }
+        (0..60).for_each(|_| member.advance(100_000));
+        let pages = member.kill().pages;
+        let mut meta = newest_meta(&pages);
+        let marked = meta.trees[mark::SYSTEM_TREE];
+        mark::erase(&mut pages.clone(), &mut meta);
+        assert!(1 < marked.height && marked.checksum != meta.trees[mark::SYSTEM_TREE].checksum);
+        assert_eq!(check(1, &pages), Ok(true));
+        for root in [meta.trees[0].root, marked.root] {
+            let mut pages = pages.clone();
+            pages.page_mut(root)[100] ^= 1;
+            check(1, &pages).expect_err("a root is corrupt");
+        }
+    }
+
+    #[test]
+    #[should_panic(expected = "header.reserved")]
+    fn other_reserved_bytes_are_a_structural_error() {
+        let storage = altered(|page| {
+            header_mut(page).reserved[0] = 1;
+            checksum_page(page)
+        });
+        let _ = check(1, &storage.pages);
     }
 
     #[test]

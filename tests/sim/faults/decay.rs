@@ -5,14 +5,13 @@
 //!
 //! Only one member is affected: `corrupt_member`, chosen in the simulator run's settings (`Plan`).
 //!
-//! A store is made to diverge by setting a reserved bit in the root page of the B+tree that holds
-//! leases, users and members. Copy-on-write preserves the bit, so the member's checkpoints differ
-//! from its peers' until a snapshot replaces its store. The bit changes no response, so the
+//! A store is made to diverge by a `mark` in one of its pages. The member's checkpoints then differ
+//! from its peers' until a snapshot replaces its store. The mark changes no response, so the
 //! clients' calls can be checked as usual.
 
-use engine::page::layout::{checksum_page, header_mut};
 use engine::page::map::{Cause, PAGE_SIZE_BYTES, PageNumber, checksum};
 
+use super::mark::{self, SYSTEM_TREE};
 use crate::coverage::Counter;
 use crate::trace::Level;
 use crate::world::{World, lifecycle};
@@ -20,8 +19,6 @@ use crate::world::{World, lifecycle};
 const META_PAGES: u64 = 2;
 /// The share of flipped bits that leave the cached copy of their page intact.
 const CACHED_PERMILLE: u64 = 500;
-/// Position of the system tree among the roots.
-const SYSTEM_TREE: usize = 2;
 
 /// Flips a bit of a page on the disk, and sometimes also in the running process's page cache.
 pub(crate) fn rot_live_page(world: &mut World) {
@@ -65,8 +62,7 @@ pub(crate) fn diverge(world: &mut World) {
     if tree.height == 0 || !is_read || checksum(&page) != tree.checksum {
         return;
     }
-    header_mut(&mut page).reserved[0] = 1;
-    tree.checksum = checksum_page(&mut page);
+    tree.checksum = mark::plant(&mut page);
     disk.write_pages(root, &page);
     disk.write_pages(meta.slot(), &meta.encode());
     disk.pages_mut().sync();

@@ -9,6 +9,7 @@ pub(crate) mod copy;
 pub(crate) mod decay;
 pub(crate) mod disaster;
 pub(crate) mod latent;
+pub(crate) mod mark;
 pub mod misdirected;
 pub mod outage;
 mod paging;
