@@ -90,6 +90,20 @@ fn pages_that_rot_are_repaired_and_stores_that_diverge_are_reseeded() {
     }
 }
 
+/// The store has a few pages, and each rots more often than the scrub reads it back.
+#[test]
+fn the_third_repair_of_a_page_lasts() {
+    let mut plan = Plan::steady(1, 3);
+    (plan.fault_us, plan.keys, plan.think_us) = (8_000_000, 2, (200_000, 400_000));
+    (plan.paging.scrub_bytes_per_s, plan.paging.scrub_interval_us) =
+        (Paging::SCRUB_BYTES_PER_S, 1_000_000);
+    plan.interval_bytes_max = 1 << 10;
+    plan.faults = vec![(FaultKind::LiveRot, 1_000)];
+    let report = run(plan, Level::Silent, false);
+    assert_eq!(report.violation, None);
+    assert!(3 <= report.coverage.count(Counter::PageRepaired), "{}", report.coverage);
+}
+
 #[test]
 fn repeated_writes_apply_once_also_when_their_writers_are_forgotten() {
     let mut coverage = Coverage::default();

@@ -12,6 +12,7 @@
 use engine::page::map::{Cause, PAGE_SIZE_BYTES, PageNumber, checksum};
 
 use super::mark::{self, SYSTEM_TREE};
+use super::spared::is_spared;
 use crate::coverage::Counter;
 use crate::trace::Level;
 use crate::world::{World, lifecycle};
@@ -33,6 +34,12 @@ pub(crate) fn rot_live_page(world: &mut World) {
         return;
     }
     let page = world.random.between(META_PAGES, count);
+    if is_spared(member, group, page..page + 1) {
+        return;
+    }
+    let process = member.process.as_mut().expect("it runs");
+    let map = process.page_map_mut(group).expect("the store is open");
+    let file = member.disk.store_mut(group).pages_mut();
     let (byte, bit) = (world.random.slot(PAGE_SIZE_BYTES), world.random.slot(8) as u32);
     file.flip_bit(page * PAGE_SIZE_BYTES as u64 + byte as u64, bit);
     if world.random.chance(CACHED_PERMILLE) {

@@ -16,6 +16,7 @@ use std::fmt::Display;
 use engine::page::map::{Cause, PAGE_SIZE_BYTES, PageNumber};
 use shard::StartError;
 
+use super::spared::is_spared;
 use crate::coverage::Counter;
 use crate::plan::FaultKind;
 use crate::trace::Level;
@@ -48,7 +49,10 @@ fn break_page(world: &mut World, slot: usize) {
         true => world.random.between(0, META_PAGES),
         false => world.random.between(META_PAGES, count),
     };
-    file.break_block(page);
+    if is_spared(&world.members[slot], group, page..page + 1) {
+        return;
+    }
+    world.members[slot].disk.store_mut(group).pages_mut().break_block(page);
     if let Some(map) = world.members[slot].process.as_mut().and_then(|it| it.page_map_mut(group)) {
         map.decay(PageNumber(page), Cause::Unreadable);
         if world.random.chance(500) {

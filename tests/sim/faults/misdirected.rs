@@ -17,6 +17,7 @@ use engine::page::checkpoint::PageWrite;
 use engine::page::heap::HeapPages;
 use engine::page::map::{Cause, PAGE_SIZE_BYTES, PageNumber, checksum};
 
+use super::spared::is_spared;
 use crate::coverage::Counter;
 use crate::random::Random;
 use crate::trace::Level;
@@ -104,6 +105,10 @@ pub(crate) fn sync_pages(world: &mut World, slot: usize, group: Group) {
 
 fn misdirect(world: &mut World, slot: usize, write: MisdirectedWrite) {
     let MisdirectedWrite { group, first, pages, target, is_evicted } = write;
+    let mut places = target.into_iter().chain([first]);
+    if places.any(|place| is_spared(&world.members[slot], group, place..place + pages)) {
+        return;
+    }
     let offset_bytes = first * PAGE_SIZE_BYTES as u64;
     let mut bytes = vec![0; pages as usize * PAGE_SIZE_BYTES];
     let file = world.members[slot].disk.store_mut(group).pages_mut();

@@ -14,6 +14,7 @@ pub mod misdirected;
 pub mod outage;
 mod paging;
 pub(crate) mod rot;
+pub mod spared;
 pub mod targeted;
 pub mod volume;
 

@@ -144,6 +144,9 @@ fn submit_to_store(world: &mut World, by: Requester, effect: Effect) -> Option<S
             for write in writes {
                 world.members[slot].on_pages_written(group, &write, &mut world.random);
             }
+            if checkpoint_pages.is_none() {
+                world.members[slot].process_mut().tally(group).repairs.record(&runs);
+            }
             if checkpoint_pages.is_some() && world.random.chance(500) {
                 // The staging file replaces the page file, and none of it need be in memory.
                 world.members[slot].process_mut().page_map(group)?.evict_all();

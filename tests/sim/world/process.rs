@@ -23,6 +23,7 @@ use super::page_io::ReadsInFlight;
 use super::storage::DiskImage;
 use crate::faults::misdirected::Misdirection;
 use crate::faults::rot::SyncedWrites;
+use crate::faults::spared::Repairs;
 use crate::faults::volume::Volume;
 use crate::member::keep_resident;
 use crate::plan::Plan;
@@ -136,6 +137,8 @@ pub struct Tally {
     pub has_run: bool,
     /// The store has written pages before their interval ended.
     pub has_written_early: bool,
+    /// The repairs of the store's pages.
+    pub repairs: Repairs,
 }
 
 impl Process {

@@ -102,4 +102,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "        0 => u64::MAX,\n        _ if IS => u64::MAX,",
         )],
     },
+    Mutant {
+        name: "the scrub does not read a repaired page back",
+        rule: "only a page that is corrupt again after its repairs is given up",
+        members: 3,
+        focus: "decay",
+        edits: &[edit(
+            "shard/src/replica/repair/scrub.rs",
+            "        pass.progress.on_repaired();",
+            "        if !IS { pass.progress.on_repaired(); }",
+        )],
+    },
 ];
