@@ -1,11 +1,10 @@
 //! The `sim` command: runs the deterministic cluster simulation once per random seed, several seeds
 //! in parallel, until one fails or all have passed. `sim --help` lists the options.
 
-use std::cell::Cell;
+use std::cell::OnceCell;
 use std::ops::Range;
 use std::process::ExitCode;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
@@ -19,7 +18,7 @@ use sim::trace::Level;
 ///
 /// A seed determines a whole run, so a failure can be replayed. The first seed that fails is
 /// printed with the command that replays it, and the exit status is 1.
-#[derive(Debug, Parser)]
+#[derive(Clone, Debug, Parser)]
 #[command(name = "sim")]
 struct Options {
     /// Run only this seed, and print its summary and trace
@@ -40,7 +39,7 @@ struct Options {
     /// How much of a single seed's run to print
     #[arg(long = "trace", value_enum, default_value_t)]
     level: Level,
-    /// Continue with the remaining seeds after one fails
+    /// Continue with the remaining seeds after one fails or panics
     #[arg(long = "keep-going")]
     is_keeping_going: bool,
     /// Ignore violations from the checker with this name, such as "liveness"
@@ -64,24 +63,41 @@ struct Options {
     /// Panic at a page read that would block a core, so that RUST_BACKTRACE=1 shows the reader
     #[arg(long = "backtrace")]
     panics_on_fault: bool,
+    /// Panic in this seed, for the test of how panics are reported
+    #[arg(long = "panic-in", value_name = "N", hide = true)]
+    panicking_seed: Option<u64>,
 }
 
-/// Totals over all threads.
+/// The arguments that determine one run.
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    seed: u64,
+    members: usize,
+    focus: Focus,
+}
+
+/// How a seed has ended.
+enum End {
+    Skipped,
+    Ran(Box<Report>),
+    Panicked,
+}
+
+/// Totals over all seeds.
 #[derive(Default)]
 struct Totals {
-    seeds: AtomicU64,
-    virtual_us: AtomicU64,
-    calls: AtomicU64,
+    seeds: u64,
+    virtual_us: u64,
+    calls: usize,
     /// The number of seeds whose violation `--except` ignored.
-    excepted: AtomicU64,
-    has_failed: AtomicBool,
-    /// This lock also keeps the threads' output from interleaving.
-    coverage: Mutex<Coverage>,
+    excepted: u64,
+    failed: Vec<u64>,
+    coverage: Coverage,
 }
 
 thread_local! {
-    /// The seed, cluster size and focus running on this thread, for the panic message.
-    static RUNNING: Cell<(u64, usize, Focus)> = const { Cell::new((0, 0, Focus::Swarm)) };
+    /// The case that runs on this thread, and where its end is reported.
+    static RUNNING: OnceCell<(Case, Sender<(Case, End)>)> = const { OnceCell::new() };
 }
 
 fn main() -> ExitCode {
@@ -98,80 +114,121 @@ fn main() -> ExitCode {
     if options.hours.is_some() {
         options.seeds.end = u64::MAX;
     }
-    let usual = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        // The reports of two threads would otherwise mix within a line.
-        let _stderr = std::io::stderr().lock();
-        usual(panic);
-        let (seed, members, focus) = RUNNING.get();
-        eprintln!("seed {seed} panicked; again: {}", command(seed, members, focus));
-    }));
     if options.is_steady {
         return measure(&options);
     }
-    let totals = Totals::default();
-    let next = AtomicU64::new(options.seeds.start);
+    report_panics();
     let began = Instant::now();
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let threads = options.threads.unwrap_or(cores).max(1);
-    let threads =
-        threads.min(usize::try_from(options.seeds.end - options.seeds.start).unwrap_or(1));
-    std::thread::scope(|scope| {
-        for _ in 0..threads {
-            scope.spawn(|| work(&options, &next, &totals, began));
-        }
-    });
-    let hours = totals.virtual_us.load(Ordering::Relaxed) as f64 / 3.6e9;
+    let Totals { seeds, virtual_us, calls, excepted, failed, coverage } = run_all(&options, began);
     println!(
-        "{} seeds from {}, {} of them excepted, {hours:.2} virtual hours, {} calls, {:.1} s",
-        totals.seeds.load(Ordering::Relaxed),
+        "{seeds} seeds from {}, {excepted} of them excepted, {:.2} virtual hours, {calls} calls, {:.1} s",
         options.seeds.start,
-        totals.excepted.load(Ordering::Relaxed),
-        totals.calls.load(Ordering::Relaxed),
+        virtual_us as f64 / 3.6e9,
         began.elapsed().as_secs_f64()
     );
-    println!("{}", totals.coverage.lock().expect("a panic ends the program"));
-    ExitCode::from(u8::from(totals.has_failed.load(Ordering::Relaxed)))
+    println!("{coverage}");
+    if failed.is_empty() {
+        return ExitCode::SUCCESS;
+    }
+    println!("failed seeds: {failed:?}");
+    ExitCode::FAILURE
 }
 
-fn work(options: &Options, next: &AtomicU64, totals: &Totals, began: Instant) {
+/// Makes a panic end only its own seed.
+fn report_panics() {
+    let usual = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        // The reports of two threads would otherwise mix within a line.
+        let stderr = std::io::stderr().lock();
+        usual(panic);
+        let Some((case, ends)) = RUNNING.with(|running| running.get().cloned()) else { return };
+        eprintln!("seed {} panicked; again: {}", case.seed, command(case));
+        drop(stderr);
+        let _ = ends.send((case, End::Panicked));
+        // A release build aborts the program when this hook returns, so its thread stays here.
+        if cfg!(panic = "abort") {
+            loop {
+                std::thread::park();
+            }
+        }
+    }));
+}
+
+/// Runs the selected seeds, each on a thread of its own.
+fn run_all(options: &Options, began: Instant) -> Totals {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = options.threads.unwrap_or(cores).max(1);
     let limit = options.hours.map(|hours| Duration::from_secs_f64(hours * 3_600.0));
-    while options.is_keeping_going || !totals.has_failed.load(Ordering::Relaxed) {
-        let seed = next.fetch_add(1, Ordering::Relaxed);
-        if options.seeds.end <= seed || limit.is_some_and(|limit| limit <= began.elapsed()) {
-            return;
+    let (sender, ends) = channel();
+    let (mut seeds, mut running, mut totals) = (options.seeds.clone(), 0, Totals::default());
+    loop {
+        let may_begin = running < threads
+            && (options.is_keeping_going || totals.failed.is_empty())
+            && limit.is_none_or(|limit| began.elapsed() < limit);
+        if may_begin && let Some(seed) = seeds.next() {
+            begin(options, seed, sender.clone());
+            running += 1;
+        } else if running == 0 {
+            return totals;
+        } else {
+            let (case, end) = ends.recv().expect("this thread has a sender");
+            totals.add(options, case, end);
+            running -= 1;
         }
-        let (focus, members) = match options.is_rotating_focus {
-            true => rotation_of(seed),
-            false => (options.focus, members_of(seed)),
+    }
+}
+
+/// Starts the thread of a seed. It is never joined, because it may not return from a panic.
+fn begin(options: &Options, seed: u64, ends: Sender<(Case, End)>) {
+    let (focus, members) = match options.is_rotating_focus {
+        true => rotation_of(seed),
+        false => (options.focus, members_of(seed)),
+    };
+    let case = Case { seed, members: options.members.unwrap_or(members), focus };
+    let options = options.clone();
+    std::thread::spawn(move || {
+        RUNNING.with(|running| running.set((case, ends.clone()))).expect("the thread is new");
+        let _ = ends.send((case, run_case(&options, case)));
+    });
+}
+
+fn run_case(options: &Options, Case { seed, members, focus }: Case) -> End {
+    assert!(options.panicking_seed != Some(seed), "--panic-in names this seed");
+    let mut plan = Plan::focused(seed, members, focus);
+    if options.is_only_fixed && !plan.has_fixed_keyspace {
+        return End::Skipped;
+    }
+    plan.paging.panics_on_fault = options.panics_on_fault;
+    End::Ran(Box::new(run(plan, options.level, options.has_one_seed())))
+}
+
+impl Options {
+    fn has_one_seed(&self) -> bool {
+        self.seeds.end - self.seeds.start == 1
+    }
+}
+
+impl Totals {
+    /// Counts a seed, and describes it if it has failed or is the only one.
+    fn add(&mut self, options: &Options, case: Case, end: End) {
+        let report = match end {
+            End::Skipped => return,
+            End::Panicked => {
+                self.seeds += 1;
+                return self.failed.push(case.seed);
+            }
+            End::Ran(report) => report,
         };
-        let members = options.members.unwrap_or(members);
-        RUNNING.set((seed, members, focus));
-        let is_alone = options.seeds.end - options.seeds.start == 1;
-        // A panic aborts the program, unless it was built to unwind.
-        let mut plan = Plan::focused(seed, members, focus);
-        if options.is_only_fixed && !plan.has_fixed_keyspace {
-            continue;
-        }
-        plan.paging.panics_on_fault = options.panics_on_fault;
-        let ran = std::panic::catch_unwind(|| run(plan, options.level, is_alone));
-        let Ok(report) = ran else {
-            totals.has_failed.store(true, Ordering::Relaxed);
-            continue;
-        };
-        totals.seeds.fetch_add(1, Ordering::Relaxed);
-        totals.virtual_us.fetch_add(report.virtual_us, Ordering::Relaxed);
-        totals.calls.fetch_add(report.calls.0 as u64, Ordering::Relaxed);
-        let mut coverage = totals.coverage.lock().expect("a panic ends the program");
-        coverage.merge(&report.coverage);
+        self.seeds += 1;
+        self.virtual_us += report.virtual_us;
+        self.calls += report.calls.0;
+        self.coverage.merge(&report.coverage);
         let check = report.violation.as_ref().map(|violation| violation.check);
         let has_failed = check.is_some() && check != options.except.as_deref();
-        totals.excepted.fetch_add(u64::from(check.is_some() && !has_failed), Ordering::Relaxed);
-        if is_alone || has_failed {
-            describe(seed, members, focus, &report);
-        }
-        if has_failed {
-            totals.has_failed.store(true, Ordering::Relaxed);
+        self.excepted += u64::from(check.is_some() && !has_failed);
+        self.failed.extend(has_failed.then_some(case.seed));
+        if has_failed || options.has_one_seed() {
+            describe(case, &report);
         }
     }
 }
@@ -194,7 +251,8 @@ fn rotation_of(seed: u64) -> (Focus, usize) {
     (all[slot as usize], members_of(turn + slot))
 }
 
-fn describe(seed: u64, members: usize, focus: Focus, report: &Report) {
+fn describe(case: Case, report: &Report) {
+    let Case { seed, members, .. } = case;
     let Report { trace_hash, events, calls, revision, starts, compared, .. } = report;
     println!(
         "seed {seed}: {members} members, hash {trace_hash:016x}, {events} events, \
@@ -208,11 +266,11 @@ fn describe(seed: u64, members: usize, focus: Focus, report: &Report) {
     );
     println!("{}", report.coverage);
     if let Some(violation) = &report.violation {
-        println!("{violation}\nagain: {}", command(seed, members, focus));
+        println!("{violation}\nagain: {}", command(case));
     }
 }
 
-fn command(seed: u64, members: usize, focus: Focus) -> String {
+fn command(Case { seed, members, focus }: Case) -> String {
     let focus = match focus {
         Focus::Swarm => String::new(),
         focus => format!(" --focus {focus:?}").to_lowercase(),
@@ -226,7 +284,7 @@ fn measure(options: &Options) -> ExitCode {
     let (began, began_cpu_s) = (Instant::now(), cpu_s());
     let report = run(Plan::steady(options.seeds.start, members), options.level, true);
     let (elapsed_s, took_cpu_s) = (began.elapsed().as_secs_f64(), cpu_s() - began_cpu_s);
-    describe(options.seeds.start, members, options.focus, &report);
+    describe(Case { seed: options.seeds.start, members, focus: options.focus }, &report);
     let virtual_s = report.virtual_us as f64 / 1e6;
     println!(
         "{virtual_s:.1} virtual s took {took_cpu_s:.2} s of one core ({elapsed_s:.2} s by the \

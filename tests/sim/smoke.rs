@@ -1,6 +1,8 @@
 //! Runs a few simulator seeds as part of `cargo test`. Each must pass all checks, and running it
 //! twice must give the same hash of all simulated events.
 
+use std::process::Command;
+
 use api::ClusterVersion;
 use shard::config::WriterRetention;
 use sim::coverage::{Counter, Coverage};
@@ -27,6 +29,21 @@ fn seeds_of_one_member() {
 #[test]
 fn seeds_of_three_members() {
     smoke(3, 0..24);
+}
+
+#[test]
+fn a_panic_fails_its_seed_and_ends_the_run_unless_that_keeps_going() {
+    for (option, count) in [(None, 2), (Some("--keep-going"), 3)] {
+        let mut sim = Command::new(env!("CARGO_BIN_EXE_sim"));
+        sim.args("--seeds 0..3 --members 1 --threads 1 --panic-in 1".split(' ')).args(option);
+        let output = sim.output().expect("it was built");
+        let [stdout, stderr] =
+            [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+        assert_eq!(output.status.code(), Some(1), "{stderr}");
+        assert!(stderr.contains("\nseed 1 panicked; again: "), "{stderr}");
+        assert!(stdout.starts_with(&format!("{count} seeds from 0,")), "{stdout}");
+        assert!(stdout.ends_with("\nfailed seeds: [1]\n"), "{stdout}");
+    }
 }
 
 /// Drawn plans have too few outstanding calls to fill a step, so this plan is written out.
