@@ -173,6 +173,17 @@ fn computed_puts_listings_and_fences_hold_through_faults() {
     panic!("no seed reached {unreached:?}");
 }
 
+/// The member waits for the rest of a request, or the only caller for the rest of a response, when the faults end.
+#[test]
+fn a_caller_whose_connection_has_lost_bytes_is_served_after_the_faults() {
+    for seed in 0..4 {
+        let mut plan = Plan::steady(seed, 1);
+        (plan.callers, plan.fault_us, plan.calm_us) = (1, 3_000_000, 6_500_000);
+        plan.conditions.excise_per_million = 20_000;
+        assert_eq!(run(plan, Level::Silent, false).violation, None, "seed {seed}");
+    }
+}
+
 #[test]
 fn a_copy_of_a_member_gives_way_to_its_original() {
     let mut unreached = vec![Counter::CopyRefused, Counter::CopyReplaced, Counter::HostedCall];

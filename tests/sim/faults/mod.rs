@@ -158,7 +158,7 @@ pub(crate) fn end(world: &mut World) {
     world.network.conditions.spike_permille = 0;
     world.network.drain_backlog(world.now_us, &mut world.queue);
     links::hurry_closes(world);
-    for link in world.network.dead_links() {
+    for link in [world.network.dead_links(), world.network.damaged_client_links()].concat() {
         links::break_link(world, link);
     }
     for slot in 0..world.members.count() {

@@ -52,6 +52,8 @@ struct Pipe {
     is_dead: bool,
     /// Bytes are never dropped from this pipe.
     is_lossless: bool,
+    /// Bytes have been dropped from this pipe.
+    has_lost_bytes: bool,
 }
 
 #[derive(Debug)]
@@ -154,6 +156,15 @@ impl Network {
             .into_iter()
             .filter(|link| self.is_dead(*link, 0) || self.is_dead(*link, 1))
             .collect()
+    }
+
+    /// The connections of clients that have lost bytes. One end may wait for the rest of a message for ever.
+    pub fn damaged_client_links(&self) -> Vec<LinkId> {
+        let is_damaged = |link: &Link| {
+            link.ends.iter().any(|end| matches!(end.host, Host::Client(_)))
+                && link.pipes.iter().any(|pipe| pipe.has_lost_bytes)
+        };
+        self.links.iter().filter(|(_, link)| is_damaged(link)).map(|(id, _)| *id).collect()
     }
 
     /// Records that the host at one end now knows a connection by another ID.
@@ -356,6 +367,7 @@ impl Network {
                 let from = random.slot(size);
                 let to = (from + 1 + random.slot(64)).min(size);
                 bytes.drain(from..to);
+                pipe.has_lost_bytes = true;
             }
             pipe.in_flight_bytes += bytes.len();
             if !bytes.is_empty() {
