@@ -38,10 +38,20 @@ const YIELDED: f64 = 0.75;
 /// The limit divided by this bounds the spare blocks.
 const SPARE_SHARE: usize = 4;
 
-/// The memory that a buffer of `capacity` bytes takes, with the allocator's header and rounding.
+/// The memory that a buffer of `capacity` bytes takes from the server's allocator, mimalloc.
+///
+/// The allocator adds no header, but rounds up to one of four sizes between two powers of two. For example,
+/// 1,100 bytes take 1,280. Those sizes are at least 16 bytes apart. Of a large block, only the pages that the
+/// buffer touches are in memory, so the rounding adds at most 4 KiB.
 #[inline]
-pub fn allocated_bytes(capacity: usize) -> usize {
-    if capacity == 0 { 0 } else { (capacity + 8).next_multiple_of(16).max(32) }
+pub const fn allocated_bytes(capacity: usize) -> usize {
+    let step = match capacity {
+        0..=8 => 8,
+        9..=128 => 16,
+        129..=32_768 => 1 << ((capacity - 1).ilog2() - 2),
+        _ => 4 << 10,
+    };
+    (capacity + step - 1) & !(step - 1)
 }
 
 /// The memory of one entry in a `BTreeMap` or `BTreeSet`, whose nodes are about half full.

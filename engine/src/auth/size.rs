@@ -9,7 +9,7 @@ use api::{Access, AuthChange, allocated_bytes, tree_entry_bytes, tree_root_bytes
 use super::{Auth, Edit, KeyRange, User};
 
 /// A bcrypt hash, as allocated.
-const HASH_BYTES: usize = 80;
+const HASH_BYTES: usize = allocated_bytes(60);
 
 fn user_bytes(name: &str) -> usize {
     tree_entry_bytes::<(String, User)>() + allocated_bytes(name.len()) + HASH_BYTES

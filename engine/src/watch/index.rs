@@ -74,7 +74,8 @@ pub(crate) fn keys_bytes((key, range_end): (&[u8], &[u8])) -> usize {
 impl Index {
     /// The memory of the targets, without their keys. That of a removed one is kept for the next.
     pub(crate) fn size_bytes(&self) -> usize {
-        (self.targets.len() - self.free.len()) * allocated_bytes(1)
+        // A list of watchers begins with a capacity of four.
+        (self.targets.len() - self.free.len()) * allocated_bytes(size_of::<[u32; 4]>())
             + size_of_val(&self.targets[..])
             + self.singles.len() * tree_entry_bytes::<(Arc<[u8]>, u32)>()
             + self.ranges.nodes_bytes()

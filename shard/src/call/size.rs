@@ -40,7 +40,7 @@ impl Call {
     /// The memory that the call owns, besides the value itself.
     pub(crate) fn heap_bytes(&self) -> usize {
         match self {
-            Call::Propose { command, .. } => command.capacity(),
+            Call::Propose { command, .. } => allocated_bytes(command.capacity()),
             Call::Range(range) => allocated_bytes(range.keys.capacity()),
             // The cursor has its own charge.
             Call::NextChunk(_) => 0,

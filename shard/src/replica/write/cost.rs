@@ -4,7 +4,7 @@
 //! Invariant: a command that takes a right away or frees memory adds no record, and so is accepted
 //! even if the quota or the memory for records is used up.
 
-use api::{AlarmAction, Charge, Command};
+use api::{AlarmAction, Charge, Command, allocated_bytes};
 use engine::command::{self, Operation};
 
 use super::pending::PENDING_BYTES;
@@ -31,7 +31,7 @@ pub(super) fn charge(
     class: ProposalClass,
     identity: &Identity,
 ) -> Option<Charge> {
-    let size_bytes = PENDING_BYTES + entry.len();
+    let size_bytes = PENDING_BYTES + allocated_bytes(entry.len());
     if operation == Some(Operation::Txn) && command::computes_lease(entry) {
         // Most of the entry is no record, so it is charged as a call if its leases have space.
         drop(cx.memory.try_charge(Pool::Records, PENDING_BYTES)?);
