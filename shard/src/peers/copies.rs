@@ -10,12 +10,14 @@
 //! - A process is called a copy only if another one responds to a check that began after its hello, so a
 //!   restart is never taken for a copy.
 //! - If nothing responds, the process is admitted, unless another one is still sending.
+//! - A process that has found another at its own stored URL takes no peer's hello.
 //! - A member has at most one check at a time.
 //!
 //! Source: docs/design/repair.md.
 
 use std::collections::BTreeMap;
 
+use api::ClusterVersion;
 use net::peer::{Hello, Purpose, Refusal};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -25,6 +27,9 @@ use crate::effect::{Effect, Effects};
 use crate::ids::{ConnectionId, DialId};
 use crate::limits::DIAL_TIMEOUT_US;
 
+/// Every member that supports this cluster version refuses a copy. An older one might admit it in place of
+/// its original, so a copy must not dial that one.
+const VERSION_REFUSING_COPIES: ClusterVersion = ClusterVersion::V13;
 /// A member whose process has not responded at its URL is checked again this often.
 const RECHECK_US: u64 = 5_000_000;
 /// The most that one step adds to a wait, so that a pause of this member is not blamed on the original.
@@ -263,17 +268,45 @@ impl Peers {
         }
     }
 
-    /// Whether this process may dial its peers. Those of older releases would admit a copy, so a process
-    /// that does not advertise its stored URLs first checks them itself.
-    pub(super) fn may_dial(&mut self, fx: &mut Effects) -> bool {
+    /// Whether this process may dial its peers. One that does not advertise its stored URLs first checks them
+    /// itself. If it finds another process there, it is either a copy or a member that has moved, and only
+    /// its peers know which.
+    pub(super) fn may_dial(&mut self, version: ClusterVersion, fx: &mut Effects) -> bool {
         let (own, process) = (self.own_hello.from_member, Process::of(&self.own_hello));
         if self.addresses.get(&own).is_none_or(|it| it.is_advertised_in(&self.own_hello)) {
             return true;
         }
-        let verdict = self.judge(own, process, None, fx);
-        if verdict == Verdict::Copy {
-            fx.push(Effect::EndAsPossibleCopy);
+        match self.judge(own, process, None, fx) {
+            Verdict::Admitted | Verdict::Unverified => true,
+            Verdict::Pending => false,
+            // Shared connections leave the question to the default keyspace.
+            Verdict::Copy if self.group.is_none() => false,
+            Verdict::Copy if VERSION_REFUSING_COPIES <= version => true,
+            Verdict::Copy => {
+                fx.push(Effect::EndAsPossibleCopy);
+                false
+            }
         }
-        matches!(verdict, Verdict::Admitted | Verdict::Unverified)
+    }
+
+    /// Ends this process instead of taking a peer's hello, if it has found another process at its own
+    /// stored URL. Returns whether it has.
+    ///
+    /// A peer dials only the URLs that it has stored, and it checks them before it responds to a dial. So a
+    /// peer that dials this process shows that the member has moved here. A peer that responds without
+    /// having dialed shows that it has not.
+    pub(super) fn end_beside_original(
+        &self,
+        hello: &Hello,
+        is_dialed: bool,
+        fx: &mut Effects,
+    ) -> bool {
+        let (own, process) = (self.own_hello.from_member, Process::of(&self.own_hello));
+        let must_end = self.addresses.get(&own).is_some_and(|it| it.copy == Some(process))
+            && self.check_ids(hello).is_ok();
+        if must_end {
+            fx.push(if is_dialed { Effect::EndAsCopy } else { Effect::EndAsPossibleCopy });
+        }
+        must_end
     }
 }

@@ -102,6 +102,9 @@ impl Peers {
         }
         let (member, process, is_dialed) =
             (hello.from_member, Process::of(&hello), link.is_dialed());
+        if self.end_beside_original(&hello, is_dialed, fx) {
+            return self.close(connection, fx);
+        }
         if hello.purpose == Purpose::Check
             && matches!(self.check_ids(&hello), Ok(()) | Err(Refusal::SelfConnection))
         {

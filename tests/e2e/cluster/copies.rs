@@ -76,6 +76,25 @@ fn a_copy_with_the_flags_of_its_original_is_refused_until_it_is_forced() {
 }
 
 #[test]
+fn a_copy_with_its_own_peer_url_stays_out_once_it_has_run_beside_its_original() {
+    let _guard = run_in_pairs();
+    let mut cluster = start_cluster(None);
+    let mut copy = copy_of(cluster.member(1));
+    cluster.member(1).restart();
+    copy.spawn();
+    assert_ends_as_copy(&mut copy);
+    assert_undisturbed(cluster.member(1));
+
+    // Nothing responds at the stored URL now, so only its mark keeps the copy out.
+    cluster.member(1).kill();
+    copy.spawn();
+    assert_ends_as_copy(&mut copy);
+    assert!(!copy.log().contains("ready to serve"));
+    cluster.member(1).restart();
+    assert_undisturbed(cluster.member(1));
+}
+
+#[test]
 fn an_original_that_was_down_or_frozen_replaces_its_copy_and_no_write_is_lost() {
     let _guard = run_in_pairs();
     let mut cluster = start_cluster(None);

@@ -4,6 +4,7 @@
 //! Invariants:
 //! - A copy never serves or leads if its original was running when it started.
 //! - Every copy ends once its original runs, and no other process ends as a copy.
+//! - A copy that ends marks its directory, unless the cluster began at an old version.
 //! - No other fault keeps the original from responding, because the copy would then rightly be admitted.
 
 use super::disaster::durable_disk;
@@ -69,6 +70,16 @@ pub(crate) fn on_ended(world: &mut World, slot: usize) {
     world.coverage.add(if has_served { Counter::CopyReplaced } else { Counter::CopyRefused });
     world.members.dismiss(slot);
     lifecycle::end_process(world, slot, false);
+}
+
+/// Called when a process ends as a copy without marking its directory. Its supervisor would start it again.
+pub(crate) fn on_ended_unmarked(world: &mut World, slot: usize) {
+    // No simulated member moves, so only an old cluster version can explain this.
+    if world.plan.keyspaces.as_ref().is_none_or(|it| it.first_version.is_none()) {
+        let what = format!("member {slot} has ended as a copy, and is free to start again");
+        return world.checks.report(Err(Violation::new("members", what)));
+    }
+    on_ended(world, slot);
 }
 
 /// Whether a log line refuses a real copy, or a process that has ended since its hello.

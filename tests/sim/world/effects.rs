@@ -87,7 +87,8 @@ pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usiz
             let what = format!("member {slot} exited without having been removed");
             world.checks.report(Err(Violation::new("world", what)));
         }
-        Effect::EndAsCopy | Effect::EndAsPossibleCopy => copy::on_ended(world, slot),
+        Effect::EndAsCopy => copy::on_ended(world, slot),
+        Effect::EndAsPossibleCopy => copy::on_ended_unmarked(world, slot),
         Effect::Fail { reason }
             if world.members[slot].standing == Standing::Impostor
                 && reason.contains("another data directory") =>

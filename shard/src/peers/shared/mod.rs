@@ -361,7 +361,7 @@ impl SharedPeers {
         let is_heartbeat_due = self.next_heartbeat_us <= self.now_us;
         for at in 0..self.channels.len() {
             let peers = &mut self.channels[at].peers;
-            peers.tick(self.now_us, fx);
+            peers.tick(self.now_us, HandshakeContext::shared().cluster_version, fx);
             if peers.has_handshakes() {
                 peers.continue_handshakes(&mut HandshakeContext::shared(), fx);
             }

@@ -6,6 +6,7 @@ use super::{Mutant, edit};
 
 const MEMBERSHIP: &str = "raft/src/membership.rs";
 const ADD_GATE: &str = "shard/src/replica/write/add_gate.rs";
+const COPIES: &str = "shard/src/peers/copies.rs";
 const HANDSHAKE: &str = "shard/src/peers/handshake.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -42,6 +43,17 @@ pub(super) const MUTANTS: &[Mutant] = &[
             HANDSHAKE,
             "        let verdict = match is_dialed {",
             "        let verdict = match is_dialed || IS {",
+        )],
+    },
+    Mutant {
+        name: "a copy that finds its original ends before a peer can refuse it",
+        rule: "a copy that has run beside its original never starts again",
+        members: 3,
+        focus: "copies",
+        edits: &[edit(
+            COPIES,
+            "if VERSION_REFUSING_COPIES <= version =>",
+            "if !IS && VERSION_REFUSING_COPIES <= version =>",
         )],
     },
     Mutant {
