@@ -18,7 +18,7 @@ import (
 
 const (
 	replayedPrefix = application + "/replayed/"
-	crowdedPrefix  = application + "/crowded/"
+	popularPrefix  = application + "/popular/"
 )
 
 // replayHistory has each client read a few events from among 4,096, which is about three times as many as
@@ -46,12 +46,12 @@ func (w *workload) crowdPrefix(operator *clientv3.Client) {
 	const crowd, bursts, putsEach = 300, 2, 32
 	var watches []*watch
 	for range crowd {
-		watches = append(watches, w.newWatch(w.watchers[0], "crowded-watch", crowdedPrefix))
+		watches = append(watches, w.newWatch(w.watchers[0], "popular-watch", popularPrefix))
 	}
 	defer w.openBriefly(watches, 0)()
 	var revisions []int64
 	for range bursts {
-		revisions = append(revisions, w.putAtOnce(operator, crowdedPrefix, putsEach)...)
+		revisions = append(revisions, w.putAtOnce(operator, popularPrefix, putsEach)...)
 		w.verifyEventsOf(watches, revisions)
 	}
 }
