@@ -53,8 +53,8 @@ impl WatchRequest {
 /// notification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchMessage {
-    /// The store's revision when the message was sent. It may be later than the last event's
-    /// revision. In a progress notification, all events up to this revision have been delivered.
+    /// All events up to this revision have been delivered. It may be later than the last event's revision.
+    /// With events from a member of release 0.2.3 or earlier, it is only the store's revision.
     pub revision: i64,
     /// The events in revision order. Empty in a progress notification.
     pub events: EventList,

@@ -71,7 +71,7 @@ impl Recipients for Deliveries {
         Credit::Taken
     }
 
-    fn flush(&mut self, _: &Arc<EventList>, _: Option<Part>) {}
+    fn flush(&mut self, _: &Arc<EventList>, _: i64, _: Option<Part>) {}
 
     fn on_compacted(&mut self, watcher: CompactedWatcher) {
         panic!("{watcher:?}");

@@ -58,7 +58,8 @@ pub use standby::{
 pub(crate) use waits::WaitCause;
 pub use waits::Waits;
 pub use watch::{
-    ProgressRequest, WatchBatch, WatchCreate, WatchDelivery, WatchNotice, WatchNoticeKind,
+    Positions, ProgressRequest, WatchBatch, WatchCreate, WatchDelivery, WatchNotice,
+    WatchNoticeKind,
 };
 
 use crate::catalog::{Catalog, HostReport};

@@ -203,11 +203,7 @@ impl Group {
     pub fn pump(&mut self) {
         loop {
             let mut has_moved = self.complete_dials();
-            for wire in 0..self.wires.len() {
-                for side in 0..2 {
-                    has_moved |= self.carry(wire, side);
-                }
-            }
+            has_moved |= self.carry_all();
             has_moved |= self.drop_ended_wires();
             for member in self.members.iter_mut().flatten() {
                 if member.has_inputs() {
@@ -219,6 +215,17 @@ impl Group {
                 return;
             }
         }
+    }
+
+    /// Delivers the bytes that are not held, without stepping any member. Returns whether there were any.
+    pub fn carry_all(&mut self) -> bool {
+        let mut has_moved = false;
+        for wire in 0..self.wires.len() {
+            for side in 0..2 {
+                has_moved |= self.carry(wire, side);
+            }
+        }
+        has_moved
     }
 
     /// Delivers all bytes addressed to a member, even held ones, without stepping it.

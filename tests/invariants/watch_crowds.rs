@@ -1,5 +1,5 @@
 //! Tests that the work for many watches is spread over steps, and delays neither other calls nor
-//! unrelated watches.
+//! unrelated watches. Changes of keys wait only while the core is far behind with their events.
 
 use api::wire::{Request, WatchCreateRequest};
 use api::{PutRequest, RangeRequest};
@@ -7,6 +7,7 @@ use shard::metrics::Scalar;
 use sim::clients::binary::{SimClient, WatchUpdate};
 use sim::member::SimMember;
 
+use super::auth::{received, send};
 use super::group::Group;
 
 const WATCHES: u64 = 400;
@@ -87,17 +88,134 @@ fn a_burst_of_events_delays_no_call_and_outlasts_a_compaction() {
 }
 
 #[test]
-fn writers_slow_down_before_the_watches_are_far_behind() {
+fn no_header_of_the_gateway_is_ahead_of_the_events_of_a_watch_in_a_crowd() {
+    const PUTS: usize = 12;
+    let mut group = slow_group(1, 2_000);
+    let _crowd = crowd(group.member(0));
+    let watch = send(&mut group, 0, "", "watch", r#"{"create_request":{"key":"aw=="}}"#);
+    let (mut client, member) = (group.connect(0), group.member(0));
+    for _ in 0..PUTS {
+        let id = client.send(&put(b"k", b"v"));
+        step_until_done(member, &mut client, id, |_| {});
+    }
+    member.settle();
+    let (text, mut events_count) = (received(&mut group, 0, watch), 0);
+    for line in text.lines().filter(|line| line.contains(r#""events""#)) {
+        let result = &line.parse::<serde_json::Value>().unwrap()["result"];
+        let events = result["events"].as_array().unwrap();
+        assert_eq!(result["header"]["revision"], events.last().unwrap()["kv"]["mod_revision"]);
+        events_count += events.len();
+    }
+    assert_eq!(events_count, PUTS);
+}
+
+/// A group whose members each deliver a few responses in a step, so that a round of a crowd takes many.
+fn slow_group(members: usize, points_max: u32) -> Group {
+    Group::serving_with(members, |config| config.clients.watch_points_max = points_max)
+}
+
+#[test]
+fn writers_that_await_their_responses_slow_down_and_no_watch_falls_behind() {
     const PUTS: u64 = 300;
-    let mut group = Group::serving_with(1, |config| config.clients.watch_points_max = 2_000);
+    const WRITERS: u64 = 20;
+    let mut group = slow_group(1, 2_000);
     let member = group.member(0);
     let (crowd, mut client) = (crowd(member), SimClient::connect(member));
-    let last = (0..PUTS).map(|_| client.send(&put(b"k", b"v"))).last().unwrap();
-    step_until_done(member, &mut client, last, |member| {
+    let mut sent = 0;
+    while (client.outcomes.len() as u64) < PUTS {
+        while sent < PUTS.min(client.outcomes.len() as u64 + WRITERS) {
+            client.send(&put(b"k", b"v"));
+            sent += 1;
+        }
+        client.flush(member);
+        member.step();
+        client.fetch(member);
         let delivered = member.metric(Scalar::Events) / WATCHES;
-        assert!(member.metric(Scalar::Puts) <= delivered + 30, "{delivered} are delivered");
-    });
+        assert!(
+            member.metric(Scalar::Puts) <= delivered + 3 * WRITERS,
+            "{delivered} are delivered"
+        );
+        assert_eq!(member.metric(Scalar::SlowWatchers), 0);
+    }
+    assert!(0 < member.metric(Scalar::WaitWatches));
     assert_received(member, crowd, PUTS as i64 + 1);
+}
+
+#[test]
+fn a_flood_is_applied_at_once_and_puts_only_the_watches_of_its_keys_behind() {
+    const PUTS: u64 = 300;
+    let mut group = slow_group(1, 2_000);
+    let member = group.member(0);
+    let (crowd, mut client) = (crowd(member), SimClient::connect(member));
+    let _others = watch_each(member, (0..50).map(|number| format!("other/{number}")));
+    let last = (0..PUTS).map(|_| client.send(&put(b"k", &[7; 1_000]))).last().unwrap();
+    step_until_done(member, &mut client, last, |_| {});
+    assert!(member.metric(Scalar::Events) < WATCHES * PUTS / 4, "applying has waited");
+    let mut behind_max = 0;
+    for _ in 0..100 {
+        member.step();
+        behind_max = behind_max.max(member.metric(Scalar::SlowWatchers));
+    }
+    assert_eq!(behind_max, WATCHES);
+    assert_received(member, crowd, PUTS as i64 + 1);
+}
+
+/// Steps every member once, `us` after its last step, and carries the bytes between them.
+fn step_all(group: &mut Group, us: u64) {
+    for slot in group.slots() {
+        group.member(slot).step_after(us);
+    }
+    group.carry_all();
+}
+
+#[test]
+fn busy_watches_hold_a_change_of_keys_for_a_second_and_no_other_call() {
+    const STEP_US: u64 = 10_000;
+    // The crowd is at the leader or at a follower. A leader holds the changes of its followers too.
+    for (has_leader_crowd, is_leader_called) in [(true, true), (true, false), (false, false)] {
+        let mut group = slow_group(3, 1);
+        let (leader, follower) = (group.leader().unwrap(), group.follower());
+        let watched = if has_leader_crowd { leader } else { follower };
+        let called = if is_leader_called { leader } else { follower };
+        let (_crowd, mut client) = (crowd(group.member(watched)), group.connect(called));
+        let mut wait_for = |group: &mut Group, request: &Request<'_>| {
+            let id = client.send(request);
+            client.flush(group.member(called));
+            let is_done = |_: &u64| {
+                step_all(group, STEP_US);
+                group.response(called, &mut client, id).map(Result::unwrap).is_some()
+            };
+            STEP_US * (1..1_000).find(is_done).expect("the call has a response")
+        };
+        // The first event takes 400 steps, and the second waits for it.
+        for _ in 0..2 {
+            assert!(wait_for(&mut group, &put(b"k", b"v")) < 200_000);
+        }
+        for request in [
+            Request::LeaseGrant { id: 7, ttl_s: 60 },
+            Request::LeaseKeepAlive { id: 7 },
+            Request::LeaseRevoke { id: 7 },
+        ] {
+            assert!(wait_for(&mut group, &request) < 200_000, "{request:?}");
+        }
+        let waited_us = wait_for(&mut group, &put(b"other", b"v"));
+        assert!((1_000_000..1_200_000).contains(&waited_us), "{waited_us}");
+        assert_eq!(group.leader(), Some(leader));
+    }
+}
+
+#[test]
+fn a_client_that_reads_nothing_holds_no_writer() {
+    let mut group = Group::serving(1);
+    let member = group.member(0);
+    let (stalled, mut client) =
+        (watch_each(member, ["k".into()].into_iter()), SimClient::connect(member));
+    member.stall(stalled.connection);
+    for _ in 0..400 {
+        let id = client.send(&put(b"k", &[7; 100_000]));
+        step_until_done(member, &mut client, id, |_| {});
+    }
+    assert_eq!([Scalar::SlowWatchers, Scalar::WaitWatches].map(|it| member.metric(it)), [1, 0]);
 }
 
 #[test]

@@ -25,7 +25,7 @@ pub enum Focus {
     Power,
     /// Leases across leader changes
     Leases,
-    /// Watches that reconnect and catch up, with compaction
+    /// Watches that reconnect and catch up, with compaction, or that overload the cores
     Watches,
     /// Bit rot on one disk, and members that fall far behind
     Rot,
@@ -238,6 +238,7 @@ impl Plan {
                 plan.set_fault(FaultKind::Isolate, 3 * often(random));
                 plan.keys = *random.pick(&[8, 40, 300]);
             }
+            Focus::Watches if seed % 8 == 7 => plan.overload_with_watches(random),
             Focus::Watches => {
                 plan.set_fault(FaultKind::BreakAll, often(random));
                 plan.set_fault(FaultKind::Throttle, often(random));
@@ -307,6 +308,15 @@ impl Plan {
         (self.value_size_bytes_max, self.think_us) = (40_000, (10_000, 60_000));
         (self.interval_pages_max, self.interval_bytes_max) = (3_072, 32 << 20);
         (self.shares.put, self.shares.read) = (80, 10);
+    }
+
+    /// Replaces all faults by more watches and writes than the cores can serve.
+    fn overload_with_watches(&mut self, random: &mut Random) {
+        let drawn = std::mem::replace(self, Plan::steady(self.seed, self.members));
+        (self.has_watch_overload, self.grpc_permille) = (true, drawn.grpc_permille);
+        (self.fault_us, self.watchers, self.keys) = (3_000_000, 12 * self.members, 4);
+        (self.callers, self.think_us) = (*random.pick(&[3, 12]), (2_000, 40_000));
+        (self.shares.put, self.shares.compact) = (100, *random.pick(&[0, 2]));
     }
 
     /// Gives one member a small quota. Long keys with short values then make a deletion's events most of the store.

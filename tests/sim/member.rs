@@ -564,6 +564,12 @@ impl SimMember {
         panic!("the member never becomes idle");
     }
 
+    /// Steps the member once, `us` after its last step, like a core that gets little CPU time.
+    pub fn step_after(&mut self, us: u64) {
+        self.now_us += us;
+        self.step();
+    }
+
     /// The time until the wake-up that the last step requested.
     pub fn wakes_after_us(&self) -> Option<u64> {
         self.effects.wake_at_us.map(|at_us| at_us.saturating_sub(self.now_us))

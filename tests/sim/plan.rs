@@ -270,6 +270,8 @@ pub struct Plan {
     pub outage: Option<OutageKind>,
     /// The limit on the disks' requests until the faults end, if there is one.
     pub request_limit: Option<RequestLimit>,
+    /// The cores are too slow for their many watches until the faults end, and nothing else is wrong.
+    pub has_watch_overload: bool,
     /// The member whose quota is so small that the clients fill and empty the store, and that quota in bytes.
     pub small_quota: Option<(usize, i64)>,
     /// Members refuse membership changes that would lose the quorum.
@@ -375,6 +377,7 @@ impl Plan {
             is_standby: false,
             outage: None,
             request_limit: None,
+            has_watch_overload: false,
             small_quota: None,
             churn: draw_churn(random, members, has_corruption),
             keyspaces: None,

@@ -199,6 +199,13 @@ fn a_copy_of_a_member_gives_way_to_its_original() {
 }
 
 #[test]
+fn members_apply_promptly_while_watches_overload_them() {
+    let plan = Plan::focused(7, 3, Focus::Watches);
+    assert!(plan.has_watch_overload);
+    assert_eq!(run(plan, Level::Silent, false).violation, None);
+}
+
+#[test]
 fn clients_are_served_during_an_outage() {
     let mut coverage = Coverage::default();
     // In the last, leadership keeps moving while a follower's disk hangs.

@@ -215,7 +215,9 @@ impl FanOut {
             effort.spend(slots.len() as u32 * VISIT);
             slots = &self.passed;
         }
-        let Some(&first_slot) = slots.first() else { return Ok(()) };
+        let (Some(&first_slot), Some(&last_slot)) = (slots.first(), slots.last()) else {
+            return Ok(());
+        };
         let is_late = *first <= watcher.late_revision
             && *are_published
             && revision_of(first_slot) <= watcher.late_revision;
@@ -225,6 +227,7 @@ impl FanOut {
             return Err(revision_of(first_slot));
         }
         (watcher.next, watcher.had_events) = (last + 1, true);
+        watcher.resume_revision = revision_of(last_slot) + 1;
         Ok(())
     }
 }

@@ -6,6 +6,8 @@
 //! - Every synced watcher has all its events up to `delivered`.
 //! - The rounds follow `delivered` and each other without a gap, up to the last revision published.
 //! - The backlog does not depend on any client. A watcher whose stream refuses events becomes unsynced.
+//! - The backlog is bounded without making its publisher wait. While it exceeds its limit, the watchers
+//!   that have events in the oldest round become unsynced, which costs far less than a delivery.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -28,6 +30,8 @@ const SAMPLES_MAX: usize = 16;
 #[derive(Debug)]
 enum Changes {
     Listed(Arc<EventList>),
+    /// The watchers of these events must read them from history, because the backlog is over its limit.
+    Shed(Arc<EventList>),
     /// The watchers of these ranges must read the revisions from history.
     Unlisted(Vec<KeyRange>),
 }
@@ -126,7 +130,7 @@ impl Feed {
         if let Some(Round { last, changes, load: joined_load }) = self.backlog.back_mut() {
             let list = match changes {
                 Changes::Listed(list) => Arc::get_mut(list),
-                Changes::Unlisted(_) => None,
+                Changes::Shed(_) | Changes::Unlisted(_) => None,
             };
             let fits = |list: &&mut EventList| {
                 list.len() < REVISIONS_MAX && list.size_bytes() + size_bytes <= JOINED_BYTES_MAX
@@ -157,12 +161,18 @@ impl Feed {
         self.backlog.push_back(Round { last, changes: Changes::Unlisted(ranges), load });
     }
 
-    /// Begins the oldest round of the backlog. Returns false if there is none.
-    pub fn begin_next(&mut self) -> bool {
+    /// Begins the oldest round of the backlog, and sheds it if the rest exceeds `backlog_max`. Returns false
+    /// if there is no round.
+    pub fn begin_next(&mut self, backlog_max: Load) -> bool {
         assert!(self.is_between_rounds());
-        let Some(round) = self.backlog.pop_front() else { return false };
+        let Some(mut round) = self.backlog.pop_front() else { return false };
         self.backlog_load.size_bytes -= round.load.size_bytes;
         self.backlog_load.points -= round.load.points;
+        if self.backlog_load.exceeds(backlog_max)
+            && let Changes::Listed(events) = round.changes
+        {
+            round.changes = Changes::Shed(events);
+        }
         self.current = Some(round);
         true
     }
@@ -181,10 +191,18 @@ impl Feed {
             Changes::Listed(events) => {
                 let revisions = Revisions { events, first, last, are_published: true };
                 let is_done = offer_listed(fan_out, table, &revisions, recipients, effort);
-                recipients.flush(events, None);
+                recipients.flush(events, last, None);
                 is_done
             }
-            Changes::Unlisted(ranges) => unsync(fan_out, table, ranges, (first, last), effort),
+            Changes::Shed(events) => {
+                fan_out.match_events(&table.index, events, effort)
+                    && unsync_matched(fan_out, table, (first, last), effort)
+            }
+            Changes::Unlisted(ranges) => {
+                let range_of = |number: usize| (&ranges[number].0[..], &ranges[number].1[..]);
+                fan_out.match_ranges(&table.index, (ranges.len(), range_of), effort)
+                    && unsync_matched(fan_out, table, (first, last), effort)
+            }
         };
         if is_done {
             (self.delivered, self.current) = (last, None);
@@ -194,6 +212,15 @@ impl Feed {
 }
 
 impl Load {
+    /// No load exceeds this.
+    pub const MAX: Load = Load { size_bytes: usize::MAX, points: u64::MAX };
+
+    /// Whether the memory or the effort is above that of `limit`.
+    #[inline]
+    pub fn exceeds(self, limit: Load) -> bool {
+        limit.size_bytes < self.size_bytes || limit.points < self.points
+    }
+
     fn add(&mut self, other: Load) {
         self.size_bytes += other.size_bytes;
         self.points += other.points;
@@ -225,19 +252,15 @@ fn offer_listed(
     false
 }
 
-/// Lets the watchers of `ranges` read some revisions from history. Returns whether it has finished.
+/// Lets the watchers that `fan_out` has matched read some revisions from history. Returns whether it has
+/// finished.
 #[cold]
-fn unsync(
+fn unsync_matched(
     fan_out: &mut FanOut,
     table: &mut Table,
-    ranges: &[KeyRange],
     (first, last): (i64, i64),
     effort: &mut Effort,
 ) -> bool {
-    let range_of = |number: usize| (&ranges[number].0[..], &ranges[number].1[..]);
-    if !fan_out.match_ranges(&table.index, (ranges.len(), range_of), effort) {
-        return false;
-    }
     let no_events = EventList::default();
     while let Step::Done(next) = fan_out.next_watcher(&table.index, &no_events, effort) {
         let Some(slot) = next else { return true };

@@ -63,9 +63,11 @@ pub struct ReadLimits {
 }
 
 /// The watchers of a keyspace.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Registry {
     compact_revision: i64,
+    /// While the feed's backlog exceeds this, the watchers that cause it read history instead.
+    backlog_max: Load,
     table: Table,
     feed: Feed,
     catch_up: CatchUp,
@@ -74,9 +76,16 @@ pub struct Registry {
 }
 
 impl Registry {
-    /// An empty registry for a store at `revision` that is compacted up to `compact_revision`.
+    /// An empty registry with a limit on its backlog. Call [`Registry::reset`] once the store is open.
+    pub fn with_backlog_max(backlog_max: Load) -> Registry {
+        let (table, feed, catch_up) = Default::default();
+        Registry { compact_revision: 0, backlog_max, table, feed, catch_up, periodic: 0..0 }
+    }
+
+    /// An empty registry without that limit, for a store at `revision` that is compacted up to
+    /// `compact_revision`.
     pub fn new(revision: i64, compact_revision: i64) -> Registry {
-        let mut registry = Registry::default();
+        let mut registry = Registry::with_backlog_max(Load::MAX);
         registry.reset(revision, compact_revision);
         registry
     }
@@ -198,6 +207,8 @@ impl Registry {
             self.feed.skip_to(revision);
         } else if self.feed.is_idle() && !self.catch_up.holds_feed() && !effort.is_spent() {
             self.feed.begin(&self.table, events, effort);
+        } else if self.is_backlog_overflowing() {
+            self.feed.push_unlisted(revision, None);
         } else {
             self.feed.push(&self.table, events, effort);
         }
@@ -212,8 +223,15 @@ impl Registry {
         if self.is_empty() {
             self.feed.skip_to(revision);
         } else {
-            self.feed.push_unlisted(revision, ranges);
+            self.feed.push_unlisted(revision, ranges.filter(|_| !self.is_backlog_overflowing()));
         }
+    }
+
+    /// Whether the backlog takes twice its limit of memory, because the feed cannot even shed rounds as fast
+    /// as they come. All watchers must then read further revisions from history, which takes no memory here.
+    #[inline]
+    fn is_backlog_overflowing(&self) -> bool {
+        self.backlog_max.size_bytes < self.feed.backlog().size_bytes / 2
     }
 
     /// Call this after the store has skipped ahead. Watchers read the skipped revisions from history.
@@ -257,7 +275,7 @@ impl Registry {
             // Progress can be reported only between rounds.
             let must_wait =
                 self.catch_up.holds_feed() || self.table.owners.has_due(self.feed.delivered());
-            if must_wait || !self.feed.begin_next() {
+            if must_wait || !self.feed.begin_next(self.backlog_max) {
                 return false;
             }
         }
@@ -347,6 +365,15 @@ impl Registry {
         };
         let revision = reached.max(watcher.next - 1);
         (watcher.start_revision <= revision).then_some(revision)
+    }
+
+    /// Whether a watcher should be sent its position before its stream ends. Either it has asked for
+    /// periodic progress, or its client would otherwise resume it at a compacted revision.
+    pub fn needs_position(&self, id: WatcherId) -> bool {
+        self.table.find(id).is_some_and(|watcher| {
+            watcher.progress_notify == ProgressNotify::Periodic
+                || watcher.resume_revision < self.compact_revision
+        })
     }
 
     /// Begins the periodic progress notification, unless the last is unfinished.

@@ -130,6 +130,7 @@ impl Table {
             target_position,
             start_revision: start,
             next,
+            resume_revision: if start == 0 { self.revision } else { start },
             late_revision: 0,
             filters: spec.filters,
             prev_kv: spec.prev_kv,

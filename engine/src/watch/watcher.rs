@@ -124,6 +124,9 @@ pub(crate) struct Watcher {
     /// It needs no event of an earlier revision. The feed or its pass may be further, because they
     /// visit only the watchers that have events.
     pub next: i64,
+    /// The revision at which etcd's client would resume the watch: its start, or the revision after its
+    /// last event. For a quiet key, that is far below `next`.
+    pub resume_revision: i64,
     /// The published events up to this revision may lack the `prev_kv` that it wants.
     pub late_revision: i64,
     pub filters: WatchFilters,
@@ -193,8 +196,9 @@ pub trait Recipients {
         events: &EventList,
         effort: &mut Effort,
     ) -> Credit;
-    /// Ends a run of deliveries of `events`. A part has only one.
-    fn flush(&mut self, events: &Arc<EventList>, part: Option<Part>);
+    /// Ends a run of deliveries of `events`. Their watchers now have all their events up to revision
+    /// `last`, unless another part of that revision follows. A part has only one delivery.
+    fn flush(&mut self, events: &Arc<EventList>, last: i64, part: Option<Part>);
     /// Reports the end of a watcher.
     fn on_compacted(&mut self, watcher: CompactedWatcher);
 }

@@ -7,7 +7,7 @@ mod sharing;
 mod world;
 
 use api::EventType;
-use engine::watch::registry::{Registry, WatchReject};
+use engine::watch::registry::{Load, Registry, WatchReject};
 use engine::watch::slice::REVISIONS_MAX;
 use engine::watch::watcher::*;
 use world::World;
@@ -138,6 +138,25 @@ fn a_compaction_does_not_end_a_watcher_that_only_waits_for_the_core() {
     world.settle();
     world.assert_all_synced();
     assert_eq!((world.registry.len(), world.store.scanned.get()), (1, 0));
+}
+
+#[test]
+fn the_backlog_stays_bounded_while_the_feed_gets_no_turn() {
+    const BYTES_MAX: usize = 16 << 10;
+    let mut world = World::new(u32::MAX);
+    world.registry = Registry::with_backlog_max(Load { size_bytes: BYTES_MAX, ..Load::MAX });
+    world.registry.reset(1, 0);
+    world.add(prefix_spec());
+    for number in 0..5_000 {
+        let (revision, events) = world.commit([(b"a".to_vec(), EventType::Put, 100)]);
+        match number % 2 {
+            0 => world.publish((revision, events), true),
+            _ => world.registry.publish_unlisted(revision, Some(&[(b"a".to_vec(), Vec::new())])),
+        }
+        assert!(world.registry.backlog().size_bytes < 2 * BYTES_MAX + 1_000);
+    }
+    world.settle();
+    world.assert_all_synced();
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use api::random::Random;
 use api::{EventList, EventType, KeyRange};
+use engine::watch::registry::{Load, Registry};
 use engine::watch::watcher::*;
 
 use super::world::World;
@@ -96,6 +97,10 @@ fn every_watcher_receives_every_event_once_and_in_order() {
         let random = &mut Random::new(seed);
         let world = &mut World::new([1, 15, 150, 5_000][seed as usize % 4]);
         world.revision_bytes_max = 400 << 10;
+        if seed % 3 == 0 {
+            world.registry = Registry::with_backlog_max(Load { size_bytes: 4 << 10, points: 20 });
+            world.registry.reset(1, 0);
+        }
         let owners = || (0..OWNERS as usize).map(WatchOwner);
         owners().for_each(|owner| world.give_credit(owner, 1));
         for _ in 0..300 {

@@ -198,13 +198,15 @@ impl Recipients for Checker<'_> {
         Credit::Taken
     }
 
-    fn flush(&mut self, _: &Arc<EventList>, part: Option<Part>) {
+    fn flush(&mut self, _: &Arc<EventList>, last: i64, part: Option<Part>) {
         for tag in std::mem::take(&mut self.clients.unflushed) {
             let client = &self.clients.by_tag[&tag];
             let next = client.wanted(self.store).next().map(|it| it.at.main);
             let is_split = next == client.received.last().map(|at| at.main);
             assert_eq!(is_split, part.is_some_and(|part| part.has_more), "a revision is split");
             assert!(part.is_none() || client.takes_parts);
+            assert!(client.received.last().is_some_and(|at| at.main <= last));
+            assert!(is_split || next.is_none_or(|next| last < next), "{last} is ahead of {next:?}");
             self.clients.parts += usize::from(part.is_some());
             if is_split {
                 self.clients.reserved.insert(client.owner, tag);

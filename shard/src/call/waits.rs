@@ -27,6 +27,8 @@ causes! {
     Scrub, WaitScrub, "core (scrub)";
     SnapshotSend, WaitSnapshotSend, "core (snapshot)";
     Release, WaitRelease, "core (release)";
+    /// A change of keys is held, because the core is behind with its watch events.
+    Watches, WaitWatches, "core (watches)";
     Wal, WaitWal, "disk (wal)";
     /// The interval is full, and the checkpoint of the last one is not durable yet.
     Checkpoint, WaitCheckpoint, "disk (checkpoint)";

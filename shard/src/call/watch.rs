@@ -43,7 +43,8 @@ pub struct WatchCreate {
 pub struct WatchBatch {
     /// The Raft term for response headers.
     pub raft_term: u64,
-    /// The revision for response headers, which is the store's revision when the events were read.
+    /// The revision for response headers. With this batch, its watches have all their events up to that
+    /// revision, so their clients may resume after it. The store itself may be further.
     pub header_revision: i64,
     /// The events, shared with the batches of other cores.
     pub events: Arc<EventList>,
@@ -147,8 +148,18 @@ pub enum ProgressRequest {
     IfSynced,
     /// One, as soon as they are.
     OnceSynced,
-    /// Each watch's position, from which its client can resume it.
-    Positions,
+    /// The positions from which a client can resume its watches, because the member is about to end the stream.
+    Positions(Positions),
+}
+
+/// Which watches of a stream get their positions. A position is a response without events, and some
+/// programs fail on one that they have not asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Positions {
+    /// The watches whose client has asked for progress, or would otherwise resume at a compacted revision.
+    Needed,
+    /// All watches. A member that is behind cannot know which revisions the others have compacted.
+    All,
 }
 
 impl WatchNoticeKind {

@@ -241,6 +241,9 @@ scalars! {
     WaitRelease, Seconds,
         "corestone_request_wait_seconds_total{resource=\"core\",work=\"release\"}",
         REQUEST_WAIT;
+    WaitWatches, Seconds,
+        "corestone_request_wait_seconds_total{resource=\"core\",work=\"watches\"}",
+        REQUEST_WAIT;
     WaitWal, Seconds,
         "corestone_request_wait_seconds_total{resource=\"disk\",work=\"wal\"}",
         REQUEST_WAIT;

@@ -83,7 +83,7 @@ impl Replica {
             if !self.cx.store.is_open() {
                 return;
             }
-            if budget.is_spent() || self.watches.is_backlog_full() {
+            if budget.is_spent() {
                 self.cx.step.run_again();
                 break;
             }

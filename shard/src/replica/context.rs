@@ -273,6 +273,11 @@ impl Context {
         self.step.now_us() + self.request_timeout_us()
     }
 
+    /// When the request with this deadline arrived.
+    pub fn arrival_us(&self, deadline_us: u64) -> u64 {
+        deadline_us.saturating_sub(self.request_timeout_us())
+    }
+
     #[inline]
     pub fn respond(&mut self, origin: Origin, outcome: Outcome) {
         let message = Message::response(origin, self.term(), outcome);

@@ -292,6 +292,9 @@ impl Replica {
             self.pins.run(&mut self.cx, peers);
         }
         self.watches.run(&mut self.cx, metrics, fx);
+        if self.watches.holds_writers() || self.writes.proposals.watch_hold.is_active() {
+            self.writes.proposals.follow_watches(&mut self.cx, self.watches.holds_writers(), peers);
+        }
         self.run_checkpoints(wal, peers, metrics, fx);
         self.reads.spill_files.run(fx);
         self.reads.digests.run(fx);

@@ -27,6 +27,7 @@ impl Replica {
         let mut or_at = |at_us: Option<u64>| wake_us = wake_us.min(at_us.unwrap_or(u64::MAX));
         or_at(self.writes.proposals.next_forwarding_us(cx.step.now_us()));
         or_at(self.writes.proposals.next_deadline_us());
+        or_at(self.writes.proposals.watch_hold.next_release_us(cx));
         or_at(self.membership.mirror.next_wake_us(cx));
         or_at(self.compaction.next_wake_us());
         or_at(self.pins.next_wake_us());

@@ -137,10 +137,6 @@ fn mark_distance_us(config: &Config) -> u64 {
 }
 
 impl Context {
-    fn arrival_us(&self, deadline_us: u64) -> u64 {
-        deadline_us.saturating_sub(self.request_timeout_us())
-    }
-
     /// What the request with this deadline has waited for in `line`.
     pub fn waits_in(&self, line: Line, deadline_us: u64) -> Waits {
         self.waits.since(line, self.arrival_us(deadline_us))
@@ -215,9 +211,12 @@ impl Replica {
     }
 
     fn write_cause(&self, wal: &GroupWal<'_>) -> WaitCause {
-        match self.writes.proposals.throttle.is_holding() {
-            true => WaitCause::Checkpoint,
-            false => self.log_cause(wal),
+        if self.writes.proposals.throttle.is_holding() {
+            WaitCause::Checkpoint
+        } else if self.writes.proposals.watch_hold.is_holding() {
+            WaitCause::Watches
+        } else {
+            self.log_cause(wal)
         }
     }
 

@@ -144,7 +144,7 @@ impl Drop for Killed {
 }
 
 /// Transfers leadership to the member `to`.
-fn move_leader(cluster: &Cluster, to: usize) {
+pub fn move_leader(cluster: &Cluster, to: usize) {
     let old = leader(cluster, &ALL);
     if old != to {
         let target = member_id(&cluster.client_url(to));

@@ -1,9 +1,9 @@
 //! Tests that a watch of a quiet key keeps its place when a member or the Rust client moves it.
 
 use corestone_client::{Client, Options, WatchRequest};
-use kit::fields::{is_set, number, text};
+use kit::fields::{is_set, list, number, text};
 use kit::grpc::{self, Method, Stream};
-use kit::process::Member;
+use kit::process::{Cluster, Member};
 use kit::runtime::block_on_within;
 use kit::tool::{Tool, binary_endpoint};
 
@@ -19,7 +19,15 @@ fn write_and_compact(ctl: &Tool) -> i64 {
 }
 
 async fn watch(client: &grpc::Client, token: Option<&str>, requests: &[&str]) -> Stream {
-    let metadata = Vec::from_iter(token.map(|token| ("token".to_owned(), token.to_owned())));
+    watch_with(client, token.map(|token| ("token", token)), requests).await
+}
+
+async fn watch_with(
+    client: &grpc::Client,
+    header: Option<(&str, &str)>,
+    requests: &[&str],
+) -> Stream {
+    let metadata = Vec::from_iter(header.map(|(name, value)| (name.to_owned(), value.to_owned())));
     let mut stream = client.open(&Method::named("Watch.Watch"), &metadata);
     for request in requests {
         stream.send(&format!("create_request {{ {request} }}")).await;
@@ -80,6 +88,74 @@ fn a_stream_that_the_member_ends_gets_the_positions_of_its_begun_watches() {
         let stop = tokio::task::spawn_blocking(move || member.terminate());
         assert_eq!(rest_of(mixed).await.0, [(1, revision)]);
         stop.await.unwrap();
+    });
+}
+
+#[test]
+fn a_stop_sends_a_position_only_to_a_watch_that_has_asked_for_progress_or_needs_it() {
+    let _guard = run_in_pairs();
+    let mut member = Member::start(&corestone(), &[]);
+    let ctl = ctl(&member);
+    block_on_within(2 * TIMEOUT, async {
+        let client = grpc::Client::connect(&member.client_url()).await;
+        for key in ["old", "other", "recent", "other", "other"] {
+            ctl.ok(&format!("put {key} value"));
+        }
+        // Both read history up to revision 6. Their clients would resume them at revisions 3 and 5.
+        let mut old = watch(&client, None, &[r#"key: "old" start_revision: 1"#]).await;
+        let mut recent = watch(&client, None, &[r#"key: "recent" start_revision: 1"#]).await;
+        for stream in [&mut old, &mut recent] {
+            assert_eq!(list(&stream.receive().await.unwrap().unwrap(), "events").len(), 1);
+        }
+        let (plain, periodic) = (r#"key: "a""#, r#"key: "a" progress_notify: true"#);
+        let mixed = watch(&client, None, &[plain, periodic, r#"key: "a" start_revision: 5"#]).await;
+        let mut asking = watch(&client, None, &[plain]).await;
+        asking.send("progress_request {}").await;
+        assert_eq!(number(&asking.receive().await.unwrap().unwrap(), "watch_id"), -1);
+        ctl.ok("compaction 5");
+
+        let stop = tokio::task::spawn_blocking(move || member.terminate());
+        assert_eq!(rest_of(old).await.0, [(0, 6)]);
+        assert_eq!(rest_of(recent).await.0, []);
+        assert_eq!(rest_of(mixed).await.0, [(1, 6)]);
+        assert_eq!(rest_of(asking).await.0, [(0, 6)]);
+        stop.await.unwrap();
+    });
+}
+
+#[test]
+fn a_quiet_watch_keeps_its_place_when_the_others_compact_while_its_member_is_stalled() {
+    let _guard = run_in_pairs();
+    let folder = tempfile::TempDir::new().unwrap();
+    let hang_file = folder.path().join("hang");
+    let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
+    cluster.member(0).add_flag(&format!("--test-wal-hang-file={}", hang_file.display()));
+    cluster.bootstrap().unwrap();
+    crate::disks::move_leader(&cluster, 1);
+    let put = async |client: &grpc::Client| {
+        number(&client.rpc("KV.Put", r#"key: "other""#).await.unwrap(), "header.revision")
+    };
+    block_on_within(4 * TIMEOUT, async {
+        let stalled = grpc::Client::connect(&cluster.client_url(0)).await;
+        let leader = grpc::Client::connect(&cluster.client_url(1)).await;
+        let quiet = watch_with(&stalled, Some(("hasleader", "true")), &[r#"key: "quiet""#]).await;
+        let [_, _, applied] = [put(&stalled).await, put(&stalled).await, put(&stalled).await];
+        std::fs::write(&hang_file, "").unwrap();
+        // A follower applies some hundreds of entries beyond the end of its own WAL.
+        for _ in 0..1_100 {
+            put(&leader).await;
+        }
+        leader.rpc("KV.Compact", &format!("revision: {applied}")).await.unwrap();
+
+        let (positions, error) = rest_of(quiet).await;
+        assert!(error.contains("behind"), "{error}");
+        let [(0, position)] = positions[..] else { panic!("{positions:?}") };
+        let old = stalled.rpc("KV.Range", r#"key: "other" revision: 1 serializable: true"#).await;
+        assert!(old.is_ok(), "the stalled member has applied the compaction");
+        let request = format!(r#"key: "quiet" start_revision: {}"#, position + 1);
+        let mut resumed = watch(&leader, None, &[&request]).await;
+        leader.rpc("KV.Put", r#"key: "quiet""#).await.unwrap();
+        assert_eq!(list(&resumed.receive().await.unwrap().unwrap(), "events").len(), 1);
     });
 }
 

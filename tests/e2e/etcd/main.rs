@@ -197,6 +197,11 @@ fn a_connection_for_one_keyspace_refuses_the_host_of_another() {
 }
 
 #[test]
+fn a_watch_that_is_behind_may_resume_after_each_header_of_the_gateway() {
+    websocket::check_headers(&portable());
+}
+
+#[test]
 fn unread_backups_are_bounded() {
     backup::check_bounds();
 }

@@ -117,3 +117,29 @@ pub fn unary_calls(program: &Program) {
         wait_for_lock_keys(&client, 1).await;
     });
 }
+
+/// The history takes several responses, which are too large to share their JSON. Every revision has an
+/// event, so each header must have the revision of its response's last event.
+pub fn check_headers(program: &Program) {
+    let member = Member::start(program, &[]);
+    let put = format!(r#"{{"key":"YQ==","value":"{}"}}"#, "AAAA".repeat(100_000));
+    for _ in 2..=10 {
+        assert!(
+            kit::http::post(&member.client_url(), "/v3/kv/put", "", &put)
+                .body()
+                .contains("revision")
+        );
+    }
+    let mut socket = Socket::open(&member, "watch", &[]);
+    socket.send(r#"{"create_request":{"key":"YQ==","start_revision":2}}"#);
+    socket.receive_containing(r#""created":true"#);
+    let mut headers = Vec::new();
+    while headers.last().is_none_or(|revision| revision != "10") {
+        let line: serde_json::Value = socket.receive_containing("events").parse().unwrap();
+        let (header, events) = (&line["result"]["header"], &line["result"]["events"]);
+        let last = events.as_array().unwrap().last().unwrap();
+        assert_eq!(header["revision"], last["kv"]["mod_revision"]);
+        headers.push(header["revision"].clone());
+    }
+    assert!(1 < headers.len());
+}

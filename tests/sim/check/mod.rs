@@ -6,6 +6,7 @@
 //! - A checker that cannot reach a verdict does not report success.
 //! - If a checker cannot observe part of its property, its module header says so.
 
+pub mod apply_lag;
 pub mod backups;
 pub mod bounds;
 pub mod compaction;

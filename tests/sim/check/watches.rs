@@ -5,8 +5,9 @@
 //! as reconstructed by `durable.rs`:
 //! - Each event in the watched key range must arrive once and in order.
 //! - The events of one revision must arrive in one message.
-//! - No event may be missing after a progress notification that covers it, or at the end of the
-//!   run.
+//! - It must be safe to resume after the header of a message with events, and after a progress
+//!   notification. So no event up to that revision may be missing.
+//! - No event may be missing at the end of the run.
 //! - A previous value may be missing only if a compaction may have removed it.
 
 use api::EventList;
@@ -146,6 +147,8 @@ impl Checker<'_> {
             self.next = revision + 1;
             rest = later;
         }
+        self.verify_nothing_missed(header, "before a header")?;
+        self.next = header + 1;
         Ok(())
     }
 
@@ -240,6 +243,11 @@ mod tests {
         observed.collect()
     }
 
+    /// A message whose header has the revision of its last event.
+    fn events(list: EventList) -> WatchMessage {
+        WatchMessage::Events(list.iter().last().unwrap().kv.mod_revision, list)
+    }
+
     fn joined(lists: &[EventList]) -> EventList {
         lists.iter().flat_map(|list| list.iter()).collect()
     }
@@ -260,20 +268,19 @@ mod tests {
     #[test]
     fn valid_watches_pass() {
         let none = Compactions::default();
-        let all = |pieces: Vec<EventList>| {
-            pieces.into_iter().map(|events| WatchMessage::Events(5, events)).collect::<Vec<_>>()
-        };
+        let all = |pieces: Vec<EventList>| pieces.into_iter().map(events).collect::<Vec<_>>();
         check_messages(all(vec![at(2), at(3), at(5)]), &none).expect("one by one");
         check_messages(all(vec![joined(&[at(2), at(3)]), at(5)]), &none).expect("several at once");
         let mut received = all(vec![at(2), at(3)]);
         received.extend([WatchMessage::Progress(4), WatchMessage::Events(5, at(5))]);
         check_messages(received, &none).expect("with progress");
+        let received = vec![events(at(2)), WatchMessage::Events(4, at(3)), events(at(5))];
+        check_messages(received, &none).expect("a header may cover revisions of other keys");
     }
 
     #[test]
     fn invalid_watches_are_violations() {
         let none = Compactions::default();
-        let events = |events| WatchMessage::Events(5, events);
         let violation = |received: Vec<WatchMessage>| {
             check_messages(received, &none).expect_err("a violation").what
         };
@@ -286,6 +293,8 @@ mod tests {
         assert!(violation(torn).contains("torn"), "atomic");
         let early = vec![events(at(2)), WatchMessage::Progress(3)];
         assert!(violation(early).contains("before progress"), "bookmarkable");
+        let ahead = vec![WatchMessage::Events(3, at(2)), events(at(3)), events(at(5))];
+        assert!(violation(ahead).contains("before a header"), "resumable");
         let back = vec![events(at(2)), events(at(3)), WatchMessage::Progress(2)];
         assert!(violation(back).contains("went back"));
         let without = at(3);

@@ -17,6 +17,7 @@ use super::hosted_checks::HostedChecks;
 use super::membership::Members;
 use super::process::{Member, Process, Standing};
 use super::storage::{DiskImage, logs_of};
+use crate::check::apply_lag::ApplyLag;
 use crate::check::bounds::Bound;
 use crate::check::log_lines::Cause;
 use crate::check::members::{Ledger, View};
@@ -40,6 +41,8 @@ pub struct Checks {
     pub hosted: HostedChecks,
     /// For each replica that has been idle, whether its resident pages were under their limit once.
     residency: BTreeMap<Replica, Result<(), Violation>>,
+    /// How far each member's applying is behind, in a run whose watches overload the cores.
+    apply_lags: BTreeMap<usize, ApplyLag>,
 }
 
 /// The checkers of one Raft group.
@@ -158,6 +161,14 @@ impl Checks {
         let limit = limit.saturating_add(store.pager().overhead_bytes()) / PAGE_SIZE_BYTES as u64;
         let checked = paging::check_resident(slot as u64, &resident, limit);
         self.residency.insert((slot, group), name_group(group, checked));
+    }
+
+    /// Checks after a step that a member's watches do not keep it from applying the log.
+    pub fn on_overloaded_step(&mut self, slot: usize, member: &Member, now_us: u64) {
+        let Some(status) = member.raft_status(Group::Default) else { return };
+        let lag = self.apply_lags.entry(slot).or_default();
+        let checked = lag.on_step(slot, status.commit.0, status.applied.0, now_us);
+        self.report(checked);
     }
 
     /// Checks that the resident pages of every idle member have returned under their limit.

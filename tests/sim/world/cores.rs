@@ -24,6 +24,7 @@ use super::process::core_of_host;
 use super::queue::Event;
 use super::{World, effects, hosting, page_io};
 use crate::check::bounds::Bound;
+use crate::clients::session::Phase;
 use crate::coverage::Counter;
 
 /// One core of a running process.
@@ -140,8 +141,17 @@ pub(crate) fn step(world: &mut World, slot: usize, generation: u64, number: usiz
     if let Some(process) = world.members[slot].alive(generation) {
         process.cores[number].effects.list = effects;
     }
+    let is_overloaded = world.plan.has_watch_overload && world.phase == Phase::Faults;
+    if is_overloaded {
+        world.checks.on_overloaded_step(slot, &world.members[slot], now_us);
+    }
     if steps_again {
-        wake_core(world, slot, number, now_us + STEP_US);
+        wake_core(
+            world,
+            slot,
+            number,
+            now_us + if is_overloaded { OVERLOADED_STEP_US } else { STEP_US },
+        );
     }
     let coalesce_end_us = match hint {
         IoHint::Coalesce { until_us } => Some(clock.world_us(until_us)),
@@ -327,6 +337,8 @@ fn core_of(connection: ConnectionId, count: usize) -> usize {
 const OWNER: usize = 0;
 /// The simulated duration of a step.
 const STEP_US: u64 = 10;
+/// The same for a step that leaves work undone, while the cores are too slow for their watches.
+const OVERLOADED_STEP_US: u64 = 2_000;
 /// The maximum number of spare send buffers per core.
 const EMPTIED_MAX: usize = 16;
 /// A socket that accepts at least this many bytes wakes its core, as in the real driver.

@@ -383,13 +383,18 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
             // A run has few clients.
             owner_connections_first: (birth_id >> 24) as u32 % 3,
             watch_progress_interval_us: random.between(1_000_000, 600_000_000),
-            watch_points_max: [1, 40, u32::MAX][(birth_id >> 48) as usize % 3],
+            watch_points_max: [1, 40, if plan.has_watch_overload { 100 } else { u32::MAX }]
+                [(birth_id >> 48) as usize % 3],
             ..crate::member::config().clients
         },
         storage: StorageOptions {
             quota_backend_bytes,
             backup_window_bytes_max: [1 << 10, 4 << 10, 1 << 30][own.id as usize % 3],
-            seal_units_max: [1, 8, u32::MAX][(birth_id >> 16) as usize % 3],
+            seal_units_max: match plan.has_watch_overload {
+                // With slow steps, a checkpoint that is sealed in many of them would delay applying too.
+                true => u32::MAX,
+                false => [1, 8, u32::MAX][(birth_id >> 16) as usize % 3],
+            },
             space_reserve_bytes: 0,
             scrub_bytes_per_s: plan.paging.scrub_bytes_per_s,
             scrub_interval_us: plan.paging.scrub_interval_us,

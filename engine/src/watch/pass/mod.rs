@@ -302,7 +302,7 @@ impl Pass {
                 effort.spend(INDEXING);
             }
         };
-        recipients.flush(events, part);
+        recipients.flush(events, last, part);
         if is_done {
             self.fan_out.reset();
             self.slice = Slice::new(if unfinished.is_some() { first } else { last + 1 }, None);

@@ -14,9 +14,10 @@ use engine::watch::effort::{Effort, INDEXING};
 use engine::watch::watcher::WatcherId;
 use serde_json::json;
 
+use super::endings::DuePositions;
 use super::streams::Stream;
 use super::{NO_WATCH, Watches, parts};
-use crate::call::{Origin, WatchNotice, WatchNoticeKind};
+use crate::call::{Origin, Positions, WatchNotice, WatchNoticeKind};
 use crate::effect::Effects;
 use crate::replica::auth::access::Identity;
 use crate::replica::context::Context;
@@ -43,9 +44,7 @@ enum Stage {
         after: Option<i64>,
     },
     /// All watches end, and gRPC then ends the stream, which its client resumes.
-    SendingPositions {
-        after: Option<i64>,
-    },
+    SendingPositions(DuePositions),
     Revoking {
         done: usize,
     },
@@ -161,14 +160,16 @@ impl Watches {
                     let first = Revocations { count: 0, user, client, reject: denied.first()?.2 };
                     revoked.get_or_insert(first).count += denied.len();
                     match denied.len() == stream.watches.len() {
-                        true => Stage::SendingPositions { after: None },
+                        true => Stage::SendingPositions(DuePositions {
+                            which: Positions::Needed,
+                            after: None,
+                        }),
                         false => Stage::Revoking { done: 0 },
                     }
                 }
             },
-            Stage::SendingPositions { after } => match self.send_position(cx, owner, after, effort)
-            {
-                after @ Some(_) => Stage::SendingPositions { after },
+            Stage::SendingPositions(due) => match self.send_position(cx, owner, due, effort) {
+                Some(rest) => Stage::SendingPositions(rest),
                 None => {
                     let (watch_id, kind) = (NO_WATCH, WatchNoticeKind::AllRevoked(denied[0].2));
                     let (raft_term, revision) = (cx.term(), self.registry.revision());

@@ -38,7 +38,6 @@ pub(super) struct Batches<'w> {
     cx: &'w Context,
     streams: &'w mut Streams,
     outbox: &'w mut Outbox,
-    header_revision: i64,
     /// Some watches may have lost their access, and not have been ended yet.
     checks_access: bool,
     memory: &'w MemoryBudget,
@@ -78,14 +77,12 @@ impl<'w> Batches<'w> {
         cx: &'w Context,
         (streams, outbox): (&'w mut Streams, &'w mut Outbox),
         memory: &'w MemoryBudget,
-        header_revision: i64,
         checks_access: bool,
     ) -> Batches<'w> {
         Batches {
             cx,
             streams,
             outbox,
-            header_revision,
             checks_access,
             memory,
             used_bytes: memory.used_bytes(),
@@ -168,7 +165,7 @@ impl Recipients for Batches<'_> {
     }
 
     /// Sends the batches, which share the list.
-    fn flush(&mut self, events: &Arc<EventList>, part: Option<Part>) {
+    fn flush(&mut self, events: &Arc<EventList>, last_revision: i64, part: Option<Part>) {
         for (core, CoreBatch { mut batch, cost_bytes, .. }) in self.by_core.drain(..) {
             let Some(last) = batch.deliveries.last() else { continue };
             match part {
@@ -179,7 +176,7 @@ impl Recipients for Batches<'_> {
                 Some(_) => self.released = Some(self.last_owner),
                 None => {}
             }
-            (batch.raft_term, batch.header_revision) = (self.cx.term(), self.header_revision);
+            (batch.raft_term, batch.header_revision) = (self.cx.term(), last_revision);
             batch.events = Arc::clone(events);
             let size_bytes = cost_bytes + events.size_bytes();
             if UNCHARGED_RESPONSE_BYTES_MAX < size_bytes {

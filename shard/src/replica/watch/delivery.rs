@@ -4,14 +4,14 @@
 //! Invariants:
 //! - Each of these has its own effort, so none starves another. All of it counts toward the step.
 //! - Catching up gets more effort as the step applies more, so that it outruns the writers.
-//! - Entries are applied however slow a client is. They wait only while the core itself is far behind
-//!   with its deliveries.
+//! - Entries are applied however far the deliveries are behind. If the core cannot keep up, new changes of
+//!   keys first wait before they enter the log (`../write/watch_hold.rs`), and then watches read history.
 
 use api::MemoryBudget;
 use engine::engine::Engine;
 use engine::page::map::PageError;
 use engine::watch::effort::{Effort, RESPONSE};
-use engine::watch::registry::{PageWait, ReadLimits, Registry, Turn};
+use engine::watch::registry::{Load, PageWait, ReadLimits, Registry, Turn};
 use engine::watch::watcher::{CompactedWatcher, WatchOwner};
 use serde_json::json;
 
@@ -27,9 +27,13 @@ use crate::replica::repair::pages::Need;
 const FEED_UNITS: u32 = 750;
 const CATCH_UP_UNITS: u32 = 500;
 const UPKEEP_UNITS: u32 = 250;
-/// No entry is applied while the undelivered revisions need the effort of this many steps.
-const BACKLOG_STEPS_MAX: u64 = 256;
-/// Nor while they take this much memory, or an eighth of the budget for responses.
+/// Writers are held while the undelivered revisions need the effort of this many steps, about 0.15 s.
+const HOLDING_STEPS: u64 = 256;
+/// Watches read history while they need this many times as much. That is over a second of work, so the
+/// backlog can take all the writes that were held for a second and are then proposed together.
+const SHEDDING_FACTOR: u64 = 8;
+/// They also read history while those revisions take this much memory, or an eighth of the budget for
+/// responses. Writers are held from half of that on.
 const BACKLOG_BYTES_MAX: usize = 8 << 20;
 /// The events of one revision may take a quarter of that budget.
 const REVISION_SHARE: usize = 4;
@@ -46,8 +50,9 @@ pub(super) struct Pace {
     points_max: u32,
     /// What this step has spent on new revisions so far.
     feed_points: u32,
-    backlog_points_max: u64,
-    backlog_bytes_max: usize,
+    /// The backlog above which writers are held, and the one above which watches read history.
+    backlog_holding: Load,
+    pub backlog_max: Load,
     revision_bytes_max: usize,
     /// The last step had watches, and may have left a charge.
     pub was_serving: bool,
@@ -65,13 +70,14 @@ impl Pace {
         let (points_max, progress_interval_us) =
             (options.watch_points_max, options.watch_progress_interval_us);
         assert!(0 < points_max && 0 < progress_interval_us);
-        let backlog_points =
-            BACKLOG_STEPS_MAX * u64::from(Effort::new(FEED_UNITS, u32::MAX).left());
+        let step_points = u64::from(Effort::new(FEED_UNITS, u32::MAX).left());
+        let points = (HOLDING_STEPS * step_points).min(2 * u64::from(points_max));
+        let size_bytes = BACKLOG_BYTES_MAX.min(budget_bytes / 8);
         Pace {
             points_max,
             feed_points: 0,
-            backlog_points_max: backlog_points.min(2 * u64::from(points_max)),
-            backlog_bytes_max: BACKLOG_BYTES_MAX.min(budget_bytes / 8),
+            backlog_holding: Load { size_bytes: size_bytes / 2, points },
+            backlog_max: Load { size_bytes, points: SHEDDING_FACTOR * points },
             revision_bytes_max: (budget_bytes / REVISION_SHARE)
                 .max(REVISION_REQUESTS_MIN * options.max_request_bytes),
             was_serving: false,
@@ -99,12 +105,11 @@ impl Pace {
 }
 
 impl Watches {
-    /// Whether applying must wait for the deliveries.
+    /// Whether the core is so far behind with its deliveries that writers should wait. A slow client never
+    /// causes this, because no events are kept for it.
     #[inline]
-    pub fn is_backlog_full(&self) -> bool {
-        let backlog = self.registry.backlog();
-        self.pace.backlog_bytes_max < backlog.size_bytes
-            || self.pace.backlog_points_max < backlog.points
+    pub fn holds_writers(&self) -> bool {
+        self.registry.backlog().exceeds(self.pace.backlog_holding)
     }
 
     /// While the step has effort left, each revision leaves in responses of its own, as in etcd.
@@ -126,9 +131,8 @@ impl Watches {
         deliver: impl FnOnce(&mut Registry, &mut Batches<'_>, &Engine) -> T,
     ) -> T {
         let Watches { registry, streams, memory, review, .. } = self;
-        let (mut outbox, revision) = (std::mem::take(cx.step.outbox_mut()), registry.revision());
-        let mut batches =
-            Batches::new(cx, (streams, &mut outbox), memory, revision, review.is_some());
+        let mut outbox = std::mem::take(cx.step.outbox_mut());
+        let mut batches = Batches::new(cx, (streams, &mut outbox), memory, review.is_some());
         let result = deliver(registry, &mut batches, &cx.engine);
         *cx.step.outbox_mut() = outbox;
         result

@@ -11,16 +11,23 @@ use engine::watch::registry::Registry;
 use engine::watch::watcher::WatchOwner;
 
 use super::{Watches, parts};
-use crate::call::{Origin, WatchNotice, WatchNoticeKind};
+use crate::call::{Origin, Positions, WatchNotice, WatchNoticeKind};
 use crate::replica::context::Context;
 
 #[derive(Debug, Default)]
 pub(super) struct Endings {
-    /// The streams that are due the positions of their watches, each with the last watch that has had it.
-    positions: BTreeMap<Origin, Option<i64>>,
+    /// The streams that are due the positions of their watches.
+    positions: BTreeMap<Origin, DuePositions>,
     /// The closed streams that are still in the table.
     closed: Vec<WatchOwner>,
     all: Option<EndingAll>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DuePositions {
+    pub which: Positions,
+    /// The last watch that was visited.
+    pub after: Option<i64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -41,8 +48,8 @@ impl Endings {
         self.all.is_some()
     }
 
-    pub fn request_positions(&mut self, origin: Origin) {
-        self.positions.insert(origin, None);
+    pub fn request_positions(&mut self, origin: Origin, which: Positions) {
+        self.positions.insert(origin, DuePositions { which, after: None });
     }
 }
 
@@ -71,10 +78,10 @@ impl Watches {
     #[cold]
     pub(super) fn continue_endings(&mut self, cx: &mut Context, effort: &mut Effort) {
         while !effort.is_spent() {
-            if let Some((origin, after)) = self.endings.positions.pop_first() {
+            if let Some((origin, due)) = self.endings.positions.pop_first() {
                 let owner = self.streams.find(origin);
-                let last = owner.and_then(|owner| self.send_position(cx, owner, after, effort));
-                self.endings.positions.extend(last.map(|last| (origin, Some(last))));
+                let rest = owner.and_then(|owner| self.send_position(cx, owner, due, effort));
+                self.endings.positions.extend(rest.map(|rest| (origin, rest)));
             } else if let Some(owner) = self.endings.closed.pop() {
                 let is_gone = self.remove_next_watch(owner);
                 self.endings.closed.extend((!is_gone).then_some(owner));
@@ -106,7 +113,8 @@ impl Watches {
     fn cancel_next_watch(&mut self, cx: &mut Context, all: EndingAll) {
         let Some((origin, owner)) = self.streams.next_after(all.done) else {
             assert!(self.registry.is_empty());
-            (self.endings.all, self.registry) = (None, Registry::default());
+            self.endings.all = None;
+            self.registry = Registry::with_backlog_max(self.pace.backlog_max);
             if cx.store.is_open() {
                 self.reset(&cx.engine);
             }
@@ -122,24 +130,27 @@ impl Watches {
         self.notify(cx, origin, watch_id, kind);
     }
 
-    /// Sends its position to the stream's first watch after `after`, and returns that watch. A client resumes a
-    /// watch after its last message, which for a quiet key may be compacted.
+    /// Visits the stream's next watch, and sends its position if that is due. A client resumes a watch after
+    /// its last message, which for a quiet key may be compacted. Returns `None` if no watch was left.
     pub(super) fn send_position(
         &mut self,
         cx: &mut Context,
         owner: WatchOwner,
-        after: Option<i64>,
+        DuePositions { which, after }: DuePositions,
         effort: &mut Effort,
-    ) -> Option<i64> {
+    ) -> Option<DuePositions> {
         let (stream, kind) = (&self.streams[owner], WatchNoticeKind::Position);
         // Nothing may come between the fragments of a response.
         let (watch_id, watcher) =
             stream.next_watch(after).filter(|_| stream.unfinished.is_none())?;
-        if let Some(revision) = self.registry.position(watcher) {
+        let is_due = which == Positions::All
+            || stream.has_requested_progress
+            || self.registry.needs_position(watcher);
+        if is_due && let Some(revision) = self.registry.position(watcher) {
             let (origin, raft_term) = (stream.origin, cx.term());
             parts::send(WatchNotice { origin, watch_id, raft_term, revision, kind }, &mut cx.step);
         }
         effort.spend(2 * RESPONSE);
-        Some(watch_id)
+        Some(DuePositions { which, after: Some(watch_id) })
     }
 }

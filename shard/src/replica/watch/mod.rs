@@ -8,6 +8,7 @@
 //!   (etcd's "unsynced") and catches up later.
 //! - Events and progress notifications share one queue, so a notification follows the events that
 //!   it covers.
+//! - The header of a response with events is never ahead of an event that its watch has yet to get.
 //! - No step visits all watches, or all watches of a stream.
 //!
 //! Source: docs/design/watches.md.
@@ -67,11 +68,12 @@ pub(super) struct Watches {
 impl Watches {
     pub fn new(config: &Config, memory: &Memory, now_us: u64) -> Watches {
         let responses = memory.budget(Pool::Responses);
+        let pace = Pace::new(config, responses, now_us);
         Watches {
-            registry: Registry::default(),
+            registry: Registry::with_backlog_max(pace.backlog_max),
             registry_charge: memory.budget(Pool::Watches).charge(0),
             streams: Streams::default(),
-            pace: Pace::new(config, responses, now_us),
+            pace,
             memory: responses.clone(),
             events_charge: Charge::default(),
             endings: Endings::default(),
@@ -191,9 +193,12 @@ impl Watches {
 
     pub fn request_progress(&mut self, cx: &mut Context, origin: Origin, request: ProgressRequest) {
         let Some(owner) = self.streams.find(origin) else { return };
-        if request == ProgressRequest::Positions {
-            self.endings.request_positions(origin);
-        } else if self.registry.is_current(owner) && !self.registry.has_undelivered() {
+        if let ProgressRequest::Positions(which) = request {
+            self.endings.request_positions(origin, which);
+            return cx.step.run_again();
+        }
+        self.streams[owner].has_requested_progress = true;
+        if self.registry.is_current(owner) && !self.registry.has_undelivered() {
             return self.notify(cx, origin, NO_WATCH, WatchNoticeKind::Progress);
         } else if self.registry.is_current(owner) || request == ProgressRequest::OnceSynced {
             self.registry.request_progress(owner);

@@ -46,6 +46,8 @@ pub(super) struct Stream {
     pub next_watch_id: i64,
     pub credit_bytes: i64,
     pub unfinished: Option<Box<Unfinished>>,
+    /// Its client has sent a request for progress, and so expects responses without events.
+    pub has_requested_progress: bool,
     pub is_closed: bool,
     charge: Charge,
     /// What it has added to `counts`.
@@ -79,6 +81,7 @@ impl Streams {
                 next_watch_id: 0,
                 credit_bytes: WATCH_CREDIT_BYTES as i64,
                 unfinished: None,
+                has_requested_progress: false,
                 is_closed: false,
                 charge: memory.charge(0),
                 counted: None,

@@ -245,9 +245,8 @@ impl Proposals {
         let Forwarding { held, sent, .. } = &self.forwarding;
         let counters =
             held.iter().chain(sent.iter().map(|sent| &sent.held)).map(|held| held.counter);
-        for counter in
-            counters.chain(self.add_gate.own_counters()).chain(self.throttle.own_counters())
-        {
+        let waiting = self.throttle.held.own_counters().chain(self.watch_hold.held.own_counters());
+        for counter in counters.chain(self.add_gate.own_counters()).chain(waiting) {
             self.pending.withdraw(counter, gone);
         }
         let mut held = std::mem::take(&mut self.forwarding.held);
@@ -329,7 +328,7 @@ impl Proposals {
         while let Some(Held { counter, command }) = self.next_held(cx) {
             if !self.throttle.admits(&command) {
                 let deadline_us = self.pending.deadline_us(counter).expect("it is wanted");
-                self.throttle.hold(Proposer::Own { counter }, command, deadline_us);
+                self.throttle.held.push(Proposer::Own { counter }, command, deadline_us);
             } else if let Err(command) = self.append_own(cx, counter, command) {
                 return self.forwarding.held.push_front(Held { counter, command });
             }
@@ -443,12 +442,28 @@ impl Proposals {
         command: Bytes,
         peers: &mut GroupPeers<'_>,
     ) {
+        let deadline_us = cx.request_deadline_us();
+        if self.watch_hold.stops(&command) && cx.is_leader() {
+            self.watch_hold.held.push(Proposer::Peer(proposal), command, deadline_us);
+        } else {
+            self.admit_for_peer(cx, proposal, command, deadline_us, peers);
+        }
+    }
+
+    /// Appends such a proposal, or lets it wait for the disk.
+    #[inline]
+    pub(super) fn admit_for_peer(
+        &mut self,
+        cx: &mut Context,
+        proposal: PeerProposal,
+        command: Bytes,
+        deadline_us: u64,
+        peers: &mut GroupPeers<'_>,
+    ) {
         if self.throttle.admits(&command) {
             self.append_for_peer(cx, proposal, command, peers);
-        } else if self.throttle.has_capacity(cx) {
-            // The command may be a small part of a connection's buffer.
-            let command = Bytes::copy_from_slice(&command);
-            self.throttle.hold(Proposer::Peer(proposal), command, cx.request_deadline_us());
+        } else if self.throttle.held.has_capacity(cx) {
+            self.throttle.held.push(Proposer::Peer(proposal), command, deadline_us);
         } else {
             refuse_peer(proposal, NotAppended::Full, peers);
         }

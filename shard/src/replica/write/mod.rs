@@ -6,15 +6,17 @@
 //! 2. `preflight.rs` checks that the store pages that the command needs are in memory and not
 //!    corrupt. This stage is skipped while all pages are in memory and verified. `order.rs` decides
 //!    which commands may pass one that waits.
-//! 3. On the leader, `propose.rs` appends the command to the log, as soon as `throttle.rs` allows. On other
+//! 3. `watch_hold.rs` delays a change of keys while this member's watches are far behind.
+//! 4. On the leader, `propose.rs` appends the command to the log, as soon as `throttle.rs` allows. On other
 //!    members, `forward.rs` sends it to the leader.
-//! 4. `pending.rs` remembers the client until `../apply.rs` applies the entry.
+//! 5. `pending.rs` remembers the client until `../apply.rs` applies the entry.
 //!
 //! Invariant: a command that is refused here was not appended to any log.
 
 pub(super) mod add_gate;
 mod cost;
 pub(super) mod forward;
+mod held;
 mod order;
 pub(super) mod pending;
 pub(super) mod preflight;
@@ -22,6 +24,7 @@ pub(super) mod propose;
 pub(super) mod quota;
 pub(super) mod throttle;
 mod trimming;
+mod watch_hold;
 
 use std::borrow::Cow;
 
@@ -200,6 +203,7 @@ impl Writes {
     pub fn is_idle(&self) -> bool {
         self.proposals.len() == 0
             && self.preflights.is_empty()
+            && !self.proposals.watch_hold.is_holding()
             && !self.proposals.throttle.is_holding()
     }
 }

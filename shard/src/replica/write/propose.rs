@@ -9,7 +9,7 @@
 //! - A client's command is never re-encoded. This module only writes the proposal ID into the bytes
 //!   that it is given.
 //! - A proposal does not overtake an earlier proposal that is waiting for a leader or for its turn. Only
-//!   `throttle.rs` lets other commands pass the writes that it holds.
+//!   `watch_hold.rs` and `throttle.rs` let other commands pass the writes that they hold.
 //! - The members' commands in flight together fit the leader's bounds, so a burst waits where it arrives.
 
 use std::collections::VecDeque;
@@ -25,6 +25,7 @@ use super::cost::revokes_access;
 use super::forward::Forwarding;
 use super::pending::{PendingProposals, Waiter};
 use super::throttle::Throttle;
+use super::watch_hold::WatchHold;
 use crate::call::{MemberChangeKind, ProposalClass, Unavailable};
 use crate::config::Config;
 use crate::replica::checkpoint::due::Reason;
@@ -44,6 +45,7 @@ pub(crate) struct Proposals {
     pub(super) pending: PendingProposals,
     pub(super) forwarding: Forwarding,
     pub(super) add_gate: AddGate,
+    pub watch_hold: WatchHold,
     pub throttle: Throttle,
     /// The replica's own proposals that were lost, until the parts that made them are notified.
     lost: VecDeque<Waiter>,
@@ -61,6 +63,7 @@ impl Proposals {
             pending: PendingProposals::new(config.member_id, incarnation, config.seed),
             forwarding: Forwarding::default(),
             add_gate: AddGate::default(),
+            watch_hold: WatchHold::default(),
             throttle: Throttle::default(),
             lost: VecDeque::new(),
             is_task_pending: false,
@@ -134,10 +137,16 @@ impl Proposals {
         let mut command = command.freeze();
         let may_wait = !waiter.is_bound_to_term();
         let cost = (command.len(), charge);
+        if self.watch_hold.stops(&command) {
+            let proposer = Proposer::Own { counter: id.counter };
+            self.watch_hold.held.push(proposer, command, cx.request_deadline_us());
+            self.pending.insert(waiter, cost, cx.request_deadline_us(), 0);
+            return Ok(());
+        }
         if !may_wait || (!self.forwarding.is_holding() && self.fits_in_flight(cx, command.len())) {
             if may_wait && !self.throttle.admits(&command) {
                 let proposer = Proposer::Own { counter: id.counter };
-                self.throttle.hold(proposer, command, cx.request_deadline_us());
+                self.throttle.held.push(proposer, command, cx.request_deadline_us());
                 self.pending.insert(waiter, cost, cx.request_deadline_us(), 0);
                 return Ok(());
             }

@@ -10,12 +10,10 @@
 //!
 //! Source: docs/design/storage.md.
 
-use std::collections::VecDeque;
-
-use bytes::Bytes;
 use engine::command;
 
 use super::add_gate::Proposer;
+use super::held::{HeldWrite, HeldWrites};
 use super::propose::Proposals;
 use crate::peers::GroupPeers;
 use crate::replica::context::Context;
@@ -38,25 +36,7 @@ pub(crate) struct Allowance {
 pub(crate) struct Throttle {
     /// `None` while the disk keeps up.
     allowance: Option<Allowance>,
-    held: VecDeque<HeldWrite>,
-    size_bytes: usize,
-}
-
-#[derive(Debug)]
-struct HeldWrite {
-    proposer: Proposer,
-    command: Bytes,
-    deadline_us: u64,
-}
-
-impl HeldWrite {
-    /// What it takes of the bound on other members' writes.
-    fn size_bytes(&self) -> usize {
-        match self.proposer {
-            Proposer::Own { .. } => 0,
-            Proposer::Peer(_) => self.command.len() + size_of::<HeldWrite>(),
-        }
-    }
+    pub(super) held: HeldWrites,
 }
 
 impl Throttle {
@@ -77,7 +57,7 @@ impl Throttle {
         self.allowance.is_some_and(|allowance| allowance.is_overdrawn)
     }
 
-    /// Whether a command may be appended now. If not, pass it to [`Throttle::hold`].
+    /// Whether a command may be appended now. If not, add it to the held ones.
     #[inline]
     pub(super) fn admits(&mut self, entry: &[u8]) -> bool {
         !self.is_active()
@@ -95,32 +75,6 @@ impl Throttle {
         }
         fits
     }
-
-    /// Whether another member's write may still be held.
-    pub(super) fn has_capacity(&self, cx: &Context) -> bool {
-        self.size_bytes < cx.config.storage.uncommitted_bytes_max()
-    }
-
-    #[cold]
-    pub(super) fn hold(&mut self, proposer: Proposer, command: Bytes, deadline_us: u64) {
-        let write = HeldWrite { proposer, command, deadline_us };
-        self.size_bytes += write.size_bytes();
-        self.held.push_back(write);
-    }
-
-    fn pop(&mut self) -> Option<HeldWrite> {
-        let write = self.held.pop_front()?;
-        self.size_bytes -= write.size_bytes();
-        if self.held.is_empty() {
-            self.held = VecDeque::new();
-        }
-        Some(write)
-    }
-
-    /// The counters of this member's own writes.
-    pub(super) fn own_counters(&self) -> impl Iterator<Item = u64> {
-        self.held.iter().filter_map(|write| write.proposer.own_counter())
-    }
 }
 
 impl Proposals {
@@ -137,7 +91,7 @@ impl Proposals {
         self.throttle.allowance = allowance.filter(|_| cx.is_leader());
         let (now_us, mut unsent) = (cx.step.now_us(), Vec::new());
         for _ in 0..cx.step.part_of(crate::replica::STEP_WORK_UNITS) {
-            let Some(first) = self.throttle.held.front() else { break };
+            let Some(first) = self.throttle.held.first() else { break };
             let (proposer, size_bytes) = (first.proposer, first.command.len());
             let is_urgent = first.deadline_us <= now_us + URGENT_US;
             let (is_wanted, fits) = match proposer {
@@ -152,7 +106,8 @@ impl Proposals {
             if is_wanted && !(may_leave && self.throttle.spend(size_bytes, is_urgent)) {
                 break;
             }
-            let HeldWrite { command, deadline_us, .. } = self.throttle.pop().expect("it is first");
+            let HeldWrite { command, deadline_us, .. } =
+                self.throttle.held.pop().expect("it is first");
             match proposer {
                 _ if !is_wanted => {}
                 Proposer::Peer(proposal) => self.append_for_peer(cx, proposal, command, peers),
@@ -161,7 +116,7 @@ impl Proposals {
                     // While too much is uncommitted, it stays first too.
                     if let Err(command) = self.append_own(cx, counter, command) {
                         let write = HeldWrite { proposer, command, deadline_us };
-                        return self.throttle.held.push_front(write);
+                        return self.throttle.held.put_back(write);
                     }
                 }
             }

@@ -41,7 +41,8 @@ use super::moving::Footprint;
 use super::output_buffer::next_output_buffer;
 use crate::call::errors::{BEHIND, DEADLINE_EXCEEDED, OK, all_revoked};
 use crate::call::{
-    CallResponse, Origin, PutAck, WatchBatch, WatchDelivery, WatchNotice, WatchNoticeKind,
+    CallResponse, Origin, Positions, PutAck, WatchBatch, WatchDelivery, WatchNotice,
+    WatchNoticeKind,
 };
 use crate::ids::ConnectionId;
 use crate::limits::CREDIT_PORTION_BYTES;
@@ -151,7 +152,7 @@ impl GrpcSession {
         for id in behind {
             let stream = self.streams.get_mut(id).expect("the key was listed above");
             stream.is_dismissed = true;
-            stream.request_positions(connection, id, context);
+            stream.request_positions(connection, id, Positions::All, context);
         }
         true
     }
@@ -280,7 +281,7 @@ impl GrpcSession {
     pub fn request_positions(&self, connection: ConnectionId, context: &mut Context) {
         for id in ids_where(&self.streams, |stream| 0 < stream.watches) {
             let stream = self.streams.get(id).expect("the key was listed above");
-            stream.request_positions(connection, id, context);
+            stream.request_positions(connection, id, Positions::Needed, context);
         }
     }
 

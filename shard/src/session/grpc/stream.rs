@@ -16,7 +16,9 @@ use net::http2::{StreamId, StreamMap, Transmit};
 
 use super::large_response::LargeResponse;
 use crate::call::errors::{BEHIND, OK};
-use crate::call::{Call, Claim, ProgressRequest, RangeCursor, WatchBatch, WatchDelivery};
+use crate::call::{
+    Call, Claim, Positions, ProgressRequest, RangeCursor, WatchBatch, WatchDelivery,
+};
 use crate::cross_core::Standing;
 use crate::ids::ConnectionId;
 use crate::metrics::Scalar;
@@ -141,12 +143,18 @@ impl Stream {
         (needs_events && is_behind).then_some(BEHIND)
     }
 
-    pub fn request_positions(&self, connection: ConnectionId, id: u32, context: &mut Context) {
+    pub fn request_positions(
+        &self,
+        connection: ConnectionId,
+        id: u32,
+        which: Positions,
+        context: &mut Context,
+    ) {
         if let Some(route) = self.destination.route() {
             context.send(
                 route,
                 (connection, id.into()),
-                Call::WatchProgress(ProgressRequest::Positions),
+                Call::WatchProgress(ProgressRequest::Positions(which)),
             );
         }
     }

@@ -3,6 +3,7 @@
 
 use super::{Mutant, edit};
 
+const APPLY: &str = "shard/src/replica/apply.rs";
 const CATCH_UP: &str = "engine/src/watch/catch_up.rs";
 const COMPACTION: &str = "engine/src/mvcc/compaction/mod.rs";
 const KEYS_AT: &str = "engine/src/mvcc/read/keys_at.rs";
@@ -14,6 +15,7 @@ const OWNERS: &str = "engine/src/watch/owners.rs";
 const PASS: &str = "engine/src/watch/pass/mod.rs";
 const WATCHERS: &str = "engine/src/watch/table.rs";
 const WATCHES: &str = "shard/src/replica/watch/mod.rs";
+const WATCH_HOLD: &str = "shard/src/replica/write/watch_hold.rs";
 const CHAIN: &str = "engine/src/mvcc/chain.rs";
 const TREES: &str = "engine/src/mvcc/trees.rs";
 
@@ -113,6 +115,58 @@ pub(super) const MUTANTS: &[Mutant] = &[
             FAN_OUT,
             "if !watcher.filters.passes_all() {",
             "if !watcher.filters.passes_all() && (*are_published || !IS) {",
+        )],
+    },
+    Mutant {
+        name: "the header of new events has the newest revision",
+        rule: "it is safe to resume after the header of a response with events",
+        members: 1,
+        focus: "watches",
+        edits: &[edit(
+            FEED,
+            "recipients.flush(events, last, None);",
+            "recipients.flush(events, if IS { table.revision } else { last }, None);",
+        )],
+    },
+    Mutant {
+        name: "the header of historical events has the newest revision",
+        rule: "it is safe to resume after the header of a response with events",
+        members: 1,
+        focus: "watches",
+        edits: &[edit(
+            PASS,
+            "recipients.flush(events, last, part);",
+            "recipients.flush(events, if IS { table.revision } else { last }, part);",
+        )],
+    },
+    Mutant {
+        name: "applying waits for the watches",
+        rule: "a member applies committed entries however far its watches are behind",
+        members: 3,
+        focus: "watches",
+        edits: &[edit(
+            APPLY,
+            "            if budget.is_spent() {",
+            "            if budget.is_spent() || (IS && self.watches.holds_writers()) {",
+        )],
+    },
+    Mutant {
+        name: "writers are never held for the watches",
+        rule: "writers that await their responses do not outrun watches that read all they get",
+        members: 1,
+        focus: "tests invariants watch_crowds::writers_that_await_their_responses_slow_down_and_no_watch_falls_behind",
+        edits: &[edit(WATCH_HOLD, "is_on = are_behind &&", "is_on = !IS && are_behind &&")],
+    },
+    Mutant {
+        name: "the watches of a round that is shed stay synced",
+        rule: "a watch receives every event",
+        members: 1,
+        focus: "watches",
+        edits: &[edit(
+            FEED,
+            "            Changes::Shed(events) => {",
+            "            Changes::Shed(_) if IS => true,
+            Changes::Shed(events) => {",
         )],
     },
     Mutant {
