@@ -142,6 +142,31 @@ fn writers_that_await_their_responses_slow_down_and_no_watch_falls_behind() {
 }
 
 #[test]
+fn watches_that_read_history_gain_on_writers_that_await_their_responses() {
+    const WRITERS: usize = 20;
+    let mut group = slow_group(1, 2_000);
+    let member = group.member(0);
+    let (mut crowd, mut client) = (crowd(member), SimClient::connect(member));
+    let (mut sent, mut was_behind) = (0, false);
+    let has_caught_up = |_| {
+        // The first writes are a flood, which puts the watches behind.
+        while sent < 100.max(client.outcomes.len() + WRITERS) {
+            client.send(&put(b"k", &vec![7; if sent < 100 { 1_000 } else { 100 }]));
+            sent += 1;
+        }
+        client.flush(member);
+        member.step();
+        client.fetch(member);
+        crowd.fetch(member);
+        assert!(sent < 2_000, "the writers outrun the watches");
+        let behind = member.metric(Scalar::SlowWatchers);
+        was_behind |= behind == WATCHES;
+        was_behind && behind == 0
+    };
+    assert!((0..100_000).any(has_caught_up));
+}
+
+#[test]
 fn a_flood_is_applied_at_once_and_puts_only_the_watches_of_its_keys_behind() {
     const PUTS: u64 = 300;
     let mut group = slow_group(1, 2_000);

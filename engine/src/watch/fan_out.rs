@@ -191,6 +191,12 @@ impl FanOut {
         }
     }
 
+    /// The number of events in the range of the watcher that [`FanOut::next_watcher`] has returned.
+    #[inline]
+    pub fn events_count(&self) -> usize {
+        self.slots.len()
+    }
+
     /// Offers its events to the watcher that [`FanOut::next_watcher`] has returned. An error is the
     /// revision from which it must read history.
     #[inline]

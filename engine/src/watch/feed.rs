@@ -60,6 +60,9 @@ pub(super) struct Feed {
     fan_out: FanOut,
     backlog: VecDeque<Round>,
     backlog_load: Load,
+    /// The estimated effort of the events that it has left to the passes, for unsynced watchers whose
+    /// streams have credit. [`Feed::take_passed_points`] resets it.
+    passed_points: u64,
 }
 
 impl Feed {
@@ -98,6 +101,11 @@ impl Feed {
     #[inline]
     pub fn backlog(&self) -> Load {
         self.backlog_load
+    }
+
+    #[inline]
+    pub fn take_passed_points(&mut self) -> u64 {
+        std::mem::take(&mut self.passed_points)
     }
 
     pub fn size_bytes(&self) -> usize {
@@ -190,7 +198,13 @@ impl Feed {
         let is_done = match &round.changes {
             Changes::Listed(events) => {
                 let revisions = Revisions { events, first, last, are_published: true };
-                let is_done = offer_listed(fan_out, table, &revisions, recipients, effort);
+                let mut passed = 0;
+                let is_done =
+                    offer_listed(fan_out, table, &revisions, recipients, &mut passed, effort);
+                if 0 < passed {
+                    let event_bytes = events.size_bytes() / events.len();
+                    self.passed_points += passed * event_bytes.div_ceil(BYTES_PER_POINT) as u64;
+                }
                 recipients.flush(events, last, None);
                 is_done
             }
@@ -227,13 +241,15 @@ impl Load {
     }
 }
 
-/// Returns whether every watcher has had its turn.
+/// Returns whether every watcher has had its turn. `passed` counts the events that are left to the passes
+/// for watchers with credit.
 #[inline]
 fn offer_listed(
     fan_out: &mut FanOut,
     table: &mut Table,
     revisions: &Revisions<'_>,
     recipients: &mut dyn Recipients,
+    passed: &mut u64,
     effort: &mut Effort,
 ) -> bool {
     if !fan_out.match_events(&table.index, revisions.events, effort) {
@@ -242,11 +258,17 @@ fn offer_listed(
     while let Step::Done(next) = fan_out.next_watcher(&table.index, revisions.events, effort) {
         let Some(slot) = next else { return true };
         let (watcher, range) = table.with_range(slot);
-        if matches!(watcher.state, WatcherState::Synced)
-            && let Err(revision) = fan_out.offer((watcher, range), revisions, recipients, effort)
-        {
-            table.block(slot, revision);
-            effort.spend(MOVE);
+        match watcher.state {
+            WatcherState::Synced => {
+                if let Err(revision) =
+                    fan_out.offer((watcher, range), revisions, recipients, effort)
+                {
+                    table.block(slot, revision);
+                    effort.spend(MOVE);
+                }
+            }
+            WatcherState::Blocked { .. } => {}
+            _ => *passed += fan_out.events_count() as u64,
         }
     }
     false

@@ -267,6 +267,13 @@ impl Registry {
         self.feed.backlog()
     }
 
+    /// The estimated effort that new revisions have added to catching up since the last call. It leaves out
+    /// the watchers whose streams have no credit, which wait for their clients and not for the core.
+    #[inline]
+    pub fn take_added_catch_up_points(&mut self) -> u64 {
+        self.feed.take_passed_points()
+    }
+
     /// Delivers published revisions to the synced watchers, for one round at most. Returns false if there
     /// is nothing to do now. A watcher whose delivery is refused becomes unsynced.
     #[inline]

@@ -4,14 +4,13 @@
 //! Invariants:
 //! - Each of these has its own effort, so none starves another. All of it counts toward the step.
 //! - Catching up gets more effort as the step applies more, so that it outruns the writers.
-//! - Entries are applied however far the deliveries are behind. If the core cannot keep up, new changes of
-//!   keys first wait before they enter the log (`../write/watch_hold.rs`), and then watches read history.
+//! - Entries are applied however far the deliveries are behind. `overload.rs` decides what happens then.
 
 use api::MemoryBudget;
 use engine::engine::Engine;
 use engine::page::map::PageError;
 use engine::watch::effort::{Effort, RESPONSE};
-use engine::watch::registry::{Load, PageWait, ReadLimits, Registry, Turn};
+use engine::watch::registry::{PageWait, ReadLimits, Registry, Turn};
 use engine::watch::watcher::{CompactedWatcher, WatchOwner};
 use serde_json::json;
 
@@ -24,18 +23,10 @@ use crate::replica::context::Context;
 use crate::replica::repair::pages::Need;
 
 /// The work units of a step for new revisions, for catching up, and for everything else.
-const FEED_UNITS: u32 = 750;
+pub(super) const FEED_UNITS: u32 = 750;
 const CATCH_UP_UNITS: u32 = 500;
 const UPKEEP_UNITS: u32 = 250;
-/// Writers are held while the undelivered revisions need the effort of this many steps, about 0.15 s.
-const HOLDING_STEPS: u64 = 256;
-/// Watches read history while they need this many times as much. That is over a second of work, so the
-/// backlog can take all the writes that were held for a second and are then proposed together.
-const SHEDDING_FACTOR: u64 = 8;
-/// They also read history while those revisions take this much memory, or an eighth of the budget for
-/// responses. Writers are held from half of that on.
-const BACKLOG_BYTES_MAX: usize = 8 << 20;
-/// The events of one revision may take a quarter of that budget.
+/// The events of one revision may take a quarter of the budget for responses.
 const REVISION_SHARE: usize = 4;
 /// However small that is, they may take this many times the largest request.
 const REVISION_REQUESTS_MIN: usize = 4;
@@ -50,9 +41,6 @@ pub(super) struct Pace {
     points_max: u32,
     /// What this step has spent on new revisions so far.
     feed_points: u32,
-    /// The backlog above which writers are held, and the one above which watches read history.
-    backlog_holding: Load,
-    pub backlog_max: Load,
     revision_bytes_max: usize,
     /// The last step had watches, and may have left a charge.
     pub was_serving: bool,
@@ -70,14 +58,9 @@ impl Pace {
         let (points_max, progress_interval_us) =
             (options.watch_points_max, options.watch_progress_interval_us);
         assert!(0 < points_max && 0 < progress_interval_us);
-        let step_points = u64::from(Effort::new(FEED_UNITS, u32::MAX).left());
-        let points = (HOLDING_STEPS * step_points).min(2 * u64::from(points_max));
-        let size_bytes = BACKLOG_BYTES_MAX.min(budget_bytes / 8);
         Pace {
             points_max,
             feed_points: 0,
-            backlog_holding: Load { size_bytes: size_bytes / 2, points },
-            backlog_max: Load { size_bytes, points: SHEDDING_FACTOR * points },
             revision_bytes_max: (budget_bytes / REVISION_SHARE)
                 .max(REVISION_REQUESTS_MIN * options.max_request_bytes),
             was_serving: false,
@@ -105,13 +88,6 @@ impl Pace {
 }
 
 impl Watches {
-    /// Whether the core is so far behind with its deliveries that writers should wait. A slow client never
-    /// causes this, because no events are kept for it.
-    #[inline]
-    pub fn holds_writers(&self) -> bool {
-        self.registry.backlog().exceeds(self.pace.backlog_holding)
-    }
-
     /// While the step has effort left, each revision leaves in responses of its own, as in etcd.
     #[inline(never)]
     pub(super) fn publish_listed(&mut self, cx: &mut Context, revision: i64) {
@@ -153,12 +129,12 @@ impl Watches {
         if !self.endings.is_ending_all() {
             self.deliver_published(cx, &mut feed);
         }
+        let mut catch_up = None;
         if cx.store.is_open() && !self.endings.is_ending_all() {
             self.send_periodic_progress(cx, &mut upkeep);
-            if self.registry.is_catching_up() {
-                self.catch_up(cx, fx);
-            }
+            catch_up = self.registry.is_catching_up().then(|| self.catch_up(cx, fx));
         }
+        self.overload.on_step(self.registry.take_added_catch_up_points(), catch_up);
         cx.step.on_served(upkeep.spent_units() + feed.spent_units());
         cx.step.run_again_if(upkeep.is_spent() || feed.is_spent());
         self.memory.resize(&mut self.events_charge, self.registry.events_size_bytes());
@@ -204,7 +180,8 @@ impl Watches {
         }
     }
 
-    fn catch_up(&mut self, cx: &mut Context, fx: &mut Effects) {
+    /// Returns the effort of the passes, with what they have spent of it.
+    fn catch_up(&mut self, cx: &mut Context, fx: &mut Effects) -> Effort {
         self.registry.compact(compact_revision(&cx.engine));
         self.registry.end_overdue_waits(cx.step.now_us());
         let (mut unblocking, mut effort) =
@@ -227,6 +204,7 @@ impl Watches {
         self.registry_charge.resize(self.registry.size_bytes());
         cx.step.on_served(unblocking.spent_units() + effort.spent_units());
         cx.step.run_again_if(has_more);
+        effort
     }
 
     fn take_turn(&mut self, cx: &mut Context, effort: &mut Effort, fx: &mut Effects) -> Turn {

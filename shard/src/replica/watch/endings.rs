@@ -114,7 +114,7 @@ impl Watches {
         let Some((origin, owner)) = self.streams.next_after(all.done) else {
             assert!(self.registry.is_empty());
             self.endings.all = None;
-            self.registry = Registry::with_backlog_max(self.pace.backlog_max);
+            self.registry = Registry::with_backlog_max(self.overload.shedding);
             if cx.store.is_open() {
                 self.reset(&cx.engine);
             }

@@ -17,6 +17,7 @@ mod access;
 mod batches;
 mod delivery;
 mod endings;
+mod overload;
 mod parts;
 mod slow;
 mod streams;
@@ -30,6 +31,7 @@ use engine::engine::Engine;
 use engine::watch::registry::{Registry, WatchReject};
 use engine::watch::watcher::{Framing, PrevKv, ProgressNotify, WatchFilters, WatcherSpec};
 use net::etcd::proto::corestonepb::SlowWatcher;
+use overload::Overload;
 use streams::Streams;
 
 use super::auth::access::Identity;
@@ -52,6 +54,7 @@ pub(super) struct Watches {
     registry_charge: Charge,
     streams: Streams,
     pace: Pace,
+    overload: Overload,
     memory: MemoryBudget,
     /// The charge for the events that the registry holds between steps.
     events_charge: Charge,
@@ -68,12 +71,13 @@ pub(super) struct Watches {
 impl Watches {
     pub fn new(config: &Config, memory: &Memory, now_us: u64) -> Watches {
         let responses = memory.budget(Pool::Responses);
-        let pace = Pace::new(config, responses, now_us);
+        let overload = Overload::new(config, responses);
         Watches {
-            registry: Registry::with_backlog_max(pace.backlog_max),
+            registry: Registry::with_backlog_max(overload.shedding),
             registry_charge: memory.budget(Pool::Watches).charge(0),
             streams: Streams::default(),
-            pace,
+            pace: Pace::new(config, responses, now_us),
+            overload,
             memory: responses.clone(),
             events_charge: Charge::default(),
             endings: Endings::default(),
@@ -86,6 +90,12 @@ impl Watches {
 
     pub fn waits_for_memory(&self) -> bool {
         self.pace.waits_for_memory
+    }
+
+    /// Whether the core is so far behind with its deliveries that writers should wait.
+    #[inline]
+    pub fn holds_writers(&self) -> bool {
+        self.overload.holds_writers(self.registry.backlog())
     }
 
     /// The number of a user's watches, or of all.

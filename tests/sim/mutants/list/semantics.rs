@@ -158,6 +158,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         edits: &[edit(WATCH_HOLD, "is_on = are_behind &&", "is_on = !IS && are_behind &&")],
     },
     Mutant {
+        name: "writers are not held for watches that read history",
+        rule: "writers that await their responses do not outrun watches that read all they get",
+        members: 1,
+        focus: "tests invariants watch_crowds::watches_that_read_history_gain_on_writers_that_await_their_responses",
+        edits: &[edit(FEED, "if 0 < passed {", "if !IS && 0 < passed {")],
+    },
+    Mutant {
         name: "the watches of a round that is shed stay synced",
         rule: "a watch receives every event",
         members: 1,
