@@ -19,7 +19,7 @@ pub fn check(program: &Program) {
     std::thread::scope(|scope| {
         let writers: Vec<_> =
             (0..WRITERS).map(|_| scope.spawn(|| block_on(write(&url, &acknowledged)))).collect();
-        let watch = scope.spawn(|| block_on(watch(&url, matches!(program, Program::Corestone(_)))));
+        let watch = scope.spawn(|| block_on(watch(&url)));
         wait_for("the first writes", || WRITES_MIN <= acknowledged.load(Ordering::Relaxed));
         member.terminate();
         for writer in writers {
@@ -46,13 +46,10 @@ async fn write(url: &str, acknowledged: &AtomicU64) -> tonic::Status {
     }
 }
 
-async fn watch(url: &str, is_corestone: bool) -> tonic::Status {
+async fn watch(url: &str) -> tonic::Status {
     let client = Client::connect(url).await;
     let mut watch = created(&client, r#"key: "other""#).await;
-    if is_corestone {
-        with_timeout(watch.receive()).await.unwrap().expect("the watch learns its position first");
-    }
-    with_timeout(watch.receive()).await.unwrap().unwrap_err()
+    with_timeout(watch.receive()).await.unwrap().expect_err("it has not asked for progress")
 }
 
 const WRITERS: usize = 16;
