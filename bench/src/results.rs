@@ -291,6 +291,9 @@ pub struct Measurement {
     pub protocol: Protocol,
     /// Operations per second.
     pub rate_per_s: Spread,
+    /// The same with the work that the server has deferred; see [`Window::sustainable_per_s`].
+    #[serde(default)]
+    pub sustainable_per_s: Option<Spread>,
     /// The rounds' median latencies.
     pub p50_us: Spread,
     /// The rounds' 99th percentiles.
@@ -389,6 +392,10 @@ pub struct Window {
     pub failures: u64,
     /// `operations` divided by `duration_s`.
     pub rate_per_s: f64,
+    /// That rate, but no more than the server's CPUs can keep up at `cpu_per_operation_us`. Only a closed
+    /// loop that writes to a local cluster has it.
+    #[serde(default)]
+    pub sustainable_per_s: Option<f64>,
     /// The latencies.
     pub latency: Latency,
     /// CPU time of all members per operation, from before the warm-up until they were idle again.

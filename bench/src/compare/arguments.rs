@@ -96,12 +96,17 @@ pub struct Arguments {
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = count(1, 1024))]
     #[arg(help_heading = LOAD)]
     pub key_bytes: usize,
-    /// The length of a value, except in `swap-large`, `counter` and `kubernetes` [default: see --list]
+    /// The length of a value, except in `swap-large`, `counter`, `kubernetes` and `steady-used-mix`
+    /// [default: see --list]
     #[arg(long, value_name = "N", value_parser = count(16, 1 << 20), help_heading = LOAD)]
     pub value_bytes: Option<usize>,
     /// How keys are chosen
     #[arg(long, value_name = "NAME", default_value = "uniform", help_heading = LOAD)]
     pub distribution: Distribution,
+    /// The puts per second in `steady-used-1kib` and `steady-used-mix`
+    #[arg(long, value_name = "N", default_value_t = 3000, value_parser = count(1, 10_000_000))]
+    #[arg(help_heading = LOAD)]
+    pub used_rate: usize,
     /// The p99 that a rate must hold in the sweeps, such as 500us or 10ms
     #[arg(long, value_name = "TIME", default_value = "20ms", value_parser = latency)]
     #[arg(help_heading = LOAD)]

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a name keeps its meaning, because `--only` takes it and report.json stores it.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::Arguments;
@@ -15,6 +16,8 @@ const WATCHERS: usize = 1000;
 const PAGE_KEYS: u32 = 500;
 /// Each call in flight of the Kubernetes mix needs an object of its own.
 const OBJECTS_MIN: u64 = 64;
+/// These cover the three ways in which corestone stores a value: inline, packed and in pages of its own.
+const MIXED_SIZES_BYTES: RangeInclusive<usize> = 300..=8192;
 
 /// The watches of `watch-resume` and `watch-resume-oldest`.
 pub(super) fn resuming_watches(arguments: &Arguments) -> usize {
@@ -25,7 +28,7 @@ pub(super) fn resuming_watches(arguments: &Arguments) -> usize {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Workload {
     pub name: &'static str,
-    /// `{keys}`, `{watches}` and `{idle}` stand for numbers, and `{size}` for the size of a value.
+    /// `{keys}`, `{watches}`, `{idle}` and `{rate}` stand for numbers, and `{size}` for the size of a value.
     description: &'static str,
     pub method: Method,
     pub operation: Operation,
@@ -52,6 +55,8 @@ pub(super) enum Method {
     BesideIdle,
     /// Rounds, while the disk limits each member's requests per second.
     FewIops,
+    /// Rounds at a fixed rate, each of which covers whole periods between compactions.
+    Compacting,
     /// Rounds, in each of which many watches resume in the data set's history.
     Resume(Start),
     Sweep,
@@ -95,6 +100,7 @@ impl Method {
             | Method::BesideLists
             | Method::BesideIdle
             | Method::FewIops
+            | Method::Compacting
             | Method::Resume(_)
             | Method::Burst
             | Method::Sweep => None,
@@ -136,6 +142,11 @@ pub(super) enum Data {
     Large,
     /// Values of 300 bytes, written in advance, overwritten in random order, and compacted.
     Used,
+    /// Values of 1 KiB on as many keys as in `Many`, written in advance and then aged by random puts and
+    /// compactions.
+    Aged,
+    /// The same with values of 300 bytes to 8 KiB, and three times the keys of `Small`, up to 300,000.
+    AgedMix,
     /// Values of 1 to 16 KiB, written in advance.
     Objects,
     /// Starts empty. The fields are the prefix and the default size of a value.
@@ -154,22 +165,33 @@ impl Data {
     fn keys(self, arguments: &Arguments) -> u64 {
         match (self, arguments.keys()) {
             (Data::Objects, keys) => (keys / 20).max(OBJECTS_MIN),
-            (Data::History, keys) if arguments.quick => keys,
-            (Data::Many | Data::History, keys) => (10 * keys).min(1_000_000).max(keys),
+            (Data::History | Data::Aged | Data::AgedMix, keys) if arguments.quick => keys,
+            (Data::Many | Data::History | Data::Aged, keys) => (10 * keys).min(1_000_000).max(keys),
+            (Data::AgedMix, keys) => (3 * keys).min(300_000).max(keys),
             (Data::Counter, _) => 1,
             (_, keys) => keys,
         }
     }
 
+    /// The sizes of its values, if they differ.
+    fn value_sizes_bytes(self) -> Option<RangeInclusive<usize>> {
+        match self {
+            Data::Objects => Some(KUBERNETES_OBJECT_SIZES_BYTES),
+            Data::AgedMix => Some(MIXED_SIZES_BYTES),
+            _ => None,
+        }
+    }
+
     /// The size of a value, or the mean size.
     pub fn value_bytes(self, arguments: &Arguments) -> usize {
-        let objects = KUBERNETES_OBJECT_SIZES_BYTES;
+        let mean = |sizes: RangeInclusive<usize>| sizes.start().midpoint(*sizes.end());
         match self {
             Data::Small | Data::Many | Data::History => arguments.value_bytes.unwrap_or(256),
-            Data::Large => arguments.value_bytes.unwrap_or(1024),
+            Data::Large | Data::Aged => arguments.value_bytes.unwrap_or(1024),
             Data::Used => arguments.value_bytes.unwrap_or(300),
             Data::Empty(_, default) => arguments.value_bytes.unwrap_or(default),
-            Data::Objects => objects.start().midpoint(*objects.end()),
+            Data::Objects => mean(KUBERNETES_OBJECT_SIZES_BYTES),
+            Data::AgedMix => mean(MIXED_SIZES_BYTES),
             Data::Swapped => 8192,
             Data::Counter => 8,
         }
@@ -193,6 +215,8 @@ impl Data {
             Data::History => "h",
             Data::Large => "l",
             Data::Used => "u",
+            Data::Aged => "a",
+            Data::AgedMix => "b",
             Data::Objects => "o",
             Data::Swapped => "x",
             Data::Counter => "n",
@@ -201,9 +225,9 @@ impl Data {
         let sizes = [arguments.key_bytes, self.value_bytes(arguments)];
         let prefix = format!("{prefix}{name}/");
         let data = DataSet::new(&prefix, self.keys(arguments), sizes, arguments.distribution);
-        match self {
-            Data::Objects => data.with_value_sizes(KUBERNETES_OBJECT_SIZES_BYTES),
-            _ => data,
+        match self.value_sizes_bytes() {
+            Some(sizes_bytes) => data.with_value_sizes(sizes_bytes),
+            None => data,
         }
     }
 }
@@ -219,6 +243,7 @@ impl Workload {
             ("{keys}", self.data.keys(arguments)),
             ("{watches}", resuming_watches(arguments) as u64),
             ("{idle}", self.idle_connections(arguments) as u64),
+            ("{rate}", arguments.used_rate as u64),
         ] {
             load = load.replace(name, &indicatif::HumanCount(count).to_string());
         }
@@ -237,10 +262,18 @@ impl Workload {
         }
     }
 
+    /// Its pacing, with the rate from the command line where that applies.
+    pub fn pacing(&self, arguments: &Arguments) -> Pacing {
+        match self.method {
+            Method::Compacting => Pacing::Open { per_s: arguments.used_rate as u32 },
+            _ => self.pacing,
+        }
+    }
+
     /// The load's parameters on a cluster with this key prefix.
     pub fn load(&self, prefix: &str, arguments: &Arguments) -> Load {
         let data = self.data.under(prefix, arguments);
-        let (calls_in_flight, rate_per_s) = match self.pacing {
+        let (calls_in_flight, rate_per_s) = match self.pacing(arguments) {
             _ if matches!(self.method, Method::Sweep | Method::Steady(..) | Method::Resume(_)) => {
                 (None, None)
             }
@@ -253,7 +286,11 @@ impl Workload {
             rate_per_s,
             keys: data.keys(),
             key_bytes: data.key_size_bytes(),
-            value_bytes: (self.data != Data::Objects).then(|| self.data.value_bytes(arguments)),
+            value_bytes: self
+                .data
+                .value_sizes_bytes()
+                .is_none()
+                .then(|| self.data.value_bytes(arguments)),
             distribution: format!("{:?}", arguments.distribution).to_lowercase(),
         }
     }
@@ -424,9 +461,18 @@ const STEADY: Workload = Workload {
     ..PUT
 };
 
+/// Its length is the time between two compactions. Its own pacing ages the store.
+const STEADY_USED: Workload = Workload {
+    name: "steady-used-1kib",
+    description: "{rate} puts/s of {size} on {keys} used keys, through compactions",
+    method: Method::Compacting,
+    data: Data::Aged,
+    ..STEADY
+};
+
 /// All workloads, in the order in which they run. Those that share a data set are neighbours, with
 /// the readers first, so that the data is written once.
-pub(super) const WORKLOADS: [Workload; 42] = [
+pub(super) const WORKLOADS: [Workload; 44] = [
     GET,
     Workload {
         name: "get-serializable",
@@ -686,6 +732,13 @@ pub(super) const WORKLOADS: [Workload; 42] = [
     steady_through("steady-compaction", Disturbance::Compaction),
     steady_through("steady-hash", Disturbance::Hash),
     steady_through("steady-new-member", Disturbance::NewMember),
+    STEADY_USED,
+    Workload {
+        name: "steady-used-mix",
+        description: "{rate} puts/s of 300 B to 8 KiB on {keys} used keys, through compactions",
+        data: Data::AgedMix,
+        ..STEADY_USED
+    },
     BACKUP,
     Workload {
         name: "compaction",

@@ -34,6 +34,8 @@ const REMOTE_SETTLE_TIME: Duration = Duration::from_millis(400);
 /// Six segments, or fewer if the rounds are too short to fill one.
 const WAL_BYTES_PER_ROUND_S: f64 = (384 << 20) as f64;
 const WAL_VALUE_BYTES: usize = 256 << 10;
+/// Each pass makes half as many puts as there are keys. After four, 86 % of the keys have been overwritten.
+const AGING_PASSES: u16 = 4;
 
 /// A cluster under test.
 pub(super) struct Contender<'a> {
@@ -120,7 +122,7 @@ impl<'a> Contender<'a> {
             lease_ids: self.cluster.lease_ids(),
             protocol,
             connections: workload.connections,
-            pacing: workload.pacing,
+            pacing: workload.pacing(self.arguments),
             tick: self.arguments.tick,
             threads: self.generator_threads,
             calls,
@@ -174,11 +176,27 @@ impl<'a> Contender<'a> {
         let filled = match workload.data {
             Data::History => write_history(plan),
             Data::Used => plan.fill().and_then(|()| plan.overwrite()).and_then(|()| self.compact()),
+            Data::Aged | Data::AgedMix => {
+                self.age(Plan { calls: None, pacing: workload.pacing, ..plan })
+            }
             _ => Plan { calls: None, ..plan }.fill(),
         };
         filled.map_err(|error| self.cluster.explain(error))?;
         interrupt::check()?;
         self.filled.push(workload.data);
+        Ok(())
+    }
+
+    /// Writes every key, and then puts random ones with compactions in between. Old and new values then
+    /// lie side by side, as after long use, so a compaction frees parts of pages and not whole ones.
+    fn age(&self, plan: Plan) -> Result<(), BenchError> {
+        plan.fill()?;
+        for pass in 0..AGING_PASSES {
+            // The rounds take the sequences from 0 upward.
+            let data = plan.data.reseeded(u16::MAX - pass);
+            put_all(Plan { calls: Some(data.keys().div_ceil(2)), data, ..plan.clone() })?;
+            self.compact()?;
+        }
         Ok(())
     }
 
@@ -270,7 +288,12 @@ impl<'a> Contender<'a> {
 /// Writes each key of the plan's data set in a revision of its own.
 fn write_history(plan: Plan) -> Result<(), BenchError> {
     let (calls, data) = (Some(plan.data.keys()), plan.data.ordered(Distribution::Ascending));
-    let tally = Plan { calls, data, connections: 16, ..plan }.start()?.join()?;
+    put_all(Plan { calls, data, connections: 16, ..plan })
+}
+
+/// Makes all the calls of a plan, of which none may fail.
+fn put_all(plan: Plan) -> Result<(), BenchError> {
+    let tally = plan.start()?.join()?;
     let error = |failure| BenchError::Call(format!("writing the history: {failure}"));
     tally.failure.map(error).map_or(Ok(()), Err)
 }

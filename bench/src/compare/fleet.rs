@@ -341,7 +341,9 @@ fn lack_of_space(
     let (workload, data) = (&job.workload, job.workload.data);
     let fills = u64::from(data.needs_fill() && !contender.holds(data))
         + u64::from(workload.method == Method::Timeline(Disturbance::Compaction))
-        + u64::from(data == Data::Used && !contender.holds(data));
+        + u64::from(
+            [Data::Used, Data::Aged, Data::AgedMix].contains(&data) && !contender.holds(data),
+        );
     let needed =
         fills * data.stored_bytes(arguments) + u64::from(workload.writes()) * WRITES_BYTES_MIN;
     let left = contender.cluster.space_left_bytes()?;

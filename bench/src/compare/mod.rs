@@ -12,7 +12,9 @@
 mod arguments;
 mod burst;
 mod catalog;
+mod compacting;
 mod contender;
+mod cost;
 mod disturbance;
 mod facts;
 mod fleet;
@@ -172,6 +174,7 @@ fn run_jobs<'a>(
                 | Method::BesideLists
                 | Method::BesideIdle
                 | Method::FewIops
+                | Method::Compacting
                 | Method::Resume(_) => scenario::run(stage, results)?,
                 Method::Sweep => sweep::run(stage, results)?,
                 Method::Steady(rate, job) => steady::run(stage, (rate, job), results)?,

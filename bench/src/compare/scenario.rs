@@ -19,8 +19,12 @@ const EQUAL_ROUNDS_MAX: u32 = 10;
 pub(super) fn run(stage: &mut Stage<'_, '_>, results: &mut Results) -> Result<(), BenchError> {
     let (workload, rounds) = (stage.job.workload, stage.arguments.rounds());
     let lanes = stage.lanes();
-    let is_prepared =
-        workload.writes_in_bulk() && !stage.arguments.quick && !stage.arguments.is_remote();
+    // Aging a store has prepared it already.
+    let is_aged = workload.method == Method::Compacting;
+    let is_prepared = workload.writes_in_bulk()
+        && !is_aged
+        && !stage.arguments.quick
+        && !stage.arguments.is_remote();
     let memory_bytes = if is_prepared { Some(prepare(stage, &lanes)?) } else { None };
     let mut measured: Vec<Vec<Measured>> = lanes.iter().map(|_| Vec::new()).collect();
     let mut order: Vec<(usize, usize)> = (0..rounds)
@@ -34,7 +38,12 @@ pub(super) fn run(stage: &mut Stage<'_, '_>, results: &mut Results) -> Result<()
     for (turn, &(round, index)) in order.iter().enumerate() {
         let (lane, done) = (lanes[index], turn as f64 / order.len() as f64);
         stage.announce(lane, &format!("round {} of {rounds}", round + 1), done);
-        let mut outcome = stage.measure(lane, stage.plan(lane)?)?;
+        let mut plan = stage.plan(lane)?;
+        if is_aged {
+            // With the last round's keys, a round would replace exactly the values that lie together.
+            plan.data = plan.data.reseeded(round as u16);
+        }
+        let mut outcome = stage.measure(lane, plan)?;
         outcome.window.memory_bytes.take_if(|_| writes_second(index));
         measured[index].push(outcome);
     }
@@ -119,6 +128,7 @@ fn summarize(server: String, lane: Lane, mut rounds: Vec<Measured>) -> Result<Me
         server,
         protocol: lane.recorded_protocol(),
         rate_per_s: spread(|round| Some(round.rate_per_s)).unwrap_or_default(),
+        sustainable_per_s: spread(|round| round.sustainable_per_s),
         p50_us: spread(|round| round.latency.at(50.0)).unwrap_or_default(),
         p99_us: spread(|round| round.latency.at(99.0)).unwrap_or_default(),
         latency: latency(&total),

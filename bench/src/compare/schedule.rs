@@ -7,7 +7,7 @@
 //!   flag allows it.
 
 use super::catalog::{Data, Disturbance, Extent, Method, WORKLOADS, Workload};
-use super::{Arguments, burst};
+use super::{Arguments, burst, compacting};
 use crate::client::{Protocol, printable};
 use crate::error::BenchError;
 use crate::load::Operation;
@@ -61,6 +61,9 @@ impl Job {
                 | Method::BesideIdle
                 | Method::FewIops
                 | Method::Resume(_) => round * arguments.rounds() as f64,
+                Method::Compacting => {
+                    round * f64::from(compacting::PERIODS) * arguments.rounds() as f64
+                }
                 Method::Sweep => round * if quick { 6.0 } else { 11.0 },
                 Method::Timeline(_) => 3.0 + 14.0 * arguments.round().as_secs_f64(),
                 Method::Burst => 2.0 * (burst::ROUNDS * arguments.round()).as_secs_f64(),
@@ -134,7 +137,11 @@ fn protocols(workload: &Workload, arguments: &Arguments, wants_binary: bool) -> 
         && workload.operation.runs_over(Protocol::Binary)
         && !matches!(
             workload.method,
-            Method::Timeline(_) | Method::Burst | Method::Steady(..) | Method::FewIops
+            Method::Timeline(_)
+                | Method::Burst
+                | Method::Steady(..)
+                | Method::FewIops
+                | Method::Compacting
         );
     match (arguments.protocol.contains(&Protocol::Grpc), has_binary) {
         (false, true) => vec![Protocol::Binary],
@@ -162,6 +169,7 @@ fn obstacle(workload: &Workload, arguments: &Arguments, setups: &[Setup]) -> Opt
         return Some("It would use much of a target's quota. --only or --all includes it.");
     }
     let compacts = workload.data == Data::Used
+        || workload.method == Method::Compacting
         || workload.method.disturbance() == Some(Disturbance::Compaction);
     if compacts && !arguments.may_compact() {
         return Some(
@@ -256,5 +264,6 @@ mod tests {
         assert_eq!(skipped, ["put-few-iops", "steady-new-member", "leader-kill"]);
         let (jobs, _) = schedule(&format!("{target} --all"), &[3]);
         assert!(jobs.iter().all(|job| job.workload.method.disturbance().is_none()));
+        assert!(jobs.iter().all(|job| job.workload.method != Method::Compacting));
     }
 }

@@ -11,7 +11,7 @@ use super::progress::Progress;
 use super::schedule::Job;
 use super::warnings::Observations;
 use super::window::{self, Measured};
-use super::{Arguments, resume};
+use super::{Arguments, compacting, resume};
 use crate::client::Protocol;
 use crate::error::BenchError;
 use crate::load::Plan;
@@ -97,6 +97,7 @@ impl Stage<'_, '_> {
             Method::Resume(start) => {
                 resume::measure(contender, workload, (plan, start), arguments)?
             }
+            Method::Compacting => compacting::measure(contender, workload, plan, arguments)?,
             _ => window::measure(contender, workload, plan, arguments)?,
         };
         let neighbor_share = (neighbors_cpu_s() - cpu_before_s) / start.elapsed().as_secs_f64();

@@ -3,7 +3,7 @@
 //! Rates and latencies come from the window alone, after a warm-up. CPU and disk work count
 //! from before the warm-up until the cluster is idle again, and are divided by all operations in
 //! that time. Work that a server defers, such as a checkpoint, is therefore charged to it and does
-//! not run during the next server's window.
+//! not run during the next server's window. The *sustainable* rate counts that work too.
 //!
 //! Invariant: no call is in flight at either end of the charged time, and connections are opened
 //! before it and closed after it.
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use super::Arguments;
 use super::catalog::{LISTERS, Method, Workload};
 use super::contender::Contender;
+use super::cost::{Cost, Counters};
 use super::idle::Idle;
 use crate::client::Protocol;
 use crate::error::{BenchError, io_error};
@@ -78,9 +79,8 @@ fn measure_running(
     if is_list {
         wait(&running, arguments.warm_up())?;
     }
-    let (idle_before, disk_before, _) =
-        running.pause_for(|| (cluster.usage(), cluster.disk_counters(), running.begin_window()));
-    let mut at_start = (idle_before, Instant::now());
+    let (idle_before, _) = running.pause_for(|| (Counters::read(cluster), running.begin_window()));
+    let mut at_start = (idle_before.usage, Instant::now());
     let mut charged_calls = 0;
     if !is_list {
         wait(&running, arguments.warm_up())?;
@@ -103,7 +103,7 @@ fn measure_running(
         tally.failure = tally.failure.take().or(lists.failure);
     }
     contender.settle(workload.writes().then(Instant::now))?;
-    let (idle_after, disk_after) = (cluster.usage(), cluster.disk_counters());
+    let idle_after = Counters::read(cluster);
     running.stop()?;
     if let Some(idle) = idle {
         idle.close()?;
@@ -114,37 +114,45 @@ fn measure_running(
         contender.settle(Some(Instant::now()))?;
     }
 
-    let charged = idle_after.since(&idle_before);
-    // The members' count includes whole folios, and the disks' count includes other processes.
-    let of_disks = disk_after.zip(disk_before).map(|(after, before)| after.since(before));
-    let written_bytes =
-        charged.written_bytes.zip(of_disks).map(|(own, all)| own.min(all.written_bytes));
     // Beside lists, the server's work is not that of the measured calls.
-    let per_call =
-        |total: f64| (0 < charged_calls && !has_listers).then(|| total / charged_calls as f64);
+    let cost = idle_after.cost_since(&idle_before, if has_listers { 0 } else { charged_calls });
     let busy = at_end.0.since(&at_start.0).cpu.filter(|_| !is_cut_short);
     let server_cpu_share = busy.map(|cpu| cpu.div_duration_f64(at_end.1 - at_start.1));
     let cores = cluster.description().cpus.len() as f64;
     let is_server_full =
         cluster.is_local() && server_cpu_share.is_some_and(|share| FULL_SHARE * cores <= share);
+    // A closed loop of writes can outrun the CPUs for a short round, by leaving a checkpoint for later.
+    let sustainable_per_s = cost
+        .cpu_us
+        .filter(|_| cluster.is_local() && workload.writes() && !is_open)
+        .map(|cpu_us| tally.per_s().min(cores * 1e6 / cpu_us));
     let window = Window {
+        sustainable_per_s,
+        deferred_cpu_s: idle_after.usage.since(&at_end.0).cpu.map(|cpu| cpu.as_secs_f64()),
+        server_cpu_share,
+        memory_bytes: at_end.0.resident_bytes,
+        generator_limit: generator_limit(&tally, is_server_full && !is_open),
+        ..summarize(&tally, cost)
+    };
+    Ok(Measured { window, tally, is_cut_short })
+}
+
+/// The measurements of a window that follow from its calls and their cost.
+pub(super) fn summarize(tally: &Tally, cost: Cost) -> Window {
+    Window {
         duration_s: tally.elapsed.as_secs_f64(),
         operations: tally.calls(),
         failures: tally.failures,
         rate_per_s: tally.per_s(),
-        latency: latency(&tally),
-        cpu_per_operation_us: charged.cpu.map(microseconds).and_then(per_call),
-        deferred_cpu_s: idle_after.since(&at_end.0).cpu.map(|cpu| cpu.as_secs_f64()),
-        server_cpu_share,
-        memory_bytes: at_end.0.resident_bytes,
-        written_per_operation_bytes: written_bytes.and_then(|bytes| per_call(bytes as f64)),
-        disk_requests_per_operation: of_disks
-            .and_then(|it| per_call((it.reads + it.writes) as f64)),
+        latency: latency(tally),
+        cpu_per_operation_us: cost.cpu_us,
+        written_per_operation_bytes: cost.written_bytes,
+        disk_requests_per_operation: cost.disk_requests,
         generator_cpu_share: tally.generator_cpu_share(),
-        generator_limit: generator_limit(&tally, is_server_full && !is_open),
+        generator_limit: generator_limit(tally, false),
         stolen_share: tally.stolen_share(),
-    };
-    Ok(Measured { window, tally, is_cut_short })
+        ..Window::default()
+    }
 }
 
 /// Runs `plan` for its calls, or for `time_max`. Returns the calls that ended, and the members' memory then.

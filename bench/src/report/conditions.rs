@@ -217,7 +217,8 @@ pub fn method(results: &Results) -> Section {
         "The same generator ran the same workloads on every server, over etcd's gRPC API. Results \
          labelled \"binary\" use corestone's own protocol, which etcd's clients do not speak.",
         "CPU time and written bytes go on counting for a while after the load, so that deferred \
-         work is charged to the server that deferred it. A quick run can miss some of that work.",
+         work is charged to the server that deferred it. A quick run can miss some of that work. \
+         The throughput of writes is no higher than the server's CPUs can keep up with that work.",
         "At a fixed rate, latency counts from when a call was due, so a stall counts against every \
          call that it delays. With a fixed number of calls in flight, it counts from when the call \
          was sent.",

@@ -60,7 +60,7 @@ impl Metric {
 
     pub fn read(self, measurement: &Measurement) -> Reading {
         let spread = match self {
-            Metric::Throughput => Some(measurement.rate_per_s),
+            Metric::Throughput => measurement.sustainable_per_s.or(Some(measurement.rate_per_s)),
             Metric::P50 => over_rounds(measurement, 50.0, measurement.p50_us),
             Metric::P99 => over_rounds(measurement, 99.0, measurement.p99_us),
             Metric::Cpu => measurement.cpu_per_operation_us,

@@ -133,6 +133,14 @@ fn check_measurement(scenario: &str, measurement: &Measurement, rounds: u32) {
     for window in windows {
         let operations = window.rate_per_s * window.duration_s;
         assert!((operations - window.operations as f64).abs() < 0.5, "{context}");
+        if scenario == "put-saturation" {
+            let cores =
+                window.sustainable_per_s.unwrap() * window.cpu_per_operation_us.unwrap() / 1e6;
+            assert!(
+                cores < 1.001,
+                "the throughput takes more than the server's one core: {context}"
+            );
+        }
     }
     let rates = Spread::of(windows.iter().map(|window| window.rate_per_s)).unwrap();
     assert_eq!((measurement.rate_per_s.min, measurement.rate_per_s.max), (rates.min, rates.max));
