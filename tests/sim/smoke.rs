@@ -291,9 +291,13 @@ fn long_intervals_are_written_early_through_power_cuts_and_rot() {
 /// Writes arrive during the replay that rebuilds a corrupt early write.
 #[test]
 fn a_replay_refuses_no_write_and_does_not_block() {
-    let report = run(Plan::focused(202_701_010_609, 3, Focus::Intervals), Level::Silent, false);
-    assert_eq!(report.violation, None);
-    assert!(0 < report.coverage.count(Counter::EarlyWriteRebuilt), "{}", report.coverage);
+    // These seeds write thousands of batches early, so a change of their traces rarely spares them all.
+    let has_rebuilt = |seed| {
+        let report = run(Plan::focused(seed, 3, Focus::Intervals), Level::Silent, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        0 < report.coverage.count(Counter::EarlyWriteRebuilt)
+    };
+    assert!([27, 22, 17, 36].into_iter().any(has_rebuilt), "no seed reached a rebuild");
 }
 
 #[test]
