@@ -196,13 +196,19 @@ fn step_all(group: &mut Group, us: u64) {
 #[test]
 fn busy_watches_hold_a_change_of_keys_for_a_second_and_no_other_call() {
     const STEP_US: u64 = 10_000;
-    // The crowd is at the leader or at a follower. A leader holds the changes of its followers too.
-    for (has_leader_crowd, is_leader_called) in [(true, true), (true, false), (false, false)] {
+    const LEADER: usize = 0;
+    const FOLLOWER: usize = 1;
+    // A leader holds the changes of its followers too. Each of the two then has half of the second.
+    for (watched, called, held_us) in [
+        (&[LEADER][..], LEADER, 1_000_000),
+        (&[LEADER], FOLLOWER, 500_000),
+        (&[FOLLOWER], FOLLOWER, 500_000),
+        (&[LEADER, FOLLOWER], FOLLOWER, 1_000_000),
+    ] {
         let mut group = slow_group(3, 1);
-        let (leader, follower) = (group.leader().unwrap(), group.follower());
-        let watched = if has_leader_crowd { leader } else { follower };
-        let called = if is_leader_called { leader } else { follower };
-        let (_crowd, mut client) = (crowd(group.member(watched)), group.connect(called));
+        let slots = [group.leader().unwrap(), group.follower()];
+        let _crowds = Vec::from_iter(watched.iter().map(|role| crowd(group.member(slots[*role]))));
+        let (called, mut client) = (slots[called], group.connect(slots[called]));
         let mut wait_for = |group: &mut Group, request: &Request<'_>| {
             let id = client.send(request);
             client.flush(group.member(called));
@@ -224,8 +230,8 @@ fn busy_watches_hold_a_change_of_keys_for_a_second_and_no_other_call() {
             assert!(wait_for(&mut group, &request) < 200_000, "{request:?}");
         }
         let waited_us = wait_for(&mut group, &put(b"other", b"v"));
-        assert!((1_000_000..1_200_000).contains(&waited_us), "{waited_us}");
-        assert_eq!(group.leader(), Some(leader));
+        assert!((held_us..held_us + 200_000).contains(&waited_us), "{waited_us}");
+        assert_eq!(group.leader(), Some(slots[LEADER]));
     }
 }
 

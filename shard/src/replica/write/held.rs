@@ -44,6 +44,10 @@ impl HeldWrites {
         self.writes.front()
     }
 
+    pub fn has_peers_writes(&self) -> bool {
+        0 < self.peers_bytes
+    }
+
     /// Whether the writes of other members are below their bound.
     pub fn has_capacity(&self, cx: &Context) -> bool {
         self.peers_bytes < cx.config.storage.uncommitted_bytes_max()

@@ -22,7 +22,7 @@ use crate::peers::GroupPeers;
 use crate::replica::STEP_WORK_UNITS;
 use crate::replica::context::{Context, Stage};
 
-/// The longest that a change is held.
+/// The longest that a change is held, by all members together.
 const HOLD_US_MAX: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
@@ -54,7 +54,11 @@ impl WatchHold {
     /// When the oldest change must leave.
     #[inline]
     pub fn next_release_us(&self, cx: &Context) -> Option<u64> {
-        self.held.first().map(|first| cx.arrival_us(first.deadline_us) + HOLD_US_MAX)
+        let first = self.held.first()?;
+        // A forwarded change may be held by its own member and by the leader, so each has half of the time.
+        let is_shared = !cx.is_leader() || self.held.has_peers_writes();
+        let hold_us = if is_shared { HOLD_US_MAX / 2 } else { HOLD_US_MAX };
+        Some(cx.arrival_us(first.deadline_us) + hold_us)
     }
 }
 
