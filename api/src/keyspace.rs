@@ -83,6 +83,11 @@ impl GroupKey {
     pub fn slot(self) -> u16 {
         (self.0 % (1 << SLOT_BITS)) as u16
     }
+
+    /// The key as a number, which differs between the groups of one process.
+    pub const fn number(self) -> u32 {
+        self.0
+    }
 }
 
 /// Which of a member's `hosts` cores for hosted groups runs the group in `slot`, counted from 0.

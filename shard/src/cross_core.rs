@@ -1,6 +1,6 @@
 //! The state that cores read and write during a step. All else passes between them in messages.
 //!
-//! Every value is a relaxed atomic, so a reader may see an old one. None decides what is replicated or stored.
+//! Every value is an atomic, and a reader may see an old one. None decides what is replicated or stored.
 //! The memory budget is in `memory/`; this is the rest:
 //!
 //! | Value | Written by | An old value is safe because |
@@ -9,13 +9,14 @@
 //! | Number of WALs | Each WAL, when it comes into use | A WAL's share is too large only until its next step |
 //! | When the disk last finished page writes | Each replica | It is compared with a second, and only affects health |
 //! | The scrub's clock | Each scrubbing replica | It only paces reads |
+//! | Which group has a slot | The group's replica | Until then, the group counts as not running |
 //! | Whether authentication is on | The group's replica | It only selects a pool; the replica checks the caller |
 //! | Condition, standing | The group's replica | They only advise clients, who ask again |
 //! | The epoch of stamps | The group's replica | The log refuses a stamp whose epoch is too old |
 //! | Census of connections | Each core's sessions | It only affects the balance between cores |
 
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use api::keyspace::{GROUPS_MAX, GroupKey};
@@ -40,11 +41,17 @@ pub struct CrossCore {
 /// What the sessions of any core can learn of a group without waking it.
 #[derive(Debug)]
 pub(crate) struct GroupFlags {
+    /// The group that the other fields describe. A slot passes from a dropped group to a new one, and
+    /// each core learns of that at its own time.
+    group: AtomicU32,
     is_protected: AtomicBool,
     condition: AtomicU8,
     standing: AtomicU8,
     epoch: AtomicU64,
 }
+
+/// What sessions see of a group whose replica does not run.
+static NOT_RUNNING: GroupFlags = GroupFlags::not_running();
 
 /// Whether a replica follows its group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,12 +88,7 @@ type Tables = (ClientPools, Arc<Census>, Arc<[GroupFlags]>);
 
 impl CrossCore {
     pub(crate) fn new(member: MemberWide, config: &Config) -> CrossCore {
-        let flags = |_| GroupFlags {
-            is_protected: AtomicBool::new(false),
-            condition: AtomicU8::new(Condition::Impaired as u8),
-            standing: AtomicU8::new(Standing::Current as u8),
-            epoch: AtomicU64::new(0),
-        };
+        let flags = |_| GroupFlags::not_running();
         let tables = |slots| -> Tables {
             let census = Arc::new(Census::new(config.cores, slots));
             (ClientPools::new(config, slots), census, (0..slots).map(flags).collect())
@@ -103,11 +105,14 @@ impl CrossCore {
         CrossCore { member: self.member.clone(), ..first.clone() }
     }
 
+    /// The flags of `group`, and never those of another group that has its slot.
     #[inline]
     pub(crate) fn flags(&self, group: GroupKey) -> &GroupFlags {
-        self.flags_in(group.slot())
+        let flags = self.flags_in(group.slot());
+        if flags.group.load(Acquire) == group.number() { flags } else { &NOT_RUNNING }
     }
 
+    /// The flags that the replica in `slot` writes.
     #[inline]
     pub(crate) fn flags_in(&self, slot: u16) -> &GroupFlags {
         &self.groups[usize::from(slot)]
@@ -115,6 +120,21 @@ impl CrossCore {
 }
 
 impl GroupFlags {
+    const fn not_running() -> GroupFlags {
+        GroupFlags {
+            group: AtomicU32::new(GroupKey::OWN.number()),
+            is_protected: AtomicBool::new(false),
+            condition: AtomicU8::new(Condition::Impaired as u8),
+            standing: AtomicU8::new(Standing::Current as u8),
+            epoch: AtomicU64::new(0),
+        }
+    }
+
+    /// Gives the flags to `group`. The slot's earlier replica ran on the same core, and has ended.
+    pub fn assign_to(&self, group: GroupKey) {
+        self.group.store(group.number(), Release);
+    }
+
     /// Whether authentication is on.
     #[inline]
     pub fn is_protected(&self) -> bool {

@@ -105,6 +105,13 @@ impl HostingMember {
         catalog.keyspaces.retain(|keyspace| keyspace.name != name);
     }
 
+    /// Drops the keyspace that was added last, and gives its slots to a new one of one shard.
+    pub fn replace_last(&mut self, dropped: &str, name: &str) {
+        self.drop_keyspace(dropped);
+        self.next_slot -= CORES;
+        self.create(name, 1);
+    }
+
     /// Sends the catalog to `cores`, and gives new groups the time to elect their leaders.
     pub fn publish(&mut self, cores: &[usize]) {
         let catalog = Arc::new(self.catalog.clone().expect("core 0 has published a catalog"));
@@ -116,12 +123,21 @@ impl HostingMember {
     }
 
     pub fn connect(&mut self, core: u16, names: &[ConnectionName]) -> ConnectionId {
+        self.connect_to(ListenerKind::Client, core, names)
+    }
+
+    pub fn connect_to(
+        &mut self,
+        listener: ListenerKind,
+        core: u16,
+        names: &[ConnectionName],
+    ) -> ConnectionId {
         let (core, connection) = (CoreId(core), self.new_id());
         self.sockets.insert(
             connection,
             Socket { core, id: connection, sent: Vec::new(), is_paused: false },
         );
-        self.push(core, Input::Accepted { connection, listener: ListenerKind::Client });
+        self.push(core, Input::Accepted { connection, listener });
         for name in names.iter().cloned() {
             self.push(core, Input::Named { connection, name });
         }

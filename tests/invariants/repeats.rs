@@ -3,15 +3,17 @@
 
 use api::status::WRITE_FORGOTTEN;
 use api::wire::{
-    FEATURE_FAILOVER, FEATURE_REPEATS, FEATURES, FailoverRequest, Opcode, Request, Trailer,
-    check_frame,
+    ClientHello, ClientSession, Condition, FEATURE_FAILOVER, FEATURE_REPEATS, FEATURES,
+    FailoverRequest, Message, Opcode, Request, ShardReport, Trailer, check_frame,
 };
 use api::{PutRequest, Stamp};
 use shard::config::WriterRetention;
+use shard::input::{ConnectionName, ListenerKind};
 use shard::metrics::Scalar;
 use sim::clients::binary::SimClient;
 
 use super::group::Group;
+use super::hosting_member::HostingMember;
 
 /// A client with the feature for repeats, which knows the epoch.
 pub fn connect(group: &mut Group, slot: usize) -> SimClient {
@@ -65,6 +67,43 @@ fn a_repeat_gets_its_result_from_a_full_store_and_adds_nothing() {
     assert_eq!(write(&mut group, 1, value, repeat), Ok(2));
     assert_eq!(write(&mut group, 1, value, Stamp { sequence: 99, ..repeat }), no_space);
     assert_eq!(group.member(1).metric(Scalar::WritesRepeated), 1);
+}
+
+/// What a session of core 0 reports about a keyspace of one shard.
+fn report_of(member: &mut HostingMember, keyspace: &str) -> ShardReport {
+    let features = FEATURES | FEATURE_FAILOVER | FEATURE_REPEATS;
+    let mut client = ClientSession::new(&ClientHello { features, ..ClientHello::default() });
+    let port = [ConnectionName::Port(keyspace.into())];
+    let connection = member.connect_to(ListenerKind::Binary, 0, &port);
+    client.request(&FailoverRequest::Conditions).unwrap();
+    let received = member.exchange(connection, &[&client.take_output(Vec::new())]);
+    let mut reports = Vec::new();
+    let mut on_message = |message: Message<'_>| {
+        if let Message::Response { opcode: Opcode::ConditionsReply, body, .. } = message {
+            reports = ShardReport::decode_all(body, true);
+        }
+    };
+    client.feed(&received, &mut on_message).unwrap();
+    reports[0]
+}
+
+#[test]
+fn a_new_keyspace_never_reports_the_epoch_of_a_dropped_one_that_had_its_slot() {
+    let mut member = HostingMember::start();
+    member.refuses_moves = true;
+    member.create("old", 1);
+    member.publish(&[0, 1, 2]);
+    let old = report_of(&mut member, "old");
+    assert!(old.condition == Condition::Serving && old.epoch != 0, "{old:?}");
+
+    // Core 1, which runs the slot's group, has not heard of the change.
+    member.replace_last("old", "new");
+    member.publish(&[0]);
+    let not_running = ShardReport { condition: Condition::Impaired, epoch: 0 };
+    assert_eq!(report_of(&mut member, "new"), not_running);
+    member.publish(&[1, 2]);
+    let new = report_of(&mut member, "new");
+    assert!(new.condition == Condition::Serving && ![0, old.epoch].contains(&new.epoch), "{new:?}");
 }
 
 #[test]

@@ -7,6 +7,7 @@
 //!
 //! Source: docs/design/memory.md.
 
+use api::keyspace::GroupKey;
 use api::wire::Condition;
 use api::{Charge, MemoryBudget};
 use serde_json::json;
@@ -34,10 +35,12 @@ pub(crate) struct Memory {
 
 impl Memory {
     pub fn new(shared: &CrossCore, config: &Config) -> Memory {
-        let (first_slot, shard) =
-            config.hosted.as_ref().map_or((0, 0), |it| (it.keyspace.first_slot, it.shard));
+        let (first_slot, group) = config.hosted.as_ref().map_or((0, GroupKey::OWN), |it| {
+            (it.keyspace.first_slot, it.keyspace.group(it.shard).key())
+        });
         let budgets = shared.pools.budgets(first_slot);
-        let (records, slot) = (budgets[Pool::Records].charge(0), first_slot + shard);
+        let (records, slot) = (budgets[Pool::Records].charge(0), group.slot());
+        shared.flags_in(slot).assign_to(group);
         Memory { budgets, shared: shared.clone(), slot, records, refused: None, next_warning_us: 0 }
     }
 
