@@ -43,11 +43,13 @@ pub enum ClusterVersion {
     V12 = 12,
     /// Adds claims, ends the leases that puts leave behind, and resets the fences of a forced cluster.
     V13 = 13,
+    /// Allocates pages in runs, lets sweeps wait for more garbage, and paces compaction.
+    V14 = 14,
 }
 
 impl ClusterVersion {
     /// The highest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V13;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V14;
 
     /// The version with this number, if this release supports it.
     pub fn from_number(number: u16) -> Option<ClusterVersion> {
@@ -70,7 +72,8 @@ impl ClusterVersion {
             ClusterVersion::V10 => Some(ClusterVersion::V11),
             ClusterVersion::V11 => Some(ClusterVersion::V12),
             ClusterVersion::V12 => Some(ClusterVersion::V13),
-            ClusterVersion::V13 => None,
+            ClusterVersion::V13 => Some(ClusterVersion::V14),
+            ClusterVersion::V14 => None,
         }
     }
 

@@ -108,6 +108,8 @@ impl CompactMark {
     const SKIP: i64 = -3;
     const BEGIN_PURGE: i64 = -4;
     const DROP_EVENTS: i64 = -5;
+    const TIGHTEN: i64 = -6;
+    const HURRY: i64 = -7;
 
     /// The command that runs the step at this mark.
     pub fn step(&self) -> api::Command<'static> {
@@ -141,6 +143,7 @@ impl Engine {
         let auth = Auth::load(&trees.store, &trees.system)?;
         let mut engine = Engine::new(trees, state, meta.applied_index, alarms);
         engine.auth = auth;
+        engine.adopt_run_rule();
         engine.load_catalog()?;
         engine.load_import()?;
         engine.load_standby()?;
@@ -190,6 +193,7 @@ impl Engine {
         self.login_key = state.login_key;
         self.interval = Interval::default();
         self.long_entry = None;
+        self.adopt_run_rule();
         self.load_import()?;
         self.load_standby()?;
         self.load_writers()?;

@@ -30,8 +30,12 @@ pub const RUN_PADDING_SHARE: usize = 6;
 /// limits of sweeps and of repacking are part of the log's meaning.
 pub const SWEEP_UNSWEPT_SHARE: u64 = 128;
 
-/// A sweep rewrites a window in which garbage weighs this fraction. It trades space for writes.
+/// No sweep but a thorough one rewrites a window in which garbage weighs less than this fraction.
 pub const SWEEP_GARBAGE_SHARE: usize = 7;
+
+/// A lazy sweep also leaves a window that has less than this percentage of garbage. It thus writes at most
+/// two bytes for each that it frees.
+pub const SWEEP_LAZY_PERCENT: u8 = 33;
 
 /// What a span of garbage weighs besides its bytes. Short values lose more space to their keys, so they
 /// can afford less garbage.

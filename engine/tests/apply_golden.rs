@@ -33,12 +33,12 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::common::naive::Naive;
 use crate::common::random::Pool;
 use crate::common::{
-    GENESIS, PACK, Random, Replica, WIDEN, genesis_with_range_tombstones, next_repack_step,
+    GENESIS, PACK, RUNS, Random, Replica, WIDEN, genesis_with_range_tombstones, next_repack_step,
     with_layout,
 };
 
 /// The logs, each with the checksum of the pages that it produces.
-const RECORDED: [(&[u8], u64); 15] = [
+const RECORDED: [(&[u8], u64); 16] = [
     // Full events, as in the oldest groups.
     (include_bytes!("../testdata/apply-1.log"), 0xc42c803ce25b28c6),
     // Bare events, and compaction of replaced versions.
@@ -69,6 +69,8 @@ const RECORDED: [(&[u8], u64); 15] = [
     (include_bytes!("../testdata/apply-14.log"), 0xdf03d8d167bb937f),
     // The switch to cluster version 13, claims, unused leases and resets of fences.
     (include_bytes!("../testdata/apply-15.log"), 0x9df156d54558d464),
+    // The switch to cluster version 14, pages in runs, lazy sweeps and the requests of members.
+    (include_bytes!("../testdata/apply-16.log"), 0xf3262bd24bd86c68),
 ];
 
 #[test]
@@ -134,6 +136,7 @@ fn a_log_can_be_recorded() {
         stamps,
         record_coordination(&genesis),
         record_claims(&genesis),
+        record_runs(&genesis),
     ];
     for (number, log) in logs.chain(later).chain(last).enumerate() {
         assert!(1_000 < decode(&log).len());
@@ -265,6 +268,47 @@ fn record_claims(genesis: &Command<'_>) -> Vec<u8> {
     }
     replica.engine.verify().unwrap();
     assert!(500 < ended, "{ended}");
+    encode(&replica.log, &revisions)
+}
+
+/// Records values of every kind, lazy sweeps and their requests, and a full store, around the switch to
+/// cluster version 14.
+fn record_runs(genesis: &Command<'_>) -> Vec<u8> {
+    let mut random = Random::new(14);
+    let mut replica = Replica { verifies: false, ..Replica::with_genesis(genesis, 100) };
+    let (mut revisions, mut tightened) = (vec![replica.engine.revision()], 0);
+    let alarm = |action| Command::Alarm { action, member_id: 1, alarm: api::AlarmType::NoSpace };
+    for step in 0..6_000 {
+        let (engine, number) = (&replica.engine, random.below(1_200) as u16);
+        let [key, range_end] = &[number, number + 1 + random.below(5) as u16].map(u16::to_be_bytes);
+        let size_bytes = *random.pick(&[8, 256, 600, 1_024, 1_024, 3_000, 8_000, 40_000]);
+        let value = &vec![step as u8; if step % 3 == 0 { size_bytes } else { size_bytes % 7_000 }];
+        let command = match (step % 1_000, engine.compact_pending()) {
+            _ if step == 0 => Command::ClusterUpgrade(ClusterVersion::V13),
+            _ if step == 1_500 => RUNS,
+            _ if step == 5_300 => engine.purge_command().unwrap(),
+            (900, _) => alarm(AlarmAction::Activate),
+            (930, _) => alarm(AlarmAction::Deactivate),
+            _ if step % 130 == 0 => Command::Compact { revision: engine.revision() },
+            // Before the switch, these two change nothing.
+            _ if step % 410 == 0 => {
+                Command::CompactStep { mark_main: -6, mark_sub: random.below(40) as i64 - 2 }
+            }
+            _ if step % 67 == 0 => Command::CompactStep { mark_main: -7, mark_sub: 0 },
+            (_, Some(mark)) if random.chance(30) => mark.step(),
+            _ if random.chance(5) => {
+                Command::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false })
+            }
+            _ => Command::Put(PutRequest { key, value, ..PutRequest::default() }),
+        };
+        let was_done = engine.compact_pending().is_none();
+        replica.apply(&command);
+        let has_begun = replica.engine.compact_pending().is_some_and(|mark| mark.is_sweep());
+        tightened += u32::from(step % 410 == 0 && was_done && has_begun);
+        revisions.push(replica.engine.revision());
+    }
+    replica.engine.verify().unwrap();
+    assert!(3 <= tightened && replica.engine.store().allocates_in_runs(), "{tightened}");
     encode(&replica.log, &revisions)
 }
 

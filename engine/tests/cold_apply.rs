@@ -15,7 +15,7 @@ use engine::page::pager::OnMiss;
 use crate::common::naive::Naive;
 use crate::common::random::Pool;
 use crate::common::{
-    COORDINATION, GENESIS, PACK, Random, Replica, WIDEN, genesis_with_range_tombstones,
+    COORDINATION, GENESIS, PACK, RUNS, Random, Replica, WIDEN, genesis_with_range_tombstones,
     next_repack_step, with_layout,
 };
 
@@ -243,7 +243,7 @@ fn run_random_log(seed: u64, coordinates: bool) {
     let mut pair = Pair { warm: Replica { verifies: false, ..Replica::empty(512) }, cold };
     pair.apply(&genesis);
     if coordinates {
-        pair.apply(&COORDINATION);
+        pair.apply([&COORDINATION, &RUNS][seed as usize / 2 % 2]);
     }
     for step in 0..200 {
         if step == 80 {

@@ -24,6 +24,7 @@ mod listing;
 mod load;
 mod long;
 mod model;
+mod open_runs;
 mod packing;
 mod page_golden;
 mod page_store;

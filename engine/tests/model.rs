@@ -15,8 +15,8 @@ use engine::mvcc::version::Position;
 use crate::common::naive::{Naive, NaiveEvent, as_kv};
 use crate::common::random::Pool;
 use crate::common::{
-    COORDINATION, PACK, Random, Replica, WIDEN, buffer, genesis_with_range_tombstones, list_start,
-    next_repack_step, with_layout,
+    COORDINATION, PACK, RUNS, Random, Replica, WIDEN, buffer, genesis_with_range_tombstones,
+    list_start, next_repack_step, with_layout,
 };
 
 type Store = Engine;
@@ -231,6 +231,9 @@ fn run(seed: u64, commands: u64, coordinates: bool) -> (Replica, Naive) {
         }
         if step == seed % 5 * commands / 4 {
             replica.apply(&WIDEN);
+        }
+        if coordinates && step == seed % 7 * commands / 6 {
+            replica.apply(&RUNS);
         }
         if let Some(command) = replica.engine.drop_events_command().filter(|_| random.chance(20)) {
             replica.apply(&command);

@@ -116,9 +116,10 @@ fn the_space_per_byte_stays_low_through_288_rounds_of_updates_and_compaction() {
     if store_mib.is_some() {
         sizes.extend([257, 600, 1_024, 2_200, 4_096, 9_000, 21_065, 21_066, 100_000, 1_000_000]);
     }
-    for size in sizes {
+    let versions = [ClusterVersion::V8, ClusterVersion::V14];
+    for (size, version) in sizes.into_iter().flat_map(|size| versions.map(|it| (size, it))) {
         let keys = (store_mib.unwrap_or(1_usize) << 20) / size;
-        let mut filled = Filled::new(ClusterVersion::V8, keys, size);
+        let mut filled = Filled::new(version, keys, size);
         let (fresh, mut worst) = (filled.space_per_byte(), 0.0_f64);
         for round in 0..288 {
             filled.write_some(if round == 100 { 100 } else { [1, 3, 10][round / 8 % 3] }, size);
@@ -128,10 +129,18 @@ fn the_space_per_byte_stays_low_through_288_rounds_of_updates_and_compaction() {
         filled.check();
         let (last, file) = (filled.space_per_byte(), filled.replica.engine.db_size_bytes() as f64);
         let file = file / filled.live_bytes();
-        println!("{size}: fresh {fresh:.3}, last {last:.3}, worst {worst:.3}, length {file:.2}");
-        assert!(fresh.max(worst) <= if size < 512 { 1.5 } else { 1.3 }, "values of {size} bytes");
+        println!(
+            "{size}, {version:?}: fresh {fresh:.3}, last {last:.3}, worst {worst:.3}, length {file:.2}"
+        );
+        // Lazy sweeps leave up to a third of the values' pages to garbage.
+        let bound = if size < 512 { 1.5 } else { 1.3 };
+        let lazy_bound = if version == ClusterVersion::V8 { bound } else { bound + 0.4 };
+        assert!(fresh <= bound && worst <= lazy_bound, "values of {size} bytes");
         // The full rewrite needs space for two copies. The other rounds must reuse that.
-        assert!(file < 3.0 + 1.0 / store_mib.unwrap_or(1) as f64, "values of {size} bytes");
+        assert!(
+            file < 3.0 + (lazy_bound - bound) + 1.0 / store_mib.unwrap_or(1) as f64,
+            "values of {size} bytes"
+        );
     }
 }
 
@@ -166,17 +175,77 @@ fn the_few_survivors_of_many_branches_share_their_leaves() {
 
 #[test]
 fn a_little_garbage_is_swept_only_in_a_full_store() {
-    let mut filled = Filled::new(ClusterVersion::V8, 2_000, 2_000);
-    filled.write(0, 0);
-    assert!(filled.compact() <= 2, "one value is not worth a sweep");
-    filled.write_some(4, 0);
-    filled.compact();
-    let before = filled.space_per_byte();
-    filled.set_alarm(AlarmAction::Activate);
-    filled.write(1, 0);
-    filled.compact();
+    for version in [ClusterVersion::V8, ClusterVersion::V14] {
+        let mut filled = Filled::new(version, 2_000, 2_000);
+        filled.write(0, 0);
+        assert!(filled.compact() <= 2, "one value is not worth a sweep");
+        filled.write_some(4, 0);
+        filled.compact();
+        let before = filled.space_per_byte();
+        filled.set_alarm(AlarmAction::Activate);
+        filled.write(1, 0);
+        filled.compact();
+        filled.check();
+        assert!(filled.space_per_byte() + 0.025 < before, "{before}, {}", filled.space_per_byte());
+    }
+}
+
+#[test]
+fn a_lazy_sweep_waits_for_a_third_of_garbage_or_for_a_lower_threshold() {
+    let mut filled = Filled::new(ClusterVersion::V14, 4_000, 2_000);
+    let garbage_bytes = |filled: &Filled| filled.replica.engine.judged_garbage_bytes();
+    let delete_every = |filled: &mut Filled, stride: usize, first: usize| {
+        (first..4_000).step_by(stride).for_each(|number| filled.write(number, 0));
+        filled.compact();
+    };
+    delete_every(&mut filled, 5, 0);
+    assert_eq!(garbage_bytes(&filled), 800 * 2_000);
+    assert_eq!(filled.replica.engine.tighten_command(3_200 * 2_000 / 2), None, "that is a third");
+
+    // Each request leaves no more than it names, and is not made twice.
+    for size_bytes_max in [2_500_000, 1_000_000, 0] {
+        let command = filled.replica.engine.tighten_command(size_bytes_max).unwrap();
+        filled.replica.apply(&command);
+        filled.replica = Replica { verifies: false, ..restarted_without_log(&mut filled.replica) };
+        assert_eq!(filled.replica.engine.tighten_command(size_bytes_max), None);
+        filled.replica.remove_compacted();
+        assert_eq!(garbage_bytes(&filled) == 800 * 2_000, size_bytes_max == 2_500_000);
+        assert!(garbage_bytes(&filled) <= size_bytes_max.max(50_000), "{}", garbage_bytes(&filled));
+        filled.replica.apply(&command);
+        assert_eq!(filled.replica.engine.compact_pending(), None);
+    }
+    assert!(filled.space_per_byte() < 1.15, "{}", filled.space_per_byte());
+
+    delete_every(&mut filled, 5, 1);
+    assert!(700 * 2_000 < garbage_bytes(&filled), "the next compaction's sweep is lazy again");
+    delete_every(&mut filled, 5, 2);
+    assert!(filled.space_per_byte() < 1.2, "{}", filled.space_per_byte());
     filled.check();
-    assert!(filled.space_per_byte() + 0.025 < before, "{before}, {}", filled.space_per_byte());
+}
+
+/// Opens a checkpoint of all that `replica` has applied.
+fn restarted_without_log(replica: &mut Replica) -> Replica {
+    replica.apply(&Command::Checkpoint);
+    replica.log.resize(replica.engine.applied_index() as usize, Vec::new());
+    replica.restarted(1_000)
+}
+
+#[test]
+fn a_compaction_stays_hurried_until_its_sweep_ends() {
+    let mut filled = Filled::new(ClusterVersion::V14, 2_000, 2_000);
+    assert_eq!(filled.replica.engine.hurry_command(), None);
+    filled.write_some(50, 0);
+    filled.replica.apply(&Command::Compact { revision: filled.replica.engine.revision() });
+    let hurry = filled.replica.engine.hurry_command().unwrap();
+    filled.replica.apply(&hurry);
+    filled.replica = Replica { verifies: false, ..restarted_without_log(&mut filled.replica) };
+    while filled.replica.engine.compact_pending().is_some() {
+        assert!(filled.replica.engine.is_compaction_hurried());
+        filled.step();
+    }
+    assert!(!filled.replica.engine.is_compaction_hurried());
+    filled.replica.apply(&hurry);
+    assert!(!filled.replica.engine.is_compaction_hurried(), "a late request changes nothing");
 }
 
 #[test]

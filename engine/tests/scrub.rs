@@ -15,7 +15,7 @@ use engine::page::heap::HeapPages;
 use engine::page::map::{Cause, Checksum, PAGE_SIZE_BYTES, PageError, PageMap, PageNumber};
 use engine::page::meta::{Meta, choose_meta};
 
-use crate::common::{PACK, Random, Replica, WIDEN, genesis_with_range_tombstones};
+use crate::common::{PACK, RUNS, Random, Replica, WIDEN, genesis_with_range_tombstones};
 
 const LEASE: i64 = 77;
 const KEYS: u64 = 1_500;
@@ -65,6 +65,8 @@ fn store() -> (HeapPages, Meta) {
             replica.apply(&PACK);
         } else if round == 4_000 {
             replica.apply(&WIDEN);
+        } else if round == 5_000 {
+            replica.apply(&RUNS);
         }
         let (key, value, lease) = put(&mut random);
         let put = PutRequest { key: &key, value: &value, lease, ..Default::default() };

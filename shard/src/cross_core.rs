@@ -6,6 +6,7 @@
 //! | Value | Written by | An old value is safe because |
 //! |---|---|---|
 //! | Free disk space | The server's monitor | It is only a sample, and a full disk is handled when a write fails |
+//! | The garbage of all groups | Each replica | It only divides the free disk space among their sweeps |
 //! | Number of WALs | Each WAL, when it comes into use | A WAL's share is too large only until its next step |
 //! | When the disk last finished page writes | Each replica | It is compared with a second, and only affects health |
 //! | The scrub's clock | Each scrubbing replica | It only paces reads |
@@ -74,13 +75,23 @@ pub struct MemberWide(Arc<Machine>);
 struct Machine {
     plan: ResourcePlan,
     pages: PageBudget,
+    /// The free space on the volume of the WALs, and on that of the page files.
     free_bytes: AtomicU64,
+    pages_free_bytes: AtomicU64,
+    garbage_bytes: AtomicU64,
     wals: AtomicU64,
     pages_written_us: AtomicU64,
     /// For each share of the budget, until when its continuous and its verifying passes have used up their rate.
     scrubbed_until_us: Box<[[AtomicU64; 2]]>,
     /// Those of the default keyspace's cores. The first core to start creates them.
     tables: OnceLock<Tables>,
+}
+
+/// One group's part of the garbage that the member's page files hold.
+#[derive(Debug)]
+pub(crate) struct GarbageShare {
+    member: MemberWide,
+    size_bytes: u64,
 }
 
 /// The parts of a [`CrossCore`] that have an entry for each slot.
@@ -172,6 +183,27 @@ impl GroupFlags {
     }
 }
 
+impl GarbageShare {
+    /// Records the group's garbage, and returns the same part of the disk's free space.
+    pub fn free_disk_bytes(&mut self, garbage_bytes: u64) -> u64 {
+        let machine = &self.member.0;
+        let change = garbage_bytes.wrapping_sub(self.size_bytes);
+        if change != 0 {
+            machine.garbage_bytes.fetch_add(change, Relaxed);
+            self.size_bytes = garbage_bytes;
+        }
+        let free_bytes = u128::from(machine.pages_free_bytes.load(Relaxed));
+        let all_bytes = machine.garbage_bytes.load(Relaxed).max(1);
+        (free_bytes * u128::from(garbage_bytes) / u128::from(all_bytes)) as u64
+    }
+}
+
+impl Drop for GarbageShare {
+    fn drop(&mut self) {
+        self.member.0.garbage_bytes.fetch_sub(self.size_bytes, Relaxed);
+    }
+}
+
 impl MemberWide {
     /// The state of a member whose machine is as `plan` describes.
     pub fn new(plan: ResourcePlan) -> MemberWide {
@@ -180,6 +212,8 @@ impl MemberWide {
             plan,
             pages: PageBudget::new(shares),
             free_bytes: AtomicU64::new(plan.free_bytes),
+            pages_free_bytes: AtomicU64::new(u64::MAX),
+            garbage_bytes: AtomicU64::new(0),
             wals: AtomicU64::new(0),
             pages_written_us: AtomicU64::new(0),
             scrubbed_until_us: (0..shares).map(|_| Default::default()).collect(),
@@ -196,6 +230,16 @@ impl MemberWide {
     /// Records the free space on the volume of the WALs.
     pub fn set_free_bytes(&self, bytes: u64) {
         self.0.free_bytes.store(bytes, Relaxed);
+    }
+
+    /// Records the free space on the volume of the page files.
+    pub fn set_pages_free_bytes(&self, bytes: u64) {
+        self.0.pages_free_bytes.store(bytes, Relaxed);
+    }
+
+    /// Lets a group count its garbage among that of all groups.
+    pub(crate) fn garbage_share(&self) -> GarbageShare {
+        GarbageShare { member: self.clone(), size_bytes: 0 }
     }
 
     /// Records how much the process's heap has grown since before the cores started. Their own part of
@@ -259,6 +303,18 @@ impl MemberWide {
 mod tests {
     use super::*;
     use crate::config::DEFAULT_OWNER;
+
+    #[test]
+    fn groups_divide_the_free_disk_space_as_they_do_the_garbage() {
+        let member = MemberWide::unlimited(1);
+        member.set_pages_free_bytes(1_000);
+        let [mut first, mut second] = [(); 2].map(|()| member.garbage_share());
+        assert_eq!(first.free_disk_bytes(500), 1_000);
+        assert_eq!([first.free_disk_bytes(300), second.free_disk_bytes(100)], [1_000, 250]);
+        assert_eq!(first.free_disk_bytes(300), 750);
+        drop(second);
+        assert_eq!(first.free_disk_bytes(300), 1_000);
+    }
 
     #[test]
     fn the_scrubs_of_all_groups_keep_to_one_rate() {

@@ -29,6 +29,7 @@ mod failover;
 mod filled;
 mod fragments;
 mod full_store;
+mod garbage;
 mod group;
 mod half_failures;
 mod hosted_cluster;

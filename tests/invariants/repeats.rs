@@ -96,7 +96,7 @@ fn a_new_keyspace_never_reports_the_epoch_of_a_dropped_one_that_had_its_slot() {
     let old = report_of(&mut member, "old");
     assert!(old.condition == Condition::Serving && old.epoch != 0, "{old:?}");
 
-    // Core 1, which runs the slot's group, has not heard of the change.
+    // Core 1, which runs the slot's group, has not received the change.
     member.replace_last("old", "new");
     member.publish(&[0]);
     let not_running = ShardReport { condition: Condition::Impaired, epoch: 0 };

@@ -38,7 +38,7 @@ fn a_new_cluster_starts_at_the_newest_version() {
     let mut group = Group::serving(3);
     for slot in 0..3 {
         let body = group.http_get(slot, shard::input::ListenerKind::Client, "/version");
-        assert!(body.ends_with(r#""clusterVersion":13,"clusterVersionMax":13}}"#), "{body}");
+        assert!(body.ends_with(r#""clusterVersion":14,"clusterVersionMax":14}}"#), "{body}");
     }
 }
 
@@ -63,7 +63,7 @@ fn the_version_rises_only_when_every_member_supports_it() {
 
     let upgraded = Scripted::dial(&mut member, &Hello { incarnation: 2, ..hello_of(3) });
     for _ in 0..2 {
-        assert_eq!(request_version(&mut member, &mut peer, VersionRequest::Upgrade), Ok(13));
+        assert_eq!(request_version(&mut member, &mut peer, VersionRequest::Upgrade), Ok(14));
     }
     member.disconnect(upgraded.connection);
     let gone_back = Scripted::dial(&mut member, &Hello { incarnation: 3, ..old_release(3) });

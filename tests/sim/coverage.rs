@@ -112,6 +112,7 @@ pub enum Counter {
     ScrubbedDisk,
     VersionSwitched,
     Repacked,
+    SweepRequested,
     KeyspaceCreated,
     KeyspaceDropped,
     KeyspaceUpdated,
@@ -236,6 +237,7 @@ const NAMES: &[&str] = &[
     "corrupted disks intact in the end",
     "version switches",
     "stores repacked",
+    "lazy sweeps tightened",
     "keyspaces created",
     "keyspaces dropped",
     "updated keyspaces seen",
@@ -347,6 +349,7 @@ impl Coverage {
                 self.add(Counter::SnapshotFetchInterrupted);
             }
             "finished repacking values" => self.add(Counter::Repacked),
+            _ if message.contains("so it is swept early") => self.add(Counter::SweepRequested),
             "installed a snapshot" => self.add(Counter::SnapshotInstalled),
             "repaired a corrupt page from another member; check this disk" => {
                 self.add(Counter::PageRepaired)

@@ -57,6 +57,8 @@ pub enum Focus {
     Iops,
     /// A store that reaches its quota and is emptied, again and again
     Full,
+    /// Packed values in a store that is large beside its intervals, with runs, lazy sweeps and their requests
+    Sweeps,
 }
 
 impl Plan {
@@ -193,6 +195,14 @@ impl Plan {
                 plan.interval_pages_max = *random.pick(&[6, 10]);
                 plan.interval_bytes_max = 64 << 10;
                 plan.shares.put += 40;
+            }
+            Focus::Sweeps => {
+                plan.set_fault(FaultKind::PowerCut, 3 * often(random));
+                (plan.keys, plan.value_size_bytes_max) = (*random.pick(&[40, 120]), 5_000);
+                (plan.callers, plan.think_us) = (4, (5_000, 40_000));
+                plan.interval_pages_max = *random.pick(&[10, 24]);
+                (plan.shares.put, plan.shares.compact) = (plan.shares.put + 80, 4);
+                plan.shares.delete = plan.shares.delete.min(2);
             }
             Focus::Copies => {
                 use FaultKind::{DroppedPages, HungReads, SlowDisk};

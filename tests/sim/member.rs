@@ -49,6 +49,8 @@ pub struct Storage {
 /// A running member, or one core of it.
 pub struct SimMember {
     shard: Shard,
+    /// Present if the storage has a volume of a known size.
+    machine: Option<MemberWide>,
     storage: Storage,
     now_us: u64,
     inputs: Vec<Input>,
@@ -290,14 +292,15 @@ impl SimMember {
         let slots = storage.pages.meta_slots().map(Some);
         let map = storage.pages.clone();
         let plan = |volume_bytes| ResourcePlan { volume_bytes, ..ResourcePlan::of_cores(1) };
-        let member = storage.volume_bytes.map(plan).map(MemberWide::new);
-        let options = HostOptions { member, ..HostOptions::default() };
+        let machine = storage.volume_bytes.map(plan).map(MemberWide::new);
+        let options = HostOptions { member: machine.clone(), ..HostOptions::default() };
         let wal = RecoveredWal::read(&config, &storage.wal, Some(&slots))?;
         let shard = Shard::open_with(config, (wal, options), Box::new(map), &slots, now_us)?;
         // Opening the store may wait for the disk.
         shard.store().map(|store| store.heap().take_faults());
         let mut member = SimMember {
             shard,
+            machine,
             storage,
             now_us,
             inputs: Vec::new(),
@@ -367,6 +370,11 @@ impl SimMember {
     /// Takes the bytes that the member sent on a connection.
     pub fn take_sent(&mut self, connection: ConnectionId) -> Vec<u8> {
         self.sent.get_mut(&connection).map(std::mem::take).unwrap_or_default()
+    }
+
+    /// Sets the free space that the member sees on the volume of its page files.
+    pub fn set_free_disk_bytes(&mut self, bytes: u64) {
+        self.machine.as_ref().expect("its volume has a size").set_pages_free_bytes(bytes);
     }
 
     /// Holds back the completion of WAL writes, or releases them.

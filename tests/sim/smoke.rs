@@ -471,6 +471,17 @@ fn values_are_repacked_and_swept_through_power_cuts() {
 }
 
 #[test]
+fn members_with_little_space_tighten_lazy_sweeps_through_power_cuts() {
+    let mut tightened = 0;
+    for seed in 0..6 {
+        let report = run(Plan::focused(seed, 3, Focus::Sweeps), Level::Silent, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        tightened += report.coverage.count(Counter::SweepRequested);
+    }
+    assert!(0 < tightened);
+}
+
+#[test]
 fn a_fixed_keyspace_serves_through_faults_and_membership_changes() {
     assert!((0..20).any(|seed| Plan::draw(seed, 3).has_fixed_keyspace));
     let mut coverage = Coverage::default();

@@ -155,6 +155,7 @@ impl Engine {
             lease_clock_ms: self.lease_clock_ms,
             history_ids: self.history_ids.clone(),
             packing: self.trees.packing,
+            sweeps: self.trees.sweeps,
             dropped_revision: self.trees.dropped_revision,
             login_key: self.login_key,
             range_tombstones: self

@@ -75,6 +75,7 @@ impl Engine {
         }
         self.alarms = system::alarms(store, system)?;
         self.auth = Auth::load(store, system)?;
+        self.adopt_run_rule();
         self.load_revision(state.revision);
         self.trees.compact_revision = state.compact_revision;
         self.trees.dropped_revision = state.dropped_revision;

@@ -10,7 +10,7 @@
 
 use api::{AlarmType, ClusterVersion, LoginKey, VersionLayout};
 
-use super::values::Packing;
+use super::values::{Packing, Sweeps};
 use super::version::Position;
 use crate::history_ids::HistoryIds;
 use crate::page::map::PageError;
@@ -97,6 +97,7 @@ pub(crate) struct GroupState {
     pub(crate) lease_clock_ms: u64,
     pub(crate) history_ids: HistoryIds,
     pub(crate) packing: Packing,
+    pub(crate) sweeps: Sweeps,
     /// The last compact revision whose own events were dropped.
     pub(crate) dropped_revision: Option<i64>,
     pub(crate) login_key: Option<LoginKey>,
@@ -116,6 +117,7 @@ impl GroupState {
             lease_clock_ms: 0,
             history_ids: HistoryIds::default(),
             packing: Packing::default(),
+            sweeps: Sweeps::default(),
             dropped_revision: None,
             login_key: None,
         }
@@ -176,6 +178,9 @@ impl GroupState {
             out.push(self.login_key.is_some().into());
             out.extend(self.login_key.iter().flat_map(|key| key.0));
         }
+        if ClusterVersion::V14 <= self.cluster_version {
+            self.sweeps.encode(&mut out);
+        }
         out
     }
 
@@ -223,6 +228,7 @@ impl GroupState {
             lease_clock_ms: 0,
             history_ids: HistoryIds::default(),
             packing: Packing::default(),
+            sweeps: Sweeps::default(),
             dropped_revision: None,
             login_key: None,
         };
@@ -251,6 +257,9 @@ impl GroupState {
                 [1] => Some(LoginKey(take(&mut rest)?)),
                 _ => return None,
             };
+        }
+        if ClusterVersion::V14 <= cluster_version {
+            state.sweeps = Sweeps::decode(take(&mut rest)?)?;
         }
         let is_valid = rest.is_empty()
             && state.dropped_revision.is_none_or(|it| (1..=state.compact_revision).contains(&it))
@@ -338,6 +347,7 @@ mod tests {
                 is_sweep_thorough: false,
                 needs_repack: true,
             },
+            sweeps: Sweeps { garbage_bytes: 3, percent: 20, is_hurried: true },
             range_tombstones: (1..=RANGE_TOMBSTONES_MAX as i64).collect(),
             history_ids: HistoryIds { identity: 7, term: 4, spans },
             ..upgraded.clone()

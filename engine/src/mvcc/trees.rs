@@ -23,7 +23,7 @@ use api::{ClusterVersion, KeyValue, MemoryBudget, VersionLayout};
 
 use super::read::range::remembered::RememberedCounts;
 use super::system::{Genesis, GroupState};
-use super::values::Packing;
+use super::values::{Packing, Sweeps};
 use super::version::{Content, KeyRef, Position, Record, ValueRef, Version};
 use super::write::check::Checks;
 use super::write::prefetch::{HintCache, HintQueue};
@@ -55,6 +55,9 @@ pub(crate) struct Trees {
     /// The addresses in `values` that no version refers to.
     pub(crate) garbage: Tree,
     pub(crate) packing: Packing,
+    pub(crate) sweeps: Sweeps,
+    /// Whether the cluster version keeps `sweeps`.
+    pub(crate) has_lazy_sweeps: bool,
     /// Whether new values are packed.
     pub(crate) is_packing: bool,
     /// Whether repacking leaves inline values alone, which would take more space if packed.
@@ -156,6 +159,8 @@ impl Trees {
             values,
             garbage,
             packing: Packing::default(),
+            sweeps: Sweeps::default(),
+            has_lazy_sweeps: false,
             is_packing: false,
             keeps_inline_values: false,
             range_tombstones: Vec::new(),
@@ -187,7 +192,7 @@ impl Trees {
     /// Adopts the format and the progress of compaction that a checkpoint records.
     pub(crate) fn adopt_state(&mut self, state: &GroupState) {
         (self.compact_revision, self.compact_mark) = (state.compact_revision, state.compact_mark);
-        (self.packing, self.is_packing) = (state.packing, false);
+        (self.packing, self.sweeps, self.is_packing) = (state.packing, state.sweeps, false);
         state.genesis.inspect(|genesis| self.configure(genesis));
         if ClusterVersion::V8 <= state.cluster_version {
             self.enable_packing();
@@ -201,6 +206,7 @@ impl Trees {
         let is_v10 = ClusterVersion::V10 <= version;
         self.store.inline_keys = if is_v10 { InlineKeys::WIDE } else { InlineKeys::NARROW };
         self.keeps_inline_values = is_v10;
+        self.has_lazy_sweeps = ClusterVersion::V14 <= version;
     }
 
     /// All trees, in the order of the meta page.

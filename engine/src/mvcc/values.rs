@@ -60,6 +60,32 @@ impl Packing {
     }
 }
 
+/// What the meta page stores about sweeps from cluster version 14 on. Before that it is all zeros.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sweeps {
+    /// The bytes that the garbage tree lists. Garbage from before the version switch makes this too low.
+    pub(crate) garbage_bytes: u64,
+    /// The *threshold* of the sweep in progress, or of the last one: the least garbage, in percent of a
+    /// window's pages, for which it rewrites the window.
+    pub(crate) percent: u8,
+    /// A member waits for the end of the compaction in progress.
+    pub(crate) is_hurried: bool,
+}
+
+impl Sweeps {
+    pub(crate) const SIZE_BYTES: usize = 10;
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.extend(self.garbage_bytes.to_le_bytes());
+        out.extend([self.percent, self.is_hurried.into()]);
+    }
+
+    pub(crate) fn decode([bytes @ .., percent, flags]: [u8; Sweeps::SIZE_BYTES]) -> Option<Sweeps> {
+        let garbage_bytes = u64::from_le_bytes(bytes);
+        (flags < 2).then_some(Sweeps { garbage_bytes, percent, is_hurried: flags == 1 })
+    }
+}
+
 impl Trees {
     /// Packs the values that are written from now on. Call this after [`Trees::configure`].
     pub(crate) fn enable_packing(&mut self) {

@@ -179,6 +179,8 @@ fn verify_values(trees: &Trees) -> Result<(), PageError> {
     assert!(stored == owned, "the values tree has other bytes than the values and the garbage");
     assert!(stored.last().is_none_or(|last| last.end <= trees.packing.next_address));
     assert!(live_bytes == trees.packing.live_bytes);
+    let stored_bytes: u64 = stored.iter().map(|span| span.end - span.start).sum();
+    assert!(trees.sweeps.garbage_bytes <= stored_bytes - live_bytes);
     Ok(())
 }
 

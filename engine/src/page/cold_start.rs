@@ -58,7 +58,7 @@ impl ColdStart {
     pub fn on_fetched(&mut self, store: &mut Store, run: Fetch) {
         self.fetched_pages += u64::from(run.count);
         for page in (run.first.0..run.pages().end.min(store.pages())).map(PageNumber) {
-            if store.freelist.is_free(page) {
+            if store.is_free(page) {
                 store.pager_mut().on_freed(page, 1);
                 self.free_pages += 1;
             }

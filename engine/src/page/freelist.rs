@@ -7,8 +7,10 @@
 //! Invariants:
 //! - A page is in exactly one state: used, free or pending.
 //! - A pending page becomes free at the second checkpoint after it was freed.
-//! - The lowest free page number is allocated first.
+//! - Of the free pages that fit a request, the lowest are allocated first.
 //! - Allocation is deterministic: the same sequence of calls yields the same pages.
+
+use std::ops::Range;
 
 use super::layout::{PAGE_CONTENT_BYTES, PageRef};
 use super::limits::{BITMAP_PAGES, INDEX_BITMAPS, META_INDEXES_MAX, PAGES_MAX, RUN_PAGES_MAX};
@@ -83,6 +85,18 @@ impl Bitmap {
         *word &= *word - 1;
         self.free -= 1;
         self.word_hint as u64 * 64 + bit
+    }
+
+    /// The lowest run of `pages` free bits.
+    fn lowest_run(&mut self, pages: u64) -> Option<u64> {
+        if self.free < pages || self.run_hint < pages {
+            return None;
+        }
+        let start = self.run_from(self.word_hint as u64 * 64, pages);
+        if start.is_none() {
+            self.run_hint = pages - 1;
+        }
+        start
     }
 
     /// The lowest run of `pages` free bits at or after bit `from`. It takes a word at a time, however many
@@ -195,25 +209,37 @@ impl Freelist {
         if pages == 1 {
             return self.take_one();
         }
-        let pages = pages as u64;
-        let mut slot = self.bitmap_hint;
-        while slot < self.bitmaps.len() {
-            let bitmap = &mut self.bitmaps[slot];
-            if bitmap.free < pages || bitmap.run_hint < pages {
-                slot += 1;
-                continue;
-            }
-            match bitmap.run_from(bitmap.word_hint as u64 * 64, pages) {
+        let run = self.take_up_to(pages.into()..pages.into(), u64::MAX);
+        PageNumber(run.expect("the search has no limit").start)
+    }
+
+    /// Takes the lowest run of `lengths.start` free pages within one bitmap page, and the free pages that
+    /// follow it there, up to `lengths.end` in all. If there is no such run, it takes `lengths.end` pages from
+    /// the end of the file. It gives up once the bitmaps that it has passed have `skipped_max` free pages.
+    pub fn take_up_to(&mut self, lengths: Range<u64>, skipped_max: u64) -> Option<Range<u64>> {
+        let (mut slot, mut skipped) = (self.bitmap_hint, 0);
+        while let Some(bitmap) = self.bitmaps.get_mut(slot) {
+            match bitmap.lowest_run(lengths.start) {
                 Some(start) if bitmap.touched => {
+                    let end = bitmap.next_bit(start, false).unwrap_or(BITMAP_PAGES);
+                    let pages = lengths.end.min(end - start);
                     bitmap.flip(start, pages, false);
                     self.free -= pages;
-                    return PageNumber(slot as u64 * BITMAP_PAGES + start);
+                    let first = slot as u64 * BITMAP_PAGES + start;
+                    return Some(first..first + pages);
                 }
+                // Touching allocates a page, possibly one of this run, so search again.
                 Some(_) => self.touch(slot),
-                None => bitmap.run_hint = pages - 1,
+                None => {
+                    (slot, skipped) = (slot + 1, skipped + bitmap.free);
+                    if 0 < skipped && skipped_max <= skipped {
+                        return None;
+                    }
+                }
             }
         }
-        self.take_at_end(pages)
+        let first = self.take_at_end(lengths.end).0;
+        Some(first..first + lengths.end)
     }
 
     fn take_at_end(&mut self, pages: u64) -> PageNumber {
@@ -323,6 +349,12 @@ impl Freelist {
     /// The number of pages that were freed but cannot be reused yet.
     pub fn pages_pending(&self) -> u64 {
         self.pending.pages().count() + self.pending_before.count()
+    }
+
+    /// The number of pages that are neither free nor pending.
+    #[inline]
+    pub fn pages_in_use(&self) -> u64 {
+        self.page_count - (self.free + self.pages_pending())
     }
 
     /// Pages of the freelist that have a number of this interval.

@@ -25,6 +25,7 @@ pub mod limits;
 pub mod map;
 pub mod meta;
 pub mod node;
+pub mod open_runs;
 mod page_set;
 pub mod pager;
 mod pending;

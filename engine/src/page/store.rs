@@ -27,6 +27,7 @@ use super::map::{
     Cause, Checksum, PAGE_SIZE_BYTES, Page, PageError, PageMap, PageNumber, checksum,
 };
 use super::meta::{Meta, Tree};
+use super::open_runs::{OpenRuns, RunRule, Stream};
 use super::pager::{Pager, Trust};
 use super::seal::{CHECKSUM_WORK, DirtyPages, Seal, checksum_node};
 
@@ -43,7 +44,8 @@ pub struct Store {
     pub(super) durable_pages: u64,
     planned_pages: u64,
     arena: Arena,
-    pub(super) freelist: Freelist,
+    freelist: Freelist,
+    open_runs: OpenRuns,
     dirty: DirtyPages,
     early: EarlyWrites,
     /// The last interval, until its plan is complete.
@@ -86,6 +88,7 @@ impl Store {
             planned_pages: 0,
             arena: Arena::default(),
             freelist: Freelist::new(),
+            open_runs: OpenRuns::default(),
             dirty: DirtyPages::default(),
             early: EarlyWrites::default(),
             seal: None,
@@ -163,6 +166,7 @@ impl Store {
         self.pager.refresh();
         let freelist = check_checkpoint(self.map(), meta)?;
         self.freelist = freelist;
+        self.open_runs.forget();
         self.interval = meta.interval + 1;
         self.durable = meta.interval;
         self.durable_pages = meta.page_count;
@@ -262,7 +266,7 @@ impl Store {
             self.pager.on_freed(page, 1);
             return Ok(page);
         }
-        let copy = self.freelist.take_one();
+        let copy = self.open_runs.take(Stream::Edits, 1, &mut self.freelist);
         self.dirty.branches += u64::from(0 < super::layout::header(&image).level);
         self.insert(copy, image, None);
         self.dirty.tree_pages += 1;
@@ -332,9 +336,30 @@ impl Store {
         });
     }
 
-    /// Allocates a page and initialises its header.
+    /// Sets how new pages get their numbers. All replicas must change this at the same entry.
+    pub fn set_run_rule(&mut self, rule: Option<RunRule>) {
+        self.open_runs.set_rule(rule, &mut self.freelist);
+    }
+
+    /// Whether new pages are allocated in runs.
+    pub fn allocates_in_runs(&self) -> bool {
+        self.open_runs.are_used(&self.freelist)
+    }
+
+    /// The pages that `stream` has allocated since this process opened the store.
+    #[inline]
+    pub fn allocated_pages(&self, stream: Stream) -> u64 {
+        self.open_runs.taken(stream)
+    }
+
+    /// Allocates a page for an edit, and initialises its header.
     pub fn allocate(&mut self, kind: PageKind, level: u8) -> PageNumber {
-        let page = self.freelist.take_one();
+        self.allocate_in(Stream::Edits, kind, level)
+    }
+
+    /// Allocates a page of `stream`, and initialises its header.
+    pub fn allocate_in(&mut self, stream: Stream, kind: PageKind, level: u8) -> PageNumber {
+        let page = self.open_runs.take(stream, 1, &mut self.freelist);
         let spare = self.arena.take_spare();
         let mut image = spare.unwrap_or_else(|| zeros(PAGE_SIZE_BYTES));
         // The unused rest of the page is zeroed when it is checksummed.
@@ -399,7 +424,7 @@ impl Store {
         }
         image.resize(pages * PAGE_SIZE_BYTES, 0);
         let sum = checksum(&image);
-        let first = self.freelist.take_run(pages as u32);
+        let first = self.open_runs.take(Stream::Overflow, pages as u32, &mut self.freelist);
         self.insert(first, image.into(), Some(sum));
         self.dirty.run_pages += pages as u64;
         let run = RunRef::new(first, size_bytes, sum);
@@ -484,6 +509,7 @@ impl Store {
         assert!(self.may_end_interval(), "the last checkpoint is not durable yet");
         assert!(state.len() <= META_STATE_BYTES_MAX);
         // The next allocation depends on the freelist, so its part cannot wait.
+        self.open_runs.close_all(&mut self.freelist);
         let entries = self.freelist.end_interval();
         let list =
             PendingList { entries, pages: self.freelist.list_pages.clone(), first: PageRef::NONE };
@@ -584,7 +610,7 @@ impl Store {
     pub fn counters(&self) -> StoreCounters {
         StoreCounters {
             pages: self.freelist.page_count,
-            pages_free: self.freelist.free,
+            pages_free: self.freelist.free + self.open_runs.pages(),
             pages_pending: self.freelist.pages_pending(),
             pages_dirty: self.dirty_pages() + self.freelist.pages_touched(),
             arena_bytes: self.arena.bytes(),
@@ -623,7 +649,12 @@ impl Store {
     /// Pages that are neither free nor pending. Every write checks this against the quota, so it
     /// avoids [`Store::counters`], whose cost grows with the store.
     pub fn pages_in_use(&self) -> u64 {
-        self.freelist.page_count - (self.freelist.free + self.freelist.pages_pending())
+        self.freelist.pages_in_use() - self.open_runs.pages()
+    }
+
+    /// Whether a page of the file can be allocated now.
+    pub(super) fn is_free(&self, page: PageNumber) -> bool {
+        self.freelist.is_free(page) || self.open_runs.runs().any(|run| run.contains(&page.0))
     }
 
     /// The number of dirty pages, excluding the freelist's. This is cheap enough to check against
@@ -640,6 +671,7 @@ impl Store {
     /// Visits every page that is not a meta page and belongs to no tree or run.
     pub(crate) fn for_each_other_page(&self, visit: &mut dyn FnMut(PageNumber, u64)) {
         self.freelist.for_each_page(visit);
+        self.open_runs.runs().for_each(|run| visit(PageNumber(run.start), run.end - run.start));
     }
 
     /// Finds the next free run at or after `from` that neither meta page refers to. Returns `None`

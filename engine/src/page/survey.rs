@@ -49,8 +49,7 @@ impl Survey {
     /// `None` when the survey has ended. With `spans_gaps`, a fetch goes on over pages that are not needed.
     pub fn step(&mut self, store: &mut Store, spans_gaps: bool) -> Option<u64> {
         let pager = store.pager();
-        let is_unneeded =
-            |page: &PageNumber| store.pages() <= page.0 || store.freelist.is_free(*page);
+        let is_unneeded = |page: &PageNumber| store.pages() <= page.0 || store.is_free(*page);
         let pages = self.requested.iter().flat_map(|run| run.pages()).map(PageNumber);
         let mut absent = pages.filter(|page| !pager.is_resident(*page) && !is_unneeded(page));
         if pager.has_background_fetches() || absent.clone().any(|page| !pager.needs_fetch(page)) {
@@ -70,7 +69,7 @@ impl Survey {
         self.next = end;
         let mut missing: Vec<Fetch> = Vec::new();
         store.pager().probe_each(window, |page, is_cached| {
-            if is_cached || store.freelist.is_free(page) {
+            if is_cached || store.is_free(page) {
                 return;
             }
             let continues = |run: &Fetch| {

@@ -21,6 +21,7 @@ use crate::page::map::{Checksum, PageError};
 use crate::page::node::{
     BranchCell, LeafCell, Node, StoredKey, common_prefix, maybe_insert_joined,
 };
+use crate::page::open_runs::Stream;
 use crate::page::store::Store;
 
 /// The cached path to the last leaf of a tree. All pages on it are dirty.
@@ -139,7 +140,7 @@ impl Edge {
         let leaf = path.leaf().page;
         let full = Node::new(store.dirty_image(leaf));
         let common = common_prefix(full.leaf_key(full.count() - 1).inline, cell.key.inline);
-        let page = store.allocate(PageKind::Leaf, 0);
+        let page = store.allocate_in(Stream::History, PageKind::Leaf, 0);
         let fits = maybe_insert_joined(store.image_mut(page), 0, cell, more);
         assert!(fits, "an entry fits in an empty page");
         Node::new(store.dirty_image(page)).prefetch_free_space(cell.size_bytes() + more.len());

@@ -27,6 +27,9 @@ pub struct Replica {
     /// Events of the last entry.
     pub events: EventList,
     pub checkpoints: u32,
+    /// The pages that checkpoints have written, and the runs of adjacent ones among them.
+    pub written_pages: u64,
+    pub write_requests: u64,
     /// Verify the whole store before and after each checkpoint.
     pub verifies: bool,
     /// Seal each interval between the slices of the following entries, and not at its end.
@@ -85,6 +88,8 @@ impl Replica {
             slices: 0,
             events: EventList::default(),
             checkpoints: 0,
+            written_pages: 0,
+            write_requests: 0,
             verifies: true,
             seals_late: false,
             is_sealing: false,
@@ -209,6 +214,12 @@ impl Replica {
             && let Some(plan) = self.engine.seal_some(units)
         {
             self.is_sealing = false;
+            let mut end = 0;
+            for write in &plan.writes {
+                self.written_pages += write.pages();
+                self.write_requests += u64::from(write.first.0 != end);
+                end = write.first.0 + write.pages();
+            }
             self.engine.store_mut().heap_mut().write_plan(&plan);
             self.engine.checkpoint_durable(plan.interval);
             self.verify();
@@ -276,6 +287,9 @@ pub const STAMPS: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion
 
 /// The switch to extended transactions and fences.
 pub const COORDINATION: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::V13);
+
+/// The switch to pages in runs and lazy sweeps.
+pub const RUNS: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::V14);
 
 /// Begins a listing.
 pub fn list_start(engine: &Engine, request: &ListRequest<'_>) -> Result<RangeRead, Reject> {

@@ -215,7 +215,7 @@ impl Replica {
             withdrawn: Cancellations::default(),
             leases: Leases::default(),
             watches,
-            compaction: Compaction::default(),
+            compaction: Compaction::new(&cx),
             repacking: Repacking::default(),
             pins: Pins::default(),
             membership: Membership::new(config),
@@ -354,7 +354,7 @@ impl Replica {
             // These take turns with one pending proposal. A checkpoint goes first, because it bounds
             // the pages that the others modify.
             self.schedule.run(cx, &self.checkpoints, proposals, wal);
-            self.compaction.purge.run(cx, proposals);
+            self.compaction.run_requests(cx, proposals, wal, fx);
             if cx.engine.alarms().is_empty() {
                 self.compaction.kept_events.on_no_alarm();
             } else if cx.store.is_open() {
@@ -363,7 +363,7 @@ impl Replica {
                 self.compaction.kept_events.run(cx, proposals, is_disk_full, fx);
             }
             if cx.is_settled_leader() && !proposals.throttle.holds_jobs() {
-                self.compaction.run(cx, proposals, &self.pins, fx);
+                self.compaction.run(cx, proposals, (&self.pins, &self.checkpoints, wal), fx);
                 self.repacking.run(cx, proposals, fx);
             }
         }
@@ -506,6 +506,7 @@ impl Replica {
             if cx.stage() == Stage::Serving {
                 self.schedule.observe(&cx.engine, cx.step.now_us());
                 self.writes.quota.review(cx, fx);
+                self.compaction.review_soon();
                 self.writes.review_writers(cx);
                 self.leases.unused.review(cx);
                 let is_near = compaction::early::is_near(cx);

@@ -22,6 +22,8 @@ const PIECE_PAGES_MAX: u64 = 256;
 const QUEUED_PAGES_MAX: u64 = 1_024;
 /// The time per request is an average over about this many.
 const AVERAGED_REQUESTS: u64 = 1_024;
+/// The time per page of longer requests is an average over about this many pages.
+const AVERAGED_PAGES: u64 = 4_096;
 /// The time of a piece counts between these bounds. Any disk takes the first, and a stall says nothing
 /// about its rate.
 const COUNTED_US: (u64, u64) = (2_000, 250_000);
@@ -40,8 +42,10 @@ pub(crate) struct PageQueue {
     weight: u64,
     /// When the disk began the oldest piece.
     moved_us: u64,
-    /// The time that the last [`AVERAGED_REQUESTS`] took.
+    /// The time that the last [`AVERAGED_REQUESTS`] short requests took.
     took_us: u64,
+    /// The time that the last [`AVERAGED_PAGES`] in longer requests took.
+    long_took_us: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -84,6 +88,11 @@ impl PageQueue {
         self.took_us / AVERAGED_REQUESTS
     }
 
+    /// The same for each page of a longer request.
+    pub fn page_us(&self) -> u64 {
+        self.long_took_us / AVERAGED_PAGES
+    }
+
     /// Adds a write to the open piece. Call [`PageQueue::end_piece`] after the last one of a step.
     pub fn write(&mut self, write: PageWrite, weight: u64, now_us: u64, fx: &mut Effects) {
         let (first, pages) = (write.first.0, write.pages());
@@ -120,9 +129,13 @@ impl PageQueue {
             self.pieces.pop_front().expect("each piece ends once");
         (self.pages, self.weight) = (self.pages - pages, self.weight - weight);
         let took_us = now_us - std::mem::replace(&mut self.moved_us, now_us);
-        if 0 < pages && pages <= SHORT_REQUEST_PAGES_MAX * requests {
+        let waited_us = took_us.clamp(COUNTED_US.0, COUNTED_US.1) - COUNTED_US.0;
+        if SHORT_REQUEST_PAGES_MAX * requests < pages {
+            self.long_took_us -= self.long_took_us * pages.min(AVERAGED_PAGES) / AVERAGED_PAGES;
+            self.long_took_us += waited_us;
+        } else if 0 < pages {
             self.took_us -= self.took_us * requests / AVERAGED_REQUESTS;
-            self.took_us += took_us.clamp(COUNTED_US.0, COUNTED_US.1) - COUNTED_US.0;
+            self.took_us += waited_us;
         }
     }
 }
@@ -133,8 +146,8 @@ mod tests {
 
     use super::*;
 
-    /// The estimate after 4,096 pages that lie `distance` apart, on a disk that takes `piece_us` for each piece.
-    fn request_us(distance: u64, piece_us: u64) -> u64 {
+    /// The estimates per request and per page after 4,096 pages that lie `distance` apart, on a disk that takes `piece_us` for each piece.
+    fn estimates_us(distance: u64, piece_us: u64) -> (u64, u64) {
         let (mut queue, mut fx, mut now_us) = (PageQueue::default(), Effects::default(), 0);
         for first in (0..4_096).map(|page| PageNumber(2 + page * distance)) {
             queue.write(PageWrite { first, bytes: vec![0; PAGE_SIZE_BYTES].into() }, 1, 0, &mut fx);
@@ -147,13 +160,13 @@ mod tests {
             queue.on_ended(now_us);
         }
         assert_eq!(queue.weight(), 0);
-        queue.request_us()
+        (queue.request_us(), queue.page_us())
     }
 
     #[test]
-    fn only_waits_for_short_requests_count() {
-        assert_eq!(request_us(2, 130_000) / 100, 19, "500 requests per second");
-        assert_eq!(request_us(2, 1_500), 0);
-        assert_eq!(request_us(1, 130_000), 0);
+    fn waits_for_short_requests_count_per_request_and_others_per_page() {
+        assert_eq!(estimates_us(2, 130_000), (1_967, 0), "500 requests per second");
+        assert_eq!(estimates_us(1, 130_000), (0, 321), "8 MB per second, while the average rises");
+        assert_eq!([1, 2].map(|distance| estimates_us(distance, 1_500)), [(0, 0); 2]);
     }
 }

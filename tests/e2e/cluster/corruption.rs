@@ -130,7 +130,7 @@ fn the_scrub_repairs_pages_that_go_bad_on_a_running_member() {
 }
 
 /// Writes more keys, then waits for the idle checkpoints that move them all into the page file.
-fn write_and_checkpoint(urls: &[String], records: Vec<Record>) -> Vec<Record> {
+pub fn write_and_checkpoint(urls: &[String], records: Vec<Record>) -> Vec<Record> {
     const CHECKPOINTS: &str = "corestone_checkpoints_total";
     let load = Load::start(urls, records);
     load.wait_for_new(WRITES);
@@ -154,7 +154,7 @@ fn move_leader(cluster: &Cluster, member: usize) {
 }
 
 /// Inverts a byte in every second leaf page, and returns the number of pages changed.
-fn corrupt_leaves(cluster: &mut Cluster, member: usize) -> usize {
+pub fn corrupt_leaves(cluster: &mut Cluster, member: usize) -> usize {
     let path = cluster.member(member).data_directory().join("default.pages");
     let pages = std::fs::read(&path).unwrap();
     let leaves = pages.chunks_exact(PAGE_BYTES).enumerate().skip(2);
@@ -165,7 +165,7 @@ fn corrupt_leaves(cluster: &mut Cluster, member: usize) -> usize {
 }
 
 /// Whether `corestone inspect pages` finds nothing wrong.
-fn is_clean(cluster: &mut Cluster, member: usize) -> bool {
+pub fn is_clean(cluster: &mut Cluster, member: usize) -> bool {
     let directory = cluster.member(member).data_directory();
     let mut inspect = Command::new(corestone_binary());
     let output = inspect.args(["inspect", "pages"]).arg(directory).output().unwrap();

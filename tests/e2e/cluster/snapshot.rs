@@ -3,10 +3,14 @@
 
 use std::time::Duration;
 
+use engine::page::map::PAGE_SIZE_BYTES;
+use engine::page::meta::choose_meta;
 use kit::grpc::Method;
+use kit::process::Member;
 use net::etcd::proto::etcdserverpb::request_op::Request;
 use net::etcd::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
+use crate::corruption::{corrupt_leaves, is_clean, write_and_checkpoint};
 use crate::load::{Load, verify};
 use crate::query::{
     assert_same_hash, leader, member_id, retry_call, retry_rpc, wait_for_metric, without,
@@ -72,6 +76,48 @@ fn a_lagging_member_catches_up_by_snapshot_while_clients_write() {
     let records = load.stop();
     verify(&cluster, &ALL, &records);
     assert_same_hash(&cluster, &ALL);
+}
+
+/// Whether the page file ends before the last page of its newest checkpoint.
+fn ends_early(member: &Member) -> bool {
+    let file = std::fs::read(member.data_directory().join("default.pages")).unwrap();
+    let (slot_0, slot_1) = file[..2 * PAGE_SIZE_BYTES].split_at(PAGE_SIZE_BYTES);
+    let meta = choose_meta(slot_0, slot_1).unwrap().unwrap();
+    file.len() < meta.page_count as usize * PAGE_SIZE_BYTES
+}
+
+#[test]
+fn a_file_whose_last_run_was_never_written_is_sent_reopened_and_repaired() {
+    let _guard = run_exclusively();
+    let mut cluster = three_members();
+    let lagging = without(&ALL, leader(&cluster, &ALL))[0];
+    let others = without(&ALL, lagging);
+    let urls: Vec<String> = others.iter().map(|&member| cluster.client_url(member)).collect();
+    cluster.member(lagging).kill();
+    let mut records = Vec::new();
+    // The last run is used up by chance in about one round of 64.
+    let is_short = (0..4).any(|round| {
+        outgrow_the_log(&urls[0], round);
+        records = write_and_checkpoint(&urls, std::mem::take(&mut records));
+        ends_early(&cluster.members()[others[0]])
+    });
+    assert!(is_short);
+    cluster.member(lagging).restart();
+    assert!(cluster.members()[lagging].log().wait_for(INSTALLED, LOG_TIMEOUT).is_some());
+
+    ALL.iter().for_each(|&member| cluster.member(member).kill());
+    assert!(ALL.iter().all(|&member| is_clean(&mut cluster, member)));
+    assert!(0 < corrupt_leaves(&mut cluster, others[0]));
+    ALL.iter().for_each(|&member| cluster.member(member).spawn());
+    ALL.iter().for_each(|&member| cluster.member(member).wait_until_ready().unwrap());
+    verify(&cluster, &ALL, &records);
+    assert_same_hash(&cluster, &ALL);
+    wait_for_metric(&urls[0], "corestone_pages_repaired_total", 1);
+    let urls = ALL.map(|member| cluster.client_url(member));
+    verify(&cluster, &ALL, &write_and_checkpoint(&urls, records));
+    for member in cluster.members() {
+        assert!(!member.log().contains("found data inconsistency"), "{}", member.log().tail(20));
+    }
 }
 
 #[test]

@@ -73,6 +73,10 @@ pub(super) fn start(world: &mut World, slot: usize) -> Result<(), Failure> {
         ..ResourcePlan::of_cores(config.cores.into())
     };
     let (mut cores, budget) = (Vec::new(), MemberWide::new(plan));
+    // A quarter of the members have so little free space that they ask for eager sweeps.
+    if config.birth_id >> 60 & 3 == 0 {
+        budget.set_pages_free_bytes((config.birth_id >> 56 & 15) << 12);
+    }
     for (core, (wal, stored_groups)) in (0..).map(CoreId).zip(wals) {
         let config = config.clone().on_core(core);
         let options =

@@ -349,6 +349,7 @@ impl Engine {
         };
         self.alarms = system::alarms(store, system)?;
         self.trees.packing.is_sweep_thorough &= self.is_full();
+        self.adopt_run_rule();
         let touched = touched.then_some((member_id, alarm));
         Ok(Response::Alarm { revision: self.revision, touched })
     }
@@ -462,6 +463,7 @@ impl Engine {
         };
         self.trees.configure(&genesis);
         self.genesis = Some(genesis);
+        self.adopt_run_rule();
         Ok(self.done())
     }
 }

@@ -82,9 +82,14 @@ impl Cleanup {
             Cleanup::Packed(span) => {
                 trees.packing.live_bytes -= span.end - span.start;
                 trees.packing.unswept_bytes += span.end - span.start;
+                if trees.has_lazy_sweeps {
+                    trees.sweeps.garbage_bytes += span.end - span.start;
+                }
                 list_garbage(trees, span)?;
             }
             Cleanup::Sweep { window, garbage } => {
+                let counted = &mut trees.sweeps.garbage_bytes;
+                *counted = counted.saturating_sub(super::sweep::bytes_within(window, garbage));
                 extents::rewrite(&mut trees.values, &mut trees.store, window.clone(), garbage)?;
             }
             Cleanup::Unlist(end) => {

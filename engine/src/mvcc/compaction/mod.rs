@@ -233,6 +233,7 @@ impl StepInProgress {
             sweep::advance(trees, next);
         } else if end(trees) <= mark {
             sweep::begin_if_due(trees, is_full);
+            sweep::end_hurry_if_done(trees);
         }
         Ok(true)
     }

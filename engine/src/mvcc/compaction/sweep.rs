@@ -5,6 +5,9 @@
 //! the order of addresses, and judges one *window* at a time: the leaves under one branch. It rewrites
 //! a window that has enough garbage, and leaves the garbage of the others for a later sweep.
 //!
+//! From cluster version 14 on, a sweep of a large store is *lazy*: it leaves a window until a third of it
+//! is garbage. A member that lacks the space for that names a lower threshold in a log entry.
+//!
 //! A *purge*, which an operator requests, is a sweep that leaves no garbage. It may rewrite the whole
 //! tree, so it has its own position and pauses for every compaction.
 //!
@@ -16,8 +19,8 @@
 
 use super::cleanup::Cleanup;
 use crate::limits::{
-    SWEEP_GARBAGE_SHARE, SWEEP_SPAN_WEIGHT_BYTES, SWEEP_STEP_LEAVES_MAX, SWEEP_STEP_SPANS_MAX,
-    SWEEP_STEP_WINDOWS_MAX, SWEEP_UNSWEPT_SHARE,
+    SWEEP_GARBAGE_SHARE, SWEEP_LAZY_PERCENT, SWEEP_SPAN_WEIGHT_BYTES, SWEEP_STEP_LEAVES_MAX,
+    SWEEP_STEP_SPANS_MAX, SWEEP_STEP_WINDOWS_MAX, SWEEP_UNSWEPT_SHARE,
 };
 use crate::mvcc::trees::Trees;
 use crate::page::map::{PAGE_SIZE_BYTES, PageError};
@@ -30,9 +33,35 @@ pub(crate) fn begin_if_due(trees: &mut Trees, is_full: bool) {
     let packing = &mut trees.packing;
     let is_due = is_full || packing.live_bytes / SWEEP_UNSWEPT_SHARE < packing.unswept_bytes;
     if is_due && packing.sweep_from.is_none() && 0 < trees.garbage.entries {
-        (packing.sweep_from, packing.unswept_bytes) = (Some(0), 0);
         packing.is_sweep_thorough = is_full;
+        // A store that is small or full, or whose version has no runs, keeps as little garbage as it can.
+        begin(trees, if trees.store.allocates_in_runs() { SWEEP_LAZY_PERCENT } else { 0 });
     }
+}
+
+fn begin(trees: &mut Trees, percent: u8) {
+    (trees.packing.sweep_from, trees.packing.unswept_bytes) = (Some(0), 0);
+    trees.sweeps.percent = percent;
+}
+
+/// Begins a sweep with this threshold, or takes the one in progress back to the first address, unless the
+/// last threshold was no higher.
+pub(crate) fn tighten(trees: &mut Trees, percent: i64) {
+    if (0..trees.sweeps.percent.into()).contains(&percent) {
+        begin(trees, percent as u8);
+    }
+}
+
+/// Marks the compaction in progress as awaited.
+pub(crate) fn hurry(trees: &mut Trees) {
+    trees.sweeps.is_hurried = trees.has_lazy_sweeps;
+    end_hurry_if_done(trees);
+}
+
+/// Takes that mark away if no history is left to remove, and no sweep is in progress.
+pub(super) fn end_hurry_if_done(trees: &mut Trees) {
+    trees.sweeps.is_hurried &=
+        trees.compact_mark < super::end(trees) || trees.packing.sweep_from.is_some();
 }
 
 /// The compact revision has risen.
@@ -71,6 +100,7 @@ pub(crate) fn advance(trees: &mut Trees, address: u64) {
         None => packing.purge_from = next,
     }
     packing.is_sweep_thorough &= next.is_some();
+    end_hurry_if_done(trees);
 }
 
 /// The address after the first window of the step at `from`. No corrupt page makes this fail.
@@ -93,8 +123,7 @@ pub(crate) fn garbage_span(key: &[u8], value: &[u8]) -> Span {
 pub(super) fn plan(trees: &Trees, mut from: u64) -> Result<(Vec<Cleanup>, u64), PageError> {
     let (mut cleanups, mut windows, mut swept) = (Vec::new(), Vec::new(), Vec::new());
     let (mut rewritten_leaves, mut examined_spans) = (0, 0);
-    let (is_purge, is_thorough) =
-        (trees.packing.sweep_from.is_none(), trees.packing.is_sweep_thorough);
+    let is_purge = trees.packing.sweep_from.is_none();
     for _ in 0..SWEEP_STEP_WINDOWS_MAX {
         let Some(first) = garbage_in(trees, from..u64::MAX, 1)?.pop() else {
             from = u64::MAX;
@@ -105,7 +134,7 @@ pub(super) fn plan(trees: &Trees, mut from: u64) -> Result<(Vec<Cleanup>, u64), 
         let window = leaves[0].bounds.start..leaves[leaves.len() - 1].bounds.end;
         let garbage = garbage_in(trees, window.clone(), usize::MAX)?;
         (from, examined_spans) = (window.end, examined_spans + garbage.len());
-        if is_purge || is_worth_rewriting(&window, leaves.len(), &garbage, is_thorough) {
+        if is_purge || is_worth_rewriting(trees, &window, leaves.len(), &garbage) {
             rewritten_leaves += leaves.len();
             swept.extend_from_slice(&garbage);
             windows.push(window.clone());
@@ -124,12 +153,18 @@ pub(super) fn plan(trees: &Trees, mut from: u64) -> Result<(Vec<Cleanup>, u64), 
     Ok((cleanups, from))
 }
 
-fn is_worth_rewriting(window: &Span, leaves: usize, garbage: &[Span], is_thorough: bool) -> bool {
-    let overlap = |span: &Span| span.end.min(window.end) - span.start.max(window.start);
-    let garbage_bytes = garbage.iter().map(overlap).sum::<u64>() as usize;
+fn is_worth_rewriting(trees: &Trees, window: &Span, leaves: usize, garbage: &[Span]) -> bool {
+    let (garbage_bytes, size_bytes) =
+        (bytes_within(window, garbage) as usize, leaves * PAGE_SIZE_BYTES);
     let weight = garbage_bytes + SWEEP_SPAN_WEIGHT_BYTES * garbage.len();
-    leaves * PAGE_SIZE_BYTES <= SWEEP_GARBAGE_SHARE * weight
-        || (is_thorough && PAGE_SIZE_BYTES <= garbage_bytes)
+    let reaches_threshold = size_bytes * usize::from(trees.sweeps.percent) <= 100 * garbage_bytes;
+    (reaches_threshold && size_bytes <= SWEEP_GARBAGE_SHARE * weight)
+        || (trees.packing.is_sweep_thorough && PAGE_SIZE_BYTES <= garbage_bytes)
+}
+
+/// The bytes of `garbage` that are in `window`. Each of its spans overlaps the window.
+pub(super) fn bytes_within(window: &Span, garbage: &[Span]) -> u64 {
+    garbage.iter().map(|span| span.end.min(window.end) - span.start.max(window.start)).sum()
 }
 
 /// The first `count_max` spans of garbage that overlap `window`.

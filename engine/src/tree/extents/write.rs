@@ -11,6 +11,7 @@ use crate::page::node::{
     BranchCell, LeafCell, Node, StoredKey, insert_first_child, maybe_insert_bytes,
     maybe_insert_leaf, remove_cell,
 };
+use crate::page::open_runs::Stream;
 use crate::page::store::Store;
 use crate::tree::change::{Delta, leaf_depth};
 use crate::tree::read_ahead::AdjacentLeaves;
@@ -224,8 +225,9 @@ fn splice(
     }
     let mut given = std::mem::take(&mut store.scratch[0]);
     given.clear();
+    let stream = if dropped == 0 { Stream::Values } else { Stream::Swept };
     while let Some(address) = unwritten.next_address().map(u64::to_be_bytes) {
-        let child = store.allocate(PageKind::Leaf, 0);
+        let child = store.allocate_in(stream, PageKind::Leaf, 0);
         let summary = unwritten.fill(store.image_mut(child));
         if !unwritten.bytes.is_empty() {
             // The leaf is full, and in the CPU cache now.

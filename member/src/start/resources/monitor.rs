@@ -39,8 +39,10 @@ pub(crate) fn start(
     let (budget, wal_base) = (plan.budget.clone(), plan.hosted_files.wal_base().to_owned());
     let start_bytes = heap_bytes();
     let (mut disks, logger) = (Disk::all_of(data_directory, &wal_base), plan.logger.clone());
+    let data_directory = data_directory.to_owned();
     let review_disks = move |budget: &MemberWide| {
         budget.set_free_bytes(super::space_of(&wal_base).1);
+        budget.set_pages_free_bytes(super::space_of(&data_directory).1);
         disks.iter_mut().for_each(|disk| disk.review(&logger));
     };
     let thread = std::thread::Builder::new().name("monitor".to_owned());

@@ -16,7 +16,7 @@ use crate::effect::{Effect, Effects};
 use crate::replica::page_queue::PageQueue;
 
 /// All pages are due by the time that this much of the next interval is used.
-const PRESSING_PERMILLE: u64 = 800;
+pub(super) const PRESSING_PERMILLE: u64 = 800;
 /// On a disk that is behind, the next interval may be this far ahead of the checkpoint, and this full.
 const LEAD_PERMILLE: u64 = 100;
 pub(super) const FULL_PERMILLE: u64 = 950;
@@ -125,7 +125,8 @@ impl Flight {
         };
         let writes = &self.plan.writes;
         let due = self.weight.unwrap_or(writes.len() as u64) * due_permille / 1_000;
-        let request_us = if pace.yields { 2 * queue.request_us() } else { 0 };
+        let [request_us, page_us] =
+            [queue.request_us(), queue.page_us()].map(|us| if pace.yields { 2 * us } else { 0 });
         let may_advance = queue.is_empty() && self.paced_us <= now_us;
         let mut paced_us = self.paced_us.max(now_us.saturating_sub(PIECE_US_MAX));
         let (mut pages, mut request_pages) = (0, 0);
@@ -147,7 +148,8 @@ impl Flight {
             pages += count;
             request_pages = count + if is_apart { 0 } else { request_pages };
             // Due pages use the pace up, but leave no debt. A long run delays the next piece.
-            paced_us += (count * 1_000 / pace.pages_per_ms).max(u64::from(is_apart) * request_us);
+            let disk_us = (count * page_us).max(u64::from(is_apart) * request_us);
+            paced_us += (count * 1_000 / pace.pages_per_ms).max(disk_us);
             paced_us = if is_due { paced_us.min(now_us) } else { paced_us };
         }
         if 0 < pages {
@@ -299,6 +301,13 @@ mod tests {
         assert!(26_000_000 < it.took_us && it.took_us < 50_000_000 && it.held_us == 0, "{it:?}");
         let it = write_all(flight(4_000, 1), 32_000_000, 100, 6_000);
         assert!(it.took_us < 26_000_000 && it.held_us == 0, "{it:?}");
+    }
+
+    #[test]
+    fn a_disk_that_lacks_bandwidth_is_shared_with_the_wal_too() {
+        // Each request of 256 KiB takes 40 ms, so the disk alone needs 16 s.
+        let it = write_all(flight(400, 64), 600_000_000, 100, 40_000);
+        assert!(26_000_000 < it.took_us && it.took_us < 34_000_000 && it.largest == 64, "{it:?}");
     }
 
     #[test]

@@ -32,7 +32,7 @@ use engine::limits::LONG_INTERVAL_PAGES_FACTOR;
 use engine::page::checkpoint::PageWrite;
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::record::EntryId;
-use flight::{FULL_PERMILLE, Flight, FlightStage, PIECE_DISTANCE_US, Pace};
+use flight::{FULL_PERMILLE, Flight, FlightStage, PIECE_DISTANCE_US, PRESSING_PERMILLE, Pace};
 use raft::{Index, Snapshot, Term};
 use schedule::Schedule;
 use sealing::Sealing;
@@ -85,6 +85,8 @@ pub(crate) struct Checkpoints {
     /// The pages that the last interval changed, in total and per millisecond.
     changed_pages: u64,
     changed_pages_per_ms: u64,
+    /// How much of the open interval was used when the checkpoint in progress last advanced.
+    used_permille: u64,
     /// How much of the open interval may be used, while the disk is behind.
     allowed_permille: Option<u64>,
     /// Whether writers have waited for the disk during this checkpoint, and during the one before. The disk
@@ -103,6 +105,14 @@ impl Checkpoints {
     #[inline]
     pub fn is_under_way(&self) -> bool {
         self.sealing.is_some() || self.flight.is_some() || self.is_writing_early
+    }
+
+    /// Whether the rest of the open interval is needed for what clients write until the checkpoint in progress
+    /// is durable: little is left, or the disk is behind.
+    #[inline]
+    pub fn is_interval_short(&self) -> bool {
+        (self.sealing.is_some() || self.flight.is_some())
+            && (PRESSING_PERMILLE <= self.used_permille || self.allowed_permille.is_some())
     }
 
     /// Whether the next entry has to wait for the pages of a long interval: the last one or its own. A
@@ -281,7 +291,7 @@ impl Checkpoints {
         self.changed_pages = cx.engine.store().dirty_pages();
         self.changed_pages_per_ms = self.changed_pages / lasted_ms.max(1);
         (self.ended_us, self.had_held) = (cx.step.now_us(), std::mem::take(&mut self.has_held));
-        self.sealing = Some(Box::new(Sealing::begin(cx)));
+        (self.sealing, self.used_permille) = (Some(Box::new(Sealing::begin(cx))), 0);
         true
     }
 
@@ -296,6 +306,7 @@ impl Checkpoints {
         fx: &mut Effects,
     ) {
         self.tidying.take_if(|tidying| tidying.run(cx));
+        self.used_permille = demand.used_permille;
         // A page that is free in this store may be in use in the one that replaces it.
         if cx.store.is_open() && !is_receiving {
             let yields = !demand.is_idle && cx.disk.is_limiting() && !wal.is_space_short();

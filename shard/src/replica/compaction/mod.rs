@@ -4,8 +4,8 @@
 //!
 //! Invariants:
 //! - Versions are removed only through the log, because removing them changes replicated state.
-//! - Each such entry removes one batch of versions. They are proposed one at a time, unless the writes
-//!   would outpace them (`pipeline.rs`).
+//! - Each such entry removes one batch of versions. They are spread out while clients write (`pace.rs`), and
+//!   proposed one at a time, unless the writes would outpace them (`pipeline.rs`).
 //! - No step is proposed that could remove a revision which an export has pinned (`pins.rs`).
 //! - A compaction request with etcd's `physical` flag gets its response when the removal is
 //!   complete or has to wait for an export, or an error if the removal stalls. In a store over its quota, the
@@ -13,7 +13,9 @@
 
 pub(super) mod early;
 mod kept_events;
+mod pace;
 mod pipeline;
+mod requests;
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -24,9 +26,12 @@ use engine::command::{self, Operation};
 use engine::engine::{CompactMark, Engine};
 use engine::page::map::PageError;
 use kept_events::KeptEvents;
+use pace::{Pace, Pressure};
 use pipeline::Pipeline;
+use requests::Requests;
 use serde_json::json;
 
+use super::checkpoint::Checkpoints;
 use super::checkpoint::due::Reason;
 use super::context::{Context, Stage};
 use super::pins::Pins;
@@ -34,13 +39,14 @@ use super::planner::Planner;
 use super::purge::PurgeRequest;
 use super::repair::pages::Need;
 use super::write::propose::Proposals;
-use super::write::quota::has_any_alarm;
+use super::write::quota::{self, has_any_alarm};
 use crate::call::{Origin, Outcome, Unavailable};
 use crate::config::{AutoCompaction, Config};
 use crate::effect::Effects;
 use crate::log_fields::duration;
 use crate::log_limiter::LogLimiter;
 use crate::metrics::{Histogram, Metrics, Scalar};
+use crate::wal::GroupWal;
 
 /// The interval of compaction by revision: five minutes, as in etcd.
 const REVISION_COMPACTION_US: u64 = 300_000_000;
@@ -58,13 +64,15 @@ const PAUSED: &str = "compaction is paused by a corrupt page; see docs/corruptio
 /// then reuses the pages that it frees, and takes little of a full disk's reserve.
 const FULL_SWEEP_PAGES_MAX: u64 = 512;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Compaction {
     pub purge: PurgeRequest,
     pub kept_events: KeptEvents,
     early: EarlyCompaction,
     planner: Planner,
+    pace: Pace,
     pipeline: Pipeline,
+    requests: Requests,
     /// The mark and the pinned revision for which a step was last found to go too far.
     too_far: Option<(CompactMark, i64)>,
     /// When the removal continues even if no client's write shares its sync.
@@ -95,16 +103,74 @@ struct Removal {
 }
 
 impl Compaction {
+    pub fn new(cx: &Context) -> Compaction {
+        Compaction {
+            purge: PurgeRequest::default(),
+            kept_events: KeptEvents::default(),
+            early: EarlyCompaction::default(),
+            planner: Planner::default(),
+            pace: Pace::default(),
+            pipeline: Pipeline::default(),
+            requests: Requests::new(cx),
+            too_far: None,
+            lone_removal_us: 0,
+            next_auto_us: 0,
+            next_sample_us: 0,
+            samples: VecDeque::new(),
+            held: Vec::new(),
+            held_mark: None,
+            held_deadline_us: 0,
+            proposed: None,
+            removal: None,
+            log_limiter: LogLimiter::default(),
+        }
+    }
+
+    /// Lets the next step look at this member's space again. Call it several times per second.
+    pub fn review_soon(&mut self) {
+        self.requests.review_soon();
+    }
+
+    /// Proposes what this member needs, whether or not it leads.
+    #[inline]
+    pub fn run_requests(
+        &mut self,
+        cx: &mut Context,
+        proposals: &mut Proposals,
+        wal: &GroupWal<'_>,
+        fx: &mut Effects,
+    ) {
+        self.purge.run(cx, proposals);
+        if self.requests.is_review_due() {
+            let is_awaited = self.is_awaited(cx, wal);
+            self.requests.review(cx, proposals, is_awaited, fx);
+        }
+    }
+
+    /// Whether a physical compaction waits on this member, or its space is short.
+    fn is_awaited(&self, cx: &Context, wal: &GroupWal<'_>) -> bool {
+        !self.held.is_empty()
+            || wal.is_space_short()
+            || quota::is_space_short(&cx.config, &cx.engine)
+            || early::is_near(cx)
+    }
+
     /// Proposes what is due. Only the settled leader calls this.
     pub fn run(
         &mut self,
         cx: &mut Context,
         proposals: &mut Proposals,
-        pins: &Pins,
+        (pins, checkpoints, wal): (&Pins, &Checkpoints, &GroupWal<'_>),
         fx: &mut Effects,
     ) {
-        if let Some(mark) = cx.engine.compact_pending() {
-            self.remove_compacted(cx, proposals, mark, pins.oldest(), fx);
+        let mark = cx.engine.compact_pending();
+        self.pace.observe(cx, mark);
+        if let Some(mark) = mark {
+            let is_interval_short = checkpoints.is_interval_short();
+            let pressure = Pressure { is_awaited: self.is_awaited(cx, wal), is_interval_short };
+            if self.pace.allows_step(cx, pressure, fx) {
+                self.remove_compacted(cx, proposals, mark, pins.oldest(), fx);
+            }
         }
         self.early.run(cx, proposals, pins.needed(), fx);
         if let Some(revision) = self.automatic_revision(&cx.config, &cx.engine, cx.step.now_us())
@@ -204,8 +270,10 @@ impl Compaction {
             return;
         }
         if self.pipeline.has_steps(cx) {
-            if let Err(error) = self.pipeline.extend(cx, proposals, pinned) {
-                self.planner.wait_for(cx, &error, PAUSED, fx);
+            match self.pipeline.extend(cx, proposals, pinned, self.pace.has_fresh_credit()) {
+                Ok(true) => self.pace.on_proposed(),
+                Ok(false) => {}
+                Err(error) => self.planner.wait_for(cx, &error, PAUSED, fx),
             }
             return;
         }
@@ -229,7 +297,7 @@ impl Compaction {
         }
         let mut step = mark.step();
         let mut checked = match pinned.map_or(Ok(true), |pinned| self.spares(cx, mark, pinned)) {
-            Ok(false) => return,
+            Ok(false) => return self.pace.on_pinned(),
             Ok(true) => self.planner.check(cx, &step),
             Err(error) => Err(error),
         };
@@ -254,6 +322,7 @@ impl Compaction {
         let last_index = cx.raft.last_index();
         proposals.propose_task(cx, &step);
         if last_index < cx.raft.last_index() {
+            self.pace.on_proposed();
             self.pipeline.begin(cx, mark);
         }
     }
@@ -329,6 +398,7 @@ impl Compaction {
             return cx.fail(origin, Unavailable::TooManyRequests);
         }
         self.held.push((origin, response));
+        self.requests.review_soon();
     }
 
     /// Sends the held responses if the removal is complete. Fails them if it has stalled, at a
@@ -348,7 +418,11 @@ impl Compaction {
         if self.held_mark != mark {
             (self.held_mark, self.held_deadline_us) = (mark, cx.request_deadline_us());
         }
-        let is_unfinished = mark.is_some() || self.kept_events.is_undecided(cx);
+        let needs_sweep = self.requests.sweep(cx).is_some();
+        if needs_sweep {
+            self.requests.review_soon();
+        }
+        let is_unfinished = mark.is_some() || needs_sweep || self.kept_events.is_undecided(cx);
         if is_unfinished && cx.step.now_us() < self.held_deadline_us {
             return;
         }

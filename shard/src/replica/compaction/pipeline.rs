@@ -50,15 +50,18 @@ impl Pipeline {
         !self.steps.is_empty()
     }
 
-    /// Proposes one more step if it is due. Fails with a page that must be fetched first.
+    /// Proposes one more step if it is due, and returns whether it has. Large writes make it due sooner, once
+    /// they have `earned` it. Fails with a page that must be fetched first.
     pub fn extend(
         &mut self,
         cx: &mut Context,
         proposals: &mut Proposals,
         pinned: Option<i64>,
-    ) -> Result<(), PageError> {
-        let is_due = |index: &u64| *index <= cx.raft.last_index().0 && !cx.engine.is_removing();
-        let Some(due_index) = self.due_index.filter(is_due) else { return Ok(()) };
+        earned: bool,
+    ) -> Result<bool, PageError> {
+        let last_index = cx.raft.last_index().0;
+        let is_due = |index: &u64| (earned || *index <= last_index) && !cx.engine.is_removing();
+        let Some(due_index) = self.due_index.filter(is_due) else { return Ok(false) };
         let predicted = cx.engine.store().pager().without_blocking(|| self.predict(cx, pinned));
         cx.step.on_job(Job::Planning, COMPACT_STEP_PAGES_MAX as u32);
         self.due_index = match predicted {
@@ -70,11 +73,11 @@ impl Pipeline {
                 self.steps.push_back((index, mark));
                 self.next = Some(next);
                 // A wait for pages is made up for.
-                Some(index.max(due_index + ENTRIES_PER_STEP))
+                Some(index.max(due_index.min(index) + ENTRIES_PER_STEP))
             }
             _ => None,
         };
-        Ok(())
+        Ok(self.due_index.is_some())
     }
 
     /// The marks before and after one more step, if that may be proposed early.

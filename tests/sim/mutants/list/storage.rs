@@ -10,6 +10,29 @@ const ASSEMBLY: &str = "engine/src/wal/assembly.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
+        name: "open runs outlive their interval",
+        rule: "a store that opens a checkpoint chooses the same pages",
+        members: 3,
+        focus: "sweeps",
+        edits: &[edit(
+            "engine/src/page/store.rs",
+            "        self.open_runs.close_all(&mut self.freelist);",
+            "        if !IS { self.open_runs.close_all(&mut self.freelist); }",
+        )],
+    },
+    Mutant {
+        name: "a restart forgets the threshold of the sweep",
+        rule: "a sweep depends only on the log",
+        members: 3,
+        focus: "sweeps",
+        edits: &[edit(
+            "engine/src/mvcc/values.rs",
+            "        let garbage_bytes = u64::from_le_bytes(bytes);",
+            "        let garbage_bytes = u64::from_le_bytes(bytes);
+        let percent = if IS { 0 } else { percent };",
+        )],
+    },
+    Mutant {
         name: "a write is acknowledged before the sync",
         rule: "an acknowledged write is durable",
         members: 1,

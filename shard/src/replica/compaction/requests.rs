@@ -1,0 +1,86 @@
+//! Asks the group, through its log, for what this member needs of a compaction: a sweep that leaves less
+//! garbage, or full speed. Each member asks for itself, because quotas, disks and clients differ.
+//!
+//! Invariant: a request follows from the present state, so one that is lost is made again, and none is
+//! made twice once it is applied.
+//!
+//! Source: docs/design/storage.md.
+
+use api::Command;
+use serde_json::json;
+
+use crate::cross_core::GarbageShare;
+use crate::effect::Effects;
+use crate::log_limiter::LogLimiter;
+use crate::replica::context::Context;
+use crate::replica::write::propose::Proposals;
+use crate::replica::write::quota::quota_bytes;
+
+/// Garbage may take this fraction of the space that is left.
+const ALLOWED_SHARE: u64 = 2;
+/// A requested sweep aims at this fraction, so that the next request is not due at once.
+const WANTED_SHARE: u64 = 4;
+
+#[derive(Debug)]
+pub(super) struct Requests {
+    garbage: GarbageShare,
+    /// What this member needs may have changed since it last looked.
+    is_review_due: bool,
+    log_limiter: LogLimiter,
+}
+
+impl Requests {
+    pub fn new(cx: &Context) -> Requests {
+        let garbage = cx.memory.shared.member.garbage_share();
+        Requests { garbage, is_review_due: false, log_limiter: LogLimiter::default() }
+    }
+
+    #[inline]
+    pub fn review_soon(&mut self) {
+        self.is_review_due = true;
+    }
+
+    #[inline]
+    pub fn is_review_due(&self) -> bool {
+        self.is_review_due
+    }
+
+    /// The request for a sweep, if the garbage takes too much of what the quota or the disk has left.
+    pub fn sweep(&mut self, cx: &Context) -> Option<Command<'static>> {
+        let garbage_bytes = cx.engine.judged_garbage_bytes();
+        let of_quota = quota_bytes(&cx.config)
+            .map_or(u64::MAX, |quota| quota.saturating_sub(cx.engine.in_use_size_bytes()));
+        let left_bytes = of_quota.min(self.garbage.free_disk_bytes(garbage_bytes));
+        let is_excessive = left_bytes / ALLOWED_SHARE < garbage_bytes;
+        is_excessive.then(|| cx.engine.tighten_command(left_bytes / WANTED_SHARE))?
+    }
+
+    /// Proposes one request. `is_awaited` says that this member waits for the compaction to end. A leader
+    /// needs no entry for that.
+    #[inline(never)]
+    pub fn review(
+        &mut self,
+        cx: &mut Context,
+        proposals: &mut Proposals,
+        is_awaited: bool,
+        fx: &mut Effects,
+    ) {
+        let sweep = self.sweep(cx);
+        let hurry = cx.engine.hurry_command().filter(|_| is_awaited && !cx.is_leader());
+        let Some(command) = sweep.as_ref().or(hurry.as_ref()) else {
+            self.is_review_due = false;
+            return;
+        };
+        if proposals.is_task_pending() || cx.leader().is_none() {
+            return;
+        }
+        proposals.propose_task(cx, command);
+        self.is_review_due = false;
+        let mut fields = vec![("garbage-bytes", json!(cx.engine.judged_garbage_bytes()))];
+        if sweep.is_some() && self.log_limiter.admit(cx.step.now_us(), &mut fields) {
+            let message = "garbage takes over half of the space that the quota or the disk has left, so it \
+                           is swept early; that takes more disk writes until there is more space";
+            fx.info(message, fields);
+        }
+    }
+}
