@@ -224,3 +224,19 @@ fn compaction_leaves_a_slow_disk_and_the_end_of_an_interval_to_clients() {
     });
     assert!(10 * paced_us < hurried_us, "puts waited for {paced_us} and {hurried_us} us");
 }
+
+#[test]
+fn a_sweep_that_no_write_pays_for_stops_yielding_at_the_next_compaction() {
+    let mut loaded = Loaded::new(30_000, 1_024);
+    (0..150).for_each(|_| loaded.round(800));
+    // Inline values earn a sweep nothing, and keep the disk behind.
+    (loaded.keys, loaded.value) = (1_000_000, vec![7; 256]);
+    (0..3).for_each(|slot| loaded.group.member(slot).page_write_us = 500);
+    (0..100).for_each(|_| loaded.round(400));
+    let periods = (0..12).position(|_| {
+        loaded.compact(loaded.leader, false);
+        (0..200).for_each(|_| loaded.round(400));
+        0 < loaded.finished()
+    });
+    assert!(periods.is_some_and(|periods| periods <= 5), "{periods:?}");
+}

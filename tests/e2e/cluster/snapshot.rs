@@ -113,7 +113,6 @@ fn a_file_whose_last_run_was_never_written_is_sent_reopened_and_repaired() {
     verify(&cluster, &ALL, &records);
     assert_same_hash(&cluster, &ALL);
     wait_for_metric(&urls[0], "corestone_pages_repaired_total", 1);
-    let urls = ALL.map(|member| cluster.client_url(member));
     verify(&cluster, &ALL, &write_and_checkpoint(&urls, records));
     for member in cluster.members() {
         assert!(!member.log().contains("found data inconsistency"), "{}", member.log().tail(20));

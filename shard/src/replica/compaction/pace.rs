@@ -25,7 +25,8 @@ const HISTORY_PAGES_PER_STEP: u64 = 8;
 const VALUES_PAGES_PER_STEP: u64 = 80;
 /// With the credit of this many steps unspent, compaction is behind, and no longer yields to a checkpoint.
 const BEHIND_STEPS: u64 = 64;
-/// Each compaction that finds the one before it unfinished doubles the pace, up to this many times.
+/// So it is once a compaction finds the one before it unfinished. Each such compaction doubles the pace, up to
+/// this many times.
 const DOUBLINGS_MAX: u32 = 10;
 /// A store whose keys have not changed for this long is idle.
 const IDLE_US: u64 = 100_000;
@@ -108,7 +109,8 @@ impl Pace {
     pub fn allows_step(&self, cx: &Context, pressure: Pressure, fx: &mut Effects) -> bool {
         let is_hurried = pressure.is_awaited || cx.engine.is_compaction_hurried();
         let Some(account) = self.account.as_ref().filter(|_| !is_hurried) else { return true };
-        if pressure.is_interval_short && account.credit_us < BEHIND_STEPS * STEP_US {
+        let is_behind = 0 < account.doublings || BEHIND_STEPS * STEP_US <= account.credit_us;
+        if pressure.is_interval_short && !is_behind {
             return false;
         }
         let lacking_us = STEP_US.saturating_sub(account.credit_us).div_ceil(1 << account.doublings);
