@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | Free disk space | The server's monitor | It is only a sample, and a full disk is handled when a write fails |
 //! | The garbage of all groups | Each replica | It only divides the free disk space among their sweeps |
+//! | The default keyspace's cluster version | Its replica | It is written before any client can learn of it |
 //! | Number of WALs | Each WAL, when it comes into use | A WAL's share is too large only until its next step |
 //! | When the disk last finished page writes | Each replica | It is compared with a second, and only affects health |
 //! | The scrub's clock | Each scrubbing replica | It only paces reads |
@@ -17,9 +18,10 @@
 //! | Census of connections | Each core's sessions | It only affects the balance between cores |
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
+use api::ClusterVersion;
 use api::keyspace::{GROUPS_MAX, GroupKey};
 use api::wire::Condition;
 
@@ -79,6 +81,7 @@ struct Machine {
     free_bytes: AtomicU64,
     pages_free_bytes: AtomicU64,
     garbage_bytes: AtomicU64,
+    cluster_version: AtomicU16,
     wals: AtomicU64,
     pages_written_us: AtomicU64,
     /// For each share of the budget, until when its continuous and its verifying passes have used up their rate.
@@ -214,6 +217,7 @@ impl MemberWide {
             free_bytes: AtomicU64::new(plan.free_bytes),
             pages_free_bytes: AtomicU64::new(u64::MAX),
             garbage_bytes: AtomicU64::new(0),
+            cluster_version: AtomicU16::new(0),
             wals: AtomicU64::new(0),
             pages_written_us: AtomicU64::new(0),
             scrubbed_until_us: (0..shares).map(|_| Default::default()).collect(),
@@ -261,6 +265,16 @@ impl MemberWide {
     /// Gives the group or core that `config` describes its part in the budget for pages.
     pub(crate) fn join(&self, config: &Config) -> GroupShare {
         GroupShare::new(self.0.pages.clone(), config)
+    }
+
+    /// Records the cluster version that the default keyspace has applied.
+    pub(crate) fn set_cluster_version(&self, version: ClusterVersion) {
+        self.0.cluster_version.store(version.number(), Release);
+    }
+
+    /// Whether that is `version` or later. The message that says so may not have reached this core yet.
+    pub(crate) fn has_cluster_version(&self, version: ClusterVersion) -> bool {
+        version.number() <= self.0.cluster_version.load(Acquire)
     }
 
     /// The number of WALs in use.

@@ -471,6 +471,12 @@ fn values_are_repacked_and_swept_through_power_cuts() {
 }
 
 #[test]
+fn a_core_that_has_not_received_the_cluster_version_yet_refuses_no_call_for_it() {
+    let report = run(Plan::focused(2_027_010_442_612, 3, Focus::Duels), Level::Silent, false);
+    assert_eq!(report.violation, None);
+}
+
+#[test]
 fn members_with_little_space_tighten_lazy_sweeps_through_power_cuts() {
     let mut tightened = 0;
     for seed in 0..6 {

@@ -200,7 +200,12 @@ pub(super) fn encode(
     command: &Command<'_>,
     class: ProposalClass,
 ) -> Result<Call, Status> {
-    if context.cluster_version < command.first_version() {
+    let version = command.first_version();
+    let has_just_switched = || {
+        !context.config.follows_default()
+            && context.memory.shared.member.has_cluster_version(version)
+    };
+    if context.cluster_version < version && !has_just_switched() {
         return Err(errors::status_of(Unavailable::ClusterVersionTooOld));
     }
     let command = encoded(command);

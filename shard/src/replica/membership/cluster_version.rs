@@ -92,6 +92,9 @@ impl Versions {
         if self.seen < version {
             self.seen = version;
             cx.members.are_keyspaces_behind = true;
+            if !cx.config.follows_default() {
+                cx.memory.shared.member.set_cluster_version(version);
+            }
             if cx.stage() != Stage::Starting {
                 let message =
                     "the cluster version was raised; older releases can no longer be members";
