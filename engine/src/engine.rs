@@ -31,6 +31,7 @@ mod removal;
 mod root;
 mod stamps;
 mod standby;
+mod steering;
 
 use api::{AlarmType, ClusterVersion, LoginKey};
 use apply::LongEntry;

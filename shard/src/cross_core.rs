@@ -1,6 +1,6 @@
 //! The state that cores read and write during a step. All else passes between them in messages.
 //!
-//! Every value is an atomic, and a reader may see an old one. None decides what is replicated or stored.
+//! Every value is an atomic, and a reader may see an old one. None changes the result of a log entry.
 //! The memory budget is in `memory/`; this is the rest:
 //!
 //! | Value | Written by | An old value is safe because |
@@ -187,7 +187,8 @@ impl GroupFlags {
 }
 
 impl GarbageShare {
-    /// Records the group's garbage, and returns the same part of the disk's free space.
+    /// Records the group's garbage, and returns its part of the disk's free space. A group with a quarter of
+    /// all garbage gets a quarter of that space.
     pub fn free_disk_bytes(&mut self, garbage_bytes: u64) -> u64 {
         let machine = &self.member.0;
         let change = garbage_bytes.wrapping_sub(self.size_bytes);
@@ -272,7 +273,7 @@ impl MemberWide {
         self.0.cluster_version.store(version.number(), Release);
     }
 
-    /// Whether that is `version` or later. The message that says so may not have reached this core yet.
+    /// Whether the default keyspace has applied `version`, even if this core has not received that change yet.
     pub(crate) fn has_cluster_version(&self, version: ClusterVersion) -> bool {
         version.number() <= self.0.cluster_version.load(Acquire)
     }

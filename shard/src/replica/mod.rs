@@ -215,7 +215,7 @@ impl Replica {
             withdrawn: Cancellations::default(),
             leases: Leases::default(),
             watches,
-            compaction: Compaction::new(&cx),
+            compaction: Compaction::default(),
             repacking: Repacking::default(),
             pins: Pins::default(),
             membership: Membership::new(config),

@@ -146,7 +146,8 @@ mod tests {
 
     use super::*;
 
-    /// The estimates per request and per page after 4,096 pages that lie `distance` apart, on a disk that takes `piece_us` for each piece.
+    /// The estimates per request and per page after 4,096 pages that lie `distance` apart, on a disk that takes
+    /// `piece_us` for each piece.
     fn estimates_us(distance: u64, piece_us: u64) -> (u64, u64) {
         let (mut queue, mut fx, mut now_us) = (PageQueue::default(), Effects::default(), 0);
         for first in (0..4_096).map(|page| PageNumber(2 + page * distance)) {

@@ -107,8 +107,8 @@ impl Checkpoints {
         self.sealing.is_some() || self.flight.is_some() || self.is_writing_early
     }
 
-    /// Whether the rest of the open interval is needed for what clients write until the checkpoint in progress
-    /// is durable: little is left, or the disk is behind.
+    /// Whether clients need the rest of the open interval. They do while a checkpoint is in progress, if that
+    /// interval is nearly full or the disk is behind.
     #[inline]
     pub fn is_interval_short(&self) -> bool {
         (self.sealing.is_some() || self.flight.is_some())

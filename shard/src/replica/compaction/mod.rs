@@ -64,7 +64,7 @@ const PAUSED: &str = "compaction is paused by a corrupt page; see docs/corruptio
 /// then reuses the pages that it frees, and takes little of a full disk's reserve.
 const FULL_SWEEP_PAGES_MAX: u64 = 512;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Compaction {
     pub purge: PurgeRequest,
     pub kept_events: KeptEvents,
@@ -103,29 +103,6 @@ struct Removal {
 }
 
 impl Compaction {
-    pub fn new(cx: &Context) -> Compaction {
-        Compaction {
-            purge: PurgeRequest::default(),
-            kept_events: KeptEvents::default(),
-            early: EarlyCompaction::default(),
-            planner: Planner::default(),
-            pace: Pace::default(),
-            pipeline: Pipeline::default(),
-            requests: Requests::new(cx),
-            too_far: None,
-            lone_removal_us: 0,
-            next_auto_us: 0,
-            next_sample_us: 0,
-            samples: VecDeque::new(),
-            held: Vec::new(),
-            held_mark: None,
-            held_deadline_us: 0,
-            proposed: None,
-            removal: None,
-            log_limiter: LogLimiter::default(),
-        }
-    }
-
     /// Lets the next step look at this member's space again. Call it several times per second.
     pub fn review_soon(&mut self) {
         self.requests.review_soon();

@@ -8,7 +8,7 @@
 //!
 //! Source: docs/design/storage.md.
 
-use engine::engine::{CompactMark, Engine};
+use engine::engine::CompactMark;
 use engine::page::open_runs::Stream;
 
 use crate::effect::Effects;
@@ -16,24 +16,24 @@ use crate::replica::context::Context;
 
 /// The credit of one step, and the time that earns it.
 const STEP_US: u64 = 20_000;
-/// A compaction begins with the credit of this many steps, so a small one never waits. Neither time nor
-/// slow commits save up for more.
+/// A compaction begins with the credit of this many steps, so a small one never waits. Time earns no credit
+/// beyond that amount, and no more fresh credit is kept.
 const BURST_STEPS: u64 = 4;
-/// These new pages of history earn a step that removes 32, so that part takes a quarter of the period.
+/// This many new pages of history earn a step, which removes 32 pages.
 const HISTORY_PAGES_PER_STEP: u64 = 8;
-/// These new pages of packed values earn a step of a sweep, which frees 128 or more if the sweep is lazy.
+/// This many new pages of packed values earn a step of a sweep, which frees 128 pages or more if it is lazy.
 const VALUES_PAGES_PER_STEP: u64 = 80;
-/// With the credit of this many steps unspent, compaction is behind, and no longer yields to a checkpoint.
+/// A compaction is *behind* if it has the credit of this many steps left, or if the next one has begun. It
+/// then no longer waits for a checkpoint.
 const BEHIND_STEPS: u64 = 64;
-/// So it is once a compaction finds the one before it unfinished. Each such compaction doubles the pace, up to
-/// this many times.
+/// Each compaction that begins before the last one has ended doubles the pace, up to this many times.
 const DOUBLINGS_MAX: u32 = 10;
 /// A store whose keys have not changed for this long is idle.
 const IDLE_US: u64 = 100_000;
 
 /// What the pace depends on, besides the store.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct Pressure {
+pub(super) struct Pressure {
     /// This member waits for the compaction to end.
     pub is_awaited: bool,
     /// Clients need the rest of the open interval, because the last checkpoint is still being written.
@@ -43,7 +43,8 @@ pub(in crate::replica) struct Pressure {
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     /// The store's revision, and when it was first seen.
-    written: (i64, u64),
+    revision: i64,
+    written_us: u64,
     /// Present while this member leads a compaction.
     account: Option<Account>,
 }
@@ -54,23 +55,38 @@ struct Account {
     compact_revision: i64,
     doublings: u32,
     credit_us: u64,
-    /// The credit that writes have lately earned, which may be spent before the last step is applied.
+    /// The part of the credit that writes have earned lately. It may be spent on a step while earlier steps
+    /// are still in the log.
     fresh_us: u64,
-    /// The time and the [`written_pages`] up to which credit was given.
-    counted: (u64, [u64; 2]),
+    /// Credit has been given up to this reading.
+    counted: Reading,
 }
 
-/// The pages that clients have added to the history and to the packed values.
-fn written_pages(engine: &Engine) -> [u64; 2] {
-    [Stream::History, Stream::Values].map(|stream| engine.store().allocated_pages(stream))
+/// The counters that earn credit.
+#[derive(Clone, Copy, Debug)]
+struct Reading {
+    time_us: u64,
+    history_pages: u64,
+    values_pages: u64,
+}
+
+impl Reading {
+    fn take(cx: &Context) -> Reading {
+        let store = cx.engine.store();
+        Reading {
+            time_us: cx.step.now_us(),
+            history_pages: store.allocated_pages(Stream::History),
+            values_pages: store.allocated_pages(Stream::Values),
+        }
+    }
 }
 
 impl Pace {
     /// Call this in each step of the leader, with the mark of the step that is due, if there is one.
     #[inline]
     pub fn observe(&mut self, cx: &Context, mark: Option<CompactMark>) {
-        if self.written.0 != cx.engine.revision() {
-            self.written = (cx.engine.revision(), cx.step.now_us());
+        if self.revision != cx.engine.revision() {
+            (self.revision, self.written_us) = (cx.engine.revision(), cx.step.now_us());
         }
         match mark {
             Some(mark) => self.earn(cx, mark),
@@ -80,7 +96,7 @@ impl Pace {
 
     #[inline(never)]
     fn earn(&mut self, cx: &Context, mark: CompactMark) {
-        let now = (cx.step.now_us(), written_pages(&cx.engine));
+        let now = Reading::take(cx);
         let compact_revision = cx.engine.compact_revision();
         self.account.take_if(|account| account.term != cx.term());
         let account = self.account.get_or_insert(Account {
@@ -94,12 +110,13 @@ impl Pace {
         if std::mem::replace(&mut account.compact_revision, compact_revision) != compact_revision {
             account.doublings = DOUBLINGS_MAX.min(account.doublings + 1);
         }
-        let (then_us, [history, values]) = std::mem::replace(&mut account.counted, now);
-        let of_writes = match mark.is_sweep() {
-            true => (now.1[1] - values) * STEP_US / VALUES_PAGES_PER_STEP,
-            false => (now.1[0] - history) * STEP_US / HISTORY_PAGES_PER_STEP,
-        } << account.doublings;
-        let of_time = (now.0 - then_us) << account.doublings;
+        let then = std::mem::replace(&mut account.counted, now);
+        let (pages, pages_per_step) = match mark.is_sweep() {
+            true => (now.values_pages - then.values_pages, VALUES_PAGES_PER_STEP),
+            false => (now.history_pages - then.history_pages, HISTORY_PAGES_PER_STEP),
+        };
+        let of_writes = (pages * STEP_US / pages_per_step) << account.doublings;
+        let of_time = (now.time_us - then.time_us) << account.doublings;
         account.credit_us += of_time.min((BURST_STEPS * STEP_US).saturating_sub(account.credit_us));
         account.credit_us += of_writes;
         account.fresh_us = (account.fresh_us + of_writes).min(BURST_STEPS * STEP_US);
@@ -114,14 +131,14 @@ impl Pace {
             return false;
         }
         let lacking_us = STEP_US.saturating_sub(account.credit_us).div_ceil(1 << account.doublings);
-        let due_us = (cx.step.now_us() + lacking_us).min(self.written.1 + IDLE_US);
+        let due_us = (cx.step.now_us() + lacking_us).min(self.written_us + IDLE_US);
         if cx.step.now_us() < due_us {
             fx.wake_at(due_us);
         }
         due_us <= cx.step.now_us()
     }
 
-    /// Whether the writes have earned another step since those that are not applied yet.
+    /// Whether the writes have earned a step that need not wait for the earlier ones to be applied.
     pub fn has_fresh_credit(&self) -> bool {
         self.account.as_ref().is_some_and(|account| STEP_US <= account.fresh_us)
     }

@@ -50,8 +50,8 @@ impl Pipeline {
         !self.steps.is_empty()
     }
 
-    /// Proposes one more step if it is due, and returns whether it has. Large writes make it due sooner, once
-    /// they have `earned` it. Fails with a page that must be fetched first.
+    /// Proposes one more step if it is due, and returns whether it has. If the writes have `earned` a
+    /// step, it is due however few entries they took. Fails with a page that must be fetched first.
     pub fn extend(
         &mut self,
         cx: &mut Context,

@@ -21,20 +21,16 @@ const ALLOWED_SHARE: u64 = 2;
 /// A requested sweep aims at this fraction, so that the next request is not due at once.
 const WANTED_SHARE: u64 = 4;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Requests {
-    garbage: GarbageShare,
+    /// Present from the first review on.
+    garbage: Option<GarbageShare>,
     /// What this member needs may have changed since it last looked.
     is_review_due: bool,
     log_limiter: LogLimiter,
 }
 
 impl Requests {
-    pub fn new(cx: &Context) -> Requests {
-        let garbage = cx.memory.shared.member.garbage_share();
-        Requests { garbage, is_review_due: false, log_limiter: LogLimiter::default() }
-    }
-
     #[inline]
     pub fn review_soon(&mut self) {
         self.is_review_due = true;
@@ -50,9 +46,12 @@ impl Requests {
         let garbage_bytes = cx.engine.judged_garbage_bytes();
         let of_quota = quota_bytes(&cx.config)
             .map_or(u64::MAX, |quota| quota.saturating_sub(cx.engine.in_use_size_bytes()));
-        let left_bytes = of_quota.min(self.garbage.free_disk_bytes(garbage_bytes));
-        let is_excessive = left_bytes / ALLOWED_SHARE < garbage_bytes;
-        is_excessive.then(|| cx.engine.tighten_command(left_bytes / WANTED_SHARE))?
+        let share = self.garbage.get_or_insert_with(|| cx.memory.shared.member.garbage_share());
+        let left_bytes = of_quota.min(share.free_disk_bytes(garbage_bytes));
+        if garbage_bytes <= left_bytes / ALLOWED_SHARE {
+            return None;
+        }
+        cx.engine.tighten_command(left_bytes / WANTED_SHARE)
     }
 
     /// Proposes one request. `is_awaited` says that this member waits for the compaction to end. A leader
