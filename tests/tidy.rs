@@ -78,6 +78,7 @@ const UNSAFE_FILES: &[&str] = &[
     "member/src/tls/aws_lc/path.rs",
     "member/src/tls/peer_address.rs",
     "net/tests/counting/mod.rs",
+    "server/src/memory_limits.rs",
     "server/src/static_resolver.rs",
     "tests/e2e/hostile/kernel.rs",
     "tests/e2e/hostile/power_cut.rs",

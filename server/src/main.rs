@@ -3,6 +3,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "they panic if the reader has left")]
 
 mod allocator;
+mod memory_limits;
 #[cfg(target_env = "gnu")]
 mod static_resolver;
 mod words;
@@ -107,9 +108,15 @@ fn run(settings: &Settings) -> i32 {
         Ok(logger) => logger,
         Err(error) => {
             let _ = writeln!(io::stderr(), "cannot open the log: {error}; check --log-outputs");
+            let _ = memory_limits::warning().map(|warning| writeln!(io::stderr(), "{warning}"));
             return 1;
         }
     };
+    // A failed allocation aborts the process, so the warning cannot wait for one.
+    if let Some(warning) = memory_limits::warning() {
+        logger.warn(&warning, &[]);
+        logger.flush();
+    }
     allocator::trim_only_on_request();
     match member::run(settings, &logger, allocator::trim) {
         Ended::Start(StartError::Config(error)) => fail(&error),

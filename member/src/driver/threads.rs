@@ -25,6 +25,10 @@ pub use count::{CoreRole, Needs, STANDBY_BLOCKING_THREADS, Uses, needs};
 use super::affinity::unpin;
 pub use crate::base::machine::task_limit::{TaskLimit, task_limit};
 
+/// A worker's stack, which is half of Rust's default. Workers do not recurse, and `ulimit -d` counts every
+/// stack in full.
+const STACK_BYTES: usize = 1 << 20;
+
 /// How many more optional workers may start.
 static OPTIONAL_LEFT: AtomicUsize = AtomicUsize::new(usize::MAX);
 static RING_READS_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
@@ -62,12 +66,15 @@ impl IdleThread {
     fn start(name: &str, permit: Option<Permit>) -> io::Result<IdleThread> {
         let queue = Arc::<JobQueue>::default();
         let jobs = Jobs(Arc::clone(&queue));
-        let handle = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-            // Where a sandbox refuses this, no core is pinned either.
-            let _ = unpin(None);
-            std::iter::from_fn(|| queue.pop()).for_each(|job| job());
-            drop(permit);
-        })?;
+        let handle = std::thread::Builder::new()
+            .name(name.to_owned())
+            .stack_size(STACK_BYTES)
+            .spawn(move || {
+                // Where a sandbox refuses this, no core is pinned either.
+                let _ = unpin(None);
+                std::iter::from_fn(|| queue.pop()).for_each(|job| job());
+                drop(permit);
+            })?;
         Ok(IdleThread { jobs, handle })
     }
 
