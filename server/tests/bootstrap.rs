@@ -327,6 +327,37 @@ fn clients_cannot_exhaust_the_file_descriptors() {
     assert!(!serving.log.contains("out of file descriptors"), "{}", serving.log);
 }
 
+/// A member with one core, under the limit that `ulimit` sets with this option.
+fn under_limit(directory: &Path, option: &str, limit_mib: u64) -> Command {
+    let member = command(directory, ports(), &["--cores=1"]);
+    let script = format!(r#"ulimit {option} {} && exec "$0" "$@""#, limit_mib << 10);
+    let mut limited = Command::new("/bin/sh");
+    limited.args(["-c", &script]).arg(member.get_program()).args(member.get_args());
+    limited.env_clear().stdin(Stdio::null()).stderr(Stdio::piped());
+    limited
+}
+
+/// The sizes are near those at which the allocator or the page file's map could take all that is left.
+#[test]
+fn a_member_starts_under_limits_on_its_address_space_and_its_data() {
+    let base = tempfile::tempdir().unwrap();
+    let sizes = [("-v", &[400, 600, 1_100, 4_300, 5_200, 9_300][..]), ("-d", &[48, 140, 160, 1_040])];
+    for (option, limits_mib) in sizes {
+        for limit_mib in limits_mib {
+            let directory = base.path().join(format!("data{option}-{limit_mib}"));
+            drop(Serving::run(&mut under_limit(&directory, option, *limit_mib)));
+        }
+    }
+}
+
+#[test]
+fn a_member_that_cannot_start_under_a_limit_on_its_data_names_that_limit() {
+    let base = tempfile::tempdir().unwrap();
+    let output = under_limit(base.path(), "-d", 16).output().unwrap();
+    let log = String::from_utf8(output.stderr).unwrap();
+    assert!(!output.status.success() && log.contains("16 MiB of data (ulimit -d"), "{log}");
+}
+
 /// Mounts a small file system, which needs root.
 #[test]
 fn a_member_starts_on_a_disk_without_a_free_byte() {

@@ -223,6 +223,8 @@ pub struct StorageOptions {
     pub backup_window_bytes_max: u64,
     /// The rate of the continuous scrub, for all keyspaces together. 0 turns it off.
     pub scrub_bytes_per_s: u64,
+    /// Its limit on disk requests, likewise. Without one, only the bytes set its pace.
+    pub scrub_requests_per_s: Option<u64>,
     /// The shortest time between the beginnings of two passes of the continuous scrub.
     pub scrub_interval_us: u64,
     /// Automatic compaction.
@@ -273,6 +275,15 @@ impl Default for WriterRetention {
 /// of the budget, but large enough to work with. The groups that divide a share also divide its
 /// bounds on checkpoints and retained logs.
 impl StorageOptions {
+    /// The quota, or `None` if there is none.
+    #[inline]
+    pub fn quota_bytes(&self) -> Option<u64> {
+        match self.quota_backend_bytes {
+            0 => Some(crate::limits::QUOTA_DEFAULT_BYTES),
+            quota => u64::try_from(quota).ok(),
+        }
+    }
+
     /// Beyond this size, the log is kept only from the newest checkpoint on.
     pub fn retained_log_bytes_max(&self) -> usize {
         self.fraction(6, 16 << 20, 128 << 20) as usize

@@ -330,6 +330,12 @@ pub enum Effect {
         /// The job.
         job: DigestJob,
     },
+    /// Map the pages of this range that are in the kernel's cache, so that it keeps them. Nothing is read
+    /// from the disk, and nothing reports the end.
+    MapCached {
+        /// The numbers of the pages.
+        pages: std::ops::Range<u64>,
+    },
     /// Return the disk space of free pages to the file system.
     PunchHole {
         /// The number of the first page.
@@ -461,6 +467,7 @@ impl Effect {
                 | Effect::SpillClose { .. }
                 | Effect::Digest { .. }
                 | Effect::PunchHole { .. }
+                | Effect::MapCached { .. }
                 | Effect::Password { .. }
                 | Effect::Token { .. }
         )

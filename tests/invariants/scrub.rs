@@ -243,6 +243,25 @@ fn later_passes_keep_to_their_rate_and_interval() {
 }
 
 #[test]
+fn a_limit_on_requests_slows_only_the_continuous_passes() {
+    const REQUESTS_PER_S: u64 = 2;
+    let mut group = filled(1, |config| {
+        config.storage.scrub_bytes_per_s = 1 << 30;
+        config.storage.scrub_requests_per_s = Some(REQUESTS_PER_S);
+        config.storage.scrub_interval_us = SECOND_US;
+    });
+    group.restart_cold(0);
+    let began_us = group.now_us;
+    finish_passes(&mut group, 0, 1);
+    assert!(group.now_us - began_us < SECOND_US, "the verifying pass keeps its rate");
+    group.member(0).reads.direct_reads.clear();
+    group.advance(100 * SECOND_US);
+    let requests = group.member(0).reads.direct_reads.len() as u64;
+    // The last batch, of up to 64 requests, has not had its pause yet.
+    assert!((90 * REQUESTS_PER_S..100 * REQUESTS_PER_S + 64).contains(&requests), "{requests}");
+}
+
+#[test]
 fn without_a_rate_only_the_pass_after_a_start_runs() {
     let mut group = filled(1, |config| config.storage.scrub_interval_us = SECOND_US);
     assert!(group.member(0).reads.direct_reads.is_empty());

@@ -185,6 +185,7 @@ pub fn config() -> Config {
             seal_units_max: u32::MAX,
             space_reserve_bytes: 0,
             scrub_bytes_per_s: 0,
+            scrub_requests_per_s: None,
             scrub_interval_us: 600_000_000,
             quota_backend_bytes: 0,
             auto_compaction: AutoCompaction::Off,
@@ -699,7 +700,7 @@ impl SimMember {
             Effect::StagingWrite { first, bytes, .. } => {
                 self.storage.staging.write(&PageWrite { first: PageNumber(first), bytes });
             }
-            Effect::CheckInstallSpace { .. } => {}
+            Effect::CheckInstallSpace { .. } | Effect::MapCached { .. } => {}
             Effect::StagingSync { number } if self.is_staging_full => {
                 self.inputs.push(Input::StagingOutOfSpace { number });
             }

@@ -374,6 +374,7 @@ fn config(core: CoreId, cores: u16) -> Config {
             seal_units_max: u32::MAX,
             space_reserve_bytes: 0,
             scrub_bytes_per_s: 4 << 20,
+            scrub_requests_per_s: Some(64),
             scrub_interval_us: 600_000_000,
             quota_backend_bytes: -1,
             auto_compaction: AutoCompaction::Off,

@@ -45,6 +45,11 @@ impl Survey {
         store.pages_in_use() + store.pages_in_use() / 10 + other_pages <= store.pager().capacity()
     }
 
+    /// The first page that has not been probed.
+    pub fn next_page(&self) -> u64 {
+        self.next
+    }
+
     /// Probes the next pages, and returns how many of them it has queued fetches for. Returns
     /// `None` when the survey has ended. With `spans_gaps`, a fetch goes on over pages that are not needed.
     pub fn step(&mut self, store: &mut Store, spans_gaps: bool) -> Option<u64> {

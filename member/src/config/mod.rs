@@ -171,6 +171,8 @@ pub struct Settings {
     pub memory: MemorySettings,
     /// The rate of the continuous scrub; 0 turns it off.
     pub scrub_bytes_per_s: u64,
+    /// The continuous scrub's limit on disk requests. An operator who sets its rate gets that rate instead.
+    pub scrub_requests_per_s: Option<u64>,
     /// The shortest time between the beginnings of two passes of that scrub.
     pub scrub_interval_us: u64,
     /// The store's size quota. As in etcd, 0 selects the default and a negative value disables it.
@@ -360,6 +362,8 @@ impl Settings {
             is_log_retained: check_one_of(&values, "log-retention", &["bounded", "all"])? == "all",
             memory,
             scrub_bytes_per_s: number(&values, "scrub-bytes-per-second", 0, 1 << 40)? as u64,
+            scrub_requests_per_s: (!values.is_set("scrub-bytes-per-second"))
+                .then_some(SCRUB_REQUESTS_PER_S),
             scrub_interval_us: number(&values, "test-scrub-interval-ms", 1, 1 << 40)? as u64
                 * 1_000,
             space_reserve_bytes: match values.text("space-reserve-bytes") {
@@ -458,6 +462,8 @@ fn default_directory(explicit: &str, values: &Values) -> String {
 }
 
 const AUTH_TOKEN_TTL_S_DEFAULT: u32 = 300;
+/// The smallest cloud volumes sustain 100 requests a second, and the scrub must leave some of them to clients.
+const SCRUB_REQUESTS_PER_S: u64 = 64;
 /// The most cores that a member can have.
 pub const CORES_MAX: i64 = 64;
 

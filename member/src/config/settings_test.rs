@@ -30,6 +30,16 @@ fn defaults_listen_on_the_usual_ports() {
 }
 
 #[test]
+fn the_scrub_is_limited_in_requests_unless_its_rate_is_given() {
+    let rates = |arguments: &[&str]| {
+        let settings = settings(arguments).unwrap();
+        (settings.scrub_bytes_per_s, settings.scrub_requests_per_s)
+    };
+    assert_eq!(rates(&[]), (4 << 20, Some(64)));
+    assert_eq!(rates(&["--scrub-bytes-per-second=4MiB"]), (4 << 20, None));
+}
+
+#[test]
 fn the_default_binary_port_is_as_secure_as_the_client_port() {
     let binary = |client: &str, binary: &[&str]| {
         let client = format!("--listen-client-urls={client}");

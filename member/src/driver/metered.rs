@@ -67,8 +67,11 @@ impl Program for ShardProgram {
         self.shard.take_state_gauges()
     }
 
-    fn hosted_page_map(&mut self, group: HostedId) -> Option<&mut dyn PageMap> {
-        self.shard.hosted_page_map_mut(group)
+    fn page_map(&mut self, group: Option<HostedId>) -> Option<&mut dyn PageMap> {
+        match group {
+            Some(group) => self.shard.hosted_page_map_mut(group),
+            None => self.shard.page_map_mut(),
+        }
     }
 }
 

@@ -81,8 +81,8 @@ pub trait Program {
     fn take_state_gauges(&mut self) -> Option<Vec<StateGauge>> {
         None
     }
-    /// The map of a hosted group, if the program still has it.
-    fn hosted_page_map(&mut self, _group: HostedId) -> Option<&mut dyn PageMap> {
+    /// The map of a hosted group or of the core's own keyspace, if the program has it.
+    fn page_map(&mut self, _group: Option<HostedId>) -> Option<&mut dyn PageMap> {
         None
     }
 }

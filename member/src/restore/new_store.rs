@@ -32,7 +32,7 @@ impl NewStore {
     /// Creates an empty store with its page file at `path`.
     pub fn create(path: &Path) -> Result<NewStore, SnapshotError> {
         let (map, worker, _) =
-            page_file::open(path, None).map_err(system("create the page file"))?;
+            page_file::open(path, 0, None).map_err(system("create the page file"))?;
         map.allow_read_ahead();
         Ok(NewStore { engine: Engine::create(Box::new(map), DEFAULT_GROUP), worker })
     }
@@ -97,6 +97,7 @@ impl NewStore {
         let (interval, slot, bytes) = (plan.interval, plan.meta_slot.0, plan.meta);
         self.worker.work(PageJob::Write { pages })?;
         self.worker.work(PageJob::Sync { interval })?;
+        self.engine.store_mut().map_mut().switch_to_larger();
         self.worker.work(PageJob::Meta { interval, slot, bytes })?;
         self.engine.checkpoint_durable(interval);
         Ok(u64::from_be_bytes(hash) >> 12)

@@ -268,8 +268,9 @@ fn open_owner(
         }
     }
     let reserve = Some(Arc::clone(&plan.space_reserve));
+    let quota_bytes = config.storage.quota_bytes().unwrap_or(u64::MAX);
     let (map, worker, meta) =
-        page_file::open(page_path, reserve).map_err(system("open the page file"))?;
+        page_file::open(page_path, quota_bytes, reserve).map_err(system("open the page file"))?;
     parts.pages = Some(worker);
     let (client_urls, binary_urls) = (client_urls.clone(), binary_urls.clone());
     let config = Config { client_urls, binary_urls, ..config };

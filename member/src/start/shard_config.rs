@@ -83,6 +83,7 @@ pub(crate) fn shard_config(
             seal_units_max: u32::MAX,
             space_reserve_bytes: 0,
             scrub_bytes_per_s: settings.scrub_bytes_per_s,
+            scrub_requests_per_s: settings.scrub_requests_per_s,
             scrub_interval_us: settings.scrub_interval_us,
             quota_backend_bytes: settings.quota_backend_bytes,
             auto_compaction: settings.auto_compaction,

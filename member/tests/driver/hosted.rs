@@ -64,8 +64,8 @@ impl Program for Relay {
         let _ = self.events.send(Event::Opened(group, meta));
     }
 
-    fn hosted_page_map(&mut self, group: HostedId) -> Option<&mut dyn PageMap> {
-        Some(self.maps.get_mut(&group)?)
+    fn page_map(&mut self, group: Option<HostedId>) -> Option<&mut dyn PageMap> {
+        Some(self.maps.get_mut(&group?)?)
     }
 }
 

@@ -209,7 +209,7 @@ fn a_page_fault_that_reads_the_disk_is_reported(driver: Driver) {
         core.release(2..40);
         let expected = checksum(&pages(9..10, 0));
         core.act(move |map, _| map.pages(PageNumber(9), 1, expected).map(drop)).unwrap();
-        assert_eq!(core.cached(2..40), [9], "the kernel does not read ahead");
+        assert!(core.cached(2..40).contains(&9), "the fault has read its page");
         let began = std::time::Instant::now();
         // The report comes with a later step, and does not cause one.
         while !matches!(core.inputs.recv_timeout(TIMEOUT / 400), Ok(Input::PagesFaulted { .. })) {

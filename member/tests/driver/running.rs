@@ -145,7 +145,7 @@ impl Running {
         let thread = std::thread::spawn(move || {
             let wal = WalDirectory::open(within.path(), None).unwrap();
             let pages_path = within.path().join("default.pages");
-            let (map, worker, _) = page_file::open(&pages_path, None).unwrap();
+            let (map, worker, _) = page_file::open(&pages_path, 1 << 30, None).unwrap();
             let parts = CoreParts {
                 core: CoreId(0),
                 keyspace_cores: vec![CoreId(0)],

@@ -5,7 +5,6 @@ use api::ClusterVersion;
 
 use super::checkpoint::Checkpoints;
 use super::context::Context;
-use super::write::quota::quota_bytes;
 use crate::metrics::{Metrics, Scalar};
 
 #[inline(never)]
@@ -43,5 +42,5 @@ pub(super) fn publish(
     metrics.set(Scalar::Keys, engine.keys_count());
     metrics.set(Scalar::DbSize, checkpoints.space.db_size_bytes(engine));
     metrics.set(Scalar::DbSizeInUse, engine.in_use_size_bytes());
-    metrics.set(Scalar::QuotaBytes, quota_bytes(&cx.config).unwrap_or(u64::MAX));
+    metrics.set(Scalar::QuotaBytes, cx.config.storage.quota_bytes().unwrap_or(u64::MAX));
 }

@@ -16,7 +16,6 @@ use super::context::{Context, Stage};
 use super::counters::PendingCounters;
 use super::lease::Leases;
 use super::repair::pages::Need;
-use super::write::quota::quota_bytes;
 use crate::call::{
     Call, Claim, Consistency, Message, Origin, Outcome, SOURCE_THREAD, StandbyCall, StandbyHealth,
     StandbyResponse, StandbyState, Unavailable,
@@ -155,7 +154,7 @@ fn state(cx: &Context) -> StandbyResponse {
         term: cx.term(),
         cluster_version: cx.engine.cluster_version(),
         used_bytes: cx.engine.in_use_size_bytes(),
-        quota_bytes: quota_bytes(&cx.config).unwrap_or(u64::MAX),
+        quota_bytes: cx.config.storage.quota_bytes().unwrap_or(u64::MAX),
     })
 }
 

@@ -123,6 +123,8 @@ fn submit_for(world: &mut World, by: Requester, effect: Effect) {
         Effect::PageRead { id, first, count } => {
             page_io::read_directly(world, slot, group, DirectRead { id, first, count });
         }
+        // The simulated kernel drops mapped and unmapped pages alike.
+        Effect::MapCached { .. } => {}
         Effect::Spill { number, job } => spill_io::submit(world, (slot, group), number, job),
         Effect::Digest { number, job } => {
             spill_io::submit_digest(world, (slot, group), number, job)

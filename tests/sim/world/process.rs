@@ -397,6 +397,7 @@ fn config(plan: &Plan, own: InitialMember, origin: MemberOrigin, random: &mut Ra
             },
             space_reserve_bytes: 0,
             scrub_bytes_per_s: plan.paging.scrub_bytes_per_s,
+            scrub_requests_per_s: None,
             scrub_interval_us: plan.paging.scrub_interval_us,
             interval_bytes_max: plan.interval_bytes_max + random.between(0, 4) * 4_096,
             interval_pages_max: plan.interval_pages_max + random.between(0, 4) as u32,

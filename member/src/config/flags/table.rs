@@ -189,7 +189,8 @@ const STORAGE: &[Flag] = &[
         .defaults_to("3/4 of the machine's memory or of the cgroup's limit, whichever is lower"),
     size("scrub-bytes-per-second", "4194304",
         "The rate at which the member keeps reading its store from disk, to find and repair \
-         corrupt pages before they are needed. 0 turns the continuous scrub off."),
+         corrupt pages before they are needed. 0 turns the continuous scrub off. Unless this flag \
+         is set, the scrub also keeps to 64 disk requests a second."),
     text("auto-compaction-mode", "periodic",
         "How `--auto-compaction-retention` is measured: `periodic` for time, or `revision` for \
          revisions."),

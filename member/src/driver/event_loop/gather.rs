@@ -79,12 +79,7 @@ impl<P: Program> Core<P> {
             self.connections.on_shutdown();
             self.inputs.push(Input::ShutdownRequested);
         }
-        self.workers.collect_reports(
-            &mut *self.wal,
-            &self.program,
-            &self.context.logger,
-            &mut self.inputs,
-        )?;
+        self.workers.collect_reports(&mut *self.wal, &mut self.inputs)?;
         let now_us = self.context.clock.now_us();
         self.collect_store_events(now_us)?;
         for verdict in self.address_checks.finished(now_us) {

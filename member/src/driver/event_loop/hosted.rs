@@ -12,7 +12,7 @@ use super::Core;
 use super::workers::completion_of;
 use crate::base::error::Fault;
 use crate::driver::pages::hosted::{HostedStores, StoreEvent};
-use crate::driver::pages::page_worker::PageJob;
+use crate::driver::pages::page_worker::{PageJob, PageReport};
 use crate::driver::pages::reads::read::Purpose;
 use crate::driver::workers::spill::SpillRequest;
 use crate::driver::{Program, of_group};
@@ -60,30 +60,36 @@ impl<P: Program> Core<P> {
         Ok(())
     }
 
-    /// Appends an input for each finished job, and hands the program the files that were opened.
+    /// Appends an input for each finished job on a page file, and hands the program the files that were opened.
     pub(super) fn collect_store_events(&mut self, now_us: u64) -> Result<(), Fault> {
-        let Some(stores) = &mut self.stores else { return Ok(()) };
-        while let Some((group, event)) = stores.next_event(now_us)? {
+        while let Some(report) = self.workers.next_page_report()? {
+            self.on_page_report(None, report);
+        }
+        while let Some(stores) = &mut self.stores
+            && let Some((group, event)) = stores.next_event(now_us)?
+        {
             match event {
                 StoreEvent::Opened(map, meta_pages) => {
                     self.reads.add_group(group, map.shared());
                     self.major_faults.begin_for_hosted(now_us);
                     self.program.on_store_opened(group, map, meta_pages);
                 }
-                StoreEvent::Pages(report) => {
-                    if self.reads.file_of(Some(group)).is_some_and(|file| file.has_larger_map())
-                        && let Some(map) = self.program.hosted_page_map(group)
-                    {
-                        map.switch_to_larger();
-                    }
-                    let input = completion_of(report, &self.program, &self.context.logger);
-                    self.inputs.extend(input.map(|input| of_group(Some(group), input)));
-                }
+                StoreEvent::Pages(report) => self.on_page_report(Some(group), report),
                 StoreEvent::Refused => self.program.on_store_refused(group),
                 StoreEvent::Removed => self.inputs.push(Input::StoreRemoved { group }),
             }
         }
         Ok(())
+    }
+
+    fn on_page_report(&mut self, group: Option<HostedId>, report: PageReport) {
+        if self.reads.file_of(group).is_some_and(|file| file.has_larger_map())
+            && let Some(map) = self.program.page_map(group)
+        {
+            map.switch_to_larger();
+        }
+        let input = completion_of(report, &self.program, &self.context.logger);
+        self.inputs.extend(input.map(|input| of_group(group, input)));
     }
 }
 
@@ -94,6 +100,7 @@ fn page_job_of(effect: Effect) -> PageJob {
         Effect::ExtendReserve { size_bytes } => PageJob::ExtendReserve { size_bytes },
         Effect::MetaWrite { interval, slot, bytes } => PageJob::Meta { interval, slot, bytes },
         Effect::PunchHole { first, pages } => PageJob::Punch { runs: vec![(first, pages)] },
+        Effect::MapCached { pages } => PageJob::MapCached { pages },
         Effect::StagingWrite { first, bytes, is_urgent } => {
             PageJob::StagingWrite { first, bytes, is_urgent }
         }

@@ -133,6 +133,7 @@ impl<P: Program> Core<P> {
             | Effect::ExtendReserve { .. }
             | Effect::MetaWrite { .. }
             | Effect::PunchHole { .. }
+            | Effect::MapCached { .. }
             | Effect::StagingWrite { .. }
             | Effect::StagingSync { .. }
             | Effect::CheckInstallSpace { .. }

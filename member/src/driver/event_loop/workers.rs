@@ -69,7 +69,7 @@ impl Workers {
         })
     }
 
-    /// Whether file jobs are waiting for queue capacity. `collect_reports` moves them along.
+    /// Whether file jobs are waiting for queue capacity. Taking reports moves them along.
     #[inline]
     pub fn has_backlog(&self) -> bool {
         self.segments.as_ref().is_some_and(WorkerThread::has_backlog)
@@ -88,12 +88,15 @@ impl Workers {
         self.reserve.take_change()
     }
 
-    /// Appends an input for each finished job, and attaches prepared segments to `wal`.
+    /// Takes the next report about the core's own page file, if any.
+    pub fn next_page_report(&mut self) -> Result<Option<PageReport>, Fault> {
+        self.pages.as_mut().map_or(Ok(None), WorkerThread::report)
+    }
+
+    /// Appends an input for each other finished job, and attaches prepared segments to `wal`.
     pub fn collect_reports(
         &mut self,
         wal: &mut dyn WalWriter,
-        program: &impl Program,
-        logger: &Logger,
         inputs: &mut Vec<Input>,
     ) -> Result<(), Fault> {
         if let Some(segments) = &mut self.segments {
@@ -105,11 +108,6 @@ impl Workers {
                     }
                     SegmentReport::Refused => Input::WalSegmentRefused,
                 });
-            }
-        }
-        if let Some(pages) = &mut self.pages {
-            while let Some(report) = pages.report()? {
-                inputs.extend(completion_of(report, program, logger));
             }
         }
         while let Some((group, (number, outcome))) = self.passwords.report()? {

@@ -69,8 +69,6 @@ pub unsafe fn read_mapped<T>(
             )
         };
         assert!(mapped != libc::MAP_FAILED, "the page file cannot be mapped again");
-        // SAFETY: the advice changes no memory. It is the one that the rest of the map has.
-        unsafe { libc::madvise(mapped, lead_bytes + bytes.len(), libc::MADV_RANDOM) };
         None
     })
 }

@@ -5,8 +5,10 @@
 //! way, because unmapping and closing a large file is slow and may wait for the disk.
 //!
 //! Invariants:
-//! - A core's own file is mapped once, with far more address space than it needs. The thousands of
-//!   hosted files would not fit that way, so each gets a larger map whenever it outgrows its own.
+//! - A map is several times as large as its file is expected to get. A file that outgrows its map all the
+//!   same gets a larger one.
+//! - The map has no advice of random access. With it, the kernel would ignore all use of the pages, and drop
+//!   them before any other cache.
 //! - Only the event-loop thread switches to a new file, and it never closes an old one.
 //! - No file is closed, and no other I/O is done, under the lock that the threads share.
 //!
@@ -21,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use engine::page::map::PAGE_SIZE_BYTES;
 use memmap2::{MmapOptions, MmapRaw};
-use rustix::fs::{Advice, fadvise};
+use rustix::fs::{Advice, fadvise, fstatvfs};
 
 use super::fault_signal;
 use crate::base::descriptors::with_descriptor;
@@ -42,9 +44,9 @@ struct Files {
     /// The file that the engine's map shows.
     current: Arc<MappedFile>,
     /// Its replacement, for the map to take.
-    incoming: Option<MappedFile>,
+    incoming: Option<Arc<MappedFile>>,
     /// A larger map of the same file, for the map to take.
-    larger: Option<MappedFile>,
+    larger: Option<Arc<MappedFile>>,
     /// Its predecessors, for the worker to drop.
     retired: Vec<Arc<MappedFile>>,
 }
@@ -64,7 +66,7 @@ impl SharedFile {
     }
 
     /// Leaves a replacement for the map to take. For the worker.
-    pub(super) fn offer(&self, new: MappedFile) {
+    pub(super) fn offer(&self, new: Arc<MappedFile>) {
         let mut files = self.files();
         let unused = (files.incoming.replace(new), files.larger.take());
         drop(files);
@@ -72,7 +74,7 @@ impl SharedFile {
     }
 
     /// Leaves a larger map of the worker's file for the map to take. For the worker.
-    pub(super) fn offer_larger(&self, new: MappedFile) {
+    pub(super) fn offer_larger(&self, new: Arc<MappedFile>) {
         let mut files = self.files();
         let unused = match files.incoming.is_some() {
             true => files.incoming.replace(new),
@@ -116,8 +118,8 @@ impl SharedFile {
 }
 
 impl Files {
-    fn replace_current(&mut self, mapped: &mut Arc<MappedFile>, new: MappedFile) {
-        *mapped = Arc::new(new);
+    fn replace_current(&mut self, mapped: &mut Arc<MappedFile>, new: Arc<MappedFile>) {
+        *mapped = new;
         self.retired.push(std::mem::replace(&mut self.current, Arc::clone(mapped)));
     }
 }
@@ -125,8 +127,11 @@ impl Files {
 /// Whose page file it is, which decides how much address space and how many descriptors it takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Usage {
-    /// That of a core's own keyspace: one map for life, and a second descriptor for direct I/O.
-    Own,
+    /// That of a core's own keyspace: a map that should last for life, and a second descriptor for direct I/O.
+    Own {
+        /// The store's quota, or `u64::MAX`.
+        quota_bytes: u64,
+    },
     /// That of a hosted group: a map a few times its size, and one descriptor.
     Hosted,
 }
@@ -156,31 +161,34 @@ pub struct MappedFile {
 }
 
 impl MappedFile {
-    /// Maps the file that is at `path`, and turns off the kernel's read-ahead for it.
+    /// Maps the file that is at `path`, and turns off the kernel's read-ahead for fetches from it.
     ///
     /// # Errors
     /// Too little address space is available, or the file cannot be opened a second time.
     pub fn new(file: Arc<File>, path: &Path, usage: Usage) -> io::Result<MappedFile> {
         let length_bytes = file.metadata()?.len();
-        let (direct, size_bytes_min, size_bytes_max) = match usage {
-            Usage::Own => {
+        let (direct, expected_bytes) = match usage {
+            Usage::Own { quota_bytes } => {
                 let direct = match with_descriptor(|| open_direct(path)) {
                     Err(error) if refuses_direct_io(&error) => DirectAccess::Refused,
                     opened => DirectAccess::Open(opened?),
                 };
-                (direct, RESERVED_BYTES_MIN, RESERVED_BYTES)
+                (direct, reach_bytes(&file, quota_bytes))
             }
-            Usage::Hosted => {
-                let least = (length_bytes as usize).max(HOSTED_BYTES_MIN).next_power_of_two();
-                (DirectAccess::ByPath(path.to_path_buf()), least, least * HOSTED_GROWTH)
-            }
+            Usage::Hosted => (DirectAccess::ByPath(path.to_path_buf()), 0),
         };
-        let map = map(&file, size_bytes_min, size_bytes_max)?;
+        let size_of = |bytes: u64| (bytes as usize).max(MAP_BYTES_MIN).next_power_of_two();
+        let wanted_bytes = MARGIN_FACTOR * size_of(length_bytes.max(expected_bytes));
+        let map = map(&file, size_of(length_bytes), wanted_bytes)?;
         // A failure only makes reads larger than necessary.
-        let _ = map.advise(memmap2::Advice::Random);
         let _ = fadvise(&file, 0, None, Advice::Random);
         fault_signal::register_map(map.as_ptr(), map.len());
         Ok(MappedFile { map, file, direct, length_pages: length_bytes / PAGE_SIZE_BYTES as u64 })
+    }
+
+    /// The size of the map in pages.
+    pub fn size_pages(&self) -> u64 {
+        (self.map.len() / PAGE_SIZE_BYTES) as u64
     }
 
     /// Opens `path` for direct I/O, unless that fails or a snapshot has put another file there.
@@ -200,29 +208,51 @@ fn open_direct(path: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags(libc::O_DIRECT).open(path)
 }
 
-/// Maps as much of the file, read-only, as the address space allows between the two sizes.
-/// `PageFileMap::is_within` keeps reads inside the file's actual length.
-fn map(file: &File, size_bytes_min: usize, mut size_bytes: usize) -> io::Result<MmapRaw> {
-    loop {
-        match MmapOptions::new().len(size_bytes).no_reserve_swap().map_raw_read_only(file) {
-            Err(_) if size_bytes_min < size_bytes => size_bytes /= 2,
-            Err(error) if error.kind() == io::ErrorKind::OutOfMemory => {
-                let message = format!(
-                    "no {} MiB of address space are left to map the file (see ulimit -v and \
-                     vm.max_map_count)",
-                    size_bytes >> 20
-                );
-                return Err(io::Error::new(error.kind(), message));
-            }
-            mapped => return mapped,
-        }
-    }
+/// The size that a store can reach: its quota, or its whole disk if that is smaller.
+fn reach_bytes(file: &File, quota_bytes: u64) -> u64 {
+    let disk_bytes = fstatvfs(file).map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
+    // Some file systems report no size.
+    let disk_bytes = if disk_bytes == 0 { u64::MAX } else { disk_bytes };
+    quota_bytes.min(disk_bytes).min(REACH_BYTES_MAX)
 }
 
-/// The address space to reserve for a core's own file, which limits how large it can grow.
-const RESERVED_BYTES: usize = 1 << 40;
-const RESERVED_BYTES_MIN: usize = 1 << 32;
-/// A hosted file's map is this many times its length, or times the minimum, rounded up to a power of
-/// two.
-const HOSTED_GROWTH: usize = 4;
-const HOSTED_BYTES_MIN: usize = 1 << 20;
+/// Maps the file read-only, with `wanted_bytes` of address space. Under a limit on that space, the size is
+/// halved until the map leaves [`SPARE_BYTES`] free, but not below `needed_bytes`.
+/// `PageFileMap::is_within` keeps reads inside the file's actual length.
+fn map(file: &File, needed_bytes: usize, wanted_bytes: usize) -> io::Result<MmapRaw> {
+    let map =
+        |size_bytes| MmapOptions::new().len(size_bytes).no_reserve_swap().map_raw_read_only(file);
+    let mut size_bytes = wanted_bytes;
+    while needed_bytes < size_bytes {
+        // The trial map is dropped at once.
+        let has_space = address_space_limit().is_none() || map(size_bytes + SPARE_BYTES).is_ok();
+        if has_space && let Ok(mapped) = map(size_bytes) {
+            return Ok(mapped);
+        }
+        size_bytes /= 2;
+    }
+    map(needed_bytes).map_err(|error| match error.kind() {
+        io::ErrorKind::OutOfMemory => {
+            let message = format!(
+                "no {} MiB of address space are left to map the file (see ulimit -v and \
+                 vm.max_map_count)",
+                needed_bytes >> 20
+            );
+            io::Error::new(error.kind(), message)
+        }
+        _ => error,
+    })
+}
+
+fn address_space_limit() -> Option<u64> {
+    rustix::process::getrlimit(rustix::process::Resource::As).current
+}
+
+/// A map is this many times the size that its file is expected to reach, rounded up to a power of two. For
+/// example, a quota of 2 GiB gets 8 GiB, and a hosted file of 3 MiB gets 16 MiB.
+const MARGIN_FACTOR: usize = 4;
+const MAP_BYTES_MIN: usize = 1 << 20;
+/// A store without a quota, on a huge disk, starts with a map of 1 TiB.
+const REACH_BYTES_MAX: u64 = 256 << 30;
+/// The address space that a map's margin leaves to the heap and to the threads' stacks.
+const SPARE_BYTES: usize = 1 << 30;

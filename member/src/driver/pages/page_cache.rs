@@ -1,10 +1,12 @@
-//! Asks the kernel which pages of a mapped file are in its page cache, and takes pages out of it.
+//! Asks the kernel which pages of a mapped file are in its page cache, keeps pages in it by mapping them, and
+//! takes pages out of it.
 //!
 //! The kernel caches a file in *folios*, each of one or more system pages. A large write can make a
 //! large folio, which the kernel drops only as a whole unless it is first made to split it.
 //!
 //! Invariants:
 //! - [`probe`] and [`evict`] start no disk I/O, so an event loop may call them.
+//! - Only worker threads call [`map_cached`] and [`map`], which read a page that the kernel has just dropped.
 //! - Only the given pages leave the cache. If system pages are larger than the store's, a page
 //!   therefore leaves only together with all the others of its system page.
 //!
@@ -96,10 +98,21 @@ pub fn evict(mapped: &MappedFile, pages: Range<u64>, may_be_dirty: bool) {
     advise(mapped, pages, libc::MADV_DONTNEED);
 }
 
-/// Maps pages that are in the page cache, as far as the map reaches. A failure only costs page faults.
+/// Maps each of `pages` that is in the page cache, as far as the map reaches.
+pub fn map_cached(mapped: &MappedFile, pages: Range<u64>) {
+    let end = pages.end.min(mapped.size_pages());
+    // Short parts leave the core little time to evict a page between the question and the mapping.
+    for first in (pages.start..end).step_by(PROBED_AT_ONCE) {
+        let part = first..end.min(first + PROBED_AT_ONCE as u64);
+        runs_where(mapped, part, true).into_iter().for_each(|run| map(mapped, run));
+    }
+}
+
+/// Maps pages that the caller knows to be in the page cache, as far as the map reaches. Hosts drop unmapped
+/// pages first, and some do so with memory to spare. A failure only loses that protection.
 pub fn map(mapped: &MappedFile, pages: Range<u64>) {
     let start = pages.start - pages.start % pages_per_system_page();
-    let end = pages.end.min((mapped.map.len() / PAGE_SIZE_BYTES) as u64);
+    let end = pages.end.min(mapped.size_pages());
     if start < end {
         advise(mapped, start..end, libc::MADV_POPULATE_READ);
     }
@@ -140,7 +153,7 @@ fn advise(mapped: &MappedFile, pages: Range<u64>, advice: libc::c_int) {
 
 /// The address and size of pages in the map.
 fn locate(mapped: &MappedFile, pages: Range<u64>) -> (*mut libc::c_void, usize) {
-    assert!(pages.end <= (mapped.map.len() / PAGE_SIZE_BYTES) as u64);
+    assert!(pages.end <= mapped.size_pages());
     let [start, end] = [pages.start, pages.end].map(|page| page as usize * PAGE_SIZE_BYTES);
     (mapped.map.as_mut_ptr().wrapping_add(start).cast(), end - start)
 }

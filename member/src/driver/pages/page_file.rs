@@ -11,7 +11,7 @@
 //!    until the write is synced (`PagesSynced`).
 //! 3. The file never shrinks while it is mapped. Only pages within both the map and the file's
 //!    length are accessed. Installing a snapshot may replace the file and its map together, and a
-//!    hosted file that grows gets a larger map. Both happen under an exclusive borrow.
+//!    file that outgrows its map gets a larger one. Both happen under an exclusive borrow.
 //! 4. Only this process uses the file, because the data directory is locked.
 //! 5. The file is written with pwrite through the page cache, never with direct I/O or through the
 //!    map, so the map shows what was written.
@@ -74,13 +74,17 @@ fn open_or_create(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
-/// Opens the page file and reads its two meta pages.
-pub fn open(path: &Path, reserve: Option<Arc<SpaceReserve>>) -> io::Result<Opened> {
+/// Opens the page file and reads its two meta pages. The store's quota only sets the size of the first map.
+pub fn open(
+    path: &Path,
+    quota_bytes: u64,
+    reserve: Option<Arc<SpaceReserve>>,
+) -> io::Result<Opened> {
     let file = Unsynced::open(path, reserve)?;
     if let Some(parent) = path.parent() {
         crate::files::data_directory::sync_directory(parent)?;
     }
-    file.finish(Usage::Own)
+    file.finish(Usage::Own { quota_bytes })
 }
 
 /// A page file that is open, but may not be durable yet.
@@ -158,14 +162,12 @@ impl PageFileMap {
     /// Lets the kernel read ahead, for a command that scans the file and may wait for the disk.
     pub fn allow_read_ahead(&self) {
         // A failure only costs time.
-        let _ = self.mapped.map.advise(memmap2::Advice::Normal);
         let _ = fadvise(&self.mapped.file, 0, None, Advice::Normal);
     }
 
     /// The number of pages that lie within both the file and the map.
     fn length_pages(&self) -> u64 {
-        let reserved_pages = (self.mapped.map.len() / PAGE_SIZE_BYTES) as u64;
-        self.shared.length_pages.load(Ordering::Acquire).min(reserved_pages)
+        self.shared.length_pages.load(Ordering::Acquire).min(self.mapped.size_pages())
     }
 
     fn is_within(&self, first: u64, count: u32) -> bool {

@@ -1,11 +1,15 @@
 //! Tests I/O on the page file, which holds a store's B+trees: writing, checksum-verified reads
 //! through the memory map, hole punching, and installing pages received from a peer.
 
+use std::ops::Range;
+
 use engine::page::checkpoint::PageBytes;
 
 use super::*;
-use crate::driver::pages::page_worker::{LARGE_FILE_PAGES, PageJob, PageReport};
+use crate::driver::pages::page_worker::{PageJob, PageReport};
 use crate::driver::workers::thread::Worker;
+
+const QUOTA_BYTES: u64 = 2 << 20;
 
 struct Opened {
     map: PageFileMap,
@@ -18,7 +22,7 @@ struct Opened {
 fn opened() -> Opened {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("default.pages");
-    let (map, worker, meta) = open(&path, None).unwrap();
+    let (map, worker, meta) = open(&path, QUOTA_BYTES, None).unwrap();
     Opened { map, worker, meta, path, _directory: directory }
 }
 
@@ -126,16 +130,56 @@ fn reading_beyond_the_file_is_an_error_not_a_signal() {
     }
 }
 
+/// The runs among `pages` that stay in the cache when the host drops all that is not mapped.
+fn kept_runs(file: &Opened, pages: Range<u64>) -> Vec<Range<u64>> {
+    page_cache::drop_cached(&file.map.mapped.file, pages.clone());
+    page_cache::runs_where(&file.map.mapped, pages, true)
+}
+
 #[test]
-fn the_written_pages_of_a_large_file_stay_when_the_idle_cache_is_dropped() {
+fn written_pages_stay_when_the_idle_cache_is_dropped() {
     let mut file = opened();
-    let runs = [512, LARGE_FILE_PAGES].map(|first| first..first + 16);
+    let runs = [512..528, 1_024..1_040];
     let pages = runs.iter().map(|run| (run.start, page(1, 16))).collect();
     file.worker.work(PageJob::Write { pages }).unwrap();
     file.worker.work(PageJob::Sync { interval: 1 }).unwrap();
-    let mapped = file.worker.shared().current();
-    page_cache::drop_cached(&mapped.file, 0..runs[1].end);
-    assert_eq!(page_cache::runs_where(&mapped, 512..runs[1].end, true), runs);
+    assert_eq!(kept_runs(&file, 512..1_040), runs);
+}
+
+#[test]
+fn mapping_keeps_the_cached_pages_and_reads_no_other() {
+    let mut file = opened();
+    let raw = OpenOptions::new().write(true).open(&file.path).unwrap();
+    for first in [512, 1_024, 1_536] {
+        raw.write_all_at(&page(1, 16), first * PAGE_SIZE_BYTES as u64).unwrap();
+    }
+    raw.sync_all().unwrap();
+    page_cache::drop_cached(&raw, 1_024..1_040);
+    file.worker.work(PageJob::MapCached { pages: 0..1_500 }).unwrap();
+    assert_eq!(kept_runs(&file, 512..1_552), vec![512..528; 1]);
+}
+
+#[test]
+fn the_kernel_is_not_advised_to_ignore_the_use_of_pages() {
+    let file = opened();
+    let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
+    let (_, entry) = maps.split_once(file.path.to_str().unwrap()).unwrap();
+    let flags = entry.lines().find(|line| line.starts_with("VmFlags:")).unwrap();
+    assert!(!flags.contains(" rr") && !flags.contains(" sr"), "{flags}");
+}
+
+#[test]
+fn the_map_follows_the_quota_and_grows_with_a_file_that_outgrows_it() {
+    let mut file = opened();
+    assert_eq!(file.map.mapped.map.len() as u64, 4 * QUOTA_BYTES);
+    let (bytes, beyond) = (page(1, 16), file.map.mapped.size_pages());
+    let pages = vec![(512, bytes.clone()), (beyond, bytes.clone())];
+    file.worker.work(PageJob::Write { pages }).unwrap();
+    file.worker.work(PageJob::Sync { interval: 1 }).unwrap();
+    file.map.switch_to_larger();
+    file.worker.on_idle();
+    assert_eq!(kept_runs(&file, 512..beyond + 16), [512..528, beyond..beyond + 16]);
+    assert_eq!(file.map.pages(PageNumber(beyond), 16, checksum(&bytes)).unwrap(), &bytes[..]);
 }
 
 #[test]
@@ -144,7 +188,7 @@ fn meta_pages_are_found_again() {
     let job = PageJob::Meta { interval: 9, slot: 1, bytes: page(5, 1) };
     let report = file.worker.work(job).unwrap();
     assert!(matches!(report, Some(PageReport::MetaSynced { interval: 9, .. })), "{report:?}");
-    let (_, _, meta) = open(&file.path, None).unwrap();
+    let (_, _, meta) = open(&file.path, QUOTA_BYTES, None).unwrap();
     assert_eq!(meta[0].as_deref(), Some(&page(0, 1)[..]));
     assert_eq!(meta[1].as_deref(), Some(&page(5, 1)[..]));
 }
@@ -251,7 +295,7 @@ fn a_snapshot_installed_by_rename_is_visible_after_refresh() {
     assert_eq!(file.map.pages(PageNumber(22), 30, checksum(&old)).unwrap(), &old[..]);
     file.map.refresh();
     assert_eq!(file.map.pages(PageNumber(2), 20, checksum(&new)).unwrap(), &new[..]);
-    let (map, _, meta) = open(&file.path, None).unwrap();
+    let (map, _, meta) = open(&file.path, QUOTA_BYTES, None).unwrap();
     assert_eq!(meta[1].as_deref(), Some(&page(5, 1)[..]));
     assert_eq!(map.pages(PageNumber(2), 20, checksum(&new)).unwrap(), &new[..]);
 }

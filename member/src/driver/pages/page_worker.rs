@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //! - Jobs run in order, so a sync covers the writes submitted before it.
-//! - Before a hosted file's sync or install is reported, a map of the whole file is on offer.
+//! - Before a sync or an install is reported, a map of the whole file is on offer.
+//! - Written pages are mapped, and a larger map has all cached pages mapped, so that the kernel keeps them.
 //! - Outside a job, the write-back of every written page has at least begun, except on overlayfs.
 //!
 //! Source: docs/design/storage.md.
@@ -63,6 +64,11 @@ pub enum PageJob {
     Punch {
         /// First page and count of each run.
         runs: Vec<(u64, u64)>,
+    },
+    /// Map the pages that are in the page cache.
+    MapCached {
+        /// The pages to look at.
+        pages: Range<u64>,
     },
     /// Write received pages to the staging file.
     StagingWrite {
@@ -147,16 +153,14 @@ pub struct PageWorker {
     pub(super) file: Arc<File>,
     path: PathBuf,
     usage: Usage,
-    /// The size of the file's newest map.
-    mapped_bytes: usize,
+    /// The file's newest map, which the core may not have taken yet.
+    mapped: Arc<MappedFile>,
     shared: Arc<SharedFile>,
     staging: StagingFile,
     reserve: Option<Arc<SpaceReserve>>,
     extension: ReserveExtension,
     /// A failed hole punch has already been reported.
     is_punch_failure_reported: bool,
-    /// The pages from before the file became large have been mapped.
-    is_large: bool,
     write_back: WriteBack,
     /// How long the pages of the checkpoint in progress took to sync.
     sync_took: Duration,
@@ -174,13 +178,12 @@ impl PageWorker {
             file: Arc::clone(&mapped.file),
             path: path.to_path_buf(),
             usage,
-            mapped_bytes: mapped.map.len(),
+            mapped,
             shared,
             staging: StagingFile::for_page_file(path).with_reserve(reserve.clone()),
             extension: ReserveExtension::new(reserve.clone()),
             reserve,
             is_punch_failure_reported: false,
-            is_large: false,
             write_back: WriteBack::default(),
             sync_took: Duration::ZERO,
         }
@@ -214,6 +217,10 @@ impl PageWorker {
                 Some(PageReport::MetaSynced { interval, commit_took })
             }
             PageJob::Punch { runs } => self.punch(&runs),
+            PageJob::MapCached { pages } => {
+                page_cache::map_cached(&self.mapped, pages);
+                None
+            }
             PageJob::RestoreReserve => {
                 if let Some(reserve) = &self.reserve {
                     let fault =
@@ -306,24 +313,9 @@ impl PageWorker {
         }
         let end = first + (size_bytes / PAGE_SIZE_BYTES) as u64;
         self.shared.length_pages.fetch_max(end, Ordering::Release);
-        self.map_written(first..end);
+        page_cache::map(&self.mapped, first..end);
         let begun = self.write_back.wrote(&self.file, size_bytes);
         begun.map(drop).map_err(|error| Fault::Pages { what: "start write-back", first, error })
-    }
-
-    /// Maps the written pages of a large file, so that they stay when the kernel drops its idle cache.
-    fn map_written(&mut self, pages: Range<u64>) {
-        if self.shared.length_pages.load(Ordering::Acquire) < LARGE_FILE_PAGES {
-            return;
-        }
-        let mapped = self.shared.current();
-        if !std::mem::replace(&mut self.is_large, true) {
-            let end = LARGE_FILE_PAGES.min((mapped.map.len() / PAGE_SIZE_BYTES) as u64);
-            for run in page_cache::runs_where(&mapped, 0..end, true) {
-                page_cache::map(&mapped, run);
-            }
-        }
-        page_cache::map(&mapped, pages);
     }
 
     fn sync(&self, first: u64) -> Result<(), Fault> {
@@ -347,22 +339,21 @@ impl PageWorker {
         Ok(())
     }
 
-    /// Offers a larger map if a hosted file has outgrown its own.
+    /// Offers a larger map if the file has outgrown its own.
     fn enlarge_map(&mut self) -> Result<(), Fault> {
-        let length_bytes =
-            self.shared.length_pages.load(Ordering::Acquire) * PAGE_SIZE_BYTES as u64;
-        if self.usage == Usage::Hosted && (self.mapped_bytes as u64) < length_bytes {
+        let length_pages = self.shared.length_pages.load(Ordering::Acquire);
+        if self.mapped.size_pages() < length_pages {
             let mapped = self.map("map the grown file")?;
+            page_cache::map_cached(&mapped, 0..length_pages);
             self.shared.offer_larger(mapped);
         }
         Ok(())
     }
 
-    fn map(&mut self, what: &'static str) -> Result<MappedFile, Fault> {
+    fn map(&mut self, what: &'static str) -> Result<Arc<MappedFile>, Fault> {
         let mapped = MappedFile::new(Arc::clone(&self.file), &self.path, self.usage);
-        let mapped = mapped.map_err(|error| Fault::Pages { what, first: 2, error })?;
-        self.mapped_bytes = mapped.map.len();
-        Ok(mapped)
+        self.mapped = Arc::new(mapped.map_err(|error| Fault::Pages { what, first: 2, error })?);
+        Ok(Arc::clone(&self.mapped))
     }
 
     /// Punches holes for free pages. A failure only costs disk space, and is not fatal: a full file
@@ -391,12 +382,16 @@ impl Worker for PageWorker {
     type Report = PageReport;
     const NAME: &'static str = "pages";
 
-    /// Merges hole punches. Their number is unbounded, and the shard can request them faster than
-    /// the disk completes them.
+    /// Merges hole punches, and requests to map pages. The shard waits for neither, so it can request them
+    /// faster than the disk completes the jobs before them.
     fn merge(waiting: &mut PageJob, next: PageJob) -> Option<PageJob> {
         match (waiting, next) {
             (PageJob::Punch { runs }, PageJob::Punch { runs: more }) => {
                 runs.extend(more);
+                None
+            }
+            (PageJob::MapCached { pages }, PageJob::MapCached { pages: more }) => {
+                *pages = pages.start.min(more.start)..pages.end.max(more.end);
                 None
             }
             (_, next) => Some(next),
@@ -420,5 +415,3 @@ impl Worker for PageWorker {
 
 /// The most buffers in one vectored write, well below the kernel's `IOV_MAX`.
 const BUFFERS_PER_WRITE_MAX: usize = 256;
-/// 1 GiB. A smaller file is loaded again within seconds, so mapping it is not worth the CPU time.
-pub(super) const LARGE_FILE_PAGES: u64 = 1 << 18;

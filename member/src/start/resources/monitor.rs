@@ -124,13 +124,26 @@ impl Trims {
 /// The resident memory that no file backs (proc_pid_statm(5)).
 fn heap_bytes() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let mut pages = text.split(' ').skip(1).map(|field| field.parse::<u64>().ok());
-    Some(pages.next()??.saturating_sub(pages.next()??) * rustix::param::page_size() as u64)
+    Some(heap_pages(&text)? * rustix::param::page_size() as u64)
+}
+
+/// The program's own code is in a file. A kernel that reports no pages of files, as gVisor does, therefore
+/// cannot distinguish the heap from the store's mapped pages.
+fn heap_pages(statm: &str) -> Option<u64> {
+    let mut pages = statm.split(' ').skip(1).map(|field| field.parse::<u64>().ok());
+    let (resident, of_files) = (pages.next()??, pages.next()??);
+    (0 < of_files).then_some(resident.saturating_sub(of_files))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_heap_is_unknown_if_the_kernel_does_not_count_the_pages_of_files() {
+        assert_eq!(heap_pages("9000 700 200 1 0 80 0\n"), Some(500));
+        assert_eq!(heap_pages("9000 700 0 0 0 0 0\n"), None);
+    }
 
     #[test]
     fn a_trim_is_urgent_only_to_keep_the_budget() {

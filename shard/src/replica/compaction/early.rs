@@ -20,7 +20,7 @@ use crate::replica::context::Context;
 use crate::replica::jobs::Job;
 use crate::replica::planner::Planner;
 use crate::replica::write::propose::Proposals;
-use crate::replica::write::quota::{quota_bytes, reaches_headroom};
+use crate::replica::write::quota::reaches_headroom;
 
 /// A round aims to free the first part of the quota, and is not worth less than the second.
 const WANTED_SHARE: u64 = 16;
@@ -47,7 +47,7 @@ fn is_short_after(cx: &Context, notable_parts: u64) -> bool {
         reaches_headroom(&cx.config, &cx.engine, (1 + notable_parts) * (quota / NOTABLE_SHARE))
     };
     cx.config.storage.auto_compaction != AutoCompaction::Off
-        && quota_bytes(&cx.config).is_some_and(is_short)
+        && cx.config.storage.quota_bytes().is_some_and(is_short)
 }
 
 /// Whether a round may begin soon, so that the leader should learn what this member's watches need.
@@ -79,7 +79,8 @@ impl EarlyCompaction {
         needed: Option<i64>,
         fx: &mut Effects,
     ) {
-        let (engine, quota) = (&cx.engine, quota_bytes(&cx.config).expect("it is nearly reached"));
+        let (engine, quota) =
+            (&cx.engine, cx.config.storage.quota_bytes().expect("it is nearly reached"));
         if !self.weight.begins_at(engine.compact_revision()) {
             (self.weight, self.notable_revision) = (engine.empty_history_weight(), None);
             // The last proposal has had its effect.

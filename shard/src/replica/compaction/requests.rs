@@ -14,7 +14,6 @@ use crate::effect::Effects;
 use crate::log_limiter::LogLimiter;
 use crate::replica::context::Context;
 use crate::replica::write::propose::Proposals;
-use crate::replica::write::quota::quota_bytes;
 
 /// Garbage may take this fraction of the space that is left.
 const ALLOWED_SHARE: u64 = 2;
@@ -44,7 +43,10 @@ impl Requests {
     /// The request for a sweep, if the garbage takes too much of what the quota or the disk has left.
     pub fn sweep(&mut self, cx: &Context) -> Option<Command<'static>> {
         let garbage_bytes = cx.engine.judged_garbage_bytes();
-        let of_quota = quota_bytes(&cx.config)
+        let of_quota = cx
+            .config
+            .storage
+            .quota_bytes()
             .map_or(u64::MAX, |quota| quota.saturating_sub(cx.engine.in_use_size_bytes()));
         let share = self.garbage.get_or_insert_with(|| cx.memory.shared.member.garbage_share());
         let left_bytes = of_quota.min(share.free_disk_bytes(garbage_bytes));

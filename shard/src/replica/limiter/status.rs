@@ -8,7 +8,6 @@ use net::etcd::proto::corestonepb::{LimitUse, PolicyStatus};
 use super::Scope;
 use crate::metrics::refusals::Cause;
 use crate::replica::Replica;
-use crate::replica::write::quota::quota_bytes;
 
 /// The most users that are listed for the limits of [`EACH_USER`].
 const UNNAMED_USERS_MAX: usize = 64;
@@ -31,7 +30,7 @@ impl Replica {
         let (cx, policy) = (&self.cx, self.limiter.policy.clone().unwrap_or_default());
         let mut limits = vec![LimitUse {
             limit: "quota-backend-bytes".to_owned(),
-            max: quota_bytes(&cx.config).unwrap_or(0),
+            max: cx.config.storage.quota_bytes().unwrap_or(0),
             used: cx.engine.in_use_size_bytes(),
             is_measured: true,
             ..LimitUse::default()

@@ -99,7 +99,7 @@ impl Paging {
         fx: &mut Effects,
     ) {
         if self.next_wake_us().is_some_and(|at_us| at_us <= step.now_us()) {
-            self.continue_survey(engine, store, step.now_us());
+            self.continue_survey(engine, store, step.now_us(), fx);
             step.on_job(Job::Paging, SURVEY_STEP_UNITS);
         }
         let pager = engine.store_mut().pager_mut();
@@ -123,11 +123,22 @@ impl Paging {
 
     #[cold]
     #[inline(never)]
-    fn continue_survey(&mut self, engine: &mut Engine, store: &StoreState, now_us: u64) {
+    fn continue_survey(
+        &mut self,
+        engine: &mut Engine,
+        store: &StoreState,
+        now_us: u64,
+        fx: &mut Effects,
+    ) {
         let Some(mut survey) = self.survey.take().filter(|_| store.is_open()) else { return };
         let spans_gaps = self.cold_start.as_ref().is_some_and(|it| it.reads_long(engine.store()));
+        let first = survey.next_page();
         let wait_us = match survey.step(engine.store_mut(), spans_gaps) {
             Some(pages) => {
+                // The cached pages among these now count as resident, and no read or write has mapped them.
+                if first < survey.next_page() {
+                    fx.push(Effect::MapCached { pages: first..survey.next_page() });
+                }
                 self.survey = Some(survey);
                 SURVEY_STEP_US * (1 + pages / SURVEY_PAGES_PER_STEP)
             }

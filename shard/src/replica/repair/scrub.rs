@@ -4,7 +4,7 @@
 //! | pass | begins | rate |
 //! |---|---|---|
 //! | *verifying* | after a start, a snapshot or a lost page; again while a page stays corrupt | 64 MB/s |
-//! | *continuous* | otherwise, at most once per `scrub_interval_us` | `scrub_bytes_per_s` |
+//! | *continuous* | otherwise, at most once per `scrub_interval_us` | `scrub_bytes_per_s` and `scrub_requests_per_s` |
 //!
 //! Until a verifying pass has found every page intact, a separate check (`write/preflight.rs`)
 //! protects writes: it reads the pages that a write needs before the write is proposed.
@@ -139,14 +139,19 @@ impl PageScrub {
         }
     }
 
-    /// The time that reading this many pages may take.
-    fn duration_us(&self, config: &Config, pages: u64) -> u64 {
-        let bytes_per_s = match self.is_verifying {
-            true => VERIFYING_BYTES_PER_S,
-            false => config.storage.scrub_bytes_per_s,
+    /// The time that the pass must spend on reading `pages` pages in `requests` disk requests. The stricter
+    /// of its two rates decides. For example, 64 scattered pages take 16 ms at 16 MiB/s, but 1 s at 64
+    /// requests a second.
+    fn duration_us(&self, config: &Config, pages: u64, requests: u64) -> u64 {
+        let (bytes_per_s, requests_per_s) = match self.is_verifying {
+            true => (VERIFYING_BYTES_PER_S, None),
+            false => (config.storage.scrub_bytes_per_s, config.storage.scrub_requests_per_s),
         };
-        let size_bytes = pages * PAGE_SIZE_BYTES as u64 * config.keyspaces.len() as u64;
-        size_bytes.saturating_mul(1_000_000).div_ceil(bytes_per_s)
+        // Each fixed keyspace has an equal part of the member's rates.
+        let second_us = 1_000_000 * config.keyspaces.len() as u64;
+        let time_us = |amount: u64, per_s: u64| amount.saturating_mul(second_us).div_ceil(per_s);
+        let requests_us = requests_per_s.map_or(0, |per_s| time_us(requests, per_s));
+        time_us(pages * PAGE_SIZE_BYTES as u64, bytes_per_s).max(requests_us)
     }
 
     /// Remembers a page that could not be repaired.
@@ -206,7 +211,7 @@ fn advance(cx: &mut Context, metrics: &mut Metrics, fx: &mut Effects) {
     let (checkpoint, pages_max) = (cx.durable.newest_meta(), Job::Scrub.slice(&cx.step));
     let wait_us = match cx.engine.scrub_step(&mut pass.progress, checkpoint.as_ref(), pages_max) {
         ScrubStep::Read(reads) => {
-            let (scrub, mut pages) = (&mut cx.repair.scrub, 0);
+            let (scrub, mut pages, requests) = (&mut cx.repair.scrub, 0, reads.len() as u64);
             for read in reads {
                 let id = ReadId { reader: PageReader::Scrub, number: scrub.next_read };
                 scrub.next_read += 1;
@@ -217,7 +222,7 @@ fn advance(cx: &mut Context, metrics: &mut Metrics, fx: &mut Effects) {
             (pass.pages_read, scrub.batch_us) = (pass.pages_read + pages, cx.step.now_us());
             cx.step.on_job(Job::Scrub, pages_max);
             // A step over modified pages reads nothing, but takes time too.
-            let duration_us = scrub.duration_us(&cx.config, pages.max(1));
+            let duration_us = scrub.duration_us(&cx.config, pages.max(1), requests);
             cx.memory.shared.member.book_scrub(
                 (&cx.share, scrub.is_verifying),
                 cx.step.now_us(),
@@ -308,7 +313,7 @@ fn end_pass(
     let scrub = &mut repair.scrub;
     let is_repeated = repair.corrupt_pages.on_scrub_done(pass.has_skipped);
     if pass.has_skipped {
-        let pause_us = PAUSE_FACTOR * scrub.duration_us(config, pass.pages_read);
+        let pause_us = PAUSE_FACTOR * scrub.duration_us(config, pass.pages_read, 0);
         scrub.next_us = now_us + pause_us.clamp(PAUSE_US_MIN, PAUSE_US_MAX);
         return;
     }

@@ -16,7 +16,7 @@ use crate::call::{Origin, Unavailable};
 use crate::config::Config;
 use crate::effect::Effects;
 use crate::fill_level::FillLevel;
-use crate::limits::{FULL_STORE_ACCOUNTS_BYTES, QUOTA_DEFAULT_BYTES};
+use crate::limits::FULL_STORE_ACCOUNTS_BYTES;
 use crate::replica::context::Context;
 
 /// The most refusals that wait for the alarm. Further ones are sent at once.
@@ -95,7 +95,7 @@ impl Quota {
         if !self.lacks_space(cx, FULL_STORE_ACCOUNTS_BYTES) {
             self.accounts_bytes = 0;
         }
-        if let Some(quota) = quota_bytes(&cx.config)
+        if let Some(quota) = cx.config.storage.quota_bytes()
             && let Some(percent) = self.level.observe(cx.engine.in_use_size_bytes(), quota)
         {
             warn_of_level(&cx.engine, percent, quota, fx);
@@ -186,24 +186,15 @@ fn warn_of_level(engine: &Engine, percent: u64, quota: u64, fx: &mut Effects) {
     fx.warn(&format!("the store has reached {percent} % of its quota; {advice}"), fields);
 }
 
-/// The quota, or `None` if there is none.
-#[inline]
-pub(crate) fn quota_bytes(config: &Config) -> Option<u64> {
-    match config.storage.quota_backend_bytes {
-        0 => Some(QUOTA_DEFAULT_BYTES),
-        quota => u64::try_from(quota).ok(),
-    }
-}
-
 /// Whether a write of `cost_bytes` would reach the quota.
 pub(crate) fn is_exceeded(config: &Config, engine: &Engine, cost_bytes: u64) -> bool {
     let in_use = engine.in_use_size_bytes();
-    quota_bytes(config).is_some_and(|quota| quota <= in_use.saturating_add(cost_bytes))
+    config.storage.quota_bytes().is_some_and(|quota| quota <= in_use.saturating_add(cost_bytes))
 }
 
 /// The space that must be freed for the quota to accept a small write or, if it does, the largest request.
 pub(crate) fn excess_bytes(config: &Config, engine: &Engine) -> Option<u64> {
-    let (quota, in_use) = (quota_bytes(config)?, engine.in_use_size_bytes());
+    let (quota, in_use) = (config.storage.quota_bytes()?, engine.in_use_size_bytes());
     let costs = [PAGE_SIZE_BYTES as u64, (config.clients.max_request_bytes as u64).min(quota / 2)];
     costs.into_iter().find_map(|cost| Some((in_use + cost).checked_sub(quota)? + 1))
 }
@@ -218,7 +209,9 @@ pub(crate) fn is_space_short(config: &Config, engine: &Engine) -> bool {
 pub(crate) fn reaches_headroom(config: &Config, engine: &Engine, growth_bytes: u64) -> bool {
     let requests_bytes = MARGIN_REQUESTS_MIN * config.clients.max_request_bytes as u64;
     let headroom_bytes = |quota: u64| requests_bytes.clamp(quota / 10, quota / 2);
-    quota_bytes(config)
+    config
+        .storage
+        .quota_bytes()
         .is_some_and(|it| is_exceeded(config, engine, headroom_bytes(it) + growth_bytes))
 }
 

@@ -1,8 +1,8 @@
 //! Reads pages of the page file from the disk without blocking the event loop: *fetches* into the
 //! page cache, and copies that bypass it.
 //!
-//! With io_uring, a ring makes the first attempt at each read. A thread pool does whatever the ring
-//! cannot finish in one operation, and all reads of the portable driver.
+//! With io_uring, a ring makes the first attempt at each read that takes one operation. A thread pool does
+//! the other reads, whatever the ring could not finish, and all reads of the portable driver.
 //!
 //! Invariants:
 //! - Each read is reported exactly once, unless the event loop stops or its group is dropped first.

@@ -2,12 +2,15 @@
 //!
 //! Invariants:
 //! - A read succeeds only if every page was read. Nothing here verifies checksums.
-//! - A fetch leaves its pages in the page cache. A copy leaves the cache as it was.
+//! - A fetch leaves its pages in the page cache, and maps them. The exception is a client's fetch of one page,
+//!   which the read that waits for it maps by using it.
+//! - A copy leaves the cache as it was.
 //!
 //! Source: open(2), O_DIRECT.
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
@@ -19,7 +22,7 @@ use shard::input::Input;
 
 use crate::driver::of_group;
 use crate::driver::pages::mapped_file::{DirectAccess, MappedFile};
-use crate::driver::pages::page_cache::{drop_cached, runs_where};
+use crate::driver::pages::page_cache::{drop_cached, map_cached, runs_where};
 use crate::driver::wal::files::refuses_direct_io;
 
 /// A longer fetch goes through a buffer of this size piece by piece.
@@ -51,6 +54,18 @@ pub(super) struct Request {
     pub purpose: Purpose,
     pub first: u64,
     pub count: u32,
+}
+
+impl Request {
+    fn pages(self) -> Range<u64> {
+        self.first..self.first + u64::from(self.count)
+    }
+
+    /// Whether this is a fetch with pages that no read may use soon. A thread maps them, because the ring
+    /// cannot, and the core must not risk waiting for the disk.
+    fn maps_pages(self) -> bool {
+        matches!(self.purpose, Purpose::Fetch { is_background } if is_background || 1 < self.count)
+    }
 }
 
 /// A read that has started.
@@ -106,7 +121,7 @@ impl Read {
     /// The offset of the first byte to read, unless the pages lie beyond the map.
     fn offset(&self) -> Option<u64> {
         let end = self.request.first.checked_add(self.request.count.into())?;
-        let is_mapped = end <= (self.file.map.len() / PAGE_SIZE_BYTES) as u64;
+        let is_mapped = end <= self.file.size_pages();
         is_mapped.then(|| end * PAGE_SIZE_BYTES as u64 - self.size_bytes() as u64)
     }
 
@@ -114,6 +129,7 @@ impl Read {
     pub fn as_one_call(&mut self) -> Option<(&File, u64, &mut [u8])> {
         let (offset, size_bytes) = (self.offset()?, self.size_bytes());
         let file = match (self.request.purpose, &self.file.direct) {
+            _ if self.request.maps_pages() => return None,
             (Purpose::Fetch { .. }, _) => &*self.file.file,
             (Purpose::Copy(_), DirectAccess::Open(direct)) => direct,
             (Purpose::Copy(_), _) => return None,
@@ -135,7 +151,11 @@ impl Read {
         (0..size_bytes).step_by(SCRATCH_BYTES_MAX).try_for_each(|done| {
             let piece = &mut self.buffer[..SCRATCH_BYTES_MAX.min(size_bytes - done)];
             self.file.file.read_exact_at(piece, offset + done as u64)
-        })
+        })?;
+        if self.request.maps_pages() {
+            map_cached(&self.file, self.request.pages());
+        }
+        Ok(())
     }
 
     fn copy(&mut self, offset: u64) -> io::Result<()> {
@@ -152,8 +172,7 @@ impl Read {
             Some(outcome) => return outcome,
             None => {}
         }
-        let Request { first, count, .. } = self.request;
-        let absent = runs_where(&self.file, first..first + u64::from(count), false);
+        let absent = runs_where(&self.file, self.request.pages(), false);
         let outcome = self.file.file.read_exact_at(bytes, offset);
         absent.into_iter().for_each(|pages| drop_cached(&self.file.file, pages));
         outcome
@@ -180,13 +199,31 @@ mod tests {
     use crate::driver::pages::mapped_file::Usage;
 
     #[test]
+    fn the_pages_of_a_long_fetch_stay_when_the_idle_cache_is_dropped() {
+        let named = tempfile::NamedTempFile::new().unwrap();
+        named.as_file().write_all_at(&[1; 64 * PAGE_SIZE_BYTES], 0).unwrap();
+        named.as_file().sync_all().unwrap();
+        let file = Arc::new(named.reopen().unwrap());
+        let file = Arc::new(MappedFile::new(file, named.path(), Usage::Hosted).unwrap());
+        drop_cached(&file.file, 0..64);
+        let purpose = Purpose::Fetch { is_background: false };
+        let fetch = Request { group: None, purpose, first: 16, count: 16 };
+        let mut read = Read::new(fetch, Arc::clone(&file));
+        assert!(read.as_one_call().is_none(), "the ring cannot map pages");
+        read.perform();
+        drop_cached(&file.file, 0..64);
+        assert_eq!(runs_where(&file, 0..64, true), vec![16..32; 1]);
+    }
+
+    #[test]
     fn a_copy_without_direct_io_leaves_the_cache_as_it_was() {
         let named = tempfile::NamedTempFile::new().unwrap();
         let written: Vec<u8> = (0..64 * PAGE_SIZE_BYTES).map(|at| (at / 1000) as u8).collect();
         named.as_file().write_all_at(&written, 0).unwrap();
         named.as_file().sync_all().unwrap();
         let file = Arc::new(named.reopen().unwrap());
-        let mut mapped = MappedFile::new(file, named.path(), Usage::Own).unwrap();
+        let mut mapped =
+            MappedFile::new(file, named.path(), Usage::Own { quota_bytes: 0 }).unwrap();
         mapped.direct = DirectAccess::Refused;
         let file = Arc::new(mapped);
         drop_cached(&file.file, 0..64);
