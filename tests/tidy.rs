@@ -301,6 +301,20 @@ fn only_the_listed_files_use_unsafe() {
     assert_eq!(found, UNSAFE_FILES);
 }
 
+#[test]
+fn code_asks_for_a_feature_instead_of_comparing_cluster_versions() {
+    let product = regex(r"^(engine|net|shard|member|tools)/src/.*\.rs$");
+    let comparison =
+        regex(r"ClusterVersion::V\d+ ([<>]|[=!]=)| ([<>]=?|[=!]=) ClusterVersion::V\d");
+    let compares = |file: &&File| {
+        let code = file.text.split("#[cfg(test)]").next().unwrap_or_default();
+        let is_test = file.path.ends_with("_test.rs");
+        product.is_match(&file.path) && !is_test && comparison.is_match(code)
+    };
+    let finding = |file: &File| format!("{}: name the behaviour in api/src/feature.rs", file.path);
+    assert_none(&FILES.iter().filter(compares).map(finding).collect::<Vec<_>>());
+}
+
 /// The simulator runs the cores one after the other, so it cannot find a race between them.
 #[test]
 fn only_the_listed_files_of_the_pure_crates_hold_atomics() {

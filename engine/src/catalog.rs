@@ -22,7 +22,7 @@ use api::policy::{Configuration, Policy, RecordChange};
 use crate::auth::{Auth, ROOT};
 use crate::command::keyspace::{decode_record, encode_record};
 use crate::command::policy::{decode_policy, encode_policy};
-use crate::mvcc::members;
+use crate::members;
 use crate::page::limits::VALUE_INLINE_BYTES_MAX;
 use crate::page::map::PageError;
 use crate::page::store::Store;

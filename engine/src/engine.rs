@@ -33,7 +33,7 @@ mod stamps;
 mod standby;
 mod steering;
 
-use api::{AlarmType, ClusterVersion, LoginKey};
+use api::{AlarmType, ClusterVersion, Feature, LoginKey};
 use apply::LongEntry;
 pub use dropped_events::EventsWeight;
 pub use error::{ApplyError, OpenError};
@@ -46,8 +46,6 @@ use crate::auth::Auth;
 use crate::catalog::Catalog;
 use crate::history_ids::HistoryIds;
 pub use crate::mvcc::budget::Step;
-pub use crate::mvcc::system::Genesis;
-use crate::mvcc::system::{self, GroupState};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Position;
 use crate::mvcc::write::range_tombstone::RangeTombstone;
@@ -55,6 +53,8 @@ use crate::mvcc::{compaction, verify};
 use crate::page::map::{PAGE_SIZE_BYTES, PageError, PageMap};
 use crate::page::meta::Meta;
 use crate::page::store::Store;
+pub use crate::system::Genesis;
+use crate::system::{self, GroupState};
 use crate::tree::Tree;
 use crate::writers::Writers;
 
@@ -210,7 +210,7 @@ impl Engine {
     }
 
     fn load_catalog(&mut self) -> Result<(), PageError> {
-        self.catalog = match ClusterVersion::V3 <= self.cluster_version {
+        self.catalog = match self.cluster_version.has(Feature::Catalog) {
             true => Catalog::load(&self.trees.store, &self.trees.system)?,
             false => Catalog::default(),
         };

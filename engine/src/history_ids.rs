@@ -15,8 +15,8 @@
 use api::ProposalId;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::mvcc::system::GroupState;
 use crate::page::meta::Meta;
+use crate::system::GroupState;
 
 /// The most spans that are kept. Part of the log's meaning.
 pub const SPANS_MAX: usize = 32;

@@ -4,8 +4,8 @@
 //! The crate does no I/O. It reads durable pages through [`page::map::PageMap`] and returns the
 //! writes that the caller must perform.
 //!
-//! The layers, from the top: [`engine`]; [`mvcc`], [`lease`], [`auth`], `catalog`, `writers` and [`watch`];
-//! [`tree`]; [`page`]. [`wal`] is independent of them, and [`snapshot`] and [`salvage`] build on
+//! The layers, from the top: [`engine`]; [`mvcc`], [`lease`], [`auth`], `members`, `system`, `catalog`,
+//! `writers`, [`watch`] and [`legacy`]; [`tree`]; [`page`]. [`wal`] is independent of them, and [`snapshot`] and [`salvage`] build on
 //! them.
 //!
 //! Invariants:
@@ -20,11 +20,14 @@ pub mod command;
 pub mod engine;
 pub mod history_ids;
 pub mod lease;
+pub mod legacy;
 pub mod limits;
+mod members;
 pub mod mvcc;
 pub mod page;
 pub mod salvage;
 pub mod snapshot;
+mod system;
 pub mod tree;
 pub mod wal;
 pub mod watch;

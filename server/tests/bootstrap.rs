@@ -341,7 +341,8 @@ fn under_limit(directory: &Path, option: &str, limit_mib: u64) -> Command {
 #[test]
 fn a_member_starts_under_limits_on_its_address_space_and_its_data() {
     let base = tempfile::tempdir().unwrap();
-    let sizes = [("-v", &[400, 600, 1_100, 4_300, 5_200, 9_300][..]), ("-d", &[48, 140, 160, 1_040])];
+    let sizes =
+        [("-v", &[400, 600, 1_100, 4_300, 5_200, 9_300][..]), ("-d", &[48, 140, 160, 1_040])];
     for (option, limits_mib) in sizes {
         for limit_mib in limits_mib {
             let directory = base.path().join(format!("data{option}-{limit_mib}"));

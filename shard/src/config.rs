@@ -153,7 +153,20 @@ pub struct RaftOptions {
     pub has_source: bool,
 }
 
+/// The longest Raft tick.
+const TICK_US_MAX: u64 = 10_000;
+/// The shortest Raft tick, unless the heartbeat interval is shorter.
+const TICK_US_MIN: u64 = 1_000;
+const TICKS_PER_ELECTION_MIN: u64 = 50;
+
 impl RaftOptions {
+    /// The length of a Raft tick: at most 10 ms and one heartbeat interval, and short enough that
+    /// randomized election timeouts have many possible values.
+    pub(crate) fn tick_us(&self) -> u64 {
+        let of_election_us = (self.election_timeout_us / TICKS_PER_ELECTION_MIN).max(TICK_US_MIN);
+        self.heartbeat_interval_us.min(of_election_us).min(TICK_US_MAX)
+    }
+
     /// How long a request may wait: five seconds and two election timeouts, as in etcd. No defence gives
     /// up on a connection or refuses a call sooner.
     pub fn request_timeout_us(&self) -> u64 {

@@ -1,4 +1,5 @@
-//! Checks the imports between the top-level modules of a crate: the files and folders in its `src`.
+//! Checks the imports between the top-level modules of a crate, which are the files and folders in its `src`,
+//! and likewise between those of the replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
@@ -37,8 +38,12 @@ fn first_names(tree: &str) -> Vec<String> {
 }
 
 fn imports_of(package: &str) -> Imports<'static> {
-    let folder = format!("{package}/src/");
-    let root = text_of(&format!("{folder}lib.rs")).expect("the crate is a library");
+    imports_below(&format!("{package}/src/"), "lib.rs", |text| text.to_owned())
+}
+
+/// The imports among the modules in `folder`. `as_crate` rewrites a file as if `root_file` were a crate's root.
+fn imports_below(folder: &str, root_file: &str, as_crate: fn(&str) -> String) -> Imports<'static> {
+    let root = text_of(&format!("{folder}{root_file}")).expect("the folder has a root");
     // Each name in the root, with the module that it is or comes from.
     let mut modules = BTreeMap::new();
     for item in
@@ -52,16 +57,16 @@ fn imports_of(package: &str) -> Imports<'static> {
     }
     let mut imports = Imports::new();
     for file in FILES.iter() {
-        let Some(path) = file.path.strip_prefix(&folder) else { continue };
+        let Some(path) = file.path.strip_prefix(folder) else { continue };
         let path: Vec<_> =
             path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
-        let names = names_from_root(&file.text, path.len());
+        let names = names_from_root(&as_crate(&file.text), path.len());
         let others = names.iter().filter_map(|name| modules.get(name.as_str()).copied());
         for other in others.filter(|other| *other != path[0]) {
             imports.insert((path[0], other), &file.path);
         }
     }
-    assert!(!imports.is_empty(), "no import was recognised in {package}");
+    assert!(!imports.is_empty(), "no import was recognised in {folder}");
     imports
 }
 
@@ -110,4 +115,25 @@ fn the_modules_of_member_import_in_the_documented_order() {
     let mut imports = imports_of("member");
     imports.retain(|(from, to), _| place(from) < place(to));
     assert_none(&findings(&imports, "which member/src/lib.rs lists later"));
+}
+
+#[test]
+fn at_most_a_tenth_of_the_imports_in_the_replica_run_upward() {
+    const FOLDER: &str = "shard/src/replica/";
+    let root = text_of("shard/src/replica/mod.rs").expect("the replica has a root");
+    let as_crate =
+        |text: &str| text.replace("crate::", "outside::").replace("outside::replica::", "crate::");
+    let mut imports = imports_below(FOLDER, "mod.rs", as_crate);
+    // The root imports every module, and takes names such as `crate::config` from outside.
+    imports.retain(|(from, _), _| *from != "mod");
+    let place = |module: &str| {
+        let place = root.find(&format!("//! - `{module}`"));
+        place.unwrap_or_else(|| panic!("add `{module}` to the list in {FOLDER}mod.rs"))
+    };
+    let count = imports.len();
+    imports.retain(|(from, to), _| place(from) < place(to));
+    println!("{} of {count} imports run upward", imports.len());
+    if count < 10 * imports.len() {
+        assert_none(&findings(&imports, "which shard/src/replica/mod.rs lists later"));
+    }
 }

@@ -14,15 +14,15 @@ mod slices;
 mod swap;
 
 use api::{
-    Caller, Charge, ClusterVersion, Command, EventList, EventListMark, MemoryBudget, ProposalId,
-    Reject, Response, Stamp,
+    Caller, Charge, Command, EventList, EventListMark, Feature, MemoryBudget, ProposalId, Reject,
+    Response, Stamp,
 };
 
 use super::{Applied, ApplyError, Engine, EventsState, Outcome};
 use crate::command;
+use crate::legacy::repack::RepackStep;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::compaction::StepInProgress;
-use crate::mvcc::repack::RepackStep;
 use crate::mvcc::write::check::WriteError;
 use crate::mvcc::write::computed::ComputedPuts;
 use crate::mvcc::write::look_ahead::LookAhead;
@@ -204,7 +204,7 @@ impl Engine {
         if self.genesis.is_none() && !matches!(command, Command::Genesis { .. }) {
             return Err(ApplyError::Genesis);
         }
-        if self.history_ids.term != term && ClusterVersion::V5 <= self.cluster_version {
+        if self.history_ids.term != term && self.cluster_version.has(Feature::HistoryIds) {
             self.history_ids.begin(term, proposal, self.revision);
         }
         self.interval.on_entry(entry);

@@ -9,7 +9,7 @@
 //!
 //! Source: `docs/design/storage.md`.
 
-use api::{ClusterVersion, Command};
+use api::{Command, Feature};
 
 use super::{CompactMark, Engine};
 use crate::mvcc::budget::WorkBudget;
@@ -69,7 +69,7 @@ impl Engine {
     /// The command that drops the events of the compact revision, if it would have that effect now.
     pub fn drop_events_command(&self) -> Option<Command<'static>> {
         let revision = self.compact_revision();
-        let may_drop = ClusterVersion::V10 <= self.cluster_version
+        let may_drop = self.cluster_version.has(Feature::DroppedEvents)
             && self.is_full()
             && 0 < revision
             && self.first_event_revision() == revision;

@@ -8,14 +8,14 @@
 //!
 //! Source: `docs/format/cluster-version.md`.
 
-use api::ClusterVersion;
+use api::Feature;
 
 use super::Engine;
 use crate::limits::{
     LONG_INTERVAL_BYTES_FACTOR, LONG_INTERVAL_ENTRY_BYTES, LONG_INTERVAL_PAGES_FACTOR,
 };
-use crate::mvcc::system::{Genesis, GroupState};
 use crate::page::checkpoint::{CheckpointPlan, PageWrite};
+use crate::system::{Genesis, GroupState};
 
 /// The entries since the last interval ended.
 #[derive(Debug, Default)]
@@ -75,7 +75,7 @@ impl Engine {
     #[inline]
     pub fn interval_tends_to_be_long(&self) -> bool {
         let (new, copied) = self.new_and_copied_pages();
-        ClusterVersion::V9 <= self.cluster_version && new < copied
+        self.cluster_version.has(Feature::LongIntervals) && new < copied
     }
 
     /// The dirty pages of an interval of the usual size.

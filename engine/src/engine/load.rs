@@ -15,10 +15,10 @@ use api::KeyValue;
 use super::Engine;
 use crate::auth::Auth;
 use crate::lease::{self, Lease};
-use crate::mvcc::system::{self, GroupState};
 use crate::mvcc::trees::{Change, NullSink, Trees};
 use crate::mvcc::version::Position;
 use crate::page::map::PageError;
+use crate::system::{self, GroupState};
 use crate::tree::EntryFlags;
 use crate::writers::Writers;
 

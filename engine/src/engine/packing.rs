@@ -4,10 +4,10 @@
 //!
 //! Source: `docs/format/cluster-version.md`.
 
-use api::{AlarmType, ClusterVersion, VersionLayout};
+use api::{AlarmType, ClusterVersion, Feature, VersionLayout};
 
 use super::Engine;
-use crate::mvcc::repack::RepackStep;
+use crate::legacy::repack::RepackStep;
 use crate::page::map::PageError;
 use crate::page::open_runs::RunRule;
 
@@ -18,7 +18,7 @@ impl Engine {
         self.cluster_version = self.cluster_version.max(version);
         let trees = &mut self.trees;
         trees.adopt_version(self.cluster_version);
-        if ClusterVersion::V8 <= version && !trees.is_packing {
+        if version.has(Feature::PackedValues) && !trees.is_packing {
             trees.enable_packing();
             // A full event borrows the run of its value, which therefore cannot move.
             trees.packing.needs_repack =
@@ -30,7 +30,7 @@ impl Engine {
     /// Call this when the cluster version, the genesis or the alarms have changed. A full store reuses its
     /// lowest free pages, because they may be all the space that it has.
     pub(super) fn adopt_run_rule(&mut self) {
-        let has_runs = ClusterVersion::V14 <= self.cluster_version && !self.is_full();
+        let has_runs = self.cluster_version.has(Feature::PageRuns) && !self.is_full();
         let rule = has_runs.then(|| RunRule::new(self.usual_interval_pages()));
         self.trees.store.set_run_rule(rule);
     }

@@ -14,15 +14,16 @@ use api::{AuthChange, Command};
 use super::apply::split_caller;
 use super::{Engine, root};
 use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::compaction;
 use crate::mvcc::read::range::upper_bound;
 use crate::mvcc::version::Position;
 use crate::mvcc::write::look_ahead::LookAhead;
 use crate::mvcc::write::needs::{self, Outputs};
 use crate::mvcc::write::preflight::{Preflight, PreflightContext};
-use crate::mvcc::{compaction, members, system};
 use crate::page::map::PageError;
 use crate::tree::{Misses, cut};
 use crate::{catalog, command, lease};
+use crate::{members, system};
 
 impl Engine {
     /// Reads every page that applying `entry` may read, so that a corrupt page is found before the

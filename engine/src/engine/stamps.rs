@@ -6,7 +6,7 @@
 //!
 //! Source: `docs/design/exactly-once.md`.
 
-use api::{Caller, ClusterVersion, Command, LoginKey, Reject, Response, Stamp};
+use api::{Caller, Command, Feature, LoginKey, Reject, Response, Stamp};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{ApplyError, Engine, OpenError, Outcome};
@@ -29,7 +29,7 @@ impl Engine {
     #[inline]
     pub(super) fn epoch_base(&self) -> u64 {
         let identity = self.salvaged_identity.unwrap_or(self.history_ids.identity);
-        if ClusterVersion::V11 <= self.cluster_version { identity } else { 0 }
+        if self.cluster_version.has(Feature::Stamps) { identity } else { 0 }
     }
 
     /// About the memory of the table of writers.
@@ -115,7 +115,7 @@ impl Engine {
     }
 
     pub(super) fn load_writers(&mut self) -> Result<(), OpenError> {
-        self.writers = match ClusterVersion::V11 <= self.cluster_version {
+        self.writers = match self.cluster_version.has(Feature::Stamps) {
             true => {
                 Writers::load(&self.trees.store, &self.trees.system)?.ok_or(OpenError::State)?
             }

@@ -5,7 +5,7 @@
 //!
 //! Source: `docs/format/cluster-version.md`.
 
-use api::{ClusterVersion, Command};
+use api::{Command, Feature};
 
 use super::{CompactMark, Engine};
 use crate::mvcc::compaction::sweep;
@@ -36,7 +36,7 @@ impl Engine {
     /// Whether the compaction in progress is to run at full speed, whichever member leads.
     #[inline]
     pub fn is_compaction_hurried(&self) -> bool {
-        self.cluster_version < ClusterVersion::V14
+        !self.cluster_version.has(Feature::PacedCompaction)
             || self.trees.sweeps.is_hurried
             || self.trees.packing.purge_from.is_some()
     }

@@ -17,7 +17,7 @@ use api::VersionLayout;
 
 use super::trees::Trees;
 use super::version::{Chain, Link, Position, Version};
-use crate::limits::{CHAIN_DEPTH_MAX, CHAIN_JUMP_DEPTH_MIN, CHAIN_STRIDE};
+use crate::limits::{CHAIN_DEPTH_MAX, CHAIN_STRIDE};
 use crate::page::map::PageError;
 
 impl Trees {
@@ -118,24 +118,6 @@ impl Trees {
             assert!(jump.is_none_or(|next| next.depth < link.depth));
         }
         Ok(jump)
-    }
-
-    /// The chain fields in groups without sparse jumps. A version jumps to its predecessor or, if
-    /// the two spans before the predecessor are equally long, over both.
-    fn dense_chain_after(&self, replaced: &Version<'_>) -> Result<Chain, PageError> {
-        assert!(self.version_layout < VersionLayout::SparseJumps);
-        let before = replaced.chain;
-        let depth = before.depth + 1;
-        if depth < CHAIN_JUMP_DEPTH_MIN {
-            return Ok(Chain { depth, jump: None, next_jump: None });
-        }
-        if let Some(far) = before.equal_spans() {
-            let compacted = far.at.main < self.first_event_revision();
-            let next_jump = if compacted { None } else { self.record(far.at)?.jump };
-            return Ok(Chain { depth, jump: Some(far), next_jump });
-        }
-        let jump = Some(Link { at: replaced.at, depth: before.depth });
-        Ok(Chain { depth, jump, next_jump: before.jump })
     }
 }
 

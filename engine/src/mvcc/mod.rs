@@ -19,11 +19,8 @@
 pub mod budget;
 pub(crate) mod chain;
 pub(crate) mod compaction;
-pub(crate) mod members;
 pub mod read;
-pub mod repack;
 pub mod scrub;
-pub(crate) mod system;
 pub(crate) mod trees;
 pub(crate) mod values;
 pub(crate) mod verify;

@@ -19,10 +19,9 @@
 //! Source: `docs/format/versions.md`.
 
 use crate::tree::prefetch::locate_by_hint;
-use api::{ClusterVersion, KeyValue, MemoryBudget, VersionLayout};
+use api::{ClusterVersion, Feature, KeyValue, MemoryBudget, VersionLayout};
 
 use super::read::range::remembered::RememberedCounts;
-use super::system::{Genesis, GroupState};
 use super::values::{Packing, Sweeps};
 use super::version::{Content, KeyRef, Position, Record, ValueRef, Version};
 use super::write::check::Checks;
@@ -35,6 +34,7 @@ use crate::page::checkpoint::CheckpointPlan;
 use crate::page::limits::{InlineKeys, KEY_INLINE_BYTES_MAX, TREES};
 use crate::page::map::PageError;
 use crate::page::store::Store;
+use crate::system::{Genesis, GroupState};
 use crate::tree::{Edge, EntryFlags, Location, PathHint, Tree};
 use crate::watch::prev_kv::PrevKvKeys;
 
@@ -194,7 +194,7 @@ impl Trees {
         (self.compact_revision, self.compact_mark) = (state.compact_revision, state.compact_mark);
         (self.packing, self.sweeps, self.is_packing) = (state.packing, state.sweeps, false);
         state.genesis.inspect(|genesis| self.configure(genesis));
-        if ClusterVersion::V8 <= state.cluster_version {
+        if state.cluster_version.has(Feature::PackedValues) {
             self.enable_packing();
         }
         self.dropped_revision = state.dropped_revision;
@@ -203,10 +203,10 @@ impl Trees {
 
     /// Adopts the rules of a cluster version that need no stored state.
     pub(crate) fn adopt_version(&mut self, version: ClusterVersion) {
-        let is_v10 = ClusterVersion::V10 <= version;
-        self.store.inline_keys = if is_v10 { InlineKeys::WIDE } else { InlineKeys::NARROW };
-        self.keeps_inline_values = is_v10;
-        self.has_lazy_sweeps = ClusterVersion::V14 <= version;
+        let is_wide = version.has(Feature::WideInlineKeys);
+        self.store.inline_keys = if is_wide { InlineKeys::WIDE } else { InlineKeys::NARROW };
+        self.keeps_inline_values = version.has(Feature::KeptInlineValues);
+        self.has_lazy_sweeps = version.has(Feature::LazySweeps);
     }
 
     /// All trees, in the order of the meta page.

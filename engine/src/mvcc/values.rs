@@ -104,7 +104,7 @@ impl Trees {
 
     /// Stores a value that is too long to be inline.
     #[inline(never)]
-    pub(super) fn store_long_value(
+    pub(crate) fn store_long_value(
         &mut self,
         value: &[u8],
     ) -> Result<ValueRef<'static>, PageError> {

@@ -15,12 +15,12 @@ use std::collections::BTreeMap;
 use api::VersionLayout;
 
 use super::compaction::sweep::garbage_span;
-use super::members;
 use super::trees::Trees;
 use super::version::{
     Content, KeyRef, Position, Record, ValueRef, Version, check_record, check_version,
 };
 use crate::lease;
+use crate::members;
 use crate::page::check::Malformed;
 use crate::page::layout::RunRef;
 use crate::page::map::PageError;

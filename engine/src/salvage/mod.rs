@@ -23,12 +23,12 @@ use walk::{CellLocation, read_run, walk};
 
 use crate::catalog::{KEYSPACE_PREFIX, POLICY_PREFIX};
 use crate::engine::{Engine, OpenError};
-use crate::mvcc::system::GroupState;
 use crate::mvcc::verify::VALUES;
 use crate::mvcc::version::{Position, ValueRef, Version};
 use crate::page::map::{PageError, PageMap};
 use crate::page::meta::Meta;
 use crate::page::node::Node;
+use crate::system::GroupState;
 use crate::tree::{Tree, extents};
 use crate::writers::WRITERS_PREFIX;
 

@@ -17,7 +17,7 @@
 
 use std::collections::BTreeMap;
 
-use api::ClusterVersion;
+use api::{ClusterVersion, Feature};
 use net::peer::{Hello, Purpose, Refusal};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -27,9 +27,6 @@ use crate::effect::{Effect, Effects};
 use crate::ids::{ConnectionId, DialId};
 use crate::limits::DIAL_TIMEOUT_US;
 
-/// Every member that supports this cluster version refuses a copy. An older one might admit it in place of
-/// its original, so a copy must not dial that one.
-const VERSION_REFUSING_COPIES: ClusterVersion = ClusterVersion::V13;
 /// A member whose process has not responded at its URL is checked again this often.
 const RECHECK_US: u64 = 5_000_000;
 /// The most that one step adds to a wait, so that a pause of this member is not blamed on the original.
@@ -281,7 +278,9 @@ impl Peers {
             Verdict::Pending => false,
             // Shared connections leave the question to the default keyspace.
             Verdict::Copy if self.group.is_none() => false,
-            Verdict::Copy if VERSION_REFUSING_COPIES <= version => true,
+            // From this version on, every member refuses a copy. An older one might admit it in place of its
+            // original, so a copy must not dial that one.
+            Verdict::Copy if version.has(Feature::RefusedCopies) => true,
             Verdict::Copy => {
                 fx.push(Effect::EndAsPossibleCopy);
                 false

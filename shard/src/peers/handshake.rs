@@ -13,7 +13,7 @@
 //!
 //! Source: docs/design/replication.md.
 
-use api::ClusterVersion;
+use api::Feature;
 use net::peer::{Event, Hello, MessageKind, PeerMessage, Purpose, Refusal, Watermark};
 use serde_json::json;
 
@@ -248,7 +248,7 @@ impl Peers {
             return Err(Refusal::DataDirectory);
         }
         if hello.incarnation < identity.incarnation
-            && hello.cluster_version_max < ClusterVersion::V2.number()
+            && hello.cluster_version_max < Feature::Recovery.since().number()
         {
             return Err(Refusal::Incarnation { known: identity.incarnation });
         }

@@ -21,12 +21,12 @@ use raft::{Entry, EntryKind, Index};
 use serde_json::json;
 
 use super::Replica;
-use super::context::Stage;
-use super::counters::count_operations;
-use super::jobs::Job;
-use super::membership::members::verify_records;
-use super::repair::pages::Need;
-use super::waits::Line;
+use super::state::context::Stage;
+use super::state::counters::count_operations;
+use super::state::jobs::Job;
+use super::state::members::verify_records;
+use super::state::page_waits::Need;
+use super::state::waits::Line;
 use super::write::pending::Waiter;
 use crate::call::{MemberChangeKind, Message, Origin, Outcome, ProposalClass, Unavailable};
 use crate::effect::Effects;

@@ -9,7 +9,7 @@ use raft::ReadyNumber;
 
 use super::Replica;
 use super::repair::scrub;
-use super::store_state::StoreState;
+use super::state::store_state::StoreState;
 use crate::effect::{PageReader, ReadId};
 use crate::input::{Digested, Input};
 use crate::metrics::{Metrics, Scalar};

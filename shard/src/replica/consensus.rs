@@ -2,9 +2,9 @@
 
 use raft::Ready;
 
-use super::checkpoint::long;
-use super::context::Stage;
-use super::disk_health::PageWork;
+use super::disk::long_interval;
+use super::disk::monitor::PageWork;
+use super::state::context::Stage;
 use super::{Replica, membership, messages};
 use crate::effect::Effects;
 use crate::metrics::Metrics;
@@ -62,7 +62,7 @@ impl Replica {
                 holds_writers: self.writes.proposals.throttle.is_holding(),
                 is_interval_large: cx.engine.usual_interval_pages()
                     <= 2 * cx.engine.store().dirty_pages(),
-                strains_disk: long::strains_disk(cx, self.checkpoints.began_us(cx)),
+                strains_disk: long_interval::strains_disk(cx, self.checkpoints.began_us(cx)),
             };
             cx.disk.measure(&cx.config, &cx.raft, wal, pages, cx.step.now_us(), fx);
             cx.disk.report(&mut cx.raft, !cx.store.is_open());
@@ -94,7 +94,7 @@ impl Replica {
         let cx = &mut self.cx;
         self.membership.moves.on_tick(cx);
         self.reads.on_tick(cx);
-        self.review_lag(peers, fx);
+        self.cx.review_lag(self.is_quiescent(), peers, fx);
     }
 
     /// Sends and persists what Raft has ready until there is nothing, and applies what is committed.

@@ -16,11 +16,12 @@ use api::{ClusterVersion, Reject};
 use net::peer::{PeerMessage, Renewal};
 use raft::{Body, CommitNoticeMode, Message, ReplicaId};
 
+use super::access::authorize;
 use super::auth::Admission;
-use super::auth::access::{Identity, authorize};
 use super::auth::isolation::without_cluster_hash;
 use super::membership::keyspaces;
 use super::read::maintenance;
+use super::state::identity::Identity;
 use super::write::add_gate::PeerProposal;
 use super::write::forward::call_of;
 use super::{Replica, insight, messages, oversight, repair, standby};

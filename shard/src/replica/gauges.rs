@@ -4,7 +4,7 @@
 use api::ClusterVersion;
 
 use super::checkpoint::Checkpoints;
-use super::context::Context;
+use super::state::context::Context;
 use crate::metrics::{Metrics, Scalar};
 
 #[inline(never)]

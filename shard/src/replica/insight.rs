@@ -9,9 +9,10 @@ use net::etcd::proto::corestonepb::{
     KeyInterval, KeyspaceSummary, OverviewResponse, PolicyStatus, TopResponse,
 };
 
-use super::auth::access::{Identity, authorize_range, is_root, readable};
-use super::context::Context;
+use super::access::{authorize_range, is_root, readable};
 use super::membership::keyspaces;
+use super::state::context::Context;
+use super::state::identity::Identity;
 use super::watch::Watches;
 use crate::call::{
     InsightCall, InsightResponse, KeyspaceResponse, Origin, Outcome, TopQuery, Unavailable,

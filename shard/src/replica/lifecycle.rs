@@ -19,13 +19,13 @@ use serde_json::json;
 
 use super::Replica;
 use super::checkpoint::Checkpoints;
-use super::checkpoint::durable::Durable;
 use super::repair::opening::{self, reopen};
 use super::repair::outage::{self, Cause};
 use super::repair::replay::{self, Replayed};
 use super::repair::{pages, reseed};
 use super::snapshot::install::{self, Installed};
-use super::store_state::StoreState;
+use super::state::durable::Durable;
+use super::state::store_state::StoreState;
 use crate::call::Unavailable;
 use crate::effect::{Effect, Effects};
 use crate::input::Input;

@@ -11,9 +11,9 @@ use net::peer::{MessageKind, PeerMessage, SendError};
 use raft::{Body, Message, RaftNode, ReadyNumber, ReplicaId, StepError};
 use serde_json::json;
 
-use super::context::Context;
 use super::repair::rollback::Rollback;
 use super::snapshot::send::Sender;
+use super::state::context::Context;
 use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
 use crate::peers::GroupPeers;

@@ -1,24 +1,50 @@
 //! This member's replica of one Raft group: the Raft node, the store, and the code that serves
 //! requests from them.
 //!
-//! Each subdirectory holds one component, which owns its state and borrows the shared [`Context`].
-//! [`Replica`] coordinates the components in *steps*, one per pass of its thread's event loop. The
-//! methods of `Replica` are in these places:
+//! Each *component* owns its state and borrows the shared [`Context`]. [`Replica`] coordinates the
+//! components in *steps*, one per pass of its thread's event loop. This file has the order of a step.
 //!
-//! | file | job |
-//! |---|---|
-//! | this one | the components, and the order of a step |
-//! | `consensus.rs` | ticks, and the Raft loop |
-//! | `completions.rs` | passes on finished WAL syncs and page reads |
-//! | `queries.rs` | reports the replica's state to the shard |
-//! | `dispatch.rs` | routes calls and peer messages to the components |
-//! | `apply.rs` | applies committed entries and notifies the components |
-//! | `lifecycle.rs` | moves the store between the states in `store_state.rs` |
-//! | `lag.rs` | finds out whether the replica keeps up with its leader |
-//! | `limiter/` | enforces the limits that the operator has set |
-//! | `waits.rs` | accounts for what requests wait for |
-//! | `turn.rs` | shortens steps while other keyspaces are active |
-//! | `oversight/` | reports to the member's summary, and serves the calls about all groups |
+//! The modules are listed from the bottom up. A module should import only those before it, and
+//! `tests/tidy` limits the exceptions.
+//!
+//! What the components share:
+//! - `disk`: measures the disk, and decides when checkpoints begin and how fast they and the writers go
+//! - `state`: the context, with the step's time and budget, the members and the store's state
+//! - `access`: decides whether a caller may make a request
+//!
+//! The components:
+//! - `write`: takes a command from its client to the leader's log
+//! - `paging`: fetches and evicts pages, within the memory budget
+//! - `checkpoint`: writes the changed pages, and returns free ones to the file system
+//! - `compaction`: removes history and garbage
+//! - `legacy`: what only older cluster versions need
+//! - `snapshot`: sends, receives and installs a whole store
+//! - `repair`: finds damaged pages and log entries, and replaces them with those of other members
+//! - `auth`: checks passwords and tokens
+//! - `membership`: bootstrap, the cluster version, keyspaces, and changes of members and leaders
+//! - `start`: recovers the context from a checkpoint and the WAL
+//! - `lease`: keeps the deadlines of leases, and expires them
+//! - `standby`: serves the calls that copy another cluster
+//! - `read`: confirms reads with the leader, and executes them in slices
+//! - `watch`: delivers events to watch streams
+//! - `hosting`: lets an idle hosted group rest, and spreads the leaders of such groups
+//! - `priority`: hands the leadership to a member with a higher priority
+//! - `messages`: carries Raft's messages to the peer connections
+//! - `event_log`: logs changes of leaders, members, users and alarms
+//! - `gauges`: publishes the gauge metrics
+//! - `insight`: serves the calls `Top` and `Overview`
+//!
+//! The other methods of `Replica`:
+//! - `limiter`: enforces the limits that the operator has set
+//! - `oversight`: reports to the member's summary, and serves the calls about all groups
+//! - `dispatch`: routes calls and peer messages to the components
+//! - `consensus`: ticks, and the Raft loop
+//! - `apply`: applies committed entries and notifies the components
+//! - `completions`: passes on finished WAL syncs and page reads
+//! - `lifecycle`: moves the store between the states in `state/store_state.rs`
+//! - `wait_causes`: names what the waiting requests wait for
+//! - `turn`: shortens steps while other keyspaces are active
+//! - `queries`: reports the replica's state to the shard
 //!
 //! Invariants:
 //! - A proposal gets its response only after its entry is applied.
@@ -28,66 +54,52 @@
 //! - Every decision is a function of the inputs, of the time that the caller passes in, and of what
 //!   cores share (`cross_core.rs` and `memory/`).
 
+mod access;
 mod apply;
-mod apply_queue;
 mod auth;
-mod cancel;
 mod checkpoint;
 mod compaction;
 mod completions;
 mod consensus;
-mod context;
-mod counters;
-mod disk_health;
+mod disk;
 mod dispatch;
 mod event_log;
 mod gauges;
 mod hosting;
 mod insight;
-mod jobs;
-mod lag;
 mod lease;
+mod legacy;
 mod lifecycle;
 mod limiter;
-mod look_ahead;
 mod membership;
-mod memory;
 mod messages;
 mod oversight;
-mod page_queue;
 mod paging;
-mod pins;
-mod planner;
 mod priority;
-mod purge;
 mod queries;
 mod read;
-mod repacking;
 mod repair;
 mod snapshot;
 mod standby;
 mod start;
-mod step;
-mod store_state;
+mod state;
 mod turn;
-mod waits;
-mod wal_release;
+mod wait_causes;
 mod watch;
 mod write;
 
 use auth::Authenticator;
-use cancel::Cancellations;
-use checkpoint::comparison::Comparison;
-use checkpoint::due::Reason;
 use checkpoint::schedule::Schedule;
 use checkpoint::{Checkpoints, Demand};
 use compaction::Compaction;
-use context::{Context, Stage};
+use compaction::pins::Pins;
+use disk::due::Reason;
 use engine::page::map::PageMap;
 use event_log::EventLog;
 use hosting::Hosting;
 use insight::TopLimiter;
 use lease::Leases;
+use legacy::repacking::Repacking;
 use limiter::Limiter;
 use membership::bootstrap::{self, Progress};
 use membership::{Membership, force};
@@ -95,11 +107,10 @@ use messages::Messages;
 use oversight::Oversight;
 use paging::Paging;
 use paging::budget::{Budget, ComponentBytes};
-use pins::Pins;
 use raft::Ready;
 use read::execute::Executor;
 use read::queue::ReadQueue;
-use repacking::Repacking;
+use repair::comparison::Comparison;
 use repair::entry_server::EntryServer;
 use repair::rollback::Rollback;
 use snapshot::receive::Receiver;
@@ -108,8 +119,10 @@ pub use start::error::StartError;
 pub use start::wal::RecoveredWal;
 pub(crate) use start::wal::WalFiles;
 pub(crate) use start::{CheckpointChoice, RecoveredGroup, choose_checkpoint};
-use step::Outbox;
-pub(crate) use step::STEP_WORK_UNITS;
+use state::cancel::Cancellations;
+use state::context::{Context, Stage};
+use state::step::Outbox;
+pub(crate) use state::step::STEP_WORK_UNITS;
 use watch::Watches;
 use write::Writes;
 pub(crate) use write::forward::respond_to_peer;
@@ -190,7 +203,7 @@ impl Replica {
         let responses = cx.memory.budget(Pool::Responses).clone();
         cx.engine.limit_responses(responses.clone());
         let config = &cx.config;
-        let tick_us = start::tick_us(config);
+        let tick_us = config.raft.tick_us();
         let mut watches = Watches::new(config, &cx.memory, now_us);
         if cx.store.is_open() {
             watches.reset(&cx.engine);
@@ -548,7 +561,7 @@ impl Replica {
         bytes_max: usize,
     ) -> usize {
         let parts = (&mut self.checkpoints, &mut self.writes.proposals);
-        wal_release::rewrite(&mut self.cx, parts, wal, range, bytes_max)
+        checkpoint::wal_release::rewrite(&mut self.cx, parts, wal, range, bytes_max)
     }
 
     /// Brings the peer connections in line with the applied membership.

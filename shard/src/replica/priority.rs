@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 
 use raft::{Index, PeerStatus, ProgressState};
 
-use super::context::{Context, Stage};
 use super::hosting::{Hosting, preferred_leader};
+use super::state::context::{Context, Stage};
 use crate::effect::Effects;
 use crate::log_fields::hex_id;
 

@@ -11,11 +11,12 @@ use engine::engine::Engine;
 use engine::history_ids::{HistoryIds, Span};
 use net::etcd::proto::corestonepb::{HistoryResponse, HistorySpan, StandbyStatusResponse};
 
-use super::auth::access::{Identity, authorize};
-use super::context::{Context, Stage};
-use super::counters::PendingCounters;
+use super::access::authorize;
 use super::lease::Leases;
-use super::repair::pages::Need;
+use super::state::context::{Context, Stage};
+use super::state::counters::PendingCounters;
+use super::state::identity::Identity;
+use super::state::page_waits::Need;
 use crate::call::{
     Call, Claim, Consistency, Message, Origin, Outcome, SOURCE_THREAD, StandbyCall, StandbyHealth,
     StandbyResponse, StandbyState, Unavailable,

@@ -134,7 +134,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("QUEUE_BYTES_MAX", Bytes, "[Audit lines](../audit-log.md#dropped-lines) that wait for the file"),
     ]),
     ("shard/src/observer/audit/describe.rs", &[("KEYS_MAX", Count, "Keys in an audit line")]),
-    ("shard/src/replica/pins.rs", &[
+    ("shard/src/replica/compaction/pins.rs", &[
         ("STREAM_AGE_US_MAX", Microseconds, "Life of a stream's pin"),
         ("STREAM_PINS_MAX", Count, "Pins per shard and member"),
     ]),

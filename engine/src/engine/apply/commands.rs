@@ -3,7 +3,7 @@
 //! Invariant: all checks of a command run before its first change.
 
 use api::{
-    AlarmAction, AlarmType, AuthChange, ClusterVersion, Command, PutRequest, Reject, Response,
+    AlarmAction, AlarmType, AuthChange, Command, Feature, PutRequest, Reject, Response,
     VersionLayout,
 };
 
@@ -23,8 +23,8 @@ use crate::mvcc::version::Position;
 use crate::mvcc::write::metered::ResponseMeter;
 use crate::mvcc::write::run::{EventFeed, OpExecutor, put_at};
 use crate::mvcc::write::txn::{PathResolver, has_put};
-use crate::mvcc::{members, system};
 use crate::page::map::{PAGE_SIZE_BYTES, PageError};
+use crate::{members, system};
 
 /// The work of finding and changing the record of a lease, and then its deadline.
 const LEASE_CHANGE_UNITS: u32 = 3;
@@ -293,7 +293,8 @@ impl Engine {
         if self.lease(lease.id)?.is_some() {
             return Ok(self.rejected(Reject::LeaseExists));
         }
-        let clock_ms = (ClusterVersion::V2 <= self.cluster_version).then_some(self.lease_clock_ms);
+        let clock_ms =
+            (self.cluster_version.has(Feature::ReplicatedLeaseTime)).then_some(self.lease_clock_ms);
         let Trees { store, system, .. } = &mut self.trees;
         lease::grant(store, system, lease, clock_ms)?;
         outcome.lease_change = Some(LeaseChange::Granted(lease));

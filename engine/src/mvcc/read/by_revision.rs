@@ -10,9 +10,9 @@ use api::KeyValue;
 
 use super::key_scan::{KeyScan, Next};
 use super::passes::{Passes, Supply, scan_slice};
-use super::repacked::{Repacked, is_copied};
 use super::spill::sorter::{Sorter, Taking};
 use super::spill::{SpillPort, Stop};
+use crate::legacy::repacked::{Repacked, is_copied};
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Chain, Content, Position, ValueRef, Version};

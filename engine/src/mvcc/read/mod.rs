@@ -19,7 +19,6 @@ pub mod open_txn;
 mod passes;
 pub mod point;
 pub mod range;
-mod repacked;
 pub(crate) mod repeated;
 pub(crate) mod sort;
 pub mod spill;

@@ -13,7 +13,8 @@ use api::extended::{
 use api::keyspace::SHARDS_MAX;
 use api::routing::LOCAL_LEASE_RANDOM_BITS;
 use api::{
-    ClusterVersion, Computation, Computed, ExtendedTxn, PutRequest, Reject, RequestOp, TxnRequest,
+    ClusterVersion, Computation, Computed, ExtendedTxn, Feature, PutRequest, Reject, RequestOp,
+    TxnRequest,
 };
 
 use super::check::WriteError;
@@ -92,7 +93,7 @@ impl ComputedPuts {
             }
         }
         let next_lease = extended.first_lease;
-        let ends_unused = ClusterVersion::V13 <= version;
+        let ends_unused = version.has(Feature::UnusedLeasesEnd);
         ComputedPuts { revision, next_index, next_lease, ends_unused, ..ComputedPuts::default() }
     }
 

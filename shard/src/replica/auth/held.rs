@@ -16,7 +16,7 @@ use api::{Charge, MemoryBudget, tree_entry_bytes};
 
 use super::signed::SignedTokens;
 use crate::call::{Call, Claim, Origin, ProposalClass};
-use crate::replica::cancel::Canceled;
+use crate::replica::state::cancel::Canceled;
 
 /// The queue may have twice the capacity that it needs.
 const HELD_BYTES: usize = 2 * size_of::<Held>() + tree_entry_bytes::<Origin>();

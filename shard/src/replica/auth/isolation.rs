@@ -6,7 +6,7 @@
 //! Source: docs/design/security.md.
 
 use api::policy::INHERITED_HASH;
-use api::{ClusterVersion, Command};
+use api::{Command, Feature};
 use bytes::BytesMut;
 use engine::auth::ROOT;
 use engine::command;
@@ -15,7 +15,7 @@ use engine::engine::Engine;
 use net::etcd::proto::corestonepb::keyspace_status_response::RootPassword;
 
 use crate::config::Config;
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 use crate::replica::write::propose::encoded;
 
 /// The hash that the cluster's root had at the keyspace's creation, if the keyspace inherited it.
@@ -26,7 +26,7 @@ fn cluster_hash(config: &Config) -> Option<&str> {
 /// What the store gets for an inherited password. The group's own version decides, so that each of its
 /// members can check the password.
 pub(crate) fn hash_to_store<'c>(config: &'c Config, engine: &Engine) -> Option<&'c str> {
-    let is_hidden = ClusterVersion::V7 <= engine.cluster_version();
+    let is_hidden = engine.cluster_version().has(Feature::HiddenClusterHash);
     cluster_hash(config)
         .map(|hash| if is_hidden && !hash.is_empty() { INHERITED_HASH } else { hash })
 }

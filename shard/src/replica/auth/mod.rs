@@ -19,8 +19,6 @@
 //!
 //! Source: docs/design/security.md.
 
-pub(super) mod access;
-pub(super) mod grants;
 mod hash_queue;
 mod held;
 pub(super) mod isolation;
@@ -34,7 +32,6 @@ mod tokens;
 
 use std::sync::Arc;
 
-use access::{Identity, is_current_password, is_stranger};
 use api::{Access, Reject, Response};
 use engine::auth::{Auth, LostAccess, ROOT};
 use engine::engine::Engine;
@@ -46,10 +43,12 @@ use signed::{Signed, SignedTokens};
 use tickets::{Tickets, is_ticket};
 use tokens::{Known, Tokens};
 
-use super::cancel::Canceled;
-use super::context::Context;
-use super::memory::Memory;
+use super::access::{is_current_password, is_stranger};
 use super::read::queue::ReadQueue;
+use super::state::cancel::Canceled;
+use super::state::context::Context;
+use super::state::identity::Identity;
+use super::state::memory::Memory;
 use super::write::Writes;
 use crate::call::{AuthCall, AuthResponse, Call, Claim, Credentials, Origin, Outcome};
 use crate::effect::{Effect, Effects};

@@ -12,7 +12,7 @@ use crate::call::Message;
 use crate::config::DEFAULT_OWNER;
 use crate::effect::Effects;
 use crate::ids::CoreId;
-use crate::replica::context::{Context, Stage};
+use crate::replica::state::context::{Context, Stage};
 
 const WARNING: &str = "authentication is on in the default keyspace but off in this one, so any client \
                        that reaches it can read and write; add a root user and run `auth enable` at \

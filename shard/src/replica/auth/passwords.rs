@@ -5,12 +5,9 @@
 
 use std::sync::Arc;
 
-use api::{
-    AuthChange, Charge, ClusterVersion, Command, LoginKey, LoginProof, Reject, tree_entry_bytes,
-};
+use api::{AuthChange, Charge, Command, Feature, LoginKey, LoginProof, Reject, tree_entry_bytes};
 use engine::command;
 
-use super::access::{Identity, is_current_password};
 use super::hash_queue::{Attempt, HashQueue, Job};
 use super::isolation::hash_to_compare;
 use super::proofs;
@@ -19,8 +16,10 @@ use crate::call::{AuthCall, AuthResponse, Login, Origin, Outcome, ProposalClass,
 use crate::effect::PasswordJob;
 use crate::input::PasswordOutcome;
 use crate::memory::Pool;
-use crate::replica::cancel::Canceled;
-use crate::replica::context::Context;
+use crate::replica::access::is_current_password;
+use crate::replica::state::cancel::Canceled;
+use crate::replica::state::context::Context;
+use crate::replica::state::identity::Identity;
 use crate::replica::write::Writes;
 use crate::replica::write::pending;
 use crate::replica::write::propose::encoded;
@@ -212,7 +211,7 @@ impl Passwords {
                     PasswordOutcome::Match { login_key, .. },
                     Some(attempt),
                 ) => {
-                    let takes_key = ClusterVersion::V11 <= cx.engine.cluster_version();
+                    let takes_key = cx.engine.cluster_version().has(Feature::LoginKey);
                     if proof.is_none() || !takes_key || cx.engine.login_key().is_some() {
                         cx.respond(origin, login_outcome(cx, attempt, proof.is_some()));
                         continue;

@@ -21,14 +21,15 @@ use std::sync::Arc;
 use api::keyspace::HostedId;
 use api::{Charge, MemoryBudget, Reject, Response, allocated_bytes, tree_entry_bytes};
 
-use super::access::{Identity, is_current_password};
 use super::isolation::issuer;
 use super::token_table::TokenTable;
 use crate::call::{Origin, Outcome, Unavailable};
 use crate::effect::TokenJob;
 use crate::input::TokenOutcome;
 use crate::memory::Pool;
-use crate::replica::context::Context;
+use crate::replica::access::is_current_password;
+use crate::replica::state::context::Context;
+use crate::replica::state::identity::Identity;
 
 /// Maximum number of cached invalid tokens. It is low because any client can make them up.
 const INVALID_TOKENS_MAX: usize = 1_024;

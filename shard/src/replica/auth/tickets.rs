@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 use api::Reject;
 use api::policy::TICKET_PREFIX;
 
-use super::access::Identity;
 use crate::call::{AdminRead, AuthCall, Call, Credentials, StandbyCall, Ticket};
+use crate::replica::state::identity::Identity;
 
 /// A further ticket ends the oldest, whose holder then asks again.
 const TICKETS_MAX: usize = 16;

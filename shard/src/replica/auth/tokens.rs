@@ -14,8 +14,8 @@ use std::sync::{Arc, Weak};
 use api::{MemoryBudget, allocated_bytes, tree_entry_bytes};
 use engine::auth::{Auth, LostAccess};
 
-use super::access::is_current_password;
 use super::token_table::TokenTable;
+use crate::replica::access::is_current_password;
 
 #[derive(Debug, Default)]
 pub(crate) struct Tokens {

@@ -13,7 +13,7 @@ use raft::Configuration;
 
 use super::holes::Holes;
 use crate::effect::{Effect, Effects};
-use crate::replica::page_queue::PageQueue;
+use crate::replica::disk::queue::PageQueue;
 
 /// All pages are due by the time that this much of the next interval is used.
 pub(super) const PRESSING_PERMILLE: u64 = 800;

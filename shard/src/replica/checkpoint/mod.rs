@@ -15,19 +15,15 @@
 //!
 //! Source: docs/design/storage.md.
 
-pub(super) mod comparison;
-pub(super) mod due;
-pub(super) mod durable;
 mod flight;
 mod holes;
-pub(super) mod long;
 pub(super) mod schedule;
 mod sealing;
 mod shrinkage;
 mod space;
 mod tidying;
+pub(super) mod wal_release;
 
-use due::Reason;
 use engine::limits::LONG_INTERVAL_PAGES_FACTOR;
 use engine::page::checkpoint::PageWrite;
 use engine::page::map::PAGE_SIZE_BYTES;
@@ -39,8 +35,10 @@ use sealing::Sealing;
 use space::FreeSpace;
 use tidying::Tidying;
 
-use super::context::Context;
-use super::jobs::Job;
+use super::disk::due::Reason;
+use super::disk::long_interval;
+use super::state::context::Context;
+use super::state::jobs::Job;
 use super::write::propose::Proposals;
 use super::write::throttle::Allowance;
 use crate::effect::{Effect, Effects};
@@ -121,7 +119,7 @@ impl Checkpoints {
     pub fn holds_entries(&self, cx: &Context) -> bool {
         let is_ahead = |allowed| {
             !cx.is_leader()
-                && long::is_long(&cx.engine, self.changed_pages)
+                && long_interval::is_long(&cx.engine, self.changed_pages)
                 && allowed <= cx.engine.interval_used_permille()
         };
         self.allowed_permille.is_some_and(is_ahead) || self.has_too_many_pages(cx)
@@ -145,7 +143,7 @@ impl Checkpoints {
     #[inline]
     fn has_too_many_pages(&self, cx: &Context) -> bool {
         cx.engine.interval_is_long()
-            && long::unwritten_limits(cx).1 <= cx.engine.store().unwritten_pages()
+            && long_interval::unwritten_limits(cx).1 <= cx.engine.store().unwritten_pages()
             && !self.is_rebuilding
     }
 
@@ -159,7 +157,7 @@ impl Checkpoints {
         fx: &mut Effects,
     ) {
         if cx.engine.interval_tends_to_be_long() && cx.store.is_advancing() {
-            long::extend_reserve(cx, self.began_us(cx), fx);
+            long_interval::extend_reserve(cx, self.began_us(cx), fx);
             if cx.engine.interval_is_long() && !is_receiving {
                 self.write_early(cx, metrics, fx);
             }
@@ -174,7 +172,7 @@ impl Checkpoints {
     #[inline(never)]
     fn write_early(&mut self, cx: &mut Context, metrics: &mut Metrics, fx: &mut Effects) {
         let unwritten = cx.engine.store().unwritten_pages();
-        if unwritten <= long::unwritten_limits(cx).0
+        if unwritten <= long_interval::unwritten_limits(cx).0
             || self.is_rebuilding
             || cx.repair.holds_pages()
             || self.await_flight()
@@ -414,7 +412,7 @@ impl Checkpoints {
         let newest = EntryId { index: flight.plan.applied_index, term: flight.applied_term };
         self.tidying = Some(Tidying::begin(flight.plan.writes));
         cx.engine.checkpoint_durable(interval);
-        long::shrink_reserve(cx, self.changed_pages, fx);
+        long_interval::shrink_reserve(cx, self.changed_pages, fx);
         // The written pages are resident now. The budget must not count them twice in this step.
         cx.step.refresh_gauges();
         let older =

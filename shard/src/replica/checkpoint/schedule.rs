@@ -5,12 +5,13 @@ use engine::engine::Engine;
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::limits::SEGMENTS_MAX;
 
-use super::due::{Facts, Limit, Limits, Reason, Role, due};
+use super::Checkpoints;
 use super::shrinkage::Shrinkage;
-use super::{Checkpoints, long};
 use crate::config::Config;
 use crate::memory::GroupShare;
-use crate::replica::context::{Context, Stage};
+use crate::replica::disk::due::{Facts, Limit, Limits, Reason, Role, due};
+use crate::replica::disk::long_interval;
+use crate::replica::state::context::{Context, Stage};
 use crate::replica::write::propose::Proposals;
 use crate::replica::write::quota::has_any_alarm;
 use crate::wal::GroupWal;
@@ -119,7 +120,7 @@ impl Schedule {
             segments: self.segments(cx, wal),
             wal_growth: self.wal_growth(cx, wal),
             is_long,
-            is_light: is_long && long::is_light(cx, began_us),
+            is_light: is_long && long_interval::is_light(cx, began_us),
             is_space_short: wal.is_space_short(),
             is_newly_idle: self.checkpoints == 0 && self.has_rested(cx),
             returns_space: self.returns_space(cx, began_us, wal),
@@ -139,7 +140,7 @@ impl Schedule {
     ) -> u64 {
         self.follow_interval(checkpoints, wal);
         let is_alarmed = has_any_alarm(&cx.engine) || proposals.is_alarm_pending();
-        let covered_bytes = long::expected_cover_bytes(cx, checkpoints.began_us(cx));
+        let covered_bytes = long_interval::expected_cover_bytes(cx, checkpoints.began_us(cx));
         let limits = self.limits(cx, wal, covered_bytes, is_alarmed);
         // A follower that has ended the last interval will probably end this one at the same size.
         let of_follower =
@@ -163,7 +164,9 @@ impl Schedule {
     /// Whether the store is idle. On a slow disk, a pause that is short beside its checkpoint does not count.
     #[inline]
     fn has_rested(&self, cx: &Context) -> bool {
-        self.is_idle(cx.step.now_us().saturating_sub(long::writing_us(cx) / IDLE_WRITING_SHARE))
+        self.is_idle(
+            cx.step.now_us().saturating_sub(long_interval::writing_us(cx) / IDLE_WRITING_SHARE),
+        )
     }
 
     /// Whether a further checkpoint would return space that is worth having.
@@ -177,7 +180,8 @@ impl Schedule {
         let has_shrunk = 0 < self.shrunk_checkpoints;
         self.checkpoint_us + IDLE_US <= now_us
             && (has_alarm
-                || has_shrunk && (wal.is_space_short() || !long::strains_disk(cx, began_us)))
+                || has_shrunk
+                    && (wal.is_space_short() || !long_interval::strains_disk(cx, began_us)))
     }
 
     /// `is_alarmed` says that an alarm is raised or proposed. It then bounds the unwritten pages, and applying

@@ -7,9 +7,9 @@
 use engine::page::checkpoint::CheckpointPlan;
 use raft::Configuration;
 
-use crate::replica::context::Context;
-use crate::replica::jobs::Job;
-use crate::replica::step::STEP_WORK_UNITS;
+use crate::replica::state::context::Context;
+use crate::replica::state::jobs::Job;
+use crate::replica::state::step::STEP_WORK_UNITS;
 
 /// The pages that are sealed for each page that the next interval changes.
 const SEALED_PER_CHANGED: u64 = 4;

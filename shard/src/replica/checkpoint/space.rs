@@ -20,9 +20,9 @@ use crate::effect::{Effect, Effects};
 use crate::log_fields::duration;
 use crate::log_limiter::LogLimiter;
 use crate::metrics::Histogram;
-use crate::replica::counters::PendingCounters;
-use crate::replica::jobs::Job;
-use crate::replica::step::Step;
+use crate::replica::state::counters::PendingCounters;
+use crate::replica::state::jobs::Job;
+use crate::replica::state::step::Step;
 use crate::replica::write::quota::has_any_alarm;
 
 /// Free pages are no surplus up to this fraction of the pages in use, and this much besides.

@@ -6,8 +6,8 @@
 use engine::mvcc::budget::WorkBudget;
 use engine::page::checkpoint::PageWrite;
 
-use crate::replica::context::Context;
-use crate::replica::jobs::Job;
+use crate::replica::state::context::Context;
+use crate::replica::state::jobs::Job;
 
 /// What one work unit drops.
 const WRITES_PER_UNIT: usize = 32;

@@ -9,11 +9,11 @@ use engine::engine::EventsWeight;
 use engine::mvcc::budget::WorkBudget;
 use serde_json::json;
 
+use super::planner::Planner;
 use super::{PAUSED, unfinished};
 use crate::effect::Effects;
-use crate::replica::context::Context;
-use crate::replica::jobs::Job;
-use crate::replica::planner::Planner;
+use crate::replica::state::context::Context;
+use crate::replica::state::jobs::Job;
 use crate::replica::write::propose::Proposals;
 use crate::replica::write::quota;
 

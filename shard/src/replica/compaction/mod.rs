@@ -14,7 +14,10 @@
 pub(super) mod early;
 mod kept_events;
 mod pace;
+pub(super) mod pins;
 mod pipeline;
+pub(super) mod planner;
+pub(super) mod purge;
 mod requests;
 
 use std::collections::VecDeque;
@@ -27,17 +30,17 @@ use engine::engine::{CompactMark, Engine};
 use engine::page::map::PageError;
 use kept_events::KeptEvents;
 use pace::{Pace, Pressure};
+use pins::Pins;
 use pipeline::Pipeline;
+use planner::Planner;
+use purge::PurgeRequest;
 use requests::Requests;
 use serde_json::json;
 
 use super::checkpoint::Checkpoints;
-use super::checkpoint::due::Reason;
-use super::context::{Context, Stage};
-use super::pins::Pins;
-use super::planner::Planner;
-use super::purge::PurgeRequest;
-use super::repair::pages::Need;
+use super::disk::due::Reason;
+use super::state::context::{Context, Stage};
+use super::state::page_waits::Need;
 use super::write::propose::Proposals;
 use super::write::quota::{self, has_any_alarm};
 use crate::call::{Origin, Outcome, Unavailable};

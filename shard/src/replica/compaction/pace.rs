@@ -12,7 +12,7 @@ use engine::engine::CompactMark;
 use engine::page::open_runs::Stream;
 
 use crate::effect::Effects;
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 
 /// The credit of one step, and the time that earns it.
 const STEP_US: u64 = 20_000;

@@ -15,8 +15,8 @@ use engine::engine::CompactMark;
 use engine::limits::COMPACT_STEP_PAGES_MAX;
 use engine::page::map::PageError;
 
-use crate::replica::context::Context;
-use crate::replica::jobs::Job;
+use crate::replica::state::context::Context;
+use crate::replica::state::jobs::Job;
 use crate::replica::write::pending::Waiter;
 use crate::replica::write::propose::Proposals;
 use crate::replica::write::quota::has_any_alarm;

@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::cross_core::GarbageShare;
 use crate::effect::Effects;
 use crate::log_limiter::LogLimiter;
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 use crate::replica::write::propose::Proposals;
 
 /// Garbage may take this fraction of the space that is left.

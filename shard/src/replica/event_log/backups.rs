@@ -15,8 +15,8 @@ use crate::call::{Message, Origin, Outcome, error_status};
 use crate::effect::Effects;
 use crate::log_fields::{duration, text};
 use crate::log_limiter::LogLimiter;
-use crate::replica::auth::access::Identity;
-use crate::replica::step::Step;
+use crate::replica::state::identity::Identity;
+use crate::replica::state::step::Step;
 
 const FAILED: &str = "abandoned a database snapshot before the client had all of it";
 const UNCONFIRMED: &str = "this member has no quorum, so the snapshot may lack acknowledged writes; \

@@ -21,9 +21,9 @@ use engine::command;
 use engine::engine::{Engine, Outcome};
 use serde_json::{Value, json};
 
-use super::context::Context;
-use super::membership::members::Members;
-use super::step::Step;
+use super::state::context::Context;
+use super::state::members::Members;
+use super::state::step::Step;
 use crate::config::Config;
 use crate::effect::{Effects, LogLevel};
 use crate::log_fields::{hex_id, text};

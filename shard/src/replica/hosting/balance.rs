@@ -10,8 +10,8 @@
 use raft::ReplicaId;
 
 use crate::config::Config;
-use crate::replica::context::{Context, Stage};
 use crate::replica::priority::{SETTLING_TIMEOUTS, outranks};
+use crate::replica::state::context::{Context, Stage};
 
 #[derive(Debug, Default)]
 pub(super) struct Balance {

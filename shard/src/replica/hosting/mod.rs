@@ -13,7 +13,7 @@ use balance::Balance;
 pub(super) use balance::preferred_leader;
 use quiescence::Quiescence;
 
-use super::context::Context;
+use super::state::context::Context;
 use crate::peers::{GroupPeers, PeerEvent};
 
 /// The longest time between two steps of an idle replica.

@@ -17,9 +17,8 @@ use net::peer::{HostedMessage, PeerMessage};
 use raft::{Body, RaftNode, Ready, ReplicaId, Role};
 
 use crate::peers::{GroupPeers, PeerEvent};
-use crate::replica::context::{Context, Stage};
-use crate::replica::membership::members::Members;
-use crate::replica::start::tick_us;
+use crate::replica::state::context::{Context, Stage};
+use crate::replica::state::members::Members;
 
 /// A leader quiesces after this many heartbeat intervals without work. Its followers then know its
 /// commit index.
@@ -120,7 +119,7 @@ impl Quiescence {
             self.wake();
         } else if cx.is_leader() && !self.is_quiescent {
             let heartbeat_ticks =
-                cx.config.raft.heartbeat_interval_us.div_ceil(tick_us(&cx.config));
+                cx.config.raft.heartbeat_interval_us.div_ceil(cx.config.raft.tick_us());
             self.quiet_ticks += 1;
             self.is_quiescent = QUIET_HEARTBEATS * heartbeat_ticks < self.quiet_ticks
                 && Self::is_replicated(&cx.raft, &cx.members)

@@ -15,10 +15,9 @@ use net::etcd::proto::corestonepb::{GrantedLease, LeasesResponse};
 
 use super::Leases;
 use crate::call::{AdminRead, AdminResponse, Call, LeaseQuery, LeaseTimeToLive, Outcome};
-use crate::replica::auth::access::{
-    Identity, authorize, authorize_leases, authorize_range, is_root,
-};
-use crate::replica::context::Context;
+use crate::replica::access::{authorize, authorize_leases, authorize_range, is_root};
+use crate::replica::state::context::Context;
+use crate::replica::state::identity::Identity;
 
 /// Collecting, ordering or copying this many items counts as one unit of work.
 const LISTED_PER_UNIT: usize = 2;

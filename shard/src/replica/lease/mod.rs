@@ -17,7 +17,7 @@ pub(super) mod unused;
 
 use std::ops::Range;
 
-use api::{AlarmType, Charge, ClusterVersion, Command, RevokeCause};
+use api::{AlarmType, Charge, Command, Feature, RevokeCause};
 use clock::LeaseClock;
 use engine::engine::Engine;
 use engine::lease::{Lease, LeaseScan};
@@ -25,10 +25,10 @@ use engine::page::map::PageError;
 use renewals::LeaseLog;
 use unused::UnusedLeases;
 
-use super::auth::access::authorize;
-use super::context::Context;
+use super::access::authorize;
 use super::read::queue::{Read, ReadQueue};
-use super::repair::pages::Need;
+use super::state::context::Context;
+use super::state::page_waits::Need;
 use super::write::Writes;
 use super::write::pending::Waiter;
 use super::write::propose::encoded;
@@ -253,5 +253,5 @@ impl Leases {
 
 /// Whether renewals and the passing of time are log entries, as they are from cluster version 2.
 pub(super) fn is_time_replicated(engine: &Engine) -> bool {
-    ClusterVersion::V2 <= engine.cluster_version()
+    engine.cluster_version().has(Feature::ReplicatedLeaseTime)
 }

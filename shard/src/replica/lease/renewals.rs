@@ -27,9 +27,9 @@ use super::{Leases, is_time_replicated};
 use crate::call::{Call, Origin, Outcome, Unavailable};
 use crate::limits::READS_MAX;
 use crate::metrics::Metrics;
-use crate::replica::auth::access::Identity;
-use crate::replica::context::Context;
 use crate::replica::read::queue::{Read, ReadQueue};
+use crate::replica::state::context::Context;
+use crate::replica::state::identity::Identity;
 use crate::replica::write::pending::Waiter;
 use crate::replica::write::propose::Proposals;
 

@@ -4,11 +4,11 @@
 //!
 //! Source: docs/design/coordination.md.
 
-use api::{ClusterVersion, Command};
+use api::{Command, Feature};
 use engine::limits::LEASE_RENEWALS_MAX;
 
 use crate::memory::Pool;
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 use crate::replica::write::pending::Waiter;
 use crate::replica::write::propose::Proposals;
 
@@ -41,7 +41,7 @@ impl UnusedLeases {
         // While the other pools are large, this one refuses well below its limit.
         let is_short = std::mem::take(&mut self.is_limit_near)
             || !records.fits(records.used_bytes() / HEADROOM_SHARE);
-        if ClusterVersion::V13 <= cx.engine.cluster_version() {
+        if cx.engine.cluster_version().has(Feature::UnusedLeasesEnd) {
             self.slices_left =
                 excess_bytes.div_ceil(SLICE_BYTES).clamp(is_short.into(), SLICES_MAX);
             cx.step.run_again_if(0 < self.slices_left);

@@ -10,7 +10,7 @@ use engine::command;
 use super::keys;
 use crate::call::{AdminRead, AuthCall, Call, InsightCall, LeaseQuery, ProposalClass};
 use crate::memory::SMALL_CALL_BYTES_MAX;
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 
 pub(super) enum Demand<'c> {
     /// It concerns the member or an open stream, so no policy applies.

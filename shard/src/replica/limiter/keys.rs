@@ -6,7 +6,7 @@
 use api::{Access, Command, Computation, PutRequest, RequestOp, TxnRequest};
 use engine::auth::ROOT;
 
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 
 /// A user with more roles or permissions than this is taken to have all keys.
 const PERMISSIONS_MAX: usize = 128;

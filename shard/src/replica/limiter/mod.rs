@@ -25,9 +25,10 @@ use ledger::{AccountId, Ledger, Reservation};
 use serde_json::{Value, json};
 
 use super::Replica;
+use super::access::is_root;
 use super::auth::Admission;
-use super::auth::access::{Identity, is_root};
 use super::lease::unused::HEADROOM_SHARE;
+use super::state::identity::Identity;
 use crate::call::{Call, Message, Origin};
 use crate::catalog::Catalog;
 use crate::config::DEFAULT_OWNER;

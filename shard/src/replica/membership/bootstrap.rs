@@ -13,7 +13,7 @@
 //! - A standby becomes one before it lists its members, so it never takes a write.
 
 use api::policy::{Policy, Root};
-use api::{AuthChange, ClusterVersion, Command, Member};
+use api::{AuthChange, Command, Feature, Member};
 use engine::auth::{Auth, ROOT};
 use engine::command::standby::Step;
 
@@ -22,7 +22,7 @@ use super::mirror::placeholder_url;
 use crate::bootstrap;
 use crate::config::{InitialMember, MemberOrigin};
 use crate::replica::auth::isolation::hash_to_store;
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 use crate::replica::write::propose::Proposals;
 
 /// How far a start has come.
@@ -110,7 +110,7 @@ pub(super) fn propose_first_entry(
     }
     if config.raft.has_source && !config.follows_default() && cx.engine.standby().is_none() {
         // With a peer of an older release, the group waits rather than become writable.
-        if ClusterVersion::V4 <= version {
+        if version.has(Feature::Standby) {
             proposals.propose_task(cx, &Command::Standby { step: &Step::Begin.encode(0) });
         }
         return;

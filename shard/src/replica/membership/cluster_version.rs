@@ -15,13 +15,13 @@
 
 use std::collections::BTreeMap;
 
-use api::{ClusterVersion, Command};
+use api::{ClusterVersion, Command, Feature};
 use serde_json::json;
 
 use crate::call::{Origin, Outcome, ProposalClass, Unavailable};
 use crate::effect::Effects;
-use crate::replica::auth::access::Identity;
-use crate::replica::context::{Context, Stage};
+use crate::replica::state::context::{Context, Stage};
+use crate::replica::state::identity::Identity;
 use crate::replica::write::Writes;
 use crate::replica::write::propose::{Proposals, encoded};
 
@@ -103,7 +103,7 @@ impl Versions {
         }
         // Tokens name the identity, which a store gets from its first entry after version 5.
         let lacks_identity =
-            ClusterVersion::V7 <= self.of_default && cx.engine.history_ids().identity == 0;
+            self.of_default.has(Feature::KeyspaceIdentity) && cx.engine.history_ids().identity == 0;
         if (version < self.of_default || lacks_identity)
             && cx.is_settled_leader()
             && !proposals.is_task_pending()

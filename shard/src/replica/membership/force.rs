@@ -20,19 +20,19 @@
 //! Source: docs/disaster-recovery.md.
 
 use api::policy::Policy;
-use api::{BootstrapMember, ClusterVersion, Command};
+use api::{BootstrapMember, Command, Feature};
 use engine::command;
 use raft::{Configuration, Entry, EntryId, Index, ReplicaId, Restored, Term};
 
 use super::bootstrap;
 use super::cluster_version::Versions;
-use super::members::Members;
 use crate::config::{Config, MemberOrigin};
 use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
 use crate::replica::checkpoint::Checkpoints;
-use crate::replica::checkpoint::due::Reason;
-use crate::replica::context::Context;
+use crate::replica::disk::due::Reason;
+use crate::replica::state::context::Context;
+use crate::replica::state::members::Members;
 use crate::replica::write::propose::Proposals;
 
 /// Distance of the forced term from any that the old cluster may still reach.
@@ -106,13 +106,13 @@ pub(crate) fn advance(
     let peer_urls = config.peer_urls.iter().map(String::as_str).collect();
     // The other keyspaces copy the URLs from the default one.
     let takes_urls = config.raft.forces_peer_urls && !config.follows_default();
-    let has_fences = ClusterVersion::V13 <= cx.engine.cluster_version();
+    let has_fences = cx.engine.cluster_version().has(Feature::FenceReset);
     let command = if has_fences && !cx.engine.has_reset_fences(cx.term()) {
         Command::ResetFences
     } else if !cx.members.contains(member_id) {
-        match cx.engine.cluster_version() < ClusterVersion::V2 {
-            true => Command::ClusterUpgrade(ClusterVersion::V2),
-            false => {
+        match cx.engine.cluster_version().has(Feature::MembersReset) {
+            false => Command::ClusterUpgrade(Feature::MembersReset.since()),
+            true => {
                 Command::MembersReset(BootstrapMember { member_id, name: &config.name, peer_urls })
             }
         }

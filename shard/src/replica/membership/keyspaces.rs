@@ -18,11 +18,11 @@ use api::policy::{Configuration, RecordChange};
 use api::{Command, Reject};
 use engine::engine::Engine;
 
-use super::members::Members;
 use crate::call::{KeyspaceCall, KeyspaceResponse, Origin, Outcome, ProposalClass, Unavailable};
 use crate::config::Config;
-use crate::replica::auth::access::Identity;
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
+use crate::replica::state::identity::Identity;
+use crate::replica::state::members::Members;
 use crate::replica::write::Writes;
 use crate::replica::write::propose::encoded;
 use crate::resource_plan::{ResourcePlan, Shortage};

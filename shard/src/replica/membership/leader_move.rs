@@ -8,9 +8,8 @@ use raft::ReplicaId;
 
 use crate::call::{Origin, Outcome, Unavailable};
 use crate::memory::Pool;
-use crate::replica::cancel::Canceled;
-use crate::replica::context::Context;
-use crate::replica::start::tick_us;
+use crate::replica::state::cancel::Canceled;
+use crate::replica::state::context::Context;
 
 /// The transfers that clients wait for. They are made one at a time.
 #[derive(Debug, Default)]
@@ -64,7 +63,7 @@ impl LeaderMoves {
     pub fn on_tick(&mut self, cx: &mut Context) {
         let Some(first) = self.moves.first_mut() else { return };
         self.is_attempt_due = true;
-        let (target, tick_us) = (first.target, tick_us(&cx.config));
+        let (target, tick_us) = (first.target, cx.config.raft.tick_us());
         if cx.raft.transfer_target() != Some(ReplicaId(target)) {
             return;
         }

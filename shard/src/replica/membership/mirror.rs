@@ -22,16 +22,16 @@
 use api::{Charge, Command, Member};
 use raft::{MEMBERS_COUNT_MAX, RaftNode};
 
-use super::change::{is_lagging, is_lagging_learner};
-use super::members::Members;
 use crate::call::{AdminRead, AdminResponse, Call, CallResponse, Claim, Message, Origin, Outcome};
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::Effects;
 use crate::replica::checkpoint::Checkpoints;
-use crate::replica::checkpoint::due::Reason;
-use crate::replica::context::Context;
-use crate::replica::step::Step;
+use crate::replica::disk::due::Reason;
+use crate::replica::state::context::Context;
+use crate::replica::state::members::Members;
+use crate::replica::state::step::Step;
 use crate::replica::write::Writes;
+use crate::replica::write::member_change::{is_lagging, is_lagging_learner};
 use crate::replica::write::pending::Waiter;
 use crate::replica::write::propose::encoded;
 

@@ -9,14 +9,11 @@
 //! Source: docs/design/replication.md.
 
 pub(super) mod bootstrap;
-pub(super) mod change;
 mod cluster_version;
 pub(super) mod force;
 pub(super) mod keyspaces;
 pub(super) mod leader_move;
-pub(super) mod members;
 mod mirror;
-pub(super) mod reach;
 mod removal;
 
 use api::random::Random;
@@ -27,8 +24,9 @@ use leader_move::LeaderMoves;
 use mirror::Mirror;
 use removal::Removal;
 
-use super::context::Context;
-use super::membership::members::Members;
+use super::state::context::Context;
+use super::state::members::Members;
+use super::write::member_change;
 use crate::config::{Config, MemberOrigin};
 use crate::effect::Effects;
 use crate::peers::GroupPeers;
@@ -79,7 +77,7 @@ impl Membership {
             cx.members.is_configuration_new = true;
             return;
         }
-        let change = change::configuration_change(entry).expect("the store just applied it");
+        let change = member_change::configuration_change(entry).expect("the store just applied it");
         if cx.raft.apply_configuration(&change).is_err() {
             // Raft's own rules refuse it, on every replica alike.
             return;

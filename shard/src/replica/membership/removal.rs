@@ -14,7 +14,7 @@
 use crate::effect::Effects;
 use crate::log_fields::hex_id;
 use crate::peers::GroupPeers;
-use crate::replica::context::{Context, Stage};
+use crate::replica::state::context::{Context, Stage};
 use crate::wal::GroupWal;
 
 /// A removed member serves for this much longer, so that calls in progress get their responses.

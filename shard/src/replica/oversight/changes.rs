@@ -13,8 +13,8 @@ use super::survey::Requester;
 use crate::call::{MemberChange, MemberChangeKind, Origin, Outcome, Unavailable};
 use crate::effect::Effects;
 use crate::replica::Replica;
-use crate::replica::auth::access::Identity;
-use crate::replica::membership::change;
+use crate::replica::state::identity::Identity;
+use crate::replica::write::member_change;
 use crate::summary::verdict::{Verdict, judge, name_of};
 
 impl Replica {
@@ -28,7 +28,10 @@ impl Replica {
             MemberChange::Remove { id } => is_strict && cx.members.reach.works(id),
             MemberChange::Update { .. } => false,
         };
-        if concerns_groups && 0 < cx.summary.others_count() && change::check(cx, &change).is_ok() {
+        if concerns_groups
+            && 0 < cx.summary.others_count()
+            && member_change::check(cx, &change).is_ok()
+        {
             self.oversight.surveys.begin(cx, Requester::Client(origin, Some(change)));
             return self.wake_oversight();
         }
@@ -37,7 +40,7 @@ impl Replica {
 
     fn propose_change(&mut self, origin: Origin, change: &MemberChange) {
         let cx = &mut self.cx;
-        match change::prepare(cx, change, self.membership.draw_member_id()) {
+        match member_change::prepare(cx, change, self.membership.draw_member_id()) {
             Ok((command, class)) => {
                 self.writes.submit(cx, origin, command, class, &Identity::Member)
             }

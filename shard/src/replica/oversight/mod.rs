@@ -23,9 +23,10 @@ pub(super) use survey::PING_BIT;
 use survey::{Requester, Surveys};
 
 use super::Replica;
-use super::auth::access::{Identity, is_root};
-use super::cancel::Canceled;
-use super::context::{Context, Stage};
+use super::access::is_root;
+use super::state::cancel::Canceled;
+use super::state::context::{Context, Stage};
+use super::state::identity::Identity;
 use super::write::propose::encoded;
 use crate::call::{
     Call, CallResponse, Claim, KeyspaceCall, KeyspaceResponse, Message, Origin, Outcome,

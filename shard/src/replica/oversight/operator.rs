@@ -3,7 +3,7 @@
 //!
 //! Invariant: the group never sees the operator's credentials.
 
-use api::{ClusterVersion, Command, Reject};
+use api::{Command, Feature, Reject};
 use engine::auth::ROOT;
 use net::etcd::proto::corestonepb::{AccessResponse, CoreStatus, KeyspaceStatusResponse};
 
@@ -12,8 +12,8 @@ use crate::call::{
     Unavailable,
 };
 use crate::replica::Replica;
-use crate::replica::auth::access::Identity;
 use crate::replica::auth::isolation::root_password;
+use crate::replica::state::identity::Identity;
 use crate::replica::write::propose::encoded;
 
 impl Replica {
@@ -69,7 +69,7 @@ impl Replica {
                 let fixed_urls = if is_fixed { cx.config.client_urls.clone() } else { Vec::new() };
                 KeyspaceResponse::Access(Box::new(AccessResponse { shards, fixed_urls }))
             }
-            GroupAction::ResetRoot(_) if cx.engine.cluster_version() < ClusterVersion::V7 => {
+            GroupAction::ResetRoot(_) if !cx.engine.cluster_version().has(Feature::RootReset) => {
                 return self.cx.fail(origin, Unavailable::ClusterVersionTooOld);
             }
             // The role is for the certificate alone, and not for those who know that user's password.

@@ -12,7 +12,7 @@ use crate::call::Message;
 use crate::config::DEFAULT_OWNER;
 use crate::effect::{Effect, Effects};
 use crate::replica::Replica;
-use crate::replica::context::Stage;
+use crate::replica::state::context::Stage;
 use crate::start_wait::StartWait;
 use crate::summary::ALARMS_MAX;
 

@@ -17,9 +17,9 @@ use crate::call::{MemberChange, Origin, Unavailable};
 use crate::config::Config;
 use crate::ids::ConnectionId;
 use crate::peers::GroupPeers;
-use crate::replica::cancel::Canceled;
-use crate::replica::context::Context;
-use crate::replica::membership::members::Members;
+use crate::replica::state::cancel::Canceled;
+use crate::replica::state::context::Context;
+use crate::replica::state::members::Members;
 
 /// How long a member waits for its groups' reads.
 const READS_WAIT_US: u64 = 1_500_000;

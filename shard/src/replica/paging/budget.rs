@@ -16,7 +16,7 @@ use engine::page::map::PAGE_SIZE_BYTES;
 
 use crate::memory::Load;
 use crate::metrics::{Metrics, Scalar};
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 use crate::resource_plan::{CORE_BYTES, GROUP_BYTES, PROCESS_BYTES};
 
 /// Beyond this size, a hosted store gives up its copies of hot pages when the budget is used up.

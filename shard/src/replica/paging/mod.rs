@@ -12,18 +12,17 @@
 //! Source: docs/design/memory.md.
 
 pub(super) mod budget;
-pub(super) mod parked;
 
 use engine::engine::Engine;
 use engine::page::cold_start::ColdStart;
 use engine::page::fetches::{Fetch, Priority};
 use engine::page::survey::Survey;
 
-use super::context::Context;
-use super::disk_health::DiskMonitor;
-use super::jobs::Job;
-use super::step::Step;
-use super::store_state::StoreState;
+use super::disk::monitor::DiskMonitor;
+use super::state::context::Context;
+use super::state::jobs::Job;
+use super::state::step::Step;
+use super::state::store_state::StoreState;
 use crate::effect::{Effect, Effects};
 use crate::metrics::{Histogram, Metrics, Scalar};
 

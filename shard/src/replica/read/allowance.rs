@@ -12,7 +12,7 @@ use engine::mvcc::budget::WorkBudget;
 use super::queue::{Read, ReadQueue};
 use crate::call::Call;
 use crate::limits::{STEP_GATHERED_BYTES_MAX, TURN_WORK_UNITS};
-use crate::replica::step::Step;
+use crate::replica::state::step::Step;
 
 /// The engine work that a step's reads get in addition to what applying left over.
 const READ_WORK_UNITS: u32 = 2_000;

@@ -17,8 +17,8 @@ use super::digests::{DigestHandle, Digests};
 use super::spill_files::{SpillFiles, SpillHandle};
 use crate::call::BackupPiece;
 use crate::config::Config;
-use crate::replica::auth::access::Identity;
-use crate::replica::pins::{Pin, Pins};
+use crate::replica::compaction::pins::{Pin, Pins};
+use crate::replica::state::identity::Identity;
 
 /// Maximum number of concurrent backups.
 pub(crate) const BACKUPS_MAX: usize = 4;

@@ -19,11 +19,12 @@ use super::waiting::Wait;
 use super::work::{Running, Work};
 use crate::call::{AdminRead, Call, InsightCall, Origin, Outcome, OwnedRange};
 use crate::metrics::{Metrics, Scalar, Series};
-use crate::replica::auth::access::{Identity, authorize};
+use crate::replica::access::authorize;
 use crate::replica::lease;
 use crate::replica::lease::listing::{KeyListing, Listing};
 use crate::replica::membership::keyspaces;
-use crate::replica::waits::Line;
+use crate::replica::state::identity::Identity;
+use crate::replica::state::waits::Line;
 use crate::replica::write::forward::{ForwardedRequest, leader_request_of};
 
 impl Executor<'_> {

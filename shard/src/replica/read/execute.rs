@@ -28,14 +28,15 @@ use super::work::{Running, Work};
 use crate::call::{Call, HashKv, Origin, Outcome, Unavailable};
 use crate::memory::Pool;
 use crate::metrics::{Histogram, Metrics, Series};
+use crate::replica::access::{authorize_range, authorize_txn, txn_of};
 use crate::replica::auth::Authenticator;
-use crate::replica::auth::access::{authorize_range, authorize_txn, txn_of};
-use crate::replica::context::Context;
-use crate::replica::counters::count_operations;
-use crate::replica::jobs::{self, Job};
+use crate::replica::compaction::pins::Pins;
 use crate::replica::lease::Leases;
-use crate::replica::pins::Pins;
-use crate::replica::repair::pages::Need;
+use crate::replica::state::context::Context;
+use crate::replica::state::counters::count_operations;
+use crate::replica::state::jobs;
+use crate::replica::state::jobs::Job;
+use crate::replica::state::page_waits::Need;
 use crate::replica::write::propose::Proposals;
 
 /// The parts that executing a read may need, borrowed for one step.

@@ -8,9 +8,9 @@ use api::wire::HistoryPoint;
 use crate::call::{AdminResponse, Call, HealthReport, Outcome, Status, Unavailable};
 use crate::limits::QUOTA_DEFAULT_BYTES;
 use crate::replica::checkpoint::Checkpoints;
-use crate::replica::context::Context;
-use crate::replica::membership::members::Members;
 use crate::replica::standby;
+use crate::replica::state::context::Context;
+use crate::replica::state::members::Members;
 
 pub(crate) fn status(cx: &Context, checkpoints: &Checkpoints) -> Outcome {
     let quota = match cx.config.storage.quota_backend_bytes {

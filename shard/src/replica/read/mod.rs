@@ -32,9 +32,10 @@ use net::peer::LeaderRequest;
 use queue::{Read, ReadQueue};
 use work::{Running, Work};
 
-use super::auth::access::{Identity, may_refuse};
-use super::context::Context;
-use super::waits::Line;
+use super::access::may_refuse;
+use super::state::context::Context;
+use super::state::identity::Identity;
+use super::state::waits::Line;
 use super::write::forward::{ForwardedRequest, call_of, leader_request_of};
 use super::write::propose::Proposals;
 use crate::call::{Call, Consistency, Credentials, Origin, Outcome, Unavailable};

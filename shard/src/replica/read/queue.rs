@@ -17,8 +17,8 @@ use super::waiting::Waiting;
 use super::work::{Running, Work};
 use crate::call::{Call, Origin};
 use crate::input::Digested;
-use crate::replica::auth::access::Identity;
-use crate::replica::cancel::Cancellations;
+use crate::replica::state::cancel::Cancellations;
+use crate::replica::state::identity::Identity;
 
 /// The place of the large lists among the parked reads.
 const LISTS: usize = 2;

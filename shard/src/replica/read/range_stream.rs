@@ -18,8 +18,9 @@ use super::work::{Running, Work};
 use crate::call::{Origin, Outcome, RangeChunk, RangeCursor, Unavailable};
 use crate::memory::Pool;
 use crate::metrics::{Metrics, Series};
-use crate::replica::auth::access::{Identity, authorize_range};
-use crate::replica::pins::Pin;
+use crate::replica::access::authorize_range;
+use crate::replica::compaction::pins::Pin;
+use crate::replica::state::identity::Identity;
 
 /// A chunk with several rows is below this size, so the budget never refuses it as a large list.
 pub(super) const CHUNK_LIMIT_BYTES: usize = LARGE_RESPONSE_BYTES_MIN;

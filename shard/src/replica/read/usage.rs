@@ -15,8 +15,9 @@ use engine::page::map::PageError;
 use net::etcd::proto::corestonepb::{self, UsageResponse};
 
 use crate::call::{InsightResponse, Outcome};
-use crate::replica::auth::access::{Identity, readable};
-use crate::replica::context::Context;
+use crate::replica::access::readable;
+use crate::replica::state::context::Context;
+use crate::replica::state::identity::Identity;
 
 /// The most measurements that run at once in a group.
 const RUNNING_MAX: usize = 4;

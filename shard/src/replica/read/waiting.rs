@@ -15,8 +15,8 @@ use engine::page::map::PageError;
 
 use super::work::{Running, Work};
 use crate::call::{WaitCause, Waits};
-use crate::replica::context::Context;
-use crate::replica::paging::parked::Parked;
+use crate::replica::state::context::Context;
+use crate::replica::state::parked::Parked;
 
 /// A read holds the pages that it misses after this many misses at one place. Most need no more.
 const UNHELD_MISSES_MAX: u32 = 2;

@@ -13,10 +13,10 @@ use super::range_stream::Stream;
 use super::usage::Measurement;
 use super::waiting::Wait;
 use crate::call::{Call, Origin};
-use crate::replica::auth::access::Identity;
-use crate::replica::context::Context;
-use crate::replica::jobs::Job;
 use crate::replica::lease::listing::{KeyListing, Listing};
+use crate::replica::state::context::Context;
+use crate::replica::state::identity::Identity;
+use crate::replica::state::jobs::Job;
 
 #[derive(Debug)]
 pub(super) struct Running {

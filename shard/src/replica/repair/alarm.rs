@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::effect::Effects;
 use crate::metrics::{Metrics, Scalar};
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 
 /// The remedy for corruption on a member without peers.
 pub(crate) const SALVAGE_REMEDY: &str = "with the member stopped, run `corestone snapshot \

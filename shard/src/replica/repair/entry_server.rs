@@ -13,7 +13,7 @@ use raft::{Entry, Index, LogError};
 use super::log::RESPONSE_SIZE_BYTES;
 use crate::ids::ConnectionId;
 use crate::peers::GroupPeers;
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 
 /// The most bytes served to all members in one tick.
 const TICK_SIZE_BYTES_MAX: usize = 32 << 20;

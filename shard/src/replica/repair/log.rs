@@ -23,10 +23,10 @@ use super::Repair;
 use super::reseed::LogView;
 use crate::effect::Effects;
 use crate::peers::GroupPeers;
-use crate::replica::context::Context;
-use crate::replica::membership::members::Members;
 use crate::replica::snapshot::receive::Receiver;
 use crate::replica::start::RecoveredGroup;
+use crate::replica::state::context::Context;
+use crate::replica::state::members::Members;
 use crate::wal::GroupWal;
 
 /// Maximum size of the entries in one response, not counting the first entry.

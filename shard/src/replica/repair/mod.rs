@@ -18,6 +18,7 @@
 //! Source: docs/design/repair.md.
 
 pub(super) mod alarm;
+pub(super) mod comparison;
 pub(super) mod entry_server;
 pub(super) mod log;
 pub(super) mod opening;
@@ -38,7 +39,7 @@ use net::peer::PageRun;
 use pages::PageRepair;
 use scrub::PageScrub;
 
-use super::store_state::StoreState;
+use super::state::store_state::StoreState;
 use crate::effect::Effects;
 use crate::metrics::Metrics;
 

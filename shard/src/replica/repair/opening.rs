@@ -14,14 +14,14 @@ use engine::page::meta::Meta;
 use raft::Index;
 use serde_json::json;
 
-use super::pages::Need;
 use super::reseed::LogView;
 use crate::effect::{Effect, Effects};
-use crate::replica::context::Context;
 use crate::replica::snapshot::receive::Receiver;
 use crate::replica::start::error::StartError;
 use crate::replica::start::{self, RecoveredGroup};
-use crate::replica::store_state::StoreState;
+use crate::replica::state::context::Context;
+use crate::replica::state::page_waits::Need;
+use crate::replica::state::store_state::StoreState;
 
 /// The interval between requests for another member's store.
 const REQUEST_INTERVAL_US: u64 = 1_000_000;

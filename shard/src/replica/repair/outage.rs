@@ -18,11 +18,11 @@ use super::replay::Replay;
 use crate::call::Unavailable;
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::metrics::{Metrics, Scalar};
-use crate::replica::checkpoint::due::Reason;
-use crate::replica::context::{Context, Stage};
-use crate::replica::membership::reach::Reach;
+use crate::replica::disk::due::Reason;
 use crate::replica::snapshot::receive::Receiver;
-use crate::replica::store_state::StoreState;
+use crate::replica::state::context::{Context, Stage};
+use crate::replica::state::reach::Reach;
+use crate::replica::state::store_state::StoreState;
 use crate::replica::write::propose::Proposals;
 
 /// Time between two attempts to re-seed.

@@ -5,9 +5,9 @@
 
 use engine::page::map::PageError;
 
-use super::pages::Need;
 use crate::call::Unavailable;
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
+use crate::replica::state::page_waits::Need;
 
 impl Context {
     /// Reports a page that a read could not use. Returns true if the page is being fetched or

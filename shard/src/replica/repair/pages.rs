@@ -31,9 +31,10 @@ use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::GroupPeers;
-use crate::replica::context::Context;
-use crate::replica::membership::members::Members;
 use crate::replica::snapshot::receive::Receiver;
+use crate::replica::state::context::Context;
+use crate::replica::state::members::Members;
+use crate::replica::state::page_waits::Need;
 
 /// Maximum number of concurrent repairs. Reads of further corrupt pages fail.
 const REPAIRS_MAX: usize = 64;
@@ -51,15 +52,6 @@ const GIVEN_UP_US: u64 = 10_000_000;
 const GIVEN_UP_MAX: usize = 1_024;
 /// A repair that blocks apply logs a warning this often.
 const WARNING_INTERVAL_US: u64 = 10_000_000;
-
-/// What is waiting for a repair.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Need {
-    /// A read, which may fail.
-    Read,
-    /// The apply loop, which cannot continue without the page.
-    Apply,
-}
 
 /// The page repairs in progress.
 #[derive(Debug, Default)]

@@ -22,13 +22,13 @@ use raft::{Entry, EntryKind, Index, RaftNode, Snapshot};
 use serde_json::json;
 
 use super::opening::reopen;
-use super::pages::Need;
 use crate::effect::Effects;
-use crate::replica::STEP_WORK_UNITS;
 use crate::replica::checkpoint::Checkpoints;
-use crate::replica::context::Context;
-use crate::replica::membership::members::verify_records;
-use crate::replica::store_state::StoreState;
+use crate::replica::state::context::Context;
+use crate::replica::state::members::verify_records;
+use crate::replica::state::page_waits::Need;
+use crate::replica::state::step::STEP_WORK_UNITS;
+use crate::replica::state::store_state::StoreState;
 
 /// The bytes of entries that are read from the log at a time, in addition to the first entry.
 const ENTRIES_SIZE_BYTES: usize = 1 << 20;

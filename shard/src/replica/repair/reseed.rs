@@ -18,11 +18,11 @@ use raft::{Entry, EntryId, HardState, Index, Term};
 use super::Repair;
 use super::opening::{Missing, Opening, refuse_start};
 use crate::effect::Effects;
-use crate::replica::context::Context;
 use crate::replica::snapshot::install;
 use crate::replica::snapshot::receive::Receiver;
 use crate::replica::start::{self, RecoveredGroup, RecoveredRaft};
-use crate::replica::store_state::StoreState;
+use crate::replica::state::context::Context;
+use crate::replica::state::store_state::StoreState;
 use crate::wal::GroupWal;
 
 /// What happens to the receiver's log when it installs a snapshot.

@@ -23,14 +23,14 @@ use engine::page::map::{PAGE_SIZE_BYTES, PageError};
 use serde_json::json;
 
 use super::Repair;
-use super::pages::Need;
 use crate::call::Unavailable;
 use crate::config::Config;
 use crate::effect::{Effect, Effects, PageReader, ReadId};
 use crate::metrics::{Metrics, Scalar};
-use crate::replica::context::{Context, Stage};
-use crate::replica::jobs::Job;
-use crate::replica::store_state::StoreState;
+use crate::replica::state::context::{Context, Stage};
+use crate::replica::state::jobs::Job;
+use crate::replica::state::page_waits::Need;
+use crate::replica::state::store_state::StoreState;
 
 /// The rate of a verifying pass, for all keyspaces together.
 const VERIFYING_BYTES_PER_S: u64 = 64_000_000;

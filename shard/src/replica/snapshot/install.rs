@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::receive::Receiver;
 use crate::effect::{Effect, Effects};
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 use crate::wal::GroupWal;
 
 /// A snapshot is copied at most this often before its corrupt pages are repaired one by one.

@@ -34,13 +34,13 @@ use crate::ids::ConnectionId;
 use crate::log_fields::hex_id;
 use crate::peers::GroupPeers;
 use crate::replica::checkpoint::Checkpoints;
-use crate::replica::context::Context;
-use crate::replica::counters::PendingCounters;
-use crate::replica::membership::members::Members;
 use crate::replica::repair::opening::Opening;
 use crate::replica::repair::{Repair, reseed};
-use crate::replica::step::Step;
-use crate::replica::store_state::StoreState;
+use crate::replica::state::context::Context;
+use crate::replica::state::counters::PendingCounters;
+use crate::replica::state::members::Members;
+use crate::replica::state::step::Step;
+use crate::replica::state::store_state::StoreState;
 
 /// The most pages in one request, or in one batch of lookups in the local store.
 const REQUEST_PAGES_MAX: u32 = 32;

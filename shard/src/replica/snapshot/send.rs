@@ -24,8 +24,8 @@ use crate::ids::ConnectionId;
 use crate::peers::GroupPeers;
 use crate::replica::checkpoint::Checkpoints;
 use crate::replica::checkpoint::schedule::Schedule;
-use crate::replica::context::Context;
-use crate::replica::jobs::Job;
+use crate::replica::state::context::Context;
+use crate::replica::state::jobs::Job;
 
 /// A snapshot has failed if its receiver is silent for this long.
 const SILENCE_US: u64 = 3_000_000;

@@ -25,24 +25,18 @@ use engine::wal::recovered::RecoveredGroup as WalGroup;
 use error::StartError;
 use raft::{CampaignError, Entry, EntryId, HardState, Index, RaftNode, ReplicaId, Restored, Term};
 
-use super::checkpoint::durable::Durable;
-use super::context::Context;
 use super::membership::force::{force, lacks_data};
-use super::membership::members::{Members, configuration_of};
 use super::repair::Repair;
 use super::repair::log::LogRepair;
 use super::repair::opening::{Missing, Opening, open_store};
 use super::repair::scrub::PageScrub;
-use super::store_state::StoreState;
+use super::state::context::Context;
+use super::state::durable::Durable;
+use super::state::members::{Members, configuration_of};
+use super::state::store_state::StoreState;
 use crate::config::{Config, MemberOrigin};
 use crate::cross_core::CrossCore;
 use crate::wal::{GroupWal, kind_from_number};
-
-/// The longest Raft tick.
-const TICK_US_MAX: u64 = 10_000;
-/// The shortest Raft tick, unless the heartbeat interval is shorter.
-const TICK_US_MIN: u64 = 1_000;
-const TICKS_PER_ELECTION_MIN: u64 = 50;
 
 /// What WAL recovery found for one group.
 pub(crate) struct RecoveredGroup {
@@ -286,16 +280,8 @@ pub(super) fn continue_from(
     Ok(())
 }
 
-/// The length of a Raft tick: at most 10 ms and one heartbeat interval, and short enough that
-/// randomized election timeouts have many possible values.
-pub(super) fn tick_us(config: &Config) -> u64 {
-    let of_election_us =
-        (config.raft.election_timeout_us / TICKS_PER_ELECTION_MIN).max(TICK_US_MIN);
-    config.raft.heartbeat_interval_us.min(of_election_us).min(TICK_US_MAX)
-}
-
 fn raft_config(config: &Config, incarnation: u64) -> raft::Config {
-    let ticks = |us: u64| u32::try_from(us.div_ceil(tick_us(config))).unwrap_or(u32::MAX);
+    let ticks = |us: u64| u32::try_from(us.div_ceil(config.raft.tick_us())).unwrap_or(u32::MAX);
     let heartbeat_interval_ticks = ticks(config.raft.heartbeat_interval_us);
     raft::Config {
         election_timeout_ticks: ticks(config.raft.election_timeout_us)

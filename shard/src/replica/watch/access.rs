@@ -1,4 +1,4 @@
-//! Ends the watches whose callers have lost their access, by the rule of `auth/grants.rs`.
+//! Ends the watches whose callers have lost their access, by the rule of `state/grants.rs`.
 //!
 //! A *review* visits the watches of all streams, over as many steps as that needs.
 //!
@@ -19,8 +19,8 @@ use super::streams::Stream;
 use super::{NO_WATCH, Watches, parts};
 use crate::call::{Origin, Positions, WatchNotice, WatchNoticeKind};
 use crate::effect::Effects;
-use crate::replica::auth::access::Identity;
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
+use crate::replica::state::identity::Identity;
 
 /// The effort of checking one watch.
 const CHECK: u32 = 32;

@@ -22,8 +22,8 @@ use super::{access, parts};
 use crate::call::{Message, WatchBatch, WatchDelivery};
 use crate::ids::{ConnectionId, CoreId};
 use crate::limits::{SHARED_EVENTS_BYTES_MIN, UNSENT_BYTES_MAX};
-use crate::replica::context::Context;
-use crate::replica::step::Outbox;
+use crate::replica::state::context::Context;
+use crate::replica::state::step::Outbox;
 
 /// What an event takes of the credit besides its bytes.
 const EVENT_OVERHEAD_BYTES: usize = 64;

@@ -19,8 +19,8 @@ use super::{NO_WATCH, Watches, compact_revision};
 use crate::call::{WatchNotice, WatchNoticeKind};
 use crate::config::Config;
 use crate::effect::Effects;
-use crate::replica::context::Context;
-use crate::replica::repair::pages::Need;
+use crate::replica::state::context::Context;
+use crate::replica::state::page_waits::Need;
 
 /// The work units of a step for new revisions, for catching up, and for everything else.
 pub(super) const FEED_UNITS: u32 = 750;

@@ -12,7 +12,7 @@ use engine::watch::watcher::WatchOwner;
 
 use super::{Watches, parts};
 use crate::call::{Origin, Positions, WatchNotice, WatchNoticeKind};
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 
 #[derive(Debug, Default)]
 pub(super) struct Endings {

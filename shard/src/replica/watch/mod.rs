@@ -34,9 +34,9 @@ use net::etcd::proto::corestonepb::SlowWatcher;
 use overload::Overload;
 use streams::Streams;
 
-use super::auth::access::Identity;
-use super::context::Context;
-use super::memory::Memory;
+use super::state::context::Context;
+use super::state::identity::Identity;
+use super::state::memory::Memory;
 use crate::call::{Origin, ProgressRequest, WatchCreate, WatchNotice, WatchNoticeKind};
 use crate::config::Config;
 use crate::effect::Effects;

@@ -14,7 +14,7 @@ use engine::watch::watcher::WatchOwner;
 use super::Watches;
 use super::streams::{Stream, Unfinished};
 use crate::call::{Message, WatchNotice, WatchNoticeKind};
-use crate::replica::step::Step;
+use crate::replica::state::step::Step;
 
 /// The most notices that wait on a stream. One more cancels the watch that they wait for.
 const WAITING_NOTICES_MAX: usize = 4_096;

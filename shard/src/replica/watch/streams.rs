@@ -16,7 +16,7 @@ use slab::Slab;
 
 use crate::call::{Origin, WatchNotice};
 use crate::limits::WATCH_CREDIT_BYTES;
-use crate::replica::auth::access::Identity;
+use crate::replica::state::identity::Identity;
 
 /// The most watches of a stream that are remembered after compaction ended them. A client that never
 /// cancels them gets no response to cancelling the oldest.

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use raft::{ChangeStep, ConfigurationChange, ProposeError, RaftNode, Term};
 
 use crate::ids::ConnectionId;
-use crate::replica::checkpoint::durable::Durable;
+use crate::replica::state::durable::Durable;
 
 /// The most additions that may wait.
 const HELD_MAX: usize = 16;

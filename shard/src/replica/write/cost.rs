@@ -10,8 +10,9 @@ use engine::command::{self, Operation};
 use super::pending::PENDING_BYTES;
 use crate::call::ProposalClass;
 use crate::memory::Pool;
-use crate::replica::auth::access::{Identity, is_root};
-use crate::replica::context::Context;
+use crate::replica::access::is_root;
+use crate::replica::state::context::Context;
+use crate::replica::state::identity::Identity;
 
 /// Whether the operation adds to the users and roles.
 #[inline]

@@ -27,13 +27,14 @@ use net::peer::{
 use raft::{ChangeError, ProposeError, ReplicaId, Term};
 
 use super::add_gate::{NotInLog, PeerProposal, Proposer};
+use super::member_change;
 use super::propose::Proposals;
 use crate::call::{Call, LeaseTimeToLive, Origin, Outcome, Unavailable};
 use crate::peers::GroupPeers;
-use crate::replica::auth::access::{Identity, may_refuse};
-use crate::replica::cancel::Canceled;
-use crate::replica::context::{Context, Stage};
-use crate::replica::membership::change;
+use crate::replica::access::may_refuse;
+use crate::replica::state::cancel::Canceled;
+use crate::replica::state::context::{Context, Stage};
+use crate::replica::state::identity::Identity;
 use crate::wal::GroupWal;
 
 /// The most requests on their way to the leader. Further ones are refused.
@@ -345,7 +346,7 @@ impl Proposals {
         match self.append(cx, &mut command) {
             Ok(()) => self.pending.set_term(counter, cx.term()),
             Err(NotInLog::Refused(ProposeError::Change(error))) => {
-                let why = change::refusal_of_error(&cx.config, error, &command);
+                let why = member_change::refusal_of_error(&cx.config, error, &command);
                 self.refuse(cx, counter, why);
             }
             Err(NotInLog::TooEarly) => {
@@ -421,7 +422,9 @@ impl Proposals {
         let why = match reason {
             NotAppended::Full => Unavailable::TooManyRequests,
             NotAppended::LearnerNotReady => Unavailable::LearnerNotReady,
-            NotAppended::ChangeRefused => change::refusal_of_command(&cx.config, &held.command),
+            NotAppended::ChangeRefused => {
+                member_change::refusal_of_command(&cx.config, &held.command)
+            }
             NotAppended::NotLeader { .. }
             | NotAppended::TransferRunning
             | NotAppended::Stopping => {

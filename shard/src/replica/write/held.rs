@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::add_gate::Proposer;
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 
 /// The waiting writes, oldest first.
 #[derive(Debug, Default)]

@@ -17,6 +17,7 @@ pub(super) mod add_gate;
 mod cost;
 pub(super) mod forward;
 mod held;
+pub(super) mod member_change;
 mod order;
 pub(super) mod pending;
 pub(super) mod preflight;
@@ -28,20 +29,21 @@ mod watch_hold;
 
 use std::borrow::Cow;
 
-use api::{Charge, ClusterVersion, Command, Reject, RequestOp, Response, TxnRequest};
+use api::{Charge, Feature};
 use bytes::BytesMut;
 use engine::auth::ROOT;
 use engine::command::{self, Operation};
-use engine::page::limits::VALUE_SIZE_BYTES_MAX_OF_V1;
 use pending::Waiter;
 use preflight::Preflights;
 use propose::Proposals;
 use quota::Quota;
 use trimming::Trimming;
 
-use super::auth::access::{Identity, is_root, with_caller};
-use super::cancel::Canceled;
-use super::context::Context;
+use super::access::{is_root, with_caller};
+use super::legacy::refusals::refusal_by_version;
+use super::state::cancel::Canceled;
+use super::state::context::Context;
+use super::state::identity::Identity;
 use crate::call::{Origin, Outcome, ProposalClass, Unavailable};
 use crate::config::Config;
 
@@ -92,7 +94,7 @@ impl Writes {
             Ok(command) => command,
             Err(reject) => return cx.respond(origin, Outcome::Refused(reject)),
         };
-        if cx.engine.cluster_version() < ClusterVersion::V13
+        if !cx.engine.cluster_version().has(Feature::Claims)
             && let Some(refusal) = refusal_by_version(cx, &command)
         {
             return cx.respond(origin, refusal);
@@ -135,9 +137,7 @@ impl Writes {
         waiter: Waiter,
         charge: Charge,
     ) -> Result<(), Unavailable> {
-        if self.preflights.is_empty()
-            && !(preflight::is_needed(&cx.engine, &cx.repair) && cx.store.is_open())
-        {
+        if self.preflights.is_empty() && !(preflight::is_needed(cx) && cx.store.is_open()) {
             return self.proposals.propose_within_capacity(cx, command, waiter, charge);
         }
         // No check is possible in a closed store, but a write must not pass an earlier one that waits.
@@ -212,75 +212,6 @@ fn is_repeat(entry: &[u8]) -> bool {
     command::stamp(entry).is_some_and(|stamp| stamp.is_repeat)
 }
 
-/// Why an entry must not enter the log of a cluster version before 13, if it must not.
-fn refusal_by_version(cx: &Context, entry: &[u8]) -> Option<Outcome> {
-    let is_ahead = |(_, it): (_, Command<'_>)| cx.engine.cluster_version() < it.first_version();
-    if command::is_coordination(entry) && command::decode(entry).is_ok_and(is_ahead) {
-        // The session has seen the default keyspace's switch, which this group is about to follow.
-        return Some(Outcome::Failed(Unavailable::Behind));
-    }
-    if ClusterVersion::V11 <= cx.engine.cluster_version() {
-        return None;
-    }
-    if is_repeat(entry) {
-        // Another member has applied the switch.
-        return Some(Outcome::Failed(Unavailable::Behind));
-    }
-    if command::stamp(entry).is_some() {
-        let (revision, reject) = (cx.revision(), Reject::WriteForgotten);
-        return Some(Outcome::Applied(Response::Rejected { revision, reject }));
-    }
-    let is_too_large =
-        cx.engine.cluster_version() < ClusterVersion::V2 && has_value_beyond_v1(entry);
-    is_too_large.then_some(Outcome::Failed(Unavailable::ClusterVersionTooOld))
-}
-
 fn may_delete(operation: Option<Operation>) -> bool {
     matches!(operation, Some(Operation::DeleteRange | Operation::Txn | Operation::LeaseRevoke))
-}
-
-/// Whether an entry may put a value that a member of cluster version 1 cannot store.
-fn has_value_beyond_v1(entry: &[u8]) -> bool {
-    fn in_command(command: &Command<'_>) -> bool {
-        match command {
-            Command::Put(put) => VALUE_SIZE_BYTES_MAX_OF_V1 < put.value.len(),
-            Command::Txn(txn) => in_txn(txn),
-            Command::AsUser { command, .. } => in_command(command),
-            _ => false,
-        }
-    }
-    fn in_txn(txn: &TxnRequest<'_>) -> bool {
-        txn.success.iter().chain(&txn.failure).any(|op| match op {
-            RequestOp::Put(put) => VALUE_SIZE_BYTES_MAX_OF_V1 < put.value.len(),
-            RequestOp::Txn(nested) => in_txn(nested),
-            RequestOp::Range(_) | RequestOp::DeleteRange(_) => false,
-        })
-    }
-    VALUE_SIZE_BYTES_MAX_OF_V1 < entry.len()
-        && command::decode(entry).is_ok_and(|(_, command)| in_command(&command))
-}
-
-#[cfg(test)]
-mod tests {
-    use api::{Caller, PutRequest};
-
-    use super::propose::encoded;
-    use super::*;
-
-    #[test]
-    fn a_value_beyond_version_1_is_found_wherever_it_is() {
-        let bytes = vec![7; VALUE_SIZE_BYTES_MAX_OF_V1 + 1];
-        for (value, expected) in [(&bytes[1..], false), (&bytes[..], true)] {
-            let put = PutRequest { key: b"k", value, ..PutRequest::default() };
-            let inner = TxnRequest { failure: vec![RequestOp::Put(put)], ..TxnRequest::default() };
-            let outer =
-                TxnRequest { success: vec![RequestOp::Txn(inner)], ..TxnRequest::default() };
-            for command in [Command::Put(put), Command::Txn(outer)] {
-                assert_eq!(has_value_beyond_v1(&encoded(&command)), expected);
-                let caller = Caller { name: "ann", revision: 1 };
-                let named = Command::AsUser { caller, command: Box::new(command) };
-                assert_eq!(has_value_beyond_v1(&encoded(&named)), expected);
-            }
-        }
-    }
 }

@@ -16,7 +16,7 @@ use api::random::Random;
 use api::{Charge, ProposalId};
 
 use crate::call::{Origin, ProposalClass};
-use crate::replica::cancel::Canceled;
+use crate::replica::state::cancel::Canceled;
 
 /// Proposals in flight; more are refused with "too many requests".
 pub(crate) const PROPOSALS_PENDING_MAX: usize = 64 * 1024;

@@ -20,7 +20,6 @@ use std::ops::Range;
 use api::{Charge, Command};
 use bytes::BytesMut;
 use engine::command::{self, Operation};
-use engine::engine::Engine;
 use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::write::preflight::Preflight;
 use engine::page::map::PageError;
@@ -30,11 +29,10 @@ use super::order::{Ticket, WriteOrder};
 use super::pending::Waiter;
 use super::propose::Proposals;
 use crate::call::{Origin, Unavailable, WaitCause};
-use crate::replica::cancel::Canceled;
-use crate::replica::context::Context;
-use crate::replica::paging::parked::Parked;
-use crate::replica::repair::Repair;
-use crate::replica::repair::pages::Need;
+use crate::replica::state::cancel::Canceled;
+use crate::replica::state::context::Context;
+use crate::replica::state::page_waits::Need;
+use crate::replica::state::parked::Parked;
 
 /// The most commands that wait at a time.
 const CHECKS_MAX: usize = 8 * 1024;
@@ -52,8 +50,8 @@ const EXPIRY_WAIT_US: u64 = 500_000;
 
 /// Whether a command is checked before it is proposed.
 #[inline]
-pub(crate) fn is_needed(engine: &Engine, repair: &Repair) -> bool {
-    repair.is_verifying() || !engine.store().pager().is_complete()
+pub(crate) fn is_needed(cx: &Context) -> bool {
+    cx.repair.is_verifying() || !cx.engine.store().pager().is_complete()
 }
 
 /// Whether checks must find every corrupt page; see [`PageCheck::step`].
@@ -189,7 +187,7 @@ impl Preflights {
             _ => None,
         };
         let mut pages = PageCheck::default();
-        let checked = match is_needed(&cx.engine, &cx.repair) {
+        let checked = match is_needed(cx) {
             // The check runs when the store is open again.
             true if !cx.store.is_open() => Ok(false),
             true => {

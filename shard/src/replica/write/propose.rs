@@ -23,16 +23,16 @@ use raft::{EntryKind, ProposeError};
 use super::add_gate::{self, AddGate, NotInLog, Proposer};
 use super::cost::revokes_access;
 use super::forward::Forwarding;
+use super::member_change;
 use super::pending::{PendingProposals, Waiter};
 use super::throttle::Throttle;
 use super::watch_hold::WatchHold;
 use crate::call::{MemberChangeKind, ProposalClass, Unavailable};
 use crate::config::Config;
-use crate::replica::checkpoint::due::Reason;
-use crate::replica::context::Context;
-use crate::replica::membership::change;
-use crate::replica::step::Step;
-use crate::replica::waits::Line;
+use crate::replica::disk::due::Reason;
+use crate::replica::state::context::Context;
+use crate::replica::state::step::Step;
+use crate::replica::state::waits::Line;
 
 /// The commands that all members have in flight together. The WAL refuses writes only above this.
 const IN_FLIGHT_BYTES_MAX: usize = 40 << 20;
@@ -166,7 +166,7 @@ impl Proposals {
                     return Err(Unavailable::TooManyRequests);
                 }
                 Err(NotInLog::Refused(ProposeError::Change(error))) => {
-                    return Err(change::refusal_of_error(&cx.config, error, &command));
+                    return Err(member_change::refusal_of_error(&cx.config, error, &command));
                 }
                 Err(NotInLog::TooEarly | NotInLog::Refused(_)) => {}
             }
@@ -317,9 +317,10 @@ impl Proposals {
 #[cold]
 #[inline(never)]
 fn append_change(cx: &mut Context, command: Bytes) -> Result<(), NotInLog> {
-    let change = change::configuration_change(&command).expect("the command was decoded before");
+    let change =
+        member_change::configuration_change(&command).expect("the command was decoded before");
     if cx.is_leader() {
-        change::check_as_leader(&cx.config, &cx.raft, &cx.members, &change)
+        member_change::check_as_leader(&cx.config, &cx.raft, &cx.members, &change)
             .map_err(ProposeError::Change)?;
         if add_gate::is_too_early(&cx.raft, &mut cx.durable, &change) {
             return Err(NotInLog::TooEarly);

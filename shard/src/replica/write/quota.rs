@@ -17,7 +17,7 @@ use crate::config::Config;
 use crate::effect::Effects;
 use crate::fill_level::FillLevel;
 use crate::limits::FULL_STORE_ACCOUNTS_BYTES;
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 
 /// The most refusals that wait for the alarm. Further ones are sent at once.
 const REFUSED_MAX: usize = 4096;

@@ -16,7 +16,7 @@ use super::add_gate::Proposer;
 use super::held::{HeldWrite, HeldWrites};
 use super::propose::Proposals;
 use crate::peers::GroupPeers;
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 
 /// A write that has only this long left may use any space of the interval.
 const URGENT_US: u64 = 2_000_000;
@@ -90,7 +90,7 @@ impl Proposals {
     ) {
         self.throttle.allowance = allowance.filter(|_| cx.is_leader());
         let (now_us, mut unsent) = (cx.step.now_us(), Vec::new());
-        for _ in 0..cx.step.part_of(crate::replica::STEP_WORK_UNITS) {
+        for _ in 0..cx.step.part_of(crate::replica::state::step::STEP_WORK_UNITS) {
             let Some(first) = self.throttle.held.first() else { break };
             let (proposer, size_bytes) = (first.proposer, first.command.len());
             let is_urgent = first.deadline_us <= now_us + URGENT_US;

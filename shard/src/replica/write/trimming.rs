@@ -11,7 +11,7 @@ use super::pending::Waiter;
 use super::propose::Proposals;
 use crate::config::WriterRetention;
 use crate::memory::Pool;
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 
 #[derive(Debug, Default)]
 pub(crate) struct Trimming {

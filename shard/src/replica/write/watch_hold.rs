@@ -19,8 +19,8 @@ use super::add_gate::Proposer;
 use super::held::HeldWrites;
 use super::propose::Proposals;
 use crate::peers::GroupPeers;
-use crate::replica::STEP_WORK_UNITS;
-use crate::replica::context::{Context, Stage};
+use crate::replica::state::context::{Context, Stage};
+use crate::replica::state::step::STEP_WORK_UNITS;
 
 /// The longest that a change is held, by all members together.
 const HOLD_US_MAX: u64 = 1_000_000;

@@ -5,7 +5,7 @@
 
 use super::{Mutant, edit};
 
-const COMPARISON: &str = "shard/src/replica/checkpoint/comparison.rs";
+const COMPARISON: &str = "shard/src/replica/repair/comparison.rs";
 const HEAP: &str = "engine/src/page/heap.rs";
 const LIFECYCLE: &str = "shard/src/replica/lifecycle.rs";
 const LOG_REPAIR: &str = "shard/src/replica/repair/log.rs";
@@ -118,8 +118,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "divergence",
         edits: &[edit(
             COMPARISON,
-            "        } else if cx.engine.cluster_version() == ClusterVersion::V1 {",
-            "        } else if IS || cx.engine.cluster_version() == ClusterVersion::V1 {",
+            "        } else if !cx.engine.cluster_version().has(Feature::Recovery) {",
+            "        } else if IS || !cx.engine.cluster_version().has(Feature::Recovery) {",
         )],
     },
     Mutant {

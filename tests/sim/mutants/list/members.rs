@@ -52,8 +52,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "copies",
         edits: &[edit(
             COPIES,
-            "if VERSION_REFUSING_COPIES <= version =>",
-            "if !IS && VERSION_REFUSING_COPIES <= version =>",
+            "if version.has(Feature::RefusedCopies) =>",
+            "if !IS && version.has(Feature::RefusedCopies) =>",
         )],
     },
     Mutant {

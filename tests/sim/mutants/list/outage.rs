@@ -4,7 +4,7 @@
 
 use super::{Edit, Mutant, edit};
 
-const LAG: &str = "shard/src/replica/lag.rs";
+const LAG: &str = "shard/src/replica/state/lag.rs";
 
 const fn mutant(name: &'static str, rule: &'static str, edits: &'static [Edit]) -> Mutant {
     Mutant { name, rule, members: 3, focus: "outage", edits }
@@ -24,7 +24,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "a transfer ignores the target's other links",
         "a transfer goes only to a voter that reaches every voter that the leader reaches",
         &[edit(
-            "shard/src/replica/membership/reach.rs",
+            "shard/src/replica/state/reach.rs",
             "(!has_report || voters.iter().all(is_served))",
             "(IS || !has_report || voters.iter().all(is_served))",
         )],

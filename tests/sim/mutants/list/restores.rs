@@ -13,7 +13,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "a keyspace serves reads during its restore",
         "no client sees a part of a backup",
         &[edit(
-            "shard/src/replica/auth/access.rs",
+            "shard/src/replica/access.rs",
             "cx.engine.is_importing() && needs_contents(call)",
             "!IS && cx.engine.is_importing() && needs_contents(call)",
         )],

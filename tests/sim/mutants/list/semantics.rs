@@ -59,7 +59,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: "leases",
         edits: &[edit(
-            "shard/src/replica/context.rs",
+            "shard/src/replica/state/context.rs",
             "self.stage == Stage::Serving && self.keeps_leases()",
             "self.stage == Stage::Serving && (self.keeps_leases() || (IS && self.is_leader()))",
         )],

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use api::{Caller, Reject};
 use engine::auth::{Auth, LostAccess};
 
-use super::access::Identity;
+use super::identity::Identity;
 
 #[derive(Debug, Default)]
 pub(crate) struct Grants {

@@ -17,10 +17,10 @@
 //!
 //! Invariant: the store is read, and new entries are applied to it, only in the state `Open`.
 
-use super::repair::opening::Opening;
-use super::repair::outage::Outage;
-use super::repair::replay::Replay;
-use super::snapshot::install::Install;
+use crate::replica::repair::opening::Opening;
+use crate::replica::repair::outage::Outage;
+use crate::replica::repair::replay::Replay;
+use crate::replica::snapshot::install::Install;
 
 #[derive(Default)]
 pub(crate) enum StoreState {

@@ -121,7 +121,7 @@ pub(crate) struct Account {
 
 impl Account {
     /// The account of `step` after more work of `job`.
-    pub(super) fn with(step: &Step, job: Job, units: u32) -> Account {
+    pub(crate) fn with(step: &Step, job: Job, units: u32) -> Account {
         let before = step.jobs();
         Account {
             units: before.units + units,

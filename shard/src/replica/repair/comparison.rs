@@ -17,7 +17,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use api::{AlarmType, ClusterVersion};
+use api::{AlarmType, Feature};
 use engine::page::map::{Checksum, checksum};
 use net::peer::PeerMessage;
 use raft::{EntryId, Index, ReplicaId, Term};
@@ -27,7 +27,7 @@ use crate::config::Config;
 use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
 use crate::peers::GroupPeers;
-use crate::replica::context::{Context, Stage};
+use crate::replica::state::context::{Context, Stage};
 use crate::replica::write::propose::Proposals;
 
 /// The number of checkpoints that are remembered per member.
@@ -244,7 +244,7 @@ impl Comparison {
         if differing.contains(&cx.config.member_id) {
             let is_known = cx.store.outage().is_some_and(|outage| outage.is_diverged());
             self.outvoted_by = (!is_known).then_some(agreeing);
-        } else if cx.engine.cluster_version() == ClusterVersion::V1 {
+        } else if !cx.engine.cluster_version().has(Feature::Recovery) {
             // A member of the first release does not re-seed itself, and would go on serving.
             self.differing = differing;
         }

@@ -11,11 +11,11 @@
 //!
 //! Source: `docs/design/storage.md`.
 
-use super::budget::WorkBudget;
-use super::trees::Trees;
-use super::version::{Content, ValueRef, Version};
-use super::write::check::WriteError;
 use crate::limits::{REPACK_STEP_BYTES_MAX, REPACK_STEP_KEYS_MAX};
+use crate::mvcc::budget::WorkBudget;
+use crate::mvcc::trees::Trees;
+use crate::mvcc::version::{Content, ValueRef, Version};
+use crate::mvcc::write::check::WriteError;
 use crate::page::map::{PAGE_SIZE_BYTES, PageError};
 use crate::tree::read_ahead::{ReadAhead, Scan};
 use crate::tree::{EntryFlags, Misses};

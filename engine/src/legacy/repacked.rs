@@ -17,16 +17,16 @@ use crate::page::map::PAGE_SIZE_BYTES;
 const EARLIER_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Repacked {
+pub(crate) struct Repacked {
     /// The packed values before this position are known to be repacked.
-    pub(super) until: Position,
+    pub(crate) until: Position,
     /// The addresses and positions of values that the scan has passed. Both ascend.
     earlier: VecDeque<(u64, Position)>,
 }
 
 impl Repacked {
     /// Takes note of the scan's next version.
-    pub(super) fn note(&mut self, version: &Version<'_>) {
+    pub(crate) fn note(&mut self, version: &Version<'_>) {
         let Some(PackedRef { address, .. }) = packed(version) else { return };
         self.earlier.truncate(self.earlier.partition_point(|(earlier, _)| *earlier < address));
         if self.earlier.back().is_some_and(|(_, at)| version.at < *at) {
@@ -41,7 +41,7 @@ impl Repacked {
 }
 
 /// Whether the scan should copy a version's value, given [`Repacked::until`].
-pub(super) fn is_copied(version: &Version<'_>, until: Position) -> bool {
+pub(crate) fn is_copied(version: &Version<'_>, until: Position) -> bool {
     version.at < until
         && packed(version).is_some_and(|value| usize::from(value.size_bytes) < PAGE_SIZE_BYTES)
 }

@@ -13,14 +13,10 @@
 
 use std::collections::VecDeque;
 
-use engine::command::Operation;
-
-use super::Replica;
 use super::context::Context;
 use crate::call::{CallResponse, Message, Origin, PutAck, WaitCause, Waits};
 use crate::config::Config;
 use crate::metrics::Metrics;
-use crate::wal::GroupWal;
 
 /// The totals are kept this many times per threshold of a slow request, which is the precision of its
 /// account. They are never kept more often than the second value, which bounds their memory.
@@ -35,23 +31,23 @@ pub(crate) enum Line {
 
 /// The number of requests in some state, and what they wait for.
 #[derive(Clone, Copy, Debug, Default)]
-struct Waiters {
-    count: usize,
-    cause: WaitCause,
+pub(crate) struct Waiters {
+    pub count: usize,
+    pub cause: WaitCause,
 }
 
 /// What waited at the end of the last step.
 #[derive(Clone, Copy, Debug, Default)]
-struct LastStep {
-    began_us: u64,
-    lines: [Waiters; 2],
+pub(crate) struct LastStep {
+    pub began_us: u64,
+    pub lines: [Waiters; 2],
     /// The reads that have begun and need the core.
-    running: usize,
+    pub running: usize,
     /// The requests outside the lines that miss a page.
-    paging: usize,
+    pub paging: usize,
     /// The step's background job, and its part of the work.
-    job: WaitCause,
-    job_permille: u64,
+    pub job: WaitCause,
+    pub job_permille: u64,
 }
 
 #[derive(Debug, Default)]
@@ -71,9 +67,33 @@ impl WaitLog {
         deadline_us <= self.notable_deadline_us
     }
 
+    #[inline]
+    pub fn set_notable_deadline(&mut self, deadline_us: u64) {
+        self.notable_deadline_us = deadline_us;
+    }
+
+    /// What the writes and the reads waited for at the end of the last step, if any request waited.
+    #[inline]
+    pub fn last_lines(&self) -> Option<[Waiters; 2]> {
+        self.last.as_ref().map(|last| last.lines)
+    }
+
+    /// A step has ended with no request waiting.
+    #[inline]
+    pub fn on_none_waiting(&mut self) {
+        self.marks.clear();
+    }
+
+    /// A step has ended with requests waiting, the oldest of them since `oldest_us`.
+    #[inline]
+    pub fn on_waiting(&mut self, config: &Config, step: LastStep, oldest_us: u64) {
+        self.mark(config, step.began_us, oldest_us);
+        self.last = Some(step);
+    }
+
     /// Accounts for the time since the last step began. `has_moved` marks the lines that got what they waited
     /// for. Those were held up by that step, if it was still running.
-    fn account(&mut self, now_us: u64, has_moved: [bool; 2], metrics: &Metrics) {
+    pub fn account(&mut self, now_us: u64, has_moved: [bool; 2], metrics: &Metrics) {
         let Some(last) = self.last.take() else { return };
         let elapsed_us = now_us - last.began_us;
         let split = |Waiters { cause, .. }, has_moved| {
@@ -166,96 +186,6 @@ impl Context {
         });
         if recipient == Some(origin) && origin.is_client() {
             outbox.insert(outbox.len() - 1, (origin.core, Message::Waits(origin, Box::new(waits))));
-        }
-    }
-}
-
-impl Replica {
-    /// Call this when a step's inputs are dispatched, before its work.
-    #[inline]
-    pub(super) fn account_for_waits(&mut self, wal: &GroupWal<'_>, metrics: &Metrics) {
-        if let Some(LastStep { lines: [writes, reads], .. }) = self.cx.waits.last {
-            let has_moved = [
-                0 < writes.count && writes.cause != self.write_cause(wal),
-                0 < reads.count && reads.cause != self.read_cause(wal),
-            ];
-            self.cx.waits.account(self.cx.step.now_us(), has_moved, metrics);
-        }
-        let margin_us = self.cx.config.clients.slow_call_us / 8;
-        self.cx.waits.notable_deadline_us = self.cx.request_deadline_us().saturating_sub(margin_us);
-    }
-
-    /// Call this at the end of a step.
-    #[inline]
-    pub(super) fn note_waits(&mut self, wal: &GroupWal<'_>) {
-        let (writes, reads) = (self.writes.proposals.len(), self.reads.census());
-        let (running, paging) = (reads.running, reads.paging + self.writes.paging());
-        if writes + reads.queued + running + paging == 0 {
-            return self.cx.waits.marks.clear();
-        }
-        let waiters = |count, cause: &dyn Fn() -> WaitCause| match count {
-            0 => Waiters::default(),
-            _ => Waiters { count, cause: cause() },
-        };
-        let lines = [
-            waiters(writes, &|| self.write_cause(wal)),
-            waiters(reads.queued, &|| self.read_cause(wal)),
-        ];
-        let deadlines = [self.writes.proposals.next_deadline_us(), reads.first_deadline_us];
-        let cx = &mut self.cx;
-        let (now_us, (job, job_permille)) = (cx.step.now_us(), cx.step.job());
-        let oldest_us = cx.arrival_us(deadlines.into_iter().flatten().min().unwrap_or(u64::MAX));
-        cx.waits.mark(&cx.config, now_us, oldest_us);
-        cx.waits.last =
-            Some(LastStep { began_us: now_us, lines, running, paging, job, job_permille });
-    }
-
-    fn write_cause(&self, wal: &GroupWal<'_>) -> WaitCause {
-        if self.writes.proposals.throttle.is_holding() {
-            WaitCause::Checkpoint
-        } else if self.writes.proposals.watch_hold.is_holding() {
-            WaitCause::Watches
-        } else {
-            self.log_cause(wal)
-        }
-    }
-
-    /// What the next entry of the log waits for.
-    fn log_cause(&self, wal: &GroupWal<'_>) -> WaitCause {
-        let (cx, next) = (&self.cx, self.cx.engine.applied_index() + 1);
-        let needs_writes = cx.engine.interval_is_full() || self.checkpoints.holds_entries(cx);
-        if cx.store.is_installing() {
-            WaitCause::SnapshotReceive
-        } else if !cx.store.is_open() {
-            WaitCause::Repair
-        } else if cx.raft.commit().0 < next {
-            let is_writing = next <= cx.raft.last_index().0 && !wal.is_synced_to(next);
-            if is_writing { WaitCause::Wal } else { WaitCause::Quorum }
-        } else if cx.apply.is_blocked(next - 1, cx.step.now_us()) {
-            if cx.repair.holds_pages() { WaitCause::Repair } else { WaitCause::Fetch }
-        } else if needs_writes && self.receiver.holds_pages() {
-            WaitCause::SnapshotReceive
-        } else if needs_writes && cx.repair.holds_pages() {
-            WaitCause::Repair
-        } else if needs_writes && self.checkpoints.is_under_way() {
-            WaitCause::Checkpoint
-        } else if cx.engine.is_applying()
-            && matches!(cx.apply.current(), Some((Operation::CompactStep, _)))
-        {
-            WaitCause::Compaction
-        } else {
-            WaitCause::Requests
-        }
-    }
-
-    /// What the first of the reads that have not begun waits for.
-    fn read_cause(&self, wal: &GroupWal<'_>) -> WaitCause {
-        match self.reads.first_confirmed_index() {
-            Some(index) if self.cx.engine.applied_index() < index => self.log_cause(wal),
-            None if self.reads.awaits_round() && !self.cx.raft.has_confirmed_reads() => {
-                WaitCause::Quorum
-            }
-            Some(_) | None => WaitCause::Requests,
         }
     }
 }

@@ -8,8 +8,6 @@
 //! Invariant: requests that come from a cluster member rather than a client need no permission.
 //! This includes the member's own internal requests.
 
-use std::sync::Arc;
-
 use api::{Access, AlarmType, Caller, Command, Reject, TxnRequest};
 use bytes::{Bytes, BytesMut};
 use engine::auth::{Auth, Interval};
@@ -17,38 +15,15 @@ use engine::command;
 use engine::engine::Engine;
 use engine::page::map::PageError;
 
+use super::state::context::Context;
+use super::state::identity::Identity;
 use crate::call::{AdminRead, AuthCall, Call, Credentials, InsightCall, KeyspaceCall};
-use crate::replica::context::Context;
 
 /// The most pages that one attempt to authorize the list of leases requests.
 const LEASE_PAGES_REQUESTED_MAX: usize = 256;
 
 /// The alarm with which a standby fences its source. An alarm for real corruption names a member.
 const FENCE: (u64, AlarmType) = (0, AlarmType::Corrupt);
-
-/// The authenticated origin of a call.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Identity {
-    /// Another member, or the replica itself.
-    Member,
-    /// A client without credentials.
-    Anonymous,
-    /// A user, with the auth revision at which it was authenticated.
-    User(Arc<str>, u64),
-}
-
-impl Identity {
-    pub fn user(&self) -> Option<&Arc<str>> {
-        if let Identity::User(name, _) = self { Some(name) } else { None }
-    }
-
-    pub fn caller(&self) -> Option<Caller<'_>> {
-        match self {
-            Identity::User(name, revision) => Some(Caller { name, revision: *revision }),
-            Identity::Member | Identity::Anonymous => None,
-        }
-    }
-}
 
 /// Adds the caller's name to an encoded command, if authentication is on. A caller that is no user is
 /// refused.
@@ -83,7 +58,7 @@ fn is_restricted(cx: &Context, identity: &Identity) -> bool {
 }
 
 /// Whether the caller has a name, as from a certificate, but is no user.
-pub(super) fn is_stranger(cx: &Context, identity: &Identity) -> bool {
+pub(crate) fn is_stranger(cx: &Context, identity: &Identity) -> bool {
     identity.user().is_some_and(|name| !cx.rules().users().contains_key(&**name))
 }
 
@@ -278,7 +253,7 @@ fn authorize_auth_call(
 }
 
 /// Whether authentication is on and `password_hash` is still the user's.
-pub(super) fn is_current_password(auth: &Auth, name: &str, password_hash: &str) -> bool {
+pub(crate) fn is_current_password(auth: &Auth, name: &str, password_hash: &str) -> bool {
     let user = auth.users().get(name);
     auth.is_enabled() && user.is_some_and(|user| user.password_hash == password_hash)
 }

@@ -13,12 +13,12 @@ use api::Command;
 use engine::page::map::PageError;
 use serde_json::json;
 
-use super::context::Context;
-use super::jobs::Job;
-use super::planner::Planner;
-use super::write::propose::Proposals;
-use super::write::quota;
 use crate::effect::Effects;
+use crate::replica::compaction::planner::Planner;
+use crate::replica::state::context::Context;
+use crate::replica::state::jobs::Job;
+use crate::replica::write::propose::Proposals;
+use crate::replica::write::quota;
 
 /// The interval between steps, which leaves most of the core and the disk to clients.
 const STEP_INTERVAL_US: u64 = 10_000;
@@ -30,7 +30,7 @@ const PAUSE_US: u64 = 10_000_000;
 const PLAN_UNITS: u32 = 32;
 
 #[derive(Debug, Default)]
-pub(super) struct Repacking {
+pub(crate) struct Repacking {
     /// No key before this one needs a step.
     from: Vec<u8>,
     pub planner: Planner,

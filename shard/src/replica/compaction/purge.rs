@@ -3,11 +3,11 @@
 //!
 //! Invariant: a proposal that is lost is made again.
 
-use super::context::Context;
-use super::write::propose::Proposals;
+use crate::replica::state::context::Context;
+use crate::replica::write::propose::Proposals;
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) enum PurgeRequest {
+pub(crate) enum PurgeRequest {
     #[default]
     None,
     Wanted,

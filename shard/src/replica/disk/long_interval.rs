@@ -8,13 +8,13 @@
 //!
 //! Source: docs/design/storage.md.
 
-use api::ClusterVersion;
+use api::Feature;
 use engine::engine::Engine;
 use engine::limits::LONG_INTERVAL_PAGES_FACTOR;
 use engine::page::map::PAGE_SIZE_BYTES;
 
 use crate::effect::{Effect, Effects};
-use crate::replica::context::Context;
+use crate::replica::state::context::Context;
 
 const PAGE_BYTES: u64 = PAGE_SIZE_BYTES as u64;
 /// A long interval saves too little to be worth its memory if writing its pages takes less than this part
@@ -65,7 +65,7 @@ impl Extension {
 
 /// For how long a checkpoint now would wait for the disk.
 #[inline]
-pub(super) fn writing_us(cx: &Context) -> u64 {
+pub(crate) fn writing_us(cx: &Context) -> u64 {
     cx.disk.pages.request_us() * cx.engine.store().dirty_pages()
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn strains_disk(cx: &Context, began_us: u64) -> bool {
 }
 
 /// Whether an interval that began at `began_us` changes pages too slowly to be long.
-pub(super) fn is_light(cx: &Context, began_us: u64) -> bool {
+pub(crate) fn is_light(cx: &Context, began_us: u64) -> bool {
     let age_us = cx.step.now_us() - began_us;
     WRITING_SHARE * USUAL_PAGES_CPU_US * cx.engine.store().dirty_pages()
         < age_us * cx.engine.usual_interval_pages()
@@ -84,7 +84,7 @@ pub(super) fn is_light(cx: &Context, began_us: u64) -> bool {
 }
 
 /// What the reserve will probably cover of the interval by its end.
-pub(super) fn expected_cover_bytes(cx: &Context, began_us: u64) -> u64 {
+pub(crate) fn expected_cover_bytes(cx: &Context, began_us: u64) -> u64 {
     let was_refused =
         cx.extension.refused_interval.map(|it| it + 1) == Some(cx.engine.store().interval());
     let coverable = coverable_bytes(cx, began_us).filter(|_| !was_refused);
@@ -106,7 +106,7 @@ fn coverable_bytes(cx: &Context, began_us: u64) -> Option<u64> {
 
 /// Doubles what the reserve covers, shortly before the interval needs it.
 #[inline]
-pub(super) fn extend_reserve(cx: &mut Context, began_us: u64, fx: &mut Effects) {
+pub(crate) fn extend_reserve(cx: &mut Context, began_us: u64, fx: &mut Effects) {
     let covered_bytes = cx.extension.covered_bytes(&cx.engine);
     if covered_bytes / 4 * 3 <= cx.engine.store().dirty_pages() * PAGE_BYTES
         && let Some(most_bytes) = coverable_bytes(cx, began_us)
@@ -118,13 +118,13 @@ pub(super) fn extend_reserve(cx: &mut Context, began_us: u64, fx: &mut Effects) 
 }
 
 /// Whether an interval that ended with `pages` pages had clearly more than the usual ones.
-pub(super) fn is_long(engine: &Engine, pages: u64) -> bool {
+pub(crate) fn is_long(engine: &Engine, pages: u64) -> bool {
     let usual = engine.usual_interval_pages();
-    ClusterVersion::V9 <= engine.cluster_version() && usual + usual / 8 <= pages
+    engine.cluster_version().has(Feature::LongIntervals) && usual + usual / 8 <= pages
 }
 
 /// Gives the extension back after a checkpoint of `pages` pages, if neither it nor the next needed one.
-pub(super) fn shrink_reserve(cx: &mut Context, pages: u64, fx: &mut Effects) {
+pub(crate) fn shrink_reserve(cx: &mut Context, pages: u64, fx: &mut Effects) {
     let (engine, usual) = (&cx.engine, cx.engine.usual_interval_pages());
     let is_next_long =
         engine.interval_tends_to_be_long() && usual / 2 < engine.store().dirty_pages();
@@ -136,7 +136,7 @@ pub(super) fn shrink_reserve(cx: &mut Context, pages: u64, fx: &mut Effects) {
 /// In a long interval, the unwritten pages from which they are written early, and from which applying
 /// waits for that.
 #[inline]
-pub(super) fn unwritten_limits(cx: &Context) -> (u64, u64) {
+pub(crate) fn unwritten_limits(cx: &Context) -> (u64, u64) {
     let bytes = cx.share.load_max.dirty_bytes.min(cx.extension.covered_bytes(&cx.engine));
     let pages = bytes / PAGE_BYTES;
     // The margin lets a leader's checkpoint entry arrive first. If none comes, the log needs the memory.

@@ -18,10 +18,10 @@ use std::sync::{Arc, Weak};
 use engine::engine::Engine;
 use net::peer::{PeerMessage, PinNotice};
 
-use super::context::Context;
-use super::write::quota;
 use crate::call::PinLoss;
 use crate::peers::GroupPeers;
+use crate::replica::state::context::Context;
+use crate::replica::write::quota;
 
 /// The longest life of a pin.
 const AGE_US_MAX: u64 = 6 * 3_600_000_000;

@@ -30,18 +30,18 @@ pub(crate) enum Reason {
 
 /// An amount that grows with the interval, and the most of it that this member allows.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Limit {
+pub(crate) struct Limit {
     pub reason: Reason,
     pub used: u64,
     pub allowed: u64,
 }
 
 /// The limits at which a leader ends an interval even if applying must then wait for the last checkpoint.
-pub(super) type Limits = [Limit; 5];
+pub(crate) type Limits = [Limit; 5];
 
 /// What a member may decide.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
+pub(crate) enum Role {
     Leader,
     /// It has applied all that it knows to be committed, and no alarm is raised.
     Follower,
@@ -49,7 +49,7 @@ pub(super) enum Role {
 
 /// The state of a member that is able to propose a checkpoint.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Facts {
+pub(crate) struct Facts {
     pub role: Role,
     pub is_under_way: bool,
     /// A long entry may fill the interval by itself, which shows only at its end.
@@ -93,7 +93,7 @@ impl Limit {
 
 /// Why this member should propose a checkpoint now, if it should.
 #[inline]
-pub(super) fn due(facts: &Facts) -> Option<Reason> {
+pub(crate) fn due(facts: &Facts) -> Option<Reason> {
     if facts.role == Role::Follower {
         // Its disk may be smaller. The margin lets a leader with the same share go first.
         let Limit { used, allowed, .. } = facts.wal_growth;

@@ -8,11 +8,11 @@
 //!
 //! Source: `docs/format/versions.md`.
 
-use api::{AlarmType, ClusterVersion, LoginKey, VersionLayout};
+use api::{AlarmType, ClusterVersion, Feature, LoginKey, VersionLayout};
 
-use super::values::{Packing, Sweeps};
-use super::version::Position;
 use crate::history_ids::HistoryIds;
+use crate::mvcc::values::{Packing, Sweeps};
+use crate::mvcc::version::Position;
 use crate::page::map::PageError;
 use crate::page::store::Store;
 use crate::tree::{EntryFlags, Tree};
@@ -162,23 +162,23 @@ impl GroupState {
                     .for_each(|main| out.extend_from_slice(&main.to_le_bytes()));
             }
         }
-        if ClusterVersion::V2 <= self.cluster_version {
+        if self.cluster_version.has(Feature::ReplicatedLeaseTime) {
             out.extend_from_slice(&self.lease_clock_ms.to_le_bytes());
         }
-        if ClusterVersion::V5 <= self.cluster_version {
+        if self.cluster_version.has(Feature::HistoryIds) {
             self.history_ids.encode(&mut out);
         }
-        if ClusterVersion::V8 <= self.cluster_version {
+        if self.cluster_version.has(Feature::PackedValues) {
             self.packing.encode(&mut out);
         }
-        if ClusterVersion::V10 <= self.cluster_version {
+        if self.cluster_version.has(Feature::DroppedEvents) {
             out.extend_from_slice(&self.dropped_revision.unwrap_or(0).to_le_bytes());
         }
-        if ClusterVersion::V11 <= self.cluster_version {
+        if self.cluster_version.has(Feature::LoginKey) {
             out.push(self.login_key.is_some().into());
             out.extend(self.login_key.iter().flat_map(|key| key.0));
         }
-        if ClusterVersion::V14 <= self.cluster_version {
+        if self.cluster_version.has(Feature::LazySweeps) {
             self.sweeps.encode(&mut out);
         }
         out
@@ -238,27 +238,27 @@ impl GroupState {
                 state.range_tombstones.push(i64::from_le_bytes(take(&mut rest)?));
             }
         }
-        if ClusterVersion::V2 <= cluster_version {
+        if cluster_version.has(Feature::ReplicatedLeaseTime) {
             state.lease_clock_ms = u64::from_le_bytes(take(&mut rest)?);
         }
-        if ClusterVersion::V5 <= cluster_version {
+        if cluster_version.has(Feature::HistoryIds) {
             state.history_ids = HistoryIds::decode(&mut rest)?;
         }
-        if ClusterVersion::V8 <= cluster_version {
+        if cluster_version.has(Feature::PackedValues) {
             state.packing = Packing::decode(take(&mut rest)?)?;
         }
-        if ClusterVersion::V10 <= cluster_version {
+        if cluster_version.has(Feature::DroppedEvents) {
             state.dropped_revision =
                 Some(i64::from_le_bytes(take(&mut rest)?)).filter(|it| *it != 0);
         }
-        if ClusterVersion::V11 <= cluster_version {
+        if cluster_version.has(Feature::LoginKey) {
             state.login_key = match take(&mut rest)? {
                 [0] => None,
                 [1] => Some(LoginKey(take(&mut rest)?)),
                 _ => return None,
             };
         }
-        if ClusterVersion::V14 <= cluster_version {
+        if cluster_version.has(Feature::LazySweeps) {
             state.sweeps = Sweeps::decode(take(&mut rest)?)?;
         }
         let is_valid = rest.is_empty()

@@ -13,15 +13,12 @@ use engine::engine::Engine;
 use raft::{RaftNode, ReplicaId, Role};
 
 use super::apply_queue::ApplyQueue;
-use super::auth::grants::Grants;
-use super::checkpoint::durable::Durable;
-use super::checkpoint::long::Extension;
 use super::counters::PendingCounters;
-use super::disk_health::DiskMonitor;
+use super::durable::Durable;
+use super::grants::Grants;
 use super::lag::Lag;
-use super::membership::members::Members;
+use super::members::Members;
 use super::memory::Memory;
-use super::repair::Repair;
 use super::step::Step;
 use super::store_state::StoreState;
 use super::waits::WaitLog;
@@ -30,6 +27,9 @@ use crate::config::Config;
 use crate::cross_core::CrossCore;
 use crate::memory::GroupShare;
 use crate::memory::Pool;
+use crate::replica::disk::long_interval::Extension;
+use crate::replica::disk::monitor::DiskMonitor;
+use crate::replica::repair::Repair;
 use crate::summary::Summary;
 
 /// Whether the replica serves clients.

@@ -10,12 +10,13 @@ use engine::mvcc::budget::WorkBudget;
 use engine::page::map::PageError;
 use serde_json::json;
 
-use super::context::Context;
-use super::jobs::Job;
-use super::repair::pages::Need;
-use super::write::preflight::{self, PageCheck};
-use super::write::propose::encoded;
 use crate::effect::Effects;
+use crate::replica::state::context::Context;
+use crate::replica::state::jobs::Job;
+use crate::replica::state::page_waits::Need;
+use crate::replica::write::preflight;
+use crate::replica::write::preflight::PageCheck;
+use crate::replica::write::propose::encoded;
 
 /// The delay before a job that waits for a page is retried without it.
 const RETRY_US: u64 = 50_000;
@@ -23,7 +24,7 @@ const RETRY_US: u64 = 50_000;
 const CORRUPT_US: u64 = 10_000_000;
 
 #[derive(Debug, Default)]
-pub(super) struct Planner {
+pub(crate) struct Planner {
     /// The job does nothing before this time.
     next_us: u64,
     missing_page: Option<u64>,
@@ -72,7 +73,7 @@ impl Planner {
     /// Reads the pages of the job's next entry, because one that waits for a page holds up all writes. The
     /// entry's size bounds this work.
     pub fn check(&mut self, cx: &mut Context, command: &Command<'_>) -> Result<(), PageError> {
-        if !preflight::is_needed(&cx.engine, &cx.repair) {
+        if !preflight::is_needed(cx) {
             return Ok(());
         }
         const AMPLE_UNITS: u32 = u32::MAX / 2;

@@ -6,15 +6,15 @@
 
 use raft::Index;
 
-use super::checkpoint::Checkpoints;
-use super::checkpoint::due::Reason;
-use super::context::Context;
-use super::write::propose::Proposals;
+use super::Checkpoints;
+use crate::replica::disk::due::Reason;
+use crate::replica::state::context::Context;
+use crate::replica::write::propose::Proposals;
 use crate::wal::GroupWal;
 
 /// Writes entries from `first` to `last` again, about `size_bytes_max` of them, and returns their
 /// size. If they are no longer in memory, this makes them unnecessary instead.
-pub(super) fn rewrite(
+pub(crate) fn rewrite(
     cx: &mut Context,
     (checkpoints, proposals): (&mut Checkpoints, &mut Proposals),
     wal: &mut GroupWal<'_>,

@@ -232,7 +232,7 @@ impl PendingCounters {
 }
 
 /// Counts a transaction's puts, deletes and ranges.
-pub(super) fn count_operations(txn: &TxnResponse, metrics: &mut Metrics) {
+pub(crate) fn count_operations(txn: &TxnResponse, metrics: &mut Metrics) {
     for response in &txn.responses {
         match response {
             ResponseOp::Put(_) => metrics.add(Scalar::Puts, 1),

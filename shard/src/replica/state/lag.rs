@@ -16,8 +16,7 @@ use net::peer::PeerMessage;
 use raft::Index;
 use serde_json::json;
 
-use super::Replica;
-use super::context::Stage;
+use super::context::{Context, Stage};
 use crate::cross_core::Standing;
 use crate::effect::Effects;
 use crate::peers::GroupPeers;
@@ -81,17 +80,20 @@ impl Lag {
     }
 }
 
-impl Replica {
+impl Context {
     /// Announces the leader's progress, or judges a follower's. Call it at each tick.
-    pub(super) fn review_lag(&mut self, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
-        let is_quiescent = self.is_quiescent();
-        let cx = &mut self.cx;
-        let (now_us, applied) = (cx.step.now_us(), cx.engine.applied_index());
+    pub(crate) fn review_lag(
+        &mut self,
+        is_quiescent: bool,
+        peers: &mut GroupPeers<'_>,
+        fx: &mut Effects,
+    ) {
+        let (now_us, applied) = (self.step.now_us(), self.engine.applied_index());
         // A learner, and a member with a stuck disk, do not campaign, and so never forget a leader.
-        let has_leader = cx.leader().is_some_and(|id| cx.members.reach.is_responding(id));
-        let is_leader = cx.is_leader();
+        let has_leader = self.leader().is_some_and(|id| self.members.reach.is_responding(id));
+        let is_leader = self.is_leader();
         let (is_serving, options, lag) =
-            (cx.stage() == Stage::Serving, &cx.config.raft, &mut cx.lag);
+            (self.stage() == Stage::Serving, &self.config.raft, &mut self.lag);
         let elapsed_us = (now_us - std::mem::replace(&mut lag.ticked_us, now_us)).min(TICK_US_MAX);
         lag.leaderless_us = if has_leader { 0 } else { lag.leaderless_us + elapsed_us };
         let standing = if is_leader {
@@ -99,7 +101,7 @@ impl Replica {
             if lag.next_announcement_us <= now_us && !(is_quiescent && lag.announced == applied) {
                 (lag.announced, lag.next_announcement_us) =
                     (applied, now_us + ANNOUNCEMENT_INTERVAL_US);
-                for member in cx.members.connected() {
+                for member in self.members.connected() {
                     peers
                         .send_if_supported(member, &PeerMessage::Applied { index: Index(applied) });
                 }
@@ -119,21 +121,20 @@ impl Replica {
     #[cold]
     #[inline(never)]
     fn change_standing(&mut self, standing: Standing, fx: &mut Effects) {
-        let cx = &mut self.cx;
-        let was_lagging = cx.lag.is_lagging();
-        cx.lag.standing = standing;
-        cx.memory.flags().set_standing(standing);
-        cx.step.refresh_gauges();
-        let applied = ("applied-index", json!(cx.engine.applied_index()));
+        let was_lagging = self.lag.is_lagging();
+        self.lag.standing = standing;
+        self.memory.flags().set_standing(standing);
+        self.step.refresh_gauges();
+        let applied = ("applied-index", json!(self.engine.applied_index()));
         if standing == Standing::Behind {
             let message = "this member is behind the leader, and sends its clients to other members \
                            until it has caught up; check its disk, its CPU and its network";
-            fx.warn(message, vec![applied, ("leader-applied-index", json!(cx.lag.announced))]);
+            fx.warn(message, vec![applied, ("leader-applied-index", json!(self.lag.announced))]);
         } else if standing == Standing::Lagging {
             let message = "this member lags behind the leader, so its clients wait or leave; check its \
                            disk, its CPU and its network";
-            fx.warn(message, vec![applied, ("leader-applied-index", json!(cx.lag.announced))]);
-        } else if was_lagging && standing == Standing::Current && cx.lag.leaderless_us == 0 {
+            fx.warn(message, vec![applied, ("leader-applied-index", json!(self.lag.announced))]);
+        } else if was_lagging && standing == Standing::Current && self.lag.leaderless_us == 0 {
             fx.info(
                 "this member has caught up with the leader, and serves clients again",
                 vec![applied],

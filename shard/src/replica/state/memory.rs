@@ -12,8 +12,8 @@ use api::wire::Condition;
 use api::{Charge, MemoryBudget};
 use serde_json::json;
 
-use super::auth::access::Identity;
 use super::context::Context;
+use super::identity::Identity;
 use crate::config::Config;
 use crate::cross_core::{CrossCore, GroupFlags, Standing};
 use crate::effect::Effects;

@@ -26,7 +26,7 @@
 use raft::{DiskHealth, LocalHealth, RaftNode, Role};
 use serde_json::json;
 
-use super::page_queue::PageQueue;
+use super::queue::PageQueue;
 use crate::call::DiskStall;
 use crate::config::Config;
 use crate::cross_core::MemberWide;

@@ -17,8 +17,8 @@ use engine::page::fetches::{FETCHES_IN_FLIGHT_MAX, Priority};
 use engine::page::pager::OnMiss;
 use raft::Entry;
 
-use super::STEP_WORK_UNITS;
-use super::paging::parked::Parked;
+use super::parked::Parked;
+use crate::replica::state::step::STEP_WORK_UNITS;
 
 /// The most entries beyond the applied one that are looked at.
 const AHEAD_ENTRIES_MAX: u64 = 1_024;

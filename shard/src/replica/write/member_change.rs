@@ -18,11 +18,11 @@ use raft::{
     Transition,
 };
 
-use super::members::Members;
+use super::propose::encoded;
 use crate::call::{MemberChange, MemberChangeKind, ProposalClass, Unavailable};
 use crate::config::Config;
-use crate::replica::context::Context;
-use crate::replica::write::propose::encoded;
+use crate::replica::state::context::Context;
+use crate::replica::state::members::Members;
 use crate::summary::verdict::can_elect;
 
 /// A member that works counts as reachable once it has been connected for this long, as in etcd.
@@ -194,12 +194,12 @@ pub(crate) fn check_as_leader(
 }
 
 /// Whether `id` is a learner that has not caught up with this leader.
-pub(super) fn is_lagging_learner(raft: &RaftNode, id: u64) -> bool {
+pub(crate) fn is_lagging_learner(raft: &RaftNode, id: u64) -> bool {
     raft.configuration().learners.contains(&ReplicaId(id)) && is_lagging(raft, id)
 }
 
 /// Whether the peer `id` has not caught up with this leader.
-pub(super) fn is_lagging(raft: &RaftNode, id: u64) -> bool {
+pub(crate) fn is_lagging(raft: &RaftNode, id: u64) -> bool {
     let status = raft.status();
     let peer = status.peers.iter().find(|peer| peer.id == ReplicaId(id));
     peer.is_none_or(|peer| 100 * peer.matched.0 < CAUGHT_UP_PERCENT * status.last.index.0)
