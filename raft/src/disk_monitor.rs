@@ -35,7 +35,7 @@ const SLOW_COOLDOWN_TIMEOUTS: u64 = 30;
 
 /// The leader's measurements of its own disk.
 #[derive(Clone, Debug, Default, Hash)]
-pub(crate) struct DiskMonitor {
+pub(crate) struct DiskHandover {
     /// The tick at which this replica campaigned, if a transfer caused that.
     transferred_tick: Option<u64>,
     /// The number of ticks in the current period so far.
@@ -55,11 +55,11 @@ pub(crate) struct DiskComparison {
     faster_periods: u32,
 }
 
-impl DiskMonitor {
+impl DiskHandover {
     /// Starts measuring for a campaign that begins at tick `now`.
-    pub(crate) fn new(cause: CampaignCause, now: u64) -> DiskMonitor {
+    pub(crate) fn new(cause: CampaignCause, now: u64) -> DiskHandover {
         let transferred_tick = (cause == CampaignCause::Transfer).then_some(now);
-        DiskMonitor { transferred_tick, ..DiskMonitor::default() }
+        DiskHandover { transferred_tick, ..DiskHandover::default() }
     }
 
     /// Samples all sync ages, and compares their sums at the end of each period.
@@ -70,11 +70,11 @@ impl DiskMonitor {
         config: &Config,
     ) {
         self.period_ticks += 1;
-        self.sync_age_sum_us += u64::from(own.sync_age_us);
+        self.sync_age_sum_us += u64::from(own.rated_age_us());
         let is_period_over = config.election_timeout_ticks <= self.period_ticks;
         let is_slow = SLOW_SYNC_AGE_US * u64::from(self.period_ticks) <= self.sync_age_sum_us;
         for (disk, DiskComparison { sync_age_sum_us, faster_periods }) in followers {
-            *sync_age_sum_us += u64::from(disk.sync_age_us);
+            *sync_age_sum_us += u64::from(disk.rated_age_us());
             if is_period_over {
                 let is_faster =
                     FASTER_FACTOR * std::mem::take(sync_age_sum_us) <= self.sync_age_sum_us;
@@ -122,13 +122,13 @@ pub(crate) fn choose_target<'a>(
     candidates: impl Iterator<Item = (ReplicaId, DiskHealth, &'a DiskComparison)>,
 ) -> Option<ReplicaId> {
     // A leader that is stuck on page writes may have no unsynced log write, and so a sync age of 0.
-    let age_us_max = HEALTHY_SYNC_AGE_US.max(u64::from(own.sync_age_us) / FASTER_FACTOR);
+    let age_us_max = HEALTHY_SYNC_AGE_US.max(u64::from(own.rated_age_us()) / FASTER_FACTOR);
     let is_better = |disk: DiskHealth, comparison: &DiskComparison| match own.is_stuck {
-        true => u64::from(disk.sync_age_us) <= age_us_max,
+        true => u64::from(disk.rated_age_us()) <= age_us_max,
         false => FASTER_PERIODS_MIN <= comparison.faster_periods,
     };
     candidates
         .filter(|(_, disk, comparison)| !disk.is_stuck && is_better(*disk, comparison))
-        .min_by_key(|(id, disk, _)| (disk.sync_age_us, *id))
+        .min_by_key(|(id, disk, _)| (disk.rated_age_us(), *id))
         .map(|(id, ..)| id)
 }

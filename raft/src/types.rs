@@ -156,6 +156,24 @@ pub struct DiskHealth {
     /// write queue, or the time that applying waits for a checkpoint. A stuck replica refuses
     /// proposals, transfers leadership away and does not campaign.
     pub is_stuck: bool,
+    /// Whether the disk is too slow for the replica's checkpoints, however fast it syncs the log.
+    pub is_slow_for_checkpoints: bool,
+}
+
+impl DiskHealth {
+    /// A disk with this sync age is slow, but still fit to replace a stuck one.
+    const SLOW_AGE_US: u32 = 100_000;
+
+    /// The sync age by which disks are compared. A disk that is too slow for its checkpoints counts as 100 ms
+    /// at least, so that a slow leader hands over to a faster member, and not to another slow one.
+    pub fn rated_age_us(self) -> u32 {
+        self.sync_age_us.max(if self.is_slow_for_checkpoints { Self::SLOW_AGE_US } else { 0 })
+    }
+
+    /// Whether the disk is slow, for its log or for its checkpoints.
+    pub fn is_slow(self) -> bool {
+        Self::SLOW_AGE_US <= self.rated_age_us()
+    }
 }
 
 /// Local problems that restrict a replica's role. The caller reports them with

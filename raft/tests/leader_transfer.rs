@@ -137,7 +137,7 @@ fn proposals_are_refused_until_the_transfer_times_out() {
 #[test]
 fn a_target_that_declines_ends_the_transfer_immediately() {
     let stuck = raft::LocalHealth {
-        disk: DiskHealth { sync_age_us: 90_000, is_stuck: true },
+        disk: DiskHealth { sync_age_us: 90_000, is_stuck: true, ..DiskHealth::default() },
         ..Default::default()
     };
     let mut cluster = Cluster::with_leader(3);
@@ -162,7 +162,7 @@ fn a_target_that_declines_ends_the_transfer_immediately() {
 #[test]
 fn a_recovered_disk_cancels_only_an_automatic_transfer() {
     let health = |sync_age_us, is_stuck| raft::LocalHealth {
-        disk: DiskHealth { sync_age_us, is_stuck },
+        disk: DiskHealth { sync_age_us, is_stuck, ..DiskHealth::default() },
         ..Default::default()
     };
     for is_requested in [false, true] {
@@ -243,7 +243,7 @@ fn vote_requests_after_timeout_now_wait_for_the_sync() {
 #[test]
 fn a_stuck_leader_transfers_to_the_best_voter_if_there_is_one() {
     let health = |sync_age_us, is_stuck| raft::LocalHealth {
-        disk: DiskHealth { sync_age_us, is_stuck },
+        disk: DiskHealth { sync_age_us, is_stuck, ..DiskHealth::default() },
         ..Default::default()
     };
     let mut cluster = Cluster::with_leader(3);
@@ -272,7 +272,8 @@ fn a_stuck_leader_transfers_to_the_best_voter_if_there_is_one() {
 /// age.
 #[test]
 fn a_stuck_leader_without_an_unsynced_write_transfers_too() {
-    let disk = |sync_age_us, is_stuck| DiskHealth { sync_age_us, is_stuck };
+    let disk =
+        |sync_age_us, is_stuck| DiskHealth { sync_age_us, is_stuck, ..DiskHealth::default() };
     let mut cluster = Cluster::with_leader(3);
     for (number, disk) in [(2, disk(900, false)), (3, disk(0, true))] {
         cluster.node(number).set_health(raft::LocalHealth { disk, ..Default::default() });
@@ -288,7 +289,7 @@ fn a_stuck_leader_without_an_unsynced_write_transfers_too() {
 #[test]
 fn a_stuck_leader_transfers_on_the_next_tick() {
     const HEARTBEAT_TICKS: u32 = 10;
-    let disk = DiskHealth { sync_age_us: 80_000, is_stuck: true };
+    let disk = DiskHealth { sync_age_us: 80_000, is_stuck: true, ..DiskHealth::default() };
     let health = raft::LocalHealth { disk, ..Default::default() };
     // The disk may get stuck at any tick between two heartbeats.
     for ticks_before in 0..HEARTBEAT_TICKS {
@@ -310,7 +311,7 @@ fn a_stuck_leader_transfers_on_the_next_tick() {
 fn a_stuck_member_does_not_campaign_and_ignores_timeout_now() {
     for health in [
         raft::LocalHealth {
-            disk: DiskHealth { sync_age_us: 1, is_stuck: true },
+            disk: DiskHealth { sync_age_us: 1, is_stuck: true, ..DiskHealth::default() },
             ..Default::default()
         },
         raft::LocalHealth { is_state_incomplete: true, ..Default::default() },
@@ -340,7 +341,7 @@ fn a_stuck_member_does_not_campaign_and_ignores_timeout_now() {
 fn set_sync_ages(cluster: &mut Cluster, ages_ms: [u32; 3], is_leader_stuck: bool) {
     for (number, age_ms) in (1..).zip(ages_ms) {
         let is_stuck = is_leader_stuck && cluster.leader() == Some(number);
-        let disk = DiskHealth { sync_age_us: age_ms * 1_000, is_stuck };
+        let disk = DiskHealth { sync_age_us: age_ms * 1_000, is_stuck, ..DiskHealth::default() };
         cluster.node(number).set_health(raft::LocalHealth { disk, ..Default::default() });
     }
 }

@@ -1,6 +1,5 @@
 //! Decides when an event-loop thread writes the WAL, applies committed entries, replicates and
-//! polls for I/O. All timing rules of the write path are here. A *step* is one pass of the event
-//! loop.
+//! polls for I/O. A *step* is one pass of the event loop.
 //!
 //! One WAL write is in flight at a time, and everything that arrives meanwhile goes into the next
 //! write (group commit, without a timer). There are four further rules:

@@ -86,12 +86,15 @@ fn hold_read_of(group: &mut Group, page: u64) {
 /// Has the leader write two idle checkpoints, without changing a key.
 fn end_two_intervals(group: &mut Group) {
     let leader = group.leader().unwrap();
-    let count = group.member(leader).metric(Scalar::Checkpoints) + 2;
     let mut client = group.connect(leader);
     let absent = DeleteRangeRequest { key: b"absent", range_end: b"", prev_kv: false };
-    group.call(leader, &mut client, &Request::DeleteRange(absent)).expect("it is applied");
-    group
-        .run_until("they are written", |it| count <= it.member(leader).metric(Scalar::Checkpoints));
+    for _ in 0..2 {
+        let before = group.member(leader).metric(Scalar::Checkpoints);
+        group.call(leader, &mut client, &Request::DeleteRange(absent)).expect("it is applied");
+        group.run_until("it is written", |it| {
+            before < it.member(leader).metric(Scalar::Checkpoints)
+        });
+    }
 }
 
 /// Whether a warning contains `text` and names the page.

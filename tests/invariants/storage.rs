@@ -180,9 +180,14 @@ fn idle_checkpoints_depend_only_on_applied_entries() {
         group.advance(250_000);
     }
     assert_eq!(metas(&mut group, leader), before, "writes by a follower keep a store from rest");
-    group.advance(5_000_000);
+    for puts in 1..=10 {
+        group.call(follower, &mut client, &Request::Put(put)).expect("put");
+        group.advance(2_000_000);
+        assert_eq!(metas(&mut group, leader), before + puts, "one checkpoint for each pause");
+    }
+    group.advance(30_000_000);
     let at_rest: Vec<usize> = (0..3).map(|slot| metas(&mut group, slot)).collect();
-    assert_eq!(at_rest[leader], before + 3, "then it comes to rest");
+    assert_eq!(at_rest[leader], before + 12, "two more let it come to rest");
     // A new leader knows that the store is idle, and writes no more checkpoints.
     group.isolate(leader, true);
     group.next_leader(leader);

@@ -652,6 +652,11 @@ impl Store {
         self.freelist.pages_in_use() - self.open_runs.pages()
     }
 
+    /// Pages that were freed, and can be reused only after further checkpoints.
+    pub fn pages_pending(&self) -> u64 {
+        self.freelist.pages_pending()
+    }
+
     /// Whether a page of the file can be allocated now.
     pub(super) fn is_free(&self, page: PageNumber) -> bool {
         self.freelist.is_free(page) || self.open_runs.runs().any(|run| run.contains(&page.0))

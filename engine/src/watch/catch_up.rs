@@ -1,17 +1,21 @@
 //! Decides which passes over history exist, and which of them takes the next turn.
 //!
-//! A *distance* is the number of revisions from a position to the newest. The oldest pass *covers* the
-//! next seven eighths of its distance: watchers and passes there wait until it reaches them. The oldest
-//! pass beyond that covers its own seven eighths, and so on. The passes that are not covered take turns,
-//! and the newest gets every second one. All of them together read little more than the oldest does, and none waits for a pass that has much
-//! further to go than itself.
+//! Watchers that are behind should share their reads of history. But a watcher that is a little behind should
+//! not wait for a pass that has far to go. So a pass *covers* the next seven eighths of its *distance*, which is
+//! the number of revisions from its position to the newest. Covered watchers and passes wait until it reaches them.
+//!
+//! For example, a pass that is 8,000 revisions behind will also serve the watchers that are 1,000 to 8,000 behind,
+//! so they wait for it. A watcher that is 800 behind gets a pass of its own, which covers those that are 100 to
+//! 800 behind. All passes together thus read about 8/7 of what the oldest reads alone.
+//!
+//! The passes that are not covered take turns, and the newest of them gets every second turn.
 //!
 //! Invariants:
 //! - A covered pass waits for about eight times as long as its own distance would take, and then runs anyway.
-//! - Passes only move up. One that has lost its members goes to the next waiting watcher, so older
-//!   watchers that come and go starve no others.
+//! - A pass only moves to newer revisions. When it has lost its members, it goes on to the next waiting watcher,
+//!   so that older watchers which come and go cannot starve that watcher.
 //! - Every pass that waits for a page is tried again in the end, even if the page never arrives.
-//! - Of the passes that run, and of those that wait for pages, one each may hold a large revision.
+//! - At most two passes hold a large revision: one that runs, and one that waits for a page.
 
 use std::cmp::Reverse;
 use std::ops::Range;
@@ -23,11 +27,13 @@ use super::slice::SLICE_BYTES;
 use super::table::Table;
 use crate::page::map::PageError;
 
-/// No further pass begins while there are this many. Only waits for pages lead to that.
+/// No further pass begins while there are this many. Covering keeps their number far lower, unless many of them
+/// wait for pages.
 pub const PASSES_MAX: usize = 64;
 /// A pass covers the positions whose distance is at least its own divided by this.
 const COVER: i64 = 8;
-/// A pass that holds more may have to start its slice over instead of waiting for a page with it.
+/// A pass that waits for a page may keep this many bytes of events. If it has more, it may have to drop them and
+/// read its slice again later.
 const WAITING_BYTES: usize = 64 << 10;
 
 /// The result of a turn.
@@ -35,7 +41,7 @@ const WAITING_BYTES: usize = 64 << 10;
 pub enum Turn {
     /// No watcher can be served now.
     Idle,
-    /// The same, until more memory is free.
+    /// A pass could run, but there is no memory for its events.
     NeedsMemory,
     /// Some work was done.
     Taken,
@@ -59,7 +65,7 @@ struct Scheduled {
     pass: Pass,
     last_turn: u64,
     is_covered: bool,
-    /// The revisions that older passes may still read while it is covered and waits.
+    /// While this pass is covered, it waits until older passes have read this many more revisions.
     patience: i64,
     wait: Option<PageWait>,
 }
@@ -79,10 +85,11 @@ pub(super) struct CatchUp {
     passes: Vec<Scheduled>,
     turns: u64,
     last_id: u64,
-    /// The pass for whose members the feed begins no round. Without that, members whose deliveries take
-    /// several steps would never become synced while writes go on.
+    /// The pass that is about to reach the newest revision. The feed begins no round until that pass has finished.
+    /// Otherwise, members whose deliveries take several steps would never become synced while writes go on.
     holder: Option<u64>,
-    /// Of the last pass that has ended. The next often begins at the same place.
+    /// The reader of the last pass that has ended. The next pass often begins at the same place, and then reuses
+    /// what this reader has requested in advance.
     spare_reader: Reader,
 }
 
@@ -113,6 +120,7 @@ impl CatchUp {
         effort: &mut Effort,
     ) -> Turn {
         let (table, oldest) = (&mut *at.table, limits.compact_revision);
+        // First cancel a watcher whose next revision has been compacted.
         let firsts =
             table.first_waiting(0).map(|(_, slot)| slot).into_iter().chain(table.first_apart());
         if let Some(slot) = firsts.into_iter().find(|slot| table.watcher(*slot).next < oldest) {
@@ -129,6 +137,7 @@ impl CatchUp {
         self.turns += 1;
         let chosen = self.merge(chosen);
         let (next, newest) = (self.passes[chosen].pass.next(), table.revision);
+        // Stop just before the next pass, so that the two can merge.
         let ahead = self.passes().filter(|it| it.is_open() && next < it.next());
         let to = ahead.map(|it| it.next() - 1).fold(newest, i64::min);
         let pass = &mut self.passes[chosen].pass;
@@ -186,7 +195,8 @@ impl CatchUp {
             if let Some((next, _)) = table.first_waiting(from)
                 && oldest.is_none_or(|(_, position)| next < position)
                 && self.passes.len() < PASSES_MAX
-                // Watchers that arrive in descending order would each get a pass.
+                // Begin none if two passes lie within the next quarter of the distance. Otherwise each
+                // watcher that starts a little earlier than the last would get a pass of its own.
                 && self.open_within(next..next + (end - next) / 4).count() < 2
             {
                 oldest = Some((self.passes.len(), next));
@@ -195,7 +205,8 @@ impl CatchUp {
             let Some((number, position)) = oldest else { return };
             let leading = &mut self.passes[number];
             leading.is_covered = false;
-            // At the speed of a disk, it covers only a quarter. The others may have their pages in memory.
+            // A pass that waits for the disk covers only a quarter of its distance, because the watchers
+            // beyond that may have their pages in memory.
             let distance = end - position;
             let uncovered =
                 if leading.wait.is_some() { distance - distance / 4 } else { distance / COVER };
@@ -209,7 +220,7 @@ impl CatchUp {
         self.schedule(pass, COVER.saturating_mul(newest + 1 - next))
     }
 
-    /// One pass that is apart runs at a time.
+    /// Begins a pass for the watchers of a revision that is too large to share, unless such a pass is running.
     fn begin_apart(&mut self, table: &Table) {
         if self.passes.len() < PASSES_MAX
             && !self.passes.iter().any(|it| it.pass.is_apart() && it.wait.is_none())
@@ -220,18 +231,20 @@ impl CatchUp {
         }
     }
 
-    /// A new pass queues behind those that have waited for their turn.
+    /// Adds a pass. Its first turn comes after the turns of the passes that are already waiting for one.
     fn schedule(&mut self, pass: Pass, patience: i64) -> &mut Scheduled {
         let last_turn = self.turns.saturating_sub(1);
         self.passes.push(Scheduled { pass, last_turn, is_covered: false, patience, wait: None });
         self.passes.last_mut().expect("it was just added")
     }
 
+    /// The pass that takes the next turn. Unless `may_read`, no pass may begin a new slice.
     fn choose(&self, may_read: bool) -> Option<usize> {
         let running = || self.passes.iter().filter(|it| it.wait.is_none());
         let largest_bytes = running().map(|it| it.pass.size_bytes()).max().unwrap_or(0);
         let can_run = |Scheduled { pass, is_covered, patience, wait, .. }: &Scheduled| {
             let is_joined = |other: &Pass| other.is_dissolving() && other.next() == pass.next();
+            // Only the pass with the most events may grow beyond two slices, which bounds the memory.
             let yields_memory =
                 2 * SLICE_BYTES < pass.size_bytes() && pass.size_bytes() < largest_bytes;
             !pass.is_reading()
@@ -243,7 +256,8 @@ impl CatchUp {
                             && !self.passes().any(is_joined))
         };
         let able = self.passes.iter().enumerate().filter(|(_, it)| can_run(it));
-        // With equal shares, several passes might all be slower than the writers.
+        // Give every second turn to the newest pass. With equal shares, several passes might all be slower than
+        // the writers, and none would ever catch up.
         let favours_newest = self.turns.is_multiple_of(2);
         let rank = |it: &Scheduled| {
             let newest_first = Reverse(if favours_newest { it.pass.next() } else { 0 });

@@ -60,8 +60,8 @@ pub(super) struct Feed {
     fan_out: FanOut,
     backlog: VecDeque<Round>,
     backlog_load: Load,
-    /// The estimated effort of the events that it has left to the passes, for unsynced watchers whose
-    /// streams have credit. [`Feed::take_passed_points`] resets it.
+    /// The estimated effort of the events that the feed has left to the passes. It counts only unsynced watchers
+    /// whose streams have credit. [`Feed::take_passed_points`] resets it.
     passed_points: u64,
 }
 
@@ -113,7 +113,8 @@ impl Feed {
         self.backlog_load.size_bytes + current_bytes + self.fan_out.size_bytes()
     }
 
-    /// Begins the round of a revision, in an idle feed. It leaves `events` to the caller if no range has any.
+    /// Begins the round of a revision, in an idle feed. If no watcher wants any of `events`, the caller keeps that
+    /// list, and can reuse its memory.
     #[inline]
     pub fn begin(&mut self, table: &Table, events: &mut EventList, effort: &mut Effort) {
         if self.fan_out.match_events(&table.index, events, effort) && !self.fan_out.has_matches() {
@@ -128,6 +129,7 @@ impl Feed {
     /// Adds a revision to the backlog.
     pub fn push(&mut self, table: &Table, events: &mut EventList, effort: &mut Effort) {
         let watchers = sample_watchers(table, events, effort);
+        // If the sample has covered every event, no watcher wants any, and none need be kept.
         if watchers == 0 && events.len() <= SAMPLES_MAX {
             events.clear();
         }
@@ -241,7 +243,7 @@ impl Load {
     }
 }
 
-/// Returns whether every watcher has had its turn. `passed` counts the events that are left to the passes
+/// Offers a round's events to their synced watchers, and returns whether it has reached all of those. `passed` counts the events that are left to the passes
 /// for watchers with credit.
 #[inline]
 fn offer_listed(

@@ -72,7 +72,7 @@ pub(crate) fn keys_bytes((key, range_end): (&[u8], &[u8])) -> usize {
 }
 
 impl Index {
-    /// The memory of the targets, without their keys. That of a removed one is kept for the next.
+    /// The memory of the targets, without their keys. A removed target's memory is kept for the next one.
     pub(crate) fn size_bytes(&self) -> usize {
         // A list of watchers begins with a capacity of four.
         (self.targets.len() - self.free.len()) * allocated_bytes(size_of::<[u32; 4]>())

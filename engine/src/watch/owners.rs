@@ -72,7 +72,7 @@ impl Owners {
         is_synced && last_start(&self.starts, owner) <= revision
     }
 
-    /// Makes a stream due as soon as it is current. A request that waits already stands for this one too.
+    /// Makes a stream due as soon as it is current. If an earlier request is still waiting, its notification responds to both.
     pub fn request_progress(&mut self, owner: WatchOwner, revision: i64) {
         if self.owners.get(&owner).is_some_and(|it| it.request == Request::None) {
             self.change(owner, revision, |it| it.request = Request::AwaitsSync);

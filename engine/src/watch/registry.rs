@@ -1,5 +1,5 @@
-//! Keeps the watchers of one store, and takes each revision to them: through the feed to those that are up
-//! to date (*synced*), and from history to the others.
+//! Keeps the watchers of one store, and takes each revision to them: through the feed to the watchers that are
+//! up to date (*synced*), and from history to the unsynced ones.
 //!
 //! The caller publishes each revision, and gives the registry turns, each with some [`Effort`], until no
 //! work is left.
@@ -82,7 +82,7 @@ impl Registry {
         Registry { compact_revision: 0, backlog_max, table, feed, catch_up, periodic: 0..0 }
     }
 
-    /// An empty registry without that limit, for a store at `revision` that is compacted up to
+    /// An empty registry without a limit on its backlog, for a store at `revision` that is compacted up to
     /// `compact_revision`.
     pub fn new(revision: i64, compact_revision: i64) -> Registry {
         let mut registry = Registry::with_backlog_max(Load::MAX);
@@ -113,7 +113,7 @@ impl Registry {
         self.len() == 0
     }
 
-    /// The memory of the watchers. That of a removed one is kept for the next, until none is left.
+    /// The memory of the watchers. A removed watcher's memory is kept for the next one, until no watcher is left.
     pub fn size_bytes(&self) -> usize {
         let members_bytes: usize =
             self.catch_up.passes().map(|pass| pass.members.size_bytes()).sum();
@@ -189,7 +189,7 @@ impl Registry {
         true
     }
 
-    /// Without watchers, no work is left.
+    /// Drops all work in progress if the last watcher has gone.
     fn forget_if_empty(&mut self) {
         if self.is_empty() {
             (self.feed, self.catch_up) = (Feed::at(self.revision()), CatchUp::default());
@@ -242,7 +242,7 @@ impl Registry {
         }
     }
 
-    /// The same for a store whose pages were replaced.
+    /// Like [`Registry::skip_ahead`], for a store whose pages were replaced.
     pub fn reset(&mut self, revision: i64, compact_revision: i64) {
         self.catch_up.on_store_replaced();
         self.skip_ahead(revision, compact_revision);

@@ -33,7 +33,7 @@ pub(super) struct Slice {
     revisions: usize,
     /// Set when the slice is full: the first revision whose events were not taken.
     stopped_at: Option<i64>,
-    /// That revision is too large to hold.
+    /// The revision at which the slice stopped is too large to hold.
     has_overflowed: bool,
 }
 

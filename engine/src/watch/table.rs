@@ -39,14 +39,15 @@ pub(super) struct Table {
     /// Above the generation of every removed watcher, so that IDs are never reused.
     next_generation: u32,
     unsynced: usize,
-    /// By next revision.
+    /// The watchers that wait for a pass, as their next revision and their slot.
     waiting: BTreeSet<(i64, u32)>,
-    /// By stream and turn.
+    /// The watchers whose streams have refused events, as their stream, their turn and their slot.
     blocked: BTreeSet<(WatchOwner, u64, u32)>,
     /// The streams whose blocked watchers may try again. They take turns after `last_credited`.
     credited: BTreeSet<WatchOwner>,
     last_credited: WatchOwner,
-    /// By turn and target, so that the watchers of one range stay together.
+    /// The watchers whose next revision is too large to share, as their turn, their target and their slot. That
+    /// order keeps the watchers of one range together.
     apart: BTreeSet<(u64, u32, u32)>,
     last_turn: u64,
     /// The watchers that get their next revision in parts, each with the sub-revision at which its
@@ -197,7 +198,7 @@ impl Table {
             WatcherState::Waiting => _ = self.waiting.insert((next, slot)),
             WatcherState::Blocked { turn } => {
                 self.blocked.insert((owner, turn, slot));
-                // The stream may have lacked memory, and not credit.
+                // Let the stream try again without new credit, because it may have refused for lack of memory.
                 self.credited.insert(owner);
             }
             WatcherState::Apart { turn, .. } => _ = self.apart.insert((turn, target, slot)),

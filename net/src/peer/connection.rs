@@ -19,7 +19,7 @@ use super::assembly::{Assembled, Assembly};
 use super::decode::decode;
 use super::error::{PeerError, SendError};
 use super::frame::{CheckedHeader, FrameKind};
-use super::hello::{Hello, MAGIC, Refusal, VERSION_MAX, VERSION_MIN};
+use super::hello::{Hello, MAGIC, Refusal, VERSION_MAX, VERSION_MIN, VERSION_WITH_SLOW_DISKS};
 use super::kind::MessageKind;
 use super::limits::{
     FRAME_HEADER_SIZE_BYTES, FRAME_SIZE_BYTES_MAX, HELLO_SIZE_BYTES_MAX, SHARED_SIZE_BYTES_MIN,
@@ -152,6 +152,11 @@ impl PeerConnection {
         }
         if let PeerMessage::Propose { sequence, .. } = message {
             assert!(*sequence == self.next_sequence());
+        }
+        if self.version < VERSION_WITH_SLOW_DISKS
+            && let Some(older) = with_slow_disk_as_age(message)
+        {
+            return self.outbox.push(group, &older);
         }
         self.outbox.push(group, message)?;
         if let PeerMessage::Propose { sequence, .. } = message {
@@ -394,4 +399,21 @@ impl PeerConnection {
 enum Delivery {
     New,
     Repeated,
+}
+
+/// The form for an older peer of a message that reports a disk's health. Such a peer recognises a disk that is
+/// too slow for its checkpoints by a high sync age.
+fn with_slow_disk_as_age(message: &PeerMessage) -> Option<PeerMessage> {
+    use raft::Body::{AppendResponse, Heartbeat, HeartbeatResponse};
+    let PeerMessage::Raft(message) = message else { return None };
+    let mut body = match message.body {
+        AppendResponse { .. } | Heartbeat { .. } | HeartbeatResponse { .. } => message.body.clone(),
+        _ => return None,
+    };
+    if let AppendResponse { disk, .. } | Heartbeat { disk, .. } | HeartbeatResponse { disk, .. } =
+        &mut body
+    {
+        (disk.sync_age_us, disk.is_slow_for_checkpoints) = (disk.rated_age_us(), false);
+    }
+    Some(PeerMessage::Raft(raft::Message { body, ..*message }))
 }

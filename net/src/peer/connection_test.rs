@@ -270,6 +270,26 @@ fn an_older_peer_is_not_sent_newer_messages() {
 }
 
 #[test]
+fn an_older_peer_gets_a_high_sync_age_for_a_disk_that_is_slow_for_its_checkpoints() {
+    let sent = |version, sync_age_us, is_slow_for_checkpoints| {
+        let mut acceptor = PeerConnection::acceptor();
+        received(&mut acceptor, &hello_of_versions(1, version));
+        acceptor.accept(&hello(FROM, TO));
+        output(&mut acceptor);
+        let disk = raft::DiskHealth { sync_age_us, is_stuck: false, is_slow_for_checkpoints };
+        let (from, to, body) =
+            (ReplicaId(FROM), ReplicaId(TO), Body::HeartbeatResponse { round: 1, disk });
+        acceptor
+            .send(1, &PeerMessage::Raft(raft::Message { from, to, term: Term(1), body }))
+            .unwrap();
+        output(&mut acceptor)
+    };
+    assert_eq!(sent(10, 7, true), sent(11, 100_000, false));
+    assert_eq!(sent(10, 200_000, true), sent(11, 200_000, false));
+    assert_ne!(sent(11, 7, true), sent(11, 100_000, false));
+}
+
+#[test]
 fn a_version_refusal_names_the_supported_range() {
     let first = hello_of_versions(VERSION_MAX as u8 + 1, VERSION_MAX as u8 + 2);
     let mut acceptor = PeerConnection::acceptor();

@@ -188,13 +188,13 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
             Body::Heartbeat {
                 commit: check_index(fields.commit.get())?,
                 round: fields.round.get(),
-                disk: disk(fields.sync_age_us, fields.is_stuck)?,
+                disk: disk(fields.sync_age_us, fields.is_stuck, fields.is_slow)?,
             }
         }
         MessageKind::HeartbeatResponse => {
             let fields: &HeartbeatResponseFields = part.fixed()?;
             check_reserved(&fields.reserved)?;
-            let disk = disk(fields.sync_age_us, fields.is_stuck)?;
+            let disk = disk(fields.sync_age_us, fields.is_stuck, fields.is_slow)?;
             Body::HeartbeatResponse { round: fields.round.get(), disk }
         }
         MessageKind::Snapshot => {
@@ -288,7 +288,10 @@ fn append_response(fields: &AppendResponseFields) -> Result<Body, PeerError> {
         OUTCOME_UNINITIALIZED if !has_hint && index == Index(0) => AppendOutcome::Uninitialized,
         _ => return Err(PeerError::Field("outcome")),
     };
-    Ok(Body::AppendResponse { outcome, disk: disk(fields.sync_age_us, fields.is_stuck)? })
+    Ok(Body::AppendResponse {
+        outcome,
+        disk: disk(fields.sync_age_us, fields.is_stuck, fields.is_slow)?,
+    })
 }
 
 fn entries(part: &mut Reader<'_>, count: u32) -> Result<Vec<Entry>, PeerError> {
@@ -474,8 +477,12 @@ fn entry_id(fields: &EntryIdFields) -> Result<EntryId, PeerError> {
     Ok(EntryId { index: check_index(fields.index.get())?, term: check_term(fields.term.get())? })
 }
 
-fn disk(sync_age_us: U32, is_stuck: u8) -> Result<DiskHealth, PeerError> {
-    Ok(DiskHealth { sync_age_us: sync_age_us.get(), is_stuck: flag(is_stuck)? })
+fn disk(sync_age_us: U32, is_stuck: u8, is_slow: u8) -> Result<DiskHealth, PeerError> {
+    Ok(DiskHealth {
+        sync_age_us: sync_age_us.get(),
+        is_stuck: flag(is_stuck)?,
+        is_slow_for_checkpoints: flag(is_slow)?,
+    })
 }
 
 fn flag(number: u8) -> Result<bool, PeerError> {

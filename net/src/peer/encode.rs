@@ -283,7 +283,8 @@ fn encode_raft(message: &raft::Message, output: &mut Vec<u8>) {
                 sync_age_us: U32::new(disk.sync_age_us),
                 unused: 0,
                 is_stuck: disk.is_stuck.into(),
-                reserved: [0; 2],
+                is_slow: disk.is_slow_for_checkpoints.into(),
+                reserved: [0; 1],
             };
             push(output, &fields);
         }
@@ -292,7 +293,8 @@ fn encode_raft(message: &raft::Message, output: &mut Vec<u8>) {
                 round: U64::new(*round),
                 sync_age_us: U32::new(disk.sync_age_us),
                 is_stuck: disk.is_stuck.into(),
-                reserved: [0; 3],
+                is_slow: disk.is_slow_for_checkpoints.into(),
+                reserved: [0; 2],
             };
             push(output, &fields);
         }
@@ -328,7 +330,8 @@ fn append_response(outcome: AppendOutcome, disk: DiskHealth) -> AppendResponseFi
         sync_age_us: U32::new(disk.sync_age_us),
         outcome,
         is_stuck: disk.is_stuck.into(),
-        reserved: [0; 2],
+        is_slow: disk.is_slow_for_checkpoints.into(),
+        reserved: [0; 1],
     }
 }
 

@@ -24,7 +24,7 @@ use super::{
 };
 
 /// Each line is the name of a message or handshake, followed by its bytes in hex.
-const GOLDEN: [&str; 10] = [
+const GOLDEN: [&str; 11] = [
     include_str!("../../testdata/peer-v1.txt"),
     include_str!("../../testdata/peer-v2.txt"),
     include_str!("../../testdata/peer-v3.txt"),
@@ -35,6 +35,7 @@ const GOLDEN: [&str; 10] = [
     include_str!("../../testdata/peer-v8.txt"),
     include_str!("../../testdata/peer-v9.txt"),
     include_str!("../../testdata/peer-v10.txt"),
+    include_str!("../../testdata/peer-v11.txt"),
 ];
 
 fn id(index: u64, term: u64) -> EntryId {
@@ -66,7 +67,8 @@ fn entries() -> Vec<Entry> {
 }
 
 fn raft_bodies() -> Vec<Body> {
-    let disk = DiskHealth { sync_age_us: 0x0102_0304, is_stuck: true };
+    let disk =
+        DiskHealth { sync_age_us: 0x0102_0304, is_stuck: true, is_slow_for_checkpoints: false };
     let (last, committed) = (id(7, 4), id(6, 3));
     let configuration = configuration();
     vec![
@@ -211,6 +213,18 @@ fn frames(text: &mut String) {
     line(text, "frame", &acceptor.take_frame(Vec::new()).unwrap());
 }
 
+/// Each message that can report a disk which is too slow for its checkpoints.
+fn slow_disk_reports() -> [PeerMessage; 3] {
+    let disk = DiskHealth { sync_age_us: 7, is_stuck: false, is_slow_for_checkpoints: true };
+    let bodies = [
+        Body::AppendResponse { outcome: AppendOutcome::Accepted { matched: Index(7) }, disk },
+        Body::Heartbeat { commit: Index(6), round: 9, disk },
+        Body::HeartbeatResponse { round: 9, disk },
+    ];
+    let (from, to, term) = (ReplicaId(FROM), ReplicaId(TO), Term(5));
+    bodies.map(|body| PeerMessage::Raft(raft::Message { from, to, term, body }))
+}
+
 #[test]
 fn every_version_stays_as_it_is() {
     assert_eq!(VERSION_MAX as usize, GOLDEN.len(), "a new version needs golden bytes of its own");
@@ -219,7 +233,8 @@ fn every_version_stays_as_it_is() {
         let mut text = String::new();
         frames(&mut text);
         let is_of_it = |message: &&PeerMessage| MessageKind::of(message).since() == version;
-        for message in messages.iter().filter(is_of_it) {
+        let additions = if version == 11 { slow_disk_reports().to_vec() } else { Vec::new() };
+        for message in messages.iter().filter(is_of_it).chain(&additions) {
             let mut bytes = Vec::new();
             encode(1, message, check_size_bytes(message).unwrap(), &mut bytes);
             line(&mut text, &golden_name(MessageKind::of(message)), &bytes);

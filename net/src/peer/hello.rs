@@ -32,7 +32,7 @@ pub const MAGIC: [u8; 8] = *b"corepeer";
 pub const VERSION_MIN: u16 = 1;
 
 /// Newest protocol version that this build supports.
-pub const VERSION_MAX: u16 = 10;
+pub const VERSION_MAX: u16 = 11;
 
 /// The first protocol version whose hello has a cluster version and a watermark.
 const VERSION_WITH_WATERMARKS: u16 = 4;
@@ -42,6 +42,9 @@ const VERSION_WITH_PRIORITY: u16 = 8;
 
 /// The first protocol version that has process IDs, URL checks and [`Refusal::Copy`].
 const VERSION_WITH_CHECKS: u16 = 10;
+
+/// The first protocol version in which a member reports that its disk is too slow for its checkpoints.
+pub(super) const VERSION_WITH_SLOW_DISKS: u16 = 11;
 
 /// Whether a newly accepted connection uses the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

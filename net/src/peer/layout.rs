@@ -50,12 +50,15 @@ layouts! {
     CommitFields(32) { previous: EntryIdFields, commit: U64, reserved: [u8; 8], }
     AppendResponseFields(32) {
         index: U64, hint: EntryIdFields, sync_age_us: U32, outcome: u8, is_stuck: u8,
-        reserved: [u8; 2],
+        is_slow: u8, reserved: [u8; 1],
     }
     HeartbeatFields(24) {
-        commit: U64, round: U64, sync_age_us: U32, unused: u8, is_stuck: u8, reserved: [u8; 2],
+        commit: U64, round: U64, sync_age_us: U32, unused: u8, is_stuck: u8, is_slow: u8,
+        reserved: [u8; 1],
     }
-    HeartbeatResponseFields(16) { round: U64, sync_age_us: U32, is_stuck: u8, reserved: [u8; 3], }
+    HeartbeatResponseFields(16) {
+        round: U64, sync_age_us: U32, is_stuck: u8, is_slow: u8, reserved: [u8; 2],
+    }
     ReadIndexResponseFields(16) { round: U64, index: U64, }
     /// `leader` is 0 if the leader is unknown or irrelevant.
     NotAppendedFields(24) { sequence: U64, leader: U64, reason: u8, reserved: [u8; 7], }

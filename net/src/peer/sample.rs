@@ -70,7 +70,11 @@ impl Sample {
     }
 
     fn disk(&mut self) -> DiskHealth {
-        DiskHealth { sync_age_us: self.next() as u32, is_stuck: self.boolean() }
+        DiskHealth {
+            sync_age_us: self.next() as u32,
+            is_stuck: self.boolean(),
+            is_slow_for_checkpoints: self.boolean(),
+        }
     }
 
     pub(super) fn entries(&mut self) -> Vec<Entry> {

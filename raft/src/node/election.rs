@@ -16,7 +16,7 @@
 //! 3.10, 4.2.3 and 9.6; docs/design/replication.md.
 
 use super::RaftNode;
-use crate::disk_monitor::{self, DiskMonitor};
+use crate::disk_monitor::{self, DiskHandover};
 use crate::error::{CampaignError, StepError, TransferError};
 use crate::message::{Body, CampaignCause, Message, Verdict};
 use crate::progress::ProgressState;
@@ -90,7 +90,7 @@ impl RaftNode {
     fn become_candidate(&mut self, cause: CampaignCause) {
         assert!(self.role != Role::Leader);
         self.role = Role::Candidate;
-        self.disk_monitor = DiskMonitor::new(cause, self.timers.now());
+        self.disk_monitor = DiskHandover::new(cause, self.timers.now());
         self.set_leader(None);
         self.ballot.advance_to(self.ballot.term().next());
         self.ballot.vote_for(self.config.id);

@@ -24,7 +24,7 @@ use bytes::Bytes;
 
 use crate::ballot::{Ballot, BallotState};
 use crate::config::Config;
-use crate::disk_monitor::DiskMonitor;
+use crate::disk_monitor::DiskHandover;
 use crate::error::{ChangeError, LogError, ProposeError, StartError, StepError};
 use crate::leader_transfer::LeaderTransfer;
 use crate::log::RaftLog;
@@ -63,7 +63,7 @@ pub struct RaftNode {
     votes: BTreeMap<ReplicaId, Verdict>,
     recovery: Recovery,
     transfer: LeaderTransfer,
-    disk_monitor: DiskMonitor,
+    disk_monitor: DiskHandover,
 
     configuration: Configuration,
     /// The next configuration change may be proposed once this index has been applied.
@@ -120,7 +120,7 @@ impl RaftNode {
             votes: BTreeMap::new(),
             recovery: Recovery::default(),
             transfer: LeaderTransfer::default(),
-            disk_monitor: DiskMonitor::default(),
+            disk_monitor: DiskHandover::default(),
             configuration: Configuration::default(),
             pending_configuration: Index(0),
             peers: Peers::new(),

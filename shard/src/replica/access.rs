@@ -130,7 +130,8 @@ pub(crate) fn authorize(
         Call::Claimed(_, call) => return authorize(cx, identity, call),
         Call::Observed(_) => unreachable!("the observer has unwrapped the call"),
         Call::Health { .. }
-        // It is checked for the caller that its cursor names.
+        // No check here: the next chunk of a streamed range is authorized as the user who is recorded in its
+        // cursor.
         | Call::NextChunk(_)
         | Call::WatchCancel { .. }
         | Call::WatchProgress(_)

@@ -75,7 +75,7 @@ impl Replica {
         let mut budget = WorkBudget::new(self.cx.step.work_units_left());
         let mut prefetched = 0;
         let cx = &mut self.cx;
-        if cx.apply.is_blocked(cx.engine.applied_index(), cx.step.now_us()) {
+        if cx.is_apply_blocked() {
             cx.step.run_again_if(cx.apply.look_ahead(&cx.engine));
             return;
         }
@@ -255,6 +255,7 @@ impl Replica {
     #[inline(never)]
     fn wait_for(&mut self, error: &PageError) -> bool {
         let cx = &mut self.cx;
+        cx.page_waits.begin(error.page.0, cx.step.now_us());
         let since_us = cx.apply.on_miss(cx.engine.applied_index(), error, cx.step.now_us());
         // Only a long wait for one page says that the disk is stuck.
         cx.disk.observe_apply(false, cx.step.now_us());

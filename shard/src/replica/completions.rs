@@ -78,12 +78,11 @@ impl Replica {
 
     /// Resumes the work that waits for one of `pages`, which were fetched or repaired.
     pub(super) fn resume(&mut self, pages: Range<u64>) {
+        self.cx.page_waits.on_arrived(&pages);
+        // These keep queues of their own, because many of their items can wait at once.
         self.reads.resume(pages.clone());
-        self.leases.resume(pages.clone());
         self.watches.resume(pages.clone());
         self.cx.apply.resume(pages.clone());
-        self.compaction.resume(&pages);
-        self.repacking.planner.resume(&pages);
         self.writes.resume(pages);
     }
 }

@@ -2,7 +2,8 @@
 
 use raft::Ready;
 
-use super::disk::long_interval;
+use super::checkpoint::schedule::lacks_checkpoint_for_follower;
+use super::disk::due::Wish;
 use super::disk::monitor::PageWork;
 use super::state::context::Stage;
 use super::{Replica, membership, messages};
@@ -60,9 +61,7 @@ impl Replica {
             let pages = PageWork {
                 oldest_fetch_us: cx.engine.store().pager().oldest_fetch_us(),
                 holds_writers: self.writes.proposals.throttle.is_holding(),
-                is_interval_large: cx.engine.usual_interval_pages()
-                    <= 2 * cx.engine.store().dirty_pages(),
-                strains_disk: long_interval::strains_disk(cx, self.checkpoints.began_us(cx)),
+                load: cx.load(),
             };
             cx.disk.measure(&cx.config, &cx.raft, wal, pages, cx.step.now_us(), fx);
             cx.disk.report(&mut cx.raft, !cx.store.is_open());
@@ -84,8 +83,8 @@ impl Replica {
             cx.disk.log_transfer(&mut cx.raft, wal, fx);
         }
         match cx.stage() {
-            Stage::Serving if cx.is_leader() => {
-                self.checkpoints.request_for_lagging(cx, &mut self.writes.proposals, fx);
+            Stage::Serving if cx.is_leader() && lacks_checkpoint_for_follower(cx) => {
+                cx.wish_for_checkpoint(Wish::SeedLaggingMember);
             }
             Stage::Stopping => membership::leader_move::step_down(cx),
             Stage::Starting if !cx.config.follows_default() => self.report_start_wait(fx),

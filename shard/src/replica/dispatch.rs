@@ -327,8 +327,7 @@ impl Replica {
         if !self.cx.config.follows_default() {
             return self.on_group_response(response);
         }
-        let (writes, checkpoints) = (&mut self.writes, &mut self.checkpoints);
-        self.membership.mirror.on_response(&mut self.cx, writes, checkpoints, response);
+        self.membership.mirror.on_response(&mut self.cx, &mut self.writes, response);
     }
 
     /// The keyspace on `core` reported which members hold its data.

@@ -138,7 +138,7 @@ impl Replica {
             Ok(replayed) => self.on_replayed(replayed, fx),
             Err(corruption) => self.abandon_corrupt_store(&corruption),
         }
-        outage::run(&mut self.cx, &mut self.writes.proposals, &mut self.receiver, metrics, fx);
+        outage::run(&mut self.cx, &mut self.receiver, metrics, fx);
     }
 
     /// Applying the entry at the index `failed`, or else ending an interval, hit a corrupt page.

@@ -93,7 +93,8 @@ use checkpoint::schedule::Schedule;
 use checkpoint::{Checkpoints, Demand};
 use compaction::Compaction;
 use compaction::pins::Pins;
-use disk::due::Reason;
+use disk::due::Wish;
+use disk::ladder::has_any_alarm;
 use engine::page::map::PageMap;
 use event_log::EventLog;
 use hosting::Hosting;
@@ -127,7 +128,6 @@ use watch::Watches;
 use write::Writes;
 pub(crate) use write::forward::respond_to_peer;
 pub(crate) use write::propose::encoded;
-use write::quota::has_any_alarm;
 
 use crate::config::Config;
 use crate::cross_core::CrossCore;
@@ -366,7 +366,7 @@ impl Replica {
             self.compaction.sample_revision(&cx.config, &cx.engine, cx.step.now_us());
             // These take turns with one pending proposal. A checkpoint goes first, because it bounds
             // the pages that the others modify.
-            self.schedule.run(cx, &self.checkpoints, proposals, wal);
+            self.schedule.run(cx, &mut self.checkpoints, proposals, wal, fx);
             self.compaction.run_requests(cx, proposals, wal, fx);
             if cx.engine.alarms().is_empty() {
                 self.compaction.kept_events.on_no_alarm();
@@ -423,7 +423,7 @@ impl Replica {
         self.membership.mirror.run(cx);
         if proposals.has_held_additions() {
             if cx.is_leader() && !cx.durable.can_seed_new_member() {
-                self.checkpoints.request(cx, proposals, Reason::Member);
+                cx.wish_for_checkpoint(Wish::SeedNewMember);
             } else {
                 proposals.release_additions(cx, peers);
             }
@@ -456,6 +456,15 @@ impl Replica {
         metrics: &mut Metrics,
         fx: &mut Effects,
     ) {
+        if self.cx.checkpoint_wish.is_some() {
+            self.schedule.run(
+                &mut self.cx,
+                &mut self.checkpoints,
+                &mut self.writes.proposals,
+                wal,
+                fx,
+            );
+        }
         self.checkpoints.bound_long_interval(
             &mut self.cx,
             self.receiver.holds_pages(),
@@ -517,12 +526,12 @@ impl Replica {
             let (pending, rollback) = (self.writes.proposals.len(), &self.consensus.rollback);
             gauges::publish(cx, &self.checkpoints, pending, rollback.is_recovering(), metrics);
             if cx.stage() == Stage::Serving {
-                self.schedule.observe(&cx.engine, cx.step.now_us());
+                self.schedule.observe(&cx.engine, &self.checkpoints, cx.step.now_us());
                 self.writes.quota.review(cx, fx);
                 self.compaction.review_soon();
                 self.writes.review_writers(cx);
                 self.leases.unused.review(cx);
-                let is_near = compaction::early::is_near(cx);
+                let is_near = disk::ladder::is_early_compaction_near(&cx.config, &cx.engine);
                 self.pins.set_watched(is_near.then(|| self.watches.oldest_needed(cx)).flatten());
             }
             let components = ComponentBytes {
@@ -560,8 +569,7 @@ impl Replica {
         range: (u64, u64),
         bytes_max: usize,
     ) -> usize {
-        let parts = (&mut self.checkpoints, &mut self.writes.proposals);
-        checkpoint::wal_release::rewrite(&mut self.cx, parts, wal, range, bytes_max)
+        checkpoint::wal_release::rewrite(&mut self.cx, wal, range, bytes_max)
     }
 
     /// Brings the peer connections in line with the applied membership.

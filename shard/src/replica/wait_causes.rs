@@ -68,7 +68,7 @@ impl Replica {
         } else if cx.raft.commit().0 < next {
             let is_writing = next <= cx.raft.last_index().0 && !wal.is_synced_to(next);
             if is_writing { WaitCause::Wal } else { WaitCause::Quorum }
-        } else if cx.apply.is_blocked(next - 1, cx.step.now_us()) {
+        } else if cx.is_apply_blocked() {
             if cx.repair.holds_pages() { WaitCause::Repair } else { WaitCause::Fetch }
         } else if needs_writes && self.receiver.holds_pages() {
             WaitCause::SnapshotReceive

@@ -137,8 +137,14 @@ pub fn write_and_checkpoint(urls: &[String], records: Vec<Record>) -> Vec<Record
     // A restarted member counts from 0, and makes no checkpoint while these writes continue.
     let before: Vec<u64> = urls.iter().map(|url| metric_or_zero(url, CHECKPOINTS)).collect();
     let records = load.stop();
-    for (url, before) in urls.iter().zip(before) {
-        wait_for_metric(url, CHECKPOINTS, before + 3);
+    // Each pause brings one checkpoint. After three, the WAL no longer has the keys.
+    for count in 1..=3 {
+        if 1 < count {
+            retry_rpc(&urls[0], "KV.DeleteRange", "key: 'absent'");
+        }
+        for (url, before) in urls.iter().zip(&before) {
+            wait_for_metric(url, CHECKPOINTS, before + count);
+        }
     }
     records
 }

@@ -108,12 +108,14 @@ fn start_and_fill(member: &mut Member) -> Witness {
     witness
 }
 
-/// Waits for the three checkpoints that follow the last write. The store then needs no earlier entry.
+/// Has the member write three checkpoints. The store then needs no entry from before this call.
 fn await_checkpoints(member: &Member, witness: &mut Witness) {
     let checkpoints = || metric(&member.client_url(), "corestone_checkpoints_total");
-    let before = checkpoints();
-    witness.write(member, 1, 10);
-    WAIT.until("the store is idle", || before + 3 <= checkpoints());
+    for _ in 0..3 {
+        let before = checkpoints();
+        witness.write(member, 1, 10);
+        WAIT.until("the store is idle", || before < checkpoints());
+    }
 }
 
 /// Expects an exit that names `file`, and then two restarts and a power cut without a loss.

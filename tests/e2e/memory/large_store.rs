@@ -128,12 +128,12 @@ impl Store {
         WAIT.until_async("the pages are written", async || metric(&url, name) < MIB as u64).await;
     }
 
-    /// An idle store takes three checkpoints after its last write.
-    async fn wait_for_idle_checkpoints(&mut self) {
+    /// An idle store takes a checkpoint after its last write.
+    async fn wait_for_idle_checkpoint(&mut self) {
         let (url, name) = (self.member.client_url(), "corestone_checkpoints_total");
         let before = self.current_metric(name).await;
         self.write(0..1).await;
-        WAIT.until_async("the store is idle", async || before + 3 <= metric(&url, name)).await;
+        WAIT.until_async("the store is idle", async || before < metric(&url, name)).await;
     }
 }
 
@@ -182,13 +182,13 @@ fn serves_a_store_larger_than_its_resident_pages(driver: IoDriver) {
         let stalls = store.current_metric(STALLS).await;
         store.get((0..KEYS).step_by(97)).await;
         // Reading a dirty page does not make it hot.
-        store.wait_for_idle_checkpoints().await;
+        store.wait_for_idle_checkpoint().await;
 
         for _ in 0..3 {
             store.misses_of_set(10).await;
         }
         // Hot pages stay hot through a checkpoint and through scans.
-        store.wait_for_idle_checkpoints().await;
+        store.wait_for_idle_checkpoint().await;
         store.check_list().await;
         store.check_backup().await;
         let misses = [store.misses_of_set(10).await, store.misses_of_set(70).await];

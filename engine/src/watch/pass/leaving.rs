@@ -16,7 +16,7 @@ use crate::watch::watcher::WatcherState;
 /// What becomes of the members that need the pass's next revision. The others always wait for another pass.
 #[derive(Debug)]
 pub(super) enum Fate {
-    /// They wait too.
+    /// They wait for another pass too.
     Wait,
     /// They read that revision in smaller groups, until its events fit or a group is alike.
     Split { turn: u64, members_max: u32 },

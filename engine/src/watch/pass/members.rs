@@ -21,8 +21,8 @@ pub(in crate::watch) struct Members {
     pub prev_kv_index: Index,
     /// No member wants the events that these drop.
     pub filters: WatchFilters,
-    /// All want the same events. One that has left differs, because it may have been the one that
-    /// wanted them.
+    /// All members want the same events. This turns false when a member leaves, because the events that were read
+    /// so far may have been for that member alone.
     pub are_alike: bool,
     pub accept_parts: bool,
 }

@@ -1,43 +1,26 @@
-//! Spreads the page writes of a checkpoint over time. A checkpoint writes the store's changed pages
-//! to disk. If all pages were written at once, the WAL's syncs would queue behind those writes.
-//!
-//! A page is *due* once the next interval is as far advanced as that page is in the checkpoint.
+//! Hands the pages of a checkpoint to the disk, as each step's plan allows (`disk/pace.rs`).
 //!
 //! Invariants:
 //! - Pages that are not due are written one small piece at a time, with pauses on a slow disk.
 //! - Pages that are due are written as fast as the disk takes them.
-//! - If the disk is too slow for those, the next interval may fill only as fast as this one is written.
 
 use engine::page::checkpoint::{CheckpointPlan, PageWrite};
 use raft::Configuration;
 
 use super::holes::Holes;
 use crate::effect::{Effect, Effects};
+use crate::replica::disk::pace::{Backlog, Plan};
 use crate::replica::disk::queue::PageQueue;
 
-/// All pages are due by the time that this much of the next interval is used.
-pub(super) const PRESSING_PERMILLE: u64 = 800;
-/// On a disk that is behind, the next interval may be this far ahead of the checkpoint, and this full.
-const LEAD_PERMILLE: u64 = 100;
-pub(super) const FULL_PERMILLE: u64 = 950;
 /// The time between two pieces.
 pub(super) const PIECE_DISTANCE_US: u64 = 2_000;
-/// A piece that is not due has the pages of this much time at most. The WAL may have to wait for it.
+/// Unused time is saved for this long at most. That bounds a piece that is not due, which the WAL may wait for.
 const PIECE_US_MAX: u64 = 16_000;
-/// A piece goes on to the end of adjacent pages, up to this many. They take no further request.
+/// Adjacent pages take no further request, so a piece takes them along, up to this many in a row.
 const REQUEST_PAGES_MAX: u64 = 64;
-/// A request takes a slow disk as long as this many more pages in it.
+/// On a slow disk, a request costs as much time as this many pages within one. A write's *weight* is its
+/// estimated disk time in pages: 33 for a lone page, and 96 for a run of 64.
 const REQUEST_WEIGHT: u64 = 32;
-
-/// How fast pages that are not due are written.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
-    pub pages_per_ms: u64,
-    /// Nothing waits, so a slow disk is left to the WAL for as long as the pages have had it.
-    pub yields: bool,
-    /// The limit for one step, also of pages that are due.
-    pub pages_max: u64,
-}
 
 /// A checkpoint that is being written.
 #[derive(Debug)]
@@ -47,19 +30,16 @@ pub(super) struct Flight {
     /// The pages in those writes, and their weight.
     pub pages_done: u64,
     weight_done: u64,
-    /// That of all writes, from when the disk first falls behind. Until then, progress counts in writes.
+    /// The weight of the whole checkpoint. It takes a pass over all writes, so it is `None` until the disk first
+    /// falls behind. Until then, progress is counted in writes.
     weight: Option<u64>,
     pub stage: FlightStage,
     pub applied_term: u64,
     /// The Raft configuration at the checkpoint's last entry.
     pub configuration: Configuration,
-    /// How much of the next interval was used when the writing began.
-    first_permille: u64,
-    /// While the disk is behind: how much was used when it fell behind, and the weight that was left.
-    setback: Option<(u64, u64)>,
     /// When the last piece was written.
     piece_us: u64,
-    /// The time up to which the pace is used up.
+    /// The time up to which the writes so far have been charged to the rate limit.
     paced_us: u64,
 }
 
@@ -77,7 +57,7 @@ fn is_apart(writes: &[PageWrite], slot: usize) -> bool {
     slot == 0 || writes[slot - 1].first.0 + writes[slot - 1].pages() != writes[slot].first.0
 }
 
-/// A measure of the time that the write at `slot` takes a slow disk.
+/// The weight of the write at `slot`.
 fn weight_of(writes: &[PageWrite], slot: usize) -> u64 {
     writes[slot].pages() + if is_apart(writes, slot) { REQUEST_WEIGHT } else { 0 }
 }
@@ -85,8 +65,8 @@ fn weight_of(writes: &[PageWrite], slot: usize) -> u64 {
 impl Flight {
     pub fn new(
         plan: CheckpointPlan,
-        (applied_term, configuration): (u64, Configuration),
-        first_permille: u64,
+        applied_term: u64,
+        configuration: Configuration,
         now_us: u64,
     ) -> Flight {
         Flight {
@@ -98,35 +78,31 @@ impl Flight {
             stage: FlightStage::WritingPages,
             applied_term,
             configuration,
-            first_permille,
-            setback: None,
             piece_us: now_us,
             paced_us: now_us,
         }
     }
 
-    /// Submits the next pages if it is their time. Returns true once all pages are submitted.
+    pub fn has_submitted_all(&self) -> bool {
+        self.writes_done == self.plan.writes.len()
+    }
+
+    /// Submits about `pages_max` pages at most, if it is their time, and returns their number.
     pub fn write_pages(
         &mut self,
-        (now_us, used_permille): (u64, u64),
-        pace: Pace,
-        (queue, holes): (&mut PageQueue, &mut Holes),
+        pace: &Plan,
+        pages_max: u64,
+        now_us: u64,
+        queue: &mut PageQueue,
+        holes: &mut Holes,
         fx: &mut Effects,
-    ) -> bool {
-        let is_pressing = PRESSING_PERMILLE <= used_permille;
-        if 0 < self.writes_done && now_us < self.piece_us + PIECE_DISTANCE_US && !is_pressing {
-            return false;
+    ) -> u64 {
+        let is_all_due = pace.due_permille == 1_000;
+        if 0 < self.writes_done && now_us < self.piece_us + PIECE_DISTANCE_US && !is_all_due {
+            return 0;
         }
-        // Keep up with the next interval evenly. A slower start would need a burst at the end.
-        let passed = used_permille.saturating_sub(self.first_permille);
-        let due_permille = match is_pressing {
-            true => 1_000,
-            false => 1_000 * passed / PRESSING_PERMILLE.saturating_sub(self.first_permille).max(1),
-        };
         let writes = &self.plan.writes;
-        let due = self.weight.unwrap_or(writes.len() as u64) * due_permille / 1_000;
-        let [request_us, page_us] =
-            [queue.request_us(), queue.page_us()].map(|us| if pace.yields { 2 * us } else { 0 });
+        let due = self.weight.unwrap_or(writes.len() as u64) * pace.due_permille / 1_000;
         let may_advance = queue.is_empty() && self.paced_us <= now_us;
         let mut paced_us = self.paced_us.max(now_us.saturating_sub(PIECE_US_MAX));
         let (mut pages, mut request_pages) = (0, 0);
@@ -137,7 +113,7 @@ impl Flight {
             let is_due = done < due && !queue.is_full();
             let is_paced = may_advance && (pages == 0 || paced_us < now_us);
             let is_free = !is_apart && request_pages < REQUEST_PAGES_MAX;
-            if pace.pages_max <= pages || !(is_due || is_paced || is_free) {
+            if pages_max <= pages || !(is_due || is_paced || is_free) {
                 break;
             }
             let (count, weight) = (write.pages(), weight_of(writes, self.writes_done));
@@ -147,8 +123,9 @@ impl Flight {
                 (self.writes_done + 1, self.weight_done + weight);
             pages += count;
             request_pages = count + if is_apart { 0 } else { request_pages };
-            // Due pages use the pace up, but leave no debt. A long run delays the next piece.
-            let disk_us = (count * page_us).max(u64::from(is_apart) * request_us);
+            // Charge every write to the rate limit. For due pages, stop the charge at the present time, so
+            // that catching up does not delay later writes.
+            let disk_us = (count * pace.page_us).max(u64::from(is_apart) * pace.request_us);
             paced_us += (count * 1_000 / pace.pages_per_ms).max(disk_us);
             paced_us = if is_due { paced_us.min(now_us) } else { paced_us };
         }
@@ -157,31 +134,15 @@ impl Flight {
             (self.piece_us, self.paced_us) = (now_us, paced_us);
             self.pages_done += pages;
         }
-        self.writes_done == writes.len()
+        pages
     }
 
-    /// How much of the next interval may be used now, if the disk `is_behind`. It rises evenly to
-    /// [`FULL_PERMILLE`] as the disk writes the pages.
-    pub fn allowed_permille(
-        &mut self,
-        is_behind: bool,
-        used_permille: u64,
-        queue: &PageQueue,
-    ) -> Option<u64> {
-        if !is_behind {
-            self.setback = None;
-            return None;
-        }
+    /// The weight of all writes, and of the writes that the disk has not finished.
+    pub fn backlog(&mut self, queue: &PageQueue) -> Backlog {
         let writes = &self.plan.writes;
         let weigh = || (0..writes.len()).map(|slot| weight_of(writes, slot)).sum();
-        let weight = *self.weight.get_or_insert_with(weigh);
-        let left = weight - self.weight_done + queue.weight();
-        let rising_from = |(permille, left_then): (u64, u64)| {
-            FULL_PERMILLE - FULL_PERMILLE.saturating_sub(permille) * left / left_then.max(1)
-        };
-        // Writers that were far ahead by then slow down too, and do not stop until the disk has caught up.
-        let setback = *self.setback.get_or_insert((used_permille, left));
-        Some(rising_from((self.first_permille + LEAD_PERMILLE, weight)).max(rising_from(setback)))
+        let total = *self.weight.get_or_insert_with(weigh);
+        Backlog { total, left: total - self.weight_done + queue.weight() }
     }
 
     pub fn write_meta(&mut self, queue: &mut PageQueue, now_us: u64, fx: &mut Effects) {
@@ -204,8 +165,7 @@ mod tests {
     use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 
     use super::*;
-
-    const PACE: Pace = Pace { pages_per_ms: 4, yields: true, pages_max: 512 };
+    use crate::replica::disk::pace::{ALL_DUE_PERMILLE, FULL_PERMILLE, Facts, Pacer};
 
     /// A flight of `runs` runs of `run_pages` pages, no two adjacent.
     fn flight(runs: u64, run_pages: u64) -> Flight {
@@ -221,7 +181,7 @@ mod tests {
             meta_slot: PageNumber(1),
             meta: page.clone(),
         };
-        Flight::new(plan, (1, Configuration::default()), 0, 0)
+        Flight::new(plan, 1, Configuration::default(), 0)
     }
 
     #[derive(Debug, Default)]
@@ -238,7 +198,8 @@ mod tests {
     /// Steps every 100 us, on a disk that takes `request_us` for each run. Unless its writers are held, the
     /// next interval fills evenly over `interval_us`.
     fn write_all(mut flight: Flight, interval_us: u64, window_us: u64, request_us: u64) -> Outcome {
-        let (mut queue, mut holes) = (PageQueue::default(), Holes::default());
+        let (mut queue, mut holes, mut pacer) =
+            (PageQueue::default(), Holes::default(), Pacer::default());
         let (mut outcome, mut window) = (Outcome::default(), VecDeque::new());
         let (mut ends_us, mut free_us, mut used_us, mut held_us) = (VecDeque::new(), 0, 0, 0);
         for now_us in (0..).step_by(100) {
@@ -247,8 +208,16 @@ mod tests {
                 queue.on_ended(now_us);
             }
             let (mut fx, mut pages) = (Effects::default(), 0);
-            let moment = (now_us, (used_us * 1_000 / interval_us).min(1_000));
-            let is_done = flight.write_pages(moment, PACE, (&mut queue, &mut holes), &mut fx);
+            let used_permille = (used_us * 1_000 / interval_us).min(1_000);
+            let limits_writers = pacer.limits_writers(queue.condition(now_us), false);
+            let plan = pacer.plan(&Facts {
+                used_permille,
+                request_us: queue.request_us(),
+                page_us: queue.page_us(),
+                backlog: limits_writers.then(|| flight.backlog(&queue)),
+                ..Facts::default()
+            });
+            flight.write_pages(&plan, 512, now_us, &mut queue, &mut holes, &mut fx);
             for effect in &fx.list {
                 match effect {
                     Effect::PageWrite { bytes, .. } => {
@@ -259,16 +228,15 @@ mod tests {
                     other => panic!("only pages are written: {other:?}"),
                 }
             }
-            let allowed = flight.allowed_permille(queue.is_behind(now_us), moment.1, &queue);
-            let is_held = allowed.is_some_and(|it| it <= moment.1);
+            let is_held = plan.allowed_permille.is_some_and(|it| it <= used_permille);
             (used_us, held_us) =
                 if is_held { (used_us, held_us + 100) } else { (used_us + 100, 0) };
             window.push_back(pages);
             window.drain(..window.len().saturating_sub((window_us / 100) as usize));
             outcome.largest = outcome.largest.max(window.iter().sum());
             outcome.held_us = outcome.held_us.max(held_us);
-            if is_done {
-                return Outcome { took_us: now_us, used_permille: moment.1, ..outcome };
+            if flight.has_submitted_all() {
+                return Outcome { took_us: now_us, used_permille, ..outcome };
             }
         }
         unreachable!("the loop is endless")
@@ -282,7 +250,7 @@ mod tests {
 
     #[test]
     fn pages_leave_in_small_pieces_and_before_the_next_interval_ends() {
-        let (small, lone) = (PACE.pages_per_ms * PIECE_DISTANCE_US / 1_000, 100);
+        let (small, lone) = (4 * PIECE_DISTANCE_US / 1_000, 100);
         let it = write_all(flight(4_000, 1), 60_000_000, lone, 10);
         assert_eq!((it.largest, it.used_permille), (small, 16), "the store is nearly idle");
         let it = write_all(flight(16, 250), 60_000_000, 20_000, 10);
@@ -291,7 +259,7 @@ mod tests {
             [(4_000, 1, lone, 8 * small), (42, 384, 20_000, 2_048)]
         {
             let it = write_all(flight(runs, pages), 640_000, window_us, 10);
-            assert!(it.largest < most && it.used_permille <= PRESSING_PERMILLE, "{it:?}");
+            assert!(it.largest < most && it.used_permille <= ALL_DUE_PERMILLE, "{it:?}");
         }
     }
 

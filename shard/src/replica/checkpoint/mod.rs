@@ -13,6 +13,8 @@
 //!   is applied until the checkpoint in progress is durable.
 //! - Pages are written early only while an interval could end.
 //!
+//! `disk/due.rs` decides when an interval ends early, and `disk/pace.rs` how fast its pages are written.
+//!
 //! Source: docs/design/storage.md.
 
 mod flight;
@@ -24,41 +26,37 @@ mod space;
 mod tidying;
 pub(super) mod wal_release;
 
-use engine::limits::LONG_INTERVAL_PAGES_FACTOR;
 use engine::page::checkpoint::PageWrite;
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::record::EntryId;
-use flight::{FULL_PERMILLE, Flight, FlightStage, PIECE_DISTANCE_US, PRESSING_PERMILLE, Pace};
+use flight::{Flight, FlightStage, PIECE_DISTANCE_US};
 use raft::{Index, Snapshot, Term};
 use schedule::Schedule;
 use sealing::Sealing;
 use space::FreeSpace;
 use tidying::Tidying;
 
+use super::disk::condition::Condition;
 use super::disk::due::Reason;
-use super::disk::long_interval;
+use super::disk::long_interval::{UnwrittenLimits, was_long};
+use super::disk::pace::{ALL_DUE_PERMILLE, Allowance, Facts, Filled, Pacer};
 use super::state::context::Context;
 use super::state::jobs::Job;
-use super::write::propose::Proposals;
-use super::write::throttle::Allowance;
 use crate::effect::{Effect, Effects};
 use crate::metrics::{Histogram, Metrics, Scalar};
 use crate::wal::GroupWal;
 
 /// The pages of a checkpoint that are handed to the driver for one work unit.
 const WRITTEN_PER_UNIT: u64 = 8;
-/// The usual pace of pages that are not due, 16 MB/s.
-const PAGES_PER_MS: u64 = 4;
-/// The pace if something waits for the checkpoint, or no client writes: 64 MB/s.
-const PAGES_PER_MS_AWAITED: u64 = 16;
 
-/// What the pace of a checkpoint depends on.
+/// What the rest of the replica knows that bears on the pace of a checkpoint.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Demand {
     /// How near the next checkpoint is.
     pub used_permille: u64,
     /// No client has written lately.
     pub is_idle: bool,
+    /// The leader holds writes until the checkpoint advances.
     pub holds_writers: bool,
 }
 
@@ -87,10 +85,7 @@ pub(crate) struct Checkpoints {
     used_permille: u64,
     /// How much of the open interval may be used, while the disk is behind.
     allowed_permille: Option<u64>,
-    /// Whether writers have waited for the disk during this checkpoint, and during the one before. The disk
-    /// then counts as behind from the start, or they would use much of the interval before it shows.
-    has_held: bool,
-    had_held: bool,
+    pacer: Pacer,
     pub space: FreeSpace,
 }
 
@@ -110,16 +105,17 @@ impl Checkpoints {
     #[inline]
     pub fn is_interval_short(&self) -> bool {
         (self.sealing.is_some() || self.flight.is_some())
-            && (PRESSING_PERMILLE <= self.used_permille || self.allowed_permille.is_some())
+            && (ALL_DUE_PERMILLE <= self.used_permille || self.allowed_permille.is_some())
     }
 
-    /// Whether the next entry has to wait for the pages of a long interval: the last one or its own. A
-    /// leader holds its writers instead. A follower cannot, and must not stop for a whole long checkpoint.
+    /// Whether the next entry has to wait for the pages of a long interval. On any member, it waits if the open
+    /// interval has too many unwritten pages. A follower cannot hold writers, so it also lets entries wait in step
+    /// with the last checkpoint. It would otherwise stop at the interval's end for all the rest of that checkpoint.
     #[inline]
     pub fn holds_entries(&self, cx: &Context) -> bool {
         let is_ahead = |allowed| {
             !cx.is_leader()
-                && long_interval::is_long(&cx.engine, self.changed_pages)
+                && was_long(&cx.engine, self.changed_pages)
                 && allowed <= cx.engine.interval_used_permille()
         };
         self.allowed_permille.is_some_and(is_ahead) || self.has_too_many_pages(cx)
@@ -127,23 +123,18 @@ impl Checkpoints {
 
     /// What writers may add to the log, if the disk is behind.
     pub fn allowance(&self, cx: &Context, used_permille: u64) -> Option<Allowance> {
-        let bytes_until = |permille: u64| match permille.saturating_sub(used_permille) {
-            0 => 0,
-            // The next commands are taken to fill the interval as those so far have.
-            left => (1 + cx.engine.interval_bytes() * left / used_permille.max(1))
-                .saturating_sub(cx.raft.unapplied_size_bytes() as u64),
+        let filled = Filled {
+            used_permille,
+            applied_bytes: cx.engine.interval_bytes(),
+            unapplied_bytes: cx.raft.unapplied_size_bytes() as u64,
         };
-        self.allowed_permille.map(|allowed| Allowance {
-            even_bytes: bytes_until(allowed),
-            most_bytes: bytes_until(FULL_PERMILLE),
-            is_overdrawn: allowed <= used_permille,
-        })
+        self.allowed_permille.map(|allowed| Allowance::new(allowed, filled))
     }
 
     #[inline]
     fn has_too_many_pages(&self, cx: &Context) -> bool {
         cx.engine.interval_is_long()
-            && long_interval::unwritten_limits(cx).1 <= cx.engine.store().unwritten_pages()
+            && unwritten_limits(cx).stop_applying <= cx.engine.store().unwritten_pages()
             && !self.is_rebuilding
     }
 
@@ -157,22 +148,18 @@ impl Checkpoints {
         fx: &mut Effects,
     ) {
         if cx.engine.interval_tends_to_be_long() && cx.store.is_advancing() {
-            long_interval::extend_reserve(cx, self.began_us(cx), fx);
+            let load = cx.load();
+            cx.extension.extend(&cx.engine, &load, fx);
             if cx.engine.interval_is_long() && !is_receiving {
                 self.write_early(cx, metrics, fx);
             }
         }
     }
 
-    /// When the open interval began, or the replica did.
-    pub fn began_us(&self, cx: &Context) -> u64 {
-        self.ended_us.max(cx.opened_us)
-    }
-
     #[inline(never)]
     fn write_early(&mut self, cx: &mut Context, metrics: &mut Metrics, fx: &mut Effects) {
         let unwritten = cx.engine.store().unwritten_pages();
-        if unwritten <= long_interval::unwritten_limits(cx).0
+        if unwritten <= unwritten_limits(cx).write_early
             || self.is_rebuilding
             || cx.repair.holds_pages()
             || self.await_flight()
@@ -219,34 +206,6 @@ impl Checkpoints {
         self.changed_pages_per_ms
     }
 
-    /// Proposes a checkpoint, unless one is in progress or another task is pending.
-    #[cold]
-    pub fn request(&mut self, cx: &mut Context, proposals: &mut Proposals, reason: Reason) -> bool {
-        if self.await_flight() || proposals.is_task_pending() {
-            return false;
-        }
-        proposals.propose_checkpoint(cx, reason);
-        proposals.is_task_pending()
-    }
-
-    /// On a leader, proposes a checkpoint if a follower needs a snapshot and the log in memory does
-    /// not reach back to the newest checkpoint, or there is none.
-    pub fn request_for_lagging(
-        &mut self,
-        cx: &mut Context,
-        proposals: &mut Proposals,
-        fx: &mut Effects,
-    ) {
-        if cx.durable.can_seed_new_member() || cx.raft.configuration().members_count() <= 1 {
-            return;
-        }
-        let needed = cx.durable.log_dropped_to().max(1);
-        let lags = |peer: &raft::PeerStatus| peer.is_recently_active && peer.matched.0 < needed;
-        if cx.raft.status().peers.iter().any(lags) && self.request(cx, proposals, Reason::Member) {
-            fx.info("making a checkpoint to send to a member that lags", Vec::new());
-        }
-    }
-
     /// Ends the interval if it is full. Returns false while applying has to wait. An incoming snapshot
     /// (`is_receiving`) reuses local pages, so no interval ends meanwhile.
     #[inline]
@@ -288,7 +247,7 @@ impl Checkpoints {
             (cx.engine.applied_index(), cx.engine.interval_bytes());
         self.changed_pages = cx.engine.store().dirty_pages();
         self.changed_pages_per_ms = self.changed_pages / lasted_ms.max(1);
-        (self.ended_us, self.had_held) = (cx.step.now_us(), std::mem::take(&mut self.has_held));
+        (self.ended_us, cx.interval_began_us) = (cx.step.now_us(), cx.step.now_us());
         (self.sealing, self.used_permille) = (Some(Box::new(Sealing::begin(cx))), 0);
         true
     }
@@ -307,43 +266,56 @@ impl Checkpoints {
         self.used_permille = demand.used_permille;
         // A page that is free in this store may be in use in the one that replaces it.
         if cx.store.is_open() && !is_receiving {
-            let yields = !demand.is_idle && cx.disk.is_limiting() && !wal.is_space_short();
+            let is_limiting = Condition::Limiting <= cx.disk.pages.condition(cx.step.now_us());
+            let yields = is_limiting && !demand.is_idle && !wal.is_space_short();
             self.space.run(&cx.engine, yields, &mut cx.counters, &mut cx.step, fx);
         }
-        // A full interval and a replay both wait for this checkpoint, so it is due at once.
-        let is_due = cx.engine.interval_is_full()
+        let is_blocking = cx.engine.interval_is_full()
             || cx.store.replay().is_some()
             || self.has_too_many_pages(cx)
             || demand.holds_writers;
-        let now_us = cx.step.now_us();
         if let Some(sealing) = &mut self.sealing
-            && let Some(plan) = sealing.run(cx, is_due || self.is_awaited)
+            && let Some(plan) = sealing.run(cx, is_blocking || self.is_awaited)
         {
             let Sealing { applied_term, configuration, .. } =
                 *self.sealing.take().expect("it has just run");
-            let last = (applied_term, configuration);
-            self.flight = Some(Box::new(Flight::new(plan, last, demand.used_permille, now_us)));
+            self.flight =
+                Some(Box::new(Flight::new(plan, applied_term, configuration, cx.step.now_us())));
+            self.pacer.begin(demand.used_permille);
         }
+        self.advance_flight(cx, demand, is_blocking, wal, fx);
+    }
+
+    /// Has `disk/pace.rs` plan this step of the checkpoint, and carries out the plan.
+    fn advance_flight(
+        &mut self,
+        cx: &mut Context,
+        demand: Demand,
+        is_blocking: bool,
+        wal: &GroupWal<'_>,
+        fx: &mut Effects,
+    ) {
         let Some(flight) = &mut self.flight else { return };
-        let queue = &mut cx.disk.pages;
+        let (queue, now_us) = (&mut cx.disk.pages, cx.step.now_us());
+        let limits_writers =
+            self.pacer.limits_writers(queue.condition(now_us), demand.holds_writers);
+        let plan = self.pacer.plan(&Facts {
+            used_permille: demand.used_permille,
+            is_blocking,
+            is_awaited: self.is_awaited,
+            is_idle: demand.is_idle,
+            usual_intervals: self.changed_pages / cx.engine.usual_interval_pages(),
+            request_us: queue.request_us(),
+            page_us: queue.page_us(),
+            backlog: limits_writers.then(|| flight.backlog(queue)),
+        });
         match flight.stage {
             FlightStage::WritingPages => {
-                let is_hurried = self.is_awaited || demand.is_idle;
-                // The checkpoint of a long interval takes no longer than another.
-                let factor = (self.changed_pages / cx.engine.usual_interval_pages())
-                    .clamp(1, LONG_INTERVAL_PAGES_FACTOR);
-                let pace = Pace {
-                    pages_per_ms: factor
-                        * if is_hurried { PAGES_PER_MS_AWAITED } else { PAGES_PER_MS },
-                    yields: !self.is_awaited,
-                    pages_max: u64::from(Job::CheckpointWrites.slice(&cx.step)) * WRITTEN_PER_UNIT,
-                };
-                let moment = (now_us, if is_due { 1_000 } else { demand.used_permille });
-                let before = flight.pages_done;
-                let is_done = flight.write_pages(moment, pace, (queue, &mut self.space.holes), fx);
-                let units = (flight.pages_done - before).div_ceil(WRITTEN_PER_UNIT);
-                cx.step.on_job(Job::CheckpointWrites, units as u32);
-                if is_done {
+                let pages_max = u64::from(Job::CheckpointWrites.slice(&cx.step)) * WRITTEN_PER_UNIT;
+                let pages =
+                    flight.write_pages(&plan, pages_max, now_us, queue, &mut self.space.holes, fx);
+                cx.step.on_job(Job::CheckpointWrites, pages.div_ceil(WRITTEN_PER_UNIT) as u32);
+                if flight.has_submitted_all() {
                     flight.stage = FlightStage::SyncingPages;
                     queue.queue(Effect::PageSync { interval: flight.plan.interval }, now_us, fx);
                 } else {
@@ -355,11 +327,8 @@ impl Checkpoints {
             }
             FlightStage::WaitingForWal | FlightStage::SyncingPages | FlightStage::SyncingMeta => {}
         }
-        self.has_held |= demand.holds_writers && queue.is_behind(now_us);
-        let is_behind = self.had_held || queue.is_behind(now_us);
-        let allowed_permille = flight.allowed_permille(is_behind, demand.used_permille, queue);
         let was_held = self.holds_entries(cx);
-        self.allowed_permille = allowed_permille;
+        self.allowed_permille = plan.allowed_permille;
         cx.step.run_again_if(was_held && !self.holds_entries(cx));
     }
 
@@ -412,7 +381,7 @@ impl Checkpoints {
         let newest = EntryId { index: flight.plan.applied_index, term: flight.applied_term };
         self.tidying = Some(Tidying::begin(flight.plan.writes));
         cx.engine.checkpoint_durable(interval);
-        long_interval::shrink_reserve(cx, self.changed_pages, fx);
+        cx.extension.shrink(&cx.engine, self.changed_pages, fx);
         // The written pages are resident now. The budget must not count them twice in this step.
         cx.step.refresh_gauges();
         let older =
@@ -427,4 +396,9 @@ impl Checkpoints {
         cx.raft.checkpointed(Snapshot { last, configuration: flight.configuration });
         cx.step.run_again();
     }
+}
+
+#[inline]
+fn unwritten_limits(cx: &Context) -> UnwrittenLimits {
+    cx.extension.unwritten_limits(&cx.engine, cx.share.load_max.dirty_bytes)
 }

@@ -4,7 +4,8 @@
 
 /// The time for which the store must stay smaller.
 const PERIOD_US: u64 = 5_000_000;
-/// It must lose this fraction of what is left, and this much besides.
+/// The store must lose an eighth of its remaining size, and 1 MiB besides. For example, a store of 100 MiB has
+/// shrunk once it stays below 88 MiB.
 const SHARE: u64 = 8;
 const BYTES_MIN: u64 = 1 << 20;
 

@@ -20,15 +20,16 @@ use crate::effect::{Effect, Effects};
 use crate::log_fields::duration;
 use crate::log_limiter::LogLimiter;
 use crate::metrics::Histogram;
+use crate::replica::disk::ladder::has_any_alarm;
 use crate::replica::state::counters::PendingCounters;
 use crate::replica::state::jobs::Job;
 use crate::replica::state::step::Step;
-use crate::replica::write::quota::has_any_alarm;
 
-/// Free pages are no surplus up to this fraction of the pages in use, and this much besides.
+/// A store keeps free pages up to a quarter of its pages in use, and 1 MiB besides.
 const KEPT_SHARE: u64 = 4;
 const KEPT_BYTES_MIN: u64 = 1 << 20;
-/// Nor are as many as this number of intervals change, which they would soon take again.
+/// It also keeps what three intervals change, which it would soon need again. For example, a store of 1 GiB
+/// whose intervals change 96 MiB keeps 256 + 1 + 288 = 545 MiB. Any more is a surplus.
 const KEPT_INTERVALS: u64 = 3;
 /// The most free runs that one step examines.
 const RUNS_PER_STEP_MAX: usize = 256;
@@ -40,7 +41,7 @@ const EVICTED_PER_UNIT: u64 = 2;
 /// Short runs are released this many at a time, with a pause between. Each takes the file system
 /// 0.2 to 0.8 ms, during which no page is written.
 const SHORT_RUNS_PER_STEP_MAX: u32 = 8;
-/// The number for a surplus, for which no one waits.
+/// Nothing waits for a surplus, so its short runs are released only this many at a time.
 const SURPLUS_RUNS_PER_STEP_MAX: u32 = 2;
 const SHORT_RUNS_PAUSE_US: u64 = 5_000;
 /// The pause after a full slice, unless all free pages are wanted back. Otherwise every request would find
@@ -119,6 +120,11 @@ impl FreeSpace {
         let first = if runs == Runs::Surplus { self.surplus_page } else { 0 };
         (self.next_page, self.evicted_to) = (Some(PageNumber(first)), 0);
         (self.runs, self.is_outdated) = (runs, false);
+    }
+
+    /// Whether an operator has asked for all free pages, and the last ones are still to be released.
+    pub fn wants_all_pages(&self) -> bool {
+        self.is_thorough
     }
 
     /// Whether the release that an operator requested is still running.

@@ -6,17 +6,14 @@
 
 use raft::Index;
 
-use super::Checkpoints;
-use crate::replica::disk::due::Reason;
+use crate::replica::disk::due::Wish;
 use crate::replica::state::context::Context;
-use crate::replica::write::propose::Proposals;
 use crate::wal::GroupWal;
 
 /// Writes entries from `first` to `last` again, about `size_bytes_max` of them, and returns their
 /// size. If they are no longer in memory, this makes them unnecessary instead.
 pub(crate) fn rewrite(
     cx: &mut Context,
-    (checkpoints, proposals): (&mut Checkpoints, &mut Proposals),
     wal: &mut GroupWal<'_>,
     (first, last): (u64, u64),
     size_bytes_max: usize,
@@ -33,7 +30,7 @@ pub(crate) fn rewrite(
             wal.on_checkpoint(cx.durable.last());
         } else if cx.is_settled_leader() {
             cx.durable.keep_log();
-            checkpoints.request(cx, proposals, Reason::Wal);
+            cx.wish_for_checkpoint(Wish::ReleaseWal);
         }
         return 0;
     }

@@ -13,19 +13,17 @@ use serde_json::json;
 
 use super::planner::Planner;
 use super::{PAUSED, unfinished};
-use crate::config::AutoCompaction;
 use crate::effect::Effects;
 use crate::log_limiter::LogLimiter;
 use crate::metrics::Scalar;
+use crate::replica::disk::ladder::{
+    EARLY_NOTABLE_SHARE, EARLY_WANTED_SHARE, needs_early_compaction,
+};
 use crate::replica::state::context::Context;
 use crate::replica::state::jobs::Job;
 use crate::replica::write::propose::Proposals;
-use crate::replica::write::quota::reaches_headroom;
 
-/// A round aims to free the first part of the quota, and is not worth less than the second.
-const WANTED_SHARE: u64 = 16;
-const NOTABLE_SHARE: u64 = 64;
-/// The delay after a round that found too little, or whose proposal had no effect.
+/// The delay before the next attempt, if one has found too little history or its proposal had no effect.
 const REPEAT_US: u64 = 250_000;
 
 #[derive(Debug, Default)]
@@ -35,24 +33,8 @@ pub(super) struct EarlyCompaction {
     notable_revision: Option<i64>,
     /// The revision of the last proposal.
     proposed: i64,
-    pub planner: Planner,
+    planner: Planner,
     log_limiter: LogLimiter,
-}
-
-/// Whether history is to give way, once the store has grown by `notable_parts` times the notable space.
-/// That is before members suspend their pins, so the leader still knows them.
-#[inline]
-fn is_short_after(cx: &Context, notable_parts: u64) -> bool {
-    let is_short = |quota| {
-        reaches_headroom(&cx.config, &cx.engine, (1 + notable_parts) * (quota / NOTABLE_SHARE))
-    };
-    cx.config.storage.auto_compaction != AutoCompaction::Off
-        && cx.config.storage.quota_bytes().is_some_and(is_short)
-}
-
-/// Whether a round may begin soon, so that the leader should learn what this member's watches need.
-pub(in crate::replica) fn is_near(cx: &Context) -> bool {
-    is_short_after(cx, NOTABLE_SHARE / WANTED_SHARE)
 }
 
 impl EarlyCompaction {
@@ -65,7 +47,10 @@ impl EarlyCompaction {
         needed: Option<i64>,
         fx: &mut Effects,
     ) {
-        if is_short_after(cx, 0) && unfinished(&cx.engine).is_none() && !cx.engine.is_standby() {
+        if needs_early_compaction(&cx.config, &cx.engine)
+            && unfinished(&cx.engine).is_none()
+            && !cx.engine.is_standby()
+        {
             self.advance(cx, proposals, needed, fx);
         }
     }
@@ -92,7 +77,8 @@ impl EarlyCompaction {
         // The space may all be in the newer half, which several rounds then reach. None reaches the last revision.
         let half = engine.compact_revision().max(0).midpoint(engine.revision());
         let last = engine.revision() - 1;
-        let share = if self.notable_revision.is_some() { WANTED_SHARE } else { NOTABLE_SHARE };
+        let share =
+            if self.notable_revision.is_some() { EARLY_WANTED_SHARE } else { EARLY_NOTABLE_SHARE };
         let units = Job::Planning.slice(&cx.step);
         let mut budget = WorkBudget::new(units);
         let weigh = || engine.weigh_history(&mut self.weight, (last, quota / share), &mut budget);
@@ -101,7 +87,7 @@ impl EarlyCompaction {
         match (weighed, self.notable_revision) {
             (Err(error), _) => self.planner.wait_for(cx, &error, PAUSED, fx),
             (Ok(false), _) => cx.step.run_again(),
-            (Ok(true), None) if quota / NOTABLE_SHARE <= self.weight.size_bytes() => {
+            (Ok(true), None) if quota / EARLY_NOTABLE_SHARE <= self.weight.size_bytes() => {
                 self.notable_revision = Some(self.weight.revision());
                 cx.step.run_again();
             }

@@ -12,10 +12,10 @@ use serde_json::json;
 use super::planner::Planner;
 use super::{PAUSED, unfinished};
 use crate::effect::Effects;
+use crate::replica::disk::ladder;
 use crate::replica::state::context::Context;
 use crate::replica::state::jobs::Job;
 use crate::replica::write::propose::Proposals;
-use crate::replica::write::quota;
 
 /// The delay before a proposal that had no effect is made again.
 const REPEAT_US: u64 = 1_000_000;
@@ -27,7 +27,7 @@ const DISK_BYTES_MIN: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub(in crate::replica) struct KeptEvents {
     weight: EventsWeight,
-    pub(super) planner: Planner,
+    planner: Planner,
     /// The compact revision with which the disk has stayed full, and since when.
     disk_full_since: Option<(i64, u64)>,
 }
@@ -36,7 +36,7 @@ impl KeptEvents {
     /// Whether the events may still be dropped for the quota's sake.
     pub(super) fn is_undecided(&self, cx: &Context) -> bool {
         cx.engine.drop_events_command().is_some()
-            && quota::excess_bytes(&cx.config, &cx.engine).is_some_and(|it| !self.is_below(cx, it))
+            && ladder::excess_bytes(&cx.config, &cx.engine).is_some_and(|it| !self.is_below(cx, it))
     }
 
     fn is_below(&self, cx: &Context, size_bytes: u64) -> bool {
@@ -63,7 +63,7 @@ impl KeptEvents {
         let command = cx.engine.drop_events_command();
         let Some(command) = command.filter(|_| unfinished(&cx.engine).is_none()) else { return };
         let of_disk = is_disk_full.then(|| self.disk_excess_bytes(cx, fx)).flatten();
-        let excess = quota::excess_bytes(&cx.config, &cx.engine).into_iter().chain(of_disk).min();
+        let excess = ladder::excess_bytes(&cx.config, &cx.engine).into_iter().chain(of_disk).min();
         let Some(excess_bytes) = excess.filter(|it| !self.is_below(cx, *it)) else { return };
         if !self.planner.is_due(cx, fx) {
             return;

@@ -21,7 +21,6 @@ pub(super) mod purge;
 mod requests;
 
 use std::collections::VecDeque;
-use std::ops::Range;
 
 use api::Response;
 use early::EarlyCompaction;
@@ -38,11 +37,11 @@ use requests::Requests;
 use serde_json::json;
 
 use super::checkpoint::Checkpoints;
-use super::disk::due::Reason;
+use super::disk::due::Wish;
+use super::disk::ladder::{self, has_any_alarm};
 use super::state::context::{Context, Stage};
 use super::state::page_waits::Need;
 use super::write::propose::Proposals;
-use super::write::quota::{self, has_any_alarm};
 use crate::call::{Origin, Outcome, Unavailable};
 use crate::config::{AutoCompaction, Config};
 use crate::effect::Effects;
@@ -131,8 +130,8 @@ impl Compaction {
     fn is_awaited(&self, cx: &Context, wal: &GroupWal<'_>) -> bool {
         !self.held.is_empty()
             || wal.is_space_short()
-            || quota::is_space_short(&cx.config, &cx.engine)
-            || early::is_near(cx)
+            || ladder::is_space_short(&cx.config, &cx.engine)
+            || ladder::is_early_compaction_near(&cx.config, &cx.engine)
     }
 
     /// Proposes what is due. Only the settled leader calls this.
@@ -264,10 +263,7 @@ impl Compaction {
             && has_any_alarm(&cx.engine)
             && FULL_SWEEP_PAGES_MAX <= cx.engine.store().dirty_pages()
         {
-            if cx.engine.may_end_interval() && !cx.engine.interval_is_full() {
-                proposals.propose_checkpoint(cx, Reason::FreedSpace);
-            }
-            return;
+            return cx.wish_for_checkpoint(Wish::SweepFullStore);
         }
         // A small compaction takes two steps, and its client should not wait between them.
         let is_second = (mark.main, mark.sub) == (cx.engine.compact_revision(), 0);
@@ -320,13 +316,6 @@ impl Compaction {
         }
         // A step stops at the compact revision that holds when it is applied.
         Ok(engine.compact_revision() <= pinned && !may_compact_soon(cx))
-    }
-
-    /// Resumes the removal if it waits for one of `pages`.
-    pub fn resume(&mut self, pages: &Range<u64>) {
-        self.planner.resume(pages);
-        self.kept_events.planner.resume(pages);
-        self.early.planner.resume(pages);
     }
 
     /// The waits that followed from the earlier retention no longer apply.

@@ -2,7 +2,8 @@
 //! each checkpoint.
 //!
 //! A step spends *credit*. Time earns a little of it. The rest comes from what clients write, at a rate that
-//! removes old versions faster than new ones arrive.
+//! removes old versions faster than new ones arrive. For example, time alone earns 50 steps a second. Clients
+//! that write 400 pages of history a second earn another 50.
 //!
 //! Invariant: credit from writes is not lost while a step waits for a checkpoint, a page or a commit.
 //!

@@ -20,8 +20,8 @@ use net::peer::{PeerMessage, PinNotice};
 
 use crate::call::PinLoss;
 use crate::peers::GroupPeers;
+use crate::replica::disk::ladder;
 use crate::replica::state::context::Context;
-use crate::replica::write::quota;
 
 /// The longest life of a pin.
 const AGE_US_MAX: u64 = 6 * 3_600_000_000;
@@ -180,7 +180,7 @@ impl Pins {
         self.own.retain(|own| 0 < own.holder.strong_count() && cx.step.now_us() < own.until_us);
         self.notices
             .retain(|_, (it, until_us)| *it != PinNotice::Released && cx.step.now_us() < *until_us);
-        let is_short = quota::is_space_short(&cx.config, &cx.engine);
+        let is_short = ladder::is_space_short(&cx.config, &cx.engine);
         let own = self.oldest_own(&cx.engine, cx.step.now_us(), is_short);
         // A watch from before the compact revision is about to end.
         let watched = self.watched.filter(|revision| cx.engine.compact_revision() <= *revision);

@@ -15,11 +15,11 @@ use engine::engine::CompactMark;
 use engine::limits::COMPACT_STEP_PAGES_MAX;
 use engine::page::map::PageError;
 
+use crate::replica::disk::ladder::has_any_alarm;
 use crate::replica::state::context::Context;
 use crate::replica::state::jobs::Job;
 use crate::replica::write::pending::Waiter;
 use crate::replica::write::propose::Proposals;
-use crate::replica::write::quota::has_any_alarm;
 
 /// A step is due after this many log entries. It removes what about 400 of Kubernetes' writes leave.
 const ENTRIES_PER_STEP: u64 = 256;

@@ -1,9 +1,7 @@
-//! What the jobs that propose log entries have in common: they read pages without blocking, wait for a
-//! missing one, and check the pages of their entry before they propose it.
+//! Helps a background job, such as compaction, to prepare its next log entry. The job reads pages without
+//! blocking, waits here for a missing one, and has the entry's pages checked before it proposes the entry.
 //!
 //! Invariant: a job that waits for a page is tried again when the page arrives, or else after a delay.
-
-use std::ops::Range;
 
 use api::Command;
 use engine::mvcc::budget::WorkBudget;
@@ -18,8 +16,6 @@ use crate::replica::write::preflight;
 use crate::replica::write::preflight::PageCheck;
 use crate::replica::write::propose::encoded;
 
-/// The delay before a job that waits for a page is retried without it.
-const RETRY_US: u64 = 50_000;
 /// The delay if the page cannot be repaired.
 const CORRUPT_US: u64 = 10_000_000;
 
@@ -34,8 +30,11 @@ pub(crate) struct Planner {
 impl Planner {
     /// Whether the job may continue. If not, a step follows when it may.
     pub fn is_due(&mut self, cx: &Context, fx: &mut Effects) -> bool {
-        if cx.step.now_us() < self.next_us {
-            fx.wake_at(self.next_us);
+        let now_us = cx.step.now_us();
+        let page_end_us = self.missing_page.and_then(|page| cx.page_waits.end_us(page, now_us));
+        let next_us = page_end_us.unwrap_or(0).max(self.next_us);
+        if now_us < next_us {
+            fx.wake_at(next_us);
             return false;
         }
         self.missing_page = None;
@@ -57,17 +56,10 @@ impl Planner {
     ) {
         if cx.await_page(error, Need::Read) {
             self.missing_page = Some(error.page.0);
-            return self.pause(cx, RETRY_US, fx);
+            return fx.wake_at(cx.page_waits.begin(error.page.0, cx.step.now_us()));
         }
         fx.warn(warning, vec![("error", json!(error.to_string()))]);
         self.pause(cx, CORRUPT_US, fx);
-    }
-
-    /// Resumes the job if it waits for one of `pages`.
-    pub fn resume(&mut self, pages: &Range<u64>) {
-        if self.missing_page.take_if(|page| pages.contains(page)).is_some() {
-            self.next_us = 0;
-        }
     }
 
     /// Reads the pages of the job's next entry, because one that waits for a page holds up all writes. The

@@ -12,13 +12,9 @@ use serde_json::json;
 use crate::cross_core::GarbageShare;
 use crate::effect::Effects;
 use crate::log_limiter::LogLimiter;
+use crate::replica::disk::ladder::garbage_target_bytes;
 use crate::replica::state::context::Context;
 use crate::replica::write::propose::Proposals;
-
-/// Garbage may take this fraction of the space that is left.
-const ALLOWED_SHARE: u64 = 2;
-/// A requested sweep aims at this fraction, so that the next request is not due at once.
-const WANTED_SHARE: u64 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Requests {
@@ -50,10 +46,7 @@ impl Requests {
             .map_or(u64::MAX, |quota| quota.saturating_sub(cx.engine.in_use_size_bytes()));
         let share = self.garbage.get_or_insert_with(|| cx.memory.shared.member.garbage_share());
         let left_bytes = of_quota.min(share.free_disk_bytes(garbage_bytes));
-        if garbage_bytes <= left_bytes / ALLOWED_SHARE {
-            return None;
-        }
-        cx.engine.tighten_command(left_bytes / WANTED_SHARE)
+        cx.engine.tighten_command(garbage_target_bytes(garbage_bytes, left_bytes)?)
     }
 
     /// Proposes one request. `is_awaited` says that this member waits for the compaction to end. A leader

@@ -11,10 +11,9 @@ use std::collections::VecDeque;
 
 use engine::page::checkpoint::PageWrite;
 
+use super::condition::Condition;
 use crate::effect::{Effect, Effects};
 
-/// A disk that has had a piece for this long is behind.
-const BEHIND_US: u64 = 50_000;
 /// A piece ends at either size, so that a slow disk shows progress several times a second.
 const PIECE_REQUESTS_MAX: u64 = 64;
 const PIECE_PAGES_MAX: u64 = 256;
@@ -24,10 +23,12 @@ const QUEUED_PAGES_MAX: u64 = 1_024;
 const AVERAGED_REQUESTS: u64 = 1_024;
 /// The time per page of longer requests is an average over about this many pages.
 const AVERAGED_PAGES: u64 = 4_096;
-/// The time of a piece counts between these bounds. Any disk takes the first, and a stall says nothing
-/// about its rate.
-const COUNTED_US: (u64, u64) = (2_000, 250_000);
-/// Longer requests measure the disk's bandwidth instead.
+/// Even a fast disk takes this long for a piece, so only the time beyond it counts as a wait.
+const PIECE_US_MIN: u64 = 2_000;
+/// A piece counts with this time at most, because a stall says nothing about the disk's rate.
+const PIECE_US_MAX: u64 = 250_000;
+/// A request of up to this many pages is *short*, and measures the disk's rate of requests. A longer one
+/// measures its bandwidth.
 const SHORT_REQUEST_PAGES_MAX: u64 = 4;
 
 #[derive(Debug, Default)]
@@ -71,10 +72,11 @@ impl PageQueue {
         self.weight
     }
 
-    /// Whether the disk does not keep up with what it has been given.
+    /// The disk's condition, as far as the page writes show it.
     #[inline]
-    pub fn is_behind(&self, now_us: u64) -> bool {
-        self.pieces.front().is_some_and(|oldest| oldest.queued_us + BEHIND_US <= now_us)
+    pub fn condition(&self, now_us: u64) -> Condition {
+        let piece_us = self.pieces.front().map_or(0, |oldest| now_us - oldest.queued_us);
+        Condition::of_page_writes(self.request_us(), piece_us)
     }
 
     /// For how long the disk has had work and finished none.
@@ -88,7 +90,7 @@ impl PageQueue {
         self.took_us / AVERAGED_REQUESTS
     }
 
-    /// The same for each page of a longer request.
+    /// For how long each page of a longer request has lately kept the writes waiting.
     pub fn page_us(&self) -> u64 {
         self.long_took_us / AVERAGED_PAGES
     }
@@ -129,7 +131,8 @@ impl PageQueue {
             self.pieces.pop_front().expect("each piece ends once");
         (self.pages, self.weight) = (self.pages - pages, self.weight - weight);
         let took_us = now_us - std::mem::replace(&mut self.moved_us, now_us);
-        let waited_us = took_us.clamp(COUNTED_US.0, COUNTED_US.1) - COUNTED_US.0;
+        let waited_us = took_us.clamp(PIECE_US_MIN, PIECE_US_MAX) - PIECE_US_MIN;
+        // Both sums are moving averages: the piece displaces its share of the earlier time, and adds its own.
         if SHORT_REQUEST_PAGES_MAX * requests < pages {
             self.long_took_us -= self.long_took_us * pages.min(AVERAGED_PAGES) / AVERAGED_PAGES;
             self.long_took_us += waited_us;
@@ -154,7 +157,11 @@ mod tests {
             queue.write(PageWrite { first, bytes: vec![0; PAGE_SIZE_BYTES].into() }, 1, 0, &mut fx);
         }
         queue.end_piece(0, &mut fx);
-        assert!(queue.is_full() && queue.is_behind(BEHIND_US) && !queue.is_behind(BEHIND_US - 1));
+        assert!(queue.is_full());
+        assert_eq!(
+            [0, 50_000].map(|us| queue.condition(us)),
+            [Condition::KeepingUp, Condition::Behind]
+        );
         while !queue.is_empty() {
             now_us += piece_us;
             assert_eq!(queue.silence_us(now_us), piece_us);

@@ -73,7 +73,7 @@ impl Listing {
             return Ok(Some(Outcome::Refused(reject)));
         }
         if let Some(load) = &leases.load {
-            return load.waiting.map_or(Ok(None), |(error, _)| Err(error));
+            return load.waiting.map_or(Ok(None), Err);
         }
         if let LeaseQuery::Among(ids) = &self.query {
             budget.spend(ids.len() as u32);

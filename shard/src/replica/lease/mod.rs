@@ -15,8 +15,6 @@ pub(crate) mod listing;
 mod renewals;
 pub(super) mod unused;
 
-use std::ops::Range;
-
 use api::{AlarmType, Charge, Command, Feature, RevokeCause};
 use clock::LeaseClock;
 use engine::engine::Engine;
@@ -43,8 +41,6 @@ const LOADED_PER_UNIT: usize = 2;
 const FREED_PER_UNIT: usize = 32;
 /// The work of proposing an expiry, which checks its pages.
 const EXPIRY_UNITS: u32 = 2;
-/// A load that waits for a page tries again after this long, in case its fetch was dropped.
-const LOAD_RETRY_US: u64 = 250_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Leases {
@@ -64,8 +60,8 @@ struct Load {
     scan: LeaseScan,
     /// The term for which this member takes the leases over, or 0.
     term: u64,
-    /// The page that it waits for, and when it tries again at the latest.
-    waiting: Option<(PageError, u64)>,
+    /// The page that it waits for.
+    waiting: Option<PageError>,
 }
 
 impl Leases {
@@ -100,7 +96,10 @@ impl Leases {
     #[inline(never)]
     pub fn continue_load(&mut self, cx: &mut Context) -> Result<(), PageError> {
         let load = self.load.as_mut().expect("the caller checked");
-        if load.waiting.is_some_and(|(_, retry_us)| cx.step.now_us() < retry_us) {
+        if load
+            .waiting
+            .is_some_and(|it| cx.page_waits.end_us(it.page.0, cx.step.now_us()).is_some())
+        {
             return Ok(());
         }
         load.waiting = None;
@@ -131,18 +130,12 @@ impl Leases {
                 cx.step.run_again();
             }
             Err(error) if cx.await_page(&error, Need::Read) || cx.has_peers() => {
-                load.waiting = Some((error, cx.step.now_us() + LOAD_RETRY_US));
+                cx.page_waits.begin(error.page.0, cx.step.now_us());
+                load.waiting = Some(error);
             }
             Err(corruption) => return Err(corruption),
         }
         Ok(())
-    }
-
-    /// Lets a load continue if it waits for one of `pages`.
-    pub fn resume(&mut self, pages: Range<u64>) {
-        if let Some(load) = &mut self.load {
-            load.waiting.take_if(|(error, _)| pages.contains(&error.page.0));
-        }
     }
 
     /// Extends the leases that a confirmed round renews. They count from now, however long their

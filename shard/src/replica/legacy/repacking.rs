@@ -15,10 +15,10 @@ use serde_json::json;
 
 use crate::effect::Effects;
 use crate::replica::compaction::planner::Planner;
+use crate::replica::disk::ladder;
 use crate::replica::state::context::Context;
 use crate::replica::state::jobs::Job;
 use crate::replica::write::propose::Proposals;
-use crate::replica::write::quota;
 
 /// The interval between steps, which leaves most of the core and the disk to clients.
 const STEP_INTERVAL_US: u64 = 10_000;
@@ -33,7 +33,7 @@ const PLAN_UNITS: u32 = 32;
 pub(crate) struct Repacking {
     /// No key before this one needs a step.
     from: Vec<u8>,
-    pub planner: Planner,
+    planner: Planner,
     /// The last message that was logged.
     logged: Option<&'static str>,
 }
@@ -86,7 +86,7 @@ impl Repacking {
             || proposals.is_alarm_pending()
             || plan
                 .growth_bytes()
-                .is_some_and(|bytes| quota::reaches_headroom(&cx.config, engine, bytes))
+                .is_some_and(|bytes| ladder::reaches_headroom(&cx.config, engine, bytes))
         {
             self.log(
                 cx,

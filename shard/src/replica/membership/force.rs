@@ -30,7 +30,7 @@ use crate::config::{Config, MemberOrigin};
 use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
 use crate::replica::checkpoint::Checkpoints;
-use crate::replica::disk::due::Reason;
+use crate::replica::disk::due::Wish;
 use crate::replica::state::context::Context;
 use crate::replica::state::members::Members;
 use crate::replica::write::propose::Proposals;
@@ -126,7 +126,7 @@ pub(crate) fn advance(
     } else if checkpoints.is_under_way() {
         return;
     } else if cx.durable.last().index < cx.engine.applied_index() {
-        return proposals.propose_checkpoint(cx, Reason::Member);
+        return cx.wish_for_checkpoint(Wish::ForceCluster);
     } else if !config.follows_default() && !cx.members.are_hosted_groups_serving {
         return;
     } else {

@@ -25,8 +25,7 @@ use raft::{MEMBERS_COUNT_MAX, RaftNode};
 use crate::call::{AdminRead, AdminResponse, Call, CallResponse, Claim, Message, Origin, Outcome};
 use crate::config::{Config, DEFAULT_OWNER};
 use crate::effect::Effects;
-use crate::replica::checkpoint::Checkpoints;
-use crate::replica::disk::due::Reason;
+use crate::replica::disk::due::Wish;
 use crate::replica::state::context::Context;
 use crate::replica::state::members::Members;
 use crate::replica::state::step::Step;
@@ -116,13 +115,7 @@ impl Mirror {
     /// The default keyspace responded to the read.
     #[cold]
     #[inline(never)]
-    pub fn on_response(
-        &mut self,
-        cx: &mut Context,
-        writes: &mut Writes,
-        checkpoints: &mut Checkpoints,
-        response: &CallResponse,
-    ) {
+    pub fn on_response(&mut self, cx: &mut Context, writes: &mut Writes, response: &CallResponse) {
         let CallResponse { origin, outcome, .. } = response;
         assert!(origin.replica_slot().is_some() && cx.config.follows_default());
         if self.busy_in_term != Some(cx.term()) || origin.stream != cx.term() {
@@ -134,20 +127,14 @@ impl Mirror {
             // The default keyspace has not applied its initial members yet.
             Outcome::Admin(AdminResponse::Members(members)) if members.is_empty() => {}
             Outcome::Admin(AdminResponse::Members(members)) if cx.is_settled_leader() => {
-                self.follow(cx, writes, checkpoints, members);
+                self.follow(cx, writes, members);
             }
             _ => self.next_us = cx.step.now_us() + WAIT_US,
         }
     }
 
     /// Proposes the first change that is possible now and brings the group closer to `wanted`.
-    fn follow(
-        &mut self,
-        cx: &mut Context,
-        writes: &mut Writes,
-        checkpoints: &mut Checkpoints,
-        wanted: &[Member],
-    ) {
+    fn follow(&mut self, cx: &mut Context, writes: &mut Writes, wanted: &[Member]) {
         let newcomers = wanted.iter().filter(|member| !cx.members.contains(member.id));
         let newcomers: Vec<_> =
             newcomers.map(|member| (member.id, member.peer_urls.clone())).collect();
@@ -172,7 +159,7 @@ impl Mirror {
         match change.or(detour.as_ref()) {
             Some(Command::MemberAdd { .. }) if !cx.durable.can_seed_new_member() => {
                 cx.durable.keep_log();
-                checkpoints.request(cx, &mut writes.proposals, Reason::Member);
+                cx.wish_for_checkpoint(Wish::SeedNewMember);
             }
             Some(change) => {
                 self.busy_in_term = Some(cx.term());

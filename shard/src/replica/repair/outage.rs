@@ -18,12 +18,11 @@ use super::replay::Replay;
 use crate::call::Unavailable;
 use crate::effect::{Effect, Effects, LogLevel};
 use crate::metrics::{Metrics, Scalar};
-use crate::replica::disk::due::Reason;
+use crate::replica::disk::due::Wish;
 use crate::replica::snapshot::receive::Receiver;
 use crate::replica::state::context::{Context, Stage};
 use crate::replica::state::reach::Reach;
 use crate::replica::state::store_state::StoreState;
-use crate::replica::write::propose::Proposals;
 
 /// Time between two attempts to re-seed.
 const RETRY_US: u64 = 500_000;
@@ -116,7 +115,6 @@ pub(crate) fn begin(cx: &mut Context, cause: Cause) -> Unavailable {
 /// Reports the outage, if there is one, and tries to re-seed the store.
 pub(crate) fn run(
     cx: &mut Context,
-    proposals: &mut Proposals,
     receiver: &mut Receiver,
     metrics: &mut Metrics,
     fx: &mut Effects,
@@ -139,8 +137,7 @@ pub(crate) fn run(
             transfer_leadership(&mut cx.raft, &cx.members.reach, &sources);
         }
         if receiver.is_idle() && !sources.is_empty() {
-            // Only a checkpoint that is ahead of this store can replace it, and an idle cluster makes none.
-            proposals.propose_checkpoint(cx, Reason::Member);
+            cx.wish_for_checkpoint(Wish::Reseed);
             receiver.request_store_from(&sources);
         }
     }

@@ -1,9 +1,7 @@
 //! Holds the log entries that are committed and not yet applied, and tracks the page that the next
 //! one waits for.
 //!
-//! Invariants:
-//! - The entries are in the order of the log.
-//! - A waiting entry is tried again when its page arrives, and otherwise only at a fixed interval.
+//! Invariant: the entries are in the order of the log.
 //!
 //! Source: docs/design/memory.md.
 
@@ -16,9 +14,6 @@ use engine::page::map::PageError;
 use raft::Entry;
 
 use super::look_ahead::LookAhead;
-
-/// A waiting entry is tried again this often, since its fetch may have been dropped.
-const RETRY_US: u64 = 50_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct ApplyQueue {
@@ -34,7 +29,6 @@ struct Wait {
     index: u64,
     page: u64,
     since_us: u64,
-    retry_us: u64,
 }
 
 impl ApplyQueue {
@@ -104,9 +98,10 @@ impl ApplyQueue {
         self.wait.is_some()
     }
 
-    /// Whether the entry after `applied_index` waits, and trying it again now would be in vain.
-    pub fn is_blocked(&self, applied_index: u64, now_us: u64) -> bool {
-        self.wait.is_some_and(|wait| wait.index == applied_index + 1 && now_us < wait.retry_us)
+    /// The page that the entry after `applied_index` has missed, if it has.
+    #[inline]
+    pub fn awaited_page(&self, applied_index: u64) -> Option<u64> {
+        self.wait.filter(|wait| wait.index == applied_index + 1).map(|wait| wait.page)
     }
 
     /// Records that the entry after `applied_index` needs a page. Returns since when it has.
@@ -114,7 +109,7 @@ impl ApplyQueue {
         let (index, page) = (applied_index + 1, error.page.0);
         let known = self.wait.filter(|wait| (wait.index, wait.page) == (index, page));
         let since_us = known.map_or(now_us, |wait| wait.since_us);
-        self.wait = Some(Wait { index, page, since_us, retry_us: now_us + RETRY_US });
+        self.wait = Some(Wait { index, page, since_us });
         if known.is_some() {
             self.ahead.forget_before(index);
         }
@@ -127,11 +122,8 @@ impl ApplyQueue {
         self.wait = None;
     }
 
-    /// Resumes the entries that wait for one of `pages`.
+    /// Looks further ahead in the later entries that have missed one of `pages`.
     pub fn resume(&mut self, pages: Range<u64>) {
-        if let Some(wait) = self.wait.as_mut().filter(|wait| pages.contains(&wait.page)) {
-            wait.retry_us = 0;
-        }
         self.ahead.resume(pages);
     }
 

@@ -19,6 +19,7 @@ use super::grants::Grants;
 use super::lag::Lag;
 use super::members::Members;
 use super::memory::Memory;
+use super::page_waits::PageWaits;
 use super::step::Step;
 use super::store_state::StoreState;
 use super::waits::WaitLog;
@@ -27,7 +28,8 @@ use crate::config::Config;
 use crate::cross_core::CrossCore;
 use crate::memory::GroupShare;
 use crate::memory::Pool;
-use crate::replica::disk::long_interval::Extension;
+use crate::replica::disk::due::Wish;
+use crate::replica::disk::long_interval::{Extension, Load};
 use crate::replica::disk::monitor::DiskMonitor;
 use crate::replica::repair::Repair;
 use crate::summary::Summary;
@@ -74,7 +76,11 @@ pub(crate) struct Context {
     pub summary: Summary,
     pub durable: Durable,
     pub extension: Extension,
-    pub opened_us: u64,
+    /// When the open interval began, or the replica did.
+    pub interval_began_us: u64,
+    /// The step's wish for a checkpoint, until `checkpoint/schedule.rs` has decided on it.
+    pub checkpoint_wish: Option<Wish>,
+    pub page_waits: PageWaits,
     pub store: StoreState,
     pub repair: Repair,
     pub disk: DiskMonitor,
@@ -116,7 +122,9 @@ impl Context {
             members,
             durable,
             extension: Extension::default(),
-            opened_us: now_us,
+            interval_began_us: now_us,
+            checkpoint_wish: None,
+            page_waits: PageWaits::default(),
             store,
             repair,
             disk: DiskMonitor::new(shared.member.clone()),
@@ -246,6 +254,31 @@ impl Context {
     /// replica is down: it neither votes nor acknowledges entries.
     pub fn is_out_of_raft(&self) -> bool {
         self.repair.is_repairing_log() || self.store.opening().is_some()
+    }
+
+    /// Asks for a checkpoint. `disk/due.rs` decides on it by the end of the step.
+    pub fn wish_for_checkpoint(&mut self, wish: Wish) {
+        self.checkpoint_wish = self.checkpoint_wish.max(Some(wish));
+    }
+
+    /// The load of the open interval.
+    #[inline]
+    pub fn load(&self) -> Load {
+        Load {
+            age_us: self.step.now_us() - self.interval_began_us,
+            dirty_pages: self.engine.store().dirty_pages(),
+            usual_pages: self.engine.usual_interval_pages(),
+            request_us: self.disk.pages.request_us(),
+            has_slow_follower: self.disk.has_slow_follower(),
+            dirty_bytes_max: self.share.load_max.dirty_bytes,
+        }
+    }
+
+    /// Whether the next committed entry waits for a page, so that trying it now would be in vain.
+    #[inline]
+    pub fn is_apply_blocked(&self) -> bool {
+        let page = self.apply.awaited_page(self.engine.applied_index());
+        page.is_some_and(|page| self.page_waits.end_us(page, self.step.now_us()).is_some())
     }
 
     /// Whether there may be another member to repair from.

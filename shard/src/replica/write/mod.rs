@@ -1,15 +1,31 @@
 //! The write path of a replica, from a client's command to the leader's log.
 //!
-//! A command passes these stages in order:
-//! 1. [`Writes::submit`] checks that there is capacity for another proposal, adds the caller's
-//!    identity to the command, checks the storage quota (`quota.rs`), and charges its memory (`cost.rs`).
-//! 2. `preflight.rs` checks that the store pages that the command needs are in memory and not
-//!    corrupt. This stage is skipped while all pages are in memory and verified. `order.rs` decides
-//!    which commands may pass one that waits.
-//! 3. `watch_hold.rs` delays a change of keys while this member's watches are far behind.
-//! 4. On the leader, `propose.rs` appends the command to the log, as soon as `throttle.rs` allows. On other
-//!    members, `forward.rs` sends it to the leader.
-//! 5. `pending.rs` remembers the client until `../apply.rs` applies the entry.
+//! [`Writes::submit`] adds the caller's identity to the command, checks the storage quota (`quota.rs`), and
+//! charges its memory (`cost.rs`). The leader then appends the command to its log (`propose.rs`). Any other
+//! member sends it to the leader (`forward.rs`). `pending.rs` remembers the client until the entry is applied.
+//!
+//! # Why a write waits
+//!
+//! A write usually passes straight through. These are all the places in which it can wait, in order. The last
+//! column has the labels `resource` and `work` under which `corestone_request_wait_seconds_total` counts the wait.
+//!
+//! | place | the write waits because | until | labels |
+//! |---|---|---|---|
+//! | `session/pacing.rs` | Several keyspaces are active on its connection's core. | Its keyspace has its turn. | |
+//! | `session/waiting.rs` | Its keyspace is new, and this core does not know it yet. | The catalog arrives. | |
+//! | `session/inbox.rs` | It came through another core, and several keyspaces are active on its group's core. | Its keyspace has its turn. | |
+//! | `auth/held.rs` | Its token is newer than this member's store, or is a JWT. | The token's entry is applied, or its signature verified. | |
+//! | `preflight.rs`, `order.rs` | A page that it needs is not in memory or is corrupt, or it must not pass such a write. | The page is fetched or repaired. | page, fetch |
+//! | `watch_hold.rs` | This member is far behind with its watch events. | The watches catch up, or for a second at most. | core, watches |
+//! | `forward.rs` | There is no leader, the leader has refused it, or this member has too many bytes in flight. | A leader can take it. | quorum |
+//! | `throttle.rs` | The leader's disk is behind with a checkpoint (`disk/pace.rs`). | The checkpoint advances. | disk, checkpoint |
+//! | `add_gate.rs` | It adds a member, and the leader has no checkpoint to send that member. | A checkpoint is durable. | quorum |
+//! | The log | Its entry is not durable on a quorum. | The WAL and the followers have synced it. | disk, wal; or quorum |
+//! | `state/apply_queue.rs` | An earlier entry is long, or misses a page. | That entry is applied. | core or page, with the entry's work |
+//! | `state/apply_queue.rs` | The interval is full, and the last checkpoint is still being written. | That checkpoint is durable. | disk, checkpoint |
+//!
+//! `forward.rs` and `throttle.rs` need separate queues. The first keeps all of this member's commands in order.
+//! The second holds only writes, but those of every member, and lets other commands pass.
 //!
 //! Invariant: a command that is refused here was not appended to any log.
 
@@ -40,6 +56,7 @@ use quota::Quota;
 use trimming::Trimming;
 
 use super::access::{is_root, with_caller};
+use super::disk::ladder;
 use super::legacy::refusals::refusal_by_version;
 use super::state::cancel::Canceled;
 use super::state::context::Context;
@@ -109,13 +126,13 @@ impl Writes {
             // Emptying a full store may take another user or permission.
             _ if is_root(cx, identity) && self.quota.spend_allowance(cx, command.len()) => None,
             // The store refuses other writes under this alarm when it applies them, but not these.
-            _ if quota::has_any_alarm(&cx.engine) => return cx.fail(origin, Unavailable::NoSpace),
+            _ if ladder::has_any_alarm(&cx.engine) => return cx.fail(origin, Unavailable::NoSpace),
             _ => Some(command.len() as u64),
         };
         if let Some(cost_bytes) = cost_bytes
-            && (self.quota.is_disk_full() || quota::is_exceeded(&cx.config, &cx.engine, cost_bytes))
+            && (self.quota.is_disk_full() || ladder::is_exceeded(&cx.config, &cx.engine, cost_bytes))
             // Only the log knows what became of an earlier copy, and the alarm lets this one add nothing.
-            && !(quota::has_any_alarm(&cx.engine) && is_repeat(&command))
+            && !(ladder::has_any_alarm(&cx.engine) && is_repeat(&command))
         {
             return self.quota.refuse(cx, &mut self.proposals, origin);
         }

@@ -210,13 +210,15 @@ impl Proposals {
         self.is_task_pending = self.propose_own(cx, command, Waiter::Background);
     }
 
-    /// Proposes a checkpoint as a task, and counts its reason.
+    /// Proposes a checkpoint as a task, and counts its reason. Returns whether it was accepted.
     #[cold]
-    pub fn propose_checkpoint(&mut self, cx: &mut Context, reason: Reason) {
-        if self.propose_own(cx, &Command::Checkpoint, Waiter::Background) {
+    pub fn propose_checkpoint(&mut self, cx: &mut Context, reason: Reason) -> bool {
+        let is_accepted = self.propose_own(cx, &Command::Checkpoint, Waiter::Background);
+        if is_accepted {
             self.is_task_pending = true;
             cx.counters.count(reason.scalar());
         }
+        is_accepted
     }
 
     /// Proposes an automatic compaction, which does not wait for other tasks.

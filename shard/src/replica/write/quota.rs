@@ -17,14 +17,11 @@ use crate::config::Config;
 use crate::effect::Effects;
 use crate::fill_level::FillLevel;
 use crate::limits::FULL_STORE_ACCOUNTS_BYTES;
+use crate::replica::disk::ladder::{has_any_alarm, have_deletions_used_reserve, is_exceeded};
 use crate::replica::state::context::Context;
 
 /// The most refusals that wait for the alarm. Further ones are sent at once.
 const REFUSED_MAX: usize = 4096;
-/// Space is short when the quota leaves less than this many of the largest requests.
-const MARGIN_REQUESTS_MIN: u64 = 4;
-/// Deletions may take this fraction of the space reserve. Their compaction and its checkpoints need the rest.
-const DELETIONS_RESERVE_SHARE: u64 = 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct Quota {
@@ -68,19 +65,17 @@ impl Quota {
             || is_exceeded(&cx.config, &cx.engine, size_bytes as u64)
     }
 
-    /// Whether a deletion must wait for a compaction. A deleted key takes more space until then, and a store
-    /// that has used up the reserve cannot write the checkpoints that free any.
+    /// Whether a deletion must wait for a compaction, because the disk is full.
     #[inline]
     pub fn refuses_deletions(&mut self, cx: &Context) -> bool {
-        let reserve_bytes = cx.config.storage.space_reserve_bytes;
-        if !self.is_disk_full || reserve_bytes == 0 {
+        if !self.is_disk_full || cx.config.storage.space_reserve_bytes == 0 {
             return false;
         }
         let in_use_bytes = cx.engine.in_use_size_bytes();
         let least_bytes = self.least_bytes.map_or(in_use_bytes, |least| least.min(in_use_bytes));
         self.least_bytes = Some(least_bytes);
         // Every compaction admits one more deletion, whatever it frees.
-        reserve_bytes / DELETIONS_RESERVE_SHARE < in_use_bytes - least_bytes
+        have_deletions_used_reserve(&cx.config, in_use_bytes - least_bytes)
             && cx.engine.compact_revision() < cx.engine.revision()
     }
 
@@ -184,40 +179,6 @@ fn warn_of_level(engine: &Engine, percent: u64, quota: u64, fx: &mut Effects) {
         ("current-revision", json!(engine.revision())),
     ];
     fx.warn(&format!("the store has reached {percent} % of its quota; {advice}"), fields);
-}
-
-/// Whether a write of `cost_bytes` would reach the quota.
-pub(crate) fn is_exceeded(config: &Config, engine: &Engine, cost_bytes: u64) -> bool {
-    let in_use = engine.in_use_size_bytes();
-    config.storage.quota_bytes().is_some_and(|quota| quota <= in_use.saturating_add(cost_bytes))
-}
-
-/// The space that must be freed for the quota to accept a small write or, if it does, the largest request.
-pub(crate) fn excess_bytes(config: &Config, engine: &Engine) -> Option<u64> {
-    let (quota, in_use) = (config.storage.quota_bytes()?, engine.in_use_size_bytes());
-    let costs = [PAGE_SIZE_BYTES as u64, (config.clients.max_request_bytes as u64).min(quota / 2)];
-    costs.into_iter().find_map(|cost| Some((in_use + cost).checked_sub(quota)? + 1))
-}
-
-/// Whether NOSPACE is raised, or so near that compacted versions must go at once.
-pub(crate) fn is_space_short(config: &Config, engine: &Engine) -> bool {
-    reaches_headroom(config, engine, 0) || has_any_alarm(engine)
-}
-
-/// Whether `growth_bytes` more would reach the part of the quota that is left to clients. That is a tenth, or a
-/// few of the largest requests if that is more, but at most half.
-pub(crate) fn reaches_headroom(config: &Config, engine: &Engine, growth_bytes: u64) -> bool {
-    let requests_bytes = MARGIN_REQUESTS_MIN * config.clients.max_request_bytes as u64;
-    let headroom_bytes = |quota: u64| requests_bytes.clamp(quota / 10, quota / 2);
-    config
-        .storage
-        .quota_bytes()
-        .is_some_and(|it| is_exceeded(config, engine, headroom_bytes(it) + growth_bytes))
-}
-
-/// Whether any member has raised NOSPACE.
-pub(crate) fn has_any_alarm(engine: &Engine) -> bool {
-    engine.alarms().iter().any(|(_, alarm)| *alarm == AlarmType::NoSpace)
 }
 
 fn has_alarm(config: &Config, engine: &Engine) -> bool {

@@ -1,5 +1,6 @@
 //! Holds writes on a leader whose disk does not keep up with its checkpoint, and lets them into the log as
-//! the disk advances. In the log they would hold up reads, renewals and health checks too.
+//! the disk advances. `disk/pace.rs` says how many bytes may pass. If the writes waited in the log instead, they
+//! would hold up reads, renewals and health checks too.
 //!
 //! Invariants:
 //! - Writes leave in the order of their arrival, whichever member they came through.
@@ -16,21 +17,11 @@ use super::add_gate::Proposer;
 use super::held::{HeldWrite, HeldWrites};
 use super::propose::Proposals;
 use crate::peers::GroupPeers;
+use crate::replica::disk::pace::Allowance;
 use crate::replica::state::context::Context;
 
-/// A write that has only this long left may use any space of the interval.
+/// A write with only this long left until its timeout may use any space that the interval has left.
 const URGENT_US: u64 = 2_000_000;
-
-/// The bytes of commands that may still enter the log. The last command may exceed them.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Allowance {
-    /// Those that keep the interval in step with the checkpoint.
-    pub even_bytes: u64,
-    /// Those that fit in the interval.
-    pub most_bytes: u64,
-    /// What has been applied is already ahead of the checkpoint.
-    pub is_overdrawn: bool,
-}
 
 #[derive(Debug, Default)]
 pub(crate) struct Throttle {
