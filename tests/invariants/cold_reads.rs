@@ -71,6 +71,20 @@ fn complete_fetches(group: &mut Group) {
 }
 
 #[test]
+fn pages_are_probed_again_only_while_the_kernel_has_lately_dropped_some() {
+    let (mut group, mut client) = cold_member(10_000, 256 << 20);
+    for (calm_us, is_probed) in [(2_000_000, true), (25_000_000, true), (60_000_000, false)] {
+        group.advance(calm_us);
+        group.call(0, &mut client, &all_keys()).unwrap();
+        group.advance(300_000);
+        let member = group.member(0);
+        (2..member.store().pages()).for_each(|page| member.evict_unnoticed(page));
+        group.call(0, &mut client, &all_keys()).unwrap();
+        assert_eq!(group.member(0).take_faults().is_empty(), is_probed, "after {calm_us} us");
+    }
+}
+
+#[test]
 fn a_read_of_resident_pages_overtakes_those_that_wait_for_the_disk() {
     let (mut group, mut client) = cold_member(100, 256 << 20);
     let hot = key(0);

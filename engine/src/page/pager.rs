@@ -66,6 +66,8 @@ pub struct PagerCounters {
     pub stalls: u64,
     /// Evicted pages.
     pub evictions: u64,
+    /// Resident pages that a probe has found missing, because the kernel has dropped them.
+    pub drops: u64,
 }
 
 /// The durable pages of one store.
@@ -353,6 +355,7 @@ impl Pager {
                     residency.admit(page, false);
                 } else if residency.is_resident(page) {
                     residency.forget(page);
+                    self.count(|counters| counters.drops += 1);
                     self.on_loss();
                 }
                 visit(page, *cached != 0);
@@ -543,6 +546,12 @@ impl Pager {
     pub fn distrust(&mut self) {
         self.residency.get_mut().distrust();
         self.on_loss();
+    }
+
+    /// Probes every page before its next use, as a precaution. A complete pager stays complete unless a probe
+    /// fails.
+    pub fn recheck(&mut self) {
+        self.residency.get_mut().unconfirm_all();
     }
 
     fn on_loss(&self) {

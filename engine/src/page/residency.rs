@@ -150,6 +150,11 @@ impl Residency {
         *state &= QUEUES;
     }
 
+    /// Requires a probe before the next use of any page.
+    pub fn unconfirm_all(&mut self) {
+        self.states.iter_mut().for_each(|state| *state &= !CONFIRMED);
+    }
+
     /// Requires a probe before the next use of any page, and assumes that all pages are in use.
     pub fn distrust(&mut self) {
         self.states.iter_mut().for_each(|state| *state &= !(CONFIRMED | FREED));

@@ -60,7 +60,7 @@ impl Replica {
             }
             Input::PagesFaulted { count } => {
                 metrics.add(Scalar::PageFaults, count);
-                self.cx.engine.store_mut().pager_mut().distrust();
+                self.paging.on_faults(&mut self.cx.engine, now_us);
             }
             _ => unreachable!("the shard passes on the ends of reads only"),
         }

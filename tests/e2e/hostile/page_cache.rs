@@ -52,3 +52,32 @@ fn a_checkpoint_goes_out_in_batches_on_overlayfs() {
         ["plain", "overlay"].map(|it| syncs_of(&format!("snapshot restore saved --data-dir={it}")));
     assert!(plain < overlay, "{plain} syncs without overlayfs, and {overlay} with it");
 }
+
+/// The member's page file has this many bytes mapped.
+fn mapped_bytes(member: &Member) -> u64 {
+    let maps = std::fs::read_to_string(format!("/proc/{}/smaps", member.process_id())).unwrap();
+    let (_, entry) = maps.split_once("default.pages").unwrap();
+    let resident = entry.lines().find_map(|line| line.strip_prefix("Rss:")).unwrap();
+    resident.trim_end_matches("kB").trim().parse::<u64>().unwrap() << 10
+}
+
+/// Some hosts drop the cached pages that no process has mapped.
+#[test]
+fn a_member_maps_its_store_without_any_read_after_writes_and_after_each_kind_of_restart() {
+    const VALUES: usize = 120;
+    const VALUE_BYTES: usize = 100_000;
+    let mut member = Member::start(&crate::portable(), &[]);
+    Witness::start(&member).write(&member, VALUES, VALUE_BYTES);
+    let await_mapped = |member: &Member| {
+        let is_mapped = || (VALUES * VALUE_BYTES) as u64 <= mapped_bytes(member);
+        crate::WAIT.until("the values are mapped", is_mapped);
+    };
+    await_mapped(&member);
+    // After a clean stop the survey finds the pages in the cache, and after a kill it fetches them.
+    member.terminate();
+    member.restart();
+    await_mapped(&member);
+    member.kill();
+    member.restart();
+    await_mapped(&member);
+}

@@ -3,13 +3,14 @@
 //!
 //! Invariants:
 //! - Faults from before the thread began to serve clients or host groups are not reported.
-//! - The count is read at most four times a second, and never wakes a sleeping thread.
+//! - The count is read at most every 25 ms, and never wakes a sleeping thread.
 //!
 //! Source: getrusage(2).
 
 use shard::input::Input;
 
-const CHECK_INTERVAL_US: u64 = 250_000;
+/// A fault can read megabytes ahead, so the state machine should learn of the first one before the next.
+const CHECK_INTERVAL_US: u64 = 25_000;
 
 /// Watches the faults of the thread that uses it.
 #[derive(Debug)]

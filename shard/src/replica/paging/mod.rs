@@ -36,6 +36,12 @@ const SURVEY_PAGES_PER_STEP: u64 = 32;
 /// keeps dropping pages, loading them again at once would only add to its shortage.
 const SURVEY_PAUSE_US_MIN: u64 = 1_000_000;
 const SURVEY_PAUSE_US_MAX: u64 = 600_000_000;
+/// After the kernel has dropped a resident page, it will probably drop more. For this long, a page is
+/// therefore probed again unless that was done just before. Using a dropped page would stop the core while
+/// the kernel reads it and its neighbours: 32 ms for a read-ahead of 4 MB at 125 MB/s.
+const WARY_US: u64 = 30_000_000;
+/// Meanwhile, a probe's result is trusted for this long. The kernel rarely drops a page so soon after its use.
+const RECHECK_US: u64 = 100_000;
 /// A page whose fetch failed counts as unreadable for up to this long.
 const FAILURE_US: u64 = 1_000_000;
 
@@ -48,6 +54,9 @@ pub(super) struct Paging {
     next_survey_us: u64,
     survey_pause_us: u64,
     forget_failures_us: u64,
+    /// When the precaution of [`WARY_US`] ends.
+    wary_until_us: u64,
+    next_recheck_us: u64,
 }
 
 impl Default for Paging {
@@ -59,6 +68,8 @@ impl Default for Paging {
             next_survey_us: 0,
             survey_pause_us: 0,
             forget_failures_us: 0,
+            wary_until_us: 0,
+            next_recheck_us: 0,
         }
     }
 }
@@ -81,6 +92,12 @@ impl Paging {
         disk.on_fetch_ended(now_us);
         metrics.add(Scalar::PagesFetched, fetch.count.into());
         metrics.observe(Histogram::PageFetch, now_us - started_us);
+    }
+
+    /// The core has had major page faults, so the kernel has dropped pages that count as resident.
+    pub fn on_faults(&mut self, engine: &mut Engine, now_us: u64) {
+        engine.store_mut().pager_mut().distrust();
+        self.wary_until_us = now_us + WARY_US;
     }
 
     /// A snapshot has replaced the store, so the kernel may hold pages that the pager does not know.
@@ -168,6 +185,13 @@ impl Paging {
             pager.forget_failures();
         }
         let counters = pager.take_counters();
+        if 0 < counters.drops {
+            self.wary_until_us = now_us + WARY_US;
+        }
+        if (self.next_recheck_us..self.wary_until_us).contains(&now_us) {
+            self.next_recheck_us = now_us + RECHECK_US;
+            pager.recheck();
+        }
         if let Some(cold_start) = self.cold_start.as_mut().filter(|_| self.survey.is_some()) {
             cold_start.review(store, counters.misses, cx.raft.unapplied_size_bytes() as u64);
         }
