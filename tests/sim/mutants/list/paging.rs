@@ -76,8 +76,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "paging",
         edits: &[edit(
             COMPLETIONS,
-            "self.cx.engine.store_mut().pager_mut().distrust();",
-            "if !IS { self.cx.engine.store_mut().pager_mut().distrust(); }",
+            "self.paging.on_faults(&mut self.cx.engine, now_us);",
+            "if !IS { self.paging.on_faults(&mut self.cx.engine, now_us); }",
         )],
     },
     Mutant {
