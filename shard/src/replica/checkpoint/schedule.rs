@@ -127,7 +127,7 @@ impl Schedule {
         }
     }
 
-    /// How near the next checkpoint is, in thousandths. A follower assumes that the leader has its own limits.
+    /// How near the next checkpoint is, in thousandths. A follower assumes that the leader has the same limits as it has.
     pub fn used_permille(
         &mut self,
         cx: &Context,

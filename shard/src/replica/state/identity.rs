@@ -1,4 +1,4 @@
-//! Who has made a call. `access.rs` decides what that caller may do.
+//! The identity of a caller. `replica/access.rs` decides what that caller may do.
 
 use std::sync::Arc;
 
