@@ -1,6 +1,7 @@
 //! Tests what a standby's clients see before and after its promotion: reads, refusals, watches and
 //! leases.
 
+use std::collections::BTreeSet;
 use std::sync::mpsc;
 
 use kit::fields::{is_set, list, number, text};
@@ -132,7 +133,10 @@ fn a_watch_sees_every_event_once_and_continues_through_the_promotion() {
             put(&url, LAST_KEY, "");
         }
         let expected = watch(&url, first, &created);
-        assert!(1_250 < expected.len());
+        let many = expected.iter().filter(|event| text(event, "kv.key").starts_with("many/"));
+        assert_eq!(many.count(), 2 * 600);
+        let revisions = expected.iter().map(|event| number(event, "kv.mod_revision"));
+        assert!(BTreeSet::from_iter(revisions).into_iter().eq(first..=revision + 1));
         for watch in watches {
             assert!(watch.join().unwrap() == expected, "the events differ");
         }
