@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod auth;
+pub mod backlog;
 mod blocks;
 pub mod claim;
 mod cluster_version;

@@ -135,6 +135,7 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
             "etcd_debugging_auth_",
             "etcd_disk_backend_snapshot_",
             "etcd_server_quota_",
+            "corestone_appends_",
             "etcd_server_range_",
         ],
         "",

@@ -163,6 +163,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'corestone_appends_refused_total{job="c",instance="a"}', values: 0x10 1x30 }
+    alert_rule_test:
+      - { alertname: CorestoneAppendsRefused, eval_time: 5m, exp_alerts: [] }
+      - alertname: CorestoneAppendsRefused
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a }
+            exp_annotations:
+              summary: "a refuses appends, because a store is nearly full. Add consumers, compact, or raise the limit."
+      - { alertname: CorestoneAppendsRefused, eval_time: 30m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
       - { series: 'corestone_step_duration_seconds_count{job="c",instance="a"}', values: 0+10000x30 }
       - { series: 'corestone_step_duration_seconds_bucket{job="c",instance="a",le="0.131072"}', values: 0+9990x30 }
       - { series: 'corestone_step_duration_seconds_count{job="c",instance="b"}', values: 0+10000x30 }

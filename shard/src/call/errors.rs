@@ -4,7 +4,7 @@
 //! - An error that etcd also has keeps etcd's code and text, because clients match on both.
 
 use api::status::{Code, Status};
-use api::{Reject, Response, status};
+use api::{Reject, Response, backlog, status};
 
 use super::{Outcome, PinLoss, StandbyResponse, Unavailable};
 
@@ -189,6 +189,10 @@ pub(crate) fn status_of(why: Unavailable) -> Status {
         Unavailable::LeaderChanged => status::LEADER_CHANGED,
         Unavailable::Stopped => status::STOPPED,
         Unavailable::NoSpace => status::NO_SPACE,
+        Unavailable::BacklogNearQuota { compacts: true } => backlog::NEAR_QUOTA,
+        Unavailable::BacklogNearQuota { compacts: false } => backlog::NEAR_QUOTA_UNCOMPACTED,
+        Unavailable::BacklogNearKeyLimit => backlog::NEAR_KEY_LIMIT,
+        Unavailable::FarBeyondKeyLimit => backlog::FAR_BEYOND_KEY_LIMIT,
         Unavailable::Shortage(shortage) => Status::new(
             Code::FailedPrecondition,
             format!("corestone: {}", shortage.refusal_of_keyspace("this member")),

@@ -173,7 +173,7 @@ impl Unavailable {
 pub enum Unavailable {
     /// A write cannot be held, or a call is beyond a bound. It had no effect.
     TooManyRequests,
-    /// The call is beyond a limit that the operator has set. It had no effect.
+    /// The call is beyond a limit that the operator has set, such as the quota. It had no effect.
     Limited,
     /// A read or a login cannot be held, or has waited too long for memory.
     Busy,
@@ -191,6 +191,15 @@ pub enum Unavailable {
     Stopped,
     /// The storage quota is exhausted.
     NoSpace,
+    /// An append is refused, because the store is near its quota.
+    BacklogNearQuota {
+        /// Whether the store compacts automatically, so that finishing jobs is enough to free space.
+        compacts: bool,
+    },
+    /// An append is refused, because the keyspace or the user is near its limit on keys.
+    BacklogNearKeyLimit,
+    /// A consumer's write is refused, because there are over twice as many keys as that limit allows.
+    FarBeyondKeyLimit,
     /// This member's machine cannot hold a new keyspace.
     Shortage(crate::resource_plan::Shortage),
     /// The call needs a page that is corrupt.

@@ -65,6 +65,7 @@ pub(super) const fn is_counted_for_member(scalar: Scalar) -> bool {
             | Scalar::PagesWrittenEarly
             | Scalar::ApplyWaits
             | Scalar::EarlyCompactions
+            | Scalar::AppendsRefused
             | Scalar::SlowApply
             | Scalar::ProposalsFailed
             | Scalar::ThriftyNoticeTimeouts

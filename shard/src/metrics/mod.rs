@@ -280,6 +280,8 @@ scalars! {
     EarlyCompactions, Counter, "corestone_early_compactions_total",
         "Automatic compactions that this member proposed before the retention had passed, because \
          a store was near its quota.";
+    AppendsRefused, Counter, "corestone_appends_refused_total",
+        "Appends that this member refused, because a store was near its quota or a limit on keys.";
     DiskStalled, OwnerGauge, "corestone_disk_stalled",
         "1 while a WAL write, a page fetch or a checkpoint is so overdue that /health and /readyz \
          fail, otherwise 0.";

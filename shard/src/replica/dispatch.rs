@@ -110,7 +110,7 @@ impl Replica {
             Admission::Busy(call) => {
                 self.turn_down(origin, &call, Unavailable::for_lack_of_memory(&call));
             }
-            Admission::Limited(call) => self.turn_down(origin, &call, Unavailable::Limited),
+            Admission::Limited(call, why) => self.turn_down(origin, &call, why),
         }
     }
 

@@ -528,6 +528,7 @@ impl Replica {
             if cx.stage() == Stage::Serving {
                 self.schedule.observe(&cx.engine, &self.checkpoints, cx.step.now_us());
                 self.writes.quota.review(cx, fx);
+                self.writes.backlog.review(cx, fx);
                 self.compaction.review_soon();
                 self.writes.review_writers(cx);
                 self.leases.unused.review(cx);

@@ -100,6 +100,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} compacts history before its retention has passed. Raise the quota, or shorten the retention."
 
+      - alert: CorestoneAppendsRefused
+        expr: increase(corestone_appends_refused_total[10m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} refuses appends, because a store is nearly full. Add consumers, compact, or raise the limit."
+
       - alert: CorestoneDiskStalled
         expr: corestone_disk_stalled > 0
         for: 1m

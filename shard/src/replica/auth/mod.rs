@@ -50,7 +50,7 @@ use super::state::context::Context;
 use super::state::identity::Identity;
 use super::state::memory::Memory;
 use super::write::Writes;
-use crate::call::{AuthCall, AuthResponse, Call, Claim, Credentials, Origin, Outcome};
+use crate::call::{AuthCall, AuthResponse, Call, Claim, Credentials, Origin, Outcome, Unavailable};
 use crate::effect::{Effect, Effects};
 use crate::input::{PasswordOutcome, TokenOutcome};
 use crate::memory::Pool;
@@ -67,7 +67,7 @@ pub(super) enum Admission {
     /// No memory is left to hold it while its token is checked.
     Busy(Call),
     /// It is beyond a limit that the operator has set.
-    Limited(Call),
+    Limited(Call, Unavailable),
 }
 
 #[derive(Debug, Default)]

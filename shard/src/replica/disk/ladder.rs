@@ -10,9 +10,11 @@
 //! | 2 | Compaction runs at full speed. | `compaction/pace.rs` | 1,683 MiB ([`is_early_compaction_near`]) |
 //! | 3 | With automatic compaction, the oldest history goes before its retention has passed. | `compaction/early.rs` | 1,811 MiB ([`needs_early_compaction`]) |
 //! | 4 | Backups no longer hold compaction back, and may fail. | `compaction/pins.rs` | 1,843 MiB ([`is_space_short`]) |
-//! | 5 | The store is *full*. | below | 2,048 MiB ([`is_exceeded`]) |
+//! | 5 | Appends are refused, so that a queue's consumers have the rest. | `write/backlog.rs` | 1,946 MiB ([`pauses_appends`]) |
+//! | 6 | With automatic compaction, consumers that write results wait for it. | `write/backlog.rs` | 2,022 MiB ([`slows_finishing`]) |
+//! | 7 | The store is *full*. | below | 2,048 MiB ([`is_exceeded`]) |
 //!
-//! Without automatic compaction, rung 3 does not exist, and rung 2 begins with rung 4.
+//! Without automatic compaction, rungs 3 and 6 do not exist, and rung 2 begins with rung 4.
 //!
 //! **As the disk fills.**
 //!
@@ -86,13 +88,28 @@ pub(crate) fn is_space_short(config: &Config, engine: &Engine) -> bool {
     reaches_headroom(config, engine, 0) || has_any_alarm(engine)
 }
 
-/// Whether `growth_bytes` more would reach the headroom, which background work leaves to clients. It is a
-/// tenth of the quota, or four of the largest requests if that is more, but at most half of the quota.
+/// Whether `growth_bytes` more would reach the headroom, which background work leaves to clients.
 pub(crate) fn reaches_headroom(config: &Config, engine: &Engine, growth_bytes: u64) -> bool {
+    is_exceeded(config, engine, headroom_bytes(config) + growth_bytes)
+}
+
+/// Whether a write would reach the last half of the headroom. Early compaction has the first half in which to
+/// catch up, so that history alone stops no producer.
+#[inline]
+pub(crate) fn pauses_appends(config: &Config, engine: &Engine, cost_bytes: u64) -> bool {
+    is_exceeded(config, engine, headroom_bytes(config) / 2 + cost_bytes)
+}
+
+/// Whether a write would reach the last eighth of the headroom, which is left for claims and sessions.
+pub(crate) fn slows_finishing(config: &Config, engine: &Engine, cost_bytes: u64) -> bool {
+    is_exceeded(config, engine, headroom_bytes(config) / 8 + cost_bytes)
+}
+
+/// A tenth of the quota, or four of the largest requests if that is more, but at most half of the quota.
+#[inline]
+fn headroom_bytes(config: &Config) -> u64 {
     let requests_bytes = HEADROOM_REQUESTS_MIN * config.clients.max_request_bytes as u64;
-    config.storage.quota_bytes().is_some_and(|quota| {
-        is_exceeded(config, engine, requests_bytes.clamp(quota / 10, quota / 2) + growth_bytes)
-    })
+    config.storage.quota_bytes().map_or(0, |quota| requests_bytes.clamp(quota / 10, quota / 2))
 }
 
 /// Whether a write of `cost_bytes` would reach the quota.

@@ -3,13 +3,17 @@
 //! Invariant: no count waits for the disk. Where a page is missing, it is requested, and the count errs
 //! towards a refusal.
 
+use api::backlog::QueueWrite;
 use api::{Access, Command, Computation, PutRequest, RequestOp, TxnRequest};
 use engine::auth::ROOT;
 
+use crate::call::Unavailable;
 use crate::replica::state::context::Context;
 
 /// A user with more roles or permissions than this is taken to have all keys.
 const PERMISSIONS_MAX: usize = 128;
+/// Producers leave the last tenth of the limit to other writers.
+const PRODUCERS_MARGIN_SHARE: u64 = 10;
 
 /// What a write would do to the number of keys if it were applied now.
 #[derive(Clone, Copy, Debug, Default)]
@@ -18,9 +22,53 @@ pub(super) struct Growth {
     pub created: u64,
     /// The same, less those that it certainly deletes.
     pub net: u64,
+    pub writer: Writer,
+}
+
+/// Who makes a write. A backlog must stop a queue's producers before its consumers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Writer {
+    Producer,
+    Consumer,
+    #[default]
+    Other,
+}
+
+impl Growth {
+    /// The keys to count for this write, and the most keys that there may then be under a limit of `max`.
+    /// With a limit of 1,000, producers stop at 900. Consumers go on up to 2,000, as each job may have a mark.
+    pub fn added_and_allowed(&self, max: u64) -> (u64, u64) {
+        match self.writer {
+            Writer::Producer => (self.net, max - max / PRODUCERS_MARGIN_SHARE),
+            // A claim may find fewer jobs than it asks for, so only the keys that exist count.
+            Writer::Consumer => (0, max.saturating_mul(2)),
+            Writer::Other => (self.net, max),
+        }
+    }
+
+    /// The refusal of this write if the stored keys alone leave no room for it. Clients do not repeat it.
+    pub fn lasting_refusal(&self) -> Option<Unavailable> {
+        match self.writer {
+            Writer::Producer => Some(Unavailable::BacklogNearKeyLimit),
+            Writer::Consumer => Some(Unavailable::FarBeyondKeyLimit),
+            Writer::Other => None,
+        }
+    }
 }
 
 pub(super) fn growth(cx: &Context, command: &Command<'_>) -> Growth {
+    let growth = of_command(cx, command);
+    match QueueWrite::of(command) {
+        Some(QueueWrite::Produce) => Growth { writer: Writer::Producer, ..growth },
+        Some(QueueWrite::Claim) => Growth { writer: Writer::Consumer, ..growth },
+        Some(QueueWrite::Finish(keys)) if keys.iter().all(|key| count(cx, key, b"") == Some(1)) => {
+            Growth { writer: Writer::Consumer, ..growth }
+        }
+        Some(QueueWrite::Finish(_)) | None => growth,
+    }
+}
+
+fn of_command(cx: &Context, command: &Command<'_>) -> Growth {
     match command {
         Command::Put(put) => of_put(cx, put),
         Command::Txn(txn) => of_txn(cx, txn),
@@ -32,8 +80,8 @@ pub(super) fn growth(cx: &Context, command: &Command<'_>) -> Growth {
                 Computation::Add { .. } | Computation::Grant { .. } => 0,
             });
             let missed: u64 = missed.sum();
-            let Growth { created, net } = of_txn(cx, extended.placeholders());
-            Growth { created: created + missed, net: net + missed }
+            let growth = of_txn(cx, extended.placeholders());
+            Growth { created: growth.created + missed, net: growth.net + missed, ..growth }
         }
         _ => Growth::default(),
     }
@@ -41,7 +89,7 @@ pub(super) fn growth(cx: &Context, command: &Command<'_>) -> Growth {
 
 fn of_put(cx: &Context, put: &PutRequest<'_>) -> Growth {
     let created = u64::from(count(cx, put.key, b"") != Some(1));
-    Growth { created, net: created }
+    Growth { created, net: created, ..Growth::default() }
 }
 
 fn of_txn(cx: &Context, txn: &TxnRequest<'_>) -> Growth {
@@ -58,14 +106,14 @@ fn of_txn(cx: &Context, txn: &TxnRequest<'_>) -> Growth {
                 RequestOp::Range(_) => {}
             }
         }
-        Growth { created, net: created.saturating_sub(deleted) }
+        Growth { created, net: created.saturating_sub(deleted), ..Growth::default() }
     });
-    Growth { created: one.created.max(other.created), net: one.net.max(other.net) }
+    Growth { created: one.created.max(other.created), net: one.net.max(other.net), ..one }
 }
 
-/// The keys of a user, or of the whole group.
-pub(super) fn held_by(cx: &Context, user: Option<&str>) -> u64 {
-    user.and_then(|user| writable(cx, user)).unwrap_or(cx.engine.keys_count())
+/// The keys of a user, or of the whole group, unless they cannot be counted now.
+pub(super) fn held_by(cx: &Context, user: Option<&str>) -> Option<u64> {
+    user.map_or(Some(cx.engine.keys_count()), |user| writable(cx, user))
 }
 
 fn writable(cx: &Context, user: &str) -> Option<u64> {
@@ -74,7 +122,7 @@ fn writable(cx: &Context, user: &str) -> Option<u64> {
     let has_many = PERMISSIONS_MAX < user.roles.len()
         || PERMISSIONS_MAX < roles.clone().map(|role| role.len()).sum();
     if has_many || user.roles.contains(ROOT) {
-        return None;
+        return Some(cx.engine.keys_count());
     }
     let writable = roles.flatten().filter(|(_, access)| **access != Access::Read);
     let mut ranges: Vec<_> = writable.map(|(range, _)| range).collect();

@@ -29,11 +29,12 @@ use super::access::is_root;
 use super::auth::Admission;
 use super::lease::unused::HEADROOM_SHARE;
 use super::state::identity::Identity;
-use crate::call::{Call, Message, Origin};
+use crate::call::{Call, Message, Origin, Unavailable};
 use crate::catalog::Catalog;
 use crate::config::DEFAULT_OWNER;
 use crate::effect::Effects;
 use crate::log_fields::text;
+use crate::metrics::Scalar;
 use crate::metrics::refusals::{Cause, Refusals};
 
 const SWEEP_INTERVAL_US: u64 = 10_000_000;
@@ -73,7 +74,7 @@ impl<'u> Scope<'u> {
 
 enum Verdict {
     Serve,
-    TooMany,
+    Refuse(Unavailable),
     NeedsAuth,
 }
 
@@ -131,7 +132,7 @@ impl Replica {
         }
         match self.judge(origin, &call, &identity) {
             Verdict::Serve => Admission::Admitted(call, identity),
-            Verdict::TooMany => Admission::Limited(call),
+            Verdict::Refuse(why) => Admission::Limited(call, why),
             Verdict::NeedsAuth => Admission::Refused(call, Reject::AuthRequired),
         }
     }
@@ -170,7 +171,7 @@ impl Replica {
         }
         if policy.is_read_only && matches!(demand, Demand::Write(_)) {
             self.report_excess(Cause::ReadOnly, None, false);
-            return Verdict::TooMany;
+            return Verdict::Refuse(Unavailable::Limited);
         }
         let mut whole = Scope::of(policy, None);
         if name.is_some() && user.is_none() {
@@ -223,18 +224,21 @@ impl Replica {
         let pairs = || scopes.iter().flat_map(|scope| Limit::ALL.map(|limit| (scope, limit)));
         let is_full = self.limiter.ledger.is_full();
         for (scope, limit) in pairs() {
-            let added = match limit {
-                Limit::Keys => growth.net,
-                Limit::Leases => grants,
-                _ => 1,
+            let Some(max) = scope.limits[limit as usize] else { continue };
+            let (added, max) = match limit {
+                Limit::Keys => growth.added_and_allowed(max),
+                Limit::Leases => (grants, max),
+                _ => (1, max),
             };
-            if let Some(max) = scope.limits[limit as usize]
-                && applies(&self.limiter.ledger, scope, limit)
+            if applies(&self.limiter.ledger, scope, limit)
                 && (is_full || self.would_exceed(scope, limit, (added, max)))
             {
                 self.report_excess(Cause::Limit(limit), scope.user, only_warns);
                 if !only_warns {
-                    return Verdict::TooMany;
+                    let is_lasting = limit == Limit::Keys
+                        && keys::held_by(&self.cx, scope.user)
+                            .is_some_and(|held| max < held + added);
+                    return self.refusal(growth.lasting_refusal().filter(|_| is_lasting));
                 }
             }
         }
@@ -262,6 +266,13 @@ impl Replica {
             }
         }
         Verdict::Serve
+    }
+
+    fn refusal(&mut self, lasting: Option<Unavailable>) -> Verdict {
+        if lasting == Some(Unavailable::BacklogNearKeyLimit) {
+            self.cx.counters.count(Scalar::AppendsRefused);
+        }
+        Verdict::Refuse(lasting.unwrap_or(Unavailable::Limited))
     }
 
     /// Whether these grants reach the headroom of a limit on leases.
@@ -300,7 +311,9 @@ impl Replica {
             Limit::Reads | Limit::Writes | Limit::Logins => {
                 account.map_or(0, |it| it.rates[limit as usize].per_second(self.cx.step.now_us()))
             }
-            Limit::Keys => held + keys::held_by(&self.cx, user),
+            Limit::Keys => {
+                held + keys::held_by(&self.cx, user).unwrap_or(self.cx.engine.keys_count())
+            }
             Limit::Leases if user.is_none() => held + self.leases.clock.count() as u64,
             Limit::Leases | Limit::Connections => held,
             Limit::Watches => self.watches.count_of(user) as u64,

@@ -1,8 +1,9 @@
 //! The write path of a replica, from a client's command to the leader's log.
 //!
-//! [`Writes::submit`] adds the caller's identity to the command, checks the storage quota (`quota.rs`), and
-//! charges its memory (`cost.rs`). The leader then appends the command to its log (`propose.rs`). Any other
-//! member sends it to the leader (`forward.rs`). `pending.rs` remembers the client until the entry is applied.
+//! [`Writes::submit`] adds the caller's identity to the command, checks the storage quota (`backlog.rs` and
+//! `quota.rs`), and charges its memory (`cost.rs`). The leader then appends the command to its log
+//! (`propose.rs`). Any other member sends it to the leader (`forward.rs`). `pending.rs` remembers the client
+//! until the entry is applied.
 //!
 //! # Why a write waits
 //!
@@ -30,6 +31,7 @@
 //! Invariant: a command that is refused here was not appended to any log.
 
 pub(super) mod add_gate;
+mod backlog;
 mod cost;
 pub(super) mod forward;
 mod held;
@@ -46,6 +48,7 @@ mod watch_hold;
 use std::borrow::Cow;
 
 use api::{Charge, Feature};
+use backlog::Backlog;
 use bytes::BytesMut;
 use engine::auth::ROOT;
 use engine::command::{self, Operation};
@@ -68,6 +71,7 @@ use crate::config::Config;
 pub(crate) struct Writes {
     pub proposals: Proposals,
     pub quota: Quota,
+    pub backlog: Backlog,
     preflights: Preflights,
     trimming: Trimming,
 }
@@ -87,8 +91,8 @@ fn authority(class: ProposalClass, identity: &Identity) -> Cow<'_, Identity> {
 impl Writes {
     pub fn new(config: &Config, incarnation: u64) -> Writes {
         let proposals = Proposals::new(config, incarnation);
-        let (quota, preflights, trimming) = Default::default();
-        Writes { proposals, quota, preflights, trimming }
+        let (quota, backlog, preflights, trimming) = Default::default();
+        Writes { proposals, quota, backlog, preflights, trimming }
     }
 
     /// Proposes a client's encoded command, or sends the client a refusal.
@@ -129,6 +133,12 @@ impl Writes {
             _ if ladder::has_any_alarm(&cx.engine) => return cx.fail(origin, Unavailable::NoSpace),
             _ => Some(command.len() as u64),
         };
+        if let (Some(Operation::Txn), Some(cost_bytes)) = (operation, cost_bytes)
+            && ladder::pauses_appends(&cx.config, &cx.engine, cost_bytes)
+            && let Some(why) = self.backlog.refusal(cx, &command, cost_bytes)
+        {
+            return cx.fail(origin, why);
+        }
         if let Some(cost_bytes) = cost_bytes
             && (self.quota.is_disk_full() || ladder::is_exceeded(&cx.config, &cx.engine, cost_bytes))
             // Only the log knows what became of an earlier copy, and the alarm lets this one add nothing.
