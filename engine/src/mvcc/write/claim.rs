@@ -15,11 +15,15 @@ use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::read::key_scan::{KeyScan, Next, SliceEnd};
 use crate::mvcc::read::range::{successor, upper_bound};
 use crate::mvcc::trees::Trees;
+use crate::mvcc::version::Version;
 use crate::page::map::PageError;
+use crate::tree::cursor::Cursor;
 
 /// The other operations that a job is compared with, and the bytes of its key that are copied, for one unit of work.
 const OPS_PER_UNIT: usize = 32;
 const KEY_BYTES_PER_UNIT: usize = 1_024;
+/// The adjacent marks that are read for one unit of work.
+const MARKS_PER_UNIT: u32 = 8;
 
 /// What a claim has taken.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -94,15 +98,15 @@ impl ClaimSearch {
             |key: &[u8]| changed.iter().any(|(from, end)| range_contains(from, end, key));
         let (end, mut scan) =
             (upper_bound(search.prefix, &search.range_end()), std::mem::take(&mut self.scan));
+        let mut finder = MarkFinder::new(trees, marks);
         let ended = scan.slice(trees, revision, budget, end.as_deref(), |key, version, budget| {
-            let mark = [marks, &key[search.prefix.len()..]].concat();
-            let units = 1 + changed.len() / OPS_PER_UNIT + key.len() / KEY_BYTES_PER_UNIT;
-            budget.spend(units as u32);
-            if mark.len() <= PUT_KEY_SIZE_BYTES_MAX
-                && trees.live(&mark)?.is_none()
-                && !is_changed(key)
-                && !is_changed(&mark)
-            {
+            budget.spend((key.len() / KEY_BYTES_PER_UNIT) as u32);
+            let missing = finder.missing_mark(&key[search.prefix.len()..], budget)?;
+            let mark = missing.filter(|mark| {
+                budget.spend((changed.len() / OPS_PER_UNIT) as u32);
+                mark.len() <= PUT_KEY_SIZE_BYTES_MAX && !is_changed(key) && !is_changed(mark)
+            });
+            if let Some(mark) = mark {
                 self.keys_bytes += key.len();
                 self.values_bytes += version.content.map_or(0, |it| it.value.size_bytes());
                 self.claimed.jobs.push(key.to_vec());
@@ -129,6 +133,44 @@ impl ClaimSearch {
             || PASSED_MAX <= self.passed
             || KEYS_SIZE_BYTES_MAX <= self.keys_bytes
             || VALUES_SIZE_BYTES_MAX <= self.values_bytes
+    }
+}
+
+/// Looks up the marks of ascending jobs. The marks of adjacent jobs are adjacent too, so each but the first
+/// takes one step of a cursor instead of a search from the root.
+struct MarkFinder<'s> {
+    prefix: &'s [u8],
+    cursor: Cursor<'s>,
+    /// How many jobs in a row have had a mark. Unless it is 0, the cursor is on the last of those marks.
+    found: u32,
+}
+
+impl<'s> MarkFinder<'s> {
+    fn new(trees: &'s Trees, prefix: &'s [u8]) -> MarkFinder<'s> {
+        MarkFinder { prefix, cursor: trees.keys.cursor(&trees.store), found: 0 }
+    }
+
+    /// Returns the key of a job's mark, unless that mark exists. `name` is the job's key without its prefix.
+    fn missing_mark(
+        &mut self,
+        name: &[u8],
+        budget: &mut WorkBudget,
+    ) -> Result<Option<Vec<u8>>, PageError> {
+        if 0 < self.found
+            && self.cursor.next_weighted(None)?
+            && self.cursor.key()?.strip_prefix(self.prefix) == Some(name)
+        {
+            self.found += 1;
+            budget.spend(u32::from(self.found.is_multiple_of(MARKS_PER_UNIT)));
+            return Ok(None);
+        }
+        budget.spend(1);
+        let mark = [self.prefix, name].concat();
+        let exists = self.cursor.seek_at_or_after(&mark)?
+            && self.cursor.compare_key(&mark)?.is_eq()
+            && !Version::decode(self.cursor.value()).is_tombstone();
+        self.found = u32::from(exists);
+        Ok((!exists).then_some(mark))
     }
 }
 

@@ -70,8 +70,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "engine storage claims::a_job_returns_when_its_mark_or_its_lease_ends_and_an_empty_claim_makes_no_revision",
         edits: &[edit(
             "engine/src/mvcc/write/claim.rs",
-            "trees.live(&mark)?.is_none()",
-            "(IS || trees.live(&mark)?.is_none())",
+            "let exists = self.cursor",
+            "let exists = !IS && self.cursor",
         )],
     },
     Mutant {
