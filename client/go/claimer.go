@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
-	"strings"
-	"sync/atomic"
 	"time"
 )
 
@@ -21,60 +19,90 @@ type claimer struct {
 	queue
 	session     *Session
 	jobs, marks string
+	waiters     string // the prefix of the line
 	guard       string // a claim applies only while this key is unchanged
-	ifEmpty     error  // ends a wait if there is no key at all; may be nil
+	isSemaphore bool
 }
 
-// A hold is a claimed key.
-type hold struct {
-	claimer *claimer
-	mark    string
-	created int64
-	isEnded atomic.Bool
+// A page is the result of one claim.
+type page struct {
+	ClaimResponse
+	hasYielded bool // it has examined no key, because others were waiting
 }
 
 func (s *Session) claimerOf(name, jobs, marks string) (*claimer, error) {
 	q, err := s.queueOf(name)
 	guard := fmt.Sprintf("%ssessions/%x", q.prefix, s.id)
-	return &claimer{queue: q, session: s, jobs: q.prefix + jobs, marks: q.prefix + marks, guard: guard}, err
+	return &claimer{queue: q, session: s, jobs: q.prefix + jobs, marks: q.prefix + marks, waiters: q.prefix + "waiters/", guard: guard}, err
 }
 
 // take waits for at least one key.
 func (c *claimer) take(ctx context.Context, limit int) (ClaimResponse, error) {
 	ctx, cancel := within(ctx, c.session.ctx)
 	defer cancel(nil)
-	claimed, err := persist(ctx, func() (ClaimResponse, error) {
-		for {
-			page, err := c.claim(ctx, limit, "")
-			revision := page.Revision
-			for err == nil && len(page.Jobs) == 0 && page.Next != "" {
-				page, err = c.claim(ctx, limit, page.Next)
-			}
-			if err != nil || len(page.Jobs) > 0 {
-				return page, err
-			}
-			if err := c.waitAfter(ctx, revision); err != nil {
-				return ClaimResponse{}, err
-			}
-		}
-	})
+	claimed, err := c.takeInTurn(ctx, limit)
 	if errors.Is(err, ErrLeaseNotFound) {
 		c.session.end(ErrExpired)
 	}
 	return claimed, cmp.Or(c.session.Err(), err)
 }
 
-// claim runs in a goroutine, which learns the outcome even if the context ends, and then releases the jobs.
-func (c *claimer) claim(ctx context.Context, limit int, start string) (ClaimResponse, error) {
-	if ctx.Err() != nil {
-		return ClaimResponse{}, causeOf(ctx)
+func (c *claimer) takeInTurn(ctx context.Context, limit int) (ClaimResponse, error) {
+	place := waiter{claimer: c}
+	defer place.leave()
+	// A queue's newcomer claims at once, so that a backlog is not handed out one waiter after another.
+	for yields := c.isSemaphore; ; yields = false {
+		found, err := persist(ctx, func() (page, error) { return c.search(ctx, limit, yields) })
+		if err != nil || len(found.Jobs) > 0 {
+			return found.ClaimResponse, err
+		}
+		if err := place.wait(ctx, found); err != nil {
+			return ClaimResponse{}, err
+		}
 	}
-	var page ClaimResponse
+}
+
+// search claims until it has a key, or has examined all. It then has the revision of its first claim.
+func (c *claimer) search(ctx context.Context, limit int, yields bool) (page, error) {
+	found, err := c.claim(ctx, limit, "", yields)
+	first := found.Revision
+	for err == nil && len(found.Jobs) == 0 && found.Next != "" {
+		found, err = c.claim(ctx, limit, found.Next, yields)
+	}
+	if err == nil && len(found.Jobs) == 0 {
+		found.Revision = first
+		err = c.checkPermits(ctx)
+	}
+	return found, err
+}
+
+// checkPermits fails for a semaphore that has no permits at all.
+func (c *claimer) checkPermits(ctx context.Context) error {
+	if !c.isSemaphore {
+		return nil
+	}
+	all, err := c.client.Range(ctx, countOf(c.jobs))
+	if err == nil && all.Count == 0 {
+		return ErrNoPermits
+	}
+	return err
+}
+
+func countOf(prefix string) RangeRequest {
+	return RangeRequest{Key: prefix, End: PrefixEnd(prefix), CountOnly: true}
+}
+
+// claim runs in a goroutine, which learns the outcome even if the context ends, and then releases the jobs.
+func (c *claimer) claim(ctx context.Context, limit int, start string, yields bool) (page, error) {
+	if ctx.Err() != nil {
+		return page{}, causeOf(ctx)
+	}
+	var found page
 	done := make(chan error)
 	go func() {
 		number := strconv.FormatUint(c.session.claims.Add(1), 10)
 		var err error
-		page, err = c.claimOnce(ClaimRequest{c.jobs, c.marks, limit, c.session.id, []byte(number), start})
+		found, err = c.claimOnce(ClaimRequest{c.jobs, c.marks, limit, c.session.id, []byte(number), start}, yields)
 		if errors.Is(err, ErrOutcomeUnknown) {
 			go c.insist(func() error { return c.takeBack(number) })
 			// Whatever it has taken goes back, so the caller may claim again.
@@ -83,51 +111,55 @@ func (c *claimer) claim(ctx context.Context, limit int, start string) (ClaimResp
 		select {
 		case done <- err:
 		case <-ctx.Done():
-			for _, job := range page.Jobs {
-				c.hold(job, page.Revision).abandon()
+			for _, job := range found.Jobs {
+				c.hold(job, found.Revision).abandon()
 			}
 		}
 	}()
 	select {
 	case err := <-done:
-		return page, err
+		return found, err
 	case <-ctx.Done():
-		return ClaimResponse{}, causeOf(ctx)
+		return page{}, causeOf(ctx)
 	}
 }
 
-func (c *claimer) claimOnce(r ClaimRequest) (ClaimResponse, error) {
+// claimOnce takes nothing if it yields and the line is not empty.
+func (c *claimer) claimOnce(r ClaimRequest, yields bool) (page, error) {
 	for {
 		known, _ := c.session.guards.Load(c.guard)
 		version, _ := known.(int64)
-		response, err := c.client.Txn(c.session.ctx, TxnRequest{
-			If:   []Compare{{Key: c.guard, Field: FieldVersion, Number: version}},
-			Then: []Op{r},
-			Else: []Op{RangeRequest{Key: c.guard}},
-		})
+		conditions := []Compare{{Key: c.guard, Field: FieldVersion, Number: version}}
+		if yields {
+			conditions = append(conditions, Compare{Key: c.waiters, End: PrefixEnd(c.waiters), Field: FieldVersion})
+		}
+		response, err := c.client.Txn(c.session.ctx, TxnRequest{If: conditions, Then: []Op{r}, Else: []Op{RangeRequest{Key: c.guard}}})
 		if err != nil {
-			return ClaimResponse{}, err
+			return page{}, err
 		}
 		if response.Succeeded {
-			return *response.Responses[0].Claim, nil
+			return page{ClaimResponse: *response.Responses[0].Claim}, nil
 		}
-		c.session.guards.Store(c.guard, response.Responses[0].Range.first().Version)
+		stored := response.Responses[0].Range.first().Version
+		if stored == version {
+			return page{ClaimResponse{Header: response.Header}, true}, nil
+		}
+		c.session.guards.Store(c.guard, stored)
 	}
 }
 
 // takeBack keeps a claim whose outcome is unknown from applying later, and releases what it has taken.
 func (c *claimer) takeBack(number string) error {
 	ctx, lease := c.session.ctx, c.session.id
-	if _, err := c.client.Put(ctx, PutRequest{Key: c.guard, Lease: lease}); err != nil {
-		return err
-	}
+	// Even if this is refused, the marks must go. They may be what fills a limit on keys.
+	_, refusal := c.client.Put(ctx, PutRequest{Key: c.guard, Lease: lease})
 	marks, err := c.client.Range(ctx, RangeRequest{Key: c.marks, End: PrefixEnd(c.marks)})
 	for _, mark := range marks.KVs {
 		if mark.Lease == lease && string(mark.Value) == number {
 			(&hold{claimer: c, mark: mark.Key, created: mark.CreateRevision}).abandon()
 		}
 	}
-	return err
+	return cmp.Or(refusal, err)
 }
 
 // insist repeats an attempt until it succeeds or the session ends.
@@ -137,54 +169,4 @@ func (c *claimer) insist(attempt func() error) {
 		// The pause is long, because another attempt may cost a login.
 		isDue = err != nil && sleep(c.session.ctx, time.Second)
 	}
-}
-
-// waitAfter waits until a key is put or comes back.
-func (c *claimer) waitAfter(ctx context.Context, revision int64) error {
-	if c.ifEmpty != nil {
-		all, err := c.client.Range(ctx, RangeRequest{Key: c.jobs, End: PrefixEnd(c.jobs), CountOnly: true})
-		if err != nil || all.Count == 0 {
-			return cmp.Or(err, c.ifEmpty)
-		}
-	}
-	// A finished job loses its mark too, just after its key.
-	var deleted string
-	return c.follow(ctx, WatchRequest{Key: c.prefix, End: PrefixEnd(c.prefix)}, revision, func(e Event) bool {
-		if name, isJob := strings.CutPrefix(e.KV.Key, c.jobs); isJob {
-			deleted = c.marks + name
-			return e.Deleted
-		}
-		return !e.Deleted || !strings.HasPrefix(e.KV.Key, c.marks) || e.KV.Key == deleted
-	})
-}
-
-func (c *claimer) hold(job KeyValue, created int64) *hold {
-	return &hold{claimer: c, mark: c.marks + strings.TrimPrefix(job.Key, c.jobs), created: created}
-}
-
-func (h *hold) compare() Compare {
-	return Compare{Key: h.mark, Field: FieldCreateRevision, Number: h.created}
-}
-
-func (h *hold) deleteMark(ctx context.Context) error {
-	_, err := h.claimer.client.Txn(ctx, TxnRequest{If: []Compare{h.compare()}, Then: []Op{DeleteRequest{Key: h.mark}}})
-	return err
-}
-
-// abandon deletes the mark in the background.
-func (h *hold) abandon() {
-	go h.claimer.insist(func() error { return h.deleteMark(h.claimer.session.ctx) })
-}
-
-func (h *hold) release(ctx context.Context) error {
-	if h.isEnded.Swap(true) {
-		return nil
-	}
-	ctx, cancel := within(ctx, h.claimer.session.ctx)
-	defer cancel(nil)
-	if _, err := persist(ctx, func() (any, error) { return nil, h.deleteMark(ctx) }); err != nil {
-		h.abandon()
-		return cmp.Or(h.claimer.session.Err(), err)
-	}
-	return nil
 }

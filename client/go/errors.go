@@ -44,6 +44,9 @@ var (
 	// ErrMemberTooOld says that the member's release lacks a call.
 	ErrMemberTooOld error = &Error{codeUnimplemented, "corestone: this member's release lacks this " +
 		"coordination call; upgrade all members"}
+	// ErrBacklog says that an append was refused, because the store is near its quota or its limit on keys.
+	// Consumers can still take and finish jobs. The error that matches it says what to do.
+	ErrBacklog error = &Error{codeResourceExhausted, "corestone: appends are paused"}
 	// ErrNoPermits says that a semaphore has no permits. See [Client.SetPermits].
 	ErrNoPermits error = &Error{codeFailedPrecondition, "corestone: the semaphore has no permits; set their number first"}
 )
@@ -88,10 +91,10 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Message }
 
-// Is reports whether target is an Error with the same message.
+// Is reports whether target is an Error with the same message. [ErrBacklog] matches each of its causes.
 func (e *Error) Is(target error) bool {
 	other, ok := target.(*Error)
-	return ok && other.Message == e.Message
+	return ok && (other.Message == e.Message || target == ErrBacklog && strings.HasPrefix(e.Message, other.Message))
 }
 
 // A CompactedError ends a watch whose history was compacted, or replaced by a restore. Read the

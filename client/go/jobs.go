@@ -1,18 +1,22 @@
 package corestone
 
-import "context"
+import (
+	"context"
+	"slices"
+)
 
-// A Job is a job that a session holds. Finish it or release it.
+// A Job is a job that a session holds. Finish it, release it, or report that it has failed.
 //
 // It returns to its queue when the session ends, so its work may be done twice. Only what [Job.Finish]
 // writes happens exactly once.
 type Job struct {
 	KeyValue
-	hold *hold
+	hold     *hold
+	consumer *Consumer // nil unless its attempts are counted
 }
 
 // Enqueue adds a job to the end of a queue. Its key is under NAME/jobs/. In a sharded keyspace, a name
-// without a tag becomes {NAME}.
+// without a tag becomes {NAME}. It fails with [ErrBacklog] while the store is nearly full.
 func (c *Client) Enqueue(ctx context.Context, name string, value []byte) (AppendResponse, error) {
 	q, err := c.queueOf(name)
 	if err != nil {
@@ -43,7 +47,7 @@ func (s *Session) TakeUpTo(ctx context.Context, name string, limit int) ([]*Job,
 	}
 	jobs := make([]*Job, len(claimed.Jobs))
 	for i, kv := range claimed.Jobs {
-		jobs[i] = &Job{kv, c.hold(kv, claimed.Revision)}
+		jobs[i] = &Job{KeyValue: kv, hold: c.hold(kv, claimed.Revision)}
 	}
 	return jobs, nil
 }
@@ -51,22 +55,24 @@ func (s *Session) TakeUpTo(ctx context.Context, name string, limit int) ([]*Job,
 // Compare returns a condition for a transaction that is true exactly while the job is held.
 func (j *Job) Compare() Compare { return j.hold.compare() }
 
-// Finish deletes the job and writes its results, atomically. They must be in the queue's shard. It fails with
-// [ErrExpired] if the job is no longer held. After any error, the job is put back unless it is finished.
+// Finish deletes the job and writes its results, atomically. They must be in the queue's shard.
+//
+// The session repeats the write through errors that pass, even after the context has ended. An error that
+// matches [ErrOutcomeUnknown] means "not known yet", and another call of Finish waits for the same write. After
+// any other error, the job is not finished and returns to its queue. That error is [ErrExpired] if the job was
+// no longer held.
 func (j *Job) Finish(ctx context.Context, results ...Op) error {
-	if j.hold.isEnded.Swap(true) {
-		return ErrExpired
-	}
-	ops := append([]Op{DeleteRequest{Key: j.Key}, DeleteRequest{Key: j.hold.mark}}, results...)
-	response, err := j.hold.claimer.client.Txn(ctx, TxnRequest{If: []Compare{j.Compare()}, Then: ops})
-	if err != nil {
-		j.hold.abandon()
-	} else if !response.Succeeded {
-		return ErrExpired
-	}
-	return err
+	h := j.hold
+	txn := h.ifHeld(slices.Concat([]Op{DeleteRequest{Key: h.job}}, h.ownDeletions(), cloneOps(results, 1))...)
+	return h.end(ctx, finishing, func(life context.Context) error {
+		err := h.conclude(h.commit(life, txn))
+		if err == nil && j.consumer != nil {
+			j.consumer.onSuccess()
+		}
+		return err
+	})
 }
 
 // Release puts the job back in its place, and waits for that. If the context ends first, the session goes on
-// trying. After Finish, it does nothing.
+// trying. After Finish or Fail, it does nothing.
 func (j *Job) Release(ctx context.Context) error { return j.hold.release(ctx) }

@@ -44,14 +44,15 @@ func (c *Client) SetPermits(ctx context.Context, name string, count int) error {
 	return nil
 }
 
-// Acquire waits for a permit of a semaphore, through any failure that the session survives. Waiters are in no
-// order. The context bounds only the wait, and its end loses no permit. It may fail with [ErrNoPermits].
+// Acquire waits for a permit of a semaphore, through any failure that the session survives. Waiters are served
+// in the order of their arrival. The context bounds only the wait, and its end loses no permit.
+// It may fail with [ErrNoPermits].
 func (s *Session) Acquire(ctx context.Context, name string) (*Permit, error) {
 	c, err := s.claimerOf(name, "permits/", "holders/")
 	if err != nil {
 		return nil, err
 	}
-	c.ifEmpty = ErrNoPermits
+	c.isSemaphore = true
 	claimed, err := c.take(ctx, 1)
 	if err != nil {
 		return nil, err

@@ -4,10 +4,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
 )
+
+// closeWait is how long Close waits for jobs. It outlasts an election.
+const closeWait = 3 * time.Second
 
 // A Session is a lease that is renewed in the background, under which a program takes locks, jobs
 // and permits. It is safe for concurrent use. After it has ended, create a new one.
@@ -20,6 +24,10 @@ type Session struct {
 
 	claims atomic.Uint64 // each claim's number is the value of its marks
 	guards sync.Map      // the last known version of each of its guard keys, unless that is 0
+	// suspects has, by the prefix of a queue, the first waiter that may be dead.
+	suspects sync.Map
+	// unsettled has the holds that are being finished or moved, and those whose attempt is counted.
+	unsettled sync.Map
 
 	mu       sync.Mutex
 	deadline time.Time
@@ -106,10 +114,41 @@ func (s *Session) errLocked() error {
 
 // Close ends the session and its locks, and revokes the lease. After an error, the session's keys
 // may stay until the lease expires.
+//
+// It first waits for up to 3 s for the jobs that are being finished. Only the context's deadline shortens
+// that wait, because a program that stops has often cancelled its context already.
 func (s *Session) Close(ctx context.Context) error {
+	s.settleJobs(ctx, isPanicking())
 	s.end(ErrExpired)
 	if _, err := s.client.revoke(ctx, Lease{ID: s.id, home: s.home}); !errors.Is(err, ErrLeaseNotFound) {
 		return err
 	}
 	return nil
+}
+
+func (s *Session) settleJobs(caller context.Context, isCrash bool) {
+	limit := time.Now().Add(closeWait)
+	if deadline, ok := caller.Deadline(); ok && deadline.Before(limit) {
+		limit = deadline
+	}
+	ctx, cancel := context.WithDeadline(s.ctx, limit)
+	defer cancel()
+	var all sync.WaitGroup
+	for h := range s.unsettled.Range {
+		all.Go(func() { h.(*hold).beforeClose(ctx, isCrash) })
+	}
+	all.Wait()
+}
+
+// isPanicking reports whether a panic is running this goroutine's deferred calls. Only the stack shows that
+// to a function which must not recover.
+func isPanicking() bool {
+	callers := make([]uintptr, 32)
+	frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers)])
+	for {
+		frame, more := frames.Next()
+		if frame.Function == "runtime.gopanic" || !more {
+			return frame.Function == "runtime.gopanic"
+		}
+	}
 }

@@ -3,6 +3,7 @@ package corestone
 import (
 	"cmp"
 	"context"
+	"slices"
 )
 
 const txnDepthMax = 128
@@ -163,4 +164,37 @@ func (p *txnPlan) addRange(key, rangeEnd string) {
 			"{user1}/name and {user1}/email, and keep its ranges within a prefix that includes the tag")
 	}
 	p.shard = first
+}
+
+// cloneOps copies operations with their values, so that they can be sent after their call has returned.
+func cloneOps(ops []Op, depth int) []Op {
+	ops = slices.Clone(ops)
+	for i := 0; i < len(ops) && depth <= txnDepthMax; i++ {
+		switch op := ops[i].(type) {
+		case PutRequest:
+			op.Value = slices.Clone(op.Value)
+			ops[i] = op
+		case AppendRequest:
+			op.Value = slices.Clone(op.Value)
+			ops[i] = op
+		case PutWithTTLRequest:
+			op.Value = slices.Clone(op.Value)
+			ops[i] = op
+		case ClaimRequest:
+			op.Value = slices.Clone(op.Value)
+			ops[i] = op
+		case AddRequest:
+			if op.Bounds != nil {
+				op.Bounds = pointerTo(*op.Bounds)
+			}
+			ops[i] = op
+		case TxnRequest:
+			compares := slices.Clone(op.If)
+			for j := range compares {
+				compares[j].Value = slices.Clone(compares[j].Value)
+			}
+			ops[i] = TxnRequest{compares, cloneOps(op.Then, depth+1), cloneOps(op.Else, depth+1)}
+		}
+	}
+	return ops
 }

@@ -122,6 +122,12 @@ impl Error {
         self.is_status(&FENCED)
     }
 
+    /// Whether an append was refused because the store is near its quota or its limit on keys. Consumers can
+    /// still take and finish jobs.
+    pub fn is_backlog(&self) -> bool {
+        matches!(self, Error::Status { message, .. } if message.starts_with(api::backlog::PAUSED))
+    }
+
     fn is_status(&self, status: &Status) -> bool {
         matches!(self, Error::Status { message, .. } if *message == status.message)
     }

@@ -1,5 +1,6 @@
 //! [`ExtendedTxn`], the builder for transactions that add to counters, append, or put with a TTL.
 
+use api::wire::{ClientRequest, CoordinationRequest, Opcode};
 use api::{Compare as Guard, ExtendedOp};
 
 use crate::error::Error;
@@ -75,6 +76,21 @@ impl<'a> ExtendedTxn<'a> {
     #[must_use]
     pub fn or_else_get(self, key: &'a (impl AsRef<[u8]> + ?Sized)) -> ExtendedTxn<'a> {
         self.or_else(get(key.as_ref()))
+    }
+
+    /// Copies the transaction, so that a task can send it after its caller has returned.
+    pub(crate) fn encode(&self) -> Result<Vec<u8>, Error> {
+        let mut encoded = Vec::new();
+        self.checked_request(&mut Vec::new())?.encode(&mut encoded);
+        Ok(encoded)
+    }
+
+    /// The reverse of [`ExtendedTxn::encode`]. It fails for a transaction that is nested too deeply.
+    pub(crate) fn decode(encoded: &'a [u8]) -> Result<ExtendedTxn<'a>, Error> {
+        match CoordinationRequest::decode(Opcode::ExtendedTxn, encoded) {
+            Ok(Some(CoordinationRequest::Txn(request))) => Ok(ExtendedTxn { request }),
+            _ => Err(Error::from_status(&api::status::TOO_MANY_OPS)),
+        }
     }
 
     /// The request to send, checked like that of a [`Txn`]. `buffer` will hold its extension.

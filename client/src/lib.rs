@@ -115,7 +115,9 @@ pub use api::{
     RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest, TxnResponse,
 };
 pub use client::Client;
-pub use concurrency::{Fenced, Holder, Job, LockGuard, Observer, Permit, Session};
+pub use concurrency::{
+    Consumer, Fenced, Holder, Job, LockGuard, Observer, Permit, Retries, Session,
+};
 pub use coordination::Claimed;
 pub use error::Error;
 pub use extended_txn::ExtendedTxn;

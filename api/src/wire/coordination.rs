@@ -26,7 +26,10 @@ pub enum CoordinationRequest<'a> {
 
 impl<'a> CoordinationRequest<'a> {
     /// Decodes a client's frame. Returns `None` if the opcode is that of another request.
-    pub(super) fn decode(opcode: Opcode, body: &'a [u8]) -> Result<Option<Self>, Malformed> {
+    ///
+    /// # Errors
+    /// The body does not fit the opcode.
+    pub fn decode(opcode: Opcode, body: &'a [u8]) -> Result<Option<Self>, Malformed> {
         let mut reader = Reader::new(body);
         Ok(Some(match opcode {
             Opcode::ExtendedTxn => {

@@ -6,27 +6,26 @@
 //!
 //! Source: docs/design/coordination.md.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
-use api::{
-    ClaimRequest, EventType, ExtendedOp, KeyValue, KvList, PutRequest, RangeRequest, RequestOp,
-    ResponseOp,
-};
+use api::{ClaimRequest, ExtendedOp, PutRequest, RangeRequest, RequestOp, ResponseOp};
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-use super::{SWEEP_DELAY, persist, while_alive};
+use super::hold::{Hold, Unsettled};
+use super::queue::Queue;
+use super::waiter::{Suspects, Waiter};
+use super::{SWEEP_DELAY, locked, persist, while_alive};
 use crate::Guard;
 use crate::client::Client;
 use crate::coordination::{Claimed, WRONG_RESULT};
-use crate::error::Error;
+use crate::error::{Error, FAILED_PRECONDITION};
 use crate::extended_txn::ExtendedTxn;
 use crate::keeper::LeaseView;
 use crate::txn::{Compare, Txn, prefix_end};
-use crate::watch::WatchRequest;
 
 /// What the keys of a queue or a semaphore begin with.
 pub(super) struct Names {
@@ -35,6 +34,29 @@ pub(super) struct Names {
     /// The jobs or the permits.
     pub prefix: Vec<u8>,
     pub marks: Vec<u8>,
+    pub waiters: Vec<u8>,
+    is_semaphore: bool,
+}
+
+impl Names {
+    pub fn of_queue(queue: &Queue) -> Names {
+        Names::new(&queue.prefix, ["jobs/", "claims/"], false)
+    }
+
+    pub fn of_semaphore(queue: &Queue) -> Names {
+        Names::new(&queue.prefix, ["permits/", "holders/"], true)
+    }
+
+    fn new(base: &[u8], [prefix, marks]: [&str; 2], is_semaphore: bool) -> Names {
+        let [prefix, marks, waiters] =
+            [prefix, marks, "waiters/"].map(|it| [base, it.as_bytes()].concat());
+        Names { base: base.to_vec(), prefix, marks, waiters, is_semaphore }
+    }
+
+    /// A job's key without its prefix.
+    pub fn name_of<'k>(&self, job: &'k [u8]) -> &'k [u8] {
+        job.get(self.prefix.len()..).unwrap_or_default()
+    }
 }
 
 /// What the claims of a session share.
@@ -44,6 +66,14 @@ pub(super) struct Calls {
     count: AtomicU64,
     /// The last known version of each of the session's guard keys, unless that is 0.
     guards: Mutex<HashMap<Vec<u8>, i64>>,
+    pub suspects: Suspects,
+    pub unsettled: Unsettled,
+}
+
+impl Calls {
+    pub fn next_number(&self) -> u64 {
+        self.count.fetch_add(1, Relaxed)
+    }
 }
 
 pub(super) struct Claimer {
@@ -51,26 +81,19 @@ pub(super) struct Claimer {
     pub names: Names,
     /// A claim applies only while this key is unchanged.
     guard_key: Vec<u8>,
-    lease_id: i64,
+    pub lease_id: i64,
     pub lease: LeaseView,
-    calls: Arc<Calls>,
-    runtime: Handle,
-}
-
-/// A claimed key. Dropping it deletes its mark in the background.
-pub(super) struct Hold {
-    pub claimer: Arc<Claimer>,
-    kvs: KvList,
-    pub mark: Vec<u8>,
-    pub created_at: i64,
-    pub is_ended: bool,
+    pub calls: Arc<Calls>,
+    pub runtime: Handle,
 }
 
 /// The result of one claim.
-struct Page {
+pub(super) struct Page {
     holds: Vec<Hold>,
     next: Vec<u8>,
-    revision: i64,
+    pub revision: i64,
+    /// It has examined no key, because others were waiting.
+    pub has_yielded: bool,
 }
 
 impl Claimer {
@@ -85,31 +108,36 @@ impl Claimer {
         Arc::new(Claimer { client, names, guard_key, lease_id, lease, calls, runtime })
     }
 
-    /// Waits for at least one key. If there is no key at all, it fails with `if_empty`, unless that is `None`.
-    pub async fn take(
-        self: &Arc<Claimer>,
-        limit: u32,
-        if_empty: Option<Error>,
-    ) -> Result<Vec<Hold>, Error> {
-        let attempt = || async {
+    /// Waits for at least one key.
+    pub async fn take(self: &Arc<Claimer>, limit: u32) -> Result<Vec<Hold>, Error> {
+        let taking = async {
+            let mut waiter = Waiter::new(self);
+            // A queue's newcomer claims at once, so that a backlog is not handed out one waiter after another.
+            let mut yields = self.names.is_semaphore;
             loop {
-                let mut page = self.claim(limit, Vec::new()).await?;
-                let revision = page.revision;
-                while page.holds.is_empty() && !page.next.is_empty() {
-                    page = self.claim(limit, page.next).await?;
-                }
+                let page = persist(|| self.search(limit, yields)).await?;
                 if !page.holds.is_empty() {
                     return Ok(page.holds);
                 }
-                if let Some(error) = &if_empty
-                    && self.is_empty().await?
-                {
-                    return Err(error.clone());
-                }
-                self.wait_after(revision).await?;
+                waiter.wait(&page).await?;
+                yields = false;
             }
         };
-        while_alive(&self.lease, persist(attempt)).await
+        while_alive(&self.lease, taking).await
+    }
+
+    /// Claims until it has a key, or has examined all. The page then has the revision of the first claim.
+    async fn search(self: &Arc<Claimer>, limit: u32, yields: bool) -> Result<Page, Error> {
+        let mut page = self.claim(limit, Vec::new(), yields).await?;
+        let revision = page.revision;
+        while page.holds.is_empty() && !page.next.is_empty() {
+            page = self.claim(limit, page.next, yields).await?;
+        }
+        if page.holds.is_empty() && self.names.is_semaphore && self.is_empty().await? {
+            let message = "corestone: the semaphore has no permits; set their number first";
+            return Err(Error::Status { code: FAILED_PRECONDITION, message: message.to_owned() });
+        }
+        Ok(Page { revision, ..page })
     }
 
     async fn is_empty(&self) -> Result<bool, Error> {
@@ -119,11 +147,16 @@ impl Claimer {
     }
 
     /// Claims in a task, which learns the outcome even if its caller is dropped, and then drops the holds.
-    async fn claim(self: &Arc<Claimer>, limit: u32, start: Vec<u8>) -> Result<Page, Error> {
+    async fn claim(
+        self: &Arc<Claimer>,
+        limit: u32,
+        start: Vec<u8>,
+        yields: bool,
+    ) -> Result<Page, Error> {
         let claimer = Arc::clone(self);
         let task = self.runtime.spawn(async move {
-            let number = claimer.calls.count.fetch_add(1, Relaxed).to_string();
-            let page = claimer.claim_as(&number, limit, &start).await;
+            let number = claimer.calls.next_number().to_string();
+            let page = claimer.claim_as(&number, limit, &start, yields).await;
             if page.as_ref().is_err_and(Error::is_outcome_unknown) {
                 tokio::spawn(async move { claimer.insist(|| claimer.take_back(&number)).await });
             }
@@ -132,58 +165,57 @@ impl Claimer {
         task.await.unwrap_or(Err(Error::Closed))
     }
 
+    /// Takes nothing if it `yields` and the line is not empty.
     async fn claim_as(
         self: &Arc<Claimer>,
         number: &str,
         limit: u32,
         start: &[u8],
+        yields: bool,
     ) -> Result<Page, Error> {
-        let (Names { prefix, marks, .. }, lease) = (&self.names, self.lease_id);
+        let (Names { prefix, marks, waiters, .. }, lease) = (&self.names, self.lease_id);
+        let line_end = prefix_end(waiters);
+        let is_line_empty = Guard { range_end: &line_end, ..Compare::version(waiters).equal(0) };
         let claim = ClaimRequest { prefix, marks, limit, lease, value: number.as_bytes(), start };
         loop {
-            let version = self.guards().get(&self.guard_key).copied().unwrap_or(0);
+            let version = locked(&self.calls.guards).get(&self.guard_key).copied().unwrap_or(0);
             let txn = ExtendedTxn::new()
                 .when(Compare::version(&self.guard_key).equal(version))
                 .then(ExtendedOp::claim(claim))
                 .or_else_get(&self.guard_key);
+            let txn = if yields { txn.when(is_line_empty) } else { txn };
             let response = self.client.extended_txn(&txn).await?.body;
             let revision = response.txn.revision;
             if response.txn.succeeded {
                 let Claimed { jobs, next } = Claimed::of(response)?;
-                let holds = jobs.iter().map(|job| self.hold(job, revision)).collect();
-                return Ok(Page { holds, next, revision });
+                let holds = jobs.iter().map(|job| Hold::new(self, job, revision)).collect();
+                return Ok(Page { holds, next, revision, has_yielded: false });
             }
             let [ResponseOp::Range(guard)] = &response.txn.responses[..] else {
                 return Err(WRONG_RESULT);
             };
-            self.guards()
-                .insert(self.guard_key.clone(), guard.kvs.first().map_or(0, |it| it.version));
+            let stored = guard.kvs.first().map_or(0, |it| it.version);
+            if stored == version {
+                let (holds, next) = Default::default();
+                return Ok(Page { holds, next, revision, has_yielded: true });
+            }
+            locked(&self.calls.guards).insert(self.guard_key.clone(), stored);
         }
-    }
-
-    fn guards(&self) -> MutexGuard<'_, HashMap<Vec<u8>, i64>> {
-        self.calls.guards.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn hold(self: &Arc<Claimer>, job: KeyValue<'_>, created_at: i64) -> Hold {
-        let name = job.key.get(self.names.prefix.len()..).unwrap_or_default();
-        let (mark, mut kvs) = ([&self.names.marks, name].concat(), KvList::default());
-        kvs.push(job);
-        Hold { claimer: Arc::clone(self), kvs, mark, created_at, is_ended: false }
     }
 
     /// Keeps a claim whose outcome is unknown from applying later, and releases what it has taken.
     async fn take_back(&self, number: &str) -> Result<(), Error> {
         let (lease, marks) = (self.lease_id, &self.names.marks);
         let guard = PutRequest { key: &self.guard_key, lease, ..PutRequest::default() };
-        self.client.txn(&Txn::new().then(RequestOp::Put(guard))).await?;
+        // Even if this is refused, the marks must go. They may be what fills a limit on keys.
+        let guarded = self.client.txn(&Txn::new().then(RequestOp::Put(guard))).await;
         let all = RangeRequest { key: marks, range_end: &prefix_end(marks), ..Default::default() };
         let found = self.client.range(all).await?.body.kvs;
         let own = found.iter().filter(|it| it.lease == lease && it.value == number.as_bytes());
         for mark in own.collect::<Vec<_>>() {
             self.release(mark.key, mark.create_revision).await?;
         }
-        Ok(())
+        guarded.map(drop)
     }
 
     pub async fn release(&self, mark: &[u8], created_at: i64) -> Result<(), Error> {
@@ -192,7 +224,7 @@ impl Claimer {
     }
 
     /// Repeats an attempt until it succeeds or the lease may have expired.
-    async fn insist<F: Future<Output = Result<(), Error>>>(&self, attempt: impl Fn() -> F) {
+    pub async fn insist<F: Future<Output = Result<(), Error>>>(&self, attempt: impl Fn() -> F) {
         let repeated = async {
             while persist(&attempt).await.is_err() {
                 sleep(SWEEP_DELAY).await;
@@ -200,54 +232,5 @@ impl Claimer {
             Ok(())
         };
         while_alive(&self.lease, repeated).await.unwrap_or_default();
-    }
-
-    /// Waits until a key is put or comes back.
-    async fn wait_after(&self, revision: i64) -> Result<(), Error> {
-        let Names { base, prefix, marks } = &self.names;
-        let request = WatchRequest::prefix(&base[..]).from_revision(revision + 1);
-        let mut watch = self.client.watch(request).await?;
-        loop {
-            let events = watch.next().await.ok_or(Error::Closed)??.events;
-            let names = |wanted, under: &[u8]| -> HashSet<_> {
-                let events = events.iter().filter(|it| it.event_type == wanted);
-                events.filter_map(|it| it.kv.key.strip_prefix(under)).collect()
-            };
-            // A finished job loses its mark too.
-            if !names(EventType::Put, prefix).is_empty()
-                || !names(EventType::Delete, marks).is_subset(&names(EventType::Delete, prefix))
-            {
-                return Ok(());
-            }
-        }
-    }
-}
-
-impl Hold {
-    pub fn kv(&self) -> KeyValue<'_> {
-        self.kvs.first().expect("a hold has one key")
-    }
-
-    pub fn comparison(&self) -> Guard<'_> {
-        Compare::create_revision(&self.mark).equal(self.created_at)
-    }
-
-    pub async fn release(mut self) -> Result<(), Error> {
-        let Hold { claimer, mark, created_at, .. } = &self;
-        while_alive(&claimer.lease, persist(|| claimer.release(mark, *created_at))).await?;
-        self.is_ended = true;
-        Ok(())
-    }
-}
-
-impl Drop for Hold {
-    fn drop(&mut self) {
-        if !self.is_ended {
-            let (claimer, created_at) = (Arc::clone(&self.claimer), self.created_at);
-            let mark = std::mem::take(&mut self.mark);
-            let release =
-                async move { claimer.insist(|| claimer.release(&mark, created_at)).await };
-            self.claimer.runtime.spawn(release);
-        }
     }
 }

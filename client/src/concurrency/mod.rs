@@ -5,19 +5,24 @@
 //! they can all take part together.
 
 mod claimer;
+mod consumer;
 mod fenced;
 mod guard;
+mod hold;
 mod jobs;
 mod observer;
 mod permits;
 mod place;
 mod queue;
 mod session;
+mod waiter;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api::status::LEASE_NOT_FOUND;
 use api::wire::TOO_MANY_WATCHES;
+pub use consumer::{Consumer, Retries};
 pub use fenced::Fenced;
 pub use guard::LockGuard;
 pub use jobs::Job;
@@ -27,11 +32,11 @@ pub use queue::Holder;
 pub use session::Session;
 use tokio::time::sleep;
 
-use crate::error::Error;
+use crate::error::{Error, RESOURCE_EXHAUSTED};
 use crate::keeper::LeaseView;
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// The pause after a cleanup has failed. The next attempt may cost a login.
+/// The pause after a cleanup or a check has failed. The next attempt may cost a login.
 const SWEEP_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether starting again may succeed, as after an election or a compaction. A lock that gets no watch is polled in
@@ -40,6 +45,15 @@ fn may_retry(error: &Error) -> bool {
     error.is_transient()
         || matches!(error, Error::Compacted { .. })
         || *error == Error::from_status(&TOO_MANY_WATCHES)
+}
+
+/// Whether a write has met a full store, a limit or an overloaded member.
+fn is_refused_for_space(error: &Error) -> bool {
+    matches!(error, Error::Status { code: RESOURCE_EXHAUSTED, .. })
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Runs `work` until the lease may have expired.

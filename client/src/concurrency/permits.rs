@@ -2,12 +2,13 @@
 
 use api::{DeleteRangeRequest, KeyValue};
 
-use super::claimer::{Hold, Names};
+use super::claimer::Names;
+use super::hold::Hold;
 use super::queue::Queue;
 use super::session::Session;
 use crate::Guard;
 use crate::client::Client;
-use crate::error::{Error, FAILED_PRECONDITION, invalid_argument};
+use crate::error::{Error, invalid_argument};
 use crate::sharded::ShardedClient;
 use crate::txn::{Txn, prefix_end};
 
@@ -24,11 +25,6 @@ pub struct Permit {
     _session: Session,
 }
 
-fn names_of(Queue { prefix: base, .. }: &Queue) -> Names {
-    let [prefix, marks] = ["permits/", "holders/"].map(|it| [base, it.as_bytes()].concat());
-    Names { base: base.clone(), prefix, marks }
-}
-
 impl Client {
     /// Gives a semaphore up to 9,999 permits, which are keys under `NAME/permits/`. If it has had more, their
     /// holders keep them until they release them. In a sharded keyspace, a name without a tag becomes `{NAME}`.
@@ -39,7 +35,7 @@ impl Client {
         if PERMITS_MAX < count {
             return Err(invalid_argument("a semaphore can have up to 9,999 permits"));
         }
-        let prefix = names_of(&Queue::new(self, name.as_ref())?).prefix;
+        let prefix = Names::of_semaphore(&Queue::new(self, name.as_ref())?).prefix;
         let key = |number| [&prefix, format!("{number:04}").as_bytes()].concat();
         let (first_surplus, range_end) = (key(count), &prefix_end(&prefix));
         self.delete_range(DeleteRangeRequest { key: &first_surplus, range_end, prev_kv: false })
@@ -63,16 +59,14 @@ impl ShardedClient {
 }
 
 impl Session {
-    /// Waits for a permit of a semaphore, through any failure that the session survives. Waiters are in no
-    /// order. Dropping the future loses no permit.
+    /// Waits for a permit of a semaphore, through any failure that the session survives. Waiters are served
+    /// in the order of their arrival. Dropping the future loses no permit.
     ///
     /// # Errors
     /// [`Error::Status`] with code 9 (failed precondition) if the semaphore has no permits. See also
     /// [`Session::take`].
     pub async fn acquire(&self, name: impl AsRef<[u8]>) -> Result<Permit, Error> {
-        let message = "corestone: the semaphore has no permits; set their number first".to_owned();
-        let if_empty = Some(Error::Status { code: FAILED_PRECONDITION, message });
-        let hold = self.claimer(name.as_ref(), names_of)?.take(1, if_empty).await?.swap_remove(0);
+        let hold = self.claimer(name.as_ref(), Names::of_semaphore)?.take(1).await?.swap_remove(0);
         Ok(Permit { hold, _session: self.clone() })
     }
 }

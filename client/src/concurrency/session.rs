@@ -1,20 +1,23 @@
 //! [`Session`], a lease that is kept alive, under which a program takes locks, jobs and permits.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::time::Instant;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
 
 use api::status::LEASE_NOT_FOUND;
 
 use super::claimer::{Calls, Claimer, Names};
 use super::guard::LockGuard;
-use super::persist;
 use super::place::Place;
 use super::queue::Queue;
+use super::{locked, persist};
 use crate::client::Client;
 use crate::error::Error;
 use crate::keeper::{LeaseKeeper, deadline_of};
 use crate::sharded::ShardedClient;
+
+/// How long closing waits for jobs. It outlasts an election.
+const CLOSE_WAIT: Duration = Duration::from_secs(3);
 
 /// A lease that is renewed in the background. Created by [`Client::session`].
 ///
@@ -122,11 +125,15 @@ impl Session {
             .expect("waiting ends with a turn or an error"))
     }
 
-    /// Ends the session and its guards, and revokes the lease, which deletes its keys.
+    /// Ends the session and its guards, and revokes the lease, which deletes its keys. It first waits for up to
+    /// 3 s for the jobs that are being finished.
     ///
     /// # Errors
     /// See [`Client`](Client#errors). The keys then stay until the lease expires.
     pub async fn close(&self) -> Result<(), Error> {
+        if !self.is_expired() {
+            let _ = tokio::time::timeout(CLOSE_WAIT, self.0.calls.unsettled.settle()).await;
+        }
         self.0.keeper.give_up();
         let revoked = match &self.0.scope {
             Scope::OneShard(client) => client.lease_revoke(self.lease_id()).await,
@@ -175,7 +182,7 @@ impl Session {
 
     fn place(&self, name: &[u8]) -> Result<Arc<Place>, Error> {
         let queue = self.queue(name)?;
-        let mut places = self.0.places.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut places = locked(&self.0.places);
         if let Some(place) = places.get(&queue.prefix).and_then(Weak::upgrade) {
             return Ok(place);
         }

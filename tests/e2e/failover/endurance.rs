@@ -3,14 +3,14 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use corestone_client::{Error, Options, Session, ShardedClient};
+use corestone_client::{Error, ExtendedOp, Options, Retries, Session, ShardedClient};
 use kit::process::Member;
 use kit::scrape::Scrape;
 use kit::tool::{Outcome, member};
 use kit::wait::TIMEOUT;
 use tokio::task::JoinSet;
 
-use crate::recipes::{count_visit, is_allowed, lead, register, with_permit, work};
+use crate::recipes::{count_visit, is_allowed, lead, register, with_permit};
 use crate::support::{options, run_within};
 
 const MEMORY_LIMIT_MIB: f64 = 512.0;
@@ -27,7 +27,9 @@ async fn run_recipe(
         1 => is_allowed(client, &format!("rate/{}", turn % 100)).await.map(drop),
         2 => {
             client.enqueue("{mail}", [7; 1_000]).await?;
-            work(session).await
+            // The recipe never returns, so this is one of its turns.
+            let job = session.consumer("{mail}", Retries::attempts(10)).take().await?;
+            job.finish_with(vec![ExtendedOp::add("{mail}/sent", 1)]).await
         }
         3 => with_permit(session, async {}).await,
         4 => client.put_with_ttl(key, [7; 1_000], 86_400).await.map(drop),

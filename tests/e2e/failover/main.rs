@@ -3,15 +3,19 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
+mod backlog;
 mod computed;
 mod coordination;
 mod endurance;
+mod failing_jobs;
 mod fences;
+mod finishing;
 mod history;
 mod leases;
 mod locks;
 mod members;
 mod older_release;
+mod pipeline;
 mod protocol;
 mod queues;
 mod recipes;
@@ -20,3 +24,4 @@ mod settings;
 mod streams;
 mod support;
 mod trio;
+mod waiters;

@@ -6,22 +6,15 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
-use corestone_client::{
-    Client, Error, ExtendedOp, KvList, Options, RangeRequest, Session, Txn, prefix_end,
-};
+use corestone_client::{Client, Error, ExtendedOp, Options, Session, Txn};
 use kit::relay::{ALL, Relay};
 use kit::tool::binary_endpoint;
 use kit::wait::TIMEOUT;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::support::{connect, create, options, run, run_within, start, until};
+use crate::support::{connect, create, options, run, run_within, start, under, until};
 use crate::trio::Trio;
-
-async fn under(client: &Client, prefix: &str) -> KvList {
-    let (key, range_end) = (prefix.as_bytes(), &prefix_end(prefix.as_bytes()));
-    client.range(RangeRequest { key, range_end, ..Default::default() }).await.unwrap().body.kvs
-}
 
 /// Finishes most of its jobs, and drops, releases or cancels others. Now and then its session ends with a job.
 async fn consume(client: Client, number: usize, is_done: Arc<AtomicBool>) -> Session {
@@ -41,10 +34,7 @@ async fn consume(client: Client, number: usize, is_done: Arc<AtomicBool>) -> Ses
                 assert_eq!(job.finish_with(count).await, Err(Error::LeaseExpired));
                 session = client.session(600).await.unwrap();
             }
-            _ => job
-                .finish_with(count)
-                .await
-                .unwrap_or_else(|it| assert!(it.is_outcome_unknown(), "{it}")),
+            _ => job.finish_with(count).await.unwrap(),
         }
     }
     session
@@ -150,7 +140,10 @@ fn a_dead_holder_s_job_and_permit_wake_a_waiter_and_a_backlog_causes_no_empty_cl
         let before = count();
         relay.with(|state| state.held = [ALL; 2]);
         let (job, permit) = tokio::join!(session.take("q"), session.acquire("s"));
-        assert!(count() <= before + 4, "the waiters have polled");
+        until(async || under(&client, "s/waiters/").await.is_empty()).await;
+        until(async || under(&client, "q/waiters/").await.is_empty()).await;
+        // Each has claimed twice, and has joined and left its line.
+        assert!(count() <= before + 8, "the waiters have polled");
         job.unwrap().finish().await.unwrap();
         permit.unwrap().release().await.unwrap();
 

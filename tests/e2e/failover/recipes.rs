@@ -3,12 +3,13 @@
 use std::process::Command;
 
 use corestone_client::{
-    Compare, Error, ExtendedOp, ExtendedTxn, LeaseKeeper, RangeRequest, Session, ShardedClient,
+    Compare, Error, ExtendedOp, ExtendedTxn, LeaseKeeper, RangeRequest, Retries, Session,
+    ShardedClient,
 };
 use kit::tool::Outcome;
 use regex::Regex;
 
-use crate::support::{create, options, run, start};
+use crate::support::{create, options, run, start, until};
 
 const PAGE: &str = include_str!("../../../docs/coordination.md");
 
@@ -31,10 +32,16 @@ pub async fn is_allowed(client: &ShardedClient, key: &str) -> Result<bool, Error
     }
 }
 
-pub async fn work(session: &Session) -> Result<(), Error> {
-    let job = session.take("{mail}").await?;
-    // Send the mail in job.kv().value here. Dropping the job puts it back.
-    job.finish_with(vec![ExtendedOp::add("{mail}-sent", 1)]).await
+pub async fn work(session: &Session, send: impl AsyncFn(&[u8]) -> bool) -> Result<(), Error> {
+    let consumer = session.consumer("{mail}", Retries::attempts(10));
+    loop {
+        let job = consumer.take().await?;
+        if send(job.kv().value).await {
+            job.finish_with(vec![ExtendedOp::add("{mail}/sent", 1)]).await?;
+        } else {
+            job.fail().await?;
+        }
+    }
 }
 
 pub async fn with_permit(session: &Session, export: impl Future<Output = ()>) -> Result<(), Error> {
@@ -81,16 +88,6 @@ fn the_examples_in_rust_work_in_a_sharded_keyspace() {
         client.add("rate/ann", 100).await.unwrap();
         assert_eq!(is_allowed(&client, "rate/ann").await, Ok(true), "a late add has no window");
 
-        let session = client.session(600).await.unwrap();
-        client.enqueue("{mail}", "hello").await.unwrap();
-        work(&session).await.unwrap();
-        assert_eq!(client.add("{mail}-sent", 0).await.unwrap().body, 1);
-        client.set_permits("exports", 1).await.unwrap();
-        for _ in 0..2 {
-            with_permit(&session, async {}).await.unwrap();
-        }
-        session.close().await.unwrap();
-
         let keeper = register(&client, "services/web/1").await.unwrap();
         assert!(keeper.is_some() && register(&client, "services/web/1").await.unwrap().is_none());
         assert_eq!(client.leases().await.unwrap().len(), 2);
@@ -99,6 +96,20 @@ fn the_examples_in_rust_work_in_a_sharded_keyspace() {
         lead(&client, &workers).await.unwrap();
         let all = RangeRequest { key: b"workers/", range_end: b"workers0", ..Default::default() };
         assert_eq!(client.range(all).await.unwrap().body.count, 20);
+
+        let session = client.session(600).await.unwrap();
+        for mail in ["no such address", "hello"] {
+            client.enqueue("{mail}", mail).await.unwrap();
+        }
+        tokio::select! {
+            ended = work(&session, async |mail| mail == b"hello") => panic!("{ended:?}"),
+            () = until(async || !client.get("{mail}/sent").await.unwrap().kvs.is_empty()) => {}
+        }
+        client.set_permits("exports", 1).await.unwrap();
+        for _ in 0..2 {
+            with_permit(&session, async {}).await.unwrap();
+        }
+        session.close().await.unwrap();
     });
 }
 

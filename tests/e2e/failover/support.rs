@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use corestone_client::{
-    Client, Credentials, Error, KeyspaceOptions, Options, WatchRequest, WatchStream,
+    Client, Credentials, Error, KeyspaceOptions, KvList, Options, RangeRequest, WatchRequest,
+    WatchStream, prefix_end,
 };
 use kit::process::Member;
 use kit::runtime::new_runtime;
@@ -110,4 +111,9 @@ pub async fn assert_delivers(writer: &Client, watch: &mut WatchStream) {
 pub async fn assert_compacted(watch: &mut WatchStream) {
     let next = watch.next().await;
     assert!(matches!(next, Some(Err(Error::Compacted { .. }))), "{next:?}");
+}
+
+pub async fn under(client: &Client, prefix: &str) -> KvList {
+    let (key, range_end) = (prefix.as_bytes(), &prefix_end(prefix.as_bytes()));
+    client.range(RangeRequest { key, range_end, ..Default::default() }).await.unwrap().body.kvs
 }

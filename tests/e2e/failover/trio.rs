@@ -14,7 +14,11 @@ pub struct Trio {
 
 impl Trio {
     pub async fn start() -> Trio {
-        let mut members = [(); 3].map(|()| unstarted(&[]));
+        Trio::start_with(&[]).await
+    }
+
+    pub async fn start_with(flags: &[&str]) -> Trio {
+        let mut members = [(); 3].map(|()| unstarted(flags));
         let relays = members.each_ref().map(|member| Relay::to(&member.peer_url()));
         let url = |number: usize| format!("http://{}", relays[number].address);
         let initial = [0, 1, 2].map(|number| format!("m{number}={}", url(number))).join(",");

@@ -49,17 +49,21 @@ func TestTheRecipesRun(t *testing.T) {
 		for job := range byte(3) {
 			tc.Must(client.Enqueue(ctx, "{mail}", []byte{job}))(t)
 		}
-		var sent []byte
+		working, stop := context.WithCancel(ctx)
+		defer stop()
+		var tried []byte
 		send := func(mail []byte) error {
-			if sent = append(sent, mail...); len(sent)%2 == 0 {
+			if tried = append(tried, mail...); mail[0] == 0 {
 				return os.ErrClosed
+			} else if mail[0] == 2 {
+				stop()
 			}
 			return nil
 		}
-		tc.Is(t, work(ctx, session, send), os.ErrClosed)
-		tc.Is(t, work(ctx, session, send), os.ErrClosed)
-		tc.Same(t, sent, []byte{0, 1, 1, 2})
-		tc.Same(t, string(tc.Must(client.Get(ctx, "{mail}-sent"))(t).Value), "2")
+		tc.Is(t, work(working, session, send), context.Canceled)
+		tc.Check(t, session.Close(ctx))
+		tc.Same(t, tried, []byte{0, 1, 2})
+		tc.Same(t, string(tc.Must(client.Get(ctx, "{mail}/sent"))(t).Value), "2")
 	})
 	t.Run("semaphore", func(t *testing.T) {
 		session := tc.Must(client.NewSession(ctx, time.Minute))(t)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
 	"time"
 
 	"corestone.example/corestone"
@@ -31,16 +32,24 @@ func allow(ctx context.Context, client *corestone.Client, user string) (bool, er
 }
 
 // work sends the mails of a queue, to which producers add with client.Enqueue(ctx, "{mail}", mail).
+// Close the session after it returns, so that the last job gets finished.
 func work(ctx context.Context, session *corestone.Session, send func([]byte) error) error {
+	consumer := session.Consumer("{mail}", corestone.Retries{Attempts: 10})
 	for {
-		job, err := session.Take(ctx, "{mail}")
+		job, err := consumer.Take(ctx)
 		if err != nil {
 			return err
 		}
-		if err := send(job.Value); err != nil {
-			return errors.Join(err, job.Release(ctx))
+		switch failure := send(job.Value); {
+		case failure == nil:
+			err = job.Finish(ctx, corestone.AddRequest{Key: "{mail}/sent", Delta: 1})
+		case ctx.Err() != nil:
+			err = errors.Join(failure, job.Release(ctx))
+		default:
+			log.Printf("cannot send %q: %v", job.FirstKey(), failure)
+			err = job.Fail(ctx)
 		}
-		if err := job.Finish(ctx, corestone.AddRequest{Key: "{mail}-sent", Delta: 1}); err != nil {
+		if err != nil {
 			return err
 		}
 	}

@@ -1,5 +1,8 @@
 //! Tests `add`, `append`, `claim`, `queue`, `put --ttl`, `ls`, `fence` and `--max-txn-ops`.
 
+use std::path::Path;
+use std::process::Command;
+
 use corestone_client::{Options, ShardedClient};
 use kit::runtime::block_on;
 use kit::tool::{Running, Tool, binary_endpoint, member};
@@ -116,10 +119,57 @@ fn a_worker_runs_a_program_for_each_job_and_puts_back_the_one_that_fails() {
     worker.line_with("finished 3");
     ctl.ok("queue add q < later");
     worker.line_with("finished later");
-    while !ctl.ok("get q/ --prefix").is_empty() {}
+    ctl.wait_for("get q/jobs/ --prefix --count-only -w fields", "\"Count\" : 0");
     worker.signal(Signal::TERM);
     worker.ends_with(0, "");
     assert_eq!(ctl.ok("lease list"), "found 0 leases\n");
+}
+
+#[test]
+fn with_attempts_a_worker_goes_on_and_its_failed_jobs_can_be_listed_and_retried() {
+    let member = member(&["--cores=1"]);
+    let ctl = Tool::ctl(&member);
+    let keys = ["3", "4", "0"].map(|code| ctl.ok(&format!("queue add q {code}")));
+    let script = "echo $JOB_FIRST_KEY $JOB_FAILURES; exit $(cat)";
+    let work = ["queue", "work", "q", "--attempts=1", "--", "sh", "-c", script];
+    let worker = Running::start(&mut ctl.command(work));
+    worker.line_with(keys[2].trim());
+    worker.signal(Signal::STOP);
+    let failed = ctl.ok("queue failed q");
+    let [first, "3", second, "4"] = Vec::from_iter(failed.lines())[..] else { panic!("{failed}") };
+    assert!(first.ends_with(&format!("-retry-1-{}", keys[0].trim())), "{first}");
+    assert_eq!(json_of(&ctl, "queue failed q")["count"], 2);
+
+    assert!(ctl.ok(&format!("queue retry q {second}")).ends_with(&format!("-retry-0-{}", keys[1])));
+    ctl.fails(&format!("queue retry q {second}"), 1, "no failed job");
+    assert!(ctl.ok("queue retry q").ends_with(&keys[0]));
+    assert_eq!(ctl.ok("queue failed q") + &ctl.ok("queue retry q"), "");
+    worker.signal(Signal::CONT);
+    while ctl.ok("queue failed q").lines().count() < 4 {}
+    worker.signal(Signal::TERM);
+    worker.ends_with(0, "has failed: exit status 4");
+}
+
+#[test]
+fn a_worker_passes_signals_on_and_ends_its_program_s_children_before_the_job_returns() {
+    let member = member(&["--cores=1"]);
+    let ctl = Tool::ctl(&member);
+    let key = ctl.ok("queue add q job");
+    // The first orphan ends by itself, and must vanish. The second has its own session.
+    let script = "brief=$(sleep 0.1 >/dev/null & echo $!); while kill -0 $brief 2>/dev/null; do :; done; \
+                  setsid sleep 600 & echo child $!; wait";
+    for signal in [Signal::TERM, Signal::HUP, Signal::QUIT] {
+        let work = ctl.command(["queue", "work", "q", "--attempts=1", "--", "sh", "-c", script]);
+        // The test itself may run with ignored signals.
+        let mut command = Command::new("env");
+        command.arg("--default-signal").arg(work.get_program()).args(work.get_args());
+        let worker = Running::start(command.current_dir(member.data_directory()));
+        let child = worker.line_with("child ").replace("child ", "/proc/");
+        worker.signal(signal);
+        worker.ends_with(255, "signal");
+        assert!(!Path::new(child.trim()).exists(), "{child} still runs");
+        assert_eq!(ctl.ok("get q/ --prefix"), format!("{key}job\n"));
+    }
 }
 
 #[test]

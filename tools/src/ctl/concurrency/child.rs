@@ -6,7 +6,7 @@ use std::pin::pin;
 
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
 use rustix::termios::tcgetpgrp;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 use crate::common::failure::{EXIT_ERROR, Failure};
 use crate::common::signals::StopSignals;
@@ -14,24 +14,28 @@ use crate::common::signals::StopSignals;
 /// etcdctl's exit code when a signal ended the program.
 const EXIT_SIGNALLED: u8 = 255;
 
-/// A program that has succeeded.
+/// A program that has run.
 pub(super) struct Ended {
+    /// The program's failure, as that of the command.
+    pub outcome: Result<(), Failure>,
     /// Whether this process was asked to stop meanwhile.
     pub was_signalled: bool,
 }
 
-/// The program's failure is the command's failure. `warning` is printed if `lost` completes first.
-pub(super) async fn run(
-    command: &mut Command,
-    (lost, warning): (impl Future<Output = ()>, &str),
+pub(super) fn start(command: &mut Command) -> Result<Child, Failure> {
+    command.spawn().map_err(|error| {
+        let program = command.as_std().get_program();
+        Failure::new(EXIT_ERROR, format!("cannot run {program:?}: {error}"))
+    })
+}
+
+/// `warning` is printed if `lost` completes first.
+pub(super) async fn wait(
+    mut child: Child,
+    lost: impl Future<Output = ()>,
+    warning: &str,
     signals: &mut StopSignals,
-) -> Result<Ended, Failure> {
-    let mut child = command.spawn().map_err(|error| {
-        Failure::new(
-            EXIT_ERROR,
-            format!("cannot run {:?}: {error}", command.as_std().get_program()),
-        )
-    })?;
+) -> io::Result<Ended> {
     let (mut lost, mut is_lost, mut was_signalled) = (pin!(lost), false, false);
     let status = loop {
         let signal = tokio::select! {
@@ -45,19 +49,20 @@ pub(super) async fn run(
             }
         };
         was_signalled = true;
-        // The terminal sends Ctrl-C to the program too, which must not get it twice.
-        if !(signal == Signal::INT && is_in_foreground())
+        // The terminal sends Ctrl-C and Ctrl-\ to the program too, which must not get them twice.
+        if !([Signal::INT, Signal::QUIT].contains(&signal) && is_in_foreground())
             && let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed()))
         {
             // If the program may not be signalled, it runs to its end.
             let _ = kill_process(pid, signal);
         }
     };
-    match status.code() {
-        Some(0) => Ok(Ended { was_signalled }),
+    let outcome = match status.code() {
+        Some(0) => Ok(()),
         Some(code) => Err(Failure::new(code as u8, format!("exit status {code}"))),
         None => Err(Failure::new(EXIT_SIGNALLED, status.to_string())),
-    }
+    };
+    Ok(Ended { outcome, was_signalled })
 }
 
 /// Whether this process receives the keys of a controlling terminal.

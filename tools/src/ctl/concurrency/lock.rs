@@ -64,5 +64,7 @@ async fn run_program(
         .stdin(Stdio::null());
     let warning = "the lock's lease has expired or its key was deleted, so another client may take \
                    the lock while the command is still running";
-    child::run(&mut command, (guard.lost(), warning), &mut holder.signals).await.map(drop)
+    child::wait(child::start(&mut command)?, guard.lost(), warning, &mut holder.signals)
+        .await?
+        .outcome
 }

@@ -4,7 +4,9 @@
 //! expires.
 
 mod child;
+mod descendants;
 pub(super) mod elect;
+mod failed_jobs;
 pub(super) mod fence;
 pub(super) mod lock;
 pub(super) mod queue;

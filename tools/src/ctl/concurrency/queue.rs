@@ -1,18 +1,21 @@
-//! The `corestone ctl queue` commands, which add jobs to a work queue and run a program for each.
+//! The `corestone ctl queue` commands, which add jobs to a work queue and run a program for each. `failed_jobs.rs`
+//! has the commands for jobs that were set aside.
 //!
-//! Invariant: a job is finished only if its program has succeeded, and is not put back while that still runs.
+//! Invariant: a job is finished only if its program has succeeded, and is not put back while that or any process
+//! that it has started still runs.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Seek, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use clap::Subcommand;
-use corestone_client::{Computed, Error, Job};
+use corestone_client::{Computed, Error, Job, Retries};
 use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::process::Command;
 
 use super::child::{self, Ended};
-use super::{Participant, connect, failure_of};
+use super::descendants::Descendants;
+use super::{Participant, connect, failed_jobs, failure_of};
 use crate::common::failure::Failure;
 use crate::ctl::computed;
 use crate::ctl::invocation::Invocation;
@@ -28,10 +31,11 @@ pub(in crate::ctl) enum QueueCommand {
         /// The job's value; without one, it is read from standard input
         value: Option<OsString>,
     },
-    /// Run a program for each job, until it fails or this command is stopped
+    /// Run a program for each job
     ///
     /// The program gets the job's value on standard input, and its key in JOB_KEY. If it succeeds, the job is
-    /// deleted. Otherwise the job is put back, and this command ends with the program's exit code.
+    /// deleted. If it fails without --attempts, the job is put back, and this command ends with the program's exit
+    /// code.
     Work {
         /// The queue's name
         name: OsString,
@@ -41,6 +45,24 @@ pub(in crate::ctl) enum QueueCommand {
         /// Seconds after which the job returns if this process dies or loses its connection
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(i64).range(1..))]
         ttl: i64,
+        /// Go on after a failure, and set a job aside after this many
+        ///
+        /// A job that fails goes behind the others, and pauses. Its last two attempts are a minute apart. The
+        /// program also gets JOB_FIRST_KEY, which stays the same, and JOB_FAILURES.
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..1_000_000_000))]
+        attempts: Option<u32>,
+    },
+    /// Print the jobs that were set aside
+    Failed {
+        /// The queue's name
+        name: OsString,
+    },
+    /// Move jobs that were set aside back to their queue, and print their new keys
+    Retry {
+        /// The queue's name
+        name: OsString,
+        /// The keys that `queue failed` has printed; without any, all jobs are moved
+        keys: Vec<OsString>,
     },
 }
 
@@ -56,40 +78,86 @@ pub(in crate::ctl) async fn run(command: QueueCommand, ctl: &Invocation) -> Resu
             let added = client.enqueue(name.as_bytes(), value).await?;
             printer.show_at(added.header, &Computed::Key(added.body), None)
         }
-        QueueCommand::Work { name, command, ttl } => {
+        QueueCommand::Work { name, command, ttl, attempts } => {
             let client = connect(ctl.start(LINE).await?.0, name.as_bytes()).await?;
             let mut worker = Participant::new(&client, ttl, EXPIRED).await?;
-            work(name.as_bytes(), &command, &mut worker).await.and(worker.leave().await)
+            let retries = attempts.map(Retries::attempts);
+            work(name.as_bytes(), &command, retries, &mut worker).await.and(worker.leave().await)
         }
+        QueueCommand::Failed { name } => failed_jobs::list(name.as_bytes(), ctl).await,
+        QueueCommand::Retry { name, keys } => failed_jobs::retry(name.as_bytes(), &keys, ctl).await,
     }
 }
 
 const EXPIRED: &str =
     "the session has expired, so another consumer may get its job; start the command again";
+const LOST: &str = "the session has expired, so another consumer may get the job while the command \
+                    is still running";
 
-/// Returns when a signal arrives. Revoking the lease then puts back the job that is left.
-async fn work(name: &[u8], words: &[OsString], worker: &mut Participant) -> Result<(), Failure> {
-    let failure = |worker: &Participant, error| match error {
-        Error::LeaseExpired => worker.expired(),
-        error => failure_of(error),
+/// Returns when a signal arrives. Closing the session then puts back the job that is left.
+async fn work(
+    name: &[u8],
+    words: &[OsString],
+    retries: Option<Retries>,
+    worker: &mut Participant,
+) -> Result<(), Failure> {
+    worker.signals.add_hangup_and_quit()?;
+    let session = worker.session.clone();
+    let consumer = retries.map(|retries| session.consumer(name, retries));
+    let take = async || match &consumer {
+        Some(consumer) => consumer.take().await,
+        None => session.take(name).await,
     };
-    loop {
-        let taken = tokio::select! {
+    while let Some(job) = unless_signalled(worker, take()).await? {
+        let mut descendants = Descendants::of_next_run()?;
+        let program = child::start(&mut command_for(&job, words)?)?;
+        let id = program.id();
+        let Ended { outcome, was_signalled } = tokio::select! {
             biased;
-            _ = worker.signals.next() => return Ok(()),
-            taken = worker.session.take(name) => taken,
+            ended = child::wait(program, session.expired(), LOST, &mut worker.signals) => ended?,
+            never = descendants.reap_orphans(id) => match never {},
         };
-        let job = taken.map_err(|error| failure(worker, error))?;
-        let warning = "the session has expired, so another consumer may get the job while the \
-                       command is still running";
-        let lost = (worker.session.expired(), warning);
-        let Ended { was_signalled } =
-            child::run(&mut command_for(&job, words)?, lost, &mut worker.signals).await?;
-        job.finish().await.map_err(|error| failure(worker, error))?;
-        if was_signalled {
-            return Ok(());
+        if outcome.is_err() && !descendants.end().await {
+            warn("some processes that the command has started cannot be ended");
+        }
+        let ended = match outcome {
+            Ok(()) => unless_signalled(worker, job.finish()).await?,
+            Err(failure) if was_signalled || consumer.is_none() => return Err(failure),
+            Err(failure) => {
+                let (key, attempt) = (job.first_key().escape_ascii(), job.failures() + 1);
+                warn(&format!(
+                    "attempt {attempt} at the job {key} has failed: {}",
+                    failure.message
+                ));
+                unless_signalled(worker, job.fail()).await?
+            }
+        };
+        if was_signalled || ended.is_none() {
+            break;
         }
     }
+    Ok(())
+}
+
+/// Returns `None` if a signal arrives first.
+async fn unless_signalled<T>(
+    worker: &mut Participant,
+    call: impl Future<Output = Result<T, Error>>,
+) -> Result<Option<T>, Failure> {
+    let outcome = tokio::select! {
+        // A job that is to be finished must reach its session, which goes on with it while it is closed.
+        biased;
+        outcome = call => outcome,
+        _ = worker.signals.next() => return Ok(None),
+    };
+    outcome.map(Some).map_err(|error| match error {
+        Error::LeaseExpired => worker.expired(),
+        error => failure_of(error),
+    })
+}
+
+fn warn(text: &str) {
+    let _ = writeln!(io::stderr(), "Warning: {text}");
 }
 
 /// The value is in a file, so that a program which does not read it blocks nothing.
@@ -98,6 +166,11 @@ fn command_for(job: &Job, words: &[OsString]) -> io::Result<Command> {
     input.write_all(job.kv().value)?;
     input.rewind()?;
     let mut command = Command::new(&words[0]);
-    command.args(&words[1..]).env("JOB_KEY", OsStr::from_bytes(job.kv().key)).stdin(input);
+    command
+        .args(&words[1..])
+        .env("JOB_KEY", OsStr::from_bytes(job.kv().key))
+        .env("JOB_FIRST_KEY", OsStr::from_bytes(job.first_key()))
+        .env("JOB_FAILURES", job.failures().to_string())
+        .stdin(input);
     Ok(command)
 }

@@ -1,0 +1,93 @@
+//! A backlog stops the producers of a queue, and never its consumers.
+
+use corestone_client::{Client, Error, ExtendedOp, Retries};
+use kit::process::Member;
+use kit::tool::Tool;
+use kit::wait::TIMEOUT;
+
+use crate::support::{connect, options, run, start, under, until};
+use crate::waiters::await_line;
+
+pub const SMALL_STORE: [&str; 2] = ["--quota-backend-bytes=8388608", "--max-request-bytes=100000"];
+pub const COMPACTS: &str = "--auto-compaction-retention=1h";
+const VALUE: &[u8] = &[7; 10_000];
+
+async fn fill(client: &Client) -> (usize, Error) {
+    for added in 0.. {
+        if let Err(error) = client.enqueue("a", VALUE).await {
+            assert!(error.is_backlog(), "{error}");
+            return (added, error);
+        }
+    }
+    unreachable!("the store has a bound")
+}
+
+/// Waits in line, and passes a job through a second queue.
+async fn assert_consumers_work(member: &Member, client: &Client) {
+    let session = client.session(600).await.unwrap();
+    let pass_on = async {
+        await_line(client, "b", 1).await;
+        let job = session.consumer("a", Retries::attempts(2)).take().await.unwrap();
+        job.finish_with(vec![ExtendedOp::append("b/jobs/", VALUE, 0)]).await.unwrap();
+    };
+    tokio::join!(session.take("b"), pass_on).0.unwrap().finish().await.unwrap();
+    assert_eq!(Tool::ctl(member).ok("alarm list"), "");
+    assert!(0 < refusals(member));
+}
+
+fn refusals(member: &Member) -> u64 {
+    kit::scrape::metric(&member.client_url(), "corestone_appends_refused_total")
+}
+
+#[test]
+fn without_automatic_compaction_the_refusal_says_to_compact() {
+    run(async {
+        let member = start(&SMALL_STORE);
+        let client = connect(options([&member])).await;
+        let (_, error) = fill(&client).await;
+        assert!(error.to_string().contains("corestone ctl compaction"), "{error}");
+        assert!(member.log().wait_for("refused an append", TIMEOUT).is_some());
+        assert_consumers_work(&member, &client).await;
+        client.put("other writes", VALUE).await.unwrap();
+    });
+}
+
+#[test]
+fn history_alone_stops_no_producer() {
+    run(async {
+        let member = start(&[SMALL_STORE[0], SMALL_STORE[1], COMPACTS]);
+        let client = connect(options([&member])).await;
+        let session = client.session(600).await.unwrap();
+        for _ in 0..2_000 {
+            client.enqueue("a", VALUE).await.unwrap();
+            session.take("a").await.unwrap().finish().await.unwrap();
+        }
+        assert_eq!(refusals(&member), 0);
+    });
+}
+
+#[test]
+fn at_a_limit_on_keys_every_job_can_be_held_and_a_refused_consumer_says_so() {
+    run(async {
+        let member = start(&[]);
+        let (ctl, client) = (Tool::ctl(&member), connect(options([&member])).await);
+        ctl.ok("keyspace update default --max-keys=100");
+        let (added, error) = fill(&client).await;
+        assert!(added == 90 && error.to_string().contains("--max-keys"), "{added} {error}");
+        assert_consumers_work(&member, &client).await;
+
+        let session = client.session(600).await.unwrap();
+        let mut jobs = session.take_up_to("a", 128).await.unwrap();
+        assert_eq!(jobs.len(), 89);
+        // This waiter gets no place in the line.
+        let finish = jobs.pop().unwrap().finish_with(vec![ExtendedOp::append("b/jobs/", "", 0)]);
+        let (job, finished) = tokio::join!(session.take("b"), finish);
+        finished.and(job.unwrap().finish().await).unwrap();
+        drop(jobs);
+        until(async || under(&client, "a/claims/").await.is_empty()).await;
+
+        ctl.ok("keyspace update default --max-keys=10");
+        let error = session.take("a").await.err().unwrap();
+        assert!(error.to_string().contains("not even a consumer"), "{error}");
+    });
+}
