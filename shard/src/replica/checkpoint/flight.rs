@@ -165,6 +165,7 @@ mod tests {
     use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
 
     use super::*;
+    use crate::replica::disk::condition::Condition;
     use crate::replica::disk::pace::{ALL_DUE_PERMILLE, FULL_PERMILLE, Facts, Pacer};
 
     /// A flight of `runs` runs of `run_pages` pages, no two adjacent.
@@ -209,12 +210,12 @@ mod tests {
             }
             let (mut fx, mut pages) = (Effects::default(), 0);
             let used_permille = (used_us * 1_000 / interval_us).min(1_000);
-            let limits_writers = pacer.limits_writers(queue.condition(now_us), false);
+            let is_behind = Condition::Behind <= queue.condition(now_us);
             let plan = pacer.plan(&Facts {
                 used_permille,
                 request_us: queue.request_us(),
                 page_us: queue.page_us(),
-                backlog: limits_writers.then(|| flight.backlog(&queue)),
+                backlog: is_behind.then(|| flight.backlog(&queue)),
                 ..Facts::default()
             });
             flight.write_pages(&plan, 512, now_us, &mut queue, &mut holes, &mut fx);

@@ -297,8 +297,7 @@ impl Checkpoints {
     ) {
         let Some(flight) = &mut self.flight else { return };
         let (queue, now_us) = (&mut cx.disk.pages, cx.step.now_us());
-        let limits_writers =
-            self.pacer.limits_writers(queue.condition(now_us), demand.holds_writers);
+        let is_behind = Condition::Behind <= queue.condition(now_us);
         let plan = self.pacer.plan(&Facts {
             used_permille: demand.used_permille,
             is_blocking,
@@ -307,7 +306,7 @@ impl Checkpoints {
             usual_intervals: self.changed_pages / cx.engine.usual_interval_pages(),
             request_us: queue.request_us(),
             page_us: queue.page_us(),
-            backlog: limits_writers.then(|| flight.backlog(queue)),
+            backlog: is_behind.then(|| flight.backlog(queue)),
         });
         match flight.stage {
             FlightStage::WritingPages => {

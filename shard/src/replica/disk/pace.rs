@@ -14,8 +14,6 @@
 
 use engine::limits::LONG_INTERVAL_PAGES_FACTOR;
 
-use super::condition::Condition;
-
 /// All pages are due once this much of the next interval is used.
 pub(crate) const ALL_DUE_PERMILLE: u64 = 800;
 /// While the disk is behind, the next interval may be this far ahead of the checkpoint, so that a short delay
@@ -44,7 +42,7 @@ pub(crate) struct Facts {
     /// The time that the disk has lately taken for a short request, and for each page of a long one.
     pub request_us: u64,
     pub page_us: u64,
-    /// Present while [`Pacer::limits_writers`] holds.
+    /// Present while the disk is behind, so that writers must keep in step with it.
     pub backlog: Option<Backlog>,
 }
 
@@ -77,9 +75,6 @@ pub(crate) struct Pacer {
     first_permille: u64,
     /// The moment at which the disk fell behind, while it is behind.
     setback: Option<Start>,
-    /// Whether writers have waited for a disk that was behind, in this checkpoint and in the one before.
-    has_held: bool,
-    had_held: bool,
 }
 
 /// The point from which the allowed part of the next interval rises.
@@ -101,16 +96,7 @@ impl Start {
 impl Pacer {
     /// A checkpoint is sealed, and begins to write its pages.
     pub fn begin(&mut self, used_permille: u64) {
-        *self =
-            Pacer { first_permille: used_permille, had_held: self.has_held, ..Pacer::default() };
-    }
-
-    /// Whether writers must keep in step with the checkpoint. After a checkpoint that held them, they do from
-    /// the start. They would otherwise use up much of the interval before the disk's delay shows again.
-    pub fn limits_writers(&mut self, condition: Condition, holds_writers: bool) -> bool {
-        let is_behind = Condition::Behind <= condition;
-        self.has_held |= is_behind && holds_writers;
-        is_behind || self.had_held
+        *self = Pacer { first_permille: used_permille, setback: None };
     }
 
     pub fn plan(&mut self, facts: &Facts) -> Plan {
@@ -202,17 +188,6 @@ mod tests {
         };
         assert_eq!([0, 400, 800].map(|used| due(used, false)), [0, 500, 1_000]);
         assert_eq!(due(0, true), 1_000);
-    }
-
-    #[test]
-    fn the_checkpoint_after_one_that_held_writers_limits_them_from_its_start() {
-        let mut pacer = Pacer::default();
-        assert!(!pacer.limits_writers(Condition::Limiting, false));
-        assert!(pacer.limits_writers(Condition::Behind, true));
-        for is_limited in [true, false] {
-            pacer.begin(0);
-            assert_eq!(pacer.limits_writers(Condition::KeepingUp, false), is_limited);
-        }
     }
 
     #[test]
