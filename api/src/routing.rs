@@ -41,6 +41,11 @@ pub const CLAIM_WITHOUT_TAG: Status = Status::fixed(
 /// The upper bits of the ID of a *local* lease, which only one shard of its keyspace has. Members and clients
 /// of all releases must agree on them.
 pub const LOCAL_LEASE_MARK: i64 = 0x10_ca11;
+
+/// Whether a lease's ID says that it belongs to one shard.
+pub fn is_local_lease(id: i64) -> bool {
+    id >> LOCAL_LEASE_RANDOM_BITS == LOCAL_LEASE_MARK
+}
 /// The number of random bits below the mark.
 pub const LOCAL_LEASE_RANDOM_BITS: u32 = 40;
 

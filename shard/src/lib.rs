@@ -20,6 +20,7 @@ pub mod config;
 mod core_memory;
 pub mod cross_core;
 pub mod effect;
+pub mod epoch;
 pub mod fill_level;
 mod hosted;
 mod ids;

@@ -35,6 +35,8 @@ pub(crate) const CORE_BYTES: u64 = 4 << 20;
 pub(crate) const IDLE_CORE_BYTES: u64 = 2 << 20;
 /// The state of a hosted replica that has no work.
 pub(crate) const GROUP_BYTES: u64 = 64 << 10;
+/// What a lease takes of the memory for records, in each shard that has it.
+pub const LEASE_BYTES: u64 = 96;
 /// What one share of the budget needs under sustained writes: two checkpoint intervals of dirty pages
 /// and of log entries, some resident pages, and the process with [`CORES_PER_SHARE`] cores.
 const BUSY_SHARE_BYTES: u64 = 384 << 20;
@@ -300,6 +302,7 @@ impl From<ResourcePlan> for MemberResources {
             memory_limit_bytes: plan.memory_limit_bytes,
             files_limit: plan.files_limit,
             has_rings: plan.has_rings,
+            stores: None,
         }
     }
 }

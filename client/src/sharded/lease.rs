@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use api::Reject;
-use api::routing::{LOCAL_LEASE_MARK, LOCAL_LEASE_RANDOM_BITS};
+use api::routing::{LOCAL_LEASE_MARK, LOCAL_LEASE_RANDOM_BITS, is_local_lease};
 use api::status::{LEASE_NOT_FOUND, from_reject};
 use api::wire::LeaseTimeToLive;
 use futures_util::future::{join_all, try_join_all};
@@ -121,7 +121,7 @@ fn deciding<T>(
 ) -> Result<Vec<Response<T>>, Error> {
     let responses = || outcomes.iter().flatten();
     let holders = responses().filter(|part| is_held(part)).count();
-    let is_local = id >> LOCAL_LEASE_RANDOM_BITS == LOCAL_LEASE_MARK && holders <= 1;
+    let is_local = is_local_lease(id) && holders <= 1;
     if is_local && holders == 1 {
         Ok(outcomes.into_iter().flatten().filter(|part| is_held(part)).collect())
     } else if !is_local && holders < responses().count() {

@@ -100,7 +100,7 @@ fn ask(voter: &Member, own: &Report, tls: Option<&Arc<ClientConfig>>) -> Standin
     for url in voter.peer_urls() {
         reason = match fetch(url, EXCHANGE_WAIT_MAX, tls) {
             Ok(remote) if remote.id != own.cluster_id => "it belongs to another cluster".to_owned(),
-            Ok(remote) if remote.epoch == 0 => {
+            Ok(remote) if remote.epoch == 0 || shard::epoch::is_of_restore(remote.epoch) => {
                 "it runs without etcd's data; stop it, remove its corestone files, and start it \
                  on etcd's data directory with --import-etcd-data"
                     .to_owned()

@@ -44,8 +44,7 @@ pub struct Identity {
     /// sorted. The flag never makes one of `keyspaces` for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosted_keyspaces: Vec<String>,
-    /// Begins at 0, or at the fingerprint of a store that was imported from etcd. Each
-    /// `--force-new-cluster` raises it by one.
+    /// Says from which store the cluster began; see [`shard::epoch`].
     #[serde(default)]
     pub epoch: u64,
     /// How the member entered its cluster. Missing in directories that predate multi-member

@@ -21,12 +21,12 @@ use super::destination::{Destination, system};
 use super::file::BackupFile;
 use super::new_store::{NewStore, TERM};
 use super::{SnapshotError, versions};
-use crate::base::error::Fault;
+use crate::base::error::{Fault, StartError};
 use crate::base::machine::Cpus;
 use crate::base::progress;
 use crate::config::Settings;
 use crate::driver::wal::files::WalDirectory;
-use crate::files::data_directory::{DEFAULT_KEYSPACE, random_u64};
+use crate::files::data_directory::{DEFAULT_KEYSPACE, random_u64, write_identity};
 use crate::files::identity::Identity;
 use crate::start::bootstrap;
 use crate::start::shard_config::shard_config;
@@ -53,12 +53,35 @@ pub fn build_member(
     destination: &Destination<'_>,
     fill: impl FnOnce(&mut NewStore) -> Result<Restored, SnapshotError>,
 ) -> Result<Restored, SnapshotError> {
+    let (identity, members) = initial_identity(settings)?;
+    build_as(settings, destination, identity, &members, fill)
+}
+
+/// Like [`build_member`], for a member that accepts only peers which began with the same store.
+pub fn build_restored_member(
+    settings: &Settings,
+    destination: &Destination<'_>,
+    fill: impl FnOnce(&mut NewStore) -> Result<Restored, SnapshotError>,
+) -> Result<Restored, SnapshotError> {
+    let ((identity, members), mut fingerprint) = (initial_identity(settings)?, 0);
+    let restored = build_as(settings, destination, identity.clone(), &members, |store| {
+        let restored = fill(store)?;
+        fingerprint = store.fingerprint()?;
+        Ok(restored)
+    })?;
+    let identity = Identity { epoch: shard::epoch::of_restore(fingerprint), ..identity };
+    write_identity(&destination.staging, &identity).map_err(StartError::Directory)?;
+    Ok(restored)
+}
+
+/// The identity of an initial member, and the voters of its cluster.
+fn initial_identity(settings: &Settings) -> Result<(Identity, Vec<InitialMember>), SnapshotError> {
     let cpus = Cpus::of_this_process().map_err(system("read the affinity mask"))?;
     let identity = bootstrap::create_identity_offline(settings, cpus.cores(settings.cores))?;
     let MemberOrigin::Initial { members } = identity.origin(&settings.peer_urls) else {
         unreachable!("an offline identity is always an initial member");
     };
-    build_as(settings, destination, identity, &members, fill)
+    Ok((identity, members))
 }
 
 /// Like [`build_member`], for a member with this `identity` in a cluster with these voters.

@@ -15,6 +15,7 @@ use net::peer::{Hello, Refusal};
 use serde_json::{Value, json};
 
 use crate::effect::Effects;
+use crate::epoch::differ_by_restore;
 use crate::log_fields::{hex_id, text, url_list};
 use crate::log_limiter::LogLimiter;
 
@@ -202,12 +203,16 @@ impl Warnings {
                 "the peer lacks this keyspace, or belongs to another cluster"
             }
             (Local, Refusal::Cluster { .. }) => "request cluster ID mismatch",
+            // Launchers delete the data of a member that logs its removal, and this one may have the only copy.
+            (Peer, Refusal::Epoch { epoch }) if differ_by_restore(own.epoch, epoch) => {
+                "the two members were restored from different backups, or only one was restored"
+            }
             (Peer, Refusal::Epoch { epoch }) if own.epoch < epoch && self.is_default_keyspace => {
                 "the peer was restarted with --force-new-cluster or imported other data, so the \
                  member has been permanently removed from the cluster"
             }
             (_, Refusal::Epoch { .. }) => {
-                "--force-new-cluster or an import has separated the two members"
+                "--force-new-cluster, a restore or an import has separated the two members"
             }
             (Peer, Refusal::WrongMember { .. }) => "the peer's URL leads to another member",
             (Local, Refusal::WrongMember { .. }) => "the peer expected another member at this URL",
@@ -238,9 +243,9 @@ fn remedy(refusal: Refusal) -> Option<&'static str> {
              and start it with an empty data directory",
         ),
         Refusal::Epoch { .. } => Some(
-            "one of the two members was restarted with --force-new-cluster, or they imported \
-             different data from etcd; keep one, and add the other to its cluster as a new member \
-             with an empty data directory",
+            "one of the two members was restarted with --force-new-cluster, or they began with \
+             different data; restore the same backup on both with the same flags and release, or \
+             keep one, and add the other to its cluster as a new member with an empty data directory",
         ),
         Refusal::Version { .. } => Some("upgrade the member that runs the older release"),
         Refusal::Removed | Refusal::Busy | Refusal::SelfConnection | Refusal::Copy => None,

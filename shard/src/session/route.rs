@@ -52,13 +52,11 @@ impl Route {
         self.created_index
     }
 
-    /// Makes a lease ID of a `random` one. In a sharded keyspace it has the mark of a local lease, and its
-    /// lowest bits are the shard's number.
+    /// Makes the ID of a local lease of a `random` one. Its lowest bits are the shard's number. A keyspace with
+    /// one shard marks its IDs too, so that resharding it need not copy them to every shard.
     pub fn local_lease_id(self, random: i64) -> i64 {
         let bits = (1 << LOCAL_LEASE_RANDOM_BITS) - i64::from(self.shards.next_power_of_two());
-        let local =
-            LOCAL_LEASE_MARK << LOCAL_LEASE_RANDOM_BITS | random & bits | i64::from(self.shard);
-        if self.is_sharded() { local } else { random }
+        LOCAL_LEASE_MARK << LOCAL_LEASE_RANDOM_BITS | random & bits | i64::from(self.shard)
     }
 
     pub fn is_sharded(self) -> bool {

@@ -109,7 +109,7 @@ fn a_restore_serves_nothing_until_it_is_complete_and_outlasts_kills() {
 
     // The quota ends this restore early.
     shell.assert_refused(
-        "keyspace restore copy first.db --quota-backend-bytes 500000",
+        "keyspace restore copy first.db --quota-backend-bytes 500000 --skip-space-check",
         "larger quota",
     );
     kill_and_restart_all(&mut cluster);

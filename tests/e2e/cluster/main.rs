@@ -30,6 +30,7 @@ mod pause;
 mod pins;
 mod query;
 mod resharding;
+mod restored_members;
 mod round_trips;
 mod schedule;
 mod sharded;

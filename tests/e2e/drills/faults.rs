@@ -47,6 +47,19 @@ pub fn fill_keyspace(site: &mut Site) {
     }
 }
 
+pub fn shrink_disk(site: &Site, number: usize, free_bytes: u64) {
+    // The mount is refused if the member has allocated more in between.
+    eventually("shrinking the disk", || {
+        let path = site.hosts[number].member.data_directory();
+        let about = rustix::fs::statvfs(&path).unwrap();
+        let size_bytes = (about.f_blocks - about.f_bfree) * about.f_frsize + free_bytes;
+        site.run(&format!(
+            "mount -o remount,size={size_bytes} {}",
+            path.parent().unwrap().display()
+        ))
+    });
+}
+
 pub fn fill_disk(site: &mut Site) {
     let ([number, at, _], restarts) = (site.pick(), site.toss());
     let host = &site.hosts[number];
@@ -54,16 +67,7 @@ pub fn fill_disk(site: &mut Site) {
         // The failed mount has reported the skip.
         return;
     }
-    // The mount is refused if the member has allocated more in between.
-    eventually("shrinking the disk", || {
-        let path = host.member.data_directory();
-        let about = rustix::fs::statvfs(&path).unwrap();
-        let used_bytes = (about.f_blocks - about.f_bfree) * about.f_frsize;
-        site.run(&format!(
-            "mount -o remount,size={used_bytes} {}",
-            path.parent().unwrap().display()
-        ))
-    });
+    shrink_disk(site, number, 0);
     // Space is allocated far ahead, so it takes many writes to need more.
     site.hosts.iter().for_each(|host| host.link.set_rate(u64::MAX));
     exhaust(site, "default");

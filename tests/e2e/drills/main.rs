@@ -12,6 +12,7 @@ mod link;
 mod members;
 mod oracle;
 mod recovery;
+mod resharding;
 mod signals;
 mod site;
 
@@ -80,6 +81,7 @@ fn drill(seed: u64) -> String {
         let kind = seed % SHAPES;
         shape = Shape { voters: if kind == 1 { 5 } else { 3 }, has_tls: kind != 0 };
         plan.insert(random.below(8) as usize, ("silent connections", faults::silence_connections));
+        plan.insert(random.below(9) as usize, ("resharding", resharding::reshard));
     }
     // The cluster version cannot go back, so an upgrade comes first.
     let is_from_last = seed.is_multiple_of(4) && !has_older_manual();

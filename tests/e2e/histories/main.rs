@@ -12,6 +12,7 @@ mod model;
 mod oracle;
 mod plan;
 mod programs;
+mod rollbacks;
 mod run;
 mod source;
 mod standby;

@@ -80,6 +80,9 @@ impl Run<'_> {
         self.backup.check_revisions(&self.source);
         self.backup.check_times();
         self.backup.check_member();
+        if self.plan.source == SourceKind::Corestone && !self.oracle.has_failed() {
+            crate::rollbacks::check(&mut self.random, self.oracle);
+        }
         assert!(!self.oracle.has_failed(), "the oracle has findings");
     }
 

@@ -19,7 +19,7 @@ use super::segment::{Header, Lease, Mark, Record, Segment};
 use super::series::Series;
 use super::store::Scratch;
 
-/// The TTL of a lease that had ended before the backup could ask for its TTL.
+/// The default TTL of a lease that had ended before the backup could ask for its TTL. It may be that of a lock.
 pub(super) const ENDED_TTL_S: i64 = 60;
 
 /// The TTL of a lease that a key has.
@@ -28,6 +28,8 @@ pub(super) enum Ttl {
     Seconds(i64),
     /// The lease ended before its TTL was read.
     Ended,
+    /// It did, but perhaps only because another put with a TTL had replaced its key.
+    Displaced,
     /// The lease may have lived on.
     Unknown,
 }
@@ -194,6 +196,11 @@ impl Leases {
             }
         }
         Ok(())
+    }
+
+    /// The number of the segment that is being read.
+    pub(super) fn sequence(&self) -> Option<u64> {
+        self.place.as_ref().map(|(header, _)| header.sequence)
     }
 
     /// The IDs of the leases that were last seen before the moment.

@@ -11,10 +11,13 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
+use std::pin::pin;
 
 use api::KeyValue;
+use api::routing::is_local_lease;
 use aws_lc_rs::digest::{SHA256, digest};
 use engine::mvcc::version::Position;
+use futures_util::StreamExt;
 use member::base::progress;
 use member::base::safe_text::Quoted;
 use member::restore::build::TERM_BUMP;
@@ -24,10 +27,10 @@ use net::etcd::backup::record::{self, RevisionKey};
 use net::etcd::backup::{Checksum, Plan, Writer, users};
 use prost::Message;
 
-use super::error::{ArchiveError, in_thread};
+use super::error::{ArchiveError, defect_of, in_thread};
 use super::leases::{ENDED_TTL_S, Ttl};
 use super::moment::Moment;
-use super::segment::{Change, Revision};
+use super::segment::{Change, Record, Revision};
 use super::series::Series;
 use super::store::Scratch;
 use super::time;
@@ -55,6 +58,9 @@ pub(super) struct Rebuilt {
     /// By their IDs' bits, which is the order in the file.
     leases: BTreeMap<u64, Ttl>,
     pub unknown_ttl_s: i64,
+    pub ended_ttl_s: i64,
+    /// The segment in which the moment lies.
+    sequence: u64,
     /// Whether the file has the deletions of its revision.
     keeps_deletions: bool,
     /// How and why the result differs from the cluster at that moment.
@@ -117,18 +123,12 @@ impl Rebuilt {
         let (found, versions) = in_thread(move || (versions.find_live(), versions)).await;
         let (live, used_leases) =
             found.map_err(|error| series.unusable_base(&moment.base, error))?;
+        let sequence = state.leases.sequence().unwrap_or(moment.base.sequence);
         state.leases.look_ahead(&used_leases, series, scratch).await?;
         let ids = state.leases.listed().chain(&used_leases);
         let leases: BTreeMap<_, _> =
             ids.map(|id| (id.cast_unsigned(), state.leases.ttl_of(*id))).collect();
         let mut warnings = Vec::new();
-        let ended = leases.values().filter(|ttl| **ttl == Ttl::Ended).count();
-        if 0 < ended {
-            warnings.push(format!(
-                "leases that ended before the backup could read their TTLs get {ENDED_TTL_S} s; \
-                 there are {ended}"
-            ));
-        }
         if state.has_newer_users {
             warnings.push(format!(
                 "users or roles changed shortly before this moment; those of {} are restored",
@@ -142,6 +142,8 @@ impl Rebuilt {
             live,
             leases,
             unknown_ttl_s: UNKNOWN_TTL_S,
+            ended_ttl_s: ENDED_TTL_S,
+            sequence,
             keeps_deletions: !contents.may_lack_deletions || contents.revision < state.revision,
             warnings,
         })
@@ -169,14 +171,55 @@ impl Rebuilt {
         })
     }
 
-    /// Describes the keys whose TTLs are unknown, if there are any.
-    pub(super) fn keys_without_ttl(&self) -> Result<Option<String>, SnapshotError> {
-        if !self.leases.values().any(|ttl| *ttl == Ttl::Unknown) {
+    /// Finds the leases of puts with a TTL that have ended, and whose key's next change is another such put.
+    pub(super) async fn find_displaced_leases(
+        &mut self,
+        series: &Series,
+    ) -> Result<(), ArchiveError> {
+        let may_be_displaced = |id: i64| {
+            is_local_lease(id) && self.leases.get(&id.cast_unsigned()) == Some(&Ttl::Ended)
+        };
+        let mut unchanged = HashMap::new();
+        if self.leases.keys().any(|id| may_be_displaced(id.cast_signed())) {
+            self.for_each_key(|kv| {
+                unchanged.extend(may_be_displaced(kv.lease).then(|| (name_of(kv.key), kv.lease)));
+            })?;
+        }
+        let later = series.sequences.iter().copied();
+        let later = later.filter(|it| (self.sequence..series.scope.end).contains(it));
+        let mut segments = pin!(series.segments(later.collect::<Vec<_>>().into_iter()));
+        while !unchanged.is_empty()
+            && let Some(segment) = segments.next().await
+        {
+            // After a file that is missing or corrupt, the next change is not known.
+            let Ok(segment) = defect_of(segment)? else { break };
+            let changes = segment.records.iter().flat_map(|record| match record {
+                Record::Revision(part) if self.revision < part.number => &part.changes[..],
+                _ => &[],
+            });
+            for Change { kv, is_deletion } in changes {
+                let name = name_of(&kv.key);
+                // A put that keeps the lease, such as an add, decides nothing.
+                if (*is_deletion || unchanged.get(&name) != Some(&kv.lease))
+                    && let Some(id) = unchanged.remove(&name)
+                    && !is_deletion
+                    && is_local_lease(kv.lease)
+                {
+                    self.leases.insert(id.cast_unsigned(), Ttl::Displaced);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Describes the keys whose leases have this kind of TTL, if there are any.
+    pub(super) fn keys_with(&self, wanted: Ttl) -> Result<Option<String>, SnapshotError> {
+        if !self.leases.values().any(|ttl| *ttl == wanted) {
             return Ok(None);
         }
         let (mut count, mut names) = (0, Vec::new());
         self.for_each_key(|kv| {
-            if self.leases.get(&kv.lease.cast_unsigned()) == Some(&Ttl::Unknown) {
+            if self.leases.get(&kv.lease.cast_unsigned()) == Some(&wanted) {
                 names.extend((count < NAMED_KEYS_MAX).then(|| Quoted(kv.key).to_string()));
                 count += 1;
             }
@@ -247,8 +290,8 @@ impl Rebuilt {
         for (id, ttl) in &self.leases {
             let ttl_s = match *ttl {
                 Ttl::Seconds(ttl_s) => ttl_s,
-                Ttl::Ended => ENDED_TTL_S,
-                Ttl::Unknown => self.unknown_ttl_s,
+                Ttl::Ended => self.ended_ttl_s,
+                Ttl::Displaced | Ttl::Unknown => self.unknown_ttl_s,
             };
             let (key, value) = record::encode_lease(id.cast_signed(), ttl_s);
             writer.put(&key, &value, bytes);
@@ -309,8 +352,7 @@ impl Versions {
         let _spinner = progress::spinner("Finding the live keys");
         let mut live = HashMap::new();
         self.for_each(&mut |at, kv, is_deletion| {
-            let name: [u8; 16] =
-                *digest(&SHA256, kv.key).as_ref().first_chunk().expect("SHA-256 has 32 bytes");
+            let name = name_of(kv.key);
             match is_deletion {
                 true => live.remove(&name),
                 false => live.insert(name, (at, kv.lease)),
@@ -322,6 +364,11 @@ impl Versions {
         positions.sort_unstable();
         Ok((positions, leases))
     }
+}
+
+/// Stands for a key of any length.
+fn name_of(key: &[u8]) -> [u8; 16] {
+    *digest(&SHA256, key).as_ref().first_chunk().expect("SHA-256 has 32 bytes")
 }
 
 fn read_change(changes: &mut impl BufRead) -> io::Result<Option<Change>> {

@@ -17,9 +17,10 @@ use tokio::runtime::Runtime;
 use super::choice::{Choice, Request};
 use super::error::{ArchiveError, failed};
 use super::group::{Group, Selector};
+use super::leases::{ENDED_TTL_S, Ttl};
 use super::moment::Target;
 use super::rebuild::{Rebuilt, UNKNOWN_TTL_S};
-use super::series::parse_timeline;
+use super::series::{Series, parse_timeline};
 use super::store::{Scratch, Store};
 use super::time;
 use crate::common::bump::{BUMP_FLAGS, Bump, BumpArguments};
@@ -59,7 +60,8 @@ pub(super) struct RestoreArguments {
     /// Start from this base, if a file that the moment's own needs is missing or corrupt
     #[arg(long, value_name = "NUMBER")]
     base: Option<u64>,
-    /// The TTL of the leases for which the archive has none, in seconds or such as 24h [default: a year]
+    /// The TTL of the leases for which the archive has none, in seconds or such as 24h [default: a year, or
+    /// 60 s for a lease that has ended since]
     #[arg(long, value_name = "TTL", value_parser = parse_ttl)]
     unknown_ttl: Option<i64>,
     /// Write a backup file instead of a data directory; for a sharded keyspace, a directory.
@@ -102,10 +104,19 @@ pub(super) fn restore(
     if arguments.output.is_none() || groups[0].is_default() {
         runtime.block_on(name_others(&store, &groups))?;
     }
+    let known = match bump.is_given() {
+        true => runtime.block_on(highest_revision(&store, &keyspace.keyspace))?,
+        false => 0,
+    };
     let rebuild = |group: &Group| {
         let mut rebuilt = runtime.block_on(async {
             let (series, moment) = request.moment_in(&store, group, timeline).await?;
-            Rebuilt::read(&series, &moment, scratch).await
+            let mut rebuilt = Rebuilt::read(&series, &moment, scratch).await?;
+            // What the archive shows of this may change between the restores of two members.
+            if arguments.unknown_ttl.is_none() && !arguments.member.has_other_members() {
+                rebuilt.find_displaced_leases(&series).await?;
+            }
+            Ok::<_, ArchiveError>(rebuilt)
         })?;
         settle_unknown_ttls(arguments, &mut rebuilt)?;
         for warning in &rebuilt.warnings {
@@ -120,10 +131,10 @@ pub(super) fn restore(
                 let opened = rebuild(group).and_then(|rebuilt| as_backup(&rebuilt, scratch));
                 opened.map_err(|error| SnapshotError::Usage(error.with_remedy()))
             };
-            snapshot::restore_member(&arguments.member, bump, open).map_err(refusal)
+            snapshot::restore_member(&arguments.member, bump, Some(known), open).map_err(refusal)
         }
         ([group], Some(path)) => {
-            let revision = save(path, bump, || rebuild(group))?;
+            let revision = save(path, bump, known, || rebuild(group))?;
             Ok(format!("saved keyspace {group} at revision {revision} in {}", path.display()))
         }
         (_, None) => refused(&format!(
@@ -134,7 +145,7 @@ pub(super) fn restore(
             let unwritable = |error| failed(format_args!("cannot write {}", path.display()), error);
             let directory = PartDirectory::create(path).map_err(unwritable)?;
             for group in groups {
-                save(&directory.file_of(group.shard), bump, || rebuild(group))?;
+                save(&directory.file_of(group.shard), bump, known, || rebuild(group))?;
             }
             let Group { keyspace, shards, .. } = &groups[0];
             directory.commit(keyspace, *shards).map_err(unwritable)?;
@@ -157,20 +168,44 @@ fn settle_unknown_ttls(
     arguments: &RestoreArguments,
     rebuilt: &mut Rebuilt,
 ) -> Result<(), ArchiveError> {
-    let Some(keys) = rebuilt.keys_without_ttl()? else { return Ok(()) };
+    let ttl_s = arguments.unknown_ttl.unwrap_or(UNKNOWN_TTL_S);
+    let ended_ttl_s = arguments.unknown_ttl.unwrap_or(ENDED_TTL_S);
+    (rebuilt.unknown_ttl_s, rebuilt.ended_ttl_s) = (ttl_s, ended_ttl_s);
+    if let Some(keys) = rebuilt.keys_with(Ttl::Ended)? {
+        rebuilt.warnings.push(format!(
+            "leases that ended before the backup could read their TTLs get {ended_ttl_s} s. They hold \
+             {keys}; choose another TTL with --unknown-ttl"
+        ));
+    }
+    if let Some(keys) = rebuilt.keys_with(Ttl::Displaced)? {
+        rebuilt.warnings.push(format!(
+            "later puts with a TTL replaced {keys} before the backup could read the earlier TTL, \
+             which is set to {ttl_s} s; choose another with --unknown-ttl"
+        ));
+    }
+    let Some(keys) = rebuilt.keys_with(Ttl::Unknown)? else { return Ok(()) };
     if arguments.member.has_other_members() {
         return Err(ArchiveError::Refused(format!(
             "the archive lacks the TTL of {keys}, and may gain it before the other members are \
              restored; write one file with --output, and restore all members from that"
         )));
     }
-    let ttl_s = arguments.unknown_ttl.unwrap_or(UNKNOWN_TTL_S);
-    rebuilt.unknown_ttl_s = ttl_s;
     rebuilt.warnings.push(format!(
         "the archive lacks the TTL of {keys}, which is set to {ttl_s} s; choose another with \
          --unknown-ttl or, if the backup still runs, restore again once it has caught up"
     ));
     Ok(())
+}
+
+/// The highest revision that the archive has under a keyspace's name, with any ID, shard and timeline.
+async fn highest_revision(store: &Store, keyspace: &str) -> Result<i64, ArchiveError> {
+    let mut highest = 0;
+    for group in store.groups().await?.iter().filter(|group| group.keyspace == keyspace) {
+        let series = Series::open(store, group).await?;
+        let last = series.spans.iter().map(|span| &span.last).chain(&series.tail);
+        highest = last.map(|header| header.last_revision).fold(highest, i64::max);
+    }
+    Ok(highest)
 }
 
 /// Names the archive's keyspaces that a restore of `groups` leaves out.
@@ -192,10 +227,11 @@ async fn name_others(store: &Store, groups: &[Group]) -> Result<(), ArchiveError
     Ok(())
 }
 
-/// Writes a new backup file, and returns its revision.
+/// Writes a new backup file, and returns its revision. A bump takes that above `known`.
 fn save(
     path: &Path,
     bump: Bump,
+    known: i64,
     rebuild: impl FnOnce() -> Result<Rebuilt, ArchiveError>,
 ) -> Result<i64, ArchiveError> {
     let unwritable = |error: io::Error| SnapshotError::File(path.into(), error.to_string());
@@ -207,7 +243,9 @@ fn save(
     // part is interrupted.
     drop(PartFile::create(path).map_err(unwritable)?);
     let mut rebuilt = rebuild()?;
-    rebuilt.raise_to(bump.raise(rebuilt.revision).map_err(refusal)?);
+    rebuilt.raise_to(
+        bump.raise(rebuilt.revision).and_then(|it| bump.raise_above(it, known)).map_err(refusal)?,
+    );
     let mut file = PartFile::create(path).map_err(unwritable)?;
     rebuilt.write(&mut |bytes| file.write_all(bytes).map_err(unwritable))?;
     file.commit().map_err(unwritable)?;

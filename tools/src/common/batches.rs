@@ -7,16 +7,22 @@
 //! - The finishing batches come last, so no shard serves before all have their contents.
 
 mod accounts;
+mod completeness;
+mod needs;
 mod part;
+mod queues;
 
 use std::path::Path;
 
 use api::keyspace::SHARDS_MAX;
 use api::policy::Root;
+use completeness::{Completeness, Verdict};
 use engine::command::import::{RECORDS_MAX, Record, begin_batch};
 use member::restore::SnapshotError;
 use member::restore::file::BackupFile;
+pub(crate) use needs::Needs;
 use part::{Part, Shards};
+use queues::HiddenQueues;
 
 use super::bump::Bump;
 use super::directions::{Kind, misplaced};
@@ -29,7 +35,11 @@ const BATCH_SIZE_BYTES: usize = 128 << 10;
 #[derive(Debug)]
 pub(crate) struct KeyspaceBackup {
     parts: Vec<Part>,
+    saved_shards: u16,
     shards: u16,
+    /// By shard.
+    needs: Vec<Needs>,
+    queues: HiddenQueues,
     warnings: Vec<String>,
 }
 
@@ -65,7 +75,19 @@ impl KeyspaceBackup {
         };
         let (saved, mut warnings) = (files.len() as u16, Vec::new());
         let shards = shards.unwrap_or(saved);
-        let mut read = |files, from, to| Part::read(files, from, to, bump, &mut warnings);
+        let (mut needs, mut queues) =
+            (vec![Needs::default(); shards.into()], HiddenQueues::new(saved, shards));
+        let mut completeness = shards::lacks_manifest(path).then(|| Completeness::of_files(saved));
+        let mut observe = |shard: u16, record: &Record<'_>| {
+            needs[usize::from(shard)].add(record);
+            queues.add(record);
+            if let (Some(completeness), Record::Put { kv, .. }) = (&mut completeness, record) {
+                completeness.add(kv.key);
+            }
+            Ok(())
+        };
+        let mut read =
+            |files, from, to| Part::read(files, from, to, bump, &mut warnings, &mut observe);
         let parts = if shards == saved {
             // Each shard keeps its own revision, leases and users.
             let one = |shard| Shards { own: shard..shard + 1, count: shards };
@@ -75,7 +97,46 @@ impl KeyspaceBackup {
             let all = |count| Shards { own: 0..count, count };
             vec![read(files, all(saved), all(shards))?]
         };
-        Ok(KeyspaceBackup { parts, shards, warnings })
+        match completeness.map_or(Verdict::Complete, |it| it.verdict()) {
+            Verdict::Complete => {}
+            Verdict::Unknown => warnings.push(format!(
+                "without a manifest, too few keys show that these {saved} files are all of the backup's shards"
+            )),
+            Verdict::PartOf(all) => {
+                return Err(SnapshotError::Backup {
+                    path: path.to_owned(),
+                    reason: format!("its keys show that its {saved} files are only the first of {all} shards"),
+                    remedy: "add the missing files, or restore each file into a keyspace of its own",
+                });
+            }
+        }
+        Ok(KeyspaceBackup { parts, saved_shards: saved, shards, needs, queues, warnings })
+    }
+
+    /// The number of shards that the backup has.
+    pub(crate) fn saved_shards(&self) -> u16 {
+        self.saved_shards
+    }
+
+    /// What each new shard needs.
+    pub(crate) fn needs(&self) -> &[Needs] {
+        &self.needs
+    }
+
+    /// The prefixes of the queues and semaphores that clients would look for elsewhere.
+    pub(crate) fn hidden_queues(&self) -> impl Iterator<Item = &[u8]> {
+        self.queues.prefixes()
+    }
+
+    /// The lowest revision of the new shards.
+    pub(crate) fn revision(&self) -> i64 {
+        self.parts.iter().map(Part::revision).min().expect("a backup has a file")
+    }
+
+    /// Raises each shard's revision by further amounts of `bump`, until it is well above `known`.
+    pub(crate) fn raise_above(&mut self, bump: Bump, known: i64) -> Result<(), String> {
+        let raised = self.parts.iter_mut().try_for_each(|part| part.raise_above(bump, known));
+        raised.map_err(|error| error.to_string())
     }
 
     /// The number of shards that the keyspace needs.

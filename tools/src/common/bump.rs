@@ -34,10 +34,52 @@ impl BumpArguments {
 }
 
 impl Bump {
+    pub(crate) fn is_given(self) -> bool {
+        0 < self.0
+    }
+
     pub(crate) fn raise(self, revision: i64) -> Result<i64, SnapshotError> {
         let raised = revision.checked_add_unsigned(self.0).filter(|it| *it <= REVISION_MAX);
         raised.ok_or_else(|| {
             SnapshotError::Usage("--bump-revision is too large; lower it".to_owned())
         })
+    }
+
+    /// Adds the amount to a revision that is `raised` already, until that is half the amount above `known`.
+    /// For example, 1,000 takes 1,007 to 2,007 if 1,020 is known. Whole amounts give the same result while an
+    /// archive grows a little, and leave a first restore as it is.
+    pub(crate) fn raise_above(self, raised: i64, known: i64) -> Result<i64, SnapshotError> {
+        if !self.is_given() {
+            return Ok(raised);
+        }
+        let wanted = known.saturating_add_unsigned(self.0.div_ceil(2));
+        let missing = wanted.saturating_sub(raised).max(0).cast_unsigned();
+        Bump(missing.div_ceil(self.0).saturating_mul(self.0)).raise(raised)
+    }
+
+    /// What to tell the operator if nothing knows which revisions the clients have seen.
+    pub(crate) fn advice(self, raised: i64) -> Option<String> {
+        self.is_given().then(|| {
+            format!(
+                "the revision is now {raised}. If clients have seen a higher one, as after an earlier \
+                 restore, restore again and add the earlier amounts to --bump-revision"
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revision_is_raised_by_whole_amounts_until_it_is_well_above_the_known_one() {
+        let above = |amount, known| Bump(amount).raise_above(1_007, known).unwrap();
+        assert_eq!(
+            [0, 507, 508, 1_020, 2_020].map(|it| above(1_000, it)),
+            [1_007, 1_007, 2_007, 2_007, 3_007]
+        );
+        assert_eq!([above(0, 2_000), above(1, 1_006), above(1, 2_000)], [1_007, 1_007, 2_001]);
+        assert!(Bump(1).raise_above(1, i64::MAX).is_err());
     }
 }

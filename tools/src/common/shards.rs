@@ -82,8 +82,9 @@ impl Drop for PartDirectory {
 /// one have no manifest, and `shards` must then be their number.
 pub(crate) fn open(directory: &Path, shards: u16) -> Result<Vec<BackupFile>, SnapshotError> {
     let manifest = directory.join(MANIFEST_NAME);
-    if manifest.try_exists().is_ok_and(|exists| !exists) {
-        if shards < 2 || file_of(directory, shards.into()).exists() {
+    if lacks_manifest(directory) {
+        if shards < 2 || (shards..SHARDS_MAX).any(|later| file_of(directory, later.into()).exists())
+        {
             return Err(SnapshotError::Backup {
                 path: manifest,
                 reason: "it does not exist".to_owned(),
@@ -104,6 +105,11 @@ pub(crate) fn open(directory: &Path, shards: u16) -> Result<Vec<BackupFile>, Sna
         Ok(file)
     };
     checksums.iter().enumerate().map(open_shard).collect()
+}
+
+/// Whether `path` is a directory without a manifest.
+pub(crate) fn lacks_manifest(path: &Path) -> bool {
+    path.is_dir() && path.join(MANIFEST_NAME).try_exists().is_ok_and(|exists| !exists)
 }
 
 /// Returns the manifest's checksums.

@@ -26,8 +26,13 @@ pub(super) async fn check(name: &str, shards: u16, options: &CtlOptions) -> Resu
     if members.iter().flat_map(|member| &member.groups).any(|group| group.keyspace == name) {
         return Ok(());
     }
+    check_members(&members, shards)
+}
+
+/// Like [`check`], for members that were surveyed already.
+pub(super) fn check_members(members: &[MemberSummary], shards: u16) -> Result<(), Failure> {
     let mut notes = Vec::new();
-    for member in &members {
+    for member in members {
         let Some(plan) = plan_of(member) else { continue };
         let who = format!("member {}", member.name.escape_debug());
         let peers = members.iter().filter(|peer| peer.id != member.id);
@@ -44,7 +49,7 @@ pub(super) async fn check(name: &str, shards: u16, options: &CtlOptions) -> Resu
     Ok(())
 }
 
-fn plan_of(member: &MemberSummary) -> Option<ResourcePlan> {
+pub(super) fn plan_of(member: &MemberSummary) -> Option<ResourcePlan> {
     let groups =
         member.groups.iter().filter_map(|group| HostedId::from_group(group.id)).count() as u64;
     Some(ResourcePlan { groups, ..member.resources?.into() })

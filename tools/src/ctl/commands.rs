@@ -4,6 +4,7 @@
 
 use std::io::{self, BufRead, Read, Write};
 
+use api::ClusterVersion;
 use corestone_client::{Cursor, InvalidCursor, Txn};
 
 use super::admin::others::note;
@@ -89,7 +90,17 @@ async fn dispatch(ctl: &Invocation) -> Result<(), Failure> {
         CtlCommand::Cluster(ClusterCommand::Check(check)) => admin::check::run(&check, ctl).await,
         CtlCommand::Cluster(ClusterCommand::Upgrade) => {
             let (options, printer) = ctl.start(endpoints::UPGRADE).await?;
-            printer.show_response(&connect(without_keyspace(&options))?.cluster_upgrade().await?)
+            let upgraded = connect(without_keyspace(&options))?.cluster_upgrade().await?;
+            // A member knows no version above its own release's, so to it that is a success.
+            let (version, newest) = (upgraded.cluster_version, ClusterVersion::NEWEST.number());
+            if version < newest {
+                admin::others::warn(&format!(
+                    "member {:x} runs an older release, which keeps the cluster at version {version}; \
+                     to reach version {newest}, upgrade every member and run this command again",
+                    upgraded.header.member_id
+                ));
+            }
+            printer.show_response(&upgraded)
         }
         CtlCommand::Keyspace(command) => keyspace::run(*command, ctl).await,
         CtlCommand::MoveLeader { words } => membership::move_leader(&words, ctl).await,

@@ -50,6 +50,8 @@ pub(super) enum KeyspaceCommand {
         #[command(flatten)]
         bump: BumpArguments,
         #[command(flatten)]
+        checks: restore::Checks,
+        #[command(flatten)]
         settings: Settings,
     },
     /// Print each keyspace's name and settings
@@ -236,12 +238,12 @@ pub(super) async fn run(command: KeyspaceCommand, ctl: &Invocation) -> Result<()
             let created = settings.create(&name, settings.options()?, root, &options).await;
             printer.show_at(created.map_err(|(failure, _)| failure)?, &(name, "created"), None)
         }
-        KeyspaceCommand::Restore { name, source, bump, settings } => {
+        KeyspaceCommand::Restore { name, source, bump, checks, settings } => {
             let (options, printer) = start(ctl, CHANGE).await?;
             settings.limits.warn_of_absurd_quota();
-            capacity::check(&name, settings.shards.unwrap_or(1), &options).await?;
-            let header = restore::run(&name, &source, bump, &settings, &options).await?;
-            printer.show_at(header, &(name, "restored"), None)
+            let header = restore::run(&name, &source, bump, checks, &settings, &options).await?;
+            let result = if checks.check_only { "can be restored" } else { "restored" };
+            printer.show_at(header, &(name, result), None)
         }
         KeyspaceCommand::List => {
             let (options, printer) = start(ctl, LIST).await?;

@@ -159,7 +159,7 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
     let open = || BackupFile::open(&arguments.file, arguments.skip_hash_check);
-    restore_member(&arguments.member, arguments.bump.check()?, open)
+    restore_member(&arguments.member, arguments.bump.check()?, None, open)
 }
 
 impl MemberArguments {
@@ -171,10 +171,12 @@ impl MemberArguments {
 }
 
 /// Creates a member from the backup that `open` returns, and describes the result. `open` is called
-/// once the flags and the directories have been checked.
+/// once the flags and the directories have been checked. `known` is the highest revision that clients can
+/// have seen, if an archive has that.
 pub(crate) fn restore_member(
     arguments: &MemberArguments,
     bump: Bump,
+    known: Option<i64>,
     open: impl FnOnce() -> Result<BackupFile, SnapshotError>,
 ) -> Result<String, SnapshotError> {
     let settings = settings_of(arguments)?;
@@ -182,10 +184,10 @@ pub(crate) fn restore_member(
     let backup = open()?;
     let mut contents = Contents::read(&backup)?;
     replace_root(arguments, &mut contents).map_err(SnapshotError::Usage)?;
-    let raised = bump.raise(contents.revision)?;
+    let raised = raise(arguments, bump, contents.revision, known)?;
     let destination = destination.prepare(&settings)?;
     let fill = |store: &mut _| build::fill(store, &backup, &contents, raised);
-    let built = build::build_member(&settings, &destination, fill);
+    let built = build::build_restored_member(&settings, &destination, fill);
     let build::Restored { revision, warnings, .. } = built
         .and_then(|restored| destination.finish().map(|()| restored))
         .inspect_err(|_| destination.roll_back())?;
@@ -200,8 +202,36 @@ pub(crate) fn restore_member(
     for warning in warnings.into_iter().chain(empty) {
         let _ = writeln!(io::stderr(), "Warning: {warning}");
     }
+    if let Some(advice) = bump.advice(revision).filter(|_| known.is_none()) {
+        let _ = writeln!(io::stderr(), "Note: {advice}");
+    }
     let (name, path) = (&settings.name, settings.data_directory.display());
     Ok(format!("restored member {name} at revision {revision} in {path}"))
+}
+
+/// The revision of the new store. Several members must get the same one, although their archive may grow
+/// between their restores, so for them `known` can only cause a warning.
+fn raise(
+    arguments: &MemberArguments,
+    bump: Bump,
+    revision: i64,
+    known: Option<i64>,
+) -> Result<i64, SnapshotError> {
+    let (raised, known) = (bump.raise(revision)?, known.unwrap_or(0));
+    let safe = bump.raise_above(raised, known)?;
+    if !arguments.has_other_members() {
+        return Ok(safe);
+    }
+    if raised < safe {
+        let _ = writeln!(
+            io::stderr(),
+            "Warning: the archive has reached revision {known}, and this restore begins at {raised}, \
+             so watchers may miss changes. Unless this cluster's other members wrote those revisions, \
+             restore all members with --bump-revision={}",
+            safe - revision
+        );
+    }
+    Ok(raised)
 }
 
 /// Gives root a new password, if one is given or the backup needs one.

@@ -27,7 +27,7 @@ use crate::driver::net::dialer;
 pub struct RemoteCluster {
     /// The cluster ID.
     pub id: u64,
-    /// How many times `--force-new-cluster` was used. Only members with the same epoch communicate.
+    /// See [`shard::epoch`].
     pub epoch: u64,
     /// Whether the cluster refuses peers whose certificates do not match their addresses.
     pub checks_peer_addresses: bool,

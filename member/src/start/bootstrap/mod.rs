@@ -216,9 +216,14 @@ fn bootstrap_cluster(
     // An initial member that starts late adopts the running cluster's setting.
     let running = remote.filter(|remote| remote.id == cluster_id);
     let is_listed = |remote: &RemoteCluster| remote.members.iter().any(|it| it.id == own_id);
-    if running.as_ref().is_some_and(|remote| remote.epoch != 0 && is_listed(remote)) {
-        let text = "the cluster began with etcd's data, of which this member has none; start it \
-                    with --initial-cluster-state=existing";
+    if let Some(remote) = running.as_ref().filter(|remote| remote.epoch != 0 && is_listed(remote)) {
+        let text = if shard::epoch::is_of_restore(remote.epoch) {
+            "the cluster was restored from a backup, and this member was not; check --data-dir, \
+             restore the same backup here, or start it with --initial-cluster-state=existing"
+        } else {
+            "the cluster began with etcd's data, of which this member has none; start it with \
+             --initial-cluster-state=existing"
+        };
         return Err(StartError::Bootstrap(text.to_owned()));
     }
     let checks_peer_addresses = running.is_none_or(|remote| remote.checks_peer_addresses);

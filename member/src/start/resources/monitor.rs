@@ -40,6 +40,7 @@ pub(crate) fn start(
     let start_bytes = heap_bytes();
     let (mut disks, logger) = (Disk::all_of(data_directory, &wal_base), plan.logger.clone());
     let data_directory = data_directory.to_owned();
+    budget.set_pages_free_bytes(super::space_of(&data_directory).1);
     let review_disks = move |budget: &MemberWide| {
         budget.set_free_bytes(super::space_of(&wal_base).1);
         budget.set_pages_free_bytes(super::space_of(&data_directory).1);

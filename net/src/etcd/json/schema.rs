@@ -674,8 +674,13 @@ pub(super) static CORESTONEPB_MEMBERSUMMARY: Message = Message { fields: &[
     Field { number: 5, name: "groups", json_name: "groups", kind: Kind::Message(&CORESTONEPB_GROUPSUMMARY), is_repeated: true, union: None },
     Field { number: 6, name: "resources", json_name: "resources", kind: Kind::Message(&CORESTONEPB_MEMBERRESOURCES), is_repeated: false, union: None },
     Field { number: 7, name: "unreached", json_name: "unreached", kind: Kind::Uint64, is_repeated: true, union: None },
+    Field { number: 8, name: "dropped", json_name: "dropped", kind: Kind::Message(&CORESTONEPB_DROPPEDKEYSPACE), is_repeated: true, union: None },
 ] };
 pub(super) static CORESTONEPB_MEMBERSUMMARY_PRESENCE: Enum = Enum { values: &[(0, "UNREACHABLE"), (1, "REPORTED"), (2, "OLDER_RELEASE"), ] };
+pub(super) static CORESTONEPB_DROPPEDKEYSPACE: Message = Message { fields: &[
+    Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 2, name: "revision", json_name: "revision", kind: Kind::Int64, is_repeated: false, union: None },
+] };
 pub(super) static CORESTONEPB_MEMBERRESOURCES: Message = Message { fields: &[
     Field { number: 1, name: "cores", json_name: "cores", kind: Kind::Uint64, is_repeated: false, union: None },
     Field { number: 2, name: "fixed", json_name: "fixed", kind: Kind::Uint64, is_repeated: false, union: None },
@@ -687,6 +692,13 @@ pub(super) static CORESTONEPB_MEMBERRESOURCES: Message = Message { fields: &[
     Field { number: 8, name: "memory_limit_bytes", json_name: "memoryLimitBytes", kind: Kind::Uint64, is_repeated: false, union: None },
     Field { number: 9, name: "files_limit", json_name: "filesLimit", kind: Kind::Uint64, is_repeated: false, union: None },
     Field { number: 10, name: "has_rings", json_name: "hasRings", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 11, name: "stores", json_name: "stores", kind: Kind::Message(&CORESTONEPB_STORERESOURCES), is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_STORERESOURCES: Message = Message { fields: &[
+    Field { number: 1, name: "free_bytes", json_name: "freeBytes", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 2, name: "quota_bytes", json_name: "quotaBytes", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 3, name: "records_limit_bytes", json_name: "recordsLimitBytes", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 4, name: "records_used_bytes", json_name: "recordsUsedBytes", kind: Kind::Uint64, is_repeated: false, union: None },
 ] };
 pub(super) static CORESTONEPB_GROUPSUMMARY: Message = Message { fields: &[
     Field { number: 1, name: "id", json_name: "id", kind: Kind::Uint64, is_repeated: false, union: None },

@@ -391,6 +391,8 @@ pub struct MemberSummary {
     pub resources: ::core::option::Option<MemberResources>,
     #[prost(uint64, repeated, tag = "7")]
     pub unreached: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "8")]
+    pub dropped: ::prost::alloc::vec::Vec<DroppedKeyspace>,
 }
 /// Nested message and enum types in `MemberSummary`.
 pub mod member_summary {
@@ -434,6 +436,13 @@ pub mod member_summary {
         }
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DroppedKeyspace {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberResources {
     #[prost(uint64, tag = "1")]
@@ -456,6 +465,19 @@ pub struct MemberResources {
     pub files_limit: u64,
     #[prost(bool, tag = "10")]
     pub has_rings: bool,
+    #[prost(message, optional, tag = "11")]
+    pub stores: ::core::option::Option<StoreResources>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoreResources {
+    #[prost(uint64, tag = "1")]
+    pub free_bytes: u64,
+    #[prost(uint64, tag = "2")]
+    pub quota_bytes: u64,
+    #[prost(uint64, tag = "3")]
+    pub records_limit_bytes: u64,
+    #[prost(uint64, tag = "4")]
+    pub records_used_bytes: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GroupSummary {

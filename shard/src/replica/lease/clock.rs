@@ -104,7 +104,10 @@ impl LeaseClock {
 
     /// The memory that the deadlines take.
     pub fn size_bytes(&self) -> usize {
-        self.leases.len() * (tree_entry_bytes::<(i64, Lease)>() + tree_entry_bytes::<(u64, i64)>())
+        const ENTRIES_BYTES: usize =
+            tree_entry_bytes::<(i64, Lease)>() + tree_entry_bytes::<(u64, i64)>();
+        const { assert!(ENTRIES_BYTES as u64 == crate::resource_plan::LEASE_BYTES) };
+        self.leases.len() * ENTRIES_BYTES
     }
 
     /// The number of leases whose revocation was proposed.

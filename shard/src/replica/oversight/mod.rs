@@ -83,7 +83,7 @@ impl Replica {
 
     /// A catalog has been published.
     pub fn on_catalog(&mut self, catalog: &Catalog) {
-        self.cx.summary.on_catalog(&self.cx.config, catalog);
+        self.cx.summary.on_catalog(&self.cx.config, catalog, &self.cx.memory.shared);
         self.adopt_policy_of(catalog);
         self.oversight.next_us = 0;
     }
@@ -110,7 +110,12 @@ impl Replica {
         cx.summary.add_created(&cx.config, cx.engine.keyspaces());
         let omitted = if is_root(cx, identity) { 0 } else { cx.summary.others_count() };
         let groups = cx.summary.groups_in(0).take(1 + cx.summary.others_count() - omitted);
-        let members = vec![survey::own_summary(&cx.config, &cx.members, groups.collect())];
+        let mut own = survey::own_summary(&cx.config, &cx.members, groups.collect());
+        if is_root(cx, identity) {
+            (own.resources, own.dropped) =
+                (Some(survey::resources(cx)), cx.summary.dropped().collect());
+        }
+        let members = vec![own];
         respond_with_summary(
             cx,
             origin,

@@ -9,13 +9,14 @@
 use std::collections::BTreeMap;
 
 use net::etcd::proto::corestonepb::member_summary::Presence;
-use net::etcd::proto::corestonepb::{GroupSummary, MemberSummary};
+use net::etcd::proto::corestonepb::{GroupSummary, MemberResources, MemberSummary, StoreResources};
 use net::etcd::{decode, encode};
 use net::peer::{PeerMessage, SendError};
 
 use crate::call::{MemberChange, Origin, Unavailable};
 use crate::config::Config;
 use crate::ids::ConnectionId;
+use crate::memory::Pool;
 use crate::peers::GroupPeers;
 use crate::replica::state::cancel::Canceled;
 use crate::replica::state::context::Context;
@@ -126,8 +127,7 @@ impl Surveys {
                 &cx.members,
                 own.expect("a survey ends after this member's part"),
             );
-            let own =
-                MemberSummary { resources: Some(cx.memory.shared.member.plan().into()), ..own };
+            let own = MemberSummary { resources: Some(resources(cx)), ..own };
             match requester {
                 Requester::Peer(connection, sequence) => {
                     let summary = encode::message_bytes(&own).into();
@@ -179,6 +179,17 @@ impl Survey {
     }
 }
 
+pub(super) fn resources(cx: &Context) -> MemberResources {
+    let (member, records) = (&cx.memory.shared.member, cx.memory.budget(Pool::Records));
+    let stores = StoreResources {
+        free_bytes: member.pages_free_bytes(),
+        quota_bytes: cx.config.storage.quota_bytes().unwrap_or(0),
+        records_limit_bytes: records.pool_size().limit_bytes as u64,
+        records_used_bytes: records.pool_used_bytes() as u64,
+    };
+    MemberResources { stores: Some(stores), ..member.plan().into() }
+}
+
 pub(super) fn own_summary(
     config: &Config,
     members: &Members,
@@ -191,6 +202,7 @@ pub(super) fn own_summary(
         presence: Presence::Reported.into(),
         groups,
         resources: None,
+        dropped: Vec::new(),
         unreached: members
             .list()
             .iter()

@@ -1,5 +1,6 @@
 //! Tests restoring a keyspace's backup into another number of shards, with authentication on.
 
+mod checks;
 mod files;
 mod random;
 

@@ -72,7 +72,7 @@ fn a_random_store_keeps_everything_between_any_numbers_of_shards() {
     }
 }
 
-/// Ends with a deletion. Returns an ordinary lease, and one that is local if there are shards.
+/// Ends with a deletion. Returns an ordinary lease, and a local one.
 async fn write(
     client: &ShardedClient,
     step: usize,
@@ -84,7 +84,7 @@ async fn write(
     let first = format!("b/{}", random.below(40));
     let own = client.put_with_ttl(&first, "", 2 * ttl_s).await.unwrap().id;
     leases.ttls.extend([(ordinary, ttl_s), (own, 2 * ttl_s)]);
-    leases.local.extend((1 < client.shard_count()).then_some(own));
+    leases.local.insert(own);
     for _ in 0..random.below(4 * step as u64 + 1) {
         let (key, value) = (format!("b/{}", random.below(40)), vec![7; 1 << random.below(14)]);
         let lease = match random.below(4) {

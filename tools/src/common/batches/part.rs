@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
 use api::keyspace::shard_of;
-use api::routing::{LOCAL_LEASE_MARK, LOCAL_LEASE_RANDOM_BITS};
+use api::routing::is_local_lease;
 use engine::command::import::{Finish, Record};
 use engine::lease::Lease;
 use engine::mvcc::version::Position;
@@ -53,12 +53,14 @@ pub(super) struct Part {
 }
 
 impl Part {
+    /// Shows `observe` every version and lease that it will send.
     pub(super) fn read(
         files: Vec<BackupFile>,
         from: Shards,
         to: Shards,
         bump: Bump,
         warnings: &mut Vec<String>,
+        observe: Visitor<'_>,
     ) -> Result<Part, SnapshotError> {
         let mut part = Part { from, to, ..Part::default() };
         files.into_iter().try_for_each(|file| part.add(file, bump, warnings))?;
@@ -69,7 +71,8 @@ impl Part {
                     .push("all shards get the passwords that the backup's shard 0 has".to_owned());
             }
         }
-        part.homes = part.check_versions()?;
+        part.homes = part.check_versions(observe)?;
+        part.for_each_lease(observe)?;
         part.finish()?;
         Ok(part)
     }
@@ -107,33 +110,55 @@ impl Part {
     }
 
     /// Reads all versions, and returns where the local leases go.
-    fn check_versions(&self) -> Result<HashMap<i64, Range<u16>>, SnapshotError> {
+    fn check_versions(
+        &self,
+        observe: Visitor<'_>,
+    ) -> Result<HashMap<i64, Range<u16>>, SnapshotError> {
         let mut homes = HashMap::new();
         self.for_each_version("Checking", &mut |shard, record| {
             if let Record::Put { kv, .. } = record
-                && is_local(kv.lease)
+                && is_local_lease(kv.lease)
             {
                 let home = homes.entry(kv.lease).or_insert(shard..shard + 1);
                 if !home.contains(&shard) {
                     *home = self.to.own.clone();
                 }
             }
-            Ok(())
+            observe(shard, record)
         })?;
         Ok(homes)
     }
 
-    /// Visits every record but the finish.
-    pub(super) fn for_each_record(&self, visit: Visitor<'_>) -> Result<(), SnapshotError> {
+    pub(super) fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// Raises a revision that `bump` has raised already, until it is well above `known`.
+    pub(super) fn raise_above(&mut self, bump: Bump, known: i64) -> Result<(), SnapshotError> {
+        let raised = bump.raise_above(self.revision, known)?;
+        if self.revision < raised {
+            (self.revision, self.compact_revision) = (raised, raised);
+        }
+        Ok(())
+    }
+
+    fn for_each_lease(&self, visit: Visitor<'_>) -> Result<(), SnapshotError> {
         let (all, first) = (&self.to.own, self.to.own.start..self.to.own.start + 1);
         for (&id, &ttl_s) in &self.leases {
-            let shards = if is_local(id) { self.homes.get(&id).unwrap_or(&first) } else { all };
+            let shards =
+                if is_local_lease(id) { self.homes.get(&id).unwrap_or(&first) } else { all };
             shards
                 .clone()
                 .try_for_each(|shard| visit(shard, &Record::Lease(Lease { id, ttl_s })))?;
         }
+        Ok(())
+    }
+
+    /// Visits every record but the finish.
+    pub(super) fn for_each_record(&self, visit: Visitor<'_>) -> Result<(), SnapshotError> {
+        self.for_each_lease(visit)?;
         for record in accounts::records(&self.accounts, &self.files[0], &mut Vec::new())? {
-            all.clone().try_for_each(|shard| visit(shard, &record))?;
+            self.to.own.clone().try_for_each(|shard| visit(shard, &record))?;
         }
         self.for_each_version("Restoring", visit)
     }
@@ -173,8 +198,4 @@ impl Part {
             root_password_hash: self.accounts.root_password_hash(&self.files[0])?,
         }))
     }
-}
-
-fn is_local(lease: i64) -> bool {
-    lease >> LOCAL_LEASE_RANDOM_BITS == LOCAL_LEASE_MARK
 }

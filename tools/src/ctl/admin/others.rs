@@ -127,7 +127,7 @@ pub(in crate::ctl) async fn warn_of_trouble_at(client: &mut AdminClient, options
 }
 
 /// Joins the first items, and counts the rest. `None` if there are no items.
-pub(super) fn listed(mut items: impl Iterator<Item = String>) -> Option<String> {
+pub(in crate::ctl) fn listed(mut items: impl Iterator<Item = String>) -> Option<String> {
     let mut shown: Vec<_> = items.by_ref().take(LISTED_MAX).collect();
     shown.extend(
         Some(items.count()).filter(|rest| 0 < *rest).map(|rest| format!("and {rest} more")),

@@ -2,10 +2,13 @@
 //! backup.
 //!
 //! Invariants:
-//! - The keyspace is created only after the whole backup has passed its checks.
+//! - The keyspace is created only after the whole backup has passed its checks, and the members have space for it.
 //! - A shard's batches are sent one at a time. The cluster ignores a batch that it has applied
 //!   before, so one whose outcome is unknown is sent again.
 //! - The command never drops a keyspace. After a failure, it says how to.
+
+mod fit;
+mod free_space;
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -16,16 +19,20 @@ use api::status::{
     AUTH_OLD_REVISION, Code, KEYSPACE_EXISTS, NO_SPACE, PERMISSION_DENIED, REQUEST_TOO_LARGE,
     TOO_MANY_REQUESTS, USER_EMPTY,
 };
+use clap::Args;
 use corestone_client::{Client, Error, ResponseHeader};
+use free_space::FreeSpace;
+use member::base::safe_text::Quoted;
 use member::files::data_directory::random_u64;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
+use super::admin::others::{listed, note};
 use super::connection::{connect, with_keyspace};
 use super::keyspace::Settings;
 use super::options::CtlOptions;
 use crate::common::batches::{KeyspaceBackup, ShardBatch};
-use crate::common::bump::BumpArguments;
+use crate::common::bump::{Bump, BumpArguments};
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 use crate::common::root_password::INHERITED;
 use crate::common::signals::StopSignals;
@@ -36,11 +43,26 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The batches that are read ahead of the one in flight.
 const QUEUED_BATCHES_MAX: usize = 2;
 
+// What the command checks before it begins.
+#[derive(Clone, Copy, Debug, Args)]
+pub(super) struct Checks {
+    /// Only check that the restore would be accepted; if the keyspace exists, its space counts as free
+    #[arg(long)]
+    pub check_only: bool,
+    /// Begin although a disk, a quota or the memory for leases seems too small
+    #[arg(long)]
+    skip_space_check: bool,
+    /// Change the number of shards although clients may then miss the keys of a queue or a semaphore
+    #[arg(long)]
+    skip_queue_check: bool,
+}
+
 /// Restores `source` as the keyspace `name`. Returns the header of the response to its creation.
 pub(super) async fn run(
     name: &str,
     source: &Path,
     bump: BumpArguments,
+    checks: Checks,
     settings: &Settings,
     options: &CtlOptions,
 ) -> Result<ResponseHeader, Failure> {
@@ -50,6 +72,14 @@ pub(super) async fn run(
     for warning in backup.warnings() {
         writeln!(io::stderr(), "Warning: {warning}")?;
     }
+    if !checks.skip_queue_check {
+        check_queues(&backup)?;
+    }
+    let mut space = fit::check(name, backup.needs(), shape.quota_bytes, checks, options).await?;
+    if checks.check_only {
+        return Ok(connect(options.clone())?.keyspace_list().await?.header);
+    }
+    let advice = raise_above_dropped(name, &mut backup, bump, options).await?;
     let root = settings.root.read_or_ask(backup.inherits_root().then_some(INHERITED), None);
     let root = root.map_err(failure)?;
     if let Some(root) = &root {
@@ -80,7 +110,7 @@ pub(super) async fn run(
     })?;
     let mut signals = StopSignals::catch()?;
     let sent = tokio::select! {
-        sent = send_all(name, backup, options) => sent,
+        sent = send_all(name, backup, &mut space, options) => sent,
         _ = signals.next() => Err(failure("interrupted by a signal")),
     };
     sent.map_err(|failure| {
@@ -92,10 +122,53 @@ pub(super) async fn run(
         let note = "authentication is on in it, with the users and passwords of the backup";
         writeln!(io::stderr(), "Note: {note}")?;
     }
+    advice.iter().for_each(|text| note(text));
     Ok(header)
 }
 
-async fn send_all(name: &str, backup: KeyspaceBackup, options: &CtlOptions) -> Result<(), Failure> {
+fn check_queues(backup: &KeyspaceBackup) -> Result<(), Failure> {
+    let Some(prefixes) = listed(backup.hidden_queues().map(|it| Quoted(it).to_string())) else {
+        return Ok(());
+    };
+    let (saved, change) = match backup.saved_shards() {
+        1 => (1, "with several shards, clients look for NAME under {NAME}/ instead of NAME/"),
+        saved => {
+            (saved, "with one shard, clients that name one without its braces look under NAME/")
+        }
+    };
+    Err(failure(format!(
+        "the backup has the jobs or permits of queues or semaphores under {prefixes}, which clients would \
+         miss: {change}. Nothing was restored. Let the consumers empty those queues, delete the \
+         permits, and save the keyspace again. If it was dropped, first restore this backup as it was, \
+         with --shards {saved}. If the keys are no queue's, or all clients have the braces in its name, \
+         add --skip-queue-check"
+    )))
+}
+
+/// Takes the revision above that of a keyspace which was dropped under this name. If the member knows of none,
+/// it returns advice instead.
+async fn raise_above_dropped(
+    name: &str,
+    backup: &mut KeyspaceBackup,
+    bump: Bump,
+    options: &CtlOptions,
+) -> Result<Option<String>, Failure> {
+    if !bump.is_given() {
+        return Ok(None);
+    }
+    let dropped = fit::members(options, false).await.into_iter().flat_map(|member| member.dropped);
+    match dropped.filter(|it| it.name == name).map(|it| it.revision).max() {
+        Some(known @ 1..) => backup.raise_above(bump, known).map(|()| None).map_err(failure),
+        _ => Ok(bump.advice(backup.revision())),
+    }
+}
+
+async fn send_all(
+    name: &str,
+    backup: KeyspaceBackup,
+    space: &mut FreeSpace,
+    options: &CtlOptions,
+) -> Result<(), Failure> {
     let client_of = |shard| connect(with_keyspace(options, Some(format!("{name}/{shard}"))));
     let clients: Vec<Client> = (0..backup.shards()).map(client_of).collect::<Result<_, _>>()?;
     let import_id = random_u64()?;
@@ -105,6 +178,7 @@ async fn send_all(name: &str, backup: KeyspaceBackup, options: &CtlOptions) -> R
     });
     let patience = options.request_timeout.saturating_mul(TIMEOUTS_PER_BATCH);
     while let Some(batch) = batches.recv().await {
+        space.before_sending(batch.bytes.len() as u64, options).await?;
         send(&clients[usize::from(batch.shard)], &batch, patience).await.map_err(explain)?;
     }
     reader.await.map_err(|error| failure(error.to_string()))?.map_err(failure)
@@ -144,7 +218,9 @@ fn explain(error: Error) -> Failure {
     let failure = Failure::from(error.clone());
     let advice = match error {
         Error::LoginRefused { .. } => "; a new keyspace knows only the user root",
-        _ if failure.is(&NO_SPACE) => "; the keyspace needs a larger quota",
+        _ if failure.is(&NO_SPACE) => {
+            "; the keyspace needs a larger quota, unless a member's disk is full, which its log would say"
+        }
         _ if failure.is(&REQUEST_TOO_LARGE) => {
             "; a key and value of the backup need a larger --max-request-bytes on the members"
         }

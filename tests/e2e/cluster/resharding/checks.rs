@@ -1,0 +1,203 @@
+//! What a restore into a running cluster checks before it begins, and while it runs.
+
+use std::process::Command;
+
+use corestone_client::{ExtendedOp, ExtendedTxn, Options};
+use kit::blocking::Client;
+use kit::process::{Cluster, Member, Mount, Release};
+use kit::runtime::block_on;
+use kit::tool::{Outcome, Running, binary_endpoint};
+
+use super::Site;
+use crate::query::ctl;
+use crate::{TIMEOUT, corestone, run_in_pairs};
+
+/// Puts hundreds of keys with values of this size into the default keyspace.
+fn load(member: &Member, hundreds: usize, size_bytes: usize, has_ttl: bool) {
+    block_on(async {
+        let options =
+            Options { request_timeout: TIMEOUT, ..Options::new([binary_endpoint(member)]) };
+        let (client, value) = (options.in_order().connect().await.unwrap(), vec![7; size_bytes]);
+        for hundred in 0..hundreds {
+            let keys = Vec::from_iter((0..100).map(|key| format!("k/{hundred:04}{key:02}")));
+            let txn = keys.iter().fold(ExtendedTxn::new(), |txn, key| match has_ttl {
+                true => txn.then(ExtendedOp::put_with_ttl(key, &value, 3_600)),
+                false => txn.then_put(key, &value),
+            });
+            client.extended_txn(&txn).await.unwrap();
+        }
+    });
+}
+
+fn save(member: &Member, directory: &tempfile::TempDir) -> String {
+    let path = directory.path().join("backup").display().to_string();
+    ctl(member).ok(&format!("snapshot save {path}"));
+    path
+}
+
+#[test]
+fn a_quota_is_refused_only_if_the_backup_cannot_fit() {
+    let _guard = run_in_pairs();
+    for (size_bytes, has_ttl) in [(0, false), (0, true), (200, false), (4_096, false)] {
+        let site = Site::start();
+        load(&site.member, 30, size_bytes, has_ttl);
+        let restore =
+            site.root.with(&format!("keyspace restore copy {}", site.save("default", "a.db")));
+        restore.ok("--quota-backend-bytes=-1");
+        let status: serde_json::Value =
+            site.root.ok("keyspace status copy -w json").parse().unwrap();
+        let used_bytes = status["limits"][0]["used"].as_u64().unwrap();
+        restore.ok(&format!("--check-only --quota-backend-bytes={used_bytes}"));
+        let half = format!("--check-only --quota-backend-bytes={}", used_bytes / 2);
+        restore.fails(&half, 1, "needs a quota of at least");
+        restore.ok(&format!("{half} --skip-space-check"));
+    }
+}
+
+#[test]
+fn a_restore_that_does_not_fit_is_refused_or_stops_and_the_live_keyspace_takes_writes() {
+    let (_guard, directory) = (run_in_pairs(), tempfile::tempdir().unwrap());
+    let mut member = Member::unstarted(&corestone(), &["--cores=1", "--space-reserve-bytes=16MiB"]);
+    let Some(_disk) = Mount::tmpfs("224m", member.data_directory().parent().unwrap()) else {
+        return;
+    };
+    let source = Site::start();
+    load(&source.member, 100, 9_000, false);
+    let backup = save(&source.member, &directory);
+    member.restart();
+    let (ctl, restore) = (ctl(&member), |name| format!("keyspace restore {name} {backup}"));
+    ctl.ok(&restore("live"));
+    ctl.fails(&restore("copy"), 1, "of disk space at member default, where");
+    assert_eq!(
+        ctl.ok(&format!("{} --check-only", restore("live"))),
+        "Keyspace live can be restored\n"
+    );
+    assert!(!ctl.ok("keyspace list").contains("copy"));
+
+    // What is free then is less than the second copy, whatever the estimate.
+    let filler = member.data_directory().with_file_name("filler");
+    std::fs::write(&filler, vec![1; 40 << 20]).unwrap();
+    ctl.fails(&format!("{} --skip-space-check", restore("copy")), 1, "the restore has stopped");
+    ctl.ok("put k v");
+    ctl.ok("put k v --keyspace=live");
+    assert_eq!(ctl.ok("alarm list"), "");
+    std::fs::remove_file(filler).unwrap();
+    for name in ["copy", "live"] {
+        ctl.ok(&format!("keyspace drop {name} --yes"));
+    }
+    ctl.ok(&restore("live"));
+    member.kill();
+}
+
+#[test]
+fn the_leases_of_release_0_2_3_go_to_every_shard_and_are_counted() {
+    let Some(released) = Release::named("0.2.3").binary() else { return };
+    let (_guard, directory) = (run_in_pairs(), tempfile::tempdir().unwrap());
+    let flags = ["--cores=1", "--memory-budget-bytes=128MiB"];
+    let mut old = Member::unstarted(&corestone(), &flags);
+    old.set_binary(Some(&released));
+    old.restart();
+    ctl(&old).wait_for("put --ttl=3600 k/0 v", "granted");
+    load(&old, 30, 0, true);
+    let (backup, new) = (save(&old, &directory), Member::start(&corestone(), &flags));
+    let restore = ctl(&new).with(&format!("keyspace restore wide {backup}"));
+    restore.fails("--shards=64", 1, "of memory for 192064 leases");
+    restore.ok("--shards=2");
+    let leases = Client::at(new.client_url(), Some("wide/1")).leases().unwrap();
+    assert!(leases == Client::of(&old).leases().unwrap(), "the IDs differ");
+
+    // An older member cannot report its space, and keeps the cluster's version down.
+    let older = ctl(&old).run(&format!("keyspace restore copy {backup} --shards=2")).succeeds();
+    assert!(
+        older.stderr.contains("not checked at members that are down or run an older"),
+        "{older:?}"
+    );
+    let upgrade = ctl(&old).run("cluster upgrade").succeeds();
+    assert!(upgrade.stderr.contains("keeps the cluster at version 13"), "{upgrade:?}");
+    assert_eq!(ctl(&new).run("cluster upgrade").succeeds().stderr, "");
+}
+
+#[test]
+fn the_lease_of_a_put_follows_its_key_and_a_released_client_renews_it() {
+    let (_guard, site) = (run_in_pairs(), Site::start());
+    let granted = site.root.ok("put --ttl=600 session open");
+    let lease = granted.split(' ').nth(1).unwrap();
+    site.root.ok(&format!("keyspace restore wide {} --shards=4", site.save("default", "a.db")));
+    let has_lease =
+        |shard: &u16| site.root.ok(&format!("lease list --keyspace=wide/{shard}")).contains(lease);
+    assert_eq!(Vec::from_iter((0..4).filter(has_lease)), [api::keyspace::shard_of(b"session", 4)]);
+    let Some(released) = Release::named("0.2.3").binary() else { return };
+    let mut renew = Command::new(released);
+    renew.args(["ctl", "--keyspace=wide", "--endpoints", &binary_endpoint(&site.member)]);
+    Running::start(renew.args(["lease", "keep-alive", lease]))
+        .line_with("keepalived with TTL(600)");
+}
+
+#[test]
+fn a_member_that_is_down_causes_only_a_warning() {
+    let (_guard, directory) = (run_in_pairs(), tempfile::tempdir().unwrap());
+    let mut cluster = Cluster::start(&corestone(), 3, &["--cores=1"]);
+    let (backup, down) =
+        (save(&cluster.members()[0], &directory), cluster.members()[2].name().to_owned());
+    cluster.member(2).kill();
+    let restore = format!("keyspace restore copy {backup} --shards=2");
+    ctl(&cluster.members()[0]).wait_for("put k v", "OK");
+    let restored = ctl(&cluster.members()[0]).run(&restore).succeeds();
+    assert!(restored.stderr.ends_with(&format!("older release: {down}\n")), "{restored:?}");
+}
+
+#[test]
+fn a_split_or_a_merge_that_would_hide_a_queue_or_a_semaphore_is_refused() {
+    let (_guard, site) = (run_in_pairs(), Site::start());
+    for words in ["queue add mail job", "queue add app/{tagged} job", "put exports/permits/0000 ''"]
+    {
+        site.root.ok(words);
+    }
+    let split = site.root.with(&format!("keyspace restore wide {}", site.save("default", "a.db")));
+    split.fails("--shards=2", 1, r#"under "exports/", "mail/", which"#);
+    split.fails("--shards=2 --check-only", 1, "with --shards 1");
+    split.ok("--shards=2 --skip-queue-check");
+
+    site.root.ok("queue add later job --keyspace=wide");
+    let merge = site.root.with(&format!("keyspace restore one {}", site.save("wide", "wide")));
+    merge.fails("--shards=1", 1, r#"under "{later}/", which"#);
+    merge.ok("--shards=3");
+}
+
+#[test]
+fn a_folder_without_its_manifest_is_restored_only_if_it_is_complete() {
+    let (_guard, site) = (run_in_pairs(), Site::start());
+    load(&site.member, 1, 0, false);
+    site.root.ok(&format!("keyspace restore four {} --shards=4", site.save("default", "a.db")));
+    let backup = site.save("four", "four");
+    let remove = |name| std::fs::remove_file(format!("{backup}/{name}")).unwrap();
+    let restore = site.root.with(&format!("keyspace restore copy {backup} --check-only"));
+    remove("manifest.json");
+    assert_eq!(restore.run("--shards=4").succeeds().stderr, "");
+    remove("shard-2.db");
+    restore.fails("--shards=2", 1, "give their number");
+    remove("shard-3.db");
+    restore.fails("--shards=2", 1, "only the first of 4 shards");
+}
+
+#[test]
+fn a_second_restore_under_a_name_begins_above_the_first() {
+    let (_guard, site) = (run_in_pairs(), Site::start());
+    let restore = format!("keyspace restore app {}", site.save("default", "a.db"));
+    let restore_with = |flags: &str| -> (i64, Outcome) {
+        let outcome = site.root.run(&format!("{restore}{flags}")).succeeds();
+        let got: serde_json::Value = site.root.ok("get k --keyspace=app -w json").parse().unwrap();
+        let gauge = r#"corestone_keyspace_revision{keyspace="app""#;
+        let revision = got["header"]["revision"].as_i64().unwrap();
+        crate::query::WAIT.until("the member has noted the revision", || {
+            let metrics = kit::http::get(&site.member.client_url(), "/metrics").text;
+            metrics.lines().any(|it| it.starts_with(gauge) && it.ends_with(&format!(" {revision}")))
+        });
+        site.root.ok("keyspace drop app --yes");
+        (revision, outcome)
+    };
+    let bump = " --bump-revision=1000 --mark-compacted";
+    let (first, outcome) = restore_with(bump);
+    assert!(outcome.stderr.contains("add the earlier amounts"), "{outcome:?}");
+    assert_eq!([first, restore_with("").0, restore_with(bump).0], [1_001, 1, 2_001]);
+}
