@@ -59,9 +59,11 @@ fn rehearse(site: &Site, at: usize, full: usize) {
     shrink_disk(site, full, FREE_BYTES);
     let restore = "keyspace restore rehearsal app.db --shards=4";
     // A member measures its disk periodically, so the check passes until it has done so again.
-    eventually("failing the check", || match site.try_ctl(at, &format!("{restore} --check-only")) {
-        Ok(passed) => Err(passed),
-        Err(_) => Ok(()),
+    eventually("failing the check", || {
+        match site.try_ctl(at, &format!("{restore} --check-only")) {
+            Ok(passed) => Err(passed),
+            Err(_) => Ok(()),
+        }
     });
     let outcome = site.try_ctl(at, restore);
     let names_disk = |error: &String| error.contains(&format!("disk space at member m{full}"));
