@@ -21,7 +21,7 @@ pub async fn await_line(client: &Client, name: &str, length: usize) {
     until(async || under(client, &format!("{name}/waiters/")).await.len() == length).await;
 }
 
-/// Waiters that stand in line, and then neither hear nor say anything for as long as this exists.
+/// Waiters that stand in line, and then neither receive nor send anything for as long as this exists.
 pub struct Frozen {
     _relay: Relay,
     _tasks: JoinSet<()>,

@@ -57,7 +57,7 @@ impl Bump {
         Bump(missing.div_ceil(self.0).saturating_mul(self.0)).raise(raised)
     }
 
-    /// What to tell the operator if nothing knows which revisions the clients have seen.
+    /// The advice for the operator if nothing knows which revisions the clients have seen.
     pub(crate) fn advice(self, raised: i64) -> Option<String> {
         self.is_given().then(|| {
             format!(

@@ -46,7 +46,7 @@ impl Growth {
         }
     }
 
-    /// The refusal of this write if the stored keys alone leave no room for it. Clients do not repeat it.
+    /// The refusal of this write if the stored keys alone leave no capacity for it. Clients do not repeat it.
     pub fn lasting_refusal(&self) -> Option<Unavailable> {
         match self.writer {
             Writer::Producer => Some(Unavailable::BacklogNearKeyLimit),

@@ -38,7 +38,7 @@ impl Backlog {
         entry: &[u8],
         cost_bytes: u64,
     ) -> Option<Unavailable> {
-        // Under the alarm, the client should hear of that. A repeat's first copy may be in the log already.
+        // Under the alarm, the client should get that error. A repeat's first copy may be in the log already.
         if has_any_alarm(&cx.engine) || super::is_repeat(entry) {
             return None;
         }

@@ -22,7 +22,7 @@ pub(super) struct Completeness {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Complete,
-    /// There are too few keys to tell.
+    /// There are too few keys to decide.
     Unknown,
     /// The keyspace had this many shards.
     PartOf(u16),
