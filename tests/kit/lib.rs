@@ -9,10 +9,8 @@
 #![allow(clippy::unwrap_used, missing_docs, reason = "this is test code")]
 
 pub mod archive;
-pub mod backup_file;
 pub mod blocking;
 pub mod ca;
-pub mod choices;
 pub mod fields;
 pub mod grpc;
 pub mod http;
@@ -27,4 +25,5 @@ mod skip;
 pub mod tool;
 pub mod wait;
 
+pub use basics::{backup_file, choices};
 pub use skip::skip;

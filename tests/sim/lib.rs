@@ -20,4 +20,4 @@ pub mod standby;
 pub mod trace;
 pub mod world;
 
-pub use kit::choices as random;
+pub use basics::choices as random;

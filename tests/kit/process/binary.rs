@@ -17,8 +17,8 @@ pub fn corestone_binary() -> &'static Path {
     })
 }
 
-/// `cargo build` would compile the product again, with another profile and other features. The server's
-/// own integration test makes cargo build the program as `cargo test --workspace` does.
+/// `cargo build` would leave `shard` unoptimised. The server's own integration test
+/// makes cargo build the program as `cargo test --workspace` does.
 fn build_corestone() -> PathBuf {
     let test = std::env::current_exe().expect("a test knows its own path");
     // <target>/<profile>/deps/<test>

@@ -1,7 +1,7 @@
 //! Checks that a backup which a member sent in full holds exactly the keys that the store had at the
 //! backup's revision. It does not examine leases or users, which have no revisions.
 
-use kit::backup_file::Backup;
+use basics::backup_file::Backup;
 
 use super::history::Violation;
 use crate::model::{Range, RangeResponse, Store};

@@ -1,7 +1,7 @@
 //! A simulated client that downloads backups from random members, slowly enough for compactions and
 //! faults to happen meanwhile. It has one download at a time, and accepts any refusal.
 
-use kit::backup_file::Backup;
+use basics::backup_file::Backup;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use shard::input::ListenerKind;

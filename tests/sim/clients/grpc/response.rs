@@ -5,7 +5,7 @@
 //! decoder panics.
 
 use api::{Event, EventType, KvList};
-use kit::backup_file::kv;
+use basics::backup_file::kv;
 use net::etcd::method::Method;
 use net::etcd::proto::{etcdserverpb as pb, mvccpb};
 use pb::response_op::Response as OneOp;
