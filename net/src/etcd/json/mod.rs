@@ -9,6 +9,7 @@
 //! Source: the proto3 JSON mapping.
 
 mod command;
+mod near_miss;
 mod pieces;
 mod reader;
 mod request;

@@ -6,7 +6,7 @@ use api::status::Status;
 
 use super::reader::{DEPTH_MAX, Reader, Token, too_deep};
 use super::schema::{CORESTONEPB_EXTENDEDOP, ETCDSERVERPB_REQUESTOP};
-use super::{Enum, Field, Kind, Message, base64, messages_of};
+use super::{Enum, Field, Kind, Message, base64, messages_of, near_miss};
 use crate::etcd::method::Method;
 use crate::etcd::protobuf::writer;
 
@@ -40,6 +40,7 @@ pub fn next_request(
         return Err(status::GATEWAY_NOT_FOUND);
     };
     let mut reader = Reader::new(body);
+    reader.refuses_near_misses = method.service().starts_with("corestonepb.");
     if reader.is_at_end() {
         return Ok(None);
     }
@@ -62,6 +63,8 @@ fn read_object(
         return Ok(());
     }
     let mut seen = 0_u64;
+    // The fields that unknown names seem to mean, each with the start of the first such name.
+    let mut meant: Vec<(usize, usize)> = Vec::new();
     loop {
         let name_start = reader.token_start();
         let name = reader.string()?;
@@ -78,18 +81,31 @@ fn read_object(
         let start = reader.token_start();
         let token = reader.token()?;
         match (found, token) {
-            (None, token) => reader.skip_rest(token, depth_left)?,
-            (Some(_), Token::Null) => {}
+            (_, Token::Null) => {}
+            (None, token) => {
+                if reader.refuses_near_misses
+                    && let Some(position) = near_miss::field_meant_by(&name, schema)
+                    && meant.iter().all(|(other, _)| *other != position)
+                {
+                    meant.push((position, name_start));
+                }
+                reader.skip_rest(token, depth_left)?;
+            }
             (Some(position), token) => {
                 seen |= 1 << position;
                 read_field(reader, &schema.fields[position], token, start, out, depth_left)?;
             }
         }
         if reader.take(b'}') {
-            return Ok(());
+            break;
         }
         reader.expect(b',')?;
     }
+    let absent = meant.into_iter().find(|(position, _)| seen >> position & 1 == 0);
+    absent.map_or(Ok(()), |(position, name_start)| {
+        let name = schema.fields[position].name;
+        Err(reader.error_at(name_start, &format!("this field is unknown; write it as {name:?}")))
+    })
 }
 
 /// Refuses a duplicate field, and a second field of the same oneof.
