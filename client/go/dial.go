@@ -99,6 +99,10 @@ func (c *conn) greet(deadline time.Time) error {
 	const features = wire.FeatureReconnect | wire.FeatureKeyspaces | wire.FeatureFailover | wire.FeatureStreams |
 		wire.FeatureRepeats | wire.FeatureCoordination | wire.FeatureClaims
 	hello := wire.AppendHello(nil, wire.FrameSizeMax, features, "corestone-go")
+	// With TLS, the server name says which keyspace is meant.
+	if !c.target.secure && c.target.network == "tcp" {
+		hello = wire.AppendText(hello, c.target.host())
+	}
 	if _, err := stream.Write(wire.AppendFrame(nil, wire.Hello, 0, 0, hello, nil)); err != nil {
 		return err
 	}

@@ -25,6 +25,7 @@ type fake struct {
 	lacks     atomic.Int64 // the features that it does not announce
 	epoch     atomic.Int64 // if it is not 0, the member takes stamps
 	hellos    atomic.Int32
+	greeting  atomic.Value // the body of the last hello
 	selects   atomic.Int32
 	probes    atomic.Int32
 }
@@ -54,6 +55,7 @@ func (m *fake) serve(socket net.Conn, of cluster) {
 		io.ReadFull(socket, body)
 		switch r := (request{socket, wire.Opcode(header[20]), binary.LittleEndian.Uint64(header[24:]), body}); r.opcode {
 		case wire.Hello:
+			m.greeting.Store(string(body))
 			m.hellos.Add(1)
 			r.send(r.opcode.Reply(), m.hello(of))
 		case wire.KeyspaceSelect:

@@ -3,6 +3,7 @@ package corestone
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -22,6 +23,11 @@ func oneFake(t *testing.T) (context.Context, *Client, *fake) {
 	t.Parallel()
 	m := newFake(t, cluster{1, 1})
 	return m.ctx, m.connect(), m
+}
+
+func TestAHelloWithoutTLSEndsWithTheDialedHost(t *testing.T) {
+	_, _, m := oneFake(t)
+	tc.Same(t, strings.HasSuffix(m.greeting.Load().(string), string(wire.AppendText(nil, "127.0.0.1"))), true)
 }
 
 func TestAnOlderMemberGetsAReadAgainButNoWrite(t *testing.T) {

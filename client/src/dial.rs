@@ -371,7 +371,9 @@ async fn exchange_hellos(
     client_name: &str,
     features: u64,
 ) -> Result<ClientSession, DialError> {
-    let mut hello = ClientHello { client: client_name, features, ..ClientHello::default() };
+    // With TLS, the server name says which keyspace is meant.
+    let host = if endpoint.uses_tls || endpoint.is_unix { "" } else { endpoint.host() };
+    let mut hello = ClientHello { client: client_name, host, features, ..ClientHello::default() };
     // etcd and other HTTP servers stay silent until a line ends. With this byte, they refuse at once.
     hello.frame_size_bytes_max |= u32::from(b'\n');
     let mut session = ClientSession::new(&hello);

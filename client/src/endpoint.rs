@@ -70,7 +70,6 @@ impl Endpoint {
 
     /// The name that the server's certificate must have. For a Unix socket, it is the file's name
     /// without a port, as in etcd's client.
-    #[cfg(feature = "tls")]
     pub(crate) fn host(&self) -> &str {
         let name = self.address.rsplit('/').next().unwrap_or_default();
         let host = name.rsplit_once(':').map_or(name, |(host, _port)| host);

@@ -68,6 +68,9 @@ pub struct ClientHello<'a> {
     pub frame_size_bytes_max: u32,
     /// The client's name and version, for logs.
     pub client: &'a str,
+    /// The host name that the client dialed without TLS, or empty. The server refuses a client that dialed the
+    /// name of a keyspace, but does not select one.
+    pub host: &'a str,
 }
 
 impl Default for ClientHello<'_> {
@@ -78,6 +81,7 @@ impl Default for ClientHello<'_> {
             features: FEATURES,
             frame_size_bytes_max: 2 * limits::CHUNK_SIZE_BYTES as u32,
             client: "",
+            host: "",
         }
     }
 }
@@ -180,8 +184,14 @@ impl<'a> ClientHello<'a> {
             frame_size_bytes_max: U32::new(self.frame_size_bytes_max),
             features: U64::new(self.features),
         };
+        let start = output.len();
         output.extend_from_slice(fields.as_bytes());
         push_text(output, self.client);
+        let body_bytes = output.len() - start + size_of::<U32>() + self.host.len();
+        let fits = limits::FRAME_HEADER_SIZE_BYTES + body_bytes <= limits::HELLO_SIZE_BYTES_MAX;
+        if !self.host.is_empty() && fits {
+            push_text(output, self.host);
+        }
     }
 
     /// Decodes a hello. Trailing bytes are ignored, because a newer client may append fields.
@@ -198,6 +208,7 @@ impl<'a> ClientHello<'a> {
             features: fields.features.get(),
             frame_size_bytes_max: frame_size,
             client: reader.text()?,
+            host: reader.text().unwrap_or_default(),
         };
         if hello.version_max < hello.version_min {
             return Err(Malformed::Field("version"));

@@ -64,6 +64,9 @@ pub trait WireApplication {
     /// watch; respond with `watch_canceled`, or with `watch_progress` once the watch has caught up.
     fn on_request(&mut self, outbox: &mut Outbox, request_id: u64, request: Request<'_>) -> Flow;
 
+    /// Learns the host name that the client dialed, before its first request. The default ignores it.
+    fn on_dialed_host(&mut self, _host: &str) {}
+
     /// Handles a request about members or leadership, which also needs exactly one response. The
     /// default refuses it.
     fn on_cluster_request(
@@ -342,7 +345,7 @@ impl WireSession {
             return Err(Malformed::Reserved.into());
         }
         match frame.opcode {
-            Opcode::Hello => self.on_hello(frame),
+            Opcode::Hello => self.on_hello(frame, app),
             Opcode::WatchCancel | Opcode::WatchProgress | Opcode::WatchCredit => {
                 self.on_watch_frame(frame, app)
             }
@@ -374,7 +377,11 @@ impl WireSession {
 
     #[cold]
     #[inline(never)]
-    fn on_hello(&mut self, frame: Frame<'_>) -> Result<Flow, Status> {
+    fn on_hello(
+        &mut self,
+        frame: Frame<'_>,
+        app: &mut impl WireApplication,
+    ) -> Result<Flow, Status> {
         assert_eq!(self.state, State::AwaitHello);
         if frame.request_id != 0 {
             return Err(Malformed::RequestId.into());
@@ -388,6 +395,9 @@ impl WireSession {
             return Err(Status::new(Code::FailedPrecondition, message));
         };
         self.state = State::Open;
+        if !hello.host.is_empty() {
+            app.on_dialed_host(hello.host);
+        }
         let cluster_identity =
             self.cluster_identity.filter(|_| hello.features & FEATURE_FAILOVER != 0);
         let server_hello = ServerHello {

@@ -75,6 +75,11 @@ impl KeyspaceHost {
     }
 }
 
+/// Whether a host name has the form `NAME.keyspace.DOMAIN`.
+pub(crate) fn has_keyspace_label(name: &str) -> bool {
+    name.split('.').nth(1).is_some_and(|label| label.eq_ignore_ascii_case(SERVER_NAME_LABEL))
+}
+
 fn is_advertised(name: &str, config: &Config) -> bool {
     let urls = config.client_urls.iter().chain(&config.binary_urls);
     urls.filter_map(|url| Url::parse(url).ok())

@@ -66,6 +66,10 @@ impl WireApplication for Handler<'_> {
         self.finish(id, called, outbox)
     }
 
+    fn on_dialed_host(&mut self, host: &str) {
+        self.calls.selection.on_dialed_host(host, self.context);
+    }
+
     fn on_cluster_request(
         &mut self,
         outbox: &mut Outbox,

@@ -17,7 +17,7 @@ use api::wire::ShardMap;
 use crate::call::Claim;
 use crate::config::DEFAULT_OWNER;
 use crate::session::Context;
-use crate::session::directory::{Binding, KEYSPACE_WAIT_US};
+use crate::session::directory::{Binding, KEYSPACE_WAIT_US, has_keyspace_label};
 use crate::session::route::Route;
 
 const SHARD_NOT_NAMED: Status = Status::fixed(
@@ -29,6 +29,12 @@ const SHARD_NOT_NAMED: Status = Status::fixed(
 const CATALOG_BEHIND: Status = Status::fixed(
     Code::Unavailable,
     "corestone: this member has not caught up with the creation of the keyspace; use another member",
+);
+
+const MISDIRECTED: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: the endpoint is the host name of a keyspace, which works only with TLS; use TLS, or \
+     name the keyspace, as with --keyspace",
 );
 
 /// One shard, as a connection sees it.
@@ -60,6 +66,8 @@ pub(super) struct Bound {
 /// The keyspace of one connection.
 pub(super) struct Selection {
     binding: Binding,
+    /// The host name that the client dialed, if it looks like a keyspace's.
+    dialed: Option<Box<str>>,
     /// The user from the client's certificate.
     certified: Claim,
     choice: Choice,
@@ -78,6 +86,7 @@ impl Selection {
     pub fn new(binding: Binding, certified: Claim, context: &Context) -> Selection {
         let mut selection = Selection {
             binding,
+            dialed: None,
             certified,
             choice: Choice::default(),
             wait_until_us: Some(context.now_us + KEYSPACE_WAIT_US),
@@ -87,6 +96,19 @@ impl Selection {
         };
         selection.settle(context);
         selection
+    }
+
+    /// Leaves the keyspace that the connection began with, if `host` is the name of another.
+    pub fn on_dialed_host(&mut self, host: &str, context: &Context) {
+        self.dialed = has_keyspace_label(host).then(|| host.into());
+        if self.is_misdirected(context) {
+            self.leave(MISDIRECTED);
+        }
+    }
+
+    fn is_misdirected(&self, context: &Context) -> bool {
+        let dialed = self.dialed.as_ref().filter(|_| self.choice.name.is_none());
+        dialed.is_some_and(|it| self.binding.misdirected(it.as_bytes(), None, context).is_some())
     }
 
     /// Leaves the current keyspace, and begins to wait for another.
@@ -134,6 +156,9 @@ impl Selection {
 
     /// Binds to the chosen keyspace. `Ok(None)` means that a newer catalog may have it.
     fn bind(&mut self, context: &Context) -> Result<Option<Bound>, Status> {
+        if self.is_misdirected(context) {
+            return Err(MISDIRECTED);
+        }
         let Context { directory, config, .. } = context;
         let name = self.choice.name.as_deref().map(str::as_bytes);
         let Some(selected) = directory.find(&self.binding, name)? else {
