@@ -64,7 +64,7 @@ install_files() {
     mkdir -p "$doc"
     # The manual links to the pages for contributors.
     cp -r --parents ./*.md LICENSE docs tuning {bench,raft}/README.md tests/*.md tests/*/README.md \
-        net/proto/insight.proto net/proto/coordination.proto "$doc"
+        net/proto/*.proto "$doc"
     chmod -R u=rwX,go=rX "$doc"
     install -m 644 tuning/debian/copyright "$doc"
 }

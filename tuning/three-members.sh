@@ -10,8 +10,11 @@
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")/.." && pwd)
-directory=${1:-corestone.three}
-[ $# -eq 0 ] || shift
+directory=corestone.three
+if [[ ${1:--} != -* ]]; then
+    directory=$1
+    shift
+fi
 if [ -z "${CORESTONE:-}" ] && ! CORESTONE=$(command -v corestone); then
     cargo build --release --quiet --manifest-path "$here/Cargo.toml" -p corestone
     CORESTONE=${CARGO_TARGET_DIR:-$here/target}/release/corestone

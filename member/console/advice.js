@@ -115,6 +115,8 @@ export function adviceCard({ status, overview }, usage, root) {
       ),
       command(overview, "alarm list"),
     ],
+    !keyspace &&
+      note("The empty --keyspace= keeps CORESTONE_KEYSPACE from choosing another keyspace."),
     !isWhole &&
       note(
         `Live data and history cover only the keys${root.prefix ? " under this prefix" : ""}${usage.is_restricted ? " that you may read" : ""}.`,

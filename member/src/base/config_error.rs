@@ -14,9 +14,11 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    /// Returns etcd's error for a value that is not a number or not a duration.
-    pub(crate) fn unparsable(flag: &str, value: &str) -> Self {
-        ConfigError::Usage(format!("invalid value {value:?} for flag -{flag}: parse error"))
+    /// Returns etcd's error for a value that is not a number or not a duration, and then the `remedy`.
+    pub(crate) fn unparsable(flag: &str, value: &str, remedy: &str) -> Self {
+        ConfigError::Usage(format!(
+            "invalid value {value:?} for flag -{flag}: parse error; {remedy}"
+        ))
     }
 
     /// Returns the exit code that etcd uses for this kind of error.

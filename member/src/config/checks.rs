@@ -14,7 +14,7 @@ use shard::config::AutoCompaction;
 
 use super::advertised::sorted;
 use super::flags::{self, Support, Syntax};
-use super::values::{Values, parse_switch};
+use super::values::{Values, not_a_duration, not_a_number, parse_switch};
 use super::{ClusterState, duration, size};
 use crate::base::config_error::ConfigError;
 use crate::base::secrets;
@@ -152,7 +152,10 @@ pub(super) fn check_auto_compaction(
     let text = values.text("auto-compaction-retention");
     let count = if text.is_empty() { Some(0) } else { text.parse().ok().filter(|it| 0 <= *it) };
     let amount: i64 = count.or_else(|| duration::parse_ns(text)).ok_or_else(|| {
-        ConfigError::Invalid(format!("failed to parse --auto-compaction-retention: {text:?}"))
+        ConfigError::Invalid(format!(
+            "failed to parse --auto-compaction-retention: {text:?}; give a number, or a duration \
+             in hours, minutes or seconds, such as 168h for a week"
+        ))
     })?;
     if amount < 0 || (0 < amount && mode.is_empty()) {
         warnings.push(format!(
@@ -296,7 +299,7 @@ const REQUEST_BYTES_MAX: usize = ENTRY_DATA_BYTES_MAX / 2;
 /// Parses a flag's value as a duration, in microseconds. A negative duration gives 0.
 pub(super) fn parse_duration(values: &Values, name: &str) -> Result<u64, ConfigError> {
     let text = values.text(name);
-    duration::parse_ns(text).map(ceil_us).ok_or_else(|| ConfigError::unparsable(name, text))
+    duration::parse_ns(text).map(ceil_us).ok_or_else(|| not_a_duration(name, text))
 }
 
 fn ceil_us(ns: i64) -> u64 {
@@ -341,7 +344,7 @@ pub(super) fn number(values: &Values, name: &str, min: i64, max: i64) -> Result<
 
 fn integer(values: &Values, name: &str, min: i128, max: i128) -> Result<i128, ConfigError> {
     let text = values.text(name);
-    let parsed = text.parse().map_err(|_| ConfigError::unparsable(name, text))?;
+    let parsed = text.parse().map_err(|_| not_a_number(name, text))?;
     if parsed < min || max < parsed {
         let (side, bound) = if parsed < min { ("least", min) } else { ("most", max) };
         let bound = shown_bound(name, bound);

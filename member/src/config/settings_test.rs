@@ -176,6 +176,14 @@ fn keepalive_flags_set_the_http2_limits() {
 }
 
 #[test]
+fn a_refused_value_or_flag_gets_an_example() {
+    assert!(refusal(&["--election-timeout=1s"]).contains("as in --election-timeout=1000"));
+    assert!(refusal(&["--grpc-keepalive-interval=1d"]).contains("such as 500ms"));
+    assert!(refusal(&["--auto-compaction-retention=7d"]).contains("168h for a week"));
+    assert!(refusal(&["--console"]).contains("did you mean '--enable-console'?"));
+}
+
+#[test]
 fn concurrent_streams_are_unlimited_by_default() {
     let streams_max = |flags: &[&str]| {
         let set = settings(flags).unwrap();

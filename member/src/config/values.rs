@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::command::{command, is_switch};
 use super::flags::{self, ALIASES, GATE_PREFIX, OBSOLETE, Support, Syntax};
@@ -117,19 +117,19 @@ impl Values {
             Syntax::Switch => parse_switch(name, text)?.to_string(),
             Syntax::Integer => match number::parse(text) {
                 Some(number) => number.to_string(),
-                None if is_used => return Err(ConfigError::unparsable(name, text)),
+                None if is_used => return Err(not_a_number(name, text)),
                 None => text.to_owned(),
             },
             // A plain number follows Go's syntax, and may exceed a size's range until it is capped.
             Syntax::Size => match number::parse(text) {
                 Some(bytes) => bytes.to_string(),
                 None if text == flag.default => text.to_owned(),
-                None => size::parse_size(text).map(|it| it.to_string()).map_err(|remedy| {
-                    ConfigError::Usage(format!("{}; {remedy}", ConfigError::unparsable(name, text)))
-                })?,
+                None => size::parse_size(text)
+                    .map(|it| it.to_string())
+                    .map_err(|remedy| ConfigError::unparsable(name, text, &remedy.to_string()))?,
             },
             Syntax::Duration if is_used && duration::parse_ns(text).is_none() => {
-                return Err(ConfigError::unparsable(name, text));
+                return Err(not_a_duration(name, text));
             }
             Syntax::Urls if text.is_empty() => self.text(target).to_owned(),
             // Unlike other flags, this one adds to its earlier occurrences.
@@ -169,6 +169,19 @@ pub enum Invocation {
     Help(String),
 }
 
+/// The error for a value that is not a whole number. The example is the flag's default.
+pub(super) fn not_a_number(name: &str, text: &str) -> ConfigError {
+    let flag = flags::all().find(|flag| flag.name == name);
+    let example = flag.map(|flag| flag.default).filter(|it| !it.is_empty()).unwrap_or("1000");
+    let remedy = format!("give a whole number without a unit, as in --{name}={example}");
+    ConfigError::unparsable(name, text, &remedy)
+}
+
+/// The error for a value that is not a duration.
+pub(super) fn not_a_duration(name: &str, text: &str) -> ConfigError {
+    ConfigError::unparsable(name, text, "give a duration such as 500ms, 30s or 1h30m")
+}
+
 /// Parses the arguments (without the program name), the environment and the configuration file.
 pub fn read(
     arguments: &[String],
@@ -176,7 +189,7 @@ pub fn read(
 ) -> Result<Invocation, ConfigError> {
     let matches = match command().try_get_matches_from(normalize(arguments)) {
         Ok(matches) => matches,
-        Err(error) if error.kind() == clap::error::ErrorKind::DisplayHelp => {
+        Err(error) if error.kind() == ErrorKind::DisplayHelp => {
             return Ok(Invocation::Help(error.render().to_string()));
         }
         Err(error) => return Err(usage_error(&error, arguments)),
@@ -216,6 +229,15 @@ pub fn read(
 /// a secret that a space separated from its flag.
 fn usage_error(error: &clap::Error, arguments: &[String]) -> ConfigError {
     let position = match error.get(ContextKind::InvalidArg) {
+        // clap compares the beginnings of names, and so suggests `--cors` for `--console`.
+        Some(ContextValue::String(word))
+            if error.kind() == ErrorKind::UnknownArgument && is_switch_without_verb(word) =>
+        {
+            let name = word.trim_start_matches('-');
+            return ConfigError::Usage(format!(
+                "error: unexpected argument '{word}' found; did you mean '--enable-{name}'?"
+            ));
+        }
         Some(ContextValue::String(word)) if !word.starts_with('-') => {
             arguments.iter().position(|argument| argument == word)
         }
@@ -230,6 +252,12 @@ fn usage_error(error: &clap::Error, arguments: &[String]) -> ConfigError {
         ),
         None => error.render().to_string(),
     })
+}
+
+/// Whether `word` is a flag that lacks only its prefix `enable-`.
+fn is_switch_without_verb(word: &str) -> bool {
+    word.strip_prefix("--")
+        .is_some_and(|name| all_names().any(|it| it.strip_prefix("enable-") == Some(name)))
 }
 
 fn all_names() -> impl Iterator<Item = &'static str> {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the password is hashed here, so it reaches no member.
 
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 
 use api::policy::{LOCKED_HASH, Root};
@@ -14,6 +14,8 @@ use super::password;
 /// Why a restore asks for a password.
 pub(crate) const INHERITED: &str =
     "the backup has no password for root, because its keyspace inherited that from the cluster";
+const OUTER_SPACES: &str =
+    "the password in --root-password-file begins or ends with white space, which is part of it";
 /// The default of the members' `--bcrypt-cost`.
 const BCRYPT_COST: u32 = 10;
 /// bcrypt ignores further bytes.
@@ -40,11 +42,12 @@ impl RootArguments {
         let has_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
         let password_hash = match (&self.root_password_file, &self.root_cn, reason) {
             (Some(path), ..) => {
-                let text = password::from_file(path);
-                hash(
-                    &text.map_err(|error| format!("cannot read --root-password-file: {error}"))?,
-                    salt,
-                )?
+                let text = password::from_file(path)
+                    .map_err(|error| format!("cannot read --root-password-file: {error}"))?;
+                if text.trim() != text {
+                    let _ = writeln!(io::stderr(), "Warning: {OUTER_SPACES}");
+                }
+                hash(&text, salt)?
             }
             (None, Some(_), _) => LOCKED_HASH.to_owned(),
             (None, None, Some(reason)) if has_terminal => hash(&ask(reason)?, salt)?,

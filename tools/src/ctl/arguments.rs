@@ -198,7 +198,7 @@ pub(super) struct PutArguments {
     #[arg(long)]
     pub(super) ignore_lease: bool,
     /// Attach the key to a new lease with this time to live, and print the lease
-    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(i64).range(1..))]
+    #[arg(long, value_name = "SECONDS", value_parser = positive_seconds)]
     #[arg(conflicts_with_all = NOT_WITH_TTL)]
     pub(super) ttl: Option<i64>,
     /// With --ttl, fail without a change if the key exists
@@ -489,6 +489,16 @@ pub(super) fn go_duration(text: &str) -> Result<Duration, String> {
         rest = &rest[unit_size..];
     }
     Ok(sum)
+}
+
+/// Parses a time to live.
+pub(super) fn seconds(text: &str) -> Result<i64, &'static str> {
+    text.parse().map_err(|_| "give a number of seconds without a unit, such as 60 for a minute")
+}
+
+/// Like [`seconds`], for a flag that needs at least 1.
+pub(super) fn positive_seconds(text: &str) -> Result<i64, &'static str> {
+    Some(seconds(text)?).filter(|it| 1 <= *it).ok_or("give at least 1 second")
 }
 
 #[cfg(test)]

@@ -48,6 +48,11 @@ async fn dispatch(ctl: &Invocation) -> Result<(), Failure> {
         CtlCommand::Local(_) => unreachable!("a local command has no options"),
         CtlCommand::Put(put) => {
             let (ttl_s, if_absent) = (put.ttl, put.if_absent);
+            if 2 < put.words.len() && !is_etcdctl {
+                admin::others::warn(
+                    "the words after the value are ignored; quote a value with spaces",
+                );
+            }
             let read = || {
                 let mut input = io::BufReader::new(io::stdin());
                 // For etcdctl, empty input is a missing value.

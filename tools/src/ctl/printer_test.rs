@@ -241,7 +241,7 @@ fn the_status_of_members() {
         "{FIELDS_HEADER}\"Version\" : \"3.7.1\"\n\"StorageVersion\" : \"3.7.0\"\n\
          \"DBSize\" : 20480\n\"DBSizeInUse\" : 16384\n\"DBSizeQuota\" : 2147483648\n\
          \"Leader\" : 443629905751424238\n\"IsLearner\" : false\n\"RaftIndex\" : 28\n\
-         \"RaftTerm\" : 2\n\"RaftAppliedIndex\" : 28\n\"Errors\" : []\n\
+         \"RaftAppliedIndex\" : 28\n\"Errors\" : []\n\
          \"Endpoint\" : \"127.0.0.1:33791\"\n\"DowngradeTargetVersion\" : \"\"\n\
          \"DowngradeEnabled\" : false\n\"Release\" : \"0.2.0\"\n\"ClusterVersion\" : 1\n\
          \"ClusterVersionMax\" : 2\n\n"

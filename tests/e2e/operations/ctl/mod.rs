@@ -8,6 +8,7 @@ mod connections;
 mod coordination;
 mod differential;
 mod maintenance;
+mod slips;
 mod snapshot;
 mod streamed_get;
 mod target;

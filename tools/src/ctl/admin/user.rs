@@ -20,6 +20,7 @@ use crate::ctl::options::CtlOptions;
 use crate::ctl::output::Text;
 use crate::ctl::printer::Format::{Json, Protobuf, Simple};
 use crate::ctl::printer::Output;
+use crate::ctl::program::Program;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(in crate::ctl) enum UserCommand {
@@ -95,7 +96,7 @@ pub(super) async fn run(command: UserCommand, ctl: &Invocation) -> Result<(), Fa
     match command {
         UserCommand::Add(arguments) => {
             let (options, printer) = &ctl.start(DONE).await?;
-            let request = arguments.into_request()?;
+            let request = arguments.into_request(ctl.arguments.program)?;
             let line = format!("User {} created", request.name);
             printer.show(&(Done::call(options, Method::UserAdd, request).await?, line.into()))
         }
@@ -130,7 +131,7 @@ pub(super) async fn run(command: UserCommand, ctl: &Invocation) -> Result<(), Fa
         UserCommand::Passwd { words, input } => {
             let (options, printer) = &ctl.start(DONE).await?;
             let [name] = exactly(words, "user passwd command requires user name as its argument")?;
-            let password = input.read(&name)?;
+            let password = input.read(&name, ctl.arguments.program)?;
             let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
             let done = Done::call(options, Method::UserChangePassword, request).await?;
             printer.show(&(done, "Password updated".into()))
@@ -181,14 +182,14 @@ const LIST: &Output<AuthUserListResponse> = &[
 ];
 
 impl AddArguments {
-    fn into_request(self) -> Result<AuthUserAddRequest, Failure> {
+    fn into_request(self, program: Program) -> Result<AuthUserAddRequest, Failure> {
         let [word] = exactly(self.words, "user add command requires user name as its argument")?;
         let (name, password) = match word.split_once(':') {
             _ if self.no_password => (&word[..], String::new()),
             _ if !self.new_user_password.is_empty() => (&word[..], self.new_user_password),
             Some(("", _)) => return Err(refuse("empty user name is not allowed")),
             Some((name, password)) => (name, password.to_owned()),
-            None => (&word[..], self.input.read(&word)?),
+            None => (&word[..], self.input.read(&word, program)?),
         };
         let options = Some(UserAddOptions { no_password: self.no_password });
         Ok(AuthUserAddRequest { name: name.to_owned(), password, options, ..Default::default() })
@@ -197,12 +198,19 @@ impl AddArguments {
 
 impl PasswordInput {
     /// Reads a new password for the user `name`.
-    fn read(&self, name: &str) -> Result<String, Failure> {
+    fn read(&self, name: &str, program: Program) -> Result<String, Failure> {
         let ask = |prompt: &str| {
             password::from_stdin(prompt)
                 .map_err(|error| refuse(format!("failed to ask password: {error}")))
         };
         if !self.interactive {
+            // etcdctl takes that as an empty password, with which anyone can log in.
+            if program == Program::Ctl && password::has_stdin_ended() {
+                return Err(refuse(
+                    "standard input ended before a password, so nothing was changed; check the \
+                     command that supplies it",
+                ));
+            }
             return Ok(ask("")?.trim().to_owned());
         }
         let password = ask(&format!("Password of {name}: "))?;

@@ -14,6 +14,7 @@ use tokio::process::Command;
 
 use super::{Participant, TTL_S_DEFAULT, child, connect};
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, Failure};
+use crate::ctl::arguments::seconds;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::output::{LINE, keys};
 
@@ -24,7 +25,7 @@ pub(in crate::ctl) struct LockArguments {
     #[arg(value_name = "NAME COMMAND")]
     words: Vec<OsString>,
     /// Seconds after which the lock is released if this process dies or loses its connection
-    #[arg(long, default_value_t = 10, allow_negative_numbers = true)]
+    #[arg(long, default_value_t = 10, allow_negative_numbers = true, value_parser = seconds)]
     ttl: i64,
 }
 

@@ -17,6 +17,7 @@ use super::child::{self, Ended};
 use super::descendants::Descendants;
 use super::{Participant, connect, failed_jobs, failure_of};
 use crate::common::failure::Failure;
+use crate::ctl::arguments::positive_seconds;
 use crate::ctl::computed;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::output::LINE;
@@ -43,7 +44,7 @@ pub(in crate::ctl) enum QueueCommand {
         #[arg(required = true)]
         command: Vec<OsString>,
         /// Seconds after which the job returns if this process dies or loses its connection
-        #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(i64).range(1..))]
+        #[arg(long, default_value_t = 10, value_parser = positive_seconds)]
         ttl: i64,
         /// Go on after a failure, and set a job aside after this many
         ///

@@ -129,7 +129,7 @@ fn json_list(out: &mut Text, list: Vec<impl Serialize>) {
 
 fn status_fields(out: &mut Text, one: &EndpointStatus) {
     out.fields_of(one.header, true);
-    let EndpointStatus { header, endpoint, status, .. } = one;
+    let EndpointStatus { endpoint, status, .. } = one;
     let downgrade = one.downgrade.clone().unwrap_or_default();
     out.quoted("Version", &status.version);
     out.quoted("StorageVersion", &status.storage_version);
@@ -142,7 +142,6 @@ fn status_fields(out: &mut Text, one: &EndpointStatus) {
     }
     out.field("IsLearner", status.is_learner);
     out.field("RaftIndex", status.raft_index);
-    out.field("RaftTerm", header.raft_term);
     out.field("RaftAppliedIndex", status.raft_applied_index);
     out.field("Errors", format_args!("[{}]", status.errors.join(" ")));
     out.quoted("Endpoint", endpoint);

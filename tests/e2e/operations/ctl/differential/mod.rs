@@ -45,7 +45,7 @@ impl Client {
             outcome.stdout = regex(added).replace_all(&outcome.stdout, "").into_owned();
         }
         if line.has("status") {
-            // etcdctl 3.7.1 printed the term twice, as corestone still does.
+            // etcdctl 3.7.1 prints the term twice.
             let repeated_term = regex(r#"("RaftIndex" : \d+\n)"RaftTerm" : \d+\n"#);
             outcome.stdout = repeated_term.replace_all(&outcome.stdout, "$1").into_owned();
         }
