@@ -89,6 +89,7 @@ const UNSAFE_FILES: &[&str] = &[
 const ATOMIC_FILES: &[&str] = &[
     "api/src/memory/mod.rs",
     "shard/src/cross_core.rs",
+    "shard/src/lone_member.rs",
     "shard/src/memory/groups.rs",
     "shard/src/memory/pages.rs",
     "shard/src/metrics/counters.rs",
@@ -446,4 +447,20 @@ fn troubleshooting_quotes_messages_that_exist() {
         let missing = messages.filter(|message| !source.contains(&message[1]));
         missing.map(|message| format!("no source file has {}", &message[0])).collect()
     });
+}
+
+/// A package with other features is compiled again, and so is all that depends on it.
+#[test]
+fn the_tests_reuse_the_dependencies_of_the_server() {
+    let packages = |selection: &[&str]| -> BTreeSet<String> {
+        let mut tree = Command::new(env!("CARGO"));
+        tree.args(["tree", "--offline", "--prefix=none", "--format={p} {f}"]).args(selection);
+        let output = tree.current_dir(root()).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let lines = String::from_utf8(output.stdout).unwrap();
+        lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+    };
+    let (server, all) = (packages(&["--edges=no-dev"]), packages(&["--workspace"]));
+    let differing: Vec<_> = server.difference(&all).collect();
+    assert!(differing.is_empty(), "add the tests' features to server/Cargo.toml: {differing:?}");
 }

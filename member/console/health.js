@@ -140,6 +140,8 @@ export function judge(reading, previous) {
   const problems = [...memberProblems(reading, previous), ...storeProblems(reading)];
   if (silence) problems.push(warning(silence));
   const sentences = problems.map((problem) => problem.text);
+  if (reading.metrics && sum(reading.metrics, "corestone_syncs_skipped"))
+    sentences.push("--unsafe-no-fsync is on, so a power cut can lose writes.");
   if (problems.some((problem) => problem.level === "critical"))
     return { level: "critical", title: "Unhealthy", sentences };
   if (problems.length > 0) return { level: "warning", title: "Degraded", sentences };

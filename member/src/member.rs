@@ -51,6 +51,7 @@ use crate::start::cores::{CoreError, KeyspacePlan, Plan, run_core};
 use crate::start::listeners::{
     EarlyPorts, as_bound, bind_hosted, bind_keyspaces, bind_remaining, hosted_urls, listen_options,
 };
+use crate::start::lone_member::Economies;
 use crate::start::rendezvous::Rendezvous;
 use crate::start::shard_config::shard_config;
 use crate::start::{bootstrap, keyspace_flags, resources};
@@ -149,7 +150,9 @@ impl Member {
         directory.commit_new_identity()?;
         let keyspaces = keyspace_plans(settings, &directory, logger)?;
         // Open the reserve before writing anything else, because the disk may be full.
-        let space_reserve = open_reserve(settings, &directory, logger)?;
+        let budget = MemberWide::new(resources);
+        let economies = Economies::begin(settings, &directory, &budget, logger)?;
+        let space_reserve = Arc::clone(&economies.reserve);
         let wal_path = &keyspaces[0].wal_path;
         let requested = if resources.has_rings { settings.io_driver } else { IoDriver::Portable };
         let io_driver = choose_driver(requested, wal_path, &space_reserve, logger)?;
@@ -184,10 +187,10 @@ impl Member {
             false => settings.peer_tls.clone(),
         };
         let mut config = shard_config(settings, &directory, origin, cores)?;
-        config.storage.space_reserve_bytes = space_reserve.size_bytes();
+        config.storage.space_reserve_bytes = space_reserve.usual_bytes();
         let plan = Arc::new(Plan {
             config,
-            budget: MemberWide::new(resources),
+            budget,
             keyspaces,
             hosted_files: directory.hosted_files(),
             hosted_urls: hosted_urls(settings, &directory.identity),
@@ -205,8 +208,15 @@ impl Member {
             logger: logger.clone(),
             audit: audit.clone(),
         });
+        let failures = event_sender.clone();
+        let review = move || {
+            if let Err(error) = economies.review() {
+                let _ = failures.send(ProcessEvent::CoreEnded(Err(CoreError::Start(error.into()))));
+            }
+        };
         resources::monitor::start(
             &plan,
+            review,
             directory.path(),
             settings.memory.budget_bytes(),
             trim_heap,
@@ -244,8 +254,10 @@ impl Member {
                     running -= 1;
                     match (running, signal) {
                         (0, Some((number, _))) => {
-                            self.directory.record_clean_stop();
-                            return Ended::Signal(number);
+                            return match self.directory.record_clean_stop() {
+                                Ok(()) => Ended::Signal(number),
+                                Err(error) => Ended::Start(error.into()),
+                            };
                         }
                         (0, None) => return Ended::Removed,
                         _ => {}
@@ -359,24 +371,6 @@ fn keyspace_plans(
     Ok(plans)
 }
 
-/// Opens the space reserve in the data directory.
-fn open_reserve(
-    settings: &Settings,
-    directory: &DataDirectory,
-    logger: &Logger,
-) -> Result<Arc<SpaceReserve>, StartError> {
-    let path = directory.path();
-    let reserve = SpaceReserve::open(path, settings.space_reserve_bytes)
-        .map_err(system("create the space reserve"))?;
-    if reserve.is_depleted() {
-        logger.warn(
-            "the data directory's disk is too full to allocate the space reserve; free disk space",
-            &[("data-dir", json!(path.display().to_string()))],
-        );
-    }
-    Ok(Arc::new(reserve))
-}
-
 /// Chooses the I/O driver, probing io_uring unless the portable driver was requested.
 fn choose_driver(
     requested: IoDriver,
@@ -460,6 +454,14 @@ fn log_start(
         ("files-max", json!(files)),
     ];
     logger.info("starting corestone", &fields);
+    if cfg!(debug_assertions) {
+        let message = "this build is only partly optimized, so do not measure it; for real use, run \
+                       `cargo install --locked --path server`";
+        logger.info(message, &[]);
+    }
+    if let Some(url) = settings.client_urls.first().filter(|_| settings.has_console) {
+        logger.info("the console is enabled", &[("url", json!(format!("{url}/ui/")))]);
+    }
 }
 
 /// Formats the members of `origin` in the syntax of `--initial-cluster`.

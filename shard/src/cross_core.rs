@@ -1,7 +1,7 @@
 //! The state that cores read and write during a step. All else passes between them in messages.
 //!
 //! Every value is an atomic, and a reader may see an old one. None changes the result of a log entry.
-//! The memory budget is in `memory/`; this is the rest:
+//! The memory budget is in `memory/`, and what concerns a lone member is in `lone_member.rs`. This is the rest:
 //!
 //! | Value | Written by | An old value is safe because |
 //! |---|---|---|
@@ -26,6 +26,7 @@ use api::keyspace::{GROUPS_MAX, GroupKey};
 use api::wire::Condition;
 
 use crate::config::Config;
+use crate::lone_member::LoneMember;
 use crate::memory::{ClientPools, GroupShare, PageBudget};
 use crate::placement::Census;
 use crate::resource_plan::{IDLE_CORE_BYTES, ResourcePlan};
@@ -79,6 +80,7 @@ pub struct MemberWide(Arc<Machine>);
 struct Machine {
     plan: ResourcePlan,
     pages: PageBudget,
+    lone: LoneMember,
     /// The free space on the volume of the WALs, and on that of the page files.
     free_bytes: AtomicU64,
     pages_free_bytes: AtomicU64,
@@ -228,6 +230,7 @@ impl MemberWide {
         MemberWide(Arc::new(Machine {
             plan,
             pages: PageBudget::new(shares),
+            lone: LoneMember::default(),
             free_bytes: AtomicU64::new(plan.free_bytes),
             pages_free_bytes: AtomicU64::new(u64::MAX),
             garbage_bytes: AtomicU64::new(0),
@@ -243,6 +246,12 @@ impl MemberWide {
     pub fn unlimited(keyspaces: usize) -> MemberWide {
         let cores = keyspaces as u64;
         MemberWide::new(ResourcePlan { fixed: cores - 1, ..ResourcePlan::of_cores(cores) })
+    }
+
+    /// What the member does without, as long as it has never had a peer.
+    #[inline]
+    pub fn lone(&self) -> &LoneMember {
+        &self.0.lone
     }
 
     /// Records the free space on the volume of the WALs.

@@ -30,6 +30,7 @@ pub mod keyspace;
 pub mod limits;
 mod log_fields;
 pub mod log_limiter;
+pub mod lone_member;
 mod memory;
 pub mod metrics;
 pub mod observer;

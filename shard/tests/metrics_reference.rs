@@ -148,6 +148,7 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
             "corestone_checkpoint",
             "corestone_apply_",
             "corestone_disk_",
+            "corestone_syncs_",
         ],
         "",
     ),

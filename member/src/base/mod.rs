@@ -12,6 +12,7 @@ pub mod progress;
 pub mod safe_text;
 pub mod secrets;
 pub(crate) mod streams;
+pub mod syncs;
 pub mod text_file;
 
 /// The etcd version whose API is served.

@@ -167,6 +167,8 @@ pub struct Settings {
     pub is_log_retained: bool,
     /// Disk space to reserve for when the disk fills. `None` selects the default; 0 disables it.
     pub space_reserve_bytes: Option<u64>,
+    /// Whether `--unsafe-no-fsync` is given. It takes effect only on a lone member.
+    pub wants_no_syncs: bool,
     /// The memory limit and the budgets within it.
     pub memory: MemorySettings,
     /// The rate of the continuous scrub; 0 turns it off.
@@ -370,6 +372,7 @@ impl Settings {
                 "" => None,
                 _ => Some(number(&values, "space-reserve-bytes", 0, 1 << 50)? as u64),
             },
+            wants_no_syncs: switch("unsafe-no-fsync")?,
             quota_backend_bytes: number(&values, "quota-backend-bytes", i64::MIN, i64::MAX)?,
             max_txn_ops: capped(&values, "max-txn-ops", 0, 1 << 20, &mut warnings)? as usize,
             max_request_bytes,
@@ -431,6 +434,14 @@ impl Settings {
             "" => Ok(InitialCluster::single_member(&self.name, &self.peer_urls)),
             text => InitialCluster::parse(text),
         }
+    }
+
+    /// Whether a new member with these settings is known to have neither a peer nor a source.
+    pub fn founds_alone(&self) -> bool {
+        self.cluster_state == ClusterState::New
+            && self.discovery.is_none()
+            && self.follow.is_none()
+            && self.initial_cluster().is_ok_and(|cluster| cluster.count() == 1)
     }
 }
 

@@ -22,6 +22,7 @@ pub mod contents;
 mod copy_mark;
 pub mod hosted;
 mod lock;
+pub mod lone_marks;
 pub mod settle;
 
 use std::fs::{File, OpenOptions};
@@ -40,6 +41,7 @@ pub use shard::keyspace::DEFAULT_NAME as DEFAULT_KEYSPACE;
 use crate::base::descriptors::with_descriptor;
 use crate::base::error::DirectoryError;
 use crate::base::log::Logger;
+use crate::base::syncs;
 use crate::files::identity::Identity;
 use crate::files::wal_base;
 
@@ -161,8 +163,15 @@ impl DataDirectory {
     }
 
     /// Lets the next start keep the page cache. Call this once every core has stopped without a fault.
-    pub fn record_clean_stop(&self) {
+    ///
+    /// # Errors
+    /// Syncs were skipped, and a file cannot be synced now.
+    pub fn record_clean_stop(&self) -> Result<(), DirectoryError> {
+        if syncs::are_skipped() {
+            settle::sync_all(&self.path, &self.wal_base)?;
+        }
         self.lock.record_clean_stop();
+        Ok(())
     }
 
     /// Whether the member was made from etcd's data directory.

@@ -6,6 +6,7 @@ pub(crate) mod cores;
 pub(crate) mod host_wals;
 pub(crate) mod keyspace_flags;
 pub(crate) mod listeners;
+pub(crate) mod lone_member;
 pub(crate) mod rendezvous;
 pub mod resources;
 pub(crate) mod shard_config;

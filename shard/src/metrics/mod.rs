@@ -92,6 +92,8 @@ scalars! {
          other gates have no effect.";
     RollbackRecovery, OwnerGauge, "corestone_rollback_recovery_in_progress",
         "1 while this member recovers from an old copy of its data directory, otherwise 0.";
+    SyncsSkipped, OwnerGauge, "corestone_syncs_skipped",
+        "1 while --unsafe-no-fsync is in effect, otherwise 0.";
     IsStandby, OwnerGauge, "corestone_is_standby",
         "1 while the cluster is a read-only standby of another one, otherwise 0.";
     StandbyLag, Duration, "corestone_standby_lag_seconds",

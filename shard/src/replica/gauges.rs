@@ -29,6 +29,7 @@ pub(super) fn publish(
     metrics.set(Scalar::RollbackRecovery, is_recovering.into());
     metrics.set(Scalar::SnapshotApplying, cx.store.is_installing().into());
     metrics.set(Scalar::DiskStalled, cx.disk.stall().is_some().into());
+    metrics.set(Scalar::SyncsSkipped, cx.lone().skips_syncs().into());
     metrics.set(Scalar::StoreCorrupt, cx.is_store_corrupt().into());
     metrics.set(Scalar::ProposalsCommitted, cx.raft.commit().0);
     metrics.set(Scalar::ProposalsApplied, engine.applied_index());

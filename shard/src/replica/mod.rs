@@ -419,12 +419,16 @@ impl Replica {
             let (versions, policy) = (&self.membership.versions, self.limiter.policy());
             force::advance(cx, proposals, versions, policy, &self.checkpoints, fx);
         }
+        // An older release may have added peers, and left the marks of a lone member.
+        if cx.lone().is_lone() && 1 < cx.raft.configuration().members_count() {
+            cx.lone().prepare_for_peers();
+        }
         self.membership.moves.run(cx);
         self.membership.mirror.run(cx);
         if proposals.has_held_additions() {
             if cx.is_leader() && !cx.durable.can_seed_new_member() {
                 cx.wish_for_checkpoint(Wish::SeedNewMember);
-            } else {
+            } else if !cx.lone().is_lone() {
                 proposals.release_additions(cx, peers);
             }
         }

@@ -31,6 +31,7 @@ pub(crate) use records::{
 use segments::Segments;
 
 use crate::config::Config;
+use crate::cross_core::MemberWide;
 use crate::effect::{Effect, Effects};
 use crate::metrics::{Histogram, Metrics, Scalar};
 
@@ -43,6 +44,7 @@ pub(crate) struct ShardWal {
     writer: Writer,
     segments: Segments,
     backlog: Backlog,
+    member: Option<MemberWide>,
     is_started: bool,
     in_flight: Option<InFlightWrite>,
     /// The number of this run's frames with records that are durable.
@@ -79,6 +81,7 @@ impl ShardWal {
             segments: Segments::new(&mut writer, is_log_retained),
             writer,
             backlog: Backlog::default(),
+            member: None,
             is_started: false,
             in_flight: None,
             frames_durable: 0,
@@ -173,7 +176,9 @@ impl ShardWal {
         self.writer.recycle(buffer);
         self.is_run_durable = true;
         let took_us = now_us - in_flight.started_us;
-        metrics.observe(Histogram::WalSync, took_us);
+        if !self.member.as_ref().is_some_and(|member| member.lone().skips_syncs()) {
+            metrics.observe(Histogram::WalSync, took_us);
+        }
         // Each sample moves the estimate one step towards itself, so it settles at the median.
         self.sync_median_us = match took_us.cmp(&self.sync_median_us) {
             Ordering::Greater if self.sync_median_us == 0 => took_us,

@@ -71,6 +71,14 @@ export function administration(fixture) {
     await tab.expectText(tab.details, /permission denied/);
   });
 
+  const unsynced = new Cluster();
+  after(() => unsynced.stop());
+  it("says that a member skips its syncs", async (t) => {
+    await unsynced.start(["alone"], { "unsafe-no-fsync": true });
+    const tab = await Tab.open(t, { ...fixture, cluster: unsynced });
+    await tab.expectText(tab.health, /^Healthy --unsafe-no-fsync is on/);
+  });
+
   const standby = new Cluster();
   after(() => standby.stop());
   it("works on a standby", async (t) => {

@@ -30,8 +30,8 @@ export class Cluster {
   token;
   #directory = mkdtempSync(join(tmpdir(), "corestone-console-"));
 
-  async start(names = ["m1", "m2", "m3"]) {
-    await this.#launch(names, {}, (member) =>
+  async start(names = ["m1", "m2", "m3"], flags = {}) {
+    await this.#launch(names, flags, (member) =>
       this.call("kv/range", { key: base64("ready") }, { member }),
     );
   }

@@ -116,10 +116,14 @@ fn a_corrupt_page_on_a_full_disk_is_repaired_using_the_reserve() {
 #[test]
 fn a_member_with_any_number_of_cores_recovers_from_a_disk_that_it_has_filled() {
     let _guard = run_exclusively();
-    for (cores, disk) in [(1, "200m"), (4, "250m"), (64, "1600m")] {
-        let flags = [&format!("--cores={cores}"), "--space-reserve-bytes=33554432"];
-        let mut member = Member::unstarted(&corestone(), &flags);
-        if 1 < cores {
+    // Without a size and without a fixed keyspace, the reserve begins small.
+    let sized =
+        [(1, "200m"), (4, "250m"), (64, "1600m")].map(|(cores, disk)| (cores, disk, "32MiB"));
+    for (cores, disk, reserve) in sized.into_iter().chain([(4, "400m", "")]) {
+        let flags = [format!("--cores={cores}"), format!("--space-reserve-bytes={reserve}")];
+        let mut member = Member::unstarted(&corestone(), &[&flags[0], &flags[1]]);
+        let has_fixed = 1 < cores && !reserve.is_empty();
+        if has_fixed {
             member.add_keyspace("fixed");
         }
         let Some(_mount) = start_with_shards(&mut member, disk, cores) else { return };
@@ -127,7 +131,7 @@ fn a_member_with_any_number_of_cores_recovers_from_a_disk_that_it_has_filled() {
         assert!((100..VALUES_MAX).contains(&written), "{cores} cores took {written} values");
         for _ in 0..3 {
             assert_eq!(count_keys(&member), written);
-            if 1 < cores {
+            if has_fixed {
                 retry_rpc(&member.keyspace_url(), "KV.Range", "key: 'any'");
             }
             member.kill();

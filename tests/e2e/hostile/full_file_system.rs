@@ -16,13 +16,15 @@ use crate::witness::Witness;
 
 const DISK_BYTES: u64 = 512 << 20;
 /// 128 MiB, which is several pieces.
-const RESERVE: &str = "--space-reserve-bytes=134217728";
+pub const LARGE_RESERVE: &str = "--space-reserve-bytes=134217728";
+/// This takes back the size that the kit gives every member.
+pub const DEFAULT_RESERVE: &str = "--space-reserve-bytes=";
 
 /// The member raises NOSPACE, serves reads, restarts on the full disk, and accepts writes again once
 /// there is space and the alarm is disarmed.
-pub fn check(program: &Program, file_system: &str) {
+pub fn check(program: &Program, file_system: &str, reserve: &str) {
     let base = tempfile::tempdir().unwrap();
-    let mut member = Member::unstarted(program, &[RESERVE, "--cores=1"]);
+    let mut member = Member::unstarted(program, &[reserve, "--cores=1"]);
     let data = member.data_directory();
     std::fs::create_dir(&data).unwrap();
     let image = base.path().join("image");
@@ -34,7 +36,11 @@ pub fn check(program: &Program, file_system: &str) {
     assert_no_space(&witness.write_until_refused(&member, 400, 100_000), &member);
     witness.check_reads(&member);
     let reserve_bytes = std::fs::metadata(data.join("reserve")).unwrap().len();
-    assert!(32 << 20 <= reserve_bytes, "the reserve is released piece by piece: {reserve_bytes}");
+    let least_bytes = if reserve == LARGE_RESERVE { 32 << 20 } else { 1 << 20 };
+    assert!(
+        least_bytes <= reserve_bytes,
+        "the reserve is released piece by piece: {reserve_bytes}"
+    );
 
     member.kill();
     fill(&filler);
@@ -58,14 +64,14 @@ fn alarm(member: &Member, request: &str) -> String {
     http::post(&member.client_url(), "/v3/maintenance/alarm", "", request).text
 }
 
-fn assert_no_space(error: &Error, member: &Member) {
+pub fn assert_no_space(error: &Error, member: &Member) {
     let is_no_space =
         matches!(error, Error::Status { message, .. } if message.contains("space exceeded"));
     assert!(is_no_space, "{error:?}\n{}", member.log().tail(10));
 }
 
 /// Grows a file until the file system has no block left.
-fn fill(path: &Path) {
+pub fn fill(path: &Path) {
     let mut file = File::options().create(true).append(true).open(path).unwrap();
     // Allocating is much faster than writing.
     for step_bytes in [16 << 20, 1 << 20] {

@@ -19,6 +19,8 @@ mod failed_writes;
 mod full_file_system;
 mod hung_disk;
 mod kernel;
+mod lone_member;
+mod no_fsync;
 mod page_cache;
 mod power_cut;
 mod secrets;
@@ -29,6 +31,7 @@ mod witness;
 use std::net::TcpStream;
 use std::time::Duration;
 
+use full_file_system::{DEFAULT_RESERVE, LARGE_RESERVE};
 use kit::http;
 use kit::process::{IoDriver, Member, Program, uring};
 use kit::wait::Wait;
@@ -63,9 +66,9 @@ tests! {
     fn failed_wal_write_on_ext4(program) { failed_writes::of_the_wal(program, "ext4") }
     fn failed_wal_write_on_xfs(program) { failed_writes::of_the_wal(program, "xfs") }
     fn full_disk(program) { disk::full(program) }
-    fn full_btrfs(program) { full_file_system::check(program, "btrfs") }
-    fn full_ext4(program) { full_file_system::check(program, "ext4") }
-    fn full_xfs(program) { full_file_system::check(program, "xfs") }
+    fn full_btrfs(program) { full_file_system::check(program, "btrfs", LARGE_RESERVE) }
+    fn full_ext4(program) { full_file_system::check(program, "ext4", LARGE_RESERVE) }
+    fn full_xfs(program) { full_file_system::check(program, "xfs", LARGE_RESERVE) }
     fn garbage(program) { bytes::garbage(program) }
     fn half_open_connections(program) { connections::half_open(program) }
     fn hung_disk_under_cold_reads(program) { hung_disk::cold_reads(program) }
@@ -74,6 +77,7 @@ tests! {
     fn page_read_error(program) { unreadable_pages::read_error(program) }
     fn large_requests_allowed(program) { bytes::large_requests_allowed(program) }
     fn login_without_descriptors(program) { descriptors::login(program) }
+    fn no_fsync(program) { no_fsync::keeps_writes(program) }
     fn oversized_frames(program) { bytes::oversized(program) }
     fn power_cut_under_fuse(program) { power_cut::check(program, power_cut::Layer::Fuse) }
     fn power_cut_under_overlayfs(program) { power_cut::check(program, power_cut::Layer::Overlay) }
@@ -93,6 +97,13 @@ tests! {
 #[test]
 fn power_cut_during_a_long_interval() {
     power_cut::during_a_long_interval(&portable());
+}
+
+#[test]
+fn full_file_systems_with_a_small_reserve() {
+    for file_system in ["btrfs", "ext4", "xfs"] {
+        full_file_system::check(&portable(), file_system, DEFAULT_RESERVE);
+    }
 }
 
 fn portable() -> Program {

@@ -88,6 +88,17 @@ fn wait_until_stopped(pid: u32) {
 }
 
 #[test]
+fn skipped_syncs_are_a_warning_only_where_the_flag_applies() {
+    let base = tempfile::tempdir().unwrap();
+    for (state, is_on) in [("new", true), ("existing", false)] {
+        let mut command = doctor("", &base.path().join("data"));
+        command.args(["--unsafe-no-fsync", &format!("--initial-cluster-state={state}")]);
+        let report = report(command.arg(only(&["sync-latency"])));
+        assert_eq!(report.to_string().contains("--unsafe-no-fsync is on"), is_on, "{report}");
+    }
+}
+
+#[test]
 fn the_report_has_every_check_and_nothing_is_created() {
     let base = tempfile::tempdir().unwrap();
     let before = listing(base.path());

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use engine::wal::limits::{SEGMENT_FIRST_SIZE_BYTES, SEGMENT_SIZE_BYTES};
 use member::base::error::DirectoryError;
 use member::base::safe_text::shell_word;
-use member::driver::pages::space_reserve;
+use member::driver::pages::space_reserve::{self, SMALL_SIZE_BYTES};
 use member::files::data_directory::contents::{self, RESERVE_NAME};
 use member::files::data_directory::hosted::{self, HostedFiles};
 use member::files::data_directory::{DEFAULT_KEYSPACE, IDENTITY_NAME, LOCK_NAME, read_identity};
@@ -126,6 +126,8 @@ pub(super) struct Needs {
     pub quota_bytes: Option<u64>,
     /// The value of `--space-reserve-bytes`.
     pub reserve_bytes: Option<u64>,
+    /// Without that flag, the reserve is a lone member's, which grows only if there is space.
+    pub has_small_reserve: bool,
 }
 
 impl Directory {
@@ -217,9 +219,13 @@ impl Directory {
             });
             of_wals + reserve_bytes.saturating_sub(space.reserve_bytes)
         };
-        let least_bytes = missing_bytes(plan, ResourcePlan::wal_bytes_min);
+        let optional_bytes = match needs.has_small_reserve && needs.reserve_bytes.is_none() {
+            true => reserve_bytes.saturating_sub(SMALL_SIZE_BYTES.max(space.reserve_bytes)),
+            false => 0,
+        };
+        let least_bytes = missing_bytes(plan, ResourcePlan::wal_bytes_min) - optional_bytes;
         let sharded = plan.map(|plan| ResourcePlan { groups: plan.cores, ..plan });
-        let sharded_bytes = missing_bytes(sharded, ResourcePlan::wal_bytes_min);
+        let sharded_bytes = missing_bytes(sharded, ResourcePlan::wal_bytes_min) - optional_bytes;
         let growth_bytes = needs.quota_bytes.unwrap_or(0).saturating_sub(space.store_bytes);
         let enough_bytes = growth_bytes
             .saturating_add(missing_bytes(plan, ResourcePlan::wal_bytes_usual))
@@ -236,8 +242,9 @@ impl Directory {
             _ if space.free_bytes < least_bytes => Check::FreeSpace.failure(
                 found,
                 format!(
-                    "A member needs {} for its next WAL segments and its space reserve. On a full \
-                     disk it refuses writes, and waits for space once its reserve is used up.",
+                    "A member needs {} for its next WAL segments and its space reserve \
+                     (--space-reserve-bytes). On a full disk it refuses writes, and waits for space \
+                     once its reserve is used up.",
                     size(least_bytes)
                 ),
                 format!("{provide}: delete files, or use a larger disk."),
@@ -334,7 +341,12 @@ mod tests {
     #[test]
     fn free_space_must_cover_the_wal_the_reserve_and_the_quota() {
         let plan = Some(ResourcePlan::of_cores(1));
-        let data = Needs { plan, quota_bytes: Some(2 << 30), reserve_bytes: None };
+        let data = Needs {
+            plan,
+            quota_bytes: Some(2 << 30),
+            reserve_bytes: None,
+            has_small_reserve: false,
+        };
         let wal = Needs { quota_bytes: None, ..data };
         let free =
             |mib: u64| Space { total_bytes: 1 << 40, free_bytes: mib << 20, ..Space::default() };
@@ -346,6 +358,7 @@ mod tests {
         judge(free(330), data).assert(Failure, "336 MiB");
         let wide = Needs { plan: Some(ResourcePlan::of_cores(64)), ..data };
         judge(free(1024), wide).assert(Warning, "lower --cores");
+        judge(free(300), Needs { has_small_reserve: true, ..data }).assert(Warning, "quota");
         judge(free(400), Needs { reserve_bytes: Some(0), ..data }).assert(Warning, "quota");
         let grown = Space { reserve_bytes: 320 << 20, store_bytes: 2 << 30, ..free(600) };
         judge(grown, data).assert(Pass, "600 MiB");

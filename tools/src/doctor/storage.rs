@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 
 use member::base::machine::mounts::Mount;
 use member::config::Settings;
+use member::files::data_directory::IDENTITY_NAME;
+use member::files::data_directory::lone_marks::LoneMark;
 use shard::limits::QUOTA_DEFAULT_BYTES;
 use shard::resource_plan::ResourcePlan;
 
@@ -148,6 +150,14 @@ impl Storage {
         self.locations().flat_map(|location| location.stack.numbers.clone()).collect()
     }
 
+    /// Whether the member has this mark of a lone member, or would be created as one.
+    fn will_have(&self, mark: LoneMark, settings: &Settings) -> bool {
+        match self.data.path.join(IDENTITY_NAME).exists() {
+            true => mark.is_in(&self.data.path),
+            false => settings.founds_alone(),
+        }
+    }
+
     pub(super) fn judge(
         &self,
         settings: &Settings,
@@ -166,6 +176,7 @@ impl Storage {
                 quota_bytes.saturating_mul(1 + plan.fixed).saturating_add(created_bytes),
             ),
             reserve_bytes: settings.space_reserve_bytes,
+            has_small_reserve: self.will_have(LoneMark::SmallReserve, settings),
         };
         let mut findings = Vec::new();
         let mut add = |location: &Location, more: Vec<Finding>| {
@@ -179,7 +190,14 @@ impl Storage {
             }
             None => add(&self.data, self.data.judge_file_system(needs)),
         }
-        let latency = self.syncs.judge_latency(self.wal().medium(), settings.election_timeout_ms);
+        let latency = match settings.wants_no_syncs && self.will_have(LoneMark::NoSyncs, settings) {
+            true => Check::SyncLatency.warning(
+                "--unsafe-no-fsync is on, so commits wait for no sync",
+                "A power cut can lose writes, or make the data directory unusable.",
+                "Remove the flag, unless this member is for tests.",
+            ),
+            false => self.syncs.judge_latency(self.wal().medium(), settings.election_timeout_ms),
+        };
         add(self.wal(), vec![self.syncs.judge_direct_io(), latency]);
         findings.extend(self.disks().into_iter().flat_map(Disk::judge));
         findings

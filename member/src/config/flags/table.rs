@@ -182,7 +182,11 @@ const STORAGE: &[Flag] = &[
     size("space-reserve-bytes", "",
         "Disk space to set aside, so that the member keeps running when the disk fills. 0 \
          disables the reserve.")
-        .defaults_to("1/32 of the disk, between 96 and 320 MiB, but at most 1/8 of the disk"),
+        .defaults_to("1/32 of the disk, between 96 and 320 MiB, but at most 1/8 of the disk; \
+                      a member without peers begins with 24 MiB"),
+    switch("unsafe-no-fsync", "false",
+        "For tests: do not sync commits and checkpoints. A power cut can then lose writes or the \
+         whole store. It applies only to a member that was created with it and has no peers."),
     size("memory-budget-bytes", "",
         "The memory for the store's pages, the log, responses and buffers, shared by all \
          keyspaces. The store may be larger. 0 means the default.")
@@ -355,7 +359,6 @@ const RUNTIME: &[Flag] = &[
 
 #[rustfmt::skip]
 const IGNORED: &[Flag] = &[
-    switch("unsafe-no-fsync", "false", "corestone syncs every commit."),
     integer("snapshot-count", "10000", "corestone schedules its own checkpoints."),
     integer("snapshot-catchup-entries", "5000",
         "corestone decides how much log to keep for followers."),

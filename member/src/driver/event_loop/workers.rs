@@ -16,6 +16,7 @@ use shard::metrics::Histogram;
 
 use crate::base::error::Fault;
 use crate::base::log::Logger;
+use crate::base::syncs;
 use crate::driver::pages::page_worker::{PageJob, PageReport, PageWorker};
 use crate::driver::pages::space_reserve::ReserveMonitor;
 use crate::driver::waker::Waker;
@@ -208,7 +209,9 @@ pub(super) fn completion_of(
         PageReport::PieceWritten => Input::PieceWritten,
         PageReport::Synced { interval } => Input::PagesSynced { interval },
         PageReport::MetaSynced { interval, commit_took } => {
-            program.observe(Histogram::BackendCommit, commit_took);
+            if !syncs::are_skipped() {
+                program.observe(Histogram::BackendCommit, commit_took);
+            }
             Input::MetaSynced { interval }
         }
         PageReport::StagingSynced { number, took } => {

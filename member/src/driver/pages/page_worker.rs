@@ -5,7 +5,8 @@
 //! - Jobs run in order, so a sync covers the writes submitted before it.
 //! - Before a sync or an install is reported, a map of the whole file is on offer.
 //! - Written pages are mapped, and a larger map has all cached pages mapped, so that the kernel keeps them.
-//! - Outside a job, the write-back of every written page has at least begun, except on overlayfs.
+//! - Outside a job, the write-back of every written page has at least begun, except on overlayfs and
+//!   under `--unsafe-no-fsync`.
 //!
 //! Source: docs/design/storage.md.
 
@@ -27,6 +28,7 @@ use super::space_reserve::{ReserveExtension, SpaceReserve, wait_if_full};
 use super::staging_file::{InstallOutcome, StagedPages, StagingFile};
 use super::write_back::WriteBack;
 use crate::base::error::Fault;
+use crate::base::syncs;
 use crate::driver::workers::thread::Worker;
 
 /// A job for the page thread.
@@ -285,7 +287,7 @@ impl PageWorker {
             self.write_group(*first, group)?;
             rest = behind;
         }
-        let begun = self.write_back.start_remainder(&self.file);
+        let begun = syncs::unless_skipped(|| self.write_back.start_remainder(&self.file));
         begun.map_err(|error| Fault::Pages { what: "start write-back", first: 2, error })
     }
 
@@ -314,12 +316,17 @@ impl PageWorker {
         let end = first + (size_bytes / PAGE_SIZE_BYTES) as u64;
         self.shared.length_pages.fetch_max(end, Ordering::Release);
         page_cache::map(&self.mapped, first..end);
-        let begun = self.write_back.wrote(&self.file, size_bytes);
-        begun.map(drop).map_err(|error| Fault::Pages { what: "start write-back", first, error })
+        let begun =
+            syncs::unless_skipped(|| self.write_back.wrote(&self.file, size_bytes).map(drop));
+        begun.map_err(|error| Fault::Pages { what: "start write-back", first, error })
     }
 
     fn sync(&self, first: u64) -> Result<(), Fault> {
-        self.file.sync_data().map_err(|error| Fault::Pages { what: "sync", first, error })
+        syncs::unless_skipped(|| self.file.sync_data()).map_err(|error| Fault::Pages {
+            what: "sync",
+            first,
+            error,
+        })
     }
 
     fn install(&mut self, staged: StagedPages<'_>) -> Result<(), Fault> {
@@ -406,9 +413,9 @@ impl Worker for PageWorker {
         self.shared.drop_retired();
         let writes =
             matches!(job, PageJob::Write { .. } | PageJob::Meta { .. } | PageJob::Install { .. });
-        self.shared.may_be_dirty.store(writes, Ordering::SeqCst);
+        self.shared.may_be_dirty.store(writes || syncs::are_skipped(), Ordering::SeqCst);
         let report = self.run(job)?;
-        self.shared.may_be_dirty.store(false, Ordering::SeqCst);
+        self.shared.may_be_dirty.store(syncs::are_skipped(), Ordering::SeqCst);
         Ok(report)
     }
 }

@@ -12,6 +12,7 @@
 //! Source: docs/design/storage.md.
 
 mod extension;
+mod growth;
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -27,6 +28,7 @@ use shard::input::Input;
 use shard::resource_plan::HEADROOM_BYTES_PER_WAL;
 
 pub use self::extension::ReserveExtension;
+pub use self::growth::SMALL_SIZE_BYTES;
 use super::spill_file::SpillSpace;
 use crate::base::error::is_disk_full;
 
@@ -65,8 +67,9 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub struct SpaceReserve {
     file: File,
-    size_bytes: u64,
-    /// The sum of the extensions. It changes only under the lock of `held_bytes`.
+    usual_bytes: u64,
+    /// The size without extensions, and their sum. They change only under the lock of `held_bytes`.
+    size_bytes: AtomicU64,
     extended_bytes: AtomicU64,
     /// The file's length, all of which is allocated.
     held_bytes: Mutex<u64>,
@@ -117,6 +120,15 @@ pub fn default_size_bytes(disk_bytes: u64) -> u64 {
     (disk_bytes / DISK_SHARE).clamp(SIZE_BYTES_MIN, SIZE_BYTES_MAX).min(disk_bytes / DISK_SHARE_MAX)
 }
 
+fn usual_size_bytes(disk: &StatVfs) -> u64 {
+    whole_blocks(default_size_bytes(disk.f_blocks * disk.f_frsize), disk)
+}
+
+/// Truncating inside a block rewrites that block, which needs space on btrfs.
+fn whole_blocks(size_bytes: u64, disk: &StatVfs) -> u64 {
+    size_bytes.next_multiple_of(disk.f_frsize.max(1))
+}
+
 impl SpaceReserve {
     /// Opens or creates the reserve of a data directory. `size_bytes` overrides the default size,
     /// and 0 disables the reserve. If the disk lacks the space, the reserve starts out depleted.
@@ -128,10 +140,10 @@ impl SpaceReserve {
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let file = options.open(directory.join(NAME))?;
         let disk = fstatvfs(&file)?;
-        let usual_bytes = default_size_bytes(disk.f_blocks * disk.f_frsize);
+        let size_bytes = size_bytes.map_or(usual_size_bytes(&disk), |it| whole_blocks(it, &disk));
         let mut reserve = SpaceReserve {
-            // Truncating inside a block rewrites that block, which needs space on btrfs.
-            size_bytes: size_bytes.unwrap_or(usual_bytes).next_multiple_of(disk.f_frsize.max(1)),
+            usual_bytes: size_bytes,
+            size_bytes: AtomicU64::new(size_bytes),
             extended_bytes: AtomicU64::new(0),
             held_bytes: Mutex::new(0),
             released_count: AtomicU64::new(0),
@@ -143,10 +155,10 @@ impl SpaceReserve {
         let found = reserve.file.metadata()?;
         // A sparse file, as copying the directory can produce, reserves nothing.
         let is_allocated = found.len() <= found.blocks() * BLOCK_SIZE_BYTES;
-        let held_bytes = if is_allocated { found.len().min(reserve.size_bytes) } else { 0 };
+        let held_bytes = if is_allocated { found.len().min(size_bytes) } else { 0 };
         reserve.file.set_len(held_bytes)?;
-        match reserve.extend(held_bytes, reserve.size_bytes) {
-            Ok(()) => *reserve.held() = reserve.size_bytes,
+        match reserve.extend(held_bytes, size_bytes) {
+            Ok(()) => *reserve.held() = size_bytes,
             Err(error) if is_disk_full(&error) => {
                 *reserve.held() = held_bytes;
                 reserve.is_depleted.store(true, Ordering::Release);
@@ -154,7 +166,7 @@ impl SpaceReserve {
             Err(_) => {
                 // The file system cannot preallocate. Without a reserve, a full disk ends the
                 // process.
-                reserve.size_bytes = 0;
+                (reserve.usual_bytes, reserve.size_bytes) = (0, AtomicU64::new(0));
                 reserve.file.set_len(0)?;
             }
         }
@@ -169,13 +181,18 @@ impl SpaceReserve {
     }
 
     /// The usual size, or 0 if the reserve is disabled.
+    pub fn usual_bytes(&self) -> u64 {
+        self.usual_bytes
+    }
+
+    /// The size when the reserve is complete. Only that of a lone member can be below the usual size.
     pub fn size_bytes(&self) -> u64 {
-        self.size_bytes
+        self.size_bytes.load(Ordering::Relaxed)
     }
 
     /// Whether the reserve holds any space when it is complete.
     pub fn is_enabled(&self) -> bool {
-        0 < self.size_bytes
+        0 < self.usual_bytes
     }
 
     /// Counts one more WAL as being in use on this file system.
@@ -195,7 +212,7 @@ impl SpaceReserve {
 
     /// The free space below which spill files get none. It covers a restore of the reserve.
     pub fn plenty_bytes(&self) -> u64 {
-        let restore_bytes = if self.is_depleted() { 2 * self.size_bytes } else { 0 };
+        let restore_bytes = if self.is_depleted() { 2 * self.size_bytes() } else { 0 };
         self.wals().max(1) * PLENTY_BYTES_PER_WAL + restore_bytes
     }
 
@@ -271,11 +288,11 @@ impl SpaceReserve {
     /// The file system fails for a reason other than being full.
     pub fn restore(&self) -> io::Result<()> {
         let mut held_bytes = self.held();
-        let full_bytes = self.size_bytes + self.extended_bytes.load(Ordering::Relaxed);
+        let full_bytes = self.size_bytes() + self.extended_bytes.load(Ordering::Relaxed);
         let missing_bytes = full_bytes - *held_bytes;
         let disk = fstatvfs(&self.file)?;
         let free_bytes = disk.f_bavail * disk.f_frsize;
-        let slack_bytes = self.size_bytes / 8 * SLACK_EIGHTHS + self.headroom_bytes(&disk);
+        let slack_bytes = self.size_bytes() / 8 * SLACK_EIGHTHS + self.headroom_bytes(&disk);
         if !self.is_depleted() || free_bytes < missing_bytes + slack_bytes {
             return Ok(());
         }
@@ -340,7 +357,7 @@ impl SpaceReserve {
     }
 
     fn kept_bytes(&self) -> u64 {
-        let kept_bytes = KEPT_BYTES_MAX.min(self.size_bytes / KEPT_SHARE_MAX);
+        let kept_bytes = KEPT_BYTES_MAX.min(self.size_bytes() / KEPT_SHARE_MAX);
         kept_bytes - kept_bytes % KEPT_PIECE_SIZE_BYTES
     }
 

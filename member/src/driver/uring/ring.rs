@@ -120,6 +120,7 @@ impl RingWalWriter {
         // successful.
         let (first, second, synced) = match open.sync_mode() {
             SyncMode::Dsync => (first.rw_flags(libc::RWF_DSYNC).build(), None, Some(0)),
+            SyncMode::Skipped => (first.build(), None, Some(0)),
             SyncMode::Fdatasync => {
                 let second = second.build().user_data(number << 1 | 1);
                 (first.build().flags(squeue::Flags::IO_LINK), Some(second), None)

@@ -5,6 +5,7 @@
 //! Invariants:
 //! - A file is renamed to its segment's name only after it has been extended to full size and
 //!   synced. The directory is synced before the segment is used.
+//!   `--unsafe-no-fsync` skips these syncs, and writes through the page cache.
 //! - A segment that is refused for lack of space leaves no file.
 //! - Only the frames written since the last segment was prepared can be in the page cache.
 //!
@@ -29,6 +30,7 @@ use shard::effect::{SegmentNeed, SegmentOrigin};
 use super::open_segments::OpenSegment;
 use crate::base::descriptors::with_descriptor;
 use crate::base::error::{Fault, is_disk_full};
+use crate::base::syncs;
 use crate::driver::pages::space_reserve::{PLENTY_BYTES_PER_WAL, SpaceReserve, retry_if_full};
 use crate::driver::workers::thread::Worker;
 use crate::files::data_directory::hosted::write_marker;
@@ -106,7 +108,7 @@ impl WalDirectory {
     fn open_for_writing(&self, path: &Path, is_new: bool) -> io::Result<File> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(is_new).mode(0o600);
-        if self.access == Access::Direct {
+        if self.access == Access::Direct && !syncs::are_skipped() {
             options.custom_flags(libc::O_DIRECT);
         }
         with_descriptor(|| options.open(path))
@@ -376,11 +378,17 @@ impl SegmentWorker {
 
     /// Makes the name of a complete segment durable.
     fn publish(&mut self, segment: SegmentId, file: File) -> io::Result<SegmentReady> {
-        sync_directory(self.directory.files.directory())?;
+        // The marker must not be durable before the segment, or a start would find a WAL missing.
+        let is_synced = !syncs::are_skipped() || self.marker.is_some();
+        if is_synced {
+            sync_directory(self.directory.files.directory())?;
+        }
         if let Some(marker) = self.marker.take() {
             retry_if_full(self.reserve.as_ref(), || with_descriptor(|| write_marker(&marker)))?;
         }
-        self.directory.drop_cached();
+        if is_synced {
+            self.directory.drop_cached();
+        }
         Ok(SegmentReady { segment, open: OpenSegment::new(file, self.reserve.clone()) })
     }
 
@@ -427,7 +435,7 @@ impl SegmentWorker {
             offset += size as u64;
             std::thread::sleep(pause);
         }
-        file.sync_all()
+        syncs::unless_skipped(|| file.sync_all())
     }
 }
 

@@ -26,6 +26,7 @@ use rustix::fs::{FsWord, OFlags, fcntl_getfl, fstat, fstatfs, major, minor};
 use rustix::io::{ReadWriteFlags, pwritev2, retry_on_intr};
 
 use crate::base::error::{Fault, is_disk_full};
+use crate::base::syncs;
 use crate::driver::pages::space_reserve::SpaceReserve;
 
 /// Magic numbers (statfs(2)) of ext4 and XFS, which sync a direct `RWF_DSYNC` write before they
@@ -39,6 +40,8 @@ pub enum SyncMode {
     Dsync,
     /// An fdatasync follows the write.
     Fdatasync,
+    /// Nothing follows the write, because of `--unsafe-no-fsync`.
+    Skipped,
 }
 
 impl SyncMode {
@@ -99,7 +102,7 @@ impl OpenSegment {
 
     /// How writes become durable.
     pub fn sync_mode(&self) -> SyncMode {
-        self.sync_mode
+        if syncs::are_skipped() { SyncMode::Skipped } else { self.sync_mode }
     }
 
     /// Writes and syncs on the calling thread. Returns how long the write took, without a separate
@@ -107,15 +110,18 @@ impl OpenSegment {
     pub fn write_and_sync(&self, write: &WalWrite) -> Result<Duration, Fault> {
         let started = Instant::now();
         let (bytes, offset_bytes) = (write.buffer.as_bytes(), write.offset_bytes);
-        let written = retry_on_intr(|| match self.sync_mode {
-            SyncMode::Fdatasync => rustix::io::pwrite(&self.file, bytes, offset_bytes),
+        let sync_mode = self.sync_mode();
+        let written = retry_on_intr(|| match sync_mode {
+            SyncMode::Fdatasync | SyncMode::Skipped => {
+                rustix::io::pwrite(&self.file, bytes, offset_bytes)
+            }
             SyncMode::Dsync => {
                 pwritev2(&self.file, &[IoSlice::new(bytes)], offset_bytes, ReadWriteFlags::DSYNC)
             }
         });
         let took = started.elapsed();
-        self.finish(write, written.map_err(Into::into), || match self.sync_mode {
-            SyncMode::Dsync => Ok(()),
+        self.finish(write, written.map_err(Into::into), || match sync_mode {
+            SyncMode::Dsync | SyncMode::Skipped => Ok(()),
             SyncMode::Fdatasync => self.file.sync_data(),
         })?;
         Ok(took)

@@ -15,6 +15,7 @@ use shard::settle::{CachedFile, LastStop, settle};
 
 use super::contents::{is_store_file, is_wal_name, names_in};
 use super::{failed, hosted, sync_directory};
+use crate::base::descriptors::with_descriptor;
 use crate::base::error::DirectoryError;
 use crate::files::segment_files::is_segment;
 
@@ -46,21 +47,42 @@ pub(crate) fn file(file: &File, stop: LastStop) -> io::Result<Option<io::Error>>
 /// # Errors
 /// A file or a directory cannot be opened or synced.
 pub fn wals(base: &Path) -> Result<Vec<FailedWrite>, DirectoryError> {
-    let mut segments = Vec::new();
-    for wal in entries(base, is_wal_name)? {
-        segments.extend(entries(&wal, |name| is_segment(name.as_ref()))?);
-    }
-    let failed_writes = files(segments, LastStop::Unknown)?;
+    let failed_writes = files(segments(base)?, LastStop::Unknown)?;
     sync_directory(base).map_err(failed(base, "sync the directory"))?;
     Ok(failed_writes)
 }
 
 /// Settles the page files and the staging files of all groups.
 pub(super) fn stores(data: &Path, stop: LastStop) -> Result<Vec<FailedWrite>, DirectoryError> {
+    files(store_files(data)?, stop)
+}
+
+/// Makes the WALs and the stores of a member that has skipped syncs durable. The member may still be running,
+/// and may delete a file meanwhile.
+pub(crate) fn sync_all(data: &Path, wal_base: &Path) -> Result<(), DirectoryError> {
+    let files = segments(wal_base)?.into_iter().chain(store_files(data)?);
+    for path in files.chain(entries(wal_base, is_wal_name)?) {
+        match with_descriptor(|| File::open(&path)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            opened => opened.and_then(|file| file.sync_all()).map_err(failed(&path, "sync"))?,
+        }
+    }
+    Ok(())
+}
+
+fn segments(base: &Path) -> Result<Vec<PathBuf>, DirectoryError> {
+    let mut segments = Vec::new();
+    for wal in entries(base, is_wal_name)? {
+        segments.extend(entries(&wal, |name| is_segment(name.as_ref()))?);
+    }
+    Ok(segments)
+}
+
+fn store_files(data: &Path) -> Result<Vec<PathBuf>, DirectoryError> {
     let mut paths = entries(data, is_store_file)?;
     let is_hosted = |name: &str| hosted::group_of(name).is_some();
     paths.extend(entries(&data.join(hosted::DIRECTORY_NAME), is_hosted)?);
-    files(paths, stop)
+    Ok(paths)
 }
 
 /// Settles every file, even after one has failed.

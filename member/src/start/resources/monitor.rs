@@ -1,5 +1,6 @@
 //! One thread for the work that concerns the whole process. It measures the heap and the free disk space
-//! for the cores, warns of a disk that is filling up, and returns free heap memory to the kernel.
+//! for the cores, warns of a disk that is filling up, and returns free heap memory to the kernel. It also
+//! provides what a lone member needs (`start/lone_member.rs`).
 //!
 //! Invariant: only this thread *trims* the heap, so no core waits while the kernel takes the memory back.
 //!
@@ -29,9 +30,10 @@ const PAUSE_ROUNDS_MAX: u64 = 8;
 /// leaves of the budget.
 const FREED_SHARE_MAX: u64 = 12;
 
-/// Starts the thread, which runs until the process ends.
+/// Starts the thread, which runs until the process ends. It calls `on_sample` ten times a second.
 pub(crate) fn start(
     plan: &Plan,
+    on_sample: impl Fn() + Send + 'static,
     data_directory: &Path,
     budget_bytes: u64,
     trim_heap: fn(),
@@ -47,7 +49,8 @@ pub(crate) fn start(
         disks.iter_mut().for_each(|disk| disk.review(&logger));
     };
     let thread = std::thread::Builder::new().name("monitor".to_owned());
-    thread.spawn(move || run(&budget, budget_bytes, start_bytes, trim_heap, review_disks)).map(drop)
+    let run = move || run(&budget, budget_bytes, start_bytes, trim_heap, on_sample, review_disks);
+    thread.spawn(run).map(drop)
 }
 
 fn run(
@@ -55,6 +58,7 @@ fn run(
     budget_bytes: u64,
     start_bytes: Option<u64>,
     trim_heap: fn(),
+    on_sample: impl Fn(),
     mut review_disks: impl FnMut(&MemberWide),
 ) {
     let mut trims = Trims::new(budget_bytes);
@@ -75,6 +79,7 @@ fn run(
             {
                 trim(&mut trims);
             }
+            on_sample();
             std::thread::sleep(ROUND / SAMPLES_PER_ROUND);
         }
         if trims.is_due(excess_bytes()) {

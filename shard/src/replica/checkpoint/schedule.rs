@@ -164,6 +164,9 @@ impl Schedule {
             Some(_) => wal_bytes_max / 2 / cx.share.writers().max(1),
             None => 0,
         };
+        // One entry can change all pages of the store.
+        let needed_bytes = engine.in_use_size_bytes().max(engine.interval_bytes());
+        let usual_bytes = cx.config.storage.space_reserve_bytes;
         Usage {
             dirty_bytes: engine.store().dirty_pages() * PAGE_SIZE_BYTES as u64,
             dirty_bytes_max: cx.share.load_max.dirty_bytes,
@@ -172,6 +175,7 @@ impl Schedule {
             covered_bytes: engine
                 .interval_tends_to_be_long()
                 .then(|| cx.extension.covered_bytes(engine)),
+            small_cover_bytes: cx.lone().cover(usual_bytes, cx.share.writers(), needed_bytes),
             wal_bytes: wal.size_bytes() - self.wal_bytes_then,
             wal_bytes_max,
             holds_wal: rewritten_bytes_max < engine.interval_bytes(),

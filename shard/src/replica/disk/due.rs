@@ -106,6 +106,8 @@ pub(crate) struct Usage {
     pub entry_bytes_max: u64,
     /// What the space reserve covers of the pages. `None` unless the interval may become long.
     pub covered_bytes: Option<u64>,
+    /// What the reserve covers of the pages and of the entries, while it is smaller than usual.
+    pub small_cover_bytes: Option<u64>,
     /// How much the WAL has grown in this interval, by any group's entries, and how much it may.
     pub wal_bytes: u64,
     pub wal_bytes_max: u64,
@@ -271,16 +273,17 @@ impl Usage {
             allowed: allowed.unwrap_or(u64::MAX),
         };
         let Usage { dirty_bytes, entry_bytes, .. } = *self;
-        let is_filling = self.is_space_short && !self.is_alarmed;
+        let filling_bytes = self.is_space_short.then_some(self.segment_bytes);
+        let fitting_bytes = filling_bytes.into_iter().chain(self.small_cover_bytes).min();
         [
             limit(Reason::Memory, dirty_bytes, Some(self.dirty_bytes_max)),
             limit(Reason::Memory, entry_bytes, Some(self.entry_bytes_max)),
             limit(Reason::DiskSpace, dirty_bytes, self.covered_bytes),
-            // The unwritten pages must still fit when a nearly full disk fills up.
+            // The unwritten pages must still fit when the disk fills up, if it is nearly full or the reserve is small.
             limit(
                 Reason::DiskSpace,
                 dirty_bytes.max(entry_bytes),
-                is_filling.then_some(self.segment_bytes),
+                fitting_bytes.filter(|_| !self.is_alarmed),
             ),
             limit(
                 Reason::Wal,

@@ -55,6 +55,7 @@ const ROWS: &[Row] = &[
     (|it| (it.usage.dirty_bytes, it.is_applying) = (100, true), [None; 3]),
     (|it| (it.usage.dirty_bytes, it.is_task_pending) = (100, true), [None; 3]),
     (|it| it.usage.covered_bytes = Some(99), [Some(DiskSpace), Some(DiskSpace), None]),
+    (|it| it.usage.small_cover_bytes = Some(99), [Some(DiskSpace), Some(DiskSpace), None]),
     (|it| (it.usage.is_space_short, it.usage.segment_bytes) = (true, 99), [Some(DiskSpace), Some(DiskSpace), None]),
     (|it| (it.usage.is_alarmed, it.usage.wal_bytes) = (true, 200), [Some(DiskSpace), None, None]),
     (|it| it.usage.wal_bytes = 124, [Some(Wal), Some(Wal), None]),

@@ -135,6 +135,6 @@ pub(crate) fn excess_bytes(config: &Config, engine: &Engine) -> Option<u64> {
 
 /// Whether the store has grown too much, by `grown_bytes`, since the disk became full. A deleted key takes
 /// more space until it is compacted, and a store without any reserve cannot write the checkpoints that free it.
-pub(crate) fn have_deletions_used_reserve(config: &Config, grown_bytes: u64) -> bool {
-    config.storage.space_reserve_bytes / DELETIONS_RESERVE_SHARE < grown_bytes
+pub(crate) fn have_deletions_used_reserve(reserve_bytes: u64, grown_bytes: u64) -> bool {
+    reserve_bytes / DELETIONS_RESERVE_SHARE < grown_bytes
 }

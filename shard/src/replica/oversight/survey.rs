@@ -16,6 +16,7 @@ use net::peer::{PeerMessage, SendError};
 use crate::call::{MemberChange, Origin, Unavailable};
 use crate::config::Config;
 use crate::ids::ConnectionId;
+use crate::lone_member::FREE_SHARE_MAX;
 use crate::memory::Pool;
 use crate::peers::GroupPeers;
 use crate::replica::state::cancel::Canceled;
@@ -181,8 +182,11 @@ impl Survey {
 
 pub(super) fn resources(cx: &Context) -> MemberResources {
     let (member, records) = (&cx.memory.shared.member, cx.memory.budget(Pool::Records));
+    let reserve_growth_bytes =
+        cx.lone().missing_reserve_bytes().min(member.pages_free_bytes() / FREE_SHARE_MAX);
     let stores = StoreResources {
-        free_bytes: member.pages_free_bytes(),
+        // A small reserve grows with the store.
+        free_bytes: member.pages_free_bytes().saturating_sub(reserve_growth_bytes),
         quota_bytes: cx.config.storage.quota_bytes().unwrap_or(0),
         records_limit_bytes: records.pool_size().limit_bytes as u64,
         records_used_bytes: records.pool_used_bytes() as u64,

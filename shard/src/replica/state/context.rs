@@ -26,6 +26,7 @@ use super::waits::WaitLog;
 use crate::call::{Call, Message, Origin, Outcome, Unavailable};
 use crate::config::Config;
 use crate::cross_core::CrossCore;
+use crate::lone_member::LoneMember;
 use crate::memory::GroupShare;
 use crate::memory::Pool;
 use crate::replica::disk::due::Wish;
@@ -135,6 +136,12 @@ impl Context {
             stage: Stage::Starting,
             lease_term: 0,
         }
+    }
+
+    /// What the member does without, as long as it has never had a peer.
+    #[inline]
+    pub fn lone(&self) -> &LoneMember {
+        self.memory.shared.member.lone()
     }
 
     pub fn stage(&self) -> Stage {

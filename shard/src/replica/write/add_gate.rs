@@ -11,15 +11,16 @@
 //!   that checkpoint.
 //! - A follower that receives the addition's log entry also learns that the command for the
 //!   leader's checkpoint is committed. It can then write the same checkpoint without a quorum.
+//! - A lone member appends an addition only when it has its usual space reserve, and syncs its writes.
 //! - The number of delayed additions is bounded, and other commands do not wait for them.
 //!
 //! Source: docs/design/replication.md.
 
 use bytes::Bytes;
-use raft::{ChangeStep, ConfigurationChange, ProposeError, RaftNode, Term};
+use raft::{ChangeStep, ConfigurationChange, ProposeError, Term};
 
 use crate::ids::ConnectionId;
-use crate::replica::state::durable::Durable;
+use crate::replica::state::context::Context;
 
 /// The most additions that may wait.
 const HELD_MAX: usize = 16;
@@ -52,7 +53,7 @@ pub(crate) struct PeerProposal {
 #[derive(Debug)]
 pub(crate) enum NotInLog {
     Refused(ProposeError),
-    /// It adds a member, and there is no checkpoint yet.
+    /// It adds a member, and the leader is not prepared for that yet.
     TooEarly,
 }
 
@@ -95,13 +96,9 @@ impl AddGate {
     }
 }
 
-/// Whether the leader must make a checkpoint before it appends `change`.
-pub(super) fn is_too_early(
-    raft: &RaftNode,
-    durable: &mut Durable,
-    change: &ConfigurationChange,
-) -> bool {
-    let configuration = raft.configuration();
+/// Whether the leader must make a checkpoint, or prepare for its first peer, before it appends `change`.
+pub(super) fn is_too_early(cx: &mut Context, change: &ConfigurationChange) -> bool {
+    let configuration = cx.raft.configuration();
     let adds_member = |step: &ChangeStep| match step {
         ChangeStep::AddVoter(id) | ChangeStep::AddLearner(id) => {
             !configuration.members().any(|member| member == *id)
@@ -112,6 +109,6 @@ pub(super) fn is_too_early(
     if !steps.iter().any(adds_member) {
         return false;
     }
-    durable.keep_log();
-    !durable.can_seed_new_member()
+    cx.durable.keep_log();
+    !cx.lone().prepare_for_peers() || !cx.durable.can_seed_new_member()
 }

@@ -324,7 +324,7 @@ fn append_change(cx: &mut Context, command: Bytes) -> Result<(), NotInLog> {
     if cx.is_leader() {
         member_change::check_as_leader(&cx.config, &cx.raft, &cx.members, &change)
             .map_err(ProposeError::Change)?;
-        if add_gate::is_too_early(&cx.raft, &mut cx.durable, &change) {
+        if add_gate::is_too_early(cx, &change) {
             return Err(NotInLog::TooEarly);
         }
     }

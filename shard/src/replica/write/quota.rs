@@ -74,8 +74,10 @@ impl Quota {
         let in_use_bytes = cx.engine.in_use_size_bytes();
         let least_bytes = self.least_bytes.map_or(in_use_bytes, |least| least.min(in_use_bytes));
         self.least_bytes = Some(least_bytes);
+        let reserve_bytes =
+            cx.config.storage.space_reserve_bytes - cx.lone().missing_reserve_bytes();
         // Every compaction admits one more deletion, whatever it frees.
-        have_deletions_used_reserve(&cx.config, in_use_bytes - least_bytes)
+        have_deletions_used_reserve(reserve_bytes, in_use_bytes - least_bytes)
             && cx.engine.compact_revision() < cx.engine.revision()
     }
 
@@ -83,8 +85,9 @@ impl Quota {
     pub fn review(&mut self, cx: &Context, fx: &mut Effects) {
         let are_refused = self.refuses_deletions(cx);
         if !std::mem::replace(&mut self.were_deletions_refused, are_refused) && are_refused {
-            let message = "deletions have taken their part of the space reserve, so further ones are \
-                           refused; run `corestone ctl compaction` at the current revision";
+            let message = "deletions have taken their part of the space reserve \
+                           (--space-reserve-bytes), so further ones are refused; run \
+                           `corestone ctl compaction` at the current revision";
             fx.warn(message, vec![("current-revision", json!(cx.engine.revision()))]);
         }
         if !self.lacks_space(cx, FULL_STORE_ACCOUNTS_BYTES) {
@@ -113,8 +116,9 @@ impl Quota {
         assert!(is_low != self.is_disk_full, "the driver reports changes only");
         (self.is_disk_full, self.least_bytes) = (is_low, None);
         if is_low {
-            let message = "the disk is full and the member is using its space reserve; free some \
-                           space, then run `corestone ctl alarm disarm`";
+            let message = "the disk is full and the member is using its space reserve \
+                           (--space-reserve-bytes); free some space, then run \
+                           `corestone ctl alarm disarm`";
             fx.warn(message, Vec::new());
         } else {
             fx.info("the disk has free space again; the space reserve is restored", Vec::new());

@@ -190,7 +190,7 @@ impl Segments {
     /// Whether the WAL should have its next segment. On a full disk, the next start will need that file.
     fn is_next_due(&self, writer: &Writer) -> bool {
         let is_half_used = |(_, used_bytes): (u64, u64)| self.sizes.first_bytes / 2 <= used_bytes;
-        self.share.stays_ready
+        (self.share.stays_ready && self.share.ready_after_bytes <= writer.appended_bytes())
             || self.is_disk_full
             || self.is_end_due
             || writer.current_bytes().is_none_or(is_half_used)

@@ -17,6 +17,8 @@ const PERIOD_US: u64 = 30_000_000;
 /// A share holds two durable checkpoint intervals, the one that is open, and as much again for the
 /// requests in progress.
 const INTERVALS_PER_SHARE: u64 = 4;
+/// A member with a small reserve may never get much to do, so it takes a large segment only after this much.
+const LONE_READY_AFTER_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]
 pub(super) struct Share {
@@ -27,6 +29,8 @@ pub(super) struct Share {
     pub bytes: u64,
     /// The WAL keeps its next segment ready even while it is idle.
     pub stays_ready: bool,
+    /// That holds only once the WAL has appended this much.
+    pub ready_after_bytes: u64,
     pub is_idle: bool,
     /// The period ends at this time, or when the writer has appended this much.
     pub period_end_us: Option<u64>,
@@ -43,6 +47,7 @@ impl Share {
             wals: 0,
             bytes: u64::MAX,
             stays_ready: true,
+            ready_after_bytes: 0,
             is_idle: false,
             period_end_us: None,
             period_end_bytes: sizes.first_bytes / 2,
@@ -103,10 +108,14 @@ impl ShardWal {
     /// Makes this one of the WALs that divide `budget`. A log that is retained has no bound.
     pub fn share_budget(&mut self, budget: &MemberWide, config: &Config) {
         self.writer.limit_spare_buffers(budget.plan().spare_bytes_per_core());
+        self.member = Some(budget.clone());
         if !config.storage.is_log_retained {
             let share = &mut self.segments.share;
             share.budget = Some(budget.clone());
             share.stays_ready = config.is_owner() || u64::from(config.cores) <= READY_CORES_MAX;
+            if 0 < budget.lone().missing_reserve_bytes() {
+                share.ready_after_bytes = LONE_READY_AFTER_BYTES;
+            }
         }
     }
 

@@ -47,7 +47,7 @@ impl SpaceReserve {
     fn replace_extension(&self, old_bytes: u64, new_bytes: u64) -> bool {
         let mut held_bytes = self.held();
         let extended_bytes = self.extended_bytes.load(Relaxed) - old_bytes + new_bytes;
-        let full_bytes = self.size_bytes + extended_bytes;
+        let full_bytes = self.size_bytes() + extended_bytes;
         if old_bytes < new_bytes {
             let needed_bytes =
                 self.plenty_bytes() + new_bytes - old_bytes + GROWTH_FACTOR * new_bytes;
