@@ -23,11 +23,31 @@ def test_first_member():
     read(host)
 
 
+def test_members_for_tests():
+    host = Host()
+    start, wait = under("laptops-and-ci", "A member for tests")
+    [second] = under("laptops-and-ci", "Tests that run side by side")
+    first = host.start(start).ready()
+    host.run(wait)
+    assert "--unsafe-no-fsync is on" in first.output()
+    host.start(second).ready()
+    third = host.start(second.replacing("22379", "2378"))
+    third.logs("...give that member --listen-binary-urls...")
+
+
+def test_certificates_for_a_trial():
+    host = Host()
+    make, start, put = under("security", "Certificates for a trial")
+    host.run(make)
+    host.start(start).ready()
+    host.run(put)
+
+
 def test_cluster_on_one_machine():
     host = Host()
     (host.home / "tuning").symlink_to(ROOT / "tuning")
     start, check = under("cluster", "Try a cluster on one machine")
-    script = host.start(start).ready("m3: ...")
+    script = host.start(start.adding("--enable-console")).ready("m3: ...")
     host.run(check)
     assert (host.home / quoted("cluster", "./")).is_dir()
     assert script.stop() == 0
