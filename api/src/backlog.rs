@@ -68,6 +68,19 @@ impl<'a> QueueWrite<'a> {
     }
 }
 
+/// Whether a command takes a place in the line of a queue or a semaphore, as the Go and Rust clients do.
+pub fn joins_a_line(command: &Command<'_>) -> bool {
+    match command {
+        Command::AsUser { command, .. } => joins_a_line(command),
+        Command::Txn(txn) => matches!(
+            &txn.success[..],
+            [RequestOp::Put(put), RequestOp::Range(line)]
+                if put.lease != 0 && line.key.ends_with(b"/waiters/") && put.key.starts_with(line.key)
+        ),
+        _ => false,
+    }
+}
+
 /// The store does not know a queue's prefixes. So the mark is taken to be the first key that the transaction
 /// both compares and deletes, and the job another deleted key with the same name.
 fn job_and_mark<'a>(txn: &TxnRequest<'a>) -> Option<[&'a [u8]; 2]> {

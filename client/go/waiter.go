@@ -1,6 +1,7 @@
 package corestone
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -12,6 +13,9 @@ const (
 	lookInterval = 8 * time.Second
 	// turnTimeout is how long the first in line may leave a key unclaimed.
 	turnTimeout = 500 * time.Millisecond
+	// freeTimeout is how long a key may be free while the first in line keeps changing, as when the sessions of
+	// dead waiters expire.
+	freeTimeout = time.Second
 )
 
 // A waiter is one call's place in the line of a queue or a semaphore. Only the first in line watches the jobs,
@@ -26,7 +30,8 @@ type waiter struct {
 	// usualExcess is the number of jobs less that of marks while no job is free. It is 0, unless a job was
 	// deleted while it was held.
 	usualExcess int64
-	passed      KeyValue // the first in line, if this waiter is claiming before its turn
+	freeSince   time.Time // since when each of its looks has found a free key
+	passed      KeyValue  // the first in line, if this waiter is claiming before its turn
 }
 
 // A suspect is a first in line that was seen beside a free key.
@@ -151,10 +156,13 @@ func (w *waiter) look(ctx context.Context) error {
 	if watched.key != first.Key {
 		watched = suspect{first.Key, time.Now()}
 	}
+	freeSince := cmp.Or(w.freeSince, time.Now())
+	w.freeSince = time.Time{}
 	switch {
 	case excess == w.usualExcess || !first.Exists():
 		w.nextLook = time.Now().Add(lookInterval)
-	case time.Since(watched.since) < turnTimeout:
+	case time.Since(watched.since) < turnTimeout && time.Since(freeSince) < freeTimeout:
+		w.freeSince = freeSince
 		w.session.suspects.Store(w.prefix, watched)
 		w.nextLook = watched.since.Add(turnTimeout)
 	default:

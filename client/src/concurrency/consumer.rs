@@ -167,9 +167,13 @@ pub(super) async fn move_on(hold: Hold, attempt: Vec<u8>, retries: Retries) -> R
     let [key, mark] = [&prefix, &claimer.names.marks].map(|it| [&it[..], &name].concat());
 
     let release = Txn::new().when(hold.comparison()).then_delete(&hold.mark).then_delete(&attempt);
-    let mut txn = ExtendedTxn::from(release.clone())
+    // The job goes first, so that a member with a backlog recognizes this as finishing it.
+    let mut txn = ExtendedTxn::new()
+        .when(hold.comparison())
         .when(Compare::mod_revision(job.key).equal(job.mod_revision))
         .then_delete(job.key)
+        .then_delete(&hold.mark)
+        .then_delete(&attempt)
         .then(copy_of(job, &key))
         // A job that has expired or was replaced only loses its mark.
         .or_else(RequestOp::Txn(release.into_request()));

@@ -29,11 +29,16 @@ use crate::watch::WatchRequest;
 const LOOK_INTERVAL: Duration = Duration::from_secs(8);
 /// How long the first in line may leave a key unclaimed.
 const TURN_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a key may be free while the first in line keeps changing, as when the sessions of dead waiters expire.
+const FREE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// For each queue, the first in line if it was seen beside a free key, and since when. The session remembers
 /// that, because its calls may all be shorter than a turn.
 #[derive(Default)]
-pub(super) struct Suspects(Mutex<HashMap<Vec<u8>, (Vec<u8>, Instant)>>);
+pub(super) struct Suspects(Mutex<HashMap<Vec<u8>, Suspect>>);
+
+/// A waiter's key, and since when it has been first.
+type Suspect = (Vec<u8>, Instant);
 
 /// Dropping it leaves the line in the background.
 pub(super) struct Waiter<'c> {
@@ -47,6 +52,8 @@ pub(super) struct Waiter<'c> {
     /// The number of jobs less that of marks while no job is free. It is 0, unless a job was deleted while it was
     /// held.
     usual_excess: i64,
+    /// Since when each of its looks has found a free key.
+    free_since: Option<Instant>,
     /// The key and the create revision of the first in line, if this waiter is claiming before its turn.
     passed: Option<(Vec<u8>, i64)>,
 }
@@ -60,6 +67,7 @@ impl<'c> Waiter<'c> {
             searched_at: None,
             next_look: Instant::now(),
             usual_excess: 0,
+            free_since: None,
             passed: None,
         }
     }
@@ -186,13 +194,15 @@ impl<'c> Waiter<'c> {
         };
         let (excess, now) = (jobs.count - marks.count, Instant::now());
         let mut suspects = locked(&calls.suspects.0);
-        let suspect = suspects.remove(&names.base);
+        let (suspect, free_since) = (suspects.remove(&names.base), self.free_since.take());
         let Some(first) = line.kvs.first().filter(|_| excess != self.usual_excess) else {
             self.next_look = now + LOOK_INTERVAL;
             return Ok(());
         };
         let since = suspect.filter(|(key, _)| key == first.key).map_or(now, |(_, since)| since);
-        if now < since + TURN_TIMEOUT {
+        let free_since = free_since.unwrap_or(now);
+        if now < since + TURN_TIMEOUT && now < free_since + FREE_TIMEOUT {
+            self.free_since = Some(free_since);
             suspects.insert(names.base.clone(), (first.key.to_vec(), since));
             self.next_look = since + TURN_TIMEOUT;
         } else {

@@ -4,6 +4,8 @@ use corestone_client::{Client, Error, ExtendedOp, Retries};
 use kit::process::Member;
 use kit::tool::Tool;
 use kit::wait::TIMEOUT;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use crate::support::{connect, options, run, start, under, until};
 use crate::waiters::await_line;
@@ -74,11 +76,12 @@ fn at_a_limit_on_keys_every_job_can_be_held_and_a_refused_consumer_says_so() {
         ctl.ok("keyspace update default --max-keys=100");
         let (added, error) = fill(&client).await;
         assert!(added == 90 && error.to_string().contains("--max-keys"), "{added} {error}");
-        assert_consumers_work(&member, &client).await;
 
         let session = client.session(600).await.unwrap();
-        let mut jobs = session.take_up_to("a", 128).await.unwrap();
+        let mut jobs = session.take_up_to("a", 89).await.unwrap();
         assert_eq!(jobs.len(), 89);
+        let last = session.consumer("a", Retries::attempts(1)).take().await.unwrap();
+        timeout(TIMEOUT, last.fail()).await.unwrap().unwrap();
         // This waiter gets no place in the line.
         let finish = jobs.pop().unwrap().finish_with(vec![ExtendedOp::append("b/jobs/", "", 0)]);
         let (job, finished) = tokio::join!(session.take("b"), finish);
@@ -89,5 +92,29 @@ fn at_a_limit_on_keys_every_job_can_be_held_and_a_refused_consumer_says_so() {
         ctl.ok("keyspace update default --max-keys=10");
         let error = session.take("a").await.err().unwrap();
         assert!(error.to_string().contains("not even a consumer"), "{error}");
+    });
+}
+
+#[test]
+fn idle_waiters_leave_producers_a_part_of_the_limit_on_keys() {
+    run(async {
+        let member = start(&[]);
+        Tool::ctl(&member).ok("keyspace update default --max-keys=20");
+        let client = connect(options([&member])).await;
+        let (session, mut waiters) = (client.session(600).await.unwrap(), JoinSet::new());
+        for _ in 0..30 {
+            let session = session.clone();
+            waiters.spawn(async move { session.take("a").await.unwrap().finish().await.unwrap() });
+        }
+        await_line(&client, "a", 10).await;
+        for _ in 0..30 {
+            // Claims in flight count towards so low a limit for a moment, but that is no backlog.
+            let is_added = async || match client.enqueue("a", "").await {
+                Err(error) if error.is_backlog() => panic!("{error}"),
+                outcome => outcome.is_ok(),
+            };
+            until(is_added).await;
+            timeout(TIMEOUT, waiters.join_next()).await.unwrap().unwrap().unwrap();
+        }
     });
 }

@@ -143,6 +143,30 @@ fn frozen_waiters_delay_one_job_and_the_living_keep_their_order() {
 }
 
 #[test]
+fn dead_waiters_that_leave_one_by_one_delay_a_job_no_longer() {
+    run(async {
+        let member = start(&[]);
+        let client = connect(options([&member])).await;
+        let _frozen = freeze_waiters(&member, "q", 150).await;
+        let (session, dead) =
+            (client.session(600).await.unwrap(), under(&client, "q/waiters/").await);
+        let expire = async {
+            await_line(&client, "q", 151).await;
+            client.enqueue("q", "").await.unwrap();
+            let mut pace = tokio::time::interval(Duration::from_millis(100));
+            for waiter in dead.iter() {
+                pace.tick().await;
+                client.lease_revoke(waiter.lease).await.unwrap();
+            }
+        };
+        tokio::select! {
+            job = session.take("q") => drop(job.unwrap()),
+            () = expire => panic!("the job has waited for all dead waiters"),
+        }
+    });
+}
+
+#[test]
 fn calls_that_are_shorter_than_a_turn_pass_a_frozen_waiter_also_beside_a_removed_permit() {
     run(async {
         let member = start(&[]);

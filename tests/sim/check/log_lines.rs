@@ -41,6 +41,7 @@ const EXPECTED: &[(Cause, &str)] = &[
     (Cause::Maintenance, "abandoned a database snapshot before the client had all of it"),
     (Cause::Maintenance, "a backup cannot use a temporary file"),
     (Cause::SmallQuota, "the store has reached"),
+    (Cause::SmallQuota, "refused an append"),
     (Cause::SmallQuota, "alarm raised"),
     (Cause::SmallQuota, "an alarm is still raised"),
     (Cause::SmallQuota, "the events of the compact revision keep the store full"),

@@ -3,7 +3,7 @@
 //! Invariant: no count waits for the disk. Where a page is missing, it is requested, and the count errs
 //! towards a refusal.
 
-use api::backlog::QueueWrite;
+use api::backlog::{QueueWrite, joins_a_line};
 use api::{Access, Command, Computation, PutRequest, RequestOp, TxnRequest};
 use engine::auth::ROOT;
 
@@ -30,6 +30,8 @@ pub(super) struct Growth {
 pub(super) enum Writer {
     Producer,
     Consumer,
+    /// It can do without its place in line.
+    Waiter,
     #[default]
     Other,
 }
@@ -37,11 +39,13 @@ pub(super) enum Writer {
 impl Growth {
     /// The keys to count for this write, and the most keys that there may then be under a limit of `max`.
     /// With a limit of 1,000, producers stop at 900. Consumers go on up to 2,000, as each job may have a mark.
+    /// Waiters stop at 500, so that idle ones cannot keep producers out of an empty queue.
     pub fn added_and_allowed(&self, max: u64) -> (u64, u64) {
         match self.writer {
             Writer::Producer => (self.net, max - max / PRODUCERS_MARGIN_SHARE),
             // A claim may find fewer jobs than it asks for, so only the keys that exist count.
             Writer::Consumer => (0, max.saturating_mul(2)),
+            Writer::Waiter => (self.net, max / 2),
             Writer::Other => (self.net, max),
         }
     }
@@ -51,7 +55,7 @@ impl Growth {
         match self.writer {
             Writer::Producer => Some(Unavailable::BacklogNearKeyLimit),
             Writer::Consumer => Some(Unavailable::FarBeyondKeyLimit),
-            Writer::Other => None,
+            Writer::Waiter | Writer::Other => None,
         }
     }
 }
@@ -64,6 +68,7 @@ pub(super) fn growth(cx: &Context, command: &Command<'_>) -> Growth {
         Some(QueueWrite::Finish(keys)) if keys.iter().all(|key| count(cx, key, b"") == Some(1)) => {
             Growth { writer: Writer::Consumer, ..growth }
         }
+        None if joins_a_line(command) => Growth { writer: Writer::Waiter, ..growth },
         Some(QueueWrite::Finish(_)) | None => growth,
     }
 }
