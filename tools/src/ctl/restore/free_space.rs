@@ -37,11 +37,20 @@ pub(super) struct FreeSpace {
     /// What may be sent before the next report.
     allowed_bytes: u64,
     reported_at: Instant,
+    /// The member that has set that allowance.
+    fullest_id: Option<u64>,
 }
 
 impl FreeSpace {
     pub fn new(shards: u64, store_bytes: u64, asks_all: bool) -> FreeSpace {
-        FreeSpace { shards, store_bytes, asks_all, allowed_bytes: 0, reported_at: Instant::now() }
+        FreeSpace {
+            shards,
+            store_bytes,
+            asks_all,
+            allowed_bytes: 0,
+            reported_at: Instant::now(),
+            fullest_id: None,
+        }
     }
 
     /// The space that must stay free at a member. With one core and a backup of 200 MiB, that is 16 MiB for the
@@ -52,13 +61,14 @@ impl FreeSpace {
         let restoring = member.groups.iter().filter(|group| group.is_restoring).count() as u64;
         let groups = plan.groups + self.shards.saturating_sub(restoring);
         let wal_bytes = ResourcePlan { groups, ..plan }.disk_bytes_min();
-        Some(wal_bytes + UNWRITTEN_BYTES_MAX.min(self.store_bytes / UNWRITTEN_SHARE))
+        // An older release reports only the volume of its WALs, which may hold no pages.
+        let pages_bytes = stores_of(member).map_or(0, |_| self.store_bytes / UNWRITTEN_SHARE);
+        Some(wal_bytes + UNWRITTEN_BYTES_MAX.min(pages_bytes))
     }
 
     /// Takes note of a report. Returns the member with the least space, and its free bytes.
     pub fn allow<'m>(&mut self, all: &'m [MemberSummary]) -> Option<(&'m MemberSummary, u64)> {
         let spare = all.iter().filter_map(|member| {
-            // An older release reports only the volume of its WALs.
             let free_bytes =
                 stores_of(member).map_or(member.resources?.free_bytes, |it| it.free_bytes);
             Some((free_bytes.saturating_sub(self.margin_bytes(member)?), member, free_bytes))
@@ -66,7 +76,7 @@ impl FreeSpace {
         let fullest = spare.min_by_key(|(spare_bytes, ..)| *spare_bytes);
         self.allowed_bytes =
             fullest.map_or(u64::MAX, |(spare_bytes, ..)| spare_bytes / DISK_BYTES_PER_BYTE);
-        self.reported_at = Instant::now();
+        (self.reported_at, self.fullest_id) = (Instant::now(), fullest.map(|it| it.1.id));
         fullest.map(|(_, member, free_bytes)| (member, free_bytes))
     }
 
@@ -76,16 +86,24 @@ impl FreeSpace {
         options: &CtlOptions,
     ) -> Result<(), Failure> {
         if REPORT_INTERVAL <= self.reported_at.elapsed() {
-            let left_bytes = self.allowed_bytes;
+            let (left_bytes, fullest_id) = (self.allowed_bytes, self.fullest_id);
             self.allow(&members(options, self.asks_all).await);
             // This report may lack the last writes, so it can only lower the allowance.
-            self.allowed_bytes = self.allowed_bytes.min(left_bytes);
+            if left_bytes < self.allowed_bytes {
+                (self.allowed_bytes, self.fullest_id) = (left_bytes, fullest_id);
+            }
         }
         let mut reports = 0;
         while self.allowed_bytes < size_bytes {
             sleep(REPORT_DELAY).await;
             let all = members(options, self.asks_all).await;
             reports += 1;
+            // One missed report must not lift the limit. A member that stays away is no longer considered.
+            let has_fullest =
+                |it: &MemberSummary| Some(it.id) == self.fullest_id && it.resources.is_some();
+            if reports < REPORTS_MAX && !all.iter().any(has_fullest) {
+                continue;
+            }
             if let Some((member, free_bytes)) = self.allow(&all)
                 && self.allowed_bytes < size_bytes
                 && reports == REPORTS_MAX
