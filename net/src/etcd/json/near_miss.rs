@@ -41,9 +41,9 @@ mod tests {
     #[test]
     fn a_near_miss_of_an_absent_field_is_refused_and_the_field_is_named() {
         for (method, body, field) in [
-            ("PutWithTtl", r#"{"if-absent": true}"#, "if_absent"),
-            ("PutWithTtl", r#"{"IfAbsent": true}"#, "if_absent"),
-            ("PutWithTtl", r#"{"ttl": 5}"#, "TTL"),
+            ("PutWithTTL", r#"{"if-absent": true}"#, "if_absent"),
+            ("PutWithTTL", r#"{"IfAbsent": true}"#, "if_absent"),
+            ("PutWithTTL", r#"{"ttl": 5}"#, "TTL"),
             ("Add", r#"{"maximum": 5, "delta": 1}"#, "max"),
             ("Claim", r#"{"mark": "YQ=="}"#, "marks"),
             ("Txn", r#"{"compares": []}"#, "compare"),

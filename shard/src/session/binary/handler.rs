@@ -67,7 +67,7 @@ impl WireApplication for Handler<'_> {
     }
 
     fn on_dialed_host(&mut self, host: &str) {
-        self.calls.selection.on_dialed_host(host, self.context);
+        self.calls.selection.on_dialed_host(host);
     }
 
     fn on_cluster_request(
@@ -128,7 +128,9 @@ impl WireApplication for Handler<'_> {
             }
             FailoverRequest::History(point) => self
                 .check_running()
-                .and_then(|()| self.calls.selection.number_for_data(outbox.request_shard()))
+                .and_then(|()| {
+                    self.calls.selection.number_for_data(outbox.request_shard(), self.context)
+                })
                 .and_then(|shard| self.send(id, shard, Call::Status, Kind::History(point))),
         };
         self.finish(id, called, outbox)
@@ -283,7 +285,7 @@ impl Handler<'_> {
     /// Most requests are anonymous puts, so they have a fast path.
     #[inline]
     fn put(&mut self, id: u64, put: &PutRequest<'_>, outbox: &Outbox) -> Result<(), Status> {
-        let shard = self.calls.selection.number_for_data(outbox.request_shard())?;
+        let shard = self.calls.selection.number_for_data(outbox.request_shard(), self.context)?;
         let target = self.calls.selection.target(shard)?;
         if self.context.is_learner || self.context.is_stopping || !target.caller.is_anonymous() {
             return self.call(id, Request::Put(*put), outbox);
@@ -310,7 +312,7 @@ impl Handler<'_> {
         credit_bytes: Option<i64>,
         outbox: &Outbox,
     ) -> Result<(), Status> {
-        let shard = self.calls.selection.number_for_data(outbox.request_shard())?;
+        let shard = self.calls.selection.number_for_data(outbox.request_shard(), self.context)?;
         self.check_running()?;
         let target = self.calls.selection.target(shard)?;
         target.route.check_key(range.key, range.range_end)?;
@@ -341,7 +343,7 @@ impl Handler<'_> {
                 return self.call_watch(id, Call::WatchProgress(ProgressRequest::OnceSynced));
             }
             Request::Status => outbox.request_shard().unwrap_or(0),
-            _ => self.calls.selection.number_for_data(outbox.request_shard())?,
+            _ => self.calls.selection.number_for_data(outbox.request_shard(), self.context)?,
         };
         self.check_running()?;
         let route = self.calls.selection.target(shard)?.route;
@@ -380,7 +382,7 @@ impl Handler<'_> {
         request: CoordinationRequest<'_>,
         outbox: &Outbox,
     ) -> Result<(), Status> {
-        let shard = self.calls.selection.number_for_data(outbox.request_shard())?;
+        let shard = self.calls.selection.number_for_data(outbox.request_shard(), self.context)?;
         self.check_running()?;
         let route = self.calls.selection.target(shard)?.route;
         let is_list = matches!(request, CoordinationRequest::List(_));
@@ -434,7 +436,9 @@ impl Handler<'_> {
         self.check_running()?;
         let named = outbox.request_shard();
         let shard = match request {
-            ClusterRequest::MoveLeader { .. } => self.calls.selection.number_for_data(named)?,
+            ClusterRequest::MoveLeader { .. } => {
+                self.calls.selection.number_for_data(named, self.context)?
+            }
             _ => named.unwrap_or(0),
         };
         let record = self.record(in_flight::method_of(&request), outbox);
@@ -467,7 +471,7 @@ impl Handler<'_> {
                 administer(KeyspaceCall::Drop { name: name.to_owned() })
             }
             KeyspaceRequest::Import { batch } => {
-                self.calls.selection.number_for_data(outbox.request_shard())?;
+                self.calls.selection.number_for_data(outbox.request_shard(), self.context)?;
                 (admission::import(self.context, batch)?, Kind::Import)
             }
         };

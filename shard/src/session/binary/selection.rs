@@ -98,17 +98,17 @@ impl Selection {
         selection
     }
 
-    /// Leaves the keyspace that the connection began with, if `host` is the name of another.
-    pub fn on_dialed_host(&mut self, host: &str, context: &Context) {
+    /// Remembers the host name that the client dialed, if it may be that of a keyspace.
+    pub fn on_dialed_host(&mut self, host: &str) {
         self.dialed = has_keyspace_label(host).then(|| host.into());
-        if self.is_misdirected(context) {
-            self.leave(MISDIRECTED);
-        }
     }
 
-    fn is_misdirected(&self, context: &Context) -> bool {
-        let dialed = self.dialed.as_ref().filter(|_| self.choice.name.is_none());
-        dialed.is_some_and(|it| self.binding.misdirected(it.as_bytes(), None, context).is_some())
+    /// Whether the client has dialed the name of one keyspace, and would reach another without having named it.
+    /// That keyspace may have been created after the connection.
+    #[cold]
+    fn is_misdirected(&self, dialed: &str, context: &Context) -> bool {
+        self.choice.name.is_none()
+            && self.binding.misdirected(dialed.as_bytes(), None, context).is_some()
     }
 
     /// Leaves the current keyspace, and begins to wait for another.
@@ -156,9 +156,6 @@ impl Selection {
 
     /// Binds to the chosen keyspace. `Ok(None)` means that a newer catalog may have it.
     fn bind(&mut self, context: &Context) -> Result<Option<Bound>, Status> {
-        if self.is_misdirected(context) {
-            return Err(MISDIRECTED);
-        }
         let Context { directory, config, .. } = context;
         let name = self.choice.name.as_deref().map(str::as_bytes);
         let Some(selected) = directory.find(&self.binding, name)? else {
@@ -196,8 +193,11 @@ impl Selection {
 
     /// The number of the shard for a request about data, which has `named` one or none.
     #[inline]
-    pub fn number_for_data(&self, named: Option<u16>) -> Result<u16, Status> {
+    pub fn number_for_data(&self, named: Option<u16>, context: &Context) -> Result<u16, Status> {
         match named {
+            _ if self.dialed.as_deref().is_some_and(|it| self.is_misdirected(it, context)) => {
+                Err(MISDIRECTED)
+            }
             None if 1 < self.targets.len() => Err(SHARD_NOT_NAMED),
             named => Ok(named.unwrap_or(0)),
         }

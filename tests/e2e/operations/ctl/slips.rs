@@ -10,10 +10,14 @@ use kit::tool::{Outcome, Tool, member};
 fn input_without_a_password_creates_no_user() {
     let member = member(&[]);
     let ctl = Tool::ctl(&member);
-    ctl.fails("user add anna --interactive=false", 1, "standard input ended before a password");
+    ctl.fails("user add anna --interactive=false", 128, "standard input ended before a password");
     assert_eq!(ctl.ok("user list"), "");
     ctl.ok("user add anna --interactive=false < secret");
-    ctl.fails("user passwd anna --interactive=false", 1, "standard input ended before a password");
+    ctl.fails(
+        "user passwd anna --interactive=false",
+        128,
+        "standard input ended before a password",
+    );
 }
 
 #[test]
@@ -22,7 +26,7 @@ fn ignored_words_and_spaces_around_a_password_are_warned_of() {
     let ctl = Tool::ctl(&member);
     assert!(ctl.run("put greeting hello world").succeeds().stderr.contains("quote a value"));
     assert_eq!(ctl.run("put greeting hello").succeeds().stderr, "");
-    ctl.fails("put greeting hello --ttl=1m", 2, "such as 60 for a minute");
+    ctl.fails("put greeting hello --ttl=1m", 1, "such as 60 for a minute");
 
     std::fs::write(&file, "secret \n").unwrap();
     let create = format!("keyspace create orders --root-password-file={}", file.path().display());
@@ -50,6 +54,7 @@ fn the_host_name_of_a_keyspace_does_not_reach_the_default_one_without_tls() {
     ctl.ok("put job kept");
     at("orders", "del job").fails_with("the host name of a keyspace");
     at("orders", "--keyspace=orders put job new").succeeds();
+    at("orders", "--keyspace=orders keyspace list").succeeds();
     // No keyspace has this name, so it is an ordinary host name.
     assert_eq!(at("etcd", "get job --print-value-only").succeeds().stdout, "kept\n");
 }
