@@ -1,12 +1,14 @@
 //! Decides when a checkpoint begins. `corestone_checkpoints_due_total` counts each [`Reason`].
 //!
-//! An interval ends by itself at the size that the log determines (`engine/src/engine/interval.rs`). That size
-//! is the same on all members, so only a log entry can end an interval sooner. A member proposes that entry
-//! for one of these causes, which [`due`] tries in order:
+//! An *interval* is the log entries between two checkpoints. It ends by itself at a size that every member
+//! computes from the log (`engine/src/engine/interval.rs`). That size is the same on all members, so only a log
+//! entry can end an interval sooner. A member proposes that entry for one of these causes, which [`due`]
+//! tries in order:
 //!
 //! 1. Another component has a [`Wish`] for a checkpoint.
 //! 2. The interval has reached one of this member's limits: on memory, on disk space or on the WAL.
-//! 3. The store is idle, a checkpoint would return space, or a long interval is not worth its memory.
+//! 3. The store is idle, a checkpoint would return space, or the interval has filled too many WAL segments.
+//! 4. A *long* interval, which goes on past the usual size to save disk writes, no longer saves enough.
 //!
 //! Source: docs/design/storage.md.
 
@@ -43,7 +45,8 @@ pub(crate) enum Reason {
     Memory,
     /// The unwritten pages must fit in the free disk space or the reserve.
     DiskSpace,
-    /// Each small write takes a whole block, so the WAL can grow large while few pages change.
+    /// The WAL has grown too much, or cannot release a segment. Each small write takes a whole block, so that
+    /// can happen while few pages change.
     Wal,
     /// The load is too light for a long interval to be worth its memory.
     LightLoad,
@@ -71,7 +74,7 @@ impl Reason {
 /// long as it needs one. Of several wishes in a step, the last in this list counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Wish {
-    /// A sweep of a full store has changed as many pages as may be unwritten there.
+    /// A sweep of a full store has reached its limit of changed pages.
     SweepFullStore,
     /// A shared WAL cannot release a segment, because this group's entries in it have left memory.
     ReleaseWal,
@@ -79,7 +82,7 @@ pub(crate) enum Wish {
     SeedNewMember,
     /// A follower needs a snapshot, and the log in memory does not reach back to the newest checkpoint.
     SeedLaggingMember,
-    /// A forced cluster must be durable before it serves.
+    /// A cluster that `--force-new-cluster` has made of one member must be durable before it serves.
     ForceCluster,
     /// This member's store is damaged. Only a newer checkpoint can replace it, and an idle cluster makes none.
     Reseed,
@@ -184,7 +187,7 @@ fn grant(wish: Wish, facts: &Facts) -> Option<Reason> {
 fn reached_limit(facts: &Facts) -> Option<Reason> {
     let limits = facts.usage.limits();
     let reason = limits.iter().find(|it| it.is_reached() && !facts.is_applying)?.reason;
-    // A light load does not extend the reserve. It then reaches the reserve's limit, with space to spare.
+    // Under a light load, the reserve is not extended. Its limit is then reached although the disk has space.
     let is_unextended = reason == Reason::DiskSpace && !facts.usage.is_space_short;
     Some(if is_unextended && facts.is_long && facts.load.is_light() {
         Reason::LightLoad
@@ -207,7 +210,7 @@ fn reached_limit_of_follower(facts: &Facts) -> Option<Reason> {
     }
 }
 
-/// The causes that are not worth a wait for the last checkpoint.
+/// The causes that are ignored while the previous checkpoint is being written.
 #[inline]
 fn opportunity(facts: &Facts) -> Option<Reason> {
     let Facts { rest, load, usage, .. } = facts;

@@ -1,5 +1,6 @@
 //! What a member does as its quota or its disk fills, in the order in which it happens. Each rung costs more
-//! than the one before, and stays in force on the later ones.
+//! than the one before, and stays in force on the later ones. A *sweep* rewrites pages to remove compacted
+//! versions, which are their *garbage*. The *space reserve* is a file of up to 320 MiB that is set aside for a full disk.
 //!
 //! **As the quota fills.** The *headroom* is the last tenth of the quota; see [`reaches_headroom`]. The sizes
 //! in the last column are for a quota of 2 GiB.
@@ -11,7 +12,7 @@
 //! | 3 | With automatic compaction, the oldest history goes before its retention has passed. | `compaction/early.rs` | 1,811 MiB ([`needs_early_compaction`]) |
 //! | 4 | Backups no longer hold compaction back, and may fail. | `compaction/pins.rs` | 1,843 MiB ([`is_space_short`]) |
 //! | 5 | Appends are refused, so that a queue's consumers have the rest. | `write/backlog.rs` | 1,946 MiB ([`pauses_appends`]) |
-//! | 6 | With automatic compaction, consumers that write results wait for it. | `write/backlog.rs` | 2,022 MiB ([`slows_finishing`]) |
+//! | 6 | With automatic compaction, a queue's consumers are asked to repeat their results until it has freed space. | `write/backlog.rs` | 2,022 MiB ([`slows_finishing`]) |
 //! | 7 | The store is *full*. | below | 2,048 MiB ([`is_exceeded`]) |
 //!
 //! Without automatic compaction, rungs 3 and 6 do not exist, and rung 2 begins with rung 4.
@@ -29,10 +30,12 @@
 //! | rung | what happens | where |
 //! |---|---|---|
 //! | 1 | NOSPACE is raised, and writes that add data are refused. Root may still add a few users and permissions, which emptying the store may need. | `write/quota.rs` |
-//! | 2 | Sweeps are thorough, a checkpoint follows every second, and all free pages return to the file system. | `due.rs`, `checkpoint/space.rs` |
-//! | 3 | If a compaction has not freed enough, the events of its compact revision are dropped too. | `compaction/kept_events.rs` |
+//! | 2 | Sweeps are thorough, a checkpoint begins once a second, and all free pages return to the file system. | `due.rs`, `checkpoint/space.rs` |
+//! | 3 | If a compaction has not freed enough, it also drops the watch events of its own revision, which are usually kept. | `compaction/kept_events.rs` |
 //! | 4 | On a full disk, deletions are refused until the next compaction, once they have used their part of the reserve ([`have_deletions_used_reserve`]). | `write/quota.rs` |
-//! | 5 | When only the reserve's last 4 MiB are left, page writes and WAL segments wait for space. That rest is for the next start. | `pages/space_reserve.rs` |
+//! | 5 | When only the reserve's last 4 MiB are left, page writes and WAL segments wait for space. Those 4 MiB let the member restart. | `pages/space_reserve.rs` |
+//!
+//! The store stays full until space is freed and the operator disarms the alarm (docs/disks.md).
 //!
 //! Source: docs/design/storage.md.
 

@@ -9,6 +9,7 @@
 //!
 //! A write usually passes straight through. These are all the places in which it can wait, in order. The last
 //! column has the labels `resource` and `work` under which `corestone_request_wait_seconds_total` counts the wait.
+//! A wait without labels is not counted there.
 //!
 //! | place | the write waits because | until | labels |
 //! |---|---|---|---|
@@ -16,17 +17,17 @@
 //! | `session/waiting.rs` | Its keyspace is new, and this core does not know it yet. | The catalog arrives. | |
 //! | `session/inbox.rs` | It came through another core, and several keyspaces are active on its group's core. | Its keyspace has its turn. | |
 //! | `auth/held.rs` | Its token is newer than this member's store, or is a JWT. | The token's entry is applied, or its signature verified. | |
-//! | `preflight.rs`, `order.rs` | A page that it needs is not in memory or is corrupt, or it must not pass such a write. | The page is fetched or repaired. | page, fetch |
-//! | `watch_hold.rs` | This member is far behind with its watch events. | The watches catch up, or for a second at most. | core, watches |
-//! | `forward.rs` | There is no leader, the leader has refused it, or this member has too many bytes in flight. | A leader can take it. | quorum |
+//! | `preflight.rs`, `order.rs` | A page that it needs is not in memory or is corrupt, or it is queued behind such a write. | The page is fetched or repaired. | page, fetch |
+//! | `watch_hold.rs` | This member is far behind with its watch events. | The watches catch up, or a second has passed. | core, watches |
+//! | `forward.rs` | There is no leader, the leader cannot accept it yet, or this member has too many bytes in flight. | A leader can take it. | quorum |
 //! | `throttle.rs` | The leader's disk is behind with a checkpoint (`disk/pace.rs`). | The checkpoint advances. | disk, checkpoint |
-//! | `add_gate.rs` | It adds a member, and the leader has no checkpoint to send that member. | A checkpoint is durable. | quorum |
-//! | The log | Its entry is not durable on a quorum. | The WAL and the followers have synced it. | disk, wal; or quorum |
+//! | `add_gate.rs` | It adds a member, and the leader has no checkpoint to send that member, or has never had a peer. | The leader is prepared. | quorum |
+//! | The log | Its entry is not durable on a quorum. | The WAL and the followers have synced it. | disk, wal during the local sync, and then quorum |
 //! | `state/apply_queue.rs` | An earlier entry is long, or misses a page. | That entry is applied. | core or page, with the entry's work |
-//! | `state/apply_queue.rs` | The interval is full, and the last checkpoint is still being written. | That checkpoint is durable. | disk, checkpoint |
+//! | `state/apply_queue.rs` | The next checkpoint is due, and the last one is still being written. | That checkpoint is durable. | disk, checkpoint |
 //!
-//! `forward.rs` and `throttle.rs` need separate queues. The first keeps all of this member's commands in order.
-//! The second holds only writes, but those of every member, and lets other commands pass.
+//! `forward.rs` and `throttle.rs` need separate queues. `forward.rs` keeps all of this member's commands in order.
+//! `throttle.rs` holds every member's writes on the leader, and lets other commands pass.
 //!
 //! Invariant: a command that is refused here was not appended to any log.
 
