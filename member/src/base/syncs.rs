@@ -1,7 +1,7 @@
 //! Whether commits and checkpoints wait for the disk. They do, except under `--unsafe-no-fsync`.
 //!
 //! This holds for the whole process, and only `start/lone_member.rs` changes it. All other syncs, such as
-//! those of a start or a restore, do not ask.
+//! those of a start or of `corestone snapshot restore`, take place in any case.
 
 use std::io;
 use std::sync::atomic::AtomicBool;

@@ -8,6 +8,7 @@
 //! Source: docs/format/directory.md.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -19,10 +20,12 @@ use shard::relocation::{HostWals, Task, WalStep, WalUpdate};
 
 use crate::base::error::{Fault, StartError, system};
 use crate::base::log::Logger;
+use crate::base::syncs;
 use crate::driver::pages::space_reserve::SpaceReserve;
 use crate::driver::wal::files::{SegmentJob, SegmentWorker, WalDirectory};
 use crate::driver::workers::thread::Worker;
 use crate::files::data_directory::hosted::HostedFiles;
+use crate::files::data_directory::sync_directory;
 
 /// The most threads that read WALs. The allocator keeps a few MiB for each, even after it has ended.
 const READERS_MAX: usize = 8;
@@ -84,7 +87,7 @@ impl HostWalReader<'_> {
                 match task {
                     Task::Update(host, update) => {
                         let segments = self.worker(host, &directories[&host]);
-                        perform(*update, segments)
+                        perform(*update, segments, &self.files.wal_directory(host))
                             .map_err(|fault| self.cannot_move(host, &fault))?;
                         unread.insert(host);
                     }
@@ -165,14 +168,21 @@ impl HostWalReader<'_> {
 type ReadWal = (u16, WalDirectory, RecoveredWal);
 
 /// Performs the steps of an update on the calling thread.
-fn perform(update: WalUpdate, mut segments: SegmentWorker) -> Result<(), Fault> {
+fn perform(update: WalUpdate, mut segments: SegmentWorker, directory: &Path) -> Result<(), Fault> {
     let mut current = None;
     for step in update {
         match step {
             WalStep::Create(file) => current = Some(segments.create(file)?),
             WalStep::Write(write) => {
                 let ready = current.as_ref().filter(|ready| ready.segment == write.segment);
-                ready.expect("a write goes to the newest segment").open.write_and_sync(&write)?;
+                let ready = ready.expect("a write goes to the newest segment");
+                ready.open.write_and_sync(&write)?;
+                if syncs::are_skipped() {
+                    // The entries' old copies are deleted next, and may have been durable.
+                    let synced =
+                        ready.open.file.sync_all().and_then(|()| sync_directory(directory));
+                    synced.map_err(|error| Fault::WalSync { segment: write.segment.0, error })?;
+                }
             }
             WalStep::Delete(segment) => drop(segments.work(SegmentJob::Delete { segment })?),
         }

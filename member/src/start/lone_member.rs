@@ -42,7 +42,7 @@ impl Economies {
         let (is_small, may_skip) =
             (LoneMark::SmallReserve.is_in(path), LoneMark::NoSyncs.is_in(path));
         let reserve = match is_small {
-            true => SpaceReserve::open_small(path),
+            true => SpaceReserve::open_small(path, LoneMark::SmallReserve.number_in(path)),
             false => SpaceReserve::open(path, settings.space_reserve_bytes),
         };
         let reserve = Arc::new(reserve.map_err(system("create the space reserve"))?);
@@ -86,7 +86,13 @@ impl Economies {
             LoneMark::SmallReserve.set(&self.data_directory, false)?;
             lone.end();
         } else if lone.is_lone() {
+            let old_bytes = self.reserve.size_bytes();
             self.reserve.grow(lone.wanted_reserve_bytes());
+            if old_bytes < self.reserve.size_bytes() {
+                // If this fails, the next start goes by the length of the reserve's file.
+                let _ = LoneMark::SmallReserve
+                    .set_number(&self.data_directory, self.reserve.size_bytes());
+            }
             lone.set_missing_reserve_bytes(self.reserve.missing_bytes());
         }
         Ok(())

@@ -52,6 +52,14 @@ fn an_empty_member_takes_little_space_and_a_used_one_takes_the_usual() {
     assert!((grown_mib..USUAL_MIB).contains(&reserve_mib(&member)));
     witness.write(&member, 40, 1_000_000);
     WAIT.until("the reserve has its usual size", || reserve_mib(&member) == USUAL_MIB);
+
+    // A full disk leaves the file shorter, which must not become the reserve's size.
+    let recorded = || std::fs::read_to_string(data.join("reserve.small")).unwrap();
+    WAIT.until("the size is recorded", || recorded() == format!("{}\n", USUAL_MIB * MIB));
+    member.kill();
+    std::fs::write(data.join("reserve"), "").unwrap();
+    member.restart();
+    assert_eq!(reserve_mib(&member), USUAL_MIB);
     witness.check(&mut member);
     member.kill();
 }

@@ -8,13 +8,13 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use super::{failed, sync_directory};
+use super::{failed, replace_file, sync_directory};
 use crate::base::error::DirectoryError;
 
-/// An empty file in the data directory.
+/// A file in the data directory.
 #[derive(Clone, Copy, Debug)]
 pub enum LoneMark {
-    /// The space reserve may be smaller than usual.
+    /// The space reserve may be smaller than usual. Once it has grown, the file holds its size in bytes.
     SmallReserve,
     /// `--unsafe-no-fsync` takes effect.
     NoSyncs,
@@ -37,6 +37,17 @@ impl LoneMark {
                 .and_then(|()| sync_directory(directory))
                 .map_err(failed(&path, if is_set { "create" } else { "remove" })),
         }
+    }
+
+    /// The number in the mark, or 0.
+    pub(crate) fn number_in(self, directory: &Path) -> u64 {
+        let text = std::fs::read_to_string(directory.join(self.name())).unwrap_or_default();
+        text.trim().parse().unwrap_or(0)
+    }
+
+    /// Durably stores a number in the mark.
+    pub(crate) fn set_number(self, directory: &Path, number: u64) -> std::io::Result<()> {
+        replace_file(&directory.join(self.name()), &format!("{number}\n"))
     }
 
     fn name(self) -> &'static str {

@@ -97,7 +97,7 @@ fn files(paths: Vec<PathBuf>, stop: LastStop) -> Result<Vec<FailedWrite>, Direct
 }
 
 fn entries(directory: &Path, selects: fn(&str) -> bool) -> Result<Vec<PathBuf>, DirectoryError> {
-    let names = match names_in(directory) {
+    let names = match with_descriptor(|| names_in(directory)) {
         Err(it) if matches!(it.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             Vec::new()
         }

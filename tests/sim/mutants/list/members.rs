@@ -63,8 +63,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "tests invariants membership::a_member_is_added_only_after_a_checkpoint_that_it_can_be_sent",
         edits: &[edit(
             ADD_GATE,
-            "    !durable.can_seed_new_member()",
-            "    !IS && !durable.can_seed_new_member()",
+            "!cx.durable.can_seed_new_member()",
+            "!IS && !cx.durable.can_seed_new_member()",
         )],
     },
 ];

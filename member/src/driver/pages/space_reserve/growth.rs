@@ -17,14 +17,15 @@ use super::{NAME, PIECE_SIZE_BYTES, SpaceReserve, usual_size_bytes};
 pub const SMALL_SIZE_BYTES: u64 = 24 << 20;
 
 impl SpaceReserve {
-    /// Like [`SpaceReserve::open`], but keeps a small reserve at the size that it has.
+    /// Like [`SpaceReserve::open`], but keeps a small reserve at the size that it had. That is the larger of
+    /// `grown_bytes` and the file's length, which is shorter after the disk was full.
     ///
     /// # Errors
     /// The file cannot be created.
-    pub fn open_small(directory: &Path) -> io::Result<SpaceReserve> {
+    pub fn open_small(directory: &Path, grown_bytes: u64) -> io::Result<SpaceReserve> {
         let usual_bytes = usual_size_bytes(&statvfs(directory)?);
         let found_bytes = directory.join(NAME).metadata().map_or(0, |found| found.len());
-        let size_bytes = found_bytes.max(SMALL_SIZE_BYTES).min(usual_bytes);
+        let size_bytes = found_bytes.max(grown_bytes).max(SMALL_SIZE_BYTES).min(usual_bytes);
         let reserve = SpaceReserve::open(directory, Some(size_bytes))?;
         Ok(if reserve.is_enabled() { SpaceReserve { usual_bytes, ..reserve } } else { reserve })
     }
@@ -77,13 +78,13 @@ mod tests {
     fn a_small_reserve_grows_in_pieces_and_keeps_its_size_when_it_is_reopened() {
         let directory = tempfile::tempdir().unwrap();
         let length = || directory.path().join(NAME).metadata().unwrap().len();
-        let reserve = SpaceReserve::open_small(directory.path()).unwrap();
+        let reserve = SpaceReserve::open_small(directory.path(), 0).unwrap();
         assert_eq!(length(), SMALL_SIZE_BYTES);
         reserve.grow(40 << 20);
         reserve.grow(1);
         assert_eq!((length(), reserve.size_bytes()), (48 << 20, 48 << 20));
 
-        let reserve = SpaceReserve::open_small(directory.path()).unwrap();
+        let reserve = SpaceReserve::open_small(directory.path(), 0).unwrap();
         assert_eq!(length() + reserve.missing_bytes(), reserve.usual_bytes());
         assert_eq!(length(), 48 << 20);
         reserve.grow_to_usual();
