@@ -145,7 +145,7 @@ fn check_queues(backup: &KeyspaceBackup) -> Result<(), Failure> {
     )))
 }
 
-/// Takes the revision above that of a keyspace which was dropped under this name. If no member knows of one,
+/// Takes the revision above that of a keyspace which was dropped under this name. If the member knows of none,
 /// it returns advice instead.
 async fn raise_above_dropped(
     name: &str,
@@ -156,7 +156,7 @@ async fn raise_above_dropped(
     if !bump.is_given() {
         return Ok(None);
     }
-    let dropped = fit::members(options, true).await.into_iter().flat_map(|member| member.dropped);
+    let dropped = fit::members(options, false).await.into_iter().flat_map(|member| member.dropped);
     match dropped.filter(|it| it.name == name).map(|it| it.revision).max() {
         Some(known @ 1..) => backup.raise_above(bump, known).map(|()| None).map_err(failure),
         _ => Ok(bump.advice(backup.revision())),
