@@ -9,8 +9,8 @@ source tests/skip.sh
 # shellcheck disable=SC2034
 long_suites=(cluster etcd crash hostile memory operations histories drills coordination failover benchmark)
 
-# A clean clone gains nothing from incremental compilation, a panic names its line without debug
-# information, and one codegen unit takes the least CPU time.
+# A clean clone gains nothing from incremental compilation, and one codegen unit takes the least CPU time.
+# Earlier releases are built without debug information too, so that they share this tree's dependencies.
 export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1
 export CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_BUILD_OVERRIDE_DEBUG=0
 # With huge pages in its allocator, rustc takes about a tenth less time.
