@@ -161,7 +161,13 @@ fn excuse_old_version(world: &mut World, tenant: usize) {
 fn excuse_full_store(world: &mut World, tenant: usize) {
     if world.plan.small_quota.is_some() {
         let calls = &mut world.clients.tenants[tenant].history.calls;
-        calls.retain(|call| !matches!(&call.outcome, Outcome::Refused(it) if it.is(NO_SPACE)));
+        calls.retain(|call| match &call.outcome {
+            Outcome::Refused(it) if it.message.starts_with(api::backlog::PAUSED) => {
+                !matches!(call.request, Request::Extended(_))
+            }
+            Outcome::Refused(it) => !it.is(NO_SPACE),
+            _ => true,
+        });
     }
 }
 
