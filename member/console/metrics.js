@@ -4,7 +4,7 @@
 /** @typedef {Map<string, Series[]>} Metrics */
 
 const WANTED =
-  /^(etcd_server_request_duration|etcd_disk_wal_fsync|etcd_mvcc_|corestone_(keyspace_|core_busy|disk_stalled|store_corrupt))/;
+  /^(etcd_server_request_duration|etcd_disk_wal_fsync|etcd_mvcc_|corestone_(keyspace_|core_busy|disk_stalled|store_corrupt|syncs_))/;
 
 /** Returns undefined if the member does not serve them now. @returns {Promise<Metrics | undefined>} */
 export async function fetchMetrics() {
