@@ -32,7 +32,7 @@ struct Run {
 impl Run {
     fn start(flags: &[&str]) -> Run {
         let home = tempfile::tempdir().unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_corestone-bench"));
+        let mut command = Command::new(crate::bench_binary());
         command
             .args(["compare", "--quick", "--out=out", "--keys=200", "--seconds=3", "--rounds=20"])
             .args(flags);

@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 /// The program with `words`, in `directory`.
 pub fn bench(directory: &Path, words: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_corestone-bench"));
+    let mut command = Command::new(crate::bench_binary());
     command.current_dir(directory).args(words.split_whitespace());
     command
 }

@@ -12,7 +12,6 @@ use bench::results::{
 use kit::process::{corestone_binary, etcd_binary};
 use serde_json::Value;
 
-const BENCH: &str = env!("CARGO_BIN_EXE_corestone-bench");
 const SERVERS: [&str; 2] = ["corestone", "etcd"];
 
 #[test]
@@ -20,7 +19,7 @@ fn a_quick_run_writes_a_complete_report() {
     let Some(etcd) = etcd_binary() else { return };
     let directory = tempfile::tempdir().unwrap();
     let out = directory.path();
-    let output = Command::new(BENCH)
+    let output = Command::new(crate::bench_binary())
         .args(["compare", "--quick", "--etcd"])
         .args([&etcd, Path::new("--corestone"), corestone_binary(), Path::new("--out"), out])
         .output()
@@ -56,7 +55,15 @@ fn a_quick_run_writes_a_complete_report() {
 
     crate::page::check(out);
     std::fs::remove_file(out.join("report.html")).unwrap();
-    assert!(Command::new(BENCH).arg("report").arg(out).output().unwrap().status.success());
+    assert!(
+        Command::new(crate::bench_binary())
+            .arg("report")
+            .arg(out)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
     assert!(out.join("report.html").is_file());
 }
 
@@ -108,7 +115,8 @@ fn check_conditions(results: &Results) {
 /// Every workload that `--list` prints is in the report, except for the long ones and those that
 /// run only on request.
 fn check_coverage(results: &Results) {
-    let list = Command::new(BENCH).args(["compare", "--list"]).output().unwrap().stdout;
+    let list =
+        Command::new(crate::bench_binary()).args(["compare", "--list"]).output().unwrap().stdout;
     let list = String::from_utf8(list).unwrap();
     let mut listed: BTreeSet<&str> = list.lines().filter_map(|it| it.split(' ').next()).collect();
     listed.retain(|name| !name.starts_with("steady") || *name == "steady-short");

@@ -134,15 +134,14 @@ fn targets_are_measured_across_a_slow_network() {
     let target = |(program, numbers): &(Program, [u8; 3])| {
         format!("--target={}={}", program.name(), urls(numbers, CLIENT_PORT))
     };
-    let status =
-        Command::new(setting("CORESTONE_TEST_BENCH", env!("CARGO_BIN_EXE_corestone-bench")))
-            .args(["compare", "--out", &out])
-            .args(clusters.iter().map(target))
-            .arg(format!("--binary-target=corestone={}", urls(&clusters[0].1, BINARY_PORT)))
-            .arg(format!("--metrics-target=etcd={}", urls(&clusters[1].1, HTTP_PORT)))
-            .args(client_flags(&certificates))
-            .args(setting("CORESTONE_TEST_BENCH_FLAGS", SHORT_RUN).split_whitespace())
-            .status();
+    let status = Command::new(setting("CORESTONE_TEST_BENCH", &crate::bench_binary()))
+        .args(["compare", "--out", &out])
+        .args(clusters.iter().map(target))
+        .arg(format!("--binary-target=corestone={}", urls(&clusters[0].1, BINARY_PORT)))
+        .arg(format!("--metrics-target=etcd={}", urls(&clusters[1].1, HTTP_PORT)))
+        .args(client_flags(&certificates))
+        .args(setting("CORESTONE_TEST_BENCH_FLAGS", SHORT_RUN).split_whitespace())
+        .status();
     assert!(status.unwrap().success());
 
     let report = std::fs::read(Path::new(&out).join("report.json")).unwrap();
