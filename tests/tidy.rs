@@ -410,16 +410,18 @@ fn releases_have_names_of_their_own() {
 }
 
 #[test]
-fn each_nightly_stage_is_run_and_has_a_record() {
-    let names = |pattern: &str, path: &str| {
-        let (pattern, text) = (regex(pattern), text_of(path).expect(path));
+fn each_nightly_stage_is_run_and_described() {
+    let names = |pattern: &str, text: &'static str| {
+        let pattern = regex(pattern);
         let found = pattern.captures_iter(text).map(|it| it.extract::<1>().1[0]);
         found.flat_map(str::split_whitespace).collect::<BTreeSet<_>>()
     };
-    let defined = names(r"(?m)^stage_(\w+)\(", ".ci/nightly");
-    assert_eq!(names(r"(?m)^stages=\(([^)]+)", ".ci/nightly"), defined);
-    let row = r"(?m)^\| `(\w+)` \| (?:`[0-9a-f]{8}`|Not yet) \|";
-    assert_eq!(names(row, "tests/TRACK_RECORD.md"), defined);
+    let script = text_of(".ci/nightly").expect("the script exists");
+    let defined = names(r"(?m)^stage_(\w+)\(", script);
+    assert_eq!(names(r"(?m)^stages=\(([^)]+)", script), defined);
+    let page = text_of("tests/TRACK_RECORD.md").expect("the page exists");
+    let section = page.split("\n## ").find(|section| section.starts_with("Nightly stages"));
+    assert_eq!(names(r"(?m)^\| `(\w+)` \|", section.expect("the page lists the stages")), defined);
 }
 
 #[test]

@@ -11,7 +11,7 @@ jobs:
     with:
       command: .ci/run
       minutes: 150
-  # The draft does not wait for these. A tag follows a recorded pass of every stage, and the chart's harness
+  # The draft does not wait for these. A tag follows a pass of every stage, and the chart's harness
   # has not run with cgroups of version 2, which these hosts have. Read the results before you publish.
   nightly:
     uses: ./.github/workflows/nightly.yml

@@ -52,3 +52,6 @@ jobs:
       - run: bash -c "$COMMAND"
         env:
           COMMAND: ${{ inputs.command }}
+      - name: Show the nightly report on the run's page
+        if: always() && startsWith(inputs.command, '.ci/nightly')
+        run: cat target/nightly-report.md >>"$GITHUB_STEP_SUMMARY"
