@@ -613,8 +613,8 @@ pub struct Skipped {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Warning {
     /// A stable name: `tmpfs`, `debug-build`, `shared-cpu`, `spread`, `flush`, `failures`,
-    /// `busy-neighbor`, `short-window`, `stolen-time`, `missing`, `cluster`, `quick`, `cleanup`. More
-    /// can be added.
+    /// `busy-neighbor`, `short-window`, `stolen-time`, `missing`, `cluster`, `quick`, `cleanup`,
+    /// `shared-core`. More can be added.
     pub code: String,
     /// What is wrong and what to do, in sentences.
     pub message: String,

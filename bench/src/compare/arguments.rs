@@ -46,7 +46,7 @@ pub struct Arguments {
     /// Measure every workload on every cluster size and protocol
     #[arg(long, conflicts_with = "only")]
     pub all: bool,
-    /// Print the workloads' names, and exit
+    /// Print each workload's name and load, and exit
     #[arg(long)]
     pub list: bool,
 
@@ -59,10 +59,12 @@ pub struct Arguments {
     /// A second corestone binary, such as an earlier release, to measure in the same rounds
     #[arg(long, value_name = "PATH", conflicts_with = "target", help_heading = LOCAL)]
     pub other_corestone: Option<PathBuf>,
-    /// Where the members keep their data during the run [default: --out]
+    /// Where the members keep their data during the run. This chooses the disk that is measured
+    /// [default: --out]
     #[arg(long, value_name = "DIR", conflicts_with = "target", help_heading = LOCAL)]
     pub directory: Option<PathBuf>,
-    /// The number of CPUs that a cluster's members share; the generator gets the rest
+    /// The number of CPUs that a cluster's members share; the generator gets the rest, except for
+    /// their sibling hyperthreads
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = count(1, 1024))]
     #[arg(conflicts_with = "target", help_heading = LOCAL)]
     pub server_cores: usize,
@@ -73,7 +75,7 @@ pub struct Arguments {
     /// Use mutual TLS for clients and peers in every workload
     #[arg(long, conflicts_with = "target", help_heading = LOCAL)]
     pub tls: bool,
-    /// Make every call as an authenticated user; implies --tls
+    /// Make every call as an unprivileged user who has logged in; implies --tls
     #[arg(long, conflicts_with = "target", help_heading = LOCAL)]
     pub auth: bool,
 
@@ -126,7 +128,7 @@ pub struct Arguments {
     /// client URLs]
     #[arg(long, value_name = "NAME=URL,...", requires = "target", help_heading = REMOTE)]
     pub metrics_target: Vec<String>,
-    /// The storage quota of any target that does not state one
+    /// The storage quota of any target that does not state one. Without it, such a target is refused
     #[arg(long, value_name = "N", requires = "target", help_heading = REMOTE)]
     pub quota_bytes: Option<u64>,
     /// Write only under this key prefix

@@ -1,6 +1,9 @@
 //! Records the latency of gets at a fixed rate after a burst of puts: first alone, while a server gives
 //! its memory back, and then beside light writes.
 //!
+//! By default, the burst has 1,024 puts in flight for 15 s. The gets then run alone for 15 s, and for 5 s
+//! beside 500 puts per second.
+//!
 //! Invariant: no get is sent during the burst, because it would only measure the queue of the puts.
 
 use std::time::Duration;

@@ -1,4 +1,5 @@
 //! Holds many connections open beside a load. Each has a watch on which nothing happens.
+//! The load's CPU per operation includes what these connections cost meanwhile.
 //!
 //! Invariant: a window fails if the server has ended one of them, since it would then have been easier.
 
