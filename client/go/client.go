@@ -24,6 +24,7 @@ import (
 type Config struct {
 	// Endpoints are the members' client or binary URLs, each as HOST:PORT or with the scheme
 	// http, https, unix or unixs. List every member, or a name that has all their addresses.
+	// The default port is 2378.
 	Endpoints []string
 	// KeepEndpointOrder prefers the endpoints in the given order, as when the first is the nearest.
 	// Otherwise each client draws its own order, which spreads a fleet over the members.
@@ -35,8 +36,11 @@ type Config struct {
 	// unixs use TLS, with the system's certificate authorities.
 	TLS *tls.Config
 	// Username and Password are accepted also while the cluster has authentication disabled.
+	// Without TLS, the password travels in plain text.
 	Username, Password string
-	// Credentials takes their place if they can change. It is called for each login, on any goroutine.
+	// Credentials takes the place of Username and Password if they can change. It is called for
+	// each login, on any goroutine. After a change of password, watches wait up to a minute for it
+	// to return the new one.
 	Credentials func() (user, password string)
 }
 

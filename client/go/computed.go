@@ -65,6 +65,8 @@ func (c *Client) Add(ctx context.Context, r AddRequest) (AddResponse, error) {
 }
 
 // Append creates a key under a prefix. The member chooses the rest of the key.
+//
+// In a sharded keyspace, the prefix needs a tag, as in {jobs}/.
 func (c *Client) Append(ctx context.Context, r AppendRequest) (AppendResponse, error) {
 	response, err := c.Txn(ctx, TxnRequest{Then: []Op{r}})
 	if err != nil {
@@ -75,6 +77,9 @@ func (c *Client) Append(ctx context.Context, r AppendRequest) (AppendResponse, e
 
 // PutWithTTL grants a lease and writes a key under it, atomically. The lease's header is that of the put.
 // If the call has taken more than half of the time to live, it tries to renew the lease first.
+//
+// Pass the lease to [Client.KeepAlive], or its ID to [Client.Renew], [Client.Revoke] and
+// [Client.LeaseStatus].
 func (c *Client) PutWithTTL(ctx context.Context, r PutWithTTLRequest) (Lease, error) {
 	lease, _, err := c.putWithTTL(ctx, r, nil)
 	return lease, err

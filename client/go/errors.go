@@ -38,7 +38,8 @@ var (
 	// ErrSuffixesTaken says that all keys exist which an [AppendRequest] could create.
 	ErrSuffixesTaken error = &Error{codeFailedPrecondition, "corestone: other keys have the names that this append " +
 		"would use, so nothing was changed; delete them, or append under another prefix"}
-	// ErrFenced says that the store has refused a call of a [Fenced], whose lock must be taken again.
+	// ErrFenced says that the store has refused a call of a [Fenced]. Its lock is no longer held,
+	// or was taken before a restore or a promotion. Release the lock, and take it again.
 	ErrFenced error = &Error{codeFailedPrecondition, "corestone: the lock is no longer held, or was taken before a " +
 		"restore or a promotion, so its fence has refused the call; release the lock, and take it again"}
 	// ErrMemberTooOld says that the member's release lacks a call.

@@ -13,6 +13,8 @@ import (
 // later holder raises the fence, this one can write there even if it has lost the lock.
 //
 // Its reads are linearizable. Once the fence was raised, they do not check that the lock is still held.
+//
+// Raising the fence in a shard takes three round trips.
 type Fenced struct {
 	client *Client
 	holder holder

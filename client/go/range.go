@@ -104,6 +104,8 @@ func (c *Client) checkRange(r RangeRequest) error {
 }
 
 // Range reads keys. Each shard is read atomically, at its own moment during the call.
+//
+// The response may have at most 1 GiB. Use [Client.Scan] for a range that may be larger.
 func (c *Client) Range(ctx context.Context, r RangeRequest) (RangeResponse, error) {
 	return c.gather(ctx, r, nil)
 }

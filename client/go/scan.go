@@ -20,6 +20,14 @@ const scanWindow = 2 << 20
 // and begin again.
 //
 // A member reads its keys at once, as for Range, if it must sort them or is of an older release.
+//
+// The client reads 2 MiB ahead of the loop, plus up to two messages per shard. A message has less
+// than 256 KiB, or one key-value. If a member fails before any keys have come from its shard, the
+// request is repeated. A later failure ends the scan with [ErrInterrupted].
+//
+// Each shard is read at one revision of its own and sends up to Limit keys, which the client merges
+// in order. Any order but ascending keys counts as sorting. A scan needs a stream in each of its
+// shards, and waits while the client has 1,024 streams open.
 func (c *Client) Scan(ctx context.Context, r RangeRequest) iter.Seq2[RangeResponse, error] {
 	return func(yield func(RangeResponse, error) bool) {
 		ctx, cancel := context.WithCancel(ctx)

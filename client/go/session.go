@@ -45,6 +45,8 @@ func (c *Client) NewSession(ctx context.Context, ttl time.Duration) (*Session, e
 // NewSessionFor is like [Client.NewSession], but only in the shard of the lock, election or key with
 // this name. So it costs the same with any number of shards, and no other shard's failure ends it. It
 // also serves the other names and keys with the same tag.
+//
+// The session refuses the locks and keys of other shards.
 func (c *Client) NewSessionFor(ctx context.Context, name string, ttl time.Duration) (*Session, error) {
 	q, err := c.queueOf(name)
 	if err != nil {
@@ -95,6 +97,8 @@ func (s *Session) Deadline() time.Time {
 }
 
 // Done returns a channel that is closed when the session ends.
+//
+// From then on, stop relying on the session's keys, locks, jobs and permits.
 func (s *Session) Done() <-chan struct{} { return s.ctx.Done() }
 
 // Err returns nil while the session lasts, and then always [ErrExpired], or [ErrClosed] if the

@@ -17,12 +17,17 @@ type TxnRequest struct {
 
 // An Op is a [RangeRequest], [PutRequest], [DeleteRequest] or [TxnRequest], and not a pointer to one.
 // The outermost transaction also takes an [AddRequest], [AppendRequest], [PutWithTTLRequest] or one [ClaimRequest].
+//
+// If the store refuses one of these four, it refuses the whole transaction. Their results are in
+// the fields Add, Append, PutWithTTL and Claim of an [OpResponse].
 type Op interface {
 	appendOp(b []byte, shard int) []byte
 }
 
 // A Compare compares a field of a key with Number or Value. The numbers of a missing key are 0,
 // and every comparison of its value is false.
+//
+// A comparison with a Value needs the Field [FieldValue].
 type Compare struct {
 	Key, End string // with an End, it must be true for each key of the range
 	Field    Field

@@ -39,6 +39,9 @@ type Event struct {
 
 // A Watch delivers each change once, and those of one shard in order. It resumes by itself after
 // a reconnect. One goroutine at a time may call Next, and any the other methods.
+//
+// The member pauses a watch that has 4 MiB of unread events. The events of one revision come in one
+// response, of up to 1 GiB. If the cluster was restored, the watch ends with [ErrCompacted].
 type Watch struct {
 	client  *Client
 	request WatchRequest

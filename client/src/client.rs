@@ -172,6 +172,9 @@ impl Client {
     /// Reads a range of keys. To read all keys with a prefix, compute `range_end` with
     /// [`prefix_end`](crate::prefix_end). The prefix may be empty.
     ///
+    /// The response must fit in the member's memory for responses. Use [`Client::range_stream`] for
+    /// a range that may be larger.
+    ///
     /// # Errors
     /// See [`Client`](Client#errors).
     pub async fn range(&self, range: RangeRequest<'_>) -> Result<Response<RangeResponse>, Error> {
@@ -180,6 +183,23 @@ impl Client {
 
     /// Reads a range of any size at one revision, in parts and as fast as the caller takes them. A sorted
     /// range, or one from an older release, comes in one part.
+    ///
+    /// The member sends about 4 MiB ahead of the caller, and the request timeout applies to each
+    /// part. If the client leaves its member after the first part, the stream fails, and you must
+    /// read the range again. In a sharded keyspace, stream each
+    /// [`shard`](crate::ShardedClient::shard) in turn.
+    ///
+    /// ```
+    /// use corestone_client::{Client, Error, RangeRequest};
+    ///
+    /// async fn value_bytes(client: &Client, range: RangeRequest<'_>) -> Result<usize, Error> {
+    ///     let (mut parts, mut total) = (client.range_stream(range).await?, 0);
+    ///     while let Some(part) = parts.next().await {
+    ///         total += part?.kvs.iter().map(|kv| kv.value.len()).sum::<usize>();
+    ///     }
+    ///     Ok(total)
+    /// }
+    /// ```
     ///
     /// # Errors
     /// See [`Client`](Client#errors). The stream ends with [`Error::Disconnected`] if its connection fails.
@@ -202,6 +222,9 @@ impl Client {
 
     /// Deletes a range of keys atomically.
     ///
+    /// The empty prefix is refused, so that a variable that is empty by mistake deletes nothing. To
+    /// delete every key, use `\0` as both ends.
+    ///
     /// # Errors
     /// See [`Client`](Client#errors).
     pub async fn delete_range(
@@ -214,6 +237,9 @@ impl Client {
 
     /// Runs a transaction atomically. A false comparison is not an error: check `succeeded` in the
     /// response.
+    ///
+    /// The response's `responses` has one result for each operation that ran. A transaction that
+    /// compares a value with any other field, such as the version, is refused.
     ///
     /// # Errors
     /// See [`Client`](Client#errors).

@@ -134,6 +134,24 @@ impl Client {
     /// Like [`Client::txn`], for a transaction that may add, append, claim and put with a TTL. If the store refuses
     /// one of these, the transaction changes nothing.
     ///
+    /// The response's `computed` has the result of each add, append, claim and put with a TTL that
+    /// ran.
+    ///
+    /// ```
+    /// use corestone_client::{Client, Error, ExtendedOp, ExtendedTxn};
+    ///
+    /// /// Appends a job unless the queue is full.
+    /// async fn submit(client: &Client, job: &str) -> Result<bool, Error> {
+    ///     let txn = ExtendedTxn::new()
+    ///         .then(ExtendedOp::add_within("{jobs}/length", 1, 0..=100))
+    ///         .then(ExtendedOp::append("{jobs}/queue/", job, 0));
+    ///     match client.extended_txn(&txn).await {
+    ///         Err(error) if error.is_out_of_bounds() => Ok(false),
+    ///         outcome => outcome.map(|_| true),
+    ///     }
+    /// }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Status`] before cluster version 12. It has code 12 (unimplemented) if the member's release
     /// lacks the call. See also [`Client`](Client#errors).
@@ -147,6 +165,28 @@ impl Client {
     /// Reads one page of the keys and folders directly under a prefix. [`is_folder`](crate::is_folder)
     /// distinguishes them. If the response has `more`, give the next request
     /// [`next_start`](crate::next_start) and the first page's revision.
+    ///
+    /// A folder has only a name, which ends with the delimiter. This function reads all pages:
+    ///
+    /// ```
+    /// use corestone_client::{Client, Error, ListRequest, next_start};
+    ///
+    /// async fn children(client: &Client, prefix: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
+    ///     let mut request = ListRequest { prefix, limit: 1000, keys_only: true, ..Default::default() };
+    ///     let (mut names, mut start) = (Vec::new(), Vec::new());
+    ///     loop {
+    ///         let page = client.list(ListRequest { start: &start, ..request }).await?;
+    ///         names.extend(page.kvs.iter().map(|kv| kv.key.to_vec()));
+    ///         match page.kvs.iter().last() {
+    ///             Some(last) if page.more => start = next_start(&last),
+    ///             _ => return Ok(names),
+    ///         }
+    ///         if request.revision == 0 {
+    ///             request.revision = page.header.revision;
+    ///         }
+    ///     }
+    /// }
+    /// ```
     ///
     /// # Errors
     /// [`Error::Status`] with code 12 (unimplemented) if the member's release lacks the call. See also

@@ -76,6 +76,10 @@ impl Error {
     ///
     /// If this returns true, repeat the write only if it is safe to apply twice, or read first to
     /// find out what happened.
+    ///
+    /// It is true for [`Error::Disconnected`], [`Error::Timeout`] and [`Error::Protocol`], and for
+    /// an [`Error::Status`] with the code 1 (canceled), 2 (unknown), 4 (deadline exceeded) or 14
+    /// (unavailable).
     pub fn is_outcome_unknown(&self) -> bool {
         match self {
             Error::Disconnected | Error::Timeout | Error::Protocol(_) => true,

@@ -19,6 +19,16 @@ impl Client {
     /// Creates a keyspace, and returns once each of its shards has a leader. The client must use the
     /// default keyspace, and if authentication is on, a user with the role `root`.
     ///
+    /// ```
+    /// use corestone_client::{Client, Error, KeyspaceOptions, Options};
+    ///
+    /// async fn create(options: Options) -> Result<Client, Error> {
+    ///     let cluster = Client::connect_with(options.clone()).await?;
+    ///     cluster.keyspace_create("jobs", KeyspaceOptions::default()).await?;
+    ///     Client::connect_scoped(options.in_keyspace("jobs")).await
+    /// }
+    /// ```
+    ///
     /// # Errors
     /// [`Error::Status`] if the name is taken or invalid, a limit is exceeded, or the cluster
     /// version is too old. See also [`Client`](Client#errors).

@@ -23,6 +23,20 @@ impl fmt::Debug for Credentials {
 /// The settings of a [`Client`](crate::Client).
 ///
 /// Start from [`Options::new`] and override fields with struct update syntax.
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use corestone_client::{Client, Error, Options};
+///
+/// async fn connect() -> Result<Client, Error> {
+///     let options = Options {
+///         request_timeout: Duration::from_secs(2),
+///         ..Options::new(["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"])
+///     };
+///     Client::connect_with(options).await
+/// }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The members' client URLs or binary URLs. Each client tries them in its own random order, unless it is

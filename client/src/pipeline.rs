@@ -45,6 +45,33 @@ pub enum SubmitError {
 /// Queue requests with [`Pipeline::submit`], then call [`Pipeline::drive`] to send them and receive
 /// their [`Completion`]s. Unlike [`Client`](crate::Client), a pipeline has no timeouts, retries,
 /// reconnection, watches or TLS.
+///
+/// There is no background task and no allocation per request. Completions may arrive in any order,
+/// so each carries the token that its request was submitted with.
+///
+/// ```
+/// use corestone_client::{Completion, Error, Pipeline, PutRequest, Request, SubmitError};
+///
+/// /// Writes `count` keys and returns the number of puts that failed.
+/// async fn load(count: u64) -> Result<u64, Error> {
+///     let mut pipeline = Pipeline::connect("127.0.0.1:2379").await?;
+///     let (mut next, mut failed) = (0, 0);
+///     while next < count || pipeline.in_flight() > 0 {
+///         while next < count {
+///             let key = format!("bulk/{next}");
+///             let put = PutRequest { key: key.as_bytes(), value: b"x", ..Default::default() };
+///             match pipeline.submit(&Request::Put(put), next) {
+///                 Ok(()) => next += 1,
+///                 Err(SubmitError::Full) => break,
+///                 Err(SubmitError::TooLarge) => unreachable!("the put is small"),
+///             }
+///         }
+///         let mut on_completion = |done: Completion<'_>| failed += u64::from(!done.is_ok());
+///         pipeline.drive(&mut on_completion).await?;
+///     }
+///     Ok(failed)
+/// }
+/// ```
 pub struct Pipeline {
     socket: TcpStream,
     session: ClientSession,
@@ -115,6 +142,9 @@ impl Pipeline {
 
     /// Like [`Pipeline::connect`], but selects a keyspace, and moves the connection to the core that
     /// runs its shard `shard`. The shard map shows which other shards that core runs.
+    ///
+    /// A pipeline does no routing. The caller chooses the member, and names the shard of each
+    /// request in [`Pipeline::submit_to`].
     ///
     /// # Errors
     /// [`Error::Status`] if the keyspace or the shard does not exist. See also

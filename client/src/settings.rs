@@ -46,6 +46,9 @@ impl Client {
     /// From now on, replaces the endpoints every 5 s with the URLs that the members advertise for the kind
     /// of port in use, provided that most members can be reached at them.
     ///
+    /// A client that is connected to a client URL gets the members' `--advertise-client-urls`. A
+    /// client that is connected to a binary port gets their `--advertise-binary-urls`.
+    ///
     /// # Panics
     /// If called outside a tokio runtime.
     pub fn follow_members(&self) {

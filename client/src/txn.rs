@@ -41,6 +41,8 @@ impl<'a> Txn<'a> {
     }
 
     /// Adds an operation that runs if all comparisons are true.
+    ///
+    /// Any operation is accepted, including a range and a nested transaction.
     #[must_use]
     pub fn then(mut self, op: RequestOp<'a>) -> Txn<'a> {
         self.request.success.push(op);

@@ -19,6 +19,8 @@ use crate::watch::WatchMessage;
 
 /// The messages of one watch. Created by [`Client::watch`](crate::Client::watch). Dropping the
 /// stream cancels the watch.
+///
+/// It also implements the `Stream` trait of the `futures` crate.
 pub struct WatchStream {
     /// Keeps the client's connection open while the stream exists.
     shared: Arc<Handle>,

@@ -1,4 +1,9 @@
 // Shows what changed between two values: by field for Kubernetes objects, and otherwise by line.
+//
+// Kubernetes objects are compared without managedFields. Text and indented JSON are compared by
+// line, and other values in rows of 16 bytes. A line of over 256 bytes counts as several. Encrypted
+// values are not compared. If over 500 lines were added or removed, lines are compared by their
+// position.
 
 import { toHex } from "./bytes.js";
 import { diff } from "./diff.js";

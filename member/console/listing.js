@@ -2,6 +2,8 @@
 //
 // A *folder* stands for all keys that agree up to the next slash. The member lists the keys and
 // folders of each readable interval, and a transaction then counts the keys in the folders.
+//
+// A low --max-txn-ops splits that transaction. In a shard, each folder needs a request of its own.
 
 import { fromBase64 } from "./bytes.js";
 import { number } from "./format.js";

@@ -1,4 +1,12 @@
 // Starts the console: the header, the health banner, and the page that the user is on.
+//
+// The console consists of ES modules with JSDoc types. It has no libraries and no build step.
+// member/src/driver/console.rs lists the files that are embedded in the server, so add a new file
+// there, and rebuild the server after every change. The first command below builds
+// target/debug/corestone, and the second lints and tests the console:
+//
+//   cargo test --workspace --no-run --test bootstrap
+//   tests/console/run.sh
 
 import { h, update } from "./dom.js";
 import { send } from "./gateway.js";

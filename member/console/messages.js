@@ -6,6 +6,14 @@
 //   NAME    As in JSON. Without one, the fields of the type belong to the enclosing message.
 //   TYPE    A message, or a type that decoder.js knows. The default is a string or an integer.
 //   mark    [] is a list and {} a map. With !, a zero or empty value has a meaning and is shown.
+//
+// The browser decodes the objects, so the member knows nothing of their encoding. To name the
+// fields of another kind:
+//
+// 1. Look up the field numbers in the kind's generated.proto, in the Go module k8s.io/api.
+// 2. Add the kind and its messages to this file.
+// 3. Add an example to NAMED in tests/console/support/objects.js. A test creates it through the API
+//    server, and compares the console's decoding with the server's JSON.
 
 export const KINDS = new Map([
   ["v1", "ConfigMap Event Namespace Node PersistentVolumeClaim Pod Secret Service ServiceAccount"],

@@ -1,4 +1,10 @@
 // The Overview page: the members, the charts, the cores and the keyspaces.
+//
+// The throughput chart has the puts and deletes of the whole cluster, and the ranges that this
+// member serves. In another keyspace than the default one, it has only that keyspace's puts. The
+// latency and the sync time are this member's, from etcd_server_request_duration_seconds and
+// etcd_disk_wal_fsync_duration_seconds. A p99 is interpolated within its bucket, and the first
+// bucket ends at 1 ms.
 
 import { chart } from "./chart.js";
 import { coresCard } from "./cores.js";

@@ -1,5 +1,9 @@
 // The Space page: what fills the store. Measuring reads every key under the prefix, so it runs only
 // when the user asks for it.
+//
+// The page names the deepest prefix that holds over half of the bytes, or else the largest prefix.
+// Live data and history count the bytes of the measured keys and values. Free space is the size of
+// this member's file less its pages in use.
 
 import { adviceCard } from "./advice.js";
 import { fromBase64 } from "./bytes.js";

@@ -36,6 +36,11 @@ use crate::txn::{Txn, put};
 ///
 /// Cloning is cheap, and all clones share what they have raised. It does not keep the lock.
 ///
+/// Keep the handle or clone it, because a new handle raises the fence again. Raising needs
+/// permission to read the lock's keys too, and has a request timeout of its own. After that, a read
+/// is an ordinary linearizable read, which does not show whether the lock is still held. Each write
+/// must stay within one shard.
+///
 /// # Errors
 /// A call that the fence refuses fails with an error for which [`Error::is_fenced`] is true, and has changed
 /// nothing. A read is refused only if it has to raise the fence. See also

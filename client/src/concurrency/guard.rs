@@ -55,11 +55,16 @@ impl LockGuard {
     }
 
     /// A number that is higher for each later holder of this lock: the create revision of its key.
+    ///
+    /// Send it with each write to another system, and let that system refuse a lower token than it
+    /// has already seen.
     pub fn fencing_token(&self) -> i64 {
         self.holder.kv().create_revision
     }
 
     /// A comparison for [`Txn::when`](crate::Txn::when) that is true exactly while the lock is held.
+    ///
+    /// In a sharded keyspace, it can guard only keys that have the lock's tag.
     pub fn comparison(&self) -> Guard<'_> {
         Compare::create_revision(self.holder.kv().key).equal(self.fencing_token())
     }
@@ -71,6 +76,9 @@ impl LockGuard {
     }
 
     /// Whether the deadline is still ahead and the key has not been seen deleted. `false` is final.
+    ///
+    /// This is the client's own view. It turns false before the lease can expire, but the client
+    /// learns of a deletion or a revocation only after it has happened.
     pub fn is_held(&self) -> bool {
         !*self.is_lost.borrow() && !self.session.is_expired()
     }

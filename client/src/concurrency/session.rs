@@ -94,6 +94,13 @@ impl Session {
     /// Waits for a lock, in the order of arrival and through any failure that the session survives.
     /// Dropping the future leaves the queue.
     ///
+    /// It also waits while the keyspace's limits or its read-only state refuse the write of its
+    /// key. The lock is not reentrant: tasks that share a session exclude each other too.
+    ///
+    /// As in etcd, a name must not be another lock's prefix up to a `/`. For example, the lock `a`
+    /// waits for the holders of `a/b`. In a sharded keyspace, a name without a tag becomes
+    /// `{NAME}`.
+    ///
     /// # Errors
     /// [`Error::LeaseExpired`] if the session expires or its key is deleted, and [`Error::Status`] for a
     /// refusal that waiting does not cure.
@@ -103,6 +110,9 @@ impl Session {
 
     /// Takes a lock unless it is held or awaited.
     ///
+    /// Returns `None` if the lock is taken. Like [`Session::lock`], it waits while the keyspace's
+    /// limits or its read-only state refuse the write of its key.
+    ///
     /// # Errors
     /// See [`Session::lock`].
     pub async fn try_lock(&self, name: impl AsRef<[u8]>) -> Result<Option<LockGuard>, Error> {
@@ -111,6 +121,25 @@ impl Session {
 
     /// Waits to lead an election. An election is a lock whose holder publishes a value, which others read
     /// with [`Client::leader`] and [`Client::observe`].
+    ///
+    /// ```
+    /// use corestone_client::{Client, Error, Session};
+    ///
+    /// async fn lead(session: &Session) -> Result<(), Error> {
+    ///     let leadership = session.campaign("scheduler", "starting").await?;
+    ///     leadership.proclaim("10.0.0.7:9000").await?;
+    ///     leadership.lost().await;
+    ///     Ok(())
+    /// }
+    ///
+    /// async fn follow(client: &Client) -> Result<(), Error> {
+    ///     let mut leaders = client.observe("scheduler").await?;
+    ///     while let Some(leader) = leaders.next().await {
+    ///         println!("the leader is {}", leader?.kv().value.escape_ascii());
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
     ///
     /// # Errors
     /// See [`Session::lock`].

@@ -50,6 +50,19 @@ use crate::watch::WatchRequest;
 ///
 /// Cloning is cheap, and all clones share their connections.
 ///
+/// # Connections
+/// The client opens one connection to each core of each member that leads a shard in use. It looks
+/// for that member among the endpoints, and then at the member's advertised URLs. If any endpoint
+/// uses TLS, advertised URLs without TLS are ignored.
+///
+/// One more connection, to any endpoint, carries the watches. It also carries the requests for a
+/// shard whose leader is unknown or unreachable, and its member forwards them. The client looks up
+/// a shard's leader when a response has a new term, after a failure, and after half a second of
+/// silence. It retries reads and writes through a change of leader.
+///
+/// The options `requests_in_flight_max` and `output_bytes_max` apply to each connection, and
+/// `watch_window_bytes` is divided among the shards.
+///
 /// # Errors
 /// As for [`Client`](Client#errors). A write that succeeded in only some shards fails with an
 /// error for which [`Error::is_outcome_unknown`] is true.
@@ -108,6 +121,9 @@ impl ShardedClient {
 
     /// A client of one shard, which shares this client's connections and follows the shard's
     /// leader. Its revisions, ranges, watches and leases are those of the shard alone.
+    ///
+    /// A lease that it grants exists only in that shard. Such a lease is cheaper than a lease in
+    /// every shard, and its keys are deleted atomically.
     ///
     /// # Panics
     /// If the keyspace has no such shard.
@@ -178,6 +194,10 @@ impl ShardedClient {
 
     /// Reads a range of keys from all shards that can have some, and merges them in key order or in
     /// the requested order. Each shard is read at its own moment, which the cursor records.
+    ///
+    /// A range over several shards supports `limit`, `count_only`, `keys_only`, and sorting by key,
+    /// value or version. Each shard returns up to `limit` keys, so a limit of 100 over 8 shards may
+    /// transfer 800 keys.
     ///
     /// # Errors
     /// [`Error::Status`] with code 3 (invalid argument) if a range over several shards has a

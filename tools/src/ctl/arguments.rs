@@ -34,11 +34,12 @@ pub struct CtlArguments {
     /// 2378]
     #[arg(long, global = true, value_delimiter = ',')]
     pub(super) endpoints: Vec<String>,
-    /// Take the endpoints from this domain's DNS SRV records
+    /// Take the endpoints from the DNS SRV records _etcd-client-ssl._tcp.DOMAIN and
+    /// _etcd-client._tcp.DOMAIN
     #[arg(long, short = 'd', global = true, value_name = "DOMAIN")]
     #[arg(default_value = "", hide_default_value = true)]
     pub(super) discovery_srv: String,
-    /// The suffix of the service's name in those records
+    /// The suffix of the service's name in those records, as in _etcd-client-NAME._tcp.DOMAIN
     #[arg(long, global = true, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub(super) discovery_srv_name: String,
     /// Whether to use discovered endpoints that have no TLS, or are outside the domain

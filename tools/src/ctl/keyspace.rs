@@ -92,8 +92,8 @@ pub(super) enum KeyspaceCommand {
 /// The settings of a new keyspace. The flags have the meaning of the member's flags.
 #[derive(Clone, Debug, Args)]
 pub(super) struct Settings {
-    /// Spread the keys over this many Raft groups; etcd's clients cannot use more than one [default: 1, or
-    /// as many as the backup has]
+    /// Spread the keys over this many Raft groups, up to 256; etcd's clients cannot use more than
+    /// one [default: 1, or as many as the backup has]
     #[arg(long)]
     pub shards: Option<u16>,
     #[command(flatten)]

@@ -45,7 +45,7 @@ pub(super) struct PolicyArguments {
     #[arg(long, conflicts_with = "for_user", allow_negative_numbers = true, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(i64).range(0..=i64::from(TXN_OPS_MAX)))]
     max_txn_ops: Option<i64>,
-    /// Whether the keyspace takes writes
+    /// Whether the keyspace takes writes; a new keyspace does
     #[arg(long)]
     state: Option<State>,
     /// Keep the keyspace's administrator from turning authentication off

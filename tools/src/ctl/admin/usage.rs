@@ -34,7 +34,7 @@ pub(in crate::ctl) struct UsageArguments {
     /// The levels of prefixes to show below PREFIX
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u32).range(..=16))]
     depth: u32,
-    /// The byte that ends a level
+    /// The byte that ends a level; a level is never empty, so the first level of /a/b is /a/
     #[arg(long, default_value = "/")]
     separator: OsString,
     /// The most prefixes to show; the largest are chosen

@@ -48,7 +48,8 @@ pub(in crate::ctl) struct TopArguments {
     /// Ask every member of the cluster, through its advertised client URL
     #[arg(long)]
     cluster: bool,
-    /// The levels below PREFIX by which requests are grouped
+    /// The levels below PREFIX by which requests are grouped; a key with fewer levels counts for
+    /// its longest prefix
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u32).range(1..=16))]
     depth: u32,
     /// The byte that ends a level
@@ -60,7 +61,8 @@ pub(in crate::ctl) struct TopArguments {
     /// The most rows in each table
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u32).range(1..=100))]
     limit: u32,
-    /// The length of the period that is shown, in seconds
+    /// The length of the period that is shown, from 1 to 10 seconds; the period ends one second
+    /// before the view
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..=10))]
     seconds: u32,
     /// The time between refreshes
