@@ -4,6 +4,14 @@
 //! entry. From cluster version 9 on it then continues as a *long interval*, for as long as most of its pages
 //! are copies. Scattered puts thus change a leaf several times for each time that it is written.
 //!
+//! Three other ways to save those writes have higher costs:
+//! - Keeping values of 256 bytes out of the leaves would cost each get a second descent and a second checksum,
+//!   and compaction would list every value as garbage.
+//! - A tree of recent updates in front of the keys would make each read search two trees. It would need as much
+//!   memory for each page write that it saves.
+//! - Early writes cannot replace the memory of a long interval. A leaf that has left memory is copied and
+//!   written again at its next change, which is the cost to be saved.
+//!
 //! Invariant: the end of an interval depends only on the log.
 //!
 //! Source: `docs/format/cluster-version.md`.

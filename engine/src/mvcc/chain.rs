@@ -4,6 +4,8 @@
 //! The store's history records each change of a key together with the version that it replaced, so
 //! a read can step back one change at a time. A version can also hold a *jump*, a pointer to an
 //! older change. Jumps form a skew-binary list, so going back n changes takes O(log n) lookups.
+//! New groups put only every eighth version in that list. Linking every version would make every
+//! second put read a cold page of history.
 //!
 //! Invariants:
 //! - A jump leads to an older change of the same key.

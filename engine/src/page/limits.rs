@@ -49,6 +49,7 @@ impl InlineKeys {
     };
 
     /// The limits from that version on. Two longer keys would not share a leaf, so a run costs them no more.
+    /// The limit for separators lets a branch hold at least five children.
     pub const WIDE: InlineKeys = InlineKeys { entry_bytes_max: 2_000, separator_bytes_max: 960 };
 }
 

@@ -9,6 +9,12 @@
 //! The store keeps them in another order, so each is reduced to a *digest* of eight bytes where it is
 //! stored, and only the digests are put in order. Their memory is the hash's *window*.
 //!
+//! Recent versions take up to 32 bytes of the window per key, and half a byte per put. Old versions take up
+//! to 28 bytes per key. If they do not fit, the store is read in several passes: at most 33 bytes times the
+//! hashed versions, divided by the window, plus about 2. For example, 2 million versions and a window of
+//! 16 MiB take about 6 passes. A fixed number of passes would need a temporary file, because compacted
+//! history keeps no record of the order.
+//!
 //! Invariant: after a page could not be read, the hash resumes where it stopped.
 //!
 //! Source: etcd's `server/storage/mvcc/hash.go`; `docs/design/storage.md`.

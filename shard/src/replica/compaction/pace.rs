@@ -20,14 +20,17 @@ const STEP_US: u64 = 20_000;
 /// A compaction begins with the credit of this many steps, so a small one never waits. Time earns no credit
 /// beyond that amount, and no more fresh credit is kept.
 const BURST_STEPS: u64 = 4;
-/// This many new pages of history earn a step, which removes 32 pages.
+/// This many new pages of history earn a step, which removes 32 pages. At a steady rate of writes, the
+/// removal thus takes a quarter of the time until the next compaction.
 const HISTORY_PAGES_PER_STEP: u64 = 8;
 /// This many new pages of packed values earn a step of a sweep, which frees 128 pages or more if it is lazy.
+/// The sweep thus takes at most five eighths of the time until the next compaction.
 const VALUES_PAGES_PER_STEP: u64 = 80;
 /// A compaction is *behind* if it has the credit of this many steps left, or if the next one has begun. It
 /// then no longer waits for a checkpoint.
 const BEHIND_STEPS: u64 = 64;
 /// Each compaction that begins before the last one has ended doubles the pace, up to this many times.
+/// Eager sweeps and large deletions need that, because they take more steps than the writes earn.
 const DOUBLINGS_MAX: u32 = 10;
 /// A store whose keys have not changed for this long is idle.
 const IDLE_US: u64 = 100_000;
