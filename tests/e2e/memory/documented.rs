@@ -27,9 +27,6 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ("shard/src/hosted/held.rs", &[
         ("CALLS_MAX", Count, "Calls per core that wait for a shard to open"),
     ]),
-    ("shard/src/peers/shared/mod.rs", &[
-        ("SNAPSHOTS_MAX", Count, "Snapshots that a core fetches at once"),
-    ]),
     ("api/src/memory/response.rs", &[
         ("UNCHARGED_RESPONSE_BYTES_MAX", Bytes, "Tiny response"),
         ("LARGE_RESPONSE_BYTES_MIN", Bytes, "Small response"),
@@ -42,9 +39,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ("engine/src/page/limits.rs", &[
         ("KEY_SIZE_BYTES_MAX", Bytes, "Key"),
         ("VALUE_SIZE_BYTES_MAX", Bytes, "Value"),
-        ("VALUE_SIZE_BYTES_MAX_OF_V1", Bytes, "Value at cluster version 1"),
     ]),
-    ("engine/src/watch/catch_up.rs", &[("PASSES_MAX", Count, "Passes over history")]),
     ("engine/src/watch/slice.rs", &[
         ("REVISIONS_MAX", Count, "Revisions per response from history"),
     ]),
@@ -66,7 +61,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("INFLATED_RATIO_FREE", Count, "Free gzip expansion"),
         ("INFLATED_SIZE_BYTES_FREE", Bytes, "Gzip excess per flood point"),
         ("BUDGET_MAX", Count, "Flood points"),
-        ("BUDGET_OVERDRAWN_MAX", Count, "Flood points spent beyond those"),
+        ("BUDGET_OVERDRAWN_MAX", Count, "Flood points overdrawn"),
         ("BUDGET_PER_SECOND", Count, "Flood points regained"),
         ("BUDGET_PER_MESSAGE", Count, "Flood points regained"),
         ("STREAMS_SIZE_BYTES_FREE", Bytes, "Memory of open streams"),
@@ -101,7 +96,7 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("REQUEST_TIMEOUT_BASE_US", Microseconds, "Time for a request"),
         ("SESSIONS_MAX", Count, "Connections per core"),
         ("READS_MAX", Count, "Reads in progress"),
-        ("READS_LOCAL_RESERVED", Count, "Of those, reserved for serializable reads"),
+        ("READS_LOCAL_RESERVED", Count, "The part of those reads that is reserved for serializable ones"),
         ("STALLED_CLIENT_US_MAX", Microseconds, "Time without reading, while half of the budget is in use"),
         ("STALLED_CLIENT_BYTES", Bytes, "Least that counts as reading in that time"),
         ("SHARED_EVENTS_BYTES_MIN", Bytes, "Events while memory is short"),
@@ -144,9 +139,6 @@ const BOUNDS: &[(&str, &[Bound])] = &[
     ]),
     ("shard/src/replica/write/add_gate.rs", &[
         ("HELD_MAX", Count, "Additions of members that wait for a checkpoint"),
-    ]),
-    ("shard/src/replica/write/preflight.rs", &[
-        ("CHECKS_MAX", Count, "Writes that wait for their pages before they are proposed"),
     ]),
     ("shard/src/replica/write/pending.rs", &[("PROPOSALS_PENDING_MAX", Count, "Writes in progress")]),
     ("shard/src/replica/watch/streams.rs", &[
