@@ -4,6 +4,7 @@
 #   bench/cost/steps.sh [TABLE[=SIZE]...]
 #
 # The default is every table at its full size. The profile of each phase's longest step stays in target/cost.
+# The phases that may exceed the usual bounds are listed in bench/cost/src/steps/exceptions.txt.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 

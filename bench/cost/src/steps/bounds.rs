@@ -16,23 +16,23 @@ struct Exception {
     growth_max: u64,
 }
 
-/// The exceptions are the rows of this page's table, which gives the reason for each.
-const DESIGN: &str = include_str!("../../../../docs/design/runtime.md");
+/// One exception on each line that is neither empty nor a comment. The file explains its columns.
+const EXCEPTIONS: &str = include_str!("exceptions.txt");
 
 fn exceptions() -> impl Iterator<Item = Exception> {
-    let section = DESIGN.split("\n#").find(|it| it.starts_with("## The longest step"));
-    let rows = section.expect("the design has the section").lines();
-    rows.filter(|row| row.starts_with("| `")).map(|row| {
-        let cells: Vec<_> = row.split('|').map(|cell| cell.trim_matches([' ', '`'])).collect();
-        let (table, phase) = cells[1].split_once(' ').expect("a row names a table and a phase");
-        let number = |cell: &str| cell.parse().expect("a ceiling is a number");
+    let lines = EXCEPTIONS.lines().map(str::trim);
+    lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(|row| {
+        let cells: Vec<&'static str> = row.split_whitespace().collect();
+        assert_eq!(cells.len(), 4, "a row has a table, a phase and two ceilings: {row}");
+        let (table, phase) = (cells[0], cells[1]);
+        let number = |cell: &str| cell.parse::<u64>().expect("a ceiling is a number");
         let is_barred = phase == "idle" || ["watch", "role"].iter().any(|it| table.contains(it));
         assert!(!is_barred, "idling, watches and changes of roles have no exceptions");
         Exception {
             table,
             phase,
-            step_millions_max: number(cells[3]),
-            growth_max: number(cells[4]),
+            step_millions_max: number(cells[2]),
+            growth_max: number(cells[3]),
         }
     })
 }
