@@ -6,7 +6,8 @@
 //!
 //! The rule is the same for every keyspace that is not sharded. [`Placement`] applies it when a
 //! connection is accepted, for the default keyspace. `Census` applies it again if the connection's
-//! first call is for another.
+//! first call is for another. A core's load is measured in connections and not in time, because a
+//! connection with a watch cannot move, and an API server opens its watches before its load begins.
 //!
 //! Invariants:
 //! - While the owner is busy, a connection goes to a core that is not, if there is one.

@@ -1,7 +1,8 @@
 //! Starts the worker threads of the cores, within the host's limit on tasks.
 //!
 //! A *necessary* thread is one without which a core cannot do some kind of work at all. An *optional*
-//! one only lets it do more of that work at a time.
+//! one only lets it do more of that work at a time. The necessary ones are one thread of each kind, one of
+//! io_uring's, and a spare one for DNS lookups and repeated WAL writes.
 //!
 //! Invariants:
 //! - A core starts its necessary threads before it serves, even if they have no work yet. A thread

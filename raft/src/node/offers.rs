@@ -11,6 +11,19 @@
 //! - A read index is at least the highest index offered in the term. Reads therefore wait for offered
 //!   entries, so only those that a follower waits for are offered.
 //!
+//! Each condition has a scenario of the model checker that fails without it
+//! (`tests/sim/mutants/list/round_trips.rs`), or a test in a file named `round_trips.rs`.
+//!
+//! | Condition | Evidence |
+//! |---|---|
+//! | Both copies are durable. | Scenario `an_offer_and_crashes` |
+//! | The follower holds the leader's entry. | Test `an_offer_needs_the_leaders_entry` |
+//! | No configuration change is pending. | Scenario `an_offer_during_a_growth` |
+//! | The two are a quorum. | Test `a_follower_that_lags_a_growth_to_five_voters_takes_two_round_trips` |
+//! | The follower is not waiting for recovery reports. | Test `a_recovering_follower_accepts_no_offer` |
+//! | The leader has not restarted. | Test `an_offer_ends_with_its_connection_and_with_a_recovery` |
+//! | A read index covers the offered entries. | Scenario `an_offer_and_reads` |
+//!
 //! Source: docs/design/replication.md.
 
 use super::RaftNode;

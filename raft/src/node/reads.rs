@@ -11,6 +11,18 @@
 //! - A round is withheld from a voter only while it is the one round in flight.
 //! - A leader confirms no read until an entry of its term is committed.
 //!
+//! The leader confirms a follower's read without a round only under the conditions below. Each has a scenario
+//! of the model checker that fails without it (`tests/sim/mutants/list/round_trips.rs`), or a test in a file
+//! named `round_trips.rs`.
+//!
+//! | Condition | Evidence |
+//! |---|---|
+//! | The request has the leader's term. | Test `only_a_request_of_the_leaders_term_is_counted` |
+//! | The leader has committed an entry of its term. | Scenario `a_follower_reads_during_an_election` |
+//! | The two are a quorum. | Scenario `a_learner_reads`; test `the_pair_must_be_a_quorum_of_both_halves` |
+//! | The request confirms only its own reads. | Scenario `a_follower_and_a_deposed_leader_read` |
+//! | The follower is not waiting for recovery reports. | Scenario `a_follower_reads_after_a_rollback` |
+//!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", section 6.4;
 //! docs/design/replication.md.
 

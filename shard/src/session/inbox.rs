@@ -1,6 +1,9 @@
 //! Makes the calls that clients send through other cores take turns on the core of their group, as the
 //! input of its own connections does.
 //!
+//! Waiting calls are charged to the pool `calls`. Those of unproven connections get half of the pool
+//! `anonymous calls` instead. Flow control and cancellations wait only behind their own connection's calls.
+//!
 //! Invariants:
 //! - The calls of a connection keep their order.
 //! - A call that waits is charged. One for which there is no memory goes on to its replica, which

@@ -21,7 +21,8 @@ const SEND_UNITS: usize = 16;
 const SENT_PER_UNIT_BYTES: usize = 2 << 10;
 /// What a step spends on responses: 256 connections or 8 MiB.
 const RESPONSE_UNITS_MAX: usize = 4 << 10;
-/// What it spends on events, besides the cost of the bytes that it has encoded: 64 connections.
+/// What it spends on events, besides the cost of the bytes that it has encoded: 64 connections or 2 MiB.
+/// The other connections wait in order, and further events for them join the same send.
 const EVENT_UNITS_MAX: usize = 1 << 10;
 
 /// The connections that wait to send.

@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //! - A session that does not rest is in the queue for the current or the next tick, once.
-//! - What could end a resting session is checked at each tick, once for each group.
+//! - What could end a resting session is checked at each tick, once for each group: a lost leader, a
+//!   member that is behind, and a lack of memory.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -17,7 +17,9 @@ use super::{Core, KEY_WAL, Next};
 use crate::base::error::Fault;
 use crate::driver::Program;
 
-/// During a WAL write, long work pauses after this many steps without an event.
+/// During a WAL write, long work pauses after this many steps without an event. The kernel threads that
+/// carry out the write would otherwise wait for a whole time slice. The core sleeps instead of yielding,
+/// because yielding would cost it its share of a busy CPU.
 const EMPTY_POLLS_MAX: u32 = 8;
 /// The shortest timeout that epoll has. Any event ends the pause sooner.
 const PAUSE: Duration = Duration::from_millis(1);

@@ -8,7 +8,8 @@
 //! - A map is several times as large as its file is expected to get. A file that outgrows its map all the
 //!   same gets a larger one.
 //! - The map has no advice of random access. With it, the kernel would ignore all use of the pages, and drop
-//!   them before any other cache.
+//!   them before any other cache (from Linux 6.3 on). The price is that a major fault also reads the pages
+//!   around the missing one, up to the disk's `read_ahead_kb`. `major_faults` keeps such faults rare.
 //! - Only the event-loop thread switches to a new file, and it never closes an old one.
 //! - No file is closed, and no other I/O is done, under the lock that the threads share.
 //!

@@ -3,6 +3,18 @@
 //!
 //! The kernel caches a file in *folios*, each of one or more system pages. A large write can make a
 //! large folio, which the kernel drops only as a whole unless it is first made to split it.
+//! Splitting folios at eviction lets checkpoints keep their large writes. Before Linux 5.14, a large folio
+//! leaves only if all of it is evicted at once, or when the kernel needs the memory.
+//!
+//! Every resident page is mapped, because some hosts drop unmapped pages even with memory to spare: by
+//! `drop_caches`, or by proactive reclaim in a virtual machine.
+//!
+//! | A page becomes resident because | It is mapped by |
+//! |---|---|
+//! | A checkpoint has written it | The page thread, after the write |
+//! | A survey has found it in the cache | The page thread |
+//! | A background fetch, or a fetch of several pages, has read it | The thread that read it |
+//! | A client's fetch of that one page has read it | The read that waited for it, by using it |
 //!
 //! Invariants:
 //! - [`probe`] and [`evict`] start no disk I/O, so an event loop may call them.

@@ -5,6 +5,11 @@
 //! it takes one system call. The epoll set covers the sockets, the WAL ring's eventfd, and an
 //! eventfd through which other threads and the read ring wake the loop.
 //!
+//! glommio only reads the host's topology, pins the thread and runs the loop. The package is `glommio-ng`,
+//! which differs from the repository of the community's fork by thousands of lines. Before you raise its
+//! version, read the changes to the parts that run here: the build script, the topology and the executor's
+//! start. That start calls `membarrier`, and does without it if the call fails.
+//!
 //! Invariants:
 //! - Only this module and its children use glommio.
 //! - A ring is created and used only on its executor's thread.

@@ -4,6 +4,10 @@
 //! With io_uring, a ring makes the first attempt at each read that takes one operation. A thread pool does
 //! the other reads, whatever the ring could not finish, and all reads of the portable driver.
 //!
+//! A fetch is a buffered read into a scratch buffer. The file is advised as random access, so the kernel
+//! reads no other page. A copy uses `O_DIRECT`. Where the file system refuses that, a copy is a buffered
+//! read, after which the driver drops the pages that were not cached before.
+//!
 //! Invariants:
 //! - Each read is reported exactly once, unless the event loop stops or its group is dropped first.
 //! - A read uses the file that the engine's map shows when the read starts.
