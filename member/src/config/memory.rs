@@ -3,7 +3,7 @@
 //!
 //! Invariant: a derived budget never keeps a member from starting.
 //!
-//! Source: docs/reference/memory.md.
+//! Source: docs/reference/sizing.md.
 
 use shard::resource_plan::ResourcePlan;
 

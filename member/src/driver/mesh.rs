@@ -269,6 +269,8 @@ pub const BATCHES_MAX: usize = 2 * 1024;
 /// A step takes this many messages for each other core, but for at most `SENDERS_PER_STEP_MAX` of them.
 const MESSAGES_PER_STEP_MAX: usize = 1024;
 const SENDERS_PER_STEP_MAX: usize = 4;
+/// The most connections on their way to one core. A further one stays where it is, and its requests are
+/// forwarded.
 const ARRIVALS_MAX: usize = 1024;
 /// The capacity of a core's queue of handed-over peer connections.
 const MOVED_MAX: usize = 64;
