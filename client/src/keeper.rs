@@ -64,6 +64,9 @@ impl Client {
     /// The task renews the lease immediately and then after each third of its time to live. Pass
     /// the `id` and `ttl_s` that [`Client::lease_grant`] returned.
     ///
+    /// If another client granted the lease, this client does not know how long it has left. The
+    /// keeper then begins as [`LeaseState::Retrying`], until its first renewal succeeds.
+    ///
     /// # Panics
     /// If called outside a tokio runtime.
     pub fn keep_lease(&self, id: i64, ttl_s: i64) -> LeaseKeeper {

@@ -26,15 +26,16 @@ pub const PACKED_BYTES_MIN: usize = 257;
 /// packed otherwise. Part of the log's meaning.
 pub const RUN_PADDING_SHARE: usize = 6;
 
-/// A sweep begins when the new garbage exceeds this fraction of the packed values. This and the other
-/// limits of sweeps and of repacking are part of the log's meaning.
+/// A sweep begins when the new garbage exceeds this fraction of the packed values. Without that
+/// threshold, a client that compacts at every revision would cause a pass over all garbage each time.
+/// This and the other limits of sweeps and of repacking are part of the log's meaning.
 pub const SWEEP_UNSWEPT_SHARE: u64 = 128;
 
 /// No sweep but a thorough one rewrites a window in which garbage weighs less than this fraction.
 pub const SWEEP_GARBAGE_SHARE: usize = 7;
 
 /// A lazy sweep also leaves a window that has less than this percentage of garbage. It thus writes at most
-/// two bytes for each that it frees.
+/// two bytes for each that it frees. At 10 percent, it would write nine.
 pub const SWEEP_LAZY_PERCENT: u8 = 33;
 
 /// What a span of garbage weighs besides its bytes. Short values lose more space to their keys, so they

@@ -37,7 +37,8 @@ pub use crate::effect::IoHint;
 use crate::metrics::{Metrics, Scalar};
 use crate::peers::GroupPeers;
 
-/// Applying this many entries takes about 130 us, three times as long as the extra step.
+/// Applying this many entries takes about 130 us, three times as long as the extra step. A lower
+/// threshold gains nothing for clients with hundreds of puts outstanding, and slows clients with a few dozen.
 const OVERLAP_ENTRIES_MIN: usize = 64;
 /// The longest that a leader holds back a commit notice.
 const COMMIT_NOTICE_DELAY_US_MAX: u64 = 5_000;

@@ -5,7 +5,8 @@
 //! - Each version is visited successfully once, however often the scan is paused or interrupted by a page that
 //!   it cannot read yet.
 //! - Unless a key was deleted after its revision, the scan reads no leaf that has only tombstones, apart from
-//!   the one in which a slice begins.
+//!   the one in which a slice begins. The tombstone of a key that was deleted later hides a version that
+//!   the scan must see, so no leaf may be skipped then.
 
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -3,6 +3,9 @@
 //! The store keeps them in key order, so this module makes repeated *passes* over the keys. Each fills a
 //! [`Window`] with the earliest versions that were not supplied yet.
 //!
+//! A key takes 17 bytes of the window while a backup is measured, and 13 bytes plus the key itself while
+//! the backup is written. For example, a window of 16 MiB measures almost a million keys in each pass.
+//!
 //! Invariant: every version is supplied once, in order of revision and sub-revision.
 
 use super::key_scan::{KeyScan, Next, SliceEnd};

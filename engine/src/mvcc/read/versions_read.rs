@@ -26,7 +26,8 @@ use crate::mvcc::version::{Position, Version};
 use crate::page::map::{PageError, PageNumber};
 use crate::tree::read_ahead::window_pages_max;
 
-/// This many keys are taken before their turn, unless they exceed this fraction of the window.
+/// This many keys are taken before their turn, so that the pages of their values can be fetched together.
+/// Fewer are taken if they would exceed the window's size divided by `COMING_SHARE`.
 const COMING_KEYS: usize = 512;
 const COMING_SHARE: usize = 2;
 /// Second lookups end after this many that were not needed.

@@ -2,8 +2,8 @@
 //!
 //! - It unpins a core that keeps waiting for its CPU, unless `--pin` is set. A neighbour in another
 //!   container shows in no other way.
-//! - It unpins io_uring's threads. The kernel starts them as copies of a core, and newer kernels let
-//!   the core's pin override the mask that the ring has registered for them.
+//! - It unpins io_uring's threads. The kernel starts them as copies of a core, and newer kernels, such as
+//!   Linux 6.12, let the core's pin override the mask that the ring has registered for them.
 //!
 //! Source: proc_pid_task(5), and the kernel's documentation of scheduler statistics.
 
@@ -136,6 +136,7 @@ const TASKS: &str = "/proc/self/task";
 /// From the kernel's sched.h.
 const PF_IO_WORKER: u32 = 0x10;
 const PERIOD: Duration = Duration::from_secs(1);
+/// Page reads can make io_uring start new threads, so during those reads this thread looks for them this often.
 const KERNEL_THREADS_DELAY: Duration = Duration::from_millis(10);
 /// In each period a core may wait this long, or a quarter as long as it runs.
 const TOLERATED_WAIT_NS: u64 = 50_000_000;

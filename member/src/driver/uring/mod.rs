@@ -5,6 +5,10 @@
 //! it takes one system call. The epoll set covers the sockets, the WAL ring's eventfd, and an
 //! eventfd through which other threads and the read ring wake the loop.
 //!
+//! glommio 0.9 cannot wait for an arbitrary file descriptor. Polling the epoll set through its executor
+//! needs a duplicate descriptor for each wait, which fails when descriptors run out. `glommio-ng` adds
+//! such a wait, whose cost has not been measured.
+//!
 //! glommio only reads the host's topology, pins the thread and runs the loop. The package is `glommio-ng`,
 //! which differs from the repository of the community's fork by thousands of lines. Before you raise its
 //! version, read the changes to the parts that run here: the build script, the topology and the executor's

@@ -1,6 +1,9 @@
 //! Decides whether the events of the compact revision keep this member's store full, and then proposes to
 //! drop them. Each member decides for itself, because quotas and disks differ.
 //!
+//! Dropping the events is a last resort, because a watch from the compact revision is part of etcd's API.
+//! It adds no revision, because clients and followers compare revisions.
+//!
 //! Invariant: the events stay until their compaction is complete, and then unless dropping them can end NOSPACE.
 //!
 //! Source: docs/design/storage.md.
@@ -19,7 +22,8 @@ use crate::replica::write::propose::Proposals;
 
 /// The delay before a proposal that had no effect is made again.
 const REPEAT_US: u64 = 1_000_000;
-/// A full disk gets this long to recover through the space that the compaction has freed.
+/// A full disk gets this long to recover through the space that the compaction has freed. Freed pages
+/// return to the file system only after three checkpoints.
 const DISK_WAIT_US: u64 = 10_000_000;
 /// It is unknown how much a full disk lacks. Less than this is not worth the events.
 const DISK_BYTES_MIN: u64 = 1 << 20;

@@ -2,6 +2,8 @@
 //! the writes however long a commit takes.
 //!
 //! A step must name the mark that the step before it leaves, so the leader predicts that mark.
+//! Waiting for each commit instead would limit the pace. With 20 ms per commit, 50 steps a second would
+//! remove the history of only about 20,000 writes.
 //!
 //! Invariants:
 //! - A wrong prediction does no harm, because a step that names another mark changes nothing.

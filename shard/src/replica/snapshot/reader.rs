@@ -5,6 +5,9 @@
 //! A run comes from memory if it is there. Otherwise the driver reads it past the cache, so it
 //! displaces no other page. Runs are submitted in batches, and adjacent runs of a batch share a read.
 //!
+//! A read is repeated if a checkpoint may have overtaken it, and so is each run of a shared read that failed.
+//! Reporting such a page as gone would make the receiver start its walk again.
+//!
 //! Invariants:
 //! - Batches are returned in the order of their submission.
 //! - A run is returned only if it matches its checksum.
