@@ -9,7 +9,7 @@
 //! - A request that is not slow costs one comparison.
 //! - Earlier totals are kept only while a request that arrived before them waits in a line.
 //!
-//! Source: docs/design/write-path.md.
+//! Source: docs/reference/troubleshooting.md.
 
 use std::collections::VecDeque;
 
