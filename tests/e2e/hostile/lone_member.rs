@@ -8,7 +8,7 @@ use kit::tool::Tool;
 
 use crate::full_file_system::{DEFAULT_RESERVE, assert_no_space, fill};
 use crate::witness::Witness;
-use crate::{WAIT, portable};
+use crate::{TIMEOUT, WAIT, portable};
 
 const MIB: u64 = 1 << 20;
 const USUAL_MIB: u64 = 320;
@@ -88,7 +88,8 @@ fn a_disk_that_fills_during_the_first_burst_stops_only_writes() {
         fill(&filler);
         mount.change(&format!("remount,size={}m", used_mib(&data) + left_mib));
         assert_no_space(&witness.write_until_refused(&member, 2_000, 100_000), &member);
-        assert!(member.log().contains("--space-reserve-bytes"), "{}", member.log().tail(10));
+        let warning = member.log().wait_for("--space-reserve-bytes", TIMEOUT);
+        assert!(warning.is_some(), "{}", member.log().tail(10));
 
         // All that was accepted reaches the page file, so the reserve has covered it.
         let checkpoints = || metric(&member.client_url(), "corestone_checkpoints_total");
