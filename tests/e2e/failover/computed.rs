@@ -124,7 +124,7 @@ fn a_tenant_s_limits_count_their_keys_and_leases_and_the_audit_log_names_them() 
         let key = ann.append("q/", "").await.unwrap().body;
         ann.append("q/", "").await.unwrap();
         // The prefix is a key too, but the append would not replace it.
-        assert_refused(ann.append("q/", "").await, "too many requests");
+        assert_refused(ann.append("q/", "").await, "near its --max-keys");
         assert_eq!(ann.add("n", 1).await.unwrap().body, 42);
 
         member.terminate();

@@ -130,8 +130,12 @@ fn the_examples_with_curl_print_what_the_page_shows() {
     assert!(refusal.starts_with("HTTP/1.1 400") && refusal.contains(r#""code":11"#), "{refusal}");
     let refusal = output_of(&examples[1].replace("/v3/coordination/", "/v3/kv/"));
     assert!(refusal.contains("works only at /v3/coordination/txn"), "{refusal}");
-    for field in [r#""ttl": 10"#, r#""TTL": -1"#] {
+    for (field, error) in [
+        (r#""ttl": 10"#, r#"write it as \"TTL\""#),
+        (r#""seconds": 10"#, "needs the field TTL"),
+        (r#""TTL": -1"#, "needs the field TTL"),
+    ] {
         let refusal = output_of(&examples[5].replace(r#""TTL": 10"#, field));
-        assert!(refusal.contains("needs the field TTL"), "{refusal}");
+        assert!(refusal.contains(error), "{refusal}");
     }
 }
