@@ -274,8 +274,9 @@ fn cited_files_exist() {
             _ => line.split_once("# ").map_or("", |(_, comment)| comment),
         };
         let cited = citation.find_iter(prose).map(|found| found.as_str().trim_matches('`'));
-        // The benchmark writes its summary to a file of this name.
-        let missing = cited.filter(|path| *path != "summary.md" && !exists(path));
+        // The benchmark and the nightly script write these files.
+        let generated = ["summary.md", "target/nightly-report.md"];
+        let missing = cited.filter(|path| !generated.contains(path) && !exists(path));
         missing.map(|path| format!("{path} is not in the repository")).collect()
     });
 }
