@@ -114,6 +114,8 @@ fn copy_and_mutate(root: &Path, tree: &Path) -> Result<(), String> {
         }
         let folder = copy.parent().expect("the copy is inside the tree");
         std::fs::create_dir_all(folder).map_err(|error| describe(name, error))?;
+        // The wrapper for rustc must stay executable, and `copy` keeps a file's permissions.
+        std::fs::copy(root.join(name), &copy).map_err(|error| describe(name, error))?;
         std::fs::write(&copy, bytes).map_err(|error| describe(name, error))?;
     }
     let is_listed = |path: &Path| {
