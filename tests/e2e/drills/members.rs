@@ -4,35 +4,47 @@ use std::path::Path;
 
 use kit::process::Release;
 
-use crate::oracle::eventually;
+use crate::oracle::{GROUPS, eventually};
 use crate::site::Site;
 
 pub fn restart_each(site: &mut Site) {
-    restart_each_as(site, None);
+    site.shuffled().into_iter().for_each(|number| restart_as(site, number, None));
 }
 
-/// Restarts each member with `binary`, or with this tree's.
-fn restart_each_as(site: &mut Site, binary: Option<&Path>) {
-    for number in site.shuffled() {
-        let (is_clean, cores) = (site.toss(), 2 + site.random.below(3));
-        let member = &mut site.hosts[number].member;
-        if is_clean {
-            member.terminate();
-        } else {
-            member.kill();
+/// Restarts a member with `binary`, or with this tree's.
+fn restart_as(site: &mut Site, number: usize, binary: Option<&Path>) {
+    let (is_clean, cores) = (site.toss(), 2 + site.random.below(3));
+    let member = &mut site.hosts[number].member;
+    if is_clean {
+        member.terminate();
+    } else {
+        member.kill();
+    }
+    site.oracle.assert_survives();
+    member.set_binary(binary);
+    member.add_flag(&format!("--cores={cores}"));
+    member.spawn();
+    site.wait_for_signal(number);
+}
+
+/// Gives up an upgrade from the last release before the version switch. Every group is compacted
+/// after each restart, so each release continues with files that the other has compacted.
+pub fn go_back(site: &mut Site) {
+    let last = Release::last().binary().unwrap();
+    for binary in [None, Some(last.as_path())] {
+        for number in site.shuffled() {
+            restart_as(site, number, binary);
+            GROUPS.iter().for_each(|group| compact(site, number, group));
         }
-        site.oracle.assert_survives();
-        member.set_binary(binary);
-        member.add_flag(&format!("--cores={cores}"));
-        member.spawn();
-        site.wait_for_signal(number);
     }
 }
 
-/// Gives up an upgrade from the last release before the version switch.
-pub fn go_back(site: &mut Site) {
-    restart_each(site);
-    restart_each_as(site, Some(&Release::last().binary().unwrap()));
+/// Discards all of a group's history, through member `at`.
+fn compact(site: &Site, at: usize, group: &str) {
+    let read = site.ctl_in(at, group, "get a b -w json").unwrap();
+    let read: serde_json::Value = serde_json::from_str(&read).unwrap();
+    site.ctl_in(at, group, &format!("compaction --physical {}", read["header"]["revision"]))
+        .unwrap();
 }
 
 pub fn upgrade(site: &mut Site) {

@@ -23,7 +23,7 @@ use crate::leases::{self, Holder};
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_millis(100);
 /// `events` is a fixed keyspace until the cluster is restored from backups.
-const GROUPS: [&str; 5] = ["default", "events", "orders", "users/0", "users/1"];
+pub const GROUPS: [&str; 5] = ["default", "events", "orders", "users/0", "users/1"];
 
 /// Repeats a step that the manual says to repeat, or to wait for.
 #[track_caller]
