@@ -211,7 +211,8 @@ fn run_test(work_dir: &Path, test: Test, mutant: Option<usize>) -> Option<String
         return is_unknown.then(|| format!("{package} {target} | there is no test {name}"));
     }
     let failed = text.lines().find_map(|line| line.strip_prefix("---- ")?.split(' ').next());
-    Some(format!("{package} {target} | {}", failed.unwrap_or("the tests do not build")))
+    let errors = String::from_utf8_lossy(&output.stderr);
+    Some(format!("{package} {target} | {}", failed.unwrap_or(&errors)))
 }
 
 fn build_simulator(work_dir: &Path) -> Result<(), String> {

@@ -40,7 +40,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         &[edit(
             LAG,
             "{ index: Index(applied) }",
-            "{ index: if IS { cx.raft.last_index() } else { Index(applied) } }",
+            "{ index: if IS { self.raft.last_index() } else { Index(applied) } }",
         )],
     ),
     mutant(

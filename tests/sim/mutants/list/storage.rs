@@ -217,7 +217,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             edit(
                 CHECKPOINT,
                 "        if !cx.engine.interval_is_full() {",
-                "        let is_stopping = IS && cx.stage() == super::context::Stage::Stopping;
+                "        let is_stopping = IS && cx.stage() == super::state::context::Stage::Stopping;
         if !cx.engine.interval_is_full() && !is_stopping {",
             ),
             edit(
