@@ -81,7 +81,10 @@ pub fn fields(program: &Program) {
     let watch = r#"{"create_request":{"key":"YQ=="}}"#;
     let late = post("watch", "Grpc-Timeout: 300m\r\n", watch);
     assert!(late.contains(r#""created":true"#), "{late}");
-    assert!(late.contains("context deadline exceeded"), "{late}");
+    // In etcd, the reset of the gateway's own stream can come first. Its error has the same code.
+    let is_reset = matches!(program, Program::Etcd(_)) && late.contains("RST_STREAM");
+    assert!(late.contains(r#""code":4,"#), "{late}");
+    assert!(is_reset || late.contains("context deadline exceeded"), "{late}");
     let response = post("kv/range", "Grpc-Timeout: soon\r\n", GET);
     assert!(
         response.contains(" 400 ") && response.contains("invalid grpc-timeout: soon"),
