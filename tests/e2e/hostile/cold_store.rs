@@ -10,8 +10,9 @@ use crate::witness::connect;
 
 /// The number of keys. Their fetches fill the queue of a loop device.
 pub const KEYS: usize = 200;
-/// Each value has pages of its own.
-const VALUE_BYTES: usize = 8_000;
+/// Values take turns with these sizes, and each has pages of its own. With io_uring, the thread pool
+/// fetches those of two pages, and the ring those of one.
+const VALUE_BYTES: [usize; 2] = [8_000, 4_000];
 
 pub fn unstarted(program: &Program) -> Member {
     let flags = ["--cores=1", "--space-reserve-bytes=0", "--test-resident-bytes=131072"];
@@ -23,7 +24,7 @@ pub fn key(number: usize) -> String {
 }
 
 pub fn value(number: usize) -> Vec<u8> {
-    format!("cold-value-{number:05}:").bytes().cycle().take(VALUE_BYTES).collect()
+    format!("cold-value-{number:05}:").bytes().cycle().take(VALUE_BYTES[number % 2]).collect()
 }
 
 pub fn start(member: &mut Member) {
