@@ -22,8 +22,8 @@ fn restart_as(site: &mut Site, number: usize, binary: Option<&Path>) {
     }
     site.oracle.assert_survives();
     member.set_binary(binary);
-    member.add_flag(&format!("--cores={cores}"));
-    member.spawn();
+    site.hosts[number].set_cores(cores);
+    site.hosts[number].member.spawn();
     site.wait_for_signal(number);
 }
 

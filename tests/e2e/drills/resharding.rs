@@ -2,6 +2,7 @@
 //! on a nearly full disk, and afterwards the keyspace is taken back twice.
 
 use serde_json::Value;
+use shard::resource_plan::HEADROOM_BYTES_PER_WAL;
 
 use crate::faults::shrink_disk;
 use crate::oracle::eventually;
@@ -9,8 +10,9 @@ use crate::site::{DISK_SIZE, Site};
 
 const BUMP: &str = "--bump-revision=1000000000 --mark-compacted";
 const SESSIONS: usize = 3;
-/// This is enough for the live keyspaces, and not for the WALs of four more shards besides.
-const FREE_BYTES: u64 = 48 << 20;
+/// The free space beyond a member's headroom. The live keyspaces can work with this. A restore also asks for
+/// 16 MiB for the WAL of each core, which is at least 32 MiB.
+const SPARE_BYTES: u64 = 24 << 20;
 
 pub fn reshard(site: &mut Site) {
     let ([at, full, _], shards) = (site.pick(), 2 + site.random.below(3));
@@ -56,7 +58,7 @@ pub fn reshard(site: &mut Site) {
 fn rehearse(site: &Site, at: usize, full: usize) {
     // A failed mount has reported the skip.
     let Some(disk) = &site.hosts[full].disk else { return };
-    shrink_disk(site, full, FREE_BYTES);
+    shrink_disk(site, full, (site.hosts[full].cores - 1) * HEADROOM_BYTES_PER_WAL + SPARE_BYTES);
     let restore = "keyspace restore rehearsal app.db --shards=4";
     // A member measures its disk periodically, so the check passes until it has done so again.
     eventually("failing the check", || {

@@ -195,7 +195,7 @@ fn a_standby_passes_the_check_and_names_the_keyspaces_that_it_lacks() {
 fn a_member_with_64_cores_reports_every_shard() {
     let mut site = site();
     site.hosts[0].member.terminate();
-    site.hosts[0].member.add_flag("--cores=64");
+    site.hosts[0].set_cores(64);
     site.hosts[0].member.restart();
     site.ctl(1, "keyspace create wide --shards=64 --command-timeout=2m");
     let table = site.ctl(1, "cluster check --wait 2m");

@@ -38,6 +38,8 @@ pub struct Host {
     pub disk: Option<Mount>,
     pub member: Member,
     pub link: Relay,
+    /// The cores with which the member starts.
+    pub cores: u64,
     scheme: &'static str,
 }
 
@@ -47,13 +49,18 @@ impl Host {
         let flags = ["--pin=false", "--bcrypt-cost=4", "--space-reserve-bytes=33554432"];
         let mut member = Member::unstarted(&Program::Corestone(driver), &flags);
         member.set_name(&format!("m{number}"));
-        member.add_flag(&format!("--cores={}", 3 + random.below(2)));
         let disk = Mount::tmpfs(DISK_SIZE, member.data_directory().parent().unwrap());
         let scheme = if ca.is_some() { "https" } else { "http" };
-        let mut host = Host { disk, link: link::to(&member.peer_url()), member, scheme };
+        let mut host = Host { disk, link: link::to(&member.peer_url()), member, cores: 0, scheme };
+        host.set_cores(3 + random.below(2));
         host.listen();
         ca.inspect(|ca| host.use_certificates(ca));
         host
+    }
+
+    pub fn set_cores(&mut self, cores: u64) {
+        self.cores = cores;
+        self.member.add_flag(&format!("--cores={cores}"));
     }
 
     fn listen(&mut self) {
