@@ -34,3 +34,4 @@ pub mod tls;
 #[doc(hidden)]
 pub use etcd_import::fuzz::fuzz_import;
 pub use member::{Ended, run};
+pub use start::resources::monitor::Allocator;

@@ -53,6 +53,7 @@ use crate::start::listeners::{
 };
 use crate::start::lone_member::Economies;
 use crate::start::rendezvous::Rendezvous;
+use crate::start::resources::monitor::Allocator;
 use crate::start::shard_config::shard_config;
 use crate::start::{bootstrap, keyspace_flags, resources};
 use crate::tls::TlsFiles;
@@ -77,10 +78,9 @@ enum ProcessEvent {
     Signal(i32),
 }
 
-/// Runs a member until it ends. `trim_heap` returns the allocator's free memory to the kernel, and must not
-/// stop the other threads.
-pub fn run(settings: &Settings, logger: &Logger, trim_heap: fn()) -> Ended {
-    match Member::start(settings, logger, trim_heap) {
+/// Runs a member until it ends.
+pub fn run(settings: &Settings, logger: &Logger, allocator: Allocator) -> Ended {
+    match Member::start(settings, logger, allocator) {
         Ok(member) => {
             let ended = member.wait();
             member.audit.iter().for_each(AuditLog::flush);
@@ -103,7 +103,11 @@ struct Member {
 }
 
 impl Member {
-    fn start(settings: &Settings, logger: &Logger, trim_heap: fn()) -> Result<Member, StartError> {
+    fn start(
+        settings: &Settings,
+        logger: &Logger,
+        allocator: Allocator,
+    ) -> Result<Member, StartError> {
         let is_starting = exit_on_signals_as_process_one()?;
         for warning in &settings.warnings {
             logger.warn(warning, &[]);
@@ -219,7 +223,7 @@ impl Member {
             review,
             directory.path(),
             settings.memory.budget_bytes(),
-            trim_heap,
+            allocator,
         )
         .map_err(system("start a thread"))?;
         if let Some(source) = source {

@@ -3,6 +3,7 @@
 //!
 //! Source: docs/design/memory.md.
 
+use member::Allocator;
 use mimalloc::sys::{mi_option_arena_purge_immediate_size, mi_option_purge_delay};
 
 #[global_allocator]
@@ -13,18 +14,22 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const PURGE_DELAY_MS: i32 = i32::MAX;
 const PURGED_AT_ONCE_KIB: i32 = i32::MAX;
 
-/// Leaves it to [`trim`] to return free memory. By default, whichever thread allocates next does that for
-/// all the others. A delay that the environment sets is kept.
-pub fn trim_only_on_request() {
-    if std::env::var_os("MIMALLOC_PURGE_DELAY").is_none() {
-        mimalloc::option_set(mi_option_purge_delay, PURGE_DELAY_MS.into());
-        mimalloc::option_set(mi_option_arena_purge_immediate_size, PURGED_AT_ONCE_KIB.into());
+/// Leaves it to the member to decide when free memory is returned. By default, whichever thread allocates
+/// next returns it for all the others. A delay that the environment sets is kept.
+pub fn hand_over() -> Allocator {
+    let trim = || mimalloc::collect(true);
+    if std::env::var_os("MIMALLOC_PURGE_DELAY").is_some() {
+        return Allocator { trim, return_at_once: |_| {} };
     }
+    mimalloc::option_set(mi_option_purge_delay, PURGE_DELAY_MS.into());
+    return_at_once(false);
+    Allocator { trim, return_at_once }
 }
 
-/// Returns the free memory of all threads to the kernel. They go on allocating meanwhile.
-pub fn trim() {
-    mimalloc::collect(true);
+/// mimalloc keeps its options in atomics, so they may change while other threads allocate.
+fn return_at_once(is_on: bool) {
+    let size_kib = if is_on { 0 } else { PURGED_AT_ONCE_KIB };
+    mimalloc::option_set(mi_option_arena_purge_immediate_size, size_kib.into());
 }
 
 /// The allocator turns huge pages off for the process, and the commands that it runs would inherit that.

@@ -117,8 +117,7 @@ fn run(settings: &Settings) -> i32 {
         logger.warn(&warning, &[]);
         logger.flush();
     }
-    allocator::trim_only_on_request();
-    match member::run(settings, &logger, allocator::trim) {
+    match member::run(settings, &logger, allocator::hand_over()) {
         Ended::Start(StartError::Config(error)) => fail(&error),
         Ended::Start(error) => log_failure(&logger, "the member cannot start", &error.to_string()),
         // As in etcd, removal from the cluster is not a failure.

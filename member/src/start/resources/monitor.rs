@@ -3,6 +3,7 @@
 //! provides what a lone member needs (`start/lone_member.rs`).
 //!
 //! Invariant: only this thread *trims* the heap, so no core waits while the kernel takes the memory back.
+//! Only while the heap nearly fills the budget does each thread return the memory that it frees.
 //!
 //! Source: docs/design/memory.md.
 
@@ -29,6 +30,17 @@ const PAUSE_ROUNDS_MAX: u64 = 8;
 /// A trim is urgent when the uncounted part has grown by the budget divided by this, or by what the heap
 /// leaves of the budget.
 const FREED_SHARE_MAX: u64 = 12;
+/// The heap nearly fills the budget when it leaves less than the budget divided by this.
+const LEFT_SHARE_MIN: u64 = 8;
+
+/// How the member gives free memory back to the kernel.
+#[derive(Clone, Copy, Debug)]
+pub struct Allocator {
+    /// Returns the free memory of all threads. It must not stop them.
+    pub trim: fn(),
+    /// Sets whether each thread returns memory as soon as it frees it.
+    pub return_at_once: fn(bool),
+}
 
 /// Starts the thread, which runs until the process ends. It calls `on_sample` ten times a second.
 pub(crate) fn start(
@@ -36,7 +48,7 @@ pub(crate) fn start(
     on_sample: impl Fn() + Send + 'static,
     data_directory: &Path,
     budget_bytes: u64,
-    trim_heap: fn(),
+    allocator: Allocator,
 ) -> std::io::Result<()> {
     let (budget, wal_base) = (plan.budget.clone(), plan.hosted_files.wal_base().to_owned());
     let start_bytes = heap_bytes();
@@ -49,7 +61,7 @@ pub(crate) fn start(
         disks.iter_mut().for_each(|disk| disk.review(&logger));
     };
     let thread = std::thread::Builder::new().name("monitor".to_owned());
-    let run = move || run(&budget, budget_bytes, start_bytes, trim_heap, on_sample, review_disks);
+    let run = move || run(&budget, budget_bytes, start_bytes, allocator, on_sample, review_disks);
     thread.spawn(run).map(drop)
 }
 
@@ -57,7 +69,7 @@ fn run(
     budget: &MemberWide,
     budget_bytes: u64,
     start_bytes: Option<u64>,
-    trim_heap: fn(),
+    allocator: Allocator,
     on_sample: impl Fn(),
     mut review_disks: impl FnMut(&MemberWide),
 ) {
@@ -69,14 +81,15 @@ fn run(
     };
     let excess_bytes = || measure().map_or(0, |(_, excess_bytes)| excess_bytes);
     let trim = |trims: &mut Trims| {
-        trim_heap();
+        (allocator.trim)();
         trims.least_bytes = excess_bytes();
     };
     loop {
         for _ in 0..SAMPLES_PER_ROUND {
-            if measure()
-                .is_some_and(|(heap_bytes, excess_bytes)| trims.is_urgent(heap_bytes, excess_bytes))
-            {
+            let (heap_bytes, excess_bytes) = measure().unwrap_or_default();
+            // No trim can return free memory once a buffer has taken it, however little of it the buffer uses.
+            (allocator.return_at_once)(trims.is_nearly_full(heap_bytes));
+            if trims.is_urgent(heap_bytes, excess_bytes) {
                 trim(&mut trims);
             }
             on_sample();
@@ -103,6 +116,10 @@ struct Trims {
 impl Trims {
     fn new(budget_bytes: u64) -> Trims {
         Trims { budget_bytes, least_bytes: 0, rounds: 0, pause_rounds: 0, pause_end: 0 }
+    }
+
+    fn is_nearly_full(&self, heap_bytes: u64) -> bool {
+        self.budget_bytes.saturating_sub(heap_bytes) < self.budget_bytes / LEFT_SHARE_MIN
     }
 
     /// Whether the budget needs a trim at once.
@@ -159,6 +176,13 @@ mod tests {
         assert_eq!([1100, 1190].map(|mib| trims.is_urgent(mib << 20, 10 << 20)), [false, true]);
         let due = [0, 0, 0, 3, 4].map(|mib| trims.is_due(mib << 20));
         assert_eq!(due, [false, false, true, false, true]);
+    }
+
+    #[test]
+    fn threads_return_memory_themselves_only_in_the_last_eighth_of_the_budget() {
+        let trims = Trims::new(800 << 20);
+        let full = [0, 700, 701, 900].map(|mib| trims.is_nearly_full(mib << 20));
+        assert_eq!(full, [false, false, true, true]);
     }
 
     #[test]
