@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -48,6 +49,8 @@ struct Period {
 pub struct Oracle {
     periods: Mutex<Vec<Period>>,
     report: Mutex<Report>,
+    /// How often the standby has been resumed after a freeze.
+    pub thaws: AtomicU64,
 }
 
 /// An attempt may start a process, so the pause between two doubles within these limits.

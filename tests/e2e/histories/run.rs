@@ -136,7 +136,7 @@ impl Run<'_> {
         }
         match round.standby {
             Activity::Running => {}
-            Activity::Frozen => self.standby.member.resume(),
+            Activity::Frozen => self.standby.thaw(),
             Activity::Down => start(&mut self.standby.member),
         }
         self.backup.check_latest();

@@ -3,6 +3,7 @@
 
 use std::error::Error;
 use std::ops::RangeInclusive;
+use std::sync::atomic::Ordering;
 
 use api::random::Random;
 use kit::archive::now_us;
@@ -40,6 +41,7 @@ pub fn read(client: &Client, read: Read, oracle: &Oracle) -> Option<State> {
         Read::At(_) => "a read of an earlier revision",
     };
     let from_us = if read == Read::Linearizable { now_us() } else { 0 };
+    let thaws = oracle.thaws.load(Ordering::SeqCst);
     let result = State::read(client, read);
     match &result {
         Ok(state) => {
@@ -53,6 +55,8 @@ pub fn read(client: &Client, read: Read, oracle: &Oracle) -> Option<State> {
                 ("still loading", true),
                 ("cannot confirm that it is current", read == Read::Linearizable),
                 ("has been compacted", matches!(read, Read::At(_))),
+                // A freeze can outlast the time for a request that the standby has taken.
+                ("request timed out", thaws < oracle.thaws.load(Ordering::SeqCst)),
             ];
             oracle.check_refusal(what, status.message(), &causes);
         }
@@ -61,6 +65,12 @@ pub fn read(client: &Client, read: Read, oracle: &Oracle) -> Option<State> {
 }
 
 impl<'a> Standby<'a> {
+    /// Resumes the standby after a freeze.
+    pub fn thaw(&self) {
+        self.oracle.thaws.fetch_add(1, Ordering::SeqCst);
+        self.member.resume();
+    }
+
     pub fn start(mut member: Member, source: &Member, random: Random, oracle: &'a Oracle) -> Self {
         member.add_flag(&format!("--follow={}", source.client_url()));
         start(&mut member);
