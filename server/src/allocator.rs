@@ -10,7 +10,7 @@ use mimalloc::sys::{mi_option_arena_purge_immediate_size, mi_option_purge_delay}
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The allocator returns a free block by itself after this long, or at once from this size on. A member
-/// reaches neither.
+/// reaches neither, unless [`return_at_once`] lowers the size.
 const PURGE_DELAY_MS: i32 = i32::MAX;
 const PURGED_AT_ONCE_KIB: i32 = i32::MAX;
 

@@ -3,7 +3,7 @@
 //! provides what a lone member needs (`start/lone_member.rs`).
 //!
 //! Invariant: only this thread *trims* the heap, so no core waits while the kernel takes the memory back.
-//! Only while the heap nearly fills the budget does each thread return the memory that it frees.
+//! The exception is a heap that nearly fills the budget: each thread then returns the memory that it frees.
 //!
 //! Source: docs/design/memory.md.
 
