@@ -5,13 +5,13 @@
 //! limit. The member then has the default budget and cores.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use kit::http;
 use kit::process::{Cluster, IoDriver, Member, Program};
-use kit::scrape::Scrape;
 use kit::tool::Tool;
 use kit::wait::wait_for;
 use serde_json::{Value, json};
@@ -138,7 +138,7 @@ impl Host {
     }
 
     fn counted_by_kind(&self) -> BTreeMap<String, i64> {
-        let Scrape(metrics) = Scrape::of(&self.address());
+        let metrics = wait_for("a scrape ends", || self.scrape());
         let mut counted = BTreeMap::new();
         for line in metrics.lines().filter(|line| line.starts_with("corestone_memory_used_bytes")) {
             let kind = line.split_once("kind=\"").unwrap().1.split_once('"').unwrap().0;
@@ -146,6 +146,15 @@ impl Host {
             *counted.entry(kind.to_owned()).or_default() += size_bytes as i64;
         }
         counted
+    }
+
+    /// Returns `None` if the member closed the connection. It closes the largest ones when a flood has
+    /// filled their pool, and the metrics of eight keyspaces take 400 KB.
+    fn scrape(&self) -> Option<String> {
+        match http::try_get(&self.address(), "/metrics") {
+            Err(error) if error.kind() == ErrorKind::ConnectionReset => None,
+            response => Some(response.expect("the member serves its metrics").body()),
+        }
     }
 
     /// Like [`Host::counted`], but waits until a new member has taken its first sample.
