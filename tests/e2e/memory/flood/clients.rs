@@ -20,6 +20,9 @@ const CONNECTIONS_PER_CALL: usize = 16;
 const CONNECTIONS_MAX: usize = 1500;
 /// The bound is on the member's CPU time, so that a flood is as large on a busy machine.
 const CPU_TIME_MAX: Duration = Duration::from_secs(3);
+/// Requests that wait for a quorum time out after 7 s. Their memory then stays scattered over the heap,
+/// where it cannot be distinguished from memory without a charge, so the flood must end before that.
+const NO_QUORUM_TIME_MAX: Duration = Duration::from_secs(5);
 /// An emulated host needs about this many times as long.
 const EMULATION_FACTOR: u32 = 15;
 const SENT_BYTES_MAX: usize = 1024 * MIB;
@@ -61,14 +64,16 @@ impl Clients {
         };
         let (mut numbers, mut idle_rounds, mut level_bytes) = (0.., 0, clients.heap_bytes_max);
         let factor = if cgroup_bytes().is_some() { EMULATION_FACTOR } else { 1 };
-        let deadline = Instant::now() + TIMEOUT * factor;
+        let time_max =
+            if flood.condition == Condition::NoQuorum { NO_QUORUM_TIME_MAX } else { TIMEOUT };
+        let deadline = Instant::now() + time_max * factor;
         let cpu_time_max = host.cpu_time() + CPU_TIME_MAX * factor;
         while idle_rounds < IDLE_ROUNDS_MAX {
             // The first three connections of a call cover every transport.
             for number in numbers.by_ref().take((CONNECTIONS_PER_CALL / calls).max(3)) {
                 clients.queue(host, keyspaces, flood, number);
             }
-            clients.send(host);
+            clients.send(host, deadline);
             if flood.condition == Condition::Reconnecting {
                 clients.current.fill_with(|| None);
             }
@@ -110,10 +115,13 @@ impl Clients {
         }
     }
 
-    /// Sends until the member has taken all requests, or takes no more.
-    fn send(&mut self, host: &Host) {
+    /// Sends until the member has taken all requests, takes no more, or the deadline has passed.
+    fn send(&mut self, host: &Host, deadline: Instant) {
         let (mut buffer, mut idle_turns) = (vec![0; MIB], 0);
-        while idle_turns < IDLE_TURNS_MAX && self.heap_bytes_max < heap_bytes_stop() {
+        while idle_turns < IDLE_TURNS_MAX
+            && self.heap_bytes_max < heap_bytes_stop()
+            && Instant::now() < deadline
+        {
             self.replaced.retain(|link| !link.is_closed);
             let links = self.current.iter_mut().flatten().chain(&mut self.replaced);
             // The others read their responses once the sending pauses.
