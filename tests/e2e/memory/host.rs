@@ -153,7 +153,11 @@ impl Host {
     fn scrape(&self) -> Option<String> {
         match http::try_get(&self.address(), "/metrics") {
             Err(error) if error.kind() == ErrorKind::ConnectionReset => None,
-            response => Some(response.expect("the member serves its metrics").body()),
+            response => {
+                let response = response.expect("the member serves its metrics");
+                assert_eq!(response.status, 200, "{response:?}");
+                Some(response.body())
+            }
         }
     }
 
