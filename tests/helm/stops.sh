@@ -36,6 +36,8 @@ await_update third
 step "an eviction just after the hook has passed"
 hold_pods db-0
 await evict db-0
+# Of two pods that are deleted together, either may stop first.
+await has_field pod/db-0 .status.phase Pending
 quietly upgrade --set image.tag=first --no-hooks
 check_stays db-2
 start_pods db-0
