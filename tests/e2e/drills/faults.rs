@@ -2,7 +2,9 @@
 //! docs/corruption.md, and one that needs no remedy.
 
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use crate::link::BYTES_PER_S;
 use crate::oracle::eventually;
@@ -47,12 +49,40 @@ pub fn fill_keyspace(site: &mut Site) {
     }
 }
 
-pub fn shrink_disk(site: &Site, number: usize, free_bytes: u64) {
+fn used_bytes(path: &Path) -> u64 {
+    let about = rustix::fs::statvfs(path).unwrap();
+    (about.f_blocks - about.f_bfree) * about.f_frsize
+}
+
+/// Keeps a member's disk at `free_bytes` while `work` runs. Shrinking it once would not do, because a member
+/// gives up WAL segments on a small disk.
+pub fn with_free_space(site: &Site, number: usize, free_bytes: u64, work: impl FnOnce()) {
+    // A failed mount has reported the skip.
+    let Some(disk) = &site.hosts[number].disk else { return };
+    let path = site.hosts[number].member.data_directory();
+    shrink_disk(site, number, free_bytes);
+    std::thread::scope(|scope| {
+        let (_working, ended) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            let mut size_bytes = 0;
+            while ended.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout) {
+                let wanted_bytes = used_bytes(&path) + free_bytes;
+                if wanted_bytes != size_bytes {
+                    size_bytes = wanted_bytes;
+                    disk.change(&format!("remount,size={size_bytes}"));
+                }
+            }
+        });
+        work();
+    });
+    disk.change(&format!("remount,size={DISK_SIZE}"));
+}
+
+fn shrink_disk(site: &Site, number: usize, free_bytes: u64) {
     // The mount is refused if the member has allocated more in between.
     eventually("shrinking the disk", || {
         let path = site.hosts[number].member.data_directory();
-        let about = rustix::fs::statvfs(&path).unwrap();
-        let size_bytes = (about.f_blocks - about.f_bfree) * about.f_frsize + free_bytes;
+        let size_bytes = used_bytes(&path) + free_bytes;
         site.run(&format!(
             "mount -o remount,size={size_bytes} {}",
             path.parent().unwrap().display()

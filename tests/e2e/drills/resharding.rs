@@ -4,9 +4,9 @@
 use serde_json::Value;
 use shard::resource_plan::HEADROOM_BYTES_PER_WAL;
 
-use crate::faults::shrink_disk;
+use crate::faults::with_free_space;
 use crate::oracle::eventually;
-use crate::site::{DISK_SIZE, Site};
+use crate::site::Site;
 
 const BUMP: &str = "--bump-revision=1000000000 --mark-compacted";
 const SESSIONS: usize = 3;
@@ -24,7 +24,8 @@ pub fn reshard(site: &mut Site) {
     }
     let leases = app("lease list");
     app("snapshot save app.db");
-    rehearse(site, at, full);
+    let free_bytes = (site.hosts[full].cores - 1) * HEADROOM_BYTES_PER_WAL + SPARE_BYTES;
+    with_free_space(site, full, free_bytes, || rehearse(site, at, full));
 
     app("queue add mail job");
     app("snapshot save app.db");
@@ -56,9 +57,6 @@ pub fn reshard(site: &mut Site) {
 }
 
 fn rehearse(site: &Site, at: usize, full: usize) {
-    // A failed mount has reported the skip.
-    let Some(disk) = &site.hosts[full].disk else { return };
-    shrink_disk(site, full, (site.hosts[full].cores - 1) * HEADROOM_BYTES_PER_WAL + SPARE_BYTES);
     let restore = "keyspace restore rehearsal app.db --shards=4";
     // A member measures its disk periodically, so the check passes until it has done so again.
     eventually("failing the check", || {
@@ -71,5 +69,4 @@ fn rehearse(site: &Site, at: usize, full: usize) {
     let names_disk = |error: &String| error.contains(&format!("disk space at member m{full}"));
     assert!(outcome.as_ref().is_err_and(names_disk), "Misled: the rehearsal began: {outcome:?}");
     site.oracle.assert_writable();
-    disk.change(&format!("remount,size={DISK_SIZE}"));
 }
