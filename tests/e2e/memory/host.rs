@@ -38,14 +38,19 @@ pub fn limit_bytes() -> usize {
     cgroup_bytes().unwrap_or(BUDGET_BYTES / 3 * 4)
 }
 
+/// The member's memory budget.
+pub fn budget_bytes() -> usize {
+    limit_bytes() / 4 * 3
+}
+
 /// A heap of more than 1.2 times the budget fails a test.
 pub fn heap_bytes_max() -> usize {
-    limit_bytes() / 4 * 3 * 6 / 5
+    budget_bytes() * 6 / 5
 }
 
 /// The heap at which a flood stops in any case, to spare the machine.
 pub fn heap_bytes_stop() -> usize {
-    limit_bytes() / 4 * 3 * 3 / 2
+    budget_bytes() * 3 / 2
 }
 
 /// A cluster whose first member is tested.
