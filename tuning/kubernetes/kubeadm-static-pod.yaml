@@ -23,7 +23,7 @@ spec:
       type: RuntimeDefault
   containers:
     - name: etcd
-      image: corestone:0.2.4
+      image: corestone:0.3.0
       args:
         - --name=control-plane-1
         # If etcd's data is there, the member starts only with --import-etcd-data.

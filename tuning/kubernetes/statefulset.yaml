@@ -79,7 +79,7 @@ spec:
                     corestone/cluster: corestone
       containers:
         - name: corestone
-          image: corestone:0.2.4
+          image: corestone:0.3.0
           env:
             - name: POD
               valueFrom:
