@@ -141,6 +141,11 @@ impl Member {
         name.clone_into(&mut self.name);
     }
 
+    /// Sets the peer port for later starts, for a data directory that has its peer URL recorded.
+    pub fn set_peer_port(&mut self, port: u16) {
+        self.ports.peer = port;
+    }
+
     /// Makes later starts run in the network namespace `namespace` and listen on `host`.
     pub fn set_network(&mut self, namespace: &str, host: &str) {
         self.namespace = Some(namespace.to_owned());
