@@ -49,13 +49,13 @@ use crate::files::data_directory::{DEFAULT_KEYSPACE, DataDirectory, contents};
 use crate::files::identity::StoredOrigin;
 use crate::start::cores::{CoreError, KeyspacePlan, Plan, run_core};
 use crate::start::listeners::{
-    EarlyPorts, as_bound, bind_hosted, bind_keyspaces, bind_remaining, hosted_urls, listen_options,
+    EarlyPorts, bind_hosted, bind_keyspaces, bind_remaining, hosted_urls, listen_options,
 };
 use crate::start::lone_member::Economies;
 use crate::start::rendezvous::Rendezvous;
 use crate::start::resources::monitor::Allocator;
 use crate::start::shard_config::shard_config;
-use crate::start::{bootstrap, keyspace_flags, resources};
+use crate::start::{address_choice, bootstrap, keyspace_flags, resources};
 use crate::tls::TlsFiles;
 use crate::{etcd_import, standby};
 
@@ -113,12 +113,12 @@ impl Member {
             logger.warn(warning, &[]);
         }
         logger.info("settings in effect", &crate::config::report(settings));
+        address_choice::check_stored(settings)?;
         let audit = settings.audit_log.as_deref().map(|path| AuditLog::start(path, logger.clone()));
         let audit = audit.transpose().map_err(system("open the file of --audit-log"))?;
         machine::warn_of_unread_limits(logger);
         let files = machine::raise_file_limit();
         let cpus = Cpus::of_this_process().map_err(system("read the affinity mask"))?;
-        let cores_for = |others: usize| cpus.cores_with_keyspaces(settings.cores, others);
         // Check the TLS files first, so that a member is never bootstrapped with unusable ones.
         for files in [&settings.tls, &settings.peer_tls].into_iter().flatten() {
             files.check()?;
@@ -133,26 +133,28 @@ impl Member {
         let token_keys = settings.token_files.as_ref().map(TokenKeys::load).transpose()?;
         let token_keys = token_keys.map(Arc::new);
         let source = settings.follow.as_ref().map(Follow::load).transpose()?;
-        let initial_cores = cores_for(settings.keyspaces.len());
         let mut early = EarlyPorts::default();
-        let mut directory = open_directory(settings, initial_cores, &mut early, logger)?;
-        let cores = cores_for(directory.identity.keyspaces.len());
+        let mut directory =
+            open_directory(settings, cpus.cores(settings.cores), &mut early, logger)?;
+        let knows_keyspaces = keyspace_flags::apply(settings, &mut directory, logger)?;
+        let cores = cpus.cores_with_keyspaces(settings.cores, directory.identity.keyspaces.len());
         let resources = resources::plan_start(settings, &directory, (&cpus, cores), logger)?;
         for files in [&settings.tls, &settings.peer_tls].into_iter().flatten() {
             files.generate_if_missing()?;
         }
-        let client_options = listen_options(settings, settings.tls.as_ref(), &directory.identity)?;
-        let peer_options =
-            listen_options(settings, settings.peer_tls.as_ref(), &directory.identity)?;
+        let client_options = listen_options(settings, settings.tls.as_ref())?;
+        let peer_options = listen_options(settings, settings.peer_tls.as_ref())?;
         let origin = directory.identity.origin(&settings.peer_urls);
         let listeners =
             bind_remaining(settings, early, [&client_options, &peer_options], &origin, logger)?;
-        let settings = &as_bound(settings, &listeners);
         let mut listeners_by_core = vec![listeners];
         listeners_by_core[0].extend(bind_hosted(settings, &directory.identity, &client_options)?);
         listeners_by_core.extend(bind_keyspaces(settings, &directory.identity, &client_options)?);
         directory.commit_new_identity()?;
         let keyspaces = keyspace_plans(settings, &directory, logger)?;
+        if knows_keyspaces {
+            directory.mark_fixed_keyspaces_known();
+        }
         // Open the reserve before writing anything else, because the disk may be full.
         let budget = MemberWide::new(resources);
         let economies = Economies::begin(settings, &directory, &budget, logger)?;
@@ -329,7 +331,9 @@ fn open_directory(
     let mut directory = DataDirectory::open(&settings.data_directory, wal_base, || {
         settings.bootstrap_refusal.clone().map_or(Ok(()), Err)?;
         *early = EarlyPorts::open(settings, StartWait::Bootstrap);
-        bootstrap::create_identity(settings, cores, logger)
+        let identity = bootstrap::create_identity(settings, cores, logger)?;
+        address_choice::check(settings, &identity)?;
+        Ok::<_, StartError>(identity)
     })?;
     directory.report_failed_writes(logger);
     contents::report(directory.path(), directory.is_new, etcd_default, logger);
@@ -339,7 +343,6 @@ fn open_directory(
             &[],
         );
     }
-    keyspace_flags::apply(settings, &mut directory, logger)?;
     if settings.is_force_new_cluster && !directory.is_new {
         directory.raise_epoch();
     }

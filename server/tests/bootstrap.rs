@@ -38,7 +38,6 @@ fn command(directory: &Path, [client, peer]: [u16; 2], flags: &[&str]) -> Comman
         .arg(format!("--advertise-client-urls={}", url(client)))
         .arg(format!("--listen-peer-urls={}", url(peer)))
         .arg(format!("--initial-advertise-peer-urls={}", url(peer)))
-        .arg("--listen-binary-urls=")
         .arg("--io-driver=portable")
         .args(flags)
         .env_clear()
@@ -266,7 +265,7 @@ fn a_failed_start_does_not_change_the_identity() {
     std::fs::rename(base.path().join("kept"), &pages).unwrap();
     drop(Serving::start(base.path(), ports, &["--force-new-cluster", &named("events")]));
     let now = identity(base.path());
-    assert_eq!((&now["epoch"], &now["keyspaces"][0]), (&1.into(), &"events".into()));
+    assert_eq!((&now["epoch"], &now["hosted_keyspaces"][0]), (&1.into(), &"events".into()));
 }
 
 /// The fake peer reads the request and closes the connection without responding.

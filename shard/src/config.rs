@@ -24,7 +24,9 @@ pub const EPOCH_HEADER: &str = "X-Corestone-Epoch";
 pub const ADDRESS_CHECK_HEADER: &str = "X-Corestone-Peer-Address-Check";
 /// The HTTP header of `/members` that lists the catalog's names, with commas, unless it is empty.
 pub const KEYSPACES_HEADER: &str = "X-Corestone-Keyspaces";
-/// The value of that header while the member has not read its catalog.
+/// The HTTP header of `/members` that lists the fixed keyspaces, with commas. Release 0.2.4 lacks it.
+pub const FIXED_KEYSPACES_HEADER: &str = "X-Corestone-Fixed-Keyspaces";
+/// The value of either header while the member does not know the list yet.
 pub const KEYSPACES_UNKNOWN: &str = "*";
 
 /// The automatic compaction mode, as in etcd.
@@ -82,6 +84,8 @@ pub struct Config {
     /// This member's keyspaces, indexed by the core that owns each. Core 0 owns the default
     /// keyspace.
     pub keyspaces: Vec<Keyspace>,
+    /// The keyspaces that this member creates if it leads the bootstrap of a new cluster.
+    pub first_keyspaces: Vec<String>,
     /// Raft group of the keyspace that this core serves.
     pub group: u64,
     /// Set in the configuration of a hosted group, which [`Config::for_hosted`] derives.
@@ -425,7 +429,7 @@ impl Config {
     pub(crate) fn keyspace_name(&self) -> &str {
         let own = || self.keyspaces.iter().find(|it| it.group == self.group).map(|it| &it.name);
         let hosted = self.hosted.as_ref().map(|hosted| &hosted.keyspace.name);
-        hosted.or_else(own).expect("a group is hosted, or the flags name it")
+        hosted.or_else(own).expect("a group is hosted, or the identity names it")
     }
 
     /// Whether this core owns a keyspace, and so runs a replica.

@@ -336,8 +336,11 @@ fn requests_wait_for_an_unknown_keyspace_and_never_reach_the_default_one() {
 
         let (mut fixture, id) = start();
         fixture.advance(LONG_US);
-        let errors: Vec<_> = (1..=id).map(|id| error(id, &KEYSPACE_NOT_FOUND)).collect();
-        assert_eq!(fixture.take_received(), errors);
+        let (received, code) = (fixture.take_received(), KEYSPACE_NOT_FOUND.code as u32);
+        let remedy = if is_named_by_port { "keyspace create" } else { "keyspace list" };
+        let is_refusal = |(it, id): (&Received, u64)| matches!(it, Received::Error(of, with, text) if (*of, *with) == (id, code) && text.contains(remedy));
+        assert_eq!(received.len() as u64, id);
+        assert!(received.iter().zip(1..).all(is_refusal), "{received:?}");
         assert!(!fixture.is_paused && fixture.calls.is_empty());
     }
     let mut fixture = Fixture::new(None);

@@ -8,19 +8,17 @@ use std::sync::Arc;
 
 use api::Reject;
 use api::keyspace::{GroupKey, KeyspaceKind, KeyspaceOptions};
-use net::peer::Hello;
 use shard::call::{
     Call, Claim, KeyspaceCall, KeyspaceResponse, Message, Origin, Outcome, Unavailable,
 };
 use shard::catalog::Catalog;
-use shard::config::Config;
-use shard::input::{ConnectionId, CoreId};
+use shard::config::{Config, MemberOrigin};
+use shard::input::{ConnectionId, CoreId, ListenerKind};
 use shard::keyspace::Keyspace;
-use sim::member::{DiskOp, SimMember, Storage};
+use sim::member::{DiskOp, SimMember};
 
 use super::auth::call_now;
-use super::group::{Group, initial_config};
-use super::scripted::{Scripted, hello_of, refuse_dials};
+use super::group::Group;
 use super::snapshots::puts;
 
 const CORE: CoreId = CoreId(7);
@@ -239,18 +237,114 @@ fn a_restart_publishes_no_older_catalog_while_it_replays_its_log() {
     }
 }
 
+/// A new cluster whose members are started, each with these first keyspaces.
+fn founded_with(lists: [&[&str]; 3]) -> Group {
+    let mut group = Group::new(3);
+    for (config, names) in group.configs.iter_mut().zip(lists) {
+        config.cores = CORE.0 + 1;
+        config.first_keyspaces = names.iter().map(|name| (*name).to_owned()).collect();
+    }
+    (0..3).for_each(|slot| group.start(slot));
+    group
+}
+
+/// Waits until the running members serve, and returns the keyspaces besides the default one.
+fn created(group: &mut Group) -> Vec<String> {
+    let slots = group.slots();
+    group.run_until("all serve", |group| slots.iter().all(|slot| group.member(*slot).is_serving));
+    let list = names(call(group, slots[0], "", KeyspaceCall::List));
+    assert!(list[1..].iter().all(|(_, kind)| *kind == KeyspaceKind::Hosted));
+    list.into_iter().skip(1).map(|(name, _)| name).collect()
+}
+
+/// Lets the members exchange messages for `rounds` rounds, counted from the election of the first leader.
+/// Returns that leader, unless a member serves by then.
+fn interrupt_bootstrap(group: &mut Group, rounds: usize) -> Option<usize> {
+    let pairs = || (0..3).flat_map(|from| (0..3).map(move |to| (from, to)));
+    pairs().for_each(|(from, to)| group.hold(from, to, true));
+    let exchange = |group: &mut Group| {
+        (0..3).for_each(|to| group.deliver_held(to));
+        group.advance(1_000);
+    };
+    while group.leader().is_none() {
+        assert!(group.now_us < 20_000_000, "no leader is elected");
+        exchange(group);
+    }
+    (0..rounds).for_each(|_| exchange(group));
+    let leader = group.leader().filter(|_| (0..3).all(|slot| !group.member(slot).is_serving));
+    leader.inspect(|leader| group.lose_power(*leader))?;
+    pairs().for_each(|(from, to)| group.hold(from, to, false));
+    leader
+}
+
 #[test]
-fn a_cluster_below_version_3_refuses_to_create_a_keyspace() {
-    let mut config = initial_config(0, 3);
-    configure(&mut config);
-    let mut member = SimMember::start(config, Storage::default(), 1_000_000).unwrap();
-    refuse_dials(&mut member);
-    let mut peer = Scripted::dial(&mut member, &Hello { cluster_version_max: 2, ..hello_of(2) });
-    peer.elect(&mut member);
-    send(&mut member, "", create("events"));
-    let (outcome, _) = take_response(&mut member);
-    assert!(matches!(outcome, Outcome::Failed(Unavailable::ClusterVersionTooOld)), "{outcome:?}");
-    send(&mut member, "", KeyspaceCall::List);
-    peer.follow(&mut member);
-    assert_eq!(names(take_response(&mut member).0).len(), 2);
+fn the_first_keyspaces_are_created_once_wherever_the_bootstrap_is_interrupted() {
+    for is_everywhere in [false, true] {
+        let mut rounds = 0;
+        loop {
+            let mut group = founded_with([&["a", "b"]; 3]);
+            let Some(leader) = interrupt_bootstrap(&mut group, rounds) else { break };
+            if is_everywhere {
+                group.slots().into_iter().for_each(|slot| group.lose_power(slot));
+                (0..3).filter(|slot| *slot != leader).for_each(|slot| group.start(slot));
+            }
+            assert_eq!(created(&mut group), ["a", "b"], "after {rounds} rounds");
+            let other = group.slots()[0];
+            call(&mut group, other, "", drop_of("a"));
+            group.start(leader);
+            assert_eq!(created(&mut group), ["b"], "after {rounds} rounds");
+            (0..3).for_each(|slot| group.lose_power(slot));
+            group.start_all();
+            assert_eq!(created(&mut group), ["b"], "after {rounds} rounds");
+            rounds += 1;
+        }
+        assert!(12 <= rounds, "six entries take two rounds each, not {rounds} in all");
+    }
+}
+
+#[test]
+fn the_first_leader_decides_on_the_first_keyspaces_and_a_later_start_adds_none() {
+    let mut lists: [&[&str]; 3] = [&["a", "b"], &["c"], &[]];
+    for _ in 0..3 {
+        let mut group = founded_with(lists);
+        let first = created(&mut group);
+        assert_eq!(first, lists[group.leader().unwrap()]);
+        for slot in 0..3 {
+            group.kill(slot);
+            group.configs[slot].first_keyspaces = vec!["late".to_owned()];
+        }
+        group.start_all();
+        assert_eq!(created(&mut group), first);
+        lists.rotate_left(1);
+    }
+}
+
+#[test]
+fn a_standby_begins_without_keyspaces() {
+    let mut group = Group::new(1);
+    group.configs[0].first_keyspaces = vec!["a".to_owned()];
+    group.configs[0].raft.has_source = true;
+    group.configs[0].cores = CORE.0 + 1;
+    group.start_all();
+    assert_eq!(last_catalog(group.member(0)).unwrap().keyspaces, []);
+}
+
+#[test]
+fn a_member_that_joined_reports_a_fixed_keyspace_only_once_that_is_known_to_exist() {
+    let mut group = cluster(3);
+    let reported = |group: &mut Group| {
+        let response = group.http_get(0, ListenerKind::Peer, "/members");
+        let value = response.lines().find_map(|it| it.strip_prefix("X-Corestone-Fixed-Keyspaces:"));
+        value.unwrap().trim().to_owned()
+    };
+    assert_eq!(reported(&mut group), "fixed");
+    group.kill(0);
+    group.configs[0].origin = MemberOrigin::Joined { members: Vec::new() };
+    group.start(0);
+    group.run_until("it serves", |group| group.member(0).is_serving);
+    assert_eq!(reported(&mut group), "*");
+    for (holders, expected) in [(vec![], ""), (vec![2], "fixed")] {
+        group.member(0).receive_from_core(CoreId(1), Message::KeyspaceMembers(CoreId(1), holders));
+        assert_eq!(reported(&mut group), expected);
+    }
 }

@@ -131,6 +131,7 @@ pub fn config() -> Config {
         cores: 1,
         keyspaces: vec![Keyspace::default_of(0xcd)],
         group: DEFAULT_GROUP,
+        first_keyspaces: Vec::new(),
         hosted: None,
         cluster_id: 0xcd,
         member_id: 0xab,

@@ -325,6 +325,7 @@ fn config(core: CoreId, cores: u16) -> Config {
         cores,
         keyspaces: vec![Keyspace::default_of(1)],
         group: DEFAULT_GROUP,
+        first_keyspaces: Vec::new(),
         hosted: None,
         cluster_id: 1,
         member_id: member.id,

@@ -1,6 +1,6 @@
 //! Parses the flags that give keyspaces ports of their own. A keyspace is an independent key-value
 //! store within the cluster. Every cluster has a default keyspace, which needs none of these flags.
-//! `keyspace_flags` decides whether a name also makes a keyspace.
+//! A new cluster also creates the keyspaces that they name.
 //!
 //! The flags' values have the form `name=URL,name=URL`, like `--initial-cluster`.
 //!

@@ -7,7 +7,6 @@
 
 use shard::resource_plan::ResourcePlan;
 
-use super::CORES_MAX;
 use super::checks::number;
 use super::values::Values;
 use crate::base::config_error::ConfigError;
@@ -34,11 +33,10 @@ pub struct MemorySettings {
 }
 
 impl MemorySettings {
-    /// Reads the flags of a member with `keyspaces` keyspaces, including the default one.
+    /// Reads the flags.
     pub(super) fn check(
         values: &Values,
         limit_bytes: u64,
-        keyspaces: usize,
         warnings: &mut Vec<String>,
     ) -> Result<MemorySettings, ConfigError> {
         let optional = |name, min| match values.text(name) {
@@ -58,10 +56,6 @@ impl MemorySettings {
                 BUDGET_BYTES_MIN >> 20
             )));
         }
-        // The default number of cores needs no more memory than one.
-        let cores = number(values, "cores", 0, CORES_MAX)? as u64;
-        let plan = ResourcePlan { fixed: keyspaces as u64 - 1, ..ResourcePlan::of_cores(cores) };
-        warnings.extend(settings.problem(&plan).map(|problem| problem.to_string()));
         if settings.test_resident_bytes.is_some() {
             let warning = "a test flag limits the resident pages; do not use it in production";
             warnings.push(warning.to_owned());
@@ -92,6 +86,12 @@ impl MemorySettings {
             Some(bytes) => (0, bytes),
             None => (self.budget_bytes() / keyspaces as u64, RESIDENT_BYTES_MIN),
         }
+    }
+
+    /// What is wrong with the budget of a member with this `--cores` and so many fixed keyspaces, if anything.
+    /// The default number of cores needs no more memory than one.
+    pub fn problem_at_start(&self, cores: u16, fixed: usize) -> Option<BudgetProblem> {
+        self.problem(&ResourcePlan { fixed: fixed as u64, ..ResourcePlan::of_cores(cores.into()) })
     }
 
     /// What is wrong with the budget of a member with this plan, if anything.
@@ -165,8 +165,11 @@ mod tests {
         let flags: Vec<_> = flags.iter().map(|flag| (*flag).to_owned()).collect();
         let Ok(Invocation::Run(values)) = read(&flags, &[]) else { panic!("{flags:?}") };
         let mut warnings = Vec::new();
-        let settings = MemorySettings::check(&values, limit_mib * MIB, keyspaces, &mut warnings);
-        (settings.unwrap(), warnings.concat())
+        let settings = MemorySettings::check(&values, limit_mib * MIB, &mut warnings).unwrap();
+        let problem =
+            settings.problem_at_start(values.text("cores").parse().unwrap(), keyspaces - 1);
+        warnings.extend(problem.map(|problem| problem.to_string()));
+        (settings, warnings.concat())
     }
 
     #[test]
@@ -209,7 +212,7 @@ mod tests {
     fn a_budget_in_another_unit_is_refused() {
         let flags = ["--memory-budget-bytes=512".to_owned()];
         let Ok(Invocation::Run(values)) = read(&flags, &[]) else { panic!() };
-        let error = MemorySettings::check(&values, 1 << 30, 1, &mut Vec::new()).unwrap_err();
+        let error = MemorySettings::check(&values, 1 << 30, &mut Vec::new()).unwrap_err();
         assert!(error.to_string().contains("too small to run a member"), "{error}");
     }
 }

@@ -127,8 +127,6 @@ pub struct Settings {
     pub is_peer_explicit: bool,
     /// Listen addresses for the binary protocol.
     pub listen_binary: Vec<ListenAddress>,
-    /// Whether `--listen-binary-urls` was set. If so, a port that is in use is an error.
-    pub is_binary_explicit: bool,
     /// The advertised peer URLs.
     pub peer_urls: Vec<String>,
     /// Whether those are the operator's choice, and not derived from the default.
@@ -265,13 +263,9 @@ impl Settings {
         previous_data::check(&values, &data_directory)?;
         size::check_plausible(&values, &mut warnings);
         let keyspaces = keyspaces::check(&values, &client_urls)?;
-        let mut listen_binary = listen("listen-binary-urls")?;
-        let clients_require_tls =
-            !listen_client.is_empty() && listen_client.iter().all(ListenAddress::requires_tls);
-        if clients_require_tls && !values.is_set("listen-binary-urls") {
-            // If all client ports require TLS, so does the default binary port.
-            listen_binary = listen_binary.into_iter().map(ListenAddress::with_tls).collect();
-        }
+        let listen_binary = listen("listen-binary-urls")?;
+        let binary_urls =
+            advertised::binary_urls(&values, &listen_binary, &client_urls, &mut warnings)?;
         let keyspace_addresses = keyspaces
             .iter()
             .flat_map(|keyspace| keyspace.listen_client.iter().chain(&keyspace.listen_binary));
@@ -288,15 +282,6 @@ impl Settings {
             TlsFiles::from_flags(&values, side, listened, &data_directory, &choice, &mut warnings)
         };
         let tls = check_tls(Side::Clients, (&listened, uses_tls))?;
-        let requires_certificates = tls.as_ref().is_some_and(TlsFiles::needs_certificates);
-        if requires_certificates && !clients_require_tls && !values.is_set("listen-binary-urls") {
-            // Do not open a default plaintext port beside ports that require client certificates.
-            listen_binary.clear();
-        }
-        let binary_urls = match values.text("advertise-binary-urls") {
-            "" => url::default_advertised(&listen_binary, &client_urls),
-            explicit => url::check_advertised("advertise-binary-urls", explicit)?,
-        };
         let wal = values.text("wal-dir");
         let listen_peer = listen("listen-peer-urls")?;
         let discovery = discovery::check(&values).unwrap_or_else(|error| {
@@ -312,19 +297,8 @@ impl Settings {
             || url::any_uses_tls(values.text("initial-cluster"))
             || discovery.is_some() && has_peer_certificate;
         let peer_tls = check_tls(Side::Peers, (&listen_peer, uses_tls))?;
-        let has_only_sockets =
-            !listen_client.is_empty() && listen_client.iter().all(|it| it.path().is_some());
-        if has_only_sockets && !requires_certificates && !values.is_set("listen-binary-urls") {
-            warnings.push(format!(
-                "all client URLs are Unix sockets, but every local user can reach the whole API on \
-                 the default binary port, {}; to close it, set --listen-binary-urls to a unix:// \
-                 URL or pass --listen-binary-urls=",
-                values.text("listen-binary-urls")
-            ));
-        }
         let limit_bytes = memory_limit_bytes() as u64;
-        let memory =
-            MemorySettings::check(&values, limit_bytes, 1 + keyspaces.len(), &mut warnings)?;
+        let memory = MemorySettings::check(&values, limit_bytes, &mut warnings)?;
         Ok(Settings {
             tls,
             peer_tls,
@@ -343,7 +317,6 @@ impl Settings {
             listen_peer,
             is_peer_explicit: values.is_set("listen-peer-urls"),
             listen_binary,
-            is_binary_explicit: values.is_set("listen-binary-urls"),
             client_urls: advertised::sorted(client_urls),
             binary_urls,
             keyspaces,

@@ -25,6 +25,7 @@ mod lock;
 pub mod lone_marks;
 pub mod settle;
 
+use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -205,31 +206,25 @@ impl DataDirectory {
         self.is_changed = true;
     }
 
-    /// Adds keyspaces to the identity, if [`Identity::may_add_keyspaces`] allows it.
-    pub fn add_keyspaces<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
-        let mut keyspaces = self.identity.keyspaces.clone();
-        keyspaces.extend(names.map(str::to_owned));
-        keyspaces.sort();
-        keyspaces.dedup();
-        if self.identity.may_add_keyspaces() && keyspaces != self.identity.keyspaces {
-            self.identity.keyspaces = keyspaces;
-            self.is_changed = true;
+    /// Sets the fixed keyspaces, and the names in the flags that are known to be none.
+    pub fn set_keyspaces(&mut self, fixed: BTreeSet<String>, hosted: BTreeSet<String>) {
+        let (keyspaces, hosted_keyspaces) = (Vec::from_iter(fixed), Vec::from_iter(hosted));
+        let identity = Identity { keyspaces, hosted_keyspaces, ..self.identity.clone() };
+        self.is_changed |= identity != self.identity;
+        self.identity = identity;
+    }
+
+    /// Whether all peers have told this member of their fixed keyspaces, at an earlier start.
+    pub fn knows_fixed_keyspaces(&self) -> bool {
+        !self.is_new && self.path.join(KEYSPACES_KNOWN_NAME).exists()
+    }
+
+    /// Records that they have, if the stored identity has the result. Without the record, as on a full disk,
+    /// the next start only asks again.
+    pub fn mark_fixed_keyspaces_known(&self) {
+        if self.pending_change().is_none() {
+            let _ = File::create(self.path.join(KEYSPACES_KNOWN_NAME));
         }
-    }
-
-    /// Removes a fixed keyspace from the identity.
-    pub fn remove_keyspace(&mut self, name: &str) {
-        self.identity.keyspaces.retain(|fixed| fixed != name);
-        self.is_changed = true;
-    }
-
-    /// Records which names in the flags stand for keyspaces that were created at run time.
-    pub fn set_hosted_keyspaces(&mut self, names: &[&str]) {
-        let before = self.identity.clone();
-        self.identity.keyspaces.retain(|fixed| !names.contains(&fixed.as_str()));
-        self.identity.hosted_keyspaces = names.iter().map(|name| (*name).to_owned()).collect();
-        self.identity.hosted_keyspaces.sort();
-        self.is_changed |= self.identity != before;
     }
 
     /// The change that this start makes to an existing member's identity, if any.
@@ -378,6 +373,8 @@ pub const IDENTITY_NAME: &str = "corestone.json";
 /// An empty file that exists from before the identity is written until the WAL exists. It
 /// distinguishes an interrupted first start from a member that has lost its other files.
 const FIRST_START_NAME: &str = "corestone.new";
+/// An empty file which says that the identity lists all fixed keyspaces. Release 0.2.4 would refuse a field.
+const KEYSPACES_KNOWN_NAME: &str = "keyspaces.known";
 /// The name of the file that a member locks in each of its directories.
 pub const LOCK_NAME: &str = "lock";
 /// The directory for self-signed certificates. They are needed to bind the ports, before the
@@ -387,7 +384,7 @@ pub const CERTIFICATES_NAME: &str = "fixtures";
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files::identity::{FORMAT_VERSION, KnownMember, StoredOrigin};
+    use crate::files::identity::FORMAT_VERSION;
 
     fn new_identity() -> Result<Identity, DirectoryError> {
         Ok(identity())
@@ -459,32 +456,16 @@ mod tests {
         assert_eq!(again.identity, Identity { epoch: 2, ..identity() });
     }
 
-    /// Several initial members would all have to bootstrap a new keyspace at the same time.
     #[test]
-    fn keyspaces_can_be_added_unless_there_were_several_initial_members() {
-        let known = |id| KnownMember { id, name: String::new(), peer_urls: Vec::new() };
-        let origins = [
-            (None, true),
-            (Some(StoredOrigin::Founder(vec![known(2)])), true),
-            (Some(StoredOrigin::Joiner(vec![known(1), known(3)])), true),
-            (Some(StoredOrigin::Founder(vec![known(1), known(2)])), false),
-        ];
-        for (birth, may_grow) in origins {
-            let base = tempfile::tempdir().unwrap();
-            let new_identity = || Ok::<_, DirectoryError>(Identity { birth, ..identity() });
-            DataDirectory::open(base.path(), None, new_identity)
-                .unwrap()
-                .commit_new_identity()
-                .unwrap();
+    fn the_fixed_keyspaces_count_as_known_only_once_they_are_stored() {
+        let base = tempfile::tempdir().unwrap();
+        drop(open(base.path()).unwrap());
+        for is_stored in [false, true] {
             let mut directory = open(base.path()).unwrap();
-            directory.add_keyspaces(["leases", "events"].into_iter());
-            directory.add_keyspaces(["events"].into_iter());
-            assert_eq!(directory.pending_change().is_some(), may_grow);
+            directory.set_keyspaces(["events".to_owned()].into(), BTreeSet::new());
+            directory.mark_fixed_keyspaces_known();
+            assert_eq!(directory.knows_fixed_keyspaces(), is_stored);
             directory.pending_change().map_or(Ok(()), |change| change.write()).unwrap();
-            drop(directory);
-            let again = open(base.path()).unwrap();
-            let expected: &[&str] = if may_grow { &["events", "leases"] } else { &[] };
-            assert_eq!(again.identity.keyspaces, expected);
         }
     }
 

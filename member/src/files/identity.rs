@@ -3,7 +3,7 @@
 //!
 //! The file is written at the member's first start. It is rewritten in only two cases:
 //! - `--force-new-cluster` increments the *epoch*, which all members of a cluster share.
-//! - `--listen-keyspace-urls` names other keyspaces (independent stores within the cluster).
+//! - Its lists of keyspaces change; see `start/keyspace_flags.rs`.
 //!
 //! Invariants:
 //! - The IDs and the origin never change.
@@ -40,8 +40,8 @@ pub struct Identity {
     /// The names of the fixed keyspaces, which have a core each, sorted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keyspaces: Vec<String>,
-    /// The names in `--listen-keyspace-urls` that were found among the keyspaces created at run time,
-    /// sorted. The flag never makes one of `keyspaces` for them.
+    /// The names in `--listen-keyspace-urls` that are known to be no fixed keyspaces, sorted. Neither this
+    /// release nor 0.2.4 takes them for such.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosted_keyspaces: Vec<String>,
     /// Says from which store the cluster began; see [`shard::epoch`].
@@ -52,8 +52,7 @@ pub struct Identity {
     #[serde(default)]
     pub birth: Option<StoredOrigin>,
     /// The cluster has, since its bootstrap, refused peers whose certificates do not match their
-    /// addresses. Omitted when false, so that the release that bootstrapped an older cluster can
-    /// still read the file.
+    /// addresses. It is missing in a cluster that release 0.1.0 created.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub checks_peer_addresses: bool,
 }
@@ -107,14 +106,6 @@ impl Identity {
             .expect("an identity is numbers and text, which JSON can hold");
         text.push('\n');
         text
-    }
-
-    /// Whether keyspaces may be added after bootstrap.
-    ///
-    /// A keyspace's Raft group must start either on all initial members at once or on a single one.
-    /// With several initial members, some might already have started it.
-    pub fn may_add_keyspaces(&self) -> bool {
-        !matches!(&self.birth, Some(StoredOrigin::Founder(members)) if 1 < members.len())
     }
 
     /// Converts the stored origin for the shard. If none is stored, this member is the only initial

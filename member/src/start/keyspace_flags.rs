@@ -1,18 +1,18 @@
-//! Decides what each name in `--listen-keyspace-urls` stands for. A *fixed* keyspace is made by the
-//! flag, has a core to itself, and is recorded in the member's identity. Any other name only gives a
-//! port to the keyspace of that name in the *catalog*, the list of those created at run time.
-//!
-//! The cores are not running yet, so the catalog is read from the member's files. Those may be behind,
-//! so the other members are asked too.
+//! Decides which *fixed* keyspaces a member runs. Releases before 0.3.0 made those from the names in
+//! `--listen-keyspace-urls`. Each has a core to itself, and only the members' identities record it, so a member
+//! that joins asks its peers. Any other name in the flag gives a port to the keyspace of that name in the
+//! *catalog*, the list of those created at run time.
 //!
 //! Invariants:
-//! - A name that this member's or a responding member's catalog holds does not become fixed.
-//! - Such a name stays a port for as long as the flag has it, even if its keyspace is dropped.
-//! - Only a cluster's single initial member can found a fixed keyspace later. If it has peers, it does
-//!   so only after one of them has responded.
+//! - No fixed keyspace is founded. Only a member that joins, or an initial member at its first start, adds a
+//!   name, and only one that a peer reports. Peers of release 0.2.4 report none, so beside them the flag counts.
+//! - A keyspace whose data this member has stays fixed.
+//! - A member that joined asks at each start until all its peers have reported at once.
+//! - A name that was found to be a port is not taken from the flag later, even if its keyspace is dropped.
 //!
-//! Source: docs/design/keyspaces.md.
+//! Source: docs/format/directory.md.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -21,112 +21,134 @@ use crate::base::error::StartError;
 use crate::base::log::Logger;
 use crate::config::Settings;
 use crate::files::data_directory::{DEFAULT_KEYSPACE, DataDirectory};
-use crate::files::identity::{Identity, StoredOrigin};
+use crate::files::identity::{Identity, KnownMember, StoredOrigin};
 use crate::files::reading::catalog::find_record;
 use crate::files::reading::members::recorded_members;
 use crate::files::reading::paths::KeyspacePaths;
 use crate::start::bootstrap::first_peer_tls;
-use crate::start::bootstrap::members::fetch;
+use crate::start::bootstrap::members::{RemoteKeyspaces, fetch};
 use crate::tls::TlsFiles;
 
 /// The time limit for one request to a peer.
 const FETCH_WAIT_MAX: Duration = Duration::from_secs(1);
-/// How long a member that would found a keyspace waits for a peer, which may be starting too.
-const PEER_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a joining member without data waits for a peer. It then starts, since they may need its vote.
+const PEER_WAIT_MAX: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Updates the lists of keyspaces in the identity of `directory`.
+/// Sorts the names into fixed keyspaces and ports.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Names {
+    /// The fixed keyspaces that exist.
+    fixed: BTreeSet<String>,
+    /// Those that a joining member runs, although it has received nothing of them and they may not exist.
+    empty: BTreeSet<String>,
+    /// The names in the flag that may still turn out to be fixed.
+    undecided: BTreeSet<String>,
+}
+
+impl Names {
+    /// Takes in one report for each peer. Returns whether all fixed keyspaces are known now.
+    fn learn(&mut self, reports: &[Option<RemoteKeyspaces>]) -> bool {
+        let received = || reports.iter().flatten();
+        self.fixed.extend(received().flat_map(|it| it.fixed.iter().flatten()).cloned());
+        let is_complete = received().filter(|it| it.fixed.is_some()).count() == reports.len();
+        let is_open = |name: &String| {
+            !is_complete
+                && !self.fixed.contains(name)
+                && !received().any(|it| it.created.contains(name))
+        };
+        self.empty.retain(is_open);
+        self.undecided.retain(is_open);
+        if received().any(|it| it.fixed.is_none()) {
+            self.empty.append(&mut self.undecided);
+        }
+        is_complete
+    }
+}
+
+/// Updates the lists of keyspaces in the identity of `directory`. Returns whether the member has joined its
+/// cluster, and has just heard from all its peers.
 pub(crate) fn apply(
     settings: &Settings,
     directory: &mut DataDirectory,
     logger: &Logger,
-) -> Result<(), StartError> {
-    if settings.is_force_new_cluster && !directory.is_new {
-        give_up_empty(settings, directory, logger);
-    }
-    let names = settings.keyspaces.iter().map(|keyspace| keyspace.name.as_str());
-    let was_hosted = |name: &&str| directory.identity.hosted_keyspaces.iter().any(|it| it == name);
-    let (mut hosted, mut undecided): (Vec<&str>, Vec<&str>) = names.partition(was_hosted);
-    undecided.retain(|name| !is_fixed_for_good(directory, name));
+) -> Result<bool, StartError> {
+    let identity = &directory.identity;
+    let is_joiner = matches!(identity.birth, Some(StoredOrigin::Joiner(_)));
+    let has_data = |name: &str| directory.page_file(name).metadata().is_ok_and(|it| 0 < it.len());
+    let flagged: BTreeSet<_> = settings.keyspaces.iter().map(|it| it.name.clone()).collect();
+    let (fixed, empty) =
+        identity.keyspaces.iter().cloned().partition(|it| !is_joiner || has_data(it));
+    let mut names = Names { fixed, empty, undecided: BTreeSet::new() };
+    // An initial member may start late, in a cluster that an earlier release has bootstrapped.
+    let may_learn = is_joiner || directory.is_new;
+    let is_listed =
+        |name| identity.keyspaces.contains(name) || identity.hosted_keyspaces.contains(name);
+    names.undecided.extend(flagged.iter().filter(|name| may_learn && !is_listed(name)).cloned());
     let (data, wal) = (directory.path(), settings.wal_directory.as_deref());
     let files = KeyspacePaths::open(data, wal, DEFAULT_KEYSPACE).ok();
-    let is_recorded =
-        |name: &mut &str| files.as_ref().is_some_and(|it| find_record(name, it).is_some());
-    hosted.extend(undecided.extract_if(.., is_recorded));
-    let may_become_fixed = directory.is_new || directory.identity.may_add_keyspaces();
-    let mut may_add = may_become_fixed;
-    if may_become_fixed && !undecided.is_empty() && !settings.is_force_new_cluster {
-        let urls = peer_urls(&directory.identity, files.as_ref());
-        let would_found = !directory.is_new && !is_joiner(&directory.identity) && !urls.is_empty();
-        let wait = if would_found { PEER_WAIT_MAX } else { Duration::ZERO };
-        let catalog = ask_peers(settings, &directory.identity, &urls, wait)?;
-        may_add = catalog.is_some() || !would_found;
-        let catalog = catalog.unwrap_or_default();
-        hosted.extend(undecided.extract_if(.., |name| catalog.iter().any(|it| it == name)));
+    for open in [&mut names.empty, &mut names.undecided] {
+        open.retain(|name| files.as_ref().is_none_or(|it| find_record(name, it).is_none()));
     }
-    directory.set_hosted_keyspaces(&hosted);
-    if may_add {
-        directory.add_keyspaces(undecided.into_iter());
-        return Ok(());
+    let is_settled =
+        directory.knows_fixed_keyspaces() && names.empty.is_empty() && names.undecided.is_empty();
+    let mut is_complete = false;
+    if settings.is_force_new_cluster && !directory.is_new {
+        give_up_empty(&mut names, &flagged, directory, logger);
+    } else if may_learn && !is_settled {
+        let is_empty = is_joiner && !has_data(DEFAULT_KEYSPACE) && !directory.is_imported();
+        let wait = if is_empty { PEER_WAIT_MAX } else { Duration::ZERO };
+        let reports = ask_peers(settings, identity, &peers(identity, files.as_ref()), wait)?;
+        is_complete = names.learn(&reports);
+        if is_empty && reports.iter().all(Option::is_none) {
+            let message = "no other member responded; if `corestone ctl cluster check` later finds \
+                           a fixed keyspace missing on this member, restart the member";
+            logger.warn(message, &[]);
+        }
     }
-    let message = match may_become_fixed {
-        true => {
-            "no other member responded, so --listen-keyspace-urls does not create this keyspace; \
-             restart this member while the others run, or use `corestone ctl keyspace create`"
-        }
-        false => {
-            "--listen-keyspace-urls names a keyspace that this member does not know; its port \
-             serves it once `corestone ctl keyspace create` has created it"
-        }
-    };
-    undecided.iter().for_each(|name| logger.warn(message, &[("keyspace", json!(name))]));
-    Ok(())
+    let fixed = &names.fixed | &names.empty;
+    let mut hosted = &flagged - &fixed;
+    hosted.retain(|name| !is_joiner || !names.undecided.contains(name));
+    directory.set_keyspaces(fixed, hosted);
+    Ok(is_joiner && is_complete)
 }
 
 /// A forced start is refused with a fixed keyspace that this member never received. Leaving its name
 /// out of the flags gives it up, once any partial page file has been moved away.
-fn give_up_empty(settings: &Settings, directory: &mut DataDirectory, logger: &Logger) {
-    for name in directory.identity.keyspaces.clone() {
-        let is_named = settings.keyspaces.iter().any(|keyspace| keyspace.name == name);
-        let is_empty = !is_fixed_for_good(directory, &name) || !directory.page_file(&name).exists();
-        if !is_named && is_empty {
-            directory.remove_keyspace(&name);
-            let message = "the forced cluster lacks a fixed keyspace that this member never received; \
-                           restore it from a backup with `corestone ctl keyspace restore \
-                           --bump-revision=1000000000 --mark-compacted`";
-            logger.warn(message, &[("keyspace", json!(name))]);
-        }
+fn give_up_empty(
+    names: &mut Names,
+    flagged: &BTreeSet<String>,
+    directory: &DataDirectory,
+    logger: &Logger,
+) {
+    let missing = names.fixed.iter().filter(|name| !directory.page_file(name).exists());
+    let lacking: BTreeSet<_> = missing.chain(&names.empty).cloned().collect();
+    for name in lacking.difference(flagged) {
+        names.fixed.remove(name);
+        names.empty.remove(name);
+        let message = "the forced cluster lacks a fixed keyspace that this member never received; \
+                       restore it from a backup with `corestone ctl keyspace restore \
+                       --bump-revision=1000000000 --mark-compacted`";
+        logger.warn(message, &[("keyspace", json!(name))]);
     }
 }
 
-/// A joining member cannot found a keyspace, so its fixed one means nothing until it has data.
-fn is_fixed_for_good(directory: &DataDirectory, name: &str) -> bool {
-    let has_data = || directory.page_file(name).metadata().is_ok_and(|file| 0 < file.len());
-    !directory.is_new
-        && directory.identity.keyspaces.iter().any(|fixed| fixed == name)
-        && (!is_joiner(&directory.identity) || has_data())
-}
-
-fn is_joiner(identity: &Identity) -> bool {
-    matches!(identity.birth, Some(StoredOrigin::Joiner(_)))
-}
-
-/// The peer URLs of the other members.
-fn peer_urls(identity: &Identity, files: Option<&KeyspacePaths>) -> Vec<String> {
+/// The other members.
+fn peers(identity: &Identity, files: Option<&KeyspacePaths>) -> Vec<KnownMember> {
     let first =
         identity.birth.clone().map(|(StoredOrigin::Founder(it) | StoredOrigin::Joiner(it))| it);
-    let members = files.and_then(recorded_members).or(first).unwrap_or_default();
-    let others = members.into_iter().filter(|member| member.id != identity.member_id);
-    others.flat_map(|member| member.peer_urls).collect()
+    let mut members = files.and_then(recorded_members).or(first).unwrap_or_default();
+    members.retain(|member| member.id != identity.member_id);
+    members
 }
 
-/// The names in the catalogs of all peers that respond. `None` if none has within `wait`.
+/// The report of each peer, if it responds. They are asked again for `wait`, as long as none does.
 fn ask_peers(
     settings: &Settings,
     identity: &Identity,
-    urls: &[String],
+    peers: &[KnownMember],
     wait: Duration,
-) -> Result<Option<Vec<String>>, StartError> {
+) -> Result<Vec<Option<RemoteKeyspaces>>, StartError> {
     let tls = first_peer_tls(settings)?.as_ref().map(TlsFiles::load_for_dialing).transpose()?;
     let ask = |url: &String| {
         let remote = fetch(url, FETCH_WAIT_MAX, tls.as_ref()).ok()?;
@@ -135,10 +157,45 @@ fn ask_peers(
     };
     let deadline = Instant::now() + wait;
     loop {
-        let catalogs: Vec<Vec<String>> = urls.iter().filter_map(ask).collect();
-        if !catalogs.is_empty() || deadline <= Instant::now() {
-            return Ok((!catalogs.is_empty()).then(|| catalogs.concat()));
+        let reports: Vec<_> = peers.iter().map(|it| it.peer_urls.iter().find_map(ask)).collect();
+        if reports.iter().any(Option::is_some) || deadline <= Instant::now() {
+            return Ok(reports);
         }
         std::thread::sleep(RETRY_INTERVAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list<T: FromIterator<String>>(text: &str) -> T {
+        text.split_whitespace().map(str::to_owned).collect()
+    }
+
+    fn names([fixed, empty, undecided]: [&str; 3]) -> Names {
+        Names { fixed: list(fixed), empty: list(empty), undecided: list(undecided) }
+    }
+
+    fn report(created: &str, fixed: Option<&str>) -> Option<RemoteKeyspaces> {
+        Some(RemoteKeyspaces { created: list(created), fixed: fixed.map(list) })
+    }
+
+    #[test]
+    fn a_name_becomes_fixed_if_a_peer_reports_it_or_a_peer_cannot_report_any() {
+        let before = ["held", "empty", "flag"];
+        for (reports, after, is_complete) in [
+            (vec![None, None], before, false),
+            (vec![report("", Some("")), None], before, false),
+            (vec![report("", Some("")), report("", Some("new"))], ["held new", "", ""], true),
+            (vec![report("", Some("empty flag")), None], ["held empty flag", "", ""], false),
+            (vec![report("held empty flag", Some("")), None], ["held", "", ""], false),
+            (vec![report("", None), report("", Some(""))], ["held", "empty flag", ""], false),
+            (vec![report("", None), report("flag", None)], ["held", "empty", ""], false),
+        ] {
+            let mut learned = names(before);
+            assert_eq!(learned.learn(&reports), is_complete, "{reports:?}");
+            assert_eq!(learned, names(after), "{reports:?}");
+        }
     }
 }

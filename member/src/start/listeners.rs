@@ -2,7 +2,6 @@
 //!
 //! Invariants:
 //! - A port that a flag names must be bound, or the member does not start.
-//! - A member never advertises the binary protocol on a port that it did not bind.
 //! - Every listener that accepts plaintext beside the TLS flags is named in a warning.
 
 use std::collections::BTreeMap;
@@ -29,10 +28,11 @@ use crate::tls::TlsFiles;
 pub(crate) fn listen_options(
     settings: &Settings,
     files: Option<&TlsFiles>,
-    identity: &Identity,
 ) -> Result<ListenOptions, StartError> {
-    let load = |files| ServerTls::load(files, identity);
-    Ok(ListenOptions { reuse_port: settings.reuse_port, tls: files.map(load).transpose()? })
+    Ok(ListenOptions {
+        reuse_port: settings.reuse_port,
+        tls: files.map(ServerTls::load).transpose()?,
+    })
 }
 
 /// Client ports that listen while a new member waits for names, discovery or its peers. As with
@@ -57,8 +57,8 @@ impl EarlyPorts {
     }
 }
 
-/// Binds the default keyspace's listeners. An optional listener on a default port is skipped with a
-/// warning if binding fails, since another member on this host may have the port.
+/// Binds the default keyspace's listeners. A member without peers does without the default peer port
+/// if it cannot bind that, since another member on this host may have it.
 pub(crate) fn bind_remaining(
     settings: &Settings,
     mut early: EarlyPorts,
@@ -72,7 +72,7 @@ pub(crate) fn bind_remaining(
         (&settings.listen_peer, ListenerKind::Peer, settings.is_peer_explicit || !is_alone),
         (&settings.listen_client, ListenerKind::Client, true),
         (&settings.listen_metrics, ListenerKind::Metrics, true),
-        (&settings.listen_binary, ListenerKind::Binary, settings.is_binary_explicit),
+        (&settings.listen_binary, ListenerKind::Binary, true),
     ];
     let mut listeners = Vec::new();
     for (addresses, kind, is_needed) in endpoints {
@@ -91,7 +91,9 @@ pub(crate) fn bind_remaining(
             match listener {
                 Ok(listener) => listeners.push(listener),
                 Err(error) if !is_needed => {
-                    logger.warn(port_taken_warning(kind), &error_fields(address, &error));
+                    let message = "cannot bind the default peer port, so no member can join this \
+                                   one; set --listen-peer-urls to a free port";
+                    logger.warn(message, &error_fields(address, &error));
                 }
                 Err(error) => {
                     return Err(StartError::Listen { address: address.to_string(), error });
@@ -229,27 +231,4 @@ fn warn_of_plaintext(
          it https or unixs"
     );
     logger.warn(message, &[(field, json!(address.plain_url())), ("remedy", json!(remedy))]);
-}
-
-/// Returns the settings without the binary URLs if no binary listener was bound. Advertising them
-/// would send clients to the process that has the port.
-pub(crate) fn as_bound(settings: &Settings, listeners: &[ListenSocket]) -> Settings {
-    let mut settings = settings.clone();
-    if !listeners.iter().any(|listener| listener.kind() == ListenerKind::Binary) {
-        settings.binary_urls.clear();
-    }
-    settings
-}
-
-fn port_taken_warning(kind: ListenerKind) -> &'static str {
-    match kind {
-        ListenerKind::Peer => {
-            "cannot bind the default peer port, so no member can join this one; set \
-                 --listen-peer-urls to a free port"
-        }
-        _ => {
-            "cannot bind the default binary port, so only the client URLs serve the binary protocol; \
-             set --listen-binary-urls to a free port or to an empty value"
-        }
-    }
 }

@@ -29,6 +29,7 @@ pub(crate) fn shard_config(
         settings.memory.keyspace_share(1 + identity.keyspaces.len());
     let default = Keyspace::default_of(identity.cluster_id);
     let named = identity.keyspaces.iter().map(|name| Keyspace::named(name, identity.cluster_id));
+    let ports = settings.keyspaces.iter().map(|keyspace| keyspace.name.clone());
     Ok(Config {
         core: CoreId(0),
         cores,
@@ -36,6 +37,7 @@ pub(crate) fn shard_config(
         hosted: None,
         cluster_id: identity.cluster_id,
         keyspaces: std::iter::once(default).chain(named).collect(),
+        first_keyspaces: ports.filter(|name| !identity.keyspaces.contains(name)).collect(),
         member_id: identity.member_id,
         birth_id: identity.birth_id,
         epoch: identity.epoch,

@@ -113,8 +113,8 @@ const SETTINGS_FROM_FLAGS: Status = Status::fixed(
 
 const DROP_OF_FIXED_KEYSPACE: Status = Status::fixed(
     Code::FailedPrecondition,
-    "corestone: a keyspace that --listen-keyspace-urls created at bootstrap cannot be dropped; to \
-     move its data to one that can, back it up and restore it under a new name",
+    "corestone: a fixed keyspace cannot be dropped; to move its data to one that can, \
+     back it up and restore it under a new name",
 );
 
 const CLUSTER_VERSION_TOO_OLD: Status = Status::fixed(

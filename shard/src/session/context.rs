@@ -32,6 +32,12 @@ const CATALOG_UNAVAILABLE: Status = Status::fixed(
      is starting or has no leader; retry, or use another member",
 );
 
+const PORT_WITHOUT_KEYSPACE: Status = Status::fixed(
+    Code::NotFound,
+    "corestone: the keyspace of this port does not exist; at the member's main client port, run \
+     `corestone ctl keyspace restore` to bring it back from a backup, or `corestone ctl keyspace create`",
+);
+
 /// The state shared by the sessions of a core.
 pub(crate) struct Context {
     /// The shard's configuration.
@@ -170,10 +176,11 @@ impl Context {
     }
 
     /// The error for a keyspace that has not appeared in the catalog.
-    pub fn missing_keyspace(&self) -> Status {
-        match self.directory.catalog() {
-            Some(_) if !self.lacks_leader() => api::status::KEYSPACE_NOT_FOUND,
-            _ => CATALOG_UNAVAILABLE,
+    pub fn missing_keyspace(&self, has_dedicated_port: bool) -> Status {
+        match self.directory.catalog().filter(|_| !self.lacks_leader()) {
+            Some(_) if has_dedicated_port => PORT_WITHOUT_KEYSPACE,
+            Some(_) => api::status::KEYSPACE_NOT_FOUND,
+            None => CATALOG_UNAVAILABLE,
         }
     }
 

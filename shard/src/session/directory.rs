@@ -21,7 +21,8 @@ use net::url::Url;
 use super::Context;
 use super::route::Route;
 use crate::catalog::Catalog;
-use crate::config::Config;
+use crate::config::{Config, MemberOrigin};
+use crate::ids::CoreId;
 use crate::keyspace::{DEFAULT_NAME, is_valid_name};
 use crate::turns::KeyspaceId;
 
@@ -200,6 +201,8 @@ pub(crate) struct Directory {
     own: String,
     /// The names of the keyspaces that have a core to themselves.
     fixed: Vec<String>,
+    /// On core 0: whether the fixed keyspace of each other core knows of a member that holds its data.
+    are_held: BTreeMap<CoreId, bool>,
     catalog: Option<Arc<Catalog>>,
     /// The creation indexes of the catalog's keyspaces, in ascending order.
     created: Vec<u64>,
@@ -217,6 +220,7 @@ impl Directory {
         Directory {
             own,
             fixed,
+            are_held: BTreeMap::new(),
             catalog: None,
             created: Vec::new(),
             routes: vec![Route::OWN],
@@ -240,6 +244,23 @@ impl Directory {
         }
         self.adopt_policies_of(&catalog);
         self.catalog = Some(catalog);
+    }
+
+    pub fn on_fixed_holders(&mut self, core: CoreId, ids: &[u64]) {
+        self.are_held.insert(core, !ids.is_empty());
+    }
+
+    /// The fixed keyspaces that are known to exist, once each has reported. A member that joined beside
+    /// release 0.2.4 may have a name from its flags that no group has, and must not pass that on.
+    pub fn existing_fixed(&self, config: &Config) -> Option<Vec<&str>> {
+        let is_initial = matches!(config.origin, MemberOrigin::Initial { .. });
+        let mut names = Vec::new();
+        for (core, name) in (0..).map(CoreId).zip(&self.fixed).skip(1) {
+            if is_initial || *self.are_held.get(&core)? {
+                names.push(name.as_str());
+            }
+        }
+        Some(names)
     }
 
     /// Takes from a catalog only what a fixed keyspace's core needs.

@@ -44,7 +44,8 @@ impl Destination {
         }
         let (name, until_us) = (name.into(), context.now_us + KEYSPACE_WAIT_US);
         let charge = context.memory.of(GroupKey::OWN)[Pool::AnonymousInput].charge(0);
-        let waiting = Waiting { name, until_us, messages: Vec::new(), charge };
+        let has_dedicated_port = binding.has_dedicated_port();
+        let waiting = Waiting { name, has_dedicated_port, until_us, messages: Vec::new(), charge };
         Ok(Destination::Awaited(Box::new(waiting)))
     }
 
@@ -80,7 +81,7 @@ impl Destination {
                 Ok(Some(messages))
             }
             None if context.now_us < waiting.until_us => Ok(None),
-            None => Err(context.missing_keyspace()),
+            None => Err(context.missing_keyspace(waiting.has_dedicated_port)),
         }
     }
 }
@@ -88,6 +89,7 @@ impl Destination {
 /// The name that a request waits for, and its messages so far.
 pub(crate) struct Waiting {
     name: Box<[u8]>,
+    has_dedicated_port: bool,
     until_us: u64,
     messages: Vec<Vec<u8>>,
     charge: Charge,

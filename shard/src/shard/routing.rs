@@ -48,6 +48,7 @@ impl Shard {
                 local.replica.on_default_auth(is_enabled);
             }
             (Message::KeyspaceMembers(core, ids), Some(local)) => {
+                self.sessions.context.directory.on_fixed_holders(core, &ids);
                 local.replica.on_keyspace_members(core, ids);
             }
             (Message::GroupState(state), Some(local)) => local.replica.on_group_state(*state),

@@ -10,6 +10,13 @@ use std::sync::Arc;
 use api::keyspace::{HostedId, KeyspaceRecord};
 
 use crate::check::Violation;
+use crate::plan::Plan;
+
+/// The keyspace that the bootstrap creates, in every fourth new cluster that has keyspaces.
+pub fn first_keyspace(plan: &Plan) -> Option<String> {
+    let is_new = plan.keyspaces.as_ref().is_some_and(|it| it.first_version.is_none());
+    (is_new && !plan.is_standby && plan.seed % 4 == 1).then(|| "k0".to_owned())
+}
 
 /// The numbers of requests of one kind for one name.
 #[derive(Clone, Copy, Debug, Default)]
@@ -43,11 +50,16 @@ pub struct Keyspaces {
     pub protected_since_us: Option<u64>,
     /// The names whose last keyspace was certainly created while authentication was on.
     pub protected_names: BTreeSet<String>,
-    /// The cluster began at a version without keyspaces, and no switch has been requested.
-    pub is_version_old: bool,
 }
 
 impl Keyspaces {
+    /// The bootstrap counts as one successful request for its keyspace.
+    pub fn new(plan: &Plan) -> Keyspaces {
+        let once = Requested { creations: Requests { possible: 1, done: 1 }, ..Default::default() };
+        let requested = first_keyspace(plan).map(|name| (name, once)).into_iter().collect();
+        Keyspaces { requested, ..Keyspaces::default() }
+    }
+
     /// Whether a member has run the keyspace that the entry at `index` created.
     pub fn is_known(&self, index: u64) -> bool {
         self.known.contains_key(&index)
@@ -116,9 +128,6 @@ impl Keyspaces {
     /// # Errors
     /// A request succeeded without taking effect, or a keyspace exists that should not.
     pub fn check(&self) -> Result<(), Violation> {
-        if self.is_version_old && !self.known.is_empty() {
-            return Err(violation("a keyspace was created before the version switch".to_string()));
-        }
         for (name, Requested { creations, drops }) in &self.requested {
             let (created, dropped) = self.count(name);
             // A delayed drop may end a keyspace before any member runs it.

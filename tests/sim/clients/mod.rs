@@ -61,6 +61,7 @@ use super::plan::{FaultKind, Plan};
 use super::random::Random;
 use super::world::group::Group;
 use super::world::network::LinkId;
+use super::world::older_group::Past;
 use super::world::process::initial_member;
 use super::world::queue::{Event, Queue};
 use crate::model::watch::WatchSpec;
@@ -152,13 +153,10 @@ impl Clients {
                 watcher.expect_interruptions(plan);
             }
         }
-        let mut keyspaces = Keyspaces::default();
-        keyspaces.is_version_old =
-            plan.keyspaces.as_ref().is_some_and(|it| it.first_version.is_some());
         let mut clients = Clients {
             slots,
             tenants: vec![Tenant::default()],
-            keyspaces,
+            keyspaces: Keyspaces::new(plan),
             requests: Vec::new(),
             connections: Vec::new(),
         };
@@ -171,6 +169,18 @@ impl Clients {
             );
         }
         clients
+    }
+
+    /// Lets the first tenants continue what the clients of an earlier release have done.
+    pub(super) fn inherit(&mut self, pasts: Vec<Past>) {
+        for (tenant, Past { store, compact_revision, calls }) in pasts.into_iter().enumerate() {
+            let first = self.slots.iter_mut().find(|slot| slot.tenant == tenant);
+            if let Some(Program::Watcher(auditor)) = first.map(|slot| &mut slot.program) {
+                auditor.skip_to(compact_revision);
+            }
+            self.tenants[tenant].history.calls = calls;
+            self.tenants[tenant].inherited = Some(store);
+        }
     }
 
     fn add_tenant(&mut self, plan: &Plan, mut tenant: Tenant, now_us: u64, random: &mut Random) {

@@ -13,7 +13,7 @@ pub enum Group {
     /// The default keyspace.
     #[default]
     Default,
-    /// The keyspace of `--listen-keyspace-urls`, which has core 1 and its WAL to itself.
+    /// A fixed keyspace, which has core 1 and its WAL to itself.
     Fixed,
     /// One shard of a keyspace that was created at run time.
     Hosted(HostedId),

@@ -250,6 +250,7 @@ impl Member {
         let rate = super::clock::RATE_ONE - skew + random.between(0, 2 * skew + 1);
         let mut config = config(plan, own, origin, random);
         config.raft.has_source = plan.is_standby;
+        config.first_keyspaces.extend(crate::clients::keyspaces::first_keyspace(plan));
         Member {
             config,
             standing: Standing::Present,

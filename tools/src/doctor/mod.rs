@@ -147,7 +147,7 @@ fn examine(settings: &Settings, skipped: &[Check]) -> Result<Report, ConfigError
     // Reading a long WAL may time out, which must not hide the member's process.
     let pid = probe::run::<Option<u32>>(&Job::FindProcess { data: data.clone() });
     let host = Host::new(Path::new("/"), pid.ok().flatten());
-    let keyspaces = member.map_or(0, |member| member.other_keyspaces).max(settings.keyspaces.len());
+    let keyspaces = member.map_or(0, |member| member.other_keyspaces);
     let placement = cpu::Placement::read(&host, |cpus: &Cpus| {
         cpus.cores_with_keyspaces(settings.cores, keyspaces)
     });

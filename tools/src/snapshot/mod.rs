@@ -32,7 +32,7 @@ use member::restore::file::BackupFile;
 use member::restore::{SnapshotError, build};
 use net::etcd::backup::Checksum;
 
-use crate::common::bump::{BUMP_FLAGS, Bump, BumpArguments};
+use crate::common::bump::{Bump, BumpArguments};
 use crate::common::directions::{self, BACKUP_COMMANDS, Kind};
 use crate::common::root_password::{INHERITED, RootArguments};
 use crate::inspect::InspectError;
@@ -99,9 +99,6 @@ pub(crate) struct MemberArguments {
     /// The URLs at which the other members reach this one [default: `http://localhost:2380`]
     #[arg(long)]
     initial_advertise_peer_urls: Option<String>,
-    /// Further keyspaces that the member will run with, as NAME=URL,...; they start empty
-    #[arg(long)]
-    listen_keyspace_urls: Option<String>,
     /// Give root the password in this file, and turn authentication on; use the same for all members
     #[arg(long, value_name = "FILE")]
     root_password_file: Option<PathBuf>,
@@ -191,15 +188,7 @@ pub(crate) fn restore_member(
     let build::Restored { revision, warnings, .. } = built
         .and_then(|restored| destination.finish().map(|()| restored))
         .inspect_err(|_| destination.roll_back())?;
-    let empty = settings.keyspaces.iter().map(|keyspace| {
-        format!(
-            "keyspace {0} starts empty and without authentication. To fill it from a backup, \
-             restore and start without its name, and run `corestone ctl keyspace restore {0} FILE \
-             {BUMP_FLAGS}`",
-            keyspace.name
-        )
-    });
-    for warning in warnings.into_iter().chain(empty) {
+    for warning in warnings {
         let _ = writeln!(io::stderr(), "Warning: {warning}");
     }
     if let Some(advice) = bump.advice(revision).filter(|_| known.is_none()) {
@@ -262,7 +251,6 @@ fn settings_of(arguments: &MemberArguments) -> Result<Settings, SnapshotError> {
         ("initial-cluster", initial_cluster.as_ref()),
         ("initial-cluster-token", Some(&arguments.initial_cluster_token)),
         ("initial-advertise-peer-urls", arguments.initial_advertise_peer_urls.as_ref()),
-        ("listen-keyspace-urls", arguments.listen_keyspace_urls.as_ref()),
     ];
     let words = flags.iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", (*value)?)));
     // A restore contacts no peer and needs no certificates. This flag only lets https peer URLs

@@ -15,7 +15,10 @@ use std::time::{Duration, Instant};
 use net::url::Url;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde::Deserialize;
-use shard::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER, KEYSPACES_HEADER, KEYSPACES_UNKNOWN};
+use shard::config::{
+    ADDRESS_CHECK_HEADER, EPOCH_HEADER, FIXED_KEYSPACES_HEADER, KEYSPACES_HEADER, KEYSPACES_UNKNOWN,
+};
+use shard::keyspace::is_valid_name;
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::base::error::MIGRATION;
@@ -31,10 +34,19 @@ pub struct RemoteCluster {
     pub epoch: u64,
     /// Whether the cluster refuses peers whose certificates do not match their addresses.
     pub checks_peer_addresses: bool,
-    /// The keyspaces that were created at run time, or `None` if the member does not know them yet.
-    pub keyspaces: Option<Vec<String>>,
+    /// The keyspaces, or `None` if the member does not know them yet.
+    pub keyspaces: Option<RemoteKeyspaces>,
     /// All members, including those that have not started yet.
     pub members: Vec<RemoteMember>,
+}
+
+/// The names of the keyspaces of a [`RemoteCluster`], without the default one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RemoteKeyspaces {
+    /// Those that were created at run time.
+    pub created: Vec<String>,
+    /// The fixed ones that the member runs. Release 0.2.4 does not report them.
+    pub fixed: Option<Vec<String>>,
 }
 
 /// One member of a [`RemoteCluster`].
@@ -276,10 +288,27 @@ fn parse_cluster(
         return Err(invalid("the response lists a member twice"));
     }
     let checks_peer_addresses = header(response, ADDRESS_CHECK_HEADER).as_deref() == Some("true");
-    let names = header(response, KEYSPACES_HEADER).unwrap_or_default();
-    let keyspaces = (names != KEYSPACES_UNKNOWN)
-        .then(|| names.split_terminator(',').map(str::to_owned).collect());
+    let keyspaces = parse_keyspaces(response)?;
     Ok(RemoteCluster { id, epoch, checks_peer_addresses, keyspaces, members })
+}
+
+fn parse_keyspaces(
+    response: &httparse::Response<'_, '_>,
+) -> Result<Option<RemoteKeyspaces>, FetchError> {
+    let lists = [KEYSPACES_HEADER, FIXED_KEYSPACES_HEADER].map(|name| header(response, name));
+    if lists.iter().flatten().any(|list| list == KEYSPACES_UNKNOWN) {
+        return Ok(None);
+    }
+    let [created, fixed]: [Option<Vec<String>>; 2] =
+        lists.map(|list| Some(list?.split_terminator(',').map(str::to_owned).collect()));
+    // Each of these names gets a core, and becomes part of a path.
+    let is_valid = |names: &Vec<String>| {
+        names.len() <= FIXED_KEYSPACES_MAX && names.iter().all(|name| is_valid_name(name))
+    };
+    if !fixed.as_ref().is_none_or(is_valid) {
+        return Err(invalid("the response has an invalid list of fixed keyspaces"));
+    }
+    Ok(Some(RemoteKeyspaces { created: created.unwrap_or_default(), fixed }))
 }
 
 fn header<'a>(response: &httparse::Response<'_, 'a>, name: &str) -> Option<Cow<'a, str>> {
@@ -308,5 +337,7 @@ const CLUSTER_ID_HEADER: &str = "x-etcd-cluster-id";
 const TLS_ALERT: u8 = 21;
 /// Far more than any cluster's member list needs.
 const RESPONSE_SIZE_BYTES_MAX: usize = 1 << 20;
+/// Far more than a member has cores for.
+const FIXED_KEYSPACES_MAX: usize = 256;
 const HEADERS_MAX: usize = 256;
 const STATUS_BYTES_SHOWN: usize = 60;

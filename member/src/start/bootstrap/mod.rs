@@ -143,7 +143,7 @@ fn identity(
         member_id,
         name: settings.name.clone(),
         cores,
-        keyspaces: settings.keyspaces.iter().map(|keyspace| keyspace.name.clone()).collect(),
+        keyspaces: Vec::new(),
         hosted_keyspaces: Vec::new(),
         epoch: inherited.epoch,
         birth: Some(birth),

@@ -53,6 +53,11 @@ pub(crate) fn plan_start(
     let (files, identity) = (directory.hosted_files(), &directory.identity);
     let (MemberOrigin::Initial { members } | MemberOrigin::Joined { members }) =
         identity.origin(&settings.peer_urls);
+    if let Some(problem) =
+        settings.memory.problem_at_start(settings.cores, identity.keyspaces.len())
+    {
+        logger.warn(&problem.to_string(), &[]);
+    }
     let plan = plan_within_task_limit(settings, cores, identity.keyspaces.len(), logger);
     let peers = members.iter().filter(|member| member.id != identity.member_id).count();
     let plan = plan.with_groups(files.stored_groups()?.len() as u64, &vec![plan.hosts(); peers]);

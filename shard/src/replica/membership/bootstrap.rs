@@ -2,7 +2,12 @@
 //!
 //! The first entries of a new Raft group record its storage settings, its cluster version and its
 //! initial members. The cluster version determines which formats the replicated data may use. After
-//! those entries, each member proposes one with its own name and client URLs.
+//! those entries, each member proposes one with its own name and client URLs. In a group that an earlier
+//! release left at a low cluster version, it first proposes to raise that (`cluster_version.rs`).
+//!
+//! A new cluster may begin with keyspaces. Its leader then lists the initial members without their names,
+//! creates the keyspaces, and is the first to propose its name. A list in which no member has a name thus tells a
+//! later leader that the bootstrap is unfinished. A restore or an import writes the names, so it creates nothing.
 //!
 //! Invariants:
 //! - The entries are proposed one at a time, each after the previous one is applied.
@@ -11,13 +16,15 @@
 //! - A member serves only once it has applied the log that it started with. Serializable reads and
 //!   backups would otherwise lack writes and auth changes that it has acknowledged.
 //! - A standby becomes one before it lists its members, so it never takes a write.
+//! - The first keyspaces are created before any member serves, so one that a client drops stays dropped.
 
 use api::policy::{Policy, Root};
-use api::{AuthChange, Command, Feature, Member};
+use api::{AuthChange, Command, Member};
 use engine::auth::{Auth, ROOT};
 use engine::command::standby::Step;
 
 use super::cluster_version::Versions;
+use super::keyspaces;
 use super::mirror::placeholder_url;
 use crate::bootstrap;
 use crate::config::{InitialMember, MemberOrigin};
@@ -61,14 +68,28 @@ pub(crate) fn advance(
         }
         return Progress::Waiting;
     }
+    if is_unfinished(cx) {
+        if !cx.is_leader() || !cx.has_applied_own_term() {
+            return Progress::Waiting;
+        }
+        if let Some(name) = keyspaces::next_of_bootstrap(cx) {
+            let create = Command::KeyspaceCreate { name: &name, options: Default::default() };
+            proposals.propose_task(cx, &create);
+            return Progress::Waiting;
+        }
+    }
     let config = &cx.config;
     // An added member that is not on its own list has not caught up with its addition yet.
     let Some(own) = cx.members.list().iter().find(|member| member.id == config.member_id) else {
         return Progress::Waiting;
     };
     let Member { name, client_urls, binary_urls, .. } = own;
-    if (name, client_urls, binary_urls) == (&config.name, &config.client_urls, &config.binary_urls)
-    {
+    let is_published = (name, client_urls, binary_urls)
+        == (&config.name, &config.client_urls, &config.binary_urls);
+    if !versions.prepare_to_serve(cx, proposals, is_published) {
+        return Progress::Waiting;
+    }
+    if is_published {
         return Progress::Published;
     }
     let config = cx.config.clone();
@@ -80,6 +101,12 @@ pub(crate) fn advance(
     };
     proposals.propose_task(cx, &publish);
     Progress::Waiting
+}
+
+/// Whether this is a new cluster whose first keyspaces may still be missing.
+fn is_unfinished(cx: &Context) -> bool {
+    let is_unpublished = |member: &Member| member.name.is_empty() && member.client_urls.is_empty();
+    !cx.config.follows_default() && cx.members.list().iter().all(is_unpublished)
 }
 
 /// Proposes the next of a new group's first entries.
@@ -100,7 +127,7 @@ pub(super) fn propose_first_entry(
     let own = policy.and_then(|policy| policy.first_root.clone());
     let inherited =
         |hash: &str| Root { password_hash: hash.to_owned(), common_name: String::new() };
-    let root = own.or_else(|| hash_to_store(&cx.config, &cx.engine).map(inherited));
+    let root = own.or_else(|| hash_to_store(&cx.config).map(inherited));
     if let Some(change) = root.as_ref().and_then(|root| next_auth_change(cx.engine.auth(), root)) {
         return proposals.propose_task(cx, &Command::Auth(change));
     }
@@ -109,11 +136,7 @@ pub(super) fn propose_first_entry(
         return proposals.propose_task(cx, &Command::ImportBegin);
     }
     if config.raft.has_source && !config.follows_default() && cx.engine.standby().is_none() {
-        // With a peer of an older release, the group waits rather than become writable.
-        if version.has(Feature::Standby) {
-            proposals.propose_task(cx, &Command::Standby { step: &Step::Begin.encode(0) });
-        }
-        return;
+        return proposals.propose_task(cx, &Command::Standby { step: &Step::Begin.encode(0) });
     }
     let mut members = match config.origin {
         // The other members were lost before this one received anything.
@@ -131,6 +154,9 @@ pub(super) fn propose_first_entry(
     // The cluster has removed such a member since it created the keyspace.
     for member in members.iter_mut().filter(|member| member.peer_urls.is_empty()) {
         member.peer_urls.push(placeholder_url(member.id));
+    }
+    if keyspaces::next_of_bootstrap(cx).is_some() {
+        members.iter_mut().for_each(|member| member.name.clear());
     }
     proposals.propose_task(cx, &bootstrap::members(&members));
 }

@@ -1,7 +1,7 @@
 //! Serves the calls that create, update, drop and list a cluster's keyspaces (its independent stores).
 //!
 //! The default keyspace's store decides each change when it applies the log entry. This module
-//! refuses what the store cannot know of: the *fixed* keyspaces, which come from the flags, and
+//! refuses what the store cannot know of: the *fixed* keyspaces, which the member's identity lists, and
 //! a keyspace that this member's machine cannot hold. It then
 //! holds the response until this member has published the new *catalog* (the list of keyspaces), so
 //! that the client can use the keyspace at once.
@@ -12,8 +12,8 @@
 
 use std::collections::VecDeque;
 
-use api::keyspace::SHARDS_MAX;
 use api::keyspace::{DEFAULT_NAME, KeyspaceInfo, KeyspaceKind, KeyspaceOptions, is_valid_name};
+use api::keyspace::{GROUPS_MAX, SHARDS_MAX};
 use api::policy::{Configuration, RecordChange};
 use api::{Command, Reject};
 use engine::engine::Engine;
@@ -100,11 +100,21 @@ fn command_of<'c>(cx: &Context, call: &'c KeyspaceCall) -> Result<Command<'c>, O
         | KeyspaceCall::Group(_)
         | KeyspaceCall::Disarm(_) => unreachable!("{call:?} does not change the catalog"),
     };
-    if cx.engine.cluster_version() < command.first_version() {
-        return failed(Unavailable::ClusterVersionTooOld);
-    }
     shortage_of(&cx.engine, &cx.members, cx.memory.shared.member.plan(), call)
         .map_or(Ok(command), |shortage| failed(Unavailable::Shortage(shortage)))
+}
+
+/// The next keyspace that the leader of a new cluster creates. It leaves out those that would be refused.
+pub(super) fn next_of_bootstrap(cx: &Context) -> Option<String> {
+    let engine = &cx.engine;
+    let name = cx.config.first_keyspaces.iter().find(|name| engine.keyspace(name).is_none())?;
+    let call = KeyspaceCall::Create { name: name.clone(), options: KeyspaceOptions::default() };
+    let is_possible = !cx.config.follows_default()
+        && !engine.is_standby()
+        && engine.alarms().is_empty()
+        && engine.keyspaces().count() < usize::from(GROUPS_MAX)
+        && command_of(cx, &call).is_ok();
+    is_possible.then(|| name.clone())
 }
 
 /// What this member's machine lacks for a keyspace that `call` creates, if its peers have the same cores.

@@ -144,7 +144,7 @@ impl Selection {
             Ok(Some(bound)) => Ok(bound),
             Ok(None) if has_time => return None,
             Ok(None) if self.choice.id != 0 => Err(CATALOG_BEHIND),
-            Ok(None) => Err(context.missing_keyspace()),
+            Ok(None) => Err(context.missing_keyspace(self.binding.has_dedicated_port())),
             Err(refusal) => Err(refusal),
         };
         self.wait_until_us = None;

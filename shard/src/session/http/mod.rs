@@ -29,7 +29,9 @@ use super::route::Route;
 use super::waiting::Destination;
 use crate::call::errors::DEADLINE_EXCEEDED;
 use crate::call::{CallResponse, WatchBatch, WatchDelivery, WatchNotice};
-use crate::config::{ADDRESS_CHECK_HEADER, EPOCH_HEADER, KEYSPACES_HEADER, KEYSPACES_UNKNOWN};
+use crate::config::{
+    ADDRESS_CHECK_HEADER, EPOCH_HEADER, FIXED_KEYSPACES_HEADER, KEYSPACES_HEADER, KEYSPACES_UNKNOWN,
+};
 use crate::ids::ConnectionId;
 use crate::input::ListenerKind;
 use crate::session::call_record::CallRecord;
@@ -285,12 +287,18 @@ impl HttpSession {
             if context.config.checks_peer_addresses {
                 self.http.set_header(ADDRESS_CHECK_HEADER, "true".to_owned());
             }
-            // A starting member must not make a fixed keyspace for a name in the catalog.
+            // A joining member must not take a name in the catalog for that of a fixed keyspace.
             let names = context.directory.catalog().map_or(KEYSPACES_UNKNOWN.to_owned(), |it| {
                 Vec::from_iter(it.keyspaces.iter().map(|record| record.name.as_str())).join(",")
             });
             if self.client.port == ListenerKind::Peer && !names.is_empty() {
                 self.http.set_header(KEYSPACES_HEADER, names);
+            }
+            // No log entry records these, so a joining member learns of them here.
+            if self.client.port == ListenerKind::Peer {
+                let fixed = context.directory.existing_fixed(&context.config);
+                let names = fixed.map_or(KEYSPACES_UNKNOWN.to_owned(), |names| names.join(","));
+                self.http.set_header(FIXED_KEYSPACES_HEADER, names);
             }
         }
         self.pending = None;

@@ -188,7 +188,8 @@ impl Probe {
             Probe::Members => Ok(Some(Route::OWN)),
             _ => context.directory.route(binding, keyspace),
         };
-        let route = found.and_then(|route| route.ok_or_else(|| context.missing_keyspace()));
+        let missing = || context.missing_keyspace(binding.has_dedicated_port());
+        let route = found.and_then(|route| route.ok_or_else(missing));
         let route = route.map_err(|status| refusal_response(&status))?;
         context.send(route, (connection, number), call);
         Ok(route)

@@ -76,8 +76,7 @@ pub(super) fn plan(choice: &Choice<'_>) -> Vec<Step> {
     }
     if choice.is_rebuilt {
         let text = "make a new data directory, with the member's --initial-advertise-peer-urls \
-                    added to the command. Start the member there, without the old --wal-dir. Give \
-                    it --listen-keyspace-urls only after the last step";
+                    added to the command. Start the member there, without the old --wal-dir";
         let (file, data) = (format!("{SAVED}/default.db"), format!("{}.new", choice.base.data_dir));
         let restore = &format!("corestone snapshot restore {BUMP_FLAGS}");
         let restore = command(restore, &[&file, "--name", base, "--data-dir", &data]);
