@@ -47,7 +47,7 @@ fn a_restore_has_the_users_of_its_time() {
 #[test]
 fn the_operator_follows_keyspaces_in_which_it_has_no_account() {
     let mut member = Member::unstarted(&CORESTONE, &["--bcrypt-cost=4"]);
-    member.add_keyspace("events");
+    member.add_fixed_keyspace("events");
     member.restart();
     let (archive, root) = (Archive::in_directory(), "--user=root:secret");
     for words in [

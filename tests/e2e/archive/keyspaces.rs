@@ -98,7 +98,7 @@ fn a_keyspace_that_is_created_again_gets_its_own_series_and_the_old_one_expires(
 #[test]
 fn a_fixed_keyspace_is_backed_up_through_its_own_port() {
     let (mut member, archive) = (Member::unstarted(&CORESTONE, &[]), Archive::in_directory());
-    member.add_keyspace("events");
+    member.add_fixed_keyspace("events");
     member.restart();
     let backup = archive.follow(&member, &[]);
     backup.wait_for("give --keyspace-endpoints");

@@ -124,7 +124,7 @@ fn a_member_with_any_number_of_cores_recovers_from_a_disk_that_it_has_filled() {
         let mut member = Member::unstarted(&corestone(), &[&flags[0], &flags[1]]);
         let has_fixed = 1 < cores && !reserve.is_empty();
         if has_fixed {
-            member.add_keyspace("fixed");
+            member.add_fixed_keyspace("fixed");
         }
         let Some(_mount) = start_with_shards(&mut member, disk, cores) else { return };
         let written = put_until_refused(&member, VALUES_MAX);

@@ -1,20 +1,21 @@
-//! Tests the life of keyspaces that are created at run time, whose Raft groups are *hosted*: an upgrade
-//! that introduces them, restarts with other numbers of cores, and changes of membership.
+//! Tests the life of keyspaces that are created at run time, whose Raft groups are *hosted*: their ports,
+//! restarts with other numbers of cores, and changes of membership.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use kit::fields::{list, value};
-use kit::process::{Cluster, Release, etcdctl_binary};
+use kit::process::{Cluster, Member, etcdctl_binary};
 use kit::scrape::Scrape;
-use kit::tool::Outcome;
+use kit::tool::{Outcome, Tool};
 
 use crate::load::{Load, verify, verify_at};
-use crate::query::{WAIT, ctl, member_id, retry_rpc, wait_for_metric};
+use crate::query::{WAIT, ctl, member_id, retry_rpc, rpc};
 use crate::{TIMEOUT, corestone, run_exclusively};
 
 const NAME: &str = "events";
 const ALL: [usize; 3] = [0, 1, 2];
+const NO_KEYSPACE: &str = "the keyspace of this port does not exist";
 const WRITES: usize = 20;
 const FLAGS: &[&str] = &["--heartbeat-interval=50", "--election-timeout=500"];
 
@@ -32,31 +33,72 @@ fn names_in(directory: PathBuf, prefix: &str) -> Vec<String> {
 }
 
 #[test]
-fn a_cluster_of_release_0_1_0_gains_backs_up_restores_and_drops_a_keyspace() {
-    let (Some(previous), Some(etcdctl)) = (Release::named("0.1.0").binary(), etcdctl_binary("3.7"))
-    else {
-        return;
-    };
+fn a_new_cluster_creates_the_keyspace_of_a_port_once() {
+    let _guard = run_exclusively();
+    let mut cluster = Cluster::unstarted(&corestone(), 3, &["--cores=1"]);
+    ALL.iter().for_each(|number| cluster.member(*number).add_keyspace(NAME));
+    cluster.bootstrap().unwrap();
+    let ports = Vec::from_iter(keyspace_urls(&cluster, &ALL).iter().map(|url| Tool::ctl_at(url)));
+    ports[0].ok("put key value");
+    assert_eq!(ports[1].ok("get key"), "key\nvalue\n");
+    assert_eq!(ctl(cluster.member(2)).ok("--keyspace events get key"), "key\nvalue\n");
+    assert_eq!(ctl(cluster.member(2)).ok("get key"), "");
+    ctl(cluster.member(0)).ok("keyspace drop events --yes");
+    ALL.iter().for_each(|number| cluster.member(*number).kill());
+    cluster.bootstrap().unwrap();
+    assert!(!ctl(cluster.member(1)).ok("keyspace list").contains(NAME));
+    ports[1].run("put key value").fails_with(NO_KEYSPACE);
+}
+
+/// After a disaster, the default keyspace is restored first, and the member starts with its usual flags.
+#[test]
+fn the_port_of_a_restored_member_serves_nothing_until_its_keyspace_is_restored() {
+    let _guard = run_exclusively();
+    let mut member = Member::unstarted(&corestone(), &["--bcrypt-cost=4"]);
+    member.add_keyspace(NAME);
+    member.restart();
+    let (main, port) = (ctl(&member), Tool::ctl_at(&member.keyspace_url()));
+    let data = member.data_directory().display().to_string();
+    for (tool, name) in [(&port, NAME), (&main, "default")] {
+        let save = format!("--user=root:{name} snapshot save {data}.{name}");
+        let add = format!("user add root:{name}");
+        for words in ["put card 4111", &add, "user grant-role root root", "auth enable", &save] {
+            tool.ok(words);
+        }
+    }
+    member.kill();
+    std::fs::remove_dir_all(&data).unwrap();
+    let peer = member.peer_url();
+    let flags = format!("--data-dir={data} --initial-advertise-peer-urls={peer}");
+    Tool::corestone().ok(&format!("snapshot restore {data}.default {flags}"));
+    member.restart();
+    for words in ["put stranger x", "--user=root:events get card"] {
+        port.run(words).fails_with(NO_KEYSPACE);
+    }
+    let refusal = rpc(&member.keyspace_url(), "KV.Range", r#"key: "card""#).unwrap_err();
+    assert!(format!("{refusal:?}").contains(NO_KEYSPACE), "{refusal:?}");
+    main.ok(&format!("--user=root:default keyspace restore events {data}.events"));
+    assert_eq!(port.ok("--user=root:events get card"), "card\n4111\n");
+    port.run("put stranger x").fails_with("user name is empty");
+}
+
+#[test]
+fn an_existing_cluster_gains_backs_up_restores_and_drops_a_keyspace() {
+    let Some(etcdctl) = etcdctl_binary("3.7") else { return };
     let _guard = run_exclusively();
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[FLAGS, &["--cores=2"]].concat());
     cluster.use_tmpfs();
-    ALL.iter().for_each(|number| cluster.member(*number).set_binary(Some(&previous)));
     cluster.bootstrap().unwrap();
     let default_load = Load::start(&ALL.map(|number| cluster.client_url(number)), Vec::new());
     for number in ALL {
         default_load.wait_for_new(WRITES);
         let member = cluster.member(number);
         member.terminate();
-        member.set_binary(None);
         member.add_keyspace(NAME);
         member.restart();
-        assert!(member.log().contains("names a keyspace that this member does not know"));
+        Tool::ctl_at(&member.keyspace_url()).run("get key").fails_with(NO_KEYSPACE);
         assert_eq!(names_in(member.data_directory(), "wal-"), ["wal-0"]);
     }
-    let refusal = ctl(cluster.member(0)).run("keyspace create events").result().unwrap_err();
-    assert!(refusal.contains("cluster version"), "{refusal}");
-    ctl(cluster.member(0)).ok("cluster upgrade");
-    wait_for_metric(&cluster.client_url(1), "corestone_cluster_version", 3);
     ctl(cluster.member(1)).ok("keyspace create events");
 
     let urls = keyspace_urls(&cluster, &ALL);
@@ -165,7 +207,6 @@ fn the_port_of_a_keyspace_lists_no_url_of_a_member_without_such_a_port() {
     assert!(by_name.contains(&cluster.client_url(2)), "{by_name}");
 }
 
-/// The flag would make a fixed keyspace on each of these members, if the name were not in the catalog.
 #[test]
 fn a_keyspace_with_a_port_follows_the_members_and_is_forced_with_them() {
     let _guard = run_exclusively();
@@ -192,15 +233,6 @@ fn a_keyspace_with_a_port_follows_the_members_and_is_forced_with_them() {
         load.wait_for_new(WRITES);
         WAIT.until("the new member votes", || has_voters(&cluster, joiner + 1));
     }
-    // The first member must ask its peers about a keyspace that was created while it was down.
-    cluster.member(0).terminate();
-    retry_rpc(&cluster.client_url(1), "KV.Put", r#"key: "has a leader""#);
-    ctl(cluster.member(1)).ok("keyspace create events-late");
-    let first = cluster.member(0);
-    let ports = format!("events={},events-late=http://127.0.0.1:0", first.keyspace_url());
-    first.add_flag(&format!("--listen-keyspace-urls={ports}"));
-    first.restart();
-    assert!(!first.log().contains("no other member responded"));
     let removed = format!("ID: {}", member_id(&cluster.client_url(2)));
     retry_rpc(&cluster.client_url(0), "Cluster.MemberRemove", &removed);
     let member = cluster.member(2);

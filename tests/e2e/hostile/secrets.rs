@@ -91,7 +91,7 @@ fn a_running_member_logs_no_secret() {
 fn a_keyspace_without_authentication_causes_a_warning() {
     const WARNING: &str = "authentication is on in the default keyspace but off in this one";
     let mut member = Member::unstarted(&portable(), &["--bcrypt-cost=4"]);
-    member.add_keyspace("events");
+    member.add_fixed_keyspace("events");
     let restart = |member: &mut Member| {
         member.restart();
         member.log().wait_for("ready to serve clients of the keyspace", TIMEOUT).unwrap();

@@ -38,8 +38,6 @@ fn follow(shell: &Shell, plan: &Value, member: &mut Member) {
             member.add_flag("--force-new-cluster=false");
         } else if action == "rebuild" {
             member.add_flag(&format!("--data-dir={}", commands[0].last().unwrap()));
-            member.add_flag("--listen-keyspace-urls=");
-            member.add_flag("--listen-keyspace-binary-urls=");
             member.restart();
         }
     }

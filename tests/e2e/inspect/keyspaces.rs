@@ -83,7 +83,4 @@ fn a_salvage_prints_the_commands_that_save_the_other_keyspaces() {
     shell.run("rm saved.users/manifest.json").expect(0, &[]);
     restore("other saved.users").expect(1, &["as --shards"]);
     restore("other saved.users --shards=3").expect(1, &["shard-2.db"]);
-    let fixed = format!("--listen-keyspace-urls=events={}", member.keyspace_url());
-    let restored = shell.run(&format!("corestone snapshot restore saved {fixed}"));
-    restored.expect(0, &["keyspace events starts empty"]);
 }

@@ -180,7 +180,7 @@ fn a_wal_directory_and_a_keyspace_are_named_by_flags() {
     let wal = tempfile::tempdir().unwrap();
     let wal_flag = format!("--wal-dir={}", wal.path().display());
     let mut member = Member::unstarted(&PROGRAM, &[&wal_flag]);
-    member.add_keyspace("events");
+    member.add_fixed_keyspace("events");
     member.restart();
     put(&member, b"default", b"1");
     member.log().wait_for("ready to serve clients of the keyspace", TIMEOUT).unwrap();

@@ -22,7 +22,7 @@ impl Shell {
         let mut cluster = Cluster::unstarted(&Program::Corestone(IoDriver::Portable), size, &flags);
         for number in 0..size {
             let member = cluster.member(number);
-            member.add_keyspace("events");
+            member.add_fixed_keyspace("events");
             member
                 .add_flag(&format!("--listen-keyspace-binary-urls=events={}", events_url(member)));
         }

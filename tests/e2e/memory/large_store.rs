@@ -230,7 +230,7 @@ fn a_keyspace_borrows_the_memory_that_another_does_not_need() {
         let budget = format!("--memory-budget-bytes={}", 2 * SHARE_BYTES);
         let flags = [&*budget, "--cores=2", "--pin=false"];
         let mut member = Member::unstarted(&Program::Corestone(IoDriver::Auto), &flags);
-        member.add_keyspace("events");
+        member.add_fixed_keyspace("events");
         let mut store = Store::start(member).await;
         assert!(store.member.log().contains("raise --memory-budget-bytes"));
         let (busy, idle) = (store.member.client_url(), store.member.keyspace_url());

@@ -69,6 +69,8 @@ pub struct Member {
     prepare: Option<CommandHook>,
     /// A corestone binary to run instead of this tree's.
     binary: Option<PathBuf>,
+    /// The fixed keyspace that the first start finds in the data directory.
+    fixed_keyspace: Option<String>,
     /// `None` until the first start.
     child: Option<Child>,
     log: LogCapture,
@@ -111,6 +113,7 @@ impl Member {
             is_joining: false,
             prepare: None,
             binary: None,
+            fixed_keyspace: None,
             child: None,
             log: LogCapture::default(),
         }
@@ -158,9 +161,32 @@ impl Member {
         self.is_joining = is_joining;
     }
 
-    /// Adds a second keyspace, served at [`Member::keyspace_url`], for later starts.
+    /// Gives a keyspace the port [`Member::keyspace_url`] in later starts. A new cluster also creates it.
     pub fn add_keyspace(&mut self, name: &str) {
         self.add_flag(&format!("--listen-keyspace-urls={name}={}", self.keyspace_url()));
+    }
+
+    /// Like [`Member::add_keyspace`], for a *fixed* keyspace, which only releases before 0.3.0 could make.
+    /// Call it on every initial member, before its first start. A member that joins learns of it by itself.
+    pub fn add_fixed_keyspace(&mut self, name: &str) {
+        assert!(self.child.is_none());
+        self.add_keyspace(name);
+        self.fixed_keyspace = Some(name.to_owned());
+    }
+
+    /// Leaves the data directory as release 0.2.4 does if its first start ends right after it has written the
+    /// identity. That is the moment at which the start finds that it cannot create its WAL directory.
+    fn write_identity_with(&self, fixed_keyspace: &str) {
+        let dangling = self.directory.path().join("no-wal");
+        std::os::unix::fs::symlink("nowhere", &dangling).expect("a link can be made");
+        let output = self.command().arg(format!("--wal-dir={}", dangling.display())).output();
+        std::fs::remove_file(dangling).expect("the link exists");
+        let path = self.data_directory().join("corestone.json");
+        let text = std::fs::read(&path).unwrap_or_else(|error| panic!("{error}: {output:?}"));
+        let mut identity: serde_json::Value = serde_json::from_slice(&text).expect("it is JSON");
+        identity["keyspaces"] = serde_json::json!([fixed_keyspace]);
+        identity.as_object_mut().expect("it has fields").remove("hosted_keyspaces");
+        std::fs::write(path, identity.to_string()).expect("the identity can be written");
     }
 
     /// The client URL of the second keyspace.
@@ -329,6 +355,9 @@ impl Member {
     /// If a process is still running.
     pub fn spawn(&mut self) {
         assert!(!self.is_running(), "a member is stopped before it is started again");
+        if let Some(name) = self.fixed_keyspace.take().filter(|_| !self.is_joining) {
+            self.write_identity_with(&name);
+        }
         let mut command = self.command();
         if let Some(prepare) = self.prepare {
             prepare(&mut command);

@@ -16,7 +16,7 @@ const OPERATOR: &str = "--user=root:cluster";
 fn start(flags: &[&str]) -> Member {
     let mut member =
         Member::unstarted(&corestone(), &[&["--bcrypt-cost=4", "--cores=3"], flags].concat());
-    member.add_keyspace("events");
+    member.add_fixed_keyspace("events");
     member.restart();
     member
 }

@@ -5,10 +5,11 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use corestone_client::{Client, KeyspaceOptions, Options};
-use kit::process::{Cluster, IoDriver, Member, Program, Release};
+use engine::wal::limits::SEGMENT_SIZE_BYTES;
+use kit::process::{Cluster, IoDriver, Member, Program};
 use kit::runtime::block_on;
 
-use super::site::{KEYS, Site, WAIT, connect, count_keys, ctl, files_of, put_all};
+use super::site::{KEYS, Site, WAIT, connect, count_keys, ctl, files_of};
 use crate::TIMEOUT;
 use crate::capped::{assert_fails, key, list};
 
@@ -109,6 +110,7 @@ fn more_cores_do_not_lower_the_largest_list_of_a_fixed_keyspace() {
     let mut member =
         Member::unstarted(&PROGRAM, &["--cores=16", "--response-memory-bytes=16777216"]);
     let address = member.keyspace_url();
+    member.add_fixed_keyspace("events");
     member.add_flag("--listen-keyspace-urls=events=http://127.0.0.1:0");
     member.add_flag(&format!("--listen-keyspace-binary-urls=events={address}"));
     member.restart();
@@ -123,47 +125,30 @@ fn more_cores_do_not_lower_the_largest_list_of_a_fixed_keyspace() {
     });
 }
 
-/// Release 0.2.0 gives each WAL 68 MiB at once and more under load, and ends when the volume is full.
+/// Release 0.2.0 prepared a large segment in each WAL at once, and ended when the volume was full.
 #[test]
-fn a_member_starts_on_a_volume_that_release_0_2_0_has_filled() {
-    let Some(released) = Release::named("0.2.0").binary() else { return };
+fn a_member_starts_on_a_volume_that_unused_segments_have_filled() {
     for (cores, next_cores, keys) in [(16, 16, 0), (16, 1, 0), (8, 8, KEYS)] {
-        let Some(mut site) = Site::new(cores, 700) else { return };
+        let Some(mut site) = Site::serving(cores, 700) else { return };
         let member = &mut site.member;
-        member.set_binary(Some(&released));
-        member.restart();
-        ctl(member, "put first 1").unwrap();
-        let created =
-            ctl(member, &format!("keyspace create wide --shards={cores} --quota-backend-bytes=-1"));
-        if 0 < keys {
-            created.unwrap();
-            block_on(async {
-                let client = connect(member).await;
-                for key in 0..KEYS {
-                    client.put(key.to_string(), "first").await.unwrap();
-                }
-                // The second segment of each WAL makes it prepare a third.
-                tokio::spawn(async move { while put_all(&client).await.is_ok() {} });
-                let began = std::time::Instant::now();
-                while member.is_running() && began.elapsed() < TIMEOUT {
-                    tokio::time::sleep(TIMEOUT / 1_000).await;
-                }
-            });
+        block_on(async {
+            let client = connect(member).await;
+            for key in 0..keys {
+                client.put(key.to_string(), "first").await.unwrap();
+            }
+        });
+        member.kill();
+        for wal in (0..cores).map(|host| member.data_directory().join(format!("wal-{host}"))) {
+            let names = wal.read_dir().unwrap().map(|it| it.unwrap().file_name());
+            let ids = names
+                .filter_map(|it| u64::from_str_radix(it.to_str()?.strip_suffix(".wal")?, 16).ok());
+            let next = wal.join(format!("{:016x}.wal", ids.max().unwrap() + 1));
+            if std::fs::write(&next, vec![0; SEGMENT_SIZE_BYTES as usize]).is_err() {
+                std::fs::remove_file(next).unwrap();
+            }
         }
-        member.wait_for_exit(TIMEOUT).expect("the volume is full");
-        if 0 < keys {
-            // In the worst case, no WAL has got that segment.
-            let third =
-                |host| member.data_directory().join(format!("wal-{host}/0000000000000003.wal"));
-            (0..cores)
-                .map(third)
-                .filter(|it| it.exists())
-                .for_each(|it| std::fs::remove_file(it).unwrap());
-        }
-        // Unlike ext4, tmpfs takes back the part of a segment that it could allocate.
         let mut rest = std::fs::File::create(member.data_directory().join("lost+found")).unwrap();
         while rest.write_all(&[0; 4096]).is_ok() {}
-        member.set_binary(None);
         member.add_flag(&format!("--cores={next_cores}"));
         member.restart();
         assert_eq!(count_keys(member), keys);

@@ -58,7 +58,7 @@ fn a_launchers_files_survive_a_start_and_a_restart() {
 #[test]
 fn no_single_remaining_file_of_a_member_is_taken_for_an_empty_directory() {
     let mut member = named(&CORESTONE, "a");
-    member.add_keyspace("events");
+    member.add_fixed_keyspace("events");
     member.restart();
     member.kill();
     let data = member.data_directory();

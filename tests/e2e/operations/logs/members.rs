@@ -51,7 +51,7 @@ fn each_change_names_the_member_and_its_urls_and_is_not_repeated_at_a_restart() 
 #[test]
 fn the_lines_of_another_keyspace_name_it() {
     let mut member = Member::unstarted(&PROGRAM, &[]);
-    member.add_keyspace("events");
+    member.add_fixed_keyspace("events");
     member.restart();
     let elected = format!(r#"elected leader {} at term 1","#, id_of(&member));
     line(&member, &format!(r#"{elected}"keyspace":"events""#));

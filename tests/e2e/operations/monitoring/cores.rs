@@ -63,7 +63,7 @@ fn assert_alert(shares: [f64; 4], fires: bool) {
 fn one_full_core_of_four_is_seen_and_a_light_load_is_not() {
     let mut member = Member::unstarted(&CORESTONE, &["--cores=4", "--max-txn-ops=5000"]);
     // A fixed keyspace takes core 1, and shifts the others.
-    member.add_keyspace("events");
+    member.add_fixed_keyspace("events");
     member.restart();
     let (ctl, url) = (Tool::ctl(&member), member.client_url());
     ctl.ok("keyspace create busy");
