@@ -99,7 +99,6 @@ const ATOMIC_FILES: &[&str] = &[
 /// These include files of the kit by their paths. They are built without this release's crates, or belong to a
 /// package that can be published.
 const WITHOUT_THE_KIT: &[&str] = &[
-    "tests/e2e/coordination/older_client.rs",
     "tests/e2e/etcd-client/lib.rs",
     "member/src/driver/uring/mod.rs",
     "member/tests/driver/main.rs",
@@ -313,7 +312,7 @@ fn code_asks_for_a_feature_instead_of_comparing_cluster_versions() {
         let is_test = file.path.ends_with("_test.rs");
         product.is_match(&file.path) && !is_test && comparison.is_match(code)
     };
-    let finding = |file: &File| format!("{}: name the behaviour in api/src/feature.rs", file.path);
+    let finding = |file: &File| format!("{}: name the behaviour in engine/src/feature.rs", file.path);
     assert_none(&FILES.iter().filter(compares).map(finding).collect::<Vec<_>>());
 }
 

@@ -48,6 +48,9 @@ pub enum ClusterVersion {
 }
 
 impl ClusterVersion {
+    /// The lowest version at which clients are served. A member that finds a lower one raises it.
+    pub const OLDEST_SERVED: ClusterVersion = ClusterVersion::V14;
+
     /// The highest version that this release supports.
     pub const NEWEST: ClusterVersion = ClusterVersion::V14;
 

@@ -16,7 +16,6 @@ mod blocks;
 pub mod claim;
 mod cluster_version;
 pub mod extended;
-mod feature;
 mod fence;
 pub mod keyspace;
 mod lease_lists;
@@ -34,7 +33,6 @@ pub use auth::{Access, AuthChange, Caller, LoginKey, LoginProof};
 pub use claim::ClaimRequest;
 pub use cluster_version::ClusterVersion;
 pub use extended::{Computation, Computed, ExtendedOp, ExtendedResponse, ExtendedTxn};
-pub use feature::Feature;
 pub use fence::{FENCES_REMOVED_MAX, Fence, FenceRequest};
 #[doc(hidden)]
 pub use lease_lists::{LeaseIds, LeaseKeys};

@@ -33,7 +33,7 @@ pub(crate) use decode::swap_key;
 use decode::take_header;
 pub use encode::{encode, encode_put, encode_with_caller, put_size_bytes};
 use kind::*;
-pub use operation::{Operation, computes_lease, is_coordination, is_write, operation};
+pub use operation::{Operation, computes_lease, is_write, operation};
 use reader::Reader;
 
 /// Version of the layout, the first byte of an entry.

@@ -33,7 +33,7 @@ mod stamps;
 mod standby;
 mod steering;
 
-use api::{AlarmType, ClusterVersion, Feature, LoginKey};
+use api::{AlarmType, ClusterVersion, LoginKey};
 use apply::LongEntry;
 pub use dropped_events::EventsWeight;
 pub use error::{ApplyError, OpenError};
@@ -44,6 +44,7 @@ pub use standby::Standby;
 
 use crate::auth::Auth;
 use crate::catalog::Catalog;
+use crate::feature::{Feature, Features};
 use crate::history_ids::HistoryIds;
 pub use crate::mvcc::budget::Step;
 use crate::mvcc::trees::Trees;

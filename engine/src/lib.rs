@@ -5,7 +5,7 @@
 //! writes that the caller must perform.
 //!
 //! The layers, from the top: [`engine`]; [`mvcc`], [`lease`], [`auth`], `members`, `system`, `catalog`,
-//! `writers`, [`watch`] and [`legacy`]; [`tree`]; [`page`]. [`wal`] is independent of them, and [`snapshot`] and [`salvage`] build on
+//! `writers`, [`watch`], `feature` and `legacy`; [`tree`]; [`page`]. [`wal`] is independent of them, and [`snapshot`] and [`salvage`] build on
 //! them.
 //!
 //! Invariants:
@@ -18,9 +18,10 @@ pub mod auth;
 mod catalog;
 pub mod command;
 pub mod engine;
+mod feature;
 pub mod history_ids;
 pub mod lease;
-pub mod legacy;
+mod legacy;
 pub mod limits;
 mod members;
 pub mod mvcc;

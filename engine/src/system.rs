@@ -8,8 +8,9 @@
 //!
 //! Source: `docs/format/versions.md`.
 
-use api::{AlarmType, ClusterVersion, Feature, LoginKey, VersionLayout};
+use api::{AlarmType, ClusterVersion, LoginKey, VersionLayout};
 
+use crate::feature::{Feature, Features};
 use crate::history_ids::HistoryIds;
 use crate::mvcc::values::{Packing, Sweeps};
 use crate::mvcc::version::Position;

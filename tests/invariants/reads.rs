@@ -3,7 +3,6 @@
 
 use api::wire::{Answer, Request};
 use api::{PutRequest, RangeRequest};
-use net::peer::Hello;
 use raft::{Body, EntryId, Index, Role};
 use shard::input::ListenerKind;
 use shard::limits::{READS_LOCAL_RESERVED, READS_MAX};
@@ -11,7 +10,7 @@ use sim::clients::binary::SimClient;
 use sim::member::Storage;
 
 use super::group::Group;
-use super::scripted::{Scripted, append, heartbeat, hello_of, refuse_dials, start};
+use super::scripted::{Scripted, append, heartbeat, refuse_dials, start};
 
 fn get() -> Request<'static> {
     Request::Range(RangeRequest { key: b"k", ..RangeRequest::default() })
@@ -188,34 +187,6 @@ fn a_renewal_waits_for_a_quorum_and_its_ttl_starts_then() {
     assert!(has_key(&mut group, leader), "two seconds from the confirmation are not over");
     group.advance(1_000_000);
     assert!(!has_key(&mut group, leader));
-}
-
-/// At this version a renewal has no log entry, so only its round of heartbeats protects it.
-#[test]
-fn a_deposed_leader_renews_no_lease_at_cluster_version_1() {
-    let mut member = start(Storage::default(), 1_000_000);
-    let mut peer = Scripted::join(&mut member, 2);
-    Scripted::dial(&mut member, &Hello { cluster_version_max: 1, ..hello_of(3) });
-    peer.elect(&mut member);
-    let mut client = SimClient::connect(&mut member);
-    let renewal = Request::LeaseKeepAlive { id: 7 };
-    let last = member.raft_status().last.index;
-    for request in [&Request::LeaseGrant { id: 7, ttl_s: 60 }, &renewal] {
-        let id = client.send(request);
-        client.exchange(&mut member);
-        peer.follow(&mut member);
-        client.fetch(&mut member);
-        client.outcome(id).expect("a quorum has responded").expect("it succeeds");
-    }
-    assert_eq!(member.raft_status().last.index, last.next(), "only the grant has an entry");
-    // The peers have elected another leader, whose first message arrives after the renewal.
-    let id = client.send(&renewal);
-    client.exchange(&mut member);
-    let term = member.raft_status().term.0 + 1;
-    peer.send_raft(&mut member, term, heartbeat(1));
-    assert_eq!(member.raft_status().role, Role::Follower);
-    client.fetch(&mut member);
-    assert_eq!(client.outcome(id), None, "only the new leader may renew the lease");
 }
 
 #[test]

@@ -107,25 +107,6 @@ fn a_new_keyspace_never_reports_the_epoch_of_a_dropped_one_that_had_its_slot() {
 }
 
 #[test]
-fn no_stamp_enters_the_log_of_an_older_cluster_version() {
-    let mut member = super::scripted::start(Default::default(), 1_000_000);
-    let mut peer = super::scripted::Scripted::join(&mut member, 2);
-    super::scripted::Scripted::dial(&mut member, &super::versions::old_release(3));
-    peer.elect(&mut member);
-    let mut client = SimClient::connect_with(&mut member, FEATURE_FAILOVER | FEATURE_REPEATS);
-    client.send(&FailoverRequest::Conditions);
-    let last = member.raft_status().last;
-    for is_repeat in [false, true] {
-        let stamp = Stamp { writer: 1, epoch: 1, sequence: 0, floor: 0, is_repeat };
-        let id = client.session.request_with(None, &put(b""), Some(stamp.encode())).unwrap();
-        client.exchange(&mut member);
-        let refusal = client.outcome(id).unwrap().unwrap_err();
-        assert_eq!((refusal.code, refusal.message == WRITE_FORGOTTEN.message), (14, !is_repeat));
-    }
-    assert_eq!((client.epoch, member.raft_status().last), (0, last));
-}
-
-#[test]
 fn idle_writers_are_forgotten_only_while_others_write() {
     const IDLE_US: u64 = 2_000_000;
     let retention = WriterRetention { idle_us: IDLE_US, size_bytes_min: 0 };

@@ -1,36 +1,108 @@
 //! Tests the cluster version, the replicated number that determines which data formats the members
-//! may use in log entries and stored records. A new cluster starts at the newest version. An
-//! existing cluster moves to a higher version only when every member supports that version.
+//! may use in log entries and stored records. A new cluster starts at the newest version. A member that
+//! finds one below 14 raises it, and serves no client before that.
 
-use api::wire::VersionRequest;
-use net::peer::{Hello, Refusal};
+use api::wire::Request;
+use api::{AlarmAction, AlarmType, ClusterVersion, Command, ProposalId, PutRequest};
+use net::peer::{Hello, PeerMessage, Refusal};
+use raft::{Body, Entry, EntryKind, Index, Term};
+use shard::bootstrap;
+use shard::config::Config;
+use shard::metrics::Scalar;
 use sim::clients::binary::SimClient;
 use sim::member::{SimMember, Storage};
 
-use super::group::Group;
-use super::scripted::{Scripted, hello_of, start};
+use super::group::{Group, initial_config, initial_members};
+use super::scripted::{MEMBER, Scripted, entry_id, hello_of, refuse_dials};
 
 const START_US: u64 = 1_000_000;
+const RAISE: Command<'static> = Command::ClusterUpgrade(ClusterVersion::OLDEST_SERVED);
+const PUT: PutRequest<'static> = PutRequest {
+    key: b"old",
+    value: b"value",
+    lease: 0,
+    prev_kv: false,
+    ignore_value: false,
+    ignore_lease: false,
+};
 
-pub fn old_release(id: u64) -> Hello {
-    Hello { cluster_version_max: 1, ..hello_of(id) }
+/// The member under test, as a follower of member 2, which runs the last release.
+struct Follower {
+    member: SimMember,
+    leader: Scripted,
+    last_index: u64,
 }
 
-/// The cluster version in the response, or the text of the refusal.
-fn request_version(
-    member: &mut SimMember,
-    peer: &mut Scripted,
-    request: VersionRequest,
-) -> Result<u16, String> {
-    let mut client = SimClient::connect(member);
-    let id = client.send(&request);
-    client.exchange(member);
-    peer.follow(member);
-    client.fetch(member);
-    match client.outcome(id) {
-        Some(refused) => Err(refused.unwrap_err().message),
-        None => Ok(client.versions.pop().expect("a response came").cluster_version),
+impl Follower {
+    /// One of `count` members, in a group at `version` that has a key and knows the member's URLs.
+    fn at(version: ClusterVersion, count: usize) -> Follower {
+        let config = initial_config(0, count);
+        let mut member = start(config.clone(), Storage::default());
+        let leader = Scripted::join(&mut member, 2);
+        let mut follower = Follower { member, leader, last_index: 0 };
+        follower.commit(&[
+            bootstrap::genesis(&config),
+            Command::ClusterUpgrade(version),
+            bootstrap::members(&initial_members(count)),
+            Command::MemberPublish {
+                member_id: MEMBER,
+                name: &config.name,
+                client_urls: config.client_urls.iter().map(String::as_str).collect(),
+                binary_urls: config.binary_urls.iter().map(String::as_str).collect(),
+            },
+            Command::Put(PUT),
+        ]);
+        follower
     }
+
+    fn commit(&mut self, commands: &[Command<'_>]) {
+        let encode = |(command, counter): (&Command<'_>, u64)| {
+            let mut data = Vec::new();
+            let proposal = ProposalId { member_id: 2, incarnation: 1, counter };
+            engine::command::encode(command, proposal, &mut data);
+            bytes::Bytes::from(data)
+        };
+        self.commit_encoded(commands.iter().zip(self.last_index + 1..).map(encode).collect());
+    }
+
+    fn commit_encoded(&mut self, commands: Vec<bytes::Bytes>) {
+        let previous = entry_id(self.last_index, self.last_index.min(1));
+        let entry = |data| {
+            self.last_index += 1;
+            Entry { term: Term(1), index: Index(self.last_index), kind: EntryKind::Command, data }
+        };
+        let entries = commands.into_iter().map(entry).collect();
+        self.leader.queue(1, Body::Append { previous, entries, commit: Index(self.last_index) });
+        self.leader.exchange(&mut self.member);
+    }
+
+    /// Commits what the member has forwarded, which must be raises, and returns their number.
+    fn commit_raises(&mut self) -> usize {
+        self.member.advance(10_000);
+        let forwarded = |message| match message {
+            PeerMessage::Propose { command, .. } => Some(command),
+            _ => None,
+        };
+        let received = self.leader.received_all(&mut self.member);
+        let commands: Vec<_> = received.into_iter().filter_map(forwarded).collect();
+        for command in &commands {
+            assert_eq!(engine::command::decode(command).unwrap().1, RAISE);
+        }
+        let count = commands.len();
+        self.commit_encoded(commands);
+        count
+    }
+}
+
+fn start(config: Config, storage: Storage) -> SimMember {
+    let mut member = SimMember::start(config, storage, START_US).unwrap();
+    refuse_dials(&mut member);
+    member
+}
+
+fn assert_serves_at_version_14(member: &SimMember) {
+    assert!(member.is_serving, "{:?}", member.log);
+    assert_eq!(member.metric(Scalar::ClusterVersion), 14);
 }
 
 #[test]
@@ -43,30 +115,55 @@ fn a_new_cluster_starts_at_the_newest_version() {
 }
 
 #[test]
-fn the_version_rises_only_when_every_member_supports_it() {
-    let mut member = start(Storage::default(), START_US);
-    let mut peer = Scripted::join(&mut member, 2);
-    let old = Scripted::dial(&mut member, &old_release(3));
-    peer.elect(&mut member);
-    assert!(member.is_serving);
-    assert_eq!(
-        request_version(&mut member, &mut peer, VersionRequest::Get),
-        Ok(1),
-        "founded with an old member"
-    );
-    let refusal = request_version(&mut member, &mut peer, VersionRequest::Upgrade).unwrap_err();
-    assert!(refusal.contains("member 3 runs an older release"), "{refusal}");
-    member.disconnect(old.connection);
-    let refusal = request_version(&mut member, &mut peer, VersionRequest::Upgrade).unwrap_err();
-    assert!(refusal.contains("member 3 is not connected"), "{refusal}");
-    assert_eq!(request_version(&mut member, &mut peer, VersionRequest::Get), Ok(1));
+fn a_follower_raises_the_version_once_a_majority_supports_it() {
+    let mut follower = Follower::at(ClusterVersion::V13, 5);
+    let too_old = Hello { cluster_version_max: 13, ..hello_of(3) };
+    assert!(Scripted::dial(&mut follower.member, &too_old).hello.is_some());
+    assert_eq!(follower.commit_raises(), 0, "only two of five are known to support it");
+    assert!(!follower.member.is_serving);
+    Scripted::join(&mut follower.member, 4);
+    assert!(!follower.member.is_serving, "the raise is not applied yet");
+    assert_eq!(follower.commit_raises(), 1);
+    assert_serves_at_version_14(&follower.member);
+    assert_eq!(follower.commit_raises(), 0);
+    let raised = |line: &&String| line.contains("the cluster version was raised");
+    assert_eq!(follower.member.log.iter().filter(raised).count(), 1);
 
-    let upgraded = Scripted::dial(&mut member, &Hello { incarnation: 2, ..hello_of(3) });
-    for _ in 0..2 {
-        assert_eq!(request_version(&mut member, &mut peer, VersionRequest::Upgrade), Ok(14));
-    }
-    member.disconnect(upgraded.connection);
-    let gone_back = Scripted::dial(&mut member, &Hello { incarnation: 3, ..old_release(3) });
+    let gone_back = Scripted::dial(&mut follower.member, &Hello { incarnation: 2, ..too_old });
     assert!(matches!(gone_back.refusal, Some(Refusal::Version { .. })), "{:?}", gone_back.refusal);
-    assert!(member.warnings.concat().contains("upgrade the member"), "{:?}", member.warnings);
+}
+
+#[test]
+fn a_store_from_before_the_history_ids_serves_only_with_an_identity() {
+    let mut follower = Follower::at(ClusterVersion::V4, 3);
+    assert_eq!(follower.commit_raises(), 1);
+    assert!(!follower.member.is_serving, "its tokens would end with the next entry");
+    assert_eq!(follower.commit_raises(), 1);
+    assert_serves_at_version_14(&follower.member);
+}
+
+#[test]
+fn a_leader_raises_the_version_with_a_dead_member_and_under_each_alarm() {
+    for alarm in [AlarmType::NoSpace, AlarmType::Corrupt] {
+        let mut follower = Follower::at(ClusterVersion::V1, 3);
+        follower.commit(&[Command::Alarm { action: AlarmAction::Activate, member_id: 2, alarm }]);
+        let mut member = start(initial_config(0, 3), follower.member.kill());
+        let mut peer = Scripted::join(&mut member, 2);
+        peer.elect(&mut member);
+        assert_serves_at_version_14(&member);
+    }
+}
+
+#[test]
+fn a_forced_cluster_raises_the_version_alone() {
+    let mut config = initial_config(0, 3);
+    config.raft.is_force_new_cluster = true;
+    let mut member = start(config, Follower::at(ClusterVersion::V1, 3).member.kill());
+    member.advance(3_000_000);
+    assert_serves_at_version_14(&member);
+    let mut client = SimClient::connect(&mut member);
+    let id = client.send(&Request::Put(PUT));
+    client.exchange(&mut member);
+    let (header, _) = client.outcome(id).expect("a response came").expect("the put succeeds");
+    assert_eq!(header.revision, 3, "the old put is kept");
 }

@@ -70,11 +70,6 @@ pub fn is_write(entry: &[u8]) -> bool {
     )
 }
 
-/// Whether an entry is an extended transaction or a step of a fence.
-pub fn is_coordination(entry: &[u8]) -> bool {
-    matches!(kind_and_fields(entry), Some((KIND_EXTENDED | KIND_FENCE, _)))
-}
-
 /// Whether an entry is an extended transaction that may grant a lease.
 #[inline]
 pub fn computes_lease(entry: &[u8]) -> bool {

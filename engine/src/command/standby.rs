@@ -117,7 +117,7 @@ pub enum Step<'a> {
 
 impl<'a> Step<'a> {
     /// The lowest cluster version at which the step is valid.
-    pub fn first_version(&self) -> ClusterVersion {
+    pub(crate) fn first_version(&self) -> ClusterVersion {
         match self {
             Step::Mark(_) | Step::Barrier | Step::Stop(_) => ClusterVersion::V5,
             _ => ClusterVersion::V4,

@@ -14,12 +14,13 @@ mod slices;
 mod swap;
 
 use api::{
-    Caller, Charge, Command, EventList, EventListMark, Feature, MemoryBudget, ProposalId, Reject,
-    Response, Stamp,
+    Caller, Charge, Command, EventList, EventListMark, MemoryBudget, ProposalId, Reject, Response,
+    Stamp,
 };
 
 use super::{Applied, ApplyError, Engine, EventsState, Outcome};
 use crate::command;
+use crate::feature::{Feature, Features};
 use crate::legacy::repack::RepackStep;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::compaction::StepInProgress;

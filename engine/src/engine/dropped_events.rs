@@ -9,9 +9,10 @@
 //!
 //! Source: `docs/design/storage.md`.
 
-use api::{Command, Feature};
+use api::Command;
 
 use super::{CompactMark, Engine};
+use crate::feature::{Feature, Features};
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::read::event_cursor::EventCursor;
 use crate::mvcc::version::{KeyRef, Position, Record};

@@ -16,9 +16,8 @@
 //!
 //! Source: `docs/format/cluster-version.md`.
 
-use api::Feature;
-
 use super::Engine;
+use crate::feature::{Feature, Features};
 use crate::limits::{
     LONG_INTERVAL_BYTES_FACTOR, LONG_INTERVAL_ENTRY_BYTES, LONG_INTERVAL_PAGES_FACTOR,
 };

@@ -4,9 +4,10 @@
 //!
 //! Source: `docs/format/cluster-version.md`.
 
-use api::{AlarmType, ClusterVersion, Feature, VersionLayout};
+use api::{AlarmType, ClusterVersion, VersionLayout};
 
 use super::Engine;
+use crate::feature::{Feature, Features};
 use crate::legacy::repack::RepackStep;
 use crate::page::map::PageError;
 use crate::page::open_runs::RunRule;

@@ -6,10 +6,11 @@
 //!
 //! Source: `docs/design/exactly-once.md`.
 
-use api::{Caller, Command, Feature, LoginKey, Reject, Response, Stamp};
+use api::{Caller, Command, LoginKey, Reject, Response, Stamp};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{ApplyError, Engine, OpenError, Outcome};
+use crate::feature::{Feature, Features};
 use crate::mvcc::read::repeated;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::write::check::WriteError;

@@ -5,7 +5,7 @@
 //!
 //! Source: `docs/format/cluster-version.md`.
 
-use api::{Command, Feature};
+use api::Command;
 
 use super::{CompactMark, Engine};
 use crate::mvcc::compaction::sweep;
@@ -36,9 +36,7 @@ impl Engine {
     /// Whether the compaction in progress is to run at full speed, whichever member leads.
     #[inline]
     pub fn is_compaction_hurried(&self) -> bool {
-        !self.cluster_version.has(Feature::PacedCompaction)
-            || self.trees.sweeps.is_hurried
-            || self.trees.packing.purge_from.is_some()
+        self.trees.sweeps.is_hurried || self.trees.packing.purge_from.is_some()
     }
 
     /// The command that hurries the compaction in progress, if there is one that is not hurried yet.

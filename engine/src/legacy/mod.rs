@@ -4,11 +4,9 @@
 //! | file | serves a store that |
 //! |---|---|
 //! | `dense_chain.rs` | was created before sparse jumps |
-//! | `repack.rs` | had values before cluster version 8, which are packed after the switch |
-//! | `repacked.rs` | has such repacked values, and is being backed up |
+//! | `repack.rs` | had values before cluster version 8, and whose log has steps that pack them |
 //!
-//! Where an older version only takes another branch, that branch names its [`api::Feature`].
+//! Where an older version only takes another branch, that branch names its [`crate::feature::Feature`].
 
 mod dense_chain;
-pub mod repack;
-pub(crate) mod repacked;
+pub(crate) mod repack;

@@ -2,8 +2,8 @@
 //! bounded steps and in key order. Replaced values stay where they are until compaction drops them.
 //! From cluster version 10 on inline values stay too, because packing would make them larger.
 //!
-//! The leader looks for the next such value, and proposes a step that begins at its key. The store
-//! records only whether a step has reached the last key.
+//! Only a leader of release 0.2.4 or earlier proposes such steps. The store records only whether a step has
+//! reached the last key.
 //!
 //! Invariants:
 //! - A step changes nothing that any read can see, and may pause between any two keys.
@@ -16,7 +16,7 @@ use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Content, ValueRef, Version};
 use crate::mvcc::write::check::WriteError;
-use crate::page::map::{PAGE_SIZE_BYTES, PageError};
+use crate::page::map::PageError;
 use crate::tree::read_ahead::{ReadAhead, Scan};
 use crate::tree::{EntryFlags, Misses};
 
@@ -30,8 +30,6 @@ pub struct RepackStep {
     keys: Vec<Vec<u8>>,
     /// The first key that the step does not examine.
     next_key: Option<Vec<u8>>,
-    /// A low estimate of the space that the step frees.
-    saved_bytes: isize,
 }
 
 impl RepackStep {
@@ -50,8 +48,6 @@ impl RepackStep {
             let (key, version) = (cursor.key()?, Version::decode(cursor.value()));
             (examined, size_bytes) = (examined + 1, size_bytes + key.len());
             if let Some(size) = unpacked_size(trees, &version) {
-                let taken = version.run().map_or(size, |it| it.pages() as usize * PAGE_SIZE_BYTES);
-                step.saved_bytes += taken as isize - (size + size / 8) as isize;
                 step.keys.push(key.to_vec());
                 size_bytes += size;
             }
@@ -65,11 +61,6 @@ impl RepackStep {
     /// If the step would change nothing, the key at which to look for the next one.
     pub fn skip_to(&self) -> Option<&[u8]> {
         self.next_key.as_deref().filter(|_| self.keys.is_empty())
-    }
-
-    /// A high estimate of the space that the step takes, unless it takes none.
-    pub fn growth_bytes(&self) -> Option<u64> {
-        (self.saved_bytes < 0).then_some(self.saved_bytes.unsigned_abs() as u64)
     }
 
     /// Reads what the rest of the step needs.

@@ -18,8 +18,9 @@
 //!
 //! Source: `docs/format/versions.md`.
 
+use crate::feature::{Feature, Features};
 use crate::tree::prefetch::locate_by_hint;
-use api::{ClusterVersion, Feature, KeyValue, MemoryBudget, VersionLayout};
+use api::{ClusterVersion, KeyValue, MemoryBudget, VersionLayout};
 
 use super::read::range::remembered::RememberedCounts;
 use super::values::{Packing, Sweeps};

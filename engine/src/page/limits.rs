@@ -59,9 +59,6 @@ pub const LONG_KEY_PREFIX_BYTES: usize = 64;
 /// The longest value of a key. An overflow run holds it together with its owner's header.
 pub const VALUE_SIZE_BYTES_MAX: usize = 16 << 20;
 
-/// Longest value while the cluster version is 1: members of that version cannot store a longer one.
-pub const VALUE_SIZE_BYTES_MAX_OF_V1: usize = 2 << 20;
-
 /// The longest shared key prefix that a page records. The two bytes of a key's head follow it and
 /// must be inline even for a long key.
 pub const PREFIX_BYTES_MAX: usize = LONG_KEY_PREFIX_BYTES - 2;

@@ -87,7 +87,7 @@ pub(super) async fn load(
     let (source_id, id) =
         (source.head().await?.cluster_id, source.history().await?.id_at(revision));
     writer.write(&Step::Load { source_id, compact_revision }).await?;
-    writer.write_if_supported(&Step::Mark(HistoryMark { id, revision })).await?;
+    writer.write(&Step::Mark(HistoryMark { id, revision })).await?;
     let (queue, mut steps) = mpsc::channel(QUEUED_STEPS_MAX);
     let read = blocking(move || merge.cut(&file, &mut |step| queue.blocking_send(step).is_ok()));
     let write = async {

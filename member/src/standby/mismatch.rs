@@ -14,7 +14,7 @@ use super::writer::Writer;
 /// Records a mismatch, and returns it as an error.
 pub(super) async fn stop(cx: &Context, mismatch: Mismatch) -> Status {
     let error = remember(cx, mismatch);
-    let write = async { Writer::new(cx).await?.write_if_supported(&Step::Stop(mismatch)).await };
+    let write = async { Writer::new(cx).await?.write(&Step::Stop(mismatch)).await };
     // After a failure, the next check writes the step again.
     let _ = write.await;
     error

@@ -56,24 +56,9 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn supports(&self, step: &Step<'_>) -> bool {
-        step.first_version() <= self.state.cluster_version
-    }
-
-    /// Writes a step, unless the cluster version is too low for it.
-    pub async fn write_if_supported(&mut self, step: &Step<'_>) -> Result<(), Status> {
-        if self.supports(step) { self.write(step).await } else { Ok(()) }
-    }
-
-    /// Outdates all other writers. At cluster version 4 a step without effect stands in, which loses
-    /// to a leader that is copying.
+    /// Outdates all other writers.
     pub async fn write_barrier(mut self) -> Result<(), Status> {
-        let step = if self.supports(&Step::Barrier) {
-            Step::Barrier
-        } else {
-            Step::End { ids: Vec::new() }
-        };
-        let written = self.write(&step).await;
+        let written = self.write(&Step::Barrier).await;
         written
             .or_else(|error| if is(&error, &STANDBY_STEP_OUTDATED) { Ok(()) } else { Err(error) })
     }
@@ -105,7 +90,7 @@ impl Writer<'_> {
     pub async fn mark(&mut self, id: Option<u64>, revision: i64) -> Result<(), Status> {
         match self.standby().mark.id == id {
             true => Ok(()),
-            false => self.write_if_supported(&Step::Mark(HistoryMark { id, revision })).await,
+            false => self.write(&Step::Mark(HistoryMark { id, revision })).await,
         }
     }
 

@@ -2,8 +2,8 @@
 //! the replica passes them to the *source thread*, the part of the server that talks to it. That thread
 //! makes the other calls, except the one for the history IDs, which every keyspace serves as a source.
 
+use api::KeyValue;
 use api::status::Status;
-use api::{ClusterVersion, KeyValue};
 use engine::engine::Standby;
 use net::etcd::proto::corestonepb::{
     HistoryResponse, PromoteRequest, PromoteResponse, StandbyStatusRequest, StandbyStatusResponse,
@@ -74,8 +74,6 @@ pub struct StandbyState {
     pub cluster_id: u64,
     /// The member's Raft term.
     pub term: u64,
-    /// Determines which steps may be proposed.
-    pub cluster_version: ClusterVersion,
     /// The bytes that count toward the quota.
     pub used_bytes: u64,
     /// This member's quota, or `u64::MAX`.

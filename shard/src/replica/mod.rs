@@ -17,7 +17,6 @@
 //! - `paging`: fetches and evicts pages, within the memory budget
 //! - `checkpoint`: writes the changed pages, and returns free ones to the file system
 //! - `compaction`: removes history and garbage
-//! - `legacy`: what only older cluster versions need
 //! - `snapshot`: sends, receives and installs a whole store
 //! - `repair`: finds damaged pages and log entries, and replaces them with those of other members
 //! - `auth`: checks passwords and tokens
@@ -68,7 +67,6 @@ mod gauges;
 mod hosting;
 mod insight;
 mod lease;
-mod legacy;
 mod lifecycle;
 mod limiter;
 mod membership;
@@ -100,7 +98,6 @@ use event_log::EventLog;
 use hosting::Hosting;
 use insight::TopLimiter;
 use lease::Leases;
-use legacy::repacking::Repacking;
 use limiter::Limiter;
 use membership::bootstrap::{self, Progress};
 use membership::{Membership, force};
@@ -152,7 +149,6 @@ pub(crate) struct Replica {
     leases: Leases,
     watches: Watches,
     compaction: Compaction,
-    repacking: Repacking,
     pins: Pins,
     membership: Membership,
     oversight: Oversight,
@@ -229,7 +225,6 @@ impl Replica {
             leases: Leases::default(),
             watches,
             compaction: Compaction::default(),
-            repacking: Repacking::default(),
             pins: Pins::default(),
             membership: Membership::new(config),
             oversight: Oversight::default(),
@@ -377,7 +372,6 @@ impl Replica {
             }
             if cx.is_settled_leader() && !proposals.throttle.holds_jobs() {
                 self.compaction.run(cx, proposals, (&self.pins, &self.checkpoints, wal), fx);
-                self.repacking.run(cx, proposals, fx);
             }
         }
         repair::scrub::run(&mut self.cx, metrics, fx);

@@ -153,7 +153,6 @@ fn state(cx: &Context) -> StandbyResponse {
         is_leader: cx.is_settled_leader(),
         cluster_id: cx.config.cluster_id,
         term: cx.term(),
-        cluster_version: cx.engine.cluster_version(),
         used_bytes: cx.engine.in_use_size_bytes(),
         quota_bytes: cx.config.storage.quota_bytes().unwrap_or(u64::MAX),
     })

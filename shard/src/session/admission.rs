@@ -205,7 +205,10 @@ pub(super) fn encode(
         !context.config.follows_default()
             && context.memory.shared.member.has_cluster_version(version)
     };
-    if context.cluster_version < version && !has_just_switched() {
+    // A group serves only at `OLDEST_SERVED` or above, even if this core has not received that change yet.
+    if context.cluster_version.max(api::ClusterVersion::OLDEST_SERVED) < version
+        && !has_just_switched()
+    {
         return Err(errors::status_of(Unavailable::ClusterVersionTooOld));
     }
     let command = encoded(command);

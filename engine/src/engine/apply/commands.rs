@@ -3,8 +3,7 @@
 //! Invariant: all checks of a command run before its first change.
 
 use api::{
-    AlarmAction, AlarmType, AuthChange, Command, Feature, PutRequest, Reject, Response,
-    VersionLayout,
+    AlarmAction, AlarmType, AuthChange, Command, PutRequest, Reject, Response, VersionLayout,
 };
 
 use super::Stage;
@@ -12,6 +11,7 @@ use crate::auth::LostAccess;
 use crate::command::properties::{Alarms, properties};
 use crate::engine::changed_ranges::changed_ranges;
 use crate::engine::{ApplyError, Coordinated, Engine, EventsState, Genesis, Outcome};
+use crate::feature::{Feature, Features};
 use crate::lease::{self, Lease, LeaseChange};
 use crate::limits::{
     FULL_EVENT_VALUE_INLINE_BYTES_MAX, LEASE_TICK_MS_MAX, LEASE_TTL_S_MAX, VALUE_INLINE_BYTES_MAX,

@@ -12,10 +12,9 @@ use super::key_scan::{KeyScan, Next};
 use super::passes::{Passes, Supply, scan_slice};
 use super::spill::sorter::{Sorter, Taking};
 use super::spill::{SpillPort, Stop};
-use crate::legacy::repacked::{Repacked, is_copied};
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
-use crate::mvcc::version::{Chain, Content, Position, ValueRef, Version};
+use crate::mvcc::version::{Chain, Position, Version};
 use crate::page::map::PageError;
 
 /// Computes a version's size from its key-value without the value, and the size of the value.
@@ -29,7 +28,6 @@ pub(super) struct ByRevision {
     /// The versions before this position have been supplied.
     from: Position,
     source: Source,
-    repacked: Repacked,
 }
 
 #[derive(Clone, Debug)]
@@ -58,7 +56,6 @@ impl ByRevision {
             port: SpillPort::default(),
             window_size_bytes_max,
             from: Position::default(),
-            repacked: Repacked::default(),
             source: Source::Sorter { sorter, scan: Some(KeyScan::default()) },
         }
     }
@@ -137,7 +134,7 @@ impl ByRevision {
         brief: impl Fn(&[u8], &Version<'_>, &mut Vec<u8>),
         mut sink: impl FnMut(Position, Payload<'_>),
     ) -> Result<Supply, PageError> {
-        let ByRevision { revision, port, from, source, repacked, .. } = self;
+        let ByRevision { revision, port, from, source, .. } = self;
         let mut sink = |at: Position, payload: Payload<'_>| {
             assert!(*from <= at);
             *from = at.successor();
@@ -154,24 +151,12 @@ impl ByRevision {
                 sorter.make_space(port, budget).map(|()| true)
             }
             Source::Sorter { sorter, scan } => {
-                let (mut payload, mut buffer, until) = (Vec::new(), Vec::new(), repacked.until);
-                let needs_value = |version: &Version<'_>| is_copied(version, until);
-                scan_slice(
-                    scan,
-                    trees,
-                    *revision,
-                    budget,
-                    &needs_value,
-                    |key, version, budget| {
-                        repacked.note(version);
-                        let copied = version.content.filter(|_| is_copied(version, repacked.until));
-                        let value =
-                            copied.map(|it| trees.value(it.value, &mut buffer)).transpose()?;
-                        encode_copy(key, version, value, &mut payload);
-                        sorter.add(version.at, &payload, budget);
-                        Ok(if sorter.is_full() { Next::Pause } else { Next::Continue })
-                    },
-                )?;
+                let mut payload = Vec::new();
+                scan_slice(scan, trees, *revision, budget, |key, version, budget| {
+                    encode_copy(key, version, &mut payload);
+                    sorter.add(version.at, &payload, budget);
+                    Ok(if sorter.is_full() { Next::Pause } else { Next::Continue })
+                })?;
                 Ok(true)
             }
         };
@@ -192,14 +177,9 @@ impl ByRevision {
     }
 }
 
-/// Replaces `payload` with the version, the key and the size of the key. A `value` goes inline.
-fn encode_copy(key: &[u8], version: &Version<'_>, value: Option<&[u8]>, payload: &mut Vec<u8>) {
-    let inline =
-        |it| if value.is_some() { Content { value: ValueRef::Inline(&[]), ..it } } else { it };
-    let content = version.content.map(inline);
-    Version { at: version.at, chain: Chain::default(), content }.encode(payload);
-    // An inline value ends its version, but this one may be longer than `encode` accepts.
-    payload.extend_from_slice(value.unwrap_or_default());
+/// Replaces `payload` with the version, the key and the size of the key.
+fn encode_copy(key: &[u8], version: &Version<'_>, payload: &mut Vec<u8>) {
+    Version { chain: Chain::default(), ..*version }.encode(payload);
     payload.extend_from_slice(key);
     payload.extend_from_slice(&(key.len() as u32).to_le_bytes());
 }

@@ -76,21 +76,14 @@ impl Passes {
         };
         if self.needs_scan() {
             let mut payload = Vec::new();
-            scan_slice(
-                &mut self.scan,
-                trees,
-                self.at,
-                budget,
-                &|_| false,
-                |key, version, budget| {
-                    if self.from <= version.at {
-                        payload.clear();
-                        as_payload(key, version, &mut payload);
-                        self.window.offer(version.at, &payload, budget);
-                    }
-                    Ok(Next::Continue)
-                },
-            )?;
+            scan_slice(&mut self.scan, trees, self.at, budget, |key, version, budget| {
+                if self.from <= version.at {
+                    payload.clear();
+                    as_payload(key, version, &mut payload);
+                    self.window.offer(version.at, &payload, budget);
+                }
+                Ok(Next::Continue)
+            })?;
         } else if !self.window.take_chunk(budget, sink) {
             let Some(cut) = self.window.cut() else { return Ok(Supply::Exhausted) };
             *self = Passes::new(self.at, cut, self.window.size_bytes_max());
@@ -107,7 +100,6 @@ pub(super) fn scan_slice(
     trees: &Trees,
     revision: i64,
     budget: &mut WorkBudget,
-    needs_value: &dyn Fn(&Version<'_>) -> bool,
     visit: impl FnMut(&[u8], &Version<'_>, &mut WorkBudget) -> Result<Next, PageError>,
 ) -> Result<(), PageError> {
     assert!(trees.is_intact(revision));
@@ -115,7 +107,7 @@ pub(super) fn scan_slice(
     let end = trees.store.pager().scanning(|| scan.slice(trees, revision, budget, None, visit));
     match end {
         Ok(SliceEnd::EndOfRange) => *place = None,
-        _ => scan.read_ahead(trees, revision, None, u64::MAX, needs_value),
+        _ => scan.read_ahead(trees, revision, None, u64::MAX, &|_| false),
     }
     end.map(drop)
 }

@@ -13,8 +13,7 @@ use api::extended::{
 use api::keyspace::SHARDS_MAX;
 use api::routing::LOCAL_LEASE_RANDOM_BITS;
 use api::{
-    ClusterVersion, Computation, Computed, ExtendedTxn, Feature, PutRequest, Reject, RequestOp,
-    TxnRequest,
+    ClusterVersion, Computation, Computed, ExtendedTxn, PutRequest, Reject, RequestOp, TxnRequest,
 };
 
 use super::check::WriteError;
@@ -22,6 +21,7 @@ use super::claim::{ClaimSearch, Claimed, changed_ranges};
 use super::needs;
 use super::txn::{branch, flatten};
 use crate::engine::Coordinated;
+use crate::feature::{Feature, Features};
 use crate::lease::{self, Lease, unused};
 use crate::limits::LEASE_TTL_S_MAX;
 use crate::mvcc::budget::{Step, WorkBudget};

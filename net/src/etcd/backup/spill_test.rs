@@ -94,7 +94,7 @@ fn a_store_of_any_size_is_read_at_most_twice() {
         let engine = &mut empty_store(0);
         write(engine, old_keys, sizes);
         if let Some(keys) = new_keys {
-            repack(engine);
+            apply(engine, &Command::ClusterUpgrade(ClusterVersion::V8));
             write(engine, keys, sizes);
         }
         let store_bytes = engine.in_use_size_bytes();

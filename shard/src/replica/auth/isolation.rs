@@ -1,12 +1,12 @@
 //! Keeps the cluster's password hash out of a keyspace's store, and a keyspace's tokens out of all
 //! others.
 //!
-//! Invariant: from cluster version 7 on, a root that inherits its password gets [`INHERITED_HASH`].
+//! Invariant: a root that inherits its password gets [`INHERITED_HASH`].
 //!
 //! Source: docs/design/security.md.
 
+use api::Command;
 use api::policy::INHERITED_HASH;
-use api::{Command, Feature};
 use bytes::BytesMut;
 use engine::auth::ROOT;
 use engine::command;
@@ -23,12 +23,9 @@ fn cluster_hash(config: &Config) -> Option<&str> {
     config.hosted.as_ref()?.keyspace.root_password_hash.as_deref()
 }
 
-/// What the store gets for an inherited password. The group's own version decides, so that each of its
-/// members can check the password.
-pub(crate) fn hash_to_store<'c>(config: &'c Config, engine: &Engine) -> Option<&'c str> {
-    let is_hidden = engine.cluster_version().has(Feature::HiddenClusterHash);
-    cluster_hash(config)
-        .map(|hash| if is_hidden && !hash.is_empty() { INHERITED_HASH } else { hash })
+/// What the store gets for an inherited password.
+pub(crate) fn hash_to_store(config: &Config) -> Option<&str> {
+    cluster_hash(config).map(|hash| if hash.is_empty() { "" } else { INHERITED_HASH })
 }
 
 /// The hash that a user's password must match, given the one in the store.
@@ -51,18 +48,14 @@ pub(crate) fn root_password(cx: &Context) -> RootPassword {
 /// If `entry` ends the restore of a backup that has the cluster's hash, returns it without that.
 #[cold]
 #[inline(never)]
-pub(crate) fn without_cluster_hash(
-    config: &Config,
-    engine: &Engine,
-    entry: &[u8],
-) -> Option<BytesMut> {
+pub(crate) fn without_cluster_hash(config: &Config, entry: &[u8]) -> Option<BytesMut> {
     let hash = cluster_hash(config)?;
     let Ok((_, Command::Import { batch })) = command::decode(entry) else { return None };
     let Batch { import_id, sequence, records } = Batch::decode(batch).ok()?;
     let [Record::Finish(finish)] = records[..] else { return None };
     (finish.root_password_hash == Some(hash)).then(|| {
         let mut batch = begin_batch(import_id, sequence);
-        Record::Finish(Finish { root_password_hash: hash_to_store(config, engine), ..finish })
+        Record::Finish(Finish { root_password_hash: hash_to_store(config), ..finish })
             .encode(&mut batch);
         encoded(&Command::Import { batch: &batch })
     })

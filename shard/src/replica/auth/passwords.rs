@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use api::{AuthChange, Charge, Command, Feature, LoginKey, LoginProof, Reject, tree_entry_bytes};
+use api::{AuthChange, Charge, Command, LoginKey, LoginProof, Reject, tree_entry_bytes};
 use engine::command;
 
 use super::hash_queue::{Attempt, HashQueue, Job};
@@ -211,8 +211,7 @@ impl Passwords {
                     PasswordOutcome::Match { login_key, .. },
                     Some(attempt),
                 ) => {
-                    let takes_key = cx.engine.cluster_version().has(Feature::LoginKey);
-                    if proof.is_none() || !takes_key || cx.engine.login_key().is_some() {
+                    if proof.is_none() || cx.engine.login_key().is_some() {
                         cx.respond(origin, login_outcome(cx, attempt, proof.is_some()));
                         continue;
                     }

@@ -10,7 +10,6 @@
 //!
 //! Source: docs/design/storage.md.
 
-use api::Feature;
 use engine::engine::Engine;
 use engine::limits::LONG_INTERVAL_PAGES_FACTOR;
 use engine::page::map::PAGE_SIZE_BYTES;
@@ -171,5 +170,5 @@ impl Extension {
 /// Whether an interval that ended with `pages` pages had clearly more than the usual number.
 pub(crate) fn was_long(engine: &Engine, pages: u64) -> bool {
     let usual = engine.usual_interval_pages();
-    engine.cluster_version().has(Feature::LongIntervals) && usual + usual / 8 <= pages
+    usual + usual / 8 <= pages
 }

@@ -15,7 +15,7 @@ pub(crate) mod listing;
 mod renewals;
 pub(super) mod unused;
 
-use api::{AlarmType, Charge, Command, Feature, RevokeCause};
+use api::{AlarmType, Charge, Command, RevokeCause};
 use clock::LeaseClock;
 use engine::engine::Engine;
 use engine::lease::{Lease, LeaseScan};
@@ -158,13 +158,7 @@ impl Leases {
     }
 
     /// Renews a lease and returns the response. The TTL is 0 if the lease does not exist.
-    pub fn renew(
-        &mut self,
-        engine: &Engine,
-        now_us: u64,
-        id: i64,
-        metrics: &mut Metrics,
-    ) -> Outcome {
+    fn renew(&mut self, engine: &Engine, now_us: u64, id: i64, metrics: &mut Metrics) -> Outcome {
         let ttl_s = self.clock.renew(id, now_us);
         metrics.add(Scalar::LeasesRenewed, u64::from(ttl_s.is_some()));
         Outcome::LeaseKeepAlive { revision: engine.revision(), id, ttl_s: ttl_s.unwrap_or(0) }
@@ -242,9 +236,4 @@ impl Leases {
         self.has_backlog = in_flight + count_max <= self.clock.revoking_count();
         cx.step.run_again_if(self.can_reduce_backlog());
     }
-}
-
-/// Whether renewals and the passing of time are log entries, as they are from cluster version 2.
-pub(super) fn is_time_replicated(engine: &Engine) -> bool {
-    engine.cluster_version().has(Feature::ReplicatedLeaseTime)
 }

@@ -2,7 +2,7 @@
 //! remaining TTL across a leader change or a restart.
 //!
 //! The leader proposes two kinds of entry: a batch of renewals, and a *tick*, which holds the time
-//! elapsed since the previous tick. Both need cluster version 2 or later.
+//! elapsed since the previous tick.
 //!
 //! Invariants:
 //! - A renewal joins the queue for the next batch only after a read-index round has confirmed that
@@ -23,7 +23,7 @@ use std::collections::VecDeque;
 use api::{Charge, Command};
 use engine::limits::{LEASE_RENEWALS_MAX, LEASE_TICK_MS_MAX};
 
-use super::{Leases, is_time_replicated};
+use super::Leases;
 use crate::call::{Call, Origin, Outcome, Unavailable};
 use crate::limits::READS_MAX;
 use crate::metrics::Metrics;
@@ -105,11 +105,7 @@ impl Leases {
         if !self.log.renewals.is_empty() {
             self.propose_renewals(cx, proposals, reads, metrics);
         }
-        if !self.clock.is_empty()
-            && is_time_replicated(&cx.engine)
-            && cx.is_settled_leader()
-            && !cx.engine.is_standby()
-        {
+        if !self.clock.is_empty() && cx.is_settled_leader() && !cx.engine.is_standby() {
             self.tick(cx, proposals);
         }
     }

@@ -4,7 +4,7 @@
 //!
 //! Source: docs/design/coordination.md.
 
-use api::{Command, Feature};
+use api::Command;
 use engine::limits::LEASE_RENEWALS_MAX;
 
 use crate::memory::Pool;
@@ -41,11 +41,8 @@ impl UnusedLeases {
         // While the other pools are large, this one refuses well below its limit.
         let is_short = std::mem::take(&mut self.is_limit_near)
             || !records.fits(records.used_bytes() / HEADROOM_SHARE);
-        if cx.engine.cluster_version().has(Feature::UnusedLeasesEnd) {
-            self.slices_left =
-                excess_bytes.div_ceil(SLICE_BYTES).clamp(is_short.into(), SLICES_MAX);
-            cx.step.run_again_if(0 < self.slices_left);
-        }
+        self.slices_left = excess_bytes.div_ceil(SLICE_BYTES).clamp(is_short.into(), SLICES_MAX);
+        cx.step.run_again_if(0 < self.slices_left);
     }
 
     #[inline]

@@ -1,21 +1,25 @@
 //! Upgrades the cluster version, the replicated number that determines which kinds of log entries
 //! and records may be used.
 //!
-//! A cluster can hold several independent stores, called keyspaces, each with its own Raft group
-//! and its own cluster version. An operator requests the upgrade of the default keyspace. The other
-//! keyspaces then follow automatically.
+//! Each keyspace has its own Raft group and its own cluster version. A member raises a version below
+//! [`ClusterVersion::OLDEST_SERVED`] by itself, as a part of each group's start. Until then its replica votes,
+//! replicates and repairs, and its clients wait.
+//!
+//! An operator requests any higher version for the default keyspace. The other keyspaces then follow.
 //!
 //! Invariants:
+//! - A replica serves only at `OLDEST_SERVED` or above, and only once its store has an identity.
+//! - The raise to that version needs a majority of the voters to support it, and not all of them. A cluster
+//!   with a dead member would otherwise never serve again.
 //! - A requested upgrade is proposed only while every member is connected and supports the new
 //!   version.
-//! - This module upgrades another keyspace only to a version that the default keyspace has
-//!   committed. (`--force-new-cluster` may raise a keyspace's version separately, in `force.rs`.)
+//! - Another keyspace goes above `OLDEST_SERVED` only to a version that the default keyspace has committed.
 //!
 //! Source: docs/format/cluster-version.md.
 
 use std::collections::BTreeMap;
 
-use api::{ClusterVersion, Command, Feature};
+use api::{ClusterVersion, Command};
 use serde_json::json;
 
 use crate::call::{Origin, Outcome, ProposalClass, Unavailable};
@@ -34,6 +38,8 @@ pub(crate) struct Versions {
     of_default: ClusterVersion,
     /// The store's version when it was last looked at.
     seen: ClusterVersion,
+    /// The group had members at a version that is not served, and its raise is not logged yet.
+    is_raise_awaited: bool,
 }
 
 impl Versions {
@@ -65,11 +71,43 @@ impl Versions {
 
     /// The version that a new group starts at: the newest one, unless a peer runs an older release.
     pub fn for_new_group(&self, follows_default: bool) -> ClusterVersion {
-        if follows_default {
-            return self.of_default;
-        }
         let older = self.supported.values().filter_map(|max| ClusterVersion::from_number(*max));
-        older.min().unwrap_or(ClusterVersion::NEWEST)
+        let version = match follows_default {
+            true => self.of_default,
+            false => older.min().unwrap_or(ClusterVersion::NEWEST),
+        };
+        version.max(ClusterVersion::OLDEST_SERVED)
+    }
+
+    /// Whether the group's version is too low to serve, and too few voters are known to support a raise. A
+    /// leader of release 0.2.4 may have followers that this member refuses, and that the entry would stop.
+    pub fn lacks_majority(&self, cx: &Context) -> bool {
+        let supports = |id: u64| {
+            let max = self.supported.get(&id).copied().unwrap_or(0);
+            id == cx.config.member_id || ClusterVersion::OLDEST_SERVED.number() <= max
+        };
+        let voters = &cx.raft.configuration().voters;
+        cx.engine.cluster_version() < ClusterVersion::OLDEST_SERVED
+            && cx.members.contains(cx.config.member_id)
+            && voters.iter().filter(|voter| supports(voter.0)).count() <= voters.len() / 2
+    }
+
+    /// Returns whether the start may go on. If not, proposes the raise as soon as a majority supports it.
+    ///
+    /// Tokens and stamps name the store's identity, which a store from before version 5 gets from its first
+    /// entry after the raise. If this member `is_published` and so proposes no other, it repeats the raise.
+    pub fn prepare_to_serve(
+        &self,
+        cx: &mut Context,
+        proposals: &mut Proposals,
+        is_published: bool,
+    ) -> bool {
+        let is_due = cx.engine.cluster_version() < ClusterVersion::OLDEST_SERVED
+            || (is_published && cx.engine.history_ids().identity == 0);
+        if is_due && !self.lacks_majority(cx) {
+            proposals.propose_task(cx, &Command::ClusterUpgrade(ClusterVersion::OLDEST_SERVED));
+        }
+        !is_due
     }
 
     /// Proposes the switch to the newest version, on an operator's request.
@@ -89,26 +127,41 @@ impl Versions {
     #[inline]
     pub fn run(&mut self, cx: &mut Context, proposals: &mut Proposals, fx: &mut Effects) {
         let version = cx.engine.cluster_version();
+        let is_served = ClusterVersion::OLDEST_SERVED <= version;
+        self.is_raise_awaited |= !is_served && !cx.members.list().is_empty();
         if self.seen < version {
             self.seen = version;
             cx.members.are_keyspaces_behind = true;
             if !cx.config.follows_default() {
                 cx.memory.shared.member.set_cluster_version(version);
             }
-            if cx.stage() != Stage::Starting {
-                let message =
-                    "the cluster version was raised; older releases can no longer be members";
+            if is_served
+                && (std::mem::take(&mut self.is_raise_awaited) || cx.stage() != Stage::Starting)
+            {
+                let message = "the cluster version was raised; releases that lack it can no longer be members";
                 fx.info(message, vec![("version", json!(version.number()))]);
             }
         }
-        // Tokens name the identity, which a store gets from its first entry after version 5.
-        let lacks_identity =
-            self.of_default.has(Feature::KeyspaceIdentity) && cx.engine.history_ids().identity == 0;
-        if (version < self.of_default || lacks_identity)
-            && cx.is_settled_leader()
-            && !proposals.is_task_pending()
-        {
+        if version < self.of_default && cx.is_settled_leader() && !proposals.is_task_pending() {
             proposals.propose_task(cx, &Command::ClusterUpgrade(self.of_default));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_requested_upgrade_needs_every_member_to_be_connected_and_to_support_it() {
+        let (mut versions, newest) = (Versions::default(), ClusterVersion::NEWEST.number());
+        let check = |versions: &Versions| versions.check_upgrade([2, 3].into_iter());
+        versions.on_opened(2, newest);
+        versions.on_opened(3, newest - 1);
+        assert_eq!(check(&versions), Err(Unavailable::UpgradeMemberTooOld { member_id: 3 }));
+        versions.on_closed(3);
+        assert_eq!(check(&versions), Err(Unavailable::UpgradeMemberUnreachable { member_id: 3 }));
+        versions.on_opened(3, newest + 1);
+        assert_eq!(check(&versions), Ok(()));
     }
 }

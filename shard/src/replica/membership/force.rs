@@ -11,7 +11,7 @@
 //!   reach.
 //! - The member takes the peer URLs that its operator names. The members that join a copy would
 //!   otherwise connect to its original.
-//! - The first new entry resets the fences, since a lost entry may have changed the holder of a lock.
+//! - The fences are reset before the members change, since a lost entry may have changed the holder of a lock.
 //! - A keyspace whose data this member never received is not founded again.
 //! - Clients are served only after a checkpoint has made the new member list durable.
 //! - The default keyspace serves only after all hosted groups do. The operator may then restart without
@@ -20,7 +20,7 @@
 //! Source: docs/disaster-recovery.md.
 
 use api::policy::Policy;
-use api::{BootstrapMember, Command, Feature};
+use api::{BootstrapMember, ClusterVersion, Command};
 use engine::command;
 use raft::{Configuration, Entry, EntryId, Index, ReplicaId, Restored, Term};
 
@@ -106,16 +106,12 @@ pub(crate) fn advance(
     let peer_urls = config.peer_urls.iter().map(String::as_str).collect();
     // The other keyspaces copy the URLs from the default one.
     let takes_urls = config.raft.forces_peer_urls && !config.follows_default();
-    let has_fences = cx.engine.cluster_version().has(Feature::FenceReset);
-    let command = if has_fences && !cx.engine.has_reset_fences(cx.term()) {
+    let command = if cx.engine.cluster_version() < ClusterVersion::OLDEST_SERVED {
+        Command::ClusterUpgrade(ClusterVersion::OLDEST_SERVED)
+    } else if !cx.engine.has_reset_fences(cx.term()) {
         Command::ResetFences
     } else if !cx.members.contains(member_id) {
-        match cx.engine.cluster_version().has(Feature::MembersReset) {
-            false => Command::ClusterUpgrade(Feature::MembersReset.since()),
-            true => {
-                Command::MembersReset(BootstrapMember { member_id, name: &config.name, peer_urls })
-            }
-        }
+        Command::MembersReset(BootstrapMember { member_id, name: &config.name, peer_urls })
     } else if cx.members.is_learner() {
         // This comes first, so that a replay never finds a group without voters.
         Command::MemberPromote { member_id }

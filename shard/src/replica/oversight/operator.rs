@@ -3,13 +3,12 @@
 //!
 //! Invariant: the group never sees the operator's credentials.
 
-use api::{Command, Feature, Reject};
+use api::{Command, Reject};
 use engine::auth::ROOT;
 use net::etcd::proto::corestonepb::{AccessResponse, CoreStatus, KeyspaceStatusResponse};
 
 use crate::call::{
     GroupAction, GroupCall, KeyspaceCall, KeyspaceResponse, Origin, Outcome, ProposalClass,
-    Unavailable,
 };
 use crate::replica::Replica;
 use crate::replica::auth::isolation::root_password;
@@ -68,9 +67,6 @@ impl Replica {
                 let is_fixed = cx.config.follows_default() && cx.config.hosted.is_none();
                 let fixed_urls = if is_fixed { cx.config.client_urls.clone() } else { Vec::new() };
                 KeyspaceResponse::Access(Box::new(AccessResponse { shards, fixed_urls }))
-            }
-            GroupAction::ResetRoot(_) if !cx.engine.cluster_version().has(Feature::RootReset) => {
-                return self.cx.fail(origin, Unavailable::ClusterVersionTooOld);
             }
             // The role is for the certificate alone, and not for those who know that user's password.
             GroupAction::ResetRoot(root)

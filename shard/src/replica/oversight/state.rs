@@ -46,7 +46,7 @@ impl Replica {
             StartWait::Repair
         } else if self.consensus.rollback.is_recovering() && !cx.raft.missing_reports().is_empty() {
             StartWait::Voters
-        } else if cx.leader().is_none() {
+        } else if cx.leader().is_none() || self.membership.versions.lacks_majority(cx) {
             StartWait::Quorum
         } else {
             StartWait::CatchUp

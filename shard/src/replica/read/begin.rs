@@ -20,7 +20,6 @@ use super::work::{Running, Work};
 use crate::call::{AdminRead, Call, InsightCall, Origin, Outcome, OwnedRange};
 use crate::metrics::{Metrics, Scalar, Series};
 use crate::replica::access::authorize;
-use crate::replica::lease;
 use crate::replica::lease::listing::{KeyListing, Listing};
 use crate::replica::membership::keyspaces;
 use crate::replica::state::identity::Identity;
@@ -231,11 +230,7 @@ impl Executor<'_> {
                 Work::LeaseKeys(Box::new(KeyListing::new(lease, engine.lease_keys_start(id))))
             }
             Call::LeaseKeepAlive { id } => {
-                return self.renew(
-                    id,
-                    Read { origin, call, identity, deadline_us, charge },
-                    metrics,
-                );
+                return self.renew(id, Read { origin, call, identity, deadline_us, charge });
             }
             Call::Auth(call) => match self.auth.read(self.cx, origin, call) {
                 Some(outcome) => {
@@ -293,16 +288,13 @@ impl Executor<'_> {
         }
     }
 
-    fn renew(&mut self, id: i64, read: Read, metrics: &mut Metrics) {
+    fn renew(&mut self, id: i64, read: Read) {
         if self.leases.clock.is_ending(id, self.cx.step.now_us()) {
             // The lease's keys still exist, so it is too early to report it as gone.
             self.queue.renewals.push(read);
-        } else if lease::is_time_replicated(&self.cx.engine) {
+        } else {
             self.queue.count -= 1;
             self.leases.queue_renewal(self.cx, id, read);
-        } else {
-            let outcome = self.leases.renew(&self.cx.engine, self.cx.step.now_us(), id, metrics);
-            self.finish(read.origin, outcome);
         }
     }
 

@@ -17,7 +17,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use api::{AlarmType, Feature};
+use api::AlarmType;
 use engine::page::map::{Checksum, checksum};
 use net::peer::PeerMessage;
 use raft::{EntryId, Index, ReplicaId, Term};
@@ -50,8 +50,8 @@ pub(crate) struct Comparison {
     sums: BTreeMap<u64, VecDeque<Sum>>,
     /// The newest local checkpoint that was sent to the others.
     announced: Sum,
-    /// The members for which the leader must raise the alarm. 0 stands for no member in particular.
-    differing: Vec<u64>,
+    /// No store has a majority, and the CORRUPT alarm does not say so yet.
+    is_alarm_due: bool,
     /// The newest entry at which a majority agreed.
     settled: Index,
     dispute: Option<Dispute>,
@@ -159,7 +159,7 @@ impl Comparison {
     #[inline]
     pub fn is_due(&self, cx: &Context) -> bool {
         let has_difference =
-            !self.differing.is_empty() || self.dispute.is_some() || self.outvoted_by.is_some();
+            self.is_alarm_due || self.dispute.is_some() || self.outvoted_by.is_some();
         has_difference || self.unannounced(cx).is_some()
     }
 
@@ -198,12 +198,12 @@ impl Comparison {
         {
             self.on_no_majority(&cx.config, cx.stage(), dispute, fx);
         }
-        while let Some(member_id) = self.differing.last().copied() {
-            let is_raised = cx.engine.alarms().contains(&(member_id, AlarmType::Corrupt));
-            if cx.is_leader() && cx.store.outage().is_none() && !is_raised {
-                return proposals.propose_alarm(cx, member_id, AlarmType::Corrupt);
+        if self.is_alarm_due {
+            let is_raised = cx.engine.alarms().contains(&(0, AlarmType::Corrupt));
+            self.is_alarm_due = cx.is_leader() && cx.store.outage().is_none() && !is_raised;
+            if self.is_alarm_due {
+                proposals.propose_alarm(cx, 0, AlarmType::Corrupt);
             }
-            self.differing.pop();
         }
     }
 
@@ -244,9 +244,6 @@ impl Comparison {
         if differing.contains(&cx.config.member_id) {
             let is_known = cx.store.outage().is_some_and(|outage| outage.is_diverged());
             self.outvoted_by = (!is_known).then_some(agreeing);
-        } else if !cx.engine.cluster_version().has(Feature::Recovery) {
-            // A member of the first release does not re-seed itself, and would go on serving.
-            self.differing = differing;
         }
     }
 
@@ -264,7 +261,7 @@ impl Comparison {
             let reason = format!("this member's store differs from its peers', and {remedy}");
             fx.push(Effect::Fail { reason });
         }
-        self.differing = vec![0];
+        self.is_alarm_due = true;
     }
 
     /// Whether the initial corruption check keeps this member from serving yet.
@@ -279,7 +276,7 @@ impl Comparison {
     }
 }
 
-/// A member that runs an older release, or whose connection is full, is not compared.
+/// A member whose connection is full is not compared.
 fn send(member: u64, Sum { last, checksum }: Sum, peers: &mut GroupPeers<'_>) {
     let _ = peers.send(member, &PeerMessage::Checkpoint { last, checksum });
 }

@@ -38,7 +38,7 @@ pub(crate) enum Job {
     Paging,
     /// Applying a step of compaction.
     Removal,
-    /// Preparing a step of compaction or repacking, or weighing events.
+    /// Preparing a step of compaction, or weighing events.
     Planning,
     Scrub,
     /// Its rate allows this many pages per millisecond.

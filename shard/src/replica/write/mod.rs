@@ -48,7 +48,7 @@ mod watch_hold;
 
 use std::borrow::Cow;
 
-use api::{Charge, Feature};
+use api::{Charge, ClusterVersion};
 use backlog::Backlog;
 use bytes::BytesMut;
 use engine::auth::ROOT;
@@ -61,7 +61,6 @@ use trimming::Trimming;
 
 use super::access::{is_root, with_caller};
 use super::disk::ladder;
-use super::legacy::refusals::refusal_by_version;
 use super::state::cancel::Canceled;
 use super::state::context::Context;
 use super::state::identity::Identity;
@@ -116,10 +115,9 @@ impl Writes {
             Ok(command) => command,
             Err(reject) => return cx.respond(origin, Outcome::Refused(reject)),
         };
-        if !cx.engine.cluster_version().has(Feature::Claims)
-            && let Some(refusal) = refusal_by_version(cx, &command)
-        {
-            return cx.respond(origin, refusal);
+        // An operator's call can reach a group that does not serve yet, where its entry might do nothing.
+        if cx.engine.cluster_version() < ClusterVersion::OLDEST_SERVED {
+            return cx.fail(origin, Unavailable::Behind);
         }
         let operation = command::operation(&command);
         let cost_bytes = match class {

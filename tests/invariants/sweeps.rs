@@ -1,20 +1,16 @@
-//! Tests how the leader repacks the values of an upgraded store, and sweeps compacted ones.
+//! Tests how the leader sweeps compacted values.
 
-use api::wire::{Request, VersionRequest};
-use api::{ClusterVersion, Command, DeleteRangeRequest, PutRequest};
+use api::wire::Request;
+use api::{DeleteRangeRequest, PutRequest};
 use engine::page::map::PAGE_SIZE_BYTES;
-use net::peer::{Hello, PeerMessage};
 use sim::check::trees;
 use sim::clients::binary::SimClient;
 use sim::member::{SimMember, Storage};
 
 use super::group::{Group, initial_config};
-use super::scripted::{Scripted, hello_of, refuse_dials};
+use super::scripted::{Scripted, refuse_dials};
 
-const FINISHED: &str = "finished repacking values";
-const WAITS: &str = "repacking waits";
-
-/// A leader with one scripted follower, founded at cluster version 7.
+/// A leader with one scripted follower.
 struct Leader {
     member: SimMember,
     peer: Scripted,
@@ -22,35 +18,15 @@ struct Leader {
 }
 
 impl Leader {
-    fn new(quota_bytes: i64) -> Leader {
+    fn new() -> Leader {
         let mut config = initial_config(0, 3);
-        config.storage.quota_backend_bytes = quota_bytes;
+        config.storage.quota_backend_bytes = 0;
         config.storage.interval_pages_max = 24_576;
         let mut member = SimMember::start(config, Storage::default(), 1_000_000).unwrap();
         refuse_dials(&mut member);
         let mut peer = Scripted::join(&mut member, 2);
-        let old = Scripted::dial(&mut member, &Hello { cluster_version_max: 7, ..hello_of(3) });
         peer.elect(&mut member);
-        member.disconnect(old.connection);
         Leader { client: SimClient::connect(&mut member), member, peer }
-    }
-
-    fn upgrade(&mut self) {
-        Scripted::dial(&mut self.member, &Hello { incarnation: 2, ..hello_of(3) });
-        self.client.send(&VersionRequest::Upgrade);
-        self.client.exchange(&mut self.member);
-        self.peer.follow(&mut self.member);
-    }
-
-    /// Lets the follower propose the switch, as a member of an earlier release does.
-    fn upgrade_to_version_9(&mut self) {
-        let mut command = Vec::new();
-        let upgrade = Command::ClusterUpgrade(ClusterVersion::V9);
-        engine::command::encode(&upgrade, Default::default(), &mut command);
-        let sequence = self.peer.next_sequence();
-        self.peer.send(&PeerMessage::Propose { sequence, term: None, command: command.into() });
-        self.peer.exchange(&mut self.member);
-        self.peer.follow(&mut self.member);
     }
 
     fn call(&mut self, request: &Request<'_>) {
@@ -89,10 +65,6 @@ impl Leader {
         self.member.store().pages_in_use() * PAGE_SIZE_BYTES as u64
     }
 
-    fn has_logged(&self, text: &str) -> bool {
-        self.member.log.iter().any(|line| line.contains(text))
-    }
-
     fn run_for_s(&mut self, seconds: u64) {
         for _ in 0..100 * seconds {
             self.member.advance(10_000);
@@ -102,73 +74,8 @@ impl Leader {
 }
 
 #[test]
-fn a_nearly_full_store_is_repacked_if_that_frees_space() {
-    let mut leader = Leader::new(4_000_000);
-    leader.fill(1_100, 3_900_000);
-    leader.run_for_s(2);
-    leader.member.drop_cache();
-    leader.member.take_faults();
-    leader.upgrade();
-    assert!(3_000_000 < leader.in_use_bytes(), "the steps are paced");
-    leader.run_for_s(3);
-    assert!(leader.has_logged(FINISHED) && leader.in_use_bytes() < 1_300_000);
-    assert!(leader.member.take_faults().is_empty(), "no step waits for the disk");
-    assert_eq!(trees::check(1, &leader.member.storage().pages), Ok(true));
-}
-
-#[test]
-fn repacking_takes_nothing_of_a_nearly_full_quota() {
-    let mut leader = Leader::new(1_000_000);
-    leader.fill(400, 880_000);
-    let before = leader.in_use_bytes();
-    leader.upgrade();
-    leader.run_for_s(1);
-    assert!(leader.has_logged(FINISHED) && leader.in_use_bytes() <= before);
-}
-
-#[test]
-fn before_version_10_repacking_that_may_take_space_leaves_the_clients_their_headroom() {
-    let mut leader = Leader::new(1_000_000);
-    // These values fill their leaves exactly.
-    let keys = leader.fill(960, 700_000);
-    leader.upgrade_to_version_9();
-    leader.run_for_s(1);
-    assert!(leader.has_logged(WAITS) && !leader.has_logged(FINISHED));
-    leader.delete(keys, 100..keys);
-    leader.run_for_s(11);
-    assert!(leader.has_logged(FINISHED));
-}
-
-#[test]
-fn before_version_10_repacking_that_takes_space_continues_below_the_headroom() {
-    let mut leader = Leader::new(2_000_000);
-    leader.fill(1_100, 905_000);
-    // The first step finds only this value among its keys.
-    for number in 0..300_u16 {
-        let key = &[&[0; 4][..], &number.to_be_bytes()].concat();
-        let value = &vec![7; if number == 0 { 600 } else { 0 }];
-        leader.call(&Request::Put(PutRequest { key, value, ..PutRequest::default() }));
-    }
-    leader.call(&Request::Put(PutRequest { key: &[0; 4], ..PutRequest::default() }));
-    leader.upgrade_to_version_9();
-    leader.run_for_s(1);
-    assert!(leader.has_logged(FINISHED) && !leader.has_logged(WAITS));
-}
-
-#[test]
-fn nothing_is_repacked_on_a_full_disk() {
-    let mut leader = Leader::new(0);
-    leader.fill(1_100, 400_000);
-    leader.member.set_disk_full(true);
-    leader.upgrade();
-    leader.run_for_s(11);
-    assert!(leader.has_logged(WAITS) && 400_000 <= leader.in_use_bytes());
-}
-
-#[test]
 fn a_sweep_on_a_full_disk_reuses_the_pages_that_it_frees() {
-    let mut leader = Leader::new(0);
-    leader.upgrade();
+    let mut leader = Leader::new();
     let keys = leader.fill(17_000, 32 << 20);
     leader.run_for_s(2);
     let pages = leader.member.store().pages();
