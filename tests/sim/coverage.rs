@@ -111,6 +111,7 @@ pub enum Counter {
     PageDecayed,
     ScrubbedDisk,
     VersionSwitched,
+    OldEntry,
     Repacked,
     SweepRequested,
     KeyspaceCreated,
@@ -236,7 +237,8 @@ const NAMES: &[&str] = &[
     "pages corrupted on the disk only",
     "corrupted disks intact in the end",
     "version switches",
-    "stores repacked",
+    "entries of earlier releases",
+    "steps of repacking",
     "lazy sweeps tightened",
     "keyspaces created",
     "keyspaces dropped",
@@ -348,7 +350,9 @@ impl Coverage {
             "fetching a snapshot was interrupted; it will be retried" => {
                 self.add(Counter::SnapshotFetchInterrupted);
             }
-            "finished repacking values" => self.add(Counter::Repacked),
+            _ if message.contains("cluster version was raised") => {
+                self.add(Counter::VersionSwitched)
+            }
             _ if message.contains("so it is swept early") => self.add(Counter::SweepRequested),
             "installed a snapshot" => self.add(Counter::SnapshotInstalled),
             "repaired a corrupt page from another member; check this disk" => {

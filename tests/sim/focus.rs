@@ -59,6 +59,8 @@ pub enum Focus {
     Full,
     /// Packed values in a store that is large beside its intervals, with runs, lazy sweeps and their requests
     Sweeps,
+    /// Groups with long logs from an earlier release, whose cluster version the members raise
+    Raise,
 }
 
 impl Plan {
@@ -221,6 +223,21 @@ impl Plan {
                 plan.add_keyspaces();
                 plan.set_fault(FaultKind::Kill, 4 * often(random));
                 plan.set_fault(FaultKind::PowerCut, 4 * often(random));
+            }
+            Focus::Raise => {
+                plan.add_keyspaces();
+                let version = plan.old_version();
+                let keyspaces = plan.keyspaces.as_mut().expect("they were added");
+                (keyspaces.first_version, keyspaces.groups_max) = (Some(version), 1);
+                plan.has_fixed_keyspace |= random.chance(200);
+                // The raise is over within a few elections, so the faults come early.
+                plan.fault_us = random.between(3_000_000, 6_000_000);
+                (plan.election_timeout_us, plan.heartbeat_interval_us) = (300_000, 30_000);
+                for kind in [FaultKind::Kill, FaultKind::PowerCut, FaultKind::Isolate] {
+                    plan.set_fault(kind, 2 * often(random));
+                }
+                plan.value_size_bytes_max = *random.pick(&[300, 1_500, 5_000]);
+                plan.think_us = (10_000, 60_000);
             }
             Focus::Restores => {
                 plan.add_keyspaces();

@@ -154,7 +154,7 @@ pub struct KeyspacePlan {
     pub drop_permille: u64,
     /// The share of keyspaces that are restored from a backup.
     pub restore_permille: u64,
-    /// The cluster version at the start, if it is too old for keyspaces.
+    /// The cluster version at which an earlier release has left the default and the fixed keyspace.
     pub first_version: Option<ClusterVersion>,
     /// Authentication is turned on and off in the default keyspace.
     pub has_auth: bool,
@@ -262,7 +262,7 @@ pub struct Plan {
     pub churn: Option<Churn>,
     /// The keyspaces that are created at run time, if there are any.
     pub keyspaces: Option<KeyspacePlan>,
-    /// Every member runs a fixed keyspace, as with `--listen-keyspace-urls`.
+    /// Every member runs a fixed keyspace.
     pub has_fixed_keyspace: bool,
     /// The cluster is a standby, and has no other clients than its source threads.
     pub is_standby: bool,
@@ -414,10 +414,18 @@ impl Plan {
             || self.keyspaces.as_ref().is_some_and(|it| it.has_auth)
     }
 
+    /// Draws one of the cluster versions that members raise by themselves.
+    pub(super) fn old_version(&self) -> ClusterVersion {
+        let served = ClusterVersion::OLDEST_SERVED.number().into();
+        let number = Random::new(self.seed ^ 0x01d0_7e50).between(1, served) as u16;
+        ClusterVersion::from_number(number).expect("it is below the newest")
+    }
+
     /// Has clients create, use and drop keyspaces.
     pub fn add_keyspaces(&mut self) {
         let random = &mut Random::new(self.seed ^ 0x6b65_7901);
-        let versions = [None, None, None, Some(ClusterVersion::V1), Some(ClusterVersion::V2)];
+        let old = Some(self.old_version());
+        let versions = [None, None, None, old, old];
         self.keyspaces = Some(KeyspacePlan {
             mean_us: random.between(100_000, 1_200_000),
             groups_max: *random.pick(&[1, 2, 3, 5]),

@@ -142,21 +142,6 @@ fn excuse_lost_pages(world: &mut World, tenant: usize) {
     world.clients.tenants[tenant].history.calls = calls;
 }
 
-/// Drops the calls that were refused because their member had not switched from an old cluster version yet.
-/// Even in a new cluster, a fixed keyspace may serve before it has followed the default one's version.
-fn excuse_old_version(world: &mut World, tenant: usize) {
-    let is_early = |call: &Call| match (&call.request, &call.outcome) {
-        (Request::Extended(_), Outcome::Refused(it)) => {
-            it.message.contains("a newer cluster version")
-        }
-        _ => false,
-    };
-    let is_fixed = world.clients.tenants[tenant].group == Group::Fixed;
-    if is_fixed || world.plan.keyspaces.as_ref().is_some_and(|it| it.first_version.is_some()) {
-        world.clients.tenants[tenant].history.calls.retain(|call| !is_early(call));
-    }
-}
-
 /// Drops the calls that were refused because of a small quota. They must have no effect.
 fn excuse_full_store(world: &mut World, tenant: usize) {
     if world.plan.small_quota.is_some() {
@@ -191,10 +176,9 @@ fn check_restore(clients: &mut Clients, tenant: usize) -> Result<(), Violation> 
 /// Checks the calls and the watches of one group's clients.
 fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
     excuse_lost_pages(world, tenant);
-    excuse_old_version(world, tenant);
     excuse_full_store(world, tenant);
     check_restore(&mut world.clients, tenant)?;
-    let Tenant { is_anonymous, history, backup, .. } = &world.clients.tenants[tenant];
+    let Tenant { is_anonymous, history, backup, inherited, .. } = &world.clients.tenants[tenant];
     if *is_anonymous {
         let Some(call) = history.calls.iter().find(|call| call.revision().is_some()) else {
             return Ok(());
@@ -208,7 +192,7 @@ fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
     let Some(Program::Watcher(auditor)) = auditor.map(|slot| &slot.program) else {
         unreachable!("a tenant's first client watches all keys")
     };
-    let restored = backup.as_ref().map(|backup| &backup.store);
+    let restored = backup.as_ref().map(|backup| &backup.store).or(inherited.as_ref());
     if world.clients.is_dropped(tenant) {
         return verify_history(&audited_part(history, auditor), auditor, restored).map(|_| ());
     }

@@ -454,19 +454,17 @@ fn a_restore_waits_for_its_pages() {
 }
 
 #[test]
-fn values_are_repacked_and_swept_through_power_cuts() {
-    let mut plan = Plan::focused(2, 3, Focus::Watches);
-    plan.add_keyspaces();
-    let keyspaces = plan.keyspaces.as_mut().expect("they were added");
-    (keyspaces.first_version, keyspaces.mean_us) = (Some(ClusterVersion::V2), 2_000_000);
-    (plan.keys, plan.value_size_bytes_max, plan.think_us) = (200, 5_000, (10_000, 60_000));
-    (plan.shares.delete, plan.shares.txn, plan.paging.resident_pages) = (0, 0, Paging::FEW_PAGES);
-    (plan.churn, plan.maintenance_us) = (None, Some(500_000));
-    plan.faults = vec![(FaultKind::PowerCut, 2_000_000)];
-    let report = run(plan, Level::Silent, false);
-    assert_eq!(report.violation, None);
-    for counter in [Counter::Repacked, Counter::PowerCut, Counter::Fetch] {
-        assert!(0 < report.coverage.count(counter), "no {counter:?}: {}", report.coverage);
+fn old_groups_with_long_logs_are_raised_through_faults() {
+    let mut coverage = Coverage::default();
+    for seed in 0..8 {
+        let report = run(Plan::focused(seed, 3, Focus::Raise), Level::Silent, false);
+        assert_eq!(report.violation, None, "seed {seed}");
+        assert!(0 < report.coverage.count(Counter::VersionSwitched), "seed {seed}");
+        coverage.merge(&report.coverage);
+    }
+    assert!(2_000 < coverage.count(Counter::OldEntry), "{coverage}");
+    for counter in [Counter::Repacked, Counter::PowerCut, Counter::FixedCall] {
+        assert!(0 < coverage.count(counter), "no {counter:?}: {coverage}");
     }
 }
 

@@ -1,6 +1,5 @@
-//! A simulated administrator that creates, updates and drops keyspaces during the faults, and switches
-//! the cluster version if that is needed first. After the faults, it only drops the keyspaces whose
-//! restore was given up.
+//! A simulated administrator that creates, updates and drops keyspaces during the faults. After the
+//! faults, it only drops the keyspaces whose restore was given up.
 //!
 //! Invariants:
 //! - Each request has a connection of its own, to a random member.
@@ -8,7 +7,7 @@
 //!   stopped, so a client's calls all reach one keyspace.
 
 use api::keyspace::KeyspaceOptions;
-use api::wire::{KeyspaceRequest, Message, VersionRequest};
+use api::wire::{KeyspaceRequest, Message};
 
 use super::keyspaces::{Keyspaces, Requested, Requests};
 use super::protocol::log_in;
@@ -24,7 +23,6 @@ use crate::trace::Level;
 enum Operation {
     Create { name: String, shards: u16, is_restored: bool },
     Drop { name: String },
-    Upgrade,
 }
 
 /// How far the request on the current connection has come.
@@ -48,7 +46,6 @@ pub struct Administrator {
     progress: Progress,
     /// When the next connection begins, or the current one is given up.
     next_us: u64,
-    needs_upgrade: bool,
     /// The shards of all creations that were not refused.
     groups: u16,
 }
@@ -61,16 +58,12 @@ impl Administrator {
             connection: Connection::default(),
             progress: Progress::Connecting,
             next_us: 0,
-            needs_upgrade: plan.first_version.is_some(),
             groups: 0,
             plan,
         }
     }
 
     fn draw(&mut self, keyspaces: &Keyspaces) -> Option<Operation> {
-        if self.needs_upgrade && self.random.chance(UPGRADE_PERMILLE) {
-            return Some(Operation::Upgrade);
-        }
         let existing: Vec<_> = keyspaces.existing().collect();
         let capacity =
             self.plan.groups_max.saturating_sub(keyspaces.existing_groups().len() as u16);
@@ -123,15 +116,9 @@ impl Administrator {
                 session.request(&KeyspaceRequest::Create { name, options })
             }
             Operation::Drop { name } => session.request(&KeyspaceRequest::Drop { name }),
-            Operation::Upgrade => {
-                context.keyspaces.is_version_old = false;
-                session.request(&VersionRequest::Upgrade)
-            }
         };
         sent.expect("it is small");
-        if let Some(counts) = requests_of(&operation, context.keyspaces) {
-            counts.possible += 1;
-        }
+        requests_of(&operation, context.keyspaces).possible += 1;
         self.connection.flush(requests);
         self.progress = Progress::Sent { operation, at_us };
     }
@@ -144,10 +131,9 @@ impl Administrator {
         });
         let keyspaces = &mut *context.keyspaces;
         let is_refused = failure.as_ref().is_some_and(Failure::is_definite);
-        if let Some(counts) = requests_of(operation, keyspaces) {
-            counts.done += usize::from(failure.is_none());
-            counts.possible -= usize::from(is_refused);
-        }
+        let counts = requests_of(operation, keyspaces);
+        counts.done += usize::from(failure.is_none());
+        counts.possible -= usize::from(is_refused);
         match operation {
             Operation::Create { shards, .. } if is_refused => self.groups -= shards,
             _ if failure.is_some() => {}
@@ -157,10 +143,6 @@ impl Administrator {
                 }
             }
             Operation::Drop { .. } => context.coverage.add(Counter::KeyspaceDropped),
-            Operation::Upgrade => {
-                context.coverage.add(Counter::VersionSwitched);
-                self.needs_upgrade = false;
-            }
         }
     }
 
@@ -174,13 +156,12 @@ impl Administrator {
     }
 }
 
-fn requests_of<'k>(operation: &Operation, all: &'k mut Keyspaces) -> Option<&'k mut Requests> {
+fn requests_of<'k>(operation: &Operation, all: &'k mut Keyspaces) -> &'k mut Requests {
     match operation {
         Operation::Create { name, .. } => {
-            Some(&mut all.requested.entry(name.clone()).or_default().creations)
+            &mut all.requested.entry(name.clone()).or_default().creations
         }
-        Operation::Drop { name } => Some(&mut all.requested.entry(name.clone()).or_default().drops),
-        Operation::Upgrade => None,
+        Operation::Drop { name } => &mut all.requested.entry(name.clone()).or_default().drops,
     }
 }
 
@@ -246,8 +227,6 @@ impl Client for Administrator {
 const SHARDS: [u16; 5] = [1, 1, 1, 2, 3];
 /// A run creates at most this many times the groups that may exist at once.
 const CREATED_GROUPS_FACTOR: u16 = 3;
-/// The share of requests that ask for the version switch, while it is needed.
-const UPGRADE_PERMILLE: u64 = 500;
 /// The share of creations that take the name of a dropped keyspace, if there is one.
 const SAME_NAME_PERMILLE: u64 = 700;
 /// The mean time between two requests while no keyspace exists.

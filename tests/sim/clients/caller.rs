@@ -113,7 +113,7 @@ impl Caller {
             return self.random.pick(&self.inspections).clone();
         }
         let Caller { random, workload, coordination_permille: permille, locker, .. } = self;
-        if *permille == 0 || context.keyspaces.is_version_old || !random.chance(*permille) {
+        if *permille == 0 || !random.chance(*permille) {
             return workload.draw(random, *context.seen);
         }
         let locker = locker.as_mut().filter(|_| random.chance(LOCKER_PERMILLE));

@@ -19,6 +19,7 @@ use super::{Program, backup};
 use crate::check::History;
 use crate::check::restores::Backup;
 use crate::faults::outage::OutageKind;
+use crate::model::Store;
 use crate::plan::Plan;
 use crate::random::Random;
 use crate::world::group::Group;
@@ -41,6 +42,8 @@ pub struct Tenant {
     pub seen: Seen,
     /// What the group begins with, if it is restored.
     pub backup: Option<Arc<Backup>>,
+    /// What the group begins with, if an earlier release has left it.
+    pub inherited: Option<Store>,
     /// What the keys begin with, so that they belong to the group's shard.
     pub(super) key_prefix: String,
 }

@@ -131,7 +131,7 @@ impl Workload {
         }
     }
 
-    pub(super) fn put(&mut self, random: &mut Random) -> Put {
+    pub(crate) fn put(&mut self, random: &mut Random) -> Put {
         self.drawn += 1;
         let mut value = format!("{}-{}", self.client, self.drawn).into_bytes();
         let size = random.slot(self.value_size_bytes_max);

@@ -62,10 +62,6 @@ pub(crate) fn diverge(world: &mut World) {
     lifecycle::kill(world, slot);
     let group = world.members[slot].disk.pick_group(&mut world.random);
     let Some(mut meta) = world.members[slot].disk.newest_meta(group) else { return };
-    // At cluster version 1, a difference rightly raises CORRUPT, which no client of a seed disarms.
-    if meta.state.first() == Some(&(api::ClusterVersion::V1 as u8)) {
-        return;
-    }
     let tree = &mut meta.trees[SYSTEM_TREE];
     let (root, mut page) = (tree.root.0, vec![0; PAGE_SIZE_BYTES]);
     let disk = world.members[slot].disk.store_mut(group);

@@ -256,6 +256,16 @@ impl Op {
 }
 
 impl Request {
+    /// Borrows a put, a deletion or a transaction that may write as the command of its log entry.
+    pub fn command(&self) -> Option<api::Command<'_>> {
+        match self {
+            Request::Put(put) => Some(api::Command::Put(put.wire())),
+            Request::Delete(delete) => Some(api::Command::DeleteRange(delete.wire())),
+            Request::Txn(txn) if txn.may_write() => Some(api::Command::Txn(txn.wire())),
+            _ => None,
+        }
+    }
+
     /// Borrows the request as the binary protocol's type.
     pub fn wire(&self) -> WireRequest<'_> {
         WireRequest(Box::new(match self {

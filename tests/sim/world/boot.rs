@@ -1,21 +1,16 @@
 //! Does what the server does before a member's cores run: reads the WALs, moves hosted groups to the
-//! WALs of their cores, and opens the shards. It also writes the directories of a cluster that an
-//! older release has bootstrapped.
+//! WALs of their cores, and opens the shards.
 //!
 //! Invariant: each operation of a move is durable before the next, unless the power is cut during it.
 
-use api::{ClusterVersion, Command, ProposalId};
 use engine::page::heap::HeapPages;
 use engine::page::map::PageNumber;
-use engine::wal::position::{GroupId, LogId, RunNumber};
-use engine::wal::record::{EntryRecord, HardState};
-use engine::wal::writer::{Start, Writer};
-use shard::config::{Config, MemberOrigin};
+use shard::config::Config;
 use shard::cross_core::MemberWide;
 use shard::input::CoreId;
 use shard::relocation::{HostWals, Task, WalStep};
 use shard::resource_plan::ResourcePlan;
-use shard::{HostOptions, RecoveredWal, Shard, StartError, bootstrap};
+use shard::{HostOptions, RecoveredWal, Shard, StartError};
 
 use super::World;
 use super::cores::Core;
@@ -164,7 +159,7 @@ fn place_groups(world: &mut World, slot: usize, config: &Config) -> Result<HostW
 }
 
 /// Performs a step of a move without syncing it.
-fn perform(files: &mut WalFiles, step: WalStep) {
+pub(super) fn perform(files: &mut WalFiles, step: WalStep) {
     match step {
         WalStep::Create(file) => files.prepare(file.id, file.size_bytes),
         WalStep::Write(write) => {
@@ -174,46 +169,6 @@ fn perform(files: &mut WalFiles, step: WalStep) {
     }
 }
 
-/// Gives the initial members the log with which an older release bootstraps the owner of `core`
-/// at `version`.
-pub(super) fn write_older_group(members: &mut [Member], core: usize, version: ClusterVersion) {
-    let config = members[0].config.clone().on_core(CoreId(core as u16));
-    let MemberOrigin::Initial { members: initial } = &config.origin else {
-        unreachable!("a cluster begins with its initial members")
-    };
-    let upgrade = (ClusterVersion::V1 < version).then_some(Command::ClusterUpgrade(version));
-    let commands = [Some(bootstrap::genesis(&config)), upgrade, Some(bootstrap::members(initial))];
-    let encode = |(command, counter): (&Command<'_>, u64)| {
-        let (mut data, member_id) = (Vec::new(), config.member_id);
-        let proposal = ProposalId { member_id, incarnation: 1, counter };
-        engine::command::encode(command, proposal, &mut data);
-        data
-    };
-    let entries: Vec<Vec<u8>> = commands.iter().flatten().zip(1..).map(encode).collect();
-    let (group, commit) = (GroupId(config.group), entries.len() as u64);
-    for member in members {
-        let start = Start::fresh(LogId(member.config.birth_id), RunNumber(1));
-        let mut writer = Writer::new(Start { sizes: config.storage.wal_segment_sizes, ..start });
-        for (data, index) in entries.iter().zip(1..) {
-            writer.append_entry(EntryRecord { group, index, term: 1, kind: KIND_COMMAND, data });
-        }
-        writer.append_hard_state(group, HardState { term: 1, vote: config.member_id, commit });
-        member.disk.add_wals(core + 1);
-        let files = &mut member.disk.wals[core];
-        let file = writer.wants_segment().expect("a new WAL needs a segment");
-        perform(files, WalStep::Create(file));
-        writer.segment_ready(file.id);
-        while !writer.is_empty() {
-            let write = writer.finish_frame().expect("the segment has capacity");
-            writer.synced(write.end);
-            perform(files, WalStep::Write(write));
-        }
-        files.sync_all();
-    }
-}
-
-/// The WAL's number for an entry that holds a command.
-const KIND_COMMAND: u8 = 1;
 /// The share of moves during the fault phase that a power cut may interrupt, and its chance at each
 /// of their steps.
 const CRASHING_MOVE_PERMILLE: u64 = 400;

@@ -3,9 +3,11 @@
 //! concern the disk are passed to `disk_io`, `page_io` and `spill_io`.
 
 use crate::standby;
+use api::ClusterVersion;
 use shard::call::SOURCE_THREAD;
 use shard::effect::{Effect, LogLevel};
 use shard::input::Input;
+use shard::metrics::Scalar;
 
 use super::disk_io::Requester;
 use super::group::Group;
@@ -62,6 +64,11 @@ pub(crate) fn submit(world: &mut World, slot: usize, generation: u64, core: usiz
                 .trace
                 .log(Level::Faults, world.now_us, || format!("member {slot} serves {served}"));
             let process = world.members[slot].process_mut();
+            let version = process.cores[core].shard.metrics().value(Scalar::ClusterVersion);
+            if version < ClusterVersion::OLDEST_SERVED.number().into() {
+                let what = format!("member {slot} serves {served} at cluster version {version}");
+                world.checks.report(Err(Violation::new("versions", what)));
+            }
             process.serving.insert(served);
             if process.serving.len() == process.owners.len() {
                 disaster::on_serving(world, slot);

@@ -25,10 +25,10 @@ use super::group::Group;
 use super::process::{Member, Standing, host_of};
 use super::queue::Event;
 use super::sectors::Survival;
-use super::{World, boot, lifecycle};
+use super::{World, lifecycle, older_group};
 use crate::check::log_lines::Cause;
 use crate::clients::session::Phase;
-use crate::coverage::Counter;
+use crate::coverage::{Counter, Coverage};
 use crate::plan::Plan;
 use crate::random::Random;
 use crate::trace::Level;
@@ -42,14 +42,22 @@ pub struct Members {
 impl Members {
     /// The initial members of a plan, not started yet.
     pub fn new(plan: &Plan, random: &mut Random) -> Members {
-        let mut all: Vec<_> =
-            (0..plan.members).map(|slot| Member::new(plan, slot, random)).collect();
-        if let Some(version) = plan.keyspaces.as_ref().and_then(|it| it.first_version) {
-            for core in 0..plan.owners().len() {
-                boot::write_older_group(&mut all, core, version);
-            }
-        }
+        let all = (0..plan.members).map(|slot| Member::new(plan, slot, random)).collect();
         Members { all, present: (0..plan.members).collect() }
+    }
+
+    /// If the plan begins with groups of an earlier release, writes their logs. Returns what clients have done to
+    /// the default keyspace, and then to the fixed one.
+    pub fn write_older_groups(
+        &mut self,
+        plan: &Plan,
+        coverage: &mut Coverage,
+    ) -> Vec<older_group::Past> {
+        let Some(version) = plan.keyspaces.as_ref().and_then(|it| it.first_version) else {
+            return Vec::new();
+        };
+        let write = |core| older_group::write(&mut self.all, (core, version), plan, coverage);
+        (0..plan.owners().len()).map(write).collect()
     }
 
     /// The number of slots.

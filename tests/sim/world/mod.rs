@@ -26,6 +26,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod links;
 pub mod membership;
 pub mod network;
+pub mod older_group;
 pub mod page_io;
 pub mod process;
 pub mod queue;
@@ -96,9 +97,10 @@ impl World {
     /// Creates the world and schedules its first events.
     pub fn new(plan: Plan, trace: Trace) -> World {
         let mut random = Random::new(plan.seed);
-        let members = Members::new(&plan, &mut random);
+        let (mut members, mut coverage) = (Members::new(&plan, &mut random), Coverage::default());
         let network = Network::new(plan.conditions.clone(), random.fork());
-        let clients = Clients::new(&plan, &mut random);
+        let mut clients = Clients::new(&plan, &mut random);
+        clients.inherit(members.write_older_groups(&plan, &mut coverage));
         let mut world = World {
             now_us: 0,
             phase: Phase::Faults,
@@ -117,7 +119,7 @@ impl World {
             outage: Outage::default(),
             checks: Checks::new(&plan),
             trace,
-            coverage: Coverage::default(),
+            coverage,
             starts: 0,
             plan,
         };
