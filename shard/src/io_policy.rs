@@ -30,7 +30,7 @@
 mod coalescing;
 
 pub(crate) use coalescing::Coalescing;
-use net::peer::{PeerMessage, SendError};
+use net::peer::PeerMessage;
 use raft::{CommitNoticeMode, RaftNode, ReplicaId, Role};
 
 pub use crate::effect::IoHint;
@@ -167,10 +167,8 @@ impl Thrifty {
         mode: CommitNoticeMode,
         peers: &mut GroupPeers<'_>,
     ) {
-        match peers.send(leader.0, &PeerMessage::CommitNoticeMode { mode }) {
-            // A leader of an older release sends every notice at once.
-            Ok(()) | Err(SendError::Version) => self.preference = Some((leader, term, mode)),
-            Err(_) => {}
+        if peers.send(leader.0, &PeerMessage::CommitNoticeMode { mode }).is_ok() {
+            self.preference = Some((leader, term, mode));
         }
     }
 

@@ -7,7 +7,6 @@
 use api::wire::Request;
 use api::{Command, ProposalId, PutRequest};
 use engine::command;
-use net::peer::PeerMessage;
 use raft::{Body, EntryId, ReplicaId, Role};
 use shard::input::ListenerKind;
 use shard::limits::UNSENT_BYTES_MAX;
@@ -192,8 +191,7 @@ fn bytes_for_a_peer_that_does_not_read_are_bounded() {
         let request = PutRequest { key: b"a", value: &value, ..PutRequest::default() };
         let id = ProposalId { member_id: 3, incarnation: 1, counter };
         command::encode(&Command::Put(request), id, &mut bytes);
-        let sequence = reader.next_sequence();
-        reader.send(&PeerMessage::Propose { sequence, term: None, command: bytes.into() });
+        reader.propose(&member, bytes);
         reader.follow(&mut member);
         member.advance(10_000);
     }

@@ -1,6 +1,6 @@
 //! Tests what members do about links, disks and peers that fail in part, and about clients that have left.
 
-use net::peer::{PeerMessage, VERSION_MAX};
+use net::peer::PeerMessage;
 use shard::input::ConnectionId;
 use shard::metrics::Scalar;
 use sim::member::Storage;
@@ -49,12 +49,10 @@ fn write_for(group: &mut Group, slot: usize, token: &str, seconds: u64) -> u64 {
 }
 
 #[test]
-fn only_a_connection_that_should_carry_something_is_replaced_for_its_silence() {
-    for (version, trickles, survives) in
-        [(VERSION_MAX, false, false), (VERSION_MAX, true, true), (8, false, true)]
-    {
+fn only_a_connection_that_carries_nothing_is_replaced_for_its_silence() {
+    for trickles in [false, true] {
         let mut member = start(Storage::default(), SECOND_US);
-        let mut peer = Scripted::join_at(&mut member, 2, version);
+        let mut peer = Scripted::join(&mut member, 2);
         peer.send(&PeerMessage::Summary { sequence: 1, summary: vec![0; 1_000].into() });
         let frame = peer.take_frame();
         for tick in 0..1_000 {
@@ -65,7 +63,7 @@ fn only_a_connection_that_should_carry_something_is_replaced_for_its_silence() {
             member.advance(10_000);
             refuse_dials(&mut member);
         }
-        assert_eq!(member.is_connected(peer.connection), survives, "version {version}, {trickles}");
+        assert_eq!(member.is_connected(peer.connection), trickles);
     }
 }
 

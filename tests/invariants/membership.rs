@@ -4,12 +4,13 @@
 
 use api::wire::{Answer, ClusterRequest, Request, WatchCreateRequest};
 use api::{PutRequest, RangeRequest};
-use net::peer::{NotAppended, PeerMessage, Purpose, Refusal};
+use net::peer::{Event, NotAppended, PeerConnection, PeerMessage, Purpose, Refusal};
 use raft::{Body, EntryId, ReplicaId, Role, Term, Verdict};
 use shard::config::MemberOrigin;
 use shard::input::ListenerKind;
 use sim::clients::binary::WatchUpdate;
 use sim::member::{SimMember, Storage};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::group::{Group, id_of, initial_members, url_of};
 use super::long_intervals::{KEYS, Store};
@@ -473,8 +474,7 @@ fn an_unknown_peer_gets_responses_but_counts_in_no_quorum() {
     let request = PutRequest { key: b"a", value: b"v", ..PutRequest::default() };
     let id = api::ProposalId { member_id: 9, incarnation: 1, counter: 1 };
     engine::command::encode(&api::Command::Put(request), id, &mut bytes);
-    let sequence = stranger.next_sequence();
-    stranger.send(&PeerMessage::Propose { sequence, term: None, command: bytes.into() });
+    stranger.propose(&member, bytes);
     stranger.exchange(&mut member);
     let last = member.raft_status().last;
     assert!(status.last.index < last.index);
@@ -512,9 +512,6 @@ fn directory_ids_and_incarnations_of_peers_survive_power_cuts() {
     (wiped.birth_id, wiped.incarnation) = (7, 6);
     assert_eq!(Scripted::dial(&mut member, &wiped).refusal, Some(Refusal::DataDirectory));
     hello.incarnation = 4;
-    let old_release = net::peer::Hello { cluster_version_max: 1, ..hello.clone() };
-    let refusal = Scripted::dial(&mut member, &old_release).refusal;
-    assert_eq!(refusal, Some(Refusal::Incarnation { known: 5 }), "it could not recover");
     for _ in 0..2 {
         let theirs = Scripted::dial(&mut member, &hello).hello.expect("an old image is let in");
         assert_eq!(theirs.witnessed.incarnation, 5, "and learns that it is one");
@@ -525,6 +522,33 @@ fn directory_ids_and_incarnations_of_peers_survive_power_cuts() {
     assert_eq!(member.warnings.len(), 1, "{:?}", member.warnings);
     hello.incarnation = 6;
     assert!(Scripted::dial(&mut member, &hello).hello.is_some());
+}
+
+/// The first bytes of a dialer that supports the peer protocols 1 to `version`.
+fn hello_of_protocol(version: u16) -> Vec<u8> {
+    let mut bytes = PeerConnection::dialer(&hello_of(2)).take_frame(Vec::new()).unwrap();
+    let (header, body) = bytes[net::peer::MAGIC.len()..].split_at_mut(32);
+    body[..4].copy_from_slice([1, version].map(u16::to_le_bytes).as_flattened());
+    header[8..16].copy_from_slice(&xxh3_64(body).to_le_bytes());
+    let checksum = xxh3_64(&header[8..]);
+    header[..8].copy_from_slice(&checksum.to_le_bytes());
+    bytes
+}
+
+#[test]
+fn a_peer_of_an_older_protocol_is_refused_and_the_remedy_is_logged_once() {
+    let mut member = start(Storage::default(), START_US);
+    for version in 1..net::peer::VERSION {
+        let connection = member.connect(ListenerKind::Peer);
+        member.receive(connection, hello_of_protocol(version));
+        member.advance(1_000_000);
+        let (mut dialer, mut events) = (PeerConnection::dialer(&hello_of(2)), Vec::new());
+        dialer.receive(&member.take_sent(connection), &mut events).unwrap();
+        assert_eq!(events, [Event::Refused(Refusal::Version { min: 11, max: 11 })]);
+        assert!(!member.is_connected(connection));
+    }
+    let [warning] = &member.warnings[..] else { panic!("{:?}", member.warnings) };
+    assert!(warning.contains("upgrade that member to release 0.2.4 first"), "{warning}");
 }
 
 fn has_key(group: &mut Group, slot: usize, key: &[u8]) -> bool {
@@ -624,8 +648,7 @@ fn an_undecodable_proposal_is_not_appended() {
     let mut other = Scripted::join(&mut member, 2);
     other.elect(&mut member);
     let last = member.raft_status().last;
-    let sequence = other.next_sequence();
-    other.send(&PeerMessage::Propose { sequence, term: None, command: vec![0xff; 40].into() });
+    let sequence = other.propose(&member, vec![0xff; 40]);
     other.exchange(&mut member);
     let received = other.received_all(&mut member);
     let refused = PeerMessage::NotAppended { sequence, reason: NotAppended::Full };

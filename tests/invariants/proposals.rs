@@ -148,8 +148,7 @@ fn a_follower_rejects_a_forwarded_proposal_and_does_not_forward_it() {
     command::encode(&Command::Put(request), id, &mut bytes);
     other.received_all(&mut member);
     leader.received_all(&mut member);
-    let sequence = other.next_sequence();
-    other.send(&PeerMessage::Propose { sequence, term: None, command: bytes.into() });
+    other.propose(&member, bytes);
     other.exchange(&mut member);
     let reason = NotAppended::NotLeader { leader: Some(ReplicaId(2)) };
     let received = other.received_all(&mut member);

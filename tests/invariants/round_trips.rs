@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use api::wire::Request;
 use api::{Command, PutRequest, RangeRequest};
-use net::peer::{PeerMessage, VERSION_MAX};
 use raft::{Body, EntryId, Index};
 use sim::clients::binary::SimClient;
 use sim::member::{SimMember, Storage};
@@ -20,8 +19,6 @@ use super::scripted::{Scripted, append, entry_id, start};
 const ROUND_TRIP_US: u64 = 20_000;
 /// By then the keyspaces exist, and their leaders have been balanced.
 const SETTLED_US: u64 = 6_000_000;
-/// The peer protocol of a release that always takes two round trips.
-const OLD_VERSION: u16 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Kind {
@@ -100,9 +97,9 @@ fn a_follower_among_five_voters_takes_two_round_trips() {
 }
 
 /// A follower with a pending get, and its leader in term 1.
-fn reading_follower(version: u16) -> (SimMember, Scripted) {
+fn reading_follower() -> (SimMember, Scripted) {
     let mut member = start(Storage::default(), 1_000_000);
-    let mut leader = Scripted::join_at(&mut member, 2, version);
+    let mut leader = Scripted::join(&mut member, 2);
     leader.send_raft(&mut member, 1, append(EntryId::default(), &[1], 1));
     let mut client = SimClient::connect(&mut member);
     client.send(&Request::Range(RangeRequest { key: b"k", ..RangeRequest::default() }));
@@ -119,18 +116,11 @@ fn read_request(bodies: Vec<Body>) -> Option<(u64, bool)> {
 }
 
 #[test]
-fn a_leader_of_an_older_release_gets_the_request_that_it_knows() {
-    for (version, is_counted) in [(OLD_VERSION, false), (VERSION_MAX, true)] {
-        let (mut member, mut leader) = reading_follower(version);
-        assert_eq!(read_request(leader.received(&mut member)).unwrap().1, is_counted);
-    }
-}
-
-#[test]
 fn a_read_whose_index_is_lost_with_its_leader_goes_to_the_next() {
-    let (mut member, mut old) = reading_follower(VERSION_MAX);
+    let (mut member, mut old) = reading_follower();
     let mut new = Scripted::join(&mut member, 3);
-    let (round, _) = read_request(old.received(&mut member)).unwrap();
+    let (round, is_counted) = read_request(old.received(&mut member)).unwrap();
+    assert!(is_counted);
     // The response and the new term arrive in one step.
     old.queue(1, Body::ReadIndexResponse { round, index: Index(9) });
     old.flush(&mut member);
@@ -138,19 +128,15 @@ fn a_read_whose_index_is_lost_with_its_leader_goes_to_the_next() {
 }
 
 #[test]
-fn only_a_data_write_from_a_follower_that_knows_offers_gets_one() {
+fn only_a_data_write_from_a_follower_gets_an_offer() {
     let put = Command::Put(PutRequest { key: b"k", ..PutRequest::default() });
-    for (version, command, is_offered) in [
-        (VERSION_MAX, &put, true),
-        (OLD_VERSION, &put, false),
-        (VERSION_MAX, &Command::Checkpoint, false),
-    ] {
+    for (command, is_offered) in [(&put, true), (&Command::Checkpoint, false)] {
         let mut member = start(Storage::default(), 1_000_000);
-        let mut peer = Scripted::join_at(&mut member, 2, version);
+        let mut peer = Scripted::join(&mut member, 2);
         peer.elect(&mut member);
         let mut bytes = Vec::new();
         engine::command::encode(command, Default::default(), &mut bytes);
-        peer.send(&PeerMessage::Propose { sequence: 1, term: None, command: bytes.into() });
+        peer.propose(&member, bytes);
         peer.exchange(&mut member);
         let offer = Body::CommitOffer { index: member.raft_status().last.index };
         assert_eq!(peer.received(&mut member)[1..], Vec::from_iter(is_offered.then_some(offer)));

@@ -7,7 +7,7 @@ use raft::{
 };
 use shard::input::{ConnectionId, DialFailure, ListenerKind};
 use sim::member::{SimMember, Storage};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::group::{initial_config, url_of};
 
@@ -48,8 +48,6 @@ pub struct Scripted {
     /// The member's reason, if it refused the connection.
     pub refusal: Option<Refusal>,
     inbox: Vec<PeerMessage>,
-    /// The protocol version that its hello has claimed.
-    version: u16,
 }
 
 /// The hello of member `id` in its first incarnation.
@@ -72,6 +70,15 @@ pub fn hello_of(id: u64) -> Hello {
     }
 }
 
+/// Unless the test names the process, each incarnation at each address is another one.
+fn with_process_id(hello: &Hello) -> Hello {
+    let process_id = match hello.process_id {
+        0 => xxh3_64_with_seed(hello.peer_urls.join(",").as_bytes(), hello.incarnation),
+        id => id,
+    };
+    Hello { process_id, ..hello.clone() }
+}
+
 impl Scripted {
     /// Dials the member as `id`.
     pub fn join(member: &mut SimMember, id: u64) -> Scripted {
@@ -80,26 +87,12 @@ impl Scripted {
         scripted
     }
 
-    /// Dials the member as `id`, with a release whose newest peer protocol is `version`.
-    pub fn join_at(member: &mut SimMember, id: u64, version: u16) -> Scripted {
-        let (hello, connection) = (hello_of(id), member.connect(ListenerKind::Peer));
-        let mut scripted = Scripted::of(connection, PeerConnection::dialer(&hello), &hello);
-        scripted.version = version;
-        let mut bytes = scripted.peer.take_frame(Vec::new()).unwrap();
-        let (header, body) = bytes[net::peer::MAGIC.len()..].split_at_mut(32);
-        body[2..4].copy_from_slice(&version.to_le_bytes());
-        header[8..16].copy_from_slice(&xxh3_64(body).to_le_bytes());
-        let checksum = xxh3_64(&header[8..]);
-        header[..8].copy_from_slice(&checksum.to_le_bytes());
-        member.receive(connection, bytes);
-        scripted.shake_hands(member, &hello)
-    }
-
     /// Dials the member, as the process that responds at its URL.
     pub fn dial(member: &mut SimMember, hello: &Hello) -> Scripted {
         let connection = member.connect(ListenerKind::Peer);
         member.settle();
-        Scripted::of(connection, PeerConnection::dialer(hello), hello).shake_hands(member, hello)
+        Scripted::of(connection, PeerConnection::dialer(&with_process_id(hello)), hello)
+            .shake_hands(member, hello)
     }
 
     fn shake_hands(mut self, member: &mut SimMember, hello: &Hello) -> Scripted {
@@ -117,7 +110,8 @@ impl Scripted {
     /// Dials the member, and leaves its check of the stored URL to the test.
     pub fn send_hello(member: &mut SimMember, hello: &Hello) -> Scripted {
         let connection = member.connect(ListenerKind::Peer);
-        let mut scripted = Scripted::of(connection, PeerConnection::dialer(hello), hello);
+        let mut scripted =
+            Scripted::of(connection, PeerConnection::dialer(&with_process_id(hello)), hello);
         scripted.exchange(member);
         scripted
     }
@@ -135,15 +129,14 @@ impl Scripted {
         let mut scripted = Scripted::of(connection, PeerConnection::acceptor(), hello);
         scripted.exchange(member);
         assert!(scripted.hello.is_some(), "the dialer sends a hello");
-        scripted.peer.accept(hello);
+        scripted.peer.accept(&with_process_id(hello));
         scripted.exchange(member);
         scripted
     }
 
     fn of(connection: ConnectionId, peer: PeerConnection, hello: &Hello) -> Scripted {
         let (refusal, inbox) = (None, Vec::new());
-        let (id, version) = (hello.from_member, net::peer::VERSION_MAX);
-        Scripted { id, connection, peer, hello: None, refusal, inbox, version }
+        Scripted { id: hello.from_member, connection, peer, hello: None, refusal, inbox }
     }
 
     /// Sends the queued messages, runs the member until it is idle, and reads what it sent.
@@ -248,8 +241,11 @@ impl Scripted {
         self.peer.send(group, message).expect("the connection is open");
     }
 
-    pub fn next_sequence(&self) -> u64 {
-        self.peer.next_sequence()
+    /// Queues a proposal for the member's present term, and returns its sequence number.
+    pub fn propose(&mut self, member: &SimMember, command: Vec<u8>) -> u64 {
+        let (sequence, term) = (self.peer.next_sequence(), member.raft_status().term);
+        self.send(&PeerMessage::Propose { sequence, term, command: command.into() });
+        sequence
     }
 
     /// Sends a Raft message and returns the Raft messages that the member sends back at once.
@@ -267,9 +263,8 @@ impl Scripted {
     }
 
     pub fn received_with_terms(&mut self, member: &mut SimMember) -> Vec<(u64, Body)> {
-        // A peer that the test attends to is alive. One of an older release cannot say so.
+        // A peer that the test attends to is alive.
         if member.is_connected(self.connection)
-            && net::peer::MessageKind::Reach.since() <= self.version
             && self.peer.send(GROUP, &PeerMessage::Reach { members: (1..=5).collect() }).is_ok()
         {
             self.flush(member);

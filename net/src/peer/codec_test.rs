@@ -11,7 +11,7 @@ use raft::{Body, Configuration, EntryId, INDEX_MAX, Index, ReplicaId, TERM_MAX, 
 use super::decode::decode;
 use super::encode::{check_size_bytes, encode};
 use super::error::PeerError;
-use super::hello::{Hello, Purpose, Refusal, VERSION_MAX, VERSION_MIN};
+use super::hello::{Hello, Purpose, Refusal, VERSION};
 use super::kind::MessageKind;
 use super::limits;
 use super::message::{Lane, PageRun, PageRunRequest, PeerMessage};
@@ -27,7 +27,7 @@ fn encoded(group: u64, message: &PeerMessage) -> Vec<u8> {
 fn decoded(bytes: &[u8]) -> Result<(u64, PeerMessage), PeerError> {
     let mut shared = None;
     let mut reader = Reader::new(bytes, &mut shared);
-    let message = decode(&mut reader, VERSION_MAX)?;
+    let message = decode(&mut reader)?;
     reader.finish()?;
     Ok(message)
 }
@@ -201,7 +201,7 @@ fn kept_bytes_are_slices_of_one_copy() {
         .find(|entries| 2 < entries.len() && entries.iter().all(|entry| !entry.data.is_empty()));
     let bytes = encoded(0, &PeerMessage::Entries { sequence: 1, entries: entries.unwrap() });
     let mut shared = None;
-    let (_, message) = decode(&mut Reader::new(&bytes, &mut shared), VERSION_MAX).unwrap();
+    let (_, message) = decode(&mut Reader::new(&bytes, &mut shared)).unwrap();
     let shared = shared.unwrap();
     let PeerMessage::Entries { entries, .. } = message else {
         panic!("{message:?}");
@@ -213,20 +213,15 @@ fn kept_bytes_are_slices_of_one_copy() {
 
     let bytes = encoded(0, &raft(1, Body::TimeoutNow));
     let mut shared = None;
-    decode(&mut Reader::new(&bytes, &mut shared), VERSION_MAX).unwrap();
+    decode(&mut Reader::new(&bytes, &mut shared)).unwrap();
     assert_eq!(shared, None, "nothing to keep, nothing copied");
 }
 
 #[test]
-fn kinds_are_known_from_their_version_on() {
-    for kind in MessageKind::ALL {
-        assert!(VERSION_MIN <= kind.since() && kind.since() <= VERSION_MAX);
-        assert_eq!(MessageKind::check(*kind as u8, kind.since()), Ok(*kind));
-        assert_eq!(MessageKind::check(*kind as u8, kind.since() - 1), Err(PeerError::Kind));
-    }
-    let known: Vec<u8> = MessageKind::ALL.iter().map(|kind| *kind as u8).collect();
-    for number in (0..=u8::MAX).filter(|number| !known.contains(number)) {
-        assert_eq!(MessageKind::check(number, VERSION_MAX), Err(PeerError::Kind));
+fn only_the_numbers_of_kinds_are_known() {
+    for number in 0..=u8::MAX {
+        let kind = MessageKind::ALL.iter().find(|kind| **kind as u8 == number);
+        assert_eq!(MessageKind::of_number(number), kind.copied().ok_or(PeerError::Kind));
     }
 }
 
@@ -240,7 +235,6 @@ fn every_kind_uses_the_expected_lane() {
             | MessageKind::CommitOffer
             | MessageKind::Snapshot
             | MessageKind::Propose
-            | MessageKind::ProposeInTerm
             | MessageKind::Meta
             | MessageKind::Pages
             | MessageKind::Entries => Lane::Bulk,
@@ -288,28 +282,30 @@ fn hello_round_trips_and_ignores_trailing_bytes() {
         mine.purpose = purpose;
         let mut body = Vec::new();
         mine.encode(&mut body);
-        assert_eq!(Hello::decode(&body), Ok((VERSION_MAX, mine.clone())));
+        assert_eq!(Hello::decode(&body), Ok(mine.clone()));
         for size in 0..body.len() {
             assert_eq!(Hello::decode(&body[..size]), Err(PeerError::Truncated));
         }
         body.extend_from_slice(b"of a later version");
-        assert_eq!(Hello::decode(&body), Ok((VERSION_MAX, mine.clone())));
+        assert_eq!(Hello::decode(&body), Ok(mine.clone()));
     }
 }
 
 #[test]
-fn hello_chooses_the_newest_version_of_both() {
+fn a_hello_must_include_the_version_of_this_build() {
     let mut body = Vec::new();
     hello(1, 2).encode(&mut body);
     let mut with = |min: u16, max: u16| {
         body[..2].copy_from_slice(&min.to_le_bytes());
         body[2..4].copy_from_slice(&max.to_le_bytes());
-        Hello::decode(&body).map(|(version, _)| version)
+        Hello::decode(&body).map(drop)
     };
-    assert_eq!(with(0, VERSION_MAX + 5), Ok(VERSION_MAX));
-    assert_eq!(with(VERSION_MAX, VERSION_MAX), Ok(VERSION_MAX));
-    assert_eq!(with(VERSION_MAX + 1, VERSION_MAX + 1), Err(PeerError::Version));
-    assert_eq!(with(0, VERSION_MIN - 1), Err(PeerError::Version));
+    for (min, max) in [(1, VERSION), (VERSION, VERSION), (VERSION, VERSION + 5)] {
+        assert_eq!(with(min, max), Ok(()));
+    }
+    for (min, max) in [(1, VERSION - 1), (VERSION + 1, VERSION + 1)] {
+        assert_eq!(with(min, max), Err(PeerError::Version { min, max }));
+    }
     assert_eq!(with(2, 1), Err(PeerError::Field("version")));
 }
 
@@ -324,7 +320,7 @@ fn hello_is_bounded_whatever_the_names_are() {
     let mut body = Vec::new();
     mine.encode(&mut body);
     assert!(body.len() <= limits::HELLO_SIZE_BYTES_MAX - limits::FRAME_HEADER_SIZE_BYTES);
-    let (_, theirs) = Hello::decode(&body).unwrap();
+    let theirs = Hello::decode(&body).unwrap();
     assert_eq!(theirs.name.len(), limits::TEXT_SIZE_BYTES_MAX - 1, "cut between characters");
     assert!(mine.name.starts_with(&theirs.name));
     let kept: Vec<String> = (0..17).filter(|slot| *slot != 1).map(url).collect();
@@ -357,7 +353,6 @@ fn refusals_round_trip_and_unknown_ones_fail() {
         Refusal::WrongMember { member_id: u64::MAX },
         Refusal::Removed,
         Refusal::DataDirectory,
-        Refusal::Incarnation { known: 7 },
         Refusal::Version { min: 2, max: u16::MAX },
         Refusal::Busy,
         Refusal::SelfConnection,

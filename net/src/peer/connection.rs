@@ -19,8 +19,7 @@ use super::assembly::{Assembled, Assembly};
 use super::decode::decode;
 use super::error::{PeerError, SendError};
 use super::frame::{CheckedHeader, FrameKind};
-use super::hello::{Hello, MAGIC, Refusal, VERSION_MAX, VERSION_MIN, VERSION_WITH_SLOW_DISKS};
-use super::kind::MessageKind;
+use super::hello::{Hello, MAGIC, Refusal, VERSION};
 use super::limits::{
     FRAME_HEADER_SIZE_BYTES, FRAME_SIZE_BYTES_MAX, HELLO_SIZE_BYTES_MAX, SHARED_SIZE_BYTES_MIN,
 };
@@ -53,8 +52,6 @@ pub struct PeerConnection {
     magic_size_bytes: usize,
     assembly: Assembly,
     outbox: Outbox,
-    /// The negotiated protocol version; 0 until the peer's hello arrives.
-    version: u16,
     /// The member IDs of the two ends; 0 until they are known.
     own_member: u64,
     peer_member: u64,
@@ -95,7 +92,6 @@ impl PeerConnection {
             magic_size_bytes: 0,
             assembly: Assembly::default(),
             outbox: Outbox::new(),
-            version: 0,
             own_member: 0,
             peer_member: 0,
             sequence_sent: 0,
@@ -130,7 +126,7 @@ impl PeerConnection {
     /// close the connection.
     pub fn refuse(&mut self, refusal: Refusal) {
         assert!(self.phase == Phase::Deciding);
-        self.push_refusal(refusal.for_version(self.version));
+        self.push_refusal(refusal);
         self.phase = Phase::Closed;
     }
 
@@ -143,20 +139,12 @@ impl PeerConnection {
         if self.phase != Phase::Open {
             return Err(SendError::NotOpen);
         }
-        if self.version < MessageKind::of(message).since() {
-            return Err(SendError::Version);
-        }
         if let PeerMessage::Raft(message) = message {
             assert!(message.from == ReplicaId(self.own_member));
             assert!(message.to == ReplicaId(self.peer_member));
         }
         if let PeerMessage::Propose { sequence, .. } = message {
             assert!(*sequence == self.next_sequence());
-        }
-        if self.version < VERSION_WITH_SLOW_DISKS
-            && let Some(older) = with_slow_disk_as_age(message)
-        {
-            return self.outbox.push(group, &older);
         }
         self.outbox.push(group, message)?;
         if let PeerMessage::Propose { sequence, .. } = message {
@@ -205,11 +193,6 @@ impl PeerConnection {
     /// Whether the connection is to be closed once its output is sent.
     pub fn is_closed(&self) -> bool {
         self.phase == Phase::Closed
-    }
-
-    /// The negotiated protocol version, once the peer's hello has arrived.
-    pub fn version(&self) -> Option<u16> {
-        (self.version != 0).then_some(self.version)
     }
 
     fn process_input(
@@ -302,9 +285,7 @@ impl PeerConnection {
         next: Phase,
         events: &mut Vec<Event>,
     ) -> Result<(), PeerError> {
-        let (version, hello) = Hello::decode(body)?;
-        assert!(VERSION_MIN <= version && version <= VERSION_MAX);
-        self.version = version;
+        let hello = Hello::decode(body)?;
         self.peer_member = hello.from_member;
         self.phase = next;
         events.push(Event::Hello(hello));
@@ -320,7 +301,7 @@ impl PeerConnection {
     ) -> Result<(), PeerError> {
         let mut reader = Reader::new(body, shared);
         for _ in 0..count {
-            let (group, message) = decode(&mut reader, self.version)?;
+            let (group, message) = decode(&mut reader)?;
             if self.check_message(&message)? == Delivery::New {
                 events.push(Event::Message { group, message });
             }
@@ -378,8 +359,8 @@ impl PeerConnection {
     fn on_error(&mut self, error: PeerError) {
         assert!(self.phase != Phase::Closed || error == PeerError::Phase);
         self.outbox.drop_messages();
-        if error == PeerError::Version && self.phase == Phase::AwaitHello {
-            self.push_refusal(Refusal::Version { min: VERSION_MIN, max: VERSION_MAX });
+        if matches!(error, PeerError::Version { .. }) && self.phase == Phase::AwaitHello {
+            self.push_refusal(Refusal::Version { min: VERSION, max: VERSION });
         }
         self.phase = Phase::Closed;
         self.assembly = Assembly::default();
@@ -399,21 +380,4 @@ impl PeerConnection {
 enum Delivery {
     New,
     Repeated,
-}
-
-/// The form for an older peer of a message that reports a disk's health. Such a peer recognises a disk that is
-/// too slow for its checkpoints by a high sync age.
-fn with_slow_disk_as_age(message: &PeerMessage) -> Option<PeerMessage> {
-    use raft::Body::{AppendResponse, Heartbeat, HeartbeatResponse};
-    let PeerMessage::Raft(message) = message else { return None };
-    let mut body = match message.body {
-        AppendResponse { .. } | Heartbeat { .. } | HeartbeatResponse { .. } => message.body.clone(),
-        _ => return None,
-    };
-    if let AppendResponse { disk, .. } | Heartbeat { disk, .. } | HeartbeatResponse { disk, .. } =
-        &mut body
-    {
-        (disk.sync_age_us, disk.is_slow_for_checkpoints) = (disk.rated_age_us(), false);
-    }
-    Some(PeerMessage::Raft(raft::Message { body, ..*message }))
 }

@@ -8,7 +8,7 @@ use raft::{Body, Entry, EntryId, EntryKind, Index, ReplicaId, Term};
 
 use super::connection::{Event, PeerConnection};
 use super::error::{PeerError, SendError};
-use super::hello::{Hello, MAGIC, Refusal, Sniff, VERSION_MAX, VERSION_MIN, is_hello};
+use super::hello::{Hello, MAGIC, Refusal, Sniff, VERSION, is_hello};
 use super::limits;
 use super::message::{Lane, LeaderResponse, NotAppended, PeerMessage};
 use super::sample::{FROM, Sample, TO, hello};
@@ -217,10 +217,8 @@ fn both_sides_send_after_the_handshake() {
     let first = output(&mut dialer);
     assert!(!dialer.has_output());
     assert_eq!(received(&mut acceptor, &first), [Event::Hello(hello(TO, FROM))]);
-    assert_eq!(acceptor.version(), Some(VERSION_MAX));
     acceptor.accept(&hello(FROM, TO));
     assert_eq!(received(&mut dialer, &output(&mut acceptor)), [Event::Hello(hello(FROM, TO))]);
-    assert_eq!(dialer.version(), Some(VERSION_MAX));
     let message = Sample::new(1).message_of(super::MessageKind::LeaderRequest, 0);
     for _ in 0..2 {
         dialer.send(1, &message).unwrap();
@@ -247,56 +245,26 @@ fn a_refusal_ends_the_dialer_and_the_acceptor() {
 }
 
 /// Returns the first bytes sent by a dialer that supports versions `min` to `max`.
-fn hello_of_versions(min: u8, max: u8) -> Vec<u8> {
+fn hello_of_versions(min: u16, max: u16) -> Vec<u8> {
     let mut first = output(&mut dialer());
     // The versions follow the magic and the frame header. Changing them needs new checksums.
     let frame = &mut first[MAGIC.len()..];
-    frame[limits::FRAME_HEADER_SIZE_BYTES..][..4].copy_from_slice(&[min, 0, max, 0]);
+    frame[limits::FRAME_HEADER_SIZE_BYTES..][..4]
+        .copy_from_slice([min, max].map(u16::to_le_bytes).as_flattened());
     super::frame::finish_frame(frame, 0, super::frame::FrameKind::Hello);
     first
 }
 
 #[test]
-fn an_older_peer_is_not_sent_newer_messages() {
-    let mut acceptor = PeerConnection::acceptor();
-    received(&mut acceptor, &hello_of_versions(1, 1));
-    assert_eq!(acceptor.version(), Some(1));
-    acceptor.accept(&hello(FROM, TO));
-    output(&mut acceptor);
-    let newer = Sample::new(1).message_of(super::MessageKind::Checkpoint, 0);
-    assert_eq!(acceptor.send(1, &newer), Err(SendError::Version));
-    assert!(!acceptor.has_output());
-    acceptor.send(1, &PeerMessage::MetaRequest).unwrap();
-}
-
-#[test]
-fn an_older_peer_gets_a_high_sync_age_for_a_disk_that_is_slow_for_its_checkpoints() {
-    let sent = |version, sync_age_us, is_slow_for_checkpoints| {
-        let mut acceptor = PeerConnection::acceptor();
-        received(&mut acceptor, &hello_of_versions(1, version));
-        acceptor.accept(&hello(FROM, TO));
-        output(&mut acceptor);
-        let disk = raft::DiskHealth { sync_age_us, is_stuck: false, is_slow_for_checkpoints };
-        let (from, to, body) =
-            (ReplicaId(FROM), ReplicaId(TO), Body::HeartbeatResponse { round: 1, disk });
-        acceptor
-            .send(1, &PeerMessage::Raft(raft::Message { from, to, term: Term(1), body }))
-            .unwrap();
-        output(&mut acceptor)
-    };
-    assert_eq!(sent(10, 7, true), sent(11, 100_000, false));
-    assert_eq!(sent(10, 200_000, true), sent(11, 200_000, false));
-    assert_ne!(sent(11, 7, true), sent(11, 100_000, false));
-}
-
-#[test]
 fn a_version_refusal_names_the_supported_range() {
-    let first = hello_of_versions(VERSION_MAX as u8 + 1, VERSION_MAX as u8 + 2);
-    let mut acceptor = PeerConnection::acceptor();
-    assert_eq!(refused(&mut acceptor, &first), PeerError::Version);
-    let refusal = Refusal::Version { min: VERSION_MIN, max: VERSION_MAX };
-    assert_eq!(received(&mut dialer(), &output(&mut acceptor)), [Event::Refused(refusal)]);
-    assert_eq!(refused(&mut dialer(), &first), PeerError::Version);
+    for (min, max) in [(1, VERSION - 1), (VERSION + 1, VERSION + 2)] {
+        let first = hello_of_versions(min, max);
+        let mut acceptor = PeerConnection::acceptor();
+        assert_eq!(refused(&mut acceptor, &first), PeerError::Version { min, max });
+        let refusal = Refusal::Version { min: VERSION, max: VERSION };
+        assert_eq!(received(&mut dialer(), &output(&mut acceptor)), [Event::Refused(refusal)]);
+        assert_eq!(refused(&mut dialer(), &first), PeerError::Version { min, max });
+    }
 }
 
 #[test]
@@ -421,7 +389,7 @@ fn raft_messages_must_name_both_ends_of_the_connection() {
 fn proposals_are_numbered_and_a_repeated_one_is_dropped() {
     let propose = |sequence| PeerMessage::Propose {
         sequence,
-        term: None,
+        term: Term(1),
         command: Bytes::from_static(b"put"),
     };
     let (mut acceptor, mut dialing) = open();
@@ -476,7 +444,9 @@ fn control_leaves_before_bulk_and_each_keeps_its_order() {
                 // Once the large message has left, queue one more message in each lane.
                 let sequence = acceptor.next_sequence();
                 let command = Bytes::from_static(b"late");
-                acceptor.send(1, &PeerMessage::Propose { sequence, term: None, command }).unwrap();
+                acceptor
+                    .send(1, &PeerMessage::Propose { sequence, term: Term(1), command })
+                    .unwrap();
                 acceptor.send(1, &control(3)).unwrap();
             }
         })
@@ -488,7 +458,7 @@ fn control_leaves_before_bulk_and_each_keeps_its_order() {
     }
     assert_eq!(frames.len(), 4);
     let late =
-        PeerMessage::Propose { sequence: 1, term: None, command: Bytes::from_static(b"late") };
+        PeerMessage::Propose { sequence: 1, term: Term(1), command: Bytes::from_static(b"late") };
     let expected = [control(1), control(2), append(1, large), control(3), append(2, 10), late];
     assert_eq!(events, expected.map(|message| message_event(&message)));
 }

@@ -29,12 +29,12 @@ use super::reader::{Reader, check_index, check_reserved, check_term};
 use super::watermark::Watermark;
 
 /// Decodes the next message in a frame's body and returns it with its group ID.
-pub(super) fn decode(body: &mut Reader<'_>, version: u16) -> Result<(u64, PeerMessage), PeerError> {
+pub(super) fn decode(body: &mut Reader<'_>) -> Result<(u64, PeerMessage), PeerError> {
     let fields: &MessageFields = body.fixed()?;
     check_reserved(&fields.reserved)?;
     let size = fields.size_bytes.get() as usize;
     let rest = size.checked_sub(size_of::<MessageFields>()).ok_or(PeerError::Count)?;
-    let kind = MessageKind::check(fields.kind, version)?;
+    let kind = MessageKind::of_number(fields.kind)?;
     let group = fields.group.get();
     let mut part = body.part(rest)?;
     let message = decode_kind(kind, rest, &mut part)?;
@@ -50,12 +50,7 @@ fn decode_kind(
     Ok(match kind {
         MessageKind::Propose => {
             let sequence = part.fixed::<U64>()?.get();
-            let command = part.shared_bytes(size_bytes - size_of::<U64>())?;
-            PeerMessage::Propose { sequence, term: None, command }
-        }
-        MessageKind::ProposeInTerm => {
-            let sequence = part.fixed::<U64>()?.get();
-            let term = Some(check_term(part.fixed::<U64>()?.get())?);
+            let term = check_term(part.fixed::<U64>()?.get())?;
             let command = part.shared_bytes(size_bytes - 2 * size_of::<U64>())?;
             PeerMessage::Propose { sequence, term, command }
         }
@@ -220,7 +215,6 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
         }
         MessageKind::Propose
         | MessageKind::NotAppended
-        | MessageKind::ProposeInTerm
         | MessageKind::CommitNoticeMode
         | MessageKind::LeaderRequest
         | MessageKind::LeaderResponse

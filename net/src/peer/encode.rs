@@ -63,10 +63,7 @@ pub(super) fn check_size_bytes(message: &PeerMessage) -> Option<usize> {
 fn size_bytes(message: &PeerMessage) -> usize {
     let body = match message {
         PeerMessage::Raft(message) => size_of::<RaftFields>() + raft_size_bytes(&message.body),
-        PeerMessage::Propose { term, command, .. } => {
-            let numbers = 1 + usize::from(term.is_some());
-            numbers * size_of::<U64>() + command.len()
-        }
+        PeerMessage::Propose { command, .. } => 2 * size_of::<U64>() + command.len(),
         PeerMessage::NotAppended { .. } => size_of::<NotAppendedFields>(),
         PeerMessage::CommitNoticeMode { .. } => size_of::<CommitNoticeModeFields>(),
         PeerMessage::LeaderRequest { .. } => size_of::<LeaderRequestFields>(),
@@ -157,9 +154,7 @@ pub(super) fn encode(group: u64, message: &PeerMessage, size_bytes: usize, outpu
         PeerMessage::Raft(message) => encode_raft(message, output),
         PeerMessage::Propose { sequence, term, command } => {
             push(output, &U64::new(*sequence));
-            if let Some(term) = term {
-                push(output, &U64::new(term.0));
-            }
+            push(output, &U64::new(term.0));
             output.extend_from_slice(command);
         }
         PeerMessage::NotAppended { sequence, reason } => {

@@ -19,7 +19,7 @@ pub enum PeerError {
     /// A frame is missing or repeated.
     #[error("peer: frame missing or repeated")]
     FrameNumber,
-    /// The kind of a frame or message does not exist in the negotiated version.
+    /// The kind of a frame or message is unknown.
     #[error("peer: unknown kind of frame or message")]
     Kind,
     /// A message's size or a frame's count does not fit the body.
@@ -46,7 +46,12 @@ pub enum PeerError {
     Phase,
     /// The two sides have no protocol version in common.
     #[error("peer: no common version of the protocol")]
-    Version,
+    Version {
+        /// Oldest version that the peer supports.
+        min: u16,
+        /// Newest version that the peer supports.
+        max: u16,
+    },
     /// A Raft message's sender or recipient does not match the ends of the connection.
     #[error("peer: Raft message has the wrong sender or recipient")]
     Member,
@@ -67,7 +72,4 @@ pub enum SendError {
     /// The message exceeds a limit of the protocol.
     #[error("peer: message too large")]
     TooLarge,
-    /// The negotiated protocol version does not have this kind of message.
-    #[error("peer: the peer's protocol version does not support this message")]
-    Version,
 }

@@ -28,23 +28,8 @@ use super::watermark::Watermark;
 /// port.
 pub const MAGIC: [u8; 8] = *b"corepeer";
 
-/// Oldest protocol version that this build supports.
-pub const VERSION_MIN: u16 = 1;
-
-/// Newest protocol version that this build supports.
-pub const VERSION_MAX: u16 = 11;
-
-/// The first protocol version whose hello has a cluster version and a watermark.
-const VERSION_WITH_WATERMARKS: u16 = 4;
-
-/// The first protocol version whose hello has a leader priority.
-const VERSION_WITH_PRIORITY: u16 = 8;
-
-/// The first protocol version that has process IDs, URL checks and [`Refusal::Copy`].
-const VERSION_WITH_CHECKS: u16 = 10;
-
-/// The first protocol version in which a member reports that its disk is too slow for its checkpoints.
-pub(super) const VERSION_WITH_SLOW_DISKS: u16 = 11;
+/// The only protocol version that this build supports.
+pub const VERSION: u16 = 11;
 
 /// Whether a newly accepted connection uses the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,8 +50,7 @@ pub enum Purpose {
     Raft,
     /// One snapshot. The member that receives the snapshot dials.
     Snapshot,
-    /// Only the hellos, which show the dialer what process responds at a URL. Before protocol version 10,
-    /// the acceptor takes it for a snapshot connection.
+    /// Only the hellos, which show the dialer what process responds at a URL.
     Check,
 }
 
@@ -94,13 +78,13 @@ pub struct Hello {
     pub name: String,
     /// Where the sender can be reached.
     pub peer_urls: Vec<String>,
-    /// The highest cluster version that the sender supports; 1 before protocol version 4.
+    /// The highest cluster version that the sender supports.
     pub cluster_version_max: u16,
     /// The last watermark that the sender received from the receiver; all zeros if there is none.
     pub witnessed: Watermark,
-    /// The sender's `--leader-priority`; 0 before protocol version 8.
+    /// The sender's `--leader-priority`.
     pub leader_priority: u16,
-    /// A random number that the sender draws at each start; 0 before protocol version 10.
+    /// A random number that the sender draws at each start.
     pub process_id: u64,
 }
 
@@ -126,13 +110,7 @@ pub enum Refusal {
     Removed,
     /// The acceptor knows the dialer's member ID with a different data directory.
     DataDirectory,
-    /// The acceptor has seen a later incarnation of the dialer, so the dialer's data directory is
-    /// an old copy.
-    Incarnation {
-        /// The highest incarnation that the acceptor has seen.
-        known: u64,
-    },
-    /// The two sides have no version in common.
+    /// The two sides have no protocol version in common, or the dialer lacks the cluster version.
     Version {
         /// Oldest version that the acceptor supports.
         min: u16,
@@ -235,10 +213,8 @@ impl Hello {
     pub(super) fn encode(&self, output: &mut Vec<u8>) {
         assert!(self.from_member != 0);
         assert!(0 < self.cores);
-        let versions = HelloVersions {
-            version_min: U16::new(VERSION_MIN),
-            version_max: U16::new(VERSION_MAX),
-        };
+        let versions =
+            HelloVersions { version_min: U16::new(VERSION), version_max: U16::new(VERSION) };
         output.extend_from_slice(versions.as_bytes());
         let fields = HelloFields {
             cores: U16::new(self.cores),
@@ -266,12 +242,11 @@ impl Hello {
         output.push(u8::from(self.purpose == Purpose::Check));
     }
 
-    /// Decodes a hello and returns it with the negotiated protocol version.
-    pub(super) fn decode(body: &[u8]) -> Result<(u16, Hello), PeerError> {
+    pub(super) fn decode(body: &[u8]) -> Result<Hello, PeerError> {
         let mut nothing_shared = None;
         let mut reader = Reader::new(body, &mut nothing_shared);
         let versions: &HelloVersions = reader.fixed()?;
-        let version = choose_version(versions.version_min.get(), versions.version_max.get())?;
+        check_versions(versions.version_min.get(), versions.version_max.get())?;
         let fields: &HelloFields = reader.fixed()?;
         check_reserved(&[fields.reserved])?;
         if fields.from_member.get() == 0 {
@@ -286,17 +261,12 @@ impl Hello {
             return Err(PeerError::Field("peer_urls"));
         }
         let peer_urls = (0..count).map(|_| text(&mut reader)).collect::<Result<_, _>>()?;
-        let (cluster_version_max, witnessed) = match VERSION_WITH_WATERMARKS <= version {
-            true => (reader.fixed::<U16>()?.get(), Watermark::from_bytes(reader.fixed()?)),
-            false => (1, Watermark::default()),
-        };
-        let leader_priority =
-            if VERSION_WITH_PRIORITY <= version { reader.fixed::<U16>()?.get() } else { 0 };
-        let (process_id, check) = match VERSION_WITH_CHECKS <= version {
-            true => (reader.fixed::<U64>()?.get(), *reader.fixed::<u8>()?),
-            false => (0, 0),
-        };
-        let hello = Hello {
+        let cluster_version_max = reader.fixed::<U16>()?.get();
+        let witnessed = Watermark::from_bytes(reader.fixed()?);
+        let leader_priority = reader.fixed::<U16>()?.get();
+        let process_id = reader.fixed::<U64>()?.get();
+        let check = *reader.fixed::<u8>()?;
+        Ok(Hello {
             cluster_id: fields.cluster_id.get(),
             epoch: fields.epoch.get(),
             from_member: fields.from_member.get(),
@@ -311,17 +281,11 @@ impl Hello {
             witnessed,
             leader_priority,
             process_id,
-        };
-        Ok((version, hello))
+        })
     }
 }
 
 impl Refusal {
-    /// The nearest refusal that a peer of this protocol version understands.
-    pub(super) fn for_version(self, version: u16) -> Refusal {
-        if self == Refusal::Copy && version < VERSION_WITH_CHECKS { Refusal::Busy } else { self }
-    }
-
     pub(super) fn encode(self, output: &mut Vec<u8>) {
         let (reason, first, second) = match self {
             Refusal::Cluster { cluster_id } => (1, cluster_id, 0),
@@ -329,7 +293,6 @@ impl Refusal {
             Refusal::WrongMember { member_id } => (3, member_id, 0),
             Refusal::Removed => (4, 0, 0),
             Refusal::DataDirectory => (5, 0, 0),
-            Refusal::Incarnation { known } => (6, known, 0),
             Refusal::Version { min, max } => (7, u64::from(min), u64::from(max)),
             Refusal::Busy => (8, 0, 0),
             Refusal::SelfConnection => (9, 0, 0),
@@ -355,7 +318,6 @@ impl Refusal {
             3 => Refusal::WrongMember { member_id: first },
             4 => Refusal::Removed,
             5 => Refusal::DataDirectory,
-            6 => Refusal::Incarnation { known: first },
             7 => Refusal::Version { min: version(first)?, max: version(second)? },
             8 => Refusal::Busy,
             9 => Refusal::SelfConnection,
@@ -366,13 +328,12 @@ impl Refusal {
     }
 }
 
-/// Returns the newest version that both sides support.
-fn choose_version(min: u16, max: u16) -> Result<u16, PeerError> {
+/// Checks that the peer's range of versions includes this build's.
+fn check_versions(min: u16, max: u16) -> Result<(), PeerError> {
     if max < min {
         return Err(PeerError::Field("version"));
     }
-    let newest = max.min(VERSION_MAX);
-    if min.max(VERSION_MIN) <= newest { Ok(newest) } else { Err(PeerError::Version) }
+    if (min..=max).contains(&VERSION) { Ok(()) } else { Err(PeerError::Version { min, max }) }
 }
 
 fn purpose_number(purpose: Purpose) -> u8 {

@@ -15,7 +15,7 @@ use super::error::PeerError;
 use super::reader::{Reader, check_index, check_reserved, check_term};
 use super::watermark::Watermark;
 
-/// A message about a hosted group, or about the connection that hosted groups share.
+/// A message about a hosted group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HostedMessage {
     /// The sender runs the group. It holds the last watermark that the receiver's replica sent.
@@ -32,8 +32,6 @@ pub enum HostedMessage {
         /// The sender's commit index.
         commit: Index,
     },
-    /// The sender's core is alive. This stands for the heartbeats of all quiescent groups.
-    Heartbeat,
 }
 
 impl HostedMessage {
@@ -46,14 +44,13 @@ impl HostedMessage {
             HostedMessage::Attached(_) => 2,
             HostedMessage::Removed => 3,
             HostedMessage::Quiesce { .. } => 4,
-            HostedMessage::Heartbeat => 5,
         };
         match self {
             HostedMessage::Attach(seen) | HostedMessage::Attached(seen) => body = seen.to_bytes(),
             HostedMessage::Quiesce { term, commit } => {
                 body[..16].copy_from_slice([term.0, commit.0].map(u64::to_le_bytes).as_flattened());
             }
-            HostedMessage::Removed | HostedMessage::Heartbeat => {}
+            HostedMessage::Removed => {}
         }
         output.extend_from_slice(&number.to_le_bytes());
         output.extend_from_slice(&body);
@@ -69,7 +66,6 @@ impl HostedMessage {
                 let commit = check_index(part.fixed::<U64>()?.get())?;
                 (HostedMessage::Quiesce { term, commit }, 16)
             }
-            5 => (HostedMessage::Heartbeat, Watermark::SIZE_BYTES),
             _ => return Err(PeerError::Field("hosted message type")),
         };
         check_reserved(part.bytes(unused_bytes)?)?;

@@ -1,8 +1,8 @@
-//! The table of peer message kinds: the number of each kind on the wire, and the protocol version
-//! that introduced it.
+//! The table of peer message kinds: the number of each kind on the wire.
 //!
 //! Invariants:
-//! - The meaning of a number never changes. A new or changed message gets a new row.
+//! - The meaning of a number never changes. A new or changed message gets a new row, and a new
+//!   protocol version.
 //!
 //! Source: docs/format/peer.md.
 
@@ -12,7 +12,7 @@ use super::error::PeerError;
 use super::message::PeerMessage;
 
 macro_rules! kinds {
-    ($($(#[$doc:meta])* $name:ident = $number:literal since $version:literal,)*) => {
+    ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
         /// The kind of a peer message.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[repr(u8)]
@@ -24,17 +24,10 @@ macro_rules! kinds {
             /// All kinds.
             pub const ALL: &'static [MessageKind] = &[$(MessageKind::$name,)*];
 
-            /// The protocol version that introduced this kind.
-            pub fn since(self) -> u16 {
-                match self {
-                    $(MessageKind::$name => $version,)*
-                }
-            }
-
-            fn of_number(number: u8) -> Option<MessageKind> {
+            pub(super) fn of_number(number: u8) -> Result<MessageKind, PeerError> {
                 match number {
-                    $($number => Some(MessageKind::$name),)*
-                    _ => None,
+                    $($number => Ok(MessageKind::$name),)*
+                    _ => Err(PeerError::Kind),
                 }
             }
         }
@@ -43,85 +36,83 @@ macro_rules! kinds {
 
 kinds! {
     /// Raft: pre-vote request.
-    PreVoteRequest = 0x01 since 1,
+    PreVoteRequest = 0x01,
     /// Raft: pre-vote response.
-    PreVoteResponse = 0x02 since 1,
+    PreVoteResponse = 0x02,
     /// Raft: vote request.
-    VoteRequest = 0x03 since 1,
+    VoteRequest = 0x03,
     /// Raft: vote response.
-    VoteResponse = 0x04 since 1,
+    VoteResponse = 0x04,
     /// Raft: entries to append.
-    Append = 0x05 since 1,
+    Append = 0x05,
     /// Raft: response to entries or to a snapshot.
-    AppendResponse = 0x06 since 1,
+    AppendResponse = 0x06,
     /// Raft: heartbeat.
-    Heartbeat = 0x07 since 1,
+    Heartbeat = 0x07,
     /// Raft: heartbeat response.
-    HeartbeatResponse = 0x08 since 1,
+    HeartbeatResponse = 0x08,
     /// Raft: the leader offers a snapshot.
-    Snapshot = 0x09 since 1,
+    Snapshot = 0x09,
     /// Raft: the receiver should start an election at once.
-    TimeoutNow = 0x0a since 1,
+    TimeoutNow = 0x0a,
     /// Raft: request for a leadership transfer.
-    TransferRequest = 0x0b since 1,
+    TransferRequest = 0x0b,
     /// Raft: request for the commit index that a linearizable read must wait for.
-    ReadIndexRequest = 0x0c since 1,
+    ReadIndexRequest = 0x0c,
     /// Raft: read index response.
-    ReadIndexResponse = 0x0d since 1,
+    ReadIndexResponse = 0x0d,
     /// Raft: the receiver's term is stale.
-    StaleTerm = 0x0e since 1,
+    StaleTerm = 0x0e,
     /// Raft: a commit notice, which needs no response.
-    Commit = 0x0f since 1,
+    Commit = 0x0f,
     /// Raft: a read index request whose sender counts towards the quorum.
-    CountedReadRequest = 0x10 since 8,
+    CountedReadRequest = 0x10,
     /// Raft: the receiver may commit entries once it has synced them.
-    CommitOffer = 0x11 since 8,
-    /// A forwarded proposal.
-    Propose = 0x20 since 1,
+    CommitOffer = 0x11,
     /// A forwarded proposal was not appended.
-    NotAppended = 0x21 since 1,
-    /// A forwarded proposal that is valid in one term only.
-    ProposeInTerm = 0x24 since 3,
+    NotAppended = 0x21,
+    /// A forwarded proposal.
+    Propose = 0x24,
     /// How soon a follower wants commit notices.
-    CommitNoticeMode = 0x25 since 3,
+    CommitNoticeMode = 0x25,
     /// A request that only the leader can serve.
-    LeaderRequest = 0x22 since 1,
+    LeaderRequest = 0x22,
     /// The leader's response to such a request.
-    LeaderResponse = 0x23 since 1,
+    LeaderResponse = 0x23,
     /// A lease renewal whose caller the leader authorizes.
-    Renewal = 0x26 since 9,
+    Renewal = 0x26,
     /// Request for the newest checkpoint's meta page.
-    MetaRequest = 0x30 since 1,
+    MetaRequest = 0x30,
     /// The newest checkpoint's meta page.
-    Meta = 0x31 since 1,
+    Meta = 0x31,
     /// Request for pages.
-    PageRequest = 0x32 since 1,
+    PageRequest = 0x32,
     /// The requested pages.
-    Pages = 0x33 since 1,
+    Pages = 0x33,
     /// Request for entries of the log.
-    EntriesRequest = 0x34 since 1,
+    EntriesRequest = 0x34,
     /// The requested log entries.
-    Entries = 0x35 since 1,
+    Entries = 0x35,
     /// The sender has a checkpoint.
-    Checkpoint = 0x36 since 2,
+    Checkpoint = 0x36,
     /// The sender's durable progress.
-    Watermark = 0x37 since 4,
+    Watermark = 0x37,
     /// The sender may have lost votes or entries and requests a recovery report.
-    RecoveryRequest = 0x38 since 4,
+    RecoveryRequest = 0x38,
     /// The response to a recovery request.
-    RecoveryReport = 0x39 since 4,
+    RecoveryReport = 0x39,
     /// What the sender needs of the removal of compacted versions.
-    Pin = 0x3a since 6,
+    Pin = 0x3a,
     /// Requests the states of the receiver's groups.
-    SummaryRequest = 0x3b since 7,
+    SummaryRequest = 0x3b,
     /// The response to a summary request.
-    Summary = 0x3c since 7,
+    Summary = 0x3c,
     /// The members from which the sender receives.
-    Reach = 0x3d since 9,
+    Reach = 0x3d,
     /// How far the leader has applied the log.
-    Applied = 0x3e since 9,
+    Applied = 0x3e,
     /// A message of a connection that hosted groups share.
-    Hosted = 0x40 since 5,
+    Hosted = 0x40,
 }
 
 impl MessageKind {
@@ -129,8 +120,7 @@ impl MessageKind {
     pub fn of(message: &PeerMessage) -> MessageKind {
         match message {
             PeerMessage::Raft(message) => MessageKind::of_raft(&message.body),
-            PeerMessage::Propose { term: None, .. } => MessageKind::Propose,
-            PeerMessage::Propose { term: Some(_), .. } => MessageKind::ProposeInTerm,
+            PeerMessage::Propose { .. } => MessageKind::Propose,
             PeerMessage::CommitNoticeMode { .. } => MessageKind::CommitNoticeMode,
             PeerMessage::NotAppended { .. } => MessageKind::NotAppended,
             PeerMessage::LeaderRequest { .. } => MessageKind::LeaderRequest,
@@ -175,11 +165,5 @@ impl MessageKind {
             Body::Commit { .. } => MessageKind::Commit,
             Body::CommitOffer { .. } => MessageKind::CommitOffer,
         }
-    }
-
-    /// Returns the kind with this number, if it exists in protocol `version`.
-    pub(super) fn check(number: u8, version: u16) -> Result<MessageKind, PeerError> {
-        let kind = MessageKind::of_number(number).ok_or(PeerError::Kind)?;
-        if kind.since() <= version { Ok(kind) } else { Err(PeerError::Kind) }
     }
 }

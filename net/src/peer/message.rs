@@ -27,8 +27,8 @@ pub enum PeerMessage {
     Propose {
         /// The proposal's number on this connection, counted from 1 without gaps.
         sequence: u64,
-        /// The only term in which the command may be appended. `None` before protocol version 3.
-        term: Option<Term>,
+        /// The only term in which the command may be appended.
+        term: Term,
         /// The entry's data.
         command: Bytes,
     },

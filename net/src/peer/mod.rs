@@ -31,9 +31,7 @@ mod watermark;
 
 pub use connection::{Event, PeerConnection};
 pub use error::{PeerError, SendError};
-pub use hello::{
-    Hello, MAGIC, Purpose, Refusal, Sniff, VERSION_MAX, VERSION_MIN, is_hello, peek_cluster_id,
-};
+pub use hello::{Hello, MAGIC, Purpose, Refusal, Sniff, VERSION, is_hello, peek_cluster_id};
 pub use hosted::HostedMessage;
 pub use kind::MessageKind;
 pub use message::{

@@ -17,10 +17,10 @@ use super::message::{
 
 /// The member IDs of the sender and the receiver in the tests.
 /// One message of each type that hosted groups use.
-pub(super) fn hosted_messages(seen: super::Watermark, last: EntryId) -> [super::HostedMessage; 5] {
-    use super::HostedMessage::{Attach, Attached, Heartbeat, Quiesce, Removed};
+pub(super) fn hosted_messages(seen: super::Watermark, last: EntryId) -> [super::HostedMessage; 4] {
+    use super::HostedMessage::{Attach, Attached, Quiesce, Removed};
     let quiesce = Quiesce { term: last.term, commit: last.index };
-    [Attach(seen), Attached(seen), Removed, quiesce, Heartbeat]
+    [Attach(seen), Attached(seen), Removed, quiesce]
 }
 
 pub(super) const FROM: u64 = 0xf00;
@@ -225,10 +225,7 @@ impl Sample {
         let sequence = self.next();
         match kind {
             MessageKind::Propose => {
-                PeerMessage::Propose { sequence: proposal, term: None, command: self.bytes(500) }
-            }
-            MessageKind::ProposeInTerm => {
-                let term = Some(Term(self.number()));
+                let term = Term(self.number());
                 PeerMessage::Propose { sequence: proposal, term, command: self.bytes(500) }
             }
             MessageKind::CommitNoticeMode => {

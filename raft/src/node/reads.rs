@@ -200,7 +200,7 @@ impl RaftNode {
     }
 
     /// Responds to the confirmed reads whose index is committed. A follower that is not counted gets no
-    /// offer, so it loses nothing by the wait, and an older release expects a committed index.
+    /// offer, so it loses nothing by the wait.
     pub(super) fn respond_to_remote_reads(&mut self) {
         while let Some(read) = self.reads.pop_confirmed_remote(self.log.commit()) {
             self.respond_to_read(read);

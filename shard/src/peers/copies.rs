@@ -17,9 +17,7 @@
 
 use std::collections::BTreeMap;
 
-use api::{ClusterVersion, Feature};
 use net::peer::{Hello, Purpose, Refusal};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Peers;
 use super::link::Link;
@@ -38,11 +36,7 @@ pub(super) struct Process(u64);
 
 impl Process {
     pub fn of(hello: &Hello) -> Process {
-        Process(match hello.process_id {
-            // This distinguishes most processes of an older release.
-            0 => xxh3_64_with_seed(hello.peer_urls.join(",").as_bytes(), hello.incarnation),
-            id => id,
-        })
+        Process(hello.process_id)
     }
 }
 
@@ -198,8 +192,6 @@ impl Peers {
         self.close(connection, fx);
         let holder = match response {
             Ok(hello) if self.has_directory_of(member, &hello) => Process::of(&hello),
-            // An older release responds like this to a copy of itself.
-            Err(Refusal::SelfConnection) if member == self.own_hello.from_member => Process(0),
             _ => return,
         };
         let Some(address) = self.addresses.get_mut(&member) else { return };
@@ -268,7 +260,7 @@ impl Peers {
     /// Whether this process may dial its peers. One that does not advertise its stored URLs first checks them
     /// itself. If it finds another process there, it is either a copy or a member that has moved, and only
     /// its peers know which.
-    pub(super) fn may_dial(&mut self, version: ClusterVersion, fx: &mut Effects) -> bool {
+    pub(super) fn may_dial(&mut self, fx: &mut Effects) -> bool {
         let (own, process) = (self.own_hello.from_member, Process::of(&self.own_hello));
         if self.addresses.get(&own).is_none_or(|it| it.is_advertised_in(&self.own_hello)) {
             return true;
@@ -277,14 +269,7 @@ impl Peers {
             Verdict::Admitted | Verdict::Unverified => true,
             Verdict::Pending => false,
             // Shared connections leave the question to the default keyspace.
-            Verdict::Copy if self.group.is_none() => false,
-            // From this version on, every member refuses a copy. An older one might admit it in place of its
-            // original, so a copy must not dial that one.
-            Verdict::Copy if version.has(Feature::RefusedCopies) => true,
-            Verdict::Copy => {
-                fx.push(Effect::EndAsPossibleCopy);
-                false
-            }
+            Verdict::Copy => self.group.is_some(),
         }
     }
 

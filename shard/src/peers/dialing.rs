@@ -7,7 +7,6 @@
 //! - A lost connection is redialed at once. If that dial is refused, nothing listens on the peer's
 //!   port, so the peer's process is reported as gone (`PeerEvent::Gone`).
 
-use api::ClusterVersion;
 use net::peer::Purpose;
 use serde_json::json;
 
@@ -39,7 +38,7 @@ impl Peers {
     }
 
     /// Dials the peers that are due, and closes connections whose handshake has timed out.
-    pub fn tick(&mut self, now_us: u64, version: ClusterVersion, fx: &mut Effects) {
+    pub fn tick(&mut self, now_us: u64, fx: &mut Effects) {
         assert!(self.now_us <= now_us);
         self.now_us = now_us;
         if self.is_metadata_lost {
@@ -48,7 +47,7 @@ impl Peers {
         if !self.unopened.is_empty() {
             self.end_late_handshakes(fx);
         }
-        if self.peers.values().any(Peer::wants_dial) && self.may_dial(version, fx) {
+        if self.peers.values().any(Peer::wants_dial) && self.may_dial(fx) {
             self.dial_members(fx);
         }
     }

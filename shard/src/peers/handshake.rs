@@ -13,8 +13,7 @@
 //!
 //! Source: docs/design/replication.md.
 
-use api::Feature;
-use net::peer::{Event, Hello, MessageKind, PeerMessage, Purpose, Refusal, Watermark};
+use net::peer::{Event, Hello, MessageKind, PeerMessage, Purpose, Refusal, VERSION};
 use serde_json::json;
 
 use super::copies::{Process, Verdict};
@@ -225,16 +224,14 @@ impl Peers {
     /// - Its data-directory ID differs from the recorded one.
     ///
     /// A peer that runs on an old copy of its data directory is admitted, because it detects the
-    /// rollback from this member's hello and recovers. Release 0.1 cannot do that, so such a peer
-    /// of that release is refused.
+    /// rollback from this member's hello and recovers.
     fn check_hello(&self, hello: &Hello, context: &HandshakeContext<'_>) -> Result<(), Refusal> {
         self.check_ids(hello)?;
         if context.removed_ids.binary_search(&hello.from_member).is_ok() {
             return Err(Refusal::Removed);
         }
         if hello.cluster_version_max < context.cluster_version.number() {
-            let version = net::peer::VERSION_MAX;
-            return Err(Refusal::Version { min: version, max: version });
+            return Err(Refusal::Version { min: VERSION, max: VERSION });
         }
         let Some(peer) = self.peers.get(&hello.from_member) else {
             // Removed members were refused above and do not count against the limit.
@@ -243,14 +240,8 @@ impl Peers {
             let non_members = non_members.count();
             return if non_members < NON_MEMBERS_MAX { Ok(()) } else { Err(Refusal::Busy) };
         };
-        let Some(identity) = peer.identity else { return Ok(()) };
-        if identity.birth_id != hello.birth_id {
+        if peer.identity.is_some_and(|identity| identity.birth_id != hello.birth_id) {
             return Err(Refusal::DataDirectory);
-        }
-        if hello.incarnation < identity.incarnation
-            && hello.cluster_version_max < Feature::Recovery.since().number()
-        {
-            return Err(Refusal::Incarnation { known: identity.incarnation });
         }
         Ok(())
     }
@@ -439,10 +430,6 @@ impl Peers {
             Refusal::Removed => self.events.push(PeerEvent::Removed),
             Refusal::Copy => fx.push(Effect::EndAsCopy),
             Refusal::DataDirectory => self.events.push(PeerEvent::DataDirectoryMismatch { member }),
-            Refusal::Incarnation { known: incarnation } => {
-                let watermark = Watermark { incarnation, ..Watermark::default() };
-                self.events.push(PeerEvent::Witnessed { member, watermark });
-            }
             _ => {}
         }
         self.log_refusal(member, Refuser::Peer, refusal, fx);

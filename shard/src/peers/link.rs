@@ -7,7 +7,7 @@
 //! - The handshake records the peer's identity in the WAL. Until that record is durable, received
 //!   messages are held back and the socket is not read.
 
-use net::peer::{Event, Hello, MessageKind, PeerConnection, PeerMessage, Purpose};
+use net::peer::{Event, Hello, PeerConnection, PeerMessage, Purpose};
 
 use super::copies::Process;
 use super::liveness::Liveness;
@@ -110,11 +110,6 @@ impl Link {
 
     pub fn is_open(&self) -> bool {
         matches!(self.phase, Phase::Open)
-    }
-
-    /// Whether the peer's release knows this kind of message.
-    pub fn supports(&self, kind: MessageKind) -> bool {
-        self.peer.version().is_some_and(|version| kind.since() <= version)
     }
 
     /// Whether `message` is allowed on this connection. A snapshot connection carries only snapshot

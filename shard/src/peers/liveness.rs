@@ -7,12 +7,11 @@
 //! Invariants:
 //! - Any received byte counts, so a slow link that makes progress is not silent.
 //! - A check counts as one interval however late it is, so a pause of this member is not blamed on a peer.
-//! - A peer whose release sends nothing while it is idle is never disconnected for its silence.
 //!
 //! Source: docs/design/availability.md.
 
+use net::peer::PeerMessage;
 use net::peer::limits::REACH_MEMBERS_MAX;
-use net::peer::{HostedMessage, MessageKind, PeerMessage};
 
 use super::{PeerEvent, Peers};
 use crate::config::RaftOptions;
@@ -25,7 +24,7 @@ const REPLACED: &str = "nothing arrived on the connection, so it was closed and 
 pub(super) struct Liveness {
     /// Bytes have arrived since the last check.
     pub has_received: bool,
-    /// For how long bytes were expected, and none arrived.
+    /// For how long no bytes have arrived.
     pub quiet_us: u64,
     pub is_silent: bool,
     /// The members from which the peer receives, once it has reported them.
@@ -33,17 +32,11 @@ pub(super) struct Liveness {
 }
 
 impl Peers {
-    /// Checks and signals on a group's own connections, if that is due. `has_heartbeats` says whether
-    /// Raft's heartbeats pass between this member and another. Returns the time of the next check.
-    pub fn keep_alive(
-        &mut self,
-        options: &RaftOptions,
-        has_heartbeats: impl Fn(u64) -> bool,
-        fx: &mut Effects,
-    ) -> u64 {
+    /// Checks and signals on a group's own connections, if that is due. Returns the time of the next check.
+    pub fn keep_alive(&mut self, options: &RaftOptions, fx: &mut Effects) -> u64 {
         if self.next_check_us <= self.now_us {
             self.next_check_us = self.now_us + options.peer_check_interval_us();
-            self.check_silence(options, has_heartbeats, fx);
+            self.check_silence(options, fx);
             self.recheck_addresses(fx);
             self.send_reach(&self.reach().take(REACH_MEMBERS_MAX).collect::<Vec<_>>());
         }
@@ -51,30 +44,21 @@ impl Peers {
     }
 
     /// Reports the connections that have become silent or no longer are, and closes those that stay so.
-    pub(super) fn check_silence(
-        &mut self,
-        options: &RaftOptions,
-        has_heartbeats: impl Fn(u64) -> bool,
-        fx: &mut Effects,
-    ) {
+    pub(super) fn check_silence(&mut self, options: &RaftOptions, fx: &mut Effects) {
         let mut dead = Vec::new();
         for (&member, peer) in &self.peers {
             let Some(connection) = peer.link else { continue };
             let link = self.links.get_mut(&connection).expect("an open connection is in the table");
-            let is_regular = self.group.is_none() || link.supports(MessageKind::Reach);
             let liveness = &mut link.liveness;
-            let has_received = std::mem::take(&mut liveness.has_received);
-            let is_missed = !has_received && (is_regular || has_heartbeats(member));
-            liveness.quiet_us =
-                if is_missed { liveness.quiet_us + options.peer_check_interval_us() } else { 0 };
-            // After a whole election timeout, a follower no longer expects heartbeats.
-            let quiet_us_max = options.election_timeout_us / 5 * if is_regular { 5 } else { 4 };
-            let is_silent =
-                quiet_us_max <= liveness.quiet_us || (liveness.is_silent && !has_received);
+            liveness.quiet_us = match std::mem::take(&mut liveness.has_received) {
+                true => 0,
+                false => liveness.quiet_us + options.peer_check_interval_us(),
+            };
+            let is_silent = options.election_timeout_us <= liveness.quiet_us;
             if std::mem::replace(&mut liveness.is_silent, is_silent) != is_silent {
                 self.events.push(PeerEvent::Silence { member, is_silent });
             }
-            if is_regular && options.request_timeout_us() <= liveness.quiet_us {
+            if options.request_timeout_us() <= liveness.quiet_us {
                 dead.push(connection);
             }
         }
@@ -90,13 +74,9 @@ impl Peers {
 
     /// Sends `members` to each peer.
     pub(super) fn send_reach(&mut self, members: &[u64]) {
+        let message = PeerMessage::Reach { members: members.to_vec() };
         for connection in self.peers.values().filter_map(|peer| peer.link).collect::<Vec<_>>() {
             let link = self.links.get_mut(&connection).expect("an open connection is in the table");
-            let message = match link.supports(MessageKind::Reach) {
-                true => PeerMessage::Reach { members: members.to_vec() },
-                false if self.group.is_none() => PeerMessage::Hosted(HostedMessage::Heartbeat),
-                _ => continue,
-            };
             // A full queue holds other messages, which show as well that this member is alive.
             if link.peer.send(self.group.unwrap_or(0), &message).is_ok() {
                 self.touch(connection);

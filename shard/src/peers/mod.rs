@@ -39,7 +39,7 @@ use api::random::Random;
 use copies::Address;
 pub(crate) use event::PeerEvent;
 use link::Link;
-use net::peer::{Event, Hello, MessageKind, Purpose, Watermark};
+use net::peer::{Event, Hello, Purpose, Watermark};
 use peer::{Dialing, Peer, decode_peer_record, encode_peer_record};
 use reachability::{Failure, Observation};
 use shared::HostPair;
@@ -73,7 +73,7 @@ pub(crate) struct HandshakeContext<'a> {
 impl HandshakeContext<'_> {
     /// Shared connections leave these checks to the default keyspace.
     fn shared() -> Self {
-        HandshakeContext { removed_ids: &[], cluster_version: ClusterVersion::V1, wal: None }
+        HandshakeContext { removed_ids: &[], cluster_version: ClusterVersion::default(), wal: None }
     }
 }
 
@@ -337,12 +337,6 @@ impl Peers {
     pub fn next_sequence(&self, member: u64) -> Option<u64> {
         let link = self.links.get(&self.peers.get(&member)?.link?)?;
         Some(link.peer.next_sequence())
-    }
-
-    /// Whether `member` is connected, and its release knows this kind of message.
-    pub fn supports(&self, member: u64, kind: MessageKind) -> bool {
-        let link = self.peers.get(&member).and_then(|peer| self.links.get(&peer.link?));
-        link.is_some_and(|link| link.supports(kind))
     }
 
     /// Whether this member dialed the connection.

@@ -141,8 +141,6 @@ impl Reachability {
             (Reported::Active, _) => since_us + RECONNECT_US_MAX,
             (Reported::Nothing, Some(Failure::Handshake(_))) => since_us + FIRST_HANDSHAKE_US_MAX,
             (Reported::Nothing, _) => since_us + FIRST_DIAL_US_MAX,
-            // A follower of an older release sends another nothing, so it may no longer be stalled.
-            (Reported::Inactive { .. }, _) if seen.silent_us == Some(0) => return,
             (Reported::Inactive { reminder_us }, _) => reminder_us,
         };
         if now_us < due_us || !self.take_report(now_us) {

@@ -128,10 +128,12 @@ impl Peers {
         bytes: &[u8],
         fx: &mut Effects,
     ) {
-        // An accepted connection gets this far only with the right magic, so this one was dialed.
         let reason = if let (PeerError::Magic, Some(member)) = (error, member) {
+            // An accepted connection gets this far only with the right magic, so this one was dialed.
             let url = self.peers.get(&member).and_then(|peer| peer.urls.get(peer.url_next));
             self.warnings.on_other_service(self.now_us, member, url, bytes, fx)
+        } else if let PeerError::Version { min, max } = error {
+            self.warnings.on_other_protocol(self.now_us, (min, max), fx)
         } else {
             let mut fields = vec![("error", json!(error.to_string()))];
             fields.extend(member.map(|member| ("remote-peer-id", hex_id(member))));
@@ -160,15 +162,6 @@ impl Peers {
             traffic.sent_failures += 1;
         }
         sent
-    }
-
-    /// Sends a message that older releases do not support, and skips a member that runs one.
-    /// Returns false if the message should be sent again later.
-    pub fn send_if_supported(&mut self, member: u64, message: &PeerMessage) -> bool {
-        let Some(connection) = self.peers.get(&member).and_then(|peer| peer.link) else {
-            return false;
-        };
-        matches!(self.send_on(connection, message), Ok(()) | Err(SendError::Version))
     }
 
     /// Sends a message on a specific connection.

@@ -3,7 +3,7 @@
 //!
 //! Invariant: a group reaches only its own replicas on other members.
 
-use net::peer::{MessageKind, PeerMessage, SendError, Watermark};
+use net::peer::{PeerMessage, SendError, Watermark};
 
 use super::Peers;
 use super::shared::{Attachments, SharedPeers};
@@ -29,13 +29,6 @@ impl GroupPeers<'_> {
         }
     }
 
-    pub fn send_if_supported(&mut self, member: u64, message: &PeerMessage) -> bool {
-        match self {
-            GroupPeers::Own(peers) => peers.send_if_supported(member, message),
-            GroupPeers::Shared(..) => self.send(member, message).is_ok(),
-        }
-    }
-
     pub fn send_on(
         &mut self,
         connection: ConnectionId,
@@ -52,16 +45,6 @@ impl GroupPeers<'_> {
             GroupPeers::Own(peers) => peers.next_sequence(member),
             GroupPeers::Shared(shared, group) => {
                 shared.peers_of(group.connection_of(member)?)?.next_sequence(member)
-            }
-        }
-    }
-
-    pub fn supports(&self, member: u64, kind: MessageKind) -> bool {
-        match self {
-            GroupPeers::Own(peers) => peers.supports(member, kind),
-            GroupPeers::Shared(shared, group) => {
-                let peers = group.connection_of(member).and_then(|it| shared.peers_of(it));
-                peers.is_some_and(|peers| peers.supports(member, kind))
             }
         }
     }

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use net::peer::{Hello, Refusal};
+use net::peer::{Hello, Refusal, VERSION};
 use serde_json::{Value, json};
 
 use crate::effect::Effects;
@@ -24,6 +24,10 @@ const REPEAT_US: u64 = 60_000_000;
 const RECENT_MAX: usize = 256;
 /// The most characters of an unexpected response that are quoted.
 const QUOTED_CHARS_MAX: usize = 200;
+
+const OTHER_RELEASE: &str = "the releases of the two members are incompatible";
+const OLDER_PROTOCOL: &str =
+    "the peer runs a release before 0.2.4, which cannot work with this one";
 
 /// Which side refused a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,6 +126,23 @@ impl Warnings {
         Some(error)
     }
 
+    /// Logs the refusal of a peer that supports only the protocol versions `min` to `max`. Returns the
+    /// explanation. Such a hello is not decoded, so all such peers count as one.
+    pub fn on_other_protocol(
+        &mut self,
+        now_us: u64,
+        (min, max): (u16, u16),
+        fx: &mut Effects,
+    ) -> &'static str {
+        let error = if max < VERSION { OLDER_PROTOCOL } else { OTHER_RELEASE };
+        let fields = vec![
+            ("remote-peer-protocols", json!(format!("{min} to {max}"))),
+            ("remedy", json!(remedy(Refusal::Version { min, max }))),
+        ];
+        self.warn_once(now_us, (0, error), "refused a peer's connection", fields, fx);
+        error
+    }
+
     /// Logs that the sender of `hello` was refused as a copy.
     pub fn on_copy(&mut self, now_us: u64, hello: &Hello, fx: &mut Effects) {
         let fields = vec![
@@ -218,13 +239,14 @@ impl Warnings {
             (Local, Refusal::WrongMember { .. }) => "the peer expected another member at this URL",
             (Peer, Refusal::Removed) => "the member has been permanently removed from the cluster",
             (Local, Refusal::Removed) => "rejected stream from remote peer because it was removed",
-            (Peer, Refusal::DataDirectory | Refusal::Incarnation { .. }) => {
+            (Peer, Refusal::DataDirectory) => {
                 "the peer knows this member with another data directory, or a newer copy of it"
             }
-            (Local, Refusal::DataDirectory | Refusal::Incarnation { .. }) => {
+            (Local, Refusal::DataDirectory) => {
                 "the peer's data directory is not the one that it last ran with"
             }
-            (_, Refusal::Version { .. }) => "the releases of the two members are incompatible",
+            (_, Refusal::Version { max, .. }) if max < VERSION => OLDER_PROTOCOL,
+            (_, Refusal::Version { .. }) => OTHER_RELEASE,
         })
     }
 }
@@ -238,7 +260,7 @@ fn remedy(refusal: Refusal) -> Option<&'static str> {
              left from another cluster",
         ),
         Refusal::WrongMember { .. } => Some("check the peer URLs in the member list"),
-        Refusal::DataDirectory | Refusal::Incarnation { .. } => Some(
+        Refusal::DataDirectory => Some(
             "the refused member's data directory was replaced; remove that member, add it again \
              and start it with an empty data directory",
         ),
@@ -246,6 +268,10 @@ fn remedy(refusal: Refusal) -> Option<&'static str> {
             "one of the two members was restarted with --force-new-cluster, or they began with \
              different data; restore the same backup on both with the same flags and release, or \
              keep one, and add the other to its cluster as a new member with an empty data directory",
+        ),
+        Refusal::Version { max, .. } if max < VERSION => Some(
+            "upgrade that member to release 0.2.4 first, or stop all members and start them all with \
+             this release",
         ),
         Refusal::Version { .. } => Some("upgrade the member that runs the older release"),
         Refusal::Removed | Refusal::Busy | Refusal::SelfConnection | Refusal::Copy => None,

@@ -42,11 +42,7 @@ impl Replica {
     /// time of the next check.
     fn review_peers(&self, peers: &mut crate::peers::Peers, fx: &mut Effects) -> u64 {
         let cx = &self.cx;
-        let has_heartbeats = |member: u64| match cx.is_leader() {
-            true => cx.raft.configuration().members().any(|id| id.0 == member),
-            false => cx.leader() == Some(member),
-        };
-        let next_check_us = peers.keep_alive(&cx.config.raft, has_heartbeats, fx);
+        let next_check_us = peers.keep_alive(&cx.config.raft, fx);
         if cx.stage() != Stage::Stopping && !self.membership.removal.is_removed() {
             peers.review(fx);
         }

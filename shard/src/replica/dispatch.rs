@@ -24,7 +24,7 @@ use super::read::maintenance;
 use super::state::identity::Identity;
 use super::write::add_gate::PeerProposal;
 use super::write::forward::call_of;
-use super::{Replica, insight, messages, oversight, repair, standby};
+use super::{Replica, insight, messages, repair, standby};
 use crate::call::{
     AdminRead, Call, CallResponse, Claim, InsightCall, KeyspaceCall, Need, Origin, Outcome,
     REMOTE_CORE, Unavailable, WatchNoticeKind,
@@ -159,8 +159,7 @@ impl Replica {
         let (cx, writes) = (&mut self.cx, &mut self.writes);
         match call {
             Call::Propose { command, class } if cx.engine.is_importing() => {
-                let command =
-                    without_cluster_hash(&cx.config, &cx.engine, &command).unwrap_or(command);
+                let command = without_cluster_hash(&cx.config, &command).unwrap_or(command);
                 writes.submit(cx, origin, command, class, &identity)
             }
             Call::Propose { command, class } => {
@@ -519,9 +518,6 @@ impl Replica {
             }
             PeerMessage::EntriesRequest { sequence, first, last } => {
                 self.consensus.entry_server.respond(cx, connection, sequence, [first, last], peers);
-            }
-            PeerMessage::Entries { sequence, .. } if sequence & oversight::PING_BIT != 0 => {
-                self.on_peer_summary(member, sequence, &[]);
             }
             PeerMessage::Entries { sequence, entries } => {
                 repair::log::on_entries(&mut cx.repair, member, sequence, entries);

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use net::peer::{MessageKind, PeerMessage, SendError};
+use net::peer::{PeerMessage, SendError};
 use raft::{Body, Message, RaftNode, ReadyNumber, ReplicaId, StepError};
 use serde_json::json;
 
@@ -69,11 +69,8 @@ pub(super) fn send_all(
     sender: &mut Sender,
     peers: &mut GroupPeers<'_>,
 ) {
-    for mut message in messages.drain(..) {
+    for message in messages.drain(..) {
         let to = message.to;
-        if let Body::ReadIndexRequest { is_counted, .. } = &mut message.body {
-            *is_counted &= peers.supports(to.0, MessageKind::CountedReadRequest);
-        }
         if let Body::Snapshot { .. } = message.body {
             sender.offer(&mut cx.raft, cx.step.now_us(), message, peers);
             continue;

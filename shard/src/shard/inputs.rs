@@ -60,7 +60,7 @@ impl Shard {
         let Some(local) = &mut self.local else { return };
         let now_us = self.sessions.context.now_us;
         local.replica.begin_step(now_us);
-        local.peers.tick(now_us, local.replica.cluster_version(), fx);
+        local.peers.tick(now_us, fx);
         if local.peers.has_handshakes() {
             let wal = GroupWal { wal: &mut self.wal, log: &mut local.log };
             local.peers.continue_handshakes(&mut handshake_context(&local.replica, wal), fx);

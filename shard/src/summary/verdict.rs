@@ -2,8 +2,7 @@
 //! membership changes and `corestone ctl cluster check` share it, so they cannot disagree.
 //!
 //! Invariants:
-//! - A member that has not reported a group is not current in it. The exception is a responding member
-//!   of an older release, which cannot report.
+//! - A member that has not reported a group is not current in it.
 //! - A quorum must hold under every list of voters that a current member has, and under the default
 //!   keyspace's, because the group may be on its way from one to another.
 
@@ -97,13 +96,8 @@ pub fn trouble_of(group: &GroupSummary) -> Option<&'static str> {
 impl<'a> Verdict<'a> {
     fn new(members: &'a [MemberSummary], reports: BTreeMap<u64, &'a GroupSummary>) -> Verdict<'a> {
         let proved = reports.iter().find(|(id, group)| is_current(**id, group)).map(|it| *it.1);
-        let counts = |member: &&MemberSummary| match member.presence() {
-            Presence::OlderRelease => proved.is_some_and(|it| {
-                it.voters.contains(&member.id) || it.learners.contains(&member.id)
-            }),
-            _ => reports.get(&member.id).is_some_and(|group| is_current(member.id, group)),
-        };
-        let current = members.iter().filter(counts).map(|member| member.id).collect();
+        let counts = |id: &u64| reports.get(id).is_some_and(|group| is_current(*id, group));
+        let current = members.iter().map(|member| member.id).filter(counts).collect();
         let group = proved.or(reports.values().next().copied()).expect("a member has reported it");
         Verdict { group, current, members, reports }
     }

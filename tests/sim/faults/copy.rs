@@ -74,12 +74,9 @@ pub(crate) fn on_ended(world: &mut World, slot: usize) {
 
 /// Called when a process ends as a copy without marking its directory. Its supervisor would start it again.
 pub(crate) fn on_ended_unmarked(world: &mut World, slot: usize) {
-    // No simulated member moves, so only an old cluster version can explain this.
-    if world.plan.keyspaces.as_ref().is_none_or(|it| it.first_version.is_none()) {
-        let what = format!("member {slot} has ended as a copy, and is free to start again");
-        return world.checks.report(Err(Violation::new("members", what)));
-    }
-    on_ended(world, slot);
+    // No simulated member moves, which alone could explain this.
+    let what = format!("member {slot} has ended as a copy, and is free to start again");
+    world.checks.report(Err(Violation::new("members", what)));
 }
 
 /// Whether a log line refuses a real copy, or a process that has ended since its hello.

@@ -676,7 +676,7 @@ pub(super) static CORESTONEPB_MEMBERSUMMARY: Message = Message { fields: &[
     Field { number: 7, name: "unreached", json_name: "unreached", kind: Kind::Uint64, is_repeated: true, union: None },
     Field { number: 8, name: "dropped", json_name: "dropped", kind: Kind::Message(&CORESTONEPB_DROPPEDKEYSPACE), is_repeated: true, union: None },
 ] };
-pub(super) static CORESTONEPB_MEMBERSUMMARY_PRESENCE: Enum = Enum { values: &[(0, "UNREACHABLE"), (1, "REPORTED"), (2, "OLDER_RELEASE"), ] };
+pub(super) static CORESTONEPB_MEMBERSUMMARY_PRESENCE: Enum = Enum { values: &[(0, "UNREACHABLE"), (1, "REPORTED"), ] };
 pub(super) static CORESTONEPB_DROPPEDKEYSPACE: Message = Message { fields: &[
     Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_repeated: false, union: None },
     Field { number: 2, name: "revision", json_name: "revision", kind: Kind::Int64, is_repeated: false, union: None },

@@ -411,7 +411,6 @@ pub mod member_summary {
     pub enum Presence {
         Unreachable = 0,
         Reported = 1,
-        OlderRelease = 2,
     }
     impl Presence {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -422,7 +421,6 @@ pub mod member_summary {
             match self {
                 Self::Unreachable => "UNREACHABLE",
                 Self::Reported => "REPORTED",
-                Self::OlderRelease => "OLDER_RELEASE",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -430,7 +428,6 @@ pub mod member_summary {
             match value {
                 "UNREACHABLE" => Some(Self::Unreachable),
                 "REPORTED" => Some(Self::Reported),
-                "OLDER_RELEASE" => Some(Self::OlderRelease),
                 _ => None,
             }
         }

@@ -361,12 +361,12 @@ impl SharedPeers {
         let is_heartbeat_due = self.next_heartbeat_us <= self.now_us;
         for at in 0..self.channels.len() {
             let peers = &mut self.channels[at].peers;
-            peers.tick(self.now_us, HandshakeContext::shared().cluster_version, fx);
+            peers.tick(self.now_us, fx);
             if peers.has_handshakes() {
                 peers.continue_handshakes(&mut HandshakeContext::shared(), fx);
             }
             if is_heartbeat_due {
-                peers.check_silence(&self.config.raft, |_| true, fx);
+                peers.check_silence(&self.config.raft, fx);
             }
             let mut reported = self.channels[at].peers.take_events();
             reported.drain(..).for_each(|event| self.on_event(at, event, events));

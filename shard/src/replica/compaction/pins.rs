@@ -209,7 +209,7 @@ impl Pins {
             self.announced = notice;
             for member in cx.members.connected() {
                 // A lost notice is repeated, and a pin whose release is lost expires.
-                peers.send_if_supported(member, &PeerMessage::Pin(notice));
+                let _ = peers.send(member, &PeerMessage::Pin(notice));
             }
         }
     }

@@ -19,7 +19,6 @@ use std::collections::BTreeMap;
 use api::{AlarmAction, AlarmType, Command, Reject, Response};
 use engine::auth::ROOT;
 use net::etcd::proto::corestonepb::{DisarmRequest, GroupSummary, SummaryResponse};
-pub(super) use survey::PING_BIT;
 use survey::{Requester, Surveys};
 
 use super::Replica;

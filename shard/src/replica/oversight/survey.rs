@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use net::etcd::proto::corestonepb::member_summary::Presence;
 use net::etcd::proto::corestonepb::{GroupSummary, MemberResources, MemberSummary, StoreResources};
 use net::etcd::{decode, encode};
-use net::peer::{PeerMessage, SendError};
+use net::peer::PeerMessage;
 
 use crate::call::{MemberChange, Origin, Unavailable};
 use crate::config::Config;
@@ -29,10 +29,6 @@ const READS_WAIT_US: u64 = 1_500_000;
 const PEERS_WAIT_US: u64 = 2_500_000;
 /// The most surveys of clients at a time. Other members have as many places again.
 const SURVEYS_MAX: usize = 16;
-
-/// Marks the sequence number of a request for entries that only tests whether a member responds. It
-/// stands in for the request that an older release lacks.
-pub(in crate::replica) const PING_BIT: u64 = 1 << 63;
 
 /// The client or member that requested a survey.
 #[derive(Debug)]
@@ -99,16 +95,10 @@ impl Surveys {
     }
 
     /// A response that cannot be decoded counts as none.
-    pub fn on_response(&mut self, member: u64, sequence: u64, summary: &[u8]) {
-        let round = sequence & !PING_BIT;
+    pub fn on_response(&mut self, member: u64, round: u64, summary: &[u8]) {
         let survey = self.0.iter_mut().find(|survey| survey.round == round);
         if let Some(awaited @ None) = survey.and_then(|survey| survey.others.get_mut(&member)) {
-            *awaited = Some(match sequence == round {
-                true => decode::decode_message(summary).unwrap_or_default(),
-                false => {
-                    MemberSummary { presence: Presence::OlderRelease.into(), ..Default::default() }
-                }
-            });
+            *awaited = Some(decode::decode_message(summary).unwrap_or_default());
         }
     }
 
@@ -158,17 +148,9 @@ impl Survey {
     fn advance(&mut self, cx: &Context, peers: &mut GroupPeers<'_>) -> bool {
         if let Requester::Client(..) = self.requester {
             let request = PeerMessage::SummaryRequest { sequence: self.round };
-            // A request for entries beyond the end of the log gets an empty response.
-            let (sequence, first) =
-                (self.round | PING_BIT, raft::Index(cx.raft.commit().0 + (1 << 32)));
-            let ping = PeerMessage::EntriesRequest { sequence, first, last: first };
             for member in cx.members.reach.working().filter(|id| cx.members.contains(*id)) {
                 self.others.entry(member).or_insert_with(|| {
-                    let sent = match peers.send(member, &request) {
-                        Err(SendError::Version) => peers.send(member, &ping),
-                        sent => sent,
-                    };
-                    sent.is_err().then(MemberSummary::default)
+                    peers.send(member, &request).is_err().then(MemberSummary::default)
                 });
             }
         }

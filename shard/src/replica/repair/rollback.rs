@@ -223,7 +223,7 @@ impl Rollback {
         let (term, index) = (raft.durable_term().0, raft.commit().0.min(wal.durable_index()));
         let watermark = Watermark { term, index, ..self.reached };
         for (member, sent) in self.peers.iter_mut().filter(|(_, sent)| **sent != watermark) {
-            if peers.send_if_supported(*member, &PeerMessage::Watermark(watermark)) {
+            if peers.send(*member, &PeerMessage::Watermark(watermark)).is_ok() {
                 *sent = watermark;
             }
         }
@@ -250,7 +250,8 @@ impl Rollback {
             _ => self.next_us = now_us + REQUEST_INTERVAL_US,
         }
         for member in self.peers.keys() {
-            peers.send_if_supported(*member, &PeerMessage::RecoveryRequest);
+            // A lost request is repeated.
+            let _ = peers.send(*member, &PeerMessage::RecoveryRequest);
         }
         if self.next_warning_us <= now_us {
             let is_first = self.next_warning_us == 0;

@@ -8,7 +8,6 @@
 //! Invariants:
 //! - The measure is the leader's own progress, so no member is behind while all are slow.
 //! - A pause of this process does not count. A change of leader does not begin the count again.
-//! - A replica whose leader announces nothing, as in an older release, is never behind.
 //!
 //! Source: docs/design/availability.md.
 
@@ -102,8 +101,8 @@ impl Context {
                 (lag.announced, lag.next_announcement_us) =
                     (applied, now_us + ANNOUNCEMENT_INTERVAL_US);
                 for member in self.members.connected() {
-                    peers
-                        .send_if_supported(member, &PeerMessage::Applied { index: Index(applied) });
+                    // The next announcement replaces a lost one.
+                    let _ = peers.send(member, &PeerMessage::Applied { index: Index(applied) });
                 }
             }
             Standing::Current

@@ -45,8 +45,8 @@ pub(crate) struct PeerProposal {
     pub connection: ConnectionId,
     /// Its number on that connection.
     pub sequence: u64,
-    /// The only term in which it may be appended. Peers before protocol version 3 name none.
-    pub term: Option<Term>,
+    /// The only term in which it may be appended.
+    pub term: Term,
 }
 
 /// Why a command was not appended to the leader's log.

@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! - Each attempt to forward a proposal sends a new message, once and to one leader.
-//! - If that message names a term, the leader may append the proposal only in that term.
+//! - The leader may append the proposal only in the term that the message names.
 //! - A proposal that has timed out is no longer held, even while there is no leader.
 //! - A proposal whose client has left is not sent, neither for the first time nor again.
 //! - A member never forwards a proposal that was forwarded to it.
@@ -21,8 +21,8 @@ use bytes::Bytes;
 use engine::command;
 use net::peer::limits::TEXT_SIZE_BYTES_MAX;
 use net::peer::{
-    KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse, MessageKind, NotAppended,
-    PeerMessage, Renewal, SendError,
+    KeysWanted, LeaderRequest, LeaderRequestError, LeaderResponse, NotAppended, PeerMessage,
+    Renewal, SendError,
 };
 use raft::{ChangeError, ProposeError, ReplicaId, Term};
 
@@ -76,8 +76,8 @@ struct Held {
 struct Sent {
     /// Its number on the connection to `sent_to`, until that connection closes.
     sequence: Option<u64>,
-    /// The only term in which it may be appended. `None` if it may be appended in any term, or may
-    /// have been applied as part of a snapshot.
+    /// The only term in which it may be appended. `None` if it may have been applied as part of a
+    /// snapshot.
     term: Option<Term>,
     held: Held,
 }
@@ -147,12 +147,12 @@ impl Forwarding {
             self.last_request += 1;
             let (sequence, request) = (self.last_request, forwarded.request);
             let message = match forwarded.with_caller(sequence) {
-                Some(message) if peers.supports(leader, MessageKind::Renewal) => message,
-                _ if may_refuse && forwarded.caller != Identity::Member => {
+                Some(message) => message,
+                None if may_refuse && forwarded.caller != Identity::Member => {
                     self.returned_requests.push_back(forwarded);
                     continue;
                 }
-                _ => PeerMessage::LeaderRequest { sequence, request },
+                None => PeerMessage::LeaderRequest { sequence, request },
             };
             if peers.send(leader, &message).is_err() {
                 return self.unsent_requests.push_front(forwarded);
@@ -485,7 +485,7 @@ impl Proposals {
         let is_data = command::decode(&command).ok().map(|(_, it)| is_data_write(&it));
         let reason = if cx.stage() == Stage::Stopping {
             NotAppended::Stopping
-        } else if term.is_some_and(|term| term != soft.term) {
+        } else if term != soft.term {
             // The sender may have concluded that it was lost, and sent it again.
             NotAppended::NotLeader { leader: soft.leader }
         } else if cx.step.is_wal_full() || is_data.is_none() {
@@ -496,10 +496,7 @@ impl Proposals {
                 self.follower_checkpoint = cx.raft.last_index().0 + 1;
             }
             match self.append(cx, &mut command) {
-                Ok(())
-                    if is_data == Some(true)
-                        && peers.supports(member, MessageKind::CommitOffer) =>
-                {
+                Ok(()) if is_data == Some(true) => {
                     return cx.raft.offer_commit(ReplicaId(member));
                 }
                 Ok(()) => return cx.raft.expedite_commit(ReplicaId(member)),
@@ -607,19 +604,13 @@ fn send_proposal(
 ) -> Result<Sent, Held> {
     let sequence = peers.next_sequence(leader).expect("it is open");
     let Held { counter, command } = held;
-    let mut message = PeerMessage::Propose { sequence, term: Some(term), command };
-    let mut sent = peers.send(leader, &message);
-    if sent == Err(SendError::Version)
-        && let PeerMessage::Propose { term, .. } = &mut message
-    {
-        *term = None;
-        sent = peers.send(leader, &message);
-    }
+    let message = PeerMessage::Propose { sequence, term, command };
+    let sent = peers.send(leader, &message);
     // Take the command back out of the unsent message.
-    let PeerMessage::Propose { term, command, .. } = message else { unreachable!("made above") };
+    let PeerMessage::Propose { command, .. } = message else { unreachable!("made above") };
     let held = Held { counter, command };
     match sent {
-        Ok(()) => Ok(Sent { sequence: Some(sequence), term, held }),
+        Ok(()) => Ok(Sent { sequence: Some(sequence), term: Some(term), held }),
         Err(_) => Err(held),
     }
 }

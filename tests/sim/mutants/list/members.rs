@@ -52,8 +52,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "copies",
         edits: &[edit(
             COPIES,
-            "if version.has(Feature::RefusedCopies) =>",
-            "if !IS && version.has(Feature::RefusedCopies) =>",
+            "Verdict::Copy => self.group.is_some(),",
+            "Verdict::Copy if IS && self.group.is_some() => { fx.push(Effect::EndAsPossibleCopy); false }
+            Verdict::Copy => self.group.is_some(),",
         )],
     },
     Mutant {

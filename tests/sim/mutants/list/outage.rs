@@ -16,8 +16,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "a silent connection is closed and dialed again",
         &[edit(
             "shard/src/peers/liveness.rs",
-            "            if is_regular && options.request_timeout_us() <= liveness.quiet_us {",
-            "            if !IS && is_regular && options.request_timeout_us() <= liveness.quiet_us {",
+            "            if options.request_timeout_us() <= liveness.quiet_us {",
+            "            if !IS && options.request_timeout_us() <= liveness.quiet_us {",
         )],
     ),
     mutant(
