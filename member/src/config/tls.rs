@@ -10,9 +10,7 @@ use super::url::{ListenAddress, split};
 use super::{Values, parse_switch};
 use crate::base::config_error::ConfigError;
 use crate::files::data_directory::CERTIFICATES_NAME;
-use crate::tls::{
-    AddressPolicy, KeyFiles, Protocols, ReloadLog, RequirementFlags, SelfSigned, TlsFiles,
-};
+use crate::tls::{KeyFiles, Protocols, ReloadLog, RequirementFlags, SelfSigned, TlsFiles};
 
 /// Which set of TLS flags to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,7 +145,7 @@ impl TlsFiles {
             requirements: requirement_flags(values, side)?,
             protocols: choice.clone(),
             authenticates_users: has_cert_auth && requires_certificates && side == Side::Clients,
-            address_policy: address_policy(values, side)?,
+            checks_addresses: checks_addresses(values, side)?,
             reload_log: ReloadLog::default(),
         };
         if files.authorities.is_none() {
@@ -191,13 +189,13 @@ fn check_without_ca(
     Ok(())
 }
 
-fn address_policy(values: &Values, side: Side) -> Result<Option<AddressPolicy>, ConfigError> {
+fn checks_addresses(values: &Values, side: Side) -> Result<Option<bool>, ConfigError> {
     const SKIP: &str = "peer-skip-client-san-verification";
     const ENFORCE: &str = "peer-enforce-client-san-verification";
     let switch = |flag| parse_switch(flag, values.text(flag));
     match (side, switch(SKIP)?, switch(ENFORCE)?) {
-        (Side::Clients, ..) | (_, true, false) => Ok(Some(AddressPolicy::Skip)),
-        (_, false, true) => Ok(Some(AddressPolicy::Enforce)),
+        (Side::Clients, ..) | (_, true, false) => Ok(Some(false)),
+        (_, false, true) => Ok(Some(true)),
         (_, false, false) => Ok(None),
         (_, true, true) => {
             Err(ConfigError::Invalid(format!("--{SKIP} and --{ENFORCE} are mutually exclusive")))

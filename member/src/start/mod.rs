@@ -1,6 +1,7 @@
 //! The steps of a member's start: finding its identity, checking the host's resources, binding its
 //! ports, reading its WALs and starting its cores.
 
+pub(crate) mod address_choice;
 pub mod bootstrap;
 pub(crate) mod cores;
 pub(crate) mod host_wals;

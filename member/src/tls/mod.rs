@@ -31,7 +31,7 @@ use std::sync::Arc;
 use authorities::Authorities;
 use aws_lc::{Certificate, Origin};
 use key_pair::KeyPair;
-pub use peer_address::{AddressClaim, AddressPolicy};
+pub use peer_address::AddressClaim;
 pub use protocols::Protocols;
 pub use refusal::explaining;
 pub use requirements::RequirementFlags;
@@ -71,9 +71,9 @@ pub struct TlsFiles {
     pub protocols: Protocols,
     /// Whether a client certificate authenticates the user in its common name.
     pub authenticates_users: bool,
-    /// Whether a peer's certificate must match the address it connects from. With `None`, the
-    /// member's identity file decides.
-    pub address_policy: Option<AddressPolicy>,
+    /// Whether a peer's certificate must match the address it connects from, if a flag says so. By
+    /// default it must.
+    pub checks_addresses: Option<bool>,
     /// Where reloads of these files are logged.
     pub reload_log: ReloadLog,
 }

@@ -12,17 +12,6 @@ use socket2::SockAddr;
 
 use super::aws_lc::{Certificate, Origin};
 
-/// What happens to a connection whose certificate does not match its address.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AddressPolicy {
-    /// The address is not checked.
-    Skip,
-    /// The connection is accepted with a warning.
-    Warn,
-    /// The connection is refused.
-    Enforce,
-}
-
 /// A connection's source address, and the subject alternative names of its certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AddressClaim {

@@ -175,11 +175,7 @@ fn tls_configs() -> (ServerTls, Arc<ClientConfig>) {
         .with_root_certificates(trusted)
         .with_no_client_auth();
     (
-        ServerTls {
-            config: Arc::new(config),
-            authenticates_users: false,
-            address_policy: member::tls::AddressPolicy::Skip,
-        },
+        ServerTls { config: Arc::new(config), authenticates_users: false, checks_addresses: false },
         Arc::new(client),
     )
 }

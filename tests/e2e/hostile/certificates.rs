@@ -6,16 +6,16 @@ use std::time::{Duration, SystemTime};
 
 use kit::ca::CertificateAuthority;
 use kit::http;
-use kit::process::{Member, Program, etcd_binary};
+use kit::process::{Member, Program, StartError, etcd_binary};
 use kit::runtime::block_on;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::directory::tree;
 use crate::witness::Witness;
 use crate::{TIMEOUT, portable};
 
 const REJECTED: &str = "rejected connection on peer endpoint";
-const TOLERATED: &str = "does not match its address; it is accepted";
 /// A documentation address (RFC 5737), only ever written into certificates.
 const ELSEWHERE: &str = "192.0.2.1";
 
@@ -100,13 +100,12 @@ fn the_address_check_can_be_skipped_by_either_spelling() {
     }
 }
 
-/// Adds `joiner` to the cluster of `initial` and waits until it is ready.
-fn join(initial: &Member, joiner: &mut Member) {
+/// Adds `joiner` to the cluster of `initial`, without starting it.
+fn add(initial: &Member, joiner: &mut Member) {
     let add = format!(r#"{{"peerURLs":["{}"]}}"#, https(joiner));
     let response = http::post(&initial.client_url(), "/v3/cluster/member/add", "", &add).text;
     assert!(response.contains("200 OK"), "{response}");
     joiner.set_initial_cluster(&format!("{},{}", in_cluster(initial), in_cluster(joiner)), true);
-    joiner.restart();
 }
 
 #[test]
@@ -120,7 +119,8 @@ fn a_member_that_joins_a_new_cluster_enforces_the_address_check() {
     dial_with(&mut initial, &ca, "a-dialing");
     dial_with(&mut joiner, &ca, "b-dialing");
     initial.restart();
-    join(&initial, &mut joiner);
+    add(&initial, &mut joiner);
+    joiner.restart();
     Witness::start(&joiner);
     ca.sign_for_hosts("peer", Vec::new(), &[ELSEWHERE]);
     assert!(!admits(&joiner, &ca, "peer"));
@@ -133,39 +133,59 @@ fn dial_with(member: &mut Member, ca: &CertificateAuthority, name: &str) {
     }
 }
 
-#[test]
-fn a_cluster_bootstrapped_without_the_address_check_keeps_running_and_grows() {
+/// Starts a new member, and leaves it stopped with an identity file as release 0.1.0 wrote it.
+fn bootstrap_without_the_address_check(member: &mut Member) {
     const FIELD: &str = ",\n  \"checks_peer_addresses\": true";
-    let identity = |member: &Member| member.data_directory().join("corestone.json");
+    member.restart();
+    member.terminate();
+    let path = member.data_directory().join("corestone.json");
+    let text = std::fs::read_to_string(&path).unwrap();
+    assert!(text.contains(FIELD), "{text}");
+    std::fs::write(path, text.replace(FIELD, "")).unwrap();
+}
+
+fn assert_asks_for_a_flag(member: &mut Member) {
+    let Err(StartError::Exited(log)) = member.try_restart() else { panic!("it does not exit") };
+    for flag in ["--peer-enforce-client-san-verification", "--peer-skip-client-san-verification"] {
+        assert!(log.contains(flag), "{log}");
+    }
+}
+
+#[test]
+fn a_cluster_bootstrapped_without_the_address_check_starts_and_grows_only_with_a_flag() {
     let ca = CertificateAuthority::new();
     ca.sign_for_hosts("peer", Vec::new(), &[ELSEWHERE]);
     let [mut initial, mut joiner] = ["a", "b"].map(|name| unstarted(&portable(), &ca, name));
-    dial_with(&mut initial, &ca, "peer");
-    dial_with(&mut joiner, &ca, "peer");
+    bootstrap_without_the_address_check(&mut initial);
+    let files = tree(&initial.data_directory());
+    assert_asks_for_a_flag(&mut initial);
+    assert!(files == tree(&initial.data_directory()), "the refused start has changed a file");
+    initial.add_flag("--peer-skip-client-san-verification");
     initial.restart();
-    initial.terminate();
-    // Rewrite the identity file as a release without the address check wrote it.
-    let text = std::fs::read_to_string(identity(&initial)).unwrap();
-    assert!(text.contains(FIELD), "{text}");
-    std::fs::write(identity(&initial), text.replace(FIELD, "")).unwrap();
-    initial.restart();
-    join(&initial, &mut joiner);
-    Witness::start(&joiner);
-    for member in [&initial, &joiner] {
-        assert!(admits(member, &ca, "peer"));
-        assert_logged(member, TOLERATED);
-        let text = std::fs::read_to_string(identity(member)).unwrap();
-        assert!(!text.contains("checks_peer"), "the older release could not read {text}");
-    }
-    joiner.kill();
+    assert!(admits(&initial, &ca, "peer"));
+
+    add(&initial, &mut joiner);
+    assert_asks_for_a_flag(&mut joiner);
+    assert!(!joiner.data_directory().join("corestone.json").exists());
     joiner.add_flag("--peer-enforce-client-san-verification");
-    // With a matching certificate the cluster forms whichever member dials first.
-    initial.kill();
-    dial_with(&mut initial, &ca, "a");
-    initial.spawn();
     joiner.restart();
+    Witness::start(&joiner);
     assert!(!admits(&joiner, &ca, "peer"));
     assert_logged(&joiner, REJECTED);
+}
+
+#[test]
+fn such_a_member_needs_no_flag_if_its_peers_present_no_certificates() {
+    let plain = Member::unstarted(&portable(), &[]);
+    let mut encrypted = Member::unstarted(&portable(), &["--peer-auto-tls"]);
+    encrypted.set_initial_cluster(&in_cluster(&encrypted), false);
+    encrypted.add_flag(&format!("--listen-peer-urls={}", https(&encrypted)));
+    encrypted.add_flag(&format!("--initial-advertise-peer-urls={}", https(&encrypted)));
+    for mut member in [plain, encrypted] {
+        bootstrap_without_the_address_check(&mut member);
+        member.restart();
+        Witness::start(&member);
+    }
 }
 
 #[test]

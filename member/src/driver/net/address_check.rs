@@ -15,17 +15,15 @@ use shard::input::ConnectionId;
 
 use crate::driver::threads::run_job;
 use crate::driver::waker::Waker;
-use crate::tls::{AddressClaim, AddressPolicy};
+use crate::tls::AddressClaim;
 
 /// An address check for a peer connection that has completed its handshake.
 #[derive(Debug)]
 pub struct Check {
-    /// The connection being checked.
+    /// The connection, which waits for the verdict.
     pub connection: ConnectionId,
     /// The connection's remote address.
     pub source: SocketAddr,
-    /// With `Enforce`, the connection waits for the verdict.
-    pub policy: AddressPolicy,
 }
 
 /// A finished check, with the reason if it failed.
@@ -129,7 +127,7 @@ mod tests {
         let certificate =
             rcgen::generate_simple_self_signed(["m.example".to_owned()]).unwrap().cert;
         let source = SocketAddr::from(([192, 0, 2, host], 1));
-        let check = Check { connection: ConnectionId(1), source, policy: AddressPolicy::Enforce };
+        let check = Check { connection: ConnectionId(1), source };
         let claim = AddressClaim::new(source.ip(), certificate.der());
         checks.begin(check, claim, now_us).map(|(_, outcome)| outcome)
     }

@@ -10,7 +10,6 @@ use super::address_check::Check;
 use super::mismatch::Mismatch;
 use super::remote::Remote;
 use crate::base::log::Logger;
-use crate::tls::AddressPolicy;
 
 /// A connection that was closed because of a TLS error.
 #[derive(Debug)]
@@ -72,21 +71,9 @@ impl RejectionLog {
     /// exceeded.
     pub fn log_mismatch(&mut self, check: &Check, reason: &str, now_us: u64, logger: &Logger) {
         let Some(left_out) = self.budget.take(now_us) else { return };
-        let (message, remedy) = if check.policy == AddressPolicy::Enforce {
-            (
-                "rejected connection on peer endpoint",
-                "add the peer's address to its certificate, or set \
-                 --peer-skip-client-san-verification",
-            )
-        } else {
-            (
-                "a peer's certificate does not match its address; it is accepted because this \
-                 cluster was bootstrapped without that check",
-                "add the peer's address to its certificate and set \
-                 --peer-enforce-client-san-verification, or set \
-                 --peer-skip-client-san-verification",
-            )
-        };
+        let message = "rejected connection on peer endpoint";
+        let remedy =
+            "add the peer's address to its certificate, or set --peer-skip-client-san-verification";
         let mut fields = vec![
             ("remote-addr", json!(check.source.to_string())),
             ("error", json!(reason)),

@@ -17,8 +17,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, Connection, ServerConfig, ServerConnection};
 
 use crate::base::config_error::ConfigError;
-use crate::files::identity::Identity;
-use crate::tls::{AddressPolicy, TlsFiles, common_name_of, explaining};
+use crate::tls::{TlsFiles, common_name_of, explaining};
 
 /// The TLS role and settings of a connection.
 #[derive(Clone, Debug)]
@@ -39,27 +38,19 @@ pub struct ServerTls {
     /// Whether a client certificate authenticates the user in its common name.
     pub authenticates_users: bool,
     /// Whether a certificate must match the address that its connection comes from.
-    pub address_policy: AddressPolicy,
+    pub checks_addresses: bool,
 }
 
 impl ServerTls {
     /// Loads the certificate files.
     ///
-    /// Unless a flag sets the address policy, a cluster that was bootstrapped without the address
-    /// check only warns about a mismatch, because its certificates may never have matched.
-    ///
     /// # Errors
     /// A file is unusable. The error names the file and the problem.
-    pub fn load(files: &TlsFiles, identity: &Identity) -> Result<ServerTls, ConfigError> {
-        let cluster_policy = if identity.checks_peer_addresses {
-            AddressPolicy::Enforce
-        } else {
-            AddressPolicy::Warn
-        };
+    pub fn load(files: &TlsFiles) -> Result<ServerTls, ConfigError> {
         Ok(ServerTls {
             config: files.load()?,
             authenticates_users: files.authenticates_users,
-            address_policy: files.address_policy.unwrap_or(cluster_policy),
+            checks_addresses: files.checks_addresses.unwrap_or(true),
         })
     }
 
@@ -84,8 +75,8 @@ pub struct TlsSession {
     is_user_pending: bool,
     /// The server name has yet to be taken from the client's handshake.
     is_server_name_pending: bool,
-    /// Becomes `Skip` once the certificate has been taken for its address check.
-    address_policy: AddressPolicy,
+    /// The certificate has yet to be taken for its address check.
+    is_address_pending: bool,
     /// The plaintext size of each ciphertext buffer that has not been sent yet.
     plain_sizes: VecDeque<usize>,
     /// Plaintext bytes given to rustls whose ciphertext has not been taken, such as those written
@@ -100,10 +91,7 @@ impl TlsSession {
     /// rustls rejects the configuration.
     pub fn new(mode: TlsMode) -> Result<TlsSession, rustls::Error> {
         let is_user_pending = matches!(&mode, TlsMode::Server(it) if it.authenticates_users);
-        let address_policy = match &mode {
-            TlsMode::Server(server_tls) => server_tls.address_policy,
-            TlsMode::OptionalServer(_) | TlsMode::Client(..) => AddressPolicy::Skip,
-        };
+        let is_address_pending = matches!(&mode, TlsMode::Server(it) if it.checks_addresses);
         let mut session = match mode {
             TlsMode::Server(ServerTls { config, .. }) => {
                 Connection::Server(ServerConnection::new(config)?)
@@ -120,7 +108,7 @@ impl TlsSession {
             session,
             is_user_pending,
             is_server_name_pending: true,
-            address_policy,
+            is_address_pending,
             plain_sizes,
             queued_plain_bytes: 0,
         })
@@ -147,12 +135,12 @@ impl TlsSession {
     }
 
     /// Returns the remote certificate if its address must be checked, once, after the handshake.
-    pub fn take_address_check(&mut self) -> Option<(AddressPolicy, &CertificateDer<'static>)> {
-        if self.address_policy == AddressPolicy::Skip || self.session.is_handshaking() {
+    pub fn take_address_check(&mut self) -> Option<&CertificateDer<'static>> {
+        if !self.is_address_pending || self.session.is_handshaking() {
             return None;
         }
-        let policy = std::mem::replace(&mut self.address_policy, AddressPolicy::Skip);
-        Some((policy, self.session.peer_certificates()?.first()?))
+        self.is_address_pending = false;
+        self.session.peer_certificates()?.first()
     }
 
     /// Decrypts bytes from the socket into non-empty buffers obtained from `take_buffer`. Records

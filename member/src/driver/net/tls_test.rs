@@ -32,7 +32,7 @@ fn pair(version: &'static SupportedProtocolVersion) -> (TlsSession, TlsSession) 
     let server = TlsMode::Server(ServerTls {
         config: Arc::new(server),
         authenticates_users: false,
-        address_policy: AddressPolicy::Skip,
+        checks_addresses: false,
     });
     (TlsSession::new(client).unwrap(), TlsSession::new(server).unwrap())
 }

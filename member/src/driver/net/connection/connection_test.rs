@@ -107,11 +107,8 @@ fn tls_pair_with_record_limit(records_max: u64) -> (ServerTls, ClientConnection)
         .with_root_certificates(trusted)
         .with_no_client_auth();
     let name = "localhost".try_into().unwrap();
-    let server_tls = ServerTls {
-        config: Arc::new(config),
-        authenticates_users: false,
-        address_policy: crate::tls::AddressPolicy::Skip,
-    };
+    let server_tls =
+        ServerTls { config: Arc::new(config), authenticates_users: false, checks_addresses: false };
     (server_tls, ClientConnection::new(Arc::new(client), name).unwrap())
 }
 

@@ -23,7 +23,7 @@ use crate::driver::net::mismatch::{Mismatch, begins_handshake};
 use crate::driver::net::rejections::{Cause, TlsFailure};
 use crate::driver::net::remote::Remote;
 use crate::driver::net::tls::{TlsMode, TlsSession};
-use crate::tls::{AddressClaim, AddressPolicy};
+use crate::tls::AddressClaim;
 
 /// The result of one read from a socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,7 +147,7 @@ impl Connections {
         connection.unsent.extend(tls_output);
         let mut is_open = result.is_ok();
         // A Unix socket has no address that a certificate could name.
-        if let Some((policy, certificate)) = tls.take_address_check()
+        if let Some(certificate) = tls.take_address_check()
             && connection.remote != Remote::Unix
         {
             let source = match connection.remote {
@@ -156,15 +156,10 @@ impl Connections {
             };
             is_open &= source.is_some();
             self.address_checks.extend(source.map(|source| {
-                (
-                    Check { connection: id, source, policy },
-                    AddressClaim::new(source.ip(), certificate),
-                )
+                (Check { connection: id, source }, AddressClaim::new(source.ip(), certificate))
             }));
-            if policy == AddressPolicy::Enforce {
-                connection.held = Some(std::mem::take(&mut plaintext));
-                connection.update_interest(epoll, id);
-            }
+            connection.held = Some(std::mem::take(&mut plaintext));
+            connection.update_interest(epoll, id);
         }
         if let Err(error) = result {
             // Send the TLS alert if the socket accepts it without blocking.
