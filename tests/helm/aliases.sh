@@ -54,14 +54,14 @@ for pod in {db,other}-0; do await has_field "pod/$pod" .status.phase Pending; do
 start_pods {db,other}-0
 check_clusters
 
-step "install chart 0.2.1, whose pods lack the cluster's label, with one alias"
+step "install the last release's chart, with one alias"
 stop_writer
 quietly helm uninstall both
 quietly kubectl delete jobs --all
 await has_pods 0
 quietly kubectl delete pvc -l app.kubernetes.io/instance=both
 rm acknowledged.default
-import_release 0.2.1
+import_last_release
 use_chart released/tuning/helm
 start_writer default
 quietly helm install both parent --set "tags.other=false,db.image.tag=$version"

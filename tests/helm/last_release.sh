@@ -1,11 +1,10 @@
 #!/usr/bin/env bash
 # Upgrades from the chart and the server of the last release in tests/releases.txt, under a writer.
-# An argument names another release.
 set -euo pipefail
 # shellcheck source=tests/helm/harness/release.sh
 source "$(dirname "$0")/harness/release.sh"
 
-import_release "${1:-$(tail -n 1 "$repository/tests/releases.txt" | cut -d ' ' -f 1)}"
+import_last_release
 
 install_last_release() {
     start_writer default

@@ -80,7 +80,7 @@ pods_for() {
 same "the pods after scaling" "$(pods_for 3)" "$(pods_for 5)"
 same "appVersion" "$(sed -n 's/^version = //p' "$repository/Cargo.toml")" "$(sed -n 's/^appVersion: //p' "$chart/Chart.yaml")"
 
-# An upgrade with --reuse-values lacks the values that chart 0.2.1 did not have.
+# An upgrade with --reuse-values may lack these values.
 newer=$(printf '%s=null,' terminationGracePeriodSeconds skipUpgradeCheck hookPodAnnotations backup.podAnnotations)
 same "the objects without the newer values" "$(render --set backup.to=s3://a | grep -v -- -hook-)" \
     "$(render --set "${newer}backup.to=s3://a" | grep -v -- -hook-)"
@@ -93,7 +93,9 @@ selecting() {
 }
 same "the plain manifest's selectors" "PodDisruptionBudget Service Service" \
     "$(selecting corestone <"$repository/tuning/kubernetes/statefulset.yaml")"
-[ -z "$(selecting db-corestone <<<"$full")" ] || fail "a release of its own selects a label that older pods lack"
+[ -z "$(selecting db-corestone <<<"$full")" ] || fail "a release of its own selects the cluster's label"
+same "the chosen selectors" "NetworkPolicy PodDisruptionBudget Service Service" \
+    "$(render --set selectByCluster=true | selecting db-corestone)"
 
 parent=$(mktemp -d)
 trap 'rm -r "$parent"' EXIT
@@ -109,4 +111,3 @@ both=$(chart=$parent render --set new.fullnameOverride=new,new.monitoring.podMon
 same "a subchart's selectors" "NetworkPolicy PodDisruptionBudget PodMonitor Service Service" "$(selecting new <<<"$both")"
 [ -z "$(selecting old <<<"$both")" ] || fail "selectByCluster=false is ignored"
 same "the labelled pods" "3 2" "$(grep -c 'cluster: new$' <<<"$both") $(grep -c 'cluster: old$' <<<"$both")"
-same "the hooks that check the label" 1 "$(grep -c select-by-cluster <<<"$both")"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the plain StatefulSet beside a release of the chart, and upgrades it from release 0.2.1, under a writer.
+# Runs the plain StatefulSet beside a release of the chart, and upgrades it from the last release, under a writer.
 set -euo pipefail
 # shellcheck source=tests/helm/harness/release.sh
 source "$(dirname "$0")/harness/release.sh"
@@ -17,13 +17,12 @@ apply_manifest() {
     check_writes
 }
 
-step "apply the manifest of release 0.2.1, whose pods lack the cluster's label"
-import_release 0.2.1
+step "apply the manifest of the last release"
+import_last_release
 start_writer default
 apply_manifest released "$version"
 
-step "upgrade as the manual says"
-quietly kubectl label pod corestone-{0,1,2} corestone/cluster=corestone
+step "upgrade"
 apply_manifest "$repository" first
 
 step "the services and the budget ignore the chart's pods"

@@ -30,12 +30,6 @@ probe_manifest node "$manifest"
 expect OK client put greeting hello
 stop_pod node
 
-# The manifest of release 0.2.0 kept the data there.
-mkdir -p pods/.node/var/lib/corestone/data
-mv pods/.node/var/lib/etcd/* pods/.node/var/lib/corestone/data
-start_manifest node "$manifest"
-pod_refuses node "/var/lib/corestone/data holds one"
-mv pods/.node/var/lib/corestone/data/* pods/.node/var/lib/etcd
 start_manifest node "$manifest"
 await_pods node
 expect hello client get greeting
@@ -44,7 +38,7 @@ rm -r pods/.node/var/lib/etcd/*
 
 [ -n "${CORESTONE_TEST_ETCD:-}" ] || { skip "CORESTONE_TEST_ETCD is not set" && exit; }
 add_program node "$CORESTONE_TEST_ETCD" /opt/etcd
-mapfile -t flags < <(container_of "$manifest" '.args[] | select(test("binary|previous") | not)')
+mapfile -t flags < <(container_of "$manifest" '.args[]')
 start_pod node /opt/etcd "${flags[@]}"
 await_pods node
 expect OK client put greeting "from etcd"

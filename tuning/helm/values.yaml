@@ -16,7 +16,7 @@ image:
 fullnameOverride: ""
 clusterDomain: cluster.local
 # Whether the services select pods by that name too, which separates the clusters of one release.
-# If null, a subchart's do, as soon as all pods have the label.
+# If null, only a subchart's do.
 selectByCluster: null
 
 # Each member's volume claim. Kubernetes does not let these change later.

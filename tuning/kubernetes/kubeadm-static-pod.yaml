@@ -28,14 +28,11 @@ spec:
         - --name=control-plane-1
         # If etcd's data is there, the member starts only with --import-etcd-data.
         - --data-dir=/var/lib/etcd
-        # The manifest of release 0.2.0 kept the data here.
-        - --previous-data-dir=/var/lib/corestone
         - --listen-client-urls=https://127.0.0.1:2379,https://10.0.0.1:2379
         - --advertise-client-urls=https://10.0.0.1:2379
         - --listen-peer-urls=https://10.0.0.1:2380
         - --initial-advertise-peer-urls=https://10.0.0.1:2380
         - --initial-cluster=control-plane-1=https://10.0.0.1:2380
-        - --listen-binary-urls=https://127.0.0.1:2378
         - --listen-metrics-urls=http://127.0.0.1:2381
         - --cert-file=/etc/kubernetes/pki/etcd/server.crt
         - --key-file=/etc/kubernetes/pki/etcd/server.key
@@ -63,13 +60,10 @@ spec:
         periodSeconds: 1
       volumeMounts:
         - {name: etcd-data, mountPath: /var/lib/etcd}
-        - {name: previous-data, mountPath: /var/lib/corestone, readOnly: true}
         - {name: certificates, mountPath: /etc/kubernetes/pki/etcd, readOnly: true}
   volumes:
     # `kubeadm reset` finds the data by this name.
     - name: etcd-data
       hostPath: {path: /var/lib/etcd, type: DirectoryOrCreate}
-    - name: previous-data
-      hostPath: {path: /var/lib/corestone, type: DirectoryOrCreate}
     - name: certificates
       hostPath: {path: /etc/kubernetes/pki/etcd, type: Directory}

@@ -1,8 +1,6 @@
 # A cluster of three members, each with its own volume: kubectl apply -f statefulset.yaml
 # Set the image first. Clients connect to corestone:2379.
 # This example has neither TLS nor authentication; see docs/security.md.
-# If the pods of release 0.2.1 or earlier run, label them first, or the services lose them:
-#   kubectl label pod corestone-0 corestone-1 corestone-2 corestone/cluster=corestone
 apiVersion: v1
 kind: Service
 metadata:
@@ -27,7 +25,6 @@ spec:
     corestone/cluster: corestone
   ports:
     - {name: client, port: 2379}
-    - {name: binary, port: 2378}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -93,15 +90,12 @@ spec:
             - --previous-data-dir=/var/lib/corestone
             - --listen-client-urls=http://0.0.0.0:2379
             - --advertise-client-urls=http://$(POD).corestone-peers.$(NAMESPACE).svc:2379
-            - --listen-binary-urls=http://0.0.0.0:2378
-            - --advertise-binary-urls=http://$(POD).corestone-peers.$(NAMESPACE).svc:2378
             - --listen-peer-urls=http://0.0.0.0:2380
             - --initial-advertise-peer-urls=http://$(POD).corestone-peers.$(NAMESPACE).svc:2380
             - --initial-cluster=corestone-0=http://corestone-0.corestone-peers.$(NAMESPACE).svc:2380,corestone-1=http://corestone-1.corestone-peers.$(NAMESPACE).svc:2380,corestone-2=http://corestone-2.corestone-peers.$(NAMESPACE).svc:2380
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --auto-compaction-retention=1h
           ports:
-            - {name: binary, containerPort: 2378}
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}

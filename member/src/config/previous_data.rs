@@ -1,4 +1,4 @@
-//! Checks `--previous-data-dir`, with which the systemd unit and the kubeadm manifest name the place
+//! Checks `--previous-data-dir`, with which the systemd unit and the plain StatefulSet name the place
 //! where the host may already have a store. To that store's clients, an empty one on the same ports
 //! would look like the loss of all data.
 //!

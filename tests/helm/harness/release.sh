@@ -25,10 +25,10 @@ helperResources: {requests: {cpu: 50m}}
 extraArgs: [--space-reserve-bytes=0]
 END
 
-# Provides the image of the release $1 with the tag $version, and its chart in released/tuning/helm.
-import_release() {
+# Provides the image of the last release with the tag $version, and its chart in released/tuning/helm.
+import_last_release() {
     local commit
-    read -r version commit _ < <(grep "^$1 " "$repository/tests/releases.txt")
+    read -r version commit _ < <(tail -n 1 "$repository/tests/releases.txt")
     need git "$CORESTONE_TEST_RELEASES/corestone-$version"
     import_server "$CORESTONE_TEST_RELEASES/corestone-$version" "$image:$version"
     git -c safe.directory="$repository" -C "$repository" archive "$commit" tuning | tar -x --one-top-level=released

@@ -2,8 +2,7 @@
 //!
 //! Invariants:
 //! - A line counts only under the pod's own name, because an outdated DNS record may lead to another.
-//! - Release 0.2.1 writes `HOST empty` or `HOST voter`, and understands the former. Later releases may
-//!   append words.
+//! - Unknown words at the end of a line are ignored, so that a later release may add some.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
@@ -52,12 +51,11 @@ const PHASES: [(Phase, &str); 7] = [
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Announcement {
     pub phase: Phase,
-    /// The revision of a voter's pod. The pods of chart 0.2.1 have none. They also stop without
-    /// waiting for the others, and lack the label `corestone/cluster`.
+    /// The revision of a voter's pod.
     pub revision: Option<String>,
     /// The update that created this pod has not yet made the first pod ready, which it replaces last.
     pub is_updating: bool,
-    /// The grace period of a voter's pod, from release 0.2.3 on. An upgrade changes only that of new pods.
+    /// The grace period of a voter's pod. An upgrade changes only that of new pods.
     pub grace_s: Option<u32>,
     /// When that period began.
     pub deleted_at: Option<Timestamp>,

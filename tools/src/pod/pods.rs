@@ -137,7 +137,7 @@ pub(super) fn revision() -> Option<String> {
     std::fs::read_to_string(REVISION_FILE).ok()
 }
 
-/// This pod's grace period. Charts before 0.2.3 do not pass it.
+/// This pod's grace period.
 pub(super) fn grace_s() -> Option<u32> {
     env::var("CORESTONE_POD_GRACE_SECONDS").ok()?.parse().ok()
 }

@@ -14,7 +14,7 @@ const RECORD: &str = "pod-restore.json";
 pub(super) struct RestoreValue {
     /// Empty if the value is.
     command: Vec<String>,
-    /// Chart 0.2.1 does not pass this on.
+    /// The claim that holds the backup. The record of a volume may lack it.
     claim: Option<String>,
 }
 

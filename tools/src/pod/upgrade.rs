@@ -36,9 +36,6 @@ pub(super) struct Upgrade {
     /// Do not check that a rolling update can begin
     #[arg(long)]
     skip_check: bool,
-    /// Refuse pods that lack the label corestone/cluster, because the services will select it
-    #[arg(long)]
-    select_by_cluster: bool,
 }
 
 /// What the hook has seen in its earlier rounds. The times count from its start.
@@ -58,9 +55,6 @@ impl Upgrade {
         let mut seen = Seen { former: former_replicas()?, ..Seen::default() };
         repeat(self.timeout, |waited| {
             let (states, announcements) = (census::take(pods), census::announcements(pods));
-            if self.select_by_cluster {
-                require_labels(pods, &announcements)?;
-            }
             // Pods that are pending may hold the only data, and no census shows them.
             seen.is_shrinking |=
                 Some(self.replicas) < seen.former || is_shrinking(pods, self.replicas, &states);
@@ -166,28 +160,15 @@ fn stuck_remedy(pods: &Pods, announcements: &[Option<Announcement>], now: Timest
     // If no pod has been deleted yet, this upgrade deletes the last one.
     let first =
         running.iter().rev().min_by_key(|(_, it)| (it.phase == Phase::Voter, it.deleted_at));
-    let Some((name, first)) = first else { return action };
-    let deadline = first.grace_s.and_then(|grace_s| {
-        let began_s = first.deleted_at.unwrap_or(now).as_second();
-        let end = Timestamp::from_second(began_s + i64::from(grace_s)).ok()?;
-        Some(format!("of {grace_s} s ends, at about {end}"))
+    let deadline = first.and_then(|(name, first)| {
+        let (grace_s, began_s) = (first.grace_s?, first.deleted_at.unwrap_or(now).as_second());
+        Some((name, grace_s, Timestamp::from_second(began_s + i64::from(grace_s)).ok()?))
     });
-    let deadline = deadline.as_deref().unwrap_or("ends, at the pod's `deletionTimestamp`");
+    let Some((name, grace_s, end)) = deadline else { return action };
     format!(
-        "{action}. Otherwise {name} stops, and the quorum is lost, when its grace period {deadline}"
+        "{action}. Otherwise {name} stops, and the quorum is lost, when its grace period of \
+         {grace_s} s ends, at about {end}"
     )
-}
-
-fn require_labels(pods: &Pods, announcements: &[Option<Announcement>]) -> Result {
-    let is_old = |it: &Announcement| it.phase == Phase::Voter && it.revision.is_none();
-    let old = (0..).zip(announcements).find(|(_, it)| it.as_ref().is_some_and(is_old));
-    let Some((pod, _)) = old else { return Ok(()) };
-    Err(format!(
-        "{} lacks the label corestone/cluster, so the services would lose it. Upgrade with the value \
-         `selectByCluster=false` first, and remove that once all pods have restarted",
-        pods.name(pod)
-    )
-    .into())
 }
 
 /// Whether a member has refused the login, or either side the other's certificate.
@@ -251,14 +232,14 @@ mod tests {
         })
     }
 
-    /// A letter for each pod: down (-), of chart 0.2.1 (o), at a revision (a, b), in an unfinished
+    /// A letter for each pod: down (-), at a revision (a, b), in an unfinished
     /// update to b (B), or deleted and waiting (w).
     fn announced(letters: &str) -> Vec<Option<Announcement>> {
         let of = |letter: char| Announcement {
             phase: if letter == 'w' { Phase::Waiting } else { Phase::Voter },
-            revision: (letter != 'o').then(|| letter.to_lowercase().to_string()),
+            revision: Some(letter.to_lowercase().to_string()),
             is_updating: letter == 'B',
-            grace_s: (letter != 'o').then_some(3600),
+            grace_s: Some(3600),
             deleted_at: (letter == 'w').then_some(Timestamp::UNIX_EPOCH),
         };
         letters.chars().map(|letter| (letter != '-').then(|| of(letter))).collect()
@@ -290,14 +271,13 @@ mod tests {
     fn an_unfinished_update_differs_from_a_member_that_is_down() {
         for (letters, settled, guarded) in [
             ("aaa", true, false),
-            ("ooo", true, false),
             ("-bb", false, false),
             ("aa-", false, false),
             ("aaB", false, true),
             ("a-B", false, true),
             ("-BB", false, true),
             ("-aw", false, true),
-            ("-wo", false, false),
+            ("aw-", false, false),
         ] {
             let all = announced(letters);
             assert_eq!(
@@ -320,17 +300,9 @@ mod tests {
             ("-wB", "pod db-0`. Otherwise db-1 stops", "1970-01-01T01:00:00Z"),
             ("-a-BB", "pod db-0 db-2`. Otherwise db-4 stops", "01:10:00Z"),
             ("aaB", "the pod that is stuck", "01:10:00Z"),
-            ("-oo", "pod db-0`", "`deletionTimestamp`"),
         ] {
             let remedy = stuck_remedy(&Pods::example(), &announced(letters), now);
             assert!(remedy.contains(action) && remedy.ends_with(deadline), "{letters}: {remedy}");
         }
-    }
-
-    #[test]
-    fn the_services_may_not_lose_a_pod_of_the_older_chart() {
-        require_labels(&Pods::example(), &announced("a-B")).unwrap();
-        let refusal = require_labels(&Pods::example(), &announced("-oB")).unwrap_err().to_string();
-        assert!(refusal.starts_with("db-1 lacks") && refusal.contains("selectByCluster=false"));
     }
 }

@@ -34,6 +34,7 @@
 - --initial-cluster-state=existing
 - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
 - --advertise-client-urls={{ $scheme }}://$(CORESTONE_POD_NAME).{{ $domain }}:2379
+# With the image of release 0.2.4, the default is port 2378.
 - --listen-binary-urls=
 - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
 - --initial-advertise-peer-urls={{ $scheme }}://$(CORESTONE_POD_NAME).{{ $domain }}:2380

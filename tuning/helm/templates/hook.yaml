@@ -28,9 +28,6 @@ spec:
             {{- if .Values.skipUpgradeCheck }}
             - --skip-check
             {{- end }}
-            {{- if include "corestone.selectsByCluster" . }}
-            - --select-by-cluster
-            {{- end }}
           {{- include "corestone.peerContainer" . | nindent 10 }}
             - {name: scale, mountPath: /etc/corestone/scale, readOnly: true}
           resources: {{- toYaml .Values.helperResources | nindent 12 }}
