@@ -10,7 +10,7 @@ source tests/skip.sh
 long_suites=(cluster etcd crash hostile memory operations histories drills coordination failover benchmark)
 
 # A clean clone gains nothing from incremental compilation, and one codegen unit takes the least CPU time.
-# Earlier releases are built without debug information too, so that they share this tree's dependencies.
+# The last release is built without debug information too, so that it shares this tree's dependencies.
 export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_CODEGEN_UNITS=1
 export CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_BUILD_OVERRIDE_DEBUG=0
 # With huge pages in its allocator, rustc takes about a tenth less time.
@@ -121,46 +121,37 @@ prepare_etcd() {
     export CORESTONE_TEST_ETCD="$tools/etcd-v3.7.5/etcd" CORESTONE_TEST_ETCDCTL="$tools/etcd-v3.7.5/etcdctl"
 }
 
-# Prints the names of the releases, oldest first.
-release_names() {
-    entries_of tests/releases.txt | cut -d ' ' -f 1
-}
-
 # Compiles the server of the commit $1, with any further flags for rustc. It is built in the same target
-# directory, and only its binary gets panic=abort, so that all releases share their dependencies. The wrapper
+# directory, and only its binary gets panic=abort, so that it shares this tree's dependencies. The wrapper
 # does nothing, but gives the release's own crates other file names; without it, cargo would take them for
 # this tree's.
 compile_release() {
     mkdir -p "$tools/$1"
-    # Two releases may report one version, so their files get the time of unpacking, which makes cargo
-    # compile them.
+    # The files get the time of unpacking, so that cargo does not take an earlier build for theirs.
     git archive "$1" | tar -x --touch -C "$tools/$1"
     (cd "$tools/$1/server" && CARGO_PROFILE_DEV_PANIC=unwind RUSTC_WORKSPACE_WRAPPER=/usr/bin/env \
         cargo rustc --locked --quiet --target-dir "$target" --bin corestone -- -C panic=abort "${@:2}")
 }
 
-# Provides the server of the release $1 as the file $2. Further arguments are flags for rustc.
-build_release() {
-    local commit kept
-    commit=$(awk -v name="$1" '$1 == name { print $2 }' tests/releases.txt)
-    kept=$cache/$commit-$({ rustc -vV && declare -f compile_release && echo "${@:3}"; } | sha256sum | cut -c 1-12)
+# Provides the server of the last release as corestone-NAME in the directory $1. Further arguments are flags for rustc.
+build_last_release() {
+    local name commit kept
+    read -r name commit _ < <(tail -n 1 tests/releases.txt)
+    [ ! -f "$1/corestone-$name" ] || return 0
+    kept=$cache/$commit-$({ rustc -vV && declare -f compile_release && echo "${@:2}"; } | sha256sum | cut -c 1-12)
     if [ ! -f "$kept" ]; then
-        compile_release "$commit" "${@:3}"
+        compile_release "$commit" "${@:2}"
         install -D "$target/debug/corestone" "$kept.$$"
         rm "$target/debug/corestone"
         mv "$kept.$$" "$kept"
-        step "release $1 is built"
+        step "release $name is built"
     fi
-    cp "$kept" "$2"
+    cp "$kept" "$1/corestone-$name"
 }
 
-# Builds the server of each named release for the tests.
-build_releases() {
-    local name program
-    for name; do
-        program=$CORESTONE_TEST_RELEASES/corestone-$name
-        [ -f "$program" ] || build_release "$name" "$program"
-    done
+# Provides that server to the suites.
+prepare_release() {
+    build_last_release "$CORESTONE_TEST_RELEASES"
 }
 
 # Builds the suites that the arguments select, by default the quick ones, and with them the server under

@@ -257,7 +257,7 @@ pub fn corestone() -> Command {
     command
         .env_clear()
         .env("AWS_EC2_METADATA_DISABLED", "true")
-        .envs(std::env::var_os("TMPDIR").map(|it| ("TMPDIR", it)))
+        .envs(std::env::vars_os().filter(|(name, _)| name == "TMPDIR" || name == "SIM_MUTANT"))
         .stdin(Stdio::null());
     command
 }

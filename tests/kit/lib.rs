@@ -3,9 +3,6 @@
 //!
 //! A helper belongs here once a second suite needs it. Unless a function returns an error, it fails the
 //! test by panicking.
-//!
-//! `older_client.rs` includes `ca`, `ports`, `process`, `relay`, `runtime`, `skip`, `tool` and `wait` by their
-//! paths, so these may use only each other and the packages that `older-client.sh` lists.
 #![allow(clippy::unwrap_used, missing_docs, reason = "this is test code")]
 
 pub mod archive;

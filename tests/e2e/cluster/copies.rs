@@ -1,8 +1,6 @@
 //! Tests a copy of a member's data directory that runs beside its original.
 
-use std::path::Path;
-
-use kit::process::{Cluster, Member, Release};
+use kit::process::{Cluster, Member};
 
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, ctl};
@@ -12,9 +10,8 @@ const ALL: [usize; 3] = [0, 1, 2];
 const REFUSED: &str = "refused a copy of a member";
 
 /// Three members with a sharded keyspace.
-fn start_cluster(binary: Option<&Path>) -> Cluster {
+fn start_cluster() -> Cluster {
     let mut cluster = Cluster::unstarted(&corestone(), 3, &["--cores=2"]);
-    ALL.iter().for_each(|number| cluster.member(*number).set_binary(binary));
     cluster.bootstrap().unwrap();
     ctl(cluster.member(0)).ok("keyspace create orders --shards=2");
     ctl(cluster.member(1)).ok("--keyspace=orders put key before");
@@ -48,7 +45,7 @@ fn assert_undisturbed(original: &Member) {
 #[test]
 fn a_copy_with_the_flags_of_its_original_is_refused_until_it_is_forced() {
     let _guard = run_in_pairs();
-    let mut cluster = start_cluster(None);
+    let mut cluster = start_cluster();
     let mut copy = copy_of(cluster.member(1));
     cluster.member(1).restart();
     copy.add_flag(&format!("--initial-advertise-peer-urls={}", cluster.member(1).peer_url()));
@@ -78,7 +75,7 @@ fn a_copy_with_the_flags_of_its_original_is_refused_until_it_is_forced() {
 #[test]
 fn a_copy_with_its_own_peer_url_stays_out_once_it_has_run_beside_its_original() {
     let _guard = run_in_pairs();
-    let mut cluster = start_cluster(None);
+    let mut cluster = start_cluster();
     let mut copy = copy_of(cluster.member(1));
     cluster.member(1).restart();
     copy.spawn();
@@ -97,7 +94,7 @@ fn a_copy_with_its_own_peer_url_stays_out_once_it_has_run_beside_its_original() 
 #[test]
 fn an_original_that_was_down_or_frozen_replaces_its_copy_and_no_write_is_lost() {
     let _guard = run_in_pairs();
-    let mut cluster = start_cluster(None);
+    let mut cluster = start_cluster();
     let load = Load::start(&ALL.map(|number| cluster.client_url(number)), Vec::new());
     for (number, is_frozen) in [(1, false), (2, true)] {
         let original = cluster.member(number);
@@ -124,36 +121,9 @@ fn an_original_that_was_down_or_frozen_replaces_its_copy_and_no_write_is_lost() 
 }
 
 #[test]
-fn a_copy_stays_out_when_it_or_the_cluster_runs_a_release_without_the_check() {
-    let Some(release) = Release::named("0.2.1").binary() else { return };
-    let _guard = run_in_pairs();
-    let mut cluster = start_cluster(Some(&release));
-    let [mut newer, mut older] = [(); 2].map(|()| {
-        let copy = copy_of(cluster.member(1));
-        cluster.member(1).restart();
-        copy
-    });
-    newer.spawn();
-    assert_ends_as_copy(&mut newer);
-
-    for number in [0, 2] {
-        cluster.member(number).terminate();
-        cluster.member(number).set_binary(None);
-        cluster.member(number).restart();
-    }
-    older.set_binary(Some(&release));
-    older.spawn();
-    for number in [0, 2] {
-        assert!(cluster.member(number).log().wait_for(REFUSED, TIMEOUT).is_some());
-    }
-    assert_undisturbed(cluster.member(1));
-    assert!(!older.log().contains("ready to serve"));
-}
-
-#[test]
 fn a_member_that_has_moved_starts_once_its_former_process_has_stopped() {
     let _guard = run_in_pairs();
-    let mut cluster = start_cluster(None);
+    let mut cluster = start_cluster();
     let id = crate::query::member_id(&cluster.client_url(2));
     let mut moved = copy_of(cluster.member(2));
     ctl(cluster.member(0)).ok(&format!("member update {id:x} --peer-urls={}", moved.peer_url()));

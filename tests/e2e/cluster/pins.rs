@@ -1,15 +1,15 @@
-//! Tests backups that a compaction overtakes: of a shard, from a learner, from a standby, and beside
-//! members of release 0.2.0. Also tests one that a change of users overtakes.
+//! Tests backups that a compaction overtakes: of a shard, from a learner and from a standby.
+//! Also tests one that a change of users overtakes.
 
 use kit::backup_file::Backup;
 use kit::fields::{number, text, value};
 use kit::grpc::{Client, Metadata, Method};
-use kit::process::{Cluster, Member, Release};
+use kit::process::Member;
 use kit::runtime::{block_on, with_timeout};
 use prost_reflect::DynamicMessage;
 use tonic::Status;
 
-use crate::query::{RETRY, assert_same_hash, ctl, leader, member_id, retry_rpc};
+use crate::query::{RETRY, ctl, retry_rpc};
 use crate::{corestone, run_exclusively, three_members_on_tmpfs};
 
 /// The keys take more than the flow-control window and what a member sends ahead of it.
@@ -122,32 +122,6 @@ fn a_backup_from_a_standby_outlasts_its_sources_compaction() {
     let source = Member::start(&corestone(), &[]);
     let standby = Member::start(&corestone(), &[&format!("--follow={}", source.client_url())]);
     overtaken_backup(&source, &standby, "default").unwrap();
-}
-
-#[test]
-fn members_of_release_0_2_0_are_sent_no_pins() {
-    let Some(released) = Release::named("0.2.0").binary() else { return };
-    let _guard = run_exclusively();
-    let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
-    cluster.use_tmpfs();
-    ALL.iter().for_each(|number| cluster.member(*number).set_binary(Some(&released)));
-    cluster.bootstrap().unwrap();
-    for number in [1, 2] {
-        let member = cluster.member(number);
-        member.terminate();
-        member.set_binary(None);
-        member.restart();
-    }
-    let [old_leader, new_leader] = [0, 1].map(|number| {
-        let target = format!("targetID: {}", member_id(&cluster.client_url(number)));
-        retry_rpc(&cluster.client_url(leader(&cluster, &ALL)), "Maintenance.MoveLeader", &target);
-        overtaken_backup(&cluster.members()[number], &cluster.members()[2], "default")
-    });
-    let error = old_leader.unwrap_err();
-    assert!(error.message().contains("the leader runs an older release"), "{error}");
-    new_leader.unwrap();
-    assert_same_hash(&cluster, &ALL);
-    assert!(!cluster.members()[0].log().contains("protocol error"));
 }
 
 #[test]

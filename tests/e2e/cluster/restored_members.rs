@@ -72,8 +72,8 @@ fn members_with_another_backup_or_none_are_refused_and_can_join_as_new_ones() {
 }
 
 #[test]
-fn directories_that_release_0_2_3_restored_still_form_a_cluster() {
-    let Some(released) = Release::named("0.2.3").binary() else { return };
+fn directories_that_the_last_release_restored_still_form_a_cluster() {
+    let Some(released) = Release::last().binary() else { return };
     let (_guard, source) = (run_in_pairs(), member(&[]));
     let (backup, mut cluster) =
         (save(&source, "a"), Cluster::unstarted(&corestone(), 3, &["--cores=1"]));

@@ -1,5 +1,5 @@
 //! Tests the ways of saving round trips with real processes: writes and reads at followers, also beside
-//! release 0.2.0, and leader priorities.
+//! the last release, and leader priorities.
 
 use kit::fields::number;
 use kit::grpc::Client;
@@ -46,8 +46,8 @@ fn a_write_through_any_member_is_read_at_every_other() {
 }
 
 #[test]
-fn reads_follow_writes_beside_members_of_release_0_2_0() {
-    let Some(released) = Release::named("0.2.0").binary() else { return };
+fn reads_follow_writes_beside_members_of_the_last_release() {
+    let Some(released) = Release::last().binary() else { return };
     let _guard = run_exclusively();
     let mut cluster = Cluster::unstarted(&corestone(), 3, &[]);
     cluster.use_tmpfs();

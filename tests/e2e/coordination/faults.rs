@@ -22,8 +22,6 @@ pub enum Fault {
     Throttle,
     /// A new member takes over its addresses, and is a learner until the repair.
     Replace,
-    #[allow(dead_code, reason = "the older client runs without faults too")]
-    Nothing,
 }
 
 pub const FAULTS: [Fault; 7] = [

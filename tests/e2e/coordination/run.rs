@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::panic::catch_unwind;
-use std::path::PathBuf;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -12,8 +11,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::faults::{FAULTS, Fault};
 use crate::oracle::Violation;
-use crate::services;
-use crate::site::{ALL, Site};
+use crate::site::Site;
+use crate::{locks, services};
 
 /// With an unoptimised server, a seed needs about a third of a CPU.
 const SEEDS_PER_CPU: usize = 2;
@@ -22,9 +21,6 @@ pub struct Plan {
     pub seed: u64,
     pub is_sharded: bool,
     pub faults: Vec<Fault>,
-    /// The members that the clients list. With an older client or server, they would stay at a learner.
-    pub endpoints: &'static [usize],
-    pub older_server: Option<PathBuf>,
 }
 
 impl Plan {
@@ -33,22 +29,19 @@ impl Plan {
         let fault = |number| FAULTS[number as usize % FAULTS.len()];
         let step = 1 + Random::new(!seed).below(FAULTS.len() as u64 - 1);
         let faults = vec![fault(seed), fault(seed + step)];
-        Plan { seed, is_sharded: seed % 2 == 1, faults, endpoints: &ALL, older_server: None }
+        Plan { seed, is_sharded: seed % 2 == 1, faults }
     }
 }
 
-/// Returns the seeds that failed. `start_more` adds to the registrations, caches and writers.
-pub fn run_all(
-    plans: impl Iterator<Item = Plan> + Send,
-    start_more: fn(&mut Site),
-) -> BTreeMap<u64, BTreeSet<Violation>> {
+/// Returns the seeds that failed.
+pub fn run_all(plans: impl Iterator<Item = Plan> + Send) -> BTreeMap<u64, BTreeSet<Violation>> {
     // A relayed connection takes up to three descriptors in this process.
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
     let (plans, failed) = (Mutex::new(plans), Mutex::new(BTreeMap::new()));
     let work = || {
         for plan in std::iter::from_fn(|| plans.lock().unwrap().next()) {
-            let found = catch_unwind(|| run(&plan, start_more)).unwrap_or_else(|panic| {
+            let found = catch_unwind(|| run(&plan)).unwrap_or_else(|panic| {
                 let text = panic.downcast_ref::<String>().map_or("", String::as_str);
                 show(&format!("seed {} {:?}: FAILED: {text}", plan.seed, plan.faults));
                 [Violation::Error].into()
@@ -66,10 +59,10 @@ pub fn run_all(
     failed.into_inner().unwrap()
 }
 
-fn run(plan: &Plan, start_more: fn(&mut Site)) -> BTreeSet<Violation> {
+fn run(plan: &Plan) -> BTreeSet<Violation> {
     let mut site = Site::start(plan);
     services::start(&mut site);
-    start_more(&mut site);
+    locks::start(&mut site);
     site.oracle.on_disturbance("all clients have started");
     let mut title = format!("seed {}", plan.seed);
     for fault in &plan.faults {

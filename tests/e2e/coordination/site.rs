@@ -46,7 +46,6 @@ pub struct Site {
     pub random: Random,
     ca: CertificateAuthority,
     is_sharded: bool,
-    endpoints: &'static [usize],
 }
 
 impl Site {
@@ -62,7 +61,6 @@ impl Site {
             random: Random::new(plan.seed),
             ca: CertificateAuthority::new(),
             is_sharded: plan.is_sharded,
-            endpoints: plan.endpoints,
         };
         std::thread::spawn(move || runtime.block_on(stopped));
         let hosts = [Caller::Client, Caller::Stranded].map(Caller::relay_host);
@@ -90,7 +88,6 @@ impl Site {
         let mut member = Member::unstarted(&Program::Corestone(driver), &FLAGS);
         member.use_tmpfs();
         member.set_name(&format!("m{number}"));
-        member.set_binary(plan.older_server.as_deref());
         let (plain, secure) =
             (plain_url(&member), format!("127.0.0.2:{}", member.binary_address().1));
         for flag in [
@@ -124,7 +121,7 @@ impl Site {
 
     /// A client whose endpoints are `first`, and then the other members in a random order.
     pub fn connect(&mut self, caller: Caller, first: usize) -> Store {
-        let mut order = self.endpoints.to_vec();
+        let mut order = ALL.to_vec();
         order.sort_by_cached_key(|member| (*member != first, self.random.bits()));
         let port = |member: usize| self.members[member].binary_address().1;
         let urls = order.iter().map(|it| format!("https://{}:{}", caller.relay_host(), port(*it)));

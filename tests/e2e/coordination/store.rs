@@ -22,8 +22,8 @@ pub enum Watch {
 impl Store {
     pub async fn connect(options: ScopedOptions) -> Result<Store, Error> {
         match options.keyspace {
-            None => crate::lazy_in_order(options).map(Store::Unsharded),
-            Some(_) => crate::sharded_in_order(options).await.map(Store::Sharded),
+            None => options.in_order().lazy().map(Store::Unsharded),
+            Some(_) => options.in_order().connect_sharded().await.map(Store::Sharded),
         }
     }
 

@@ -7,9 +7,9 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use crate::link::BYTES_PER_S;
+use crate::members;
 use crate::oracle::eventually;
 use crate::site::{DISK_SIZE, Site};
-use crate::{has_older_manual, members};
 
 /// Writes until a group refuses for lack of space, however slow the machine is. The signal must then not
 /// say to go on.
@@ -18,9 +18,7 @@ pub fn exhaust(site: &Site, group: &str) {
         Err(error) if error.contains("space exceeded") => Ok(()),
         other => Err(format!("{other:?}")),
     });
-    if !has_older_manual() {
-        assert!(site.try_ctl(0, "cluster check").is_err(), "Misled: {group} is full");
-    }
+    assert!(site.try_ctl(0, "cluster check").is_err(), "Misled: {group} is full");
 }
 
 /// The manual's remedy for a full store.
@@ -35,7 +33,7 @@ fn remove_ballast(site: &Site, at: usize, group: &str) {
 pub fn fill_keyspace(site: &mut Site) {
     let (group, [at, ..]) = (if site.toss() { "users/0" } else { "users/1" }, site.pick());
     exhaust(site, group);
-    let is_raised = site.toss() && !has_older_manual();
+    let is_raised = site.toss();
     if is_raised {
         site.ctl(at, "keyspace update users --quota-backend-bytes=9000000");
     } else {
@@ -150,17 +148,11 @@ pub fn corrupt(site: &mut Site) {
         .write_all_at(&[0xa5; 8192], offset)
         .unwrap();
     site.hosts[number].member.spawn();
-    let is_repaired = eventually("the repair", || {
-        let signal = match has_older_manual() {
-            true => site.hosts[number].get("/readyz"),
-            false => site.try_ctl(at, "cluster check"),
-        };
-        match signal {
-            Ok(_) => Ok(true),
-            Err(text) if text.contains("failed at") || text.contains("CORRUPT") => Ok(false),
-            Err(_) if !site.hosts[number].member.is_running() => Ok(false),
-            Err(text) => Err(text),
-        }
+    let is_repaired = eventually("the repair", || match site.try_ctl(at, "cluster check") {
+        Ok(_) => Ok(true),
+        Err(text) if text.contains("failed at") || text.contains("CORRUPT") => Ok(false),
+        Err(_) if !site.hosts[number].member.is_running() => Ok(false),
+        Err(text) => Err(text),
     });
     if is_repaired { site.wait_for_signal(number) } else { members::replace(site, number) }
 }

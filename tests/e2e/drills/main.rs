@@ -23,7 +23,7 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use api::random::Random;
-use kit::process::{Release, corestone_binary};
+use kit::process::Release;
 use site::{Shape, Site};
 
 const SEEDS: Range<u64> = 0..3;
@@ -75,26 +75,15 @@ fn drill(seed: u64) -> String {
     while !left.is_empty() {
         plan.push(left.swap_remove(random.below(left.len() as u64) as usize));
     }
-    let mut shape = Shape::PLAIN;
-    // Release 0.2.0 fails these in ways that would hide the faults that it is run for.
-    if !has_older_manual() {
-        let kind = seed % SHAPES;
-        shape = Shape { voters: if kind == 1 { 5 } else { 3 }, has_tls: kind != 0 };
-        plan.insert(random.below(8) as usize, ("silent connections", faults::silence_connections));
-        plan.insert(random.below(9) as usize, ("resharding", resharding::reshard));
-    }
+    let kind = seed % SHAPES;
+    let shape = Shape { voters: if kind == 1 { 5 } else { 3 }, has_tls: kind != 0 };
+    plan.insert(random.below(8) as usize, ("silent connections", faults::silence_connections));
+    plan.insert(random.below(9) as usize, ("resharding", resharding::reshard));
     // The cluster version cannot go back, so an upgrade comes first.
-    let is_from_last = seed.is_multiple_of(4) && !has_older_manual();
-    let older = match seed % 4 {
-        _ if is_from_last => Release::last().binary(),
-        0 | 2 => Release::named("0.2.0").binary(),
-        _ => None,
-    };
+    let older = if seed.is_multiple_of(4) { Release::last().binary() } else { None };
     if older.is_some() {
         plan.insert(0, ("upgrade", members::upgrade));
-        if is_from_last {
-            plan.insert(0, ("upgrade and going back", members::go_back));
-        }
+        plan.insert(0, ("upgrade and going back", members::go_back));
     }
     let mut site = Site::start(random, shape, older.as_deref());
     site.oracle.start_writers();
@@ -105,11 +94,6 @@ fn drill(seed: u64) -> String {
         site.oracle.verify();
     }
     format!("passed, with {} writes, in {shape:?}", site.oracle.writes_count())
-}
-
-/// Whether release 0.2.0 is under test. The operator then follows its manual, and the drills must fail.
-fn has_older_manual() -> bool {
-    Release::named("0.2.0").path().is_some_and(|path| path == corestone_binary())
 }
 
 /// Prints a line that the test harness does not capture.

@@ -2,9 +2,9 @@
 
 use serde_json::Value;
 
+use crate::members;
 use crate::oracle::eventually;
 use crate::site::{QUOTA, Site};
-use crate::{has_older_manual, members};
 
 /// Loses the cluster and a minority of its disks. Every acknowledged write is on one of the others.
 pub fn force(site: &mut Site) {
@@ -17,10 +17,7 @@ pub fn force(site: &mut Site) {
     site.hosts.iter_mut().for_each(|host| host.member.kill());
     lost.iter().for_each(|number| site.hosts[*number].lose());
     site.oracle.stop_writers();
-    let base = match has_older_manual() {
-        true => force_longest_log(site, kept),
-        false => follow_comparison(site, kept),
-    };
+    let base = follow_comparison(site, kept);
     site.wait_for_signal(base);
     site.oracle.verify();
     site.oracle.start_writers();
@@ -43,18 +40,6 @@ pub fn start_forced(site: &mut Site, number: usize) -> Result<(), String> {
 
 fn directory(site: &Site, number: usize) -> String {
     site.hosts[number].member.data_directory().display().to_string()
-}
-
-fn force_longest_log(site: &mut Site, members: &[usize]) -> usize {
-    let pattern = regex::Regex::new(r"last entry (\d+) of term (\d+)").unwrap();
-    let end_of = |number: &usize| {
-        let report =
-            site.run(&format!("corestone inspect wal {}", directory(site, *number))).unwrap();
-        [2, 1].map(|at| pattern.captures(&report).unwrap()[at].parse::<u64>().unwrap())
-    };
-    let base = members.iter().copied().max_by_key(end_of).unwrap();
-    start_forced(site, base).unwrap();
-    base
 }
 
 /// Does the steps that `inspect compare` prints. All hosts share one shell, so nothing is transferred.
@@ -80,10 +65,6 @@ fn follow_comparison(site: &mut Site, members: &[usize]) -> usize {
 /// Saves the default keyspace and those that the command names, loses everything, and restores them.
 pub fn back_up_and_restore(site: &mut Site) {
     let ([at, ..], marks) = (site.pick(), site.oracle.marks());
-    if has_older_manual() {
-        // A backup of that release holds only what its member has applied.
-        site.wait_for_signal(at);
-    }
     let said = site.ctl(at, "snapshot save default.db");
     let others: Vec<_> = said.split_once("to save ").unwrap().1.trim().split(", ").collect();
     for name in &others {

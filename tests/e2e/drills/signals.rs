@@ -1,7 +1,7 @@
 //! Tests what each signal says while one keyspace or one member is in trouble.
 
 use api::random::Random;
-use kit::process::{Member, Release};
+use kit::process::Member;
 
 use crate::faults::exhaust;
 use crate::link::BYTES_PER_S;
@@ -201,19 +201,4 @@ fn a_member_with_64_cores_reports_every_shard() {
     let table = site.ctl(1, "cluster check --wait 2m");
     assert_eq!(table.matches("3 of 3").count(), 5 + 64, "{table}");
     site.hosts[0].get("/readyz").unwrap();
-}
-
-#[test]
-fn a_frozen_member_of_release_0_2_0_is_not_current() {
-    let Some(older) = Release::named("0.2.0").binary() else { return };
-    let mut site = Site::start(Random::new(1), Shape::PLAIN, Some(&older));
-    site.hosts[0].member.terminate();
-    site.hosts[0].member.set_binary(None);
-    site.hosts[0].member.spawn();
-    assert_has(&site.ctl(0, "cluster check --wait 1m"), &["older release"]);
-    let update = site.try_ctl(0, "keyspace update orders --quota-backend-bytes=1");
-    assert_has(&update.unwrap_err(), &["cluster version"]);
-    site.hosts[2].member.pause();
-    site.ctl(0, "cluster check --stop m2 --wait 1m");
-    assert_has(&site.try_ctl(0, "cluster check --stop m1").unwrap_err(), &["no response at m2"]);
 }

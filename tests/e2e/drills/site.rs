@@ -12,7 +12,6 @@ use kit::process::{IoDriver, Member, Mount, Program, corestone_binary};
 use kit::relay::Relay;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 
-use crate::has_older_manual;
 use crate::link;
 use crate::oracle::{Oracle, TIMEOUT, eventually};
 
@@ -53,6 +52,7 @@ impl Host {
         let scheme = if ca.is_some() { "https" } else { "http" };
         let mut host = Host { disk, link: link::to(&member.peer_url()), member, cores: 0, scheme };
         host.set_cores(3 + random.below(2));
+        host.member.add_fixed_keyspace("events");
         host.listen();
         ca.inspect(|ca| host.use_certificates(ca));
         host
@@ -241,10 +241,7 @@ impl Site {
 
     /// Waits for the signal to go on, after work on member `at`.
     pub fn wait_for_signal(&self, at: usize) {
-        if has_older_manual() {
-            eventually("endpoint health", || self.try_ctl(at, "endpoint health"));
-            eventually("/readyz", || self.hosts[at].get("/readyz"));
-        } else if let Err(error) = self.try_ctl(at, &format!("cluster check --wait {TIMEOUT:?}")) {
+        if let Err(error) = self.try_ctl(at, &format!("cluster check --wait {TIMEOUT:?}")) {
             panic!("Endless: cluster check:\n{error}");
         }
         self.oracle.assert_writable();

@@ -1,4 +1,4 @@
-//! The releases in `tests/releases.txt`, for tests that run an older server or tool.
+//! The releases in `tests/releases.txt`, for the tests of their files and of the last one's program.
 
 use std::path::PathBuf;
 
@@ -33,25 +33,13 @@ impl Release {
         Release::all().pop().expect("there is a release")
     }
 
-    /// One release, for a test that relies on what it lacks.
-    ///
-    /// # Panics
-    /// If the list has no such release.
-    pub fn named(name: &str) -> Release {
-        let found = Release::all().into_iter().find(|release| release.name == name);
-        found.unwrap_or_else(|| panic!("tests/releases.txt has no release {name}"))
-    }
-
-    /// Where its program would be: `corestone-NAME` in the directory `CORESTONE_TEST_RELEASES`.
-    pub fn path(self) -> Option<PathBuf> {
-        let directory = std::env::var_os("CORESTONE_TEST_RELEASES")?;
-        Some(PathBuf::from(directory).join(format!("corestone-{}", self.name)))
-    }
-
-    /// Its program. If that is missing, this has reported a skip.
+    /// Its program, `corestone-NAME` in the directory `CORESTONE_TEST_RELEASES`. If that is missing,
+    /// this has reported a skip.
     #[track_caller]
     pub fn binary(self) -> Option<PathBuf> {
-        let found = self.path().filter(|path| path.is_file());
+        let directory = std::env::var_os("CORESTONE_TEST_RELEASES").map(PathBuf::from);
+        let path = directory.map(|it| it.join(format!("corestone-{}", self.name)));
+        let found = path.filter(|path| path.is_file());
         if found.is_none() {
             skip(&format!("release {} is not built", self.name));
         }

@@ -61,12 +61,8 @@ def test_growing():
 
 
 def install_previous(host):
-    def version(path):
-        return [int(part) for part in path.name.removeprefix("corestone-").split(".")]
-
-    releases = Path(os.environ["CORESTONE_TEST_RELEASES"]).resolve().glob("corestone-*")
-    oldest = min((path for path in releases if version(path) >= [0, 2, 1]), key=version)
-    (host.home / "previous").symlink_to(oldest)
+    last = (Path(__file__).parents[2] / "releases.txt").read_text().splitlines()[-1].split()[0]
+    (host.home / "previous").symlink_to(Path(os.environ["CORESTONE_TEST_RELEASES"]).resolve() / f"corestone-{last}")
 
 
 def test_going_back():

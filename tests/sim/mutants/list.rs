@@ -19,6 +19,7 @@ mod loss;
 mod members;
 mod outage;
 mod paging;
+mod processes;
 mod recovery;
 mod repeats;
 mod restores;
@@ -27,23 +28,41 @@ mod semantics;
 mod standby;
 mod storage;
 
+use std::ops::Range;
+
 /// A deliberate bug.
 pub struct Mutant {
     /// What the mutated code does wrong.
     pub name: &'static str,
     /// The rule that the mutant breaks.
     pub rule: &'static str,
-    /// The size of the simulated cluster that detects the mutant. Tests ignore it.
+    /// The size of the simulated cluster that detects the mutant. Tests and suites ignore it.
     pub members: usize,
-    /// What detects the mutant: a `--focus` of the simulator, or one test, written as the three
-    /// fields of [`Test`] with spaces between them.
+    /// What detects the mutant: a `--focus` of the simulator, the suite of a [`Trial`], or one test,
+    /// written as the three fields of [`Test`] with spaces between them.
     pub focus: &'static str,
     /// The changes to the sources.
     pub edits: &'static [Edit],
 }
 
+/// A mutant that a seeded suite with real processes detects.
+pub struct Trial {
+    /// Its `focus` is the suite's name.
+    pub mutant: Mutant,
+    /// The seeds that may be tried.
+    pub seeds: Range<u64>,
+    /// The suite must print a line with each of these, in which `...` matches any text. Another failure
+    /// would not show that it detects this bug.
+    pub signs: &'static [&'static str],
+}
+
 impl Mutant {
-    /// The test that detects the mutant, or `None` if the simulator does.
+    /// The mutant's trial, if a suite with real processes detects it.
+    pub fn trial(&self) -> Option<&'static Trial> {
+        processes::TRIALS.iter().find(|trial| trial.mutant.name == self.name)
+    }
+
+    /// The test that detects the mutant, or `None` if seeds do.
     pub fn test(&self) -> Option<Test> {
         match self.focus.split(' ').collect::<Vec<_>>()[..] {
             [package, target, name] => Some(Test { package, target, name }),
@@ -98,5 +117,6 @@ pub fn all() -> Vec<&'static Mutant> {
         coordination::MUTANTS,
         restores::MUTANTS,
     ];
-    lists.into_iter().flatten().collect()
+    let of_processes = processes::TRIALS.iter().map(|trial| &trial.mutant);
+    of_processes.chain(lists.into_iter().flatten()).collect()
 }

@@ -1,11 +1,12 @@
-//! The `mutants` command: mutation testing for the simulator. It checks that every deliberate bug
-//! in the `list` module makes a simulator seed or a scripted test fail. `mutants --help` lists
-//! the options.
+//! The `mutants` command: mutation testing. It checks that every deliberate bug in the `list` module
+//! makes a simulator seed, a scripted test or a seeded suite with real processes fail.
+//! `mutants --help` lists the options.
 //!
 //! The command copies the sources into the target directory, inserts all mutants into the copy and
 //! builds it once. The environment variable `SIM_MUTANT` then enables one mutant per run.
 
 mod list;
+mod suites;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -15,9 +16,12 @@ use std::time::Instant;
 
 use clap::{Parser, ValueEnum};
 use list::{Edit, Mutant, Test, all};
+use suites::Suites;
 
 /// The crates that mutants may edit.
-const CRATES: [&str; 4] = ["raft", "engine", "net", "shard"];
+const CRATES: [&str; 7] = ["raft", "engine", "net", "shard", "member", "tools", "client"];
+/// This is put before the first line of each of those crates.
+const LINTS: &str = "#![allow(warnings, unused_must_use)] ";
 /// The module that is appended to each of those crates to report which mutant is enabled.
 const SWITCH: &str = r#"
 #[allow(missing_docs, clippy::all)]
@@ -30,20 +34,20 @@ pub(crate) mod mutant {
 }
 "#;
 
-/// Checks that the simulator and the scripted tests detect each of a list of deliberate bugs.
+/// Checks that the simulator, the scripted tests and the seeded suites detect each of a list of deliberate bugs.
 ///
 /// The exit status is 1 if a mutant survives or no longer applies to the sources, or if the test or
 /// seed that detects it also fails with no mutant enabled.
 #[derive(Debug, Parser)]
 #[command(name = "mutants")]
 struct Options {
-    /// Number of seeds that a mutant must pass to count as a survivor
+    /// Number of the simulator's seeds that a mutant must pass to count as a survivor
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     seeds: u64,
-    /// Run only the mutants that seeds detect, or only those that tests detect
+    /// Run only the mutants that the simulator's seeds, scripted tests or suites with real processes detect
     #[arg(long = "by", value_enum)]
     detector: Option<Detector>,
-    /// Run only the mutants whose name or test contains this text
+    /// Run only the mutants whose name, test or suite contains this text
     #[arg(long, value_name = "WORDS")]
     only: Option<String>,
     /// Number of seeds to run in parallel [default: one per core]
@@ -58,14 +62,24 @@ struct Options {
 enum Detector {
     Seeds,
     Tests,
+    Suites,
+}
+
+impl Detector {
+    fn of(mutant: &Mutant) -> Detector {
+        match (mutant.trial(), mutant.test()) {
+            (Some(_), _) => Detector::Suites,
+            (None, Some(_)) => Detector::Tests,
+            (None, None) => Detector::Seeds,
+        }
+    }
 }
 
 impl Options {
     fn selects(&self, mutant: &Mutant) -> bool {
         let only = self.only.as_deref().unwrap_or("");
-        let detector = if mutant.test().is_some() { Detector::Tests } else { Detector::Seeds };
         (mutant.name.contains(only) || mutant.focus.contains(only))
-            && self.detector.is_none_or(|selected| selected == detector)
+            && self.detector.is_none_or(|selected| selected == Detector::of(mutant))
     }
 }
 
@@ -78,15 +92,11 @@ fn main() -> ExitCode {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ has a parent");
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root.join("target"), PathBuf::from);
     let work_dir = target.join("mutants");
-    match copy_and_mutate(root, &work_dir.join("tree")) {
-        Ok(()) => run_all(&work_dir, &options),
-        Err(message) => fail(&message),
-    }
-}
-
-fn fail(message: &str) -> ExitCode {
-    eprintln!("{message}");
-    ExitCode::FAILURE
+    let copied = copy_and_mutate(root, &work_dir.join("tree"));
+    copied.and_then(|()| run_all(&work_dir, &options)).unwrap_or_else(|message| {
+        eprintln!("{message}");
+        ExitCode::FAILURE
+    })
 }
 
 fn print_list() {
@@ -165,7 +175,7 @@ fn mutate(name: &str, bytes: &[u8]) -> Result<Option<Vec<u8>>, String> {
         text = text.replacen(edit.find, &with_switch(edit.becomes, &switch), 1);
     }
     if is_switch {
-        text.push_str(SWITCH);
+        text = [LINTS, &text, SWITCH].concat();
     }
     Ok(Some(text.into_bytes()))
 }
@@ -192,7 +202,6 @@ fn cargo(work_dir: &Path, package: &str, arguments: &[&str]) -> Command {
         // Tests always unwind. With the same setting, the simulator shares their build.
         .args(["--config", "profile.release.panic=\"unwind\""])
         .env("CARGO_TARGET_DIR", work_dir.join("build"))
-        .env("RUSTFLAGS", "--cap-lints allow")
         .env_remove("SIM_MUTANT")
         .current_dir(work_dir.join("tree"));
     cargo
@@ -224,29 +233,33 @@ fn build_simulator(work_dir: &Path) -> Result<(), String> {
     }
 }
 
-fn run_all(work_dir: &Path, options: &Options) -> ExitCode {
+fn run_all(work_dir: &Path, options: &Options) -> Result<ExitCode, String> {
     let selected = || all().into_iter().enumerate().filter(|(_, mutant)| options.selects(mutant));
-    let runs_seeds = selected().any(|(_, mutant)| mutant.test().is_none());
-    if runs_seeds && let Err(message) = build_simulator(work_dir) {
-        return fail(&message);
+    let uses = |detector| selected().any(|(_, mutant)| Detector::of(mutant) == detector);
+    if uses(Detector::Seeds) {
+        build_simulator(work_dir)?;
     }
+    let mut suites = uses(Detector::Suites).then(|| Suites::build(work_dir)).transpose()?;
     let simulator = &work_dir.join("build/release/sim");
     let tests: BTreeSet<Test> = selected().filter_map(|(_, mutant)| mutant.test()).collect();
     if let Some(failure) = tests.into_iter().find_map(|test| run_test(work_dir, test, None)) {
-        return fail(&format!("failed with no mutant enabled: {failure}"));
+        return Err(format!("failed with no mutant enabled: {failure}"));
     }
     let (mut tried, mut survivors) = (0, 0);
     for (number, mutant) in selected() {
         tried += 1;
         let began = Instant::now();
-        let (failure, passed) = match mutant.test() {
-            Some(test) => (run_test(work_dir, test, Some(number)), mutant.focus.to_owned()),
-            None => {
+        let (failure, passed) = match (mutant.trial().zip(suites.as_mut()), mutant.test()) {
+            (Some((trial, suites)), _) => {
+                (suites.try_mutant(trial, number)?, format!("{} {:?}", mutant.focus, trial.seeds))
+            }
+            (None, Some(test)) => (run_test(work_dir, test, Some(number)), mutant.focus.to_owned()),
+            (None, None) => {
                 let failure = run(simulator, mutant, Some(number), 0..options.seeds, options);
                 if let Some((seeds, _)) = &failure
                     && let Some((_, reason)) = run(simulator, mutant, None, seeds.clone(), options)
                 {
-                    return fail(&format!("failed with no mutant enabled: {reason}"));
+                    return Err(format!("failed with no mutant enabled: {reason}"));
                 }
                 (failure.map(|(_, reason)| reason), format!("{} seeds", options.seeds))
             }
@@ -261,7 +274,7 @@ fn run_all(work_dir: &Path, options: &Options) -> ExitCode {
         }
     }
     println!("{tried} mutants, {survivors} survived");
-    ExitCode::from(u8::from(0 < survivors))
+    Ok(ExitCode::from(u8::from(0 < survivors)))
 }
 
 /// Runs seeds with a mutant's size and focus. Unless all pass, it returns the seeds that repeat the

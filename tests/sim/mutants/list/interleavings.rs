@@ -138,17 +138,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     ),
     mutant(
-        "a deposed leader acknowledges a lease renewal",
-        "a quorum confirms the leader before it renews a lease",
-        "tests invariants reads::a_deposed_leader_renews_no_lease_at_cluster_version_1",
-        &[edit(
-            "shard/src/call/properties.rs",
-            "Call::LeaseKeepAlive { .. } |",
-            "Call::LeaseKeepAlive { .. } if IS => SERIALIZABLE,
-            Call::LeaseKeepAlive { .. } |",
-        )],
-    ),
-    mutant(
         "a segment is released before the frame that makes it unnecessary is synced",
         "the synced part of the WAL is complete by itself",
         "tests invariants storage::a_segment_is_kept_until_the_frame_that_frees_it_is_synced",

@@ -109,8 +109,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "no keyspace's store holds the cluster's password hash",
         &[edit(
             "shard/src/replica/auth/isolation.rs",
-            "let is_hidden = ",
-            "let is_hidden = !IS && ",
+            "if hash.is_empty() { \"\" }",
+            "if IS || hash.is_empty() { hash }",
         )],
     ),
     mutant(
@@ -120,16 +120,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "shard/src/replica/membership/bootstrap.rs",
             "_ if auth.is_enabled() => return None,",
             "_ if IS || auth.is_enabled() => return None,",
-        )],
-    ),
-    scripted(
-        "a keyspace is created at any cluster version",
-        "the catalog's entries begin at a version switch",
-        "tests invariants catalog::a_cluster_below_version_3_refuses_to_create_a_keyspace",
-        &[edit(
-            "shard/src/replica/membership/keyspaces.rs",
-            "if cx.engine.cluster_version() < command.first_version() {",
-            "if !IS && cx.engine.cluster_version() < command.first_version() {",
         )],
     ),
     scripted(

@@ -118,8 +118,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "divergence",
         edits: &[edit(
             COMPARISON,
-            "        } else if !cx.engine.cluster_version().has(Feature::Recovery) {",
-            "        } else if IS || !cx.engine.cluster_version().has(Feature::Recovery) {",
+            "        if differing.contains(&cx.config.member_id) {",
+            "        self.is_alarm_due |= IS;
+        if differing.contains(&cx.config.member_id) {",
         )],
     },
     Mutant {

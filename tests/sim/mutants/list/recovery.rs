@@ -119,11 +119,18 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a later leader never expires a lease early",
         members: 3,
         focus: "tests invariants lease_expiry::a_renewal_is_acknowledged_only_when_it_is_durable_and_in_its_order",
-        edits: &[edit(
-            "shard/src/replica/read/begin.rs",
-            "} else if lease::is_time_replicated(&self.cx.engine) {",
-            "} else if !IS && lease::is_time_replicated(&self.cx.engine) {",
-        )],
+        edits: &[
+            edit(
+                "shard/src/replica/lease/renewals.rs",
+                "&& (!first.is_known || first.deadline_us <= cx.step.now_us())",
+                "&& (IS || !first.is_known || first.deadline_us <= cx.step.now_us())",
+            ),
+            edit(
+                "shard/src/replica/lease/renewals.rs",
+                "match first.is_known {",
+                "match !IS && first.is_known {",
+            ),
+        ],
     },
     Mutant {
         name: "leases: the first tick after a renewal counts in full",
@@ -159,14 +166,25 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
-        name: "version: the upgrade does not wait for a member on an older release",
-        rule: "the cluster version rises only when all members support it",
+        name: "version: a member raises it without a majority that supports it",
+        rule: "the raise stops no majority of the voters",
         members: 3,
-        focus: "tests invariants versions::the_version_rises_only_when_every_member_supports_it",
+        focus: "tests invariants versions::a_follower_raises_the_version_once_a_majority_supports_it",
         edits: &[edit(
             "shard/src/replica/membership/cluster_version.rs",
-            "            Some(max) if *max <",
-            "            Some(max) if !IS && *max <",
+            "if is_due && !self.lacks_majority(cx) {",
+            "if is_due && (IS || !self.lacks_majority(cx)) {",
+        )],
+    },
+    Mutant {
+        name: "version: a member serves at the version that it finds",
+        rule: "no client is served below cluster version 14",
+        members: 3,
+        focus: "raise",
+        edits: &[edit(
+            "shard/src/replica/membership/bootstrap.rs",
+            "if !versions.prepare_to_serve(",
+            "if !IS && !versions.prepare_to_serve(",
         )],
     },
     Mutant {
