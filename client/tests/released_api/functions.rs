@@ -1,7 +1,7 @@
 //! The signatures of the released functions and methods.
 
 use std::ops::RangeInclusive;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use api::wire::{Malformed, Opcode, ServerLimits, WireResponseHeader};
 use api::{EventListMark, Reject, ResponseSize};
@@ -91,6 +91,7 @@ functions! {
     Client {
         fn lazy(options: Options) -> Result<Client, Error>;
         fn lazy_scoped(options: ScopedOptions) -> Result<Client, Error>;
+        fn failed_jobs_prefix(this: &Client, name: impl AsRef<[u8]>) -> Result<Vec<u8>, Error>;
         fn keep_lease(this: &Client, id: i64, ttl_s: i64) -> LeaseKeeper;
         fn set_endpoints(this: &Client, endpoints: impl IntoIterator<Item = impl Into<String>>)
             -> Result<(), Error>;
@@ -130,6 +131,7 @@ functions! {
         fn is_transient(this: &Error) -> bool;
         fn is_out_of_bounds(this: &Error) -> bool;
         fn is_fenced(this: &Error) -> bool;
+        fn is_backlog(this: &Error) -> bool;
     }
     Event {
         fn packed_size_bytes(this: &Event<'a>) -> usize;
@@ -215,6 +217,8 @@ functions! {
     Job {
         fn kv(this: &Job) -> KeyValue<'_>;
         fn comparison(this: &Job) -> Guard<'_>;
+        fn first_key(this: &Job) -> &[u8];
+        fn failures(this: &Job) -> u32;
     }
     Permit {
         fn kv(this: &Permit) -> KeyValue<'_>;
@@ -259,6 +263,10 @@ functions! {
     ResponseSize {
         fn is_large_list(this: ResponseSize) -> bool;
     }
+    Retries {
+        fn attempts(attempts: u32) -> Retries;
+        fn with_last_pause(this: Retries, last_pause: Duration) -> Retries;
+    }
     ScopedOptions {
         fn in_order(this: ScopedOptions) -> InOrder;
     }
@@ -269,6 +277,7 @@ functions! {
         fn lease_id(this: &Session) -> i64;
         fn deadline(this: &Session) -> Instant;
         fn is_expired(this: &Session) -> bool;
+        fn consumer(this: &Session, name: impl AsRef<[u8]>, retries: Retries) -> Consumer;
         fn expired(this: &Session) -> impl Future<Output = ()> + Send + Sync + 'static;
     }
     ShardMap {
@@ -393,6 +402,11 @@ async_functions! {
         fn enqueue(this: &Client, name: N, value: V) -> Result<Response<Vec<u8>>, Error>
             where N: AsRef<[u8]>, V: AsRef<[u8]>;
         fn set_permits(this: &Client, name: N, count: u32) -> Result<(), Error> where N: AsRef<[u8]>;
+        fn retry_failed_job(this: &Client, name: N, job: KeyValue<'_>)
+            -> Result<Option<Vec<u8>>, Error> where N: AsRef<[u8]>;
+    }
+    Consumer {
+        fn take(this: &Consumer) -> Result<Job, Error>;
     }
     Fenced {
         fn raise(this: &Fenced) -> Result<(), Error>;
@@ -418,6 +432,7 @@ async_functions! {
         fn finish(this: Job) -> Result<(), Error>;
         fn finish_with(this: Job, results: Vec<ExtendedOp<'_>>) -> Result<(), Error>;
         fn release(this: Job) -> Result<(), Error>;
+        fn fail(this: Job) -> Result<(), Error>;
     }
     LeaseKeeper {
         fn changed(this: &mut LeaseKeeper) -> Option<LeaseState>;

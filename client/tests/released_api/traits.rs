@@ -45,7 +45,7 @@ implemented! {
         WatchMessage, Computed, ExtendedOp<'a>,
     }
     [Clone + Debug + ThreadSafe] { InOrder, ScopedOptions }
-    [Clone + ThreadSafe] { Client, Fenced, Session, ShardedClient }
+    [Clone + ThreadSafe] { Client, Consumer, Fenced, Session, ShardedClient }
     [Copy + Debug + AutoTraits] { CompareColumn<'a>, Completion<'a> }
     [Copy + Debug + Default + Eq + AutoTraits] {
         CompareResult, CompareTarget, DeleteRangeRequest<'a>, EventListMark, Guard<'a>,
@@ -55,7 +55,7 @@ implemented! {
     }
     [Copy + Debug + Eq + AutoTraits] {
         Event<'a>, EventType, Granted, InvalidCursor, KeyspaceKind, Malformed, Opcode, Password<'a>,
-        Reject, SubmitError,
+        Reject, Retries, SubmitError,
     }
     [Send + Unpin] { Observer }
     [ThreadSafe] { Job, LockGuard, Permit, RangeStream, ShardedWatch, WatchStream }
