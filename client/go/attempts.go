@@ -31,10 +31,10 @@ func (k *call) stampFor(c *conn) error {
 		if k.first = c; k.opcode == wire.LeaseGrant || k.opcode == wire.ExtendedTxn {
 			k.sentAt = time.Now()
 		}
-		if epoch := c.stay.epochs[k.shard].Load(); epoch != 0 && c.hasRepeats() {
+		if epoch := c.stay.epochs[k.shard].Load(); epoch != 0 {
 			k.stamp = k.stamper.begin(epoch)
 		}
-	} else if k.isStamped() && !(c.hasRepeats() && c.stay == k.first.stay && c.userName() == k.first.userName()) {
+	} else if k.isStamped() && (c.stay != k.first.stay || c.userName() != k.first.userName()) {
 		return errors.New("corestone: the client has lost its connection, and has another cluster or user now")
 	}
 	if k.hasTrailer = k.isStamped(); k.hasTrailer {

@@ -29,7 +29,6 @@ type call struct {
 	done     chan error
 	stream   *stream // nil unless the call is part of a scan
 
-	hasClaim   bool
 	trailer    wire.Trailer
 	hasTrailer bool
 	attempts
@@ -41,7 +40,6 @@ var callPool = sync.Pool{New: func() any { return &call{done: make(chan error, 1
 func newCall(opcode wire.Opcode, kind kind, shard int, numbers ...int64) *call {
 	k := callPool.Get().(*call)
 	k.opcode, k.kind, k.shard, k.request = opcode, kind, shard, wire.AppendInts(k.request[:0], numbers...)
-	k.hasClaim = false
 	return k
 }
 
@@ -99,9 +97,6 @@ func (c *Client) run(ctx context.Context, via *link, k *call) error {
 		}
 		mayRepeat, err := conn.prepare(ctx, k.shard, k.kind)
 		if err == nil {
-			if k.stream != nil {
-				k.stream.encode(k, conn)
-			}
 			err = conn.exchange(ctx, k)
 			if isRouted {
 				c.router.onOutcome(k, err)

@@ -4,7 +4,7 @@
 #   client/go/check.sh [lints] [tests] [nightly] [troubles] [troubles_on_etcd]
 #
 # The default is lints and tests. The lints need no server. The stage nightly runs the adapter under the race
-# detector, fleets of clients and 100 faults, tests beside older releases, fuzzes, runs the seeds in CORESTONE_TEST_SEEDS, and tries the benchmarks.
+# detector, fleets of clients and 100 faults, tests beside the last release, fuzzes, runs the seeds in CORESTONE_TEST_SEEDS, and tries the benchmarks.
 # The last two run the seeds of ordinary troubles; see tests/README.md.
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -37,13 +37,13 @@ stage_tests() {
     (cd etcdadapter && run_tests -skip=TestFleet . ./internal/responses)
 }
 
-# Runs this client's tests with the server of the release $1, and that release's tests with this server.
-beside_release() {
-    local name commit version server tree
-    read -r name commit version < <(grep "^$1 " ../../tests/releases.txt)
+# Runs this client's tests with the last release's server, and that release's tests with this server.
+beside_last_release() {
+    local name commit server tree
+    read -r name commit _ < <(tail -n 1 ../../tests/releases.txt)
     server=${CORESTONE_TEST_RELEASES:-}/corestone-$name
     [ -f "$server" ] || { skip "release $name is not built" && return; }
-    CORESTONE_TEST_BINARY=$server run_tests . -cluster-version="$version"
+    CORESTONE_TEST_BINARY=$server run_tests .
     tree=$(mktemp -d)
     git -C ../.. archive "$commit" client/go api/testdata | tar -x -C "$tree"
     (cd "$tree/client/go" && run_tests . && cd etcdadapter && run_tests .)
@@ -51,19 +51,10 @@ beside_release() {
 }
 
 stage_nightly() {
-    local older=${CORESTONE_TEST_RELEASES:-}/corestone-0.2.0
     (cd etcdadapter && run_tests -race -skip=TestFleet . && run_tests -run=TestFleet .)
     (cd etcdadapter && run_tests -v -run=ExactlyOnce . -faults=100)
     run_tests -race -run=Linearizable -count=3 . -kills=10
-    if [ -f "$older" ]; then
-        # That release has no history IDs, without which a client can miss a restore.
-        CORESTONE_TEST_BINARY=$older run_tests -skip=TestARestoreEnds . -cluster-version=4
-    else
-        skip "release 0.2.0 is not built"
-    fi
-    # The last release that cannot repeat writes.
-    beside_release 0.2.1
-    beside_release "$(tail -n 1 ../../tests/releases.txt | cut -d ' ' -f 1)"
+    beside_last_release
     run_tests -run=NONE -fuzz=FuzzDecoder -fuzztime=60s .
     run_tests -run=NONE -fuzz=FuzzReader -fuzztime=30s ./internal/wire
     CORESTONE_TEST_SEEDS=${CORESTONE_TEST_SEEDS:-0..14} run_tests -race ./internal/coordination

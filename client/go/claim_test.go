@@ -10,25 +10,11 @@ import (
 	tc "corestone.example/corestone/internal/testcluster"
 )
 
-const claimsVersion = 13
-
-func needsClaims(t *testing.T) {
-	if *clusterVersion < claimsVersion {
-		t.Skip("the server's release has no claims")
-	}
-}
-
 func countUnder(ctx context.Context, t *testing.T, c *Client, prefix string) int64 {
 	return tc.Must(c.Range(ctx, RangeRequest{Key: prefix, End: PrefixEnd(prefix), CountOnly: true}))(t).Count
 }
 
-func TestAMemberWithoutClaimsIsNotSentOne(t *testing.T) {
-	ctx, c, _ := oneFake(t)
-	tc.Is(t, tc.ErrorOf(c.Claim(ctx, ClaimRequest{Prefix: "q/", Marks: "m/", Lease: 7})), ErrMemberTooOld)
-}
-
 func TestAClaimWhoseResultIsGoneIsTakenBack(t *testing.T) {
-	needsClaims(t)
 	ctx, _, c := start(t, tc.Options{})
 	s := tc.Must(c.NewSession(ctx, time.Hour))(t)
 	for range 2 {
@@ -45,7 +31,6 @@ func TestAClaimWhoseResultIsGoneIsTakenBack(t *testing.T) {
 }
 
 func TestClaimsQueuesAndSemaphores(t *testing.T) {
-	needsClaims(t)
 	inBothKinds(t, 1, func(ctx context.Context, t *testing.T, _ *tc.Cluster, c *Client) {
 		t.Run("claim", func(t *testing.T) { testClaim(ctx, t, c) })
 		t.Run("queue", func(t *testing.T) { testQueue(ctx, t, c) })

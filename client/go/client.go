@@ -24,7 +24,7 @@ import (
 type Config struct {
 	// Endpoints are the members' client or binary URLs, each as HOST:PORT or with the scheme
 	// http, https, unix or unixs. List every member, or a name that has all their addresses.
-	// The default port is 2378.
+	// The default port is 2379.
 	Endpoints []string
 	// KeepEndpointOrder prefers the endpoints in the given order, as when the first is the nearest.
 	// Otherwise each client draws its own order, which spreads a fleet over the members.

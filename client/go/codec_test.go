@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -90,8 +91,7 @@ func TestRequestsMatchTheVectors(t *testing.T) {
 
 	create := createKeyspaceCall("a", KeyspaceOptions{Shards: 3, QuotaBytes: -1, RetainFor: time.Minute}).request
 	create[19] = 1 // The flag "restored" is only for `corestone ctl`.
-	streamed := new(call)
-	(&stream{request: RangeRequest{Key: "a", End: "z"}, window: 10}).encode(streamed, c.home.current())
+	streamed := (&stream{request: RangeRequest{Key: "a", End: "z"}, window: 10}).call(0)
 	tc.Same(t, []byte{byte(streamed.opcode), byte(wire.RangeCredit)}, []byte{frames["RangeStream-streams"][20], frames["RangeCredit-streams"][20]})
 	for name, body := range map[string][]byte{
 		"RangeStream-streams":      streamed.request,
@@ -112,7 +112,7 @@ func untyped[T any](decode func(*decoder) T) func(*decoder) any {
 
 var decoders = map[wire.Opcode]func(*decoder) any{
 	wire.Hello.Reply():           untyped((*decoder).HelloReply),
-	wire.Conditions.Reply():      func(d *decoder) any { return d.conditions(4) },
+	wire.Conditions.Reply():      func(d *decoder) any { return d.reports(make([]atomic.Uint64, 1)) },
 	wire.Authenticate.Reply():    untyped((*decoder).proof),
 	wire.History.Reply():         untyped((*decoder).evidence),
 	wire.Range.Reply():           untyped((*decoder).rangeResponse),
@@ -128,7 +128,7 @@ var decoders = map[wire.Opcode]func(*decoder) any{
 	wire.LeaseKeepAlive.Reply():  untyped((*decoder).lease),
 	wire.LeaseTimeToLive.Reply(): untyped((*decoder).leaseStatus),
 	wire.Leases.Reply():          untyped((*decoder).leases),
-	wire.Status.Reply():          untyped((*decoder).headerOnly),
+	wire.Versions.Reply():        untyped((*decoder).clusterVersionMax),
 	wire.MemberList.Reply():      untyped((*decoder).memberURLs),
 	wire.KeyspaceSelect.Reply():  untyped((*decoder).shardMap),
 	wire.KeyspaceLeader.Reply():  untyped((*decoder).leader),
@@ -163,7 +163,7 @@ func TestResponsesMatchTheVectors(t *testing.T) {
 			{Range: &RangeResponse{Header: inner, KVs: kvs, Count: 2, More: true}}, {Put: &PutResponse{inner, &kv}},
 			{Delete: &DeleteResponse{inner, 1, kvs}}, {Txn: &TxnResponse{Succeeded: true}},
 		}},
-		"CompactReply": h, "WatchCreated": h, "WatchProgressed": h, "LeaseRevokeReply": h, "StatusReply": h,
+		"CompactReply": h, "WatchCreated": h, "WatchProgressed": h, "LeaseRevokeReply": h, "VersionsReply-versions": uint64(2),
 		"LeaseGrantReply": lease, "LeaseKeepAliveReply": lease, "KeyspaceDropReply-keyspaces": h,
 
 		"RangeChunk-streams":       RangeResponse{Header: Header{Revision: 7, Term: 3}, KVs: []KeyValue{{Key: "a", Value: []byte("v")}}, More: true},
@@ -176,7 +176,7 @@ func TestResponsesMatchTheVectors(t *testing.T) {
 		"Error":                         ErrNoLeader,
 		"Reconnect":                     "127.0.0.1:2378",
 		"GoAway":                        uint64(14),
-		"ConditionsReply-failover":      []byte{serving, noLeader, learner, 3},
+		"ConditionsReply-repeats":       []byte{noLeader},
 		"HistoryReply-failover":         evidence{point{7, 4}, 5, 6, notContained},
 		"KeyspaceSelectReply-keyspaces": shardMap{9, []uint16{1, 0, 1}},
 		"KeyspaceLeaderReply-keyspaces": leader{2, 31},

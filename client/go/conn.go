@@ -103,10 +103,6 @@ func (c *conn) submit(ctx context.Context, k *call) (uint64, error) {
 	if !c.fits(k.request) {
 		return 0, errTooLarge
 	}
-	if k.opcode.IsCoordination() && c.hello.Features&wire.FeatureCoordination == 0 ||
-		k.hasClaim && c.hello.Features&wire.FeatureClaims == 0 {
-		return 0, ErrMemberTooOld
-	}
 	if err := ctx.Err(); err != nil {
 		return 0, err
 	}
@@ -216,7 +212,7 @@ func (c *conn) giveUpLocked(id uint64, err error) {
 	if k == nil {
 		return
 	}
-	if (k.kind == write || k.opcode.IsCancelable()) && c.hasFailover() {
+	if k.kind == write || k.opcode.IsCancelable() {
 		c.appendLocked(wire.Cancel, 0, id, nil, nil)
 	}
 	c.calls[id] = nil
@@ -300,6 +296,3 @@ func (c *conn) lost(cause error) error {
 	}
 	return fmt.Errorf("%w: %s: %v", errLost, c.target.name, cause)
 }
-
-func (c *conn) hasFailover() bool { return c.hello.Features&wire.FeatureFailover != 0 }
-func (c *conn) hasRepeats() bool  { return c.hello.Features&wire.FeatureRepeats != 0 }

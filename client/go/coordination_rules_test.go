@@ -2,7 +2,6 @@ package corestone
 
 import (
 	"context"
-	"errors"
 	"testing"
 	"time"
 
@@ -80,32 +79,6 @@ func TestCoordinationMatchesTheVectors(t *testing.T) {
 	expect("Fence-coordination").reply(7, 8, fencesRemovedMax)
 	replay(expect("Fence-coordination"), "FenceReply-coordination")
 	tc.Same(t, tc.Must(remove())(t), fencesRemovedMax+6)
-}
-
-// refusesCoordination checks a client whose member lacks the feature.
-func refusesCoordination(ctx context.Context, t *testing.T, c *Client) {
-	t.Helper()
-	before := c.home.current()
-	for _, err := range []error{
-		tc.ErrorOf(c.Add(ctx, AddRequest{Key: "n"})),
-		tc.ErrorOf(c.Append(ctx, AppendRequest{Prefix: "{q}/"})),
-		tc.ErrorOf(c.PutWithTTL(ctx, PutWithTTLRequest{Key: "t"})),
-		tc.ErrorOf(c.List(ctx, ListRequest{})),
-		tc.ErrorOf(recordedFenced(c).Put(ctx, PutRequest{Key: "k"})),
-		tc.ErrorOf(c.RemoveFences(ctx, "")),
-	} {
-		tc.Is(t, err, ErrMemberTooOld)
-		tc.Same(t, errors.Is(err, ErrOutcomeUnknown), false)
-	}
-	tc.Must(before.probe(ctx))(t)
-}
-
-func TestAMemberWithoutCoordinationIsSentNone(t *testing.T) {
-	t.Parallel()
-	m := newFake(t, cluster{1, 1})
-	m.lacks.Store(wire.FeatureCoordination)
-	refusesCoordination(m.ctx, t, m.connect())
-	tc.Same(t, len(m.requests), 0)
 }
 
 func TestAResponseMustFitItsExtendedTransaction(t *testing.T) {

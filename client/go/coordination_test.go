@@ -3,7 +3,6 @@ package corestone
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"math"
 	"slices"
@@ -15,27 +14,7 @@ import (
 	tc "corestone.example/corestone/internal/testcluster"
 )
 
-const coordinationVersion = 12
-
-var clusterVersion = flag.Int("cluster-version", math.MaxInt, "the highest cluster version of the server, if it is of an older release")
-
-func needsCoordination(t *testing.T) {
-	if *clusterVersion < coordinationVersion {
-		t.Skip("the server's release has no coordination")
-	}
-}
-
-func TestAnOlderReleaseRefusesCoordination(t *testing.T) {
-	if *clusterVersion >= coordinationVersion {
-		t.Skip("the server's release has coordination")
-	}
-	ctx, _, c := start(t, tc.Options{Shards: 2})
-	refusesCoordination(ctx, t, c)
-	tc.Must(c.Put(ctx, PutRequest{Key: "k"}))(t)
-}
-
 func TestComputedPutsListingsAndFences(t *testing.T) {
-	needsCoordination(t)
 	inBothKinds(t, 1, func(ctx context.Context, t *testing.T, _ *tc.Cluster, c *Client) {
 		t.Run("add", func(t *testing.T) { testAdd(ctx, t, c) })
 		t.Run("append", func(t *testing.T) { testAppend(ctx, t, c) })
@@ -181,7 +160,6 @@ func testFencedCalls(ctx context.Context, t *testing.T, c *Client) {
 }
 
 func TestADeposedHolderIsRefusedInEveryShard(t *testing.T) {
-	needsCoordination(t)
 	ctx, _, c := start(t, tc.Options{Shards: 8})
 	keys := map[int]string{}
 	for i := 0; len(keys) < c.shards; i++ {
@@ -214,7 +192,6 @@ func TestADeposedHolderIsRefusedInEveryShard(t *testing.T) {
 }
 
 func TestACounterStaysExactThroughALeaderKill(t *testing.T) {
-	needsCoordination(t)
 	ctx, cluster, c := start(t, tc.Options{Voters: 3})
 	leader := cluster.Leader("default")
 	const writers, round = 16, 200

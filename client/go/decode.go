@@ -158,14 +158,8 @@ func (d *decoder) leases() LeasesResponse {
 	return r
 }
 
-// conditions counts a dropped keyspace, which has none, as served: its requests get their refusal.
-func (d *decoder) conditions(shards int) []byte {
-	conditions := make([]byte, shards)
-	copy(conditions, d.Rest())
-	return conditions
-}
-
-// reports is like conditions, and also stores each shard's epoch. A member that is starting has none.
+// reports returns each shard's condition, and stores its epoch, which a member that is starting lacks.
+// A dropped keyspace has no condition, and counts as served: its requests get their refusal.
 func (d *decoder) reports(epochs []atomic.Uint64) []byte {
 	conditions := make([]byte, len(epochs))
 	for shard := 0; shard < len(epochs) && d.Len() > 0; shard++ {
@@ -204,6 +198,12 @@ func (d *decoder) shardMap() (m shardMap) {
 	}
 	d.Require(len(m.cores) > 0, "a keyspace has no shards")
 	return m
+}
+
+// clusterVersionMax reads the response to Versions.
+func (d *decoder) clusterVersionMax() uint64 {
+	_, _, highest, _ := d.header(), d.Uint(2), d.Uint(2), d.Text()
+	return highest
 }
 
 type leader struct{ term, member uint64 }

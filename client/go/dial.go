@@ -17,6 +17,9 @@ import (
 
 const connectTimeout = 2 * time.Second
 
+// clusterVersionMin is the highest cluster version of release 0.2.4, by which the client recognises an older member.
+const clusterVersionMin = 14
+
 // A cluster has an ID that follows from its flags, and a random identity, which is 0 if unknown.
 type cluster struct{ id, identity uint64 }
 
@@ -96,9 +99,7 @@ func (c *conn) greet(deadline time.Time) error {
 		stream = tls.Client(stream, config)
 	}
 	c.socket.SetDeadline(deadline)
-	const features = wire.FeatureReconnect | wire.FeatureKeyspaces | wire.FeatureFailover | wire.FeatureStreams |
-		wire.FeatureRepeats | wire.FeatureCoordination | wire.FeatureClaims
-	hello := wire.AppendHello(nil, wire.FrameSizeMax, features, "corestone-go")
+	hello := wire.AppendHello(nil, wire.FrameSizeMax, wire.Features, "corestone-go")
 	// With TLS, the server name says which keyspace is meant.
 	if !c.target.secure && c.target.network == "tcp" {
 		hello = wire.AppendText(hello, c.target.host())
@@ -143,7 +144,8 @@ func otherProtocol(start []byte) error {
 	case bytes.HasPrefix(start, []byte{21, 3}) && bytes.HasPrefix(start[3:], []byte{0, 2}):
 		return errors.New("this port requires TLS; connect with https://")
 	case string(start) == "HTTP/1.", bytes.HasPrefix(start, []byte{0, 0}) && bytes.HasSuffix(start, []byte{4, 0, 0, 0}):
-		return errors.New("this port serves only HTTP or gRPC, as etcd and proxies do; use a corestone member's own URL")
+		return errors.New("this port serves only HTTP or gRPC, as etcd and proxies do; use a corestone member's own URL, " +
+			"and upgrade a member of a release before 0.2.4")
 	}
 	return nil
 }
@@ -157,11 +159,14 @@ func (c *conn) enter(ctx context.Context, s site) error {
 		return strangerError{c.cluster()}
 	case s.member != 0 && s.member != c.hello.MemberID:
 		return errors.New("this is another member")
-	case c.hello.Features&wire.FeatureKeyspaces == 0:
-		return errors.New("this member's release is too old for the Go client; upgrade it")
+	case c.hello.Features&wire.Features != wire.Features:
+		return ErrMemberTooOld
 	}
+	// These two requests share a round trip.
+	releaseErr := make(chan error, 1)
+	go func() { releaseErr <- c.checkRelease(ctx) }()
 	m, err := ask(ctx, c, selectCall(s), (*decoder).shardMap)
-	if err != nil {
+	if err = cmp.Or(err, <-releaseErr); err != nil {
 		return err
 	}
 	if s.shards != 0 && s.shards != len(m.cores) {
@@ -170,6 +175,14 @@ func (c *conn) enter(ctx context.Context, s site) error {
 	c.keyspaceID, c.cores, c.logins = m.id, m.cores, make([]atomic.Pointer[login], len(m.cores))
 	conditions, err := c.probe(ctx)
 	c.health.Store(health{}.after(conditions))
+	return err
+}
+
+func (c *conn) checkRelease(ctx context.Context) error {
+	highest, err := ask(ctx, c, newCall(wire.Versions, control, noShard), (*decoder).clusterVersionMax)
+	if err == nil && highest < clusterVersionMin {
+		return ErrMemberTooOld
+	}
 	return err
 }
 

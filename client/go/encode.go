@@ -13,11 +13,15 @@ const (
 	opTxn
 )
 
-func rangeCall(shard int, r RangeRequest) *call {
-	k := newCall(wire.Range, read, shard)
+func (r RangeRequest) kind() kind {
 	if r.Serializable {
-		k.kind = localRead
+		return localRead
 	}
+	return read
+}
+
+func rangeCall(shard int, r RangeRequest) *call {
+	k := newCall(wire.Range, r.kind(), shard)
 	k.request = r.appendBody(k.request, shard)
 	return k
 }

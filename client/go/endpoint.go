@@ -41,7 +41,7 @@ func parseEndpoint(text string, hasTLS bool) (endpoint, error) {
 	}
 	if u, err := url.Parse(full); err == nil && u.Host != "" {
 		secure, known := map[string]bool{"": hasTLS, "http": false, "https": true}[u.Scheme]
-		if port := cmp.Or(u.Port(), "2378"); known && isPort(port) {
+		if port := cmp.Or(u.Port(), "2379"); known && isPort(port) {
 			return endpoint{"tcp", net.JoinHostPort(cmp.Or(u.Hostname(), "localhost"), port), secure}, nil
 		}
 	}

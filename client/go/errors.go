@@ -42,9 +42,9 @@ var (
 	// or was taken before a restore or a promotion. Release the lock, and take it again.
 	ErrFenced error = &Error{codeFailedPrecondition, "corestone: the lock is no longer held, or was taken before a " +
 		"restore or a promotion, so its fence has refused the call; release the lock, and take it again"}
-	// ErrMemberTooOld says that the member's release lacks a call.
-	ErrMemberTooOld error = &Error{codeUnimplemented, "corestone: this member's release lacks this " +
-		"coordination call; upgrade all members"}
+	// ErrMemberTooOld says that the client has reached only members of a release before 0.2.4.
+	ErrMemberTooOld error = &Error{codeUnimplemented, "corestone: this member runs a release before 0.2.4; " +
+		"upgrade the member, or use a client of its release"}
 	// ErrBacklog says that an append was refused, because the store is near its quota or its limit on keys.
 	// Consumers can still take and finish jobs. The error that matches it says what to do.
 	ErrBacklog error = &Error{codeResourceExhausted, "corestone: appends are paused"}

@@ -3,7 +3,6 @@ package corestone
 import (
 	"context"
 	"math"
-	"slices"
 	"time"
 
 	"corestone.example/corestone/internal/wire"
@@ -35,7 +34,6 @@ func (c *Client) extendedTxn(ctx context.Context, shard int, r TxnRequest, fence
 func extendedCall(shard int, r TxnRequest, fence *holder) *call {
 	k := newCall(wire.ExtendedTxn, write, shard)
 	k.request = appendComputations(appendComputations(r.appendBody(k.request, shard), r.Then), r.Else)
-	k.hasClaim = slices.ContainsFunc(r.Then, isClaim) || slices.ContainsFunc(r.Else, isClaim)
 	if fence != nil {
 		k.request = fence.appendBody(k.request)
 	}

@@ -23,6 +23,7 @@ type fake struct {
 	requests  chan request
 	condition atomic.Uint32
 	lacks     atomic.Int64 // the features that it does not announce
+	behind    atomic.Int32 // how many cluster versions it has fewer than the oldest member that the client accepts
 	epoch     atomic.Int64 // if it is not 0, the member takes stamps
 	hellos    atomic.Int32
 	greeting  atomic.Value // the body of the last hello
@@ -63,11 +64,10 @@ func (m *fake) serve(socket net.Conn, of cluster) {
 			r.send(r.opcode.Reply(), wire.AppendSizes(wire.AppendInts(nil, 0, 0, 1), 1))
 		case wire.Conditions:
 			m.probes.Add(1)
-			report := []byte{byte(m.condition.Load())}
-			if epoch := m.epoch.Load(); epoch != 0 {
-				report = wire.AppendInts(report, epoch)
-			}
-			r.send(r.opcode.Reply(), report)
+			r.send(r.opcode.Reply(), wire.AppendInts([]byte{byte(m.condition.Load())}, m.epoch.Load()))
+		case wire.Versions:
+			highest := byte(clusterVersionMin - m.behind.Load())
+			r.send(r.opcode.Reply(), wire.AppendText(append(wire.AppendInts(nil, 0, 1), 1, 0, highest, 0), "fake"))
 		case wire.Opcode(m.ignored.Load()):
 		default:
 			m.requests <- r
@@ -77,8 +77,7 @@ func (m *fake) serve(socket net.Conn, of cluster) {
 
 func (m *fake) hello(of cluster) []byte {
 	b := wire.AppendSizes([]byte("corestne"), 1, 2<<20)
-	features := (31|wire.FeatureCoordination)&^m.lacks.Load() | wire.FeatureRepeats*min(m.epoch.Load(), 1)
-	b = wire.AppendInts(b, features, int64(of.id), int64(m.listener.Addr().(*net.TCPAddr).Port))
+	b = wire.AppendInts(b, wire.Features&^m.lacks.Load(), int64(of.id), int64(m.listener.Addr().(*net.TCPAddr).Port))
 	return wire.AppendInts(wire.AppendSizes(b, 0, 0, fakeInFlightMax, 0, 0), int64(of.identity))
 }
 

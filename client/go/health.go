@@ -81,25 +81,9 @@ func (c *conn) serves(shard int) bool {
 
 // probe returns the member's condition for each shard.
 func (c *conn) probe(ctx context.Context) ([]byte, error) {
-	if c.hasFailover() {
-		return ask(ctx, c, newCall(wire.Conditions, control, noShard), func(d *decoder) []byte {
-			if c.hasRepeats() {
-				return d.reports(c.stay.epochs[:len(c.cores)])
-			}
-			return d.conditions(len(c.cores))
-		})
-	}
-	// An older release can still say whether it knows a leader.
-	return all(inShards(0, len(c.cores), func(shard int) (byte, error) {
-		l, err := ask(ctx, c, newCall(wire.KeyspaceLeader, control, shard), (*decoder).leader)
-		switch code := refusalIn(err).Code; {
-		case l.member != 0 || code == codeNotFound:
-			return serving, nil
-		case code != 0:
-			return noLeader, nil
-		}
-		return noLeader, err
-	}))
+	return ask(ctx, c, newCall(wire.Conditions, control, noShard), func(d *decoder) []byte {
+		return d.reports(c.stay.epochs[:len(c.cores)])
+	})
 }
 
 // monitor keeps the health current, and closes a connection that is dead or has no more work.

@@ -109,7 +109,7 @@ func (h *history) observe(c *conn, header Header) bool {
 	if h.known.revision < header.Revision && h.known.nextTerm == header.Term {
 		h.known.point = point{header.Revision, h.known.nextID}
 	}
-	if h.known.revision < h.seen && h.learning != c && c.hasFailover() {
+	if h.known.revision < h.seen && h.learning != c {
 		h.learning = c
 		go h.learn(c)
 	}
@@ -150,9 +150,5 @@ func (h *history) inquireLocked(ctx context.Context, c *conn) (evidence, error) 
 }
 
 func (c *conn) judge(ctx context.Context, shard int, p point) (evidence, error) {
-	if c.hasFailover() {
-		return ask(ctx, c, newCall(wire.History, read, shard, p.revision, int64(p.id)), (*decoder).evidence)
-	}
-	header, err := ask(ctx, c, newCall(wire.Status, read, shard), (*decoder).headerOnly)
-	return evidence{point: point{revision: header.Revision}}, err
+	return ask(ctx, c, newCall(wire.History, read, shard, p.revision, int64(p.id)), (*decoder).evidence)
 }

@@ -23,7 +23,6 @@ func freeze(ctx context.Context, t *testing.T, c *Client, name string, count int
 }
 
 func TestWaitersPassFrozenOnesAndKeepTheirOrder(t *testing.T) {
-	needsClaims(t)
 	ctx, _, c := start(t, tc.Options{})
 	s, served := tc.Must(c.NewSession(ctx, time.Hour))(t), make(chan int64)
 	freeze(ctx, t, c, "q", 30)
@@ -50,7 +49,6 @@ func TestWaitersPassFrozenOnesAndKeepTheirOrder(t *testing.T) {
 }
 
 func TestASemaphoresNewcomerYieldsToTheLineUntilThatIsFrozen(t *testing.T) {
-	needsClaims(t)
 	ctx, _, c := start(t, tc.Options{})
 	s := tc.Must(c.NewSession(ctx, time.Hour))(t)
 	tc.Check(t, c.SetPermits(ctx, "s", 1))
@@ -65,7 +63,6 @@ func TestASemaphoresNewcomerYieldsToTheLineUntilThatIsFrozen(t *testing.T) {
 }
 
 func TestFinishingOutlastsItsContextAndCanBeAskedAgain(t *testing.T) {
-	needsClaims(t)
 	ctx, cluster, c := start(t, tc.Options{})
 	s := tc.Must(c.NewSession(ctx, time.Hour))(t)
 	tc.Must(c.Enqueue(ctx, "q", nil))(t)
@@ -86,7 +83,6 @@ func TestFinishingOutlastsItsContextAndCanBeAskedAgain(t *testing.T) {
 }
 
 func TestAJobInDoubtIsExpiredOnlyIfItIsStillThere(t *testing.T) {
-	needsClaims(t)
 	ctx, _, c := start(t, tc.Options{})
 	s := tc.Must(c.NewSession(ctx, time.Hour))(t)
 	for range 2 {
@@ -103,7 +99,6 @@ func TestAJobInDoubtIsExpiredOnlyIfItIsStillThere(t *testing.T) {
 }
 
 func TestAFailureAndAPanicCountAndAnOrderlyStopDoesNot(t *testing.T) {
-	needsClaims(t)
 	inBothKinds(t, 1, func(ctx context.Context, t *testing.T, _ *tc.Cluster, c *Client) {
 		lease := tc.Must(c.Grant(ctx, time.Hour))(t).ID
 		first := tc.Must(c.Append(ctx, AppendRequest{"{q}/jobs/", []byte("\x00\xff"), lease}))(t).Key

@@ -76,10 +76,9 @@ func (c *conn) authenticate(shard int) error {
 	}
 	k := newCall(wire.Authenticate, read, shard)
 	k.request = wire.AppendText(wire.AppendText(k.request, user), password)
-	if k.hasTrailer = c.hasRepeats(); k.hasTrailer {
-		proof, _ := c.client.proofs.Load(shard)
-		k.trailer, _ = proof.(wire.Trailer)
-	}
+	earlier, _ := c.client.proofs.Load(shard)
+	k.trailer, _ = earlier.(wire.Trailer)
+	k.hasTrailer = true
 	proof, err := ask(context.Background(), c, k, (*decoder).proof)
 	if proof != (wire.Trailer{}) {
 		c.client.proofs.Store(shard, proof)

@@ -139,7 +139,7 @@ func TestAWriteIsNotRepeatedAsAnotherUser(t *testing.T) {
 	tc.Same(t, len(m.requests), 0)
 }
 
-func TestAnOlderMemberGetsAGrantAndARevocationAgain(t *testing.T) {
+func TestAMemberWithoutAnEpochGetsAGrantAndARevocationAgain(t *testing.T) {
 	ctx, c, m := oneFake(t)
 	starting := begin(ctx, func(ctx context.Context, name string) (*Session, error) { return c.NewSessionFor(ctx, name, time.Hour) }, "lock")
 	grant := m.expect(wire.LeaseGrant)

@@ -30,7 +30,23 @@ func TestAHelloWithoutTLSEndsWithTheDialedHost(t *testing.T) {
 	tc.Same(t, strings.HasSuffix(m.greeting.Load().(string), string(wire.AppendText(nil, "127.0.0.1"))), true)
 }
 
-func TestAnOlderMemberGetsAReadAgainButNoWrite(t *testing.T) {
+func TestAMemberBeforeTheOldestReleaseIsNamedAndPassedOver(t *testing.T) {
+	t.Parallel()
+	withoutClaims, behind, current := newFake(t, cluster{1, 1}), newFake(t, cluster{1, 1}), newFake(t, cluster{1, 1})
+	withoutClaims.lacks.Store(wire.FeatureClaims)
+	behind.behind.Store(1)
+	for _, old := range []*fake{withoutClaims, behind} {
+		_, err := Connect(old.ctx, Config{Endpoints: []string{old.address()}})
+		tc.Is(t, err, ErrMemberTooOld)
+		tc.Same(t, strings.HasPrefix(err.Error(), old.address()), true)
+
+		c := open(t, Config{Endpoints: []string{old.address(), current.address()}, KeepEndpointOrder: true})
+		tc.Same(t, c.home.current().target.name, current.address())
+		tc.Same(t, len(old.requests), 0)
+	}
+}
+
+func TestAMemberWithoutAnEpochGetsAReadAgainButNoWrite(t *testing.T) {
 	for name, fail := range map[string]func(put, get request){
 		"closed":      func(put, _ request) { put.socket.Close() },
 		"unavailable": func(put, get request) { put.refuse(ErrNoLeader); get.refuse(ErrNoLeader) },
@@ -249,7 +265,7 @@ func TestASessionEndsAtItsDeadline(t *testing.T) {
 
 func TestEndpoints(t *testing.T) {
 	for text, want := range map[string]endpoint{
-		"a": {"tcp", "a:2378", false}, "HTTP://:1/v3": {"tcp", "localhost:1", false}, "https://[::1]": {"tcp", "[::1]:2378", true},
+		"a": {"tcp", "a:2379", false}, "HTTP://:1/v3": {"tcp", "localhost:1", false}, "https://[::1]": {"tcp", "[::1]:2379", true},
 		"unix:9": {"tcp", "unix:9", false}, "unix:///run/a": {"unix", "/run/a", false}, "unixs://a:1": {"unix", "a:1", true},
 		"": {}, "http://": {}, "unix://": {}, "a:b": {}, "a:70000": {}, "u:p@a:1": {}, "dns://a": {},
 	} {

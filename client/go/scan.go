@@ -19,7 +19,7 @@ const scanWindow = 2 << 20
 // More. An error ends the sequence. After [ErrInterrupted] or [ErrCompacted], discard the parts
 // and begin again.
 //
-// A member reads its keys at once, as for Range, if it must sort them or is of an older release.
+// A member reads its keys at once, as for Range, if it must sort them.
 //
 // The client reads 2 MiB ahead of the loop, plus up to two messages per shard. A message has less
 // than 256 KiB, or one key-value. If a member fails before any keys have come from its shard, the

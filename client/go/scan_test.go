@@ -61,7 +61,7 @@ func TestAScanReadsOneMoment(t *testing.T) {
 			return parts
 		}
 		everything := RangeRequest{Key: "k", End: "l"}
-		tc.Same(t, check(everything) > 5, c.home.current().hello.Features&wire.FeatureStreams != 0)
+		tc.Same(t, check(everything) > 5, true)
 		for _, r := range []RangeRequest{
 			{Key: "k", End: "l", Limit: 600}, {Key: "k0", End: "k1", Limit: 1000}, {Key: "k2", End: "l", At: earlier},
 			{Key: "k0", End: "k1", Order: SortDescend}, {Key: "k24", End: "l", Order: SortAscend, SortBy: SortByValue, KeysOnly: true},
@@ -144,18 +144,6 @@ func TestAScanIsRepeatedOnlyBeforeItsFirstChunk(t *testing.T) {
 		fail(r)
 		tc.Is(t, tc.ErrorOf(scan()), ErrInterrupted)
 	}
-}
-
-func TestAScanMovesToAMemberWithoutStreams(t *testing.T) {
-	ctx, c, m := oneFake(t)
-	scan, streamed := beginScan(ctx, c, nil), m.expect(wire.RangeStream)
-	m.lacks.Store(wire.FeatureStreams)
-	streamed.socket.Close()
-	plain := m.expect(wire.Range)
-	tc.Same(t, plain.body, streamed.body[8:])
-	plain.send(wire.Range.Reply(), listOf(2, "a", "b"))
-	sum := tc.Must(scan())(t)
-	tc.Same(t, []any{len(sum.KVs), sum.Count, sum.Cursor}, []any{2, int64(2), Cursor{5}})
 }
 
 func TestWaitingScansLeaveSpaceForOtherCalls(t *testing.T) {

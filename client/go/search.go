@@ -33,7 +33,8 @@ func (c *Client) newSearch(last target) *search {
 	return &search{c, *c.site.Load(), *c.endpoints.Load(), last, map[target]cluster{}}
 }
 
-// run returns an *Error only for a refusal that every member would repeat.
+// run returns an *Error only for a refusal that every member would repeat, or if it found no member
+// but one that is too old.
 func (s *search) run(ctx context.Context) (*conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -43,6 +44,7 @@ func (s *search) run(ctx context.Context) (*conn, error) {
 	}
 	var best *conn
 	var failures []string
+	var tooOld error
 	findings := make(chan finding)
 	for running := 0; running+len(steps) > 0 && ctx.Err() == nil; {
 		if len(steps) > 0 {
@@ -57,7 +59,9 @@ func (s *search) run(ctx context.Context) (*conn, error) {
 			if best = better(best, f.conn); best != nil && (best.trouble() == noTrouble || s.site.member != 0) {
 				return best, nil
 			}
-			if best == nil && refusalIn(f.err).Code != 0 && !isTransient(f.err) {
+			if errors.Is(f.err, ErrMemberTooOld) {
+				tooOld = fmt.Errorf("%s: %w", f.step.name, f.err)
+			} else if best == nil && refusalIn(f.err).Code != 0 && !isTransient(f.err) {
 				return nil, f.err
 			}
 			if f.err != nil {
@@ -72,6 +76,9 @@ func (s *search) run(ctx context.Context) (*conn, error) {
 	}
 	if best != nil {
 		return best, nil
+	}
+	if tooOld != nil {
+		return nil, tooOld
 	}
 	err := errors.New(strings.Join(append([]string{"corestone: no member is reachable"}, failures...), "; "))
 	if ctx.Err() != nil {

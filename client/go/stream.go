@@ -34,9 +34,7 @@ type stream struct {
 
 // run returns once the member has sent everything, which may be long before it is read.
 func (s *stream) run(ctx context.Context, c *Client, shard int) {
-	k := rangeCall(shard, s.request)
-	k.stream = s
-	last, err := invoke(ctx, c, k, (*decoder).rangeResponse)
+	last, err := invoke(ctx, c, s.call(shard), (*decoder).rangeResponse)
 	if s.hasBegun() && (isTransient(err) || isLoginExpired(err)) {
 		err = fmt.Errorf("%w; %w", err, ErrInterrupted)
 	}
@@ -46,13 +44,10 @@ func (s *stream) run(ctx context.Context, c *Client, shard int) {
 	s.changed.raise()
 }
 
-// encode gives the call the request that a connection's member understands.
-func (s *stream) encode(k *call, c *conn) {
-	k.opcode, k.request = wire.Range, k.request[:0]
-	if c.hasFailover() && c.hello.Features&wire.FeatureStreams != 0 {
-		k.opcode, k.request = wire.RangeStream, wire.AppendInts(k.request, s.window)
-	}
-	k.request = s.request.appendBody(k.request, k.shard)
+func (s *stream) call(shard int) *call {
+	k := newCall(wire.RangeStream, s.request.kind(), shard, s.window)
+	k.request, k.stream = s.request.appendBody(k.request, shard), s
+	return k
 }
 
 func (s *stream) hasBegun() bool {

@@ -1,14 +1,18 @@
 package wire
 
-// The feature bits that the client knows.
+// The feature bits that the client uses.
 const (
-	FeatureReconnect    = 1 << 0
-	FeatureKeyspaces    = 1 << 2
-	FeatureFailover     = 1 << 3
-	FeatureStreams      = 1 << 4
-	FeatureRepeats      = 1 << 5
-	FeatureCoordination = 1 << 6
-	FeatureClaims       = 1 << 7
+	FeatureReconnect = 1 << iota
+	FeatureVersions
+	FeatureKeyspaces
+	FeatureFailover
+	FeatureStreams
+	FeatureRepeats
+	FeatureCoordination
+	FeatureClaims
+
+	// Features has all of them.
+	Features = 1<<iota - 1
 )
 
 const (

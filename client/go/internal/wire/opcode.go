@@ -29,8 +29,8 @@ const (
 	LeaseKeepAlive  Opcode = 0x32
 	LeaseTimeToLive Opcode = 0x33
 	Leases          Opcode = 0x34
-	Status          Opcode = 0x40
 	MemberList      Opcode = 0x41
+	Versions        Opcode = 0x47
 	KeyspaceSelect  Opcode = 0x50
 	KeyspaceLeader  Opcode = 0x51
 	KeyspaceCreate  Opcode = 0x52
@@ -61,10 +61,7 @@ func (o Opcode) TakesStamp() bool {
 	return o == Put || o == DeleteRange || o == Txn || o == ExtendedTxn || o == LeaseGrant || o == LeaseRevoke
 }
 
-// IsCoordination reports whether a request needs FeatureCoordination. A member without that closes the connection.
-func (o Opcode) IsCoordination() bool { return o == ExtendedTxn || o == List || o == Fence }
-
 // IsCancelable reports whether a member can give up a request, even if that is not treated as a write.
 func (o Opcode) IsCancelable() bool {
-	return o == Range || o == RangeStream || o == Txn || o.IsCoordination()
+	return o == Range || o == RangeStream || o == Txn || o == ExtendedTxn || o == List || o == Fence
 }
