@@ -182,7 +182,7 @@ impl Client {
     }
 
     /// Reads a range of any size at one revision, in parts and as fast as the caller takes them. A sorted
-    /// range, or one from an older release, comes in one part.
+    /// range comes in one part.
     ///
     /// The member sends about 4 MiB ahead of the caller, and the request timeout applies to each
     /// part. If the client leaves its member after the first part, the stream fails, and you must
@@ -444,8 +444,7 @@ impl Client {
     /// Returns the cluster version and the release of the member that the client is connected to.
     ///
     /// # Errors
-    /// [`Error::Status`] with code 12 (unimplemented) if the member runs release 0.1. See also
-    /// [`Client`](Client#errors).
+    /// See [`Client`](Client#errors).
     pub async fn versions(&self) -> Result<Response<Versions>, Error> {
         self.version_call(VersionRequest::Get).await
     }
@@ -455,7 +454,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Status`] if another member is unreachable or runs an older release. See also
-    /// [`Client::versions`].
+    /// [`Client`](Client#errors).
     pub async fn cluster_upgrade(&self) -> Result<Response<Versions>, Error> {
         self.version_call(VersionRequest::Upgrade).await
     }

@@ -240,19 +240,13 @@ impl Connection {
     /// Probes the member if that is due, and cancels the calls that their callers have given up.
     pub(crate) fn on_tick(&mut self, watches: &mut WatchTable) {
         self.refresh.on_tick();
-        let has_failover = self.session.has_failover();
         if self.health.on_tick() {
             self.refresh_some_watches(watches);
-            self.opened_id_last = match has_failover {
-                true => self
-                    .session
-                    .request(&FailoverRequest::Conditions)
-                    .expect("an empty request fits in a frame"),
-                false => self.session.ping(),
-            };
+            let probe = self.session.request(&FailoverRequest::Conditions);
+            self.opened_id_last = probe.expect("an empty request fits in a frame");
         }
         for (id, waiter) in &mut self.waiters {
-            if has_failover && waiter.sender.is_closed() && std::mem::take(&mut waiter.may_cancel) {
+            if waiter.sender.is_closed() && std::mem::take(&mut waiter.may_cancel) {
                 self.session.cancel(*id);
             }
         }
@@ -322,7 +316,6 @@ impl Connection {
         };
         self.session.feed(bytes, &mut |message| match message {
             Message::Hello(_) => {}
-            Message::Response { opcode: Opcode::PingReply, .. } => self.health.on_report(&[]),
             Message::Response { opcode: Opcode::ConditionsReply, body, .. } => {
                 let reports = ShardReport::decode_all(body, has_epochs);
                 self.health.on_report(&reports);

@@ -153,8 +153,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Status`] before cluster version 12. It has code 12 (unimplemented) if the member's release
-    /// lacks the call. See also [`Client`](Client#errors).
+    /// See [`Client`](Client#errors).
     pub async fn extended_txn(
         &self,
         txn: &ExtendedTxn<'_>,
@@ -189,8 +188,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Status`] with code 12 (unimplemented) if the member's release lacks the call. See also
-    /// [`Client`](Client#errors).
+    /// See [`Client`](Client#errors).
     pub async fn list(&self, list: ListRequest<'_>) -> Result<Response<RangeResponse>, Error> {
         match self.call(list).await? {
             (header, Body::Common(Answer::Range(body))) => Ok(Response { header, body }),

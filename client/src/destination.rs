@@ -52,7 +52,7 @@ pub(crate) struct Target {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cluster {
     pub(crate) id: u64,
-    /// A random number, or 0 from an older release.
+    /// A random number, or 0 if it is unknown.
     pub(crate) identity: u64,
 }
 

@@ -5,6 +5,7 @@
 //! - A connection sends nothing but its hello to another cluster, or to another member than the one that
 //!   it is meant for.
 //! - A client that has reached a keyspace never reaches a newer one of the same name.
+//! - No call goes to a member of a release before 0.2.4.
 
 use std::io;
 
@@ -12,8 +13,9 @@ use api::RangeRequest;
 use api::status::{AUTH_NOT_ENABLED, RESTORING};
 use api::wire::{
     ClientHello, ClientSession, FEATURE_CLAIMS, FEATURE_COORDINATION, FEATURE_FAILOVER,
-    FEATURE_KEYSPACES, FEATURE_REPEATS, FEATURE_STREAMS, FEATURES, FailoverRequest, KeyspaceReply,
+    FEATURE_REPEATS, FEATURE_STREAMS, FEATURE_VERSIONS, FEATURES, FailoverRequest, KeyspaceReply,
     KeyspaceRequest, Malformed, Message, Opcode, Password, Request, ShardMap, ShardReport,
+    VersionRequest, Versions,
 };
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, ToSocketAddrs};
@@ -26,6 +28,11 @@ use crate::error::{Error, FAILED_PRECONDITION, NOT_FOUND, UNAVAILABLE, is_tempor
 use crate::health::Trouble;
 use crate::logins::Proofs;
 use crate::options::{Credentials, Options};
+
+/// The highest cluster version of release 0.2.4, by which the client recognises an older member.
+const CLUSTER_VERSION_MIN: u16 = 14;
+const TOO_OLD: &str =
+    "this member runs a release before 0.2.4; upgrade the member, or use a client of its release";
 
 /// A connection that has its keyspace.
 pub(crate) struct Dialed {
@@ -52,8 +59,8 @@ impl Greeting {
 /// A failed attempt to connect.
 pub(crate) struct DialError {
     pub(crate) error: Error,
-    /// The endpoint responded, but it is the wrong port or its TLS settings do not match. Waiting
-    /// does not help.
+    /// The endpoint responded, but it is the wrong port, its TLS settings do not match, or its member is too
+    /// old. Waiting does not help.
     pub(crate) is_mismatch: bool,
     /// The other cluster that responded.
     pub(crate) stranger: Option<Cluster>,
@@ -122,6 +129,7 @@ pub(crate) async fn dial(target: Target, destination: &Destination) -> Result<Di
         }
         Purpose::Unsharded | Purpose::AnyShard => None,
     };
+    ask_for_release(&mut session, endpoint)?;
     let mut shard_map = None;
     if options.keyspace.is_some() || *purpose != Purpose::Unsharded {
         let (name, known) =
@@ -146,12 +154,9 @@ pub(crate) async fn dial(target: Target, destination: &Destination) -> Result<Di
 }
 
 impl Dialed {
-    /// Asks whether the member can serve the keyspace, unless its release is too old to say.
+    /// Asks whether the member can serve the keyspace.
     pub(crate) async fn probe(&mut self, options: &Options) -> Result<(), DialError> {
         let Greeting { session, target: Target { endpoint, .. }, reports, .. } = &mut self.greeting;
-        if !session.has_failover() {
-            return Ok(());
-        }
         session.request(&FailoverRequest::Conditions).expect("an empty request fits in a frame");
         let has_epochs = session.has_repeats();
         let find_response = |message: &Message<'_>| match message {
@@ -214,6 +219,21 @@ impl Dialed {
     }
 }
 
+/// Queues a request that costs no round trip of its own. The next [`exchange`] fails if the member is too old.
+fn ask_for_release(session: &mut ClientSession, endpoint: &Endpoint) -> Result<(), DialError> {
+    if session.server().is_none_or(|server| server.features & FEATURE_VERSIONS == 0) {
+        return Err(DialError::mismatch(endpoint, TOO_OLD));
+    }
+    session.request(&VersionRequest::Get).expect("an empty request fits in a frame");
+    Ok(())
+}
+
+fn is_too_old(reply: &[u8]) -> bool {
+    // The adapter for gRPC reports no release.
+    Versions::decode(reply)
+        .is_ok_and(|(_, it)| !it.release.is_empty() && it.cluster_version_max < CLUSTER_VERSION_MIN)
+}
+
 fn sharded(name: &str, shards: u16) -> Error {
     let message = format!(
         "the keyspace {name} has {shards} shards; name one of them, from {name}/0 to {name}/{}, or \
@@ -232,10 +252,6 @@ pub(crate) async fn select(
     id: u64,
     home: Option<u16>,
 ) -> Result<ShardMap, DialError> {
-    if session.server().is_none_or(|server| server.features & FEATURE_KEYSPACES == 0) {
-        let reason = "this member runs an older release, which cannot select a keyspace";
-        return Err(DialError::mismatch(endpoint, reason));
-    }
     let request = KeyspaceRequest::Select { name, id };
     let sent_id = session.request_to(home, &request).expect("a truncated string fits in a frame");
     let find_response = |message: &Message<'_>| match *message {
@@ -299,15 +315,20 @@ async fn greet(
     Ok((stream, session))
 }
 
-/// Connects over TCP and completes the handshake, without TLS or authentication.
+/// Connects over TCP and completes the handshake, without TLS or authentication. That takes the request ID 1.
 pub(crate) async fn dial_plain(
     endpoint: &Endpoint,
     client_name: &str,
-) -> Result<(TcpStream, ClientSession), Error> {
+) -> Result<(TcpStream, ClientSession), DialError> {
     assert!(!endpoint.uses_tls && !endpoint.is_unix);
     let mut socket = connect(endpoint, &endpoint.address).await?;
-    let session = exchange_hellos(&mut socket, endpoint, client_name, FEATURES).await;
-    Ok((socket, session.map_err(|failure| failure.error)?))
+    let mut session = exchange_hellos(&mut socket, endpoint, client_name, FEATURES).await?;
+    ask_for_release(&mut session, endpoint)?;
+    let find_response = |message: &Message<'_>| {
+        matches!(message, Message::Response { .. } | Message::Error { .. }).then_some(())
+    };
+    exchange(&mut socket, &mut session, endpoint, find_response).await?;
+    Ok((socket, session))
 }
 
 async fn connect(endpoint: &Endpoint, address: impl ToSocketAddrs) -> Result<TcpStream, Error> {
@@ -443,6 +464,12 @@ async fn exchange<T>(
         let (mut response, mut refusal) = (None, None);
         session
             .feed(&buffer[..size], &mut |message| match message {
+                _ if refusal.is_some() => {}
+                Message::Response { opcode: Opcode::VersionsReply, body, .. }
+                    if is_too_old(body) =>
+                {
+                    refusal = Some(DialError::mismatch(endpoint, TOO_OLD));
+                }
                 Message::Error { request_id: 0, code: FAILED_PRECONDITION, message } => {
                     refusal = Some(DialError::mismatch(endpoint, message));
                 }
@@ -469,7 +496,7 @@ fn other_protocol(response: &[u8]) -> Option<&'static str> {
         // An HTTP/1 status line, or the header of an HTTP/2 SETTINGS frame.
         [b'H', b'T', b'T', b'P', b'/', b'1', b'.', ..] | [0, 0, _, 4, 0, 0, 0, 0, 0, ..] => Some(
             "this port serves only HTTP or gRPC, as etcd and proxies do; use a corestone member's own \
-             client URL, or for an older release a URL from its --listen-binary-urls",
+             client URL, and upgrade a member of a release before 0.2.4",
         ),
         _ => None,
     }

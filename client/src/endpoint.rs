@@ -3,8 +3,8 @@
 use crate::error::Error;
 use crate::options::Options;
 
-/// The default port of the binary protocol.
-const PORT_DEFAULT: u16 = 2378;
+/// The default client port.
+const PORT_DEFAULT: u16 = 2379;
 
 /// A parsed endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +21,7 @@ impl Endpoint {
     /// configuration.
     pub(crate) fn parse(endpoint: &str, options: &Options) -> Result<Endpoint, Error> {
         let invalid = || Error::InvalidEndpoint { endpoint: endpoint.to_owned() };
-        // `unix:2378` is a host and a port.
+        // `unix:2379` is a host and a port.
         if let Some((scheme @ ("unix" | "unixs"), path)) = endpoint.split_once(':')
             && path.parse::<u16>().is_err()
         {
@@ -100,8 +100,8 @@ mod tests {
         assert_eq!(check("a:1").as_deref(), Some("a:1"));
         assert_eq!(check("http://a:1/").as_deref(), Some("a:1"));
         assert_eq!(check("HTTP://:1/v3").as_deref(), Some("localhost:1"));
-        assert_eq!(check("a").as_deref(), Some("a:2378"));
-        assert_eq!(check("[::1]").as_deref(), Some("[::1]:2378"));
+        assert_eq!(check("a").as_deref(), Some("a:2379"));
+        assert_eq!(check("[::1]").as_deref(), Some("[::1]:2379"));
         assert_eq!(check("[::1]:9").as_deref(), Some("[::1]:9"));
         for endpoint in ["", "http://", "https://a:1", "a:b", "a:70000", "a:1/path", "u@a:1"] {
             assert_eq!(check(endpoint), None, "{endpoint}");
@@ -117,7 +117,7 @@ mod tests {
             let parsed = parse(endpoint).unwrap();
             assert_eq!((&parsed.address[..], parsed.is_unix), (path, true));
         }
-        assert!(!parse("unix:2378").unwrap().is_unix);
+        assert!(!parse("unix:2379").unwrap().is_unix);
         assert!(parse("unix://").is_err() && parse("unixs://a").is_err());
     }
 }

@@ -34,7 +34,7 @@ impl Trouble {
 }
 
 pub(crate) struct Health {
-    /// An older release reports none, and counts as serving.
+    /// A shard without a report counts as serving.
     shards: Vec<ShardReport>,
     /// The reports of trouble in a row.
     reports: u32,

@@ -9,9 +9,7 @@
 //!
 //! Source: docs/format/wire.md.
 
-use api::wire::{
-    ClusterRequest, FailoverRequest, HistoryPoint, HistoryReply, Request, WireResponseHeader,
-};
+use api::wire::{ClusterRequest, FailoverRequest, HistoryPoint, HistoryReply, WireResponseHeader};
 
 use crate::connection::Body;
 use crate::error::Error;
@@ -57,10 +55,9 @@ impl History {
         self.point.revision < self.seen
     }
 
-    /// Whether to ask the member now. `has_ids` is false for an older release.
-    pub(crate) fn begin_inquiry(&mut self, has_ids: bool) -> bool {
-        let is_due =
-            !self.is_asking && (self.needs_proof || (has_ids && self.point.revision < self.seen));
+    /// Whether to ask the member now.
+    pub(crate) fn begin_inquiry(&mut self) -> bool {
+        let is_due = !self.is_asking && (self.needs_proof || self.point.revision < self.seen);
         self.is_asking |= is_due;
         is_due
     }
@@ -70,26 +67,17 @@ impl History {
         self,
         shared: &Shared,
         shard: Option<u16>,
-        has_ids: bool,
     ) -> Result<Evidence, Error> {
-        let evidence = self.ask(shared, shard, has_ids).await?;
+        let evidence = self.ask(shared, shard).await?;
         if self.seen <= evidence.0 {
             return Ok(evidence);
         }
         shared.call(shard, &ClusterRequest::MemberList { is_linearizable: true }).await?;
-        self.ask(shared, shard, has_ids).await
+        self.ask(shared, shard).await
     }
 
-    async fn ask(
-        &self,
-        shared: &Shared,
-        shard: Option<u16>,
-        has_ids: bool,
-    ) -> Result<Evidence, Error> {
-        let (header, body) = match has_ids {
-            true => shared.call(shard, &FailoverRequest::History(self.point)).await?,
-            false => shared.call(shard, &Request::Status).await?,
-        };
+    async fn ask(&self, shared: &Shared, shard: Option<u16>) -> Result<Evidence, Error> {
+        let (header, body) = shared.call(shard, &FailoverRequest::History(self.point)).await?;
         let reply = if let Body::History(reply) = body { reply } else { HistoryReply::default() };
         Ok((header.revision, reply))
     }
@@ -139,7 +127,7 @@ mod tests {
     fn only_a_new_term_needs_a_question() {
         assert_eq!(history(3).point, HistoryPoint { revision: 12, id: 8 });
         assert_eq!(history(4).point, HistoryPoint { revision: 10, id: 7 });
-        assert!(!history(3).begin_inquiry(true) && history(4).begin_inquiry(true));
+        assert!(!history(3).begin_inquiry() && history(4).begin_inquiry());
     }
 
     #[test]

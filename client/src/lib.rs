@@ -38,8 +38,7 @@
 //! one write and may complete in any order. When the connection fails, or its member is silent, has no
 //! leader or is a learner, the client moves to another member of the same cluster, and:
 //! - reads, and requests that had not been sent, are retried;
-//! - writes are repeated too, and take effect at most once. Before cluster version 11, one that may have been
-//!   sent fails with [`Error::Disconnected`] instead;
+//! - writes are repeated too, and take effect at most once;
 //! - watches resume after the last revision that they delivered, or end with [`Error::Compacted`] if the
 //!   cluster no longer has that history.
 //!

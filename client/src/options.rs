@@ -43,7 +43,7 @@ pub struct Options {
     /// made [in order](Options::in_order).
     ///
     /// Each endpoint is `host:port`, `http://host:port`, `https://host:port`, `unix://path` or
-    /// `unixs://path`. The port defaults to 2378. `https` and `unixs` need a TLS configuration; if
+    /// `unixs://path`. The port defaults to 2379. `https` and `unixs` need a TLS configuration; if
     /// there is one, `unix` and endpoints without a scheme use TLS too.
     pub endpoints: Vec<String>,
     /// The user to authenticate as. Each new connection authenticates once, which may take up to

@@ -124,14 +124,15 @@ impl Pipeline {
         if parsed.is_unix {
             return Err(Error::InvalidEndpoint { endpoint: endpoint.to_owned() });
         }
-        let (socket, session) = dial_plain(&parsed, CLIENT_NAME).await?;
+        let (socket, session) =
+            dial_plain(&parsed, CLIENT_NAME).await.map_err(|failure| failure.error)?;
         let server = session.server().expect("dialing completes the handshake");
         let in_flight_max = server.limits.requests_in_flight_max as usize;
         Ok(Pipeline {
             socket,
             session,
             tokens: VecDeque::new(),
-            oldest_id: 1,
+            oldest_id: 2,
             in_flight: 0,
             in_flight_max,
             writing: Vec::new(),

@@ -42,6 +42,7 @@ impl RangeStream {
     ) -> Result<RangeStream, Error> {
         let request = RangeStreamRequest { range, credit_bytes: WINDOW_BYTES };
         let first = match shared.call(shard, &request).await {
+            // The adapter for gRPC has no streams.
             Err(Error::Status { code, .. }) if code == Code::Unimplemented as u32 => {
                 shared.call(shard, &Request::Range(range)).await
             }

@@ -54,7 +54,6 @@ impl WatchRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchMessage {
     /// All events up to this revision have been delivered. It may be later than the last event's revision.
-    /// With events from a member of release 0.2.3 or earlier, it is only the store's revision.
     pub revision: i64,
     /// The events in revision order. Empty in a progress notification.
     pub events: EventList,

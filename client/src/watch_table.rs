@@ -195,14 +195,11 @@ impl WatchTable {
     }
 
     /// The shards whose history the member must be asked about now.
-    pub(crate) fn begin_inquiries(
-        &mut self,
-        has_ids: bool,
-    ) -> impl Iterator<Item = (Option<u16>, History)> {
+    pub(crate) fn begin_inquiries(&mut self) -> impl Iterator<Item = (Option<u16>, History)> {
         self.lacks_history_id = false;
-        self.histories.iter_mut().filter_map(move |(shard, history)| {
-            history.begin_inquiry(has_ids).then_some((*shard, *history))
-        })
+        self.histories
+            .iter_mut()
+            .filter_map(|(shard, history)| history.begin_inquiry().then_some((*shard, *history)))
     }
 
     pub(crate) fn on_evidence(&mut self, shard: Option<u16>, outcome: Result<Evidence, Error>) {

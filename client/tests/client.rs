@@ -597,12 +597,31 @@ async fn server_of_another_protocol(response: Vec<u8>) -> String {
 }
 
 #[tokio::test]
+async fn a_member_before_the_oldest_release_is_named_and_passed_over() {
+    let (old, current) = (FakeServer::start(1).await, FakeServer::start(2).await);
+    old.change(|state| state.is_too_old = true);
+    let patient = Options { request_timeout: Duration::from_secs(3600), ..options(&[&old]) };
+    let client = Client::lazy(patient).unwrap();
+    let failed = tokio::time::timeout(Duration::from_secs(60), client.put("k", "v")).await.unwrap();
+    for error in [failed.err(), corestone_client::Pipeline::connect(&old.address).await.err()] {
+        let Some(Error::Unreachable { reason }) = error else { panic!("{error:?}") };
+        assert!(
+            reason.starts_with(&old.address) && reason.contains("upgrade the member"),
+            "{reason}"
+        );
+    }
+    let client = options(&[&old, &current]).in_order().connect().await.unwrap();
+    assert_eq!(client.put("k", "v").await.unwrap().header.member_id, 2);
+    assert_eq!(old.inspect(|state| state.requests), 0);
+}
+
+#[tokio::test]
 async fn the_wrong_port_fails_at_once_unless_another_endpoint_works() {
     let refusal = api::status::Status::fixed(api::status::Code::FailedPrecondition, "a peer port");
     let server = FakeServer::start(5).await;
     for (response, expected) in [
-        (b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec(), "--listen-binary-urls"),
-        (vec![0, 0, 0, 4, 0, 0, 0, 0, 0], "--listen-binary-urls"),
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec(), "own client URL"),
+        (vec![0, 0, 0, 4, 0, 0, 0, 0, 0], "own client URL"),
         (vec![21, 3, 3, 0, 2, 2, 50], "requires TLS"),
         (api::wire::refusal(&refusal), "a peer port"),
     ] {

@@ -162,7 +162,7 @@ impl Shared {
         }
         let features = connection.session.server().map_or(0, |server| server.features);
         if request.features() & !features != 0 {
-            let message = "the server's release does not support this request".to_owned();
+            let message = "this request is not available from etcd, or through gRPC".to_owned();
             return Submitted::Failed(Error::Status { code: Code::Unimplemented as u32, message });
         }
         match connection

@@ -85,11 +85,11 @@ impl Shared {
     /// connection is still current at its end, all its calls went there.
     pub(super) fn inquire_about_histories(&self, state: &mut State) {
         let Some(current) = &state.current else { return };
-        let (generation, has_ids) = (current.generation, current.session.has_failover());
-        for (shard, history) in state.watches.begin_inquiries(has_ids) {
+        let generation = current.generation;
+        for (shard, history) in state.watches.begin_inquiries() {
             let shared = self.for_task();
             tokio::spawn(async move {
-                let outcome = history.inquire(&shared, shard, has_ids).await;
+                let outcome = history.inquire(&shared, shard).await;
                 let state = &mut *shared.lock();
                 if state.current.as_ref().is_some_and(|current| current.generation == generation) {
                     state.watches.on_evidence(shard, outcome);

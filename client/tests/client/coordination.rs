@@ -40,7 +40,7 @@ async fn fenced(server: &FakeServer) -> (Fenced, LockGuard) {
 }
 
 #[tokio::test]
-async fn an_older_member_gets_no_new_request_and_keeps_its_connection() {
+async fn a_server_without_coordination_gets_no_such_request_and_keeps_its_connection() {
     let server = FakeServer::start(5).await;
     let client = client(&server).await;
     for error in [

@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex};
 use api::Member;
 use api::status::{Code, Status};
 use api::wire::{
-    ClusterRequest, FeedOutcome, Flow, KeyspaceReply, KeyspaceRequest, Outbox, Request,
-    ServerIdentity, ServerLimits, ShardMap, WireApplication, WireResponse, WireSession,
+    ClusterRequest, FailoverRequest, FeedOutcome, Flow, KeyspaceReply, KeyspaceRequest, Outbox,
+    Request, ServerIdentity, ServerLimits, ShardMap, VersionRequest, Versions, WireApplication,
+    WireResponse, WireSession,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -150,6 +151,14 @@ impl WireApplication for Connection {
         self.apps[0].on_cluster_request(out, id, it)
     }
 
+    fn on_version_request(&mut self, out: &mut Outbox, id: u64, it: VersionRequest) {
+        out.respond(id, 0, WireResponse::Versions(it, &Versions::new("0.2.4", 1, 14)));
+    }
+
+    fn on_failover_request(&mut self, out: &mut Outbox, id: u64, it: FailoverRequest) -> Flow {
+        self.apps[usize::from(out.request_shard().unwrap_or(0))].on_failover_request(out, id, it)
+    }
+
     fn on_keyspace_request(&mut self, out: &mut Outbox, id: u64, it: KeyspaceRequest<'_>) -> Flow {
         let shard = out.request_shard().unwrap_or(0);
         let response = match it {
@@ -176,7 +185,7 @@ impl WireApplication for Connection {
 async fn serve(mut socket: TcpStream, member: u64, cluster: FakeCluster) {
     let server_version = "fake".to_owned();
     let identity = ServerIdentity { cluster_id: 44, member_id: member, server_version };
-    let mut session = WireSession::new(identity, ServerLimits::default());
+    let mut session = WireSession::new(identity, ServerLimits::default()).with_failover(1);
     let mut changed = cluster.changed.subscribe();
     let mut connection = Connection { cluster: cluster.clone(), member, core: 0, apps: Vec::new() };
     let mut buffer = vec![0; 64 * 1024];

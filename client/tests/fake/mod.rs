@@ -16,8 +16,8 @@ use api::status::{
 use api::wire::{
     ClusterRequest, Condition, CoordinationRequest, Delivery, FailoverRequest, FeedOutcome, Flow,
     HistoryReply, KeyspaceReply, KeyspaceRequest, LeaseTimeToLive, MemberStatus, Outbox, Request,
-    ServerIdentity, ServerLimits, ShardMap, ShardReport, WatchCanceled, WireApplication,
-    WireResponse, WireResponseHeader, WireSession,
+    ServerIdentity, ServerLimits, ShardMap, ShardReport, VersionRequest, Versions, WatchCanceled,
+    WireApplication, WireResponse, WireResponseHeader, WireSession,
 };
 use api::{
     DeleteRangeResponse, Event, EventList, EventType, ExtendedResponse, KeyValue, Member,
@@ -62,10 +62,12 @@ pub struct ServerState {
     pub requests: usize,
     /// How often a watch had events but no credit.
     pub no_credit: usize,
-    /// If set, new connections support failover, and report this.
+    /// The server says that it runs release 0.2.3.
+    pub is_too_old: bool,
+    /// What the server reports. Without it, it counts as serving.
     pub condition: Option<Condition>,
     pub probes: usize,
-    /// If set, connections with failover also support coordination.
+    /// If set, new connections support coordination.
     pub coordination: Option<coordination::Coordination>,
 }
 
@@ -254,6 +256,14 @@ impl WireApplication for App {
         let response = execute_cluster_request(&mut state.members, request);
         self.responses.push((request_id, response));
         Flow::Continue
+    }
+
+    fn on_version_request(&mut self, outbox: &mut Outbox, id: u64, it: VersionRequest) {
+        let versions = match self.state.lock().unwrap().is_too_old {
+            true => Versions::new("0.2.3", 1, 13),
+            false => Versions::new("0.2.4", 1, 14),
+        };
+        outbox.respond(id, 0, WireResponse::Versions(it, &versions));
     }
 
     fn on_failover_request(&mut self, outbox: &mut Outbox, id: u64, it: FailoverRequest) -> Flow {
@@ -494,14 +504,11 @@ async fn serve(
     activity: Arc<Notify>,
 ) {
     let identity = ServerIdentity { cluster_id: 44, member_id, server_version: "fake".to_owned() };
-    let mut session = WireSession::new(identity, ServerLimits::default());
+    let mut session = WireSession::new(identity, ServerLimits::default()).with_failover(1);
     let mut app = App { state: Arc::clone(&state), ..App::default() };
     let cuts = {
         let mut state = state.lock().unwrap();
         state.connections += 1;
-        if state.condition.is_some() {
-            session = session.with_failover(1);
-        }
         if state.coordination.is_some() {
             session = session.with_coordination();
         }

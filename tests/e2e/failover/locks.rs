@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::wire::FEATURE_REPEATS;
 use corestone_client::{
     Client, Error, EventType, LockGuard, Options, RangeRequest, Session, ShardedClient, Txn,
     WatchRequest,
@@ -14,8 +15,8 @@ use tokio::task::JoinHandle;
 use tokio_stream::StreamExt;
 
 use crate::support::{
-    KEY, connect, connect_sharded, create, enable_auth, options, patient, run, start, unstarted,
-    until, user,
+    KEY, connect, connect_sharded, create, enable_auth, options, patient, run, start, until, user,
+    without_feature,
 };
 
 const NAME: &str = "lock";
@@ -96,14 +97,10 @@ fn clones_of_a_session_exclude_each_other() {
 
 #[test]
 fn a_key_that_is_created_after_its_release_is_deleted() {
-    // A member that takes stamps refuses the late copy.
-    let Some(released) = kit::process::Release::named("0.2.1").binary() else { return };
     run(async {
-        let mut member = unstarted(&[]);
-        member.set_binary(Some(&released));
-        member.restart();
-        let direct = connect(options([&member])).await;
-        let relay = Relay::to(&binary_endpoint(&member));
+        let (member, direct) = one_member().await;
+        // A member that takes stamps refuses the late copy.
+        let relay = Relay::to(&without_feature(&member, FEATURE_REPEATS).await);
         let keep_alive_timeout = Duration::from_millis(500);
         let client =
             connect(Options { keep_alive_timeout, ..patient([relay.address.clone()]) }).await;

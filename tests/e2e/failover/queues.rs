@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use corestone_client::{Client, Error, ExtendedOp, Options, Session, Txn};
 use kit::relay::{ALL, Relay};
-use kit::tool::binary_endpoint;
+use kit::tool::{Tool, binary_endpoint};
 use kit::wait::TIMEOUT;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::support::{connect, create, options, run, run_within, start, under, until};
+use crate::support::{
+    connect, create, enable_auth, options, run, run_within, start, under, until, user,
+};
 use crate::trio::Trio;
 
 /// Finishes most of its jobs, and drops, releases or cancels others. Now and then its session ends with a job.
@@ -189,5 +191,28 @@ fn no_holder_from_before_a_forced_start_passes_a_fence() {
         lock.release().await.unwrap();
         let lock = session.lock("lock").await.unwrap();
         wide.fenced(&lock).put("a", "new").await.unwrap();
+    });
+}
+
+#[test]
+fn a_restored_queue_keeps_its_marks() {
+    run(async {
+        let member = start(&[]);
+        enable_auth(&Tool::ctl(&member));
+        let client = connect(Options { credentials: user("ann"), ..options([&member]) }).await;
+        for job in ["first", "second"] {
+            client.enqueue("q", job).await.unwrap();
+        }
+        let job = client.session(600).await.unwrap().take("q").await.unwrap();
+        Tool::ctl(&member).fails("--user=bob:secret queue work q true", 1, "permission denied");
+
+        let (root, directory) =
+            (Tool::ctl(&member).with("--user=root:secret"), tempfile::tempdir().unwrap());
+        let backup = directory.path().join("backup").display().to_string();
+        root.ok(&format!("snapshot save {backup}"));
+        root.ok(&format!("keyspace restore copy {backup}"));
+        let failed = root.with("--keyspace=copy queue work q -- sh -c").run_words(&["cat; false"]);
+        assert_eq!(failed.stdout, "second");
+        job.finish().await.unwrap();
     });
 }

@@ -1,12 +1,12 @@
 //! Streamed ranges through the Rust client.
 
+use api::wire::FEATURE_STREAMS;
 use corestone_client::{Client, Error, Options, RangeRequest, RangeStream};
-use kit::process::Release;
 use kit::tool::{Tool, binary_endpoint};
 
 use crate::support::{
     connect, connect_sharded, create, enable_auth, member_of, options, patient, run, start,
-    unstarted, until, user,
+    unstarted, until, user, without_feature,
 };
 use crate::trio::Trio;
 
@@ -137,13 +137,10 @@ fn a_learner_streams_only_serializable_ranges() {
 }
 
 #[test]
-fn a_member_of_release_0_2_0_sends_a_stream_as_one_part() {
-    let Some(released) = Release::named("0.2.0").binary() else { return };
+fn a_server_without_streams_sends_a_stream_as_one_part() {
     run(async {
-        let mut member = unstarted(&[]);
-        member.set_binary(Some(&released));
-        member.restart();
-        let client = connect(options([&member])).await;
+        let member = start(&[]);
+        let client = connect(patient([without_feature(&member, FEATURE_STREAMS).await])).await;
         fill(&client).await;
         let mut stream = client.range_stream(all()).await.unwrap();
         let whole = client.range(all()).await.unwrap().body;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::wire::{ClientHello, ClientSession};
 use corestone_client::{
     Client, Credentials, Error, KeyspaceOptions, KvList, Options, RangeRequest, WatchRequest,
     WatchStream, prefix_end,
@@ -10,6 +11,8 @@ use kit::process::Member;
 use kit::runtime::new_runtime;
 use kit::tool::{CORESTONE, Tool, binary_endpoint};
 use kit::wait::{TIMEOUT, Wait};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 pub const FLAGS: [&str; 3] = ["--cores=1", "--pin=false", "--bcrypt-cost=4"];
@@ -44,6 +47,30 @@ pub fn start(flags: &[&str]) -> Member {
     let mut member = unstarted(flags);
     member.restart();
     member
+}
+
+/// Returns an endpoint at which the member lacks a feature of the protocol, as `ctl`'s adapter for etcd does.
+pub async fn without_feature(member: &Member, feature: u64) -> String {
+    let (listener, target) =
+        (TcpListener::bind("127.0.0.1:0").await.unwrap(), binary_endpoint(member));
+    let address = listener.local_addr().unwrap().to_string();
+    let forward = move |mut client: TcpStream, target: String| async move {
+        // The client sends nothing more until its hello has a response.
+        let mut header = [0; 32];
+        client.read_exact(&mut header).await?;
+        let size_bytes = u32::from_le_bytes(header[16..20].try_into().unwrap()) as usize;
+        client.read_exact(&mut vec![0; size_bytes - header.len()]).await?;
+        let hello = ClientHello { features: !feature, ..ClientHello::default() };
+        let mut server = TcpStream::connect(target).await?;
+        server.write_all(&ClientSession::new(&hello).take_output(Vec::new())).await?;
+        copy_bidirectional(&mut client, &mut server).await
+    };
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(forward(client, target.clone()));
+        }
+    });
+    address
 }
 
 pub fn options<'a>(members: impl IntoIterator<Item = &'a Member>) -> Options {

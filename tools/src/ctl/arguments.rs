@@ -30,8 +30,7 @@ use crate::common::security::SecurityArguments;
 #[command(max_term_width = 100, args_override_self = true, next_help_heading = "Global options")]
 #[command(infer_subcommands = true)]
 pub struct CtlArguments {
-    /// The members' client URLs or binary URLs, separated by commas [default: 127.0.0.1, at port 2379 or
-    /// 2378]
+    /// The members' client URLs, separated by commas [default: 127.0.0.1:2379]
     #[arg(long, global = true, value_delimiter = ',')]
     pub(super) endpoints: Vec<String>,
     /// Take the endpoints from the DNS SRV records _etcd-client-ssl._tcp.DOMAIN and

@@ -35,7 +35,7 @@ pub(super) async fn run(arguments: CtlArguments, out: Sink) -> Result<(), Failur
     let ctl = Invocation::new(arguments, out);
     let Err(failure) = dispatch(&ctl).await else { return Ok(()) };
     let failure = ctl.explain(failure).await;
-    // A script that is older than the support for these variables may not know that they are set.
+    // The user may not know that these variables are set.
     if program == Program::Ctl && !variables.is_empty() {
         note(&format!("this command used {variables}"));
     }

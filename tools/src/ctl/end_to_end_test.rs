@@ -87,14 +87,11 @@ async fn commands_print_what_etcdctl_prints() {
     prints(&server, &["lease", "keep-alive", "3e8"], gone).await;
     let status = run(&server, &["status"]).await.unwrap();
     let expected = format!(
-        "{}, 1f, 9.9.9, , 0 B, 0 B, 0%, , false, false, 7, 0, 0, , , false, 0.1.0, 1, 1\n",
+        "{}, 1f, 9.9.9, , 0 B, 0 B, 0%, , false, false, 7, 0, 0, , , false, 0.2.4, 1, 14\n",
         server.address
     );
     assert_eq!(status, expected);
     assert_eq!(run(&server, &["endpoint", "status"]).await.unwrap(), expected);
-    let health = run(&server, &["endpoint", "health"]).await.unwrap();
-    let healthy = format!("{} is healthy: successfully committed proposal", server.address);
-    assert!(health.starts_with(&healthy), "{health}");
 }
 
 #[tokio::test]
@@ -134,8 +131,6 @@ async fn member_commands_change_the_membership() {
     // The remaining member advertises a binary URL, so `--cluster` can reach it.
     let status = run(&server, &["endpoint", "status", "--cluster"]).await.unwrap();
     assert!(status.starts_with(&format!("{endpoint}, 5, 9.9.9")), "{status}");
-    let health = run(&server, &["endpoint", "--cluster", "health", "-w", "table"]).await.unwrap();
-    assert!(health.contains(&endpoint) && health.contains("true"), "{health}");
     // A started member without any URL is an error; it is not silently skipped.
     server.change(|state| {
         state.members.push(ClusterMember {
@@ -146,9 +141,7 @@ async fn member_commands_change_the_membership() {
     });
     let why = "these members advertise no URL for this keyspace and were skipped: m3; name them in \
                --endpoints";
-    for command in ["status", "health"] {
-        fails(&server, &["endpoint", "--cluster", command], EXIT_ERROR, why).await;
-    }
+    fails(&server, &["endpoint", "--cluster", "status"], EXIT_ERROR, why).await;
     // A binary URL that two members advertise leads to only one of them.
     server.change(|state| {
         for member in &mut state.members {

@@ -62,7 +62,7 @@ pub(super) async fn condition(member: &Connection, method: Method) -> Result<Con
     }
 }
 
-/// Whether the server is etcd, or a release of corestone that ignores a keyspace's name as etcd does.
+/// Whether the server is etcd, which ignores a keyspace's name.
 pub(super) async fn is_etcd(server: &Connection) -> Result<bool, Status> {
     // corestone refuses this name at once, so the call reaches no store and no audit log.
     let mut server = server.clone();

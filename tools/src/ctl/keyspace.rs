@@ -145,7 +145,6 @@ impl Settings {
         let (certain, uncertain) = (|failure| (failure, false), |failure| (failure, true));
         let (cluster, mut request) =
             (connect(options.clone()).map_err(certain)?, self.policy.request());
-        // This request works at earlier cluster versions too.
         if root.is_none() && request == ConfigureRequest::default() {
             let created = cluster.keyspace_create(name, shape).await;
             return created.map(|it| it.header).map_err(|error| {

@@ -26,7 +26,6 @@ pub(super) struct Report {
     auth_enabled: bool,
     root_password: String,
     limits: Vec<Row>,
-    /// Empty if the member's release does not report them.
     cores: Vec<Core>,
 }
 

@@ -35,13 +35,12 @@ impl DerefMut for CtlOptions {
 }
 
 pub(super) async fn prepare(arguments: &CtlArguments) -> Result<CtlOptions, Failure> {
-    let adapter = GrpcAdapter::install();
     let (keyspace, defaults) = (selected_keyspace(arguments)?, Options::default());
     let request_timeout = arguments.command_timeout.unwrap_or(COMMAND_TIMEOUT_DEFAULT);
     // For etcdctl, zero turns these limits off.
     let or = |given: Duration, other| if given.is_zero() { other } else { given };
     let mut options = Options {
-        endpoints: target::of_etcdctl(arguments, request_timeout).await?,
+        endpoints: target::endpoints(arguments, request_timeout).await?,
         request_timeout,
         connect_timeout: or(arguments.dial_timeout, request_timeout),
         keep_alive_interval: or(arguments.keepalive_time, defaults.keep_alive_interval)
@@ -61,10 +60,9 @@ pub(super) async fn prepare(arguments: &CtlArguments) -> Result<CtlOptions, Fail
     if !arguments.insecure_transport {
         enable_tls(&mut options)?;
     }
-    target::reconcile(arguments, &mut options).await?;
     let options = ScopedOptions { base: options, keyspace };
     let grpc = grpc_settings(arguments, &options);
-    adapter.settings.get_or_init(|| grpc.clone());
+    GrpcAdapter::install(grpc.clone());
     if arguments.debug {
         note(&format!(
             "endpoints {:?}, keyspace {:?}, user {:?}, TLS configured: {}, variables {:?}",

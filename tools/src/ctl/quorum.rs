@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use corestone_client::ScopedOptions;
-use corestone_client::identity::{identify, impaired_member};
+use corestone_client::identity::identify;
 use futures_util::future::join_all;
 use member::driver::net::lobby::{QUESTION, RESPONSE_HEAD};
 use shard::start_wait::StartWait;
@@ -49,10 +49,11 @@ async fn cause_while_serving(options: &ScopedOptions) -> Option<Option<String>> 
             member.address
         )));
     }
-    Some(impaired_member(options).await.map(|address| {
+    Some(member.is_impaired.then(|| {
         format!(
-            "the member at {address} runs, but its disk has stalled, or it is catching up or cannot read \
-             its store; see its log, and use another member"
+            "the member at {} runs, but its disk has stalled, or it is catching up or cannot read \
+             its store; see its log, and use another member",
+            member.address
         )
     }))
 }

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use api::status::{AUTH_FAILED, Code};
-use corestone_client::{Client, ClusterMember, Error, RangeRequest, Response, Versions};
+use corestone_client::{ClusterMember, Error, RangeRequest, Response};
 use futures_util::future::join_all;
 use net::etcd::method::Method;
 use net::etcd::proto::etcdserverpb::{
@@ -81,7 +81,7 @@ async fn endpoints_of_cluster(
     let members = client.member_list().await.map_err(|error| without_members(error.into()))?;
     let (mut urls, mut without_url) = (Vec::new(), Vec::new());
     for ClusterMember { name, client_urls, binary_urls, .. } in &members.body {
-        // By default, every member advertises the same loopback address as its binary URL.
+        // Members on different hosts may advertise the same loopback address as their binary URL.
         let is_own = members.iter().filter(|it| it.binary_urls == *binary_urls).count() == 1;
         let is_usable = is_own && !binary_urls.is_empty() && program == Program::Ctl;
         let own = if is_usable { binary_urls } else { client_urls };
@@ -153,7 +153,7 @@ async fn status_of(
     let client = connect(options.clone())?;
     let Response { header, body: mut status } = client.status().await?;
     let (versions, mut downgrade) =
-        (versions_of(&client).await?, Some(pb::DowngradeInfo::default()));
+        (client.versions().await?.body, Some(pb::DowngradeInfo::default()));
     let mut complete = async || {
         // The binary protocol's status lacks the alarms and the downgrade.
         let mut client = AdminClient::connect(&options).await?;
@@ -165,28 +165,13 @@ async fn status_of(
         Ok(())
     };
     // A learner, for one, takes a login only in the binary protocol.
-    if has_grpc(versions.as_ref())
-        && let Err(Failure { message, .. }) = complete().await
-    {
+    if let Err(Failure { message, .. }) = complete().await {
         note(&format!("the alarms at {} are not shown ({message})", options.endpoints[0]));
     }
-    let versions = versions.filter(|_| program == Program::Ctl);
+    // An endpoint that has only gRPC reports no release.
+    let versions = Some(versions).filter(|it| program == Program::Ctl && !it.release.is_empty());
     let endpoint = options.endpoints[0].clone();
     Ok(EndpointStatus { endpoint, shard, header, status, downgrade, versions })
-}
-
-/// `None` from an endpoint that has only gRPC.
-async fn versions_of(client: &Client) -> Result<Option<Versions>, Error> {
-    match client.versions().await {
-        Err(Error::Status { code: UNIMPLEMENTED, .. }) => {
-            Ok(Some(Versions::new(FIRST_RELEASE, 1, 1)))
-        }
-        response => Ok(Some(response?.body).filter(|it| !it.release.is_empty())),
-    }
-}
-
-fn has_grpc(versions: Option<&Versions>) -> bool {
-    versions.is_none_or(|it| it.release != FIRST_RELEASE)
 }
 
 async fn hash_of(
@@ -238,10 +223,6 @@ async fn check_health(options: CtlOptions, program: Program) -> Result<(), Failu
         Ok(_) | Err(Error::Status { code: PERMISSION_DENIED, .. }) => {}
         Err(error) => return Err(error.into()),
     }
-    if !has_grpc(versions_of(&client).await?.as_ref()) {
-        note("the binary port of this older release does not report alarms; use its client URL");
-        return Ok(());
-    }
     let mut client = AdminClient::connect(&options).await?;
     let AlarmResponse { alarms, .. } = client.call(Method::Alarm, ()).await?;
     if program == Program::Ctl {
@@ -254,7 +235,4 @@ async fn check_health(options: CtlOptions, program: Program) -> Result<(), Failu
     }
 }
 
-/// Its binary port has neither gRPC nor the call for versions.
-const FIRST_RELEASE: &str = "0.1.0";
 const PERMISSION_DENIED: u32 = Code::PermissionDenied as u32;
-const UNIMPLEMENTED: u32 = Code::Unimplemented as u32;

@@ -28,7 +28,7 @@ impl Ticket<'_> {
     }
 
     /// Asks a member to accept the ticket. `None` if it will not: the caller is not the operator, the
-    /// cluster is open, the port is another keyspace's, or the release is older.
+    /// cluster is open, the port is another keyspace's, or the server is etcd.
     ///
     /// # Errors
     /// The member could not decide.

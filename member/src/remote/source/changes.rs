@@ -227,7 +227,7 @@ impl Watches {
         loop {
             let WatchResponse { header, events, fragment, .. } =
                 match self.receive(&mut watch).await {
-                    // An older corestone says the same if the early revision is too large for a watch.
+                    // Behind a proxy, corestone says the same if the early revision is too large for a watch.
                     Err(ChangesError::Unavailable(_)) if std::mem::take(&mut is_early) => {
                         watch = self.open_checked().await?;
                         continue;

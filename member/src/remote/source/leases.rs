@@ -1,5 +1,5 @@
-//! Reads a source's leases. corestone lists their TTLs in pages. etcd, its proxy, and corestone before
-//! release 0.2.3 need a call for each lease.
+//! Reads a source's leases. corestone lists their TTLs in pages. etcd and its proxy need a call for each
+//! lease.
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use net::etcd::method::Method;

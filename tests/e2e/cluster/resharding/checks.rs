@@ -7,6 +7,7 @@ use kit::blocking::Client;
 use kit::process::{Cluster, Member, Mount, Release};
 use kit::runtime::block_on;
 use kit::tool::{Outcome, Running, binary_endpoint};
+use tokio::task::JoinSet;
 
 use super::Site;
 use crate::query::ctl;
@@ -90,30 +91,25 @@ fn a_restore_that_does_not_fit_is_refused_or_stops_and_the_live_keyspace_takes_w
 }
 
 #[test]
-fn the_leases_of_release_0_2_3_go_to_every_shard_and_are_counted() {
-    let Some(released) = Release::named("0.2.3").binary() else { return };
+fn ordinary_leases_go_to_every_shard_and_are_counted() {
     let (_guard, directory) = (run_in_pairs(), tempfile::tempdir().unwrap());
     let flags = ["--cores=1", "--memory-budget-bytes=128MiB"];
-    let mut old = Member::unstarted(&corestone(), &flags);
-    old.set_binary(Some(&released));
-    old.restart();
-    ctl(&old).wait_for("put --ttl=3600 k/0 v", "granted");
-    load(&old, 30, 0, true);
-    let (backup, new) = (save(&old, &directory), Member::start(&corestone(), &flags));
+    let source = Member::start(&corestone(), &flags);
+    block_on(async {
+        let options =
+            Options { request_timeout: TIMEOUT, ..Options::new([binary_endpoint(&source)]) };
+        let (client, mut grants) = (options.in_order().connect().await.unwrap(), JoinSet::new());
+        for client in std::iter::repeat_n(client, 3_001) {
+            grants.spawn(async move { client.lease_grant(3_600).await.unwrap() });
+        }
+        grants.join_all().await;
+    });
+    let (backup, new) = (save(&source, &directory), Member::start(&corestone(), &flags));
     let restore = ctl(&new).with(&format!("keyspace restore wide {backup}"));
     restore.fails("--shards=64", 1, "of memory for 192064 leases");
     restore.ok("--shards=2");
     let leases = Client::at(new.client_url(), Some("wide/1")).leases().unwrap();
-    assert!(leases == Client::of(&old).leases().unwrap(), "the IDs differ");
-
-    // An older member cannot report its space, and keeps the cluster's version down.
-    let older = ctl(&old).run(&format!("keyspace restore copy {backup} --shards=2")).succeeds();
-    assert!(
-        older.stderr.contains("not checked at members that are down or run an older"),
-        "{older:?}"
-    );
-    let upgrade = ctl(&old).run("cluster upgrade").succeeds();
-    assert!(upgrade.stderr.contains("keeps the cluster at version 13"), "{upgrade:?}");
+    assert!(leases == Client::of(&source).leases().unwrap(), "the IDs differ");
     assert_eq!(ctl(&new).run("cluster upgrade").succeeds().stderr, "");
 }
 
@@ -126,7 +122,7 @@ fn the_lease_of_a_put_follows_its_key_and_a_released_client_renews_it() {
     let has_lease =
         |shard: &u16| site.root.ok(&format!("lease list --keyspace=wide/{shard}")).contains(lease);
     assert_eq!(Vec::from_iter((0..4).filter(has_lease)), [api::keyspace::shard_of(b"session", 4)]);
-    let Some(released) = Release::named("0.2.3").binary() else { return };
+    let Some(released) = Release::last().binary() else { return };
     let mut renew = Command::new(released);
     renew.args(["ctl", "--keyspace=wide", "--endpoints", &binary_endpoint(&site.member)]);
     Running::start(renew.args(["lease", "keep-alive", lease]))

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kit::blocking::Client;
 use kit::http;
-use kit::process::{Cluster, Release};
+use kit::process::{Cluster, etcd};
 use kit::scrape::Scrape;
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::{LeasesRequest, LeasesResponse};
@@ -50,12 +50,10 @@ fn a_standby_copies_many_leases_without_a_call_for_each() {
 }
 
 #[test]
-fn a_source_of_an_older_release_is_asked_for_each_lease() {
-    let Some(older) = Release::named("0.2.2").binary() else { return };
+fn etcd_is_asked_for_each_lease() {
+    let Some(etcd) = etcd() else { return };
     let _guard = run_in_pairs();
-    let mut source = Cluster::unstarted(&corestone(), 1, &[]);
-    source.member(0).set_binary(Some(&older));
-    source.bootstrap().unwrap();
+    let source = start_source(&etcd, 1);
     let (url, standby) = (source.client_url(0), start_standby(&source, 1, &[]));
     wait_for_equal_hash(&standby.members()[0]);
     (1..=2).for_each(|id| grant(&url, id, 600 * id));

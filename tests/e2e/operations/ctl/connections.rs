@@ -74,16 +74,12 @@ fn the_wrong_port_or_scheme_is_named() {
     }
 }
 
-/// Stands in for a port of an older release, which lacks either gRPC or the binary protocol.
-fn older_port(member: &Member, has_grpc: bool) -> Relay {
-    // The peer port refuses the binary protocol as an older client port does.
+/// Stands in for a proxy that forwards only gRPC.
+fn grpc_proxy(member: &Member) -> Relay {
+    // The peer port refuses the binary protocol.
     let refusing = member.peer_url().replace("http://", "");
     let hook = move |header: &mut [u8; 32]| {
-        let is_grpc = header.starts_with(b"PRI * HTTP/2.0");
-        if is_grpc && !has_grpc {
-            header.fill(0);
-        }
-        (has_grpc && !is_grpc).then(|| refusing.clone())
+        (!header.starts_with(b"PRI * HTTP/2.0")).then(|| refusing.clone())
     };
     let relay = Relay::to(&binary_endpoint(member));
     relay.with(|it| it.on_start = Some(Box::new(hook)));
@@ -91,23 +87,11 @@ fn older_port(member: &Member, has_grpc: bool) -> Relay {
 }
 
 #[test]
-fn an_older_member_is_named_and_serves_the_other_commands() {
-    let member = member(&[]);
-    let relay = older_port(&member, false);
-    let older = &relay.address;
-    let ctl = Tool::ctl_at(older);
-    ctl.fails("alarm list", 1, &format!("the member at {older} runs an older release"));
-    ctl.ok("put a 1");
-    ctl.ok("lock a true");
-    Tool::ctl_at(&format!("{older},{}", binary_endpoint(&member))).ok("alarm list");
-}
-
-#[test]
-fn an_older_client_url_serves_the_commands_of_etcdctl() {
+fn a_proxy_for_grpc_serves_the_commands_of_etcdctl() {
     let member = member(&[]);
     Tool::ctl(&member).ok("keyspace create jobs");
     Tool::ctl(&member).ok("keyspace create wide --shards=2");
-    let relay = older_port(&member, true);
+    let relay = grpc_proxy(&member);
     let ctl = Tool::ctl_at(&relay.address);
     for line in COMMANDS.into_iter().chain(["put a 2 --keyspace=jobs", "endpoint health", "status"])
     {
@@ -116,5 +100,5 @@ fn an_older_client_url_serves_the_commands_of_etcdctl() {
     assert_eq!(ctl.ok("get a") + &ctl.ok("get a --keyspace=jobs"), "a\n1\na\n2\n");
     ctl.fails("del a z --keyspace=wide", 1, "shard");
     ctl.fails("del a --keyspace=absent", 1, "keyspace");
-    ctl.fails("keyspace list", 1, "--listen-binary-urls");
+    ctl.fails("keyspace list", 1, "own client URL");
 }

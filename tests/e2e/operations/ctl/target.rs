@@ -4,19 +4,14 @@ use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use kit::process::{Member, corestone_binary, etcd};
-use kit::tool::{CORESTONE, Outcome, Running, Tool, member};
+use kit::process::{Member, corestone_binary};
+use kit::tool::{Outcome, Running, Tool, member};
 use kit::wait::TIMEOUT;
 
 use crate::launchers::private_dns::with_private_dns;
 
 const ON_2378: &str = "--listen-binary-urls=http://127.0.0.1:2378";
 const ON_2379: &str = "--listen-client-urls=http://127.0.0.1:2379";
-/// Gives different clusters the same ID.
-const SAME_ID: [&str; 2] = [
-    "--initial-advertise-peer-urls=http://127.0.0.1:1",
-    "--initial-cluster=default=http://127.0.0.1:1",
-];
 
 /// `corestone ctl` without endpoints, and with these variables.
 fn ctl(variables: &str) -> Tool {
@@ -27,7 +22,7 @@ fn ctl(variables: &str) -> Tool {
 
 /// Starts a member whose key `name` has this value.
 fn named(name: &str, flags: &[&str]) -> Member {
-    let member = member(&[flags, &SAME_ID].concat());
+    let member = member(flags);
     let url = if flags.contains(&ON_2379) { "127.0.0.1:2379".into() } else { member.client_url() };
     Tool::ctl_at(&url).ok(&format!("put name {name}"));
     member
@@ -38,76 +33,69 @@ fn reached(ctl: &Tool) -> String {
 }
 
 #[test]
-fn either_default_port_serves_alone_but_two_clusters_are_refused() {
+fn the_default_port_is_2379_alone() {
     with_private_dns(|_| {
-        ctl("").fails("get name --command-timeout=200ms", 1, "127.0.0.1:2379 or 127.0.0.1:2378");
-        let old = named("old", &[ON_2378]);
-        assert_eq!(reached(&ctl("")), "old");
-        let _new = named("new", &[ON_2379]);
-        for line in ["del name", "role add a"] {
-            ctl("").fails(line, 1, "127.0.0.1:2378 and 127.0.0.1:2379 are different clusters");
+        let _other = named("other", &[ON_2378]);
+        ctl("").fails("get name --command-timeout=200ms", 1, "127.0.0.1:2379");
+        let _local = named("local", &[ON_2379]);
+        for ctl in
+            [ctl(""), ctl("ETCDCTL_ENDPOINTS=127.0.0.1"), ctl("").with("--endpoints=127.0.0.1")]
+        {
+            assert_eq!(reached(&ctl), "local");
+            assert!(ctl.ok("endpoint health").starts_with("127.0.0.1:2379 is healthy"));
         }
-        ctl("ETCDCTL_ENDPOINTS=127.0.0.1").fails("del name", 1, "127.0.0.1:2379 (from");
         let mut etcdctl = Command::new(corestone_binary());
         etcdctl.arg0("etcdctl").args(["get", "name", "--command-timeout=40s"]);
-        assert_eq!(Outcome::of(&mut etcdctl, "").stdout, "name\nnew\n");
-        old.pause();
-        ctl("").fails("del name --command-timeout=1s --dial-timeout=1s", 1, "may be different");
-        drop(old);
-        assert_eq!(reached(&ctl("")), "new");
+        assert_eq!(Outcome::of(&mut etcdctl, "").stdout, "name\nlocal\n");
+    });
+}
+
+/// The TCP ports that listen in this test's network.
+fn listening_ports() -> Vec<u16> {
+    let tables = ["tcp", "tcp6"].map(|it| std::fs::read_to_string(format!("/proc/net/{it}")));
+    let lines = tables.iter().flatten().flat_map(|table| table.lines());
+    let port = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [_, local, _, "0A", ..] => u16::from_str_radix(local.rsplit(':').next()?, 16).ok(),
+        _ => None,
+    };
+    lines.filter_map(port).collect()
+}
+
+#[test]
+fn a_member_on_a_unix_socket_serves_its_keys_at_no_port() {
+    with_private_dns(|_| {
+        let folder = tempfile::tempdir().unwrap();
+        let socket = format!("unix://{}/client.sock", folder.path().display());
+        let mut command = Command::new(corestone_binary());
+        command
+            .args(["--cores=1", "--space-reserve-bytes=0", "--data-dir"])
+            .arg(folder.path().join("data"));
+        command.args(["--listen-client-urls", &socket, "--advertise-client-urls", &socket]);
+        let _member = Running::start(&mut command);
+        ctl("").ok(&format!("put token secret --endpoints={socket}"));
+        assert_eq!(listening_ports(), [2380]);
+        let at_peer_port = ctl("").run("get token --endpoints=127.0.0.1:2380 --command-timeout=2s");
+        assert!(!at_peer_port.is_success() && at_peer_port.stdout.is_empty(), "{at_peer_port:?}");
     });
 }
 
 #[test]
-fn etcd_is_another_cluster_even_with_the_same_id() {
-    let Some(etcd) = etcd() else { return };
+fn a_variable_is_never_replaced_by_the_default() {
     with_private_dns(|_| {
-        let _etcd = Member::start(&etcd, &[ON_2379, SAME_ID[0], SAME_ID[1]]);
-        ctl("").ok("user add root:top");
-        ctl("").ok("auth enable");
-        let _own = named("own", &[ON_2378]);
-        ctl("").fails("del name", 1, "are different clusters");
-    });
-}
-
-#[test]
-fn a_variable_is_neither_ignored_nor_allowed_to_divert_a_script() {
-    with_private_dns(|_| {
-        let (local, mut other) = (named("local", &[ON_2378, ON_2379]), named("other", &[]));
-        assert!(ctl("").ok("endpoint health").starts_with("127.0.0.1:2378 is healthy"));
-        let same = ctl("ETCDCTL_ENDPOINTS=localhost:2379");
-        assert!(same.ok("endpoint health").starts_with("localhost:2379 is healthy"));
-
-        let variable = format!("ETCDCTL_ENDPOINTS={}", other.client_url());
-        let both = format!("127.0.0.1:2378 and {} (from ETCDCTL_ENDPOINTS)", other.client_url());
-        let (diverted, tls) = (ctl(&variable), "ETCDCTL_INSECURE_SKIP_TLS_VERIFY");
-        diverted.fails("del name", 1, &both);
-        ctl(&format!("{variable} {tls}=1")).fails("del name", 1, &both);
+        let (_local, mut other) = (named("local", &[ON_2379]), named("other", &[]));
+        let diverted = ctl(&format!("ETCDCTL_ENDPOINTS={}", other.client_url()));
+        assert_eq!(reached(&diverted), "other");
+        let tls = "ETCDCTL_INSECURE_SKIP_TLS_VERIFY";
         ctl(&format!("{tls}=1")).fails("del name", 1, tls);
-        let outcome = diverted.run("get name --endpoints=127.0.0.1:2378");
+        let outcome = diverted.run("get name --endpoints=127.0.0.1:2379");
         assert_eq!(outcome.stdout, "name\nlocal\n");
         assert!(outcome.stderr.contains("ETCDCTL_ENDPOINTS is ignored"), "{outcome:?}");
         assert!(
             ctl("ETCDCTL_ENDPOINT=a").run("get name").stderr.contains("ETCDCTL_ENDPOINT is not")
         );
         other.kill();
-        diverted.fails("del name", 1, &both);
-        other.restart();
-        drop(local);
-        assert_eq!(reached(&diverted), "other");
-    });
-}
-
-#[test]
-fn a_tls_variable_does_not_divert_a_script_to_port_2379() {
-    with_private_dns(|_| {
-        let secure = ["--listen-client-urls=https://127.0.0.1:2379", "--auto-tls"];
-        let with_tls = ctl("ETCDCTL_INSECURE_SKIP_TLS_VERIFY=true");
-        let two = (named("old", &[ON_2378]), member(&secure));
-        with_tls.fails("del name", 1, "are different clusters");
-        drop(two);
-        let _both = member(&[secure[0], secure[1], ON_2378]);
-        assert!(with_tls.ok("endpoint health").starts_with("127.0.0.1:2379 is healthy"));
+        diverted.fails("del name --command-timeout=200ms", 1, "ETCDCTL_ENDPOINTS");
+        assert_eq!(reached(&ctl("")), "local");
     });
 }
 
@@ -130,7 +118,7 @@ fn secure_discovery_stays_in_its_domain() {
 #[test]
 fn a_continuous_backup_does_not_ignore_the_variable() {
     with_private_dns(|_| {
-        let (local, other) = (named("local", &[ON_2378]), named("other", &[ON_2379]));
+        let (_local, other) = (named("local", &[ON_2379]), named("other", &[]));
         let folder = tempfile::tempdir().unwrap();
         let backup = |archive: &str, variable: &str, value: &str| {
             let mut command = Command::new(corestone_binary());
@@ -139,13 +127,12 @@ fn a_continuous_backup_does_not_ignore_the_variable() {
         };
         let followed =
             |backup: Running| backup.stderr.wait_for("following the keyspace", TIMEOUT).unwrap();
-        assert!(followed(backup("a", "ENDPOINTS", "")).contains("127.0.0.1:2378"));
-        backup("b", "ENDPOINTS", "127.0.0.1:2379").ends_with(1, "are different clusters");
+        assert!(followed(backup("a", "ENDPOINTS", "")).contains("127.0.0.1:2379"));
         backup("b", "DISCOVERY_SRV", "a.test").ends_with(1, "ETCDCTL_DISCOVERY_SRV");
-        drop(local);
-        assert!(followed(backup("b", "ENDPOINTS", "127.0.0.1:2379")).contains("127.0.0.1:2379"));
+        let url = other.client_url();
+        assert!(followed(backup("b", "ENDPOINTS", &url)).contains(&url));
         drop(other);
-        backup("b", "ENDPOINTS", "127.0.0.1:2379").ends_with(1, "cannot use ETCDCTL_ENDPOINTS");
+        backup("b", "ENDPOINTS", &url).ends_with(1, "cannot use ETCDCTL_ENDPOINTS");
     });
 }
 
@@ -157,29 +144,16 @@ fn debug_output_has_no_password() {
 }
 
 #[test]
-fn the_port_of_another_keyspace_is_another_target() {
-    with_private_dns(|_| {
-        let mut member = Member::unstarted(&CORESTONE, &[ON_2378, "--cores=2"]);
-        member.add_keyspace("events");
-        member.restart();
-        let ctl = ctl(&format!("ETCDCTL_ENDPOINTS={}", member.keyspace_url()));
-        ctl.fails("del name", 1, "are different");
-    });
-}
-
-#[test]
 fn a_command_with_endpoints_contacts_no_default_port() {
     with_private_dns(|_| {
-        let ports = [2378, 2379].map(|port| TcpListener::bind(("127.0.0.1", port)).unwrap());
+        let port = TcpListener::bind("127.0.0.1:2379").unwrap();
         let member = member(&[]);
         let ctl = ctl("ETCDCTL_ENDPOINTS=127.0.0.1:2379");
         for line in ["put a 1", "user list", "endpoint health --cluster"] {
             ctl.ok(&format!("{line} --endpoints={}", member.client_url()));
         }
         ctl.fails("put a 1 --endpoints=", 128, "empty");
-        for port in ports {
-            port.set_nonblocking(true).unwrap();
-            assert!(port.accept().is_err());
-        }
+        port.set_nonblocking(true).unwrap();
+        assert!(port.accept().is_err());
     });
 }

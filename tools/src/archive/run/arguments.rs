@@ -18,8 +18,8 @@ pub(in crate::archive) struct RunArguments {
     /// The archive: a directory, or s3://BUCKET/PREFIX with credentials in the AWS_* variables
     #[arg(long, value_name = "ARCHIVE")]
     pub(super) to: String,
-    /// Comma-separated client URLs or binary ports of the members [default: $ETCDCTL_ENDPOINTS, or else
-    /// 127.0.0.1:2378]
+    /// Comma-separated client URLs of the members [default: $ETCDCTL_ENDPOINTS, or else
+    /// 127.0.0.1:2379]
     #[arg(long, value_delimiter = ',')]
     pub(super) endpoints: Vec<Endpoint>,
     #[command(flatten)]

@@ -185,9 +185,7 @@ impl Jobs {
                     }
                 }
                 Err(error) => {
-                    let message = "cannot list the keyspaces, so some may not be backed up; if \
-                                   the members run an older release, give --endpoints their \
-                                   binary ports";
+                    let message = "cannot list the keyspaces, so some may not be backed up";
                     warning.log(&context.logger, message, error);
                 }
             }

@@ -23,8 +23,8 @@ use super::{UNKNOWN_KEYSPACE, convert, coordination};
 use crate::ctl::admin::client::LACKS_COMMAND;
 use crate::ctl::grpc;
 
-const NOT_IN_ETCD: &str = "the endpoint is etcd or an older release of corestone, which has no call \
-    for add, append, put --ttl, ls or fence; check --endpoints";
+const NOT_IN_ETCD: &str = "the endpoint is etcd, which has no call for add, append, put --ttl, ls or fence; \
+    check --endpoints";
 
 pub(super) struct Calls {
     link: Arc<Link>,
@@ -82,8 +82,8 @@ impl Calls {
             _ if self.link.is_etcd => LACKS_COMMAND,
             true => "this command cannot use --auth-jwt-token; use --user or a client certificate",
             false => {
-                "this endpoint has only gRPC, as the client URL of an older release does; for this \
-                 command, use a URL from the member's --listen-binary-urls"
+                "this endpoint has only gRPC, as a proxy does; for this command, use a member's own client \
+                 URL, and upgrade a member of a release before 0.2.4"
             }
         };
         outbox.error(id, &api::status::Status::fixed(Code::Unimplemented, message));

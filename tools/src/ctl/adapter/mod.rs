@@ -1,8 +1,7 @@
 //! Serves the binary protocol inside `corestone ctl` by calling etcd's gRPC API.
 //!
-//! The client turns to this adapter when an endpoint has only gRPC: etcd, a proxy, or the client URL of
-//! an older release. So each command has one implementation, and keeps the client's failover, resumed
-//! watches and locks.
+//! The client turns to this adapter when an endpoint has only gRPC: etcd or a proxy. So each command has one
+//! implementation, and keeps the client's failover, resumed watches and locks.
 //!
 //! Invariants:
 //! - Each request makes one call, which is never repeated here.
@@ -32,22 +31,20 @@ use link::Link;
 
 /// The cluster identity that stands for any etcd. It separates etcd from a corestone that has taken over
 /// its cluster ID.
-pub(super) const ETCD_IDENTITY: u64 = u64::MAX;
+const ETCD_IDENTITY: u64 = u64::MAX;
 /// Stands for the keyspace's ID, which gRPC does not report.
-pub(super) const UNKNOWN_KEYSPACE: u64 = u64::MAX;
+const UNKNOWN_KEYSPACE: u64 = u64::MAX;
 const BUFFER_BYTES: usize = 64 * 1024;
 
 pub(super) struct GrpcAdapter {
-    /// Unset until the target has been chosen, so that no other server gets the token.
-    pub settings: OnceLock<grpc::Settings>,
+    settings: grpc::Settings,
 }
 
 impl GrpcAdapter {
     /// Gives all clients of this process the adapter.
-    pub(super) fn install() -> &'static GrpcAdapter {
-        static INSTANCE: GrpcAdapter = GrpcAdapter { settings: OnceLock::new() };
-        ADAPTER.get_or_init(|| &INSTANCE);
-        &INSTANCE
+    pub(super) fn install(settings: grpc::Settings) {
+        static INSTANCE: OnceLock<GrpcAdapter> = OnceLock::new();
+        ADAPTER.get_or_init(|| INSTANCE.get_or_init(|| GrpcAdapter { settings }));
     }
 }
 
@@ -57,7 +54,7 @@ impl Adapter for GrpcAdapter {
     }
 
     fn is_required(&self) -> bool {
-        self.settings.get().is_some_and(|settings| settings.is_required)
+        self.settings.is_required
     }
 
     fn open<'a>(
@@ -66,7 +63,7 @@ impl Adapter for GrpcAdapter {
         options: &'a Options,
         only_etcd: bool,
     ) -> BoxFuture<'a, Result<DuplexStream, String>> {
-        let settings = self.settings.get().cloned().unwrap_or_default();
+        let settings = self.settings.clone();
         Box::pin(async move {
             let link =
                 connect(&url, options, settings).await.map_err(|it| it.message().to_owned())?;

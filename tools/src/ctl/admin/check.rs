@@ -9,12 +9,11 @@ use api::status::{AUTH_FAILED, PERMISSION_DENIED, USER_EMPTY};
 use clap::Args;
 use member::base::progress;
 use net::etcd::proto::corestonepb::MemberSummary;
-use net::etcd::proto::corestonepb::member_summary::Presence;
 use serde_json::json;
 use shard::summary::verdict::{Verdict, judge, name_of, name_of_member};
 
 use super::client::AdminClient;
-use super::others::{listed, note, survey};
+use super::others::{listed, survey};
 use super::refuse;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 use crate::ctl::arguments::go_duration;
@@ -61,17 +60,10 @@ pub(in crate::ctl) async fn run(
     };
     drop(waiting);
     printer.show(&(members.clone(), objection.is_none()))?;
-    let older = members.iter().filter(|member| member.presence() == Presence::OlderRelease);
-    if let Some(names) = listed(older.map(name_of_member)) {
-        note(&format!(
-            "these members run an older release, and count as current because they \
-             respond: {names}"
-        ));
-    }
     objection.map_or(Ok(()), |message| Err(Failure::new(EXIT_ERROR, message)))
 }
 
-/// Asks the member that responded last, or else each endpoint. Some may be cut off or too old.
+/// Asks the member that responded last, or else each endpoint. Some may be cut off.
 async fn survey_any(
     last: &mut Option<AdminClient>,
     options: &CtlOptions,

@@ -20,10 +20,11 @@ use tokio::time::{Instant, timeout};
 use tonic::{Code, Status, Streaming};
 
 use super::others::note;
-use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, EXIT_ERROR, Failure};
+use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
 use crate::ctl::connection::with_endpoint;
 use crate::ctl::grpc;
 use crate::ctl::options::CtlOptions;
+use crate::ctl::target::PORT_DEFAULT;
 
 /// A connection to one member, logged in if there are credentials.
 pub(in crate::ctl) struct AdminClient {
@@ -89,6 +90,11 @@ impl AdminClient {
         Ok(client)
     }
 
+    /// Whether the server is known to be etcd.
+    pub(super) async fn is_etcd(&self) -> bool {
+        within(self.request_timeout, grpc::is_etcd(&self.connection)).await.unwrap_or(false)
+    }
+
     /// Sets the time limit of later calls.
     pub(super) fn set_request_timeout(&mut self, limit: Duration) {
         self.request_timeout = limit;
@@ -142,7 +148,7 @@ impl From<Status> for Failure {
 /// Connects to an endpoint that serves gRPC.
 ///
 /// If none does, the binary protocol's client finds out why. It waits for a member that is still
-/// starting, names a wrong port or certificate, and reaches a member that is too old.
+/// starting, and names a wrong port, a wrong certificate or a member that is too old.
 async fn find_member(options: &CtlOptions) -> Result<Connection, Failure> {
     let endpoints: Vec<_> = options.endpoints.iter().map(parse).collect::<Result<_, _>>()?;
     let started_at = Instant::now();
@@ -163,14 +169,6 @@ async fn find_member(options: &CtlOptions) -> Result<Connection, Failure> {
         Err(status) => status,
     };
     Err(match binary_response {
-        Ok(_) | Err(Error::Status { .. }) if status.code() == Code::Unavailable => {
-            let message = format!(
-                "the member at {} runs an older release, which does not serve this command on \
-                 its binary port; upgrade the member, or give its client URL in --endpoints",
-                options.endpoints.join(" or ")
-            );
-            Failure::new(EXIT_ERROR, message)
-        }
         Ok(_) | Err(Error::Status { .. } | Error::Timeout) => unreachable(status),
         Err(error) => error.into(),
     })
@@ -250,8 +248,7 @@ fn is_token_outdated(status: &Status) -> bool {
 }
 
 pub(in crate::ctl) const LACKS_COMMAND: &str = "the endpoint is etcd or an older release of corestone, which \
-                                        lacks this command; check --endpoints";
-const PORT_DEFAULT: u16 = 2378;
+                                        lacks this command; check --endpoints, or upgrade the member";
 /// How long one endpoint may take before the next is tried too.
 const PATIENCE: Duration = Duration::from_millis(500);
 
@@ -263,8 +260,8 @@ mod tests {
     fn endpoints_are_read_as_the_binary_client_reads_them() {
         for (text, expected) in [
             ("a:1/", "a:1"),
-            ("a", "a:2378"),
-            ("https://[::1]/", "https://[::1]:2378"),
+            ("a", "a:2379"),
+            ("https://[::1]/", "https://[::1]:2379"),
             ("tcp://a:1", "http://a:1"),
             ("unix:///run/a", "unix:///run/a"),
         ] {

@@ -9,13 +9,11 @@ use std::io::{self, Write};
 use member::base::secrets::redact;
 use member::files::data_directory::DEFAULT_KEYSPACE;
 use net::etcd::method::Method;
-use net::etcd::proto::corestonepb::{
-    GroupSummary, MemberSummary, OverviewRequest, OverviewResponse, SummaryRequest, SummaryResponse,
-};
+use net::etcd::proto::corestonepb::{GroupSummary, MemberSummary, SummaryRequest, SummaryResponse};
 use shard::summary::verdict::{name_of, trouble_of};
 
-use super::client::{AdminClient, LACKS_COMMAND};
-use crate::common::failure::{Cause, Failure};
+use super::client::AdminClient;
+use crate::common::failure::Failure;
 use crate::ctl::connection::without_keyspace;
 use crate::ctl::options::CtlOptions;
 
@@ -27,8 +25,6 @@ const LISTED_MAX: usize = 10;
 pub(in crate::ctl) enum Others {
     /// Their groups. etcd has none, and neither has a port that is dedicated to one keyspace.
     Groups(Vec<GroupSummary>),
-    /// Their names, which is all that an older release has.
-    Names(Vec<String>),
     /// The words that stand for them in a note.
     Unknown(String),
 }
@@ -42,18 +38,10 @@ impl Others {
             Ok(SummaryResponse { members, .. }) => {
                 Others::Groups(members.into_iter().flat_map(|it| it.groups).skip(1).collect())
             }
-            Err(_) => match client.call(Method::Overview, OverviewRequest {}).await {
-                Ok(OverviewResponse { keyspaces, .. }) => {
-                    Others::Names(keyspaces.into_iter().skip(1).map(|it| it.name).collect())
-                }
-                Err(failure) if failure.cause == Cause::Status(LACKS_COMMAND.into()) => {
-                    Others::Groups(Vec::new())
-                }
-                Err(failure) => Others::Unknown(format!(
-                    "any others, which cannot be listed ({})",
-                    failure.message
-                )),
-            },
+            Err(_) if client.is_etcd().await => Others::Groups(Vec::new()),
+            Err(Failure { message, .. }) => {
+                Others::Unknown(format!("any others, which cannot be listed ({message})"))
+            }
         }
     }
 
@@ -71,7 +59,6 @@ impl Others {
     fn names_except(self, chosen: &str) -> Option<String> {
         let names: BTreeSet<_> = match self {
             Others::Groups(groups) => groups.into_iter().map(|group| group.keyspace).collect(),
-            Others::Names(names) => names.into_iter().collect(),
             Others::Unknown(words) => return Some(words),
         };
         let default = (!names.is_empty()).then_some(DEFAULT_KEYSPACE);

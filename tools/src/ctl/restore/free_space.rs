@@ -61,16 +61,13 @@ impl FreeSpace {
         let restoring = member.groups.iter().filter(|group| group.is_restoring).count() as u64;
         let groups = plan.groups + self.shards.saturating_sub(restoring);
         let wal_bytes = ResourcePlan { groups, ..plan }.disk_bytes_min();
-        // An older release reports only the volume of its WALs, which may hold no pages.
-        let pages_bytes = stores_of(member).map_or(0, |_| self.store_bytes / UNWRITTEN_SHARE);
-        Some(wal_bytes + UNWRITTEN_BYTES_MAX.min(pages_bytes))
+        Some(wal_bytes + UNWRITTEN_BYTES_MAX.min(self.store_bytes / UNWRITTEN_SHARE))
     }
 
     /// Takes note of a report. Returns the member with the least space, and its free bytes.
     pub fn allow<'m>(&mut self, all: &'m [MemberSummary]) -> Option<(&'m MemberSummary, u64)> {
         let spare = all.iter().filter_map(|member| {
-            let free_bytes =
-                stores_of(member).map_or(member.resources?.free_bytes, |it| it.free_bytes);
+            let free_bytes = stores_of(member)?.free_bytes;
             Some((free_bytes.saturating_sub(self.margin_bytes(member)?), member, free_bytes))
         });
         let fullest = spare.min_by_key(|(spare_bytes, ..)| *spare_bytes);
