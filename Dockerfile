@@ -25,6 +25,6 @@ COPY --from=build --chown=65532:65532 /rootfs/var/lib/corestone /var/lib/coresto
 USER 65532:65532
 WORKDIR /var/lib/corestone
 VOLUME /var/lib/corestone
-EXPOSE 2378 2379 2380
+EXPOSE 2379 2380
 ENV PATH=/usr/local/bin
 ENTRYPOINT ["corestone"]

@@ -21,7 +21,7 @@ if [ -z "${CORESTONE:-}" ] && ! CORESTONE=$(command -v corestone); then
 fi
 mkdir -p "$directory"
 
-# Member n: clients on n2379, peers on n2380, the binary protocol on n2378.
+# Member n: clients on n2379, peers on n2380.
 cluster=""
 for n in 1 2 3; do
     cluster+="${cluster:+,}m$n=http://127.0.0.1:${n}2380"
@@ -44,13 +44,11 @@ for n in 1 2 3; do
         --advertise-client-urls "http://127.0.0.1:${n}2379" \
         --listen-peer-urls "http://127.0.0.1:${n}2380" \
         --initial-advertise-peer-urls "http://127.0.0.1:${n}2380" \
-        --listen-binary-urls "http://127.0.0.1:${n}2378" \
         --initial-cluster "$cluster" --initial-cluster-state new \
         "$@" 2>>"$directory/m$n.log" &
     pids+=($!)
     echo "m$n: process ${pids[-1]}, clients http://127.0.0.1:${n}2379, log $directory/m$n.log"
 done
-echo "alias ctl='corestone ctl --endpoints 127.0.0.1:12378,127.0.0.1:22378,127.0.0.1:32378'"
 echo "export ETCDCTL_ENDPOINTS=127.0.0.1:12379,127.0.0.1:22379,127.0.0.1:32379"
 
 # The script runs until all members have exited, so you can kill one to watch a failover.

@@ -12,7 +12,7 @@ source "$(dirname "$0")/../package/common.sh"
 
 host=10.0.0.1 guest=10.0.0.2
 # The long election timeout also keeps slow requests from timing out.
-flags=(--cores=2 --election-timeout=5000 --space-reserve-bytes=0 --listen-binary-urls=)
+flags=(--cores=2 --election-timeout=5000 --space-reserve-bytes=0)
 export ETCDCTL_DIAL_TIMEOUT=60s ETCDCTL_COMMAND_TIMEOUT=60s
 
 await() {

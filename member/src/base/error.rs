@@ -23,8 +23,7 @@ pub enum StartError {
     /// A listener cannot be bound. The text starts like etcd's.
     #[error(
         "listen tcp {address}: {error}; choose a free port of this host with --listen-client-urls, \
-         or with the other --listen flag that has this address{}",
-        binary_port_hint(address, error)
+         or with the other --listen flag that has this address"
     )]
     Listen {
         /// The address from the listen URL.
@@ -318,17 +317,6 @@ pub enum Fault {
     /// The named thread exited.
     #[error("the {0} thread exited unexpectedly")]
     ThreadEnded(&'static str),
-}
-
-/// etcd leaves the port 2378 free, so users give it to a second member.
-fn binary_port_hint(address: &str, error: &io::Error) -> &'static str {
-    match error.kind() == io::ErrorKind::AddrInUse && address.ends_with(":2378") {
-        true => {
-            "; another member probably has this port, its default for the binary protocol, so give \
-             that member --listen-binary-urls"
-        }
-        false => "",
-    }
 }
 
 /// Returns a function that wraps the error of the system call described by `what`.

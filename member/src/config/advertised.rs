@@ -52,6 +52,26 @@ pub(super) fn client_urls(values: &Values) -> Result<Vec<String>, ConfigError> {
     urls(values, "advertise-client-urls", "listen-client-urls", default_route::source_address)
 }
 
+/// The advertised URLs of the binary port, if the member has one.
+pub(super) fn binary_urls(
+    values: &Values,
+    listened: &[url::ListenAddress],
+    client_urls: &[String],
+    warnings: &mut Vec<String>,
+) -> Result<Vec<String>, ConfigError> {
+    let explicit = values.text("advertise-binary-urls");
+    if explicit.is_empty() {
+        return Ok(url::default_advertised(listened, client_urls));
+    }
+    let urls = url::check_advertised("advertise-binary-urls", explicit)?;
+    if listened.is_empty() {
+        let warning = "--advertise-binary-urls has no effect without --listen-binary-urls";
+        warnings.push(warning.to_owned());
+        return Ok(Vec::new());
+    }
+    Ok(urls)
+}
+
 /// Sorts a list and removes its duplicates, as etcd does with lists of URLs and hosts.
 pub(super) fn sorted(mut list: Vec<String>) -> Vec<String> {
     list.sort();

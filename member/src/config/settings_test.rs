@@ -22,8 +22,7 @@ fn defaults_listen_on_the_usual_ports() {
     let settings = settings(&[]).unwrap();
     assert_eq!(settings.data_directory, PathBuf::from("corestone.data"));
     assert_eq!(settings.listen_client[0].to_string(), "127.0.0.1:2379");
-    assert_eq!(settings.listen_binary[0].to_string(), "127.0.0.1:2378");
-    assert!(!settings.is_binary_explicit);
+    assert!(settings.listen_binary.is_empty() && settings.binary_urls.is_empty());
     assert_eq!(settings.auto_compaction, AutoCompaction::Off);
     assert_eq!(settings.watch_progress_interval_us, 600_000_000);
     assert!(settings.warnings.is_empty(), "{:?}", settings.warnings);
@@ -40,23 +39,13 @@ fn the_scrub_is_limited_in_requests_unless_its_rate_is_given() {
 }
 
 #[test]
-fn the_default_binary_port_is_as_secure_as_the_client_port() {
-    let binary = |client: &str, binary: &[&str]| {
-        let client = format!("--listen-client-urls={client}");
-        let files = ["--cert-file=c", "--key-file=k", "--advertise-client-urls=https://a:1"];
-        settings(&[&[&client[..]], &files[..], binary].concat()).unwrap().listen_binary
-    };
-    let (https, plain) = ("https://127.0.0.1:1", "http://127.0.0.1:2");
-    assert!(matches!(binary(https, &[])[..], [ListenAddress::Tls(_)]));
-    let both = format!("{https},{plain}");
-    assert!(matches!(binary(&both, &[])[..], [ListenAddress::Tcp(_)]));
-    let with_ca = ["--trusted-ca-file=a"];
-    assert!(matches!(binary(https, &with_ca)[..], [ListenAddress::Tls(_)]));
-    assert_eq!(binary(&both, &with_ca), [], "a client port requires certificates");
-    let explicit = ["--listen-binary-urls=http://127.0.0.1:3"];
-    assert!(matches!(binary(https, &explicit)[..], [ListenAddress::Tcp(_)]));
-    let explicit = ["--listen-binary-urls=https://127.0.0.1:3"];
-    assert!(matches!(binary(plain, &explicit)[..], [ListenAddress::Tls(_)]));
+fn a_binary_url_is_advertised_only_beside_a_listener() {
+    let advertise = "--advertise-binary-urls=http://a:1";
+    let both = settings(&[advertise, "--listen-binary-urls=http://127.0.0.1:1"]).unwrap();
+    assert_eq!((both.binary_urls, both.warnings), (vec!["http://a:1".to_owned()], Vec::new()));
+    let alone = settings(&[advertise]).unwrap();
+    assert!(alone.binary_urls.is_empty());
+    assert!(alone.warnings[0].contains("without --listen-binary-urls"), "{:?}", alone.warnings);
 }
 
 #[test]
@@ -359,21 +348,6 @@ fn an_empty_listen_url_is_not_explicit_and_is_refused_where_certificates_are_req
     let replaced = ["--listen-peer-urls=", "--listen-peer-urls=http://127.0.0.1:1"];
     let found = settings(&[replaced[0], replaced[1], "--peer-trusted-ca-file=a"]).unwrap();
     assert!(found.is_peer_explicit);
-}
-
-#[test]
-fn the_default_binary_port_beside_only_unix_sockets_causes_a_warning() {
-    let warns = |client: &str, more: &[&str]| {
-        let client = format!("--listen-client-urls={client}");
-        let flags = [&[&client[..], "--advertise-client-urls=unix://a"], more].concat();
-        settings(&flags).unwrap().warnings.iter().any(|it| it.contains("--listen-binary-urls="))
-    };
-    assert!(warns("unix://a", &[]));
-    assert!(warns("unixs://a", &["--auto-tls"]));
-    assert!(!warns("unixs://a", &["--auto-tls", "--trusted-ca-file=a"]));
-    assert!(!warns("unix://a,http://127.0.0.1:1", &[]));
-    assert!(!warns("unix://a", &["--listen-binary-urls="]));
-    assert!(!warns("unix://a", &["--listen-binary-urls=unix://b"]));
 }
 
 #[test]

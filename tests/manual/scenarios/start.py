@@ -31,8 +31,6 @@ def test_members_for_tests():
     host.run(wait)
     assert "--unsafe-no-fsync is on" in first.output()
     host.start(second).ready()
-    third = second.replacing("22379", "2378")
-    host.run(third.replacing("ready to serve client requests", "--listen-binary-urls"), status=1)
 
 
 def test_certificates_for_a_trial():

@@ -59,10 +59,8 @@ const LISTENERS: &[Flag] = &[
         "More client URLs, meant for HTTP. Unlike in etcd, they serve gRPC too, unless the gateway \
          is off."),
     urls("advertise-client-urls", DEFAULT_CLIENT, "The client URLs to publish in the member list."),
-    text("listen-binary-urls", DEFAULT_BINARY,
-        "More URLs for the binary protocol, which every client URL serves too. An empty \
-         value on the command line means none. The default address requires TLS \
-         if all client URLs do."),
+    text("listen-binary-urls", "",
+        "More URLs for the binary protocol and gRPC, which every client URL serves too."),
     text("advertise-binary-urls", "", "The binary protocol's URLs to publish in the member list.")
         .defaults_to("derived from the listen URLs"),
     urls("listen-peer-urls", DEFAULT_PEER,
@@ -165,8 +163,9 @@ const STANDBY: &[Flag] = &[
 #[rustfmt::skip]
 const KEYSPACES: &[Flag] = &[
     text("listen-keyspace-urls", "",
-        "Client ports that serve one keyspace each, as `NAME=URL,NAME=URL`. A name that does not \
-         exist yet makes a fixed keyspace where that is possible; give every member such a name."),
+        "Client ports that serve one keyspace each, as `NAME=URL,NAME=URL`. A new cluster creates \
+         these keyspaces, so give all its members the same names. Otherwise a port refuses \
+         requests until its keyspace exists."),
     text("listen-keyspace-binary-urls", "",
         "The keyspaces' URLs for the binary protocol, as `NAME=URL,NAME=URL`."),
     text("advertise-keyspace-urls", "",
@@ -293,8 +292,9 @@ const PEER_TLS: &[Flag] = &[
         "Do not check that a peer's certificate matches the address it connects from, for example \
          behind NAT."),
     switch("peer-enforce-client-san-verification", "false",
-        "Refuse a peer whose certificate does not match its address, even in a cluster created by \
-         release 0.1.0, which otherwise only logs a warning."),
+        "Refuse a peer whose certificate does not match its address. That is the default, but a \
+         member of a cluster that release 0.1.0 created starts only with this flag or \
+         `--peer-skip-client-san-verification`."),
 ];
 
 #[rustfmt::skip]
@@ -451,7 +451,6 @@ const TESTING: &[Flag] = &[
 
 const DEFAULT_CLIENT: &str = "http://localhost:2379";
 const DEFAULT_PEER: &str = "http://localhost:2380";
-const DEFAULT_BINARY: &str = "http://127.0.0.1:2378";
 const LOG_ROTATION: &str =
     r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
 
