@@ -6,7 +6,6 @@ use std::process::Command;
 
 use kit::archive::{Archive, revisions_in, unstarted};
 use kit::blocking::{Client, State};
-use kit::process::Release;
 use kit::tool::Outcome;
 
 use crate::ctl;
@@ -72,7 +71,7 @@ fn the_second_format_is_restored() {
 }
 
 #[test]
-fn the_first_format_is_continued_and_then_refused_by_its_release() {
+fn the_first_format_is_continued_in_the_second() {
     // The default flags give the cluster ID of the fixture.
     let (archive, mut member) = (copy_of_fixture(1), unstarted());
     let mut restore = archive.command("restore", &["--latest", "--data-dir"]);
@@ -85,12 +84,9 @@ fn the_first_format_is_continued_and_then_refused_by_its_release() {
     archive.follow(&member, &[]).stop();
     assert_eq!(archive.verified_ranges(), [(2, 6), (8, 11)]);
     assert_eq!(archive.state_at_revision(10), expected);
-
-    let Some(released) = Release::named("0.2.0").binary() else { return };
-    Outcome::checked(
-        Command::new(released).args(["backup", "list", "--from"]).arg(archive.directory()),
-    )
-    .fails_with("use a newer release");
+    // A release that reads only the first format refuses this number.
+    let marker = std::fs::read(archive.directory().join("corestone-archive.json")).unwrap();
+    assert_eq!(serde_json::from_slice::<serde_json::Value>(&marker).unwrap()["format"], 2);
 }
 
 #[test]

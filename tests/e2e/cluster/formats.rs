@@ -4,22 +4,24 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use kit::fields::{list, number, text};
-use kit::process::{Member, corestone_binary};
+use kit::process::{Member, Release, corestone_binary};
 
 use crate::query::{ctl, metric_or_zero, retry_rpc, rpc, wait_for_metric};
 use crate::{corestone, run_in_pairs};
 
 pub const NEWEST: u64 = api::ClusterVersion::NEWEST as u64;
 const FORMAT_VERSIONS: std::ops::RangeInclusive<u64> = 1..=NEWEST;
-pub const CLUSTER_VERSION: &str = "corestone_cluster_version";
+/// A member raises a lower cluster version to this one before it serves.
+pub const SERVED_MIN: u64 = 14;
+const CLUSTER_VERSION: &str = "corestone_cluster_version";
+pub const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures");
 
 /// Returns an unstarted member, and a directory with the fixture's `data/` and `backup.db`.
 pub fn unpacked(format: u64) -> (Member, PathBuf) {
     let member = Member::unstarted(&corestone(), &[]);
     let place = member.data_directory().with_file_name("fixture");
     std::fs::create_dir(&place).unwrap();
-    let archive =
-        format!("{}/../fixtures/format-{format}/fixture.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let archive = format!("{FIXTURES}/format-{format}/fixture.tar.gz");
     let mut tar = Command::new("tar");
     assert!(
         tar.args(["--no-same-owner", "-xzf", &archive, "-C"])
@@ -75,31 +77,23 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
         let (mut member, place) = unpacked(format);
         std::fs::rename(place.join("data"), member.data_directory()).unwrap();
         member.add_flag("--max-request-bytes=3000000");
-        member.add_keyspace("events");
         member.restart();
-        let urls = [member.client_url(), member.keyspace_url()];
-        assert_contents(&urls[0]);
-        let history = retry_rpc(&urls[0], "KV.Range", r#"key: "deleted" revision: 6"#);
+        let url = member.client_url();
+        assert_contents(&url);
+        let history = retry_rpc(&url, "KV.Range", r#"key: "deleted" revision: 6"#);
         assert_eq!(number(&history, "count"), 1);
-        assert!(rpc(&urls[0], "KV.Range", r#"key: "compacted" revision: 2"#).is_err());
-        // Opening does not raise the cluster version, and a new keyspace starts at the same
-        // version.
-        for url in &urls {
-            wait_for_metric(url, CLUSTER_VERSION, format);
-            assert_eq!(metric_or_zero(url, CLUSTER_VERSION), format);
-        }
+        assert!(rpc(&url, "KV.Range", r#"key: "compacted" revision: 2"#).is_err());
+        wait_for_metric(&url, CLUSTER_VERSION, SERVED_MIN);
+        assert_eq!(metric_or_zero(&url, CLUSTER_VERSION), format.max(SERVED_MIN));
         // Release 0.1.0 could not apply a value above 2 MiB.
         let large_put = format!(r#"key: "~" value: "{}""#, "x".repeat((2 << 20) + 1));
-        let refusal = rpc(&urls[0], "KV.Put", &large_put).err().map(|status| format!("{status:?}"));
-        assert_eq!(refusal.is_some(), format == 1, "{refusal:?}");
-        assert!(refusal.is_none_or(|text| text.contains("needs a newer cluster version")));
+        rpc(&url, "KV.Put", &large_put).unwrap();
         let upgraded = ctl(&member).ok("cluster upgrade");
         assert!(upgraded.ends_with(&format!("is at cluster version {NEWEST}\n")), "{upgraded}");
-        urls.iter().for_each(|url| wait_for_metric(url, CLUSTER_VERSION, NEWEST));
-        rpc(&urls[0], "KV.Put", &large_put).unwrap();
+        wait_for_metric(&url, CLUSTER_VERSION, NEWEST);
         member.kill();
         member.restart();
-        assert_contents(&urls[0]);
+        assert_contents(&url);
         if 3 <= format {
             let settings =
                 if 6 <= format { "plain, 1, 200 MB, 10m" } else { "plain, 1, 100 MB, 10m" };
@@ -186,6 +180,7 @@ fn the_data_directory_of_a_standby_opens_and_is_promoted() {
 #[test]
 fn the_data_directory_of_a_standby_goes_on_following_through_upgrades() {
     let _guard = run_in_pairs();
+    let older = Release::last().binary();
     for format in 4..=NEWEST {
         let ((mut source, place), mut standby) =
             (unpacked(format), Member::unstarted(&corestone(), &[]));
@@ -193,13 +188,16 @@ fn the_data_directory_of_a_standby_goes_on_following_through_upgrades() {
         std::fs::rename(place.join("standby"), standby.data_directory()).unwrap();
         standby.add_flag(&format!("--follow={}", source.client_url()));
         for round in 0..3 {
+            // The standby is upgraded first, while the source keeps its cluster version.
+            let is_older = round == 0 && format <= Release::last().cluster_version;
+            source.set_binary(older.as_deref().filter(|_| is_older));
             source.restart();
             standby.restart();
             retry_rpc(&source.client_url(), "KV.Put", &format!(r#"key: "~{round}""#));
             let found = retry_rpc(&standby.client_url(), "KV.Range", r#"key: "~" range_end: "~~""#);
             assert_eq!(number(&found, "count"), round + 1);
             assert_contents(&standby.client_url());
-            ctl(if round == 0 { &source } else { &standby }).ok("cluster upgrade");
+            ctl(if round == 0 { &standby } else { &source }).ok("cluster upgrade");
             standby.kill();
             source.kill();
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
-use kit::process::{Member, corestone_binary};
+use kit::process::{Member, Release, corestone_binary};
 use regex::bytes::Regex;
 
 use super::{
@@ -63,10 +63,13 @@ fn an_inherited_password_opens_the_keyspace_and_is_in_none_of_its_backups() {
 #[test]
 fn a_keyspace_from_version_6_is_found_and_cleaned() {
     let _guard = run_in_pairs();
+    let Some(older) = Release::last().binary() else { return };
     let (mut member, place) = unpacked(6);
     std::fs::rename(place.join("data"), member.data_directory()).unwrap();
     let member = &mut member;
     member.add_flag("--bcrypt-cost=4");
+    // That release still serves at version 6.
+    member.set_binary(Some(&older));
     member.restart();
     protect(member);
     run(member, &format!("{OPERATOR} keyspace create old"));
@@ -74,13 +77,9 @@ fn a_keyspace_from_version_6_is_found_and_cleaned() {
     let cluster = hashes(member, "default");
     assert!(!hashes(member, "old").is_disjoint(&cluster));
     let reset = format!("{OPERATOR} keyspace reset-root old {}", password(member, "own"));
-    refused(member, &reset, "newer cluster version");
-    refused(
-        member,
-        &format!("{OPERATOR} keyspace update old --max-keys=1"),
-        "newer cluster version",
-    );
-    run(member, &format!("{OPERATOR} cluster upgrade"));
+    member.kill();
+    member.set_binary(None);
+    member.restart();
     wait_for_status(member, "old", "Root password: copied");
     run(member, &format!("{OPERATOR} --keyspace=old put k v"));
     run(member, &reset);
