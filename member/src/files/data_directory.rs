@@ -214,7 +214,7 @@ impl DataDirectory {
         self.identity = identity;
     }
 
-    /// Whether all peers have told this member of their fixed keyspaces, at an earlier start.
+    /// Whether all peers have reported their fixed keyspaces to this member, at an earlier start.
     pub fn knows_fixed_keyspaces(&self) -> bool {
         !self.is_new && self.path.join(KEYSPACES_KNOWN_NAME).exists()
     }

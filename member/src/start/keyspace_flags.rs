@@ -67,7 +67,7 @@ impl Names {
 }
 
 /// Updates the lists of keyspaces in the identity of `directory`. Returns whether the member has joined its
-/// cluster, and has just heard from all its peers.
+/// cluster, and has just received the reports of all its peers.
 pub(crate) fn apply(
     settings: &Settings,
     directory: &mut DataDirectory,

@@ -6,7 +6,7 @@
 //! release left at a low cluster version, it first proposes to raise that (`cluster_version.rs`).
 //!
 //! A new cluster may begin with keyspaces. Its leader then lists the initial members without their names,
-//! creates the keyspaces, and is the first to propose its name. A list in which no member has a name thus tells a
+//! creates the keyspaces, and is the first to propose its name. A list in which no member has a name thus shows a
 //! later leader that the bootstrap is unfinished. A restore or an import writes the names, so it creates nothing.
 //!
 //! Invariants:
