@@ -59,7 +59,7 @@ pub(super) async fn run(arguments: &DefragArguments, ctl: &Invocation) -> Result
     Ok(())
 }
 
-/// Lists the members' client URLs. Their binary URLs would not do: by default, those name each
+/// Lists the members' client URLs. Their binary URLs would not do: those may name each
 /// member's own loopback address.
 async fn client_urls(options: &CtlOptions) -> Result<Vec<String>, Failure> {
     let mut client = AdminClient::connect(options).await?;
