@@ -6,7 +6,7 @@ use std::process::Command;
 use kit::fields::{list, number, text};
 use kit::process::{Member, Release, corestone_binary};
 
-use crate::query::{ctl, metric_or_zero, retry_rpc, rpc, wait_for_metric};
+use crate::query::{ctl, retry_rpc, rpc, wait_for_metric};
 use crate::{corestone, run_in_pairs};
 
 pub const NEWEST: u64 = api::ClusterVersion::NEWEST as u64;
@@ -70,6 +70,19 @@ fn assert_keyspaces(member: &Member) {
     assert_eq!(all("sharded").unwrap(), "a\n1\nb\n1\nc\n1\nd\n1\n");
 }
 
+/// Asserts that each keyspace reaches the version at which it is served, and goes no further.
+fn assert_raised(member: &Member, format: u64) {
+    let line = format!("\"ClusterVersion\" : {}\n", format.max(SERVED_MIN));
+    for row in ctl(member).ok("keyspace list").lines() {
+        let [name, shards, ..] = row.split(", ").collect::<Vec<_>>()[..] else { panic!("{row}") };
+        let user = if ["limited", "guarded"].contains(&name) { " --user=root:secret" } else { "" };
+        for shard in 0..shards.parse::<u16>().unwrap() {
+            let ctl = ctl(member).with(&format!("--keyspace={name}/{shard}{user}"));
+            ctl.wait_for("endpoint status -w fields", &line);
+        }
+    }
+}
+
 #[test]
 fn a_data_directory_of_every_format_opens_and_upgrades() {
     let _guard = run_in_pairs();
@@ -83,8 +96,7 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
         let history = retry_rpc(&url, "KV.Range", r#"key: "deleted" revision: 6"#);
         assert_eq!(number(&history, "count"), 1);
         assert!(rpc(&url, "KV.Range", r#"key: "compacted" revision: 2"#).is_err());
-        wait_for_metric(&url, CLUSTER_VERSION, SERVED_MIN);
-        assert_eq!(metric_or_zero(&url, CLUSTER_VERSION), format.max(SERVED_MIN));
+        assert_raised(&member, format);
         // Release 0.1.0 could not apply a value above 2 MiB.
         let large_put = format!(r#"key: "~" value: "{}""#, "x".repeat((2 << 20) + 1));
         rpc(&url, "KV.Put", &large_put).unwrap();
@@ -171,6 +183,7 @@ fn the_data_directory_of_a_standby_opens_and_is_promoted() {
         member.add_flag(&format!("--follow={}", member.peer_url()));
         member.restart();
         assert!(ctl(&member).run("put ~ v").result().unwrap_err().contains("read-only standby"));
+        assert_raised(&member, format);
         ctl(&member).ok("follow promote --force");
         assert_contents(&member.client_url());
         ctl(&member).ok("put ~ v");

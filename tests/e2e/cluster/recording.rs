@@ -124,8 +124,6 @@ pub struct Group {
     prefix: String,
     /// The keys at some revisions. The last is that of the last acknowledged write.
     states: Vec<(i64, Keys)>,
-    /// The key of a put that was under way when the quorum was lost, and may have been committed.
-    unanswered: Option<String>,
     /// The keys of the puts that are only in the log of [`LEADER`].
     tail: Vec<String>,
 }
@@ -141,7 +139,6 @@ impl Group {
             name: text(&json["name"]),
             prefix: text(&json["prefix"]),
             states: elements(&json["states"]).map(state).collect(),
-            unanswered: json["unanswered"].as_str().map(str::to_owned),
             tail: elements(&json["tail"]).map(text).collect(),
         }
     }
@@ -176,10 +173,13 @@ impl Group {
     /// Returns whether it has the tail.
     pub fn assert_acknowledged(&self, member: &Member) -> bool {
         let mut keys = self.read(member, Read::Linearizable);
-        self.unanswered.iter().for_each(|key| drop(keys.remove(key.as_bytes())));
+        let (expected, load) = (&self.states.last().unwrap().1, format!("{}load/", self.prefix));
+        // The load's next put was under way when the quorum was lost, and may have been committed.
+        let next = expected.keys().filter(|key| key.starts_with(load.as_bytes())).count();
+        keys.remove(format!("{load}{next}").as_bytes());
         let tail_puts = self.tail.iter().filter_map(|key| keys.remove(key.as_bytes())).count();
         assert!([0, self.tail.len()].contains(&tail_puts), "{}: a part of the tail", self.name);
-        self.assert_same(member, &keys, &self.states.last().unwrap().1);
+        self.assert_same(member, &keys, expected);
         let leases = self.client(member).state().leases;
         for kv in keys.values().filter(|kv| kv.lease != 0) {
             assert_eq!(leases.get(&kv.lease), Some(&LEASE_TTL_S), "{}: {:?}", self.name, kv.key);
