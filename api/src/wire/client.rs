@@ -201,11 +201,6 @@ impl ClientSession {
         self.server.as_ref()
     }
 
-    /// Whether both sides support [`FEATURE_FAILOVER`].
-    pub fn has_failover(&self) -> bool {
-        self.server.as_ref().is_some_and(|server| server.features & FEATURE_FAILOVER != 0)
-    }
-
     /// Whether both sides support [`FEATURE_REPEATS`].
     #[inline]
     pub fn has_repeats(&self) -> bool {
