@@ -358,13 +358,15 @@ fn refusals_round_trip_and_unknown_ones_fail() {
         Refusal::SelfConnection,
         Refusal::Copy,
     ];
-    for (slot, refusal) in refusals.into_iter().enumerate() {
+    for (refusal, number) in refusals.into_iter().zip([1, 2, 3, 4, 5, 7, 8, 9, 10]) {
         let mut body = Vec::new();
         refusal.encode(&mut body);
-        assert_eq!(usize::from(body[0]), slot + 1);
+        assert_eq!(body[0], number);
         assert_eq!(Refusal::decode(&body), Ok(refusal));
-        body[0] = refusals.len() as u8 + 1;
-        assert_eq!(Refusal::decode(&body), Err(PeerError::Field("refusal")));
+        for unknown in [0, 6, 11] {
+            body[0] = unknown;
+            assert_eq!(Refusal::decode(&body), Err(PeerError::Field("refusal")));
+        }
         body.push(0);
         assert_eq!(Refusal::decode(&body), Err(PeerError::Trailing));
         assert_eq!(Refusal::decode(&body[..23]), Err(PeerError::Truncated));
