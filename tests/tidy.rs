@@ -312,7 +312,8 @@ fn code_asks_for_a_feature_instead_of_comparing_cluster_versions() {
         let is_test = file.path.ends_with("_test.rs");
         product.is_match(&file.path) && !is_test && comparison.is_match(code)
     };
-    let finding = |file: &File| format!("{}: name the behaviour in engine/src/feature.rs", file.path);
+    let finding =
+        |file: &File| format!("{}: name the behaviour in engine/src/feature.rs", file.path);
     assert_none(&FILES.iter().filter(compares).map(finding).collect::<Vec<_>>());
 }
 
