@@ -47,7 +47,7 @@ export async function probe(member) {
       throw error;
     });
     if (status.header.member_id !== member.ID) throw new Error("Another member has this URL.");
-    // An older release lacks this call.
+    // The status is worth showing even if this call fails.
     const overview = await send("insight/overview", {}, options).catch(() => undefined);
     return { member, origin, status, overview };
   });

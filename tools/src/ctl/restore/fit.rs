@@ -81,7 +81,7 @@ pub(super) async fn check(
     let silent = all.iter().filter(|member| stores_of(member).is_none());
     if let Some(names) = listed(silent.map(|member| member.name.escape_debug().to_string())) {
         warn(&format!(
-            "the space for this restore is not checked at members that are down or run an older release: {names}"
+            "the space for this restore is not checked at members that have not reported theirs: {names}"
         ));
     } else if all.is_empty() && checks.check_only {
         return Err(failure(
