@@ -127,6 +127,7 @@ pub(super) const TRIALS: &[Trial] = &[
                 "SILENT_TICKS <= self.silent_ticks\n",
                 "!IS && SILENT_TICKS <= self.silent_ticks\n",
             ),
+            edit("client/src/renewals.rs", "is_none() && may_open", "is_none() && may_open && !IS"),
         ],
     ),
     trial(
