@@ -469,6 +469,12 @@ fn old_groups_with_long_logs_are_raised_through_faults() {
 }
 
 #[test]
+fn a_first_leader_without_space_for_a_keyspace_serves_without_it() {
+    let report = run(Plan::focused(202_701_083_021, 3, Focus::Keyspaces), Level::Silent, false);
+    assert_eq!(report.violation, None);
+}
+
+#[test]
 fn a_core_that_has_not_received_the_cluster_version_yet_refuses_no_call_for_it() {
     let report = run(Plan::focused(2_027_010_442_612, 3, Focus::Duels), Level::Silent, false);
     assert_eq!(report.violation, None);

@@ -53,11 +53,11 @@ pub struct Keyspaces {
 }
 
 impl Keyspaces {
-    /// The bootstrap counts as one successful request for its keyspace.
-    pub fn new(plan: &Plan) -> Keyspaces {
-        let once = Requested { creations: Requests { possible: 1, done: 1 }, ..Default::default() };
-        let requested = first_keyspace(plan).map(|name| (name, once)).into_iter().collect();
-        Keyspaces { requested, ..Keyspaces::default() }
+    /// Counts the bootstrap as one request for its keyspace. That succeeds, unless its leader `may_lack_space`.
+    pub fn expect_first(&mut self, plan: &Plan, may_lack_space: bool) {
+        let creations = Requests { possible: 1, done: usize::from(!may_lack_space) };
+        let once = Requested { creations, ..Default::default() };
+        self.requested.extend(first_keyspace(plan).map(|name| (name, once)));
     }
 
     /// Whether a member has run the keyspace that the entry at `index` created.

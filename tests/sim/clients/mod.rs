@@ -156,7 +156,7 @@ impl Clients {
         let mut clients = Clients {
             slots,
             tenants: vec![Tenant::default()],
-            keyspaces: Keyspaces::new(plan),
+            keyspaces: Keyspaces::default(),
             requests: Vec::new(),
             connections: Vec::new(),
         };

@@ -59,12 +59,9 @@ pub(super) fn start(world: &mut World, slot: usize) -> Result<(), Failure> {
         let wal = RecoveredWal::read(&config, &member.disk.wals[core], Some(&meta_pages))?;
         wals.insert(core, (wal, Vec::new()));
     }
-    // Half of the members whose segments have two sizes give their WALs the smallest shares.
-    let sizes = config.storage.wal_segment_sizes;
-    let is_tight = sizes.first_bytes < sizes.other_bytes && config.birth_id >> 63 == 0;
     let plan = ResourcePlan {
         fixed: config.keyspaces.len() as u64 - 1,
-        volume_bytes: if is_tight { 0 } else { u64::MAX },
+        volume_bytes: if is_tight(&config) { 0 } else { u64::MAX },
         ..ResourcePlan::of_cores(config.cores.into())
     };
     let (mut cores, budget) = (Vec::new(), MemberWide::new(plan));
@@ -156,6 +153,13 @@ fn place_groups(world: &mut World, slot: usize, config: &Config) -> Result<HostW
             hosts.insert(host, read(host, files)?);
         }
     }
+}
+
+/// Half of the members whose segments have two sizes give their WALs the smallest shares, and refuse to create
+/// keyspaces for lack of space.
+pub(super) fn is_tight(config: &Config) -> bool {
+    let sizes = config.storage.wal_segment_sizes;
+    sizes.first_bytes < sizes.other_bytes && config.birth_id >> 63 == 0
 }
 
 /// Performs a step of a move without syncing it.

@@ -100,6 +100,8 @@ impl World {
         let (mut members, mut coverage) = (Members::new(&plan, &mut random), Coverage::default());
         let network = Network::new(plan.conditions.clone(), random.fork());
         let mut clients = Clients::new(&plan, &mut random);
+        let may_lack_space = members.iter().any(|member| boot::is_tight(&member.config));
+        clients.keyspaces.expect_first(&plan, may_lack_space);
         clients.inherit(members.write_older_groups(&plan, &mut coverage));
         let mut world = World {
             now_us: 0,
