@@ -139,7 +139,7 @@ fn a_member_that_is_down_causes_only_a_warning() {
     let restore = format!("keyspace restore copy {backup} --shards=2");
     ctl(&cluster.members()[0]).wait_for("put k v", "OK");
     let restored = ctl(&cluster.members()[0]).run(&restore).succeeds();
-    assert!(restored.stderr.ends_with(&format!("older release: {down}\n")), "{restored:?}");
+    assert!(restored.stderr.ends_with(&format!("not reported theirs: {down}\n")), "{restored:?}");
 }
 
 #[test]
