@@ -45,6 +45,8 @@ pub enum ClusterVersion {
     V13 = 13,
     /// Allocates pages in runs, lets sweeps wait for more garbage, and paces compaction.
     V14 = 14,
+    /// Raises the revision of a store that may have lost history.
+    V15 = 15,
 }
 
 impl ClusterVersion {
@@ -52,7 +54,7 @@ impl ClusterVersion {
     pub const OLDEST_SERVED: ClusterVersion = ClusterVersion::V14;
 
     /// The highest version that this release supports.
-    pub const NEWEST: ClusterVersion = ClusterVersion::V14;
+    pub const NEWEST: ClusterVersion = ClusterVersion::V15;
 
     /// The version with this number, if this release supports it.
     pub fn from_number(number: u16) -> Option<ClusterVersion> {
@@ -76,7 +78,8 @@ impl ClusterVersion {
             ClusterVersion::V11 => Some(ClusterVersion::V12),
             ClusterVersion::V12 => Some(ClusterVersion::V13),
             ClusterVersion::V13 => Some(ClusterVersion::V14),
-            ClusterVersion::V14 => None,
+            ClusterVersion::V14 => Some(ClusterVersion::V15),
+            ClusterVersion::V15 => None,
         }
     }
 
@@ -128,6 +131,7 @@ impl Command<'_> {
             Command::Extended(it) if it.claims().next().is_some() => ClusterVersion::V13,
             Command::Extended(_) | Command::Fence(_) => ClusterVersion::V12,
             Command::TrimLeases { .. } | Command::ResetFences => ClusterVersion::V13,
+            Command::RequireRaise(_) | Command::RaiseRevision { .. } => ClusterVersion::V15,
         }
     }
 }

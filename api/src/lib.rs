@@ -24,6 +24,7 @@ mod memory;
 mod packed;
 pub mod policy;
 pub mod random;
+pub mod revision;
 pub mod routing;
 mod stamp;
 pub mod status;
@@ -457,6 +458,13 @@ pub enum Command<'a> {
     },
     /// Shuts out every holder of a lock so far, because the log may have lost entries. Since cluster version 13.
     ResetFences,
+    /// Marks the store as one that may have lost history, so that it is not served before [`Command::RaiseRevision`].
+    /// Since cluster version 15.
+    RequireRaise(revision::Raise),
+    /// Gives a marked store this revision, compacts it there, and removes the mark. Since cluster version 15.
+    RaiseRevision {
+        revision: i64,
+    },
     /// Ends the checkpoint interval after this entry. A member proposes it when it needs a
     /// checkpoint.
     Checkpoint,

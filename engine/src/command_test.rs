@@ -141,6 +141,8 @@ fn samples() -> Vec<Command<'static>> {
         Command::Fence(FenceRequest::Remove { prefix: b"" }),
         Command::TrimLeases { ids: vec![8, -1] },
         Command::ResetFences,
+        Command::RequireRaise(api::revision::Raise::by(1 << 40).unwrap()),
+        Command::RaiseRevision { revision: 1 << 41 },
         Command::RootReset(Box::new(api::policy::Root {
             password_hash: "$2b$".to_owned(),
             common_name: "app".to_owned(),

@@ -33,6 +33,7 @@ mod stamps;
 mod standby;
 mod steering;
 
+use api::revision::Raise;
 use api::{AlarmType, ClusterVersion, LoginKey};
 use apply::LongEntry;
 pub use dropped_events::EventsWeight;
@@ -86,6 +87,7 @@ pub struct Engine {
     /// In a store that is being salvaged: the identity of the one whose log it applies.
     salvaged_identity: Option<u64>,
     login_key: Option<LoginKey>,
+    required_raise: Option<Raise>,
     interval: Interval,
     /// The member ID and incarnation whose proposals get responses with key-values; `None` means
     /// all proposals.
@@ -193,6 +195,7 @@ impl Engine {
         self.lease_clock_ms = state.lease_clock_ms;
         self.history_ids = state.history_ids;
         self.login_key = state.login_key;
+        self.required_raise = state.required_raise;
         self.interval = Interval::default();
         self.long_entry = None;
         self.adopt_run_rule();
@@ -243,6 +246,7 @@ impl Engine {
             writers: Writers::default(),
             salvaged_identity: None,
             login_key: state.login_key,
+            required_raise: state.required_raise,
             interval: Interval::default(),
             local_proposer: None,
             long_entry: None,
@@ -313,6 +317,11 @@ impl Engine {
     /// The cluster version, as applied.
     pub fn cluster_version(&self) -> ClusterVersion {
         self.cluster_version
+    }
+
+    /// How the revision must be raised before the store is served, if it may have lost history.
+    pub fn required_raise(&self) -> Option<Raise> {
+        self.required_raise
     }
 
     /// Which leader wrote which revisions.

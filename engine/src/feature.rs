@@ -38,6 +38,8 @@ pub(crate) enum Feature {
     PageRuns,
     /// Sweeps wait for more garbage, and a log entry can tighten or hurry them.
     LazySweeps,
+    /// The meta page says whether the revision must be raised.
+    RequiredRaise,
 }
 
 impl Feature {
@@ -56,6 +58,7 @@ impl Feature {
             Feature::Stamps | Feature::LoginKey => ClusterVersion::V11,
             Feature::UnusedLeasesEnd => ClusterVersion::V13,
             Feature::PageRuns | Feature::LazySweeps => ClusterVersion::V14,
+            Feature::RequiredRaise => ClusterVersion::V15,
         }
     }
 }

@@ -8,6 +8,7 @@
 //!
 //! Source: `docs/format/versions.md`.
 
+use api::revision::Raise;
 use api::{AlarmType, ClusterVersion, LoginKey, VersionLayout};
 
 use crate::feature::{Feature, Features};
@@ -102,6 +103,7 @@ pub(crate) struct GroupState {
     /// The last compact revision whose own events were dropped.
     pub(crate) dropped_revision: Option<i64>,
     pub(crate) login_key: Option<LoginKey>,
+    pub(crate) required_raise: Option<Raise>,
 }
 
 impl GroupState {
@@ -121,6 +123,7 @@ impl GroupState {
             sweeps: Sweeps::default(),
             dropped_revision: None,
             login_key: None,
+            required_raise: None,
         }
     }
 
@@ -182,6 +185,9 @@ impl GroupState {
         if self.cluster_version.has(Feature::LazySweeps) {
             self.sweeps.encode(&mut out);
         }
+        if self.cluster_version.has(Feature::RequiredRaise) {
+            out.extend_from_slice(&self.required_raise.map_or(0, Raise::amount).to_le_bytes());
+        }
         out
     }
 
@@ -232,6 +238,7 @@ impl GroupState {
             sweeps: Sweeps::default(),
             dropped_revision: None,
             login_key: None,
+            required_raise: None,
         };
         if RANGE_TOMBSTONES <= features {
             let [count] = take(&mut rest)?;
@@ -261,6 +268,9 @@ impl GroupState {
         }
         if cluster_version.has(Feature::LazySweeps) {
             state.sweeps = Sweeps::decode(take(&mut rest)?)?;
+        }
+        if cluster_version.has(Feature::RequiredRaise) {
+            state.required_raise = Raise::by(i64::from_le_bytes(take(&mut rest)?));
         }
         let is_valid = rest.is_empty()
             && state.dropped_revision.is_none_or(|it| (1..=state.compact_revision).contains(&it))
@@ -338,6 +348,7 @@ mod tests {
             revision: 99,
             dropped_revision: Some(4),
             login_key: Some(LoginKey([7; 16])),
+            required_raise: Raise::by(1 << 40),
             cluster_version: ClusterVersion::NEWEST,
             packing: Packing {
                 next_address: 9,

@@ -114,6 +114,8 @@ pub struct Config {
     /// The seed for all randomness, such as lease IDs and timeouts. It differs with each start, and
     /// peers distinguish processes by it.
     pub seed: u64,
+    /// When the shard's clock showed 0, in microseconds since the Unix epoch. It only chooses a raised revision.
+    pub clock_origin_us: u64,
     /// etcd version whose API is served, as in `3.7.0`.
     pub server_version: String,
     /// Elections and membership changes.

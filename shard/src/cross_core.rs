@@ -18,7 +18,7 @@
 //! | Census of connections | Each core's sessions | It only affects the balance between cores |
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU16, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use api::ClusterVersion;
@@ -52,8 +52,6 @@ pub(crate) struct GroupFlags {
     condition: AtomicU8,
     standing: AtomicU8,
     epoch: AtomicU64,
-    /// It outlasts the replica, so that the summary can remember it when the keyspace is dropped.
-    revision: AtomicI64,
 }
 
 /// What sessions see of a group whose replica does not run.
@@ -145,13 +143,11 @@ impl GroupFlags {
             condition: AtomicU8::new(Condition::Impaired as u8),
             standing: AtomicU8::new(Standing::Current as u8),
             epoch: AtomicU64::new(0),
-            revision: AtomicI64::new(0),
         }
     }
 
     /// Gives the flags to `group`. The slot's earlier replica ran on the same core, and has ended.
     pub fn assign_to(&self, group: GroupKey) {
-        self.set_revision(0);
         self.group.store(group.number(), Release);
     }
 
@@ -179,15 +175,6 @@ impl GroupFlags {
 
     pub fn set_epoch(&self, epoch: u64) {
         self.epoch.store(epoch, Relaxed);
-    }
-
-    /// The store's revision, as of its last gauges.
-    pub fn revision(&self) -> i64 {
-        self.revision.load(Relaxed)
-    }
-
-    pub fn set_revision(&self, revision: i64) {
-        self.revision.store(revision, Relaxed);
     }
 
     pub fn standing(&self) -> Standing {

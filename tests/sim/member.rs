@@ -150,6 +150,7 @@ pub fn config() -> Config {
         client_urls: vec!["http://sim:2379".to_string()],
         binary_urls: Vec::new(),
         seed: 7,
+        clock_origin_us: api::revision::CLOCK_EPOCH_US + 86_400_000_000,
         server_version: "3.7.1".to_string(),
         raft: RaftOptions {
             learners_max: 1,

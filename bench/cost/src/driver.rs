@@ -338,6 +338,7 @@ fn config(core: CoreId, cores: u16) -> Config {
         client_urls: vec!["http://127.0.0.1:2379".to_owned()],
         binary_urls: Vec::new(),
         seed: 1,
+        clock_origin_us: 0,
         server_version: "3.7.0".to_owned(),
         raft: RaftOptions {
             learners_max: 1,

@@ -3,6 +3,7 @@
 //! Invariants:
 //! - Invalid input is rejected with [`Malformed`] and never causes a panic.
 
+use api::revision::Raise;
 use api::{
     AlarmAction, AlarmType, BootstrapMember, Caller, ClusterVersion, Command, Compare,
     CompareResult, CompareTarget, DeleteRangeRequest, ExtendedTxn, FenceRequest, LoginKey, Operand,
@@ -143,6 +144,10 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
         KIND_LEASE_RENEW => Command::LeaseRenew { ids: take_lease_ids(reader)? },
         KIND_TRIM_LEASES => Command::TrimLeases { ids: take_lease_ids(reader)? },
         KIND_RESET_FENCES => Command::ResetFences,
+        KIND_REQUIRE_RAISE => {
+            Command::RequireRaise(Raise::by(reader.i64()?).unwrap_or(Raise::USUAL))
+        }
+        KIND_RAISE_REVISION => Command::RaiseRevision { revision: reader.i64()? },
         KIND_KEYSPACE_CREATE => Command::KeyspaceCreate {
             name: reader.text("name")?,
             options: keyspace::take_options(reader)?,

@@ -97,6 +97,8 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
         Command::ClusterUpgrade(version) => out.extend_from_slice(&version.number().to_le_bytes()),
         Command::LeaseTick { elapsed_ms } => out.extend_from_slice(&elapsed_ms.to_le_bytes()),
         Command::ResetFences => {}
+        Command::RequireRaise(raise) => out.extend_from_slice(&raise.amount().to_le_bytes()),
+        Command::RaiseRevision { revision } => out.extend_from_slice(&revision.to_le_bytes()),
         Command::LeaseRenew { ids } | Command::TrimLeases { ids } => {
             put_size(ids.len(), out);
             put_i64s(ids, out);
@@ -243,6 +245,8 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::LoginKey(_) => KIND_LOGIN_KEY,
         Command::TrimLeases { .. } => KIND_TRIM_LEASES,
         Command::ResetFences => KIND_RESET_FENCES,
+        Command::RequireRaise(_) => KIND_REQUIRE_RAISE,
+        Command::RaiseRevision { .. } => KIND_RAISE_REVISION,
         Command::Auth(_) => KIND_AUTH,
         Command::AsUser { .. } => KIND_AS_USER,
     }

@@ -9,6 +9,7 @@
 //!
 //! Source: `docs/format/command.md`.
 
+pub use api::revision::REVISION_MAX;
 use api::{AuthChange, KeyValue};
 
 use super::decode::check_key;
@@ -23,10 +24,6 @@ use crate::page::limits::VALUE_SIZE_BYTES_MAX;
 
 /// The most records in a batch. A batch is applied in one step.
 pub const RECORDS_MAX: usize = 512;
-
-/// The largest revision, key version or auth revision that can be restored. The values above it are
-/// left for new writes.
-pub const REVISION_MAX: i64 = i64::MAX - (1 << 48);
 
 /// The limit on changes in one revision. It is well below `u32::MAX`, because compaction counts
 /// past the last change.

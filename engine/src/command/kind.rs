@@ -77,6 +77,10 @@ pub(super) const KIND_KEYSPACE_CONFIGURE_TXN_OPS: u8 = 41;
 pub(super) const KIND_TRIM_LEASES: u8 = 42;
 pub(super) const KIND_RESET_FENCES: u8 = 43;
 
+// Cluster version 15.
+pub(super) const KIND_REQUIRE_RAISE: u8 = 44;
+pub(super) const KIND_RAISE_REVISION: u8 = 45;
+
 pub(super) const OP_RANGE: u8 = 1;
 pub(super) const OP_PUT: u8 = 2;
 pub(super) const OP_DELETE_RANGE: u8 = 3;

@@ -64,9 +64,10 @@ pub(crate) fn properties<'c>(command: &'c Command<'c>) -> Properties<'c> {
         }
         Command::LeaseRevoke { cause: RevokeCause::Expired, .. } => (Unchecked, Corrupt, true),
         Command::TrimLeases { .. } => (Unchecked, Corrupt, true),
-        Command::LeaseTick { .. } | Command::LeaseRenew { .. } | Command::RootReset(_) => {
-            (Unchecked, Neither, true)
-        }
+        Command::LeaseTick { .. }
+        | Command::LeaseRenew { .. }
+        | Command::RootReset(_)
+        | Command::RequireRaise(_) => (Unchecked, Neither, true),
         Command::Auth(AuthChange::Authenticate { .. }) => (Unchecked, Neither, false),
         Command::Auth(_) => (Root, Neither, true),
         Command::Alarm { .. } => (Root, Neither, false),
@@ -92,6 +93,7 @@ pub(crate) fn properties<'c>(command: &'c Command<'c>) -> Properties<'c> {
         | Command::TrimWriters { .. }
         | Command::LoginKey(_)
         | Command::ResetFences
+        | Command::RaiseRevision { .. }
         | Command::Checkpoint
         | Command::AsUser { .. } => (Unchecked, Neither, false),
     };

@@ -165,6 +165,7 @@ impl Engine {
             sweeps: self.trees.sweeps,
             dropped_revision: self.trees.dropped_revision,
             login_key: self.login_key,
+            required_raise: self.required_raise,
             range_tombstones: self
                 .trees
                 .range_tombstones

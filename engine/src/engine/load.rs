@@ -81,6 +81,7 @@ impl Engine {
         self.trees.dropped_revision = state.dropped_revision;
         (self.applied_index, self.applied_term) = (applied_index, state.applied_term);
         self.lease_clock_ms = state.lease_clock_ms;
+        self.required_raise = state.required_raise;
         self.load_import()?;
         self.load_standby()?;
         let Trees { store, system, .. } = &self.trees;

@@ -214,6 +214,8 @@ impl Engine {
             | Command::LeaseTick { .. }
             | Command::TrimWriters { .. }
             | Command::LoginKey(_)
+            | Command::RequireRaise(_)
+            | Command::RaiseRevision { .. }
             | Command::Checkpoint
             | Command::AsUser { .. } => {}
             Command::Auth(change) => {

@@ -168,6 +168,8 @@ impl Losses {
             | Command::KeyspaceDrop { .. }
             | Command::TrimWriters { .. }
             | Command::LoginKey(_)
+            | Command::RequireRaise(_)
+            | Command::RaiseRevision { .. }
             | Command::TrimLeases { .. }
             | Command::ResetFences
             | Command::Checkpoint => false,

@@ -1,6 +1,11 @@
-//! The event loops' monotonic clock, which counts microseconds from the start of the process.
+//! The event loops' monotonic clock, which counts microseconds from the start of the process, and the time of day.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+/// The time of day, in microseconds since the Unix epoch.
+pub fn unix_us() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64)
+}
 
 /// A monotonic clock. All copies show the same time.
 #[derive(Clone, Copy, Debug)]
@@ -9,7 +14,10 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Starts a clock at one second, so that a timestamp is never 0.
+    /// What a clock shows at its start, so that a timestamp is never 0.
+    pub const START_US: u64 = 1_000_000;
+
+    /// Starts a clock.
     pub fn start() -> Clock {
         Clock { start: Instant::now() }
     }
@@ -17,7 +25,7 @@ impl Clock {
     /// The current time in microseconds.
     pub fn now_us(&self) -> u64 {
         let elapsed = self.start.elapsed().as_micros();
-        1_000_000 + u64::try_from(elapsed).expect("a process does not run for 500,000 years")
+        Clock::START_US + u64::try_from(elapsed).expect("a process does not run for 500,000 years")
     }
 
     /// The time left until `at_us`, or zero if that has passed.

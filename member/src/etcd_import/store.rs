@@ -31,7 +31,7 @@ pub(super) fn fill(
         }
     }
     let contents = Contents::read(database)?;
-    let mut warnings = build::fill_keys(store, database, &contents, 0)?;
+    let mut warnings = build::fill_keys(store, database, &contents, false)?;
     let mut replay = Replay::new(store, database, contents, settings)?;
     let entries = original.log.entries.iter().filter(|entry| !entry.is_member_change());
     for entry in entries.filter(|entry| original.applied.index < entry.index) {

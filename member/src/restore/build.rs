@@ -10,6 +10,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use api::Command;
+use api::revision::Raise;
 use engine::wal::position::{GroupId, LogId, RunNumber};
 use engine::wal::record::{EntryId, HardState};
 use engine::wal::writer::{Start, Writer};
@@ -31,8 +32,8 @@ use crate::files::identity::Identity;
 use crate::start::bootstrap;
 use crate::start::shard_config::shard_config;
 
-/// What `--bump-revision` adds to the term: more elections than a cluster has after a backup.
-pub const TERM_BUMP: u64 = 1_000_000;
+/// What a restore that raises the revision adds to the term: more elections than a cluster has after a backup.
+const TERM_BUMP: u64 = 1_000_000;
 /// A higher term is from a corrupt file, and could overflow.
 const TERM_MAX: u64 = 1 << 62;
 
@@ -119,17 +120,21 @@ pub(crate) fn build_empty(
     write_initial_wal(&wal_path, None, term)
 }
 
-/// Loads a backup into an empty store. A `revision` above the backup's is marked as compacted.
+/// Loads a backup into an empty store. With a `raise`, the store is marked for its first leader to raise the
+/// revision, and keeps no history.
 pub fn fill(
     store: &mut NewStore,
     backup: &BackupFile,
     contents: &Contents,
-    revision: i64,
+    raise: Option<Raise>,
 ) -> Result<Restored, SnapshotError> {
-    let mut warnings = fill_keys(store, backup, contents, revision)?;
+    let mut warnings = fill_keys(store, backup, contents, raise.is_some())?;
     contents.accounts.restore(backup, store, &mut warnings)?;
-    let bump = if contents.revision < revision { TERM_BUMP } else { 0 };
-    let term = contents.term.saturating_add(bump);
+    let mut term = contents.term;
+    if let Some(raise) = raise {
+        store.apply(&Command::RequireRaise(raise))?;
+        term = term.saturating_add(TERM_BUMP);
+    }
     Ok(Restored { revision: store.engine.revision(), term, warnings })
 }
 
@@ -138,9 +143,9 @@ pub(crate) fn fill_keys(
     store: &mut NewStore,
     backup: &BackupFile,
     contents: &Contents,
-    revision: i64,
+    is_raised: bool,
 ) -> Result<Vec<String>, SnapshotError> {
-    let mut warnings = Vec::from_iter(contents.bumped_to.map(|bumped_to| {
+    let mut warnings = Vec::from_iter(contents.bumped_to.filter(|_| !is_raised).map(|bumped_to| {
         format!(
             "HashKV will differ from etcd's, although no key does: etcd also hashes a marker that \
              --bump-revision left at revision {bumped_to}. To check the data, compare the output of \
@@ -157,7 +162,7 @@ pub(crate) fn fill_keys(
     })?;
     drop(bar);
     let _spinner = progress::spinner("Compacting");
-    let (revision, compact_revision) = contents.revisions(revision, &mut warnings);
+    let (revision, compact_revision) = contents.revisions(is_raised, &mut warnings);
     store.engine.load_revision(revision);
     store.compact(compact_revision)?;
     Ok(warnings)

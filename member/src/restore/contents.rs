@@ -145,12 +145,12 @@ impl Contents {
         })
     }
 
-    /// The revision and the compact revision of a store that is restored at `revision` or above. A
-    /// `revision` above the backup's is marked as compacted.
-    pub fn revisions(&self, revision: i64, warnings: &mut Vec<String>) -> (i64, i64) {
+    /// The revision and the compact revision of a store that is restored from this backup. One whose revision
+    /// `is_raised` afterwards needs no history.
+    pub fn revisions(&self, is_raised: bool, warnings: &mut Vec<String>) -> (i64, i64) {
         let mut compact_revision = self.compact_revision;
-        if self.revision < revision {
-            compact_revision = revision;
+        if is_raised {
+            compact_revision = self.revision;
         } else if self.may_lack_deletions {
             warnings.push(format!(
                 "an earlier release or a full store wrote this backup without the deletions of \
@@ -159,7 +159,7 @@ impl Contents {
             ));
             compact_revision += 1;
         }
-        (revision.max(compact_revision), compact_revision)
+        (self.revision.max(compact_revision), compact_revision)
     }
 }
 

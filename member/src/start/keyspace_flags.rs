@@ -127,8 +127,7 @@ fn give_up_empty(
         names.fixed.remove(name);
         names.empty.remove(name);
         let message = "the forced cluster lacks a fixed keyspace that this member never received; \
-                       restore it from a backup with `corestone ctl keyspace restore \
-                       --bump-revision=1000000000 --mark-compacted`";
+                       restore it from a backup with `corestone ctl keyspace restore`";
         logger.warn(message, &[("keyspace", json!(name))]);
     }
 }

@@ -1,8 +1,6 @@
 //! Translates a member's settings and stored identity into the configuration of the `shard` crate's
 //! state machine, and holds the storage parameters that no flag sets.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use engine::wal::writer::SegmentSizes;
 use shard::config::{ClientOptions, Config, MemberOrigin, RaftOptions, StorageOptions};
 use shard::input::CoreId;
@@ -12,6 +10,7 @@ use shard::limits::LOG_TAIL_ENTRIES;
 use crate::base::ETCD_VERSION;
 use crate::base::error::{StartError, system};
 use crate::config::Settings;
+use crate::driver::clock::{Clock, unix_us};
 use crate::files::data_directory::{DataDirectory, random_u64};
 
 /// Builds the shard configuration of core 0.
@@ -22,7 +21,6 @@ pub(crate) fn shard_config(
     cores: u16,
 ) -> Result<Config, StartError> {
     let identity = &directory.identity;
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let random = random_u64().map_err(system("call getrandom"))?;
     let response_memory_bytes = settings.memory.response_bytes() as usize;
     let (memory_budget_bytes, resident_bytes_min) =
@@ -47,7 +45,9 @@ pub(crate) fn shard_config(
         peer_urls: settings.peer_urls.clone(),
         client_urls: settings.client_urls.clone(),
         binary_urls: settings.binary_urls.clone(),
-        seed: random ^ since.as_secs(),
+        seed: random ^ unix_us(),
+        // The shards' clock starts now.
+        clock_origin_us: unix_us().saturating_sub(Clock::START_US),
         server_version: ETCD_VERSION.to_owned(),
         raft: RaftOptions {
             learners_max: settings.learners_max,

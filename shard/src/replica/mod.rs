@@ -384,7 +384,7 @@ impl Replica {
         let is_recovering = self.consensus.rollback.is_recovering();
         let (proposals, versions) = (&mut self.writes.proposals, &self.membership.versions);
         let policy = self.limiter.policy();
-        match bootstrap::advance(&mut self.cx, proposals, versions, policy, is_recovering) {
+        match bootstrap::advance(&mut self.cx, proposals, versions, policy, is_recovering, fx) {
             Progress::Removed => return self.membership.removal.on_removed(&mut self.cx, fx),
             Progress::Published if !self.comparison.delays_start(&self.cx) => {}
             Progress::Published | Progress::Waiting => return,

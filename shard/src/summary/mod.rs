@@ -12,20 +12,17 @@
 //!
 //! Source: docs/design/keyspaces.md.
 
-mod dropped;
 pub mod verdict;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::keyspace::{GroupKey, HostedId, KeyspaceRecord};
-use dropped::Dropped;
+use net::etcd::proto::corestonepb::GroupSummary;
 use net::etcd::proto::corestonepb::group_summary::State;
-use net::etcd::proto::corestonepb::{DroppedKeyspace, GroupSummary};
 
 use crate::catalog::Catalog;
 use crate::config::Config;
-use crate::cross_core::CrossCore;
 use crate::ids::CoreId;
 use crate::keyspace::DEFAULT_GROUP;
 use crate::metrics::refusals::Refusals;
@@ -51,7 +48,6 @@ pub(crate) struct Summary {
     /// later have no part in this member's first catch-up.
     start_index: Option<u64>,
     round: u64,
-    dropped: Dropped,
     have_groups_changed: bool,
 }
 
@@ -126,24 +122,14 @@ impl Summary {
         }
     }
 
-    pub fn on_catalog(&mut self, config: &Config, catalog: &Catalog, shared: &CrossCore) {
+    pub fn on_catalog(&mut self, config: &Config, catalog: &Catalog) {
         self.add_created(config, catalog.keyspaces.iter());
         let count = self.groups.len();
         self.groups.retain(|id, entry| {
             let listed = catalog.find(&entry.reported.keyspace).map(|it| it.created_index);
-            let is_kept = created_index(*id)
-                .is_none_or(|index| catalog.index < index || listed == Some(index));
-            if !is_kept {
-                self.dropped
-                    .add(&entry.reported.keyspace, shared.flags(entry.address.1).revision());
-            }
-            is_kept
+            created_index(*id).is_none_or(|index| catalog.index < index || listed == Some(index))
         });
         self.have_groups_changed |= self.groups.len() != count;
-    }
-
-    pub fn dropped(&self) -> impl Iterator<Item = DroppedKeyspace> {
-        self.dropped.iter().cloned()
     }
 
     pub fn on_refusals(&mut self, group: u64, refusals: Refusals) {

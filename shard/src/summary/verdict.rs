@@ -207,7 +207,6 @@ mod tests {
             name: format!("m{id}"),
             is_learner: false,
             resources: None,
-            dropped: Vec::new(),
             unreached: Vec::new(),
             presence: Presence::Reported.into(),
             groups: vec![group(1, "default"), group(HostedId::new(9, 1).group(), "orders")],

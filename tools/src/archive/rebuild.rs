@@ -20,7 +20,6 @@ use engine::mvcc::version::Position;
 use futures_util::StreamExt;
 use member::base::progress;
 use member::base::safe_text::Quoted;
-use member::restore::build::TERM_BUMP;
 use member::restore::file::BackupFile;
 use member::restore::{SnapshotError, versions};
 use net::etcd::backup::record::{self, RevisionKey};
@@ -147,14 +146,6 @@ impl Rebuilt {
             keeps_deletions: !contents.may_lack_deletions || contents.revision < state.revision,
             warnings,
         })
-    }
-
-    /// Makes the file that of a store which was restored with a bump, if `revision` is above its own.
-    pub(super) fn raise_to(&mut self, revision: i64) {
-        if self.revision < revision {
-            (self.revision, self.keeps_deletions) = (revision, true);
-            self.term = self.term.saturating_add(TERM_BUMP);
-        }
     }
 
     /// Visits the live keys, in the order of their revisions.

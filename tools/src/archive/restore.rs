@@ -7,6 +7,7 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use api::revision::Raise;
 use clap::{ArgGroup, Args};
 use engine::limits::LEASE_TTL_S_MAX;
 use member::config::duration;
@@ -20,10 +21,10 @@ use super::group::{Group, Selector};
 use super::leases::{ENDED_TTL_S, Ttl};
 use super::moment::Target;
 use super::rebuild::{Rebuilt, UNKNOWN_TTL_S};
-use super::series::{Series, parse_timeline};
+use super::series::parse_timeline;
 use super::store::{Scratch, Store};
 use super::time;
-use crate::common::bump::{BUMP_FLAGS, Bump, BumpArguments};
+use crate::common::bump::BumpArguments;
 use crate::common::part_file::PartFile;
 use crate::common::shards::PartDirectory;
 use crate::snapshot::{self, MemberArguments};
@@ -90,7 +91,17 @@ pub(super) fn restore(
              --to-revision or --to-time, or restore all from one file that --output has written",
         );
     }
-    let bump = arguments.bump.check().map_err(refusal)?;
+    let raise = arguments.bump.raise().map_err(refusal)?;
+    if let (Some(_), Some(raise)) = (&arguments.output, arguments.bump.named_raise()) {
+        let reason = "--output writes the exact revision, and the restore of that file raises it";
+        if raise != Raise::USUAL {
+            return refused(&format!("{reason}; give --bump-revision to that restore"));
+        }
+        let _ = writeln!(
+            io::stderr(),
+            "Note: {reason}; etcdutl and release 0.2.4 need the flags for that"
+        );
+    }
     let store = Store::open(&arguments.from)?;
     let &RestoreArguments { ref keyspace, keyspace_id, timeline, base, .. } = arguments;
     let request = Request { keyspace, keyspace_id, timeline, target, base };
@@ -104,10 +115,6 @@ pub(super) fn restore(
     if arguments.output.is_none() || groups[0].is_default() {
         runtime.block_on(name_others(&store, &groups))?;
     }
-    let known = match bump.is_given() {
-        true => runtime.block_on(highest_revision(&store, &keyspace.keyspace))?,
-        false => 0,
-    };
     let rebuild = |group: &Group| {
         let mut rebuilt = runtime.block_on(async {
             let (series, moment) = request.moment_in(&store, group, timeline).await?;
@@ -131,21 +138,21 @@ pub(super) fn restore(
                 let opened = rebuild(group).and_then(|rebuilt| as_backup(&rebuilt, scratch));
                 opened.map_err(|error| SnapshotError::Usage(error.with_remedy()))
             };
-            snapshot::restore_member(&arguments.member, bump, Some(known), open).map_err(refusal)
+            snapshot::restore_member(&arguments.member, raise, open).map_err(refusal)
         }
         ([group], Some(path)) => {
-            let revision = save(path, bump, known, || rebuild(group))?;
+            let revision = save(path, || rebuild(group))?;
             Ok(format!("saved keyspace {group} at revision {revision} in {}", path.display()))
         }
-        (_, None) => refused(&format!(
+        (_, None) => refused(
             "a sharded keyspace cannot be a member's data directory; give --output a directory, and \
-             load that with `corestone ctl keyspace restore {BUMP_FLAGS}`"
-        )),
+             load that with `corestone ctl keyspace restore`",
+        ),
         (groups, Some(path)) => {
             let unwritable = |error| failed(format_args!("cannot write {}", path.display()), error);
             let directory = PartDirectory::create(path).map_err(unwritable)?;
             for group in groups {
-                save(&directory.file_of(group.shard), bump, known, || rebuild(group))?;
+                save(&directory.file_of(group.shard), || rebuild(group))?;
             }
             let Group { keyspace, shards, .. } = &groups[0];
             directory.commit(keyspace, *shards).map_err(unwritable)?;
@@ -197,17 +204,6 @@ fn settle_unknown_ttls(
     Ok(())
 }
 
-/// The highest revision that the archive has under a keyspace's name, with any ID, shard and timeline.
-async fn highest_revision(store: &Store, keyspace: &str) -> Result<i64, ArchiveError> {
-    let mut highest = 0;
-    for group in store.groups().await?.iter().filter(|group| group.keyspace == keyspace) {
-        let series = Series::open(store, group).await?;
-        let last = series.spans.iter().map(|span| &span.last).chain(&series.tail);
-        highest = last.map(|header| header.last_revision).fold(highest, i64::max);
-    }
-    Ok(highest)
-}
-
 /// Names the archive's keyspaces that a restore of `groups` leaves out.
 async fn name_others(store: &Store, groups: &[Group]) -> Result<(), ArchiveError> {
     let (all, restored) = (store.groups().await?, &groups[0].keyspace);
@@ -219,19 +215,16 @@ async fn name_others(store: &Store, groups: &[Group]) -> Result<(), ArchiveError
         let _ = writeln!(
             io::stderr(),
             "Note: this restores keyspace {restored} alone, and leaves out {}; run it for each \
-             with --keyspace and --output, and load the result with `corestone ctl keyspace restore \
-             {BUMP_FLAGS}`",
+             with --keyspace and --output, and load the result with `corestone ctl keyspace restore`",
             others.join(", ")
         );
     }
     Ok(())
 }
 
-/// Writes a new backup file, and returns its revision. A bump takes that above `known`.
+/// Writes a new backup file, and returns its revision.
 fn save(
     path: &Path,
-    bump: Bump,
-    known: i64,
     rebuild: impl FnOnce() -> Result<Rebuilt, ArchiveError>,
 ) -> Result<i64, ArchiveError> {
     let unwritable = |error: io::Error| SnapshotError::File(path.into(), error.to_string());
@@ -242,10 +235,7 @@ fn save(
     // Find out before the long part whether the file can be written, and leave nothing behind if that
     // part is interrupted.
     drop(PartFile::create(path).map_err(unwritable)?);
-    let mut rebuilt = rebuild()?;
-    rebuilt.raise_to(
-        bump.raise(rebuilt.revision).and_then(|it| bump.raise_above(it, known)).map_err(refusal)?,
-    );
+    let rebuilt = rebuild()?;
     let mut file = PartFile::create(path).map_err(unwritable)?;
     rebuilt.write(&mut |bytes| file.write_all(bytes).map_err(unwritable))?;
     file.commit().map_err(unwritable)?;

@@ -16,6 +16,7 @@ use std::path::Path;
 
 use api::keyspace::SHARDS_MAX;
 use api::policy::Root;
+use api::revision::Raise;
 use completeness::{Completeness, Verdict};
 use engine::command::import::{RECORDS_MAX, Record, begin_batch};
 use member::restore::SnapshotError;
@@ -24,7 +25,6 @@ pub(crate) use needs::Needs;
 use part::{Part, Shards};
 use queues::HiddenQueues;
 
-use super::bump::Bump;
 use super::directions::{Kind, misplaced};
 use super::shards;
 
@@ -58,14 +58,18 @@ impl KeyspaceBackup {
     pub(crate) fn open(
         path: &Path,
         shards: Option<u16>,
-        bump: Bump,
+        raise: Option<Raise>,
     ) -> Result<KeyspaceBackup, String> {
-        KeyspaceBackup::read(path, shards, bump).map_err(|error| {
+        KeyspaceBackup::read(path, shards, raise).map_err(|error| {
             misplaced(path, &[Kind::File, Kind::Shards]).unwrap_or_else(|| error.with_remedy())
         })
     }
 
-    fn read(path: &Path, shards: Option<u16>, bump: Bump) -> Result<KeyspaceBackup, SnapshotError> {
+    fn read(
+        path: &Path,
+        shards: Option<u16>,
+        raise: Option<Raise>,
+    ) -> Result<KeyspaceBackup, SnapshotError> {
         if shards.is_some_and(|shards| !(1..=SHARDS_MAX).contains(&shards)) {
             return Err(SnapshotError::Usage(format!("--shards must be from 1 to {SHARDS_MAX}")));
         }
@@ -87,7 +91,7 @@ impl KeyspaceBackup {
             Ok(())
         };
         let mut read =
-            |files, from, to| Part::read(files, from, to, bump, &mut warnings, &mut observe);
+            |files, from, to| Part::read(files, from, to, raise, &mut warnings, &mut observe);
         let parts = if shards == saved {
             // Each shard keeps its own revision, leases and users.
             let one = |shard| Shards { own: shard..shard + 1, count: shards };
@@ -128,15 +132,9 @@ impl KeyspaceBackup {
         self.queues.prefixes()
     }
 
-    /// The lowest revision of the new shards.
-    pub(crate) fn revision(&self) -> i64 {
-        self.parts.iter().map(Part::revision).min().expect("a backup has a file")
-    }
-
-    /// Raises each shard's revision by further amounts of `bump`, until it is well above `known`.
-    pub(crate) fn raise_above(&mut self, bump: Bump, known: i64) -> Result<(), String> {
-        let raised = self.parts.iter_mut().try_for_each(|part| part.raise_above(bump, known));
-        raised.map_err(|error| error.to_string())
+    /// Chooses the revisions of the new shards at the time `unix_us`. Returns whether the clock was unusable.
+    pub(crate) fn raise(&mut self, raise: Raise, unix_us: u64) -> bool {
+        self.parts.iter_mut().fold(false, |any, part| part.raise(raise, unix_us) | any)
     }
 
     /// The number of shards that the keyspace needs.

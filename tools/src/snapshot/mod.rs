@@ -23,6 +23,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use api::revision::Raise;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use member::base::secrets::redact;
 use member::config::{self, Invocation, Settings};
@@ -32,7 +33,7 @@ use member::restore::file::BackupFile;
 use member::restore::{SnapshotError, build};
 use net::etcd::backup::Checksum;
 
-use crate::common::bump::{Bump, BumpArguments};
+use crate::common::bump::{self, BumpArguments};
 use crate::common::directions::{self, BACKUP_COMMANDS, Kind};
 use crate::common::root_password::{INHERITED, RootArguments};
 use crate::inspect::InspectError;
@@ -156,7 +157,7 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
     let open = || BackupFile::open(&arguments.file, arguments.skip_hash_check);
-    restore_member(&arguments.member, arguments.bump.check()?, None, open)
+    restore_member(&arguments.member, arguments.bump.raise()?, open)
 }
 
 impl MemberArguments {
@@ -168,12 +169,10 @@ impl MemberArguments {
 }
 
 /// Creates a member from the backup that `open` returns, and describes the result. `open` is called
-/// once the flags and the directories have been checked. `known` is the highest revision that clients can
-/// have seen, if an archive has that.
+/// once the flags and the directories have been checked.
 pub(crate) fn restore_member(
     arguments: &MemberArguments,
-    bump: Bump,
-    known: Option<i64>,
+    raise: Option<Raise>,
     open: impl FnOnce() -> Result<BackupFile, SnapshotError>,
 ) -> Result<String, SnapshotError> {
     let settings = settings_of(arguments)?;
@@ -181,9 +180,9 @@ pub(crate) fn restore_member(
     let backup = open()?;
     let mut contents = Contents::read(&backup)?;
     replace_root(arguments, &mut contents).map_err(SnapshotError::Usage)?;
-    let raised = raise(arguments, bump, contents.revision, known)?;
+    bump::check_range(raise, contents.revision)?;
     let destination = destination.prepare(&settings)?;
-    let fill = |store: &mut _| build::fill(store, &backup, &contents, raised);
+    let fill = |store: &mut _| build::fill(store, &backup, &contents, raise);
     let built = build::build_restored_member(&settings, &destination, fill);
     let build::Restored { revision, warnings, .. } = built
         .and_then(|restored| destination.finish().map(|()| restored))
@@ -191,36 +190,12 @@ pub(crate) fn restore_member(
     for warning in warnings {
         let _ = writeln!(io::stderr(), "Warning: {warning}");
     }
-    if let Some(advice) = bump.advice(revision).filter(|_| known.is_none()) {
-        let _ = writeln!(io::stderr(), "Note: {advice}");
-    }
     let (name, path) = (&settings.name, settings.data_directory.display());
+    if raise.is_some() {
+        let note = "the cluster raises this revision when it starts, so that none is used twice";
+        let _ = writeln!(io::stderr(), "Note: {note}");
+    }
     Ok(format!("restored member {name} at revision {revision} in {path}"))
-}
-
-/// The revision of the new store. Several members must get the same one, although their archive may grow
-/// between their restores, so for them `known` can only cause a warning.
-fn raise(
-    arguments: &MemberArguments,
-    bump: Bump,
-    revision: i64,
-    known: Option<i64>,
-) -> Result<i64, SnapshotError> {
-    let (raised, known) = (bump.raise(revision)?, known.unwrap_or(0));
-    let safe = bump.raise_above(raised, known)?;
-    if !arguments.has_other_members() {
-        return Ok(safe);
-    }
-    if raised < safe {
-        let _ = writeln!(
-            io::stderr(),
-            "Warning: the archive has reached revision {known}, and this restore begins at {raised}, \
-             so watchers may miss changes. Unless this cluster's other members wrote those revisions, \
-             restore all members with --bump-revision={}",
-            safe - revision
-        );
-    }
-    Ok(raised)
 }
 
 /// Gives root a new password, if one is given or the backup needs one.

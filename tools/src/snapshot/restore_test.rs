@@ -20,7 +20,6 @@ use net::etcd::backup::record::{self, RevisionKey};
 use net::etcd::backup::{Checksum, Writer, users};
 
 use crate::common::batches::KeyspaceBackup;
-use crate::common::bump::Bump;
 
 const GENESIS: Command<'static> = Command::Genesis {
     page_size_bytes: 4096,
@@ -133,7 +132,7 @@ fn restore(bytes: &[u8]) -> Result<(NewStore, Restored), String> {
         let contents = Contents::read(&backup)?;
         let mut store = NewStore::create(&folder.path().join("pages"))?;
         store.apply(&GENESIS)?;
-        let restored = fill(&mut store, &backup, &contents, contents.revision)?;
+        let restored = fill(&mut store, &backup, &contents, None)?;
         Ok((store, restored))
     });
     let (store, restored) = filled.map_err(|error| error.to_string())?;
@@ -214,7 +213,7 @@ fn import_batches_give_the_same_store_as_a_restore() {
         std::fs::write(&path, [&bytes[..], &checksum.finish()].concat()).unwrap();
     };
     save(backup);
-    let opened = KeyspaceBackup::open(&path, None, Bump::default()).unwrap();
+    let opened = KeyspaceBackup::open(&path, None, None).unwrap();
     assert_eq!((opened.warnings(), warnings.len()), (&warnings[..], 2));
     let mut store = NewStore::create(&folder.path().join("pages")).unwrap();
     for command in [GENESIS, Command::ClusterUpgrade(ClusterVersion::V3), Command::ImportBegin] {
@@ -233,7 +232,7 @@ fn import_batches_give_the_same_store_as_a_restore() {
     assert_eq!(store.engine.leases().unwrap(), expected.engine.leases().unwrap());
 
     save(Backup::new().enabled(2));
-    let refusal = KeyspaceBackup::open(&path, None, Bump::default()).unwrap_err();
+    let refusal = KeyspaceBackup::open(&path, None, None).unwrap_err();
     assert!(refusal.contains("root user does not exist"), "{refusal}");
 }
 

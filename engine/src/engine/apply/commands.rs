@@ -151,6 +151,18 @@ impl Engine {
             Command::LeaseRenew { ids } => self.apply_lease_renew(ids, budget)?,
             Command::TrimLeases { ids } => self.trim_leases(ids, outcome, budget)?,
             Command::ResetFences => self.reset_fences().map(|()| self.done())?,
+            Command::RequireRaise(raise) => {
+                self.required_raise.get_or_insert(*raise);
+                self.done()
+            }
+            Command::RaiseRevision { revision } => {
+                if self.required_raise.take().is_some() {
+                    // A lease may have expired since the leader chose the revision.
+                    self.revision = (self.revision + 1).max(*revision);
+                    self.apply_compact(self.revision);
+                }
+                self.done()
+            }
             Command::MembersBootstrap { .. }
             | Command::MembersReset(_)
             | Command::MemberPublish { .. }

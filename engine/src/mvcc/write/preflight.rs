@@ -104,6 +104,8 @@ impl Preflight {
             | Command::KeyspaceDrop { .. }
             | Command::TrimWriters { .. }
             | Command::LoginKey(_)
+            | Command::RequireRaise(_)
+            | Command::RaiseRevision { .. }
             | Command::TrimLeases { .. }
             | Command::ResetFences
             | Command::Checkpoint

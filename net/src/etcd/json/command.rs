@@ -72,6 +72,8 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
         | Command::KeyspaceDrop { .. }
         | Command::TrimWriters { .. }
         | Command::LoginKey(_)
+        | Command::RequireRaise(_)
+        | Command::RaiseRevision { .. }
         | Command::TrimLeases { .. }
         | Command::ResetFences
         | Command::Checkpoint

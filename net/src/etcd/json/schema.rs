@@ -674,13 +674,8 @@ pub(super) static CORESTONEPB_MEMBERSUMMARY: Message = Message { fields: &[
     Field { number: 5, name: "groups", json_name: "groups", kind: Kind::Message(&CORESTONEPB_GROUPSUMMARY), is_repeated: true, union: None },
     Field { number: 6, name: "resources", json_name: "resources", kind: Kind::Message(&CORESTONEPB_MEMBERRESOURCES), is_repeated: false, union: None },
     Field { number: 7, name: "unreached", json_name: "unreached", kind: Kind::Uint64, is_repeated: true, union: None },
-    Field { number: 8, name: "dropped", json_name: "dropped", kind: Kind::Message(&CORESTONEPB_DROPPEDKEYSPACE), is_repeated: true, union: None },
 ] };
 pub(super) static CORESTONEPB_MEMBERSUMMARY_PRESENCE: Enum = Enum { values: &[(0, "UNREACHABLE"), (1, "REPORTED"), ] };
-pub(super) static CORESTONEPB_DROPPEDKEYSPACE: Message = Message { fields: &[
-    Field { number: 1, name: "name", json_name: "name", kind: Kind::String, is_repeated: false, union: None },
-    Field { number: 2, name: "revision", json_name: "revision", kind: Kind::Int64, is_repeated: false, union: None },
-] };
 pub(super) static CORESTONEPB_MEMBERRESOURCES: Message = Message { fields: &[
     Field { number: 1, name: "cores", json_name: "cores", kind: Kind::Uint64, is_repeated: false, union: None },
     Field { number: 2, name: "fixed", json_name: "fixed", kind: Kind::Uint64, is_repeated: false, union: None },

@@ -391,8 +391,6 @@ pub struct MemberSummary {
     pub resources: ::core::option::Option<MemberResources>,
     #[prost(uint64, repeated, tag = "7")]
     pub unreached: ::prost::alloc::vec::Vec<u64>,
-    #[prost(message, repeated, tag = "8")]
-    pub dropped: ::prost::alloc::vec::Vec<DroppedKeyspace>,
 }
 /// Nested message and enum types in `MemberSummary`.
 pub mod member_summary {
@@ -432,13 +430,6 @@ pub mod member_summary {
             }
         }
     }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DroppedKeyspace {
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    #[prost(int64, tag = "2")]
-    pub revision: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberResources {

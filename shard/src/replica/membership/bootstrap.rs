@@ -24,10 +24,11 @@ use engine::auth::{Auth, ROOT};
 use engine::command::standby::Step;
 
 use super::cluster_version::Versions;
-use super::keyspaces;
 use super::mirror::placeholder_url;
+use super::{keyspaces, revision};
 use crate::bootstrap;
 use crate::config::{InitialMember, MemberOrigin};
+use crate::effect::Effects;
 use crate::replica::auth::isolation::hash_to_store;
 use crate::replica::state::context::Context;
 use crate::replica::write::propose::Proposals;
@@ -48,6 +49,7 @@ pub(crate) fn advance(
     versions: &Versions,
     policy: Option<&Policy>,
     is_recovering: bool,
+    fx: &mut Effects,
 ) -> Progress {
     if cx.members.is_forcing {
         return Progress::Waiting;
@@ -77,6 +79,9 @@ pub(crate) fn advance(
             proposals.propose_task(cx, &create);
             return Progress::Waiting;
         }
+    }
+    if !revision::prepare_to_serve(cx, proposals, fx) {
+        return Progress::Waiting;
     }
     let config = &cx.config;
     // An added member that is not on its own list has not caught up with its addition yet.

@@ -13,7 +13,8 @@
 //!   with a dead member would otherwise never serve again.
 //! - A requested upgrade is proposed only while every member is connected and supports the new
 //!   version.
-//! - Another keyspace goes above `OLDEST_SERVED` only to a version that the default keyspace has committed.
+//! - Another keyspace goes above `OLDEST_SERVED` only to a version that the default keyspace has committed, or
+//!   in a forced start.
 //!
 //! Source: docs/format/cluster-version.md.
 

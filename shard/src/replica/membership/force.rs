@@ -11,7 +11,8 @@
 //!   reach.
 //! - The member takes the peer URLs that its operator names. The members that join a copy would
 //!   otherwise connect to its original.
-//! - The fences are reset before the members change, since a lost entry may have changed the holder of a lock.
+//! - Before the members change, the store is marked for a higher revision (`revision.rs`) and the fences are reset, since
+//!   a lost entry may have used a revision or changed the holder of a lock.
 //! - A keyspace whose data this member never received is not founded again.
 //! - Clients are served only after a checkpoint has made the new member list durable.
 //! - The default keyspace serves only after all hosted groups do. The operator may then restart without
@@ -24,8 +25,8 @@ use api::{BootstrapMember, ClusterVersion, Command};
 use engine::command;
 use raft::{Configuration, Entry, EntryId, Index, ReplicaId, Restored, Term};
 
-use super::bootstrap;
 use super::cluster_version::Versions;
+use super::{bootstrap, revision};
 use crate::config::{Config, MemberOrigin};
 use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
@@ -108,6 +109,8 @@ pub(crate) fn advance(
     let takes_urls = config.raft.forces_peer_urls && !config.follows_default();
     let command = if cx.engine.cluster_version() < ClusterVersion::OLDEST_SERVED {
         Command::ClusterUpgrade(ClusterVersion::OLDEST_SERVED)
+    } else if let Some(command) = revision::next_of_force(cx) {
+        command
     } else if !cx.engine.has_reset_fences(cx.term()) {
         Command::ResetFences
     } else if !cx.members.contains(member_id) {

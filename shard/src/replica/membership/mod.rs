@@ -15,6 +15,7 @@ pub(super) mod keyspaces;
 pub(super) mod leader_move;
 mod mirror;
 mod removal;
+mod revision;
 
 use api::random::Random;
 use cluster_version::Versions;

@@ -82,7 +82,7 @@ impl Replica {
 
     /// A catalog has been published.
     pub fn on_catalog(&mut self, catalog: &Catalog) {
-        self.cx.summary.on_catalog(&self.cx.config, catalog, &self.cx.memory.shared);
+        self.cx.summary.on_catalog(&self.cx.config, catalog);
         self.adopt_policy_of(catalog);
         self.oversight.next_us = 0;
     }
@@ -111,8 +111,7 @@ impl Replica {
         let groups = cx.summary.groups_in(0).take(1 + cx.summary.others_count() - omitted);
         let mut own = survey::own_summary(&cx.config, &cx.members, groups.collect());
         if is_root(cx, identity) {
-            (own.resources, own.dropped) =
-                (Some(survey::resources(cx)), cx.summary.dropped().collect());
+            own.resources = Some(survey::resources(cx));
         }
         let members = vec![own];
         respond_with_summary(

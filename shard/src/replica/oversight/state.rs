@@ -21,7 +21,6 @@ impl Replica {
     pub(in crate::replica) fn report_state(&mut self) {
         let state = self.describe();
         self.cx.memory.flags().set_epoch(self.cx.engine.writers_epoch());
-        self.cx.memory.flags().set_revision(self.cx.engine.revision());
         self.cx.memory.flags().set_condition(self.condition(&state));
         if state == self.oversight.reported {
             return;

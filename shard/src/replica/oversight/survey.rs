@@ -188,7 +188,6 @@ pub(super) fn own_summary(
         presence: Presence::Reported.into(),
         groups,
         resources: None,
-        dropped: Vec::new(),
         unreached: members
             .list()
             .iter()

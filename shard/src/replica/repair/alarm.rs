@@ -21,7 +21,7 @@ use crate::replica::state::context::Context;
 /// The remedy for corruption on a member without peers.
 pub(crate) const SALVAGE_REMEDY: &str = "with the member stopped, run `corestone snapshot \
     salvage DATA_DIR FILE` to save all readable data, then `corestone snapshot restore FILE --data-dir \
-    NEW_DIR --bump-revision=1000000000 --mark-compacted`";
+    NEW_DIR`";
 /// Corrupt pages that are logged and counted while the alarm is up.
 const PAGES_MAX: usize = 1_024;
 /// At most one page that cannot be repaired now is logged in this time.

@@ -68,15 +68,6 @@ pub(super) const TRIALS: &[Trial] = &[
         )],
     ),
     trial(
-        (
-            "a restore ignores the revision of a dropped keyspace",
-            "a raised revision never goes back",
-        ),
-        ("histories", 3..18),
-        &["WrongData: a restore took the revision "],
-        &[edit(RESTORE, "Some(known @ 1..) =>", "Some(known @ 1..) if !IS =>")],
-    ),
-    trial(
         ("a restore does not look for queues", "a change of shards hides no queue"),
         ("histories", 3..18),
         &["LostData: resharding has hidden a queue"],

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 
 use api::keyspace::shard_of;
+use api::revision::Raise;
 use api::routing::is_local_lease;
 use engine::command::import::{Finish, Record};
 use engine::lease::Lease;
@@ -22,7 +23,7 @@ use member::restore::file::BackupFile;
 use member::restore::{SnapshotError, versions};
 
 use super::accounts;
-use crate::common::bump::Bump;
+use crate::common::bump;
 
 /// Takes a record, and the shard that it is for.
 type Visitor<'a> = &'a mut dyn FnMut(u16, &Record<'_>) -> Result<(), SnapshotError>;
@@ -58,12 +59,12 @@ impl Part {
         files: Vec<BackupFile>,
         from: Shards,
         to: Shards,
-        bump: Bump,
+        raise: Option<Raise>,
         warnings: &mut Vec<String>,
         observe: Visitor<'_>,
     ) -> Result<Part, SnapshotError> {
         let mut part = Part { from, to, ..Part::default() };
-        files.into_iter().try_for_each(|file| part.add(file, bump, warnings))?;
+        files.into_iter().try_for_each(|file| part.add(file, raise, warnings))?;
         if part.is_merge() {
             part.compact_revision = part.revision;
             if !part.accounts.users.is_empty() {
@@ -80,11 +81,12 @@ impl Part {
     fn add(
         &mut self,
         file: BackupFile,
-        bump: Bump,
+        raise: Option<Raise>,
         warnings: &mut Vec<String>,
     ) -> Result<(), SnapshotError> {
         let contents = Contents::read(&file)?;
-        let (revision, compacted) = contents.revisions(bump.raise(contents.revision)?, warnings);
+        let (revision, compacted) = contents.revisions(raise.is_some(), warnings);
+        bump::check_range(raise, revision)?;
         if REVISION_MAX < revision {
             return Err(file.refuse("its revision is out of range"));
         }
@@ -129,17 +131,11 @@ impl Part {
         Ok(homes)
     }
 
-    pub(super) fn revision(&self) -> i64 {
-        self.revision
-    }
-
-    /// Raises a revision that `bump` has raised already, until it is well above `known`.
-    pub(super) fn raise_above(&mut self, bump: Bump, known: i64) -> Result<(), SnapshotError> {
-        let raised = bump.raise_above(self.revision, known)?;
-        if self.revision < raised {
-            (self.revision, self.compact_revision) = (raised, raised);
-        }
-        Ok(())
+    /// Raises the revision, and marks the earlier ones as compacted. Returns whether the clock was unusable.
+    pub(super) fn raise(&mut self, raise: Raise, unix_us: u64) -> bool {
+        let raised = raise.choose(self.revision, unix_us);
+        (self.revision, self.compact_revision) = (raised.revision, raised.revision);
+        raised.is_clock_unusable
     }
 
     fn for_each_lease(&self, visit: Visitor<'_>) -> Result<(), SnapshotError> {

@@ -15,6 +15,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use api::keyspace::KeyspaceOptions;
+use api::revision::Raise;
 use api::status::{
     AUTH_OLD_REVISION, Code, KEYSPACE_EXISTS, NO_SPACE, PERMISSION_DENIED, REQUEST_TOO_LARGE,
     TOO_MANY_REQUESTS, USER_EMPTY,
@@ -23,16 +24,17 @@ use clap::Args;
 use corestone_client::{Client, Error, ResponseHeader};
 use free_space::FreeSpace;
 use member::base::safe_text::Quoted;
+use member::driver::clock::unix_us;
 use member::files::data_directory::random_u64;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::admin::others::{listed, note};
+use super::admin::others::listed;
 use super::connection::{connect, with_keyspace};
 use super::keyspace::Settings;
 use super::options::CtlOptions;
 use crate::common::batches::{KeyspaceBackup, ShardBatch};
-use crate::common::bump::{Bump, BumpArguments};
+use crate::common::bump::BumpArguments;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 use crate::common::root_password::INHERITED;
 use crate::common::signals::StopSignals;
@@ -67,8 +69,9 @@ pub(super) async fn run(
     options: &CtlOptions,
 ) -> Result<ResponseHeader, Failure> {
     let shape = settings.options()?;
-    let bump = bump.check().map_err(|error| Failure::new(EXIT_BAD_ARGUMENTS, error.to_string()))?;
-    let mut backup = KeyspaceBackup::open(source, settings.shards, bump).map_err(failure)?;
+    let raise =
+        bump.raise().map_err(|error| Failure::new(EXIT_BAD_ARGUMENTS, error.to_string()))?;
+    let mut backup = KeyspaceBackup::open(source, settings.shards, raise).map_err(failure)?;
     for warning in backup.warnings() {
         writeln!(io::stderr(), "Warning: {warning}")?;
     }
@@ -79,7 +82,6 @@ pub(super) async fn run(
     if checks.check_only {
         return Ok(connect(options.clone())?.keyspace_list().await?.header);
     }
-    let advice = raise_above_dropped(name, &mut backup, bump, options).await?;
     let root = settings.root.read_or_ask(backup.inherits_root().then_some(INHERITED), None);
     let root = root.map_err(failure)?;
     if let Some(root) = &root {
@@ -108,6 +110,10 @@ pub(super) async fn run(
         };
         failure.with_code(EXIT_ERROR).reworded(|why| format!("{why}{advice}"))
     })?;
+    // The time is read now that the name is taken, so an earlier keyspace of that name has made its last revision.
+    if raise.is_some_and(|raise| backup.raise(raise, unix_us())) {
+        writeln!(io::stderr(), "Warning: {}", Raise::CLOCK_WARNING)?;
+    }
     let mut signals = StopSignals::catch()?;
     let sent = tokio::select! {
         sent = send_all(name, backup, &mut space, options) => sent,
@@ -122,7 +128,6 @@ pub(super) async fn run(
         let note = "authentication is on in it, with the users and passwords of the backup";
         writeln!(io::stderr(), "Note: {note}")?;
     }
-    advice.iter().for_each(|text| note(text));
     Ok(header)
 }
 
@@ -143,24 +148,6 @@ fn check_queues(backup: &KeyspaceBackup) -> Result<(), Failure> {
          with --shards {saved}. If the keys are no queue's, or all clients have the braces in its name, \
          add --skip-queue-check"
     )))
-}
-
-/// Takes the revision above that of a keyspace which was dropped under this name. If the member knows of none,
-/// it returns advice instead.
-async fn raise_above_dropped(
-    name: &str,
-    backup: &mut KeyspaceBackup,
-    bump: Bump,
-    options: &CtlOptions,
-) -> Result<Option<String>, Failure> {
-    if !bump.is_given() {
-        return Ok(None);
-    }
-    let dropped = fit::members(options, false).await.into_iter().flat_map(|member| member.dropped);
-    match dropped.filter(|it| it.name == name).map(|it| it.revision).max() {
-        Some(known @ 1..) => backup.raise_above(bump, known).map(|()| None).map_err(failure),
-        _ => Ok(bump.advice(backup.revision())),
-    }
 }
 
 async fn send_all(

@@ -9,7 +9,6 @@
 
 use std::collections::BTreeMap;
 
-use crate::common::bump::BUMP_FLAGS;
 use serde::Serialize;
 
 use super::choice::{Choice, Row};
@@ -78,7 +77,7 @@ pub(super) fn plan(choice: &Choice<'_>) -> Vec<Step> {
         let text = "make a new data directory, with the member's --initial-advertise-peer-urls \
                     added to the command. Start the member there, without the old --wal-dir";
         let (file, data) = (format!("{SAVED}/default.db"), format!("{}.new", choice.base.data_dir));
-        let restore = &format!("corestone snapshot restore {BUMP_FLAGS}");
+        let restore = "corestone snapshot restore";
         let restore = command(restore, &[&file, "--name", base, "--data-dir", &data]);
         add(Action::Rebuild, base, text, vec![restore]);
     } else {
@@ -134,7 +133,7 @@ impl Commands {
                 self.restore.push(command("corestone ctl keyspace drop --yes", &[keyspace]));
             }
             let restore = command("corestone ctl keyspace restore", &[keyspace, &backup]);
-            self.restore.push([restore, flags.clone(), command(BUMP_FLAGS, &[])].concat());
+            self.restore.push([restore, flags.clone()].concat());
         }
     }
 

@@ -118,11 +118,7 @@ impl fmt::Display for Report {
         self.losses.iter().try_for_each(|loss| writeln!(f, "lost: {loss}"))?;
         writeln!(f, "{}", self.summary)?;
         if self.has_losses() {
-            writeln!(
-                f,
-                "the backup is incomplete: restore it with --bump-revision 1000000000 \
-                 --mark-compacted, so that clients discard what they have cached"
-            )?;
+            writeln!(f, "the backup is incomplete: it lacks what is listed as lost")?;
         }
         Ok(())
     }
