@@ -56,6 +56,12 @@ pub(super) async fn status(
         let (source, head) = cx.link.dial().await?;
         proof::check_head(cx, &state, head).await.map(|()| (source, head))
     };
+    // A promotion relies on this list, so a source that does not give it counts as not reached.
+    let connected = async {
+        let (source, head) = connected.await?;
+        status.other_keyspaces = other_keyspaces(&source).await?;
+        Ok((source, head))
+    };
     let connected = connected.await;
     let state_name = || match cx.mismatch.get() {
         Some(_) => "diverged".to_owned(),
@@ -75,12 +81,6 @@ pub(super) async fn status(
     if head.revision == state.revision && !is_loading {
         status.lag_ms = 0;
     }
-    // etcd has no other keyspaces, and lacks the method.
-    if let Ok(OverviewResponse { keyspaces, .. }) =
-        source.call(Method::Overview, OverviewRequest {}).await
-    {
-        status.other_keyspaces = keyspaces.into_iter().skip(1).map(|it| it.name).collect();
-    }
     match has_fence(&source).await {
         Ok(is_fenced) => status.is_source_fenced = is_fenced,
         Err(error) => status.error = explain(&link::unreadable(error)),
@@ -92,6 +92,17 @@ pub(super) async fn status(
         }
     }
     Ok(StandbyStatusResponse { state: state_name(), ..status })
+}
+
+async fn other_keyspaces(source: &Source) -> Result<Vec<String>, Status> {
+    match source.call(Method::Overview, OverviewRequest {}).await {
+        Ok(OverviewResponse { keyspaces, .. }) => {
+            Ok(keyspaces.into_iter().skip(1).map(|it| it.name).collect())
+        }
+        // etcd has no other keyspaces, and lacks the method.
+        Err(error) if error.code() == Code::Unimplemented => Ok(Vec::new()),
+        Err(error) => Err(link::unreadable(error)),
+    }
 }
 
 /// Compares the stores at the newest revision of the source's member. A difference stops the standby.

@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
+use api::revision::Raise;
 use api::status::{NOT_STANDBY, STANDBY_STEP_OUTDATED};
-use engine::command::import::REVISION_MAX;
 use engine::command::standby::Step;
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::{Comparison, PromoteRequest, PromoteResponse};
@@ -23,6 +23,7 @@ use super::leases::LeasePoll;
 use super::link::{self, is_standby};
 use super::writer::Writer;
 use super::{Context, is, mismatch, quota, snapshot};
+use crate::driver::clock::unix_us;
 use crate::remote::source::{Kind, Source};
 
 /// A source without a fence counts as stopped when it has not changed for this long.
@@ -45,7 +46,7 @@ pub(super) async fn run(cx: &Context, request: PromoteRequest) -> Result<Promote
         return Ok(PromoteResponse { revision: state.revision, comparison: None });
     }
     if request.bump_revision != 0 {
-        return force(cx, request.bump_revision).await;
+        return force(cx, Raise::by(request.bump_revision)).await;
     }
     mismatch::check(cx, &state).await?;
     let (source, head) = link::head(cx, &state).await.map_err(|error| {
@@ -175,23 +176,35 @@ async fn verify(cx: &Context, source: &Source) -> Result<Comparison, Status> {
     Ok(comparison)
 }
 
-/// Promotes the standby with what it has.
-async fn force(cx: &Context, bump: i64) -> Result<PromoteResponse, Status> {
+/// Promotes the standby with what it has. Without a `raise`, it keeps its revision and its history.
+async fn force(cx: &Context, raise: Option<Raise>) -> Result<PromoteResponse, Status> {
     let mut writer = Writer::new(cx).await?;
-    let (standby, revision) = (writer.standby(), writer.state.revision);
-    if !(1..=REVISION_MAX - revision).contains(&bump) {
-        return Err(Status::invalid_argument("--bump-revision is out of range"));
-    }
-    if !standby.is_complete(revision) {
-        return Err(Status::failed_precondition(format!(
-            "the standby has only a part of what follows revision {revision}; save that revision \
-             with `corestone ctl snapshot save`, and restore it with --bump-revision=1000000000 \
-             --mark-compacted"
+    let (standby, from) = (writer.standby(), writer.state.revision);
+    if raise.is_some_and(|raise| !raise.fits(from)) {
+        return Err(Status::invalid_argument(format!(
+            "--bump-revision is too large for the standby's revision {from}; lower it"
         )));
     }
-    writer.write(&Step::Promote { bump }).await.map_err(|error| {
+    if !standby.is_complete(from) {
+        return Err(Status::failed_precondition(format!(
+            "the standby has only a part of what follows revision {from}; save that revision with \
+             `corestone ctl snapshot save`, and restore it"
+        )));
+    }
+    if raise.is_none() && standby.mismatch.is_some() {
+        return Err(Status::failed_precondition(
+            "the standby cannot keep its revision, because its source has another history; leave out \
+             --bump-revision=0, or save a backup and restore it with that flag",
+        ));
+    }
+    let raised = raise.map(|raise| raise.choose(from, unix_us()));
+    let revision = raised.map_or(from, |it| it.revision);
+    writer.write(&Step::Promote { bump: revision - from }).await.map_err(|error| {
         let message = "the standby is still copying its source; promote it without --force";
         if is(&error, &STANDBY_STEP_OUTDATED) { Status::aborted(message) } else { error }
     })?;
-    Ok(PromoteResponse { revision: revision + bump, comparison: None })
+    if raised.is_some_and(|it| it.is_clock_unusable) {
+        cx.logger.warn(Raise::CLOCK_WARNING, &[("from", json!(from)), ("to", json!(revision))]);
+    }
+    Ok(PromoteResponse { revision, comparison: None })
 }

@@ -182,7 +182,7 @@ fn a_standby_passes_the_check_and_names_the_keyspaces_that_it_lacks() {
     let ctl =
         |words| site.run(&format!("corestone ctl --endpoints={} {words}", standby.client_url()));
     ctl("cluster check --wait 1m").unwrap();
-    for words in ["follow status", "follow promote --fence"] {
+    for words in ["follow status", "follow promote --fence --leave-keyspaces"] {
         assert_has(
             &eventually(words, || ctl(words)),
             &["neither copied nor fenced: events, orders, users"],

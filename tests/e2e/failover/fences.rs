@@ -261,7 +261,7 @@ fn a_restored_cluster_and_a_promoted_standby_admit_only_new_holders() {
         assert_eq!(writable(&client, &first).await, 8);
         let standby = start(&[&format!("--follow={}", source.client_url())]);
         Tool::ctl(&standby).wait_for(&format!("ls {LOCK}"), LOCK);
-        Tool::ctl(&standby).ok("follow promote");
+        Tool::ctl(&standby).ok("follow promote --fence=false");
         save(&source, "default");
         restore(&mut source, "etcd-cluster");
         for member in [&standby, &source] {

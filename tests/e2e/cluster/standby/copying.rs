@@ -263,5 +263,5 @@ fn an_existing_cluster_ignores_the_flag() {
     member.log().wait_for("--follow is ignored", TIMEOUT).unwrap();
     assert_eq!(get(&member.client_url(), "k").unwrap(), "own");
     assert_eq!(put(&member.client_url(), "k", "still its own"), 3);
-    assert_refused(ctl(&member, "follow promote"), "not a standby");
+    assert_refused(ctl(&member, "follow promote --fence"), "not a standby");
 }

@@ -17,6 +17,7 @@ use super::{
 use crate::query::{retry_rpc, rpc};
 use crate::{run_exclusively, run_in_pairs};
 
+const EXACT: [&str; 1] = ["--bump-revision=0"];
 const BUMP: [&str; 2] = ["--bump-revision=1000000", "--mark-compacted"];
 
 fn run(command: &mut Command) {
@@ -68,7 +69,7 @@ fn assert_stopped(standby: &Cluster, kept: &(i64, Vec<DynamicMessage>)) {
 fn a_restored_source_that_has_passed_the_standby_stops_it() {
     let _guard = run_in_pairs();
     for_each_source(|program| {
-        for (flags, is_compacted) in [(&[][..], false), (&[], true), (&BUMP, false)] {
+        for (flags, is_compacted) in [(&EXACT[..], false), (&EXACT, true), (&BUMP, false)] {
             let (mut source, directory) = (start_source(program, 1), tempfile::tempdir().unwrap());
             let (url, file) = (source.client_url(0), directory.path().join("old.db"));
             let mut standby = start_standby(&source, 1, &[]);
@@ -90,6 +91,8 @@ fn a_restored_source_that_has_passed_the_standby_stops_it() {
             source.member(0).kill();
             crash(&mut standby, &[0]);
             assert_stopped(&standby, &kept);
+            let exactly = "follow promote --force --bump-revision=0";
+            assert_refused(ctl(&standby.members()[0], exactly), "cannot keep its revision");
             ctl(&standby.members()[0], "follow promote --force").unwrap();
             assert!(contents(&standby.client_url(0)).1 == kept.1, "the keys have changed");
         }
@@ -143,7 +146,7 @@ fn a_source_that_was_restored_without_a_loss_is_followed_and_replaced() {
     for_each_source(|program| {
         let (mut source, directory) = (start_source(program, 1), tempfile::tempdir().unwrap());
         let (standby, url) = (start_standby(&source, 1, &[]), source.client_url(0));
-        for (name, flags) in [("plain", &[][..]), ("bumped", &BUMP)] {
+        for (name, flags) in [("exact", &EXACT[..]), ("bumped", &BUMP)] {
             put(&url, name, "before");
             save(&standby, &directory.path().join(name));
             restore(&mut source, &directory.path().join(name), flags);

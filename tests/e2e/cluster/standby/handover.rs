@@ -35,7 +35,8 @@ fn a_lock_is_held_for_as_long_as_the_source_renews_it() {
             let cut_over = scope.spawn(|| {
                 // A fenced corestone renews nothing.
                 let is_etcd = matches!(program, Program::Etcd(_));
-                let words = if is_etcd { "follow promote --fence" } else { "follow promote" };
+                let words =
+                    if is_etcd { "follow promote --fence" } else { "follow promote --fence=false" };
                 ctl(&standby.members()[0], words).unwrap();
                 let first = leader(&standby, &[0, 1, 2]);
                 crash(&mut standby, &[first]);

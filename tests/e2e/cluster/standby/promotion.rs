@@ -3,6 +3,8 @@
 
 use std::process::Command;
 
+use api::revision::Raise;
+use kit::archive::now_us;
 use kit::fields::{id, list};
 use kit::process::{Member, etcd, etcdutl_binary};
 use kit::random::for_this_run;
@@ -13,7 +15,7 @@ use super::{
     grant, head, leases, put, put_hundreds, start_source, start_standby, urls,
 };
 use crate::query::{RETRY, metric_or_zero, retry_rpc, rpc};
-use crate::run_exclusively;
+use crate::{run_exclusively, run_in_pairs};
 
 const PUT: &str = r#"key: "probe""#;
 
@@ -28,7 +30,10 @@ fn a_source_that_takes_writes_must_be_fenced() {
         let mut standby = start_standby(&source, 1, &[]);
         let url = standby.client_url(0);
         head(&url);
-        assert_refused(ctl(&standby.members()[0], "follow promote --wait=500ms"), "kept changing");
+        assert_refused(
+            ctl(&standby.members()[0], "follow promote --fence=false --wait=500ms"),
+            "kept changing",
+        );
         assert_refused(rpc(&url, "KV.Put", PUT), READ_ONLY);
 
         let promoted = ctl_json(&standby.members()[0], "follow promote --fence");
@@ -71,7 +76,10 @@ fn a_promotion_ends_with_its_client() {
     let standby = start_standby(&source, 1, &[&format!("--audit-log={}", audit_log.display())]);
     head(&standby.client_url(0));
     let member = &standby.members()[0];
-    assert_refused(ctl(member, "follow promote --wait=1h --command-timeout=900ms"), "deadline");
+    assert_refused(
+        ctl(member, "follow promote --fence=false --wait=1h --command-timeout=900ms"),
+        "deadline",
+    );
     RETRY.until("the audit line", || match std::fs::read_to_string(&audit_log).unwrap() {
         lines if lines.contains("the client canceled the request") => Ok(()),
         lines => Err(lines),
@@ -110,15 +118,59 @@ fn a_forced_promotion_makes_clients_list_again() {
         put_hundreds(&source.client_url(0), "k", 1, "");
         let (revision, keys) = contents(&url);
         source.member(0).kill();
-        assert_refused(ctl(member, "follow promote"), "use --force");
-        let bumped = revision + 1_000_000_000;
-        assert_eq!(ctl_json(member, "follow promote --force")["revision"], bumped);
+        assert_refused(ctl(member, "follow promote --fence"), "use --force");
+        assert_refused(ctl(member, "follow promote --force --fence"), "cannot --fence");
+        let too_much = format!("follow promote --force --bump-revision={}", i64::MAX);
+        assert_refused(ctl(member, &too_much), "too large");
+        let by_clock = || Raise::USUAL.choose(revision, now_us().cast_unsigned()).revision;
+        let earliest = by_clock();
+        let bumped = ctl_json(member, "follow promote --force")["revision"].as_i64().unwrap();
+        assert!((earliest..=by_clock()).contains(&bumped), "{bumped}");
         assert!(contents(&url) == (bumped, keys), "the keys differ");
         // The source may have shown this revision to its clients.
         let stale = format!(r#"key: "k" revision: {}"#, revision + 1);
         assert_refused(rpc(&url, "KV.Range", &stale), "compacted");
         assert_eq!(put(&url, "k", ""), bumped + 1);
     });
+}
+
+#[test]
+fn a_forced_promotion_can_keep_the_revision_or_raise_it_further() {
+    let _guard = run_in_pairs();
+    for amount in [0, 1 << 60] {
+        let mut source = start_source(&crate::corestone(), 1);
+        let standby = start_standby(&source, 1, &[]);
+        let (url, revision) = (standby.client_url(0), put(&source.client_url(0), "k", ""));
+        assert_eq!(head(&url), revision);
+        source.member(0).kill();
+        let words = format!("follow promote --force --bump-revision={amount}");
+        assert_eq!(ctl_json(&standby.members()[0], &words)["revision"], revision + amount);
+        assert_eq!(put(&url, "k", ""), revision + amount + 1);
+        let earlier = rpc(&url, "KV.Range", &format!(r#"key: "k" revision: {revision}"#));
+        assert_eq!(earlier.is_ok(), amount == 0, "{earlier:?}");
+    }
+}
+
+#[test]
+fn the_operator_decides_about_the_fence_and_the_other_keyspaces() {
+    let _guard = run_in_pairs();
+    let source = start_source(&crate::corestone(), 1);
+    let standby = start_standby(&source, 1, &[]);
+    let (url, member) = (standby.client_url(0), &standby.members()[0]);
+    let refuses = |flags: &str, reason: &str| {
+        assert_refused(ctl(member, format!("follow promote {flags}").trim_end()), reason);
+        assert_refused(rpc(&url, "KV.Put", PUT), READ_ONLY);
+        rpc(&source.client_url(0), "KV.Put", PUT).unwrap();
+    };
+    head(&url);
+    refuses("", "add --fence");
+    ctl(&source.members()[0], "keyspace create orders").unwrap();
+    refuses("--leave-keyspaces", "add --fence");
+    refuses("--fence", "neither copied nor fenced: orders");
+    refuses("--fence=false", "add --leave-keyspaces");
+
+    ctl(member, "follow promote --fence=false --leave-keyspaces").unwrap();
+    assert_eq!(put(&url, "k", "rehearsal"), put(&source.client_url(0), "k", "production"));
 }
 
 #[test]

@@ -127,7 +127,7 @@ fn a_watch_sees_every_event_once_and_continues_through_the_promotion() {
         let revision = put(&url, "before", "");
 
         let follower = (leader(&standby, &[0, 1, 2]) + 1) % 3;
-        ctl(&standby.members()[follower], "follow promote").unwrap();
+        ctl(&standby.members()[follower], "follow promote --fence=false").unwrap();
         for url in [standby.client_url(follower), url.clone()] {
             assert_eq!(put(&url, "before", "after"), revision + 1);
             put(&url, LAST_KEY, "");
