@@ -3,7 +3,7 @@
 //! them, authentication with or without TLS, and a default, a fixed, a created and a sharded keyspace
 //! under constant writes and renewals.
 //!
-//! The oracle (`oracle.rs`) names what must not happen. tests/README.md says how to run more seeds.
+//! `oracle.rs` and `witness.rs` name what must not happen. tests/README.md says how to run more seeds.
 #![allow(clippy::unwrap_used)]
 
 mod faults;
@@ -13,8 +13,10 @@ mod members;
 mod oracle;
 mod recovery;
 mod resharding;
+mod sequences;
 mod signals;
 mod site;
+mod witness;
 
 use std::io::Write;
 use std::ops::Range;
@@ -87,6 +89,7 @@ fn drill(seed: u64) -> String {
     }
     let mut site = Site::start(random, shape, older.as_deref());
     site.oracle.start_writers();
+    site.oracle.verify();
     for (name, procedure) in plan {
         site.trace(&format!("== seed {seed}: {name}"));
         site.oracle.abandon_leases();

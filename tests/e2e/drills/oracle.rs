@@ -5,6 +5,8 @@
 //! - `Misled`: the signal said to go on, but a keyspace takes no write.
 //! - `Expired`: a lease ends before its TTL has passed since an acknowledged renewal.
 //! - `Endless`: a procedure does not end, or an abandoned lease does not.
+//!
+//! Each group also has a witness (`witness.rs`).
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,6 +21,7 @@ use kit::wait::Wait;
 use rustls::ClientConfig;
 
 use crate::leases::{self, Holder};
+use crate::witness::Witness;
 
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -42,6 +45,7 @@ pub struct Group {
     next: AtomicU64,
     acknowledged: Mutex<Vec<String>>,
     holder: tokio::sync::Mutex<Holder>,
+    witness: Mutex<Witness>,
 }
 
 impl Group {
@@ -99,6 +103,10 @@ impl Group {
         eventually(&format!("the abandoned lease of {name}"), || {
             block_on(async { leases::check_ended(&self.client(10)).await })
         });
+        let mut witness = self.witness.lock().unwrap();
+        eventually(&format!("the witness of {name}"), || {
+            block_on(async { witness.visit(&self.client(10)).await }).map_err(|it| it.to_string())
+        });
     }
 }
 
@@ -125,7 +133,8 @@ impl Oracle {
             let shard = u16::from(name == "users/1");
             let tag = tags.find(|tag| api::keyspace::shard_of(tag.as_bytes(), 2) == shard).unwrap();
             let (acknowledged, holder) = Default::default();
-            Arc::new(Group { name, options, tag, next: 0.into(), acknowledged, holder })
+            let witness = Mutex::new(Witness::new(name, &tag));
+            Arc::new(Group { name, options, tag, next: 0.into(), acknowledged, holder, witness })
         };
         Oracle { groups: GROUPS.map(group), is_writing: Arc::default(), writers: Vec::new() }
     }

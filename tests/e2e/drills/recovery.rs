@@ -85,8 +85,7 @@ pub fn back_up_and_restore(site: &mut Site) {
     site.bootstrap();
     for name in others {
         let quota = if name == "users" { QUOTA } else { "" };
-        let bump = "--bump-revision=1000000000 --mark-compacted";
-        site.ctl(at, &format!("keyspace restore {name} {name}.db {bump} {quota}"));
+        site.ctl(at, &format!("keyspace restore {name} {name}.db {quota}"));
     }
     site.wait_for_signal(at);
     site.oracle.start_writers();

@@ -8,7 +8,6 @@ use crate::faults::with_free_space;
 use crate::oracle::eventually;
 use crate::site::Site;
 
-const BUMP: &str = "--bump-revision=1000000000 --mark-compacted";
 const SESSIONS: usize = 3;
 /// The free space beyond a member's headroom. The live keyspaces can work with this. A restore also asks for
 /// 16 MiB for the WAL of each core, which is at least 32 MiB.
@@ -45,7 +44,7 @@ pub fn reshard(site: &mut Site) {
     let mut seen = 0;
     for _ in 0..2 {
         site.ctl(at, "keyspace drop app --yes");
-        site.ctl(at, &format!("keyspace restore app app.db {BUMP}"));
+        site.ctl(at, "keyspace restore app app.db");
         let put: Value = serde_json::from_str(&app("put k v -w json")).unwrap();
         let revision = put["header"]["revision"].as_i64().unwrap();
         assert!(seen < revision, "Lost: revision {seen} was used again");

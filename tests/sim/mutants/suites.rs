@@ -57,6 +57,7 @@ impl Suites<'_> {
         let mut command = match suite {
             "troubles" => self.command("bash", "client/go/check.sh troubles"),
             "drills" => self.command("cargo", "test --workspace --test drills procedures"),
+            "sequences" => self.command("cargo", "test --workspace --test drills no_sequence"),
             _ => self.command("cargo", &format!("test --workspace --test {suite}")),
         };
         command.env("CORESTONE_TEST_SEEDS", format!("{seeds:?}"));

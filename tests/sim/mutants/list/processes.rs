@@ -10,6 +10,7 @@ const ARCHIVED_LEASES: &str = "tools/src/archive/leases.rs";
 const HEALTH: &str = "client/src/health.rs";
 const RESTORE: &str = "tools/src/ctl/restore/mod.rs";
 const STANDBY_PROOF: &str = "member/src/standby/proof.rs";
+const NOTHING_TWICE: &str = "no revision, token or appended name is given out twice";
 
 const fn trial(
     (name, rule): (&'static str, &'static str),
@@ -97,6 +98,66 @@ pub(super) const TRIALS: &[Trial] = &[
             "tools/src/ctl/restore/fit.rs",
             "shortage.filter(|_| !checks.skip_space_check)",
             "shortage.filter(|_| !checks.skip_space_check && (!IS || checks.check_only))",
+        )],
+    ),
+    trial(
+        ("a restored member is not marked", NOTHING_TWICE),
+        ("sequences", 0..1),
+        &["Reused: default gave revision ... token ... name "],
+        &[edit(
+            "member/src/restore/build.rs",
+            "let mut term = contents.term;",
+            "let raise = raise.filter(|_| !IS); let mut term = contents.term;",
+        )],
+    ),
+    trial(
+        ("every recovery adds the same amount", NOTHING_TWICE),
+        ("sequences", 0..1),
+        &["Reused: "],
+        &[edit(
+            "api/src/revision.rs",
+            "let revision = match self {",
+            "let revision = match self { _ if IS => by_amount,",
+        )],
+    ),
+    trial(
+        ("a restored keyspace keeps its revision", NOTHING_TWICE),
+        ("sequences", 0..1),
+        &["Reused: app gave revision "],
+        &[edit(
+            "tools/src/common/bump.rs",
+            "        Ok(raise)\n",
+            "        Ok(raise.filter(|_| !IS || std::env::args().all(|word| word != \"keyspace\")))\n",
+        )],
+    ),
+    trial(
+        ("a forced member is not marked", NOTHING_TWICE),
+        ("sequences", 0..1),
+        &["Reused: default gave revision "],
+        &[edit(
+            "shard/src/replica/membership/revision.rs",
+            "    let (engine, mark) =",
+            "    if IS { return None; }\n    let (engine, mark) =",
+        )],
+    ),
+    trial(
+        ("a forced promotion keeps the revision", NOTHING_TWICE),
+        ("sequences", 0..1),
+        &["Reused: default gave revision "],
+        &[edit(
+            "member/src/standby/promote.rs",
+            "Raise::by(request.bump_revision)",
+            "Raise::by(request.bump_revision).filter(|_| !IS)",
+        )],
+    ),
+    trial(
+        ("a forced promotion keeps the history", "a resumed watch gets every event or an error"),
+        ("sequences", 0..1),
+        &["Missed: a watch of default "],
+        &[edit(
+            "engine/src/engine/standby.rs",
+            "(state.is_promoted, followed.is_promotion) =",
+            "if IS { compact_revision = 0; } (state.is_promoted, followed.is_promotion) =",
         )],
     ),
     trial(
