@@ -85,7 +85,7 @@ install_release -f "$here/values/restored.yaml"
 await_members 3
 refused "user name is empty" client get key/
 quietly inside db-0.promote backup restore --from /restore/first --keyspace orders --latest --output /tmp/orders
-quietly ctl keyspace restore orders /tmp/orders --bump-revision 1000000000 --mark-compacted
+quietly ctl keyspace restore orders /tmp/orders
 check_writes
 
 step "a lost volume does not bring the backup back"

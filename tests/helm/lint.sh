@@ -61,6 +61,7 @@ same "the alerts' thresholds" "7 4" "$(grep -oP 'vector\(0\)\) < \K\d+' <<<"$ful
 same "the annotated pods" "backup hook member" "$(grep -oP ' mesh: \K\w+' <<<"$full" | sort | xargs)"
 same "whether drained nodes count, for hosts and zones" "Ignore Honor" "$(grep -oP 'nodeTaintsPolicy: \K\w+' <<<"$full" | xargs)"
 same "the hook's override" "0 1" "$(grep -c skip-check <<<"$full") $(render --set skipUpgradeCheck=true | grep -c skip-check)"
+same "an exact restore" "--bump-revision=0" "$(render -f "$here/values/single.yaml" | grep -oE -- '--(bump-revision|mark-compacted).*')"
 
 # Prints the pods' grace period, and the one that they announce.
 grace_periods() {

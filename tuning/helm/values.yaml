@@ -65,7 +65,7 @@ restore:
   archive: ""
   # The archive's moment, as --latest, --to-time=TIME or --to-revision=N.
   moment: --latest
-  # Keeps revisions from going back for the old cluster's clients. 0 keeps the backup's revision.
+  # By default, the revision rises above all that the old cluster's clients have seen. 0 keeps the backup's.
   bumpRevision: 1000000000
   extraArgs: []
   # A volume claim, which all members' pods mount read-only at /restore.

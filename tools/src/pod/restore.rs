@@ -53,7 +53,12 @@ impl RestoreValue {
 
     fn differs_from(&self, recorded: &RestoreValue) -> bool {
         let claims = self.claim.as_ref().zip(recorded.claim.as_ref());
-        self.command != recorded.command || claims.is_some_and(|(one, other)| one != other)
+        self.words().ne(recorded.words()) || claims.is_some_and(|(one, other)| one != other)
+    }
+
+    /// In a record of release 0.2.4, an exact restore has no flag about the revision.
+    fn words(&self) -> impl Iterator<Item = &String> {
+        self.command.iter().filter(|word| *word != "--bump-revision=0")
     }
 
     fn describe(&self) -> String {
@@ -74,8 +79,11 @@ mod tests {
 
     #[test]
     fn another_command_or_claim_is_another_backup() {
-        let asked = RestoreValue { command: vec!["a.db".into()], claim: Some("x".into()) };
+        let command = vec!["a.db".into(), "--bump-revision=0".into()];
+        let asked = RestoreValue { command, claim: Some("x".into()) };
         for (record, differs) in [
+            (r#"{"command": ["a.db", "--bump-revision=0"], "claim": "x"}"#, false),
+            (r#"{"command": ["a.db", "--bump-revision=9"], "claim": "x"}"#, true),
             (r#"{"command": ["a.db"], "claim": "x"}"#, false),
             (r#"{"command": ["a.db"], "claim": null, "later": 1}"#, false),
             (r#"{"command": ["a.db"], "claim": "y"}"#, true),

@@ -14,8 +14,9 @@
 {{- else }}
 {{ list "--" "backup" "restore" (print "--from=" .archive) .moment | toYaml }}
 {{- end }}
-{{- with int64 .bumpRevision }}
-- --bump-revision={{ . }}
+- --bump-revision={{ int64 .bumpRevision }}
+{{- if int64 .bumpRevision }}
+{{- /* The image of release 0.2.4 raises the revision only with both flags. */}}
 - --mark-compacted
 {{- end }}
 {{- with .extraArgs }}
