@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"corestone.example/corestone/internal/wire"
@@ -63,9 +64,11 @@ func (c *Client) Renew(ctx context.Context, id LeaseID) (Lease, error) {
 
 func (c *Client) renew(ctx context.Context, lease Lease, late time.Duration) (Lease, error) {
 	sentAt := time.Now()
+	var lacking atomic.Int64
 	parts, err := inShardsOfLease(ctx, c, lease, func(ctx context.Context, shard int) (Lease, error) {
 		part, err := c.renewIn(ctx, shard, lease.ID, late)
-		if part.home = lease.home; err == nil && part.TTL <= 0 {
+		if part.home = &shard; err == nil && part.TTL <= 0 {
+			lacking.Add(1)
 			err = ErrLeaseNotFound
 		}
 		return part, err
@@ -73,7 +76,12 @@ func (c *Client) renew(ctx context.Context, lease Lease, late time.Duration) (Le
 	if err != nil {
 		return Lease{}, err
 	}
-	return shortest(parts, sentAt), nil
+	renewed := shortest(parts, sentAt)
+	// Once all other shards are known to lack the lease, none of them needs to delay a renewal.
+	if lacking.Load() == 0 || lacking.Load() < int64(c.shards-1) {
+		renewed.home = lease.home
+	}
+	return renewed, nil
 }
 
 // shardsOfLease returns the shards that may have a lease, which are one or all.
@@ -141,31 +149,45 @@ func (c *Client) Leases(ctx context.Context) (sum LeasesResponse, err error) {
 	return sum, err
 }
 
-// inShardsOfLease asks the shards that may have a lease, but stops at a response that decides alone: from a shard that
-// has lost the lease, or from the one that has a local lease. With ErrLeaseNotFound, it returns
-// the response of a shard that lacks the lease.
+// inShardsOfLease asks the shards that may have a lease, and returns the responses of those that have it. With
+// ErrLeaseNotFound, it returns the response of a shard that lacks the lease.
+//
+// A local lease is in one shard, or in all after a restore has spread its keys. It therefore waits for every shard,
+// and a shard that fails is passed over only if exactly one has the lease.
 func inShardsOfLease[T any](ctx context.Context, c *Client, lease Lease, f func(context.Context, int) (T, error)) ([]T, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	isLocal := lease.ID.isLocal()
-	decides := func(err error) bool { return isLocal && err == nil || !isLocal && err == ErrLeaseNotFound }
 	first, end := c.shardsOfLease(lease)
 	parts, errs := inShards(first, end, func(shard int) (T, error) {
 		part, err := f(ctx, shard)
-		if decides(err) {
+		if err == ErrLeaseNotFound && !lease.ID.isLocal() {
 			cancel()
 		}
 		return part, err
 	})
-	if i := slices.IndexFunc(errs, decides); i >= 0 {
-		return parts[i : i+1], errs[i]
-	}
-	for _, err := range errs {
-		if err != nil && !errors.Is(err, ErrLeaseNotFound) {
-			return nil, err
+	var held []T
+	var failure error
+	lacking := -1
+	for i, err := range errs {
+		switch {
+		case err == nil:
+			held = append(held, parts[i])
+		case errors.Is(err, ErrLeaseNotFound):
+			lacking = i
+		case failure == nil:
+			failure = err
 		}
 	}
-	return parts, errs[0]
+	isLocal := lease.ID.isLocal() && len(held) <= 1
+	switch {
+	case isLocal && len(held) == 1:
+		return held, nil
+	case lacking >= 0 && (!isLocal || failure == nil):
+		return parts[lacking : lacking+1], ErrLeaseNotFound
+	case failure != nil:
+		return nil, failure
+	}
+	return held, nil
 }
 
 func shortest(parts []Lease, sentAt time.Time) Lease {
