@@ -13,7 +13,7 @@ use protox::prost_reflect::prost_types::{
     FileDescriptorSet,
 };
 
-const PROTO_FILES: [&str; 10] = [
+const PROTO_FILES: [&str; 11] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
@@ -22,6 +22,7 @@ const PROTO_FILES: [&str; 10] = [
     "standby.proto",
     "insight.proto",
     "keyspaces.proto",
+    "cuts.proto",
     "coordination.proto",
     "health.proto",
 ];

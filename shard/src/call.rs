@@ -15,6 +15,7 @@
 
 mod admin;
 mod auth;
+mod cut;
 pub(crate) mod errors;
 mod insight;
 mod keyspace;
@@ -36,6 +37,7 @@ use api::keyspace::{GroupKey, HostedId};
 use api::{AlarmType, Charge, ClusterVersion};
 pub use auth::{AuthCall, AuthResponse, Claim, Login};
 use bytes::BytesMut;
+pub use cut::{CutCall, CutOrder, CutOutcome};
 pub use errors::error_status;
 pub use insight::{InsightCall, InsightResponse, TopQuery};
 pub use keyspace::{KeyspaceCall, KeyspaceResponse};
@@ -260,7 +262,12 @@ pub enum Call {
         revision: i64,
     },
     /// Get the first or next piece of a backup.
-    Backup,
+    Backup {
+        /// For the first piece, the ID of the cut whose kept backup is wanted. Otherwise 0.
+        cut: u64,
+    },
+    /// Take a cut of the keyspace's shards, or do a part of that.
+    Cut(CutCall),
     /// List alarms, members or leases.
     Admin(AdminRead),
     /// Change the cluster's membership.
@@ -417,6 +424,8 @@ pub const REMOTE_CORE: CoreId = CoreId(u16::MAX);
 /// Set in the `connection` of a call that a replica itself makes to another group. The low
 /// bits are the replica's slot.
 const REPLICA_BIT: u64 = 1 << 63;
+/// Also set if the replica calls as the coordinator of a cut.
+const CUT_BIT: u64 = 1 << 62;
 
 impl Origin {
     /// The origin of a call that the replica with this configuration makes to another group.
@@ -424,6 +433,17 @@ impl Origin {
         let slot = HostedId::from_group(config.group).map_or(0, HostedId::slot);
         let connection = ConnectionId(REPLICA_BIT | u64::from(slot));
         Origin { core: config.core, group: GroupKey::OWN, connection, stream }
+    }
+
+    /// The same, for a call of a cut's coordinator.
+    pub(crate) fn of_cut(config: &Config, stream: u64) -> Origin {
+        let origin = Origin::of_replica(config, stream);
+        Origin { connection: ConnectionId(origin.connection.0 | CUT_BIT), ..origin }
+    }
+
+    /// Whether this origin of a replica's call came from [`Origin::of_cut`].
+    pub(crate) fn is_of_cut(self) -> bool {
+        self.connection.0 & CUT_BIT != 0
     }
 
     /// Whether a client of this member made the call.

@@ -239,6 +239,9 @@ methods! {
         KeyspacesResetRoot: "ResetRoot", Unary, PLAIN, ["keyspaces/reset-root"];
         KeyspacesAccess: "Access", Unary, PLAIN, ["keyspaces/access"];
     }
+    "corestonepb.Cuts" {
+        Cut: "Cut", Unary, SURVEY, ["cuts/cut"];
+    }
     "corestonepb.Coordination" {
         Add: "Add", Unary, KEY_WRITE, ["coordination/add"];
         Append: "Append", Unary, KEY_WRITE, ["coordination/append"];

@@ -262,6 +262,7 @@ fn every_kind_uses_the_expected_lane() {
             | MessageKind::Checkpoint
             | MessageKind::Watermark
             | MessageKind::Renewal
+            | MessageKind::Hold
             | MessageKind::Reach
             | MessageKind::Applied
             | MessageKind::Pin

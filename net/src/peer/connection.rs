@@ -343,6 +343,7 @@ impl PeerConnection {
             | PeerMessage::Checkpoint { .. }
             | PeerMessage::Watermark(_)
             | PeerMessage::Renewal(_)
+            | PeerMessage::Hold(_)
             | PeerMessage::Reach { .. }
             | PeerMessage::Applied { .. }
             | PeerMessage::Pin(_)

@@ -104,6 +104,7 @@ fn decode_kind(
                 summary: part.shared_bytes(size_bytes - size_of::<U64>())?,
             }
         }
+        MessageKind::Hold => PeerMessage::Hold(super::HoldMessage::decode(part)?),
         MessageKind::Pin => PeerMessage::Pin(super::PinNotice::decode(part)?),
         MessageKind::Renewal => PeerMessage::Renewal(super::Renewal::decode(part, size_bytes)?),
         MessageKind::Reach if REACH_MEMBERS_MAX * size_of::<U64>() < size_bytes => {
@@ -227,6 +228,7 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
         | MessageKind::Checkpoint
         | MessageKind::Watermark
         | MessageKind::Renewal
+        | MessageKind::Hold
         | MessageKind::Reach
         | MessageKind::Applied
         | MessageKind::Pin

@@ -50,6 +50,7 @@ pub(super) fn check_size_bytes(message: &PeerMessage) -> Option<usize> {
         | PeerMessage::Watermark(_)
         | PeerMessage::Applied { .. }
         | PeerMessage::Pin(_)
+        | PeerMessage::Hold(_)
         | PeerMessage::SummaryRequest { .. }
         | PeerMessage::Summary { .. }
         | PeerMessage::Hosted(_)
@@ -74,6 +75,7 @@ fn size_bytes(message: &PeerMessage) -> usize {
         PeerMessage::Watermark(_) => super::Watermark::SIZE_BYTES,
         PeerMessage::SummaryRequest { .. } => size_of::<U64>(),
         PeerMessage::Summary { summary, .. } => size_of::<U64>() + summary.len(),
+        PeerMessage::Hold(_) => super::HoldMessage::SIZE_BYTES,
         PeerMessage::Pin(_) => super::PinNotice::SIZE_BYTES,
         PeerMessage::Renewal(renewal) => renewal.size_bytes(),
         PeerMessage::Reach { members } => members.len() * size_of::<U64>(),
@@ -207,6 +209,7 @@ pub(super) fn encode(group: u64, message: &PeerMessage, size_bytes: usize, outpu
             push(output, &U64::new(*sequence));
             output.extend_from_slice(summary);
         }
+        PeerMessage::Hold(hold) => hold.encode(output),
         PeerMessage::Pin(notice) => notice.encode(output),
         PeerMessage::Renewal(renewal) => renewal.encode(output),
         PeerMessage::Reach { members } => {

@@ -148,6 +148,13 @@ fn messages() -> Vec<PeerMessage> {
     messages.extend(pins.map(PeerMessage::Pin));
     let renewal = super::Renewal { sequence: 24, id: -2, auth_revision: 6, user: "ann".to_owned() };
     messages.push(PeerMessage::Renewal(renewal));
+    let holds = [
+        super::HoldMessage::Begin { sequence: 9 },
+        super::HoldMessage::End { sequence: 9, mark: last },
+        super::HoldMessage::Response { sequence: 9, mark: Some(last) },
+        super::HoldMessage::Response { sequence: 9, mark: None },
+    ];
+    messages.extend(holds.map(PeerMessage::Hold));
     messages.push(PeerMessage::Reach { members: vec![1, 0xabcd] });
     messages.push(PeerMessage::Applied { index: Index(7) });
     messages.push(PeerMessage::SummaryRequest { sequence: 9 });

@@ -1,8 +1,8 @@
 //! The table of peer message kinds: the number of each kind on the wire.
 //!
 //! Invariants:
-//! - The meaning of a number never changes. A new or changed message gets a new row, and a new
-//!   protocol version.
+//! - The meaning of a number never changes. A new or changed message gets a new row, and is sent
+//!   only to a peer whose hello shows that it knows the message.
 //!
 //! Source: docs/format/peer.md.
 
@@ -81,6 +81,8 @@ kinds! {
     LeaderResponse = 0x23,
     /// A lease renewal whose caller the leader authorizes.
     Renewal = 0x26,
+    /// A request to hold the writes for a cut, or its response.
+    Hold = 0x27,
     /// Request for the newest checkpoint's meta page.
     MetaRequest = 0x30,
     /// The newest checkpoint's meta page.
@@ -139,6 +141,7 @@ impl MessageKind {
             PeerMessage::SummaryRequest { .. } => MessageKind::SummaryRequest,
             PeerMessage::Summary { .. } => MessageKind::Summary,
             PeerMessage::Renewal(_) => MessageKind::Renewal,
+            PeerMessage::Hold(_) => MessageKind::Hold,
             PeerMessage::Reach { .. } => MessageKind::Reach,
             PeerMessage::Applied { .. } => MessageKind::Applied,
             PeerMessage::Hosted(_) => MessageKind::Hosted,

@@ -61,6 +61,8 @@ pub enum PeerMessage {
     },
     /// A lease renewal whose caller the leader authorizes. It gets a [`PeerMessage::LeaderResponse`].
     Renewal(super::Renewal),
+    /// A request to hold the writes for a cut, or its response.
+    Hold(super::HoldMessage),
     /// The sender is alive. It concerns the connection, and no group.
     Reach {
         /// The members from which the sender receives, at most
@@ -285,6 +287,7 @@ impl PeerMessage {
             | PeerMessage::EntriesRequest { .. }
             | PeerMessage::Watermark(_)
             | PeerMessage::Renewal(_)
+            | PeerMessage::Hold(_)
             | PeerMessage::Reach { .. }
             | PeerMessage::Applied { .. }
             | PeerMessage::Pin(_)

@@ -18,6 +18,7 @@ mod encode;
 mod error;
 mod frame;
 mod hello;
+mod hold;
 mod hosted;
 mod kind;
 mod layout;
@@ -32,6 +33,7 @@ mod watermark;
 pub use connection::{Event, PeerConnection};
 pub use error::{PeerError, SendError};
 pub use hello::{Hello, MAGIC, Purpose, Refusal, Sniff, VERSION, is_hello, peek_cluster_id};
+pub use hold::HoldMessage;
 pub use hosted::HostedMessage;
 pub use kind::MessageKind;
 pub use message::{

@@ -272,6 +272,19 @@ impl Sample {
                 1 => super::PinNotice::NeedsSpace,
                 _ => super::PinNotice::Revision((sequence / 2) as i64),
             }),
+            MessageKind::Hold => {
+                let mark = raft::EntryId {
+                    index: raft::Index(self.number() | 1),
+                    term: raft::Term(self.number()),
+                };
+                PeerMessage::Hold(match sequence % 4 {
+                    0 => super::HoldMessage::Begin { sequence },
+                    1 => super::HoldMessage::End { sequence, mark },
+                    kind => {
+                        super::HoldMessage::Response { sequence, mark: (kind == 2).then_some(mark) }
+                    }
+                })
+            }
             MessageKind::Renewal => PeerMessage::Renewal(super::Renewal {
                 sequence,
                 id: self.number().cast_signed(),

@@ -6,7 +6,7 @@
 use api::status::{Code, Status};
 use api::{Reject, Response, backlog, status};
 
-use super::{Outcome, PinLoss, StandbyResponse, Unavailable};
+use super::{CutOutcome, Outcome, PinLoss, StandbyResponse, Unavailable};
 
 pub(crate) const OK: Status = Status::fixed(Code::Ok, "");
 
@@ -39,6 +39,12 @@ pub(crate) fn all_revoked(reject: Reject) -> Status {
     let text = format!("corestone: the user has lost access to this stream's watches ({reason})");
     login_needed(reject).unwrap_or_else(|| Status::new(Code::Unavailable, text))
 }
+
+pub(crate) const CUT_NOT_KEPT: Status = Status::fixed(
+    Code::NotFound,
+    "corestone: this member keeps no backup of the cut; it has restarted, is not the one that took the \
+     cut, or got no renewal for a minute; save the keyspace again",
+);
 
 const TRANSFEREE_CUT_OFF: Status = Status::fixed(
     Code::FailedPrecondition,
@@ -78,6 +84,12 @@ const NO_KEYSPACE_URL: Status = Status::fixed(
 const KEYSPACE_FAILED: Status = Status::fixed(
     Code::Unavailable,
     "corestone: this member cannot open the keyspace; see its log, and use another member",
+);
+
+const FILES_LOST: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: this member's files were deleted or replaced, so it refuses writes; save a backup \
+     with `corestone ctl snapshot save` before you stop it",
 );
 
 const NO_RANDOMNESS: Status = Status::fixed(
@@ -133,6 +145,10 @@ pub fn error_status(outcome: &Outcome) -> Option<Status> {
         | Outcome::HashKv(Err(reject)) => Some(status::from_reject(*reject)),
         Outcome::Backup(Err(loss)) => Some(backup_compacted(*loss)),
         Outcome::Failed(why) => Some(status_of(*why)),
+        Outcome::Cut(outcome) => match &**outcome {
+            CutOutcome::Failed(status) => Some(status.clone()),
+            CutOutcome::Taken(_) | CutOutcome::Revision(_) => None,
+        },
         Outcome::Standby(response) => match &**response {
             StandbyResponse::Failed(status) => Some(status.clone()),
             _ => None,
@@ -177,6 +193,7 @@ pub(crate) fn status_of(why: Unavailable) -> Status {
         Unavailable::TooManyRequests | Unavailable::Limited => status::TOO_MANY_REQUESTS,
         Unavailable::Busy => BUSY,
         Unavailable::KeyspaceFailed => KEYSPACE_FAILED,
+        Unavailable::FilesLost => FILES_LOST,
         Unavailable::NoSource => NO_SOURCE,
         Unavailable::TimedOut => status::TIMEOUT,
         Unavailable::PasswordTooLong => status::PASSWORD_TOO_LONG,

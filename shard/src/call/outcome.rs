@@ -104,10 +104,12 @@ pub enum Outcome {
     Standby(Box<StandbyResponse>),
     /// The result of an [`InsightCall`](super::InsightCall).
     Insight(Box<InsightResponse>),
+    /// The result of a [`CutCall`](super::CutCall).
+    Cut(Box<super::CutOutcome>),
     /// No downgrade is in progress.
     NoDowngrade,
     /// The result of a health check.
-    Health(HealthReport),
+    Health(Box<HealthReport>),
     /// The call failed for a reason other than the store's contents.
     Failed(Unavailable),
 }
@@ -137,6 +139,7 @@ impl Outcome {
             | Outcome::Keyspace(_)
             | Outcome::Standby(_)
             | Outcome::Insight(_)
+            | Outcome::Cut(_)
             | Outcome::NoDowngrade
             | Outcome::Health(_)
             | Outcome::Failed(_) => ResponseSize::default(),
@@ -248,6 +251,8 @@ pub enum Unavailable {
     DropOfFixedKeyspace,
     /// The default keyspace and the fixed ones take their settings from the members' flags.
     SettingsFromFlags,
+    /// This member's files were deleted or replaced, and it has no peer. The call had no effect.
+    FilesLost,
     /// This member could not open the keyspace's files.
     KeyspaceFailed,
     /// The call needs the source of a standby, and this member has not been given its address.
@@ -350,6 +355,8 @@ pub struct BackupPiece {
     pub checksum: Option<[u8; CHECKSUM_SIZE_BYTES]>,
     /// No quorum confirmed that the member's store was current.
     pub may_be_behind: bool,
+    /// The ID of the cut at which the backup was taken, or 0.
+    pub cut: u64,
 }
 
 /// Why compaction removed the revision that a backup was reading, in spite of its pin.
@@ -380,6 +387,8 @@ pub struct HealthReport {
     pub read_failure: Option<Unavailable>,
     /// What this member is waiting for, if its disk has stalled.
     pub disk_stall: Option<DiskStall>,
+    /// Why this member is unfit for clients until its operator acts.
+    pub unfitness: Option<&'static str>,
     /// Present in a standby.
     pub standby: Option<super::StandbyHealth>,
     /// The number of other groups that are in their first catch-up, if the member has other groups.

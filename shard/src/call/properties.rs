@@ -3,7 +3,7 @@
 //!
 //! Invariant: the table is an exhaustive match, so a new call does not compile until it has a row.
 
-use super::{AuthCall, Call, GroupAction, InsightCall, KeyspaceCall};
+use super::{AuthCall, Call, CutCall, GroupAction, InsightCall, KeyspaceCall};
 
 /// What the caller of a [`Call`] waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +108,12 @@ impl Call {
             Call::Hash | Call::HashKv { .. } => SERIALIZABLE,
             // The cursor has the revision and the authenticated caller.
             Call::NextChunk(_) => SERIALIZABLE.on_learners(true).with(Credentials::Ignored),
-            Call::Backup => SERIALIZABLE.on_learners(true),
+            Call::Backup { .. } => SERIALIZABLE.on_learners(true),
+            // The random ID is the credential, because a download may outlast a token.
+            Call::Cut(CutCall::Renew { .. }) => {
+                Properties::IMMEDIATE.on_learners(true).with(Credentials::Ignored)
+            }
+            Call::Cut(_) => Properties::IMMEDIATE.on_learners(true),
             Call::Auth(call) => match call {
                 AuthCall::Status => SERIALIZABLE.with(Credentials::CheckedIfSent),
                 AuthCall::Authenticate { .. } => LINEARIZABLE.with(Credentials::Ignored),

@@ -73,7 +73,8 @@ impl Call {
             | Call::Downgrade(_)
             | Call::Hash
             | Call::HashKv { .. }
-            | Call::Backup
+            | Call::Backup { .. }
+            | Call::Cut(_)
             | Call::ClusterUpgrade
             | Call::MoveLeader { .. }
             | Call::WatchCancel { .. }

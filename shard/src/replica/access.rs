@@ -111,7 +111,8 @@ pub(crate) fn authorize(
         Call::Keyspace(KeyspaceCall::Summary) => auth.check_authenticated(caller),
         Call::Hash
         | Call::HashKv { .. }
-        | Call::Backup
+        | Call::Backup { .. }
+        | Call::Cut(_)
         | Call::MemberChange(_)
         | Call::MoveLeader { .. }
         | Call::ClusterUpgrade

@@ -135,7 +135,7 @@ impl Replica {
             if self.cx.engine.is_standby() && standby::needs_source(&call) {
                 return standby::divert_read(&mut self.cx, origin, call, identity);
             }
-            if let Call::Backup = call {
+            if let Call::Backup { .. } = call {
                 self.event_log.backups.on_requested(origin, &identity, self.cx.step.now_us());
             }
             let (cx, proposals) = (&mut self.cx, &mut self.writes.proposals);
@@ -193,6 +193,9 @@ impl Replica {
                 self.serve_operator(origin, call, &identity)
             }
             Call::Keyspace(call) => keyspaces::change(cx, writes, origin, &call, &identity),
+            Call::Cut(call) => {
+                self.cuts.on_call(cx, (&mut self.reads, &mut self.pins), origin, (call, &identity));
+            }
             Call::Standby(call) => standby::serve(cx, &self.leases, origin, *call),
             Call::MoveLeader { target } => self.membership.moves.begin(cx, origin, target),
             Call::Insight(call) => {
@@ -231,7 +234,7 @@ impl Replica {
             | Call::LeaseTimeToLive { .. }
             | Call::Hash
             | Call::HashKv { .. }
-            | Call::Backup
+            | Call::Backup { .. }
             | Call::Admin(_)
             | Call::Health { .. } => unreachable!("{call:?} is a read, and goes to the read queue"),
             Call::Claimed(..) | Call::Observed(_) => unreachable!("the call was unwrapped"),
@@ -323,6 +326,9 @@ impl Replica {
     /// Another group of this member responded to a call of this replica.
     #[cold]
     pub fn on_response(&mut self, response: &CallResponse) {
+        if response.origin.is_of_cut() {
+            return self.cuts.on_response(&mut self.cx, response);
+        }
         if !self.cx.config.follows_default() {
             return self.on_group_response(response);
         }
@@ -470,6 +476,15 @@ impl Replica {
                 self.on_peer_summary(member, sequence, &summary)
             }
             PeerMessage::Pin(notice) => self.pins.on_notice(member, notice, cx.step.now_us()),
+            PeerMessage::Hold(message) => {
+                self.cuts.on_message(
+                    cx,
+                    &mut proposals.throttle,
+                    (member, connection),
+                    message,
+                    peers,
+                );
+            }
             PeerMessage::RecoveryRequest => {
                 let report = Box::new(cx.raft.recovery_report(ReplicaId(member)));
                 // The member repeats its request if the report is lost.

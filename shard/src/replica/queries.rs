@@ -31,6 +31,7 @@ impl Replica {
         or_at(self.membership.mirror.next_wake_us(cx));
         or_at(self.compaction.next_wake_us());
         or_at(self.pins.next_wake_us());
+        or_at(self.cuts.next_wake_us(&self.reads));
         // Only an open store serves the watches, and so advances their timer.
         or_at(self.watches.next_wake_us().filter(|_| cx.store.is_open()));
         or_at(self.paging.next_wake_us());

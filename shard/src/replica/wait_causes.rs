@@ -48,7 +48,7 @@ impl Replica {
     }
 
     fn write_cause(&self, wal: &GroupWal<'_>) -> WaitCause {
-        if self.writes.proposals.throttle.is_holding() {
+        if self.writes.proposals.throttle.waits_for_disk() {
             WaitCause::Checkpoint
         } else if self.writes.proposals.watch_hold.is_holding() {
             WaitCause::Watches

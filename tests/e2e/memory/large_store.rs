@@ -96,7 +96,7 @@ impl Store {
     /// Checks that a backup has the current version of each key, and no other.
     async fn check_backup(&self) {
         let grpc = Grpc::connect(&address(&self.member.client_url())).await;
-        let mut call = grpc.send("Maintenance/Snapshot", &SnapshotRequest {}).await;
+        let mut call = grpc.send("Maintenance/Snapshot", &SnapshotRequest::default()).await;
         let mut file = Vec::new();
         loop {
             let piece: SnapshotResponse = call.next().await.unwrap();

@@ -43,6 +43,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status, Streaming};
 
+use crate::remote::cut::{self, Cut, Purpose};
 use crate::remote::grpc_client::{self, Connection, Endpoint, with_cause};
 
 /// The time for connecting, and for a call that does little work.
@@ -224,7 +225,7 @@ impl Source {
     pub async fn download(&self, output: &mut impl Write) -> Result<(), Status> {
         // A call that is refused for its token logs in again, which a stream does not.
         self.head().await?;
-        let request = tokio_stream::once(SnapshotRequest {});
+        let request = tokio_stream::once(SnapshotRequest::default());
         let mut pieces: Streaming<SnapshotResponse> = self
             .within(PIECE_TIMEOUT, self.connection().await.stream(Method::Snapshot, request))
             .await?;
@@ -236,6 +237,15 @@ impl Source {
             })?;
         }
         Ok(())
+    }
+
+    /// Takes a cut of the keyspace of which this source is a shard. Fails as [`cut::take`] does.
+    pub async fn cut(&self) -> Result<Cut, Status> {
+        match cut::take(&self.connection().await, Purpose::Revisions).await {
+            Err(status) if needs_login(&status) => self.head().await?,
+            result => return result,
+        };
+        cut::take(&self.connection().await, Purpose::Revisions).await
     }
 
     /// The version of the users and roles, or `None` for etcd 3.4, which does not report it. Only a

@@ -66,7 +66,7 @@ pub fn encode_snapshot(
     remaining_bytes: u64,
     blob: &[u8],
     version: &str,
-    may_be_behind: bool,
+    (may_be_behind, cut): (bool, u64),
 ) {
     out.reserve(blob.len() + version.len() + 32);
     writer::uint64(out, 2, remaining_bytes);
@@ -75,6 +75,9 @@ pub fn encode_snapshot(
     if may_be_behind {
         // The writer handles only small field numbers.
         prost::encoding::bool::encode(1001, &true, out);
+    }
+    if cut != 0 {
+        prost::encoding::uint64::encode(1002, &cut, out);
     }
 }
 

@@ -397,9 +397,11 @@ proptest! {
             wanted.encode_to_vec());
         let wanted = pb::SnapshotResponse {
             header: None, remaining_bytes: at.cast_unsigned(), version: "3.6.0".to_owned(),
-            blob: bytes::Bytes::copy_from_slice(&blob), may_be_behind: at % 2 == 0 };
+            blob: bytes::Bytes::copy_from_slice(&blob), may_be_behind: at % 2 == 0,
+            cut: at.cast_unsigned() % 3 };
+        let marks = (wanted.may_be_behind, wanted.cut);
         prop_assert_eq!(
-            written(|out| encode_snapshot(out, at.cast_unsigned(), &blob, "3.6.0", at % 2 == 0)),
+            written(|out| encode_snapshot(out, at.cast_unsigned(), &blob, "3.6.0", marks)),
             wanted.encode_to_vec());
     }
 }

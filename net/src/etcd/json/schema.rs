@@ -132,6 +132,7 @@ pub(super) static ETCDSERVERPB_HASHRESPONSE: Message = Message { fields: &[
     Field { number: 2, name: "hash", json_name: "hash", kind: Kind::Uint32, is_repeated: false, union: None },
 ] };
 pub(super) static ETCDSERVERPB_SNAPSHOTREQUEST: Message = Message { fields: &[
+    Field { number: 1001, name: "cut", json_name: "cut", kind: Kind::Uint64, is_repeated: false, union: None },
 ] };
 pub(super) static ETCDSERVERPB_SNAPSHOTRESPONSE: Message = Message { fields: &[
     Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&ETCDSERVERPB_RESPONSEHEADER), is_repeated: false, union: None },
@@ -139,6 +140,7 @@ pub(super) static ETCDSERVERPB_SNAPSHOTRESPONSE: Message = Message { fields: &[
     Field { number: 3, name: "blob", json_name: "blob", kind: Kind::Bytes, is_repeated: false, union: None },
     Field { number: 4, name: "version", json_name: "version", kind: Kind::String, is_repeated: false, union: None },
     Field { number: 1001, name: "may_be_behind", json_name: "mayBeBehind", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 1002, name: "cut", json_name: "cut", kind: Kind::Uint64, is_repeated: false, union: None },
 ] };
 pub(super) static ETCDSERVERPB_WATCHREQUEST: Message = Message { fields: &[
     Field { number: 1, name: "create_request", json_name: "createRequest", kind: Kind::Message(&ETCDSERVERPB_WATCHCREATEREQUEST), is_repeated: false, union: Some("etcdserverpb.WatchRequest.request_union") },
@@ -763,6 +765,7 @@ pub(super) static CORESTONEPB_KEYSPACESTATUSRESPONSE: Message = Message { fields
     Field { number: 3, name: "root_password", json_name: "rootPassword", kind: Kind::Enum(&CORESTONEPB_KEYSPACESTATUSRESPONSE_ROOTPASSWORD), is_repeated: false, union: None },
     Field { number: 4, name: "policy", json_name: "policy", kind: Kind::Message(&CORESTONEPB_POLICYSTATUS), is_repeated: false, union: None },
     Field { number: 5, name: "core", json_name: "core", kind: Kind::Message(&CORESTONEPB_CORESTATUS), is_repeated: false, union: None },
+    Field { number: 6, name: "fixed_urls", json_name: "fixedUrls", kind: Kind::String, is_repeated: true, union: None },
 ] };
 pub(super) static CORESTONEPB_KEYSPACESTATUSRESPONSE_ROOTPASSWORD: Enum = Enum { values: &[(0, "NONE"), (1, "OWN"), (2, "INHERITED"), (3, "COPIED"), ] };
 pub(super) static CORESTONEPB_CORESTATUS: Message = Message { fields: &[
@@ -784,6 +787,13 @@ pub(super) static CORESTONEPB_ACCESSREQUEST: Message = Message { fields: &[
 pub(super) static CORESTONEPB_ACCESSRESPONSE: Message = Message { fields: &[
     Field { number: 1, name: "shards", json_name: "shards", kind: Kind::Uint32, is_repeated: false, union: None },
     Field { number: 2, name: "fixed_urls", json_name: "fixedUrls", kind: Kind::String, is_repeated: true, union: None },
+] };
+pub(super) static CORESTONEPB_CUTREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "id", json_name: "id", kind: Kind::Uint64, is_repeated: false, union: None },
+    Field { number: 2, name: "renew", json_name: "renew", kind: Kind::Bool, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_CUTRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "revisions", json_name: "revisions", kind: Kind::Int64, is_repeated: true, union: None },
 ] };
 pub(super) static CORESTONEPB_ADDREQUEST: Message = Message { fields: &[
     Field { number: 1, name: "key", json_name: "key", kind: Kind::Bytes, is_repeated: false, union: None },
@@ -939,6 +949,7 @@ pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/corestonepb.Keyspaces/Status", request: &CORESTONEPB_KEYSPACESTATUSREQUEST, response: &CORESTONEPB_KEYSPACESTATUSRESPONSE },
     MethodMessages { path: "/corestonepb.Keyspaces/ResetRoot", request: &CORESTONEPB_RESETROOTREQUEST, response: &CORESTONEPB_RESETROOTRESPONSE },
     MethodMessages { path: "/corestonepb.Keyspaces/Access", request: &CORESTONEPB_ACCESSREQUEST, response: &CORESTONEPB_ACCESSRESPONSE },
+    MethodMessages { path: "/corestonepb.Cuts/Cut", request: &CORESTONEPB_CUTREQUEST, response: &CORESTONEPB_CUTRESPONSE },
     MethodMessages { path: "/corestonepb.Coordination/Add", request: &CORESTONEPB_ADDREQUEST, response: &CORESTONEPB_ADDRESPONSE },
     MethodMessages { path: "/corestonepb.Coordination/Append", request: &CORESTONEPB_APPENDREQUEST, response: &CORESTONEPB_APPENDRESPONSE },
     MethodMessages { path: "/corestonepb.Coordination/PutWithTTL", request: &CORESTONEPB_PUTWITHTTLREQUEST, response: &CORESTONEPB_PUTWITHTTLRESPONSE },

@@ -720,6 +720,8 @@ pub struct KeyspaceStatusResponse {
     pub policy: ::core::option::Option<PolicyStatus>,
     #[prost(message, optional, tag = "5")]
     pub core: ::core::option::Option<CoreStatus>,
+    #[prost(string, repeated, tag = "6")]
+    pub fixed_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `KeyspaceStatusResponse`.
 pub mod keyspace_status_response {
@@ -799,6 +801,18 @@ pub struct AccessResponse {
     pub shards: u32,
     #[prost(string, repeated, tag = "2")]
     pub fixed_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutRequest {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(bool, tag = "2")]
+    pub renew: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CutResponse {
+    #[prost(int64, repeated, tag = "1")]
+    pub revisions: ::prost::alloc::vec::Vec<i64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AddRequest {

@@ -387,7 +387,10 @@ pub struct HashResponse {
     pub hash: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SnapshotRequest {}
+pub struct SnapshotRequest {
+    #[prost(uint64, tag = "1001")]
+    pub cut: u64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotResponse {
     #[prost(message, optional, tag = "1")]
@@ -400,6 +403,8 @@ pub struct SnapshotResponse {
     pub version: ::prost::alloc::string::String,
     #[prost(bool, tag = "1001")]
     pub may_be_behind: bool,
+    #[prost(uint64, tag = "1002")]
+    pub cut: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {

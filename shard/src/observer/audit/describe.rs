@@ -91,7 +91,7 @@ pub(super) fn line_of(call: &Call) -> Option<AuditLine> {
         Call::ClusterUpgrade => line("cluster-upgrade", []),
         Call::Defragment => line("defragment", []),
         Call::Downgrade(_) => line("downgrade", []),
-        Call::Backup => line("snapshot", []),
+        Call::Backup { .. } => line("snapshot", []),
         Call::Claimed(_, call) => return line_of(call),
         Call::Auth(
             AuthCall::Status
@@ -111,6 +111,7 @@ pub(super) fn line_of(call: &Call) -> Option<AuditLine> {
         | Call::HashKv { .. }
         | Call::Admin(_)
         | Call::Insight(_)
+        | Call::Cut(_)
         | Call::Observed(_)
         | Call::Health { .. }
         | Call::WatchCreate(_)

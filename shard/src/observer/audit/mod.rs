@@ -70,7 +70,7 @@ impl AuditTrail {
                 let pending = self.pending.remove(&id).expect("it was listed above");
                 pending.fail("error", "the client canceled the request", fx);
             }
-        } else if let (Call::Backup, Some((_, download))) = (call, earlier.next()) {
+        } else if let (Call::Backup { .. }, Some((_, download))) = (call, earlier.next()) {
             download.silent_since_us = now_us;
             download.find_user(origin, users);
         } else if let Some(mut line) = describe::line_of(call) {

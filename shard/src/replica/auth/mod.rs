@@ -169,7 +169,7 @@ impl Authenticator {
         let needed =
             if rules.is_enabled() { call.properties().credentials } else { Credentials::Ignored };
         // After its first piece, a backup needs no token.
-        if let Call::Backup = call
+        if let Call::Backup { .. } = call
             && let Some(backup) = reads.begun_backup(origin)
         {
             let check = |identity: Identity| match identity {

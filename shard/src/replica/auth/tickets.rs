@@ -54,7 +54,8 @@ impl Tickets {
             return Err(Reject::InvalidAuthToken);
         }
         match call {
-            Call::Backup
+            Call::Backup { .. }
+            | Call::Cut(_)
             | Call::Range(_)
             | Call::WatchCreate(_)
             | Call::Admin(AdminRead::Leases(_))

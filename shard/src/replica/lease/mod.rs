@@ -196,7 +196,7 @@ impl Leases {
         self.run_log(cx, &mut writes.proposals, reads, metrics);
         self.unused.run(cx, &mut writes.proposals);
         let is_due = self.next_scan_us <= cx.step.now_us() || self.can_reduce_backlog();
-        if is_due && cx.is_settled_leader() {
+        if is_due && cx.is_settled_leader() && !writes.proposals.throttle.is_held_for_cut {
             self.revoke_expired(cx, writes, reads);
         }
     }

@@ -8,7 +8,7 @@ use api::{AuthChange, Command, RangeRequest};
 use engine::command;
 
 use super::keys;
-use crate::call::{AdminRead, AuthCall, Call, InsightCall, LeaseQuery, ProposalClass};
+use crate::call::{AdminRead, AuthCall, Call, CutCall, InsightCall, LeaseQuery, ProposalClass};
 use crate::memory::SMALL_CALL_BYTES_MAX;
 use crate::replica::state::context::Context;
 
@@ -67,7 +67,9 @@ pub(super) fn of(call: &Call, is_root: impl Fn() -> bool) -> Demand<'_> {
         | Call::Admin(AdminRead::Leases(LeaseQuery::Ids | LeaseQuery::Page(_)))
         | Call::Hash
         | Call::HashKv { .. }
-        | Call::Backup => Demand::Read,
+        | Call::Backup { .. }
+        | Call::Cut(CutCall::Take { .. }) => Demand::Read,
+        Call::Cut(_) => Demand::Outside,
         Call::WatchCreate(_) => Demand::Watch,
         // A promoted standby keeps a lease alive for as long as this shows it alive.
         Call::LeaseTimeToLive { keys: false, .. } => Demand::Free,

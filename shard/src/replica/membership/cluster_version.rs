@@ -54,6 +54,11 @@ impl Versions {
         self.supported.remove(&member);
     }
 
+    /// Whether a connected peer's release supports this cluster version.
+    pub fn supports(&self, member: u64, version: u16) -> bool {
+        self.supported.get(&member).is_some_and(|max| version <= *max)
+    }
+
     /// The default keyspace has applied this version.
     pub fn on_default_version(&mut self, version: ClusterVersion) {
         self.of_default = self.of_default.max(version);

@@ -49,6 +49,8 @@ impl Replica {
     fn act_for_operator(&mut self, origin: Origin, action: GroupAction) {
         let cx = &self.cx;
         let shards = cx.config.hosted.as_ref().map_or(1, |it| it.keyspace.options.shards.into());
+        let is_fixed = cx.config.follows_default() && cx.config.hosted.is_none();
+        let fixed_urls = if is_fixed { cx.config.client_urls.clone() } else { Vec::new() };
         let response = match action {
             GroupAction::Status => KeyspaceResponse::Status(Box::new(KeyspaceStatusResponse {
                 shards,
@@ -59,13 +61,12 @@ impl Replica {
                     busy_percent: cx.memory.shared.census.awake_percent(cx.config.core),
                 }),
                 policy: Some(self.policy_status(self.limited_users())),
+                fixed_urls,
             })),
             GroupAction::Access(ticket) => {
                 self.auth
                     .tickets
                     .add(ticket, cx.step.now_us() + cx.config.clients.auth_token_ttl_us);
-                let is_fixed = cx.config.follows_default() && cx.config.hosted.is_none();
-                let fixed_urls = if is_fixed { cx.config.client_urls.clone() } else { Vec::new() };
                 KeyspaceResponse::Access(Box::new(AccessResponse { shards, fixed_urls }))
             }
             // The role is for the certificate alone, and not for those who know that user's password.

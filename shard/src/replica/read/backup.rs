@@ -17,7 +17,7 @@ use super::digests::{DigestHandle, Digests};
 use super::spill_files::{SpillFiles, SpillHandle};
 use crate::call::BackupPiece;
 use crate::config::Config;
-use crate::replica::compaction::pins::{Pin, Pins};
+use crate::replica::compaction::pins::Pin;
 use crate::replica::state::identity::Identity;
 
 /// Maximum number of concurrent backups.
@@ -42,28 +42,35 @@ pub(crate) struct Backup {
     pub has_output: bool,
     /// It began without a read index.
     pub may_be_behind: bool,
+    /// The ID of the cut at which it began, or 0.
+    pub cut: u64,
     /// The caller that began it.
     pub identity: Identity,
 }
 
+/// Starts an export of the applied state. Each of the `others` in progress halves its window.
+pub(crate) fn start_export(
+    config: &Config,
+    engine: &Engine,
+    others: usize,
+) -> Result<Export, PageError> {
+    let share_bytes = (config.storage.memory_budget_bytes / WINDOW_SHARE) >> others;
+    let window_bytes =
+        share_bytes.max(WINDOW_BYTES_MIN).min(config.storage.backup_window_bytes_max);
+    Export::with_window(engine, window_bytes as usize)
+}
+
 impl Backup {
-    /// Starts a backup of the applied state. Each of the `others` in progress halves its window.
     pub(super) fn new(
-        config: &Config,
-        engine: &Engine,
+        (mut export, pin): (Export, Pin),
+        cut: u64,
+        digests: &mut Digests,
         now_us: u64,
-        (pins, digests): (&mut Pins, &mut Digests),
-        others: usize,
         identity: Identity,
-    ) -> Result<Backup, PageError> {
-        let share_bytes = (config.storage.memory_budget_bytes / WINDOW_SHARE) >> others;
-        let window_bytes =
-            share_bytes.max(WINDOW_BYTES_MIN).min(config.storage.backup_window_bytes_max);
-        let mut export = Export::with_window(engine, window_bytes as usize)?;
+    ) -> Backup {
         export.spill().open();
-        let pin = pins.add(engine.revision(), engine.in_use_size_bytes(), now_us);
         let ((file, charge), digest) = (Default::default(), digests.open(now_us));
-        Ok(Backup {
+        Backup {
             export,
             file,
             digest,
@@ -73,8 +80,9 @@ impl Backup {
             pin,
             has_output: false,
             may_be_behind: false,
+            cut,
             identity,
-        })
+        }
     }
 
     /// A number that changes when the backup advances.
@@ -123,6 +131,7 @@ impl Backup {
                 remaining_bytes,
                 checksum: None,
                 may_be_behind: self.may_be_behind,
+                cut: self.cut,
             }
         };
         Ok(piece?.map(|piece| piece.map(message)))

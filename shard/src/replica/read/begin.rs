@@ -9,7 +9,7 @@ use engine::page::map::PageError;
 use engine::tree::PREFETCH_KEYS_MAX;
 
 use super::allowance::{Allowance, Turn};
-use super::backup::Backup;
+use super::backup::{Backup, start_export};
 use super::execute::Executor;
 use super::maintenance;
 use super::queue::Read;
@@ -17,7 +17,8 @@ use super::range_stream::CHUNK_LIMIT_BYTES;
 use super::usage::Measurement;
 use super::waiting::Wait;
 use super::work::{Running, Work};
-use crate::call::{AdminRead, Call, InsightCall, Origin, Outcome, OwnedRange};
+use crate::call::errors::CUT_NOT_KEPT;
+use crate::call::{AdminRead, Call, CutOutcome, InsightCall, Origin, Outcome, OwnedRange};
 use crate::metrics::{Metrics, Scalar, Series};
 use crate::replica::access::authorize;
 use crate::replica::lease::listing::{KeyListing, Listing};
@@ -186,7 +187,11 @@ impl Executor<'_> {
                     Err(reject) => return self.finish(origin, Outcome::HashKv(Err(reject))),
                 }
             }
-            Call::Backup => match self.backup_of(origin, &identity) {
+            Call::Backup { cut } if cut != 0 && !self.queue.kept.has(cut) => {
+                return self
+                    .finish(origin, Outcome::Cut(Box::new(CutOutcome::Failed(CUT_NOT_KEPT))));
+            }
+            Call::Backup { cut } => match self.backup_of(origin, cut, &identity) {
                 Ok(Some(backup)) => Work::Backup { backup },
                 Ok(None) => {
                     return self.queue.await_slot(Read {
@@ -256,6 +261,7 @@ impl Executor<'_> {
             | Call::Status
             | Call::Defragment
             | Call::Standby(_)
+            | Call::Cut(_)
             | Call::Downgrade(_)
             | Call::Claimed(..)
             | Call::Observed(_)
@@ -298,10 +304,11 @@ impl Executor<'_> {
         }
     }
 
-    /// The backup that this caller is downloading, or a new one. `None` if there are too many.
+    /// The backup that this caller is downloading, the one kept at `cut`, or a new one. `None` if there are too many.
     fn backup_of(
         &mut self,
         origin: Origin,
+        cut: u64,
         identity: &Identity,
     ) -> Result<Option<Box<Backup>>, PageError> {
         let queue = &mut *self.queue;
@@ -311,11 +318,15 @@ impl Executor<'_> {
         if queue.free_backups() == 0 {
             return Ok(None);
         }
-        let others = queue.backup_count();
-        let (cx, identity) = (&*self.cx, identity.clone());
-        let lists = (&mut *self.pins, &mut queue.digests);
-        let mut backup =
-            Backup::new(&cx.config, &cx.engine, cx.step.now_us(), lists, others, identity)?;
+        let (engine, now_us) = (&self.cx.engine, self.cx.step.now_us());
+        let begun = match queue.kept.take(cut) {
+            Some(kept) => kept,
+            None => (
+                start_export(&self.cx.config, engine, queue.backup_count())?,
+                self.pins.add(engine.revision(), engine.in_use_size_bytes(), now_us),
+            ),
+        };
+        let mut backup = Backup::new(begun, cut, &mut queue.digests, now_us, identity.clone());
         backup.may_be_behind =
             queue.unconfirmed_backups.iter().any(|(caller, _)| *caller == origin);
         Ok(Some(Box::new(backup)))

@@ -261,7 +261,7 @@ impl Executor<'_> {
             Work::Backup { backup } => {
                 let unconfirmed = (origin, self.cx.request_deadline_us());
                 self.queue.unconfirmed_backups.extend(backup.may_be_behind.then_some(unconfirmed));
-                (Call::Backup, &mut self.queue.local)
+                (Call::Backup { cut: 0 }, &mut self.queue.local)
             }
             _ => unreachable!("other reads restart alone"),
         };
@@ -378,7 +378,9 @@ impl Executor<'_> {
             Ok(None) if backup.awaits_worker(digests) => Slice::Parked,
             Ok(None) => Slice::More,
             // The removal was already in the log when the backup began.
-            Err(_) if !backup.has_output && now_us < deadline_us => Slice::Outdated,
+            Err(_) if !backup.has_output && backup.cut == 0 && now_us < deadline_us => {
+                Slice::Outdated
+            }
             Err(_) => Slice::Done(Outcome::Backup(Err(self.pins.loss_of(&backup.pin)))),
         })
     }

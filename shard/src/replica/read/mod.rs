@@ -9,15 +9,17 @@
 //! - Linearizable reads that arrive in one pass of the event loop share a round.
 //! - A serializable read needs no round, and does not queue behind linearizable reads that are
 //!   waiting for theirs.
-//! - A backup begins like a linearizable read. Without a quorum it begins anyway, and is marked.
+//! - A backup begins like a linearizable read. Without a quorum it begins anyway, and is marked. One that
+//!   was kept at a cut needs no round.
 //!
 //! Source: Raft thesis, section 6.4.
 
 mod allowance;
-mod backup;
+pub(super) mod backup;
 mod begin;
 mod digests;
 pub(super) mod execute;
+mod kept;
 pub(super) mod maintenance;
 pub(super) mod queue;
 mod range_stream;
@@ -56,14 +58,14 @@ impl ReadQueue {
         (call, identity): (Call, Identity),
         consistency: Consistency,
     ) {
-        if matches!(call, Call::Backup) && self.interrupted_backups.contains(&origin) {
+        if matches!(call, Call::Backup { .. }) && self.interrupted_backups.contains(&origin) {
             return self.fail(cx, origin, &call, Unavailable::Corrupt);
         }
         if maintenance::is_health_known(cx, &call) {
             return cx.respond(origin, maintenance::health(cx, None));
         }
         let is_local = match call {
-            Call::Backup => self.begun_backup(origin).is_some(),
+            Call::Backup { cut } => cut != 0 || self.begun_backup(origin).is_some(),
             _ => consistency == Consistency::Serializable,
         };
         if READS_MAX - if is_local { 0 } else { READS_LOCAL_RESERVED } <= self.count {
@@ -224,7 +226,7 @@ impl ReadQueue {
             now_us <= *deadline_us || self.awaiting_slot.iter().any(|read| read.origin == *origin)
         });
         let is_due = |read: &mut Read| {
-            matches!(read.call, Call::Backup)
+            matches!(read.call, Call::Backup { .. })
                 && read.deadline_us + waited_us <= cx.request_deadline_us()
         };
         for reads in self.rounds.iter_mut().map(|(_, reads)| reads).chain([&mut self.arrived]) {
@@ -293,6 +295,7 @@ impl ReadQueue {
         }
         self.interrupted_backups = self.backups.iter().map(|(origin, _)| *origin).collect();
         self.store_mark = Default::default();
+        self.kept = Default::default();
     }
 }
 

@@ -12,6 +12,7 @@ use engine::mvcc::read::spill::SpillResult;
 
 use super::backup::{BACKUPS_MAX, Backup};
 use super::digests::Digests;
+use super::kept::KeptBackups;
 use super::spill_files::SpillFiles;
 use super::waiting::Waiting;
 use super::work::{Running, Work};
@@ -54,6 +55,7 @@ pub(crate) struct ReadQueue {
     pub(super) awaiting_slot: Vec<Read>,
     /// Backups whose next piece has not been requested.
     pub(super) backups: Vec<(Origin, Box<Backup>)>,
+    pub kept: KeptBackups,
     /// Callers that closed their stream or connection.
     pub(super) cancellations: Cancellations,
     pub(super) next_context: u64,
@@ -238,7 +240,7 @@ impl ReadQueue {
 
     /// Drops a backup after one of its pieces failed.
     pub fn drop_backup(&mut self, origin: Origin, call: &Call) {
-        if let Call::Backup = call {
+        if let Call::Backup { .. } = call {
             self.backups.retain(|(caller, _)| *caller != origin);
         }
     }
@@ -306,7 +308,7 @@ impl ReadQueue {
     pub(super) fn fill_slots(&mut self, deadline_us: u64) {
         let mut free = [self.usage_permit.free_count(), self.free_backups()];
         let takes_slot = |read: &mut Read| {
-            let free = &mut free[usize::from(matches!(read.call, Call::Backup))];
+            let free = &mut free[usize::from(matches!(read.call, Call::Backup { .. }))];
             0 < std::mem::replace(free, free.saturating_sub(1))
         };
         let admitted = self.awaiting_slot.extract_if(.., takes_slot);
@@ -314,7 +316,7 @@ impl ReadQueue {
     }
 
     /// The number of backups in progress.
-    pub(super) fn backup_count(&self) -> usize {
+    pub fn backup_count(&self) -> usize {
         let is_backup = |running: &&Running| matches!(running.work, Work::Backup { .. });
         let running = self.running.iter().filter(is_backup).count();
         running + self.waiting.totals().backups + self.backups.len()
@@ -405,7 +407,7 @@ mod tests {
         let stays = Read { origin: Origin { stream: 2, ..gone.origin }, ..read() };
         reads.count = 2;
         let origin = gone.origin;
-        reads.local.extend([Read { call: Call::Backup, ..gone }, stays]);
+        reads.local.extend([Read { call: Call::Backup { cut: 0 }, ..gone }, stays]);
         reads.abandon(origin);
         reads.drop_abandoned();
         assert_eq!((reads.count, reads.local.len()), (1, 1));

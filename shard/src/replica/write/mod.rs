@@ -21,6 +21,7 @@
 //! | `watch_hold.rs` | This member is far behind with its watch events. | The watches catch up, or a second has passed. | core, watches |
 //! | `forward.rs` | There is no leader, the leader cannot accept it yet, or this member has too many bytes in flight. | A leader can take it. | quorum |
 //! | `throttle.rs` | The leader's disk is behind with a checkpoint (`disk/pace.rs`). | The checkpoint advances. | disk, checkpoint |
+//! | `throttle.rs` | A cut of its keyspace is being taken (`cut/hold.rs`). | All shards have held their writes, or the hold's time is up. | quorum |
 //! | `add_gate.rs` | It adds a member, and the leader has no checkpoint to send that member, or has never had a peer. | The leader is prepared. | quorum |
 //! | The log | Its entry is not durable on a quorum. | The WAL and the followers have synced it. | disk, wal during the local sync, and then quorum |
 //! | `state/apply_queue.rs` | An earlier entry is long, or misses a page. | That entry is applied. | core or page, with the entry's work |
@@ -106,6 +107,11 @@ impl Writes {
     ) {
         if cx.sends_away(origin) && class != ProposalClass::Cleanup {
             return cx.fail(origin, Unavailable::Behind);
+        }
+        if cx.has_lost_files()
+            && let Some(why) = cx.refusal_without_files(&command)
+        {
+            return cx.fail(origin, why);
         }
         // A stopping member still accepts it: the sessions stop sending a moment later.
         if !self.proposals.has_capacity(&cx.step, &command) {

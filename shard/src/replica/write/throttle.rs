@@ -1,6 +1,6 @@
 //! Holds writes on a leader whose disk does not keep up with its checkpoint, and lets them into the log as
 //! the disk advances. `disk/pace.rs` says how many bytes may pass. If the writes waited in the log instead, they
-//! would hold up reads, renewals and health checks too.
+//! would hold up reads, renewals and health checks too. A cut (`cut/hold.rs`) stops the same queue for a moment.
 //!
 //! Invariants:
 //! - Writes leave in the order of their arrival, whichever member they came through.
@@ -28,6 +28,8 @@ pub(crate) struct Throttle {
     /// `None` while the disk keeps up.
     allowance: Option<Allowance>,
     pub(super) held: HeldWrites,
+    /// No write may enter the log.
+    pub is_held_for_cut: bool,
 }
 
 impl Throttle {
@@ -36,10 +38,16 @@ impl Throttle {
         !self.held.is_empty()
     }
 
-    /// Whether the disk was behind in the last step, or writes still wait.
+    /// Whether writes wait because the disk is behind.
+    #[inline]
+    pub fn waits_for_disk(&self) -> bool {
+        self.is_holding() && self.allowance.is_some() && !self.is_held_for_cut
+    }
+
+    /// Whether the disk was behind in the last step, a cut is being taken, or writes still wait.
     #[inline]
     pub fn is_active(&self) -> bool {
-        self.allowance.is_some() || self.is_holding()
+        self.allowance.is_some() || self.is_holding() || self.is_held_for_cut
     }
 
     /// Whether background jobs must not change more pages now.
@@ -53,7 +61,7 @@ impl Throttle {
     pub(super) fn admits(&mut self, entry: &[u8]) -> bool {
         !self.is_active()
             || !command::is_write(entry)
-            || !self.is_holding() && self.spend(entry.len(), false)
+            || !self.is_holding() && !self.is_held_for_cut && self.spend(entry.len(), false)
     }
 
     fn spend(&mut self, size_bytes: usize, is_urgent: bool) -> bool {
@@ -93,7 +101,7 @@ impl Proposals {
             };
             // During a transfer it stays first, and the next tick tries again.
             let may_append = fits && !cx.step.is_wal_full() && cx.raft.check_may_propose().is_ok();
-            let may_leave = may_append || !cx.is_leader();
+            let may_leave = (may_append && !self.throttle.is_held_for_cut) || !cx.is_leader();
             if is_wanted && !(may_leave && self.throttle.spend(size_bytes, is_urgent)) {
                 break;
             }

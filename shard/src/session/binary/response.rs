@@ -126,7 +126,9 @@ pub(super) fn send(
             };
             outbox.respond(id, term, WireResponse::Keyspace { revision: 0, reply });
         }
-        Outcome::Insight(_) => unreachable!("only gRPC and the gateway have these requests"),
+        Outcome::Insight(_) | Outcome::Cut(_) => {
+            unreachable!("only gRPC and the gateway have these requests")
+        }
         Outcome::Standby(response) => match &**response {
             StandbyResponse::Failed(status) => outbox.error(id, status),
             _ => unreachable!("the binary protocol has only reads, which a standby may refuse"),

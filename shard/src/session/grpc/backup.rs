@@ -29,13 +29,19 @@ pub(crate) fn for_each_message(
     for blob in piece.bytes.chunks(MESSAGE_BYTES_MAX) {
         remaining_bytes -= blob.len() as u64;
         message.clear();
-        encode_snapshot(&mut message, remaining_bytes, blob, &version, piece.may_be_behind);
+        encode_snapshot(
+            &mut message,
+            remaining_bytes,
+            blob,
+            &version,
+            (piece.may_be_behind, piece.cut),
+        );
         on_message(&message, context);
     }
     if let Some(checksum) = &piece.checksum {
         assert!(remaining_bytes == 0);
         message.clear();
-        encode_snapshot(&mut message, 0, checksum, &version, false);
+        encode_snapshot(&mut message, 0, checksum, &version, (false, 0));
         on_message(&message, context);
     }
 }
@@ -71,6 +77,11 @@ pub(super) fn request_next_piece(
     context: &mut Context,
 ) {
     if std::mem::take(&mut stream.needs_backup_piece) {
-        context.send_as(stream.route(), (connection, u64::from(id)), &stream.claim, Call::Backup);
+        context.send_as(
+            stream.route(),
+            (connection, u64::from(id)),
+            &stream.claim,
+            Call::Backup { cut: 0 },
+        );
     }
 }

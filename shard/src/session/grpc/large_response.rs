@@ -107,6 +107,7 @@ impl LargeResponse {
             | Outcome::NoDowngrade
             | Outcome::Standby(_)
             | Outcome::Insight(_)
+            | Outcome::Cut(_)
             | Outcome::Health(_)
             | Outcome::Failed(_) => {
                 response.outcome = outcome;

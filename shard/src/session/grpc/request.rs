@@ -11,6 +11,7 @@ use api::status::Status;
 use net::etcd::convert::AlarmRequest;
 use net::etcd::decode::{self, WatchRequest};
 use net::etcd::method::Method;
+use net::etcd::proto::corestonepb::CutRequest;
 use net::etcd::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use net::etcd::proto::etcdserverpb::{self};
 use net::etcd::proto::health;
@@ -198,7 +199,11 @@ fn decode_action(
         Method::Resign => return recipe(Goal::Resign, body),
         Method::Lock => return recipe(Goal::Lock, body),
         Method::Unlock => return recipe(Goal::Unlock, body),
-        Method::Snapshot => Call::Backup,
+        Method::Snapshot => {
+            let request: etcdserverpb::SnapshotRequest = decode::decode_message(body)?;
+            Call::Backup { cut: request.cut }
+        }
+        Method::Cut => Call::Cut(decode::decode_message::<CutRequest>(body)?.into()),
         Method::AuthEnable => auth_call(AuthMethod::AuthEnable)?,
         Method::AuthDisable => auth_call(AuthMethod::AuthDisable)?,
         Method::AuthStatus => auth_call(AuthMethod::AuthStatus)?,

@@ -152,6 +152,10 @@ pub(crate) fn encode(
             StandbyResponse::History(history) => encode::encode_message(out, history),
             _ => unreachable!("the others are errors, or are for the source thread"),
         },
+        Outcome::Cut(outcome) => match &**outcome {
+            crate::call::CutOutcome::Taken(cut) => encode::encode_message(out, cut),
+            _ => unreachable!("the others are errors, or are for the coordinator"),
+        },
         Outcome::Insight(response) => match &**response {
             InsightResponse::Usage(usage) => encode::encode_message(out, usage),
             InsightResponse::Top(top) => encode::encode_message(out, top),

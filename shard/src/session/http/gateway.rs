@@ -410,7 +410,7 @@ impl GatewayCall {
         }
         let request_id = (self.connection, self.number);
         if std::mem::take(&mut self.needs_backup_piece) && !self.is_over {
-            context.send_as(self.route(), request_id, &self.claim, Call::Backup);
+            context.send_as(self.route(), request_id, &self.claim, Call::Backup { cut: 0 });
         }
         let size_bytes = std::mem::take(&mut self.uncredited_bytes);
         if 0 < size_bytes && !self.is_over {

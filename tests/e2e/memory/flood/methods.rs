@@ -107,6 +107,7 @@ pub fn requests(method: Method) -> (&'static str, Value) {
         Method::KeyspacesConfigure => ("keyspaces/configure", json!([{"settings": {"name": "none"}, "user": "*"}])),
         Method::KeyspacesStatus => ("keyspaces/status", json!([{"name": "*"}, {"name": "a"}])),
         Method::KeyspacesResetRoot => ("keyspaces/reset-root", json!([{"name": "none", "root": {"common_name": "*"}}])),
+        Method::Cut => ("cuts/cut", json!([{}])),
         Method::KeyspacesAccess => ("keyspaces/access", json!([{"name": "a", "ticket": "*"}])),
         Method::KeyspacesDisarm => ("keyspaces/disarm", json!([{"alarm": {"member_id": 1}}])),
         Method::Add => ("coordination/add", json!([{"key": "*", "delta": 1}])),
