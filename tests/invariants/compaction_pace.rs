@@ -62,7 +62,7 @@ fn one_round_trip_removes_more_history_than_it_adds() {
 #[test]
 fn pipelined_steps_stop_before_the_revision_of_a_backup() {
     let mut group = with_history();
-    let (exporter, request) = (group.follower(), SnapshotRequest {});
+    let (exporter, request) = (group.follower(), SnapshotRequest::default());
     let mut backup: SlowReader<SnapshotResponse> =
         SlowReader::open(&mut group, exporter, Method::Snapshot, &request);
     (0..2).for_each(|_| overwrite(&mut group, None));

@@ -25,8 +25,9 @@ impl Fixture {
     /// Begins a backup, and returns it with what an undisturbed one holds.
     fn begin(&mut self, slot: usize) -> (Download, Backup) {
         self.group.advance(SECOND_US / 4);
-        let [first, second] = [0; 2]
-            .map(|_| Download::open(&mut self.group, slot, Method::Snapshot, &SnapshotRequest {}));
+        let [first, second] = [0; 2].map(|_| {
+            Download::open(&mut self.group, slot, Method::Snapshot, &SnapshotRequest::default())
+        });
         let expected = self.finish(first).unwrap();
         assert_eq!(expected.revision, self.revision);
         (second, expected)

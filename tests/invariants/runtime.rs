@@ -144,7 +144,7 @@ fn a_backup_and_committed_writes_both_advance_in_each_step() {
         let (connection, mut call) =
             (member.connect(ListenerKind::Client), SlowCall::new(Method::Snapshot));
         if has_backup {
-            call.send(&SnapshotRequest {});
+            call.send(&SnapshotRequest::default());
             member.receive(connection, call.read_on());
         }
         // The backup begins before the writes commit, so it does not wait for them.

@@ -66,7 +66,7 @@ impl Client for Downloader {
 
     fn on_connected(&mut self, _: u64, _: &mut Context<'_>, _: &mut Vec<WorldRequest>) {
         let mut call = SlowCall::new(Method::Snapshot);
-        call.send(&SnapshotRequest {});
+        call.send(&SnapshotRequest::default());
         self.download = Some((call, Vec::new()));
     }
 

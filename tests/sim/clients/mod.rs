@@ -1,7 +1,7 @@
 //! The clients of a simulator run. [`Clients`] creates them from the run's randomly drawn settings
 //! (its plan), and holds their timers and the record of their calls.
 //!
-//! There are ten kinds of client:
+//! There are eleven kinds of client:
 //! - `caller` sends key-value and lease requests. Its `locker` writes under a fence.
 //! - `watcher` keeps a watch open.
 //! - `roamer` repeats a write or a renewal during an outage.
@@ -10,6 +10,7 @@
 //! - `maintainer` requests hashes, backups and defragmentations.
 //! - `downloader` reads backups slowly, and keeps them for the checker.
 //! - `administrator` creates and drops keyspaces, each of which gets clients of its own (`tenant`).
+//! - `cutter` takes cuts of a sharded keyspace, and downloads their backups.
 //! - `restorer` sends a `backup` to a new keyspace.
 //! - `auth_switch` turns authentication on and off.
 //!
@@ -20,6 +21,7 @@ pub mod auth_switch;
 mod backup;
 pub mod binary;
 pub mod caller;
+pub mod cutter;
 pub mod downloader;
 pub mod grpc;
 pub mod keyspaces;
@@ -43,6 +45,7 @@ use administrator::Administrator;
 use api::keyspace::KeyspaceRecord;
 use auth_switch::AuthSwitch;
 use caller::Caller;
+use cutter::Cutter;
 use downloader::Downloader;
 use keyspaces::Keyspaces;
 use leader_mover::LeaderMover;
@@ -108,6 +111,7 @@ pub enum Program {
     Downloader(Box<Downloader>),
     Administrator(Box<Administrator>),
     Restorer(Box<Restorer>),
+    Cutter(Box<Cutter>),
     AuthSwitch(Box<AuthSwitch>),
 }
 
@@ -123,6 +127,7 @@ impl Program {
             Program::Downloader(downloader) => &mut **downloader,
             Program::Administrator(administrator) => &mut **administrator,
             Program::Restorer(restorer) => &mut **restorer,
+            Program::Cutter(cutter) => &mut **cutter,
             Program::AuthSwitch(switch) => &mut **switch,
         }
     }
@@ -205,6 +210,11 @@ impl Clients {
             let restorer = is_restored.then(|| tenant.restorer(plan, restores_auth, random));
             self.add_tenant(plan, tenant, now_us, random);
             self.slots.extend(restorer.map(|it| ClientSlot::new(it, number)));
+            // A forced cluster may lose writes that a cut has.
+            if 1 < record.options.shards && !plan.has(FaultKind::Force) {
+                let cutter = Cutter::new(random.fork(), record.name.clone(), shard, plan);
+                self.slots.push(ClientSlot::new(Program::Cutter(Box::new(cutter)), number));
+            }
         }
         if record.root_password_hash.is_some() || restores_auth {
             self.add_tenant(plan, Tenant::of(&record, 0, true), now_us, random);

@@ -12,6 +12,7 @@
 
 mod consensus;
 mod coordination;
+mod cuts;
 mod grpc;
 mod interleavings;
 mod keyspaces;
@@ -116,6 +117,7 @@ pub fn all() -> Vec<&'static Mutant> {
         repeats::MUTANTS,
         coordination::MUTANTS,
         restores::MUTANTS,
+        cuts::MUTANTS,
     ];
     let of_processes = processes::TRIALS.iter().map(|trial| &trial.mutant);
     of_processes.chain(lists.into_iter().flatten()).collect()
