@@ -119,7 +119,7 @@ fn a_restore_serves_nothing_until_it_is_complete_and_outlasts_kills() {
     shell.assert_refused("keyspace restore copy first.db", "keyspace drop copy");
     shell.run("keyspace drop copy --yes");
 
-    let mut restore = shell.ctl("keyspace restore copy first.db");
+    let mut restore = shell.ctl("keyspace restore copy first.db --bump-revision=0");
     let mut restore = restore.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let is_restoring = || {
         let probe = shell.ctl("--keyspace copy get k0").output().unwrap();
@@ -131,10 +131,7 @@ fn a_restore_serves_nothing_until_it_is_complete_and_outlasts_kills() {
     assert!(shell.keys("--keyspace copy") == original);
 
     let (_, note) = shell.run("--keyspace copy snapshot save second.db");
-    assert!(
-        note.contains("use --keyspace, or a fixed keyspace's own port, to save default"),
-        "{note}"
-    );
+    assert!(note.contains("holds only the keyspace copy, and lacks default;"), "{note}");
     assert_eq!(shell.summary("second.db"), shell.summary("first.db"));
     let (ttl, _) = shell.run(&format!("--keyspace copy lease timetolive {LEASE:x}"));
     assert!(ttl.contains("TTL(3600s), remaining(3"), "{ttl}");
@@ -151,11 +148,10 @@ fn a_sharded_keyspace_is_saved_restored_and_salvaged() {
     assert_eq!(shell.keys("--keyspace split"), shell.keys("--keyspace default"));
     shell.run("--keyspace split put k-later value");
 
-    let (_, note) = shell.run("--keyspace split snapshot save shards");
-    assert!(note.contains("not of one instant"), "{note}");
+    shell.run("--keyspace split snapshot save shards");
     shell.assert_refused("--keyspace split snapshot save shards", "new or empty directory");
     shell.assert_refused("keyspace restore copy shards --shards 0", "from 1 to 256");
-    shell.run("keyspace restore copy shards");
+    assert_eq!(shell.run("keyspace restore copy shards --bump-revision=0").1, "");
     assert_eq!(shell.keys("--keyspace copy"), shell.keys("--keyspace split"));
     let path = |name| shell.directory.path().join(name);
     std::fs::copy(path("shards/shard-0.db"), path("shards/shard-2.db")).unwrap();

@@ -81,6 +81,7 @@ fn a_salvage_prints_the_commands_that_save_the_other_keyspaces() {
 
     shell.run("corestone snapshot status saved.users").expect(1, &["keyspace restore"]);
     shell.run("rm saved.users/manifest.json").expect(0, &[]);
-    restore("other saved.users").expect(1, &["as --shards"]);
-    restore("other saved.users --shards=3").expect(1, &["shard-2.db"]);
+    restore("other saved.users").expect(0, &["separate moments"]);
+    shell.run("rm saved.users/shard-1.db").expect(0, &[]);
+    restore("third saved.users").expect(1, &["shard-1.db: it is missing"]);
 }

@@ -7,7 +7,6 @@
 //! - The finishing batches come last, so no shard serves before all have their contents.
 
 mod accounts;
-mod completeness;
 mod needs;
 mod part;
 mod queues;
@@ -17,7 +16,6 @@ use std::path::Path;
 use api::keyspace::SHARDS_MAX;
 use api::policy::Root;
 use api::revision::Raise;
-use completeness::{Completeness, Verdict};
 use engine::command::import::{RECORDS_MAX, Record, begin_batch};
 use member::restore::SnapshotError;
 use member::restore::file::BackupFile;
@@ -26,7 +24,9 @@ use part::{Part, Shards};
 use queues::HiddenQueues;
 
 use super::directions::{Kind, misplaced};
-use super::shards;
+use super::label::Label;
+use super::saved_settings::SavedSettings;
+use super::shards::{self, Manifest};
 
 /// The size at which a batch is sent. A larger record is a batch of its own.
 const BATCH_SIZE_BYTES: usize = 128 << 10;
@@ -40,6 +40,7 @@ pub(crate) struct KeyspaceBackup {
     /// By shard.
     needs: Vec<Needs>,
     queues: HiddenQueues,
+    settings: Option<SavedSettings>,
     warnings: Vec<String>,
 }
 
@@ -53,41 +54,52 @@ pub(crate) struct ShardBatch {
 }
 
 impl KeyspaceBackup {
-    /// Opens a backup file or the directory of a sharded backup, for a keyspace with `shards`, or with
-    /// as many as the backup.
+    /// Opens a backup file or the directory of a keyspace's backup, for a keyspace with `shards`, or with
+    /// as many as the backup. `stated` is the backup's number according to the operator.
     pub(crate) fn open(
         path: &Path,
-        shards: Option<u16>,
+        (stated, shards): (Option<u16>, Option<u16>),
         raise: Option<Raise>,
     ) -> Result<KeyspaceBackup, String> {
-        KeyspaceBackup::read(path, shards, raise).map_err(|error| {
+        KeyspaceBackup::read(path, (stated, shards), raise).map_err(|error| {
             misplaced(path, &[Kind::File, Kind::Shards]).unwrap_or_else(|| error.with_remedy())
         })
     }
 
     fn read(
         path: &Path,
-        shards: Option<u16>,
+        (stated, shards): (Option<u16>, Option<u16>),
         raise: Option<Raise>,
     ) -> Result<KeyspaceBackup, SnapshotError> {
-        if shards.is_some_and(|shards| !(1..=SHARDS_MAX).contains(&shards)) {
-            return Err(SnapshotError::Usage(format!("--shards must be from 1 to {SHARDS_MAX}")));
+        let usage = |reason| Err(SnapshotError::Usage(reason));
+        for (flag, count) in [("--shards", shards), ("--saved-shards", stated)] {
+            if count.is_some_and(|count| !(1..=SHARDS_MAX).contains(&count)) {
+                return usage(format!("{flag} must be from 1 to {SHARDS_MAX}"));
+            }
         }
-        let files = match path.is_dir() {
-            true => shards::open(path, shards.unwrap_or(0))?,
-            false => vec![BackupFile::open(path, false)?],
+        let (files, Manifest { is_one_moment, settings, .. }) = match path.is_dir() {
+            true => shards::open(path, stated)?,
+            false => (vec![BackupFile::open(path, false)?], Manifest::default()),
         };
-        let (saved, mut warnings) = (files.len() as u16, Vec::new());
+        let (saved, shown) = (files.len() as u16, path.display());
+        if stated.is_some_and(|stated| stated != saved) {
+            return usage(format!(
+                "the number of shards in {shown} is {saved}; remove --saved-shards"
+            ));
+        }
+        let mut warnings = Vec::from_iter(Label::read(path).and_then(|it| it.warning(path)));
+        if 1 < saved && !is_one_moment {
+            warnings.push(format!(
+                "the shards in {shown} are of separate moments, so unless writes were stopped, the keyspace \
+                 may hold a write to one shard and lack an earlier one to another"
+            ));
+        }
         let shards = shards.unwrap_or(saved);
         let (mut needs, mut queues) =
             (vec![Needs::default(); shards.into()], HiddenQueues::new(saved, shards));
-        let mut completeness = shards::lacks_manifest(path).then(|| Completeness::of_files(saved));
         let mut observe = |shard: u16, record: &Record<'_>| {
             needs[usize::from(shard)].add(record);
             queues.add(record);
-            if let (Some(completeness), Record::Put { kv, .. }) = (&mut completeness, record) {
-                completeness.add(kv.key);
-            }
             Ok(())
         };
         let mut read =
@@ -101,20 +113,12 @@ impl KeyspaceBackup {
             let all = |count| Shards { own: 0..count, count };
             vec![read(files, all(saved), all(shards))?]
         };
-        match completeness.map_or(Verdict::Complete, |it| it.verdict()) {
-            Verdict::Complete => {}
-            Verdict::Unknown => warnings.push(format!(
-                "without a manifest, too few keys show that these {saved} files are all of the backup's shards"
-            )),
-            Verdict::PartOf(all) => {
-                return Err(SnapshotError::Backup {
-                    path: path.to_owned(),
-                    reason: format!("its keys show that its {saved} files are only the first of {all} shards"),
-                    remedy: "add the missing files, or restore each file into a keyspace of its own",
-                });
-            }
-        }
-        Ok(KeyspaceBackup { parts, saved_shards: saved, shards, needs, queues, warnings })
+        Ok(KeyspaceBackup { parts, saved_shards: saved, shards, needs, queues, settings, warnings })
+    }
+
+    /// The settings that the keyspace had, if the backup records them.
+    pub(crate) fn settings(&self) -> Option<&SavedSettings> {
+        self.settings.as_ref()
     }
 
     /// The number of shards that the backup has.

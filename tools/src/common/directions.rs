@@ -9,7 +9,7 @@ use std::path::Path;
 use clap::error::ErrorKind;
 use member::files::data_directory::IDENTITY_NAME;
 
-use super::shards;
+use super::{shards, whole_backup};
 
 /// The file that identifies an archive.
 pub(crate) const ARCHIVE_MARKER: &str = "corestone-archive.json";
@@ -17,7 +17,9 @@ pub(crate) const ARCHIVE_MARKER: &str = "corestone-archive.json";
 pub(crate) const BACKUP_COMMANDS: &str = "
 The commands for backups (docs/backup.md says which to use when):
   corestone ctl snapshot save FILE              Save a backup file from a running cluster
-  corestone ctl keyspace restore NAME FILE      Load one into a running cluster
+  corestone ctl snapshot save --all DIR         Save every keyspace, with its settings
+  corestone ctl keyspace restore NAME FILE      Load a backup file into a running cluster
+  corestone ctl keyspace restore --all DIR      Load every keyspace but the default one
   corestone snapshot status|restore FILE        Examine one, or create a member from it
   corestone snapshot salvage                    Make one from a stopped member's files
   corestone backup run --to ARCHIVE             Copy every change to an archive
@@ -38,6 +40,7 @@ pub(crate) fn print_usage_error(error: &clap::Error) -> io::Result<()> {
 pub(crate) enum Kind {
     File,
     Shards,
+    Whole,
     Archive,
     Member,
 }
@@ -52,10 +55,14 @@ pub(crate) fn misplaced(path: &Path, expected: &[Kind]) -> Option<String> {
         let advice = "use `corestone backup list` or `corestone backup restore`, whose --output \
                       writes a backup file";
         (Kind::Archive, "the place of an archive, not a backup file", advice)
+    } else if whole_backup::is_whole(path) {
+        let advice = "give it to `corestone snapshot restore` and then to `corestone ctl keyspace restore \
+                      --all`, or name one keyspace's directory or file in it";
+        (Kind::Whole, "a backup of every keyspace", advice)
     } else if shards::file_of(path, 0).exists() {
         let advice = "load it with `corestone ctl keyspace restore`, or give one shard's file to \
                       `corestone snapshot`";
-        (Kind::Shards, "the backup of a sharded keyspace", advice)
+        (Kind::Shards, "the directory of one keyspace's backup", advice)
     } else if path.join(IDENTITY_NAME).exists() {
         let advice = "make a backup with `corestone ctl snapshot save`, or with `corestone snapshot \
                       salvage` if the member is stopped";

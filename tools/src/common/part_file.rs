@@ -42,6 +42,11 @@ impl PartFile {
         &self.path
     }
 
+    /// The final name, as an absolute path.
+    pub(crate) fn destination(&self) -> &Path {
+        &self.destination
+    }
+
     pub(crate) fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.file.write_all(bytes)
     }
@@ -62,9 +67,20 @@ impl PartFile {
         }
     }
 
+    /// Makes the contents durable, so that the commit is quick.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        self.file.sync_all()
+    }
+
+    /// Like [`PartFile::commit`], under another name in the same directory.
+    pub(crate) fn commit_as(mut self, destination: &Path) -> io::Result<()> {
+        self.destination = std::path::absolute(destination)?;
+        self.commit()
+    }
+
     /// Makes the file durable under its final name.
     pub(crate) fn commit(self) -> io::Result<()> {
-        self.file.sync_all()?;
+        self.sync()?;
         std::fs::rename(&self.path, &self.destination)?;
         sync_directory(self.destination.parent().expect("the path is absolute and names a file"))
     }

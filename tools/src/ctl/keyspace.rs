@@ -5,6 +5,7 @@
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::path::PathBuf;
 
+use api::keyspace::SettingsChange;
 use api::policy::Root;
 use clap::{Args, Subcommand, ValueEnum};
 use corestone_client::{KeyspaceInfo, KeyspaceKind, KeyspaceOptions, ResponseHeader, Retention};
@@ -21,10 +22,12 @@ use super::options::CtlOptions;
 use super::policy::PolicyArguments;
 use super::printer::Format::{Json, Simple, Table};
 use super::printer::{Output, Printer};
+use super::restore::Restore;
 use super::{capacity, json, keyspace_status, restore, root};
 use crate::common::bump::BumpArguments;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 use crate::common::root_password::RootArguments;
+use crate::common::saved_settings::SavedSettings;
 use crate::common::size::human_size;
 
 /// A quota outside these bounds probably has a missing or wrong unit.
@@ -40,13 +43,22 @@ pub(super) enum KeyspaceCommand {
         #[command(flatten)]
         settings: Settings,
     },
-    /// Create a keyspace from a backup, with any number of shards
+    /// Create a keyspace from a backup, with any number of shards, or every keyspace from a backup of all
+    #[command(
+        override_usage = "corestone ctl keyspace restore [OPTIONS] <NAME> <FILE|DIR>\n       \
+                                corestone ctl keyspace restore [OPTIONS] --all <DIR>"
+    )]
     Restore {
         /// The new keyspace's name
-        name: String,
-        /// A backup of corestone or etcd, or the directory of a sharded keyspace's backup
-        #[arg(value_name = "FILE|DIR")]
-        source: PathBuf,
+        #[arg(required_unless_present = "all")]
+        name: Option<String>,
+        /// A backup of corestone or etcd, or the directory of one keyspace's backup
+        #[arg(value_name = "FILE|DIR", required_unless_present = "all")]
+        source: Option<PathBuf>,
+        /// Restore every keyspace that `snapshot save --all` has saved in this directory, with its settings. The
+        /// members must come from `corestone snapshot restore DIR`, which restores the default keyspace
+        #[arg(long, value_name = "DIR", conflicts_with = "name")]
+        all: Option<PathBuf>,
         #[command(flatten)]
         bump: BumpArguments,
         #[command(flatten)]
@@ -127,11 +139,36 @@ enum CompactionMode {
 }
 
 impl Settings {
-    pub(super) fn options(&self) -> Result<KeyspaceOptions, Failure> {
-        let (shards, quota_bytes) =
-            (self.shards.unwrap_or(1), self.limits.quota_backend_bytes.unwrap_or(0));
-        let retention = self.limits.retention()?;
-        Ok(KeyspaceOptions { shards, quota_bytes, retention, ..KeyspaceOptions::default() })
+    /// The options that the flags give, or else a backup.
+    pub(super) fn options(
+        &self,
+        saved: Option<&SavedSettings>,
+    ) -> Result<KeyspaceOptions, Failure> {
+        let SettingsChange { quota_bytes, retention } = self.limits.change()?;
+        Ok(KeyspaceOptions {
+            shards: self.shards.unwrap_or(1),
+            quota_bytes: quota_bytes.or(saved.map(|it| it.quota_bytes)).unwrap_or_default(),
+            retention: retention.or(saved.map(|it| it.retention)).unwrap_or_default(),
+            is_restored: false,
+        })
+    }
+
+    /// The requests that give the keyspace `name` a backup's policy, except where the flags say otherwise.
+    pub(super) fn requests_over(&self, saved: &SavedSettings, name: &str) -> Vec<ConfigureRequest> {
+        let (mut requests, given) = (saved.requests(name), self.policy.request());
+        if given != ConfigureRequest::default() {
+            let settings = Some(update_request(name, SettingsChange::default()));
+            requests.push(ConfigureRequest { settings, ..given });
+        }
+        requests
+    }
+
+    fn is_any_given(&self) -> Result<bool, Failure> {
+        Ok(self.shards.is_some()
+            || self.limits.change()? != SettingsChange::default()
+            || self.policy.request() != ConfigureRequest::default()
+            || self.root.root_password_file.is_some()
+            || self.root.root_cn.is_some())
     }
 
     /// Creates the keyspace. An error comes with whether it may exist nevertheless.
@@ -153,7 +190,9 @@ impl Settings {
             });
         }
         let (shards, root) = (shape.shards.into(), root.map(root::credentials));
-        request.settings = Some(self.limits.update_of(name).map_err(certain)?);
+        let quota_bytes = Some(shape.quota_bytes).filter(|bytes| *bytes != 0);
+        let retention = Some(shape.retention).filter(|it| *it != Retention::Inherited);
+        request.settings = Some(update_request(name, SettingsChange { quota_bytes, retention }));
         request.creation = Some(Creation { shards, is_restored: shape.is_restored, root });
         let header = cluster.keyspace_list().await.map_err(|error| certain(error.into()))?.header;
         let mut client = AdminClient::connect(options).await.map_err(certain)?;
@@ -183,22 +222,9 @@ impl Limits {
         }
     }
 
-    fn update_of(&self, name: &str) -> Result<UpdateRequest, Failure> {
-        use update_request::Retention as Mode;
-        let (mode, retention_amount) = match self.retention()? {
-            _ if self.auto_compaction_retention.is_none() => (Mode::Unchanged, 0),
-            Retention::Inherited => (Mode::Inherited, 0),
-            Retention::Unlimited => (Mode::Unlimited, 0),
-            Retention::Seconds(seconds) => (Mode::Seconds, seconds),
-            Retention::Revisions(count) => (Mode::Revisions, count),
-        };
-        Ok(UpdateRequest {
-            name: name.to_owned(),
-            changes_quota: self.quota_backend_bytes.is_some(),
-            quota_bytes: self.quota_backend_bytes.unwrap_or(0),
-            retention: mode.into(),
-            retention_amount,
-        })
+    fn change(&self) -> Result<SettingsChange, Failure> {
+        let retention = self.auto_compaction_retention.is_some().then_some(self.retention()?);
+        Ok(SettingsChange { quota_bytes: self.quota_backend_bytes, retention })
     }
 
     fn retention(&self) -> Result<Retention, Failure> {
@@ -227,6 +253,24 @@ impl Limits {
     }
 }
 
+fn update_request(name: &str, change: SettingsChange) -> UpdateRequest {
+    use update_request::Retention as Mode;
+    let (mode, retention_amount) = match change.retention {
+        None => (Mode::Unchanged, 0),
+        Some(Retention::Inherited) => (Mode::Inherited, 0),
+        Some(Retention::Unlimited) => (Mode::Unlimited, 0),
+        Some(Retention::Seconds(seconds)) => (Mode::Seconds, seconds),
+        Some(Retention::Revisions(count)) => (Mode::Revisions, count),
+    };
+    UpdateRequest {
+        name: name.to_owned(),
+        changes_quota: change.quota_bytes.is_some(),
+        quota_bytes: change.quota_bytes.unwrap_or(0),
+        retention: mode.into(),
+        retention_amount,
+    }
+}
+
 pub(super) async fn run(command: KeyspaceCommand, ctl: &Invocation) -> Result<(), Failure> {
     match command {
         KeyspaceCommand::Create { name, settings } => {
@@ -234,15 +278,28 @@ pub(super) async fn run(command: KeyspaceCommand, ctl: &Invocation) -> Result<()
             settings.limits.warn_of_absurd_quota();
             capacity::check(&name, settings.shards.unwrap_or(1), &options).await?;
             let root = settings.root.read_or_ask(None, None).map_err(bad_arguments)?;
-            let created = settings.create(&name, settings.options()?, root, &options).await;
+            let created = settings.create(&name, settings.options(None)?, root, &options).await;
             printer.show_at(created.map_err(|(failure, _)| failure)?, &(name, "created"), None)
         }
-        KeyspaceCommand::Restore { name, source, bump, checks, settings } => {
-            let (options, printer) = start(ctl, CHANGE).await?;
+        KeyspaceCommand::Restore { name, source, all, bump, checks, settings } => {
+            let (options, printer) = &start(ctl, CHANGE).await?;
             settings.limits.warn_of_absurd_quota();
-            let header = restore::run(&name, &source, bump, checks, &settings, &options).await?;
+            let raise = bump.raise().map_err(|error| bad_arguments(error.to_string()))?;
+            let restore =
+                Restore { raise, checks, settings: &settings, options, keeps_root: false };
             let result = if checks.check_only { "can be restored" } else { "restored" };
-            printer.show_at(header, &(name, result), None)
+            let show =
+                |header, name: &str| printer.show_at(header, &(name.to_owned(), result), None);
+            match (all, name.zip(source)) {
+                (Some(_), _) if settings.is_any_given()? => Err(bad_arguments(
+                    "with --all, the settings come from the backup; to give others, restore that keyspace \
+                     alone from DIR/NAME"
+                        .to_owned(),
+                )),
+                (Some(directory), _) => restore::all::run(&directory, restore, show).await,
+                (None, Some((name, source))) => show(restore.run(&name, &source).await?, &name),
+                (None, None) => unreachable!("without --all, both are required"),
+            }
         }
         KeyspaceCommand::List => {
             let (options, printer) = start(ctl, LIST).await?;
@@ -270,7 +327,7 @@ pub(super) async fn run(command: KeyspaceCommand, ctl: &Invocation) -> Result<()
             let (options, printer) = start(ctl, CHANGE).await?;
             limits.warn_of_absurd_quota();
             let root = root.read_or_ask(None, None).map_err(bad_arguments)?;
-            update(limits.update_of(&name)?, &policy, root, &options).await?;
+            update(update_request(&name, limits.change()?), &policy, root, &options).await?;
             printer.show(&(name, "updated"))
         }
         KeyspaceCommand::Drop { name, yes } => {

@@ -35,7 +35,9 @@ use net::etcd::backup::Checksum;
 
 use crate::common::bump::{self, BumpArguments};
 use crate::common::directions::{self, BACKUP_COMMANDS, Kind};
+use crate::common::label::Label;
 use crate::common::root_password::{INHERITED, RootArguments};
+use crate::common::whole_backup;
 use crate::inspect::InspectError;
 
 /// Examine a backup, restore a member from one, or salvage one from a stopped member.
@@ -67,7 +69,8 @@ enum SnapshotCommand {
 
 #[derive(Debug, Args)]
 struct RestoreArguments {
-    /// A backup of corestone or etcd, as written by `corestone ctl snapshot save` or etcdctl
+    /// A backup of corestone or etcd, as written by `corestone ctl snapshot save` or etcdctl, or the directory of
+    /// `snapshot save --all`
     file: PathBuf,
     /// Do not verify the checksum; needed for a file copied from an etcd data directory
     #[arg(long)]
@@ -135,9 +138,13 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(if error.use_stderr() { failure } else { 0 });
         }
     };
-    let (file, done) = match &arguments.command {
-        SnapshotCommand::Status { file, write_out } => (file, status::describe(file, *write_out)),
-        SnapshotCommand::Restore(arguments) => (&arguments.file, restore(arguments)),
+    let (file, expected, done): (_, &[_], _) = match &arguments.command {
+        SnapshotCommand::Status { file, write_out } => {
+            (file, &[Kind::File], status::describe(file, *write_out))
+        }
+        SnapshotCommand::Restore(arguments) => {
+            (&arguments.file, &[Kind::File, Kind::Whole], restore(arguments))
+        }
         SnapshotCommand::Salvage(arguments) => return salvage::run(arguments),
     };
     // If the output cannot be written, the exit code still reports the outcome.
@@ -148,7 +155,7 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
         Err(error) => {
             let message =
-                directions::misplaced(file, &[Kind::File]).unwrap_or_else(|| error.with_remedy());
+                directions::misplaced(file, expected).unwrap_or_else(|| error.with_remedy());
             let _ = writeln!(io::stderr(), "Error: {}", redact(&message));
             ExitCode::FAILURE
         }
@@ -156,8 +163,19 @@ pub fn run_from(words: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn restore(arguments: &RestoreArguments) -> Result<String, SnapshotError> {
-    let open = || BackupFile::open(&arguments.file, arguments.skip_hash_check);
-    restore_member(&arguments.member, arguments.bump.raise()?, open)
+    let (given, is_whole) = (&arguments.file, whole_backup::is_whole(&arguments.file));
+    let file = if is_whole { &whole_backup::default_file(given) } else { given };
+    let open = || BackupFile::open(file, arguments.skip_hash_check);
+    let line = restore_member(&arguments.member, arguments.bump.raise()?, open)?;
+    let rest = format!(
+        "this restores only the default keyspace; once the members run, restore the others and all settings \
+         with `corestone ctl keyspace restore --all {}`",
+        given.display()
+    );
+    if let Some(warning) = is_whole.then_some(rest).or_else(|| Label::read(file)?.warning(file)) {
+        let _ = writeln!(io::stderr(), "Warning: {warning}");
+    }
+    Ok(line)
 }
 
 impl MemberArguments {

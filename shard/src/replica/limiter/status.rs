@@ -22,7 +22,7 @@ impl Replica {
             .collect()
     }
 
-    /// The quota, every limit of the keyspace, and the limits that `users` have.
+    /// The quota, every limit of the keyspace, and the limits that `users` have or are exempt from.
     pub(in crate::replica) fn policy_status<'u>(
         &self,
         users: impl IntoIterator<Item = &'u str>,
@@ -39,10 +39,14 @@ impl Replica {
             let (limit, max) = (TXN_OPS_NAME.to_owned(), policy.txn_ops_max.into());
             limits.push(LimitUse { limit, max, ..LimitUse::default() });
         }
+        let common = policy.limits_of(Some(EACH_USER));
         for user in std::iter::once(None).chain(users.into_iter().map(Some)) {
             let scope = Scope::of(&policy, user);
             let all = Limit::ALL.into_iter().zip(scope.limits);
-            for (limit, max) in all.filter(|(_, max)| user.is_none() || max.is_some()) {
+            let is_listed = |(limit, max): &(Limit, Option<u64>)| {
+                user.is_none() || max.or(common[*limit as usize]).is_some()
+            };
+            for (limit, max) in all.filter(is_listed) {
                 let refusals = self.limiter.refusals.as_ref().filter(|_| user.is_none());
                 limits.push(LimitUse {
                     limit: limit.name().to_owned(),

@@ -6,7 +6,7 @@ use corestone_client::{ExtendedOp, ExtendedTxn, Options};
 use kit::blocking::Client;
 use kit::process::{Cluster, Member, Mount, Release};
 use kit::runtime::block_on;
-use kit::tool::{Outcome, Running, binary_endpoint};
+use kit::tool::{Running, binary_endpoint};
 use tokio::task::JoinSet;
 
 use super::Site;
@@ -163,37 +163,42 @@ fn a_split_or_a_merge_that_would_hide_a_queue_or_a_semaphore_is_refused() {
 #[test]
 fn a_folder_without_its_manifest_is_restored_only_if_it_is_complete() {
     let (_guard, site) = (run_in_pairs(), Site::start());
-    load(&site.member, 1, 0, false);
-    site.root.ok(&format!("keyspace restore four {} --shards=4", site.save("default", "a.db")));
+    site.root.ok("keyspace create four --shards=4");
+    site.root.ok("put only key --keyspace=four");
     let backup = site.save("four", "four");
-    let remove = |name| std::fs::remove_file(format!("{backup}/{name}")).unwrap();
-    let restore = site.root.with(&format!("keyspace restore copy {backup} --check-only"));
-    remove("manifest.json");
-    assert_eq!(restore.run("--shards=4").succeeds().stderr, "");
-    remove("shard-2.db");
-    restore.fails("--shards=2", 1, "give their number");
-    remove("shard-3.db");
-    restore.fails("--shards=2", 1, "only the first of 4 shards");
+    let path = |name| format!("{backup}/{name}");
+    let restore = site.root.with(&format!("keyspace restore copy {backup}"));
+    for name in ["manifest.json", "shard-2.db", "shard-3.db"] {
+        std::fs::remove_file(path(name)).unwrap();
+    }
+    for flags in ["--shards=2", "--saved-shards=2"] {
+        restore.fails(flags, 1, "shard-2.db: it is missing, and the keyspace had 4 shards");
+    }
+    site.save("four/3", "four/shard-3.db");
+    site.save("four/1", "four/shard-2.db");
+    restore.fails("--shards=4", 1, "it is shard 1 of 4, not 2 of 4");
+    let alone = site.root.run(&format!("keyspace restore part {}", path("shard-2.db"))).succeeds();
+    assert!(alone.stderr.contains("holds only shard 1 of a keyspace with 4"), "{alone:?}");
+    site.save("four/2", "four/shard-2.db");
+    restore.fails("--saved-shards=2", 1, "is 4; remove --saved-shards");
+    let restored = restore.run("--shards=2").succeeds();
+    assert!(restored.stderr.contains("are of separate moments"), "{restored:?}");
+    assert_eq!(site.root.ok("get only --keyspace=copy"), "only\nkey\n");
 }
 
 #[test]
-fn a_second_restore_under_a_name_begins_above_the_first() {
+fn each_restore_under_a_name_begins_above_the_last() {
     let (_guard, site) = (run_in_pairs(), Site::start());
     let restore = format!("keyspace restore app {}", site.save("default", "a.db"));
-    let restore_with = |flags: &str| -> (i64, Outcome) {
-        let outcome = site.root.run(&format!("{restore}{flags}")).succeeds();
-        let got: serde_json::Value = site.root.ok("get k --keyspace=app -w json").parse().unwrap();
-        let gauge = r#"corestone_keyspace_revision{keyspace="app""#;
-        let revision = got["header"]["revision"].as_i64().unwrap();
-        crate::query::WAIT.until("the member has noted the revision", || {
-            let metrics = kit::http::get(&site.member.client_url(), "/metrics").text;
-            metrics.lines().any(|it| it.starts_with(gauge) && it.ends_with(&format!(" {revision}")))
-        });
+    let revision_with = |flags: &str| {
+        assert_eq!(site.root.run(&format!("{restore}{flags}")).succeeds().stderr, "");
+        let app = Client::at(site.member.client_url(), Some("app"));
+        app.put("key");
+        let revision = app.state().revision;
         site.root.ok("keyspace drop app --yes");
-        (revision, outcome)
+        revision
     };
-    let bump = " --bump-revision=1000 --mark-compacted";
-    let (first, outcome) = restore_with(bump);
-    assert!(outcome.stderr.contains("add the earlier amounts"), "{outcome:?}");
-    assert_eq!([first, restore_with("").0, restore_with(bump).0], [1_001, 1, 2_001]);
+    let flags = [" --bump-revision=0", "", "", " --bump-revision=1000 --mark-compacted"];
+    let revisions = flags.map(revision_with);
+    assert!(revisions[0] == 2 && revisions.is_sorted_by(|a, b| a < b), "{revisions:?}");
 }

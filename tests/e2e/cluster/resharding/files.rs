@@ -59,7 +59,7 @@ fn a_merge_checks_the_old_shards_and_places_each_lease() {
     write_backup(&swapped, &[0, 2, 1], b"");
     site.root.fails(&format!("keyspace restore new {swapped} --shards=2"), 1, "belongs to shard 2");
     write_backup(&backup, &[0, 1, 2, 3, 4], b"");
-    site.root.ok(&format!("keyspace restore new {backup} --shards=2"));
+    site.root.ok(&format!("keyspace restore new {backup} --shards=2 --bump-revision=0"));
     let states =
         ["new/0", "new/1"].map(|it| Client::at(site.member.client_url(), Some(it)).state());
     assert_eq!(states[0].keys.len() + states[1].keys.len(), 5);
@@ -68,9 +68,15 @@ fn a_merge_checks_the_old_shards_and_places_each_lease() {
         assert_eq!((state.revision, state.leases), (3, leases.collect()));
     }
     std::fs::remove_file(format!("{backup}/manifest.json")).unwrap();
-    for flag in ["", " --shards=1", " --shards=4"] {
-        site.root.fails(&format!("keyspace restore other {backup}{flag}"), 1, "give their number");
+    let restore = site.root.with(&format!("keyspace restore other {backup}"));
+    for flags in ["--check-only", "--shards=1", "--shards=5"] {
+        restore.fails(flags, 1, "give it as --saved-shards");
     }
+    restore.fails("--saved-shards=4", 1, "shard-4.db: a keyspace with 4 shards has no such file");
+    restore.fails("--saved-shards=6", 1, "shard-5.db: it is missing");
+    let restored = restore.run("--saved-shards=5 --shards=1").succeeds();
+    assert!(restored.stderr.contains("are of separate moments"), "{restored:?}");
+    assert_eq!(Client::at(site.member.client_url(), Some("other")).state().keys.len(), 5);
 }
 
 #[test]

@@ -13,8 +13,6 @@ use serde_json::Value;
 use crate::query::ctl;
 use crate::{TIMEOUT, corestone, run_in_pairs};
 
-const BUMP: i64 = 1_000_000_000;
-
 /// A member, and `ctl` as the root of all its keyspaces.
 struct Site {
     member: Member,
@@ -105,13 +103,12 @@ fn shards_that_grant_different_access_are_not_merged() {
 fn a_wrong_bump_is_refused_before_the_keyspace_exists() {
     let (_guard, site) = (run_in_pairs(), Site::start());
     let restore = site.root.with(&format!("keyspace restore new {}", site.save("default", "a.db")));
-    restore.run("--bump-revision=5").fails_with("must be used together");
-    restore.run("--mark-compacted").fails_with("must be used together");
-    for bump in [u64::MAX, u64::MAX / 2 - 9] {
-        restore.fails(&format!("--bump-revision={bump} --mark-compacted"), 1, "too large");
-    }
-    restore.ok("--bump-revision=5 --mark-compacted");
-    assert_eq!(Client::at(site.member.client_url(), Some("new")).state().revision, 6);
+    restore.fails("--bump-revision=0 --mark-compacted", 128, "needs a raised revision");
+    restore.fails(&format!("--bump-revision={}", i64::MAX - 9), 1, "too large");
+    // This is more than the clock can give.
+    let amount = 200_000_000_000_000;
+    restore.ok(&format!("--bump-revision={amount} --mark-compacted"));
+    assert_eq!(Client::at(site.member.client_url(), Some("new")).state().revision, 1 + amount);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use kit::random::{Random, chance, for_this_run};
 use kit::runtime::block_on_within;
 use kit::tool::Tool;
 
-use super::{BUMP, Site, keys};
+use super::{Site, keys};
 use crate::{TIMEOUT, run_in_pairs};
 
 /// Each number is followed by each, once. At first there are fewer keys than shards.
@@ -43,8 +43,8 @@ fn a_random_store_keeps_everything_between_any_numbers_of_shards() {
             let (before, expected) =
                 (revisions(&old).await, keys(&site.root.with("--keyspace=store")));
 
-            let bump = if chance(&mut random, 50) { BUMP } else { 0 };
-            replace(&site, step, *shards, bump);
+            let is_exact = chance(&mut random, 50);
+            replace(&site, step, *shards, is_exact);
             if step % 8 == 0 {
                 site.member.kill();
                 site.member.restart();
@@ -52,7 +52,7 @@ fn a_random_store_keeps_everything_between_any_numbers_of_shards() {
             let new = site.connect("store", "root", "secret").await;
             assert_eq!(new.shard_count(), *shards);
             assert_eq!(keys(&site.root.with("--keyspace=store")), expected, "step {step}");
-            check_revisions(&new, &before, bump).await;
+            check_revisions(&new, &before, is_exact).await;
             check_leases(&new, &leases).await;
             check_access(&site.connect("store", "ann", "own").await).await;
             for (ctl, id) in released.iter().flat_map(|ctl| newest.map(|id| (ctl, id))) {
@@ -100,13 +100,11 @@ async fn write(
     [ordinary, own]
 }
 
-fn replace(site: &Site, step: usize, shards: u16, bump: i64) {
+fn replace(site: &Site, step: usize, shards: u16, is_exact: bool) {
     let backup = site.save("store", &step.to_string());
     site.root.ok("keyspace drop store --yes");
-    let flag = if bump == 0 { "" } else { " --mark-compacted" };
-    site.root.ok(&format!(
-        "keyspace restore store {backup} --shards={shards} --bump-revision={bump}{flag}"
-    ));
+    let flag = if is_exact { " --bump-revision=0" } else { "" };
+    site.root.ok(&format!("keyspace restore store {backup} --shards={shards}{flag}"));
 }
 
 fn everything_at(revision: i64) -> RangeRequest<'static> {
@@ -121,12 +119,13 @@ async fn revisions(client: &ShardedClient) -> Vec<i64> {
     all
 }
 
-async fn check_revisions(client: &ShardedClient, before: &[i64], bump: i64) {
+async fn check_revisions(client: &ShardedClient, before: &[i64], is_exact: bool) {
     let (after, highest) = (revisions(client).await, *before.iter().max().unwrap());
     for (shard, revision) in after.iter().enumerate() {
-        assert_eq!(
-            *revision,
-            bump + if after.len() == before.len() { before[shard] } else { highest }
+        let exact = if after.len() == before.len() { before[shard] } else { highest };
+        assert!(
+            if is_exact { exact == *revision } else { highest < *revision },
+            "{before:?} {after:?}"
         );
         let earlier = client.shard(shard as u16).range(everything_at(revision - 1)).await;
         assert!(earlier.unwrap_err().to_string().contains("compacted"));

@@ -39,13 +39,20 @@ impl AdminClient {
         AdminClient::over(find_member(options).await?, options).await
     }
 
-    /// Connects for reading the selected keyspace as the cluster's operator, and returns its number of
-    /// shards too. `None` if the credentials are not the operator's.
+    /// Like [`AdminClient::connect`], without a login.
+    pub(super) async fn anonymous(options: &CtlOptions) -> Result<AdminClient, Failure> {
+        let (connection, request_timeout) = (find_member(options).await?, options.request_timeout);
+        Ok(AdminClient { connection, credentials: None, request_timeout })
+    }
+
+    /// Returns a client of the same member that reads the selected keyspace or shard as the cluster's operator, and
+    /// the keyspace's number of shards. `None` if the credentials are not the operator's.
     pub(super) async fn as_operator(
+        &self,
         options: &CtlOptions,
     ) -> Result<Option<(AdminClient, u16)>, Failure> {
         let Some(keyspace) = &options.keyspace else { return Ok(None) };
-        let (mut connection, ticket) = (find_member(options).await?, Ticket::draw(keyspace)?);
+        let (mut connection, ticket) = (self.connection.clone(), Ticket::draw(keyspace)?);
         let request_timeout = options.request_timeout;
         let asked = ticket.register(connection.clone(), options.credentials.as_ref());
         // A tenant's own backup must not depend on the default keyspace.
@@ -61,7 +68,7 @@ impl AdminClient {
             connection = find_member(&with_endpoint(options, url)).await?;
         }
         ticket.attach(&mut connection)?;
-        let shards = if keyspace.contains('/') { 1 } else { access.shards as u16 };
+        let shards = access.shards as u16;
         Ok(Some((AdminClient { connection, credentials: None, request_timeout }, shards)))
     }
 
@@ -88,6 +95,11 @@ impl AdminClient {
         };
         client.log_in().await?;
         Ok(client)
+    }
+
+    /// The connection, with its keyspace and its token.
+    pub(super) fn connection(&self) -> &Connection {
+        &self.connection
     }
 
     /// Whether the server is known to be etcd.

@@ -17,7 +17,7 @@ use crate::common::failure::Failure;
 use crate::ctl::connection::without_keyspace;
 use crate::ctl::options::CtlOptions;
 
-pub(super) const CHOOSE: &str = "use --keyspace, or a fixed keyspace's own port,";
+const CHOOSE: &str = "use --keyspace, or a fixed keyspace's own port,";
 /// The most items of a list in a note.
 const LISTED_MAX: usize = 10;
 

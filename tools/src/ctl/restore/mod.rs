@@ -7,14 +7,13 @@
 //!   before, so one whose outcome is unknown is sent again.
 //! - The command never drops a keyspace. After a failure, it says how to.
 
+pub(super) mod all;
 mod fit;
 mod free_space;
 
-use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use api::keyspace::KeyspaceOptions;
 use api::revision::Raise;
 use api::status::{
     AUTH_OLD_REVISION, Code, KEYSPACE_EXISTS, NO_SPACE, PERMISSION_DENIED, REQUEST_TOO_LARGE,
@@ -26,16 +25,18 @@ use free_space::FreeSpace;
 use member::base::safe_text::Quoted;
 use member::driver::clock::unix_us;
 use member::files::data_directory::random_u64;
+use net::etcd::method::Method;
+use net::etcd::proto::corestonepb::ConfigureRequest;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::admin::others::listed;
+use super::admin::client::AdminClient;
+use super::admin::others::{listed, note, warn};
 use super::connection::{connect, with_keyspace};
 use super::keyspace::Settings;
 use super::options::CtlOptions;
 use crate::common::batches::{KeyspaceBackup, ShardBatch};
-use crate::common::bump::BumpArguments;
-use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
+use crate::common::failure::{EXIT_ERROR, Failure};
 use crate::common::root_password::INHERITED;
 use crate::common::signals::StopSignals;
 
@@ -57,78 +58,112 @@ pub(super) struct Checks {
     /// Change the number of shards although clients may then miss the keys of a queue or a semaphore
     #[arg(long)]
     skip_queue_check: bool,
+    /// The number of shards that the keyspace had, for a directory that has no manifest and only files of
+    /// release 0.2.4 or older; too low a number loses keys
+    #[arg(long, value_name = "N", conflicts_with = "all")]
+    saved_shards: Option<u16>,
 }
 
-/// Restores `source` as the keyspace `name`. Returns the header of the response to its creation.
-pub(super) async fn run(
-    name: &str,
-    source: &Path,
-    bump: BumpArguments,
-    checks: Checks,
-    settings: &Settings,
-    options: &CtlOptions,
-) -> Result<ResponseHeader, Failure> {
-    let shape = settings.options()?;
-    let raise =
-        bump.raise().map_err(|error| Failure::new(EXIT_BAD_ARGUMENTS, error.to_string()))?;
-    let mut backup = KeyspaceBackup::open(source, settings.shards, raise).map_err(failure)?;
-    for warning in backup.warnings() {
-        writeln!(io::stderr(), "Warning: {warning}")?;
-    }
-    if !checks.skip_queue_check {
-        check_queues(&backup)?;
-    }
-    let mut space = fit::check(name, backup.needs(), shape.quota_bytes, checks, options).await?;
-    if checks.check_only {
-        return Ok(connect(options.clone())?.keyspace_list().await?.header);
-    }
-    let root = settings.root.read_or_ask(backup.inherits_root().then_some(INHERITED), None);
-    let root = root.map_err(failure)?;
-    if let Some(root) = &root {
-        backup.set_root(root);
-    } else if backup.inherits_root() {
-        writeln!(
-            io::stderr(),
-            "Warning: {INHERITED}. Root inherits this cluster's password, or has none if \
-             authentication is off here; give it one with `corestone ctl keyspace reset-root {name}`"
-        )?;
-    }
-    let (shards, has_authentication) = (backup.shards(), backup.has_authentication());
-    let remedy = format!("run `corestone ctl keyspace drop {name}` and restore it again");
-    let shape = KeyspaceOptions { shards, is_restored: true, ..shape };
-    let header = settings.create(name, shape, None, options).await;
-    let header = header.map_err(|(failure, may_exist)| {
-        let advice = match may_exist {
-            _ if failure.is(&KEYSPACE_EXISTS) => format!(
-                "; choose another name or, if it is left from an interrupted restore, {remedy}"
-            ),
-            _ if failure.is(&USER_EMPTY) || failure.is(&PERMISSION_DENIED) => {
-                "; restore as the cluster's root, with --user".to_owned()
+/// How the command restores a keyspace.
+#[derive(Clone, Copy)]
+pub(super) struct Restore<'a> {
+    pub raise: Option<Raise>,
+    pub checks: Checks,
+    pub settings: &'a Settings,
+    pub options: &'a CtlOptions,
+    /// The cluster has authentication on, and comes from the same backup. A keyspace that had inherited its root's
+    /// password does so again.
+    pub keeps_root: bool,
+}
+
+impl Restore<'_> {
+    /// Restores `source` as the keyspace `name`. Returns the header of the response to its creation.
+    pub(super) async fn run(self, name: &str, source: &Path) -> Result<ResponseHeader, Failure> {
+        let Restore { raise, checks, settings, options, keeps_root } = self;
+        // A wrong flag is reported before the backup is read.
+        settings.options(None)?;
+        let shards = (checks.saved_shards, settings.shards);
+        let mut backup = KeyspaceBackup::open(source, shards, raise).map_err(failure)?;
+        backup.warnings().iter().for_each(|text| warn(text));
+        if !checks.skip_queue_check {
+            check_queues(&backup)?;
+        }
+        let mut shape = settings.options(backup.settings())?;
+        (shape.shards, shape.is_restored) = (backup.shards(), true);
+        let mut space =
+            fit::check(name, backup.needs(), shape.quota_bytes, checks, options).await?;
+        if checks.check_only {
+            return Ok(connect(options.clone())?.keyspace_list().await?.header);
+        }
+        let lacks_root = backup.inherits_root() && !keeps_root;
+        let root =
+            settings.root.read_or_ask(lacks_root.then_some(INHERITED), None).map_err(failure)?;
+        if let Some(root) = &root {
+            backup.set_root(root);
+        } else if lacks_root {
+            warn(&format!(
+                "{INHERITED}. Root inherits this cluster's password, or has none if authentication is off \
+             here; give it one with `corestone ctl keyspace reset-root {name}`"
+            ));
+        }
+        let has_authentication = backup.has_authentication();
+        let remedy = format!("run `corestone ctl keyspace drop {name}` and restore it again");
+        let header = settings.create(name, shape, None, options).await;
+        let header = header.map_err(|(failure, may_exist)| {
+            let advice = match may_exist {
+                _ if failure.is(&KEYSPACE_EXISTS) => format!(
+                    "; choose another name or, if it is left from an interrupted restore, {remedy}"
+                ),
+                _ if failure.is(&USER_EMPTY) || failure.is(&PERMISSION_DENIED) => {
+                    "; restore as the cluster's root, with --user".to_owned()
+                }
+                true => format!("; if the keyspace was created, {remedy}"),
+                false => String::new(),
+            };
+            failure.with_code(EXIT_ERROR).reworded(|why| format!("{why}{advice}"))
+        })?;
+        // The time is read now that the name is taken, so an earlier keyspace of that name has made its last revision.
+        if raise.is_some_and(|raise| backup.raise(raise, unix_us())) {
+            warn(Raise::CLOCK_WARNING);
+        }
+        let mut signals = StopSignals::catch()?;
+        let fill = async {
+            // The keyspace serves no client before it has its limits.
+            if let Some(saved) = backup.settings() {
+                configure(settings.requests_over(saved, name), options).await?;
             }
-            true => format!("; if the keyspace was created, {remedy}"),
-            false => String::new(),
+            send_all(name, backup, &mut space, options).await
         };
-        failure.with_code(EXIT_ERROR).reworded(|why| format!("{why}{advice}"))
-    })?;
-    // The time is read now that the name is taken, so an earlier keyspace of that name has made its last revision.
-    if raise.is_some_and(|raise| backup.raise(raise, unix_us())) {
-        writeln!(io::stderr(), "Warning: {}", Raise::CLOCK_WARNING)?;
+        let sent = tokio::select! {
+            sent = fill => sent,
+            _ = signals.next() => Err(failure("interrupted by a signal")),
+        };
+        sent.map_err(|failure| {
+            failure
+                .with_code(EXIT_ERROR)
+                .reworded(|why| format!("{why}\nThe restore of {name} is incomplete: {remedy}."))
+        })?;
+        match (has_authentication, keeps_root) {
+            (true, false) if root.is_none() => {
+                note("authentication is on in it, with the users and passwords of the backup");
+            }
+            (false, true) => warn(&format!(
+                "authentication was off in {name} and is now on, with the password of the cluster's root"
+            )),
+            _ => {}
+        }
+        Ok(header)
     }
-    let mut signals = StopSignals::catch()?;
-    let sent = tokio::select! {
-        sent = send_all(name, backup, &mut space, options) => sent,
-        _ = signals.next() => Err(failure("interrupted by a signal")),
-    };
-    sent.map_err(|failure| {
-        failure
-            .with_code(EXIT_ERROR)
-            .reworded(|why| format!("{why}\nThe restore of {name} is incomplete: {remedy}."))
-    })?;
-    if has_authentication && root.is_none() {
-        let note = "authentication is on in it, with the users and passwords of the backup";
-        writeln!(io::stderr(), "Note: {note}")?;
+}
+
+async fn configure(requests: Vec<ConfigureRequest>, options: &CtlOptions) -> Result<(), Failure> {
+    if !requests.is_empty() {
+        let mut client = AdminClient::connect(options).await?;
+        for request in requests {
+            client.call::<()>(Method::KeyspacesConfigure, request).await?;
+        }
     }
-    Ok(header)
+    Ok(())
 }
 
 fn check_queues(backup: &KeyspaceBackup) -> Result<(), Failure> {

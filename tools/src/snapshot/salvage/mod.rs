@@ -37,7 +37,8 @@ use output::Output;
 use report::Report;
 use source::Checkpoints;
 
-use crate::common::shards::PartDirectory;
+use crate::common::label::Label;
+use crate::common::shards::{Manifest, PartDirectory};
 use crate::inspect::{Group, Inventory, lock_stopped};
 
 /// Exit code: the backup was written, but data is missing from it.
@@ -177,7 +178,10 @@ fn salvage_shards(shards: &[&Group], output: &Output) -> Result<Vec<Report>, Sna
     let save = |group: &&Group| salvage_group(group, &output.of_shard(&directory, group.shard));
     let reports = shards.iter().map(save).collect::<Result<_, _>>()?;
     let Group { keyspace, options, .. } = shards[0];
-    directory.commit(keyspace, options.shards).map_err(|error| output.failed(&error))?;
+    // A stopped member may lack a write to one shard, and have a later one to another.
+    let manifest =
+        Manifest { keyspace: keyspace.clone(), shards: options.shards, ..Manifest::default() };
+    directory.commit(&manifest).map_err(|error| output.failed(&error))?;
     Ok(reports)
 }
 
@@ -194,7 +198,8 @@ fn salvage_group(group: &Group, output: &Output) -> Result<Report, SnapshotError
             log.truncation_risk().unwrap_or("the log's first entry is not in the WAL")
         )));
     }
-    let salvage = Salvage { log: &log, output };
+    let salvage =
+        Salvage { log: &log, output, label: Label::of_shard(group.shard, group.options.shards) };
     for start in checkpoints.newest_first().map(Some).chain([None]) {
         if log.end_after(start.map_or(0, |(_, meta)| meta.applied_index)) < end {
             continue;
@@ -220,6 +225,7 @@ fn salvage_group(group: &Group, output: &Output) -> Result<Report, SnapshotError
 struct Salvage<'a> {
     log: &'a Log,
     output: &'a Output,
+    label: Label,
 }
 
 impl Salvage<'_> {
@@ -279,7 +285,7 @@ impl Salvage<'_> {
         }
         report.add_losses(losses, engine.auth().is_enabled());
         report.summarize(engine, self.output.final_path())?;
-        self.output.write(&mut store)?;
+        self.output.write(&mut store, self.label)?;
         Ok(report)
     }
 }

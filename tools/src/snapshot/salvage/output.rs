@@ -13,6 +13,7 @@ use member::driver::pages::spill_file::{SpillFile, SpillSpace};
 use net::etcd::backup::{Checksum, Export};
 
 use super::{Failure, NewStore, SnapshotError, WorkingStore};
+use crate::common::label::Label;
 use crate::common::part_file::PartFile;
 use crate::common::shards::PartDirectory;
 
@@ -68,7 +69,7 @@ impl Output {
     }
 
     /// Writes a backup of `store`. On failure, removes the partial file.
-    pub(super) fn write(&self, store: &mut impl WorkingStore) -> Result<(), Failure> {
+    pub(super) fn write(&self, store: &mut impl WorkingStore, label: Label) -> Result<(), Failure> {
         let mut file = PartFile::create(&self.path).map_err(|error| self.failed(&error))?;
         let mut export = Export::new(store.engine())?;
         export.spill().open();
@@ -78,7 +79,10 @@ impl Output {
         let mut checksum = Checksum::default();
         while !export.is_finished() {
             let step = export.step(store.engine(), &mut WorkBudget::new(STEP_WORK_UNITS))?;
-            if let Some(piece) = step.expect("the store is not compacted during the export") {
+            if let Some(mut piece) = step.expect("the store is not compacted during the export") {
+                if bar.is_none() {
+                    label.write_into(&mut piece.bytes);
+                }
                 checksum.update(&piece.bytes);
                 let end = export.is_finished().then(|| checksum.clone().finish());
                 for bytes in [&piece.bytes[..], end.as_ref().map_or(&[], |end| end)] {
