@@ -22,7 +22,7 @@ func TestAClaimWhoseResultIsGoneIsTakenBack(t *testing.T) {
 	}
 	kept, claimer := tc.Must(s.Take(ctx, "q"))(t), tc.Must(s.claimerOf("q", "jobs/", "claims/"))(t)
 	lost := ClaimRequest{Prefix: claimer.jobs, Marks: claimer.marks, Lease: s.id, Value: []byte("lost")}
-	tc.Same(t, len(tc.Must(claimer.claimOnce(lost, false))(t).Jobs), 1)
+	tc.Same(t, len(tc.Must(claimer.claimOnce(lost, ""))(t).Jobs), 1)
 	tc.Check(t, claimer.takeBack("lost"))
 	late := TxnRequest{If: []Compare{{Key: claimer.guard, Field: FieldVersion}}, Then: []Op{lost}}
 	tc.Same(t, tc.Must(c.Txn(ctx, late))(t).Succeeded, false)

@@ -51,8 +51,12 @@ func (c *claimer) takeInTurn(ctx context.Context, limit int) (ClaimResponse, err
 	place := waiter{claimer: c}
 	defer place.leave()
 	// A queue's newcomer claims at once, so that a backlog is not handed out one waiter after another.
-	for yields := c.isSemaphore; ; yields = false {
-		found, err := persist(ctx, func() (page, error) { return c.search(ctx, limit, yields) })
+	var yieldsBelow string
+	if c.isSemaphore {
+		yieldsBelow = PrefixEnd(c.waiters)
+	}
+	for ; ; yieldsBelow = place.yieldsBelow() {
+		found, err := persist(ctx, func() (page, error) { return c.search(ctx, limit, yieldsBelow) })
 		if err != nil || len(found.Jobs) > 0 {
 			return found.ClaimResponse, err
 		}
@@ -63,11 +67,11 @@ func (c *claimer) takeInTurn(ctx context.Context, limit int) (ClaimResponse, err
 }
 
 // search claims until it has a key, or has examined all. It then has the revision of its first claim.
-func (c *claimer) search(ctx context.Context, limit int, yields bool) (page, error) {
-	found, err := c.claim(ctx, limit, "", yields)
+func (c *claimer) search(ctx context.Context, limit int, yieldsBelow string) (page, error) {
+	found, err := c.claim(ctx, limit, "", yieldsBelow)
 	first := found.Revision
 	for err == nil && len(found.Jobs) == 0 && found.Next != "" {
-		found, err = c.claim(ctx, limit, found.Next, yields)
+		found, err = c.claim(ctx, limit, found.Next, yieldsBelow)
 	}
 	if err == nil && len(found.Jobs) == 0 {
 		found.Revision = first
@@ -93,7 +97,7 @@ func countOf(prefix string) RangeRequest {
 }
 
 // claim runs in a goroutine, which learns the outcome even if the context ends, and then releases the jobs.
-func (c *claimer) claim(ctx context.Context, limit int, start string, yields bool) (page, error) {
+func (c *claimer) claim(ctx context.Context, limit int, start, yieldsBelow string) (page, error) {
 	if ctx.Err() != nil {
 		return page{}, causeOf(ctx)
 	}
@@ -102,7 +106,7 @@ func (c *claimer) claim(ctx context.Context, limit int, start string, yields boo
 	go func() {
 		number := strconv.FormatUint(c.session.claims.Add(1), 10)
 		var err error
-		found, err = c.claimOnce(ClaimRequest{c.jobs, c.marks, limit, c.session.id, []byte(number), start}, yields)
+		found, err = c.claimOnce(ClaimRequest{c.jobs, c.marks, limit, c.session.id, []byte(number), start}, yieldsBelow)
 		if errors.Is(err, ErrOutcomeUnknown) {
 			go c.insist(func() error { return c.takeBack(number) })
 			// Whatever it has taken goes back, so the caller may claim again.
@@ -124,14 +128,14 @@ func (c *claimer) claim(ctx context.Context, limit int, start string, yields boo
 	}
 }
 
-// claimOnce takes nothing if it yields and the line is not empty.
-func (c *claimer) claimOnce(r ClaimRequest, yields bool) (page, error) {
+// claimOnce takes nothing if the line has a key below yieldsBelow.
+func (c *claimer) claimOnce(r ClaimRequest, yieldsBelow string) (page, error) {
 	for {
 		known, _ := c.session.guards.Load(c.guard)
 		version, _ := known.(int64)
 		conditions := []Compare{{Key: c.guard, Field: FieldVersion, Number: version}}
-		if yields {
-			conditions = append(conditions, Compare{Key: c.waiters, End: PrefixEnd(c.waiters), Field: FieldVersion})
+		if yieldsBelow != "" {
+			conditions = append(conditions, Compare{Key: c.waiters, End: yieldsBelow, Field: FieldVersion})
 		}
 		response, err := c.client.Txn(c.session.ctx, TxnRequest{If: conditions, Then: []Op{r}, Else: []Op{RangeRequest{Key: c.guard}}})
 		if err != nil {

@@ -48,6 +48,17 @@ func TestWaitersPassFrozenOnesAndKeepTheirOrder(t *testing.T) {
 	awaitLine(ctx, t, c, "q", 0)
 }
 
+func TestTheFirstWaiterYieldsToOneThatRejoinsBeforeIt(t *testing.T) {
+	ctx, _, c := start(t, tc.Options{})
+	taken := begin(ctx, tc.Must(c.NewSession(ctx, time.Hour))(t).Take, "q")
+	awaitLine(ctx, t, c, "q", 1)
+	freeze(ctx, t, c, "q", 1)
+	began := time.Now()
+	tc.Must(c.Enqueue(ctx, "q", nil))(t)
+	tc.Must(taken())(t)
+	tc.Same(t, turnTimeout <= time.Since(began), true)
+}
+
 func TestASemaphoresNewcomerYieldsToTheLineUntilThatIsFrozen(t *testing.T) {
 	ctx, _, c := start(t, tc.Options{})
 	s := tc.Must(c.NewSession(ctx, time.Hour))(t)

@@ -26,6 +26,7 @@ const (
 type waiter struct {
 	*claimer
 	key      string // empty until it has to wait
+	hasPlace bool   // its key was not refused
 	nextLook time.Time
 	// usualExcess is the number of jobs less that of marks while no job is free. It is 0, unless a job was
 	// deleted while it was held.
@@ -75,6 +76,15 @@ func (w *waiter) wait(ctx context.Context, last page) error {
 	return err
 }
 
+// yieldsBelow returns the waiter's key, unless its next claim ignores the line. After the line was deleted, an
+// earlier waiter may put its key again at any time.
+func (w *waiter) yieldsBelow() string {
+	if w.passed.Exists() || !w.hasPlace {
+		return ""
+	}
+	return w.key
+}
+
 // stand puts the waiter's key unless it exists, and returns the key before it, if there is one.
 func (w *waiter) stand(ctx context.Context, isNew bool) (ahead string, revision int64, err error) {
 	lastTwo := RangeRequest{Key: w.waiters, End: w.key + "\x00", Limit: 2, Order: SortDescend, KeysOnly: true}
@@ -88,6 +98,7 @@ func (w *waiter) stand(ctx context.Context, isNew bool) (ahead string, revision 
 		joined, err := w.client.Txn(ctx, TxnRequest{Then: []Op{PutRequest{Key: w.key, Lease: w.session.id}, lastTwo}})
 		if isRefusedForSpace(err) {
 			// Without a place, it acts like the first in line.
+			w.hasPlace = false
 			return "", 0, nil
 		} else if err != nil {
 			return "", 0, err
@@ -95,6 +106,7 @@ func (w *waiter) stand(ctx context.Context, isNew bool) (ahead string, revision 
 		line = *joined.Responses[1].Range
 		line.Revision = joined.Revision
 	}
+	w.hasPlace = true
 	if len(line.KVs) == 2 {
 		ahead = line.KVs[1].Key
 	}

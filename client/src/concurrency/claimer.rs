@@ -113,25 +113,29 @@ impl Claimer {
         let taking = async {
             let mut waiter = Waiter::new(self);
             // A queue's newcomer claims at once, so that a backlog is not handed out one waiter after another.
-            let mut yields = self.names.is_semaphore;
+            let mut yields_below = self.names.is_semaphore.then(|| prefix_end(&self.names.waiters));
             loop {
-                let page = persist(|| self.search(limit, yields)).await?;
+                let page = persist(|| self.search(limit, &yields_below)).await?;
                 if !page.holds.is_empty() {
                     return Ok(page.holds);
                 }
                 waiter.wait(&page).await?;
-                yields = false;
+                yields_below = waiter.yields_below();
             }
         };
         while_alive(&self.lease, taking).await
     }
 
     /// Claims until it has a key, or has examined all. The page then has the revision of the first claim.
-    async fn search(self: &Arc<Claimer>, limit: u32, yields: bool) -> Result<Page, Error> {
-        let mut page = self.claim(limit, Vec::new(), yields).await?;
+    async fn search(
+        self: &Arc<Claimer>,
+        limit: u32,
+        yields_below: &Option<Vec<u8>>,
+    ) -> Result<Page, Error> {
+        let mut page = self.claim(limit, Vec::new(), yields_below.clone()).await?;
         let revision = page.revision;
         while page.holds.is_empty() && !page.next.is_empty() {
-            page = self.claim(limit, page.next, yields).await?;
+            page = self.claim(limit, page.next, yields_below.clone()).await?;
         }
         if page.holds.is_empty() && self.names.is_semaphore && self.is_empty().await? {
             let message = "corestone: the semaphore has no permits; set their number first";
@@ -151,12 +155,12 @@ impl Claimer {
         self: &Arc<Claimer>,
         limit: u32,
         start: Vec<u8>,
-        yields: bool,
+        yields_below: Option<Vec<u8>>,
     ) -> Result<Page, Error> {
         let claimer = Arc::clone(self);
         let task = self.runtime.spawn(async move {
             let number = claimer.calls.next_number().to_string();
-            let page = claimer.claim_as(&number, limit, &start, yields).await;
+            let page = claimer.claim_as(&number, limit, &start, yields_below.as_deref()).await;
             if page.as_ref().is_err_and(Error::is_outcome_unknown) {
                 tokio::spawn(async move { claimer.insist(|| claimer.take_back(&number)).await });
             }
@@ -165,17 +169,17 @@ impl Claimer {
         task.await.unwrap_or(Err(Error::Closed))
     }
 
-    /// Takes nothing if it `yields` and the line is not empty.
+    /// Takes nothing if the line has a key below `yields_below`.
     async fn claim_as(
         self: &Arc<Claimer>,
         number: &str,
         limit: u32,
         start: &[u8],
-        yields: bool,
+        yields_below: Option<&[u8]>,
     ) -> Result<Page, Error> {
         let (Names { prefix, marks, waiters, .. }, lease) = (&self.names, self.lease_id);
-        let line_end = prefix_end(waiters);
-        let is_line_empty = Guard { range_end: &line_end, ..Compare::version(waiters).equal(0) };
+        let is_first =
+            yields_below.map(|range_end| Guard { range_end, ..Compare::version(waiters).equal(0) });
         let claim = ClaimRequest { prefix, marks, limit, lease, value: number.as_bytes(), start };
         loop {
             let version = locked(&self.calls.guards).get(&self.guard_key).copied().unwrap_or(0);
@@ -183,7 +187,7 @@ impl Claimer {
                 .when(Compare::version(&self.guard_key).equal(version))
                 .then(ExtendedOp::claim(claim))
                 .or_else_get(&self.guard_key);
-            let txn = if yields { txn.when(is_line_empty) } else { txn };
+            let txn = is_first.into_iter().fold(txn, ExtendedTxn::when);
             let response = self.client.extended_txn(&txn).await?.body;
             let revision = response.txn.revision;
             if response.txn.succeeded {

@@ -46,6 +46,8 @@ pub(super) struct Waiter<'c> {
     /// Empty until it has to wait.
     key: Vec<u8>,
     is_new: bool,
+    /// Its key was not refused.
+    has_place: bool,
     /// The revision of its last search, until it has found another waiter ahead or has met an error.
     searched_at: Option<i64>,
     next_look: Instant,
@@ -64,6 +66,7 @@ impl<'c> Waiter<'c> {
             claimer,
             key: Vec::new(),
             is_new: true,
+            has_place: false,
             searched_at: None,
             next_look: Instant::now(),
             usual_excess: 0,
@@ -92,6 +95,12 @@ impl<'c> Waiter<'c> {
         }
     }
 
+    /// The waiter's key, unless its next claim ignores the line. After the line was deleted, an earlier waiter may
+    /// put its key again at any time.
+    pub fn yields_below(&self) -> Option<Vec<u8>> {
+        (self.has_place && self.passed.is_none()).then(|| self.key.clone())
+    }
+
     async fn wait_for_turn(&mut self) -> Result<(), Error> {
         while self.passed.is_none() {
             let searched_at = self.searched_at.take();
@@ -118,6 +127,7 @@ impl<'c> Waiter<'c> {
             ..RangeRequest::default()
         };
         let second = |line: &KvList, revision| Some((line.iter().nth(1)?.key.to_vec(), revision));
+        self.has_place = true;
         if !std::mem::take(&mut self.is_new) {
             let line = client.range(last_two).await?;
             if line.kvs.first().is_some_and(|own| own.key == self.key) {
@@ -128,7 +138,10 @@ impl<'c> Waiter<'c> {
         let join = Txn::new().then(RequestOp::Put(put)).then(RequestOp::Range(last_two));
         let joined = match client.txn(&join).await {
             // Without a place, it acts like the first in line.
-            Err(error) if is_refused_for_space(&error) => return Ok(None),
+            Err(error) if is_refused_for_space(&error) => {
+                self.has_place = false;
+                return Ok(None);
+            }
             outcome => outcome?,
         };
         let [_, ResponseOp::Range(line)] = &joined.responses[..] else { return Err(WRONG_RESULT) };

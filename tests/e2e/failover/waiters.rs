@@ -55,6 +55,25 @@ fn entries(member: &Member) -> u64 {
 }
 
 #[test]
+fn the_first_waiter_yields_to_one_that_rejoins_before_it() {
+    run(async {
+        let member = start(&[]);
+        let client = connect(options([&member])).await;
+        let session = client.session(600).await.unwrap();
+        let rejoin = async {
+            await_line(&client, "q", 1).await;
+            client.put(format!("q/waiters/{:019}-0-0", 0), "").await.unwrap();
+            let began = Instant::now();
+            client.enqueue("q", "job").await.unwrap();
+            began
+        };
+        let (job, began) = tokio::join!(session.take("q"), rejoin);
+        assert!(Duration::from_millis(500) <= began.elapsed(), "the other's turn comes first");
+        job.unwrap().finish().await.unwrap();
+    });
+}
+
+#[test]
 fn each_job_wakes_the_oldest_waiter_alone() {
     const WAITERS: usize = 100;
     run(async {
