@@ -168,6 +168,15 @@ impl LeaseView {
         self.0.borrow().state() == LeaseState::Expired
     }
 
+    /// Returns the deadline once it is later than `known`.
+    pub(crate) async fn renewed(mut self, known: Instant) -> Instant {
+        let renewed = self.0.wait_for(|record| known < record.deadline).await.map(|it| it.deadline);
+        match renewed {
+            Ok(deadline) => deadline,
+            Err(_keeper_dropped) => std::future::pending().await,
+        }
+    }
+
     /// Completes when the lease may have expired, also if its keeper is gone.
     pub(crate) async fn expired(mut self) {
         while !self.is_expired() {

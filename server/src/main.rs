@@ -36,6 +36,10 @@ fn main() -> ExitCode {
             allocator::allow_huge_pages();
             return ctl::run_from(words);
         }
+        Some(word) if word == ctl::supervisor::WORD => {
+            allocator::allow_huge_pages();
+            return ctl::supervisor::run(words);
+        }
         Some(word) if word == "doctor" => {
             return doctor::run(&as_text(words::without_program(words)), &environment());
         }

@@ -81,6 +81,13 @@ impl Session {
         self.0.keeper.deadline()
     }
 
+    /// Returns the [deadline](Session::deadline) once it is later than `known`, for work that must end before it. It
+    /// never completes if the session expires first.
+    pub fn renewed(&self, known: Instant) -> impl Future<Output = Instant> + Send + use<> {
+        let renewed = self.0.keeper.view.clone().renewed(known.into());
+        async move { renewed.await.into_std() }
+    }
+
     /// Whether the lease may have expired, or the session was closed. This is final.
     pub fn is_expired(&self) -> bool {
         self.0.keeper.view.is_expired()

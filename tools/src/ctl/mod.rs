@@ -50,6 +50,7 @@ use std::rc::Rc;
 pub use arguments::CtlArguments;
 use clap::CommandFactory;
 use clap::error::ErrorKind;
+pub use concurrency::supervisor;
 use program::Program;
 pub(crate) use target::backup_endpoints;
 

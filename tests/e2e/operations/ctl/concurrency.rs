@@ -109,9 +109,7 @@ fn a_lost_lease_is_reported() {
     revoke(holder.line_with("a/"));
     revoke(runner.line_with("b/"));
     holder.ends_with(1, "session expired");
-    assert!(runner.stderr.wait_for("lease has expired", TIMEOUT).is_some());
-    runner.signal(Signal::TERM);
-    runner.ends_with(255, "SIGTERM");
+    runner.ends_with(1, "the command was ended");
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod maintenance;
 mod slips;
 mod snapshot;
 mod streamed_get;
+mod supervisor;
 mod target;
 mod terminal;
 mod trouble;

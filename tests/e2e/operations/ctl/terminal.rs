@@ -119,3 +119,18 @@ fn passwords_are_not_echoed_and_echo_comes_back() {
     assert!(screen.contains("status 130") && screen.contains("visible"), "{screen:?}");
     assert!(!screen.contains("s3c"), "{screen:?}");
 }
+
+#[test]
+fn a_program_under_a_lock_reads_the_terminal_and_gets_one_interrupt() {
+    let member = member(&[]);
+    let ctl = Tool::ctl(&member).words.join(" ");
+    // SIGTERM takes the way through `ctl` on which a second interrupt would come before it.
+    let script = "trap \"echo interrupt; kill $PPID\" INT; trap \"echo end; exit 0\" TERM; \
+                  printf name:; read name </dev/tty; printf \"hello $name\"; while :; do sleep 0.1; done";
+    let line = format!("exec {ctl} lock job --ttl=600 -- sh -c '{script}'");
+    let Some(mut terminal) = Terminal::start(&line) else { return };
+    terminal.respond("name:", "world\n");
+    terminal.respond("hello world", "\x03");
+    let screen = terminal.finish();
+    assert!(screen.matches("interrupt").count() == 1 && screen.contains("end"), "{screen:?}");
+}

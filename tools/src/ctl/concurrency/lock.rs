@@ -3,16 +3,16 @@
 //!
 //! Invariants:
 //! - A signal does not release the lock while the program is still running.
+//! - The program is ended before the lock can pass to another holder.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
-use std::process::Stdio;
 
 use clap::Args;
 use corestone_client::LockGuard;
-use tokio::process::Command;
 
-use super::{Participant, TTL_S_DEFAULT, child, connect};
+use super::child::{self, Program};
+use super::{Participant, TTL_S_DEFAULT, connect};
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, Failure};
 use crate::ctl::arguments::seconds;
 use crate::ctl::invocation::Invocation;
@@ -24,7 +24,8 @@ pub(in crate::ctl) struct LockArguments {
     /// before a program that has flags
     #[arg(value_name = "NAME COMMAND")]
     words: Vec<OsString>,
-    /// Seconds after which the lock is released if this process dies or loses its connection
+    /// Seconds after which the lock is released if this process dies or loses its connection; the
+    /// program is ended before that
     #[arg(long, default_value_t = 10, allow_negative_numbers = true, value_parser = seconds)]
     ttl: i64,
 }
@@ -57,15 +58,10 @@ async fn run_program(
     guard: &LockGuard,
     holder: &mut Participant,
 ) -> Result<(), Failure> {
-    let mut command = Command::new(&words[0]);
-    command
-        .args(&words[1..])
-        .env("ETCD_LOCK_KEY", OsStr::from_bytes(guard.holder().kv().key))
-        .env("ETCD_LOCK_REV", guard.holder().header().revision.to_string())
-        .stdin(Stdio::null());
-    let warning = "the lock's lease has expired or its key was deleted, so another client may take \
-                   the lock while the command is still running";
-    child::wait(child::start(&mut command)?, guard.lost(), warning, &mut holder.signals)
-        .await?
-        .outcome
+    let revision = guard.holder().header().revision.to_string();
+    let variables = &[
+        ("ETCD_LOCK_KEY", OsStr::from_bytes(guard.holder().kv().key)),
+        ("ETCD_LOCK_REV", revision.as_ref()),
+    ];
+    child::run(Program { words, variables, input: None }, guard.lost(), holder).await?.outcome
 }

@@ -9,9 +9,14 @@ pub(super) mod elect;
 mod failed_jobs;
 pub(super) mod fence;
 pub(super) mod lock;
+mod orders;
 pub(super) mod queue;
+pub mod supervisor;
+
+use std::time::Duration;
 
 use corestone_client::{Client, Error, Holder, LockGuard, RangeResponse, Session};
+use tokio::time::timeout_at;
 
 use super::options::CtlOptions;
 use super::printer::Printer;
@@ -33,6 +38,8 @@ async fn connect(options: CtlOptions, name: &[u8]) -> Result<Client, Failure> {
 /// A participant in a lock, an election or a queue.
 struct Participant {
     session: Session,
+    /// As requested. The cluster may grant more.
+    ttl: Duration,
     signals: StopSignals,
     /// etcdctl's message for a lease that has expired.
     expired_message: &'static str,
@@ -46,7 +53,8 @@ impl Participant {
         expired_message: &'static str,
     ) -> Result<Participant, Failure> {
         let session = client.session(ttl_s).await.map_err(failure_of)?;
-        Ok(Participant { session, signals: StopSignals::catch()?, expired_message })
+        let ttl = Duration::from_secs(ttl_s.unsigned_abs());
+        Ok(Participant { session, ttl, signals: StopSignals::catch()?, expired_message })
     }
 
     /// Joins the queue and waits for its turn, for as long as the lease lasts.
@@ -84,7 +92,9 @@ impl Participant {
         if self.session.is_expired() {
             return Ok(());
         }
-        self.session.close().await.map_err(|error| {
+        // After its deadline, the lease is about to expire anyway.
+        let closed = timeout_at(self.session.deadline().into(), self.session.close()).await;
+        closed.unwrap_or(Ok(())).map_err(|error| {
             Failure::from(error)
                 .reworded(|why| format!("the key stays until its lease expires: {why}"))
         })

@@ -5,16 +5,13 @@
 //! that it has started still runs.
 
 use std::ffi::{OsStr, OsString};
-use std::io::{self, Seek, Write};
+use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use clap::Subcommand;
 use corestone_client::{Computed, Error, Job, Retries};
-use rustix::fs::{MemfdFlags, memfd_create};
-use tokio::process::Command;
 
-use super::child::{self, Ended};
-use super::descendants::Descendants;
+use super::child::{self, Ended, Program, warn};
 use super::{Participant, connect, failed_jobs, failure_of};
 use crate::common::failure::Failure;
 use crate::ctl::arguments::positive_seconds;
@@ -43,7 +40,8 @@ pub(in crate::ctl) enum QueueCommand {
         /// The program and its arguments; put -- before a program that has flags
         #[arg(required = true)]
         command: Vec<OsString>,
-        /// Seconds after which the job returns if this process dies or loses its connection
+        /// Seconds after which the job returns if this process dies or loses its connection; the program is ended
+        /// before that
         #[arg(long, default_value_t = 10, value_parser = positive_seconds)]
         ttl: i64,
         /// Go on after a failure, and set a job aside after this many
@@ -92,8 +90,6 @@ pub(in crate::ctl) async fn run(command: QueueCommand, ctl: &Invocation) -> Resu
 
 const EXPIRED: &str =
     "the session has expired, so another consumer may get its job; start the command again";
-const LOST: &str = "the session has expired, so another consumer may get the job while the command \
-                    is still running";
 
 /// Returns when a signal arrives. Closing the session then puts back the job that is left.
 async fn work(
@@ -103,6 +99,7 @@ async fn work(
     worker: &mut Participant,
 ) -> Result<(), Failure> {
     worker.signals.add_hangup_and_quit()?;
+    child::reap_orphans()?;
     let session = worker.session.clone();
     let consumer = retries.map(|retries| session.consumer(name, retries));
     let take = async || match &consumer {
@@ -110,17 +107,7 @@ async fn work(
         None => session.take(name).await,
     };
     while let Some(job) = unless_signalled(worker, take()).await? {
-        let mut descendants = Descendants::of_next_run()?;
-        let program = child::start(&mut command_for(&job, words)?)?;
-        let id = program.id();
-        let Ended { outcome, was_signalled } = tokio::select! {
-            biased;
-            ended = child::wait(program, session.expired(), LOST, &mut worker.signals) => ended?,
-            never = descendants.reap_orphans(id) => match never {},
-        };
-        if outcome.is_err() && !descendants.end().await {
-            warn("some processes that the command has started cannot be ended");
-        }
+        let Ended { outcome, was_signalled } = run_program(words, &job, worker).await?;
         let ended = match outcome {
             Ok(()) => unless_signalled(worker, job.finish()).await?,
             Err(failure) if was_signalled || consumer.is_none() => return Err(failure),
@@ -157,21 +144,17 @@ async fn unless_signalled<T>(
     })
 }
 
-fn warn(text: &str) {
-    let _ = writeln!(io::stderr(), "Warning: {text}");
-}
-
-/// The value is in a file, so that a program which does not read it blocks nothing.
-fn command_for(job: &Job, words: &[OsString]) -> io::Result<Command> {
-    let mut input = std::fs::File::from(memfd_create("job", MemfdFlags::CLOEXEC)?);
-    input.write_all(job.kv().value)?;
-    input.rewind()?;
-    let mut command = Command::new(&words[0]);
-    command
-        .args(&words[1..])
-        .env("JOB_KEY", OsStr::from_bytes(job.kv().key))
-        .env("JOB_FIRST_KEY", OsStr::from_bytes(job.first_key()))
-        .env("JOB_FAILURES", job.failures().to_string())
-        .stdin(input);
-    Ok(command)
+async fn run_program(
+    words: &[OsString],
+    job: &Job,
+    worker: &mut Participant,
+) -> Result<Ended, Failure> {
+    let failures = job.failures().to_string();
+    let variables = &[
+        ("JOB_KEY", OsStr::from_bytes(job.kv().key)),
+        ("JOB_FIRST_KEY", OsStr::from_bytes(job.first_key())),
+        ("JOB_FAILURES", failures.as_ref()),
+    ];
+    let program = Program { words, variables, input: Some(job.kv().value) };
+    child::run(program, worker.session.expired(), worker).await
 }
