@@ -41,12 +41,16 @@ use crate::driver::clock::Clock;
 use crate::driver::mesh::Mesh;
 use crate::driver::net::listener::ListenSocket;
 use crate::driver::net::slots::ClientSlots;
-use crate::driver::pages::space_reserve::SpaceReserve;
+use crate::driver::pages::space_reserve::{SpaceReserve, retry_if_full};
 use crate::driver::waker::Waker;
 use crate::driver::workers::token::TokenKeys;
 use crate::driver::{threads, uring};
-use crate::files::data_directory::{DEFAULT_KEYSPACE, DataDirectory, contents};
+use crate::files::data_directory::force_mark::ForceMark;
+use crate::files::data_directory::{
+    DEFAULT_KEYSPACE, DataDirectory, IDENTITY_NAME, contents, failed, new_path,
+};
 use crate::files::identity::StoredOrigin;
+use crate::files::presence;
 use crate::start::cores::{CoreError, KeyspacePlan, Plan, run_core};
 use crate::start::listeners::{
     EarlyPorts, bind_hosted, bind_keyspaces, bind_remaining, hosted_urls, listen_options,
@@ -55,7 +59,7 @@ use crate::start::lone_member::Economies;
 use crate::start::rendezvous::Rendezvous;
 use crate::start::resources::monitor::Allocator;
 use crate::start::shard_config::shard_config;
-use crate::start::{address_choice, bootstrap, keyspace_flags, resources};
+use crate::start::{address_choice, bootstrap, force, keyspace_flags, resources};
 use crate::tls::TlsFiles;
 use crate::{etcd_import, standby};
 
@@ -113,6 +117,7 @@ impl Member {
             logger.warn(warning, &[]);
         }
         logger.info("settings in effect", &crate::config::report(settings));
+        new_path::check(&settings.data_directory, settings.wal_directory.as_deref())?;
         address_choice::check_stored(settings)?;
         let audit = settings.audit_log.as_deref().map(|path| AuditLog::start(path, logger.clone()));
         let audit = audit.transpose().map_err(system("open the file of --audit-log"))?;
@@ -150,6 +155,7 @@ impl Member {
         let mut listeners_by_core = vec![listeners];
         listeners_by_core[0].extend(bind_hosted(settings, &directory.identity, &client_options)?);
         listeners_by_core.extend(bind_keyspaces(settings, &directory.identity, &client_options)?);
+        force::update_mark(settings, &directory)?;
         directory.commit_new_identity()?;
         let keyspaces = keyspace_plans(settings, &directory, logger)?;
         if knows_keyspaces {
@@ -157,6 +163,7 @@ impl Member {
         }
         // Open the reserve before writing anything else, because the disk may be full.
         let budget = MemberWide::new(resources);
+        presence::begin(directory.path().join(IDENTITY_NAME), budget.clone(), logger.clone());
         let economies = Economies::begin(settings, &directory, &budget, logger)?;
         let space_reserve = Arc::clone(&economies.reserve);
         let wal_path = &keyspaces[0].wal_path;
@@ -202,6 +209,7 @@ impl Member {
             hosted_urls: hosted_urls(settings, &directory.identity),
             host_wals: Default::default(),
             rendezvous,
+            record_force: force_recorder(settings, &directory, &space_reserve, &event_sender),
             clock: Clock::start(),
             mesh: Arc::clone(&mesh),
             space_reserve,
@@ -298,6 +306,25 @@ impl Member {
     }
 }
 
+/// Makes [`Plan::record_force`].
+fn force_recorder(
+    settings: &Settings,
+    directory: &DataDirectory,
+    reserve: &Arc<SpaceReserve>,
+    failures: &Sender<ProcessEvent>,
+) -> Arc<dyn Fn() -> bool + Send + Sync> {
+    let (mark, peer_urls) = (ForceMark::of(directory), settings.peer_urls.clone());
+    let (reserve, failures) = (Arc::clone(reserve), failures.clone());
+    Arc::new(move || {
+        let Err(error) = retry_if_full(Some(&reserve), || mark.write(&peer_urls)) else {
+            return true;
+        };
+        let error = failed(&mark.path(), "write")(error).into();
+        let _ = failures.send(ProcessEvent::CoreEnded(Err(CoreError::Start(error))));
+        false
+    })
+}
+
 fn start_core(
     plan: &Arc<Plan>,
     core: CoreId,
@@ -343,9 +370,7 @@ fn open_directory(
             &[],
         );
     }
-    if settings.is_force_new_cluster && !directory.is_new {
-        directory.raise_epoch();
-    }
+    force::decide(settings, &mut directory, logger)?;
     directory.check_copy_mark()?;
     Ok(directory)
 }

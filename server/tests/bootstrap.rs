@@ -207,16 +207,16 @@ fn left_over_discovery_flags_do_not_prevent_a_restart() {
 }
 
 #[test]
-fn a_forced_cluster_has_a_new_epoch_each_time() {
+fn the_force_flag_raises_the_epoch_once_each_time_that_it_is_set() {
     let base = tempfile::tempdir().unwrap();
     let ports = ports();
     // The flag has no effect on a new directory, so the first epoch is 0.
     for epoch in 0..3 {
-        drop(Serving::start(base.path(), ports, &["--force-new-cluster"]));
-        assert_eq!(identity(base.path())["epoch"], epoch);
+        for flags in [&["--force-new-cluster"][..], &["--force-new-cluster"], &[]] {
+            drop(Serving::start(base.path(), ports, flags));
+            assert_eq!(identity(base.path())["epoch"], epoch);
+        }
     }
-    drop(Serving::start(base.path(), ports, &[]));
-    assert_eq!(identity(base.path())["epoch"], 2);
 }
 
 #[test]

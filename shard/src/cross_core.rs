@@ -6,6 +6,7 @@
 //! | Value | Written by | An old value is safe because |
 //! |---|---|---|
 //! | Free disk space | The server's monitor | It is only a sample, and a full disk is handled when a write fails |
+//! | Whether the member's files are lost | The server's monitor | The loss itself is noticed only a moment later |
 //! | The garbage of all groups | Each replica | It only divides the free disk space among their sweeps |
 //! | The default keyspace's cluster version | Its replica | It is written before any client can learn of it |
 //! | Number of WALs | Each WAL, when it comes into use | A WAL's share is too large only until its next step |
@@ -79,6 +80,7 @@ struct Machine {
     plan: ResourcePlan,
     pages: PageBudget,
     lone: LoneMember,
+    has_lost_files: AtomicBool,
     /// The free space on the volume of the WALs, and on that of the page files.
     free_bytes: AtomicU64,
     pages_free_bytes: AtomicU64,
@@ -218,6 +220,7 @@ impl MemberWide {
             plan,
             pages: PageBudget::new(shares),
             lone: LoneMember::default(),
+            has_lost_files: AtomicBool::new(false),
             free_bytes: AtomicU64::new(plan.free_bytes),
             pages_free_bytes: AtomicU64::new(u64::MAX),
             garbage_bytes: AtomicU64::new(0),
@@ -239,6 +242,17 @@ impl MemberWide {
     #[inline]
     pub fn lone(&self) -> &LoneMember {
         &self.0.lone
+    }
+
+    /// Records that one of the member's files was deleted or replaced. Returns whether it is the first.
+    pub fn mark_files_lost(&self) -> bool {
+        !self.0.has_lost_files.swap(true, Relaxed)
+    }
+
+    /// Whether that has happened since the start.
+    #[inline]
+    pub fn has_lost_files(&self) -> bool {
+        self.0.has_lost_files.load(Relaxed)
     }
 
     /// Records the free space on the volume of the WALs.

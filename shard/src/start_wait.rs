@@ -21,19 +21,30 @@ pub enum StartWait {
     Disk,
     /// Its own log, the leader's, or a snapshot.
     CatchUp,
+    /// `member update`, because it may be a copy.
+    PeerUrl,
 }
 
 impl StartWait {
     /// All, in the order of their numbers.
-    pub const ALL: [StartWait; 8] = {
-        use StartWait::{Bootstrap, CatchUp, Disk, Files, Import, Quorum, Repair, Voters};
-        [Bootstrap, Import, Files, Quorum, Repair, Voters, Disk, CatchUp]
+    pub const ALL: [StartWait; 9] = {
+        use StartWait::{Bootstrap, CatchUp, Disk, Files, Import, PeerUrl, Quorum, Repair, Voters};
+        [Bootstrap, Import, Files, Quorum, Repair, Voters, Disk, CatchUp, PeerUrl]
     };
 
     /// The name on the wire.
     pub fn name(self) -> &'static str {
-        ["bootstrap", "import", "files", "quorum", "repair", "voters", "disk", "catch-up"]
-            [self as usize]
+        [
+            "bootstrap",
+            "import",
+            "files",
+            "quorum",
+            "repair",
+            "voters",
+            "disk",
+            "catch-up",
+            "peer-url",
+        ][self as usize]
     }
 
     /// What the member does, and what the operator can do.
@@ -55,6 +66,10 @@ impl StartWait {
             }
             StartWait::Disk => "waits for its disk, which has stalled; check the disk",
             StartWait::CatchUp => "has a leader, and is catching up with the log; try again",
+            StartWait::PeerUrl => {
+                "does not respond at its stored peer URL, and may be a copy; if it has moved, run \
+                 `corestone ctl member update` at another member"
+            }
         }
     }
 }

@@ -1,11 +1,12 @@
-//! Tests which of two processes with one member ID is admitted.
+//! Tests which of two processes with one member ID is admitted, and when a possible copy serves.
 
+use api::wire::ClusterRequest;
 use net::peer::{Hello, Refusal};
 use shard::StartError;
 use shard::input::DialFailure;
 use sim::member::{SimMember, Storage};
 
-use super::group::{Group, url_of};
+use super::group::{Group, id_of, url_of};
 use super::scripted::{Scripted, hello_of, refuse_dials, respond_to_check, start};
 
 const SECOND_US: u64 = 1_000_000;
@@ -155,4 +156,50 @@ fn a_copy_whose_wal_is_older_than_its_page_file_does_not_start() {
     let error = SimMember::start(group.configs[slot].clone(), torn, group.now_us).err().unwrap();
     assert!(matches!(error, StartError::WalBehind { .. }), "{error}");
     assert!(error.with_remedy().contains("copy them again"));
+}
+
+fn update(group: &mut Group, at: usize, slot: usize, url: &str) {
+    let mut client = group.connect(at);
+    let update = ClusterRequest::MemberUpdate { id: id_of(slot), peer_urls: vec![url] };
+    group.call(at, &mut client, &update).expect("the update succeeds");
+}
+
+fn restart(group: &mut Group, slot: usize) {
+    group.kill(slot);
+    group.configs[slot].seed += 1_000;
+    group.start(slot);
+    group.advance(20 * SECOND_US);
+}
+
+/// Nothing responds at the stored URL. A leader that cannot be dialed still has to do all its work.
+#[test]
+fn a_possible_copy_votes_and_leads_but_serves_only_after_member_update() {
+    let mut group = Group::serving(2);
+    update(&mut group, 0, 1, &url_of(9));
+    assert!(group.member(1).is_serving);
+    group.advance(SECOND_US);
+    restart(&mut group, 1);
+    assert!(!group.member(1).is_serving && has_warned(group.member(1), "may be a copy"));
+    let mut client = group.connect(0);
+    if group.leader() == Some(0) {
+        let transfer = ClusterRequest::MoveLeader { target_id: id_of(1) };
+        group.call(0, &mut client, &transfer).expect("it is a voter");
+    }
+    super::disaster::put(&mut group, 0, b"meanwhile");
+    assert_eq!((group.leader(), group.member(1).is_serving), (Some(1), false));
+    update(&mut group, 0, 1, &url_of(1));
+    group.run_until("it serves", |group| group.member(1).is_serving);
+}
+
+#[test]
+fn a_member_with_an_outdated_flag_serves_and_so_does_an_only_voter() {
+    let mut group = Group::serving(3);
+    group.configs[1].peer_urls = vec![url_of(9)];
+    restart(&mut group, 1);
+    assert!(group.member(1).is_serving && !has_warned(group.member(1), "may be a copy"));
+
+    let mut group = Group::serving(1);
+    update(&mut group, 0, 0, &url_of(9));
+    restart(&mut group, 0);
+    assert!(group.member(0).is_serving && !has_warned(group.member(0), "may be a copy"));
 }

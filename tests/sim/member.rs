@@ -150,7 +150,7 @@ pub fn config() -> Config {
         client_urls: vec!["http://sim:2379".to_string()],
         binary_urls: Vec::new(),
         seed: 7,
-        clock_origin_us: api::revision::CLOCK_EPOCH_US + 86_400_000_000,
+        clock_origin_us: api::revision::CLOCK_EPOCH_US + 365 * 86_400_000_000,
         server_version: "3.7.1".to_string(),
         raft: RaftOptions {
             learners_max: 1,
@@ -378,6 +378,11 @@ impl SimMember {
     /// Sets the free space that the member sees on the volume of its page files.
     pub fn set_free_disk_bytes(&mut self, bytes: u64) {
         self.machine.as_ref().expect("its volume has a size").set_pages_free_bytes(bytes);
+    }
+
+    /// Reports the member's files as deleted, as the server's monitor does.
+    pub fn lose_files(&mut self) {
+        self.machine.as_ref().expect("its volume has a size").mark_files_lost();
     }
 
     /// Holds back the completion of WAL writes, or releases them.

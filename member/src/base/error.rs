@@ -48,6 +48,15 @@ pub enum StartError {
     /// The shard cannot recover from its files.
     #[error("{0}")]
     Shard(String),
+    /// `--force-new-cluster` would split a cluster that works. These are the names of its responding voters.
+    #[error(
+        "--force-new-cluster is refused, because the cluster still serves with a quorum ({}) and \
+         would be split; nothing was changed. Remove the flag to start as a member of it. To force a \
+         new cluster anyway, stop those members first, or give this one a new peer URL with \
+         --initial-advertise-peer-urls if it is a copy",
+        .0.join(", ")
+    )]
+    QuorumServes(Vec<String>),
     /// The other members refused this one, or could not be reached.
     #[error("{0}")]
     Bootstrap(String),
@@ -61,7 +70,7 @@ pub enum DirectoryError {
         "this data directory is a copy of member {0:x}, which still runs at the peer URL that the \
          directory has stored. If the member has moved here, stop the other process for good, and \
          start this one again. To make the copy a cluster of its own, start it once with \
-         --force-new-cluster"
+         --force-new-cluster and its own --initial-advertise-peer-urls"
     )]
     PossibleCopy(u64),
     /// Another process had this member's ID, and responded at its stored peer URL.
@@ -77,6 +86,19 @@ pub enum DirectoryError {
         member_id: u64,
         /// The file that records the finding.
         mark: PathBuf,
+    },
+    /// A directory would be created under a path that the operator has hardly meant.
+    #[error(
+        "{flag} {path:?} does not exist, and its path {stray}; nothing was created. Correct the flag \
+         or its environment file, or create the directory yourself if the path is right"
+    )]
+    StrayCharacters {
+        /// The flag that names the directory.
+        flag: &'static str,
+        /// The directory.
+        path: PathBuf,
+        /// What is wrong with the path, as a verb phrase.
+        stray: &'static str,
     },
     /// The directory belongs to etcd.
     #[error(

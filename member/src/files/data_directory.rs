@@ -20,9 +20,11 @@
 
 pub mod contents;
 mod copy_mark;
+pub(crate) mod force_mark;
 pub mod hosted;
 mod lock;
 pub mod lone_marks;
+pub mod new_path;
 pub mod settle;
 
 use std::collections::BTreeSet;
@@ -61,6 +63,8 @@ pub struct DataDirectory {
     pub identity: Identity,
     /// The directory had no identity before this start.
     pub is_new: bool,
+    /// This start forces a new cluster.
+    pub is_forced: bool,
     /// `identity` differs from the one on disk.
     is_changed: bool,
 }
@@ -126,6 +130,7 @@ impl DataDirectory {
             failed_writes,
             identity,
             is_new,
+            is_forced: false,
             is_changed: false,
         })
     }
@@ -146,6 +151,7 @@ impl DataDirectory {
             failed_writes: Vec::new(),
             identity,
             is_new: true,
+            is_forced: false,
             is_changed: false,
         };
         directory.commit_new_identity()?;
@@ -203,7 +209,7 @@ impl DataDirectory {
     /// its former peers.
     pub fn raise_epoch(&mut self) {
         self.identity.epoch += 1;
-        self.is_changed = true;
+        (self.is_forced, self.is_changed) = (true, true);
     }
 
     /// Sets the fixed keyspaces, and the names in the flags that are known to be none.

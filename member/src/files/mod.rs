@@ -4,6 +4,7 @@
 
 pub mod data_directory;
 pub mod identity;
+pub(crate) mod presence;
 pub mod reading;
 pub mod segment_files;
 pub mod wal_base;

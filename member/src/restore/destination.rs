@@ -19,7 +19,7 @@ use crate::base::error::StartError;
 use crate::config::Settings;
 use crate::files::data_directory::contents::{self, IMPORT_RECEIPT_NAME, IMPORT_STAGING_NAME};
 use crate::files::data_directory::{
-    DEFAULT_KEYSPACE, DataDirectory, IDENTITY_NAME, LOCK_NAME, Lock, make_directory,
+    DEFAULT_KEYSPACE, DataDirectory, IDENTITY_NAME, LOCK_NAME, Lock, make_directory, new_path,
     page_file_name, read_identity, sync_directory, take_lock, wal_name,
 };
 use crate::files::identity::Identity;
@@ -44,6 +44,7 @@ impl Destination<'_> {
     pub fn check(settings: &Settings) -> Result<Destination<'_>, SnapshotError> {
         let data = settings.data_directory.as_path();
         let wal = settings.wal_directory.as_deref().filter(|wal| *wal != data);
+        new_path::check(data, wal).map_err(StartError::Directory)?;
         let staging = data.join(STAGING_NAME);
         let destination =
             Destination { data, wal, staging, existed_before: data.exists(), lock: None };

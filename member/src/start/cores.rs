@@ -69,6 +69,8 @@ pub struct Plan {
     pub(crate) host_wals: OnceLock<Mutex<BTreeMap<CoreId, HostWal>>>,
     /// Set if this start changes the member's identity file.
     pub rendezvous: Option<Arc<Rendezvous>>,
+    /// Records that every keyspace is forced. Returns false if it cannot, and then ends the process.
+    pub record_force: Arc<dyn Fn() -> bool + Send + Sync>,
     /// The clock of the process.
     pub clock: Clock,
     /// The queues between the cores.
@@ -131,6 +133,7 @@ pub fn run_core(
     let addresses: Vec<_> =
         listeners.iter().flatten().filter_map(ListenSocket::client_address).collect();
     let mut forced = plan.rendezvous.clone().filter(|_| config.raft.is_force_new_cluster);
+    let record_force = Arc::clone(&plan.record_force);
     let mut parts = CoreParts {
         core,
         keyspace_cores: config.serving_cores(),
@@ -157,6 +160,10 @@ pub fn run_core(
         on_serve: Box::new(move || {
             if let Some(rendezvous) = forced.take() {
                 rendezvous.wait_until_all_ready();
+                // This core accepts no client meanwhile, so no member is added without the record.
+                if is_default && !record_force() {
+                    return;
+                }
             }
             announce_ready(&serve_logger, is_default, &addresses);
         }),
@@ -316,11 +323,7 @@ fn change_identity(plan: &Plan, is_default: bool) -> Result<(), StartError> {
     rendezvous.wait_until_all_opened()?;
     if is_default && plan.config.raft.is_force_new_cluster {
         let fields = [("epoch", json!(plan.config.epoch))];
-        plan.logger.warn(
-            "forcing a new cluster: removing all other members; restart without \
-                 --force-new-cluster once this member is ready",
-            &fields,
-        );
+        plan.logger.warn("forcing a new cluster: removing all other members", &fields);
     }
     Ok(())
 }

@@ -23,7 +23,7 @@ use crate::config::Settings;
 use crate::files::data_directory::{DEFAULT_KEYSPACE, DataDirectory};
 use crate::files::identity::{Identity, KnownMember, StoredOrigin};
 use crate::files::reading::catalog::find_record;
-use crate::files::reading::members::recorded_members;
+use crate::files::reading::members::known_members;
 use crate::files::reading::paths::KeyspacePaths;
 use crate::start::bootstrap::first_peer_tls;
 use crate::start::bootstrap::members::{RemoteKeyspaces, fetch};
@@ -93,7 +93,7 @@ pub(crate) fn apply(
     let is_settled =
         directory.knows_fixed_keyspaces() && names.empty.is_empty() && names.undecided.is_empty();
     let mut is_complete = false;
-    if settings.is_force_new_cluster && !directory.is_new {
+    if directory.is_forced {
         give_up_empty(&mut names, &flagged, directory, logger);
     } else if may_learn && !is_settled {
         let is_empty = is_joiner && !has_data(DEFAULT_KEYSPACE) && !directory.is_imported();
@@ -134,9 +134,7 @@ fn give_up_empty(
 
 /// The other members.
 fn peers(identity: &Identity, files: Option<&KeyspacePaths>) -> Vec<KnownMember> {
-    let first =
-        identity.birth.clone().map(|(StoredOrigin::Founder(it) | StoredOrigin::Joiner(it))| it);
-    let mut members = files.and_then(recorded_members).or(first).unwrap_or_default();
+    let mut members = known_members(identity, files);
     members.retain(|member| member.id != identity.member_id);
     members
 }

@@ -79,6 +79,10 @@ impl Economies {
     /// A file cannot be synced, or a mark cannot be removed.
     pub(crate) fn review(&self) -> Result<(), DirectoryError> {
         let lone = self.member.lone();
+        // The paths may be gone, or lead to another member's files.
+        if self.member.has_lost_files() {
+            return Ok(());
+        }
         if lone.is_lone() && lone.expects_peers() {
             self.resume_syncs()?;
             self.reserve.grow_to_usual();

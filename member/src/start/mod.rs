@@ -4,6 +4,7 @@
 pub(crate) mod address_choice;
 pub mod bootstrap;
 pub(crate) mod cores;
+pub(crate) mod force;
 pub(crate) mod host_wals;
 pub(crate) mod keyspace_flags;
 pub(crate) mod listeners;

@@ -44,8 +44,8 @@ impl Rendezvous {
 
     /// Called when this core's keyspace is ready to serve. Returns when all keyspaces are.
     ///
-    /// After `--force-new-cluster`, the operator may restart without the flag as soon as the member
-    /// is ready. A Raft group that had not yet removed the other members would then never do so.
+    /// Once a member with `--force-new-cluster` is ready, its next start is an ordinary one.
+    /// A Raft group that had not yet removed the other members would then never do so.
     pub fn wait_until_all_ready(&self) {
         self.owners.wait();
     }

@@ -57,8 +57,7 @@ pub(crate) fn shard_config(
             is_pre_vote: settings.is_pre_vote,
             leader_priority: settings.leader_priority,
             has_source: settings.follow.is_some(),
-            // A new member has no former peers to leave.
-            is_force_new_cluster: settings.is_force_new_cluster && !directory.is_new,
+            is_force_new_cluster: directory.is_forced,
             forces_peer_urls: settings.are_peer_urls_named,
         },
         clients: ClientOptions {

@@ -140,6 +140,11 @@ impl Peers {
         Verdict::Pending
     }
 
+    /// Whether this process has responded at its member's stored peer URL, to a peer or to its own check.
+    pub fn was_dialed(&self) -> bool {
+        self.was_dialed
+    }
+
     fn connected_process(&self, member: u64) -> Option<Process> {
         self.links[&self.connection_of(member)?].process
     }

@@ -104,9 +104,10 @@ impl Peers {
         if self.end_beside_original(&hello, is_dialed, fx) {
             return self.close(connection, fx);
         }
-        if hello.purpose == Purpose::Check
-            && matches!(self.check_ids(&hello), Ok(()) | Err(Refusal::SelfConnection))
-        {
+        let is_for_this = matches!(self.check_ids(&hello), Ok(()) | Err(Refusal::SelfConnection));
+        // A snapshot may also be fetched from a URL that was only advertised.
+        self.was_dialed |= is_for_this && !is_dialed && hello.purpose != Purpose::Snapshot;
+        if hello.purpose == Purpose::Check && is_for_this {
             return self.respond_to_check(connection, member, fx);
         }
         if let Err(refusal) = self.check_hello(&hello, context) {

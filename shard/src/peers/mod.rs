@@ -92,6 +92,8 @@ pub(crate) struct Peers {
     peers: BTreeMap<u64, Peer>,
     /// The stored peer URLs of each member, and which process responds there.
     addresses: BTreeMap<u64, Address>,
+    /// A member has dialed this one's stored peer URL, and has reached this process.
+    was_dialed: bool,
     links: BTreeMap<ConnectionId, Link>,
     /// Links that were not open when last checked. Every link starts here and never returns once it
     /// is open. The list is usually empty, which saves each step a scan of all links.
@@ -190,6 +192,7 @@ impl Peers {
             hosts: Vec::new(),
             peers: BTreeMap::new(),
             addresses: BTreeMap::new(),
+            was_dialed: false,
             links: BTreeMap::new(),
             unopened: Vec::new(),
             dials: BTreeMap::new(),

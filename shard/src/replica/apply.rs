@@ -159,6 +159,7 @@ impl Replica {
     ) -> Attempt {
         let index = entry.index.0;
         assert!(index == self.cx.engine.applied_index() + 1, "entries are applied in order");
+        self.cuts.before_entry(&self.cx, &self.reads, &mut self.pins);
         match entry.kind {
             EntryKind::Command => self.apply_slice(Some(entry), budget, metrics, fx),
             EntryKind::ConfigChange if !entry.data.is_empty() => {
@@ -442,6 +443,10 @@ impl Replica {
     #[inline]
     fn respond_to_write(&mut self, origin: Origin, class: ProposalClass, outcome: EntryOutcome) {
         let cx = &mut self.cx;
+        // The write was accepted before the loss, and may be only in the lost files.
+        if cx.has_lost_files() && !matches!(outcome.response, Response::Authenticated { .. }) {
+            return cx.fail(origin, Unavailable::TimedOut);
+        }
         match class {
             ProposalClass::Write { .. } | ProposalClass::Other | ProposalClass::Cleanup => {}
             ProposalClass::PhysicalCompaction => {

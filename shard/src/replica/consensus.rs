@@ -6,6 +6,7 @@ use super::checkpoint::schedule::lacks_checkpoint_for_follower;
 use super::disk::due::Wish;
 use super::disk::monitor::PageWork;
 use super::state::context::Stage;
+use super::state::members::CopyDoubt;
 use super::{Replica, membership, messages};
 use crate::effect::Effects;
 use crate::metrics::Metrics;
@@ -56,7 +57,7 @@ impl Replica {
         if !cx.disk.is_first_after_pause(consensus.next_tick_us, cx.step.now_us()) {
             let pages = PageWork {
                 oldest_fetch_us: cx.engine.store().pager().oldest_fetch_us(),
-                holds_writers: self.writes.proposals.throttle.is_holding(),
+                holds_writers: self.writes.proposals.throttle.waits_for_disk(),
                 load: cx.load(),
             };
             cx.disk.measure(&cx.config, &cx.raft, wal, pages, cx.step.now_us(), fx);
@@ -87,6 +88,15 @@ impl Replica {
             Stage::Starting | Stage::Serving => {}
         }
         let cx = &mut self.cx;
+        if cx.members.copy_doubt != CopyDoubt::None
+            && cx.stage() == Stage::Serving
+            && let Some(peers) = peers.own()
+        {
+            membership::possible_copy::review(cx, peers, fx);
+        }
+        if cx.has_lost_files() && !cx.config.follows_default() {
+            cx.act_on_lost_files(fx);
+        }
         self.membership.moves.on_tick(cx);
         self.reads.on_tick(cx);
         self.cx.review_lag(self.is_quiescent(), peers, fx);

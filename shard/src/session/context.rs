@@ -205,6 +205,10 @@ impl Context {
         };
     }
 
+    pub fn has_leader(&self) -> bool {
+        self.leaderless_since_us.is_none()
+    }
+
     /// Whether to refuse a new call that requires a leader. A leadership transfer leaves a gap of
     /// only milliseconds. That gap is tolerated, because a client whose watch is refused rereads
     /// all its data.

@@ -1,6 +1,7 @@
-//! Tests a copy of a member's data directory that runs beside its original.
+//! Tests a copy of a member's data directory, and a member that looks like one because it has moved.
 
-use kit::process::{Cluster, Member};
+use kit::process::{Cluster, Member, Release};
+use kit::tool::Tool;
 
 use crate::load::{Load, verify};
 use crate::query::{assert_same_hash, ctl};
@@ -103,6 +104,8 @@ fn an_original_that_was_down_or_frozen_replaces_its_copy_and_no_write_is_lost() 
             original.restart();
             original.pause();
         }
+        // Only the original's peer URL lets the copy serve.
+        copy.add_flag(&format!("--initial-advertise-peer-urls={}", original.peer_url()));
         copy.restart();
         ctl(&copy).ok(&format!("--keyspace=orders put key {number}"));
         load.wait_for_new(50);
@@ -115,7 +118,6 @@ fn an_original_that_was_down_or_frozen_replaces_its_copy_and_no_write_is_lost() 
         ctl(cluster.member(0)).ok("cluster check --wait=30s");
         assert_eq!(value_at(cluster.member(number)), number.to_string());
     }
-    assert!(cluster.member(0).log().contains("does not respond at its stored peer URL"));
     verify(&cluster, &ALL, &load.stop());
     assert_same_hash(&cluster, &ALL);
 }
@@ -133,4 +135,48 @@ fn a_member_that_has_moved_starts_once_its_former_process_has_stopped() {
     cluster.member(2).kill();
     moved.restart();
     assert_eq!(value_at(&moved), "before");
+}
+
+#[test]
+fn a_member_at_another_peer_url_votes_but_serves_only_after_member_update() {
+    let _guard = run_in_pairs();
+    let mut cluster = start_cluster();
+    let id = crate::query::member_id(&cluster.client_url(2));
+    let mut moved = copy_of(cluster.member(2));
+    let probes = format!("http://127.0.0.1:{}", kit::ports::free_port());
+    moved.add_flag(&format!("--listen-metrics-urls={probes}"));
+    cluster.member(1).kill();
+    moved.spawn();
+    let line = moved.log().wait_for("may be a copy", TIMEOUT).expect("it reports the doubt");
+    assert!(line.contains("member update") && line.contains(&format!("{id:x}")), "{line}");
+
+    // Without its vote, there would be no quorum.
+    let other = ctl(cluster.member(0));
+    other.ok("--keyspace=orders put key meanwhile");
+    assert!(cluster.member(0).log().contains("does not respond at its stored peer URL"));
+    Tool::plain_ctl(&moved.client_url()).run("put key in-the-copy").fails_with("may be a copy");
+    let statuses = ["/health", "/readyz", "/livez"].map(|it| kit::http::get(&probes, it).status);
+    assert_eq!(statuses, [503, 503, 200]);
+    assert!(!moved.log().contains("ready to serve"));
+
+    other.ok(&format!("member update {id:x} --peer-urls={}", moved.peer_url()));
+    moved.wait_until_ready().unwrap();
+    assert_eq!(value_at(&moved), "meanwhile");
+}
+
+#[test]
+fn a_member_whose_flag_is_outdated_serves_beside_either_release() {
+    let _guard = run_in_pairs();
+    for binary in [None].into_iter().chain(Release::last().binary().map(Some)) {
+        let mut cluster = Cluster::unstarted(&corestone(), 2, &["--cores=1"]);
+        (0..2).for_each(|number| cluster.member(number).set_binary(binary.as_deref()));
+        cluster.bootstrap().unwrap();
+        let member = cluster.member(1);
+        member.terminate();
+        member.set_binary(None);
+        member.add_flag("--initial-advertise-peer-urls=http://127.0.0.2:1");
+        member.restart();
+        ctl(member).ok("put key 1");
+        assert!(!member.log().contains("may be a copy"));
+    }
 }

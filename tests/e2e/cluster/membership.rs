@@ -105,11 +105,13 @@ fn a_forced_member_takes_its_advertised_peer_url_unless_that_is_the_default() {
     let _guard = run_in_pairs();
     let mut cluster = Cluster::start(&corestone(), 1, &[]);
     let (member, moved) = (cluster.member(0), "http://127.0.0.2:1");
-    member.add_flag("--force-new-cluster");
-    for advertised in [moved, "http://localhost:2380"] {
+    for (is_forced, advertised) in [(true, moved), (false, moved), (true, "http://localhost:2380")]
+    {
         member.kill();
+        member.add_flag(&format!("--force-new-cluster={is_forced}"));
         member.add_flag(&format!("--initial-advertise-peer-urls={advertised}"));
         member.restart();
+        assert_eq!(member.log().contains("forced a new cluster"), is_forced);
         let listed = ctl(member).ok("member list");
         assert!(listed.contains(moved), "{listed}");
     }
@@ -117,7 +119,14 @@ fn a_forced_member_takes_its_advertised_peer_url_unless_that_is_the_default() {
 
 /// Adds a member to the cluster and waits until it serves.
 fn add(cluster: &mut Cluster, present: &[usize]) -> usize {
-    let candidate = cluster.candidate();
+    add_candidate(cluster, present, cluster.candidate())
+}
+
+pub fn add_candidate(
+    cluster: &mut Cluster,
+    present: &[usize],
+    candidate: kit::process::Member,
+) -> usize {
     let urls = format!("peerURLs: {:?}", candidate.peer_url());
     let added = retry_rpc(&cluster.client_url(present[0]), "Cluster.MemberAdd", &urls);
     let joiner = cluster.join(present, candidate);

@@ -1,11 +1,12 @@
 //! Tests that a member refuses to start, and changes nothing, if its data directory is locked or
-//! belongs to etcd, or if its WAL or its certificates are missing.
+//! belongs to etcd, if its path has stray characters, or if its WAL or its certificates are missing.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
 
 use kit::process::{IoDriver, Member, Program, StartError, corestone_binary};
+use kit::tool::{Running, Tool};
 
 use crate::witness::Witness;
 
@@ -140,4 +141,37 @@ fn a_kubeadm_manifest_without_its_certificates_is_refused_by_their_name() {
         assert!(is_named, "{text}");
         assert!(!data.exists(), "a refused start made its directory");
     }
+}
+
+#[test]
+fn no_directory_is_created_under_a_path_with_stray_characters() {
+    let base = tempfile::tempdir().unwrap();
+    let mut member = Member::start(&portable(), &["--cores=1"]);
+    let (ctl, backup) = (Tool::ctl(&member), member.data_directory().with_file_name("saved.db"));
+    ctl.ok("put key kept");
+    ctl.ok(&format!("snapshot save {}", backup.display()));
+    member.terminate();
+    let start = [
+        format!("--listen-client-urls={}", member.client_url()),
+        format!("--advertise-client-urls={}", member.client_url()),
+        format!("--listen-peer-urls={}", member.peer_url()),
+    ];
+    let restore = ["snapshot", "restore", backup.to_str().unwrap()].map(str::to_owned);
+    for path in
+        ["store\r", "store # the fast disk", "store ", "\"store\"", "~/store", "$DISK/store"]
+    {
+        for (words, flag) in
+            [&restore, &start].into_iter().flat_map(|it| [(it, "data"), (it, "wal")])
+        {
+            let mut command = Command::new(corestone_binary());
+            command.current_dir(base.path()).args(words).arg(format!("--{flag}-dir={path}"));
+            Running::start(&mut command).ends_with(1, "does not exist, and its path");
+            assert_eq!(base.path().read_dir().unwrap().count(), 0, "{command:?}");
+        }
+    }
+    let odd = base.path().join("store # the fast disk\r");
+    std::fs::rename(member.data_directory(), &odd).unwrap();
+    member.add_flag(&format!("--data-dir={}", odd.display()));
+    member.restart();
+    assert_eq!(ctl.ok("get key --print-value-only"), "kept\n");
 }

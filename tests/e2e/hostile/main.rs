@@ -20,6 +20,7 @@ mod full_file_system;
 mod hung_disk;
 mod kernel;
 mod lone_member;
+mod lost_files;
 mod no_fsync;
 mod page_cache;
 mod power_cut;
@@ -59,6 +60,7 @@ macro_rules! tests {
 tests! {
     fn connections_by_the_thousand(program) { connections::thousands(program) }
     fn damaged_pages(program) { corrupt_pages::flipped_bytes(program) }
+    fn deleted_directory(program) { lost_files::last_copy(program) }
     fn failed_page_write_on_btrfs(program) { failed_writes::of_the_page_file(program, "btrfs") }
     fn failed_page_write_on_ext4(program) { failed_writes::of_the_page_file(program, "ext4") }
     fn failed_page_write_on_xfs(program) { failed_writes::of_the_page_file(program, "xfs") }

@@ -3,6 +3,7 @@
 //!
 //! Invariants:
 //! - A copy never serves or leads if its original was running when it started.
+//! - A copy with a peer URL of its own never serves.
 //! - Every copy ends once its original runs, and no other process ends as a copy.
 //! - A copy that ends marks its directory, unless the cluster began at an old version.
 //! - No other fault keeps the original from responding, because the copy would then rightly be admitted.
@@ -90,6 +91,15 @@ pub(crate) fn is_right_refusal(
     let is_wronged =
         |it: &Member| it.process_id == id && it.process.is_some() && !it.standing.is_copy();
     message.starts_with("refused a copy of a member") && !members.iter().any(is_wronged)
+}
+
+/// Checks a process that begins to serve clients.
+pub(crate) fn check_serving(members: &Members, slot: usize) -> Result<(), Violation> {
+    if members[slot].standing.is_copy() && members[slot].config.peer_urls == [peer_url(slot)] {
+        let what = format!("member {slot} is a copy with its own peer URL, and serves clients");
+        return Err(Violation::new("members", what));
+    }
+    Ok(())
 }
 
 /// Checks that no copy is left at the end of a run.

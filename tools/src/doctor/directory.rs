@@ -63,6 +63,9 @@ pub(super) fn lock_holder(data: &Path) -> Option<u32> {
 /// Why a member would refuse this combination of a data directory, a WAL directory and etcd's
 /// default data directory.
 pub(super) fn conflict(data: &Path, wal: Option<&Path>, etcd: Option<&Path>) -> Option<String> {
+    if let Err(error) = member::files::data_directory::new_path::check(data, wal) {
+        return Some(error.to_string());
+    }
     let wal = wal.unwrap_or(data);
     let identity = read_identity(&data.join(IDENTITY_NAME)).ok().flatten();
     let fixed = identity.iter().flat_map(|identity| &identity.keyspaces).map(String::as_str);

@@ -224,6 +224,7 @@ mod tests {
     fn running() -> State {
         let members = Vec::new();
         State::Running(RemoteCluster {
+            has_leader: None,
             id: 1,
             epoch: 0,
             checks_peer_addresses: true,

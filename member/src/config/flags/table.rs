@@ -102,7 +102,8 @@ const CLUSTER: &[Flag] = &[
     integer("max-learners", "1", "The most learners that the cluster may have at once."),
     switch("force-new-cluster", "false",
         "Start a one-member cluster from this data directory. For disaster recovery only: writes \
-         that this member lacks are lost. Remove the flag after that start."),
+         that this member lacks are lost. It acts once, and is refused while the cluster has a \
+         quorum that serves."),
     text("feature-gates", "",
         "etcd's feature gates, as `NAME=true,NAME=false`. `InitialCorruptCheck=true` compares the \
          store with the other members' before serving clients. etcd's other gates are ignored."),

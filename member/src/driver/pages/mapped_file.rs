@@ -29,6 +29,7 @@ use rustix::fs::{Advice, fadvise, fstatvfs};
 use super::fault_signal;
 use crate::base::descriptors::with_descriptor;
 use crate::driver::wal::files::refuses_direct_io;
+use crate::files::presence;
 
 /// The state that a page file's worker shares with its readers.
 #[derive(Debug)]
@@ -184,6 +185,7 @@ impl MappedFile {
         // A failure only makes reads larger than necessary.
         let _ = fadvise(&file, 0, None, Advice::Random);
         fault_signal::register_map(map.as_ptr(), map.len());
+        presence::watch(path, &file);
         Ok(MappedFile { map, file, direct, length_pages: length_bytes / PAGE_SIZE_BYTES as u64 })
     }
 

@@ -36,6 +36,7 @@ use super::write_back::DropBehind;
 use crate::base::descriptors::with_descriptor;
 use crate::base::error::{Fault, is_disk_full};
 use crate::files::data_directory::sync_directory;
+use crate::files::presence;
 
 /// The staging file of one page file. It may not exist on disk.
 #[derive(Debug)]
@@ -324,6 +325,7 @@ impl StagingFile {
         }
         staging.sync_data().map_err(fault("sync the staging file"))?;
         write_back.synced(staging);
+        presence::forget(&self.pages_path);
         retry_if_full(reserve.as_ref(), || std::fs::rename(&self.path, &self.pages_path))
             .map_err(fault("rename the staging file"))?;
         let parent = self.path.parent().expect("the file is in the data directory");

@@ -7,6 +7,7 @@
 //!   synced. The directory is synced before the segment is used.
 //!   `--unsafe-no-fsync` skips these syncs, and writes through the page cache.
 //! - A segment that is refused for lack of space leaves no file.
+//! - Once the member has lost a file, no path is used: it may lead into another member's directory.
 //! - Only the frames written since the last segment was prepared can be in the page cache.
 //!
 //! Source: docs/format/wal.md.
@@ -23,7 +24,9 @@ use engine::wal::limits::SEGMENT_SIZE_BYTES;
 use engine::wal::position::SegmentId;
 use engine::wal::source::{ReadFailed, SegmentSource};
 use engine::wal::writer::SegmentFile;
-use rustix::fs::{Advice, FallocateFlags, SeekFrom, fadvise, fallocate, seek, statvfs};
+use rustix::fs::{
+    Advice, FallocateFlags, MemfdFlags, SeekFrom, fadvise, fallocate, memfd_create, seek, statvfs,
+};
 use rustix::io::{Errno, retry_on_intr};
 use shard::effect::{SegmentNeed, SegmentOrigin};
 
@@ -35,6 +38,7 @@ use crate::driver::pages::space_reserve::{PLENTY_BYTES_PER_WAL, SpaceReserve, re
 use crate::driver::workers::thread::Worker;
 use crate::files::data_directory::hosted::write_marker;
 use crate::files::data_directory::sync_directory;
+use crate::files::presence;
 use crate::files::segment_files::SegmentFiles;
 
 /// How segment files are written.
@@ -244,21 +248,43 @@ impl Worker for SegmentWorker {
     fn work(&mut self, job: SegmentJob) -> Result<Option<SegmentReport>, Fault> {
         match job {
             SegmentJob::Prepare { segment, size_bytes, origin, need } => {
-                let report = self.prepare(SegmentFile { id: segment, size_bytes }, origin, need);
+                let file = SegmentFile { id: segment, size_bytes };
+                let report =
+                    match (!self.has_lost_files()).then(|| self.prepare(file, origin, need)) {
+                        Some(Err(error))
+                            if presence::is_loss(self.directory.files.directory(), &error) =>
+                        {
+                            substitute(segment, need)
+                        }
+                        Some(report) => report,
+                        None => substitute(segment, need),
+                    };
                 report.map(Some).map_err(|error| Fault::WalSegment { segment: segment.0, error })
             }
             SegmentJob::Close(open) => {
                 drop(open);
                 Ok(None)
             }
+            SegmentJob::Delete { .. } if self.has_lost_files() => Ok(None),
             SegmentJob::Delete { segment } => {
-                let removed = remove_if_exists(&self.directory.files.path_of(segment));
-                removed
+                let path = self.directory.files.path_of(segment);
+                presence::forget(&path);
+                remove_if_exists(&path)
                     .map(|()| None)
                     .map_err(|error| Fault::WalSegment { segment: segment.0, error })
             }
         }
     }
+}
+
+/// Responds to a request of a member that has lost its files. It acknowledges no write, but a backup may need
+/// a login, which is a log entry. A WAL that waits therefore gets a segment in memory.
+fn substitute(segment: SegmentId, need: SegmentNeed) -> io::Result<SegmentReport> {
+    if need < SegmentNeed::Urgent {
+        return Ok(SegmentReport::Refused);
+    }
+    let file = with_descriptor(|| Ok(memfd_create("wal", MemfdFlags::CLOEXEC)?))?;
+    Ok(SegmentReport::Ready(SegmentReady { segment, open: OpenSegment::new(file.into(), None) }))
 }
 
 impl SegmentWorker {
@@ -274,6 +300,10 @@ impl SegmentWorker {
         self.write_file(segment, SegmentOrigin::Fresh, SegmentNeed::Urgent)
             .and_then(|file| self.publish(segment.id, file))
             .map_err(|error| Fault::WalSegment { segment: segment.id.0, error })
+    }
+
+    fn has_lost_files(&self) -> bool {
+        presence::review(Some(self.directory.files.directory()))
     }
 
     /// Creates the directory if necessary, and tests it for direct I/O.
@@ -292,6 +322,9 @@ impl SegmentWorker {
         origin: SegmentOrigin,
         need: SegmentNeed,
     ) -> io::Result<SegmentReport> {
+        if let SegmentOrigin::Recycled(old) = origin {
+            presence::forget(&self.directory.files.path_of(old));
+        }
         if self.has_space(segment.size_bytes, origin, need) {
             // Without a reserve no alarm is raised, so a WAL that waited would do so unnoticed.
             let may_refuse = need < SegmentNeed::Urgent
@@ -389,7 +422,9 @@ impl SegmentWorker {
         if is_synced {
             self.directory.drop_cached();
         }
-        Ok(SegmentReady { segment, open: OpenSegment::new(file, self.reserve.clone()) })
+        let open = OpenSegment::new(file, self.reserve.clone());
+        presence::watch(&self.directory.files.path_of(segment), &open.file);
+        Ok(SegmentReady { segment, open })
     }
 
     fn with_reserve<T>(

@@ -82,7 +82,7 @@ fn needs_no_flush(queue: &Path) -> bool {
 #[derive(Debug)]
 pub struct OpenSegment {
     /// The file.
-    pub file: File,
+    pub file: Arc<File>,
     sync_mode: SyncMode,
     /// The space reserve, if it is on the same file system.
     reserve: Option<Arc<SpaceReserve>>,
@@ -91,13 +91,13 @@ pub struct OpenSegment {
 impl OpenSegment {
     /// Wraps `file` and detects its sync mode.
     pub fn new(file: File, reserve: Option<Arc<SpaceReserve>>) -> OpenSegment {
-        OpenSegment { sync_mode: SyncMode::of(&file), file, reserve }
+        OpenSegment { sync_mode: SyncMode::of(&file), file: Arc::new(file), reserve }
     }
 
     /// Wraps `file` with a fixed sync mode, regardless of its file system.
     #[cfg(test)]
     pub fn with_sync_mode(file: File, sync_mode: SyncMode) -> OpenSegment {
-        OpenSegment { file, sync_mode, reserve: None }
+        OpenSegment { file: Arc::new(file), sync_mode, reserve: None }
     }
 
     /// How writes become durable.

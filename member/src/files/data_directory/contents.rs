@@ -16,6 +16,7 @@ use std::path::Path;
 use serde_json::json;
 use shard::keyspace::is_valid_name;
 
+use super::force_mark::FORCE_MARK_NAME;
 use super::hosted::{host_of_wal, is_hosted_entry};
 use super::{
     CERTIFICATES_NAME, DEFAULT_KEYSPACE, FIRST_START_NAME, IDENTITY_NAME, LOCK_NAME, failed,
@@ -184,7 +185,8 @@ fn etcd_entry(path: &Path, name: &str) -> Option<String> {
 }
 
 /// What an interrupted first start or a new file system leaves, besides a temporary identity file.
-const BEFORE_IDENTITY: &[&str] = &[LOCK_NAME, FIRST_START_NAME, CERTIFICATES_NAME, "lost+found"];
+const BEFORE_IDENTITY: &[&str] =
+    &[LOCK_NAME, FIRST_START_NAME, FORCE_MARK_NAME, CERTIFICATES_NAME, "lost+found"];
 /// The name of the file that reserves disk space.
 pub const RESERVE_NAME: &str = "reserve";
 /// The directory in which `corestone snapshot restore` builds a member.

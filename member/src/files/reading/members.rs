@@ -12,8 +12,18 @@ use engine::wal::recovery::recover;
 
 use super::page_reader::{CopiedPages, PageReader};
 use super::paths::KeyspacePaths;
-use crate::files::identity::KnownMember;
+use crate::files::identity::{Identity, KnownMember, StoredOrigin};
 use crate::files::segment_files::SegmentFiles;
+
+/// The recorded members, or else those that the member knew at its first start.
+pub(crate) fn known_members(
+    identity: &Identity,
+    paths: Option<&KeyspacePaths>,
+) -> Vec<KnownMember> {
+    let first =
+        identity.birth.clone().map(|(StoredOrigin::Founder(it) | StoredOrigin::Joiner(it))| it);
+    paths.and_then(recorded_members).or(first).unwrap_or_default()
+}
 
 /// Returns the members by ascending ID, or `None` if the files cannot be read or name no member.
 pub fn recorded_members(paths: &KeyspacePaths) -> Option<Vec<KnownMember>> {

@@ -16,7 +16,8 @@ use net::url::Url;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde::Deserialize;
 use shard::config::{
-    ADDRESS_CHECK_HEADER, EPOCH_HEADER, FIXED_KEYSPACES_HEADER, KEYSPACES_HEADER, KEYSPACES_UNKNOWN,
+    ADDRESS_CHECK_HEADER, EPOCH_HEADER, FIXED_KEYSPACES_HEADER, HAS_LEADER_HEADER,
+    KEYSPACES_HEADER, KEYSPACES_UNKNOWN,
 };
 use shard::keyspace::is_valid_name;
 use socket2::{Domain, SockAddr, Socket, Type};
@@ -34,6 +35,8 @@ pub struct RemoteCluster {
     pub epoch: u64,
     /// Whether the cluster refuses peers whose certificates do not match their addresses.
     pub checks_peer_addresses: bool,
+    /// Whether the member has a leader. Release 0.2.4 does not report that.
+    pub has_leader: Option<bool>,
     /// The keyspaces, or `None` if the member does not know them yet.
     pub keyspaces: Option<RemoteKeyspaces>,
     /// All members, including those that have not started yet.
@@ -289,7 +292,8 @@ fn parse_cluster(
     }
     let checks_peer_addresses = header(response, ADDRESS_CHECK_HEADER).as_deref() == Some("true");
     let keyspaces = parse_keyspaces(response)?;
-    Ok(RemoteCluster { id, epoch, checks_peer_addresses, keyspaces, members })
+    let has_leader = header(response, HAS_LEADER_HEADER).and_then(|text| text.parse().ok());
+    Ok(RemoteCluster { id, epoch, checks_peer_addresses, has_leader, keyspaces, members })
 }
 
 fn parse_keyspaces(

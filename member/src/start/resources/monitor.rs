@@ -1,6 +1,6 @@
 //! One thread for the work that concerns the whole process. It measures the heap and the free disk space
 //! for the cores, warns of a disk that is filling up, and returns free heap memory to the kernel. It also
-//! provides what a lone member needs (`start/lone_member.rs`).
+//! provides what a lone member needs (`start/lone_member.rs`), and notices lost files (`files/presence.rs`).
 //!
 //! Invariant: only this thread *trims* the heap, so no core waits while the kernel takes the memory back.
 //! The exception is a heap that nearly fills the budget: each thread then returns the memory that it frees.
@@ -13,11 +13,14 @@ use std::time::Duration;
 use shard::cross_core::MemberWide;
 
 use super::disk_level::Disk;
+use crate::files::presence;
 use crate::start::cores::Plan;
 
 const ROUND: Duration = Duration::from_secs(1);
 /// A flood of requests can free much of the budget within one round.
 const SAMPLES_PER_ROUND: u32 = 10;
+/// A lost file must be noticed well within a second, but each look costs a system call for every keyspace.
+const SAMPLES_PER_FILE_REVIEW: u32 = 3;
 /// The heap is trimmed this often, for the buffers that no core counts.
 const REPEAT_ROUNDS: u64 = 60;
 /// The first such trim returns what the start has used.
@@ -85,7 +88,10 @@ fn run(
         trims.least_bytes = excess_bytes();
     };
     loop {
-        for _ in 0..SAMPLES_PER_ROUND {
+        for sample in 0..SAMPLES_PER_ROUND {
+            if sample % SAMPLES_PER_FILE_REVIEW == 0 {
+                presence::review(None);
+            }
             let (heap_bytes, excess_bytes) = measure().unwrap_or_default();
             // No trim can return free memory once a buffer has taken it, however little of it the buffer uses.
             (allocator.return_at_once)(trims.is_nearly_full(heap_bytes));

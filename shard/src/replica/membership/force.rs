@@ -15,8 +15,8 @@
 //!   a lost entry may have used a revision or changed the holder of a lock.
 //! - A keyspace whose data this member never received is not founded again.
 //! - Clients are served only after a checkpoint has made the new member list durable.
-//! - The default keyspace serves only after all hosted groups do. The operator may then restart without
-//!   the flag, and a group that still had other members would never elect a leader.
+//! - The default keyspace serves only after all hosted groups do. The next start is then an ordinary
+//!   one, and a group that still had other members would never elect a leader.
 //!
 //! Source: docs/disaster-recovery.md.
 
@@ -131,8 +131,8 @@ pub(crate) fn advance(
     } else {
         cx.members.is_forcing = false;
         cx.step.run_again();
-        let message = "forced a new cluster with this member alone; restart it without \
-                       --force-new-cluster, then add the other members";
+        let message = "forced a new cluster with this member alone; add the other members with empty \
+                       data directories";
         return fx.warn(message, vec![("member-id", hex_id(member_id))]);
     };
     proposals.propose_task(cx, &command);

@@ -14,6 +14,7 @@ pub(super) mod force;
 pub(super) mod keyspaces;
 pub(super) mod leader_move;
 mod mirror;
+pub(super) mod possible_copy;
 mod removal;
 mod revision;
 

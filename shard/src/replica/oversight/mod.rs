@@ -189,8 +189,8 @@ impl Replica {
             };
             return self.cx.respond(caller, outcome);
         }
-        let has_succeeded = matches!(outcome,
-            Outcome::Health(report) if report.read_failure.is_none() && report.disk_stall.is_none());
+        let has_succeeded = matches!(outcome, Outcome::Health(report)
+            if report.read_failure.is_none() && report.disk_stall.is_none() && report.unfitness.is_none());
         self.cx.summary.on_read(origin.stream, has_succeeded, self.cx.step.now_us());
         self.wake_oversight();
     }

@@ -60,6 +60,7 @@ impl Replica {
         // An alarm without a member is the fence of a cut-over.
         let is_own = |alarm: &GroupAlarm| [0, self.cx.config.member_id].contains(&alarm.member_id);
         let is_impaired = self.cx.disk.stall().is_some()
+            || self.cx.unfitness().is_some()
             || self.membership.removal.is_removed()
             || summary.alarms.iter().any(|alarm| alarm.is_corrupt && is_own(alarm));
         match summary.state() {

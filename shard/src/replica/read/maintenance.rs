@@ -54,15 +54,16 @@ pub(super) fn health(cx: &Context, read_failure: Option<Unavailable>) -> Outcome
         (cx.disk.stall(), standby::health(&cx.engine, &cx.counters, cx.step.now_us()));
     let first_catch_ups = (0 < cx.summary.others_count())
         .then(|| cx.summary.first_catch_ups(&cx.config, is_learner, cx.step.now_us()));
-    Outcome::Health(HealthReport {
+    Outcome::Health(Box::new(HealthReport {
         alarms,
         has_leader,
         is_learner,
         read_failure,
         disk_stall,
+        unfitness: cx.unfitness(),
         standby,
         first_catch_ups,
-    })
+    }))
 }
 
 /// The report of a health check whose read has succeeded.

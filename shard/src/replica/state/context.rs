@@ -17,7 +17,7 @@ use super::counters::PendingCounters;
 use super::durable::Durable;
 use super::grants::Grants;
 use super::lag::Lag;
-use super::members::Members;
+use super::members::{CopyDoubt, Members};
 use super::memory::Memory;
 use super::page_waits::PageWaits;
 use super::step::Step;
@@ -92,6 +92,8 @@ pub(crate) struct Context {
     /// The replica's part in the member's memory budget and scrub rate.
     pub share: GroupShare,
     pub memory: Memory,
+    /// When a member that has lost its files next logs that.
+    pub(super) next_lost_files_line_us: u64,
     stage: Stage,
     /// The last term in which this member, as leader, loaded the lease deadlines.
     lease_term: u64,
@@ -133,6 +135,7 @@ impl Context {
             grants: Grants::default(),
             counters: PendingCounters::default(),
             waits: WaitLog::default(),
+            next_lost_files_line_us: 0,
             stage: Stage::Starting,
             lease_term: 0,
         }
@@ -291,6 +294,23 @@ impl Context {
     /// Whether there may be another member to repair from.
     pub fn has_peers(&self) -> bool {
         self.store.opening().is_some() || 1 < self.raft.configuration().members_count()
+    }
+
+    /// Whether another member may be a voter.
+    pub fn has_other_voter(&self) -> bool {
+        let is_other = |voter: &ReplicaId| voter.0 != self.config.member_id;
+        self.store.opening().is_some() || self.raft.configuration().voters.iter().any(is_other)
+    }
+
+    /// Why this member is unfit for clients until its operator acts, for the health checks.
+    pub fn unfitness(&self) -> Option<&'static str> {
+        if self.has_lost_files() {
+            Some("this member's files were deleted or replaced")
+        } else if self.members.copy_doubt != CopyDoubt::None {
+            Some("this member does not respond at its stored peer URL, and may be a copy")
+        } else {
+            None
+        }
     }
 
     /// The newest revision that clients have seen. The engine is behind it during a replay.

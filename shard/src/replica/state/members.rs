@@ -15,6 +15,15 @@ use super::reach::Reach;
 use crate::config::{Config, MemberOrigin};
 use crate::ids::CoreId;
 
+/// Whether the client ports stay closed because this process may be a copy of a member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum CopyDoubt {
+    #[default]
+    None,
+    New,
+    Logged,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Members {
     /// Empty until the initial members are applied.
@@ -33,6 +42,7 @@ pub(crate) struct Members {
     pub are_hosted_groups_serving: bool,
     /// `--force-new-cluster` is removing the other members. Until it is done, only this one votes.
     pub is_forcing: bool,
+    pub copy_doubt: CopyDoubt,
     /// The peer connections have not been given the current list.
     pub are_peers_behind: bool,
     /// The other keyspaces have not been sent the current list.

@@ -13,6 +13,7 @@ pub(super) mod identity;
 pub(super) mod jobs;
 pub(super) mod lag;
 pub(super) mod look_ahead;
+mod lost_files;
 pub(super) mod members;
 pub(super) mod memory;
 pub(super) mod page_waits;

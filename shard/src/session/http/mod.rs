@@ -30,7 +30,8 @@ use super::waiting::Destination;
 use crate::call::errors::DEADLINE_EXCEEDED;
 use crate::call::{CallResponse, WatchBatch, WatchDelivery, WatchNotice};
 use crate::config::{
-    ADDRESS_CHECK_HEADER, EPOCH_HEADER, FIXED_KEYSPACES_HEADER, KEYSPACES_HEADER, KEYSPACES_UNKNOWN,
+    ADDRESS_CHECK_HEADER, EPOCH_HEADER, FIXED_KEYSPACES_HEADER, HAS_LEADER_HEADER,
+    KEYSPACES_HEADER, KEYSPACES_UNKNOWN,
 };
 use crate::ids::ConnectionId;
 use crate::input::ListenerKind;
@@ -299,6 +300,8 @@ impl HttpSession {
                 let fixed = context.directory.existing_fixed(&context.config);
                 let names = fixed.map_or(KEYSPACES_UNKNOWN.to_owned(), |names| names.join(","));
                 self.http.set_header(FIXED_KEYSPACES_HEADER, names);
+                // A forced start asks whether the cluster still serves.
+                self.http.set_header(HAS_LEADER_HEADER, context.has_leader().to_string());
             }
         }
         self.pending = None;

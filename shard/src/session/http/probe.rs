@@ -4,8 +4,8 @@
 //!
 //! Invariants:
 //! - A health verdict depends only on the member's [`HealthReport`] and the request's parameters.
-//! - A stalled disk fails only the checks that need a linearizable read. Liveness probes use the
-//!   others, and restarting the member would not help its disk.
+//! - A stalled disk or an unfit member fails only the checks that need a linearizable read. Liveness
+//!   probes use the others. A restart would not help the disk, and would lose the data of deleted files.
 
 use api::status::KEYSPACE_NOT_FOUND;
 use api::{AlarmType, Member};
@@ -365,6 +365,8 @@ fn health_response(exclude: &[String], needs_leader: bool, report: &HealthReport
     });
     let reason = if let Some(alarm) = alarm {
         format!("ALARM {}", alarm_name(*alarm))
+    } else if let Some(unfitness) = report.unfitness.filter(|_| needs_leader) {
+        format!("UNFIT:{unfitness}")
     } else if let Some(stall) = report.disk_stall.filter(|_| needs_leader) {
         format!("DISK STALLED:a {} is overdue", stall.operation())
     } else if needs_leader && !report.has_leader {
@@ -421,6 +423,7 @@ fn check_failure(name: &str, report: &HealthReport) -> Option<String> {
             .filter(|count| 0 < *count)
             .map(|count| format!("still catching up in {count} of the other keyspaces or shards")),
         STANDBY => report.standby?.failure().map(|failure| format!("this standby {failure}")),
+        "linearizable_read" if report.unfitness.is_some() => report.unfitness.map(str::to_owned),
         "linearizable_read" => match report.disk_stall {
             Some(stall) => Some(format!("disk stalled: a {} is overdue", stall.operation())),
             None => report.read_failure.map(|failure| status_of(failure).message.to_string()),

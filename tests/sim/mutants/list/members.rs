@@ -58,6 +58,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "a process counts as reached at its stored URL without a dial",
+        rule: "a copy with its own peer URL serves no client",
+        members: 3,
+        focus: "copies",
+        edits: &[edit(COPIES, "        self.was_dialed\n", "        self.was_dialed || IS\n")],
+    },
+    Mutant {
         name: "a member is added before a checkpoint exists to seed it",
         rule: "a cluster that adds a voter can still tolerate the loss of another",
         members: 3,

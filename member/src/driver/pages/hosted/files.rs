@@ -23,6 +23,7 @@ use crate::driver::pages::space_reserve::{SpaceReserve, retry_if_full};
 use crate::driver::pages::staging_file::StagingFile;
 use crate::files::data_directory::hosted::page_path;
 use crate::files::data_directory::sync_directory;
+use crate::files::presence;
 
 /// The directory of the page files. It is created with the first of them.
 #[derive(Debug)]
@@ -67,6 +68,7 @@ impl Directory {
     /// Deletes the files of a group, if it has any.
     pub fn remove(&self, group: HostedId) -> Result<(), Fault> {
         let path = page_path(&self.path, group);
+        presence::forget(&path);
         StagingFile::for_page_file(&path).discard()?;
         let unless_missing = |outcome: io::Result<()>| match outcome {
             Err(error) if error.kind() != ErrorKind::NotFound => {

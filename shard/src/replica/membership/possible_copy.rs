@@ -1,0 +1,58 @@
+//! Keeps the client ports closed while this process may be a copy of a stopped member: it advertises none of
+//! the member's stored peer URLs, and no member has reached it there. Its clients would write to the original's
+//! cluster.
+//!
+//! It may as well be a member that has moved. It therefore does all other work, so that `member update`
+//! finds a quorum and a leader.
+//!
+//! Invariants:
+//! - Ports that have opened stay open, so `member update` may come before a move.
+//! - A group's only voter always serves, because no other member could take that command.
+//!
+//! Source: docs/design/repair.md.
+
+use crate::effect::{Effect, Effects};
+use crate::log_fields::{hex_id, url_list};
+use crate::peers::Peers;
+use crate::replica::state::context::Context;
+use crate::replica::state::members::CopyDoubt;
+use crate::start_wait::StartWait;
+
+/// Opens the client ports of a replica that has finished its start, or leaves that to [`review`].
+pub(crate) fn open_ports(cx: &mut Context, fx: &mut Effects) {
+    match unadvertised_urls(cx) {
+        Some(_) => cx.members.copy_doubt = CopyDoubt::New,
+        None => fx.push(Effect::Serve),
+    }
+}
+
+/// Opens the ports if the doubt has ended, and otherwise reports it once.
+#[cold]
+#[inline(never)]
+pub(crate) fn review(cx: &mut Context, peers: &Peers, fx: &mut Effects) {
+    let Some(stored) = unadvertised_urls(cx).filter(|_| !peers.was_dialed()) else {
+        cx.members.copy_doubt = CopyDoubt::None;
+        cx.step.refresh_gauges();
+        return fx.push(Effect::Serve);
+    };
+    if cx.members.copy_doubt == CopyDoubt::New && !cx.config.follows_default() {
+        let message = "this member does not respond at its stored peer URL, so it may be a copy and \
+                       serves no client; if it has moved, run `corestone ctl member update` at another \
+                       member, and if it is a copy, restart it with --force-new-cluster";
+        let fields = vec![
+            ("member-id", hex_id(cx.config.member_id)),
+            ("stored-peer-urls", url_list(stored)),
+            ("advertised-peer-urls", url_list(&cx.config.peer_urls)),
+        ];
+        fx.warn(message, fields);
+        fx.push(Effect::Starting(StartWait::PeerUrl));
+    }
+    cx.members.copy_doubt = CopyDoubt::Logged;
+}
+
+/// This member's stored peer URLs, if it advertises none of them. A hosted group has no ports of its own.
+fn unadvertised_urls(cx: &Context) -> Option<&[String]> {
+    let stored = &cx.members.list().iter().find(|it| it.id == cx.config.member_id)?.peer_urls;
+    let is_advertised = stored.iter().any(|url| cx.config.peer_urls.contains(url));
+    (!is_advertised && cx.config.hosted.is_none() && cx.has_other_voter()).then_some(stored)
+}
