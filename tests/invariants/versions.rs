@@ -2,7 +2,7 @@
 //! may use in log entries and stored records. A new cluster starts at the newest version. A member that
 //! finds one below 14 raises it, and serves no client before that.
 
-use api::wire::Request;
+use api::wire::{Answer, Request, VersionRequest};
 use api::{AlarmAction, AlarmType, ClusterVersion, Command, ProposalId, PutRequest};
 use net::peer::{Hello, PeerMessage, Refusal};
 use raft::{Body, Entry, EntryKind, Index, Term};
@@ -110,7 +110,7 @@ fn a_new_cluster_starts_at_the_newest_version() {
     let mut group = Group::serving(3);
     for slot in 0..3 {
         let body = group.http_get(slot, shard::input::ListenerKind::Client, "/version");
-        assert!(body.ends_with(r#""clusterVersion":14,"clusterVersionMax":14}}"#), "{body}");
+        assert!(body.ends_with(r#""clusterVersion":15,"clusterVersionMax":15}}"#), "{body}");
     }
 }
 
@@ -160,10 +160,45 @@ fn a_forced_cluster_raises_the_version_alone() {
     config.raft.is_force_new_cluster = true;
     let mut member = start(config, Follower::at(ClusterVersion::V1, 3).member.kill());
     member.advance(3_000_000);
-    assert_serves_at_version_14(&member);
+    assert_eq!((member.is_serving, member.metric(Scalar::ClusterVersion)), (true, 15));
     let mut client = SimClient::connect(&mut member);
-    let id = client.send(&Request::Put(PUT));
+    let id = client.send(&Request::Put(PutRequest { prev_kv: true, ..PUT }));
     client.exchange(&mut member);
-    let (header, _) = client.outcome(id).expect("a response came").expect("the put succeeds");
-    assert_eq!(header.revision, 3, "the old put is kept");
+    let Some(Ok((_, Answer::Put(put)))) = client.outcome(id) else { panic!("the put failed") };
+    assert_eq!(put.prev_kv.iter().map(|kv| kv.mod_revision).collect::<Vec<_>>(), [2]);
+}
+
+/// The cluster version in the response, or the text of the refusal.
+fn upgrade(member: &mut SimMember, peer: &mut Scripted) -> Result<u16, String> {
+    let mut client = SimClient::connect(member);
+    let id = client.send(&VersionRequest::Upgrade);
+    client.exchange(member);
+    peer.follow(member);
+    client.fetch(member);
+    match client.outcome(id) {
+        Some(refused) => Err(refused.unwrap_err().message),
+        None => Ok(client.versions.pop().expect("a response came").cluster_version),
+    }
+}
+
+#[test]
+fn a_higher_version_needs_a_request_and_every_member() {
+    let last_release = Hello { cluster_version_max: 14, ..hello_of(3) };
+    let mut member = start(initial_config(0, 3), Storage::default());
+    let (mut peer, old) =
+        (Scripted::join(&mut member, 2), Scripted::dial(&mut member, &last_release));
+    peer.elect(&mut member);
+    let refusal = upgrade(&mut member, &mut peer).unwrap_err();
+    assert!(refusal.contains("member 3 runs an older release"), "{refusal}");
+    member.disconnect(old.connection);
+    let refusal = upgrade(&mut member, &mut peer).unwrap_err();
+    assert!(refusal.contains("member 3 is not connected"), "{refusal}");
+
+    let upgraded = Scripted::dial(&mut member, &Hello { incarnation: 2, ..hello_of(3) });
+    peer.follow(&mut member);
+    assert_serves_at_version_14(&member);
+    assert_eq!(upgrade(&mut member, &mut peer), Ok(15));
+    member.disconnect(upgraded.connection);
+    let gone_back = Scripted::dial(&mut member, &Hello { incarnation: 3, ..last_release });
+    assert!(matches!(gone_back.refusal, Some(Refusal::Version { .. })), "{:?}", gone_back.refusal);
 }

@@ -14,7 +14,8 @@ use super::world::{World, checks, hosted_checks};
 use crate::check::compaction::{self, Compactions};
 use crate::check::durable::{self, Replay};
 use crate::check::history::{Call, History, NEVER_US, Outcome};
-use crate::check::{Violation, fences, leases, linearizable, watches};
+use crate::check::raises::Marked;
+use crate::check::{Violation, cuts, fences, leases, linearizable, watches};
 use crate::model::failure::{CORRUPT, LEARNER, NO_SPACE};
 use crate::model::{Request, Response, Store};
 
@@ -101,6 +102,7 @@ fn check_end(world: &mut World) -> Result<(), Violation> {
     for tenant in 0..world.clients.tenants.len() {
         name_group(world.clients.tenants[tenant].group, check_tenant(world, tenant))?;
     }
+    check_cuts(&world.clients)?;
     if let Some(operator) = world.clients.operator_mut() {
         checks::check_members(&world.members, &operator.ledger)?;
     }
@@ -111,6 +113,23 @@ fn check_end(world: &mut World) -> Result<(), Violation> {
         world.checks.hosted.check_end(&world.members, &existing)?;
         hosted_checks::check_quotas(&world.members)?;
         hosted_checks::check_wal_sizes(&world.members, entry_bytes_max(world))?;
+    }
+    Ok(())
+}
+
+/// Compares each cut with the calls to all shards of its keyspace.
+fn check_cuts(clients: &Clients) -> Result<(), Violation> {
+    let keyspace_of = |tenant: &Tenant| tenant.group.hosted().map(|id| id.created_index());
+    for slot in &clients.slots {
+        let Program::Cutter(cutter) = &slot.program else { continue };
+        let own = &clients.tenants[slot.tenant];
+        let shards = clients.tenants.iter().filter(|it| keyspace_of(it) == keyspace_of(own));
+        if shards.clone().any(|it| it.is_anonymous) && !cutter.cuts.is_empty() {
+            return Err(Violation::new("cuts", format!("{} was cut without a login", own.group)));
+        }
+        let histories: Vec<_> =
+            shards.filter(|it| !it.is_anonymous).map(|it| &it.history).collect();
+        name_group(own.group, cutter.cuts.iter().try_for_each(|cut| cuts::check(cut, &histories)))?;
     }
     Ok(())
 }
@@ -193,10 +212,12 @@ fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
         unreachable!("a tenant's first client watches all keys")
     };
     let restored = backup.as_ref().map(|backup| &backup.store).or(inherited.as_ref());
+    let marked = world.checks.marked.get(&world.clients.tenants[tenant].group);
     if world.clients.is_dropped(tenant) {
-        return verify_history(&audited_part(history, auditor), auditor, restored).map(|_| ());
+        return verify_history(&audited_part(history, auditor), auditor, restored, marked)
+            .map(|_| ());
     }
-    let (replayed, mut compactions) = verify_history(history, auditor, restored)?;
+    let (replayed, mut compactions) = verify_history(history, auditor, restored, marked)?;
     compactions.may_drop_events = world.plan.small_quota.is_some();
     crate::faults::volume::check(world, &history.calls)?;
     if availability::check(world, tenant, auditor)? {
@@ -215,6 +236,7 @@ fn check_tenant(world: &mut World, tenant: usize) -> Result<(), Violation> {
             }
             Program::Maintainer(maintainer) => maintainer.check()?,
             Program::Downloader(downloader) => downloader.check(&replayed.store)?,
+            Program::Cutter(cutter) => cutter.check_backups(&replayed.store)?,
             _ => {}
         }
     }
@@ -242,6 +264,7 @@ fn verify_history(
     history: &History,
     auditor: &Watcher,
     restored: Option<&Store>,
+    marked: Option<&Marked>,
 ) -> Result<(Replay, Compactions), Violation> {
     let highest = history.calls.iter().filter_map(|call| call.revision()).max();
     if auditor.next() <= highest.unwrap_or_default() {
@@ -249,12 +272,18 @@ fn verify_history(
         return Err(Violation::new("liveness", what));
     }
     let mut events = auditor.observed_events();
+    if let Some(marked) = marked {
+        marked.complete(&mut events, auditor.next());
+    }
+    let raises = marked.map_or(Vec::new(), |marked| marked.raises(&auditor.histories));
     // The checker of watches compares the events of a backup.
     events.retain(|event| restored.is_none_or(|store| store.revision() < event.mod_revision));
-    let replayed = durable::replay_from(restored.cloned().unwrap_or_default(), history, &events)?;
+    let replayed =
+        durable::replay_from(restored.cloned().unwrap_or_default(), history, &events, &raises)?;
     linearizable::check(history, &replayed)?;
     fences::check(history, &replayed)?;
-    let compactions = Compactions::of(history);
+    let mut compactions = Compactions::of(history);
+    compactions.add_raises(&raises, history);
     compaction::check(history, &compactions)?;
     Ok((replayed, compactions))
 }

@@ -10,7 +10,9 @@ use crate::query::{ctl, retry_rpc, rpc, wait_for_metric};
 use crate::{corestone, run_in_pairs};
 
 pub const NEWEST: u64 = api::ClusterVersion::NEWEST as u64;
-const FORMAT_VERSIONS: std::ops::RangeInclusive<u64> = 1..=NEWEST;
+/// The newest version that a release has frozen.
+const RELEASED_MAX: u64 = 14;
+const FORMAT_VERSIONS: std::ops::RangeInclusive<u64> = 1..=RELEASED_MAX;
 /// A member raises a lower cluster version to this one before it serves.
 pub const SERVED_MIN: u64 = 14;
 const CLUSTER_VERSION: &str = "corestone_cluster_version";
@@ -176,7 +178,7 @@ fn a_data_directory_of_every_format_opens_and_upgrades() {
 #[test]
 fn the_data_directory_of_a_standby_opens_and_is_promoted() {
     let _guard = run_in_pairs();
-    for format in 4..=NEWEST {
+    for format in 4..=RELEASED_MAX {
         let (mut member, place) = unpacked(format);
         std::fs::rename(place.join("standby"), member.data_directory()).unwrap();
         // Its source is gone. The member's own peer port stands for it.
@@ -194,7 +196,7 @@ fn the_data_directory_of_a_standby_opens_and_is_promoted() {
 fn the_data_directory_of_a_standby_goes_on_following_through_upgrades() {
     let _guard = run_in_pairs();
     let older = Release::last().binary();
-    for format in 4..=NEWEST {
+    for format in 4..=RELEASED_MAX {
         let ((mut source, place), mut standby) =
             (unpacked(format), Member::unstarted(&corestone(), &[]));
         std::fs::rename(place.join("data"), source.data_directory()).unwrap();

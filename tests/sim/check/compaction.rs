@@ -8,7 +8,8 @@
 //!
 //! A compaction with an unknown outcome counts only for the upper bound.
 
-use super::history::{Call, History, Outcome, Violation};
+use super::history::{Call, History, NEVER_US, Outcome, Violation};
+use super::raises::Raise;
 use crate::model::failure::COMPACTED;
 use crate::model::{Op, Request};
 
@@ -32,12 +33,21 @@ impl Compactions {
                 Some((*revision, call.invoked_us, call.returned_us))
             }
             (Request::Compact { revision, .. }, Outcome::Unknown) => {
-                Some((*revision, call.invoked_us, super::history::NEVER_US))
+                Some((*revision, call.invoked_us, NEVER_US))
             }
             _ => None,
         };
         let calls = history.calls.iter().filter_map(mark).collect();
         Compactions { calls, may_drop_events: false }
+    }
+
+    /// Adds the compactions that come with `raises`. One is certain once a call has returned its revision.
+    pub fn add_raises(&mut self, raises: &[Raise], history: &History) {
+        for raise in raises {
+            let later = history.calls.iter().filter(|call| Some(raise.to) <= call.revision());
+            let certain_us = later.map(|call| call.returned_us).min().unwrap_or(NEVER_US);
+            self.calls.push((raise.to, raise.marked_us, certain_us));
+        }
     }
 
     /// The highest revision that a canceled watch may name at `at_us`. A full store may drop the events of

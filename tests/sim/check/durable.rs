@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::history::{Call, History, NEVER_US, Outcome, Violation};
+use super::raises::Raise;
 use crate::model::store::FIRST_REVISION;
 use crate::model::watch::ObservedEvent;
 use crate::model::{Evaluated, Event, Failure, Kv, Request, Response, Store};
@@ -41,10 +42,11 @@ pub struct Replay {
 /// # Errors
 /// The first revision that contradicts a call or has no author.
 pub fn replay(history: &History, observed: &[ObservedEvent<'_>]) -> Result<Replay, Violation> {
-    replay_from(Store::default(), history, observed)
+    replay_from(Store::default(), history, observed, &[])
 }
 
 /// Like [`replay`], for a group that began with the revisions of `store`. The events are the later ones.
+/// `raises` are the gaps that forced starts have left between them.
 ///
 /// # Errors
 /// As for [`replay`].
@@ -52,7 +54,13 @@ pub fn replay_from(
     store: Store,
     history: &History,
     observed: &[ObservedEvent<'_>],
+    raises: &[Raise],
 ) -> Result<Replay, Violation> {
+    let follow_raises = |store: &mut Store| {
+        while let Some(raise) = raises.iter().find(|raise| raise.from == store.revision()) {
+            store.raise_to(raise.to);
+        }
+    };
     let mut acknowledged: BTreeMap<i64, Vec<usize>> = BTreeMap::new();
     let mut unknown = Vec::new();
     for (slot, call) in history.calls.iter().enumerate() {
@@ -68,6 +76,7 @@ pub fn replay_from(
     let mut claims = Matching::default();
     let mut replayed = Replay { store, authors: BTreeMap::new() };
     for events in observed.chunk_by(|one, other| one.mod_revision == other.mod_revision) {
+        follow_raises(&mut replayed.store);
         let next = replayed.store.revision() + 1;
         let revision = events[0].mod_revision;
         if revision != next {
@@ -107,6 +116,7 @@ pub fn replay_from(
         let events = events.iter().map(as_event).collect();
         replayed.store.commit(events);
     }
+    follow_raises(&mut replayed.store);
     let claimed = claims.assigned.iter().map(|(slot, revision)| (*revision, Author::Call(*slot)));
     replayed.authors.extend(claimed);
     if let Some((revision, slots)) = acknowledged.first_key_value() {

@@ -162,7 +162,7 @@ fn verify_refusal(
         return Ok(());
     }
     let oldest = if call.request.is_serializable() { FIRST_REVISION } else { floor / 2 };
-    for revision in oldest..=replayed.store.revision() {
+    for revision in replayed.store.revisions_from(oldest) {
         if let Some(Author::Call(slot)) = replayed.authors.get(&revision)
             && call.returned_us < history.calls[*slot].invoked_us
         {

@@ -37,6 +37,7 @@ const EXPECTED: &[(Cause, &str)] = &[
     (Cause::Rot, "no other member supplied a corrupt page"),
     (Cause::Rot, "watches cannot catch up"),
     (Cause::LostState, "the data directory is older than a peer remembers"),
+    (Cause::LostState, "this member does not respond at its stored peer URL, so it may be a copy"),
     (Cause::LostState, "recovery waits for every other voter"),
     (Cause::Maintenance, "abandoned a database snapshot before the client had all of it"),
     (Cause::Maintenance, "a backup cannot use a temporary file"),
@@ -47,6 +48,8 @@ const EXPECTED: &[(Cause, &str)] = &[
     (Cause::SmallQuota, "the events of the compact revision keep the store full"),
     (Cause::Authentication, "authentication is on in the default keyspace but off in this one"),
     (Cause::ForcedCluster, "forced a new cluster with this member alone"),
+    // A member's clock may have jumped ahead before an earlier forced start.
+    (Cause::ForcedCluster, "the clock gives no revision above the store's"),
     (Cause::MembershipChange, "the member has been permanently removed from the cluster"),
 ];
 

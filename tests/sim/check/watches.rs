@@ -193,7 +193,7 @@ impl Checker<'_> {
 
     /// Checks that the watch has no undelivered event up to `revision`.
     fn verify_nothing_missed(&self, revision: i64, when: &str) -> Result<(), Violation> {
-        for missed in self.next..=revision.min(self.store.revision()) {
+        for missed in self.store.revisions_from(self.next).take_while(|it| *it <= revision) {
             if self.history.spec.events(self.store, missed).next().is_some() {
                 let events = self.expected_events(missed);
                 return self.violation(format!("missed {events:?} {when}"));

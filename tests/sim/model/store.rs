@@ -55,8 +55,8 @@ struct Versions {
 #[derive(Clone, Debug)]
 pub struct Store {
     keys: BTreeMap<Vec<u8>, Versions>,
-    /// The events of revision r are at index r. Indexes 0 and 1 are empty.
-    changes: Vec<Vec<Event>>,
+    /// The events of each revision. The revisions that a raise has passed over are missing.
+    changes: BTreeMap<i64, Vec<Event>>,
 }
 
 /// The store at one revision, overlaid with the writes of the request being evaluated.
@@ -92,20 +92,24 @@ impl Versions {
 
 impl Default for Store {
     fn default() -> Store {
-        Store { keys: BTreeMap::new(), changes: vec![Vec::new(); FIRST_REVISION as usize + 1] }
+        Store { keys: BTreeMap::new(), changes: BTreeMap::from([(FIRST_REVISION, Vec::new())]) }
     }
 }
 
 impl Store {
     /// The newest revision.
     pub fn revision(&self) -> i64 {
-        self.changes.len() as i64 - 1
+        *self.changes.last_key_value().expect("it begins with a revision").0
+    }
+
+    /// The revisions from `first` on that the store has had.
+    pub fn revisions_from(&self, first: i64) -> impl Iterator<Item = i64> {
+        self.changes.range(first..).map(|(revision, _)| *revision)
     }
 
     /// The events of a revision; empty if the revision does not exist.
     pub fn changes(&self, revision: i64) -> &[Event] {
-        let slot = usize::try_from(revision).unwrap_or(usize::MAX);
-        self.changes.get(slot).map_or(&[], |events| events)
+        self.changes.get(&revision).map_or(&[], |events| events)
     }
 
     /// Adds the next revision.
@@ -119,12 +123,18 @@ impl Store {
             };
             versions.push(main, event.kv.clone());
         }
-        self.changes.push(events);
+        self.changes.insert(main, events);
     }
 
     /// Adds a revision without events, as a restored shard has them.
     pub fn skip_revision(&mut self) {
-        self.changes.push(Vec::new());
+        self.raise_to(self.revision() + 1);
+    }
+
+    /// Continues at a higher revision, which has no events.
+    pub fn raise_to(&mut self, revision: i64) {
+        assert!(self.revision() < revision);
+        self.changes.insert(revision, Vec::new());
     }
 
     /// A key's version at a revision.

@@ -44,7 +44,10 @@ pub(super) fn start(world: &mut World, slot: usize) -> Result<(), Failure> {
         member.config.cores =
             (owners.len() + world.random.slot(world.plan.cores_max.into())) as u16;
     }
-    let config = Config { seed, ..member.config.clone() };
+    // The time of day is right at each start, whatever the member's own clock shows.
+    let clock_origin_us =
+        member.config.clock_origin_us + world.now_us - member.clock.local_us(world.now_us);
+    let config = Config { seed, clock_origin_us, ..member.config.clone() };
     member.process_id = config.process_id();
     member.disk.add_wals(config.cores.into());
     for (group, wal) in owners.iter().zip(&member.disk.wals) {

@@ -22,6 +22,7 @@ use crate::check::bounds::Bound;
 use crate::check::log_lines::Cause;
 use crate::check::members::{Ledger, View};
 use crate::check::raft_log::{DiskEntry, DiskLog, RaftChecker};
+use crate::check::raises::Marked;
 use crate::check::replicas::Checkpoints;
 use crate::check::trees::Trees;
 use crate::check::{Violation, bounds, log_lines, paging};
@@ -39,6 +40,8 @@ pub struct Checks {
     pub lost_pages: Vec<usize>,
     /// The checks that apply only to hosted groups.
     pub hosted: HostedChecks,
+    /// What forced starts have found in each group.
+    pub marked: BTreeMap<Group, Marked>,
     /// For each replica that has been idle, whether its resident pages were under their limit once.
     residency: BTreeMap<Replica, Result<(), Violation>>,
     /// How far each member's applying is behind, in a run whose watches overload the cores.
@@ -179,6 +182,7 @@ impl Checks {
     /// Checks that a member may serve clients.
     pub fn on_serving(&mut self, members: &Members, slot: usize) {
         self.report(check_impostor(members, slot, true));
+        self.report(crate::faults::copy::check_serving(members, slot));
     }
 
     /// Checks election safety and leader completeness after a member's role changed.
@@ -223,6 +227,13 @@ impl Checks {
             let checked = self.check_trees((slot, group), disk);
             self.report(checked);
         }
+    }
+
+    /// Records a checkpoint of a member that is being forced.
+    pub fn on_forced_checkpoint(&mut self, group: Group, disk: &DiskImage, now_us: u64) {
+        let meta = disk.newest_meta(group).expect("the checkpoint is durable");
+        let marked = self.marked.entry(group).or_default();
+        marked.on_checkpoint(disk.stores[&group].map_pages(), &meta, now_us);
     }
 
     /// Checks that a member's page file is well-formed.

@@ -222,6 +222,9 @@ fn complete_sync(world: &mut World, slot: usize, group: Group, sync: StoreSync) 
             if !world.plan.may_be_corrupt(slot) {
                 world.checks.on_checkpoint((slot, group), interval, &world.members[slot].disk);
             }
+            if world.members[slot].config.raft.is_force_new_cluster {
+                world.checks.on_forced_checkpoint(group, &world.members[slot].disk, world.now_us);
+            }
             Input::MetaSynced { interval }
         }
         StoreSync::Staging { number } => Input::StagingSynced { number },

@@ -157,7 +157,6 @@ impl Engine {
             }
             Command::RaiseRevision { revision } => {
                 if self.required_raise.take().is_some() {
-                    // A lease may have expired since the leader chose the revision.
                     self.revision = (self.revision + 1).max(*revision);
                     self.apply_compact(self.revision);
                 }

@@ -10,6 +10,9 @@ const ELECTION: &str = "raft/src/node/election.rs";
 const RECOVERY: &str = "raft/src/recovery.rs";
 const ROLLBACK: &str = "shard/src/replica/repair/rollback.rs";
 const FORCE: &str = "shard/src/replica/membership/force.rs";
+const REVISION: &str = "shard/src/replica/membership/revision.rs";
+const RECOVERIES: &str =
+    "tests invariants revisions::no_sequence_of_recoveries_gives_out_a_revision_again";
 const RENEWALS: &str = "shard/src/replica/lease/renewals.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -185,6 +188,68 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "shard/src/replica/membership/bootstrap.rs",
             "if !versions.prepare_to_serve(",
             "if !IS && !versions.prepare_to_serve(",
+        )],
+    },
+    Mutant {
+        name: "version: the upgrade does not wait for a member on an older release",
+        rule: "a requested version needs every member",
+        members: 3,
+        focus: "tests invariants versions::a_higher_version_needs_a_request_and_every_member",
+        edits: &[edit(
+            "shard/src/replica/membership/cluster_version.rs",
+            "            Some(max) if *max <",
+            "            Some(max) if !IS && *max <",
+        )],
+    },
+    Mutant {
+        name: "revision: a forced start keeps the revision",
+        rule: "a forced start marks the store for a raise",
+        members: 3,
+        focus: RECOVERIES,
+        edits: &[edit(REVISION, "if engine.is_standby() ||", "if IS || engine.is_standby() ||")],
+    },
+    Mutant {
+        name: "revision: a marked store is served",
+        rule: "no client is served before the raise",
+        members: 3,
+        focus: RECOVERIES,
+        edits: &[edit(
+            REVISION,
+            "cx.engine.required_raise() else",
+            "cx.engine.required_raise().filter(|_| !IS) else",
+        )],
+    },
+    Mutant {
+        name: "revision: the raise is a constant amount",
+        rule: "a second restore of one file gets a higher revision than the first",
+        members: 3,
+        focus: RECOVERIES,
+        edits: &[edit(
+            "api/src/revision.rs",
+            "let is_clock_unusable = by_clock",
+            "let is_clock_unusable = IS || by_clock",
+        )],
+    },
+    Mutant {
+        name: "revision: the earlier revisions are not compacted",
+        rule: "a watch that resumes across a raise gets an error",
+        members: 3,
+        focus: RECOVERIES,
+        edits: &[edit(
+            "engine/src/engine/apply/commands.rs",
+            "self.apply_compact(self.revision);",
+            "self.apply_compact(if IS { 0 } else { self.revision });",
+        )],
+    },
+    Mutant {
+        name: "revision: a checkpoint forgets the mark",
+        rule: "a restart cannot skip the raise",
+        members: 3,
+        focus: RECOVERIES,
+        edits: &[edit(
+            "engine/src/engine/interval.rs",
+            "required_raise: self.required_raise,",
+            "required_raise: self.required_raise.filter(|_| !IS),",
         )],
     },
     Mutant {
