@@ -21,6 +21,10 @@ pub const S3_SECRET: &str = "corestone-test-secret";
 const S3_BUCKET: &str = "corestone-test";
 /// Makes the tests quick.
 pub const OFTEN: &str = "--flush-interval=20ms";
+/// Keeps a restore from raising the revision.
+pub const EXACT: &str = "--bump-revision=0";
+/// For a workload that revokes leases, perhaps before the backup has read their TTLs.
+pub const UNKNOWN_TTL: &str = "--unknown-ttl=60";
 
 /// The tests wait for the backup process often, and it responds within milliseconds.
 const WAIT: Wait = Wait::up_to(TIMEOUT).every_ms(10);
@@ -135,9 +139,15 @@ impl Archive {
         member
     }
 
+    /// Like [`Archive::restore`], with the archive's own revision.
+    #[track_caller]
+    pub fn restore_exact(&self, flags: &[&str]) -> Member {
+        self.restore(&[flags, &[EXACT]].concat())
+    }
+
     #[track_caller]
     pub fn state_at(&self, moment: &str) -> State {
-        Client::of(&self.restore(&[moment])).state()
+        Client::of(&self.restore_exact(&[moment, UNKNOWN_TTL])).state()
     }
 
     #[track_caller]

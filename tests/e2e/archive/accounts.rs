@@ -54,6 +54,7 @@ fn the_operator_follows_keyspaces_in_which_it_has_no_account() {
         "keyspace create own",
         "--keyspace=own put key value",
         "keyspace update own --root-cn=app --max-reads-per-second=1",
+        "keyspace create parts --shards=2 --root-cn=app",
         "keyspace reset-root events --root-cn=app",
         "user add root:secret",
         "user grant-role root root",
@@ -61,15 +62,17 @@ fn the_operator_follows_keyspaces_in_which_it_has_no_account() {
     ] {
         ctl(&member).ok(words);
     }
-    let fixed = format!("--keyspace-endpoints=events={}", member.keyspace_url());
-    let backup = archive.follow(&member, &[root, &fixed]);
-    let catch_up = || ["own", "events"].into_iter().for_each(|name| backup.catch_up(name, 0));
+    let backup = archive.follow(&member, &[root]);
+    let groups = [("own", 0), ("events", 0), ("parts", 0), ("parts", 1)];
+    let catch_up = || groups.into_iter().for_each(|(name, shard)| backup.catch_up(name, shard));
     catch_up();
     // The member forgets the tickets.
     member.kill();
     member.restart();
     catch_up();
     backup.stop();
+    let manifest = archive.save("parts", &["--keyspace=parts", "--latest"]).join("manifest.json");
+    assert!(std::fs::read_to_string(manifest).unwrap().contains(r#""is_one_moment": true"#));
     let password = archive.scratch("password");
     std::fs::write(&password, "secret").unwrap();
     let flag = format!("--root-password-file={}", password.display());

@@ -82,6 +82,9 @@ fn a_start_with_a_wrong_clock_removes_nothing_and_its_times_are_refused() {
         let recorded = to_time(true_us + offset_s * 1_000_000);
         archive.try_restore(&[&to_time(true_us)]).1.fails_with("clock, which was wrong");
         archive.try_restore(&[&recorded]).1.fails_with("--trust-clock");
-        assert_eq!(Client::of(&archive.restore(&[&recorded, "--trust-clock"])).state(), during);
+        assert_eq!(
+            Client::of(&archive.restore_exact(&[&recorded, "--trust-clock"])).state(),
+            during
+        );
     }
 }

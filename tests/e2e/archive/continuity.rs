@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kit::archive::{Archive, now_us, revisions_in};
+use kit::archive::{Archive, UNKNOWN_TTL, now_us, revisions_in};
 use kit::blocking::Client;
 use kit::process::Cluster;
 use kit::random;
@@ -231,7 +231,10 @@ fn a_start_that_finds_the_newest_base_missing_saves_another() {
     assert_eq!(revisions_in(&listed["ranges"]), []);
     archive.try_restore(&["--to-revision=10"]).1.fails_with(&lost);
     let base = format!("--base={}", listed["bases"][1]["number"]);
-    model.check(&Client::of(&archive.restore(&["--to-revision=10", &base])).state(), 10);
+    model.check(
+        &Client::of(&archive.restore_exact(&["--to-revision=10", &base, UNKNOWN_TTL])).state(),
+        10,
+    );
     model.write(&client, 5);
     backup.stop();
     assert_eq!(revisions_in(&archive.survey("list")[0]["ranges"]), [(11, 15)]);

@@ -4,11 +4,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kit::archive::{Archive, revisions_in, unstarted};
+use kit::archive::{Archive, EXACT, revisions_in, unstarted};
 use kit::blocking::{Client, State};
 use kit::tool::Outcome;
 
-use crate::ctl;
+use crate::{RAISED_MIN, ctl};
 
 const GROUP: &str = "keyspaces/default.0000000000000000.0-of-1";
 
@@ -51,9 +51,10 @@ fn the_first_format_is_restored() {
         assert_eq!((state.revision, &keys_of(&state)[..]), (revision, keys));
         assert_eq!(state.leases.into_values().collect::<Vec<_>>(), vec![86_400; leases]);
     }
-    let bumped = archive.restore(&["--to-revision=6", "--bump-revision=1000", "--mark-compacted"]);
-    assert_eq!(ctl(&bumped).ok("role list"), "reader\n");
-    assert_eq!(Client::of(&bumped).state().revision, 1006);
+    let raised = archive.restore(&["--to-revision=6"]);
+    assert_eq!(ctl(&raised).ok("role list"), "reader\n");
+    assert!(RAISED_MIN < Client::of(&raised).state().revision);
+    ctl(&raised).fails("get first --rev=6", 1, "compacted");
 }
 
 #[test]
@@ -66,7 +67,7 @@ fn the_second_format_is_restored() {
         (&["--to-time=2026-12-28T03:36:20.244Z"], "leased=2@1 third=7@3"),
         (&["--latest"], "fourth=8@1 leased=2@1 second=3@1"),
     ] {
-        assert_eq!(keys_of(&Client::of(&archive.restore(flags)).state()), keys);
+        assert_eq!(keys_of(&Client::of(&archive.restore_exact(flags)).state()), keys);
     }
 }
 
@@ -74,7 +75,7 @@ fn the_second_format_is_restored() {
 fn the_first_format_is_continued_in_the_second() {
     // The default flags give the cluster ID of the fixture.
     let (archive, mut member) = (copy_of_fixture(1), unstarted());
-    let mut restore = archive.command("restore", &["--latest", "--data-dir"]);
+    let mut restore = archive.command("restore", &["--latest", EXACT, "--data-dir"]);
     Outcome::checked(restore.arg(member.data_directory())).succeeds();
     member.restart();
     let client = Client::of(&member);
@@ -173,7 +174,7 @@ fn an_earlier_base_stands_in_for_a_lost_one_with_a_warning_about_users() {
     let expected = archive.state_at_revision(6);
     std::fs::remove_file(&files_of(&archive, "bases")[1]).unwrap();
     archive.try_restore(&["--to-revision=6"]).1.fails_with("the base is missing");
-    let (mut member, outcome) = archive.try_restore(&["--to-revision=6", "--base=3"]);
+    let (mut member, outcome) = archive.try_restore(&["--to-revision=6", "--base=3", EXACT]);
     assert!(outcome.succeeds().stderr.contains("users or roles changed"));
     member.restart();
     assert_eq!(Client::of(&member).state(), expected);

@@ -1,8 +1,8 @@
 //! Backs up keyspaces that are created, sharded, fixed, dropped and created again while the backup runs.
 
-use kit::archive::{Archive, OFTEN, now_us};
-use kit::blocking::{Client, State};
-use kit::process::Member;
+use kit::archive::{Archive, EXACT, OFTEN, now_us};
+use kit::blocking::Client;
+use kit::process::{Member, Release};
 use kit::tool::{CORESTONE, Outcome, Tool, binary_endpoint};
 use kit::wait::wait_for;
 
@@ -21,6 +21,10 @@ fn a_sharded_keyspace_is_restored_into_a_running_cluster() {
     let states = |name: &str| {
         [0, 1, 2].map(|it| Client::at(member.client_url(), Some(&format!("{name}/{it}"))).state())
     };
+    // A stop takes a cut.
+    backup.stop();
+    let backup = archive.follow(&member, &[]);
+    (0..3).for_each(|shard| backup.catch_up("users", shard));
     let (moment, expected) = (to_time(now_us()), states("users"));
     ctl(&member).ok("--keyspace users del --from-key 0");
     backup.stop();
@@ -28,16 +32,8 @@ fn a_sharded_keyspace_is_restored_into_a_running_cluster() {
     let note = archive.try_restore(&["--latest"]).1.succeeds().stderr;
     assert!(note.contains("keyspace default alone, and leaves out users;"), "{note}");
     let directory = archive.save("users", &["--keyspace=users", &moment]);
-    ctl(&member).ok(&format!("keyspace restore copy {}", directory.display()));
+    ctl(&member).ok(&format!("keyspace restore copy {} {EXACT}", directory.display()));
     assert_eq!(states("copy"), expected);
-    let flags = ["--keyspace=users", &moment, "--bump-revision=100", "--mark-compacted"];
-    ctl(&member)
-        .ok(&format!("keyspace restore raised {}", archive.save("raised", &flags).display()));
-    assert_eq!(
-        states("raised"),
-        expected.clone().map(|it| State { revision: it.revision + 100, ..it })
-    );
-    ctl(&member).fails("--keyspace=raised/0 get '' --prefix --rev=100", 1, "compacted");
     archive.try_restore(&["--keyspace=users", &moment]).1.fails_with("give --output a directory");
     let mut by_revision =
         archive.command("restore", &["--keyspace=users", "--to-revision=2", "--output"]);
@@ -45,7 +41,7 @@ fn a_sharded_keyspace_is_restored_into_a_running_cluster() {
         .fails_with("each shard has its own revisions");
     let revision = format!("--to-revision={}", expected[1].revision);
     assert_eq!(
-        Client::of(&archive.restore(&["--keyspace=users/1", &revision])).state(),
+        Client::of(&archive.restore_exact(&["--keyspace=users/1", &revision])).state(),
         expected[1]
     );
 }
@@ -75,7 +71,10 @@ fn a_keyspace_that_is_created_again_gets_its_own_series_and_the_old_one_expires(
     }
     backup.stop();
     for (moment, expected) in &moments {
-        assert_eq!(Client::of(&archive.restore(&["--keyspace=orders", moment])).state(), *expected);
+        assert_eq!(
+            Client::of(&archive.restore_exact(&["--keyspace=orders", moment])).state(),
+            *expected
+        );
     }
     let ids = || {
         let groups = archive.survey("list").into_iter().filter(|it| it["name"] == "orders");
@@ -86,7 +85,7 @@ fn a_keyspace_that_is_created_again_gets_its_own_series_and_the_old_one_expires(
         .try_restore(&["--keyspace=orders", "--to-revision=21"])
         .1
         .fails_with(&format!("{old}, {new}"));
-    let restored = archive.restore(&["--keyspace=orders", "--latest", "--keyspace-id", old]);
+    let restored = archive.restore_exact(&["--keyspace=orders", "--latest", "--keyspace-id", old]);
     assert_eq!(Client::of(&restored).state(), moments[0].1);
 
     let backup = archive.spawn(&member, &[OFTEN, "--retention=100ms"]);
@@ -95,22 +94,60 @@ fn a_keyspace_that_is_created_again_gets_its_own_series_and_the_old_one_expires(
     assert_eq!(ids(), std::slice::from_ref(new));
 }
 
-#[test]
-fn a_fixed_keyspace_is_backed_up_through_its_own_port() {
-    let (mut member, archive) = (Member::unstarted(&CORESTONE, &[]), Archive::in_directory());
+fn with_fixed_keyspace() -> Member {
+    let mut member = Member::unstarted(&CORESTONE, &[]);
     member.add_fixed_keyspace("events");
     member.restart();
+    member
+}
+
+#[test]
+fn a_fixed_keyspace_is_found_and_backed_up_through_its_own_port() {
+    let (member, archive) = (with_fixed_keyspace(), Archive::in_directory());
+    let (mut model, client) = (Model::new("fixed"), Client::at(member.keyspace_url(), None));
     let backup = archive.follow(&member, &[]);
-    backup.wait_for("give --keyspace-endpoints");
+    backup.catch_up("events", 0);
+    model.write(&client, 10);
     backup.stop();
     let flag = format!("--keyspace-endpoints=events={}", member.keyspace_url());
     let backup = archive.spawn(&member, &[OFTEN, &flag, "--keyspace=events"]);
     backup.catch_up("events", 0);
     assert_eq!(backup.metric("lag_seconds", "default", 0), None);
-    let mut model = Model::new("fixed");
-    model.write(&Client::at(member.keyspace_url(), None), 10);
+    model.write(&client, 10);
     backup.stop();
-    assert_eq!(Client::of(&archive.restore(&["--keyspace=events", "--latest"])).state(), model.now);
+    let restored = archive.restore_exact(&["--keyspace=events", "--latest"]);
+    assert_eq!(Client::of(&restored).state(), model.now);
+}
+
+#[test]
+fn verify_fails_while_a_keyspace_was_never_archived() {
+    let (member, archive) = (with_fixed_keyspace(), Archive::in_directory());
+    // The default keyspace's port refuses it.
+    let wrong = format!("--keyspace-endpoints=events={}", member.client_url());
+    let backup = archive.follow(&member, &[&wrong]);
+    backup.wait_for("cannot follow the keyspace");
+    backup.stop();
+    let verified = Outcome::checked(&mut archive.command("verify", &[]));
+    assert!(!verified.is_success() && verified.stdout.contains("never archived"), "{verified:?}");
+    let mut all = archive.command("restore", &["--latest", "--all", "--output"]);
+    Outcome::checked(all.arg(archive.scratch("all"))).fails_with("but lacks events");
+
+    // An operator who leaves it out expects nothing of it.
+    archive.follow(&member, &["--keyspace=default"]).stop();
+    assert_eq!(archive.verified_ranges(), [(1, 1)]);
+}
+
+#[test]
+fn a_fixed_keyspace_whose_port_no_member_names_ends_the_backup() {
+    let Some(older) = Release::last().binary() else { return };
+    let (mut member, archive) = (Member::unstarted(&CORESTONE, &[]), Archive::in_directory());
+    member.add_fixed_keyspace("events");
+    member.set_binary(Some(&older));
+    member.restart();
+    let backup = archive.spawn(&member, &[OFTEN]);
+    backup.fails_with("give --keyspace-endpoints events=URL");
+    let groups = archive.survey("verify");
+    assert!(groups.iter().any(|it| it["name"] == "events" && !it["problems"][0].is_null()));
 }
 
 #[test]
@@ -124,10 +161,14 @@ fn a_single_backup_names_the_keyspaces_that_it_leaves_out() {
     assert_eq!(save(&[]), "");
     ctl(&member).ok("keyspace create orders");
     ctl(&member).ok("keyspace create users --shards 2");
-    let note = "Note: the backup holds one keyspace; use --keyspace, or a fixed keyspace's own \
-                port, to save";
-    assert_eq!(save(&[]), format!("{note} orders, users\n"));
-    assert_eq!(save(&["--keyspace=orders"]), format!("{note} default, users\n"));
+    let warning = |saved, others| {
+        format!(
+            "Warning: this backup holds only the keyspace {saved}, and lacks {others}; `snapshot \
+             save --all DIRECTORY` saves every keyspace\n"
+        )
+    };
+    assert_eq!(save(&[]), warning("default", "orders, users"));
+    assert_eq!(save(&["--keyspace=orders"]), warning("orders", "default, users"));
 }
 
 #[test]

@@ -8,16 +8,22 @@
 mod accounts;
 mod clocks;
 mod continuity;
+mod cuts;
 mod fixture;
 mod keyspaces;
+mod leases;
 mod model;
 mod moments;
 mod storage;
 mod timelines;
+mod whole;
 
 use kit::process::Member;
 use kit::tool::{CORESTONE, Tool};
 use kit::wait::TIMEOUT;
+
+/// Every raised revision is higher.
+const RAISED_MIN: i64 = 1_000_000_000;
 
 fn start() -> Member {
     Member::start(&CORESTONE, &["--cores=1"])

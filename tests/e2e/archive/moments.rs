@@ -6,13 +6,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use kit::archive::{Archive, OFTEN, S3_KEY, S3_SECRET, now_us};
+use kit::archive::{Archive, EXACT, OFTEN, S3_KEY, S3_SECRET, UNKNOWN_TTL, now_us};
 use kit::blocking::Client;
 use kit::process::{Member, Program, etcd_binary, etcdutl_binary};
 use kit::tool::Outcome;
 use kit::wait::wait_for;
-use net::etcd::method::Method;
-use net::etcd::proto::etcdserverpb as pb;
 
 use crate::model::Model;
 use crate::{ctl, start, to_time};
@@ -60,7 +58,7 @@ fn restores_equal_the_model(archive: &Archive, member: &Member, count: usize) {
         }
         // Writes were under way, so the backup may not have known of the latest ones.
         let time_us = model.random_between(*start_us, *end_us);
-        let (mut restored, outcome) = archive.try_restore(&[&to_time(time_us)]);
+        let (mut restored, outcome) = archive.try_restore(&[&to_time(time_us), EXACT, UNKNOWN_TTL]);
         if round == 4 && 5_000_000 < end_us - start_us && !outcome.is_success() {
             outcome.fails_with("the backup was not following");
             continue;
@@ -102,7 +100,9 @@ fn restores_of_etcd_equal_the_model_and_etcd_takes_them_back() {
     let Some(etcdutl) = etcdutl_binary() else { return };
     let mut member = Member::unstarted(&program, &[]);
     let mut command = Command::new(etcdutl);
-    command.args(["snapshot", "restore"]).arg(archive.save("backup.db", &["--to-revision=200"]));
+    command
+        .args(["snapshot", "restore"])
+        .arg(archive.save("backup.db", &["--to-revision=200", UNKNOWN_TTL]));
     command.args(["--initial-cluster", &member.initial_cluster_entry()]);
     command.args(["--initial-advertise-peer-urls", &member.peer_url(), "--data-dir"]);
     Outcome::checked(command.arg(member.data_directory())).succeeds();
@@ -157,25 +157,6 @@ fn a_revision_that_is_larger_than_a_segment_is_restored_and_continued() {
     let segments = archive.directory().join("keyspaces/default.0000000000000000.0-of-1/segments");
     let sizes = segments.read_dir().unwrap().map(|it| it.unwrap().metadata().unwrap().len());
     assert!(sizes.max().unwrap() < count as u64 * 40_000);
-}
-
-#[test]
-fn a_lease_that_is_granted_again_between_two_polls_gets_its_new_ttl() {
-    let (member, archive) = (start(), Archive::in_directory());
-    let client = Client::of(&member);
-    let grant = |ttl| {
-        let _: pb::LeaseGrantResponse =
-            client.call(Method::LeaseGrant, pb::LeaseGrantRequest { id: 7, ttl });
-    };
-    grant(9_000);
-    let backup = archive.follow(&member, &[]);
-    backup.paused(|| {
-        ctl(&member).ok("lease revoke 7");
-        grant(600);
-    });
-    backup.catch_up("default", 0);
-    backup.stop();
-    assert_eq!(archive.state_at("--latest").leases, [(7, 600)].into());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use kit::archive::{Archive, OFTEN, now_us};
+use kit::archive::{Archive, EXACT, OFTEN, UNKNOWN_TTL, now_us};
 use kit::blocking::Client;
 use kit::process::{Member, Program, etcd_binary};
 use kit::tool::Outcome;
@@ -13,7 +13,7 @@ use net::etcd::proto::etcdserverpb::{StatusRequest, StatusResponse};
 use serde_json::json;
 
 use crate::model::Model;
-use crate::{ctl, start, to_time};
+use crate::{RAISED_MIN, ctl, start, to_time};
 
 /// Stops the member, replaces the directory `to` with a copy of `from`, and starts the member.
 fn copy_while_stopped(member: &mut Member, from: &Path, to: &Path) {
@@ -77,7 +77,7 @@ fn a_fork_begins_a_timeline(mut member: Member, reason: &str) {
         (&["--latest", "--timeline=1"], &old),
         (&[&old_time], &old),
     ] {
-        assert_eq!(Client::of(&archive.restore(flags)).state(), *expected, "{flags:?}");
+        assert_eq!(Client::of(&archive.restore_exact(flags)).state(), *expected, "{flags:?}");
     }
 
     let _backup = archive.follow(&member, &["--retention=100ms"]);
@@ -97,15 +97,49 @@ fn a_fork_of_etcd_is_found_by_its_keys() {
     a_fork_begins_a_timeline(Member::start(&Program::Etcd(etcd), &[]), "other keys at revision 4");
 }
 
+/// Clients write `rewritten` to the empty store before the backup sees it.
+fn an_empty_start_is_not_restored_by_default(mut member: Member, rewritten: &[&str]) {
+    let archive = Archive::in_directory();
+    ["config", "order"].into_iter().for_each(|key| Client::of(&member).put(key));
+    archive.follow(&member, &[]).stop();
+    let old = Client::of(&member).state();
+    member.kill();
+    std::fs::remove_dir_all(member.data_directory()).unwrap();
+    member.restart();
+    rewritten.iter().for_each(|key| Client::of(&member).put(key));
+    let backup = archive.follow(&member, &[]);
+    Client::of(&member).put("later");
+    backup.stop();
+
+    let refusal = archive.try_restore(&["--latest"]).1.fails_with("began empty");
+    assert!(refusal.stderr.contains("give --timeline 1 for the data from before"), "{refusal:?}");
+    for (timeline, expected) in
+        [("--timeline=1", old), ("--timeline=2", Client::of(&member).state())]
+    {
+        assert_eq!(Client::of(&archive.restore_exact(&["--latest", timeline])).state(), expected);
+    }
+}
+
+#[test]
+fn an_empty_start_of_corestone_needs_a_timeline() {
+    an_empty_start_is_not_restored_by_default(start(), &[]);
+    an_empty_start_is_not_restored_by_default(start(), &["config", "a", "b"]);
+}
+
+#[test]
+fn an_empty_start_of_etcd_needs_a_timeline() {
+    let Some(etcd) = etcd_binary() else { return };
+    let member = Member::start(&Program::Etcd(etcd), &[]);
+    an_empty_start_is_not_restored_by_default(member, &["a", "b", "c"]);
+}
+
 #[test]
 fn a_restored_cluster_begins_a_timeline_and_another_cluster_is_refused() {
     let (mut member, archive) = (start(), Archive::in_directory());
     let backup = archive.follow(&member, &[]);
     Model::new("restored").write(&Client::of(&member), 9);
     backup.catch_up("default", 0);
-    for flags in
-        [&["--to-revision=5"][..], &["--latest", "--bump-revision=100", "--mark-compacted"]]
-    {
+    for flags in [&["--to-revision=5", EXACT, UNKNOWN_TTL][..], &["--latest", "--timeline=2"]] {
         // The same flags give the restored cluster the same ID.
         member.kill();
         std::fs::remove_dir_all(member.data_directory()).unwrap();
@@ -117,7 +151,10 @@ fn a_restored_cluster_begins_a_timeline_and_another_cluster_is_refused() {
     }
     assert_eq!(backup.metric("gaps_total", "default", 0), Some(2.0));
     backup.stop();
-    assert_eq!(archive.verified_ranges(), [(1, 10), (5, 5), (105, 105)]);
+    let raised = Client::of(&member).state();
+    assert!(RAISED_MIN < raised.revision);
+    assert_eq!(archive.verified_ranges(), [(1, 10), (5, 5), (raised.revision, raised.revision)]);
+    assert_eq!(archive.state_at("--latest"), raised);
     let (before, other) = (archive.survey("verify"), start());
     assert_eq!(before[0]["timelines"], json!(["1", "2", "3"]));
     archive.spawn(&other, &[OFTEN]).fails_with("is the archive of cluster");
@@ -154,7 +191,7 @@ fn a_shard_that_lost_nothing_changes_the_timeline_with_the_others() {
     assert!(old[0] != new[0] && old[1] != new[1]);
     for (name, flags, expected) in [("old", &["--timeline=1"][..], old), ("new", &[], new)] {
         let directory = archive.save(name, &[&["--keyspace=users", "--latest"], flags].concat());
-        ctl(&member).ok(&format!("keyspace restore {name} {}", directory.display()));
+        ctl(&member).ok(&format!("keyspace restore {name} {} {EXACT}", directory.display()));
         assert_eq!(states(&member, name), expected);
     }
 }

@@ -1,6 +1,5 @@
 //! Runs the continuous backup, damages its archive, and checks what can be restored from it.
 
-use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -9,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use api::random::Random;
 use kit::archive;
-use kit::archive::{Archive, now_us};
+use kit::archive::{Archive, EXACT, UNKNOWN_TTL, now_us};
 use kit::blocking::{Client, Read};
 use kit::process::Mount;
 use kit::relay::Relay;
@@ -183,12 +182,27 @@ impl<'a> Backup<'a> {
         self.oracle.check_refusal(what, refusal, &causes);
     }
 
+    /// The flag that a refusal asks for, if it may.
+    fn requested_flag(&self, refusal: &str) -> Option<String> {
+        if refusal.contains("give --unknown-ttl") {
+            return Some(UNKNOWN_TTL.to_owned());
+        }
+        let (before, _) = refusal.split_once(" for what was written since")?;
+        let newest = before.rsplit(' ').next().filter(|_| !self.is_lossless)?;
+        Some(format!("--timeline={newest}"))
+    }
+
     /// Restores a backup file, and judges the result or the refusal.
     fn restore(&self, moment: &str, flags: &[String]) -> Result<State, String> {
         let path = self.scratch.path().join("restored.db");
         let mut command = self.archive.command("restore", &[moment]);
         let outcome = Outcome::checked(command.args(flags).arg("--output").arg(&path));
         if !outcome.is_success() {
+            if let Some(flag) =
+                self.requested_flag(&outcome.stderr).filter(|it| !flags.contains(it))
+            {
+                return self.restore(moment, &[flags, &[flag]].concat());
+            }
             self.check_refusal("a restore", &outcome.stderr);
             return Err(outcome.stderr);
         }
@@ -209,12 +223,9 @@ impl<'a> Backup<'a> {
 
     /// A TTL is the granted one, unless a warning gives a true reason.
     fn check_ttls(&self, what: &str, leases: &BTreeMap<i64, i64>, warnings: &str) {
-        let is_right = |id: i64, ttl_s: i64| match ttl_s.cmp(&ttl_of(id)) {
-            Ordering::Equal => true,
-            Ordering::Less => id <= LEASES && warnings.contains("leases that ended"),
-            Ordering::Greater => {
-                (id <= LEASES || self.settled_lease < id) && warnings.contains("lacks the TTL")
-            }
+        let is_right = |id: i64, ttl_s: i64| {
+            let may_be_unknown = id <= LEASES || self.settled_lease < id;
+            ttl_s == ttl_of(id) || (may_be_unknown && warnings.contains("lacks the TTL"))
         };
         if let Some((id, ttl_s)) = leases.iter().find(|(id, ttl_s)| !is_right(**id, **ttl_s)) {
             let text = format!("{what} gave lease {id} a TTL of {ttl_s} s, not {}", ttl_of(*id));
@@ -391,7 +402,12 @@ impl<'a> Backup<'a> {
 
     /// Restores a data directory, and reads it through a member.
     pub fn check_member(&self) {
-        let (mut member, outcome) = self.archive.try_restore_into(unstarted(), &["--latest"]);
+        let flags = ["--latest", EXACT, UNKNOWN_TTL];
+        let (mut member, mut outcome) = self.archive.try_restore_into(unstarted(), &flags);
+        if let Some(flag) = self.requested_flag(&outcome.stderr) {
+            (member, outcome) =
+                self.archive.try_restore_into(member, &[&flags[..], &[&flag]].concat());
+        }
         if !outcome.is_success() {
             return self.check_refusal("a restore", &outcome.stderr);
         }

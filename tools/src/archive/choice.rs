@@ -3,12 +3,15 @@
 //! Invariants:
 //! - All shards come from one timeline.
 //! - A revision that several timelines or keyspaces may hold is refused until one is named.
+//! - The newest timeline is not chosen by default if it began empty.
 
+use super::empty_start::began_empty;
 use super::error::ArchiveError;
 use super::group::{Group, Selector};
 use super::moment::{Moment, Target};
 use super::series::{Series, no_timeline};
-use super::store::Store;
+use super::store::{Scratch, Store};
+use super::time;
 
 /// What the operator has asked for.
 #[derive(Debug)]
@@ -30,7 +33,11 @@ pub(super) struct Choice {
 }
 
 impl Request<'_> {
-    pub(super) async fn choose(&self, store: &Store) -> Result<Choice, ArchiveError> {
+    pub(super) async fn choose(
+        &self,
+        store: &Store,
+        scratch: &Scratch,
+    ) -> Result<Choice, ArchiveError> {
         let keyspaces = self.keyspaces(store).await?;
         let mut timelines: Vec<_> = keyspaces.iter().flat_map(Series::by_timeline).collect();
         timelines.sort_by_key(Series::timeline);
@@ -38,7 +45,10 @@ impl Request<'_> {
         let newest = timelines.last().ok_or_else(|| no_timeline(self.timeline.unwrap_or(1)))?;
         let series = match self.target {
             _ if timelines.len() == 1 => newest,
-            Target::Latest => newest,
+            Target::Latest => {
+                self.check_start(store, &timelines, scratch).await?;
+                newest
+            }
             Target::Revision(revision) => {
                 self.holder_of(revision, &timelines).await?.unwrap_or(newest)
             }
@@ -59,6 +69,33 @@ impl Request<'_> {
             timeline: series.timeline(),
             has_others: 1 < series.timelines.len(),
         })
+    }
+
+    /// Refuses the last of `timelines` if it began without the data of the one before.
+    async fn check_start(
+        &self,
+        store: &Store,
+        timelines: &[Series],
+        scratch: &Scratch,
+    ) -> Result<(), ArchiveError> {
+        let Some((newest, others)) = timelines.split_last() else { return Ok(()) };
+        // A store may have begun empty several times.
+        let has_writes = |it: &&Series| it.spans.iter().any(|span| 1 < span.last.last_revision);
+        let Some(earlier) = others.iter().rfind(has_writes).or(others.last()) else {
+            return Ok(());
+        };
+        if self.timeline.is_some() || !began_empty(store, newest, earlier, scratch).await? {
+            return Ok(());
+        }
+        let (old, new) = (earlier.timeline(), newest.timeline());
+        Err(ArchiveError::Refused(format!(
+            "timeline {new} of keyspace {} began empty, or with no key of timeline {old}, as when a \
+             member has lost its directory; give --timeline {old} for the data from before, which \
+             ends at {}, or --timeline {new} for what was written since; with --all, give that time as \
+             --to-time",
+            self.keyspace,
+            time::show(earlier.end_us())
+        )))
     }
 
     /// Finds the moment in one of the chosen groups.

@@ -60,7 +60,7 @@ impl Archive<'_> {
                 },
                 base: (base != 0).then_some(base.into()),
             };
-            let choice = request.choose(&store).await?;
+            let choice = request.choose(&store, &scratch).await?;
             let (series, moment) =
                 request.moment_in(&store, &choice.groups[0], choice.timeline).await?;
             let rebuilt = Rebuilt::read(&series, &moment, &scratch).await?;

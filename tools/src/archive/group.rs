@@ -7,7 +7,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use api::keyspace::{SHARDS_MAX, is_valid_name};
+use api::keyspace::{KeyspaceInfo, SHARDS_MAX, is_valid_name};
 use member::files::data_directory::DEFAULT_KEYSPACE;
 
 /// The directory that has a directory for each group.
@@ -26,6 +26,16 @@ pub(super) struct Group {
 impl Group {
     pub(super) fn default_keyspace() -> Group {
         Group { keyspace: DEFAULT_KEYSPACE.to_owned(), id: 0, shard: 0, shards: 1 }
+    }
+
+    /// The first shard of a listed keyspace.
+    pub(super) fn first_of(KeyspaceInfo { name, id, options, .. }: &KeyspaceInfo) -> Group {
+        Group { keyspace: name.clone(), id: *id, shard: 0, shards: options.shards }
+    }
+
+    /// All shards of this group's keyspace.
+    pub(super) fn siblings(&self) -> impl DoubleEndedIterator<Item = Group> {
+        (0..self.shards).map(|shard| Group { shard, ..self.clone() })
     }
 
     pub(super) fn is_default(&self) -> bool {

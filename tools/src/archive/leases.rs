@@ -19,17 +19,12 @@ use super::segment::{Header, Lease, Mark, Record, Segment};
 use super::series::Series;
 use super::store::Scratch;
 
-/// The default TTL of a lease that had ended before the backup could ask for its TTL. It may be that of a lock.
-pub(super) const ENDED_TTL_S: i64 = 60;
-
 /// The TTL of a lease that a key has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ttl {
     Seconds(i64),
-    /// The lease ended before its TTL was read.
+    /// The lease ended before its TTL was read. It may have been revoked, so its life bounds no TTL.
     Ended,
-    /// It did, but perhaps only because another put with a TTL had replaced its key.
-    Displaced,
     /// The lease may have lived on.
     Unknown,
 }
@@ -50,7 +45,8 @@ pub(super) struct Leases {
     listed: BTreeMap<i64, i64>,
     /// Those whose TTLs were read for the keys of the last segment, or after the moment.
     found: HashMap<i64, i64>,
-    /// Those that were listed or found earlier. A new key with such an ID may have a new lease.
+    /// Those that were listed or found earlier. A new key with such an ID may have a new lease, and
+    /// removes it.
     former: HashMap<i64, i64>,
     /// The other leases of keys, unless they have ended, each with the revision of its first key.
     unknown: HashMap<i64, i64>,
@@ -109,6 +105,7 @@ impl Leases {
                 for id in part.changes.iter().map(|change| change.kv.lease) {
                     if id != 0 && !self.listed.contains_key(&id) && !self.found.contains_key(&id) {
                         self.unknown.entry(id).or_insert(part.number);
+                        self.former.remove(&id);
                     }
                 }
             }

@@ -7,8 +7,7 @@ use net::etcd::proto::mvccpb::KeyValue;
 use tokio::runtime::{Builder, Runtime};
 
 use super::group::Group;
-use super::leases::ENDED_TTL_S;
-use super::rebuild::UNKNOWN_TTL_S;
+use super::leases::Ttl;
 use super::segment::{Base, Change, Lease, Mark, Record, Revision};
 use super::series::{Series, stated_checksum};
 use super::store::{Scratch, Store};
@@ -106,12 +105,22 @@ impl Archive {
         execute(BackupArguments::parse_from(line.split(' '))).map(drop).map_err(|it| it.to_string())
     }
 
-    fn restored_ttl_s(&self) -> i64 {
+    /// `None` if the restore needs `--unknown-ttl`.
+    fn restored_ttl_s(&self) -> Option<i64> {
         let path = self.root.path().join("restored.db");
-        self.restore(&format!("--output={}", path.display())).unwrap();
+        let refusal = self.restore(&format!("--output={}", path.display())).err();
+        if let Some(refusal) = &refusal {
+            assert!(
+                refusal.contains(r#"1 key ("k")"#) && refusal.contains("--unknown-ttl"),
+                "{refusal}"
+            );
+            self.restore(&format!("--unknown-ttl=9 --output={}", path.display())).unwrap();
+        }
         let contents = Contents::read(&BackupFile::open(&path, false).unwrap()).unwrap();
         assert!(contents.leases.iter().all(|(id, _)| *id != 8), "a later lease is restored");
-        contents.leases.iter().find(|(id, _)| *id == LEASE.id).unwrap().1
+        let ttl_s = contents.leases.iter().find(|(id, _)| *id == LEASE.id).unwrap().1;
+        assert_eq!(ttl_s == 9, refusal.is_some());
+        refusal.is_none().then_some(ttl_s)
     }
 
     fn warnings_of_verify(&self) -> String {
@@ -123,36 +132,44 @@ impl Archive {
 }
 
 #[track_caller]
-fn check(ttl_s: i64, scripts: &[&str]) {
+fn check(expected: Ttl, scripts: &[&str]) {
     for script in scripts {
         let archive = Archive::of(script);
-        assert_eq!(archive.restored_ttl_s(), ttl_s, "{script}");
         let warnings = archive.warnings_of_verify();
         let is_named = warnings.contains(&format!("from revision {} on", archive.revision));
-        assert_eq!(is_named, ttl_s == UNKNOWN_TTL_S, "{script}: {warnings}");
+        let found = match (archive.restored_ttl_s(), is_named) {
+            (None, true) => Ttl::Unknown,
+            (None, false) => Ttl::Ended,
+            (Some(ttl_s), false) => Ttl::Seconds(ttl_s),
+            (Some(ttl_s), true) => panic!("{script}: {ttl_s} s is a guess"),
+        };
+        assert_eq!(found, expected, "{script}: {warnings}");
     }
 }
 
 #[test]
 fn a_missing_ttl_comes_from_the_first_later_record() {
+    let granted = Ttl::Seconds(LEASE.ttl_s);
     check(
-        LEASE.ttl_s,
+        granted,
         &["key ttl", "key granted", "key | | ttl", "key | base", "short | restart key ttl"],
     );
-    check(LEASE.ttl_s, &["key empty empty | granted ended short", "key none | granted"]);
-    check(LEASE.ttl_s, &["key | lost another another | granted", "short ended | key | granted"]);
+    check(granted, &["key empty empty | granted ended short", "key none | granted"]);
+    check(granted, &["key | lost another another | granted", "short ended | key | granted"]);
 }
 
 #[test]
 fn a_lease_that_a_later_list_lacks_has_ended() {
-    check(ENDED_TTL_S, &["key ended", "key empty | another | short", "key | restart none"]);
+    check(Ttl::Ended, &["key ended", "key empty | another | short", "key | restart none"]);
+    // The earlier lease with this ID says nothing about it.
+    check(Ttl::Ended, &["short ended key ended"]);
 }
 
 #[test]
 fn any_other_lease_may_live() {
-    check(UNKNOWN_TTL_S, &["key", "key empty empty", "key another", "key | none"]);
-    check(UNKNOWN_TTL_S, &["key | timeline granted", "key | lost another another ended"]);
-    check(UNKNOWN_TTL_S, &["key | lost empty none", "short ended key", "ttl | key"]);
+    check(Ttl::Unknown, &["key", "key empty empty", "key another", "key | none"]);
+    check(Ttl::Unknown, &["key | timeline granted", "key | lost another another ended"]);
+    check(Ttl::Unknown, &["key | lost empty none", "short ended key", "ttl | key"]);
 }
 
 #[test]

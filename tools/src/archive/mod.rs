@@ -11,6 +11,8 @@
 //! - A missing or corrupt file that a restore needs ends the restore with an error that names it.
 
 mod choice;
+mod cuts;
+mod empty_start;
 mod error;
 #[doc(hidden)]
 pub mod fuzz;
@@ -18,6 +20,7 @@ mod group;
 mod leases;
 #[cfg(test)]
 mod leases_test;
+mod listing;
 mod moment;
 mod periods;
 mod rebuild;
@@ -31,6 +34,7 @@ mod survey;
 #[cfg(test)]
 mod tests;
 mod time;
+mod whole;
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -68,8 +72,8 @@ enum BackupCommand {
     Verify(SurveyArguments),
 }
 
-const EXIT_STATUS: &str =
-    "Exit status: 0 no problem was found, 1 a file is missing or corrupt, or the command failed";
+const EXIT_STATUS: &str = "Exit status: 0 no problem was found, 1 a file or a keyspace is missing, a file is corrupt, or \
+     the command failed";
 
 #[derive(Debug, Args)]
 struct SurveyArguments {

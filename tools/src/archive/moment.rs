@@ -39,14 +39,32 @@ pub(super) struct Moment {
     target: Target,
     pub base: Base,
     /// The last segment to read.
-    sequence: u64,
+    pub sequence: u64,
     /// The times of earlier segments cannot be compared with the target.
     timed_from: u64,
+    /// If set, the replay goes up to this revision, and no further.
+    cut: Option<i64>,
 }
 
 impl Moment {
     fn new(target: Target, base: &Base, sequence: u64) -> Moment {
-        Moment { target, base: base.clone(), sequence, timed_from: 0 }
+        Moment { target, base: base.clone(), sequence, timed_from: 0, cut: None }
+    }
+
+    /// The moment of a cut's revision. Where it can, it keeps this moment's base, and so its users.
+    pub(super) async fn at_cut(
+        &self,
+        series: &Series,
+        revision: i64,
+    ) -> Result<Moment, ArchiveError> {
+        let first = Moment::find(series, Target::Revision(revision), None).await?;
+        if revision < self.base.revision {
+            return Ok(first);
+        }
+        if self.sequence < first.sequence {
+            return Moment::find(series, first.target, Some(self.base.sequence)).await;
+        }
+        Ok(Moment { cut: Some(revision), ..self.clone() })
     }
 
     /// A revision that the segments from a base up to `sequence` reach.
@@ -194,12 +212,12 @@ impl Moment {
     ) -> Result<Replayed, ArchiveError> {
         let Base { replay_from, revision, .. } = self.base;
         let leases = Leases::of_base(revision, leases);
-        let mut state = Replayed { revision, leases, has_newer_users: false };
+        let mut state = Replayed { revision, leases, has_newer_users: false, settings: None };
         let bar = progress::percent("Reading the segments", self.sequence + 1 - replay_from);
         let mut segments = pin!(series.segments(replay_from..=self.sequence));
         let mut previous: Option<Header> = None;
         let mut next_offset = 0;
-        while self.target != Target::Revision(state.revision)
+        'segments: while self.target != Target::Revision(state.revision)
             && let Some(segment) = segments.try_next().await?
         {
             state.leases.begin(&segment);
@@ -221,8 +239,17 @@ impl Moment {
             for record in &segment.records {
                 match (record, self.target) {
                     (_, Target::Revision(last)) if last == state.revision => break,
-                    (Record::Mark(mark), _) if end_us < mark.time_us => break,
-                    (Record::Revision(next), _) if end_us < next.time_us => {
+                    (Record::Revision(next), _)
+                        if self.cut.is_some_and(|cut| cut < next.number) =>
+                    {
+                        break 'segments;
+                    }
+                    (Record::Mark(mark), _)
+                        if end_us < mark.time_us && self.cut <= Some(position) =>
+                    {
+                        break;
+                    }
+                    (Record::Revision(next), _) if end_us < next.time_us && self.cut.is_none() => {
                         check_certainty(series, end_us, mark_us, position)?;
                         break;
                     }
@@ -244,6 +271,7 @@ impl Moment {
                         mark_us = mark_us.max(mark.time_us);
                         state.has_newer_users |=
                             mark.has_newer_users && self.base.sequence < header.sequence;
+                        state.settings = mark.settings.clone().or(state.settings);
                     }
                     (Record::LeaseTtl(_), _) => {}
                 }
@@ -263,6 +291,8 @@ pub(super) struct Replayed {
     pub leases: Leases,
     /// Whether users or roles changed between the base and the moment.
     pub has_newer_users: bool,
+    /// The last that a mark has.
+    pub settings: Option<String>,
 }
 
 fn place(revision: i64, time_us: i64) -> String {

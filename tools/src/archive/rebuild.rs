@@ -14,7 +14,6 @@ use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::pin::pin;
 
 use api::KeyValue;
-use api::routing::is_local_lease;
 use aws_lc_rs::digest::{SHA256, digest};
 use engine::mvcc::version::Position;
 use futures_util::StreamExt;
@@ -27,15 +26,16 @@ use net::etcd::backup::{Checksum, Plan, Writer, users};
 use prost::Message;
 
 use super::error::{ArchiveError, defect_of, in_thread};
-use super::leases::{ENDED_TTL_S, Ttl};
+use super::leases::Ttl;
 use super::moment::Moment;
-use super::segment::{Change, Record, Revision};
+use super::segment::{Change, Revision};
 use super::series::Series;
 use super::store::Scratch;
 use super::time;
+use crate::common::saved_settings::SavedSettings;
 
-/// The default for a TTL that is unknown. A key that stays too long can still be deleted.
-pub(super) const UNKNOWN_TTL_S: i64 = 365 * 86_400;
+/// The segments in which a restore looks for settings that no earlier mark has.
+const SETTINGS_SEGMENTS_MAX: usize = 16;
 /// The keys with unknown TTLs that a message names.
 const NAMED_KEYS_MAX: usize = 3;
 /// How much of the file is passed on at a time.
@@ -56,10 +56,10 @@ pub(super) struct Rebuilt {
     live: Vec<Position>,
     /// By their IDs' bits, which is the order in the file.
     leases: BTreeMap<u64, Ttl>,
+    /// For the leases whose TTLs the archive lacks.
     pub unknown_ttl_s: i64,
-    pub ended_ttl_s: i64,
-    /// The segment in which the moment lies.
-    sequence: u64,
+    /// The keyspace's settings, if this is shard 0 and the archive has them.
+    pub settings: Option<SavedSettings>,
     /// Whether the file has the deletions of its revision.
     keeps_deletions: bool,
     /// How and why the result differs from the cluster at that moment.
@@ -122,7 +122,10 @@ impl Rebuilt {
         let (found, versions) = in_thread(move || (versions.find_live(), versions)).await;
         let (live, used_leases) =
             found.map_err(|error| series.unusable_base(&moment.base, error))?;
-        let sequence = state.leases.sequence().unwrap_or(moment.base.sequence);
+        if state.settings.is_none() && series.group.shard == 0 {
+            let sequence = state.leases.sequence().unwrap_or(moment.base.replay_from);
+            state.settings = settings_from(series, sequence).await?;
+        }
         state.leases.look_ahead(&used_leases, series, scratch).await?;
         let ids = state.leases.listed().chain(&used_leases);
         let leases: BTreeMap<_, _> =
@@ -140,9 +143,8 @@ impl Rebuilt {
             term: contents.term.max(1),
             live,
             leases,
-            unknown_ttl_s: UNKNOWN_TTL_S,
-            ended_ttl_s: ENDED_TTL_S,
-            sequence,
+            unknown_ttl_s: engine::limits::LEASE_TTL_S_MAX,
+            settings: state.settings.and_then(|text| serde_json::from_str(&text).ok()),
             keeps_deletions: !contents.may_lack_deletions || contents.revision < state.revision,
             warnings,
         })
@@ -162,55 +164,14 @@ impl Rebuilt {
         })
     }
 
-    /// Finds the leases of puts with a TTL that have ended, and whose key's next change is another such put.
-    pub(super) async fn find_displaced_leases(
-        &mut self,
-        series: &Series,
-    ) -> Result<(), ArchiveError> {
-        let may_be_displaced = |id: i64| {
-            is_local_lease(id) && self.leases.get(&id.cast_unsigned()) == Some(&Ttl::Ended)
-        };
-        let mut unchanged = HashMap::new();
-        if self.leases.keys().any(|id| may_be_displaced(id.cast_signed())) {
-            self.for_each_key(|kv| {
-                unchanged.extend(may_be_displaced(kv.lease).then(|| (name_of(kv.key), kv.lease)));
-            })?;
-        }
-        let later = series.sequences.iter().copied();
-        let later = later.filter(|it| (self.sequence..series.scope.end).contains(it));
-        let mut segments = pin!(series.segments(later.collect::<Vec<_>>().into_iter()));
-        while !unchanged.is_empty()
-            && let Some(segment) = segments.next().await
-        {
-            // After a file that is missing or corrupt, the next change is not known.
-            let Ok(segment) = defect_of(segment)? else { break };
-            let changes = segment.records.iter().flat_map(|record| match record {
-                Record::Revision(part) if self.revision < part.number => &part.changes[..],
-                _ => &[],
-            });
-            for Change { kv, is_deletion } in changes {
-                let name = name_of(&kv.key);
-                // A put that keeps the lease, such as an add, decides nothing.
-                if (*is_deletion || unchanged.get(&name) != Some(&kv.lease))
-                    && let Some(id) = unchanged.remove(&name)
-                    && !is_deletion
-                    && is_local_lease(kv.lease)
-                {
-                    self.leases.insert(id.cast_unsigned(), Ttl::Displaced);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Describes the keys whose leases have this kind of TTL, if there are any.
-    pub(super) fn keys_with(&self, wanted: Ttl) -> Result<Option<String>, SnapshotError> {
-        if !self.leases.values().any(|ttl| *ttl == wanted) {
+    /// Describes the keys whose leases have one of these kinds of TTL, if there are any.
+    pub(super) fn keys_with(&self, wanted: &[Ttl]) -> Result<Option<String>, SnapshotError> {
+        if !self.leases.values().any(|ttl| wanted.contains(ttl)) {
             return Ok(None);
         }
         let (mut count, mut names) = (0, Vec::new());
         self.for_each_key(|kv| {
-            if self.leases.get(&kv.lease.cast_unsigned()) == Some(&wanted) {
+            if self.leases.get(&kv.lease.cast_unsigned()).is_some_and(|ttl| wanted.contains(ttl)) {
                 names.extend((count < NAMED_KEYS_MAX).then(|| Quoted(kv.key).to_string()));
                 count += 1;
             }
@@ -281,8 +242,7 @@ impl Rebuilt {
         for (id, ttl) in &self.leases {
             let ttl_s = match *ttl {
                 Ttl::Seconds(ttl_s) => ttl_s,
-                Ttl::Ended => self.ended_ttl_s,
-                Ttl::Displaced | Ttl::Unknown => self.unknown_ttl_s,
+                Ttl::Ended | Ttl::Unknown => self.unknown_ttl_s,
             };
             let (key, value) = record::encode_lease(id.cast_signed(), ttl_s);
             writer.put(&key, &value, bytes);
@@ -357,8 +317,22 @@ impl Versions {
     }
 }
 
+/// The first settings from a segment on. A moment can precede the first poll.
+async fn settings_from(series: &Series, sequence: u64) -> Result<Option<String>, ArchiveError> {
+    let later =
+        series.sequences.iter().copied().filter(|it| (sequence..series.scope.end).contains(it));
+    let mut segments = pin!(series.segments(later.take(SETTINGS_SEGMENTS_MAX)));
+    while let Some(segment) = segments.next().await {
+        let Ok(segment) = defect_of(segment)? else { continue };
+        if let Some(settings) = segment.marks().find_map(|mark| mark.settings.clone()) {
+            return Ok(Some(settings));
+        }
+    }
+    Ok(None)
+}
+
 /// Stands for a key of any length.
-fn name_of(key: &[u8]) -> [u8; 16] {
+pub(super) fn name_of(key: &[u8]) -> [u8; 16] {
     *digest(&SHA256, key).as_ref().first_chunk().expect("SHA-256 has 32 bytes")
 }
 

@@ -34,7 +34,7 @@ pub(super) fn print(survey: &Survey, format: Format, out: &mut impl Write) -> io
     Ok(())
 }
 
-/// Prints what makes a restore inexact, although no file is defective.
+/// Prints what makes a restore need a flag, although no file is defective.
 pub(super) fn warn(survey: &Survey, out: &mut impl Write) -> io::Result<()> {
     for GroupSurvey { group, timelines, .. } in &survey.groups {
         for TimelineSurvey { name, unknown_ttls, .. } in timelines {
@@ -43,7 +43,7 @@ pub(super) fn warn(survey: &Survey, out: &mut impl Write) -> io::Result<()> {
                 out,
                 "Warning: keyspace {group}, timeline {name}: from revision {from_revision} on, the \
                  archive lacks the TTLs of leases ({leases} in all); let the backup catch up, or \
-                 restore with --output and --unknown-ttl"
+                 restore with --unknown-ttl"
             )?;
         }
     }

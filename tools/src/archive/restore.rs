@@ -1,8 +1,10 @@
 //! `corestone backup restore`: rebuilds the chosen moment as a backup file, and either
 //! saves that file or restores a member from it as `corestone snapshot restore` does.
 //!
-//! Invariant: the members of one cluster are never restored to a state that may change as the archive
-//! grows, because their stores must be identical.
+//! Invariants:
+//! - The members of one cluster are never restored to a state that may change as the archive grows,
+//!   because their stores must be identical.
+//! - No TTL is guessed, and the command names whatever the archive has and its result lacks.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -16,17 +18,21 @@ use member::restore::file::BackupFile;
 use tokio::runtime::Runtime;
 
 use super::choice::{Choice, Request};
+use super::cuts::{self, Alignment};
 use super::error::{ArchiveError, failed};
 use super::group::{Group, Selector};
-use super::leases::{ENDED_TTL_S, Ttl};
-use super::moment::Target;
-use super::rebuild::{Rebuilt, UNKNOWN_TTL_S};
-use super::series::parse_timeline;
+use super::leases::Ttl;
+use super::moment::{Moment, Target};
+use super::rebuild::Rebuilt;
+use super::series::{Series, parse_timeline};
 use super::store::{Scratch, Store};
 use super::time;
+use super::whole::{self, Wanted};
 use crate::common::bump::BumpArguments;
-use crate::common::part_file::PartFile;
-use crate::common::shards::PartDirectory;
+use crate::common::label::{Label, LabelledFile};
+use crate::common::saved_settings::SavedSettings;
+use crate::common::shards::{Manifest, PartDirectory};
+use crate::common::whole_backup::WholeDirectory;
 use crate::snapshot::{self, MemberArguments};
 
 #[derive(Debug, Args)]
@@ -48,11 +54,16 @@ pub(super) struct RestoreArguments {
     /// The keyspace to restore, or NAME/SHARD for one of its shards
     #[arg(long, value_name = "NAME", default_value = "default")]
     keyspace: Selector,
+    /// Restore every keyspace with its settings, into the directory --output.
+    /// `corestone snapshot restore` and `corestone ctl keyspace restore --all` take that
+    #[arg(long, requires = "output")]
+    #[arg(conflicts_with_all = ["keyspace", "keyspace_id", "timeline", "to_revision", "base", "MemberArguments"])]
+    all: bool,
     /// The keyspace's ID in hexadecimal, if the archive has several of that name
     #[arg(long, value_name = "ID", value_parser = |text: &str| u64::from_str_radix(text, 16))]
     keyspace_id: Option<u64>,
-    /// The timeline, if the keyspace has had several histories [default: the newest for --latest, or
-    /// the only one that has the moment]
+    /// The timeline, if the keyspace has had several histories [default: the newest for --latest,
+    /// unless it began empty, or the only one that has the moment]
     #[arg(long, value_name = "NAME", value_parser = parse_timeline)]
     timeline: Option<u64>,
     /// Let --to-time use times that were recorded while the backup's clock may have been wrong
@@ -61,8 +72,8 @@ pub(super) struct RestoreArguments {
     /// Start from this base, if a file that the moment's own needs is missing or corrupt
     #[arg(long, value_name = "NUMBER")]
     base: Option<u64>,
-    /// The TTL of the leases for which the archive has none, in seconds or such as 24h [default: a year, or
-    /// 60 s for a lease that has ended since]
+    /// The TTL of the leases for which the archive has none, in seconds or such as 24h; without it,
+    /// a restore that needs one is refused
     #[arg(long, value_name = "TTL", value_parser = parse_ttl)]
     unknown_ttl: Option<i64>,
     /// Write a backup file instead of a data directory; for a sharded keyspace, a directory.
@@ -97,67 +108,201 @@ pub(super) fn restore(
         if raise != Raise::USUAL {
             return refused(&format!("{reason}; give --bump-revision to that restore"));
         }
-        let _ = writeln!(
-            io::stderr(),
-            "Note: {reason}; etcdutl and release 0.2.4 need the flags for that"
-        );
+        say(format_args!("Note: {reason}; etcdutl and release 0.2.4 need the flags for that"));
     }
     let store = Store::open(&arguments.from)?;
-    let &RestoreArguments { ref keyspace, keyspace_id, timeline, base, .. } = arguments;
-    let request = Request { keyspace, keyspace_id, timeline, target, base };
-    let Choice { groups, timeline, has_others } = runtime.block_on(request.choose(&store))?;
-    if has_others && request.timeline.is_none() {
-        let _ = writeln!(
-            io::stderr(),
-            "Note: using timeline {timeline} of keyspace {keyspace}; --timeline selects another"
-        );
+    let restorer = Restorer { arguments, store, scratch, runtime };
+    match &arguments.output {
+        Some(path) if arguments.all => restorer.save_all(target, path),
+        _ => restorer.restore_one(target, raise),
     }
-    if arguments.output.is_none() || groups[0].is_default() {
-        runtime.block_on(name_others(&store, &groups))?;
-    }
-    let rebuild = |group: &Group| {
-        let mut rebuilt = runtime.block_on(async {
-            let (series, moment) = request.moment_in(&store, group, timeline).await?;
-            let mut rebuilt = Rebuilt::read(&series, &moment, scratch).await?;
-            // What the archive shows of this may change between the restores of two members.
-            if arguments.unknown_ttl.is_none() && !arguments.member.has_other_members() {
-                rebuilt.find_displaced_leases(&series).await?;
-            }
+}
+
+struct Restorer<'a> {
+    arguments: &'a RestoreArguments,
+    store: Store,
+    scratch: &'a Scratch,
+    runtime: &'a Runtime,
+}
+
+impl Restorer<'_> {
+    fn restore_one(&self, target: Target, raise: Option<Raise>) -> Result<String, ArchiveError> {
+        let &RestoreArguments { ref keyspace, keyspace_id, timeline, base, ref output, .. } =
+            self.arguments;
+        let request = Request { keyspace, keyspace_id, timeline, target, base };
+        let choice = self.choose(&request)?;
+        if output.is_none() || choice.groups[0].is_default() {
+            self.runtime.block_on(name_others(&self.store, &choice.groups))?;
+        }
+        let rebuild_alone = |group: &Group| {
+            let found =
+                self.runtime.block_on(request.moment_in(&self.store, group, choice.timeline));
+            let rebuilt = self.rebuild(&found?)?;
+            name_settings(group, rebuilt.settings.as_ref());
             Ok::<_, ArchiveError>(rebuilt)
-        })?;
-        settle_unknown_ttls(arguments, &mut rebuilt)?;
-        for warning in &rebuilt.warnings {
-            // The restore goes on even if this cannot be written.
-            let _ = writeln!(io::stderr(), "Warning: keyspace {group}: {warning}");
-        }
-        Ok::<_, ArchiveError>(rebuilt)
-    };
-    match (&groups[..], &arguments.output) {
-        ([group], None) => {
-            let open = || {
-                let opened = rebuild(group).and_then(|rebuilt| as_backup(&rebuilt, scratch));
-                opened.map_err(|error| SnapshotError::Usage(error.with_remedy()))
-            };
-            snapshot::restore_member(&arguments.member, raise, open).map_err(refusal)
-        }
-        ([group], Some(path)) => {
-            let revision = save(path, || rebuild(group))?;
-            Ok(format!("saved keyspace {group} at revision {revision} in {}", path.display()))
-        }
-        (_, None) => refused(
-            "a sharded keyspace cannot be a member's data directory; give --output a directory, and \
-             load that with `corestone ctl keyspace restore`",
-        ),
-        (groups, Some(path)) => {
-            let unwritable = |error| failed(format_args!("cannot write {}", path.display()), error);
-            let directory = PartDirectory::create(path).map_err(unwritable)?;
-            for group in groups {
-                save(&directory.file_of(group.shard), || rebuild(group))?;
+        };
+        match (&choice.groups[..], output) {
+            ([group], None) => {
+                let open = || {
+                    let opened = rebuild_alone(group).and_then(|it| as_backup(&it, self.scratch));
+                    opened.map_err(|error| SnapshotError::Usage(error.with_remedy()))
+                };
+                snapshot::restore_member(&self.arguments.member, raise, open).map_err(refusal)
             }
-            let Group { keyspace, shards, .. } = &groups[0];
-            directory.commit(keyspace, *shards).map_err(unwritable)?;
-            Ok(format!("saved the {shards} shards of keyspace {keyspace} in {}", path.display()))
+            ([group], Some(path)) => {
+                let revision = save(path, group, || rebuild_alone(group))?.revision;
+                Ok(format!("saved keyspace {group} at revision {revision} in {}", path.display()))
+            }
+            (_, None) => Err(ArchiveError::Refused(
+                "a sharded keyspace cannot be a member's data directory; give --output a directory, \
+                 and load that with `corestone ctl keyspace restore`"
+                    .to_owned(),
+            )),
+            (groups, Some(path)) => {
+                self.save_directory(&request, &choice, path)?;
+                let shards = groups.len();
+                Ok(format!("saved the {shards} shards of keyspace {keyspace} in {}", path.display()))
+            }
         }
+    }
+
+    /// Goes on after a keyspace that cannot be restored, and fails at the end.
+    fn save_all(&self, target: Target, path: &Path) -> Result<String, ArchiveError> {
+        self.runtime.block_on(self.store.expect_readable())?;
+        let (wanted, absent) = self.runtime.block_on(whole::keyspaces_at(&self.store, target))?;
+        let mut whole = WholeDirectory::create(path).map_err(unwritable(path))?;
+        let mut failures = Vec::new();
+        for &Wanted { ref group, target, timeline } in &wanted {
+            let keyspace = &Selector { keyspace: group.keyspace.clone(), shard: None };
+            let request =
+                Request { keyspace, keyspace_id: Some(group.id), timeline, target, base: None };
+            let directory = whole.add(&group.keyspace);
+            let saved =
+                self.choose(&request).and_then(|it| self.save_directory(&request, &it, &directory));
+            match saved {
+                // Without its default keyspace, no cluster can be restored.
+                Err(error) if group.is_default() => return Err(error),
+                Err(error) => {
+                    say(format_args!("Error: keyspace {keyspace}: {}", error.with_remedy()));
+                    failures.push(group.keyspace.as_str());
+                }
+                Ok(()) => {}
+            }
+        }
+        whole.commit().map_err(unwritable(path))?;
+        if !absent.is_empty() {
+            let names = absent.join(", ");
+            say(format_args!(
+                "Note: the backup did not follow {names} at that moment; --keyspace restores another"
+            ));
+        }
+        if !failures.is_empty() {
+            return Err(ArchiveError::Refused(format!(
+                "{} has the other keyspaces, but lacks {}; restore each of those with --keyspace",
+                path.display(),
+                failures.join(", ")
+            )));
+        }
+        let names = Vec::from_iter(wanted.iter().map(|it| it.group.keyspace.as_str()));
+        Ok(format!("saved the keyspaces {} in {}", names.join(", "), path.display()))
+    }
+
+    fn choose(&self, request: &Request<'_>) -> Result<Choice, ArchiveError> {
+        let choice = self.runtime.block_on(request.choose(&self.store, self.scratch))?;
+        if choice.has_others && request.timeline.is_none() {
+            say(format_args!(
+                "Note: using timeline {} of keyspace {}; --timeline selects another",
+                choice.timeline, request.keyspace
+            ));
+        }
+        Ok(choice)
+    }
+
+    /// Writes all shards of a keyspace, at one moment if the archive has one, and their manifest.
+    fn save_directory(
+        &self,
+        request: &Request<'_>,
+        Choice { groups, timeline, .. }: &Choice,
+        path: &Path,
+    ) -> Result<(), ArchiveError> {
+        let directory = PartDirectory::create(path).map_err(unwritable(path))?;
+        let mut moments = Vec::new();
+        // Shard 0 is read first, so the others have the revisions of all its cuts.
+        for group in groups {
+            moments.push(self.runtime.block_on(request.moment_in(
+                &self.store,
+                group,
+                *timeline,
+            ))?);
+        }
+        let Group { keyspace, shards, .. } = groups[0].clone();
+        let mut manifest = Manifest { keyspace, shards, is_one_moment: true, settings: None };
+        if 1 < shards {
+            let alignment = self.runtime.block_on(cuts::align(&mut moments, request.target))?;
+            describe(alignment, &manifest.keyspace);
+            manifest.is_one_moment = matches!(alignment, Alignment::Cut(_));
+        }
+        for (group, moment) in groups.iter().zip(&moments) {
+            let rebuilt = save(&directory.file_of(group.shard), group, || self.rebuild(moment))?;
+            manifest.settings = manifest.settings.or(rebuilt.settings);
+        }
+        if manifest.settings.is_none() {
+            name_settings(&groups[0], None);
+        }
+        directory.commit(&manifest).map_err(unwritable(path))
+    }
+
+    fn rebuild(&self, (series, moment): &(Series, Moment)) -> Result<Rebuilt, ArchiveError> {
+        let mut rebuilt = self.runtime.block_on(Rebuilt::read(series, moment, self.scratch))?;
+        settle_unknown_ttls(self.arguments, &mut rebuilt)?;
+        for warning in &rebuilt.warnings {
+            say(format_args!("Warning: keyspace {}: {warning}", series.group));
+        }
+        Ok(rebuilt)
+    }
+}
+
+/// The restore goes on even if this cannot be written.
+fn say(line: std::fmt::Arguments<'_>) {
+    let _ = writeln!(io::stderr(), "{line}");
+}
+
+fn unwritable(path: &Path) -> impl Fn(io::Error) -> ArchiveError {
+    move |error| failed(format_args!("cannot write {}", path.display()), error)
+}
+
+fn describe(alignment: Alignment, keyspace: &str) {
+    let separate = "its shards are restored at separate moments, so a change that spans shards may \
+                    be there in part";
+    match alignment {
+        Alignment::Cut(time_us) => say(format_args!(
+            "Note: all shards of keyspace {keyspace} are restored as they were at {}",
+            time::show(time_us)
+        )),
+        Alignment::Separate(None) => {
+            say(format_args!("Warning: keyspace {keyspace} has no cut near that time: {separate}"));
+        }
+        Alignment::Separate(Some(time_us)) => say(format_args!(
+            "Warning: keyspace {keyspace} has no recent cut: {separate}; --to-time {} gives the last one",
+            time::show(time_us)
+        )),
+    }
+}
+
+/// Says what a result without settings lacks. An archive of etcd has none, and needs none.
+fn name_settings(group: &Group, settings: Option<&SavedSettings>) {
+    match settings {
+        Some(settings) if *settings != SavedSettings::default() => say(format_args!(
+            "Warning: keyspace {group} had settings that this result lacks; restore with --all to \
+             keep them: {}",
+            serde_json::json!(settings)
+        )),
+        None if group.shard == 0 && !group.is_default() => say(format_args!(
+            "Warning: the archive lacks the settings of keyspace {}; set its quota, retention and \
+             limits again",
+            group.keyspace
+        )),
+        _ => {}
     }
 }
 
@@ -175,32 +320,28 @@ fn settle_unknown_ttls(
     arguments: &RestoreArguments,
     rebuilt: &mut Rebuilt,
 ) -> Result<(), ArchiveError> {
-    let ttl_s = arguments.unknown_ttl.unwrap_or(UNKNOWN_TTL_S);
-    let ended_ttl_s = arguments.unknown_ttl.unwrap_or(ENDED_TTL_S);
-    (rebuilt.unknown_ttl_s, rebuilt.ended_ttl_s) = (ttl_s, ended_ttl_s);
-    if let Some(keys) = rebuilt.keys_with(Ttl::Ended)? {
-        rebuilt.warnings.push(format!(
-            "leases that ended before the backup could read their TTLs get {ended_ttl_s} s. They hold \
-             {keys}; choose another TTL with --unknown-ttl"
-        ));
-    }
-    if let Some(keys) = rebuilt.keys_with(Ttl::Displaced)? {
-        rebuilt.warnings.push(format!(
-            "later puts with a TTL replaced {keys} before the backup could read the earlier TTL, \
-             which is set to {ttl_s} s; choose another with --unknown-ttl"
-        ));
-    }
-    let Some(keys) = rebuilt.keys_with(Ttl::Unknown)? else { return Ok(()) };
-    if arguments.member.has_other_members() {
+    let Some(keys) = rebuilt.keys_with(&[Ttl::Ended, Ttl::Unknown])? else { return Ok(()) };
+    let unsettled = rebuilt.keys_with(&[Ttl::Unknown])?;
+    if let Some(keys) = unsettled.as_ref().filter(|_| arguments.member.has_other_members()) {
         return Err(ArchiveError::Refused(format!(
             "the archive lacks the TTL of {keys}, and may gain it before the other members are \
-             restored; write one file with --output, and restore all members from that"
+             restored; write one file with --output and --unknown-ttl, and restore all members from that"
         )));
     }
-    rebuilt.warnings.push(format!(
-        "the archive lacks the TTL of {keys}, which is set to {ttl_s} s; choose another with \
-         --unknown-ttl or, if the backup still runs, restore again once it has caught up"
-    ));
+    let Some(ttl_s) = arguments.unknown_ttl else {
+        let remedy = match unsettled {
+            Some(_) => " or, if the backup still runs, restore again once it has caught up",
+            None => "",
+        };
+        return Err(ArchiveError::Refused(format!(
+            "the archive lacks the TTL of {keys}, which may have been of any length; give \
+             --unknown-ttl, such as 60 for a lock or 24h for a session{remedy}"
+        )));
+    };
+    rebuilt.unknown_ttl_s = ttl_s;
+    rebuilt
+        .warnings
+        .push(format!("the archive lacks the TTL of {keys}, which is set to {ttl_s} s"));
     Ok(())
 }
 
@@ -211,35 +352,35 @@ async fn name_others(store: &Store, groups: &[Group]) -> Result<(), ArchiveError
     others.retain(|other| other != restored);
     others.dedup();
     if !others.is_empty() {
-        // The restore goes on even if this cannot be written.
-        let _ = writeln!(
-            io::stderr(),
-            "Note: this restores keyspace {restored} alone, and leaves out {}; run it for each \
-             with --keyspace and --output, and load the result with `corestone ctl keyspace restore`",
+        say(format_args!(
+            "Note: this restores keyspace {restored} alone, and leaves out {}; --all with --output \
+             restores every keyspace",
             others.join(", ")
-        );
+        ));
     }
     Ok(())
 }
 
-/// Writes a new backup file, and returns its revision.
+/// Writes a new backup file of a group.
 fn save(
     path: &Path,
+    group: &Group,
     rebuild: impl FnOnce() -> Result<Rebuilt, ArchiveError>,
-) -> Result<i64, ArchiveError> {
+) -> Result<Rebuilt, ArchiveError> {
     let unwritable = |error: io::Error| SnapshotError::File(path.into(), error.to_string());
     if path.symlink_metadata().is_ok() {
         let reason = format!("{}: the file exists; choose another name", path.display());
         return Err(ArchiveError::Refused(reason));
     }
+    let create = || LabelledFile::create(path, Label::of_shard(group.shard, group.shards));
     // Find out before the long part whether the file can be written, and leave nothing behind if that
     // part is interrupted.
-    drop(PartFile::create(path).map_err(unwritable)?);
+    drop(create().map_err(unwritable)?);
     let rebuilt = rebuild()?;
-    let mut file = PartFile::create(path).map_err(unwritable)?;
+    let mut file = create().map_err(unwritable)?;
     rebuilt.write(&mut |bytes| file.write_all(bytes).map_err(unwritable))?;
     file.commit().map_err(unwritable)?;
-    Ok(rebuilt.revision)
+    Ok(rebuilt)
 }
 
 fn as_backup(rebuilt: &Rebuilt, scratch: &Scratch) -> Result<BackupFile, ArchiveError> {

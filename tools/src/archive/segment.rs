@@ -24,7 +24,8 @@ const PREFIX_SIZE_BYTES: usize = 16;
 const TRUNCATED: &str = "the segment is truncated";
 const INCONSISTENT: &str = "the segment's contents are inconsistent";
 
-/// The state of a group's series at the end of a segment.
+/// The state of a group's series at the end of a segment. A new field needs a new format, because
+/// readers compute [`Header::checksum`] from the fields that they know.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Header {
     /// The cluster ID in the group's responses.
@@ -240,6 +241,28 @@ pub(super) struct Mark {
     /// Whether the users or roles differ from those of the newest base.
     #[prost(bool, tag = "5")]
     pub has_newer_users: bool,
+    /// The keyspace's quota, retention and limits, in JSON. Only shard 0 has this and `cut`.
+    #[prost(string, optional, tag = "6")]
+    pub settings: Option<String>,
+    #[prost(message, optional, tag = "7")]
+    pub cut: Option<Cut>,
+    /// In the first segment of a timeline: its store is a new one, which was not restored.
+    #[prost(bool, tag = "8")]
+    pub began_empty: bool,
+}
+
+/// The revisions that the shards of a keyspace had at one moment.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Cut {
+    /// By shard.
+    #[prost(int64, repeated, tag = "1")]
+    pub revisions: Vec<i64>,
+    /// They were written before this time.
+    #[prost(int64, tag = "2")]
+    pub time_us: i64,
+    /// While cuts succeed, a write is in a recorded one within this time.
+    #[prost(int64, tag = "3")]
+    pub delay_us_max: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -374,6 +397,13 @@ pub(super) struct Segment {
 }
 
 impl Segment {
+    pub(super) fn marks(&self) -> impl DoubleEndedIterator<Item = &Mark> {
+        self.records.iter().filter_map(|record| match record {
+            Record::Mark(mark) => Some(mark),
+            _ => None,
+        })
+    }
+
     pub(super) fn read(bytes: &Bytes) -> Result<Segment, &'static str> {
         let (header, offset) = Header::read(bytes)?;
         let body = bytes.slice(offset..);

@@ -85,6 +85,15 @@ impl Series {
         Ok(series)
     }
 
+    /// One timeline of a group, if it has that.
+    pub(super) async fn open_timeline(
+        store: &Store,
+        group: &Group,
+        timeline: u64,
+    ) -> Result<Option<Series>, ArchiveError> {
+        Ok(Series::open(store, group).await?.by_timeline().find(|it| it.timeline() == timeline))
+    }
+
     /// The newest timeline within the scope.
     pub(super) fn timeline(&self) -> u64 {
         self.timelines.iter().rfind(|(_, first)| *first < self.scope.end).map_or(1, |it| it.0)
@@ -114,6 +123,11 @@ impl Series {
             0 | 1 => format!("keyspace {}", self.group),
             _ => format!("keyspace {} in timeline {}", self.group, self.timeline()),
         }
+    }
+
+    /// The time of the last moment within the scope.
+    pub(super) fn end_us(&self) -> i64 {
+        self.spans.last().map_or(0, |span| span.last.time_us)
     }
 
     /// The number of the last segment, or 0.
@@ -224,6 +238,12 @@ impl Series {
             Ok(segment)
         };
         stream::iter(sequences).map(read).buffered(READS_IN_FLIGHT_MAX)
+    }
+
+    /// Reads one segment. `None` if it is missing or corrupt.
+    pub(super) async fn segment(&self, sequence: u64) -> Result<Option<Segment>, ArchiveError> {
+        let segment = std::pin::pin!(self.segments(std::iter::once(sequence))).next().await;
+        Ok(defect_of(segment.transpose())?.ok().flatten())
     }
 
     async fn read(&self, sequence: u64, size_bytes: u64) -> Result<Bytes, ArchiveError> {

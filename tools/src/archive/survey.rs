@@ -12,6 +12,7 @@ use member::restore::versions;
 use super::error::{ArchiveError, Defect, defect_of};
 use super::group::{Group, Selector};
 use super::leases::{Gap, Leases};
+use super::listing::Listing;
 use super::periods::{self, Period};
 use super::segment::{Base, Doubt, Header, Segment};
 use super::series::{SEGMENT_UNRELATED, Series, Span, no_timeline};
@@ -69,6 +70,14 @@ impl Survey {
     }
 }
 
+impl GroupSurvey {
+    fn add_defect(&mut self, defect: Defect) {
+        if let Some(newest) = self.timelines.last_mut() {
+            newest.defects.push(defect);
+        }
+    }
+}
+
 impl TimelineSurvey {
     /// The revisions between the ranges, as the first and the last of each gap.
     pub(super) fn uncovered(&self) -> Vec<(i64, i64)> {
@@ -84,15 +93,30 @@ pub(super) async fn survey(
     depth: Depth<'_>,
 ) -> Result<Survey, ArchiveError> {
     let cluster_id = store.expect_readable().await?;
-    let mut groups = store.groups().await?;
-    // A shard whose directory is gone must not go unnoticed.
-    let siblings =
-        |group: Group| (0..group.shards).map(move |shard| Group { shard, ..group.clone() });
-    groups.dedup_by(|a, b| a.is_sibling_of(b));
-    let groups = groups.into_iter().flat_map(siblings);
+    let listed = async { Listing::read(store).await?.map_or(Ok(Vec::new()), Listing::known) };
+    let listed = defect_of(listed.await)?;
+    let expected = listed.as_deref().unwrap_or_default();
+    // A keyspace or a shard that has no directory must not go unnoticed.
+    let mut keyspaces = [store.groups().await?, expected.to_vec()].concat();
+    keyspaces.sort();
+    keyspaces.dedup_by(|a, b| a.is_sibling_of(b));
+    let groups = keyspaces.iter().flat_map(Group::siblings);
     let mut surveys = Vec::new();
     for group in groups.filter(|group| selector.is_none_or(|it| it.matches(group))) {
-        surveys.push(survey_group(store, group, timeline, depth).await?);
+        let is_expected = timeline.is_none() && expected.iter().any(|it| it.is_sibling_of(&group));
+        let mut survey = survey_group(store, group, timeline, depth).await?;
+        if is_expected
+            && survey.timelines.iter().all(|it| it.bases.is_empty() && it.defects.is_empty())
+        {
+            let reason =
+                "the keyspace has no base yet, so it was never archived; see the backup's log";
+            let path = survey.group.bases_directory();
+            survey.add_defect(Defect { sequence: 0, path, reason: reason.to_owned() });
+        }
+        surveys.push(survey);
+    }
+    if let (Err(defect), Some(first), None) = (listed, surveys.first_mut(), selector) {
+        first.add_defect(defect);
     }
     if surveys.is_empty() {
         return Err(ArchiveError::Refused(match selector {

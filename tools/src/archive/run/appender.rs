@@ -132,7 +132,7 @@ impl Appender {
         self.marked_at_us
     }
 
-    /// Begins a chain after `revision` of `history`. The open segment must be empty.
+    /// Begins a chain after `revision` of `history`. The open segment must have no revision.
     pub(super) async fn begin_chain(
         &mut self,
         timeline: u64,
@@ -143,6 +143,11 @@ impl Appender {
         (self.header.timeline, self.has_chain) = (timeline, true);
         self.resume(history);
         self.write().await
+    }
+
+    /// Records that the store of the chain which begins next is a new one.
+    pub(super) fn note_empty_start(&mut self) {
+        Record::Mark(Mark { began_empty: true, ..Mark::default() }).append_to(&mut self.body);
     }
 
     /// Continues the chain from a source whose `history` is proved to contain it.
@@ -211,7 +216,8 @@ impl Appender {
         }
     }
 
-    fn time_at(&self, uptime_us: i64) -> i64 {
+    /// The time that is recorded for an uptime.
+    pub(super) fn time_at(&self, uptime_us: i64) -> i64 {
         uptime_us + self.setting.expect("a session checks the clock first").offset_us
     }
 

@@ -27,7 +27,8 @@ pub(in crate::archive) struct RunArguments {
     /// Back up only these keyspaces [default: all]
     #[arg(long, value_delimiter = ',', value_name = "NAME,...", value_parser = keyspace_name)]
     pub(super) keyspace: Vec<String>,
-    /// The ports of fixed keyspaces; repeat a name for each member
+    /// The ports of fixed keyspaces; repeat a name for each member [default: those that the members
+    /// advertise]
     #[arg(long, value_delimiter = ',', value_name = "NAME=URL,...", value_parser = named_endpoint)]
     pub(super) keyspace_endpoints: Vec<(String, Endpoint)>,
     /// A file with a line NAME=USER:PASSWORD for each keyspace that does not accept --user

@@ -78,7 +78,8 @@ impl Bases {
         self.proved_until.get_or_insert(revision);
     }
 
-    pub(super) fn start_if_due(&mut self, job: &Job, source: &Source, series: &Appender) {
+    /// Returns whether it has begun a base.
+    pub(super) fn start_if_due(&mut self, job: &Job, source: &Source, series: &Appender) -> bool {
         let (context, header) = (&job.context, series.header());
         let is_due = header.base.as_ref().is_none_or(|base| {
             let age_us = series.time_since_us(base);
@@ -95,7 +96,8 @@ impl Bases {
         });
         let is_due = series.needs_base() || (is_due && self.paused_until <= Instant::now());
         let is_busy = !self.saving.is_empty() || self.uploaded.is_some();
-        if is_due && !is_busy && self.not_before <= Instant::now() {
+        let starts = is_due && !is_busy && self.not_before <= Instant::now();
+        if starts {
             self.proved_until = None;
             self.saving.spawn(save(
                 job.clone(),
@@ -104,6 +106,7 @@ impl Bases {
                 series.begun_revision(),
             ));
         }
+        starts
     }
 
     /// Waits until a base has been uploaded, or has failed. It is safe to cancel.

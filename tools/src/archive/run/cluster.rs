@@ -7,12 +7,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use api::keyspace::{KeyspaceInfo, KeyspaceKind};
 use corestone_client::{Client, Credentials};
 use member::remote::grpc_client::Endpoint;
 use member::remote::source::{Head, Operator, Source, SourceAddress};
+use net::etcd::method::Method;
+use net::etcd::proto::corestonepb::{KeyspaceStatusRequest, KeyspaceStatusResponse};
 use shard::keyspace::Keyspace;
 use tokio::sync::{Mutex, Semaphore};
 use tonic::{Code, Status};
@@ -46,7 +49,9 @@ pub(super) struct Route {
     address: SourceAddress,
     /// The cluster ID that its responses must have.
     pub cluster_id: u64,
-    can_be_dropped: bool,
+    pub can_be_dropped: bool,
+    /// For a fixed keyspace without endpoints: whether a member has ever named a port.
+    has_port: Arc<AtomicBool>,
 }
 
 impl Cluster {
@@ -115,14 +120,15 @@ impl Cluster {
 
     pub(super) fn default_route(&self, cluster_id: u64) -> Route {
         let group = Group::default_keyspace();
-        Route { address: self.address_of(&group), group, cluster_id, can_be_dropped: false }
+        let (address, has_port) = (self.address_of(&group), Arc::default());
+        Route { address, group, cluster_id, can_be_dropped: false, has_port }
     }
 
     /// The routes to the groups of a listed keyspace.
     pub(super) fn routes(&self, keyspace: &KeyspaceInfo, cluster_id: u64) -> Vec<Route> {
-        let KeyspaceInfo { name, id, kind, options } = keyspace;
+        let KeyspaceInfo { name, kind, options, .. } = keyspace;
         let route = |shard| {
-            let group = Group { keyspace: name.clone(), id: *id, shard, shards: options.shards };
+            let group = Group { shard, ..Group::first_of(keyspace) };
             let mut address = self.address_of(&group);
             address.keyspace = Some(group.to_string());
             address.operator = (!self.users.contains_key(name)).then(|| Operator {
@@ -130,18 +136,17 @@ impl Cluster {
                 keyspace: group.to_string(),
                 is_fixed: *kind == KeyspaceKind::Fixed,
             });
-            Route { group, address, cluster_id, can_be_dropped: true }
+            Route { group, address, cluster_id, can_be_dropped: true, has_port: Arc::default() }
         };
         match kind {
-            _ if !api::keyspace::is_valid_name(name) => Vec::new(),
-            KeyspaceKind::Default => Vec::new(),
+            KeyspaceKind::Default => vec![self.default_route(cluster_id)],
             KeyspaceKind::Hosted => (0..options.shards).map(route).collect(),
             KeyspaceKind::Fixed => {
-                let Route { group, mut address, .. } = route(0);
+                let Route { group, mut address, has_port, .. } = route(0);
                 let own = self.fixed_endpoints.iter().filter(|(other, _)| other == name);
                 address.endpoints = own.map(|(_, endpoint)| endpoint.clone()).collect();
                 let cluster_id = Keyspace::named(name, cluster_id).cluster_id;
-                vec![Route { group, address, cluster_id, can_be_dropped: false }]
+                vec![Route { group, address, cluster_id, can_be_dropped: false, has_port }]
             }
         }
     }
@@ -155,13 +160,11 @@ impl Cluster {
 
     /// Connects to a member, and reads the group's revision there.
     pub(super) async fn connect(&self, route: &Route) -> Result<(Source, Head), ArchiveError> {
-        if route.address.endpoints.is_empty() {
-            let reason =
-                "a fixed keyspace is served only on its own port; give --keyspace-endpoints";
-            return Err(ArchiveError::Failed(reason.to_owned()));
-        }
         let _permit = self.connects.acquire().await;
-        let (source, head) = route.address.connect().await?;
+        let (source, head) = match route.address.endpoints.is_empty() {
+            true => self.connect_to_fixed(route).await?,
+            false => route.address.connect().await?,
+        };
         if head.cluster_id != route.cluster_id {
             // A fixed keyspace has its own endpoints, and a mistake in them affects no other.
             let is_fixed = !route.can_be_dropped && !route.group.is_default();
@@ -176,6 +179,43 @@ impl Cluster {
             )));
         }
         Ok((source, head))
+    }
+
+    /// Asks the members in turn where they serve a fixed keyspace, and connects there.
+    async fn connect_to_fixed(&self, route: &Route) -> Result<(Source, Head), ArchiveError> {
+        let (default, name) = (self.address_of(&Group::default_keyspace()), &route.group.keyspace);
+        let uses_tls = |endpoint: &Endpoint| endpoint.uses_tls(default.tls.is_some());
+        let mut failure = None;
+        for _ in &default.endpoints {
+            let turn = route.address.attempts.fetch_add(1, Ordering::Relaxed);
+            let member = &default.endpoints[turn % default.endpoints.len()];
+            let request = KeyspaceStatusRequest { name: name.clone(), shard: 0 };
+            let asked = async {
+                default.connect_to(member).await?.0.call(Method::KeyspacesStatus, request).await
+            };
+            let status: KeyspaceStatusResponse = asked.await.unwrap_or_else(|status| {
+                failure = Some(failed(member, status.message()));
+                KeyspaceStatusResponse::default()
+            });
+            let ports = status.fixed_urls.iter().filter_map(|url| url.parse::<Endpoint>().ok());
+            // The operator has chosen TLS for the password and the data.
+            for port in ports.filter(|port| uses_tls(port) || !uses_tls(member)).collect::<Vec<_>>()
+            {
+                route.has_port.store(true, Ordering::Relaxed);
+                match route.address.connect_to(&port).await {
+                    Ok(connected) => return Ok(connected),
+                    Err(status) => failure = Some(failed(port, status.message())),
+                }
+            }
+        }
+        let reason = format!(
+            "no member names a usable port of the fixed keyspace {name}; give --keyspace-endpoints \
+             {name}=URL, or leave it out with --keyspace"
+        );
+        Err(failure.unwrap_or(match route.has_port.load(Ordering::Relaxed) {
+            true => ArchiveError::Failed(reason),
+            false => ArchiveError::Refused(reason),
+        }))
     }
 
     /// Checks that the group's name still stands for the same keyspace.

@@ -62,6 +62,17 @@ impl Context {
         self.flush_interval.min(POLL_INTERVAL_MAX)
     }
 
+    /// How often a sharded keyspace that changes is cut.
+    pub(super) fn cut_interval(&self) -> Duration {
+        (self.poll_interval() * 5 / 2).max(self.flush_interval)
+    }
+
+    /// The time within which a write is in a recorded cut. That takes a cut, a poll, and a write of
+    /// the write's shard and of shard 0. The rest is for a busy cluster or storage.
+    pub(super) fn cut_delay_max(&self) -> Duration {
+        self.flush_interval * 3 + Duration::from_secs(9)
+    }
+
     /// How often a group without changes gets a segment, which shows that it had none.
     pub(super) fn idle_interval(&self) -> Duration {
         self.flush_interval * 15

@@ -31,7 +31,7 @@ const SIBLING_WARNING_US: i64 = 30_000_000;
 /// Follows a group until the job is stopped.
 ///
 /// # Errors
-/// The cluster is not the one that the archive belongs to.
+/// The cluster is not the one that the archive belongs to, or no member serves the group.
 pub(super) async fn follow(job: Job) -> Result<(), ArchiveError> {
     let mut is_overtaken = false;
     loop {
@@ -133,7 +133,7 @@ async fn attempt(
         connected = connect(job, series) => connected,
         () = job.stopped() => return End::Stopped,
     };
-    let Connected { source, finding, timeline, revision, history } = match connected {
+    let Connected { source, finding, timeline, revision, history, began_empty } = match connected {
         Ok(connected) => connected,
         Err(error) => return error.into(),
     };
@@ -159,6 +159,9 @@ async fn attempt(
             job.logger.log(LogLevel::Warn, message, &fields);
         }
         *bases = Bases::new();
+        if began_empty {
+            series.note_empty_start();
+        }
         if let Err(overtaken) = series.begin_chain(timeline, revision, &history).await {
             return overtaken.into();
         }
@@ -181,6 +184,8 @@ struct Connected {
     /// The group's revision, and its history up to there.
     revision: i64,
     history: History,
+    /// Whether a new store has taken the place of the archived one.
+    began_empty: bool,
 }
 
 async fn connect(job: &Job, series: &Appender) -> Result<Connected, ArchiveError> {
@@ -200,6 +205,7 @@ async fn connect(job: &Job, series: &Appender) -> Result<Connected, ArchiveError
         cluster.confirm(&job.route).await?;
         job.siblings.raise_timeline(header.timeline + 1);
     }
+    job.siblings.note_connection(uptime_us());
     wait_for_siblings(job, &source, connected_at_us).await?;
     let timeline = job.siblings.timeline();
     let (revision, history) = (source.head().await?.revision, source.history().await?);
@@ -207,7 +213,11 @@ async fn connect(job: &Job, series: &Appender) -> Result<Connected, ArchiveError
     if revision < head.revision.max(1) {
         return Err(ArchiveError::Failed("the revision has gone back".to_owned()));
     }
-    Ok(Connected { source, finding, timeline, revision, history })
+    // A restore compacts the store, and a directory that was put back keeps its identity.
+    let began_empty = !job.route.can_be_dropped
+        && header.identity.is_some_and(|ours| Some(ours) != history.identity())
+        && !source.is_compacted(1).await?;
+    Ok(Connected { source, finding, timeline, revision, history, began_empty })
 }
 
 /// Waits until every shard of the keyspace has judged the history that it had after `since_us`.
@@ -217,7 +227,7 @@ async fn wait_for_siblings(job: &Job, source: &Source, since_us: i64) -> Result<
         let asked_at_us = uptime_us();
         source.head().await?;
         job.siblings.confirm(job.route.group.shard, asked_at_us);
-        let Some(shard) = job.siblings.silent_since(since_us) else { return Ok(()) };
+        let Some(shard) = job.siblings.silent_since(since_us).next() else { return Ok(()) };
         if since_us + SIBLING_WARNING_US < asked_at_us {
             let error = format!("the history of shard {shard} must be checked first");
             warning.log(&job.logger, "cannot follow the keyspace; trying again", error);

@@ -3,15 +3,18 @@
 //!
 //! Invariants:
 //! - A failure of the cluster or of the storage is logged and outlasted. The command ends only on a
-//!   signal, or if the cluster is not the one that the archive belongs to.
+//!   signal, if the cluster is not the one that the archive belongs to, or if it has a keyspace that
+//!   no member serves.
 //! - Before it ends, each task gets some time to write what it has received.
 
 mod appender;
 mod arguments;
 mod bases;
+mod catalog;
 mod clock;
 mod cluster;
 mod context;
+mod cutter;
 mod dropped;
 mod follower;
 mod health;
@@ -33,11 +36,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use api::keyspace::{DEFAULT_NAME, KeyspaceInfo, KeyspaceKind, KeyspaceOptions, is_valid_name};
 pub(super) use arguments::RunArguments;
+use catalog::Catalog;
 use clock::uptime_us;
-use cluster::{Cluster, Route};
+use cluster::Cluster;
 use context::{Context, Job, Warning};
+use cutter::Cutter;
 use dropped::Dropped;
+use futures_util::FutureExt;
 use member::base::log::{LogLevel, Logger};
 use member::config::url::ListenAddress;
 use member::driver::net::bind::BoundSocket;
@@ -127,24 +134,24 @@ struct Jobs {
     context: Arc<Context>,
     /// The names of the keyspaces to follow. If there is none, all are followed.
     selected: Vec<String>,
-    /// Dropping a sender stops its task.
-    running: BTreeMap<Group, watch::Sender<()>>,
+    /// By the first shard of each keyspace. Dropping a sender stops the keyspace's tasks.
+    running: BTreeMap<Group, (watch::Sender<()>, Arc<Siblings>)>,
+    catalog: watch::Sender<Catalog>,
     tasks: JoinSet<Result<(), ArchiveError>>,
     expiry: JoinSet<Dropped>,
 }
 
 impl Jobs {
     fn new(context: Arc<Context>, selected: Vec<String>) -> Jobs {
-        let (running, tasks, expiry) = Default::default();
-        Jobs { context, selected, running, tasks, expiry }
+        let (running, catalog, tasks, expiry) = Default::default();
+        Jobs { context, selected, running, catalog, tasks, expiry }
     }
 
     async fn supervise(&mut self) -> Result<(), ArchiveError> {
         let context = Arc::clone(&self.context);
-        let default = Group::default_keyspace();
-        if self.is_selected(&default) {
+        if self.is_selected(DEFAULT_NAME) {
             // The lag counts from now, also if the cluster is never reached.
-            context.metrics.add(&default);
+            context.metrics.add(&Group::default_keyspace());
         }
         // A mistake in the destination is reported without waiting for the cluster.
         marker::owner(&context.store).await?;
@@ -157,22 +164,31 @@ impl Jobs {
             ("archive", json!(context.store.location())),
         ];
         context.logger.log(LogLevel::Info, "started the continuous backup", &fields);
-        let default = context.cluster.default_route(cluster_id);
-        self.follow_only(vec![default.clone()]);
-        let wants_others = self.selected.is_empty()
-            || self.selected.iter().any(|it| *it != default.group.keyspace);
-        let mut finder = Finder { has_keyspaces: None, cluster_id };
+        self.follow_only(Vec::new(), cluster_id);
+        let (mut settings, default) = (JoinSet::new(), context.cluster.default_route(cluster_id));
+        settings.spawn(catalog::keep_settings(
+            Arc::clone(&context),
+            default,
+            self.catalog.subscribe(),
+        ));
+        let wants_others =
+            self.selected.is_empty() || self.selected.iter().any(|it| it != DEFAULT_NAME);
+        let mut finder = Finder { has_keyspaces: None };
         let (mut warning, mut absent) = (Warning::default(), Warning::default());
+        // It starts after the first attempt to list, so that it records no doubt without a cause.
+        let mut listing =
+            Some(catalog::keep_listing(Arc::clone(&context), self.catalog.subscribe()));
         loop {
-            match if wants_others { finder.routes(&context).await } else { Ok(None) } {
+            match if wants_others { finder.others(&context).await } else { Ok(None) } {
                 Ok(others) => {
                     context.metrics.listed_at_us.set(uptime_us());
                     if let Some(others) = others {
-                        self.expire_all_but(
-                            others.iter().map(|route| route.group.clone()).collect(),
-                        );
-                        self.follow_only(others.into_iter().chain([default.clone()]).collect());
+                        let firsts = Vec::from_iter(others.iter().map(Group::first_of));
+                        self.expire_all_but(firsts.iter().flat_map(Group::siblings).collect());
+                        self.follow_only(others, cluster_id);
                     }
+                    self.catalog
+                        .send_if_modified(|it| !std::mem::replace(&mut it.is_complete, true));
                     let is_absent =
                         |name: &&String| self.running.keys().all(|it| it.keyspace != **name);
                     if let Some(name) = self.selected.iter().find(is_absent) {
@@ -189,6 +205,9 @@ impl Jobs {
                     warning.log(&context.logger, message, error);
                 }
             }
+            if let Some(listing) = listing.take() {
+                self.tasks.spawn(listing.map(Ok));
+            }
             tokio::select! {
                 () = sleep(context.poll_interval()) => {}
                 Some(ended) = self.tasks.join_next() => outcome(ended)?,
@@ -198,42 +217,43 @@ impl Jobs {
         }
     }
 
-    fn is_selected(&self, group: &Group) -> bool {
-        self.selected.is_empty() || self.selected.contains(&group.keyspace)
+    fn is_selected(&self, name: &str) -> bool {
+        self.selected.is_empty() || self.selected.iter().any(|it| it == name)
     }
 
-    /// Starts a task for each selected route that has none, and stops all other tasks.
-    fn follow_only(&mut self, mut routes: Vec<Route>) {
-        routes.retain(|route| self.is_selected(&route.group));
-        let (context, groups) =
-            (&self.context, routes.iter().map(|it| &it.group).collect::<BTreeSet<_>>());
-        context.groups.store(groups.len(), Ordering::Relaxed);
-        self.running.retain(|group, _| {
-            let exists = groups.contains(group);
+    /// Follows those of `keyspaces` and the default one that are selected, and stops all other tasks.
+    fn follow_only(&mut self, mut keyspaces: Vec<KeyspaceInfo>, cluster_id: u64) {
+        let (name, options) = (DEFAULT_NAME.to_owned(), KeyspaceOptions::default());
+        keyspaces.push(KeyspaceInfo { name, id: 0, kind: KeyspaceKind::Default, options });
+        keyspaces.retain(|info| self.is_selected(&info.name));
+        let (context, firsts) =
+            (&self.context, BTreeSet::from_iter(keyspaces.iter().map(Group::first_of)));
+        context
+            .groups
+            .store(firsts.iter().map(|it| usize::from(it.shards)).sum(), Ordering::Relaxed);
+        self.running.retain(|first, _| {
+            let exists = firsts.contains(first);
             if !exists {
-                context.metrics.remove(group);
+                first.siblings().for_each(|group| context.metrics.remove(&group));
                 let message =
                     "the keyspace was dropped; its archive stays until the retention ends";
-                context.logger.for_keyspace(&group.to_string()).log(LogLevel::Info, message, &[]);
+                context.logger.for_keyspace(&first.keyspace).log(LogLevel::Info, message, &[]);
             }
             exists
         });
-        // The shards of a keyspace start and stop together.
-        let mut keyspaces = BTreeMap::new();
-        for route in routes {
-            self.running.entry(route.group.clone()).or_insert_with(|| {
-                let (sender, stop) = watch::channel(());
-                let metrics = context.metrics.add(&route.group);
-                let logger = context.logger.for_keyspace(&route.group.to_string());
-                let new = || Arc::new(Siblings::new(route.group.shards));
-                let siblings =
-                    Arc::clone(keyspaces.entry(route.group.keyspace.clone()).or_insert_with(new));
-                let job =
-                    Job { context: Arc::clone(context), route, siblings, metrics, logger, stop };
-                self.tasks.spawn(follower::follow(job));
-                sender
-            });
+        let mut followed = Vec::new();
+        for info in keyspaces {
+            let (_, siblings) = self
+                .running
+                .entry(Group::first_of(&info))
+                .or_insert_with(|| start(context, &info, cluster_id, &mut self.tasks));
+            followed.push((info, Arc::clone(siblings)));
         }
+        self.catalog.send_if_modified(|Catalog { keyspaces, .. }| {
+            let is_same = keyspaces.iter().map(|it| &it.0).eq(followed.iter().map(|it| &it.0));
+            *keyspaces = followed;
+            !is_same
+        });
     }
 
     /// Starts a search for expired keyspaces other than `existing`, unless there was one recently.
@@ -252,6 +272,7 @@ impl Jobs {
 
     async fn stop(mut self) -> Result<(), ArchiveError> {
         self.running.clear();
+        drop(self.catalog);
         let finish = async {
             let mut ended = Ok(());
             while let Some(next) = self.tasks.join_next().await {
@@ -264,22 +285,48 @@ impl Jobs {
     }
 }
 
+/// Starts the tasks of a keyspace. Dropping the sender stops them.
+fn start(
+    context: &Arc<Context>,
+    keyspace: &KeyspaceInfo,
+    cluster_id: u64,
+    tasks: &mut JoinSet<Result<(), ArchiveError>>,
+) -> (watch::Sender<()>, Arc<Siblings>) {
+    let siblings = Arc::new(Siblings::new(keyspace.options.shards));
+    let (mut jobs, mut senders) = (Vec::new(), Vec::new());
+    for route in context.cluster.routes(keyspace, cluster_id) {
+        let (sender, stop) = watch::channel(());
+        let metrics = context.metrics.add(&route.group);
+        let logger = context.logger.for_keyspace(&route.group.to_string());
+        let (context, siblings) = (Arc::clone(context), Arc::clone(&siblings));
+        let job = Job { context, route, siblings, metrics, logger, stop };
+        tasks.spawn(follower::follow(job.clone()));
+        jobs.push(job);
+        senders.push(sender);
+    }
+    if jobs.len() < 2 {
+        return (senders.pop().unwrap_or_default(), siblings);
+    }
+    let (sender, stop) = watch::channel(());
+    tasks.spawn(Cutter::new(jobs).run(stop, senders).map(Ok));
+    (sender, siblings)
+}
+
 fn outcome(
     ended: Result<Result<(), ArchiveError>, tokio::task::JoinError>,
 ) -> Result<(), ArchiveError> {
     ended.map_err(|error| failed("a task has ended", error))?
 }
 
-/// Finds the groups of the keyspaces other than the default one.
+/// Finds the keyspaces other than the default one.
 struct Finder {
     /// Whether the cluster can have such keyspaces, and when it was asked.
     has_keyspaces: Option<(bool, Instant)>,
-    cluster_id: u64,
 }
 
 impl Finder {
     /// `None` if the cluster cannot have further keyspaces.
-    async fn routes(&mut self, context: &Context) -> Result<Option<Vec<Route>>, String> {
+    async fn others(&mut self, context: &Context) -> Result<Option<Vec<KeyspaceInfo>>, String> {
         let known = self.has_keyspaces.filter(|(has, at)| *has || at.elapsed() < RECHECK_INTERVAL);
         let known = match known {
             Some(known) => known,
@@ -289,8 +336,7 @@ impl Finder {
             return Ok(None);
         }
         let keyspaces = context.cluster.keyspaces().await?;
-        let routes = keyspaces.iter().flat_map(|it| context.cluster.routes(it, self.cluster_id));
-        Ok(Some(routes.collect()))
+        Ok(Some(keyspaces.iter().filter(|it| is_valid_name(&it.name)).cloned().collect()))
     }
 }
 

@@ -22,7 +22,8 @@ use super::context::{Job, Warning};
 use super::leases::Leases;
 use super::observer::{Observation, Observer};
 use crate::archive::error::ArchiveError;
-use crate::archive::segment::{Mark, Revision};
+use crate::archive::segment::{Cut, Mark, Revision};
+use crate::archive::time::microseconds;
 
 /// The observations that may wait for their revisions. Later ones are dropped.
 const PENDING_MAX: usize = 64;
@@ -80,6 +81,8 @@ pub(super) struct Session<'a> {
     /// The highest revision that has been observed.
     head: i64,
     base_warning: Warning,
+    /// The settings, and the uptime of the cut, that were recorded since the last base began.
+    recorded: (Option<String>, Option<i64>),
 }
 
 impl<'a> Session<'a> {
@@ -99,6 +102,7 @@ impl<'a> Session<'a> {
             source,
             pending: VecDeque::new(),
             base_warning: Warning::default(),
+            recorded: (None, None),
         }
     }
 
@@ -119,12 +123,17 @@ impl<'a> Session<'a> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // When the stop was asked for, and until when it waits.
         let mut stop: Option<(i64, Instant)> = None;
+        let (mut cuts, is_first) = (job.siblings.cut.subscribe(), job.route.group.shard == 0);
         self.series.check_clock().await?;
         while stop.is_none_or(|(time_us, _)| self.series.marked_at_us() < Some(time_us)) {
             if self.series.header().timeline < job.siblings.timeline() {
                 return Err(End::Superseded);
             }
-            self.bases.start_if_due(job, &self.source, self.series);
+            if self.bases.start_if_due(job, &self.source, self.series) {
+                // The earlier segments will expire before this base.
+                self.recorded = (None, None);
+                self.observer.hurry();
+            }
             tokio::select! {
                 biased;
                 () = job.stopped(), if stop.is_none() => {
@@ -133,6 +142,7 @@ impl<'a> Session<'a> {
                 }
                 () = wait_until(stop.map(|(_, deadline)| deadline)) => break,
                 observation = self.observer.next() => self.observe(observation?)?,
+                _ = cuts.changed(), if is_first => self.observer.hurry(),
                 saved = self.bases.progress() => self.note_base(saved),
                 _ = ticks.tick() => {
                     self.settle_leases().await;
@@ -197,7 +207,32 @@ impl<'a> Session<'a> {
             {
                 mark.has_newer_users = self.bases.note_users(base, auth, time_us);
             }
+            if self.job.route.group.shard == 0 {
+                self.describe_keyspace(&mut mark, observation.asked_at_us);
+            }
             self.series.add_mark(mark, observation.asked_at_us);
+        }
+    }
+
+    /// Adds the settings and the cut to a mark, if they are new. The mark's poll must be later than
+    /// the cut, which proves that the cut has this connection's history.
+    fn describe_keyspace(&mut self, mark: &mut Mark, asked_at_us: i64) {
+        let Job { siblings, context, .. } = self.job;
+        let settings = siblings.settings.borrow();
+        if *settings != self.recorded.0 {
+            (mark.settings, self.recorded.0) = (settings.clone(), settings.clone());
+        }
+        if let Some(cut) = &*siblings.cut.borrow()
+            && siblings.is_current(cut)
+            && siblings.timeline() == self.series.header().timeline
+            && cut.received_at_us < asked_at_us
+            && self.recorded.1.replace(cut.received_at_us) != Some(cut.received_at_us)
+        {
+            mark.cut = Some(Cut {
+                revisions: cut.revisions.clone(),
+                time_us: self.series.time_at(cut.received_at_us),
+                delay_us_max: microseconds(context.cut_delay_max()),
+            });
         }
     }
 

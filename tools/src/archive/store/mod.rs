@@ -246,6 +246,12 @@ impl Store {
         }
     }
 
+    /// Writes a small file in one step, in place of any that has the name.
+    pub(super) async fn replace(&self, path: &str, bytes: Bytes) -> Result<(), ArchiveError> {
+        let written = self.objects.put(&path.into(), bytes.into()).await;
+        written.map(drop).map_err(|error| self.failed("write", path, &error))
+    }
+
     async fn create_in(
         &self,
         directory: &Arc<Directory>,

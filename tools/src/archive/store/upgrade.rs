@@ -1,8 +1,7 @@
 //! Opens an archive of format 1, and raises it to the current format.
 //!
-//! Invariant: the marker is replaced in one step. It is the only file that is ever replaced.
+//! Invariant: the marker is replaced in one step.
 
-use object_store::ObjectStoreExt;
 use serde_json::Value;
 
 use super::{MARKER_PATH, MARKER_SIZE_BYTES_MAX, Store, marker};
@@ -28,7 +27,6 @@ impl Store {
     /// Makes the releases that read only format 1 refuse this archive.
     pub(in crate::archive) async fn upgrade(&self) -> Result<(), ArchiveError> {
         let Some(cluster_id) = self.format_1_owner().await? else { return Ok(()) };
-        let written = self.objects.put(&MARKER_PATH.into(), marker(cluster_id).into()).await;
-        written.map(drop).map_err(|error| self.failed("write", MARKER_PATH, &error))
+        self.replace(MARKER_PATH, marker(cluster_id)).await
     }
 }

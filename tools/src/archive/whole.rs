@@ -1,0 +1,91 @@
+//! Chooses the keyspaces of a restore with `--all`: those that the cluster had at the moment.
+//!
+//! Invariant: a keyspace is left out only if the archive shows that it did not exist then. In doubt it
+//! is chosen, and its restore may fail.
+
+use super::error::{ArchiveError, defect_of};
+use super::group::Group;
+use super::listing::{LISTING_PATH, Listing};
+use super::moment::Target;
+use super::series::Series;
+use super::store::Store;
+
+/// The series of keyspaces that end together may seem this far apart, because an idle one lags.
+const END_SPREAD_US: i64 = 60_000_000;
+
+/// A keyspace to restore.
+#[derive(Debug)]
+pub(super) struct Wanted {
+    /// Its first shard.
+    pub group: Group,
+    pub target: Target,
+    pub timeline: Option<u64>,
+}
+
+/// Returns the keyspaces to restore, and the names of those that did not exist.
+pub(super) async fn keyspaces_at(
+    store: &Store,
+    target: Target,
+) -> Result<(Vec<Wanted>, Vec<String>), ArchiveError> {
+    let listed = defect_of(Listing::read(store).await)?.ok().flatten().and_then(|it| it.keyspaces);
+    let listed_at_us = match listed {
+        Some(_) => store.written_at_us(LISTING_PATH).await?,
+        None => i64::MIN,
+    };
+    let listed = listed.unwrap_or_default();
+    let mut all = [store.groups().await?, listed.clone(), vec![Group::default_keyspace()]].concat();
+    all.sort();
+    all.dedup_by(|a, b| a.is_sibling_of(b));
+    let (mut wanted, mut absent) = (Vec::new(), Vec::new());
+    for namesakes in all.chunk_by(|a, b| a.keyspace == b.keyspace) {
+        let mut candidates = Vec::new();
+        for group in namesakes {
+            let series = Series::open(store, &Group { shard: 0, ..group.clone() }).await?;
+            // Release 0.2.4 may have added the keyspace after the listing was written.
+            let is_unlisted = !listed.contains(&series.group) && begin_us(&series) < listed_at_us;
+            let is_dropped = series.tail.as_ref().is_some_and(|tail| 0 < tail.dropped_for_us);
+            let is_gone = !group.is_default() && (is_unlisted || is_dropped);
+            let gone_at_us = if is_gone { Some(first_end_us(store, group).await?) } else { None };
+            candidates.extend(
+                choose(&series, gone_at_us, target).map(|it| (!is_gone, begin_us(&series), it)),
+            );
+        }
+        // Of two that may have had the name then, the later one has taken it over.
+        match candidates.into_iter().max_by_key(|(exists, begin_us, _)| (*exists, *begin_us)) {
+            Some((_, _, keyspace)) => wanted.push(keyspace),
+            None => absent.push(namesakes[0].keyspace.clone()),
+        }
+    }
+    Ok((wanted, absent))
+}
+
+/// When the series began, or 0 if that is not known.
+fn begin_us(series: &Series) -> i64 {
+    series.spans.first().filter(|_| series.retained_from() == 1).map_or(0, |span| span.from_us)
+}
+
+fn choose(series: &Series, gone_at_us: Option<i64>, target: Target) -> Option<Wanted> {
+    let wanted = |target, timeline| Some(Wanted { group: series.group.clone(), target, timeline });
+    match (target, gone_at_us) {
+        (Target::Time { time_us, .. }, _)
+            if time_us < begin_us(series) && !series.group.is_default() =>
+        {
+            None
+        }
+        (_, None) => wanted(target, None),
+        (Target::Time { time_us, .. }, Some(end_us)) if time_us <= end_us => wanted(target, None),
+        (Target::Time { time_us, .. }, _) if time_us <= series.end_us() + END_SPREAD_US => {
+            wanted(Target::Latest, Some(series.timeline()))
+        }
+        _ => None,
+    }
+}
+
+/// The last time that all shards of a keyspace reach.
+async fn first_end_us(store: &Store, group: &Group) -> Result<i64, ArchiveError> {
+    let mut end_us = i64::MAX;
+    for shard in group.siblings() {
+        end_us = end_us.min(Series::open(store, &shard).await?.end_us());
+    }
+    Ok(end_us)
+}
