@@ -1,5 +1,6 @@
 """What several scenarios need: running members, and data to look for afterwards."""
 
+import json
 import signal
 
 from examples import under
@@ -65,7 +66,20 @@ def read_two_keyspaces(host):
     read(host, "--keyspace orders", "ordered")
 
 
-def restore_other_keyspaces(host):
-    for example in under("restore", "Restore every keyspace"):
-        host.run(example)
+def restore_other_keyspaces(host, has_one_file_each=False):
+    from_directory, from_file, check = under("restore", "Restore every keyspace")
+    host.run(from_file if has_one_file_each else from_directory)
+    host.run(check)
     read_two_keyspaces(host)
+
+
+def revision_of_write(host, flags=""):
+    return json.loads(host.run(f"corestone ctl {flags} put probe x -w json"))["header"]["revision"]
+
+
+def copy_directory(host):
+    host.run("cp -a /var/lib/corestone/data copy")
+
+
+def put_copy_back(host):
+    host.run("rm -r /var/lib/corestone/data && mv copy /var/lib/corestone/data")

@@ -74,10 +74,10 @@ def test_salvage_everything():
     host.run(salvage_orders)
     host.run(report, status=1)
     restore, start, _ = under("restore", "Restore a cluster")
-    host.run(restore.replacing("backup.db", "salvaged.db"))
+    host.run(restore.replacing("backup", "salvaged.db"))
     host.start(start).ready()
     host.run(f"mv {quoted('salvage', 'salvaged.db.')} orders.db")
-    restore_other_keyspaces(host)
+    restore_other_keyspaces(host, has_one_file_each=True)
     read_victim(host)
 
 

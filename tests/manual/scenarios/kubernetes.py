@@ -1,11 +1,22 @@
 """A real API server, with the arguments of docs/kubernetes.md, on three members with TLS."""
 
+import json
 import shlex
 import shutil
 import signal
 
 from examples import Example, quoted, under
-from situations import await_replication, member, start_all, stop_all, three_hosts
+from hosts import wait_until
+from situations import (
+    await_replication,
+    copy_directory,
+    member,
+    on,
+    put_copy_back,
+    start_all,
+    stop_all,
+    three_hosts,
+)
 
 CERTIFICATES = """
 new="openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
@@ -29,6 +40,8 @@ API_SERVER = """kube-apiserver --advertise-address 10.0.0.1 --service-cluster-ip
 CREATE_EVENT = """kubectl create --raw /api/v1/namespaces/default/events -f - <<END
 {"metadata": {"name": "moved"}, "involvedObject": {"namespace": "default"}}
 END"""
+# With this version, the API server responds from its cache.
+CACHED_MAPS = "kubectl get --raw '/api/v1/namespaces/default/configmaps?resourceVersion=0'"
 
 
 def member_with_tls(host):
@@ -52,6 +65,54 @@ def start_api_server(host, *lists):
     return server
 
 
+def await_cached(host, names):
+    def is_cached():
+        listing = host.start(CACHED_MAPS)
+        items = [] if listing.fault() else json.loads(listing.output())["items"]
+        return [item["metadata"]["name"] for item in items] == names
+
+    wait_until(is_cached, f"the API server's cache to have exactly {names}")
+
+
+def create_cached(host, name):
+    # Unlike a creation, this can be repeated while the API server reconnects.
+    host.repeat(f"kubectl create configmap {name} --dry-run=client -o json | kubectl apply -f -")
+    await_cached(host, ["kept", name])
+
+
+def force_an_old_copy(members):
+    """Loses a write beneath a running API server."""
+    host = members[0].host
+    members[0].stop()
+    copy_directory(host)
+    restarted = host.start(member_with_port(host)).ready()
+    create_cached(host, "lost")
+    stop_all([restarted, *members[1:]], signal.SIGKILL)
+    put_copy_back(host)
+    host.start(member_with_port(host).adding("--force-new-cluster")).ready()
+    await_cached(host, ["kept"])
+    create_cached(host, "later")
+
+
+def restore_twice(hosts, members):
+    """Restores one backup twice beneath a running API server, and returns the new members."""
+    first = hosts[0]
+    first.run("kubectl create configmap kept")
+    first.run("corestone ctl snapshot save backup")
+    for host in hosts[1:]:
+        shutil.copy(first.home / "backup", host.home)
+    _, _, restore = under("restore", "Restore a cluster")
+    for lost in ["lost-first", "lost-second"]:
+        create_cached(first, lost)
+        stop_all(members, signal.SIGKILL)
+        for host in hosts:
+            host.run("rm -r /var/lib/corestone/data")
+            host.run(on(host, restore).replacing(r"restored-m\d", "/var/lib/corestone/data"))
+        members = start_all(hosts, member_with_tls)
+        await_cached(first, ["kept"])
+    return members
+
+
 def test_kubernetes():
     hosts = three_hosts()
     host = hosts[0]
@@ -66,15 +127,18 @@ def test_kubernetes():
     connection, check = under("kubernetes", "Connect the API server")
     server = start_api_server(host, connection)
     host.run(check)
+    members = restore_twice(hosts, members)
+    host.repeat(check)
     server.stop(signal.SIGKILL)
 
     create, override = under("kubernetes", "Keep events in a keyspace")
     host.run(create)
     await_replication(host)
     stop_all(members)
-    start_all(hosts, member_with_port)
+    members = start_all(hosts, member_with_port)
     await_replication(host)
     start_api_server(host, connection, override)
     host.run(CREATE_EVENT)
     key = "/registry/events/default/moved"
     host.run(f"corestone ctl --keyspace events get --keys-only {key}", prints=key)
+    force_an_old_copy(members)

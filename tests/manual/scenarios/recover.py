@@ -8,17 +8,22 @@ from hosts import Host
 from situations import (
     SINGLE_MEMBER,
     await_replication,
+    copy_directory,
     member,
     on,
+    put_copy_back,
     read,
     read_two_keyspaces,
     restore_other_keyspaces,
+    revision_of_write,
     start_all,
     stop_all,
     three_hosts,
     write,
     write_two_keyspaces,
 )
+
+ORDERS = "--keyspace orders"
 
 
 def test_alarm():
@@ -74,13 +79,13 @@ def test_copied_directories():
     members = start_all(hosts)
     write(first)
     members[0].stop()
-    first.run("cp -a /var/lib/corestone/data copy")
+    copy_directory(first)
     members[0] = first.start(member(first)).ready()
     await_replication(first)
     write(first, value="newer")
     await_replication(first)
     stop_all(members)
-    first.run("rm -r /var/lib/corestone/data && mv copy /var/lib/corestone/data")
+    put_copy_back(first)
 
     start_all(hosts)
     [check] = under("disaster-recovery", "Directories restored from copies")
@@ -88,22 +93,50 @@ def test_copied_directories():
     read(first, value="newer")
 
 
+def test_all_directories_copied():
+    hosts = three_hosts()
+    first = hosts[0]
+    members = start_all(hosts)
+    write_two_keyspaces(first)
+    stop_all(members)
+    for host in hosts:
+        copy_directory(host)
+    members = start_all(hosts)
+    await_replication(first)
+    seen = revision_of_write(first, ORDERS)
+    stop_all(members)
+    for host in hosts:
+        put_copy_back(host)
+
+    members = start_all(hosts)
+    first.run(*under("disaster-recovery", "Directories restored from copies"))
+    stop_all(members)
+    _, _, force, check = under("disaster-recovery", "Force a new cluster")
+    first.start(force).ready()
+    first.run(check)
+    read_two_keyspaces(first)
+    assert seen < revision_of_write(first, ORDERS)
+
+
 def leave_only_backups(host):
+    """Returns the revisions that clients have seen in the two keyspaces."""
     server = host.start(SINGLE_MEMBER).ready()
     write_two_keyspaces(host)
-    host.run("corestone ctl snapshot save backup.db")
-    host.run("corestone ctl --keyspace orders snapshot save orders.db")
+    host.run("corestone ctl snapshot save --all backup")
+    seen = {flags: revision_of_write(host, flags) for flags in ["", ORDERS]}
     server.stop()
     host.run("rm -r /var/lib/corestone")
+    return seen
 
 
 def test_restore_one_member():
     host = Host()
-    leave_only_backups(host)
+    seen = leave_only_backups(host)
     restore, start, _ = under("restore", "Restore a cluster")
     host.run(restore)
     host.start(start).ready()
     restore_other_keyspaces(host)
+    assert all(revision < revision_of_write(host, flags) for flags, revision in seen.items())
     [copy] = under("restore", "Restore into a running cluster")
     host.run(copy)
     read(host, "--keyspace orders-copy", "ordered")
@@ -111,27 +144,39 @@ def test_restore_one_member():
 
 def test_restore_three_members():
     hosts = three_hosts()
-    leave_only_backups(hosts[0])
+    seen = leave_only_backups(hosts[0])
     for host in hosts[1:]:
-        shutil.copy(hosts[0].home / "backup.db", host.home)
+        shutil.copytree(hosts[0].home / "backup", host.home / "backup")
     _, _, restore = under("restore", "Restore a cluster")
     for host in hosts:
         host.run(on(host, restore))
     start_all(hosts, lambda host: member(host).replacing(r"/var/\S+", f"restored-m{host.number}"))
     await_replication(hosts[0])
     restore_other_keyspaces(hosts[0])
+    assert all(revision < revision_of_write(hosts[2], flags) for flags, revision in seen.items())
 
 
 def test_restore_a_moment():
     host = Host()
-    host.start(SINGLE_MEMBER).ready()
+    server = host.start(SINGLE_MEMBER).ready()
+    host.run("corestone ctl keyspace create orders")
+    write(host, ORDERS, "ordered")
     write(host, value="older")
-    host.start("corestone backup run --to archive").ready("...added a base to the archive...")
+    backup = host.start("corestone backup run --to archive")
+    backup.ready("\n".join(["...added a base to the archive..."] * 2))
     write(host)
     host.run("corestone ctl del greeting")
-    host.repeat(Example("corestone backup list --from archive", sign="... revisions 2 to 4,..."))
+    write(host)
+    host.repeat(Example("corestone backup list --from archive", sign="... revisions 2 to 5,..."))
+    backup.stop()
 
     for example in under("restore", "Restore a moment"):
         host.run(example)
     get = quoted("restore", "corestone ctl --keyspace before")
     host.run(get.replace("KEY", "greeting"), prints="hello")
+
+    server.stop()
+    restore, start, _ = under("restore", "Restore a cluster")
+    host.run(restore)
+    host.start(start).ready()
+    restore_other_keyspaces(host)

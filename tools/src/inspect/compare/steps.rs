@@ -92,9 +92,7 @@ pub(super) fn plan(choice: &Choice<'_>) -> Vec<Step> {
 }
 
 fn describe_force(choice: &Choice<'_>) -> String {
-    let mut text = "start the member with --force-new-cluster. Once it is ready to serve client \
-                    requests, remove the flag from its configuration"
-        .to_owned();
+    let mut text = "start the member with --force-new-cluster".to_owned();
     for row in choice.rows.iter().filter(|row| row.group.kind == Kind::Fixed) {
         let rule = if row.kept.is_some() { "must" } else { "must not" };
         text += &format!(". --listen-keyspace-urls {rule} name {}", row.group.keyspace);
