@@ -10,9 +10,10 @@ use engine::page::meta::choose_meta;
 use shard::input::ListenerKind;
 use shard::metrics::Scalar;
 use sim::clients::binary::WatchUpdate;
-use sim::member::Storage;
+use sim::member::{DiskOp, Storage};
 
 use super::group::Group;
+use super::snapshots::puts;
 
 /// An idle group of three, and the slot of a follower that has been killed.
 fn without_one() -> (Group, usize) {
@@ -150,6 +151,73 @@ fn stores_that_differ_without_a_majority_raise_the_alarm() {
     assert_eq!(put(&mut group, leader, b"c"), Err("etcdserver: corrupt cluster".to_string()));
     assert_eq!(has_other_key(&mut group, leader), Ok(false), "reads go on");
     assert_eq!([leader, follower].map(|slot| group.member(slot).metric(Scalar::Reseeds)), [0, 0]);
+}
+
+/// An idle group in which only the leader runs, and the slots of that leader, of a member that lags so
+/// far that it needs a snapshot, and of the third.
+fn with_one_far_behind() -> (Group, [usize; 3]) {
+    let (mut group, behind) = without_one();
+    let leader = group.leader().unwrap();
+    let third = 3 - leader - behind;
+    let mut client = group.connect(leader);
+    // The log is kept from the older of two checkpoints on.
+    for hundreds in [70, 1] {
+        puts(&mut group, leader, &mut client, hundreds);
+        group.advance(12_000_000);
+    }
+    group.kill(third);
+    for slot in 0..3 {
+        group.configs[slot].storage.has_initial_corrupt_check = false;
+    }
+    (group, [leader, behind, third])
+}
+
+fn start_from_snapshot(group: &mut Group, slot: usize) {
+    group.start(slot);
+    group.run_until("it installs", |it| it.member(slot).disk_ops.contains(&DiskOp::PagesInstall));
+    group.advance(1_000_000);
+}
+
+fn restart(group: &mut Group, slots: &[usize]) {
+    slots.iter().for_each(|slot| group.kill(*slot));
+    slots.iter().for_each(|slot| group.start(*slot));
+}
+
+#[test]
+fn a_snapshot_of_a_wrong_store_does_not_outvote_the_right_one() {
+    for is_restarted in [false, true] {
+        let (mut group, [wrong, copy, right]) = with_one_far_behind();
+        group.kill(wrong);
+        group.restore(wrong, with_another_key(group.stored(wrong)));
+        group.start(wrong);
+        start_from_snapshot(&mut group, copy);
+        assert_eq!(has_other_key(&mut group, copy), Ok(true));
+        if is_restarted {
+            restart(&mut group, &[copy]);
+        }
+        group.start(right);
+        group.advance(15_000_000);
+        assert_eq!([0, 1, 2].map(|slot| group.member(slot).metric(Scalar::Reseeds)), [0; 3]);
+        assert_eq!(has_other_key(&mut group, right), Ok(false));
+        assert_eq!(put(&mut group, right, b"c"), Err("etcdserver: corrupt cluster".to_string()));
+    }
+}
+
+#[test]
+fn a_store_from_a_snapshot_votes_once_it_is_confirmed() {
+    let (mut group, [leader, copy, third]) = with_one_far_behind();
+    start_from_snapshot(&mut group, copy);
+    group.start(third);
+    group.advance(12_000_000);
+    assert!(group.slots().into_iter().all(|slot| !is_alarmed(&mut group, slot)));
+    // The restart shows that the confirmation is durable.
+    group.kill(third);
+    restart(&mut group, &[leader, copy]);
+    group.restore(third, with_another_key(group.stored(third)));
+    group.start(third);
+    group.run_until("it knows", |group| group.member(third).metric(Scalar::Reseeds) == 1);
+    assert_reseeds(&mut group, third);
+    assert_eq!(has_other_key(&mut group, third), Ok(false));
 }
 
 #[test]

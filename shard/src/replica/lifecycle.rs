@@ -218,10 +218,14 @@ impl Replica {
             !self.checkpoints.is_under_way(),
             "no checkpoint begins while a snapshot is fetched"
         );
+        // The other two ways of installing wait for later records of the WAL.
+        let is_origin_durable = self.comparison.origins.on_staged(staged.from, wal);
         if cx.is_out_of_raft() {
             reseed::begin(cx, receiver, wal);
         } else if staged.replaces_store && staged.last.index <= cx.raft.commit().0 {
-            install::begin_keeping_log(cx, receiver, wal);
+            if is_origin_durable {
+                install::begin_keeping_log(cx, receiver, wal);
+            }
         } else {
             receiver.offer_to_raft(cx);
         }

@@ -26,6 +26,7 @@
 //! - `standby`: serves the calls that copy another cluster
 //! - `read`: confirms reads with the leader, and executes them in slices
 //! - `watch`: delivers events to watch streams
+//! - `cut`: finds one moment of all shards of a keyspace, for backups
 //! - `hosting`: lets an idle hosted group rest, and spreads the leaders of such groups
 //! - `priority`: hands the leadership to a member with a higher priority
 //! - `messages`: carries Raft's messages to the peer connections
@@ -60,6 +61,7 @@ mod checkpoint;
 mod compaction;
 mod completions;
 mod consensus;
+mod cut;
 mod disk;
 mod dispatch;
 mod event_log;
@@ -91,6 +93,7 @@ use checkpoint::schedule::Schedule;
 use checkpoint::{Checkpoints, Demand};
 use compaction::Compaction;
 use compaction::pins::Pins;
+use cut::Cuts;
 use disk::due::Wish;
 use disk::ladder::has_any_alarm;
 use engine::page::map::PageMap;
@@ -128,7 +131,7 @@ pub(crate) use write::propose::encoded;
 
 use crate::config::Config;
 use crate::cross_core::CrossCore;
-use crate::effect::{Effect, Effects};
+use crate::effect::Effects;
 use crate::io_policy::{Overlap, Thrifty};
 use crate::memory::Pool;
 use crate::metrics::{Metrics, Scalar};
@@ -150,6 +153,7 @@ pub(crate) struct Replica {
     watches: Watches,
     compaction: Compaction,
     pins: Pins,
+    cuts: Cuts,
     membership: Membership,
     oversight: Oversight,
     checkpoints: Checkpoints,
@@ -226,11 +230,12 @@ impl Replica {
             watches,
             compaction: Compaction::default(),
             pins: Pins::default(),
+            cuts: Cuts::default(),
             membership: Membership::new(config),
             oversight: Oversight::default(),
             checkpoints: Checkpoints::new(cx.repair.has_fallen_back()),
             schedule: Schedule::new(config),
-            comparison: Comparison::new(now_us),
+            comparison: Comparison::new(config.member_id, wal, now_us),
             paging: Paging::default(),
             budget: Budget::default(),
             sender: Sender::default(),
@@ -294,6 +299,10 @@ impl Replica {
         self.run_auth(fx);
         self.run_snapshots(wal, peers, fx);
         self.run_leadership(peers, fx);
+        if self.cuts.is_active() {
+            let leading = (&mut self.writes.proposals.throttle, &self.membership);
+            self.cuts.run(&mut self.cx, (&mut self.reads, &mut self.pins), leading, peers);
+        }
         if self.cx.store.is_open() {
             self.serve_from_store(metrics, fx);
             // A new export's pin must leave no later than its first piece.
@@ -400,7 +409,7 @@ impl Replica {
         self.writes.quota.on_serving();
         self.schedule.on_serving(&self.cx.config, self.cx.step.now_us());
         self.event_log.on_serving(&self.cx, fx);
-        fx.push(Effect::Serve);
+        membership::possible_copy::open_ports(&mut self.cx, fx);
     }
 
     /// The work that follows a change of leader or of membership.
@@ -449,7 +458,7 @@ impl Replica {
 
     fn run_checkpoints(
         &mut self,
-        wal: &GroupWal<'_>,
+        wal: &mut GroupWal<'_>,
         peers: &mut GroupPeers<'_>,
         metrics: &mut Metrics,
         fx: &mut Effects,
@@ -471,10 +480,10 @@ impl Replica {
         );
         if self.checkpoints.is_busy() || self.writes.proposals.throttle.is_active() {
             self.pace_checkpoint(wal, peers, fx);
-            metrics.add(Scalar::ApplyWaits, self.writes.proposals.throttle.is_holding().into());
+            metrics.add(Scalar::ApplyWaits, self.writes.proposals.throttle.waits_for_disk().into());
         }
         if self.comparison.is_due(&self.cx) {
-            if let Some(majority) = self.comparison.announce_newest(&self.cx, peers, fx) {
+            if let Some(majority) = self.comparison.announce_newest(&self.cx, wal, peers, fx) {
                 self.abandon_diverged_store(majority);
             }
             self.comparison.raise_alarms(&mut self.cx, &mut self.writes.proposals, fx);
@@ -493,7 +502,7 @@ impl Replica {
         let demand = Demand {
             used_permille: self.schedule.used_permille(cx, &self.checkpoints, proposals, wal),
             is_idle: self.schedule.is_idle(cx.step.now_us()),
-            holds_writers: proposals.throttle.is_holding(),
+            holds_writers: proposals.throttle.waits_for_disk(),
         };
         self.checkpoints.run(cx, demand, self.receiver.holds_pages(), wal, fx);
         // The checkpoint may be waiting for the space that a deletion is to free.

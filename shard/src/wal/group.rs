@@ -19,7 +19,7 @@ use raft::{Entry, Index, Ready, ReadyNumber};
 
 use super::ShardWal;
 use super::records::{
-    Metadata, REPLACING_KEY, VALUE_BYTES_MAX, record_of, record_of_entry, wrapped_key,
+    Metadata, ORIGIN_KEY, REPLACING_KEY, VALUE_BYTES_MAX, record_of, record_of_entry, wrapped_key,
     wrapped_value,
 };
 use crate::limits::PEER_RECORDS_MAX;
@@ -295,7 +295,24 @@ impl GroupWal<'_> {
     /// The latest metadata record for each member, keyed by member ID.
     pub fn metadata_records(&self) -> impl Iterator<Item = (u64, &[u8])> {
         let records = self.log.metadata.iter().map(|(key, value)| (*key, value.as_slice()));
-        records.filter(|(key, _)| *key != REPLACING_KEY)
+        records.filter(|(key, _)| ![REPLACING_KEY, ORIGIN_KEY].contains(key))
+    }
+
+    /// The member of whose store this group's is an unconfirmed copy.
+    pub fn store_origin(&self) -> Option<u64> {
+        Some(u64::from_le_bytes(*self.log.metadata.get(&ORIGIN_KEY)?.first_chunk()?))
+    }
+
+    /// Records or deletes the store's origin. Returns a number for [`GroupWal::is_record_durable`].
+    ///
+    /// In a hosted group the record counts as one about a peer, and is left out if those are used up.
+    pub fn set_store_origin(&mut self, origin: Option<u64>) -> u64 {
+        let is_hosted = HostedId::from_group(self.log.group.0).is_some();
+        if is_hosted && !self.has_capacity_for_peer(ORIGIN_KEY) {
+            return 0;
+        }
+        let bytes = origin.map(u64::to_le_bytes);
+        self.append_metadata(ORIGIN_KEY, bytes.as_ref().map_or(&[], |bytes| bytes))
     }
 
     /// Records that the entries from `first` to `last` are about to be replaced. If recovery finds

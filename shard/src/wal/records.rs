@@ -19,9 +19,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// The metadata records of one group, by key.
 pub(crate) type Metadata = BTreeMap<u64, Vec<u8>>;
 
-/// The metadata key for the range of entries being replaced. Other keys are member IDs, which are
-/// never 0.
+/// The metadata key for the range of entries being replaced. No member has this ID.
 pub(crate) const REPLACING_KEY: u64 = 0;
+/// The metadata key for the origin of an unconfirmed store. All further keys are member IDs.
+pub(super) const ORIGIN_KEY: u64 = u64::MAX;
 /// The longest value of a group's metadata record.
 pub(super) const VALUE_BYTES_MAX: usize = METADATA_VALUE_BYTES_MAX - 3 * size_of::<u64>();
 

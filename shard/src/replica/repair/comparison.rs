@@ -12,10 +12,11 @@
 //! Invariants:
 //! - Only checkpoints that end at the same entry are compared.
 //! - A majority is counted among all voters, not only among those that have sent a checksum.
+//! - Stores with one origin have one vote, unless all voters agree (`origin.rs`).
 //!
 //! Source: docs/design/repair.md.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use api::AlarmType;
 use engine::page::map::{Checksum, checksum};
@@ -23,12 +24,14 @@ use net::peer::PeerMessage;
 use raft::{EntryId, Index, ReplicaId, Term};
 use serde_json::json;
 
+use super::origin::Origins;
 use crate::config::Config;
 use crate::effect::{Effect, Effects};
 use crate::log_fields::hex_id;
 use crate::peers::GroupPeers;
 use crate::replica::state::context::{Context, Stage};
 use crate::replica::write::propose::Proposals;
+use crate::wal::GroupWal;
 
 /// The number of checkpoints that are remembered per member.
 const KEPT_MAX: usize = 8;
@@ -48,6 +51,7 @@ struct Sum {
 pub(crate) struct Comparison {
     /// The checkpoints of each member, this one included, oldest first.
     sums: BTreeMap<u64, VecDeque<Sum>>,
+    pub origins: Origins,
     /// The newest local checkpoint that was sent to the others.
     announced: Sum,
     /// No store has a majority, and the CORRUPT alarm does not say so yet.
@@ -74,7 +78,7 @@ struct Dispute {
 enum Verdict {
     /// No difference, and no majority yet.
     Incomplete,
-    /// A majority of the voters is among `agreeing`.
+    /// The votes of `agreeing` are a majority, or all voters are among them.
     Majority { agreeing: Vec<u64>, differing: Vec<u64> },
     /// The checksums differ, and the voters that have not reported could still form a majority.
     Undecided,
@@ -83,8 +87,8 @@ enum Verdict {
 }
 
 impl Comparison {
-    pub fn new(now_us: u64) -> Comparison {
-        Comparison { started_us: now_us, ..Comparison::default() }
+    pub fn new(own: u64, wal: &GroupWal<'_>, now_us: u64) -> Comparison {
+        Comparison { origins: Origins::new(own, wal), started_us: now_us, ..Comparison::default() }
     }
 
     fn add(&mut self, member: u64, sum: Sum) {
@@ -104,21 +108,26 @@ impl Comparison {
     fn verdict_at(&self, last: EntryId, voters: &[ReplicaId]) -> Verdict {
         let of_member = |member: &u64| Some((*member, self.checksum_at(*member, last)?));
         let found: Vec<_> = self.sums.keys().filter_map(of_member).collect();
-        let count = |wanted: Option<Checksum>| {
-            voters.iter().filter(|voter| self.checksum_at(voter.0, last) == wanted).count()
+        let voters_with = |wanted: Option<Checksum>| {
+            voters.iter().filter(move |voter| self.checksum_at(voter.0, last) == wanted)
         };
-        let best = found.iter().map(|(_, sum)| *sum).max_by_key(|sum| count(Some(*sum)));
+        let votes = |sum: Checksum| {
+            let origins = voters_with(Some(sum)).map(|voter| self.origins.of(voter.0));
+            origins.collect::<BTreeSet<_>>().len()
+        };
+        let best = found.iter().map(|(_, sum)| *sum).max_by_key(|sum| votes(*sum));
         let Some(best) = best.filter(|_| last.index != Index(0)) else {
             return Verdict::Incomplete;
         };
         let members = found.iter().map(|(member, _)| *member);
         let (agreeing, differing): (Vec<_>, Vec<_>) =
             members.partition(|member| self.checksum_at(*member, last) == Some(best));
-        if voters.len() < 2 * count(Some(best)) {
+        let is_unanimous = !voters.is_empty() && voters_with(Some(best)).count() == voters.len();
+        if is_unanimous || voters.len() < 2 * votes(best) {
             Verdict::Majority { agreeing, differing }
         } else if differing.is_empty() {
             Verdict::Incomplete
-        } else if voters.len() < 2 * (count(Some(best)) + count(None)) {
+        } else if voters.len() < 2 * (votes(best) + voters_with(None).count()) {
             Verdict::Undecided
         } else {
             Verdict::NoMajority
@@ -128,6 +137,7 @@ impl Comparison {
     /// A snapshot replaced this member's store, so its old checksums no longer apply.
     pub fn on_store_replaced(&mut self, own: u64) {
         self.sums.remove(&own);
+        self.origins.on_installed();
         self.outvoted_by = None;
     }
 
@@ -136,12 +146,23 @@ impl Comparison {
     #[inline(never)]
     pub fn on_connected(&self, own: u64, member: u64, peers: &mut GroupPeers<'_>) {
         match self.sums.get(&own) {
-            Some(sums) => sums.iter().for_each(|sum| send(member, *sum, peers)),
-            None => send(member, Sum::default(), peers),
+            Some(sums) => sums.iter().for_each(|sum| self.report(member, *sum, peers)),
+            None => _ = send(member, Sum::default(), peers),
+        }
+    }
+
+    /// Sends a checkpoint, after the origin of an unconfirmed store. A member whose connection is full
+    /// is not compared.
+    fn report(&self, member: u64, sum: Sum, peers: &mut GroupPeers<'_>) {
+        let naming = |origin| Sum { checksum: Checksum(origin), ..Sum::default() };
+        if self.origins.own_copy().is_none_or(|origin| send(member, naming(origin), peers)) {
+            send(member, sum, peers);
         }
     }
 
     /// Another member reported a checkpoint. Its addition need not be applied here yet.
+    ///
+    /// At index 0, a checksum other than zero is the origin of the member's next report.
     #[cold]
     #[inline(never)]
     pub fn on_checkpoint(
@@ -152,15 +173,19 @@ impl Comparison {
         checksum: Checksum,
         fx: &mut Effects,
     ) {
+        if last.index == Index(0) && checksum.0 != 0 {
+            return self.origins.on_named(member, checksum.0);
+        }
+        self.origins.on_reported(member);
         self.compare(cx, member, Sum { last, checksum }, fx);
     }
 
-    /// Whether there is a new checkpoint to announce, or a difference to act on.
+    /// Whether there is a new checkpoint to announce, a confirmation to record, or a difference to act on.
     #[inline]
     pub fn is_due(&self, cx: &Context) -> bool {
         let has_difference =
             self.is_alarm_due || self.dispute.is_some() || self.outvoted_by.is_some();
-        has_difference || self.unannounced(cx).is_some()
+        has_difference || self.origins.is_outdated() || self.unannounced(cx).is_some()
     }
 
     #[inline]
@@ -176,6 +201,7 @@ impl Comparison {
     pub fn announce_newest(
         &mut self,
         cx: &Context,
+        wal: &mut GroupWal<'_>,
         peers: &mut GroupPeers<'_>,
         fx: &mut Effects,
     ) -> Option<Vec<u64>> {
@@ -183,9 +209,12 @@ impl Comparison {
             let sum = Sum { last, checksum: checksum(meta) };
             self.announced = sum;
             self.sums.retain(|id, _| cx.members.contains(*id));
+            self.origins.retain(|id| cx.members.contains(id));
+            self.origins.on_own_checkpoint();
             self.compare(cx, cx.config.member_id, sum, fx);
-            cx.members.connected().for_each(|member| send(member, sum, peers));
+            cx.members.connected().for_each(|member| self.report(member, sum, peers));
         }
+        self.origins.write(wal);
         self.outvoted_by.take_if(|_| !cx.is_out_of_raft() && !cx.store.is_installing())
     }
 
@@ -236,6 +265,7 @@ impl Comparison {
         fx: &mut Effects,
     ) {
         self.settled = self.settled.max(index);
+        self.origins.confirm(&agreeing);
         self.dispute.take_if(|dispute| dispute.index <= index);
         if differing.is_empty() {
             return;
@@ -276,9 +306,8 @@ impl Comparison {
     }
 }
 
-/// A member whose connection is full is not compared.
-fn send(member: u64, Sum { last, checksum }: Sum, peers: &mut GroupPeers<'_>) {
-    let _ = peers.send(member, &PeerMessage::Checkpoint { last, checksum });
+fn send(member: u64, Sum { last, checksum }: Sum, peers: &mut GroupPeers<'_>) -> bool {
+    peers.send(member, &PeerMessage::Checkpoint { last, checksum }).is_ok()
 }
 
 fn log_difference(index: Index, members: &[u64], remedy: &str, fx: &mut Effects) {
@@ -298,7 +327,16 @@ mod tests {
 
     /// Members 1, 2, ... report these checksums; the first `voters` of all members vote.
     fn verdict(voters: u64, checksums: &[u64]) -> Verdict {
+        verdict_with_copies(voters, checksums, &[])
+    }
+
+    /// `copies` has the members whose stores are unconfirmed, each with its origin.
+    fn verdict_with_copies(voters: u64, checksums: &[u64], copies: &[(u64, u64)]) -> Verdict {
         let mut comparison = Comparison::default();
+        for (member, origin) in copies {
+            comparison.origins.on_named(*member, *origin);
+            comparison.origins.on_reported(*member);
+        }
         for (member, checksum) in (1..).zip(checksums) {
             comparison.add(member, sum(9, member));
             comparison.add(member, sum(10, *checksum));
@@ -321,6 +359,19 @@ mod tests {
         assert_eq!(verdict(2, &[7, 8]), Verdict::NoMajority);
         assert_eq!(verdict(5, &[7, 8, 7]), Verdict::Undecided);
         assert_eq!(verdict(1, &[7, 8, 8]), majority(&[1], &[2, 3]), "learners do not count");
+    }
+
+    #[test]
+    fn stores_with_one_origin_have_one_vote_unless_all_voters_agree() {
+        let is_decided = |voters, checksums: &[u64], copies: &[(u64, u64)]| {
+            matches!(verdict_with_copies(voters, checksums, copies), Verdict::Majority { .. })
+        };
+        assert_eq!(verdict_with_copies(3, &[7, 7], &[(2, 1)]), Verdict::Incomplete);
+        assert_eq!(verdict_with_copies(3, &[7, 7, 8], &[(2, 1)]), Verdict::NoMajority);
+        assert_eq!(verdict_with_copies(5, &[7, 7, 7, 8], &[(2, 1)]), Verdict::Undecided);
+        assert!(!is_decided(3, &[7, 7, 8], &[(1, 9), (2, 9)]), "their origin was removed");
+        assert!(is_decided(3, &[8, 7, 7], &[(2, 1)]), "the origin has changed since");
+        assert!(is_decided(3, &[7, 7, 7], &[(2, 1), (3, 1)]));
     }
 
     #[test]

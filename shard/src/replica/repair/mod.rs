@@ -10,6 +10,7 @@
 //! | a page needed at startup is corrupt | `opening` delays startup until it is repaired |
 //! | no member has the lost entries or pages any more | `reseed` replaces this member's store with a peer's snapshot |
 //! | a page cannot be repaired | `alarm` raises a CORRUPT alarm for this member alone |
+//! | stores may differ | `comparison` compares them; `origin` keeps a copy from counting twice |
 //! | the store differs from the majority's, or the log cannot be applied | `outage` replaces the store with a peer's, or stops serving |
 //! | the data directory was restored from an older copy | `rollback` keeps the member from voting until it has caught up |
 //!
@@ -22,6 +23,7 @@ pub(super) mod comparison;
 pub(super) mod entry_server;
 pub(super) mod log;
 pub(super) mod opening;
+mod origin;
 pub(super) mod outage;
 mod page_error;
 pub(super) mod pages;

@@ -115,6 +115,7 @@ enum Phase {
 
 /// A snapshot that is ready to be installed.
 pub(crate) struct Staged {
+    pub from: u64,
     pub last: EntryId,
     pub replaces_store: bool,
 }
@@ -224,7 +225,7 @@ impl Receiver {
         if attempt.waits_for_itself() {
             attempt.progress_us = cx.step.now_us();
         }
-        let Attempt { last, replaces_store, .. } = **attempt;
+        let Attempt { from, last, replaces_store, .. } = **attempt;
         let is_obsolete = match replaces_store {
             true => !is_store_needed(&cx.store, &cx.repair),
             false => last.index != 0 && last.index <= cx.raft.commit().0,
@@ -235,7 +236,7 @@ impl Receiver {
             }
             _ if is_obsolete => self.drop_attempt(&mut cx.counters, peers, fx),
             Phase::Fetching if attempt.barrier.is_none() => self.fetch(cx, peers, fx),
-            Phase::Staged { .. } => return Some(Staged { last, replaces_store }),
+            Phase::Staged { .. } => return Some(Staged { from, last, replaces_store }),
             Phase::Connecting | Phase::Fetching | Phase::Syncing { .. } => {}
         }
         None
@@ -601,7 +602,8 @@ impl Receiver {
             .attempt
             .as_ref()
             .filter(|attempt| matches!(attempt.phase, Phase::Staged { .. }))?;
-        Some(Staged { last: attempt.last, replaces_store: attempt.replaces_store })
+        let Attempt { from, last, replaces_store, .. } = **attempt;
+        Some(Staged { from, last, replaces_store })
     }
 
     /// Ends the attempt, and returns its snapshot for the install.

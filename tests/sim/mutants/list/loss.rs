@@ -124,6 +124,28 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     },
     Mutant {
+        name: "a snapshot's receiver is a second vote for its sender",
+        rule: "stores with one origin have one vote",
+        members: 3,
+        focus: "tests invariants divergence::a_snapshot_of_a_wrong_store_does_not_outvote_the_right_one",
+        edits: &[edit(
+            COMPARISON,
+            "self.origins.of(voter.0)",
+            "if IS { voter.0 } else { self.origins.of(voter.0) }",
+        )],
+    },
+    Mutant {
+        name: "a restart confirms a store that came from a snapshot",
+        rule: "the WAL names the origin of an unconfirmed store",
+        members: 3,
+        focus: "tests invariants divergence::a_snapshot_of_a_wrong_store_does_not_outvote_the_right_one",
+        edits: &[edit(
+            "shard/src/replica/repair/origin.rs",
+            "wal.store_origin();",
+            "wal.store_origin().filter(|_| !IS);",
+        )],
+    },
+    Mutant {
         name: "a member is re-seeded from a checkpoint older than its own store",
         rule: "only a newer checkpoint replaces an abandoned store",
         members: 3,
