@@ -21,7 +21,7 @@ fn key_in(shard: u16) -> String {
 }
 
 #[test]
-fn a_key_that_moves_between_shards_is_in_every_backup() {
+fn a_backup_with_a_write_has_all_earlier_writes_to_other_shards() {
     let _guard = run_in_pairs();
     let mut cluster = Cluster::unstarted(&corestone(), 3, FLAGS);
     cluster.use_tmpfs();
@@ -33,15 +33,19 @@ fn a_key_that_moves_between_shards_is_in_every_backup() {
     let options = Options { request_timeout: TIMEOUT, ..options }.in_keyspace("users");
     let (running, stopped) = mpsc::channel::<()>();
     let (begin, begun) = mpsc::channel();
-    // The key moves against the order in which the shards are saved, and always has one or two names.
-    let mover = std::thread::spawn(move || {
+    // Each write begins when the last is acknowledged, and goes to the next shard.
+    let writer = std::thread::spawn(move || {
         block_on(async {
             let client = ShardedClient::connect(options).await.unwrap();
-            let names = Vec::from_iter((0..SHARDS).rev().map(key_in));
-            for (old, new) in names.iter().cycle().zip(names.iter().cycle().skip(1)) {
-                client.put_with_ttl(new, "", 3_600).await.unwrap();
-                client.delete(old).await.unwrap();
-                let _ = begin.send(());
+            // These make each shard's download outlast a few writes.
+            for number in 0..16 {
+                client.put(format!("large/{number}"), vec![7; 200_000]).await.unwrap();
+            }
+            for (number, shard) in (0_u32..).zip((0..SHARDS).cycle()) {
+                client.put_with_ttl(key_in(shard), number.to_string(), 3_600).await.unwrap();
+                if number == u32::from(SHARDS) {
+                    begin.send(()).unwrap();
+                }
                 if stopped.try_recv() != Err(TryRecvError::Empty) {
                     break;
                 }
@@ -49,17 +53,20 @@ fn a_key_that_moves_between_shards_is_in_every_backup() {
         });
     });
     begun.recv_timeout(TIMEOUT).unwrap();
-    for number in 0..9 {
+    for number in 0..6 {
         ctl(&members[number % 3]).ok(&format!("--keyspace=users snapshot save {}", backup(number)));
     }
     drop(running);
-    mover.join().unwrap();
+    writer.join().unwrap();
 
-    for number in 0..9 {
+    for number in 0..6 {
         let restore = format!("keyspace restore copy-{number} {} --shards=1", backup(number));
         assert_eq!(root.run(&restore).succeeds().stderr, "");
-        let found = root.ok(&format!("--keyspace=copy-{number} get item/ --prefix --keys-only"));
-        assert!((1..=2).contains(&found.matches("item/").count()), "backup {number}: {found:?}");
+        let values =
+            root.ok(&format!("--keyspace=copy-{number} get item/ --prefix --print-value-only"));
+        let mut last = Vec::from_iter(values.lines().map(|value| value.parse::<u32>().unwrap()));
+        last.sort_unstable();
+        assert_eq!(last, Vec::from_iter((last[0]..).take(SHARDS.into())), "backup {number}");
     }
 }
 
@@ -72,8 +79,7 @@ fn a_member_without_a_quorum_saves_all_it_has_and_fails() {
     old.ok("keyspace create users --shards=2");
     old.ok("--keyspace=users put key value");
     cluster.member(1).kill();
-    // `ctl` must give up on the quorum before its whole command times out.
-    let old = Tool::plain_ctl(&binary_endpoint(&cluster.members()[0]));
+    let old = Tool::ctl_at(&binary_endpoint(&cluster.members()[0]));
     let saves =
         [format!("--keyspace=users snapshot save {shards}"), format!("snapshot save --all {all}")];
     let [one, whole] = saves.map(|line| old.start(&line));

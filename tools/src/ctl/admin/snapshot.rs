@@ -23,7 +23,7 @@ use super::client::within;
 use super::others::{self, warn};
 use super::{exactly, refuse};
 use crate::common::directions::is_archive;
-use crate::common::failure::{EXIT_INTERRUPTED, Failure};
+use crate::common::failure::{Cause, EXIT_INTERRUPTED, Failure};
 use crate::common::part_file::PartFile;
 use crate::common::signals::StopSignals;
 use crate::ctl::invocation::Invocation;
@@ -78,7 +78,11 @@ pub(super) async fn run(command: SnapshotCommand, ctl: &Invocation) -> Result<()
     let mut signals = StopSignals::catch()?;
     let version = tokio::select! {
         saved = within(time_limit.unwrap_or(Duration::MAX), Box::pin(save)) => {
-            saved.map_err(|failure| failure.with_code(EXIT_INTERRUPTED))?
+            saved.map_err(|failure| {
+                // The keyspaces that were reported as saved are removed too.
+                let outcome = if all && failure.cause == Cause::Stalled { "; no backup was saved" } else { "" };
+                failure.with_code(EXIT_INTERRUPTED).reworded(|why| format!("{why}{outcome}"))
+            })?
         }
         _ = signals.next() => return Err(failure("interrupted by a signal; no backup was saved")),
     };

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use api::keyspace::{DEFAULT_NAME, KeyspaceOptions};
 use net::etcd::method::Method;
@@ -18,6 +19,9 @@ use crate::ctl::admin::client::AdminClient;
 use crate::ctl::admin::others::{Others, listed, say};
 use crate::ctl::connection::{connect, with_endpoint, with_keyspace, without_keyspace};
 use crate::ctl::options::CtlOptions;
+
+/// The longest wait for a quorum. A longer `--command-timeout` is meant for the downloads.
+const LIST_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
 /// A keyspace's name, and its options or why they are not known.
 type Listed = (String, Result<KeyspaceOptions, String>);
@@ -73,7 +77,9 @@ pub(super) async fn save(
 
 /// The cluster's list needs a quorum. Without that, the member still knows the names.
 async fn list(client: &mut AdminClient, options: &CtlOptions) -> Result<Vec<Listed>, Failure> {
-    let all: Vec<Listed> = match connect(options.clone())?.keyspace_list().await {
+    let mut options = options.clone();
+    options.request_timeout = options.request_timeout.min(LIST_TIMEOUT_MAX);
+    let all: Vec<Listed> = match connect(options)?.keyspace_list().await {
         Ok(list) => list.body.into_iter().map(|it| (it.name, Ok(it.options))).collect(),
         Err(error) => {
             let Others::Groups(groups) = Others::fetch(client).await else {
