@@ -213,7 +213,7 @@ fn import_batches_give_the_same_store_as_a_restore() {
         std::fs::write(&path, [&bytes[..], &checksum.finish()].concat()).unwrap();
     };
     save(backup);
-    let opened = KeyspaceBackup::open(&path, None, None).unwrap();
+    let opened = KeyspaceBackup::open(&path, (None, None), None).unwrap();
     assert_eq!((opened.warnings(), warnings.len()), (&warnings[..], 2));
     let mut store = NewStore::create(&folder.path().join("pages")).unwrap();
     for command in [GENESIS, Command::ClusterUpgrade(ClusterVersion::V3), Command::ImportBegin] {
@@ -232,7 +232,7 @@ fn import_batches_give_the_same_store_as_a_restore() {
     assert_eq!(store.engine.leases().unwrap(), expected.engine.leases().unwrap());
 
     save(Backup::new().enabled(2));
-    let refusal = KeyspaceBackup::open(&path, None, None).unwrap_err();
+    let refusal = KeyspaceBackup::open(&path, (None, None), None).unwrap_err();
     assert!(refusal.contains("root user does not exist"), "{refusal}");
 }
 
