@@ -47,8 +47,8 @@ impl Context {
             self.next_lost_files_line_us = self.step.now_us() + REPEAT_US;
             self.step.refresh_gauges();
             let message = "this member's files were deleted or replaced, so it refuses writes; it may \
-                           hold the last copy of the data, so save a backup of every keyspace with \
-                           `corestone ctl snapshot save` before you stop it";
+                           hold the last copy of the data, so save a backup with \
+                           `corestone ctl snapshot save --all DIR` before you stop it";
             fx.error(message, Vec::new());
         }
     }
