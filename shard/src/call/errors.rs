@@ -89,7 +89,7 @@ const KEYSPACE_FAILED: Status = Status::fixed(
 const FILES_LOST: Status = Status::fixed(
     Code::FailedPrecondition,
     "corestone: this member's files were deleted or replaced, so it refuses writes; save a backup \
-     with `corestone ctl snapshot save` before you stop it",
+     with `corestone ctl snapshot save --all DIR` before you stop it",
 );
 
 const NO_RANDOMNESS: Status = Status::fixed(
