@@ -105,7 +105,11 @@ fn the_programs_of_the_last_release_work_through_the_upgrade() {
     }
     recording.for_each(&[0], |group, member| {
         group.assert_acknowledged(member);
-        let restored = archive.restore(&["--latest", &format!("--keyspace={}", group.name)]);
+        let restored = archive.restore(&[
+            "--latest",
+            "--bump-revision=0",
+            &format!("--keyspace={}", group.name),
+        ]);
         let [restored, live] = [Client::of(&restored), group.client(member)].map(|it| it.state());
         assert!(restored.keys == live.keys, "{}", group.name);
         assert_eq!(restored.revision, live.revision, "{}", group.name);

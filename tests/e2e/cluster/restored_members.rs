@@ -1,11 +1,8 @@
-//! Only members that were restored from one backup form a cluster, and the archive keeps a second restore's
-//! revision from going back.
+//! Only members that were restored from one backup form a cluster.
 
 use std::path::Path;
 use std::process::Command;
 
-use kit::archive::Archive;
-use kit::blocking::Client;
 use kit::process::{Cluster, Member, Release, corestone_binary};
 use kit::tool::{Outcome, member};
 
@@ -80,20 +77,4 @@ fn directories_that_the_last_release_restored_still_form_a_cluster() {
     (0..3).for_each(|number| restore(&released, &cluster, number, &backup));
     cluster.bootstrap().unwrap();
     assert_eq!(ctl(&cluster.members()[2]).ok("get a"), "a\nv\n");
-}
-
-#[test]
-fn a_bump_goes_above_the_archive_except_for_several_members_which_get_a_warning() {
-    let (_guard, source, archive) = (run_in_pairs(), member(&[]), Archive::in_directory());
-    let backup = archive.follow(&source, &[]);
-    (0..30).for_each(|_| Client::of(&source).put("k"));
-    backup.catch_up("default", 0);
-    let flags = ["--to-revision=2", "--bump-revision=10", "--mark-compacted"];
-    assert_eq!(Client::of(&archive.restore(&flags)).state().revision, 42);
-
-    let cluster = Cluster::unstarted(&corestone(), 3, &[]);
-    let several =
-        Outcome::checked(archive.command("restore", &flags).args(flags_of(&cluster, 0))).succeeds();
-    assert!(several.stdout.contains("at revision 12"), "{several:?}");
-    assert!(several.stderr.contains("with --bump-revision=40"), "{several:?}");
 }

@@ -4,6 +4,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use api::revision::Raise;
+use kit::archive::now_us;
 use kit::fields::{list, number, text, value};
 use kit::grpc::{Client, Metadata, Method, Stream};
 use kit::process::{
@@ -14,6 +16,8 @@ use prost_reflect::DynamicMessage;
 
 const EVERYTHING: &str = r#"key: "\000" range_end: "\000""#;
 const KEYS: usize = 300;
+/// Restores the revision and the history too, as etcdutl does.
+pub const RESTORE_EXACTLY: &[&str] = &["restore", "--bump-revision=0"];
 
 /// A restored member holds the same keys, revision and lease as the source.
 pub fn check(program: &Program) {
@@ -31,7 +35,7 @@ pub fn check(program: &Program) {
         Program::Etcd(_) => Program::Corestone(IoDriver::Auto),
     };
     let mut restored = Member::unstarted(&corestone, &[]);
-    corestone_snapshot(&["restore"], &file, &restore_flags(&restored));
+    corestone_snapshot(RESTORE_EXACTLY, &file, &restore_flags(&restored));
     // The second start recovers from the restored member's own WAL.
     for _ in 0..2 {
         restored.restart();
@@ -77,13 +81,14 @@ fn check_bumped_revision(etcdutl: &Path, file: &Path, corestone: &Program, revis
     });
     assert_eq!(before.revision, revision + 1_000, "the bump counts from the final deletion");
     let mut restored = Member::unstarted(corestone, &[]);
-    corestone_snapshot(&["restore"], file, &restore_flags(&restored));
+    corestone_snapshot(RESTORE_EXACTLY, file, &restore_flags(&restored));
     restored.restart();
     let after = block_on(async { State::of(&Client::connect(&restored.client_url()).await).await });
     assert_eq!((after.kvs, after.revision), (before.kvs, before.revision));
 }
 
-/// Three members that are restored from the same file form a cluster and agree.
+/// Three members that are restored from the same file form a cluster, and agree on the revision that the
+/// clock gives at its start. A small amount, as in a script for etcdutl, changes nothing.
 pub fn check_cluster() {
     let program = Program::Corestone(IoDriver::Auto);
     let folder = tempfile::tempdir().unwrap();
@@ -100,19 +105,24 @@ pub fn check_cluster() {
     let mut cluster = Cluster::unstarted(&program, 3, &[]);
     let names: Vec<_> = cluster.members().iter().map(Member::initial_cluster_entry).collect();
     let all = format!("--initial-cluster={}", names.join(","));
-    for member in cluster.members() {
-        let bumped = ["--bump-revision=1000".to_owned(), "--mark-compacted".to_owned()];
-        let flags = [&restore_flags(member)[..3], &bumped, std::slice::from_ref(&all)].concat();
-        corestone_snapshot(&["restore"], &file, &flags);
+    let amounts: [&[&str]; 3] =
+        [&[], &["--bump-revision=1000", "--mark-compacted"], &["--bump-revision=1000000000"]];
+    for (member, amount) in cluster.members().iter().zip(amounts) {
+        let flags = [&restore_flags(member)[..3], std::slice::from_ref(&all)].concat();
+        corestone_snapshot(&[&["restore"], amount].concat(), &file, &flags);
     }
+    let by_clock = || Raise::USUAL.choose(before.revision, now_us().cast_unsigned()).revision;
+    let earliest = by_clock();
     cluster.bootstrap().unwrap();
+    let raised = kit::blocking::Client::of(&cluster.members()[0]).state().revision;
+    assert!((earliest..=by_clock()).contains(&raised), "{raised}");
     let mut hashes = Vec::new();
     for number in 0..3 {
         block_on(async {
             let client = Client::connect(&cluster.client_url(number)).await;
             let after = State::of(&client).await;
             assert_eq!(after.kvs, before.kvs);
-            assert_eq!(after.revision, before.revision + 1_000);
+            assert_eq!(after.revision, raised);
             hashes.push(after.hash);
             let old = format!("key: \"a\" revision: {}", before.revision);
             let old = client.rpc("KV.Range", &old).await.unwrap_err();
@@ -123,7 +133,7 @@ pub fn check_cluster() {
     block_on(async {
         let client = Client::connect(&cluster.client_url(0)).await;
         let put = client.rpc("KV.Put", r#"key: "a""#).await.unwrap();
-        assert_eq!(number(&put, "header.revision"), before.revision + 1_001);
+        assert_eq!(number(&put, "header.revision"), raised + 1);
     });
 }
 
@@ -154,7 +164,7 @@ pub fn check_mounted() {
     let mut command = Command::new(corestone_binary());
     let command = command.args(["snapshot", "restore", "--skip-hash-check"]).arg(&truncated);
     assert!(!command.args(&flags).output().unwrap().status.success());
-    corestone_snapshot(&["restore"], &file, &flags);
+    corestone_snapshot(RESTORE_EXACTLY, &file, &flags);
     restored.restart();
     let after = block_on(async { State::of(&Client::connect(&restored.client_url()).await).await });
     assert_eq!((after.kvs, after.revision), (before.kvs, before.revision));

@@ -16,7 +16,7 @@ use kit::runtime::{block_on, with_timeout};
 use tonic::Code;
 
 use crate::auth::{enable, login, rpc_as};
-use crate::backup::{corestone_snapshot, restore_flags, save, stdout_of};
+use crate::backup::{RESTORE_EXACTLY, corestone_snapshot, restore_flags, save, stdout_of};
 use crate::real_etcd;
 
 const CORESTONE: Program = Program::Corestone(IoDriver::Auto);
@@ -30,11 +30,11 @@ pub fn for_each_source(check: fn(&Program, &[Program])) {
     }
 }
 
-/// A running member of `program` that its own tool has restored from `file`.
+/// A running member of `program` that its own tool has restored from `file`, at the exact revision.
 pub fn restore(program: &Program, file: &Path, flags: &[&str]) -> Member {
     let mut member = Member::unstarted(program, flags);
     match program {
-        Program::Corestone(_) => corestone_snapshot(&["restore"], file, &restore_flags(&member)),
+        Program::Corestone(_) => corestone_snapshot(RESTORE_EXACTLY, file, &restore_flags(&member)),
         Program::Etcd(_) => {
             let mut tool = Command::new(etcdutl_binary().unwrap());
             stdout_of(tool.args(["snapshot", "restore"]).args(restore_flags(&member)).arg(file));

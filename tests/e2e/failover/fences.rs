@@ -19,7 +19,7 @@ use tokio::sync::{RwLock, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::history::{restore, save};
+use crate::history::{restore_with, save};
 use crate::support::{create, options, patient, run, run_within, start, until};
 
 const SEEDS: Range<u64> = 0..2;
@@ -240,7 +240,8 @@ fn a_restore_with_an_older_shard_for_the_lock_admits_only_new_holders() {
         let file = format!("shard-{}.db", shard_of(LOCK.as_bytes(), SHARDS));
         std::fs::copy(older.join(&file), newer.join(&file)).unwrap();
         std::fs::remove_file(newer.join("manifest.json")).unwrap();
-        ctl.ok(&format!("keyspace restore copy {} --shards={SHARDS}", newer.display()));
+        // At the exact revision, the lock's tokens go back, and the fences must hold without them.
+        ctl.ok(&format!("keyspace restore copy {} --bump-revision=0", newer.display()));
         let copy = connect_to(options([&member]), "copy").await;
         let holds = copy.txn(&Txn::new().when(first.comparison())).await.unwrap().succeeded;
         assert!(holds, "the restore has brought back the first holder's key");
@@ -263,9 +264,10 @@ fn a_restored_cluster_and_a_promoted_standby_admit_only_new_holders() {
         Tool::ctl(&standby).wait_for(&format!("ls {LOCK}"), LOCK);
         Tool::ctl(&standby).ok("follow promote --fence=false");
         save(&source, "default");
-        restore(&mut source, "etcd-cluster");
-        for member in [&standby, &source] {
-            admits_only_new_holders(member, &first).await;
+        admits_only_new_holders(&standby, &first).await;
+        for flags in ["--initial-cluster-token=etcd-cluster", "--bump-revision=0"] {
+            restore_with(&mut source, flags);
+            admits_only_new_holders(&source, &first).await;
         }
     });
 }

@@ -23,13 +23,18 @@ pub fn save(member: &Member, keyspace: &str) {
     Tool::ctl(member).ok(&format!("--keyspace={keyspace} snapshot save {path}"));
 }
 
-/// The default token gives the cluster its old ID.
+/// The default token gives the cluster its old ID. The revision stays exact, so that the client alone
+/// must notice the restore.
 pub fn restore(member: &mut Member, token: &str) {
+    restore_with(member, &format!("--initial-cluster-token={token} --bump-revision=0"));
+}
+
+pub fn restore_with(member: &mut Member, flags: &str) {
     member.kill();
     std::fs::remove_dir_all(member.data_directory()).unwrap();
     Tool::corestone().ok(&format!(
         "snapshot restore {} --data-dir={} --initial-cluster={} --initial-advertise-peer-urls={} \
-         --initial-cluster-token={token}",
+         {flags}",
         backup_path(member, "default"),
         member.data_directory().display(),
         member.initial_cluster_entry(),
@@ -63,7 +68,11 @@ async fn overtake(member: &Member) {
 #[test]
 fn a_restore_ends_watches_and_the_locks_that_it_lacks() {
     run(async {
-        for (token, has_same_id) in [("etcd-cluster", true), ("other", false)] {
+        for (flags, has_same_id) in [
+            ("--initial-cluster-token=etcd-cluster", true),
+            ("--initial-cluster-token=etcd-cluster --bump-revision=0", true),
+            ("--initial-cluster-token=other --bump-revision=0", false),
+        ] {
             let mut member = start(&[]);
             let relay = Relay::to(&binary_endpoint(&member));
             let client = connect(patient([relay.address.clone()])).await;
@@ -73,7 +82,7 @@ fn a_restore_ends_watches_and_the_locks_that_it_lacks() {
             let unsaved = session.lock("unsaved").await.unwrap();
             let mut watch = running_watch(&client).await;
             relay.with(|it| it.held = [ALL, 0]);
-            restore(&mut member, token);
+            restore_with(&mut member, flags);
             overtake(&member).await;
             relay.with(|it| it.held = [0, 0]);
 

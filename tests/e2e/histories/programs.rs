@@ -60,7 +60,7 @@ impl SourceTools {
         let (directory, flag) = (member.data_directory(), format!("--bump-revision={bump}"));
         let flags: &[&str] = if bump == 0 { &[] } else { &[&flag, "--mark-compacted"] };
         match self {
-            SourceTools::Corestone => restore(corestone_binary(), file, &directory, flags),
+            SourceTools::Corestone => restore(corestone_binary(), file, &directory, &[&flag]),
             SourceTools::Etcd37 { etcdutl, .. } => restore(etcdutl, file, &directory, flags),
             SourceTools::Etcd34 { etcdctl, .. } if bump == 0 => {
                 restore(etcdctl, file, &directory, flags);

@@ -15,7 +15,6 @@ use crate::plan::between;
 use crate::programs::{start, unstarted};
 
 const TTL_S: i64 = 86_400;
-const BUMP: &str = "--bump-revision=1000000000 --mark-compacted";
 
 /// Puts hundreds of keys with a TTL, and returns the revision.
 fn put_sessions(endpoint: String, hundreds: i64) -> i64 {
@@ -56,10 +55,11 @@ pub fn check(random: &mut Random, oracle: &Oracle) {
     let mut seen = bad;
     for (number, revision) in [bad, good].into_iter().enumerate() {
         let path = archive.scratch(&format!("{number}.db"));
-        let flags = ["--keyspace=app", &format!("--to-revision={revision}"), "--output"];
+        let moment = format!("--to-revision={revision}");
+        let flags = ["--keyspace=app", "--unknown-ttl=24h", &moment, "--output"];
         Outcome::checked(archive.command("restore", &flags).arg(&path)).succeeds();
         ctl.ok("keyspace drop app --yes");
-        let restore = format!("keyspace restore app {} {BUMP}", path.display());
+        let restore = format!("keyspace restore app {}", path.display());
         if chance(random, 50) && ctl.run(&format!("{restore} --shards=3")).is_success() {
             return oracle.fail(Violation::LostData, "resharding has hidden a queue".to_owned());
         }

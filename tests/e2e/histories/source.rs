@@ -49,6 +49,7 @@ pub struct Source<'a> {
 
 /// A revision that is further ahead than this comes from a bump, and is not reached by writing.
 const PASSING_WRITES_MAX: i64 = 200;
+const BEYOND_THE_CLOCK: i64 = 100_000_000_000_000;
 
 impl<'a> Source<'a> {
     pub fn start(member: Member, tools: SourceTools, random: Random, oracle: &'a Oracle) -> Self {
@@ -214,6 +215,8 @@ impl<'a> Source<'a> {
                 let lost = (old_revision - state.revision).max(1);
                 let bump = pick(&mut self.random, &[1, lost, lost + 1, 1_000, 1_000_000_000]);
                 let bump = if loss == Loss::Restore { 0 } else { bump };
+                // corestone adds only an amount that gives more than its clock.
+                let bump = if 0 < bump && self.is_corestone() { BEYOND_THE_CLOCK } else { bump };
                 self.tools.restore(&path, bump, &self.member);
                 State { revision: state.revision + bump, keys: state.keys.clone() }
             }

@@ -70,6 +70,8 @@ impl Salvaged {
         let mut member = Member::unstarted(&PROGRAM, &[]);
         let flags = [
             "restore",
+            // The tests need a store that the first start does not change.
+            "--bump-revision=0",
             &format!("--data-dir={}", member.data_directory().display()),
             &format!("--initial-advertise-peer-urls={}", member.peer_url()),
             &format!("--initial-cluster={}", member.initial_cluster_entry()),
@@ -215,7 +217,7 @@ fn the_log_is_applied_up_to_a_corrupt_frame() {
     let bytes = std::fs::read(&segment).unwrap();
     flip(&segment, bytes.windows(6).position(|window| window == b"SECOND").unwrap() as u64);
     let expected =
-        ["the WAL is corrupt there", "because an earlier entry is lost", "--bump-revision"];
+        ["the WAL is corrupt there", "because an earlier entry is lost", "is incomplete"];
     assert!(salvage(&member, &[]).expect(1, &expected).keys() == before_loss);
 
     std::fs::remove_dir_all(member.data_directory().join("wal-0")).unwrap();

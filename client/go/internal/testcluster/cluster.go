@@ -242,11 +242,12 @@ func (m *Member) Wait() {
 	}
 }
 
-// Restore replaces the member's data with a backup, and starts it again.
+// Restore replaces the member's data with a backup, and starts it again. The revision stays exact, so that the
+// client alone must notice the restore.
 func (m *Member) Restore(backup string) {
 	m.Kill()
 	Check(m.cluster.t, os.RemoveAll(m.path()))
-	_, err := run(append([]string{"snapshot", "restore", backup}, m.identity()...))
+	_, err := run(append([]string{"snapshot", "restore", backup, "--bump-revision=0"}, m.identity()...))
 	Check(m.cluster.t, err)
 	m.Start()
 }

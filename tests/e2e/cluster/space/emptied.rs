@@ -52,7 +52,7 @@ fn a_store_that_has_dropped_its_events_is_backed_up_and_followed() {
         (Member::unstarted(&corestone(), &[]), source.data_directory().with_file_name("backup.db"));
     ctl(&source).run_words(&["snapshot", "save", backup.to_str().unwrap()]).succeeds();
     let mut restore = Command::new(corestone_binary());
-    restore.args(["snapshot", "restore"]).arg(backup).arg("--data-dir");
+    restore.args(["snapshot", "restore", "--bump-revision=0"]).arg(backup).arg("--data-dir");
     let output = restore.arg(restored.data_directory()).output().unwrap();
     let warning = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && warning.contains("without the deletions"), "{output:?}");

@@ -50,7 +50,8 @@ fn an_inherited_password_opens_the_keyspace_and_is_in_none_of_its_backups() {
     let [one, other] = [(); 2].map(|()| {
         let mut restored = Member::unstarted(&corestone(), &[]);
         let mut restore = Command::new(corestone_binary());
-        restore.args(["snapshot", "restore", &team, "--data-dir"]).arg(restored.data_directory());
+        restore.args(["snapshot", "restore", &team, "--bump-revision=0", "--data-dir"]);
+        restore.arg(restored.data_directory());
         let refusal = String::from_utf8(restore.output().unwrap().stderr).unwrap();
         assert!(refusal.contains("give --root-password-file"), "{refusal}");
         assert!(restore.arg(&flag).output().unwrap().status.success());

@@ -47,14 +47,14 @@ fn three_members_continue_above_etcds_term_although_one_missed_it() {
 }
 
 #[test]
-fn a_restore_continues_above_the_backups_term_and_a_bump_above_later_ones() {
+fn an_exact_restore_continues_above_the_backups_term_and_a_usual_one_above_later_ones() {
     let mut member = Member::start(&CORESTONE, FLAGS);
     let backup = member.data_directory().with_file_name("backup.db");
     let mut term = term_of(&member);
     let bytes =
         block_on(async { save(&Session::open(&member).await.client, &Metadata::new()).await });
     std::fs::write(&backup, bytes).unwrap();
-    for words in [&["restore"][..], &["restore", "--bump-revision=9", "--mark-compacted"]] {
+    for words in [&["restore", "--bump-revision=0"][..], &["restore"]] {
         member.kill();
         std::fs::remove_dir_all(member.data_directory()).unwrap();
         corestone_snapshot(words, &backup, &restore_flags(&member));

@@ -39,6 +39,7 @@ fn restore(program: &Program, tool: &Path, backup: &Path) -> Member {
         .arg(backup)
         .arg("--data-dir")
         .arg(member.data_directory());
+    command.args(matches!(program, Program::Corestone(_)).then_some("--bump-revision=0"));
     command.args(["--initial-cluster", &member.initial_cluster_entry()]);
     run(command.args(["--initial-advertise-peer-urls", &member.peer_url()]));
     member.restart();

@@ -42,7 +42,9 @@ fn a_saved_backup_restores_and_is_reported_as_etcdctl_does() {
         .arg(restored.data_directory());
     restore.arg(format!("--initial-advertise-peer-urls={}", restored.peer_url()));
     let outcome = Outcome::of(&mut restore, "");
-    assert_eq!((outcome.code, &outcome.stderr[..]), (0, ""));
+    let note =
+        "Note: the cluster raises this revision when it starts, so that none is used twice\n";
+    assert_eq!((outcome.code, &outcome.stderr[..]), (0, note));
     restored.restart();
     assert_eq!(Tool::ctl(&restored).ok("get a --print-value-only").len(), 300_001);
 

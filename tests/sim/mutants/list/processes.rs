@@ -59,13 +59,13 @@ pub(super) const TRIALS: &[Trial] = &[
         ],
     ),
     trial(
-        ("a lease whose key was overwritten counts as ended", "a restore shortens no TTL"),
+        ("an ended lease gets a short TTL", "a restore shortens no TTL"),
         ("histories", 3..18),
         &["LostData: an overwritten key got "],
         &[edit(
             "tools/src/archive/rebuild.rs",
-            "Ttl::Ended => self.ended_ttl_s,",
-            "Ttl::Ended => self.ended_ttl_s, Ttl::Displaced if IS => self.ended_ttl_s,",
+            "Ttl::Ended | Ttl::Unknown => self.unknown_ttl_s,",
+            "Ttl::Ended if IS => 60, Ttl::Ended | Ttl::Unknown => self.unknown_ttl_s,",
         )],
     ),
     trial(
