@@ -135,7 +135,7 @@ impl Plan {
                 plan.set_fault(FaultKind::Divergence, 3 * often(random));
                 plan.churn = None;
                 plan.interval_bytes_max = *random.pick(&[16 << 10, 64 << 10]);
-                // So would a voter whose store came from a snapshot while the diverged one was down.
+                // A snapshot for an intact member can cause a tie, which ends the run. This makes them rare.
                 plan.log_tail_entries = 1_000_000;
                 // Without compactions, only a re-seeding member cancels a watch.
                 plan.shares.compact = 0;

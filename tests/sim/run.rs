@@ -47,13 +47,17 @@ pub struct Report {
 /// Runs a plan. Trace lines up to `level` are printed if `is_printed`, and returned otherwise.
 pub fn run(plan: Plan, level: Level, is_printed: bool) -> Report {
     let mut world = World::new(plan, Trace::new(level, is_printed));
-    let violation = world.run().and_then(|()| check_end(&mut world)).err().map(|mut violation| {
-        for group in groups_of(&world) {
-            let state = world.checks.describe(&world.members, group);
-            violation.what += &format!("\n{group} in the end: {state}");
-        }
-        violation
-    });
+    let violation = world
+        .run()
+        .and_then(|()| if world.tie.is_reached() { Ok(()) } else { check_end(&mut world) })
+        .err()
+        .map(|mut violation| {
+            for group in groups_of(&world) {
+                let state = world.checks.describe(&world.members, group);
+                violation.what += &format!("\n{group} in the end: {state}");
+            }
+            violation
+        });
     let is_known = |outcome: &Outcome| !matches!(outcome, Outcome::Unknown);
     for Tenant { group, is_anonymous, history, .. } in &world.clients.tenants[1..] {
         let calls = history.calls.iter().filter(|call| *is_anonymous || call.revision().is_some());

@@ -8,7 +8,7 @@ use engine::page::layout::{checksum_page, header_mut};
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::page::meta::choose_meta;
 use kit::http;
-use kit::process::{Cluster, Member};
+use kit::process::{Cluster, Member, Release};
 
 use super::{PAGE_BYTES, flip, holds, pages_where, wait_for_idle_checkpoints};
 use crate::TIMEOUT;
@@ -56,5 +56,37 @@ fn a_member_repairs_a_corrupt_page_and_reseeds_a_diverged_store() {
     for number in 0..3 {
         witness.check(cluster.member(number));
         assert!(!http::get(&cluster.member(number).client_url(), "/health").text.contains("ALARM"));
+    }
+}
+
+#[test]
+fn a_copy_of_a_diverged_store_is_no_second_vote_and_the_last_release_runs_beside_it() {
+    let mut cluster = Cluster::unstarted(&crate::portable(), 3, &[]);
+    cluster.use_tmpfs();
+    let last = Release::last().binary();
+    // The cluster stays at the version of the last release.
+    cluster.member(0).set_binary(last.as_deref());
+    cluster.bootstrap().unwrap();
+    let _witness = Witness::start(cluster.member(0));
+    wait_for_idle_checkpoints(cluster.member(2));
+    (0..3).for_each(|number| cluster.member(number).kill());
+    diverge(cluster.member(0));
+    std::fs::remove_file(cluster.member(1).data_directory().join("default.pages")).unwrap();
+    (0..2).for_each(|number| cluster.member(number).spawn());
+    (0..2).for_each(|number| cluster.member(number).wait_until_ready().unwrap());
+    // The copy goes back to the last release for one start, which must keep its record.
+    let copy = cluster.member(1);
+    copy.kill();
+    copy.set_binary(last.as_deref());
+    copy.restart();
+    copy.kill();
+    copy.set_binary(None);
+    // The third member catches up first, so that it needs no snapshot itself.
+    cluster.member(2).restart();
+    cluster.member(1).spawn();
+    let line = cluster.member(2).log().wait_for("found data inconsistency", TIMEOUT).unwrap();
+    assert!(line.contains("no store has a majority"), "{line}");
+    for member in cluster.members() {
+        assert!(!member.log().contains("protocol error"), "{}", member.log().tail(20));
     }
 }

@@ -21,6 +21,40 @@ const META_PAGES: u64 = 2;
 /// The share of flipped bits that leave the cached copy of their page intact.
 const CACHED_PERMILLE: u64 = 500;
 
+/// Whether the stores may rightly lack a majority. The CORRUPT alarm then needs an operator, so the run ends there.
+#[derive(Default)]
+pub struct Tie {
+    has_diverged: bool,
+    /// A member other than the diverged one has fetched a snapshot, and so may have no vote of its own.
+    has_copy: bool,
+    is_reached: bool,
+}
+
+impl Tie {
+    pub fn is_reached(&self) -> bool {
+        self.is_reached
+    }
+}
+
+/// Takes a member's log line. Returns whether that reports a tie which the run explains.
+pub(crate) fn is_right_tie(
+    world: &mut World,
+    slot: usize,
+    message: &str,
+    fields: &[(&'static str, serde_json::Value)],
+) -> bool {
+    let tie = &mut world.tie;
+    tie.has_copy |= message == "fetched a snapshot" && slot != world.plan.corrupt_member;
+    tie.is_reached |= tie.has_diverged
+        && tie.has_copy
+        && message == "found data inconsistency with peers"
+        && fields.iter().any(|(_, value)| *value == serde_json::json!(["0"]));
+    if tie.is_reached {
+        world.trace.log(Level::Faults, world.now_us, || "the run ends in a tie".to_owned());
+    }
+    world.tie.is_reached
+}
+
 /// Flips a bit of a page on the disk, and sometimes also in the running process's page cache.
 pub(crate) fn rot_live_page(world: &mut World) {
     let slot = world.plan.corrupt_member;
@@ -73,6 +107,7 @@ pub(crate) fn diverge(world: &mut World) {
     disk.write_pages(root, &page);
     disk.write_pages(meta.slot(), &meta.encode());
     disk.pages_mut().sync();
+    world.tie.has_diverged = true;
     world.coverage.add(Counter::StoreDiverged);
     world.trace.log(Level::Faults, world.now_us, || format!("{group} diverged at member {slot}"));
 }

@@ -16,7 +16,7 @@ use super::process::{Process, Standing};
 use super::queue::Event;
 use super::{World, cores, disk_io, hosting, lifecycle, links, membership, spill_io};
 use crate::check::Violation;
-use crate::faults::{copy, disaster, latent, targeted};
+use crate::faults::{copy, decay, disaster, latent, targeted};
 use crate::member::password_outcome;
 use crate::trace::Level;
 
@@ -158,7 +158,9 @@ fn log(
     if latent::is_expected_failure(world, slot, message, fields) {
         return latent::lose_member(world, slot, &message);
     }
-    if copy::is_right_refusal(&world.members, message, fields) {
+    if decay::is_right_tie(world, slot, message, fields)
+        || copy::is_right_refusal(&world.members, message, fields)
+    {
         return;
     }
     world.checks.on_log_line(slot, level, message, fields);

@@ -65,6 +65,7 @@ pub struct World {
     pub now_us: u64,
     pub(super) phase: Phase,
     is_over: bool,
+    pub tie: crate::faults::decay::Tie,
     /// A member is to be lost before the final probes.
     is_loss_due: bool,
     /// How far the watches on all keys were behind when the run was last extended.
@@ -107,6 +108,7 @@ impl World {
             now_us: 0,
             phase: Phase::Faults,
             is_over: false,
+            tie: Default::default(),
             audit_lag: i64::MAX,
             is_loss_due: plan.keyspaces.as_ref().is_some_and(|it| it.ends_with_loss),
             random,
@@ -160,6 +162,9 @@ impl World {
             assert!(self.now_us <= at_us, "time does not go back");
             self.now_us = at_us;
             self.dispatch(at_us, event);
+            if self.tie.is_reached() {
+                return Ok(());
+            }
             if let Some(violation) = self.checks.take_violation() {
                 return Err(violation);
             }
