@@ -89,12 +89,13 @@ fn drill(seed: u64) -> String {
     }
     let mut site = Site::start(random, shape, older.as_deref());
     site.oracle.start_writers();
-    site.oracle.verify();
+    site.oracle.visit();
     for (name, procedure) in plan {
         site.trace(&format!("== seed {seed}: {name}"));
         site.oracle.abandon_leases();
         procedure(&mut site);
         site.oracle.verify();
+        site.oracle.visit();
     }
     format!("passed, with {} writes, in {shape:?}", site.oracle.writes_count())
 }

@@ -103,8 +103,11 @@ impl Group {
         eventually(&format!("the abandoned lease of {name}"), || {
             block_on(async { leases::check_ended(&self.client(10)).await })
         });
+    }
+
+    fn visit(&self) {
         let mut witness = self.witness.lock().unwrap();
-        eventually(&format!("the witness of {name}"), || {
+        eventually(&format!("the witness of {}", self.name), || {
             block_on(async { witness.visit(&self.client(10)).await }).map_err(|it| it.to_string())
         });
     }
@@ -216,6 +219,11 @@ impl Oracle {
 
     pub fn verify(&self) {
         self.groups.iter().for_each(|group| group.verify());
+    }
+
+    /// Sends each group's witness, which needs to write.
+    pub fn visit(&self) {
+        self.groups.iter().for_each(|group| group.visit());
     }
 }
 

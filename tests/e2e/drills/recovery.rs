@@ -3,8 +3,7 @@
 use serde_json::Value;
 
 use crate::members;
-use crate::oracle::eventually;
-use crate::site::{QUOTA, Site};
+use crate::site::Site;
 
 /// Loses the cluster and a minority of its disks. Every acknowledged write is on one of the others.
 pub fn force(site: &mut Site) {
@@ -62,14 +61,10 @@ fn follow_comparison(site: &mut Site, members: &[usize]) -> usize {
     base
 }
 
-/// Saves the default keyspace and those that the command names, loses everything, and restores them.
+/// Saves every keyspace, loses everything, and restores them.
 pub fn back_up_and_restore(site: &mut Site) {
     let ([at, ..], marks) = (site.pick(), site.oracle.marks());
-    let said = site.ctl(at, "snapshot save default.db");
-    let others: Vec<_> = said.split_once("to save ").unwrap().1.trim().split(", ").collect();
-    for name in &others {
-        eventually("saving", || site.ctl_in(at, name, &format!("snapshot save {name}.db")));
-    }
+    site.ctl(at, "snapshot save --all backup");
     site.oracle.stop_writers();
     site.oracle.forget_after(marks);
     let initial = site.initial_cluster(&site.all());
@@ -77,16 +72,13 @@ pub fn back_up_and_restore(site: &mut Site) {
         site.hosts[number].lose();
         let (data, peer) = (directory(site, number), site.hosts[number].peer_url());
         let restore = format!(
-            "corestone snapshot restore default.db --data-dir={data} --name=m{number} \
+            "corestone snapshot restore backup --data-dir={data} --name=m{number} \
              --initial-cluster={initial} --initial-advertise-peer-urls={peer}"
         );
         site.run(&restore).unwrap();
     }
     site.bootstrap();
-    for name in others {
-        let quota = if name == "users" { QUOTA } else { "" };
-        site.ctl(at, &format!("keyspace restore {name} {name}.db {quota}"));
-    }
+    site.ctl(at, "keyspace restore --all backup");
     site.wait_for_signal(at);
     site.oracle.start_writers();
 }

@@ -60,8 +60,8 @@ fn rehearse(site: &Site, at: usize, full: usize) {
     // A member measures its disk periodically, so the check passes until it has done so again.
     eventually("failing the check", || {
         match site.try_ctl(at, &format!("{restore} --check-only")) {
-            Ok(passed) => Err(passed),
-            Err(_) => Ok(()),
+            Err(error) if error.contains("disk space") => Ok(()),
+            Ok(other) | Err(other) => Err(other),
         }
     });
     let outcome = site.try_ctl(at, restore);

@@ -86,8 +86,10 @@ fn a_full_keyspace_is_shown_everywhere_but_leaves_the_member_ready() {
 #[test]
 fn commands_name_the_keyspaces_that_they_leave_out_only_to_root() {
     let site = site();
-    for words in ["defrag", "usage", "snapshot save one.db"] {
-        assert_has(&site.ctl(0, words), &["--keyspace", "events, orders, users"]);
+    for (words, flag) in
+        [("defrag", "--keyspace"), ("usage", "--keyspace"), ("snapshot save one.db", "--all")]
+    {
+        assert_has(&site.ctl(0, words), &[flag, "events, orders, users"]);
     }
     site.ctl(0, "user add ann:pw");
     let endpoint = site.hosts[0].endpoint("default");
