@@ -65,6 +65,7 @@ pub struct World {
     pub now_us: u64,
     pub(super) phase: Phase,
     is_over: bool,
+    /// Whether the stores have rightly lost their majority.
     pub tie: crate::faults::decay::Tie,
     /// A member is to be lost before the final probes.
     is_loss_due: bool,

@@ -1,4 +1,4 @@
-//! Runs the program of `corestone ctl lock` or `queue work` under a supervisor (`supervisor.rs`), and tells that
+//! Runs the program of `corestone ctl lock` or `queue work` under a supervisor (`supervisor.rs`), and notifies that
 //! of signals and of the lease's deadline.
 //!
 //! Invariant: a run's limits are before the deadline that the last acknowledged renewal gave.

@@ -1,4 +1,4 @@
-//! What `ctl` and a run's supervisor tell each other, as lines of JSON on the supervisor's standard input,
+//! What `ctl` and a run's supervisor send each other, as lines of JSON on the supervisor's standard input,
 //! which is a socket.
 //!
 //! Both are the same executable file, so the format needs no version.
