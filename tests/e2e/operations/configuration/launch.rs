@@ -77,6 +77,8 @@ impl Configuration {
     /// is expected, even after the notification.
     pub fn launch(&self, program: &Path, message: &str, awaits_report: bool) -> Outcome {
         let directory = tempfile::tempdir().unwrap();
+        // The value tests YAML's null. corestone opens a directory of this name, but creates none.
+        std::fs::create_dir(directory.path().join("~")).unwrap();
         let socket_path = directory.path().join("notify");
         let socket = UnixDatagram::bind(&socket_path).unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
