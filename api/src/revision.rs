@@ -34,7 +34,7 @@ impl Raise {
     /// The raise of an operator who names no amount.
     pub const USUAL: Raise = Raise { amount: 1_000_000_000 };
 
-    /// What an operator is told if [`Raised::is_clock_unusable`] is set.
+    /// The warning for an operator if [`Raised::is_clock_unusable`] is set.
     pub const CLOCK_WARNING: &str = "the clock gives no revision above the store's, or is decades ahead, so the revision \
         is raised by a fixed amount. Check this host's clock. If clients may have seen a higher revision, restore again \
         with a larger --bump-revision";

@@ -65,18 +65,18 @@ impl Marked {
     }
 
     /// The raises that the watch on all keys has passed. No client compacts beyond what that watch has received, so
-    /// a raise ends at the next compact revision that it was told, or that a later forced start found.
+    /// a raise ends at the next compact revision that canceled it, or that a later forced start found.
     pub fn raises(&self, watched: &[WatchHistory]) -> Vec<Raise> {
         let messages = watched.iter().flat_map(|history| &history.messages);
-        let told = messages.filter_map(|(_, message)| match message {
+        let canceled = messages.filter_map(|(_, message)| match message {
             WatchMessage::Canceled(revision) => Some(*revision),
             _ => None,
         });
-        let told: Vec<i64> = told.collect();
+        let canceled: Vec<i64> = canceled.collect();
         let found = self.checkpoints.iter().map(|(_, compacted, _)| compacted);
         let raise = |&(marked_us, _, from): &(u64, i64, i64)| {
-            let to = *told.iter().chain(found.clone()).filter(|it| from < **it).min()?;
-            told.iter().any(|it| to <= *it).then_some(Raise { from, to, marked_us })
+            let to = *canceled.iter().chain(found.clone()).filter(|it| from < **it).min()?;
+            canceled.iter().any(|it| to <= *it).then_some(Raise { from, to, marked_us })
         };
         self.checkpoints.iter().filter_map(raise).collect()
     }
