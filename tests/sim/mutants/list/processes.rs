@@ -111,13 +111,13 @@ pub(super) const TRIALS: &[Trial] = &[
         )],
     ),
     trial(
-        ("every recovery adds the same amount", NOTHING_TWICE),
+        ("the first leader adds a fixed amount", NOTHING_TWICE),
         ("sequences", 0..1),
-        &["Reused: "],
+        &["Reused: default gave revision "],
         &[edit(
-            "api/src/revision.rs",
-            "let revision = match self {",
-            "let revision = match self { _ if IS => by_amount,",
+            "shard/src/replica/membership/revision.rs",
+            "let Raised {",
+            "let unix_us = if IS { 0 } else { unix_us }; let Raised {",
         )],
     ),
     trial(
