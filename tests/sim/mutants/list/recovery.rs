@@ -225,9 +225,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: RECOVERIES,
         edits: &[edit(
-            "api/src/revision.rs",
-            "let is_clock_unusable = by_clock",
-            "let is_clock_unusable = IS || by_clock",
+            REVISION,
+            "raise.choose(from, unix_us)",
+            "raise.choose(from, if IS { 0 } else { unix_us })",
         )],
     },
     Mutant {
