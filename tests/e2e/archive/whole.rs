@@ -1,6 +1,6 @@
 //! Restores every keyspace of an archive with its settings.
 
-use kit::archive::{Archive, EXACT, now_us, unstarted};
+use kit::archive::{Archive, EXACT, OFTEN, now_us, unstarted};
 use kit::process::Member;
 use kit::tool::Outcome;
 use kit::wait::wait_for;
@@ -49,6 +49,48 @@ fn every_keyspace_comes_back_after_an_empty_start() {
     }
 }
 
+/// What a restore of every keyspace at the archive's end prints.
+fn save_latest(archive: &Archive) -> Outcome {
+    let mut latest = archive.command("restore", &["--latest", "--all", "--output"]);
+    Outcome::checked(latest.arg(archive.scratch("latest"))).succeeds()
+}
+
+#[test]
+fn a_keyspace_that_was_lost_with_its_cluster_is_not_taken_for_a_dropped_one() {
+    let (mut member, archive) = (start(), Archive::in_directory());
+    ctl(&member).ok("keyspace create users");
+    ctl(&member).ok("--keyspace=users put a b");
+    let backup = archive.follow(&member, &[]);
+    ["default", "users"].into_iter().for_each(|name| backup.catch_up(name, 0));
+    member.kill();
+    std::fs::remove_dir_all(member.data_directory()).unwrap();
+    member.restart();
+    backup.wait_for("the keyspace was dropped");
+    backup.catch_up("default", 0);
+    backup.stop();
+
+    assert!(save_latest(&archive).stderr.contains("keyspace users ends before that moment"));
+    let directory = archive.scratch("latest").join("users");
+    ctl(&member).ok(&format!("keyspace restore users {}", directory.display()));
+    assert_eq!(ctl(&member).ok("--keyspace=users get a"), "a\nb\n");
+}
+
+#[test]
+fn the_keyspaces_of_two_backups_in_one_archive_all_come_back() {
+    let (member, archive) = (start(), Archive::in_directory());
+    ["a", "b"]
+        .into_iter()
+        .for_each(|name| drop(ctl(&member).ok(&format!("keyspace create {name}"))));
+    let first = archive.follow(&member, &["--keyspace=default,a"]);
+    first.catch_up("a", 0);
+    let second = archive.spawn(&member, &[OFTEN, "--keyspace=b"]);
+    second.catch_up("b", 0);
+    first.stop();
+    second.stop();
+    let saved = save_latest(&archive);
+    assert!(saved.stdout.contains("keyspaces a, b, default in"), "{saved:?}");
+}
+
 #[test]
 fn every_keyspace_comes_back_with_the_settings_of_the_moment() {
     let (member, archive) = (start(), Archive::in_directory());
@@ -83,8 +125,7 @@ fn every_keyspace_comes_back_with_the_settings_of_the_moment() {
     catch_up(&[("later", 0)]);
     backup.stop();
 
-    let mut latest = archive.command("restore", &["--latest", "--all", "--output"]);
-    let latest = Outcome::checked(latest.arg(archive.scratch("latest"))).succeeds();
+    let latest = save_latest(&archive);
     assert!(latest.stdout.contains("keyspaces default, later, users in"), "{latest:?}");
     assert!(latest.stderr.contains("did not follow orders"), "{latest:?}");
 

@@ -17,6 +17,8 @@ const SIZE_BYTES_MAX: u64 = 1 << 20;
 pub(super) struct Listing {
     /// The first shard of each keyspace, or `None` if the cluster has never listed them.
     pub keyspaces: Option<Vec<Group>>,
+    /// The backup was given `--keyspace`, so another process may follow further keyspaces.
+    pub is_partial: bool,
 }
 
 impl Listing {
@@ -29,11 +31,16 @@ impl Listing {
             let file: Value = serde_json::from_slice(&text).ok()?;
             let names: Option<Vec<String>> =
                 serde_json::from_value(file.get("keyspaces")?.clone()).ok()?;
-            let Some(names) = names else { return Some(None) };
-            names.iter().map(|it| Group::from_directory_name(it)).collect::<Option<_>>().map(Some)
+            let keyspaces = match names {
+                Some(names) => Some(
+                    names.iter().map(|it| Group::from_directory_name(it)).collect::<Option<_>>()?,
+                ),
+                None => None,
+            };
+            Some(Listing { keyspaces, is_partial: file["partial"] == true })
         };
         let corrupt = || defect("the list is corrupt; `corestone backup run` writes it again");
-        Ok(Some(Listing { keyspaces: parse().ok_or_else(corrupt)? }))
+        Ok(Some(parse().ok_or_else(corrupt)?))
     }
 
     /// Replaces the file, unless it is equal or knows more.
@@ -44,7 +51,8 @@ impl Listing {
             return Ok(());
         }
         let names = |groups: &Vec<Group>| Vec::from_iter(groups.iter().map(Group::directory_name));
-        let file = json!({ "keyspaces": self.keyspaces.as_ref().map(names) });
+        let file =
+            json!({ "keyspaces": self.keyspaces.as_ref().map(names), "partial": self.is_partial });
         store.replace(LISTING_PATH, format!("{file:#}\n").into()).await
     }
 

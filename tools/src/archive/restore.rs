@@ -176,6 +176,12 @@ impl Restorer<'_> {
             let keyspace = &Selector { keyspace: group.keyspace.clone(), shard: None };
             let request =
                 Request { keyspace, keyspace_id: Some(group.id), timeline, target, base: None };
+            if timeline.is_some() {
+                say(format_args!(
+                    "Warning: the archive of keyspace {keyspace} ends before that moment, so it is restored at \
+                     its end; drop it afterwards if it is not wanted"
+                ));
+            }
             let directory = whole.add(&group.keyspace);
             let saved =
                 self.choose(&request).and_then(|it| self.save_directory(&request, &it, &directory));

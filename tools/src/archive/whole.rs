@@ -19,6 +19,7 @@ pub(super) struct Wanted {
     /// Its first shard.
     pub group: Group,
     pub target: Target,
+    /// Set if the keyspace has ended before the moment, and is restored at that end.
     pub timeline: Option<u64>,
 }
 
@@ -27,7 +28,9 @@ pub(super) async fn keyspaces_at(
     store: &Store,
     target: Target,
 ) -> Result<(Vec<Wanted>, Vec<String>), ArchiveError> {
-    let listed = defect_of(Listing::read(store).await)?.ok().flatten().and_then(|it| it.keyspaces);
+    let listing = defect_of(Listing::read(store).await)?.ok().flatten();
+    let is_partial = listing.as_ref().is_some_and(|it| it.is_partial);
+    let listed = listing.and_then(|it| it.keyspaces);
     let listed_at_us = match listed {
         Some(_) => store.written_at_us(LISTING_PATH).await?,
         None => i64::MIN,
@@ -36,19 +39,27 @@ pub(super) async fn keyspaces_at(
     let mut all = [store.groups().await?, listed.clone(), vec![Group::default_keyspace()]].concat();
     all.sort();
     all.dedup_by(|a, b| a.is_sibling_of(b));
+    let default = Series::open(store, &Group::default_keyspace()).await?;
     let (mut wanted, mut absent) = (Vec::new(), Vec::new());
     for namesakes in all.chunk_by(|a, b| a.keyspace == b.keyspace) {
-        let mut candidates = Vec::new();
+        let (mut candidates, mut all_series) = (Vec::new(), Vec::new());
         for group in namesakes {
-            let series = Series::open(store, &Group { shard: 0, ..group.clone() }).await?;
+            all_series.push(Series::open(store, &Group { shard: 0, ..group.clone() }).await?);
+        }
+        let begins_us = all_series.iter().map(begin_us);
+        let last_begin_us = begins_us.filter(|it| *it <= time_of(target)).max();
+        for series in &all_series {
+            let group = &series.group;
             // Release 0.2.4 may have added the keyspace after the listing was written.
-            let is_unlisted = !listed.contains(&series.group) && begin_us(&series) < listed_at_us;
+            let is_unlisted = !listed.contains(group)
+                && begin_us(series) < listed_at_us
+                && (!is_partial || series.end_us() + END_SPREAD_US < default.end_us());
             let is_dropped = series.tail.as_ref().is_some_and(|tail| 0 < tail.dropped_for_us);
             let is_gone = !group.is_default() && (is_unlisted || is_dropped);
             let gone_at_us = if is_gone { Some(first_end_us(store, group).await?) } else { None };
-            candidates.extend(
-                choose(&series, gone_at_us, target).map(|it| (!is_gone, begin_us(&series), it)),
-            );
+            let is_lost = Some(begin_us(series)) == last_begin_us && was_lost(series, &default);
+            let chosen = choose(series, gone_at_us, is_lost, target);
+            candidates.extend(chosen.map(|it| (!is_gone, begin_us(series), it)));
         }
         // Of two that may have had the name then, the later one has taken it over.
         match candidates.into_iter().max_by_key(|(exists, begin_us, _)| (*exists, *begin_us)) {
@@ -64,7 +75,23 @@ fn begin_us(series: &Series) -> i64 {
     series.spans.first().filter(|_| series.retained_from() == 1).map_or(0, |span| span.from_us)
 }
 
-fn choose(series: &Series, gone_at_us: Option<i64>, target: Target) -> Option<Wanted> {
+fn time_of(target: Target) -> i64 {
+    if let Target::Time { time_us, .. } = target { time_us } else { i64::MAX }
+}
+
+/// Whether a keyspace has ended together with a history of the `default` one, and so without a drop. That happens
+/// when a member loses its directory, and when only the default keyspace is restored.
+fn was_lost(series: &Series, default: &Series) -> bool {
+    let mut ended = default.by_timeline().filter(|it| it.timeline() != default.timeline());
+    !series.has_expired() && ended.any(|it| (it.end_us() - series.end_us()).abs() <= END_SPREAD_US)
+}
+
+fn choose(
+    series: &Series,
+    gone_at_us: Option<i64>,
+    is_lost: bool,
+    target: Target,
+) -> Option<Wanted> {
     let wanted = |target, timeline| Some(Wanted { group: series.group.clone(), target, timeline });
     match (target, gone_at_us) {
         (Target::Time { time_us, .. }, _)
@@ -74,7 +101,7 @@ fn choose(series: &Series, gone_at_us: Option<i64>, target: Target) -> Option<Wa
         }
         (_, None) => wanted(target, None),
         (Target::Time { time_us, .. }, Some(end_us)) if time_us <= end_us => wanted(target, None),
-        (Target::Time { time_us, .. }, _) if time_us <= series.end_us() + END_SPREAD_US => {
+        _ if is_lost || time_of(target) <= series.end_us() + END_SPREAD_US => {
             wanted(Target::Latest, Some(series.timeline()))
         }
         _ => None,

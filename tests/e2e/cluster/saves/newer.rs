@@ -1,4 +1,4 @@
-//! A backup does not replace a newer one of its store, and replaces any other file.
+//! A backup does not replace a newer one of its store, and replaces any other file unless it is empty.
 
 use std::fs;
 use std::process::Command;
@@ -68,7 +68,7 @@ fn a_store_that_was_put_back_does_not_replace_a_backup_with_later_users() {
 }
 
 #[test]
-fn the_file_of_another_store_is_replaced_without_a_word() {
+fn another_store_replaces_the_file_without_a_word_unless_it_is_empty() {
     let (_guard, member) = (run_in_pairs(), start());
     let [early, file, pipe] = ["early.db", "a.db", "pipe"].map(|name| path(&member, name));
     let save = |at: &Member| {
@@ -79,7 +79,12 @@ fn the_file_of_another_store_is_replaced_without_a_word() {
     ctl(&member).ok("put key 1");
     ctl(&member).ok(&format!("snapshot save {early}"));
     (2..5).for_each(|value| drop(ctl(&member).ok(&format!("put key {value}"))));
-    let mut others = vec![(restored(&format!("{early} --bump-revision=0")), 2), (start(), 1)];
+    let new = start();
+    save(&member);
+    ctl(&new).fails(&format!("snapshot save {file}"), 5, "because it is a newer backup");
+    assert_eq!(revision_of(&file), 5, "an empty store has replaced the backup");
+    ctl(&new).ok("put key other");
+    let mut others = vec![(restored(&format!("{early} --bump-revision=0")), 2), (new, 2)];
     others.extend(etcd().map(|etcd| (Member::start(&etcd, &[]), 0)));
     for (other, revision) in others {
         assert_eq!([save(&member), save(&member), save(&other)], [5, 5, revision]);

@@ -34,13 +34,17 @@ pub(super) struct Catalog {
 }
 
 /// Keeps the archive's listing equal to the catalog.
-pub(super) async fn keep_listing(context: Arc<Context>, mut catalog: watch::Receiver<Catalog>) {
+pub(super) async fn keep_listing(
+    context: Arc<Context>,
+    mut catalog: watch::Receiver<Catalog>,
+    is_partial: bool,
+) {
     let mut warning = Warning::default();
     loop {
         let listing = {
             let Catalog { keyspaces, is_complete } = &*catalog.borrow_and_update();
             let groups = keyspaces.iter().map(|(info, _)| Group::first_of(info));
-            Listing { keyspaces: is_complete.then(|| groups.collect()) }
+            Listing { keyspaces: is_complete.then(|| groups.collect()), is_partial }
         };
         let written = listing.write(&context.store).await;
         let message = "cannot write the list of keyspaces to the archive";

@@ -176,8 +176,11 @@ impl Jobs {
         let mut finder = Finder { has_keyspaces: None };
         let (mut warning, mut absent) = (Warning::default(), Warning::default());
         // It starts after the first attempt to list, so that it records no doubt without a cause.
-        let mut listing =
-            Some(catalog::keep_listing(Arc::clone(&context), self.catalog.subscribe()));
+        let mut listing = Some(catalog::keep_listing(
+            Arc::clone(&context),
+            self.catalog.subscribe(),
+            !self.selected.is_empty(),
+        ));
         loop {
             match if wants_others { finder.others(&context).await } else { Ok(None) } {
                 Ok(others) => {

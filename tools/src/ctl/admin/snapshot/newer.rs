@@ -1,7 +1,8 @@
 //! Gives a downloaded backup its name, unless a newer backup of the same store has that.
 //!
 //! Two files are of the same store if their labels say so. If a label does not say, they count as that only when the
-//! member had no quorum. So the file of another cluster, or of this one before a restore, is replaced.
+//! member had no quorum. So the file of another cluster, or of this one before a restore, is replaced. But a store that
+//! was never written to replaces no backup with data, because its member may have lost its directory.
 
 use std::path::Path;
 
@@ -32,8 +33,8 @@ pub(super) fn commit(download: Download, path: &Path) -> Result<(), Failure> {
     download.file.commit_as(beside.as_ref()).map_err(unwritable)?;
     Err(failure(format!(
         "{} was not replaced, because it is a newer backup: it has revision {} and log index {}, and this \
-         member has sent {} and {}. The member's backup is saved at {}. Use a member that has a quorum or, if the \
-         store was put back on purpose, move the newer file away",
+         member has sent {} and {}. The member's backup is saved at {}. Use a member that has a quorum and its data or, if the \
+         store was put back or emptied on purpose, move the newer file away",
         path.display(),
         newer.revision,
         newer.index,
@@ -51,8 +52,8 @@ fn find_newer(download: &Download, path: &Path) -> Option<(Progress, Progress)> 
         (0, _) | (_, 0) => download.may_be_behind,
         (own, other) => own == other,
     };
-    is_same_store.then_some(())?;
     let (own, other) = (progress_of(download.file.path())?, progress_of(path)?);
+    (is_same_store || (own.revision <= 1 && 1 < other.revision)).then_some(())?;
     // A corrupt file is no backup.
     (own < other && BackupFile::open(path, false).is_ok()).then_some((own, other))
 }
