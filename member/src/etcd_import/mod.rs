@@ -137,7 +137,11 @@ fn import(
     let import = Import { settings, original, membership, destination, cores, logger };
     let finished = import.stage().and_then(|()| {
         receipt.write(&import.destination.staging).map_err(system("write etcd-import.json"))?;
-        Ok(import.destination.finish()?)
+        // A member that has run as etcd may be the only survivor, which is imported with the flag.
+        Ok(match import.original.log.is_fresh_restore {
+            true => import.destination.finish(),
+            false => import.destination.move_into_place(),
+        }?)
     });
     finished.inspect_err(|_| import.destination.roll_back())
 }
@@ -159,7 +163,8 @@ impl Import<'_> {
         let own = &self.membership.members[&self.original.log.member_id];
         let identity = self.identity(own.is_learner)?;
         let report = self.build(&identity)?;
-        let epoch = match self.settings.is_force_new_cluster {
+        let is_forced = self.settings.is_force_new_cluster && !self.original.log.is_fresh_restore;
+        let epoch = match is_forced {
             true => report.fingerprint,
             false => exchange::agree(self.settings, &self.membership, &report, self.logger)?,
         };

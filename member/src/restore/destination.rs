@@ -18,6 +18,7 @@ use super::SnapshotError;
 use crate::base::error::StartError;
 use crate::config::Settings;
 use crate::files::data_directory::contents::{self, IMPORT_RECEIPT_NAME, IMPORT_STAGING_NAME};
+use crate::files::data_directory::force_mark::{FORCE_MARK_NAME, ForceMark};
 use crate::files::data_directory::{
     DEFAULT_KEYSPACE, DataDirectory, IDENTITY_NAME, LOCK_NAME, Lock, make_directory, new_path,
     page_file_name, read_identity, sync_directory, take_lock, wal_name,
@@ -122,11 +123,22 @@ impl Destination<'_> {
         }
     }
 
-    /// Moves the member's files from the staging directory into the data directory.
+    /// Moves a restored member into the data directory. If it has peers, it ignores a leftover
+    /// `--force-new-cluster`.
     pub fn finish(&self) -> Result<(), SnapshotError> {
+        let staged = read_identity(&self.staging.join(IDENTITY_NAME));
+        if let Some(identity) = staged.map_err(StartError::Directory)? {
+            ForceMark::write_for_restored(&self.staging, &identity)
+                .map_err(system("record the restore"))?;
+        }
+        self.move_into_place()
+    }
+
+    /// Moves the member's files from the staging directory into the data directory.
+    pub(crate) fn move_into_place(&self) -> Result<(), SnapshotError> {
         let move_up = |name: &str| std::fs::rename(self.staging.join(name), self.data.join(name));
         let finish = || {
-            for name in [&page_file_name(DEFAULT_KEYSPACE), IMPORT_RECEIPT_NAME] {
+            for name in [&page_file_name(DEFAULT_KEYSPACE), IMPORT_RECEIPT_NAME, FORCE_MARK_NAME] {
                 if self.staging.join(name).try_exists()? {
                     move_up(name)?;
                 }
@@ -166,8 +178,8 @@ impl Destination<'_> {
     fn created_names(&self) -> Vec<String> {
         let log = self.wal.is_none().then(|| wal_name(DEFAULT_KEYSPACE));
         let staging = self.staging.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let others = [page_file_name(DEFAULT_KEYSPACE), IMPORT_RECEIPT_NAME.to_owned(), staging];
-        log.into_iter().chain(others).collect()
+        let records = [IMPORT_RECEIPT_NAME, FORCE_MARK_NAME].map(str::to_owned);
+        log.into_iter().chain(records).chain([page_file_name(DEFAULT_KEYSPACE), staging]).collect()
     }
 
     /// If the WAL directory is inside the data directory, returns the data directory's entry that

@@ -3,14 +3,16 @@
 //!
 //! Invariants:
 //! - Once it has acted, the flag is ignored until the member has started without it. So is a flag that was set
-//!   at the member's first start.
+//!   at the member's first start, or at the first start of a member that was restored with others.
 //! - It never acts while the other members serve, which covers a directory that release 0.2.4 has forced.
 //! - Neither rule applies to a member that takes a *new peer URL*, since that separates a copy from its
-//!   original. A URL is new if neither this directory nor a responding member has it for this member.
+//!   original. A URL is new if none of those that this directory or a responding member has for this member is
+//!   advertised, or leads to its peer listener.
 //!
 //! Source: docs/reference/recovery.md.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -20,6 +22,8 @@ use serde_json::json;
 use crate::base::error::{DirectoryError, StartError, system};
 use crate::base::log::Logger;
 use crate::config::Settings;
+use crate::config::url::ListenAddress;
+use crate::driver::net::dialer;
 use crate::files::data_directory::force_mark::ForceMark;
 use crate::files::data_directory::{DEFAULT_KEYSPACE, DataDirectory, failed};
 use crate::files::identity::{Identity, KnownMember};
@@ -56,13 +60,16 @@ pub(crate) fn decide(
     let wal = settings.wal_directory.as_deref();
     let files = KeyspacePaths::open(directory.path(), wal, DEFAULT_KEYSPACE).ok();
     let members = known_members(identity, files.as_ref());
-    let is_advertised = |urls: &[String]| urls.iter().any(|url| settings.peer_urls.contains(url));
+    let is_own = |urls: &[String]| {
+        urls.iter().any(|url| settings.peer_urls.contains(url))
+            || urls.iter().any(|url| leads_to(url, &settings.listen_peer))
+    };
     let mut is_url_new = settings.are_peer_urls_named
-        && !forced_urls.as_deref().is_some_and(is_advertised)
-        && !members.iter().any(|it| it.id == own && is_advertised(&it.peer_urls));
+        && !forced_urls.as_deref().is_some_and(is_own)
+        && !members.iter().any(|it| it.id == own && is_own(&it.peer_urls));
     if (is_url_new || forced_urls.is_none()) && members.iter().any(|it| it.id != own) {
         let responses = ask_until_settled(settings, identity, &members)?;
-        is_url_new &= !responses.members().any(|it| it.id == own && is_advertised(&it.peer_urls));
+        is_url_new &= !responses.members().any(|it| it.id == own && is_own(&it.peer_urls));
         let quorum = responses.quorum(may_have_leader);
         if let Some(names) = quorum.filter(|_| !is_url_new && forced_urls.is_none()) {
             return Err(StartError::QuorumServes(names));
@@ -92,6 +99,32 @@ pub(crate) fn update_mark(
         mark.write(&settings.peer_urls).map_err(failed(&mark.path(), "write"))?;
     }
     Ok(())
+}
+
+/// Whether a connection from this host to `url` would reach one of `listeners`.
+fn leads_to(url: &str, listeners: &[ListenAddress]) -> bool {
+    dialer::resolve(url).iter().any(|target| {
+        listeners.iter().any(|listener| match (listener.socket(), target.as_socket()) {
+            (Some(bound), Some(target)) => {
+                bound.port() == target.port()
+                    && (bound.ip() == target.ip()
+                        || (bound.ip().is_unspecified() && is_local(target)))
+            }
+            (None, None) => listener.path() == target.as_pathname(),
+            _ => false,
+        })
+    })
+}
+
+/// Whether `target` is an address of this host, which is then the source of the route to it. Nothing is sent.
+fn is_local(target: SocketAddr) -> bool {
+    let any = if target.is_ipv4() { IpAddr::from([0_u8; 4]) } else { IpAddr::from([0_u8; 16]) };
+    let source = || {
+        let socket = UdpSocket::bind((any, 0))?;
+        socket.connect(target).and_then(|()| socket.local_addr())
+    };
+    let ip = target.ip();
+    ip.is_loopback() || ip.is_unspecified() || source().is_ok_and(|source| source.ip() == ip)
 }
 
 /// Asks `known` members, and those that they list, until they serve, lack a majority or fail to elect a leader.
@@ -186,6 +219,19 @@ mod tests {
             (name.to_string(), remote)
         });
         Responses(responses.collect()).quorum(may_have_leader).map(|names| names.concat())
+    }
+
+    #[test]
+    fn a_url_leads_to_a_listener_at_its_address_or_at_all_of_this_host() {
+        let tcp = |address: &str| ListenAddress::Tcp(address.parse().unwrap());
+        for (url, listener, leads) in [
+            ("http://localhost:1", "127.0.0.1:1", true),
+            ("https://127.0.0.2:1", "0.0.0.0:1", true),
+            ("http://127.0.0.2:1", "127.0.0.1:1", false),
+            ("http://127.0.0.1:2", "0.0.0.0:1", false),
+        ] {
+            assert_eq!(leads_to(url, &[tcp(listener)]), leads, "{url} {listener}");
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use kit::process::{Cluster, Member, Release, StartError};
+use kit::tool::Tool;
 
 use crate::query::{WAIT, assert_same_hash, ctl, member_id};
 use crate::{corestone, disaster, membership, run_in_pairs};
@@ -23,6 +24,16 @@ fn assert_refused(member: &mut Member) {
     let Err(StartError::Exited(log)) = member.try_restart() else { panic!("it was not refused") };
     assert!(log.contains("the cluster still serves with a quorum"), "{log}");
     assert_eq!(identity(member), before);
+}
+
+fn advertise_alias(member: &mut Member) {
+    let alias = member.peer_url().replace("127.0.0.1", "localhost");
+    assert_ne!(alias, member.peer_url());
+    member.add_flag(&format!("--initial-advertise-peer-urls={alias}"));
+}
+
+fn advertise_own_url(member: &mut Member) {
+    member.add_flag(&format!("--initial-advertise-peer-urls={}", member.peer_url()));
 }
 
 /// Forces member 0 of three, and adds two members. The flag stays. Returns the three members.
@@ -67,10 +78,18 @@ fn a_flag_that_stays_set_acts_again_only_after_a_start_without_it() {
     cluster.member(0).wait_until_ready().unwrap();
     assert_one_cluster(&mut cluster, present);
 
+    // Another name for the same listener is no new peer URL.
+    cluster.member(0).terminate();
+    advertise_alias(cluster.member(0));
+    cluster.member(0).restart();
+    assert!(cluster.member(0).log().contains(IGNORED));
+    assert_one_cluster(&mut cluster, present);
+
     // The member moves while it is stopped, so its own files do not have the new URL.
     let (id, port) = (member_id(&cluster.client_url(0)), kit::ports::free_port());
     cluster.member(0).terminate();
     cluster.member(0).set_peer_port(port);
+    advertise_own_url(cluster.member(0));
     let update = format!("member update {id:x} --peer-urls={}", cluster.member(0).peer_url());
     ctl(cluster.member(present[1])).ok(&update);
     cluster.member(0).restart();
@@ -96,6 +115,9 @@ fn a_first_use_is_refused_beside_a_quorum_except_with_a_new_peer_url() {
     cluster.member(leader).kill();
     cluster.member(leader).add_flag(FORCE);
     assert_refused(cluster.member(leader));
+    advertise_alias(cluster.member(leader));
+    assert_refused(cluster.member(leader));
+    advertise_own_url(cluster.member(leader));
 
     // The copy of a directory that has its record is forced too.
     let mut original = cluster.member(leader).data_directory();
@@ -116,6 +138,33 @@ fn a_first_use_is_refused_beside_a_quorum_except_with_a_new_peer_url() {
     cluster.member(second).kill();
     cluster.member(second).add_flag(FORCE);
     assert_refused(cluster.member(second));
+}
+
+#[test]
+fn a_leftover_flag_does_not_split_a_restored_cluster() {
+    let _guard = run_in_pairs();
+    let source = Member::start(&corestone(), &["--cores=1"]);
+    let backup = source.data_directory().with_file_name("backup").display().to_string();
+    ctl(&source).ok(&format!("snapshot save {backup}"));
+    let mut cluster = Cluster::unstarted(&corestone(), 3, &["--cores=1", FORCE]);
+    let entries = Vec::from_iter(cluster.members().iter().map(Member::initial_cluster_entry));
+    for number in 0..3 {
+        let member = cluster.member(number);
+        Tool::corestone().ok(&format!(
+            "snapshot restore {backup} --name={} --data-dir={} --initial-advertise-peer-urls={} \
+             --initial-cluster={}",
+            member.name(),
+            member.data_directory().display(),
+            member.peer_url(),
+            entries.join(",")
+        ));
+        member.spawn();
+        assert!(member.log().wait_for(IGNORED, crate::TIMEOUT).is_some());
+    }
+    for number in 0..3 {
+        cluster.member(number).wait_until_ready().unwrap();
+        assert_eq!(member_count(cluster.member(number)), 3);
+    }
 }
 
 #[test]

@@ -7,12 +7,13 @@
 //! Source: docs/format/directory.md.
 
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::{DataDirectory, failed, replace_file, sync_directory};
 use crate::base::error::DirectoryError;
+use crate::files::identity::{Identity, StoredOrigin};
 
-pub(super) const FORCE_MARK_NAME: &str = "forced";
+pub(crate) const FORCE_MARK_NAME: &str = "forced";
 
 /// The mark of a directory in one epoch. Its file need not exist.
 #[derive(Debug)]
@@ -24,6 +25,15 @@ pub(crate) struct ForceMark {
 impl ForceMark {
     pub fn of(directory: &DataDirectory) -> ForceMark {
         ForceMark { directory: directory.path.clone(), epoch: directory.identity.epoch }
+    }
+
+    /// Sets the mark of a member that was restored with others. They have not met yet, so no quorum would show that
+    /// the flag is only a leftover.
+    pub fn write_for_restored(directory: &Path, identity: &Identity) -> io::Result<()> {
+        let Some(StoredOrigin::Founder(members)) = &identity.birth else { return Ok(()) };
+        let own = members.iter().find(|it| it.id == identity.member_id && 1 < members.len());
+        let mark = ForceMark { directory: directory.to_owned(), epoch: identity.epoch };
+        own.map_or(Ok(()), |own| mark.write(&own.peer_urls))
     }
 
     pub fn path(&self) -> PathBuf {

@@ -194,8 +194,11 @@ fn restored_members_need_the_same_backup() {
     for (number, backup) in [0, 0, 1].into_iter().enumerate() {
         restore(cluster.member(number), backup);
     }
+    // A leftover flag must not separate a restored member from the others.
+    cluster.member(0).add_flag("--force-new-cluster");
     (0..2).for_each(|number| cluster.member(number).spawn());
     import(&mut cluster, &[0, 1]);
+    assert!(cluster.member(0).log().contains("--force-new-cluster is ignored"));
     assert_refused(cluster.member(2), "restore the same backup on all members");
     restore(cluster.member(2), 0);
     cluster.member(2).restart();
