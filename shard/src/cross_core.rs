@@ -81,6 +81,8 @@ struct Machine {
     pages: PageBudget,
     lone: LoneMember,
     has_lost_files: AtomicBool,
+    is_withdrawn: AtomicBool,
+    has_opened_ports: AtomicBool,
     /// The free space on the volume of the WALs, and on that of the page files.
     free_bytes: AtomicU64,
     pages_free_bytes: AtomicU64,
@@ -221,6 +223,8 @@ impl MemberWide {
             pages: PageBudget::new(shares),
             lone: LoneMember::default(),
             has_lost_files: AtomicBool::new(false),
+            is_withdrawn: AtomicBool::new(false),
+            has_opened_ports: AtomicBool::new(false),
             free_bytes: AtomicU64::new(plan.free_bytes),
             pages_free_bytes: AtomicU64::new(u64::MAX),
             garbage_bytes: AtomicU64::new(0),
@@ -253,6 +257,27 @@ impl MemberWide {
     #[inline]
     pub fn has_lost_files(&self) -> bool {
         self.0.has_lost_files.load(Relaxed)
+    }
+
+    /// Has all cores close their peer connections for good.
+    pub(crate) fn withdraw(&self) {
+        self.0.is_withdrawn.store(true, Relaxed);
+    }
+
+    /// Whether the member has lost its files, and leaves the cluster to the other voters.
+    #[inline]
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.0.is_withdrawn.load(Relaxed)
+    }
+
+    /// Records that the default keyspace has opened its client ports.
+    pub(crate) fn mark_ports_opened(&self) {
+        self.0.has_opened_ports.store(true, Relaxed);
+    }
+
+    /// Whether it has, so that this process does not count as a possible copy.
+    pub(crate) fn has_opened_ports(&self) -> bool {
+        self.0.has_opened_ports.load(Relaxed)
     }
 
     /// Records the free space on the volume of the WALs.

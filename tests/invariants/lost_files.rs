@@ -2,6 +2,7 @@
 
 use api::PutRequest;
 use api::wire::Request;
+use raft::Role;
 use shard::input::ListenerKind;
 
 use super::group::Group;
@@ -37,10 +38,27 @@ fn a_write_that_was_accepted_before_the_loss_is_not_acknowledged_after_it() {
 }
 
 #[test]
-fn a_follower_that_has_lost_its_files_ends_at_its_next_tick() {
-    let mut group = serving(3);
-    let follower = group.follower();
-    group.member(follower).lose_files();
-    group.member(follower).advance(10_000);
-    assert!(group.member(follower).has_exited);
+fn the_others_go_on_without_a_member_that_has_lost_its_files() {
+    for was_leader in [true, false] {
+        let mut group = serving(3);
+        let lost = if was_leader { group.leader().unwrap() } else { group.follower() };
+        let other = (lost + 1) % 3;
+        group.member(lost).lose_files();
+        group.advance(10_000);
+        let before = group.member(lost).raft_status();
+        let waited_us = group.run_until("another member leads", |group| {
+            (0..3).any(|slot| slot != lost && group.member(slot).raft_status().role == Role::Leader)
+        });
+        assert!(waited_us < group.configs[0].raft.election_timeout_us / 2, "{waited_us} us");
+        super::disaster::put(&mut group, other, b"later");
+        group.advance(10_000_000);
+        let after = group.member(lost).raft_status();
+        assert_eq!((after.term, after.commit, after.leader), (before.term, before.commit, None));
+        assert!(!group.member(lost).has_exited);
+
+        // It makes no quorum with either of them.
+        group.kill((lost + 2) % 3);
+        group.advance(10_000_000);
+        assert_eq!(group.member(other).raft_status().leader, None);
+    }
 }

@@ -160,7 +160,7 @@ impl HostedGroups {
             stopped,
             opened: Vec::new(),
             held: HeldCalls::default(),
-            peers: SharedPeers::new(config, wal.next_run()),
+            peers: SharedPeers::new(config, member, wal.next_run()),
             events: Vec::new(),
             unsynced: Vec::new(),
             uncommitted: BTreeSet::new(),

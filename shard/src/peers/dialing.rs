@@ -116,7 +116,7 @@ impl Peers {
     ) -> Option<DialId> {
         // Unidentified inbound connections do not count, so they cannot block outbound dials.
         let known = self.links.values().filter(|link| link.member.is_some()).count();
-        if LINKS_MAX <= known + self.dials.len() {
+        if self.is_withdrawn || LINKS_MAX <= known + self.dials.len() {
             return None;
         }
         self.next_dial += 1;

@@ -48,6 +48,7 @@ impl Peers {
     ) {
         let Some(link) = self.links.get_mut(&connection) else { return };
         match event {
+            _ if self.is_withdrawn => self.close(connection, fx),
             Event::Hello(hello) if link.purpose == Purpose::Check => {
                 self.on_check_response(connection, Ok(hello), fx)
             }

@@ -15,6 +15,7 @@
 //! - A message that was sent before either side restarted is never delivered.
 //! - A copy of a member is refused while its original responds (`copies.rs`).
 //! - A disconnected member is redialed indefinitely, at a bounded rate. So is a silent one (`liveness.rs`).
+//!   Only a member that has withdrawn stops that (`replica/state/lost_files.rs`).
 //!
 //! Source: docs/design/replication.md.
 
@@ -94,6 +95,8 @@ pub(crate) struct Peers {
     addresses: BTreeMap<u64, Address>,
     /// A member has dialed this one's stored peer URL, and has reached this process.
     was_dialed: bool,
+    /// No connection to a member is kept, accepted or dialed any more.
+    is_withdrawn: bool,
     links: BTreeMap<ConnectionId, Link>,
     /// Links that were not open when last checked. Every link starts here and never returns once it
     /// is open. The list is usually empty, which saves each step a scan of all links.
@@ -193,6 +196,7 @@ impl Peers {
             peers: BTreeMap::new(),
             addresses: BTreeMap::new(),
             was_dialed: false,
+            is_withdrawn: false,
             links: BTreeMap::new(),
             unopened: Vec::new(),
             dials: BTreeMap::new(),
@@ -247,6 +251,19 @@ impl Peers {
             // The queued messages may notify the member of its removal sooner than a refusal would.
             self.flush_link(connection, fx);
             self.close(connection, fx);
+        }
+    }
+
+    /// Closes the connections to all members, and ends each later handshake, so that they take this process
+    /// for gone. Call it in each step, because a dial may still complete.
+    #[cold]
+    #[inline(never)]
+    pub fn withdraw(&mut self, fx: &mut Effects) {
+        self.is_withdrawn = true;
+        let known =
+            self.links.iter().filter(|(_, link)| link.member.is_some() || link.is_checking());
+        for connection in known.map(|(connection, _)| *connection).collect::<Vec<_>>() {
+            self.close_because(connection, "this member has lost its files", fx);
         }
     }
 

@@ -88,11 +88,9 @@ impl Replica {
             Stage::Starting | Stage::Serving => {}
         }
         let cx = &mut self.cx;
-        if cx.members.copy_doubt != CopyDoubt::None
-            && cx.stage() == Stage::Serving
-            && let Some(peers) = peers.own()
-        {
-            membership::possible_copy::review(cx, peers, fx);
+        if cx.members.copy_doubt != CopyDoubt::None && cx.stage() == Stage::Serving {
+            let proposals = &mut self.writes.proposals;
+            membership::possible_copy::review(cx, proposals, peers.own().as_deref(), fx);
         }
         if cx.has_lost_files() && !cx.config.follows_default() {
             cx.act_on_lost_files(fx);

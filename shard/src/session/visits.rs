@@ -87,6 +87,7 @@ impl Condition {
         let budgets = context.memory.of(group);
         let pools = [Pool::Connections, Pool::AnonymousConnections].map(|pool| &budgets[pool]);
         if context.is_leader_lost()
+            || context.memory.shared.member.is_withdrawn()
             || Standing::Behind <= context.memory.shared.flags(group).standing()
         {
             Condition::Unsettled

@@ -60,6 +60,9 @@ impl Shard {
         let Some(local) = &mut self.local else { return };
         let now_us = self.sessions.context.now_us;
         local.replica.begin_step(now_us);
+        if self.sessions.context.memory.shared.member.is_withdrawn() {
+            local.peers.withdraw(fx);
+        }
         local.peers.tick(now_us, fx);
         if local.peers.has_handshakes() {
             let wal = GroupWal { wal: &mut self.wal, log: &mut local.log };

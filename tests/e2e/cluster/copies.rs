@@ -159,8 +159,13 @@ fn a_member_at_another_peer_url_votes_but_serves_only_after_member_update() {
     assert_eq!(statuses, [503, 503, 200]);
     assert!(!moved.log().contains("ready to serve"));
 
+    let lists_url = |words| other.ok(words).contains(&moved.client_url());
+    assert!(!lists_url("member list") && !lists_url("--keyspace=orders member list"));
+
     other.ok(&format!("member update {id:x} --peer-urls={}", moved.peer_url()));
     moved.wait_until_ready().unwrap();
+    assert!(other.ok("member list").contains(&moved.client_url()));
+    other.wait_for("--keyspace=orders member list", &moved.client_url());
     assert_eq!(value_at(&moved), "meanwhile");
 }
 

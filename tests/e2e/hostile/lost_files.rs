@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use kit::grpc::{Client, Method};
 use kit::http;
 use kit::process::{Cluster, Member, Mount, Program};
+use kit::runtime::{block_on, with_timeout};
 use kit::tool::{Outcome, Tool};
 
 use crate::directory::tree;
@@ -162,19 +164,97 @@ fn a_member_leaves_the_replacement_of_its_directory_alone() {
 }
 
 #[test]
-fn a_member_with_peers_exits_and_returns_with_its_directory() {
-    let mut cluster = Cluster::start(&portable(), 3, &["--cores=1"]);
+fn a_member_with_peers_withdraws_and_returns_with_its_directory() {
+    let mut cluster = Cluster::start(&portable(), 3, &["--cores=2"]);
     let other = Tool::ctl(cluster.member(1));
+    other.ok("keyspace create orders --shards=3");
+    other.ok("cluster check --wait=30s");
     let member = cluster.member(0);
     let (data, moved) = (member.data_directory(), member.data_directory().with_extension("moved"));
-    rename(&data, &moved).unwrap();
-    write_until_refused(&Tool::ctl_within(member, NOTICE_TIME_MAX));
-    assert!(member.wait_for_exit(TIMEOUT).is_some_and(|status| !status.success()));
-    assert!(member.log().wait_for(REFUSED, TIMEOUT).is_some());
-    other.ok("put key later");
+    block_on(async {
+        let client = Client::connect(&member.client_url()).await;
+        let requests = [
+            ("Watch.Watch", r#"create_request { key: "key" }"#),
+            ("Lease.LeaseKeepAlive", "ID: 1"),
+        ];
+        let mut streams = Vec::new();
+        for (method, request) in requests {
+            let mut stream = client.open(&Method::named(method), &Vec::new());
+            stream.send(request).await;
+            with_timeout(stream.receive()).await.unwrap().unwrap();
+            streams.push(stream);
+        }
+        rename(&data, &moved).unwrap();
+        for mut stream in streams {
+            let end = with_timeout(stream.receive()).await.unwrap().unwrap_err();
+            assert_eq!(end.message(), "etcdserver: server stopped");
+        }
+    });
+    let ctl = Tool::ctl_within(member, NOTICE_TIME_MAX);
+    write_until_refused(&ctl);
+    assert!(member.log().wait_for("stop it and replace it", TIMEOUT).is_some());
+    assert!(!ctl.run("get key").is_success());
+    assert_eq!(["/health", "/readyz", "/livez"].map(|path| status(member, path)), [503, 503, 200]);
+    other.wait_for("put key later", "OK");
+    (0..12).for_each(|key| other.wait_for(&format!("--keyspace=orders put {key} later"), "OK"));
+    let range = http::post(
+        &member.client_url(),
+        "/v3/kv/range",
+        "",
+        r#"{"key":"a2V5","serializable":true}"#,
+    );
+    assert!(range.status == 200 && !range.text.contains("kvs"), "{}", range.text);
+    member.terminate();
     rename(&moved, &data).unwrap();
     member.restart();
     assert_eq!(Tool::ctl(member).ok("get key --print-value-only"), "later\n");
+}
+
+/// Deletes the directories of all members, and restores what the first one then saves.
+fn assert_saved_after_deletion(cluster: &mut Cluster) {
+    for member in cluster.members() {
+        crate::WAIT.until("the directory is deleted", || remove_dir_all(member.data_directory()));
+    }
+    for member in cluster.members() {
+        assert!(member.log().wait_for("save a backup", TIMEOUT).is_some());
+    }
+    let member = cluster.member(0);
+    let all = member.data_directory().with_file_name("all").display().to_string();
+    // Only a quorum has the keyspaces' settings, so the command saves the rest and fails.
+    Tool::ctl(member).run(&format!("snapshot save --all {all}")).fails_with("settings");
+    assert!((0..cluster.size()).all(|number| cluster.member(number).is_running()));
+
+    let mut restored = Member::unstarted(&portable(), &["--cores=1"]);
+    let (data, peer) = (restored.data_directory(), restored.peer_url());
+    let flags = format!("--data-dir={} --initial-advertise-peer-urls={peer}", data.display());
+    Tool::corestone().ok(&format!("snapshot restore {all} {flags}"));
+    restored.restart();
+    let ctl = Tool::ctl(&restored);
+    ctl.ok(&format!("keyspace restore --all {all}"));
+    assert_eq!(ctl.ok("get key --print-value-only"), "kept\n");
+    assert_eq!(ctl.ok("--keyspace=orders get order --print-value-only"), "kept\n");
+}
+
+fn start_with_keys(size: usize) -> Cluster {
+    let mut cluster = Cluster::start(&portable(), size, &["--cores=1"]);
+    let ctl = Tool::ctl(cluster.member(0));
+    ctl.ok("keyspace create orders --shards=2");
+    ctl.ok("--keyspace=orders put order kept");
+    ctl.ok("put key kept");
+    cluster
+}
+
+#[test]
+fn members_that_all_lose_their_files_serve_backups() {
+    assert_saved_after_deletion(&mut start_with_keys(3));
+}
+
+#[test]
+fn a_member_whose_other_voter_never_started_serves_backups() {
+    let mut cluster = start_with_keys(1);
+    let url = cluster.candidate().peer_url();
+    Tool::ctl(cluster.member(0)).ok(&format!("member add absent --peer-urls={url}"));
+    assert_saved_after_deletion(&mut cluster);
 }
 
 /// Has a member do all that changes its own files. The first loss that it reports must be a real one.

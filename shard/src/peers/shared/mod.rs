@@ -27,6 +27,7 @@ pub(crate) use pair::HostPair;
 
 use super::{HandshakeContext, PeerEvent, Peers};
 use crate::config::Config;
+use crate::cross_core::MemberWide;
 use crate::effect::{Effect, Effects};
 use crate::ids::{ConnectionId, DialId};
 use crate::input::Input;
@@ -87,6 +88,7 @@ struct Remote {
 /// The shared connections of one core.
 pub(crate) struct SharedPeers {
     config: Config,
+    member: MemberWide,
     incarnation: u64,
     /// This core's number among the hosts, and their number.
     host: u8,
@@ -108,11 +110,12 @@ pub(crate) struct SharedPeers {
 }
 
 impl SharedPeers {
-    pub fn new(config: &Config, incarnation: u64) -> SharedPeers {
+    pub fn new(config: &Config, member: &MemberWide, incarnation: u64) -> SharedPeers {
         let cores = config.hosting_cores();
         let host = cores.iter().position(|core| *core == config.core);
         SharedPeers {
             config: config.clone(),
+            member: member.clone(),
             incarnation,
             host: host.and_then(|host| host.try_into().ok()).expect("this core is a host"),
             hosts: cores.len() as u16,
@@ -225,6 +228,7 @@ impl SharedPeers {
         let first_dial = DialId(number << DIAL_BITS);
         let mut peers =
             Peers::shared(&self.config, self.incarnation, pair, first_dial, self.now_us);
+        peers.is_withdrawn = self.member.is_withdrawn();
         peers.set_addresses(self.listed.iter().map(|(id, urls)| (*id, &urls[..])));
         let (open, snapshot_dials) = Default::default();
         self.channels.push(Channel { number, pair, peers, open, snapshot_dials });
@@ -361,6 +365,9 @@ impl SharedPeers {
         let is_heartbeat_due = self.next_heartbeat_us <= self.now_us;
         for at in 0..self.channels.len() {
             let peers = &mut self.channels[at].peers;
+            if self.member.is_withdrawn() {
+                peers.withdraw(fx);
+            }
             peers.tick(self.now_us, fx);
             if peers.has_handshakes() {
                 peers.continue_handshakes(&mut HandshakeContext::shared(), fx);

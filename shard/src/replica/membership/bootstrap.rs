@@ -25,7 +25,7 @@ use engine::command::standby::Step;
 
 use super::cluster_version::Versions;
 use super::mirror::placeholder_url;
-use super::{keyspaces, revision};
+use super::{keyspaces, possible_copy, revision};
 use crate::bootstrap;
 use crate::config::{InitialMember, MemberOrigin};
 use crate::effect::Effects;
@@ -38,7 +38,7 @@ pub(crate) enum Progress {
     Waiting,
     /// This member was removed from the cluster.
     Removed,
-    /// The member list has this member's current name and URLs.
+    /// The member list has this member's current name and URLs, or `possible_copy.rs` will propose them.
     Published,
 }
 
@@ -83,20 +83,32 @@ pub(crate) fn advance(
     if !revision::prepare_to_serve(cx, proposals, fx) {
         return Progress::Waiting;
     }
-    let config = &cx.config;
     // An added member that is not on its own list has not caught up with its addition yet.
-    let Some(own) = cx.members.list().iter().find(|member| member.id == config.member_id) else {
-        return Progress::Waiting;
-    };
-    let Member { name, client_urls, binary_urls, .. } = own;
-    let is_published = (name, client_urls, binary_urls)
-        == (&config.name, &config.client_urls, &config.binary_urls);
-    if !versions.prepare_to_serve(cx, proposals, is_published) {
+    if !cx.members.list().iter().any(|member| member.id == cx.config.member_id) {
         return Progress::Waiting;
     }
-    if is_published {
+    let is_done = is_published(cx) || possible_copy::is_suspected(cx);
+    if !versions.prepare_to_serve(cx, proposals, is_done) {
+        return Progress::Waiting;
+    }
+    if is_done {
         return Progress::Published;
     }
+    publish(cx, proposals);
+    Progress::Waiting
+}
+
+/// Whether the member list has no other name or URLs for this member than its current ones.
+pub(super) fn is_published(cx: &Context) -> bool {
+    let config = &cx.config;
+    let own = cx.members.list().iter().find(|member| member.id == config.member_id);
+    own.is_none_or(|Member { name, client_urls, binary_urls, .. }| {
+        (name, client_urls, binary_urls) == (&config.name, &config.client_urls, &config.binary_urls)
+    })
+}
+
+/// Proposes this member's name and URLs. The caller has checked that no task is pending.
+pub(super) fn publish(cx: &mut Context, proposals: &mut Proposals) {
     let config = cx.config.clone();
     let publish = Command::MemberPublish {
         member_id: config.member_id,
@@ -105,7 +117,6 @@ pub(crate) fn advance(
         binary_urls: config.binary_urls.iter().map(String::as_str).collect(),
     };
     proposals.propose_task(cx, &publish);
-    Progress::Waiting
 }
 
 /// Whether this is a new cluster whose first keyspaces may still be missing.

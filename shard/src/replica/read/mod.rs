@@ -68,6 +68,14 @@ impl ReadQueue {
             Call::Backup { cut } => cut != 0 || self.begun_backup(origin).is_some(),
             _ => consistency == Consistency::Serializable,
         };
+        // No quorum will confirm it. A backup begins without one.
+        if cx.is_withdrawn()
+            && !is_local
+            && origin.is_client()
+            && !matches!(call, Call::Backup { .. })
+        {
+            return self.fail(cx, origin, &call, Unavailable::Stopped);
+        }
         if READS_MAX - if is_local { 0 } else { READS_LOCAL_RESERVED } <= self.count {
             return self.fail(cx, origin, &call, Unavailable::Busy);
         }

@@ -306,7 +306,7 @@ impl Context {
     pub fn unfitness(&self) -> Option<&'static str> {
         if self.has_lost_files() {
             Some("this member's files were deleted or replaced")
-        } else if self.members.copy_doubt != CopyDoubt::None {
+        } else if self.members.copy_doubt != CopyDoubt::None && self.config.hosted.is_none() {
             Some("this member does not respond at its stored peer URL, and may be a copy")
         } else {
             None

@@ -2,8 +2,11 @@
 //! files, but its next start will not find them.
 //!
 //! Invariants:
-//! - No client's write is acknowledged from then on. A login still succeeds, because a backup needs one.
-//! - A member ends if there is another voter. Otherwise its open files are the last copy, so it keeps running.
+//! - No client's write is acknowledged from then on. An only voter still takes logins, because a backup needs one.
+//! - The member keeps running and serves backups, because its open files may be the last copy. The other voters
+//!   may have lost theirs too, or may never have started.
+//! - If there is another voter, the member *withdraws*: it closes its peer connections and takes no new ones. To its
+//!   peers it has crashed, and its own replicas have no quorum.
 //!
 //! Source: docs/reference/recovery.md.
 
@@ -12,15 +15,20 @@ use engine::command;
 
 use super::context::Context;
 use crate::call::Unavailable;
-use crate::effect::{Effect, Effects};
+use crate::effect::Effects;
 
-/// How often a member that keeps running repeats its advice.
+/// How often the member repeats its advice.
 const REPEAT_US: u64 = 60_000_000;
 
 impl Context {
     #[inline]
     pub fn has_lost_files(&self) -> bool {
         self.memory.shared.member.has_lost_files()
+    }
+
+    #[inline]
+    pub fn is_withdrawn(&self) -> bool {
+        self.memory.shared.member.is_withdrawn()
     }
 
     /// Why a member that has lost its files refuses a client's command, if it does.
@@ -34,22 +42,28 @@ impl Context {
         }
     }
 
-    /// Ends a member that has lost its files, or says how to save its data. The default keyspace calls this
-    /// at each tick.
+    /// Withdraws a member that has lost its files, and says how to save its data. The default keyspace calls
+    /// this at each tick.
     #[cold]
     #[inline(never)]
     pub fn act_on_lost_files(&mut self, fx: &mut Effects) {
         if self.has_other_voter() {
-            let reason = "this member's files were deleted or replaced; put them back and start it \
-                          again, or remove it from the cluster and add a new member";
-            fx.push(Effect::Fail { reason: reason.to_owned() });
-        } else if self.next_lost_files_line_us <= self.step.now_us() {
-            self.next_lost_files_line_us = self.step.now_us() + REPEAT_US;
-            self.step.refresh_gauges();
-            let message = "this member's files were deleted or replaced, so it refuses writes; it may \
-                           hold the last copy of the data, so save a backup with \
-                           `corestone ctl snapshot save --all DIR` before you stop it";
-            fx.error(message, Vec::new());
+            self.memory.shared.member.withdraw();
         }
+        if self.step.now_us() < self.next_lost_files_line_us {
+            return;
+        }
+        self.next_lost_files_line_us = self.step.now_us() + REPEAT_US;
+        self.step.refresh_gauges();
+        let message = if self.is_withdrawn() {
+            "this member's files were deleted or replaced, so it takes no more part in the cluster; \
+             if the other members have lost theirs too, save a backup with `corestone ctl snapshot \
+             save --all DIR` before you stop it, and otherwise stop it and replace it"
+        } else {
+            "this member's files were deleted or replaced, so it refuses writes; it may hold the \
+             last copy of the data, so save a backup with `corestone ctl snapshot save --all DIR` \
+             before you stop it"
+        };
+        fx.error(message, Vec::new());
     }
 }

@@ -15,7 +15,7 @@ use super::reach::Reach;
 use crate::config::{Config, MemberOrigin};
 use crate::ids::CoreId;
 
-/// Whether the client ports stay closed because this process may be a copy of a member.
+/// Whether the client ports stay closed, and their URLs unpublished, because this process may be a copy of a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum CopyDoubt {
     #[default]
