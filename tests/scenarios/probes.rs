@@ -25,7 +25,7 @@ fn probes_are_served_however_their_bytes_are_split() {
     for piece_size_bytes in [1, 3, 1000] {
         for (path, body) in [
             ("/version", r#"{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0","#),
-            ("/version", r#","clusterVersion":14,"clusterVersionMax":14}}"#),
+            ("/version", r#","clusterVersion":15,"clusterVersionMax":15}}"#),
             ("/health", r#"{"health":"true","reason":""}"#),
             ("/livez", "ok\n"),
             ("/readyz?verbose", "[+]linearizable_read ok\n"),

@@ -19,7 +19,7 @@ use list::{Edit, Mutant, Test, all};
 use suites::Suites;
 
 /// The crates that mutants may edit.
-const CRATES: [&str; 7] = ["raft", "engine", "net", "shard", "member", "tools", "client"];
+const CRATES: [&str; 8] = ["api", "raft", "engine", "net", "shard", "member", "tools", "client"];
 /// This is put before the first line of each of those crates.
 const LINTS: &str = "#![allow(warnings, unused_must_use)] ";
 /// The module that is appended to each of those crates to report which mutant is enabled.
