@@ -17,6 +17,9 @@ const TESTED_IN_CODE: [(&str, &str); 3] = [
     ("etcdserverpb.WatchCreateRequest.progress_notify", include_str!("../lifecycle.rs")),
 ];
 
+/// The fields that corestone adds to etcd's messages have numbers from this one on.
+const OWN_FIELDS_MIN: u32 = 1_001;
+
 #[test]
 fn every_field_of_a_request_is_compared_with_etcd() {
     let mut unsent = BTreeSet::new();
@@ -42,7 +45,7 @@ fn every_field_of_a_request_is_compared_with_etcd() {
 }
 
 fn add_fields(message: &MessageDescriptor, names: &mut BTreeSet<String>) {
-    for field in message.fields() {
+    for field in message.fields().filter(|field| field.number() < OWN_FIELDS_MIN) {
         let name = field.full_name();
         let is_new = names.insert(name.to_owned());
         match field.kind() {
