@@ -1,4 +1,4 @@
-//! Tests cuts on real members, through the JSON gateway: who may take one, and what stands in its way.
+//! Tests cuts on real members, through the JSON gateway: which users may take one, and what prevents one.
 
 use kit::http::{authorization, post};
 use kit::process::{Cluster, Member, Release};
