@@ -159,6 +159,9 @@ pub struct RaftOptions {
     pub forces_peer_urls: bool,
     /// The server has a source thread, and a group that this member bootstraps becomes a standby.
     pub has_source: bool,
+    /// The operator has opened the peer port (`--listen-peer-urls`). The default port of a member without peers
+    /// admits no peer before `member add`.
+    pub is_peer_port_named: bool,
 }
 
 /// The longest Raft tick.
@@ -215,7 +218,7 @@ pub struct ClientOptions {
     pub console_files: &'static [(&'static str, &'static [u8])],
     /// Emit lines for the audit log (`--audit-log`).
     pub is_audited: bool,
-    /// The origins whose pages may read HTTP responses (`--cors`). Empty means any.
+    /// The origins whose pages may call the member (`--cors`). `*` stands for all.
     pub cors_origins: Vec<String>,
     /// The `Host` headers that plaintext HTTP requests may have (`--host-whitelist`). Empty means
     /// any.

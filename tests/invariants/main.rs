@@ -49,6 +49,7 @@ mod memory_budget;
 mod misdirected_writes;
 mod page_repair;
 mod pauses;
+mod peer_port;
 mod pins;
 mod prev_kv;
 mod priorities;

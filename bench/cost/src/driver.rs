@@ -350,6 +350,7 @@ fn config(core: CoreId, cores: u16) -> Config {
             is_force_new_cluster: false,
             forces_peer_urls: true,
             has_source: false,
+            is_peer_port_named: true,
         },
         clients: ClientOptions {
             max_txn_ops: 128,

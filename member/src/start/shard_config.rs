@@ -57,6 +57,7 @@ pub(crate) fn shard_config(
             is_pre_vote: settings.is_pre_vote,
             leader_priority: settings.leader_priority,
             has_source: settings.follow.is_some(),
+            is_peer_port_named: settings.is_peer_explicit,
             is_force_new_cluster: directory.is_forced,
             forces_peer_urls: settings.are_peer_urls_named,
         },

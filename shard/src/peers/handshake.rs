@@ -9,7 +9,8 @@
 //! - No message is delivered before the peer's identity is durable in this member's WAL.
 //! - A hello that fails validation is refused and logged. `check_hello` lists the reasons.
 //! - A peer that is not yet in the Raft configuration may connect. Its URLs are taken from its
-//!   hello.
+//!   hello. The exception is the default port of a member without peers, which nobody has asked for:
+//!   a peer can read the whole store, whatever protects the client ports.
 //!
 //! Source: docs/design/replication.md.
 
@@ -236,6 +237,11 @@ impl Peers {
             return Err(Refusal::Version { min: VERSION, max: VERSION });
         }
         let Some(peer) = self.peers.get(&hello.from_member) else {
+            let is_alone = self.addresses.keys().all(|id| *id == self.own_hello.from_member);
+            if is_alone && !self.is_port_named {
+                // A member that was just added dials again.
+                return Err(Refusal::Busy);
+            }
             // Removed members were refused above and do not count against the limit.
             let is_removed = |member: &u64| context.removed_ids.binary_search(member).is_ok();
             let non_members = self.peers.iter().filter(|(id, it)| !it.is_member && !is_removed(id));

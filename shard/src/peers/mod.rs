@@ -97,6 +97,8 @@ pub(crate) struct Peers {
     was_dialed: bool,
     /// No connection to a member is kept, accepted or dialed any more.
     is_withdrawn: bool,
+    /// The operator has opened the peer port. Otherwise it is closed to strangers while there is no other member.
+    is_port_named: bool,
     links: BTreeMap<ConnectionId, Link>,
     /// Links that were not open when last checked. Every link starts here and never returns once it
     /// is open. The list is usually empty, which saves each step a scan of all links.
@@ -197,6 +199,7 @@ impl Peers {
             addresses: BTreeMap::new(),
             was_dialed: false,
             is_withdrawn: false,
+            is_port_named: config.raft.is_peer_port_named,
             links: BTreeMap::new(),
             unopened: Vec::new(),
             dials: BTreeMap::new(),
