@@ -313,6 +313,8 @@ pub struct Status {
     pub raft_applied_index: u64,
     pub alarms: Vec<(u64, AlarmType)>,
     pub is_learner: bool,
+    /// Why the member is unfit for clients until its operator acts.
+    pub unfitness: Option<&'static str>,
     /// `None` while the store is not open.
     pub history: Option<HistoryIds>,
     /// In a store that is or was a standby: the last revision that it copied.
@@ -320,7 +322,7 @@ pub struct Status {
 }
 
 impl Status {
-    /// A missing leader and the alarms, in etcd's words.
+    /// A missing leader and the alarms, in etcd's words, and why the member is unfit.
     pub(crate) fn errors(&self) -> Vec<String> {
         let no_leader = (self.leader == 0).then(|| api::status::NO_LEADER.message.to_string());
         let alarms = self.alarms.iter().map(|(member_id, alarm)| {
@@ -330,7 +332,7 @@ impl Status {
             };
             format!("memberID:{member_id} alarm:{name}")
         });
-        no_leader.into_iter().chain(alarms).collect()
+        no_leader.into_iter().chain(alarms).chain(self.unfitness.map(str::to_owned)).collect()
     }
 }
 

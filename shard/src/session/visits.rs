@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use api::keyspace::GroupKey;
+use net::etcd::method::Method;
 
 use super::connection::{Codec, Session};
 use super::meter::SMALL_CONNECTION_BYTES;
@@ -98,6 +99,15 @@ impl Condition {
         } else {
             Condition::LowOnMemory
         }
+    }
+}
+
+impl Context {
+    /// Whether the streams of `method` must end. A member that has withdrawn will never follow a leader again, so
+    /// its watches and renewals would only fall silent.
+    pub(super) fn withdraws_from(&self, method: Method) -> bool {
+        self.memory.shared.member.is_withdrawn()
+            && matches!(method, Method::Watch | Method::Observe | Method::LeaseKeepAlive)
     }
 }
 

@@ -1,6 +1,8 @@
 //! Tests a running member whose files are deleted or replaced, and that ordinary life is not taken for that.
 
 use std::fs::{create_dir, remove_dir_all, remove_file, rename};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -137,8 +139,10 @@ fn the_loss_of_any_file_that_a_start_needs_stops_the_writes() {
         ctl.ok("keyspace create orders");
         ctl.ok("--keyspace=orders put key 1");
         wait_for_spare_segment(&wal);
+        ctl.ok("endpoint health");
         lose(&data, &wal);
         write_until_refused(&ctl);
+        ctl.run("endpoint health").fails_with(REFUSED);
         assert_eq!([status(&member, "/health"), status(&member, "/livez")], [503, 200]);
     }
 }
@@ -163,6 +167,19 @@ fn a_member_leaves_the_replacement_of_its_directory_alone() {
     assert_eq!(ctl.ok("get key --print-value-only"), "kept\n");
 }
 
+/// The lines that a watch gets after its creation.
+fn watch_through_gateway(member: &Member) -> impl Iterator<Item = String> + use<> {
+    let address = member.client_url().replace("http://", "");
+    let (mut socket, body) =
+        (TcpStream::connect(&address).unwrap(), r#"{"create_request":{"key":"a2V5"}}"#);
+    let head = format!("Host: {address}\r\nContent-Length: {}", body.len());
+    write!(socket, "POST /v3/watch HTTP/1.1\r\n{head}\r\n\r\n{body}").unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut lines = BufReader::new(socket).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains(r#""created":true"#)));
+    lines
+}
+
 #[test]
 fn a_member_with_peers_withdraws_and_returns_with_its_directory() {
     let mut cluster = Cluster::start(&portable(), 3, &["--cores=2"]);
@@ -171,6 +188,7 @@ fn a_member_with_peers_withdraws_and_returns_with_its_directory() {
     other.ok("cluster check --wait=30s");
     let member = cluster.member(0);
     let (data, moved) = (member.data_directory(), member.data_directory().with_extension("moved"));
+    let mut gateway = watch_through_gateway(member);
     block_on(async {
         let client = Client::connect(&member.client_url()).await;
         let requests = [
@@ -190,8 +208,10 @@ fn a_member_with_peers_withdraws_and_returns_with_its_directory() {
             assert_eq!(end.message(), "etcdserver: server stopped");
         }
     });
+    assert!(gateway.any(|line| line.contains("etcdserver: server stopped")));
     let ctl = Tool::ctl_within(member, NOTICE_TIME_MAX);
     write_until_refused(&ctl);
+    assert!(!ctl.run("endpoint health").is_success());
     assert!(member.log().wait_for("stop it and replace it", TIMEOUT).is_some());
     assert!(!ctl.run("get key").is_success());
     assert_eq!(["/health", "/readyz", "/livez"].map(|path| status(member, path)), [503, 503, 200]);

@@ -214,7 +214,9 @@ async fn run_health(
     }
 }
 
-/// A healthy shard serves or denies a linearizable read, and has no alarm.
+/// A healthy shard serves or denies a linearizable read, and has no alarm. `corestone ctl` also heeds the errors in
+/// its status. etcdctl does not, and launchers restart a member that fails its check, which would destroy the last copy
+/// of deleted files.
 async fn check_health(options: CtlOptions, program: Program) -> Result<(), Failure> {
     // A shard refuses a single key that belongs to another, but not a range.
     let range_end: &[u8] = if options.keyspace.is_some() { b"health\x01" } else { b"" };
@@ -225,12 +227,17 @@ async fn check_health(options: CtlOptions, program: Program) -> Result<(), Failu
     }
     let mut client = AdminClient::connect(&options).await?;
     let AlarmResponse { alarms, .. } = client.call(Method::Alarm, ()).await?;
+    let mut errors = Vec::new();
     if program == Program::Ctl {
         warn_of_trouble_at(&mut client, &options).await;
+        // etcd shows its status only to root.
+        let status = client.call::<StatusResponse>(Method::Status, ()).await;
+        errors = status.map(|it| it.errors).unwrap_or_default();
     }
     let names: Vec<_> = alarms.iter().map(|it| it.alarm().as_str_name()).collect();
     match names[..] {
-        [] => Ok(()),
+        [] if errors.is_empty() => Ok(()),
+        [] => Err(Failure::new(EXIT_ERROR, errors.join("; "))),
         _ => Err(Failure::new(EXIT_ERROR, format!("Active Alarm(s): {} ", names.join(" ")))),
     }
 }

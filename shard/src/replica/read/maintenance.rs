@@ -27,6 +27,7 @@ pub(crate) fn status(cx: &Context, checkpoints: &Checkpoints) -> Outcome {
         raft_applied_index: cx.engine.applied_index(),
         alarms: cx.alarms(),
         is_learner: cx.members.is_learner(),
+        unfitness: cx.unfitness(),
         history: cx.store.is_open().then(|| cx.engine.history_ids().clone()),
         copied: cx
             .engine

@@ -123,13 +123,9 @@ impl Stream {
     }
 
     /// The status that ends a stream which requires a leader, if the member no longer follows one. A unary
-    /// call is checked only at its start, because its write may be in the log by now. A member that has
-    /// withdrawn will never follow one again, so it ends all watches and renewals.
+    /// call is checked only at its start, because its write may be in the log by now.
     pub fn dismissal(&self, context: &Context) -> Option<Status> {
-        if context.memory.shared.member.is_withdrawn()
-            && matches!(self.method, Method::Watch | Method::Observe | Method::LeaseKeepAlive)
-            && self.large_response.is_none()
-        {
+        if context.withdraws_from(self.method) && self.large_response.is_none() {
             return Some(status::STOPPED);
         }
         if !self.requires_leader

@@ -171,9 +171,12 @@ impl GatewayCall {
         call
     }
 
-    /// Ends the RPC if its keyspace is gone or has not appeared in time, and continues it if the
-    /// keyspace has appeared.
+    /// Ends the RPC if its keyspace is gone, has not appeared in time or will change no more at this
+    /// member, and continues it if the keyspace has appeared.
     pub fn review_keyspace(&mut self, http: &mut dyn ResponseWriter, context: &mut Context) {
+        if context.withdraws_from(self.method) && !self.is_ending() {
+            return self.fail(&status::STOPPED, http, context);
+        }
         match self.destination.review(context) {
             Ok(bodies) => bodies.iter().flatten().for_each(|it| self.submit_all(it, http, context)),
             Err(status) => self.fail(&status, http, context),
