@@ -31,6 +31,7 @@ curl http://127.0.0.1:2379/metrics
 - Values are per member and per keyspace, combined over the cores that serve the keyspace. A keyspace
   with a core of its own serves its own metrics on its own client URLs. The default keyspace's
   include those of the [keyspaces that were created at run time](#keyspaces).
+- `/metrics?keyspace=NAME` leaves out the series whose label `keyspace` names another keyspace.
 - Counters start at zero when the member starts.
 - Metrics that etcd also has keep etcd's names, types, labels and buckets, so its dashboards and
   alerts work. Some of them end in `_total` but are not counters. The last section lists the
