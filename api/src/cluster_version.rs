@@ -97,6 +97,7 @@ impl Command<'_> {
     pub fn first_version(&self) -> ClusterVersion {
         match self {
             Command::AsUser { command, .. } => command.first_version(),
+            Command::Auth(crate::AuthChange::Logout { .. }) => ClusterVersion::V15,
             Command::ImportBegin | Command::Import { .. } => ClusterVersion::V3,
             Command::Standby { .. } => ClusterVersion::V4,
             Command::Genesis { .. }
@@ -122,6 +123,8 @@ impl Command<'_> {
             }
             Command::KeyspaceCreate { .. } | Command::KeyspaceDrop { .. } => ClusterVersion::V3,
             Command::KeyspaceUpdate { .. } => ClusterVersion::V6,
+            Command::KeyspaceConfigure(it) if it.policy.is_open.is_some() => ClusterVersion::V15,
+            Command::Protection(_) => ClusterVersion::V15,
             Command::KeyspaceConfigure(it) if it.policy.txn_ops_max.is_some() => {
                 ClusterVersion::V12
             }
@@ -131,6 +134,7 @@ impl Command<'_> {
             Command::Extended(it) if it.claims().next().is_some() => ClusterVersion::V13,
             Command::Extended(_) | Command::Fence(_) => ClusterVersion::V12,
             Command::TrimLeases { .. } | Command::ResetFences => ClusterVersion::V13,
+            Command::SpaceAlarm { .. } => ClusterVersion::V15,
             Command::RequireRaise(_) | Command::RaiseRevision { .. } => ClusterVersion::V15,
         }
     }

@@ -17,6 +17,8 @@ use crate::Reject;
 
 /// The name of the keyspace that every member has.
 pub const DEFAULT_NAME: &str = "default";
+/// The ID of the default keyspace's Raft group.
+pub const DEFAULT_GROUP: u64 = 1;
 /// The maximum length of a keyspace name, in bytes.
 pub const NAME_SIZE_BYTES_MAX: usize = 32;
 /// The most hosted groups in a cluster, which is the sum of the shards of all its keyspaces.

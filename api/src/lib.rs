@@ -23,6 +23,7 @@ pub mod list;
 mod memory;
 mod packed;
 pub mod policy;
+pub mod protection;
 pub mod random;
 pub mod revision;
 pub mod routing;
@@ -435,6 +436,8 @@ pub enum Command<'a> {
     KeyspaceConfigure(Box<policy::Configuration>),
     /// Gives root new credentials, and turns authentication on. Since cluster version 7.
     RootReset(Box<policy::Root>),
+    /// Extends authentication from the default keyspace to the others. Since cluster version 15.
+    Protection(Box<protection::Protection>),
     /// Packs the values of some keys that were written before cluster version 8. Since that version.
     RepackStep {
         /// The first key to examine. No key before it has such a value.
@@ -464,6 +467,12 @@ pub enum Command<'a> {
     /// Gives a marked store this revision, compacts it there, and removes the mark. Since cluster version 15.
     RaiseRevision {
         revision: i64,
+    },
+    /// Raises or ends a member's NOSPACE alarm on behalf of the members. It leaves alone an alarm that
+    /// [`Command::Alarm`] has raised. Since cluster version 15.
+    SpaceAlarm {
+        action: AlarmAction,
+        member_id: u64,
     },
     /// Ends the checkpoint interval after this entry. A member proposes it when it needs a
     /// checkpoint.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use crate::keyspace::{KeyspaceOptions, SettingsChange};
 
 /// Stands in a keyspace's store for the password that its root has inherited from the cluster. No
-/// password matches it. The real hash is in the catalog.
+/// password matches it. In a store, but not in a backup, a suffix follows that changes with the password.
 pub const INHERITED_HASH: &str = "!inherited";
 /// The hash of a root that has only a certificate. Unlike an empty one, it can be changed later.
 pub const LOCKED_HASH: &str = "!";
@@ -84,6 +84,8 @@ pub struct Policy {
     pub only_warns: bool,
     /// It serves no client without authentication.
     pub requires_auth: bool,
+    /// The default keyspace's authentication does not reach it. Invariant: not together with `requires_auth`.
+    pub is_open: bool,
     /// The administrator that it begins with, instead of the cluster's.
     pub first_root: Option<Root>,
     /// The most operations in each list of a transaction. 0 stands for the members' flag.
@@ -121,7 +123,9 @@ impl Policy {
         self.users.retain(|_, limits| *limits != Limits::default());
         self.is_read_only = change.is_read_only.unwrap_or(self.is_read_only);
         self.only_warns = change.only_warns.unwrap_or(self.only_warns);
-        self.requires_auth = change.requires_auth.unwrap_or(self.requires_auth);
+        self.requires_auth =
+            change.requires_auth.unwrap_or(self.requires_auth && change.is_open != Some(true));
+        self.is_open = change.is_open.unwrap_or(self.is_open) && !self.requires_auth;
         self.txn_ops_max = change.txn_ops_max.unwrap_or(self.txn_ops_max);
     }
 }
@@ -136,6 +140,7 @@ pub struct PolicyChange {
     pub is_read_only: Option<bool>,
     pub only_warns: Option<bool>,
     pub requires_auth: Option<bool>,
+    pub is_open: Option<bool>,
     pub txn_ops_max: Option<u32>,
 }
 

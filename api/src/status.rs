@@ -188,7 +188,7 @@ pub fn from_reject(reject: Reject) -> Status {
         Reject::AuthRequired => Status::fixed(
             Code::FailedPrecondition,
             "corestone: the keyspace requires authentication, which is or would be off; its operator \
-             can give it a root with --root-password-file, or set --require-auth=false",
+             can give it a root with --root-password-file, or lift that with --open or --require-auth=false",
         ),
         Reject::KeyspaceNameInvalid => KEYSPACE_NAME_INVALID,
         Reject::ShardCountInvalid => SHARD_COUNT_INVALID,

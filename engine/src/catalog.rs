@@ -3,7 +3,8 @@
 //!
 //! The whole list is held in memory, and every change is written through to the system tree (the
 //! B+tree that holds the store's metadata), with one record per keyspace. A keyspace of any kind may also
-//! have a record with its policy.
+//! have a record with its policy. Two more records say how authentication reaches the keyspaces
+//! (`engine/protection.rs`).
 //!
 //! Invariants:
 //! - The list in memory equals the records in the system tree.
@@ -18,10 +19,12 @@ use std::sync::Arc;
 use api::Reject;
 use api::keyspace::{GROUPS_MAX, KeyspaceOptions, KeyspaceRecord, SettingsChange, is_valid_name};
 use api::policy::{Configuration, Policy, RecordChange};
+use api::protection::Inheritance;
 
 use crate::auth::{Auth, ROOT};
 use crate::command::keyspace::{decode_record, encode_record};
 use crate::command::policy::{decode_policy, encode_policy};
+use crate::command::protection::decode_inheritance;
 use crate::members;
 use crate::page::limits::VALUE_INLINE_BYTES_MAX;
 use crate::page::map::PageError;
@@ -32,6 +35,10 @@ use crate::tree::{EntryFlags, Tree};
 pub(crate) const KEYSPACE_PREFIX: u8 = b'N';
 /// The same for a policy.
 pub(crate) const POLICY_PREFIX: u8 = b'Q';
+/// The record that [`Catalog::is_followed`] mirrors.
+pub(crate) const FOLLOWED_KEY: &[u8] = b"H";
+/// The same for [`Catalog::inheritance`].
+pub(crate) const INHERITANCE_KEY: &[u8] = b"J";
 /// The work of a change in an empty catalog, and the keyspaces that add a unit to it.
 const CHANGE_UNITS: u32 = 16;
 const KEYSPACES_PER_UNIT: usize = 32;
@@ -41,6 +48,10 @@ const KEYSPACES_PER_UNIT: usize = 32;
 pub(crate) struct Catalog {
     records: BTreeMap<String, Arc<KeyspaceRecord>>,
     pub policies: BTreeMap<String, Arc<Policy>>,
+    /// In the default keyspace: the others follow its authentication.
+    pub is_followed: bool,
+    /// In any other group: what it has last followed.
+    pub inheritance: Inheritance,
 }
 
 impl Catalog {
@@ -63,6 +74,10 @@ impl Catalog {
             let policy = decode_policy(cursor.value()).expect("the record was written here");
             catalog.policies.insert(name.to_owned(), Arc::new(policy));
             on_entry = cursor.next()?;
+        }
+        catalog.is_followed = system.get(store, FOLLOWED_KEY)?.is_some();
+        if let Some(value) = system.get(store, INHERITANCE_KEY)? {
+            catalog.inheritance = decode_inheritance(value).expect("the record was written here");
         }
         Ok(catalog)
     }
@@ -169,7 +184,7 @@ impl Catalog {
                 (store, system),
                 (name, *options),
                 index,
-                root.is_none().then_some(auth),
+                (root.is_none() && !policy.is_open).then_some(auth),
             )?,
         };
         if outcome.is_ok() {

@@ -23,6 +23,7 @@ mod kind;
 mod operation;
 pub(crate) mod policy;
 pub(crate) mod properties;
+pub(crate) mod protection;
 mod reader;
 pub mod standby;
 

@@ -128,6 +128,7 @@ fn samples() -> Vec<Command<'static>> {
                 is_read_only: Some(true),
                 only_warns: Some(false),
                 requires_auth: None,
+                is_open: None,
                 txn_ops_max: None,
             },
         })),
@@ -136,11 +137,32 @@ fn samples() -> Vec<Command<'static>> {
             record: api::policy::RecordChange::Unlisted,
             policy: api::policy::PolicyChange { txn_ops_max: Some(500), ..Default::default() },
         })),
+        Command::KeyspaceConfigure(Box::new(api::policy::Configuration {
+            name: "events".to_owned(),
+            record: api::policy::RecordChange::Unlisted,
+            policy: api::policy::PolicyChange {
+                is_open: Some(true),
+                txn_ops_max: Some(500),
+                ..Default::default()
+            },
+        })),
+        Command::Protection(Box::new(api::protection::Protection::Begin {
+            open: vec![("events".to_owned(), 7)],
+        })),
+        Command::Protection(Box::new(api::protection::Protection::Inherit {
+            inheritance: api::protection::Inheritance {
+                as_of: (2, 9),
+                rule: api::protection::Rule::Open,
+                root_revision: 4,
+            },
+            copied_since: 3,
+        })),
         Command::Extended(Box::new(extended)),
         Command::Fence(FenceRequest::Raise { fence, point: 5 }),
         Command::Fence(FenceRequest::Remove { prefix: b"" }),
         Command::TrimLeases { ids: vec![8, -1] },
         Command::ResetFences,
+        Command::SpaceAlarm { action: AlarmAction::Deactivate, member_id: 77 },
         Command::RequireRaise(api::revision::Raise::by(1 << 40).unwrap()),
         Command::RaiseRevision { revision: 1 << 41 },
         Command::RootReset(Box::new(api::policy::Root {
@@ -194,6 +216,7 @@ fn auth_changes() -> impl Iterator<Item = AuthChange<'static>> {
         AuthChange::RoleDelete { role },
         AuthChange::RoleRevokePermission { role, key, range_end },
         AuthChange::Authenticate { name, password_hash, nonce },
+        AuthChange::Logout { token: "letters.7" },
     ];
     others.into_iter().chain(accesses.map(grant))
 }

@@ -16,6 +16,7 @@
 mod admin;
 mod auth;
 mod cut;
+mod defragment;
 pub(crate) mod errors;
 mod insight;
 mod keyspace;
@@ -38,6 +39,7 @@ use api::{AlarmType, Charge, ClusterVersion};
 pub use auth::{AuthCall, AuthResponse, Claim, Login};
 use bytes::BytesMut;
 pub use cut::{CutCall, CutOrder, CutOutcome};
+pub use defragment::{Defragmenter, Obstacle, WalErasure};
 pub use errors::error_status;
 pub use insight::{InsightCall, InsightResponse, TopQuery};
 pub use keyspace::{KeyspaceCall, KeyspaceResponse};
@@ -113,16 +115,9 @@ pub enum Message {
         /// The default keyspace's cluster version.
         cluster_version: ClusterVersion,
     },
-    /// Authentication was turned on or off in the default keyspace. Its owner sends this to the
-    /// owners of the named keyspaces.
-    DefaultAuth {
-        /// Whether authentication is now on.
-        is_enabled: bool,
-    },
     /// A named keyspace's core and member IDs, sent to the owner of the default keyspace.
     KeyspaceMembers(CoreId, Vec<u64>),
-    /// The catalog or the cluster's members have changed. Core 0 sends this to the other cores that
-    /// run hosted groups, and to the fixed keyspaces that have a policy.
+    /// The catalog or the cluster's members have changed. Core 0 sends this to all other cores.
     Catalog(Arc<Catalog>),
     /// The state of a core's hosted groups, sent to core 0 whenever it changes.
     HostReport(CoreId, Box<HostReport>),
@@ -135,6 +130,8 @@ pub enum Message {
     /// The named keyspace on this core no longer needs this removed member. Sent to the owner of
     /// the default keyspace.
     LeftGroup(CoreId),
+    /// A defragmentation needs a core's WAL erased, or that has ended.
+    WalErasure(WalErasure),
     /// A core without a keyspace has stopped and will make no more calls. Sent to the owner of the
     /// default keyspace.
     Stopped,
@@ -244,7 +241,7 @@ pub enum Call {
     },
     /// Get this member's status.
     Status,
-    /// Return all free space to the file system. There is nothing else to defragment.
+    /// Remove the compacted values from this member's files, and return all free space to the file system.
     Defragment,
     /// etcd's `Downgrade`. The session layer has already determined the result, and the replica
     /// only authorizes the caller.
@@ -415,6 +412,8 @@ pub enum ProposalClass {
     ClusterUpgrade,
     /// The creation, update or drop of a keyspace. Its outcome is `Keyspace`.
     Keyspace,
+    /// An update that sets or removes the mark of an open keyspace. Its outcome is `Keyspace`.
+    Mark,
 }
 
 /// The `core` in the origin of a call forwarded by another member. The origin's `connection` is

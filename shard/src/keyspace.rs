@@ -9,11 +9,9 @@
 //!
 //! Source: docs/design/keyspaces.md.
 
-pub use api::keyspace::{DEFAULT_NAME, NAME_SIZE_BYTES_MAX, is_valid_name};
+pub use api::keyspace::{DEFAULT_GROUP, DEFAULT_NAME, NAME_SIZE_BYTES_MAX, is_valid_name};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-/// The ID of the default keyspace's Raft group.
-pub const DEFAULT_GROUP: u64 = 1;
 /// Set in the group ID of every named keyspace, and clear in that of the default keyspace.
 const NAMED_BIT: u64 = 1 << 63;
 

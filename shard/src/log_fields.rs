@@ -42,6 +42,7 @@ pub(crate) fn policy_change(change: &PolicyChange) -> Value {
         ("read-only", change.is_read_only.map(Value::from)),
         ("only-warn", change.only_warns.map(Value::from)),
         ("require-auth", change.requires_auth.map(Value::from)),
+        ("open", change.is_open.map(Value::from)),
     ];
     limits.into_iter().chain(others).filter_map(|(name, value)| Some((name, value?))).collect()
 }

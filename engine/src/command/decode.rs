@@ -101,6 +101,9 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
             Command::LeaseRevoke { id, cause }
         }
         KIND_ALARM => take_alarm(reader)?,
+        KIND_SPACE_ALARM => {
+            Command::SpaceAlarm { action: take_alarm_action(reader)?, member_id: reader.u64()? }
+        }
         KIND_MEMBER_PUBLISH | KIND_MEMBER_PUBLISH_BINARY => Command::MemberPublish {
             member_id: reader.u64()?,
             name: reader.text("name")?,
@@ -162,6 +165,10 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
             configuration.policy.txn_ops_max = Some(reader.u32()?);
             Command::KeyspaceConfigure(configuration)
         }
+        KIND_KEYSPACE_CONFIGURE_OPEN => {
+            Command::KeyspaceConfigure(policy::take_configuration_with_mark(reader)?)
+        }
+        KIND_PROTECTION => Command::Protection(super::protection::take(reader)?),
         KIND_ROOT_RESET => Command::RootReset(Box::new(policy::take_root(reader)?)),
         KIND_KEYSPACE_DROP => Command::KeyspaceDrop { name: reader.text("name")? },
         KIND_AUTH => Command::Auth(auth::take(reader)?),
@@ -365,12 +372,16 @@ fn take_bootstrap_member<'a>(reader: &mut Reader<'a>) -> Result<BootstrapMember<
     })
 }
 
+fn take_alarm_action(reader: &mut Reader<'_>) -> Result<AlarmAction, Malformed> {
+    match reader.u8()? {
+        1 => Ok(AlarmAction::Activate),
+        2 => Ok(AlarmAction::Deactivate),
+        _ => Err(Malformed::Field("alarm action")),
+    }
+}
+
 fn take_alarm<'a>(reader: &mut Reader<'a>) -> Result<Command<'a>, Malformed> {
-    let action = match reader.u8()? {
-        1 => AlarmAction::Activate,
-        2 => AlarmAction::Deactivate,
-        _ => return Err(Malformed::Field("alarm action")),
-    };
+    let action = take_alarm_action(reader)?;
     let alarm = match reader.u8()? {
         1 => AlarmType::NoSpace,
         2 => AlarmType::Corrupt,

@@ -85,6 +85,10 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
             out.push(*alarm as u8);
             out.extend_from_slice(&member_id.to_le_bytes());
         }
+        Command::SpaceAlarm { action, member_id } => {
+            out.push(*action as u8);
+            out.extend_from_slice(&member_id.to_le_bytes());
+        }
         Command::MembersBootstrap { initial_members } => {
             put_size(initial_members.len(), out);
             initial_members.iter().for_each(|member| put_bootstrap_member(member, out));
@@ -132,6 +136,7 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
             keyspace::put_change(change, out);
         }
         Command::KeyspaceConfigure(configuration) => policy::put_configuration(configuration, out),
+        Command::Protection(protection) => super::protection::put(protection, out),
         Command::RootReset(root) => policy::put_root(root, out),
         Command::KeyspaceDrop { name } => put_bytes(name.as_bytes(), out),
         Command::TrimWriters { size_bytes_max } => {
@@ -215,6 +220,7 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::LeaseGrant { .. } => KIND_LEASE_GRANT,
         Command::LeaseRevoke { .. } => KIND_LEASE_REVOKE,
         Command::Alarm { .. } => KIND_ALARM,
+        Command::SpaceAlarm { .. } => KIND_SPACE_ALARM,
         Command::MemberPublish { binary_urls, .. } if !binary_urls.is_empty() => {
             KIND_MEMBER_PUBLISH_BINARY
         }
@@ -235,10 +241,14 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::KeyspaceCreate { .. } => KIND_KEYSPACE_CREATE,
         Command::KeyspaceUpdate { .. } => KIND_KEYSPACE_UPDATE,
         Command::KeyspaceDrop { .. } => KIND_KEYSPACE_DROP,
+        Command::KeyspaceConfigure(it) if it.policy.is_open.is_some() => {
+            KIND_KEYSPACE_CONFIGURE_OPEN
+        }
         Command::KeyspaceConfigure(it) if it.policy.txn_ops_max.is_some() => {
             KIND_KEYSPACE_CONFIGURE_TXN_OPS
         }
         Command::KeyspaceConfigure(_) => KIND_KEYSPACE_CONFIGURE,
+        Command::Protection(_) => KIND_PROTECTION,
         Command::RootReset(_) => KIND_ROOT_RESET,
         Command::RepackStep { .. } => KIND_REPACK_STEP,
         Command::TrimWriters { .. } => KIND_TRIM_WRITERS,

@@ -80,6 +80,10 @@ pub(super) const KIND_RESET_FENCES: u8 = 43;
 // Cluster version 15.
 pub(super) const KIND_REQUIRE_RAISE: u8 = 44;
 pub(super) const KIND_RAISE_REVISION: u8 = 45;
+pub(super) const KIND_PROTECTION: u8 = 46;
+/// A keyspace configure that sets or removes the mark of an open keyspace.
+pub(super) const KIND_KEYSPACE_CONFIGURE_OPEN: u8 = 47;
+pub(super) const KIND_SPACE_ALARM: u8 = 49;
 
 pub(super) const OP_RANGE: u8 = 1;
 pub(super) const OP_PUT: u8 = 2;

@@ -34,6 +34,9 @@ pub(super) fn put_configuration(configuration: &Configuration, out: &mut Vec<u8>
     put_limits(policy.limits, out);
     let switches = [policy.is_read_only, policy.only_warns, policy.requires_auth];
     out.extend(switches.map(|switch| switch.map_or(0, |is_on| 1 + u8::from(is_on))));
+    if let Some(is_open) = policy.is_open {
+        put_flags(&[is_open, policy.txn_ops_max.is_some()], out);
+    }
     policy.txn_ops_max.into_iter().for_each(|max| out.put_u32_le(max));
 }
 
@@ -52,9 +55,27 @@ pub(super) fn take_configuration(reader: &mut Reader<'_>) -> Result<Box<Configur
     let switches: [u8; 3] = reader.array()?;
     require(switches.iter().all(|switch| *switch <= 2), "policy switch")?;
     let [is_read_only, only_warns, requires_auth] = switches.map(|it| (it != 0).then_some(it == 2));
-    let policy =
-        PolicyChange { user, limits, is_read_only, only_warns, requires_auth, txn_ops_max: None };
+    let policy = PolicyChange {
+        user,
+        limits,
+        is_read_only,
+        only_warns,
+        requires_auth,
+        ..Default::default()
+    };
     Ok(Box::new(Configuration { name, record, policy }))
+}
+
+#[cold]
+#[inline(never)]
+pub(super) fn take_configuration_with_mark(
+    reader: &mut Reader<'_>,
+) -> Result<Box<Configuration>, Malformed> {
+    let mut configuration = take_configuration(reader)?;
+    let [is_open, has_txn_ops] = reader.flags("mark")?;
+    configuration.policy.is_open = Some(is_open);
+    configuration.policy.txn_ops_max = has_txn_ops.then(|| reader.u32()).transpose()?;
+    Ok(configuration)
 }
 
 pub(super) fn put_root(root: &Root, out: &mut Vec<u8>) {
@@ -69,7 +90,10 @@ pub(super) fn take_root(reader: &mut Reader<'_>) -> Result<Root, Malformed> {
     Ok(Root { password_hash, common_name: take_short(reader, "common name")? })
 }
 
-fn take_short(reader: &mut Reader<'_>, field: &'static str) -> Result<String, Malformed> {
+pub(super) fn take_short(
+    reader: &mut Reader<'_>,
+    field: &'static str,
+) -> Result<String, Malformed> {
     let text = reader.text(field)?;
     require(text.len() <= USER_SIZE_BYTES_MAX, field).map(|()| text.to_owned())
 }
@@ -95,8 +119,9 @@ fn take_limits(reader: &mut Reader<'_>) -> Result<PerLimit<Option<i64>>, Malform
 pub(crate) fn encode_policy(policy: &Policy) -> Vec<u8> {
     let given = |limits: &Limits| limits.map(|max| (max != 0).then_some(max));
     let (mut out, has_root) = (Vec::new(), policy.first_root.is_some());
-    let Policy { is_read_only, only_warns, requires_auth, txn_ops_max, .. } = *policy;
-    put_flags(&[is_read_only, only_warns, requires_auth, has_root, txn_ops_max != 0], &mut out);
+    let Policy { is_read_only, only_warns, requires_auth, is_open, txn_ops_max, .. } = *policy;
+    let flags = [is_read_only, only_warns, requires_auth, has_root, txn_ops_max != 0, is_open];
+    put_flags(&flags, &mut out);
     if txn_ops_max != 0 {
         out.put_u32_le(txn_ops_max);
     }
@@ -111,7 +136,7 @@ pub(crate) fn encode_policy(policy: &Policy) -> Vec<u8> {
 
 pub(crate) fn decode_policy(value: &[u8]) -> Result<Policy, Malformed> {
     let reader = &mut Reader { rest: value };
-    let [is_read_only, only_warns, requires_auth, has_root, has_txn_ops] =
+    let [is_read_only, only_warns, requires_auth, has_root, has_txn_ops, is_open] =
         reader.flags("policy flags")?;
     let txn_ops_max = if has_txn_ops { reader.u32()? } else { 0 };
     let first_root = has_root.then(|| take_root(reader)).transpose()?;
@@ -123,5 +148,14 @@ pub(crate) fn decode_policy(value: &[u8]) -> Result<Policy, Malformed> {
             take_limits(reader)?.map(Option::unwrap_or_default),
         );
     }
-    Ok(Policy { limits, users, is_read_only, only_warns, requires_auth, first_root, txn_ops_max })
+    Ok(Policy {
+        limits,
+        users,
+        is_read_only,
+        only_warns,
+        requires_auth,
+        is_open,
+        first_root,
+        txn_ops_max,
+    })
 }

@@ -68,7 +68,9 @@ pub(crate) fn properties<'c>(command: &'c Command<'c>) -> Properties<'c> {
         | Command::LeaseRenew { .. }
         | Command::RootReset(_)
         | Command::RequireRaise(_) => (Unchecked, Neither, true),
-        Command::Auth(AuthChange::Authenticate { .. }) => (Unchecked, Neither, false),
+        Command::Auth(AuthChange::Authenticate { .. } | AuthChange::Logout { .. }) => {
+            (Unchecked, Neither, false)
+        }
         Command::Auth(_) => (Root, Neither, true),
         Command::Alarm { .. } => (Root, Neither, false),
         Command::KeyspaceCreate { .. } => (Root, Both, true),
@@ -92,7 +94,9 @@ pub(crate) fn properties<'c>(command: &'c Command<'c>) -> Properties<'c> {
         | Command::ClusterUpgrade(_)
         | Command::TrimWriters { .. }
         | Command::LoginKey(_)
+        | Command::Protection(_)
         | Command::ResetFences
+        | Command::SpaceAlarm { .. }
         | Command::RaiseRevision { .. }
         | Command::Checkpoint
         | Command::AsUser { .. } => (Unchecked, Neither, false),

@@ -82,6 +82,7 @@ impl Engine {
         (self.applied_index, self.applied_term) = (applied_index, state.applied_term);
         self.lease_clock_ms = state.lease_clock_ms;
         self.required_raise = state.required_raise;
+        self.load_catalog()?;
         self.load_import()?;
         self.load_standby()?;
         let Trees { store, system, .. } = &self.trees;

@@ -177,9 +177,15 @@ impl Engine {
             Command::ImportBegin => self.check_import(&[])?,
             Command::Import { batch } => self.check_import(batch)?,
             Command::Standby { step } => self.check_standby(step)?,
-            Command::Alarm { .. } => system::preflight_alarms(&trees.store, &trees.system)?,
-            Command::MembersBootstrap { .. }
-            | Command::MembersReset(_)
+            Command::Alarm { .. } | Command::SpaceAlarm { .. } => {
+                system::preflight_alarms(&trees.store, &trees.system)?
+            }
+            Command::MembersBootstrap { .. } => {
+                misses.note(members::preflight(&trees.store, &trees.system));
+                misses.note(self.check_protection(None));
+            }
+            Command::Protection(protection) => self.check_protection(Some(protection))?,
+            Command::MembersReset(_)
             | Command::MemberPublish { .. }
             | Command::MemberAdd { .. }
             | Command::MemberRemove { .. }
@@ -207,7 +213,7 @@ impl Engine {
             }
             // These read no page before they can wait.
             Command::Txn(_)
-            | Command::Auth(AuthChange::Authenticate { .. })
+            | Command::Auth(AuthChange::Authenticate { .. } | AuthChange::Logout { .. })
             | Command::Genesis { .. }
             | Command::Compact { .. }
             | Command::ClusterUpgrade(_)

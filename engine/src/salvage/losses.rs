@@ -144,6 +144,7 @@ impl Losses {
             Command::Compact { .. }
             | Command::LeaseGrant { .. }
             | Command::Auth(_)
+            | Command::Protection(_)
             | Command::RootReset(_) => are_rules_lost,
             // These change nothing that a backup holds.
             Command::Genesis { .. }
@@ -152,6 +153,7 @@ impl Losses {
             | Command::CompactStep { .. }
             | Command::RepackStep { .. }
             | Command::Alarm { .. }
+            | Command::SpaceAlarm { .. }
             | Command::MembersBootstrap { .. }
             | Command::MembersReset(_)
             | Command::MemberPublish { .. }

@@ -229,6 +229,7 @@ methods! {
         Usage: "Usage", Unary, READ, ["insight/usage"];
         Top: "Top", Unary, PROBE, ["insight/top"];
         Overview: "Overview", Unary, PROBE, ["insight/overview"];
+        Logout: "Logout", Unary, WRITE, ["insight/logout"];
     }
     "corestonepb.Keyspaces" {
         KeyspacesSummary: "Summary", Unary, SURVEY, ["keyspaces/summary"];
@@ -238,6 +239,7 @@ methods! {
         KeyspacesStatus: "Status", Unary, SURVEY, ["keyspaces/status"];
         KeyspacesResetRoot: "ResetRoot", Unary, PLAIN, ["keyspaces/reset-root"];
         KeyspacesAccess: "Access", Unary, PLAIN, ["keyspaces/access"];
+        KeyspacesUpgrade: "Upgrade", Unary, PLAIN, ["keyspaces/upgrade"];
     }
     "corestonepb.Cuts" {
         Cut: "Cut", Unary, SURVEY, ["cuts/cut"];

@@ -145,6 +145,7 @@ pub fn error_status(outcome: &Outcome) -> Option<Status> {
         | Outcome::HashKv(Err(reject)) => Some(status::from_reject(*reject)),
         Outcome::Backup(Err(loss)) => Some(backup_compacted(*loss)),
         Outcome::Failed(why) => Some(status_of(*why)),
+        Outcome::Keyspace(super::KeyspaceResponse::Failed(status)) => Some(status.clone()),
         Outcome::Cut(outcome) => match &**outcome {
             CutOutcome::Failed(status) => Some(status.clone()),
             CutOutcome::Taken(_) | CutOutcome::Revision(_) => None,
@@ -214,6 +215,16 @@ pub(crate) fn status_of(why: Unavailable) -> Status {
             Code::FailedPrecondition,
             format!("corestone: {}", shortage.refusal_of_keyspace("this member")),
         ),
+        Unavailable::NoReserveForPeers { lacking_bytes } => Status::new(
+            Code::FailedPrecondition,
+            format!(
+                "corestone: no member was added, because this member would then need a larger space \
+                 reserve and refuse all writes; free {} MiB more on its disk, or restart it with a \
+                 --space-reserve-bytes that fits",
+                lacking_bytes.div_ceil(1 << 20)
+            ),
+        ),
+        Unavailable::NotDefragmented(obstacle) => obstacle.status(),
         Unavailable::Corrupt => status::CORRUPT_CLUSTER,
         Unavailable::ResponseTooLarge => RESPONSE_TOO_LARGE,
         Unavailable::ResponseLost => RESPONSE_LOST,

@@ -3,9 +3,10 @@
 
 use api::keyspace::{KeyspaceInfo, KeyspaceOptions, Retention, SettingsChange};
 use api::policy::Configuration;
+use api::status::Status;
 use net::etcd::proto::corestonepb::{
     AccessResponse, DisarmRequest, KeyspaceStatusResponse, SummaryRequest, SummaryResponse,
-    UpdateRequest, update_request,
+    UpdateRequest, UpgradeRequest, update_request,
 };
 
 use super::GroupCall;
@@ -44,6 +45,8 @@ pub enum KeyspaceCall {
     Configure(Box<Configuration>),
     /// Act on one group of any keyspace.
     Group(Box<GroupCall>),
+    /// Upgrade the cluster. The request's names are sorted.
+    Upgrade(Box<UpgradeRequest>),
 }
 
 impl KeyspaceCall {
@@ -69,7 +72,7 @@ pub(super) fn settings_of(request: &UpdateRequest) -> SettingsChange {
     SettingsChange { quota_bytes, retention }
 }
 
-/// The result of a [`KeyspaceCall`] that succeeded.
+/// The result of a [`KeyspaceCall`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum KeyspaceResponse {
     /// The keyspace was created.
@@ -84,4 +87,6 @@ pub enum KeyspaceResponse {
     Access(Box<AccessResponse>),
     /// The default keyspace, and then the others in the order of their names.
     List(Vec<KeyspaceInfo>),
+    /// The call was refused.
+    Failed(Status),
 }

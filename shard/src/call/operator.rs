@@ -1,10 +1,10 @@
 //! Validates the operator's requests about one keyspace, and turns them into calls.
 //!
 //! Invariants:
-//! - A call that is built here holds less than [`OPERATOR_CALL_SIZE_BYTES_MAX`].
+//! - A call about one keyspace holds less than [`OPERATOR_CALL_SIZE_BYTES_MAX`].
 //! - `Debug` output has no password hash and no ticket.
 
-use api::keyspace::{DEFAULT_NAME, KeyspaceOptions, is_valid_name};
+use api::keyspace::{DEFAULT_NAME, GROUPS_MAX, KeyspaceOptions, is_valid_name};
 use api::policy::{
     Configuration, LOCKED_HASH, Limit, PolicyChange, RecordChange, Root, TICKET_PREFIX,
     TXN_OPS_MAX, TXN_OPS_NAME, USER_SIZE_BYTES_MAX,
@@ -13,6 +13,7 @@ use api::status::{self, Code, Status};
 use net::etcd::proto::corestonepb::configure_request::Switch;
 use net::etcd::proto::corestonepb::{
     AccessRequest, ConfigureRequest, KeyspaceStatusRequest, ResetRootRequest, RootCredentials,
+    UpgradeRequest,
 };
 
 use super::KeyspaceCall;
@@ -63,6 +64,7 @@ impl KeyspaceCall {
             is_read_only: switch(request.read_only)?,
             only_warns: switch(request.only_warn)?,
             requires_auth: switch(request.require_auth)?,
+            is_open: switch(request.open)?,
             ..PolicyChange::default()
         };
         for given in &request.limits {
@@ -92,7 +94,25 @@ impl KeyspaceCall {
             }
         };
         let name = keyspace_name(&settings.name)?;
+        if policy.is_open == Some(true)
+            && (name == DEFAULT_NAME || policy.requires_auth == Some(true))
+        {
+            return Err(invalid(
+                "--open is not for the default keyspace, nor for one with --require-auth",
+            ));
+        }
         Ok(KeyspaceCall::Configure(Box::new(Configuration { name, record, policy })))
+    }
+
+    pub(crate) fn upgrade(mut request: UpgradeRequest) -> Result<KeyspaceCall, Status> {
+        for names in [&mut request.keep_open, &mut request.inherit_root] {
+            if 2 * usize::from(GROUPS_MAX) < names.len() {
+                return Err(invalid("the request names more keyspaces than a cluster can have"));
+            }
+            names.iter().try_for_each(|name| keyspace_name(name).map(drop))?;
+            names.sort_unstable();
+        }
+        Ok(KeyspaceCall::Upgrade(Box::new(request)))
     }
 
     pub(crate) fn status(request: KeyspaceStatusRequest) -> Result<KeyspaceCall, Status> {

@@ -137,7 +137,7 @@ impl Call {
             | Call::ClusterUpgrade
             | Call::Keyspace(KeyspaceCall::Create { .. } | KeyspaceCall::Drop { .. })
             | Call::Keyspace(KeyspaceCall::Update { .. } | KeyspaceCall::Disarm(_))
-            | Call::Keyspace(KeyspaceCall::Configure(_))
+            | Call::Keyspace(KeyspaceCall::Configure(_) | KeyspaceCall::Upgrade(_))
             | Call::MoveLeader { .. } => Properties::IMMEDIATE,
             Call::Keyspace(KeyspaceCall::Group(call)) => {
                 Properties::IMMEDIATE.on_learners(!matches!(call.action, GroupAction::ResetRoot(_)))

@@ -127,6 +127,9 @@ impl KeyspaceCall {
             KeyspaceCall::Configure(_) | KeyspaceCall::Group(_) => {
                 super::OPERATOR_CALL_SIZE_BYTES_MAX
             }
+            KeyspaceCall::Upgrade(it) => {
+                size_of_val(&**it) + texts_bytes(&it.keep_open) + texts_bytes(&it.inherit_root)
+            }
             KeyspaceCall::List
             | KeyspaceCall::Summary
             | KeyspaceCall::Survey

@@ -243,7 +243,7 @@ impl HostedGroups {
         }
         self.open_listed(fx);
         self.update_settings();
-        let settings = |it: &Catalog| (it.cluster_version, it.is_auth_enabled, it.is_removed);
+        let settings = |it: &Catalog| (it.cluster_version, it.is_removed);
         if (&earlier.members, settings(&earlier)) != (&catalog.members, settings(&catalog)) {
             for slot in self.slots() {
                 let group = self.running.for_input(slot, self.now_us).expect("it is running");

@@ -28,7 +28,9 @@ use super::state::members::verify_records;
 use super::state::page_waits::Need;
 use super::state::waits::Line;
 use super::write::pending::Waiter;
-use crate::call::{MemberChangeKind, Message, Origin, Outcome, ProposalClass, Unavailable};
+use crate::call::{
+    KeyspaceResponse, MemberChangeKind, Message, Origin, Outcome, ProposalClass, Unavailable,
+};
 use crate::effect::Effects;
 use crate::metrics::{Histogram, Metrics, Scalar, Series};
 use crate::wal::GroupWal;
@@ -448,6 +450,9 @@ impl Replica {
             return cx.fail(origin, Unavailable::TimedOut);
         }
         match class {
+            ProposalClass::Other if outcome.catalog_changed => {
+                return self.respond_once_followed(origin, Outcome::Applied(outcome.response));
+            }
             ProposalClass::Write { .. } | ProposalClass::Other | ProposalClass::Cleanup => {}
             ProposalClass::PhysicalCompaction => {
                 let is_accepted = matches!(outcome.response, Response::Compact { .. });
@@ -468,16 +473,23 @@ impl Replica {
             ProposalClass::Keyspace if outcome.catalog_changed => {
                 return self.membership.catalog_waiters.hold(cx, origin);
             }
-            ProposalClass::Keyspace => {
+            ProposalClass::Mark if outcome.catalog_changed => {
+                return self
+                    .respond_once_followed(origin, Outcome::Keyspace(KeyspaceResponse::Done));
+            }
+            ProposalClass::Keyspace | ProposalClass::Mark => {
                 // The store ignores the entry while its cluster version is too low.
                 let Response::Rejected { reject, .. } = outcome.response else {
                     return cx.fail(origin, Unavailable::ClusterVersionTooOld);
                 };
                 return cx.respond(origin, Outcome::Refused(reject));
             }
-            ProposalClass::ClusterUpgrade => {
-                return cx.respond(origin, Outcome::Upgraded(cx.engine.cluster_version()));
+            ProposalClass::ClusterUpgrade if cx.engine.is_followed() => {
+                let upgraded = Outcome::Upgraded(cx.engine.cluster_version());
+                return self.respond_once_followed(origin, upgraded);
             }
+            // The entry before it, which switches the version, was lost.
+            ProposalClass::ClusterUpgrade => return cx.fail(origin, Unavailable::TimedOut),
         }
         self.reads.respond_to_write(cx, origin, outcome);
     }
@@ -509,6 +521,9 @@ impl Replica {
                 }
                 cx.step.run_again();
             }
+            Waiter::Purge { attempt } => {
+                self.defragmentation.on_proposal_ended(attempt, Some(response))
+            }
             Waiter::LoginKey => self.auth.release_logins(cx),
             Waiter::Unattended => {}
         }
@@ -531,10 +546,8 @@ impl Replica {
             Waiter::Expiry { lease } => self.leases.clock.put_back(lease),
             Waiter::Renewals { batch } => self.leases.on_renewals_lost(cx, &mut self.reads, batch),
             Waiter::Mirror => self.membership.mirror.on_change_ended(&mut cx.step, false),
-            Waiter::Background => {
-                self.compaction.purge.on_task_lost();
-                self.writes.quota.fail_refused(cx);
-            }
+            Waiter::Background => self.writes.quota.fail_refused(cx),
+            Waiter::Purge { attempt } => self.defragmentation.on_proposal_ended(attempt, None),
             Waiter::LoginKey => self.auth.release_logins(cx),
             Waiter::Unattended => {}
         }

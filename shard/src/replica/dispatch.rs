@@ -29,6 +29,7 @@ use crate::call::{
     AdminRead, Call, CallResponse, Claim, InsightCall, KeyspaceCall, Need, Origin, Outcome,
     REMOTE_CORE, Unavailable, WatchNoticeKind,
 };
+use crate::catalog::Catalog;
 use crate::config::Config;
 use crate::effect::Effects;
 use crate::ids::{ConnectionId, CoreId};
@@ -41,7 +42,7 @@ impl Replica {
     #[inline]
     pub fn on_call(&mut self, origin: Origin, call: Call) {
         let is_path_clear = !self.membership.removal.is_removed()
-            && !self.auth.has_held_calls()
+            && !self.auth.may_hold_calls()
             && !self.limiter.is_active
             && self.cx.store.outage().is_none();
         match call {
@@ -82,10 +83,10 @@ impl Replica {
     /// Starts password and token jobs, and resumes the calls that waited for a token.
     pub(super) fn run_auth(&mut self, fx: &mut Effects) {
         self.cx.repair.release_rules(&self.cx.store);
+        self.auth.inheritor.run(&mut self.cx, &mut self.writes.proposals, fx);
         if !self.auth.is_idle() {
             self.resume_held_calls(fx);
         }
-        self.auth.open_keyspace.check(&mut self.cx, fx);
     }
 
     #[inline(never)]
@@ -170,25 +171,21 @@ impl Replica {
                 let status = maintenance::status(cx, &self.checkpoints);
                 cx.respond_with_listing(origin, status);
             }
-            Call::Defragment => {
-                self.checkpoints.space.release_all();
-                self.compaction.purge.request();
-                cx.step.run_again();
-                cx.respond(origin, Outcome::Done);
-            }
+            Call::Defragment => self.defragmentation.request(cx, origin),
             Call::Downgrade(Ok(())) => cx.respond(origin, Outcome::NoDowngrade),
             Call::Downgrade(Err(why)) => cx.fail(origin, why),
             Call::MemberChange(_) | Call::ClusterUpgrade if cx.config.follows_default() => {
                 cx.fail(origin, Unavailable::NotDefaultKeyspace);
             }
             Call::MemberChange(change) => self.change_members(origin, change),
-            Call::ClusterUpgrade => self.membership.versions.upgrade(cx, writes, origin),
+            Call::ClusterUpgrade => self.upgrade(origin, &Default::default()),
             Call::Keyspace(_) if cx.config.follows_default() && origin.replica_slot().is_none() => {
                 cx.fail(origin, Unavailable::KeyspacesOfDefaultOnly);
             }
             Call::Keyspace(KeyspaceCall::Summary) => self.serve_summary(origin, &identity),
             Call::Keyspace(KeyspaceCall::Survey) => self.serve_survey(origin),
             Call::Keyspace(KeyspaceCall::Disarm(request)) => self.disarm(origin, request),
+            Call::Keyspace(KeyspaceCall::Upgrade(request)) => self.upgrade(origin, &request),
             Call::Keyspace(KeyspaceCall::Group(call)) => {
                 self.serve_operator(origin, call, &identity)
             }
@@ -300,7 +297,7 @@ impl Replica {
 
     /// The disk has become full, or has space again.
     pub fn on_disk_space(&mut self, is_low: bool, fx: &mut Effects) {
-        self.writes.quota.on_disk_space(is_low, fx);
+        self.writes.quota.on_disk_space(&mut self.cx, is_low, fx);
     }
 
     /// The default keyspace's members or cluster version may have changed.
@@ -318,9 +315,9 @@ impl Replica {
         self.cx.step.refresh_gauges();
     }
 
-    /// The default keyspace turned authentication on or off.
-    pub fn on_default_auth(&mut self, is_enabled: bool) {
-        self.auth.open_keyspace.on_default_auth(is_enabled);
+    /// Takes the default keyspace's authentication from a catalog. Returns whether this replica needs a step.
+    pub fn adopt_auth_of(&mut self, catalog: &Catalog) -> bool {
+        self.auth.inheritor.adopt(&self.cx, catalog)
     }
 
     /// Another group of this member responded to a call of this replica.
@@ -474,6 +471,10 @@ impl Replica {
             }
             PeerMessage::Summary { sequence, summary } => {
                 self.on_peer_summary(member, sequence, &summary)
+            }
+            PeerMessage::Limit(limit) => {
+                cx.disk.notices.on_received(member, limit, cx.step.now_us());
+                cx.step.refresh_gauges();
             }
             PeerMessage::Pin(notice) => self.pins.on_notice(member, notice, cx.step.now_us()),
             PeerMessage::Hold(message) => {

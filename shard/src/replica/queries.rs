@@ -5,7 +5,7 @@ use engine::page::store::Store;
 
 use super::{Replica, repair};
 use crate::call::LeaderState;
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, ClusterAuth};
 use crate::config::MemberOrigin;
 use crate::effect::Effects;
 
@@ -78,11 +78,12 @@ impl Replica {
         let (cx, index) = (&self.cx, self.cx.engine.applied_index());
         (cx.store.is_open() && index_min <= index).then(|| Catalog {
             index,
+            term: cx.engine.applied_term(),
             keyspaces: cx.engine.keyspaces().cloned().collect(),
             policies: cx.engine.policies().clone(),
             members: cx.members.list().to_vec(),
             cluster_version: self.cluster_version(),
-            is_auth_enabled: cx.rules().is_enabled(),
+            auth: ClusterAuth::of(&cx.engine).into(),
             is_removed: self.membership.removal.is_removed(),
             is_forcing: cx.members.is_forcing,
         })
@@ -145,6 +146,11 @@ impl Replica {
         self.cx.engine.cluster_version()
     }
 
+    /// Whether this member has raised a NOSPACE alarm that it may end.
+    pub fn has_transient_alarm(&self) -> bool {
+        self.cx.engine.transient_alarms().contains(&self.cx.config.member_id)
+    }
+
     /// The user of a known token, for a log line.
     pub fn user_of_token(&self, token: &[u8]) -> Option<&str> {
         self.auth.user_of_token(token)
@@ -157,6 +163,11 @@ impl Replica {
     /// The users and roles, for the simulator.
     pub fn rules(&self) -> &engine::auth::Auth {
         self.cx.rules()
+    }
+
+    /// The applied index, and what the store has inherited, for the simulator.
+    pub fn inheritance(&self) -> (u64, api::protection::Inheritance) {
+        (self.cx.engine.applied_index(), *self.cx.engine.inheritance())
     }
 
     /// The store, for the simulator.

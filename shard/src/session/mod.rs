@@ -316,9 +316,9 @@ impl SessionLayer {
             | Message::Refusals(..)
             | Message::Counted(_)
             | Message::MembersChanged { .. }
-            | Message::DefaultAuth { .. }
             | Message::KeyspaceMembers(..)
             | Message::LeftGroup(_)
+            | Message::WalErasure(_)
             | Message::SlowCall(_)
             | Message::Samples(_)
             | Message::Relay(_)

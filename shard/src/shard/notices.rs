@@ -84,10 +84,7 @@ impl Shard {
         replica.on_catalog_due(catalog.as_ref().map(|catalog| catalog.index));
         let Some(catalog) = catalog.map(Arc::new) else { return };
         replica.on_catalog(&catalog);
-        let config = &self.sessions.context.config;
-        let owners = (0..).map(CoreId).zip(&config.keyspaces).skip(1);
-        let fixed = owners.filter(|(_, it)| catalog.policies.contains_key(&it.name)).map(|it| it.0);
-        for to in config.hosting_cores().into_iter().skip(1).chain(fixed) {
+        for to in (1..self.sessions.context.config.cores).map(CoreId) {
             fx.forward(to, Message::Catalog(catalog.clone()));
         }
         self.on_catalog(catalog, fx);

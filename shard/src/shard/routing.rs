@@ -33,7 +33,8 @@ impl Shard {
             }
             (Message::Catalog(catalog), Some(local)) if self.hosted.is_none() => {
                 self.sessions.adopt_policies_of(&catalog);
-                local.replica.adopt_policy_of(&catalog)
+                local.replica.adopt_policy_of(&catalog);
+                local.replica.adopt_auth_of(&catalog);
             }
             (Message::Catalog(catalog), _) => self.on_catalog(catalog, fx),
             (Message::HostReport(core, report), Some(local)) => {
@@ -43,9 +44,6 @@ impl Shard {
             }
             (Message::MembersChanged { is_removed, cluster_version }, Some(local)) => {
                 local.replica.on_default_changed(is_removed, cluster_version);
-            }
-            (Message::DefaultAuth { is_enabled }, Some(local)) => {
-                local.replica.on_default_auth(is_enabled);
             }
             (Message::KeyspaceMembers(core, ids), Some(local)) => {
                 self.sessions.context.directory.on_fixed_holders(core, &ids);
@@ -57,6 +55,7 @@ impl Shard {
             }
             (Message::Counted(origin), _) => self.counted.add(origin, &mut self.sessions),
             (Message::LeftGroup(core), Some(_)) => self.on_removed(core, fx),
+            (Message::WalErasure(message), _) => self.on_erasure_message(message, fx),
             (Message::SlowCall(call), Some(_)) => self.log_slow_call(*call, fx),
             (Message::Samples(samples), _) => {
                 let users = &token_users(&self.local, &self.hosted);
@@ -205,6 +204,7 @@ impl Shard {
                     | Message::GroupState(_)
                     | Message::Refusals(..)
                     | Message::Counted(_)
+                    | Message::WalErasure(_)
             );
             if core == self.core && !is_for_replica {
                 self.deliver(message);

@@ -18,6 +18,8 @@ pub(crate) struct SavedSettings {
     is_read_only: bool,
     only_warns: bool,
     requires_auth: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_open: bool,
     /// By user, and by the limit's name. Those of the whole keyspace are under the empty name.
     limits: BTreeMap<String, BTreeMap<String, i64>>,
 }
@@ -59,12 +61,13 @@ impl SavedSettings {
             is_read_only: policy.is_read_only,
             only_warns: policy.only_warns,
             requires_auth: policy.requires_auth,
+            is_open: policy.is_open,
             limits: in_force.keys().copied().filter_map(own_of).collect(),
         }
     }
 
-    /// The requests that give the keyspace `name` these settings, except for the quota and the retention. They
-    /// leave alone what was not set.
+    /// The requests that give the keyspace `name` these settings, except for those of its creation: the quota, the
+    /// retention and the mark of an open keyspace. They leave alone what was not set.
     pub(crate) fn requests(&self, name: &str) -> Vec<ConfigureRequest> {
         let settings = Some(UpdateRequest { name: name.to_owned(), ..UpdateRequest::default() });
         let unchanged = ConfigureRequest { settings, ..ConfigureRequest::default() };

@@ -8,22 +8,22 @@ use std::path::PathBuf;
 use api::keyspace::SettingsChange;
 use api::policy::Root;
 use clap::{Args, Subcommand, ValueEnum};
-use corestone_client::{KeyspaceInfo, KeyspaceKind, KeyspaceOptions, ResponseHeader, Retention};
+use corestone_client::{KeyspaceOptions, ResponseHeader, Retention};
 use member::config::{duration, parse_size};
 use net::etcd::method::Method;
+use net::etcd::proto::corestonepb::configure_request::Switch;
 use net::etcd::proto::corestonepb::{ConfigureRequest, Creation, UpdateRequest, update_request};
-use serde::Serialize;
 
 use super::admin::client::AdminClient;
-use super::admin::others::{Others, note, warn, warn_of_trouble};
+use super::admin::others::{Others, note, warn};
 use super::connection::{connect, without_keyspace};
 use super::invocation::Invocation;
 use super::options::CtlOptions;
 use super::policy::PolicyArguments;
-use super::printer::Format::{Json, Simple, Table};
+use super::printer::Format::{Json, Simple};
 use super::printer::{Output, Printer};
 use super::restore::Restore;
-use super::{capacity, json, keyspace_status, restore, root};
+use super::{capacity, keyspace_list, keyspace_status, restore, root};
 use crate::common::bump::BumpArguments;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 use crate::common::root_password::RootArguments;
@@ -111,7 +111,7 @@ pub(super) struct Settings {
     #[command(flatten)]
     limits: Limits,
     #[command(flatten)]
-    policy: PolicyArguments,
+    pub policy: PolicyArguments,
     #[command(flatten)]
     pub root: RootArguments,
 }
@@ -155,7 +155,8 @@ impl Settings {
 
     /// The requests that give the keyspace `name` a backup's policy, except where the flags say otherwise.
     pub(super) fn requests_over(&self, saved: &SavedSettings, name: &str) -> Vec<ConfigureRequest> {
-        let (mut requests, given) = (saved.requests(name), self.policy.request());
+        let mut requests = saved.requests(name);
+        let given = ConfigureRequest { open: Switch::Unchanged.into(), ..self.policy.request() };
         if given != ConfigureRequest::default() {
             let settings = Some(update_request(name, SettingsChange::default()));
             requests.push(ConfigureRequest { settings, ..given });
@@ -176,12 +177,13 @@ impl Settings {
         &self,
         name: &str,
         shape: KeyspaceOptions,
-        root: Option<Root>,
+        (root, is_open): (Option<Root>, bool),
         options: &CtlOptions,
     ) -> Result<ResponseHeader, (Failure, bool)> {
         let (certain, uncertain) = (|failure| (failure, false), |failure| (failure, true));
         let (cluster, mut request) =
             (connect(options.clone()).map_err(certain)?, self.policy.request());
+        request.set_open(if is_open { Switch::On } else { Switch::Unchanged });
         if root.is_none() && request == ConfigureRequest::default() {
             let created = cluster.keyspace_create(name, shape).await;
             return created.map(|it| it.header).map_err(|error| {
@@ -198,10 +200,13 @@ impl Settings {
         let mut client = AdminClient::connect(options).await.map_err(certain)?;
         client.call::<()>(Method::KeyspacesConfigure, request).await.map_err(uncertain)?;
         // A shard responds once it serves.
-        keyspace_status::fetch(&mut client, name).await.map_err(|failure| {
+        let shards = keyspace_status::fetch(&mut client, name).await.map_err(|failure| {
             let context = format!("the keyspace {name} was created, but does not serve yet");
             uncertain(failure.with_code(EXIT_ERROR).reworded(|why| format!("{context}: {why}")))
         })?;
+        if is_open {
+            keyspace_status::check_mark(&shards).map_err(uncertain)?;
+        }
         Ok(header)
     }
 }
@@ -278,7 +283,8 @@ pub(super) async fn run(command: KeyspaceCommand, ctl: &Invocation) -> Result<()
             settings.limits.warn_of_absurd_quota();
             capacity::check(&name, settings.shards.unwrap_or(1), &options).await?;
             let root = settings.root.read_or_ask(None, None).map_err(bad_arguments)?;
-            let created = settings.create(&name, settings.options(None)?, root, &options).await;
+            let access = (root, settings.policy.open == Some(true));
+            let created = settings.create(&name, settings.options(None)?, access, &options).await;
             printer.show_at(created.map_err(|(failure, _)| failure)?, &(name, "created"), None)
         }
         KeyspaceCommand::Restore { name, source, all, bump, checks, settings } => {
@@ -302,10 +308,8 @@ pub(super) async fn run(command: KeyspaceCommand, ctl: &Invocation) -> Result<()
             }
         }
         KeyspaceCommand::List => {
-            let (options, printer) = start(ctl, LIST).await?;
-            printer.show_response(&connect(options.clone())?.keyspace_list().await?)?;
-            warn_of_trouble(&options).await;
-            Ok(())
+            let (options, printer) = start(ctl, keyspace_list::OUTPUT).await?;
+            keyspace_list::run(&options, &printer).await
         }
         KeyspaceCommand::Status { name } => {
             let (options, printer) = start(ctl, keyspace_status::OUTPUT).await?;
@@ -377,6 +381,13 @@ async fn update(
     } else if has_settings {
         client.call::<()>(Method::KeyspacesUpdate, settings).await?;
     }
+    if policy.open == Some(true) {
+        let shards = keyspace_status::fetch(&mut client, &name).await?;
+        keyspace_status::check_mark(&shards)?;
+        if shards.iter().any(|shard| shard.is_auth_enabled) {
+            note("the keyspace keeps its own authentication until its root runs `auth disable`");
+        }
+    }
     let groups = Others::fetch(&mut client).await.visible();
     if groups.iter().any(|group| group.keyspace == name && !group.alarms.is_empty()) {
         note("the keyspace refuses writes until you run `corestone ctl alarm disarm`");
@@ -414,76 +425,6 @@ const CHANGE: &Output<(String, &str)> = &[
         out.json_member("name", name);
     }),
 ];
-
-const LIST: &Output<Vec<KeyspaceInfo>> = &[
-    (Simple, |out, all| out.rows(all.iter().map(row))),
-    (Table, |out, all| out.table(&COLUMNS, all.iter().map(row))),
-    (Json, |out, all| {
-        out.json_header();
-        out.json_member("keyspaces", Vec::from_iter(all.iter().map(JsonKeyspace::of)));
-    }),
-];
-
-const COLUMNS: [&str; 5] = ["NAME", "SHARDS", "QUOTA PER SHARD", "RETENTION", "CREATED"];
-
-fn row(KeyspaceInfo { name, kind, options, .. }: &KeyspaceInfo) -> Vec<String> {
-    let quota = match options.quota_bytes {
-        0 => "inherited".to_owned(),
-        ..0 => "unlimited".to_owned(),
-        bytes => human_size(bytes),
-    };
-    let retention = match options.retention {
-        Retention::Inherited => "inherited".to_owned(),
-        Retention::Unlimited => "unlimited".to_owned(),
-        Retention::Seconds(seconds) => duration::format_us(seconds.saturating_mul(1_000_000)),
-        Retention::Revisions(revisions) => format!("{revisions} revisions"),
-    };
-    let created = match kind {
-        KeyspaceKind::Default | KeyspaceKind::Fixed => "at bootstrap",
-        KeyspaceKind::Hosted if options.is_restored => "from a backup",
-        KeyspaceKind::Hosted => "at run time",
-    };
-    let name = name.escape_debug().to_string();
-    vec![name, options.shards.to_string(), quota, retention, created.to_owned()]
-}
-
-/// A keyspace with the flags that would create it. A setting that it inherits is left out.
-#[derive(Serialize)]
-struct JsonKeyspace<'a> {
-    name: &'a str,
-    id: u64,
-    droppable: bool,
-    shards: u16,
-    #[serde(skip_serializing_if = "json::is_zero")]
-    quota_backend_bytes: i64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    auto_compaction_mode: Option<&'static str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    auto_compaction_retention: Option<String>,
-    restored: bool,
-}
-
-impl<'a> JsonKeyspace<'a> {
-    fn of(KeyspaceInfo { name, id, kind, options }: &'a KeyspaceInfo) -> JsonKeyspace<'a> {
-        let (auto_compaction_mode, auto_compaction_retention) = match options.retention {
-            Retention::Inherited => None,
-            Retention::Unlimited => Some(("periodic", "0".to_owned())),
-            Retention::Seconds(seconds) => Some(("periodic", format!("{seconds}s"))),
-            Retention::Revisions(revisions) => Some(("revision", revisions.to_string())),
-        }
-        .unzip();
-        JsonKeyspace {
-            name,
-            id: *id,
-            droppable: *kind == KeyspaceKind::Hosted,
-            shards: options.shards,
-            quota_backend_bytes: options.quota_bytes,
-            auto_compaction_mode,
-            auto_compaction_retention,
-            restored: options.is_restored,
-        }
-    }
-}
 
 #[cfg(test)]
 mod tests {

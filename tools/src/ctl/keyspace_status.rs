@@ -13,7 +13,7 @@ use super::admin::others::note;
 use super::output::Text;
 use super::printer::Format::{Json, Simple, Table};
 use super::printer::{Output, Printer};
-use crate::common::failure::Failure;
+use crate::common::failure::{EXIT_ERROR, Failure};
 
 const COLUMNS: [&str; 6] = ["SHARD", "USER", "LIMIT", "USED", "MAX", "EXCEEDED"];
 
@@ -23,6 +23,7 @@ pub(super) struct Report {
     state: &'static str,
     limit_mode: &'static str,
     require_auth: bool,
+    open: bool,
     auth_enabled: bool,
     root_password: String,
     limits: Vec<Row>,
@@ -59,6 +60,14 @@ pub(super) async fn fetch(
     Ok(all)
 }
 
+/// Fails unless the keyspace is marked open. A member of release 0.2.4 ignores a request for that.
+pub(super) fn check_mark(shards: &[KeyspaceStatusResponse]) -> Result<(), Failure> {
+    let why = "the member has ignored --open; upgrade every member, run `corestone ctl cluster upgrade`, \
+               and then `keyspace update --open`";
+    let is_open = shards[0].policy.as_ref().is_some_and(|policy| policy.is_open);
+    if is_open { Ok(()) } else { Err(Failure::new(EXIT_ERROR, why)) }
+}
+
 pub(super) fn show(
     name: &str,
     shards: Vec<KeyspaceStatusResponse>,
@@ -89,9 +98,13 @@ pub(super) const OUTPUT: &Output<Report> = &[
 fn show_settings(out: &mut Text, report: &Report) {
     let Report { state, limit_mode, root_password, .. } = report;
     let auth = if report.auth_enabled { "on" } else { "off" };
-    let required = if report.require_auth { " (required)" } else { "" };
+    let rule = match (report.require_auth, report.open) {
+        (true, _) => " (required)",
+        (false, true) => " (marked open)",
+        (false, false) => "",
+    };
     out.line(format!(
-        "State: {state}\nLimit mode: {limit_mode}\nAuthentication: {auth}{required}\n\
+        "State: {state}\nLimit mode: {limit_mode}\nAuthentication: {auth}{rule}\n\
          Root password: {root_password}"
     ));
     for Core { core, busy_percent, shards } in &report.cores {
@@ -128,6 +141,7 @@ impl Report {
             state: if policy.is_read_only { "read-only" } else { "serving" },
             limit_mode: if policy.only_warns { "warn" } else { "enforce" },
             require_auth: policy.requires_auth,
+            open: policy.is_open,
             auth_enabled,
             root_password: root_password.as_str_name().to_ascii_lowercase(),
             limits: rows.collect(),

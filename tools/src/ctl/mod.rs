@@ -17,6 +17,7 @@ mod interactive_watch;
 mod invocation;
 mod json;
 mod keyspace;
+mod keyspace_list;
 mod keyspace_status;
 mod lease;
 mod listing;
@@ -39,6 +40,7 @@ mod streamed_get;
 mod summary;
 mod target;
 mod txn_text;
+mod upgrade;
 mod watch;
 
 use std::cell::RefCell;

@@ -51,6 +51,10 @@ pub(super) struct PolicyArguments {
     /// Keep the keyspace's administrator from turning authentication off
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     pub require_auth: Option<bool>,
+    /// Let clients without credentials in, although the cluster has authentication on; a keyspace whose root
+    /// has its own credentials must then still run `auth disable`
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    pub open: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -95,6 +99,7 @@ impl PolicyArguments {
             read_only: switch(self.state.map(|state| state == State::ReadOnly)),
             only_warn: switch(self.limit_mode.map(|mode| mode == LimitMode::Warn)),
             require_auth: switch(self.require_auth),
+            open: switch(self.open),
             ..ConfigureRequest::default()
         }
     }

@@ -87,6 +87,7 @@ impl Preflight {
             | Command::Compact { .. }
             | Command::LeaseGrant { .. }
             | Command::Alarm { .. }
+            | Command::SpaceAlarm { .. }
             | Command::MembersBootstrap { .. }
             | Command::MemberPublish { .. }
             | Command::MemberAdd { .. }
@@ -104,6 +105,7 @@ impl Preflight {
             | Command::KeyspaceDrop { .. }
             | Command::TrimWriters { .. }
             | Command::LoginKey(_)
+            | Command::Protection(_)
             | Command::RequireRaise(_)
             | Command::RaiseRevision { .. }
             | Command::TrimLeases { .. }

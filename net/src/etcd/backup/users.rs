@@ -39,7 +39,10 @@ pub fn entries_of(bucket: &str, auth: &Auth) -> Vec<(Vec<u8>, Vec<u8>)> {
         USERS => {
             let users = auth.users().iter().map(|(name, user)| authpb::User {
                 name: name.clone().into(),
-                password: user.password_hash.clone().into(),
+                password: match api::protection::is_inherited(&user.password_hash) {
+                    true => api::policy::INHERITED_HASH.into(),
+                    false => user.password_hash.clone().into(),
+                },
                 roles: user.roles.iter().cloned().collect(),
                 options: Some(authpb::UserAddOptions {
                     no_password: user.password_hash.is_empty(),

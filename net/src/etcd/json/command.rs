@@ -55,6 +55,7 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
         | Command::CompactStep { .. }
         | Command::RepackStep { .. }
         | Command::Alarm { .. }
+        | Command::SpaceAlarm { .. }
         | Command::MembersBootstrap { .. }
         | Command::MemberPublish { .. }
         | Command::MemberAdd { .. }
@@ -72,6 +73,7 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
         | Command::KeyspaceDrop { .. }
         | Command::TrimWriters { .. }
         | Command::LoginKey(_)
+        | Command::Protection(_)
         | Command::RequireRaise(_)
         | Command::RaiseRevision { .. }
         | Command::TrimLeases { .. }

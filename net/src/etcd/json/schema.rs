@@ -635,12 +635,20 @@ pub(super) static CORESTONEPB_OVERVIEWRESPONSE: Message = Message { fields: &[
     Field { number: 7, name: "readable", json_name: "readable", kind: Kind::Message(&CORESTONEPB_KEYINTERVAL), is_repeated: true, union: None },
     Field { number: 8, name: "keyspaces", json_name: "keyspaces", kind: Kind::Message(&CORESTONEPB_KEYSPACESUMMARY), is_repeated: true, union: None },
     Field { number: 9, name: "policy", json_name: "policy", kind: Kind::Message(&CORESTONEPB_POLICYSTATUS), is_repeated: false, union: None },
+    Field { number: 10, name: "keyspace", json_name: "keyspace", kind: Kind::String, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_LOGOUTREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "token", json_name: "token", kind: Kind::String, is_repeated: false, union: None },
+] };
+pub(super) static CORESTONEPB_LOGOUTRESPONSE: Message = Message { fields: &[
+    Field { number: 1, name: "header", json_name: "header", kind: Kind::Message(&ETCDSERVERPB_RESPONSEHEADER), is_repeated: false, union: None },
 ] };
 pub(super) static CORESTONEPB_POLICYSTATUS: Message = Message { fields: &[
     Field { number: 1, name: "is_read_only", json_name: "isReadOnly", kind: Kind::Bool, is_repeated: false, union: None },
     Field { number: 2, name: "only_warns", json_name: "onlyWarns", kind: Kind::Bool, is_repeated: false, union: None },
     Field { number: 3, name: "requires_auth", json_name: "requiresAuth", kind: Kind::Bool, is_repeated: false, union: None },
     Field { number: 4, name: "limits", json_name: "limits", kind: Kind::Message(&CORESTONEPB_LIMITUSE), is_repeated: true, union: None },
+    Field { number: 5, name: "is_open", json_name: "isOpen", kind: Kind::Bool, is_repeated: false, union: None },
 ] };
 pub(super) static CORESTONEPB_LIMITUSE: Message = Message { fields: &[
     Field { number: 1, name: "limit", json_name: "limit", kind: Kind::String, is_repeated: false, union: None },
@@ -708,8 +716,13 @@ pub(super) static CORESTONEPB_GROUPSUMMARY: Message = Message { fields: &[
     Field { number: 8, name: "learners", json_name: "learners", kind: Kind::Uint64, is_repeated: true, union: None },
     Field { number: 9, name: "alarms", json_name: "alarms", kind: Kind::Message(&CORESTONEPB_GROUPALARM), is_repeated: true, union: None },
     Field { number: 10, name: "is_restoring", json_name: "isRestoring", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 11, name: "protection", json_name: "protection", kind: Kind::Enum(&CORESTONEPB_GROUPSUMMARY_PROTECTION), is_repeated: false, union: None },
+    Field { number: 12, name: "rule", json_name: "rule", kind: Kind::Enum(&CORESTONEPB_GROUPSUMMARY_RULE), is_repeated: false, union: None },
+    Field { number: 13, name: "root_revision", json_name: "rootRevision", kind: Kind::Uint64, is_repeated: false, union: None },
 ] };
 pub(super) static CORESTONEPB_GROUPSUMMARY_STATE: Enum = Enum { values: &[(0, "CATCHING_UP"), (1, "RUNNING"), (2, "NO_QUORUM"), (3, "ALARMED"), (4, "FAILED"), ] };
+pub(super) static CORESTONEPB_GROUPSUMMARY_PROTECTION: Enum = Enum { values: &[(0, "UNKNOWN"), (1, "OFF"), (2, "OWN_ROOT"), (3, "INHERITED_ROOT"), ] };
+pub(super) static CORESTONEPB_GROUPSUMMARY_RULE: Enum = Enum { values: &[(0, "OPTIONAL"), (1, "REQUIRED"), (2, "OPEN"), ] };
 pub(super) static CORESTONEPB_GROUPALARM: Message = Message { fields: &[
     Field { number: 1, name: "member_id", json_name: "memberId", kind: Kind::Uint64, is_repeated: false, union: None },
     Field { number: 2, name: "is_corrupt", json_name: "isCorrupt", kind: Kind::Bool, is_repeated: false, union: None },
@@ -738,6 +751,7 @@ pub(super) static CORESTONEPB_CONFIGUREREQUEST: Message = Message { fields: &[
     Field { number: 5, name: "read_only", json_name: "readOnly", kind: Kind::Enum(&CORESTONEPB_CONFIGUREREQUEST_SWITCH), is_repeated: false, union: None },
     Field { number: 6, name: "only_warn", json_name: "onlyWarn", kind: Kind::Enum(&CORESTONEPB_CONFIGUREREQUEST_SWITCH), is_repeated: false, union: None },
     Field { number: 7, name: "require_auth", json_name: "requireAuth", kind: Kind::Enum(&CORESTONEPB_CONFIGUREREQUEST_SWITCH), is_repeated: false, union: None },
+    Field { number: 8, name: "open", json_name: "open", kind: Kind::Enum(&CORESTONEPB_CONFIGUREREQUEST_SWITCH), is_repeated: false, union: None },
 ] };
 pub(super) static CORESTONEPB_CONFIGUREREQUEST_SWITCH: Enum = Enum { values: &[(0, "UNCHANGED"), (1, "OFF"), (2, "ON"), ] };
 pub(super) static CORESTONEPB_CREATION: Message = Message { fields: &[
@@ -787,6 +801,12 @@ pub(super) static CORESTONEPB_ACCESSREQUEST: Message = Message { fields: &[
 pub(super) static CORESTONEPB_ACCESSRESPONSE: Message = Message { fields: &[
     Field { number: 1, name: "shards", json_name: "shards", kind: Kind::Uint32, is_repeated: false, union: None },
     Field { number: 2, name: "fixed_urls", json_name: "fixedUrls", kind: Kind::String, is_repeated: true, union: None },
+] };
+pub(super) static CORESTONEPB_UPGRADEREQUEST: Message = Message { fields: &[
+    Field { number: 1, name: "keep_open", json_name: "keepOpen", kind: Kind::String, is_repeated: true, union: None },
+    Field { number: 2, name: "inherit_root", json_name: "inheritRoot", kind: Kind::String, is_repeated: true, union: None },
+] };
+pub(super) static CORESTONEPB_UPGRADERESPONSE: Message = Message { fields: &[
 ] };
 pub(super) static CORESTONEPB_CUTREQUEST: Message = Message { fields: &[
     Field { number: 1, name: "id", json_name: "id", kind: Kind::Uint64, is_repeated: false, union: None },
@@ -942,6 +962,7 @@ pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/corestonepb.Insight/Usage", request: &CORESTONEPB_USAGEREQUEST, response: &CORESTONEPB_USAGERESPONSE },
     MethodMessages { path: "/corestonepb.Insight/Top", request: &CORESTONEPB_TOPREQUEST, response: &CORESTONEPB_TOPRESPONSE },
     MethodMessages { path: "/corestonepb.Insight/Overview", request: &CORESTONEPB_OVERVIEWREQUEST, response: &CORESTONEPB_OVERVIEWRESPONSE },
+    MethodMessages { path: "/corestonepb.Insight/Logout", request: &CORESTONEPB_LOGOUTREQUEST, response: &CORESTONEPB_LOGOUTRESPONSE },
     MethodMessages { path: "/corestonepb.Keyspaces/Summary", request: &CORESTONEPB_SUMMARYREQUEST, response: &CORESTONEPB_SUMMARYRESPONSE },
     MethodMessages { path: "/corestonepb.Keyspaces/Update", request: &CORESTONEPB_UPDATEREQUEST, response: &CORESTONEPB_UPDATERESPONSE },
     MethodMessages { path: "/corestonepb.Keyspaces/Disarm", request: &CORESTONEPB_DISARMREQUEST, response: &CORESTONEPB_DISARMRESPONSE },
@@ -949,6 +970,7 @@ pub(super) static METHODS: &[MethodMessages] = &[
     MethodMessages { path: "/corestonepb.Keyspaces/Status", request: &CORESTONEPB_KEYSPACESTATUSREQUEST, response: &CORESTONEPB_KEYSPACESTATUSRESPONSE },
     MethodMessages { path: "/corestonepb.Keyspaces/ResetRoot", request: &CORESTONEPB_RESETROOTREQUEST, response: &CORESTONEPB_RESETROOTRESPONSE },
     MethodMessages { path: "/corestonepb.Keyspaces/Access", request: &CORESTONEPB_ACCESSREQUEST, response: &CORESTONEPB_ACCESSRESPONSE },
+    MethodMessages { path: "/corestonepb.Keyspaces/Upgrade", request: &CORESTONEPB_UPGRADEREQUEST, response: &CORESTONEPB_UPGRADERESPONSE },
     MethodMessages { path: "/corestonepb.Cuts/Cut", request: &CORESTONEPB_CUTREQUEST, response: &CORESTONEPB_CUTRESPONSE },
     MethodMessages { path: "/corestonepb.Coordination/Add", request: &CORESTONEPB_ADDREQUEST, response: &CORESTONEPB_ADDRESPONSE },
     MethodMessages { path: "/corestonepb.Coordination/Append", request: &CORESTONEPB_APPENDREQUEST, response: &CORESTONEPB_APPENDRESPONSE },

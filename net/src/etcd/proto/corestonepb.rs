@@ -316,6 +316,18 @@ pub struct OverviewResponse {
     pub keyspaces: ::prost::alloc::vec::Vec<KeyspaceSummary>,
     #[prost(message, optional, tag = "9")]
     pub policy: ::core::option::Option<PolicyStatus>,
+    #[prost(string, tag = "10")]
+    pub keyspace: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogoutRequest {
+    #[prost(string, tag = "1")]
+    pub token: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LogoutResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PolicyStatus {
@@ -327,6 +339,8 @@ pub struct PolicyStatus {
     pub requires_auth: bool,
     #[prost(message, repeated, tag = "4")]
     pub limits: ::prost::alloc::vec::Vec<LimitUse>,
+    #[prost(bool, tag = "5")]
+    pub is_open: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LimitUse {
@@ -489,6 +503,12 @@ pub struct GroupSummary {
     pub alarms: ::prost::alloc::vec::Vec<GroupAlarm>,
     #[prost(bool, tag = "10")]
     pub is_restoring: bool,
+    #[prost(enumeration = "group_summary::Protection", tag = "11")]
+    pub protection: i32,
+    #[prost(enumeration = "group_summary::Rule", tag = "12")]
+    pub rule: i32,
+    #[prost(uint64, tag = "13")]
+    pub root_revision: u64,
 }
 /// Nested message and enum types in `GroupSummary`.
 pub mod group_summary {
@@ -533,6 +553,87 @@ pub mod group_summary {
                 "NO_QUORUM" => Some(Self::NoQuorum),
                 "ALARMED" => Some(Self::Alarmed),
                 "FAILED" => Some(Self::Failed),
+                _ => None,
+            }
+        }
+    }
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Protection {
+        Unknown = 0,
+        Off = 1,
+        OwnRoot = 2,
+        InheritedRoot = 3,
+    }
+    impl Protection {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unknown => "UNKNOWN",
+                Self::Off => "OFF",
+                Self::OwnRoot => "OWN_ROOT",
+                Self::InheritedRoot => "INHERITED_ROOT",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNKNOWN" => Some(Self::Unknown),
+                "OFF" => Some(Self::Off),
+                "OWN_ROOT" => Some(Self::OwnRoot),
+                "INHERITED_ROOT" => Some(Self::InheritedRoot),
+                _ => None,
+            }
+        }
+    }
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Rule {
+        Optional = 0,
+        Required = 1,
+        Open = 2,
+    }
+    impl Rule {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Optional => "OPTIONAL",
+                Self::Required => "REQUIRED",
+                Self::Open => "OPEN",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "OPTIONAL" => Some(Self::Optional),
+                "REQUIRED" => Some(Self::Required),
+                "OPEN" => Some(Self::Open),
                 _ => None,
             }
         }
@@ -633,6 +734,8 @@ pub struct ConfigureRequest {
     pub only_warn: i32,
     #[prost(enumeration = "configure_request::Switch", tag = "7")]
     pub require_auth: i32,
+    #[prost(enumeration = "configure_request::Switch", tag = "8")]
+    pub open: i32,
 }
 /// Nested message and enum types in `ConfigureRequest`.
 pub mod configure_request {
@@ -802,6 +905,15 @@ pub struct AccessResponse {
     #[prost(string, repeated, tag = "2")]
     pub fixed_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpgradeRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub keep_open: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "2")]
+    pub inherit_root: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpgradeResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CutRequest {
     #[prost(uint64, tag = "1")]

@@ -89,6 +89,9 @@ pub(super) fn line_of(call: &Call) -> Option<AuditLine> {
         },
         Call::MoveLeader { target } => line("move-leader", [("member", hex_id(*target))]),
         Call::ClusterUpgrade => line("cluster-upgrade", []),
+        Call::Keyspace(KeyspaceCall::Upgrade(request)) => {
+            line("cluster-upgrade", [("keep_open", text(request.keep_open.join(",")))])
+        }
         Call::Defragment => line("defragment", []),
         Call::Downgrade(_) => line("downgrade", []),
         Call::Backup { .. } => line("snapshot", []),
@@ -287,6 +290,7 @@ fn of_auth_change(change: &AuthChange<'_>) -> AuditLine {
             let line = line("role-revoke-permission", [of_role(role)]);
             with_key(line, key("revoke", start, range_end))
         }
+        AuthChange::Logout { .. } => line("logout", []),
         AuthChange::Authenticate { .. } => unreachable!("only a replica proposes a token"),
     }
 }

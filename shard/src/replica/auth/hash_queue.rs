@@ -20,7 +20,10 @@ const RUNNING_MAX: usize = 2;
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Attempt {
     pub name: String,
+    /// The user's hash in the store.
     pub password_hash: String,
+    /// The hash that the password is compared with. It differs only for an inherited password.
+    pub compared_hash: String,
     pub password: String,
 }
 
@@ -122,7 +125,8 @@ mod tests {
     use super::*;
 
     fn attempt(password: &str) -> Attempt {
-        Attempt { name: "ann".into(), password_hash: "hash".into(), password: password.into() }
+        let (password_hash, compared_hash) = ("hash".into(), "hash".into());
+        Attempt { name: "ann".into(), password_hash, compared_hash, password: password.into() }
     }
 
     /// Queues a login, or a change if the password is empty. Its waiter is the password.

@@ -2,7 +2,8 @@
 //! behind them.
 //!
 //! etcd has two kinds of token. A call with a "simple" token waits until this member has applied
-//! the log entry that created the token. A call with a JWT waits until the signature is verified.
+//! the log entry that created the token. A call with a JWT waits until the signature is verified. A call also
+//! waits here while its group has yet to follow the default keyspace's authentication.
 //!
 //! Invariants:
 //! - The calls of one stream are released in the order in which they arrived.
@@ -50,14 +51,17 @@ pub(crate) enum Awaited {
     Entry(u64),
     /// The verification of its signed token.
     Verification,
+    /// The agreement of the store with the catalog (`inheritor.rs`).
+    Inheritance,
 }
 
 impl Held {
     /// Whether the call could run if it were first on its stream.
-    fn is_ready(&self, applied_index: u64, signed: &SignedTokens) -> bool {
+    fn is_ready(&self, applied_index: u64, signed: &SignedTokens, is_settled: bool) -> bool {
         match (self.awaited, &self.claim) {
             (Awaited::Entry(index), _) => index <= applied_index,
             (Awaited::Verification, Claim::Token(token)) => !signed.is_verifying(token),
+            (Awaited::Inheritance, _) => is_settled,
             _ => true,
         }
     }
@@ -136,11 +140,12 @@ impl HeldCalls {
     pub fn take_due(
         &mut self,
         applied_index: impl Fn(Origin, &Call) -> u64,
-        signed: &SignedTokens,
+        (signed, is_settled): (&SignedTokens, bool),
         now_us: u64,
     ) -> Vec<Due> {
         self.drop_closed();
-        let is_ready = |held: &Held| held.is_ready(applied_index(held.origin, &held.call), signed);
+        let is_ready =
+            |held: &Held| held.is_ready(applied_index(held.origin, &held.call), signed, is_settled);
         let is_brought = |held: &Held| held.awaited != Awaited::Turn && is_ready(held);
         if !self.calls.iter().any(|held| is_brought(held) || held.deadline_us <= now_us) {
             return Vec::new();
@@ -187,7 +192,7 @@ mod tests {
 
     /// Returns the stream of each due call, and whether the call is ready.
     fn due(held: &mut HeldCalls, applied_index: u64, now_us: u64) -> Vec<(u64, bool)> {
-        let due = held.take_due(|_, _| applied_index, &SignedTokens::default(), now_us);
+        let due = held.take_due(|_, _| applied_index, (&SignedTokens::default(), true), now_us);
         due.iter().map(|due| (due.origin.stream, due.is_ready)).collect()
     }
 

@@ -7,6 +7,7 @@
 
 use api::Command;
 use api::policy::INHERITED_HASH;
+use api::protection::{Inheritance, is_inherited};
 use bytes::BytesMut;
 use engine::auth::ROOT;
 use engine::command;
@@ -19,37 +20,37 @@ use crate::replica::state::context::Context;
 use crate::replica::write::propose::encoded;
 
 /// The hash that the cluster's root had at the keyspace's creation, if the keyspace inherited it.
-fn cluster_hash(config: &Config) -> Option<&str> {
+pub(super) fn cluster_hash(config: &Config) -> Option<&str> {
     config.hosted.as_ref()?.keyspace.root_password_hash.as_deref()
 }
 
 /// What the store gets for an inherited password.
 pub(crate) fn hash_to_store(config: &Config) -> Option<&str> {
-    cluster_hash(config).map(|hash| if hash.is_empty() { "" } else { INHERITED_HASH })
-}
-
-/// The hash that a user's password must match, given the one in the store.
-pub(super) fn hash_to_compare(config: &Config, name: &str, stored: String) -> String {
-    let inherited = cluster_hash(config).filter(|_| name == ROOT && stored == INHERITED_HASH);
-    inherited.map_or(stored, str::to_owned)
+    cluster_hash(config).map(|_| INHERITED_HASH)
 }
 
 /// Where root's password comes from.
 pub(crate) fn root_password(cx: &Context) -> RootPassword {
-    let inherited = cluster_hash(&cx.config).filter(|hash| !hash.is_empty());
+    let at_creation = cluster_hash(&cx.config).filter(|hash| !hash.is_empty());
+    let has_source = at_creation.is_some() || *cx.engine.inheritance() != Inheritance::default();
     match cx.rules().users().get(ROOT).map(|root| root.password_hash.as_str()) {
-        Some(INHERITED_HASH) if inherited.is_some() => RootPassword::Inherited,
-        Some(hash) if Some(hash) == inherited => RootPassword::Copied,
+        Some(hash) if is_inherited(hash) && has_source => RootPassword::Inherited,
+        Some(hash) if Some(hash) == at_creation => RootPassword::Copied,
         Some(hash) if hash.starts_with('$') => RootPassword::Own,
         _ => RootPassword::None,
     }
+}
+
+/// Whether root's password is the cluster's.
+pub(crate) fn inherits_root(cx: &Context) -> bool {
+    matches!(root_password(cx), RootPassword::Inherited | RootPassword::Copied)
 }
 
 /// If `entry` ends the restore of a backup that has the cluster's hash, returns it without that.
 #[cold]
 #[inline(never)]
 pub(crate) fn without_cluster_hash(config: &Config, entry: &[u8]) -> Option<BytesMut> {
-    let hash = cluster_hash(config)?;
+    let hash = cluster_hash(config).filter(|hash| !hash.is_empty())?;
     let Ok((_, Command::Import { batch })) = command::decode(entry) else { return None };
     let Batch { import_id, sequence, records } = Batch::decode(batch).ok()?;
     let [Record::Finish(finish)] = records[..] else { return None };

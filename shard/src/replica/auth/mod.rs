@@ -11,8 +11,8 @@
 //!
 //! None of this costs anything while authentication is off.
 //!
-//! A request may have to wait for its token's log entry, or for its token's signature to be
-//! verified.
+//! A request may have to wait for its token's log entry, for its token's signature to be verified, or
+//! for its group to follow the default keyspace's authentication (`inheritor.rs`).
 //!
 //! Invariant: a request that waits holds back the later requests on the same client stream, so
 //! they stay in order.
@@ -21,8 +21,8 @@
 
 mod hash_queue;
 mod held;
+mod inheritor;
 pub(super) mod isolation;
-pub(super) mod open_keyspace;
 mod passwords;
 mod proofs;
 mod signed;
@@ -36,7 +36,7 @@ use api::{Access, Reject, Response};
 use engine::auth::{Auth, LostAccess, ROOT};
 use engine::engine::Engine;
 use held::{Awaited, Due, HeldCalls};
-use open_keyspace::OpenKeyspace;
+use inheritor::Inheritor;
 use passwords::{LoginFor, Passwords};
 use raft::RaftNode;
 use signed::{Signed, SignedTokens};
@@ -66,7 +66,7 @@ pub(super) enum Admission {
     Refused(Call, Reject),
     /// No memory is left to hold it while its token is checked.
     Busy(Call),
-    /// It is beyond a limit that the operator has set.
+    /// It is beyond a limit that the operator has set, or this member cannot serve it now.
     Limited(Call, Unavailable),
 }
 
@@ -76,7 +76,7 @@ pub(super) struct Authenticator {
     signed: SignedTokens,
     passwords: Passwords,
     held: HeldCalls,
-    pub open_keyspace: OpenKeyspace,
+    pub inheritor: Inheritor,
     pub tickets: Tickets,
 }
 
@@ -97,8 +97,8 @@ impl Authenticator {
     }
 
     #[inline]
-    pub fn has_held_calls(&self) -> bool {
-        !self.held.is_empty()
+    pub fn may_hold_calls(&self) -> bool {
+        !self.held.is_empty() || self.inheritor.is_unsettled()
     }
 
     #[inline]
@@ -107,7 +107,7 @@ impl Authenticator {
     }
 
     pub fn next_wake_us(&self) -> Option<u64> {
-        self.held.next_deadline_us()
+        self.held.next_deadline_us().into_iter().chain(self.inheritor.next_wake_us()).min()
     }
 
     /// The user of a known token, for a log line.
@@ -141,7 +141,11 @@ impl Authenticator {
         let applied_index = |origin, call: &Call| {
             if cx.sends_call_away(origin, call) { u64::MAX } else { cx.engine.applied_index() }
         };
-        self.held.take_due(applied_index, &self.signed, cx.step.now_us())
+        self.held.take_due(
+            applied_index,
+            (&self.signed, !self.inheritor.is_unsettled()),
+            cx.step.now_us(),
+        )
     }
 
     /// Keeps the writes of clients that have left from being proposed, and their logins from being checked.
@@ -153,6 +157,9 @@ impl Authenticator {
     pub fn resume(&mut self, cx: &mut Context, reads: &ReadQueue, due: Due) -> Admission {
         match due.is_ready {
             true => self.authenticate(cx, reads, due.origin, due.claim, due.call),
+            false if self.inheritor.is_unsettled() => {
+                Admission::Limited(due.call, Unavailable::Behind)
+            }
             false => Admission::Refused(due.call, Reject::InvalidAuthToken),
         }
     }
@@ -227,6 +234,9 @@ impl Authenticator {
             }
             Claim::LoggedIn(_) | Claim::Anonymous => Identity::Anonymous,
         };
+        if self.inheritor.is_unsettled() && self.inheritor.delays(cx, &call, &identity) {
+            return self.hold(cx, Awaited::Inheritance, origin, claim, call);
+        }
         Admission::Admitted(call, identity)
     }
 
@@ -292,7 +302,10 @@ impl Authenticator {
         // Followers must not go on serving by the old rules, so the commit notice is not held back.
         cx.raft.broadcast_commit();
         cx.step.run_again();
-        let Response::Authenticated { name, token, .. } = response else { return };
+        let Response::Authenticated { name, token, .. } = response else {
+            // The member's summary shows how each group is protected.
+            return cx.step.refresh_gauges();
+        };
         let user = cx.engine.auth().users().get(name).expect("the user was just given a token");
         let expires_us = cx.step.now_us() + cx.config.clients.auth_token_ttl_us;
         self.tokens.insert(token, (name, &user.password_hash), expires_us);
@@ -339,20 +352,37 @@ impl Authenticator {
                 }
                 None => return Some(Outcome::Refused(Reject::RoleNotFound)),
             },
-            AuthCall::Authenticate { name, password } => {
-                let begun = self.passwords.begin_login(cx, origin, name, password, LoginFor::Token);
-                return begun.err().map(Outcome::Refused);
-            }
-            AuthCall::Login { name, password, proof } => {
-                let login_for = LoginFor::Connection(proof.map(|proof| *proof));
-                let begun = self.passwords.begin_login(cx, origin, name, password, login_for);
-                return begun.err().map(Outcome::Refused);
+            AuthCall::Authenticate { .. } | AuthCall::Login { .. } => {
+                return self.log_in(cx, origin, call);
             }
             AuthCall::UserAdd { .. } | AuthCall::UserChangePassword { .. } => {
                 unreachable!("{call:?} is not a read")
             }
         };
         Some(Outcome::Auth(response))
+    }
+
+    fn log_in(&mut self, cx: &mut Context, origin: Origin, call: AuthCall) -> Option<Outcome> {
+        let (AuthCall::Authenticate { name, .. } | AuthCall::Login { name, .. }) = &call else {
+            unreachable!("{call:?} is not a login")
+        };
+        let auth = cx.engine.auth();
+        let user = auth.users().get(name).filter(|_| auth.is_enabled());
+        let stored = user.map_or("", |user| &user.password_hash);
+        let Some(hash) = self.inheritor.hash_to_compare(cx, name, stored) else {
+            let held =
+                self.hold(cx, Awaited::Inheritance, origin, Claim::Anonymous, Call::Auth(call));
+            return matches!(held, Admission::Busy(_))
+                .then_some(Outcome::Failed(Unavailable::Busy));
+        };
+        let (given, login_for) = match call {
+            AuthCall::Authenticate { name, password } => ((name, password), LoginFor::Token),
+            AuthCall::Login { name, password, proof } => {
+                ((name, password), LoginFor::Connection(proof.map(|proof| *proof)))
+            }
+            _ => unreachable!("it is a login"),
+        };
+        self.passwords.begin_login(cx, origin, given, hash, login_for).err().map(Outcome::Refused)
     }
 }
 

@@ -9,7 +9,6 @@ use api::{AuthChange, Charge, Command, LoginKey, LoginProof, Reject, tree_entry_
 use engine::command;
 
 use super::hash_queue::{Attempt, HashQueue, Job};
-use super::isolation::hash_to_compare;
 use super::proofs;
 use super::signed::SignedTokens;
 use crate::call::{AuthCall, AuthResponse, Login, Origin, Outcome, ProposalClass, Unavailable};
@@ -135,13 +134,13 @@ impl Passwords {
         cx.step.run_again();
     }
 
-    /// Compares the password that a user gave with its hash.
+    /// Compares the password that a user gave with `compared_hash`.
     pub fn begin_login(
         &mut self,
         cx: &mut Context,
         origin: Origin,
-        name: String,
-        password: String,
+        (name, password): (String, String),
+        compared_hash: String,
         login_for: LoginFor,
     ) -> Result<(), Reject> {
         let auth = cx.engine.auth();
@@ -149,18 +148,20 @@ impl Passwords {
             return Err(Reject::AuthNotEnabled);
         }
         let user = auth.users().get(&name).ok_or(Reject::AuthFailed)?;
-        if user.password_hash.is_empty() {
+        if compared_hash.is_empty() {
             return Err(Reject::NoPasswordUser);
         }
-        let attempt = Attempt { name, password_hash: user.password_hash.clone(), password };
+        let attempt =
+            Attempt { name, password_hash: user.password_hash.clone(), compared_hash, password };
         if let (LoginFor::Connection(Some(proof)), Some(key)) = (&login_for, cx.engine.login_key())
-            && proofs::holds(&cx.config, key, &attempt, proof)
+            && proofs::holds(key, &attempt, proof)
         {
             cx.respond(origin, login_outcome(cx, &attempt, true));
             return Ok(());
         }
         // Each waiter pays for the job, because the others may leave. The driver gets a copy of the texts.
-        let texts = [&attempt.name, &attempt.password_hash, &attempt.password];
+        let texts =
+            [&attempt.name, &attempt.password_hash, &attempt.compared_hash, &attempt.password];
         let size_bytes =
             JOB_BYTES + WAITER_BYTES + 2 * texts.map(String::capacity).iter().sum::<usize>();
         let Some(charge) = cx.charge_call(&Identity::Anonymous, size_bytes, |_| Some(Pool::Logins))
@@ -173,8 +174,7 @@ impl Passwords {
             waiters.push(waiter);
             return Ok(());
         }
-        let password_hash =
-            hash_to_compare(&cx.config, &attempt.name, attempt.password_hash.clone());
+        let password_hash = attempt.compared_hash.clone();
         let job = PasswordJob::Compare { password: attempt.password.clone(), password_hash };
         self.queue.push(origin, Some(attempt), job, waiter);
         cx.step.run_again();
@@ -261,7 +261,7 @@ fn login_outcome(cx: &Context, attempt: &Attempt, wants_proof: bool) -> Outcome 
     Outcome::Auth(AuthResponse::LoggedIn {
         revision: cx.engine.revision(),
         login: Arc::new(Login { name: name[..].into(), password_hash: password_hash.clone() }),
-        proof: key.map(|key| Box::new(proofs::make(&cx.config, key, attempt))),
+        proof: key.map(|key| Box::new(proofs::make(key, attempt))),
     })
 }
 

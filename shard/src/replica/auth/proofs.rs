@@ -12,13 +12,11 @@ use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
 use super::hash_queue::Attempt;
-use super::isolation::hash_to_compare;
-use crate::config::Config;
 
-fn mac(config: &Config, key: &LoginKey, attempt: &Attempt) -> Hmac<Sha256> {
-    let Attempt { name, password_hash, password } = attempt;
+fn mac(key: &LoginKey, attempt: &Attempt) -> Hmac<Sha256> {
+    let Attempt { name, compared_hash, password, .. } = attempt;
     let mut mac = Hmac::new_from_slice(&key.0).expect("HMAC takes any key");
-    for text in [name, &hash_to_compare(config, name, password_hash.clone()), password] {
+    for text in [name, compared_hash, password] {
         mac.update(&(text.len() as u64).to_le_bytes());
         mac.update(text.as_bytes());
     }
@@ -26,15 +24,10 @@ fn mac(config: &Config, key: &LoginKey, attempt: &Attempt) -> Hmac<Sha256> {
 }
 
 /// The proof for an attempt whose password has matched.
-pub(super) fn make(config: &Config, key: &LoginKey, attempt: &Attempt) -> LoginProof {
-    LoginProof(mac(config, key, attempt).finalize().into_bytes().into())
+pub(super) fn make(key: &LoginKey, attempt: &Attempt) -> LoginProof {
+    LoginProof(mac(key, attempt).finalize().into_bytes().into())
 }
 
-pub(super) fn holds(
-    config: &Config,
-    key: &LoginKey,
-    attempt: &Attempt,
-    proof: &LoginProof,
-) -> bool {
-    mac(config, key, attempt).verify_slice(&proof.0).is_ok()
+pub(super) fn holds(key: &LoginKey, attempt: &Attempt, proof: &LoginProof) -> bool {
+    mac(key, attempt).verify_slice(&proof.0).is_ok()
 }

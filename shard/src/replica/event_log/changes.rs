@@ -7,7 +7,9 @@
 
 use api::keyspace::KeyspaceRecord;
 use api::policy::{Configuration, RecordChange};
+use api::protection::Protection;
 use api::{Access, AlarmType, AuthChange, Member};
+use engine::engine::Engine;
 use serde_json::{Value, json};
 
 use super::Line;
@@ -51,7 +53,7 @@ pub(super) fn of_auth(change: &AuthChange<'_>) -> Option<Line> {
         AuthChange::RoleRevokePermission { role, key, range_end } => {
             ("revoked a permission on range", range(role, key, range_end))
         }
-        AuthChange::Authenticate { .. } => return None,
+        AuthChange::Authenticate { .. } | AuthChange::Logout { .. } => return None,
     };
     Some(Line::info(message, fields))
 }
@@ -66,6 +68,19 @@ pub(super) fn of_keyspace(name: &str, record: Option<&KeyspaceRecord>) -> Line {
         ("auth-enabled", json!(record.root_password_hash.is_some())),
     ]);
     Line::info("created a keyspace", fields)
+}
+
+pub(super) fn of_protection(protection: &Protection) -> Line {
+    match protection {
+        Protection::Begin { open } => Line::info(
+            "from now on, the default keyspace's authentication reaches every keyspace that is not marked open",
+            vec![("marked-open", json!(open.len()))],
+        ),
+        Protection::Inherit { inheritance, .. } => Line::info(
+            "the keyspace followed a change of the cluster's authentication",
+            vec![("rule", json!(format!("{:?}", inheritance.rule).to_lowercase()))],
+        ),
+    }
 }
 
 /// The line for a keyspace whose settings were changed.
@@ -147,12 +162,20 @@ pub(super) fn of_members(config: &Config, before: &[Member], after: &[Member]) -
     lines
 }
 
-/// One line for each difference between two lists of alarms.
-pub(super) fn of_alarms(before: &[(u64, AlarmType)], after: &[(u64, AlarmType)]) -> Vec<Line> {
+/// One line for each difference between an earlier list of alarms and the store's.
+pub(super) fn of_alarms(before: &[(u64, AlarmType)], engine: &Engine) -> Vec<Line> {
+    let after = engine.alarms();
     let raised = after.iter().filter(|alarm| !before.contains(alarm));
-    let raised = raised.map(|alarm| Line::warn("alarm raised", raised_alarm_fields(*alarm)));
+    let raised = raised.map(|it| Line::warn("alarm raised", raised_alarm_fields(*it, engine)));
     let disarmed = before.iter().filter(|alarm| !after.contains(alarm));
     raised.chain(disarmed.map(|alarm| Line::info("alarm disarmed", alarm_fields(*alarm)))).collect()
+}
+
+pub(super) fn of_ended_alarm(alarm: (u64, AlarmType)) -> Line {
+    Line::info(
+        "alarm ended, because its member has space again or was removed",
+        alarm_fields(alarm),
+    )
 }
 
 fn alarm_fields((member_id, alarm): (u64, AlarmType)) -> Vec<(&'static str, Value)> {
@@ -164,16 +187,19 @@ fn alarm_fields((member_id, alarm): (u64, AlarmType)) -> Vec<(&'static str, Valu
 }
 
 /// The fields of an alarm that is up, with what to do about it.
-pub(super) fn raised_alarm_fields(alarm: (u64, AlarmType)) -> Vec<(&'static str, Value)> {
+pub(super) fn raised_alarm_fields(
+    alarm: (u64, AlarmType),
+    engine: &Engine,
+) -> Vec<(&'static str, Value)> {
+    let free = "delete keys and compact, raise --quota-backend-bytes (for a created keyspace, with \
+                `corestone ctl keyspace update`), or free disk space";
+    let disarm = "then run `corestone ctl alarm disarm`";
     let remedy = match alarm.1 {
-        AlarmType::NoSpace => {
-            "delete keys and compact, raise --quota-backend-bytes (for a created keyspace, with \
-             `corestone ctl keyspace update`), or free disk space; then run \
-             `corestone ctl alarm disarm`"
+        AlarmType::NoSpace if engine.transient_alarms().contains(&alarm.0) => {
+            format!("{free}; the alarm then ends by itself")
         }
-        AlarmType::Corrupt => {
-            "replace the member whose store is corrupt, then run `corestone ctl alarm disarm`"
-        }
+        AlarmType::NoSpace => format!("{free}; {disarm}"),
+        AlarmType::Corrupt => format!("replace the member whose store is corrupt, {disarm}"),
     };
     [alarm_fields(alarm), vec![("remedy", json!(remedy))]].concat()
 }

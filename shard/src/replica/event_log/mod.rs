@@ -15,7 +15,7 @@
 mod backups;
 mod changes;
 
-use api::{AlarmType, Command, Member, Response};
+use api::{AlarmAction, AlarmType, Command, Member, Response};
 use backups::Backups;
 use engine::command;
 use engine::engine::{Engine, Outcome};
@@ -109,7 +109,7 @@ impl EventLog {
             fields,
         );
         for alarm in cx.engine.alarms() {
-            fx.warn("an alarm is still raised", changes::raised_alarm_fields(*alarm));
+            fx.warn("an alarm is still raised", changes::raised_alarm_fields(*alarm, &cx.engine));
         }
     }
 
@@ -184,11 +184,21 @@ impl EventLog {
             (Command::KeyspaceConfigure(it), _) => {
                 vec![changes::of_configuration(it, cx.engine.keyspace(&it.name).map(|it| &**it))]
             }
+            (Command::Protection(protection), _) => vec![changes::of_protection(protection)],
             (Command::RootReset(root), _) => {
                 let fields = vec![("root-cn", text(&root.common_name))];
                 vec![Line::info("the operator reset the credentials of root", fields)]
             }
-            (Command::Alarm { .. }, _) => self.take_alarm_changes(&cx.engine),
+            (
+                Command::SpaceAlarm { action: AlarmAction::Deactivate, .. },
+                Response::Alarm { touched: Some(ended), .. },
+            ) => {
+                self.alarms.retain(|alarm| alarm != ended);
+                vec![changes::of_ended_alarm(*ended)]
+            }
+            (Command::Alarm { .. } | Command::SpaceAlarm { .. }, _) => {
+                self.take_alarm_changes(&cx.engine)
+            }
             _ => {
                 let members = cx.engine.members().expect("the member records were verified");
                 member_lines(&cx.config, cx.members.list(), &members)
@@ -223,7 +233,7 @@ impl EventLog {
 
     fn take_alarm_changes(&mut self, engine: &Engine) -> Vec<Line> {
         let before = std::mem::replace(&mut self.alarms, engine.alarms().to_vec());
-        changes::of_alarms(&before, &self.alarms)
+        changes::of_alarms(&before, engine)
     }
 
     /// Logs the progress of backups. Call it once at the end of each step.

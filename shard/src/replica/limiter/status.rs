@@ -67,6 +67,7 @@ impl Replica {
             is_read_only: policy.is_read_only,
             only_warns: policy.only_warns,
             requires_auth: policy.requires_auth,
+            is_open: policy.is_open,
             limits,
         }
     }

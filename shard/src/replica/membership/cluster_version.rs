@@ -5,7 +5,8 @@
 //! [`ClusterVersion::OLDEST_SERVED`] by itself, as a part of each group's start. Until then its replica votes,
 //! replicates and repairs, and its clients wait.
 //!
-//! An operator requests any higher version for the default keyspace. The other keyspaces then follow.
+//! An operator requests any higher version for the default keyspace (`oversight/protection.rs`). The other
+//! keyspaces then follow.
 //!
 //! Invariants:
 //! - A replica serves only at `OLDEST_SERVED` or above, and only once its store has an identity.
@@ -23,12 +24,10 @@ use std::collections::BTreeMap;
 use api::{ClusterVersion, Command};
 use serde_json::json;
 
-use crate::call::{Origin, Outcome, ProposalClass, Unavailable};
+use crate::call::Unavailable;
 use crate::effect::Effects;
 use crate::replica::state::context::{Context, Stage};
-use crate::replica::state::identity::Identity;
-use crate::replica::write::Writes;
-use crate::replica::write::propose::{Proposals, encoded};
+use crate::replica::write::propose::Proposals;
 
 /// What a replica knows of versions, besides the one that its store has applied.
 #[derive(Debug, Default)]
@@ -116,17 +115,10 @@ impl Versions {
         !is_due
     }
 
-    /// Proposes the switch to the newest version, on an operator's request.
-    pub fn upgrade(&self, cx: &mut Context, writes: &mut Writes, origin: Origin) {
-        if cx.engine.cluster_version() == ClusterVersion::NEWEST {
-            return cx.respond(origin, Outcome::Upgraded(ClusterVersion::NEWEST));
-        }
+    /// Why the operator cannot switch to the newest version now.
+    pub fn check_members(&self, cx: &Context) -> Result<(), Unavailable> {
         let ids = cx.members.list().iter().map(|member| member.id);
-        if let Err(why) = self.check_upgrade(ids.filter(|id| *id != cx.config.member_id)) {
-            return cx.fail(origin, why);
-        }
-        let command = encoded(&Command::ClusterUpgrade(ClusterVersion::NEWEST));
-        writes.submit(cx, origin, command, ProposalClass::ClusterUpgrade, &Identity::Member);
+        self.check_upgrade(ids.filter(|id| *id != cx.config.member_id))
     }
 
     /// Announces a switch that was applied or came with a snapshot, and follows the default keyspace's.

@@ -15,7 +15,9 @@ use std::collections::VecDeque;
 use api::keyspace::{DEFAULT_NAME, KeyspaceInfo, KeyspaceKind, KeyspaceOptions, is_valid_name};
 use api::keyspace::{GROUPS_MAX, SHARDS_MAX};
 use api::policy::{Configuration, RecordChange};
+use api::status::{Code, Status};
 use api::{Command, Reject};
+use engine::auth::ROOT;
 use engine::engine::Engine;
 
 use crate::call::{KeyspaceCall, KeyspaceResponse, Origin, Outcome, ProposalClass, Unavailable};
@@ -29,6 +31,11 @@ use crate::resource_plan::{ResourcePlan, Shortage};
 
 /// The most responses that wait for a catalog. Further ones are sent at once.
 const HELD_MAX: usize = 4_096;
+const MARK_NEEDS_ROOT: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: only the cluster's root can mark a keyspace open; run `auth enable` first, or use the \
+     client certificate of a user with the role root",
+);
 
 /// Proposes to create, update or drop a keyspace, or refuses the call.
 #[cold]
@@ -40,11 +47,31 @@ pub(crate) fn change(
     call: &KeyspaceCall,
     identity: &Identity,
 ) {
-    match command_of(cx, call) {
-        Ok(command) => {
-            writes.submit(cx, origin, encoded(&command), ProposalClass::Keyspace, identity);
-        }
+    match class_of(cx, call, identity).and_then(|class| Ok((command_of(cx, call)?, class))) {
+        Ok((command, class)) => writes.submit(cx, origin, encoded(&command), class, identity),
         Err(refusal) => cx.respond(origin, refusal),
+    }
+}
+
+/// Also refuses a mark of an open keyspace that the caller may not set. The store would accept it from anyone
+/// while authentication is off, and it would then outlast `auth enable`.
+fn class_of(
+    cx: &Context,
+    call: &KeyspaceCall,
+    identity: &Identity,
+) -> Result<ProposalClass, Outcome> {
+    let KeyspaceCall::Configure(it) = call else { return Ok(ProposalClass::Keyspace) };
+    let user = identity.user().and_then(|name| cx.rules().users().get(&**name));
+    let is_checked = cx.rules().is_enabled() || user.is_some_and(|user| user.roles.contains(ROOT));
+    match it.policy.is_open {
+        Some(_) if !cx.engine.is_followed() => {
+            Err(Outcome::Failed(Unavailable::ClusterVersionTooOld))
+        }
+        Some(true) if !is_checked => {
+            Err(Outcome::Keyspace(KeyspaceResponse::Failed(MARK_NEEDS_ROOT)))
+        }
+        Some(_) if !it.creates() => Ok(ProposalClass::Mark),
+        _ => Ok(ProposalClass::Keyspace),
     }
 }
 
@@ -98,6 +125,7 @@ fn command_of<'c>(cx: &Context, call: &'c KeyspaceCall) -> Result<Command<'c>, O
         | KeyspaceCall::Summary
         | KeyspaceCall::Survey
         | KeyspaceCall::Group(_)
+        | KeyspaceCall::Upgrade(_)
         | KeyspaceCall::Disarm(_) => unreachable!("{call:?} does not change the catalog"),
     };
     shortage_of(&cx.engine, &cx.members, cx.memory.shared.member.plan(), call)

@@ -1,7 +1,8 @@
 //! Connects the replicas with the member's summary (`crate::summary`). Every replica reports its state
 //! (`state.rs`). The default keyspace's also serves the calls that concern all groups: surveys
-//! (`survey.rs`), the membership changes that need one (`changes.rs`), disarming any group's alarm, and
-//! the operator's other calls about one group (`operator.rs`).
+//! (`survey.rs`), the membership changes that need one (`changes.rs`), the changes of authentication that
+//! reach other groups (`protection.rs`), disarming any group's alarm, and the operator's other calls about one
+//! group (`operator.rs`).
 //!
 //! Invariants:
 //! - Every call that waits here has a deadline, and their number is bounded.
@@ -11,6 +12,7 @@
 
 mod changes;
 mod operator;
+mod protection;
 mod state;
 mod survey;
 
@@ -53,6 +55,8 @@ pub(super) struct Oversight {
     surveys: Surveys,
     /// The callers of the promotions that other groups have yet to follow, with deadlines, by member.
     promotions: BTreeMap<u64, (Origin, u64)>,
+    /// The responses that wait until the other groups have followed a change of authentication, with deadlines.
+    unfollowed: Vec<(Origin, Outcome, u64)>,
     /// The callers of the calls that were passed on, with their deadlines, by the call's number.
     passed: BTreeMap<u64, (Origin, u64)>,
     passed_count: u64,
@@ -215,12 +219,14 @@ impl Replica {
             }
         }
         self.release_promotions();
-        let (cx, Oversight { surveys, promotions, passed, next_us, .. }) =
+        self.release_followed();
+        let (cx, Oversight { surveys, promotions, unfollowed, passed, next_us, .. }) =
             (&mut self.cx, &mut self.oversight);
         while let Some(oldest) = passed.first_entry().filter(|it| it.get().1 <= cx.step.now_us()) {
             cx.fail(oldest.remove().0, Unavailable::TimedOut);
         }
         let deadlines = promotions.values().chain(passed.values()).map(|(_, at_us)| *at_us);
+        let deadlines = deadlines.chain(unfollowed.first().map(|(.., at_us)| *at_us));
         *next_us = deadlines.chain(surveys.next_deadline_us()).min().unwrap_or(u64::MAX);
         if cx.stage() != Stage::Stopping {
             let now_us = cx.step.now_us();

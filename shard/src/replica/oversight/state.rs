@@ -5,13 +5,14 @@
 
 use api::AlarmType;
 use api::wire::Condition;
-use net::etcd::proto::corestonepb::group_summary::State;
+use net::etcd::proto::corestonepb::group_summary::{Protection, State};
 use net::etcd::proto::corestonepb::{GroupAlarm, GroupSummary};
 
 use crate::call::Message;
 use crate::config::DEFAULT_OWNER;
 use crate::effect::{Effect, Effects};
 use crate::replica::Replica;
+use crate::replica::auth::isolation::inherits_root;
 use crate::replica::state::context::Stage;
 use crate::start_wait::StartWait;
 use crate::summary::ALARMS_MAX;
@@ -85,7 +86,7 @@ impl Replica {
             || self.consensus.rollback.is_recovering()
         {
             State::CatchingUp
-        } else if !alarms.is_empty() || self.writes.quota.is_full(&cx.config, &cx.engine) {
+        } else if !alarms.is_empty() || cx.room.is_full(&cx.engine) {
             State::Alarmed
         } else {
             State::Running
@@ -93,6 +94,12 @@ impl Replica {
         let alarms = alarms.into_iter().rev().take(ALARMS_MAX).rev();
         let alarm =
             |(member_id, alarm)| GroupAlarm { member_id, is_corrupt: alarm == AlarmType::Corrupt };
+        let protection = match cx.rules().is_enabled() {
+            _ if cx.stage() == Stage::Starting || !cx.store.is_open() => Protection::Unknown,
+            false => Protection::Off,
+            true if inherits_root(cx) => Protection::InheritedRoot,
+            true => Protection::OwnRoot,
+        };
         let configuration = cx.raft.configuration();
         GroupSummary {
             id: cx.config.group,
@@ -102,6 +109,9 @@ impl Replica {
             learners: configuration.learners.iter().map(|id| id.0).collect(),
             alarms: alarms.map(alarm).collect(),
             is_restoring: cx.engine.is_importing(),
+            protection: protection.into(),
+            rule: cx.engine.inheritance().rule as i32,
+            root_revision: cx.engine.inheritance().root_revision,
             ..GroupSummary::default()
         }
     }

@@ -120,6 +120,7 @@ pub(super) fn send(
                 KeyspaceResponse::Created(keyspace) => KeyspaceReply::Create(*keyspace),
                 KeyspaceResponse::Done => KeyspaceReply::Drop,
                 KeyspaceResponse::List(keyspaces) => KeyspaceReply::List(keyspaces),
+                KeyspaceResponse::Failed(status) => return outbox.error(id, &status),
                 KeyspaceResponse::Summary(_)
                 | KeyspaceResponse::Status(_)
                 | KeyspaceResponse::Access(_) => unreachable!("only gRPC has this request"),

@@ -225,6 +225,7 @@ fn decode_action(
         Method::Usage => Call::Insight(InsightCall::usage(&decode::decode_message(body)?)?.into()),
         Method::Top => Call::Insight(InsightCall::top(&decode::decode_message(body)?)?.into()),
         Method::Overview => Call::Insight(InsightCall::Overview.into()),
+        Method::Logout => super::auth::logout(body, context)?,
         Method::KeyspacesSummary => {
             Call::Keyspace(KeyspaceCall::summary(decode::decode_message(body)?))
         }
@@ -242,6 +243,9 @@ fn decode_action(
         }
         Method::KeyspacesAccess => {
             Call::Keyspace(KeyspaceCall::access(decode::decode_message(body)?)?)
+        }
+        Method::KeyspacesUpgrade => {
+            Call::Keyspace(KeyspaceCall::upgrade(decode::decode_message(body)?)?)
         }
         Method::KeyspacesDisarm => {
             Call::Keyspace(KeyspaceCall::Disarm(decode::decode_message(body)?))

@@ -131,6 +131,7 @@ pub(crate) fn encode(
             encode_members_changed(out, responder, *kind, members);
         }
         Outcome::Done
+        | Outcome::Upgraded(_)
         | Outcome::Keyspace(KeyspaceResponse::Done | KeyspaceResponse::Created(_)) => {
             encode::encode_header_only(out, None)
         }
@@ -143,7 +144,7 @@ pub(crate) fn encode(
         Outcome::Keyspace(KeyspaceResponse::Access(access)) => {
             encode::encode_message(out, &**access)
         }
-        Outcome::Upgraded(_) | Outcome::Keyspace(_) => {
+        Outcome::Keyspace(_) => {
             unreachable!("only the binary protocol has this request")
         }
         Outcome::Standby(response) => match &**response {

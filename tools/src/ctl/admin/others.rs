@@ -93,13 +93,6 @@ pub(in crate::ctl) async fn note_left_out(options: &CtlOptions, what: &str) {
 }
 
 /// Warns of the other keyspaces that are not well at an endpoint, unless the user chose a keyspace.
-pub(in crate::ctl) async fn warn_of_trouble(options: &CtlOptions) {
-    if let Ok(mut client) = AdminClient::try_connect(options).await {
-        warn_of_trouble_at(&mut client, options).await;
-    }
-}
-
-/// Like [`warn_of_trouble`], on a connection that is open.
 pub(in crate::ctl) async fn warn_of_trouble_at(client: &mut AdminClient, options: &CtlOptions) {
     if options.keyspace.is_some() {
         return;

@@ -14,6 +14,7 @@ mod free_space;
 use std::path::Path;
 use std::time::Duration;
 
+use api::keyspace::DEFAULT_NAME;
 use api::revision::Raise;
 use api::status::{
     AUTH_OLD_REVISION, Code, KEYSPACE_EXISTS, NO_SPACE, PERMISSION_DENIED, REQUEST_TOO_LARGE,
@@ -34,6 +35,7 @@ use super::admin::client::AdminClient;
 use super::admin::others::{listed, note, warn};
 use super::connection::{connect, with_keyspace};
 use super::keyspace::Settings;
+use super::keyspace_status;
 use super::options::CtlOptions;
 use crate::common::batches::{KeyspaceBackup, ShardBatch};
 use crate::common::failure::{EXIT_ERROR, Failure};
@@ -108,7 +110,13 @@ impl Restore<'_> {
         }
         let has_authentication = backup.has_authentication();
         let remedy = format!("run `corestone ctl keyspace drop {name}` and restore it again");
-        let header = settings.create(name, shape, None, options).await;
+        let is_open = match settings.policy.open {
+            Some(given) => given,
+            None => {
+                backup.settings().is_some_and(|it| it.is_open) && may_mark(name, options).await?
+            }
+        };
+        let header = settings.create(name, shape, (None, is_open), options).await;
         let header = header.map_err(|(failure, may_exist)| {
             let advice = match may_exist {
                 _ if failure.is(&KEYSPACE_EXISTS) => format!(
@@ -147,13 +155,27 @@ impl Restore<'_> {
             (true, false) if root.is_none() => {
                 note("authentication is on in it, with the users and passwords of the backup");
             }
-            (false, true) => warn(&format!(
+            (false, true) if !is_open => warn(&format!(
                 "authentication was off in {name} and is now on, with the password of the cluster's root"
             )),
             _ => {}
         }
         Ok(header)
     }
+}
+
+/// Whether a keyspace that its backup marks as open gets that mark, which only the cluster's root can set.
+async fn may_mark(name: &str, options: &CtlOptions) -> Result<bool, Failure> {
+    let mut client = AdminClient::connect(options).await?;
+    let is_protected = keyspace_status::fetch(&mut client, DEFAULT_NAME).await?[0].is_auth_enabled;
+    match is_protected {
+        true => note(&format!("{name} is marked open, as it was when it was saved")),
+        false => warn(&format!(
+            "{name} was marked open, which needs authentication in this cluster; after `auth enable`, run \
+             `corestone ctl keyspace update {name} --open`"
+        )),
+    }
+    Ok(is_protected)
 }
 
 async fn configure(requests: Vec<ConfigureRequest>, options: &CtlOptions) -> Result<(), Failure> {
