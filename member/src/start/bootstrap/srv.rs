@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! - A member's URL is the record's target and port, so all members compute etcd's IDs.
-//! - A target that does not resolve is left out, as in etcd, but only after waiting for it.
+//! - A new cluster leaves no target out. etcd drops those that do not resolve, so members that start before their
+//!   peers' names exist form clusters of their own, which all take writes.
 //!
 //! Source: RFC 2782; etcd's `client/pkg/srv/srv.go`.
 
@@ -17,8 +18,8 @@ use super::block_on;
 use super::names::NameWait;
 use crate::base::error::StartError;
 use crate::base::log::Logger;
-use crate::config::Settings;
 use crate::config::initial_cluster::{InitialCluster, Unresolved, addresses_of};
+use crate::config::{ClusterState, Settings};
 use crate::remote::grpc_client::srv_targets;
 
 /// A record whose target has resolved.
@@ -63,12 +64,14 @@ pub(super) fn discover(
             }
             return Err(StartError::Bootstrap(reason));
         };
-        for Unresolved { url, error } in &found.unresolved {
-            logger.warn(
-                "leaving a host that does not resolve out of the initial cluster; if other members \
-                 include it, they form a different cluster",
-                &[("url", json!(url)), ("error", json!(error))],
-            );
+        // A member that joins compares its list with the cluster's.
+        if let (Some(unresolved), ClusterState::New) =
+            (found.unresolved.first(), settings.cluster_state)
+        {
+            return Err(StartError::Bootstrap(format!(
+                "{unresolved}; without that host, this member could form another cluster than its \
+                 peers, so publish its address or remove its SRV record"
+            )));
         }
         for entry in &entries {
             logger.info("got bootstrap from DNS for etcd-server", &[("node", json!(entry))]);

@@ -154,3 +154,16 @@ fn names_that_resolve_late_are_waited_for() {
         membership_of(&mut members);
     });
 }
+
+#[test]
+fn a_member_forms_no_cluster_without_a_target_that_does_not_resolve() {
+    with_private_dns(|zone| {
+        let mut members = ["a", "b"].map(discovering);
+        zone.add_host(&host_of(&members[0]));
+        add_records(zone, "_etcd-server", &members);
+        assert_refused(&mut members[0], "publish its address or remove its SRV record");
+        zone.add_host(&host_of(&members[1]));
+        members.iter_mut().for_each(Member::spawn);
+        assert_eq!(membership_of(&mut members).1.len(), 2);
+    });
+}
