@@ -9,6 +9,12 @@ use crate::restore::SnapshotError;
 /// Why an import fails, or why a member does not start beside etcd's data.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ImportError {
+    #[error(
+        "--import-etcd-data finds no member/snap/db in {}, so this member would begin an empty \
+         store; correct --data-dir or mount its disk, or remove the flag to start empty",
+        .0.display()
+    )]
+    Absent(PathBuf),
     #[error("{} is locked, so etcd is still running; stop it first", .0.display())]
     Running(PathBuf),
     #[error("cannot read {}: {error}", path.display())]

@@ -35,7 +35,7 @@ use shard::start_wait::StartWait;
 
 use crate::base::error::{DirectoryError, StartError, system};
 use crate::base::log::Logger;
-use crate::config::Settings;
+use crate::config::{ClusterState, Settings};
 use crate::files::data_directory::contents::{ETCD_DATABASE_IN_MEMBER, IMPORT_STAGING_NAME};
 use crate::files::data_directory::{IDENTITY_NAME, write_identity};
 use crate::files::identity::{Identity, StoredOrigin};
@@ -61,14 +61,12 @@ pub(crate) fn prepare_directory(
         Some(location) if settings.imports_etcd_data || location.is_fresh_restore() => {
             import(settings, &location, cores, early, logger)
         }
-        None if settings.imports_etcd_data => {
-            let message = "--import-etcd-data found no member/snap/db; if etcd's data is expected \
-                           here, stop this member and correct --data-dir";
-            logger.warn(
-                message,
-                &[("data-dir", json!(settings.data_directory.display().to_string()))],
-            );
-            Ok(())
+        // A member that joins, or that follows a source, gets its data from there.
+        None if settings.imports_etcd_data
+            && settings.cluster_state == ClusterState::New
+            && settings.follow.is_none() =>
+        {
+            Err(ImportError::Absent(settings.data_directory.clone()))
         }
         _ => Ok(()),
     };

@@ -337,3 +337,18 @@ fn corrupt_files_are_refused_without_a_panic_and_leave_no_member() {
     }
     member.restart();
 }
+
+#[test]
+fn an_import_that_finds_nothing_starts_no_empty_cluster_but_joins_one() {
+    let mut member = Member::unstarted(&CORESTONE, &["--import-etcd-data"]);
+    assert_refused(&mut member, "would begin an empty store");
+
+    let first = Member::start(&CORESTONE, FLAGS);
+    put(&first, "kept");
+    call(&first, "Cluster.MemberAdd", &format!("peerURLs: {:?}", member.peer_url()));
+    member.add_flag("--name=second");
+    let members = format!("{}={},second={}", first.name(), first.peer_url(), member.peer_url());
+    member.set_initial_cluster(&members, true);
+    member.restart();
+    assert!(has_key(&member, "kept"));
+}
