@@ -14,6 +14,7 @@ use super::adapter::GrpcAdapter;
 use super::admin::others::warn;
 use super::arguments::CtlArguments;
 use super::grpc;
+use super::program::Program;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
 use crate::common::security::SecurityArguments;
 
@@ -32,7 +33,7 @@ pub(super) async fn endpoints(
         if !arguments.endpoints.is_empty() {
             warn("the given endpoints are ignored, because DNS discovery is set too");
         }
-        let found = timeout(limit, discover(arguments)).await;
+        let found = timeout(limit, discover(arguments, takes_plaintext(arguments)?)).await;
         return found
             .unwrap_or_else(|_| Err("the DNS server does not respond".to_owned()))
             .map_err(|why| {
@@ -62,14 +63,23 @@ fn normalize<'a>(list: impl Iterator<Item = &'a str>) -> Result<Vec<String>, Fai
     Ok(endpoints)
 }
 
-async fn discover(arguments: &CtlArguments) -> Result<Vec<String>, String> {
+/// Whether discovered endpoints may lack TLS. If a flag asks for TLS, a record must not turn it off, because the
+/// password and the values would then travel in plain text.
+fn takes_plaintext(arguments: &CtlArguments) -> Result<bool, Failure> {
+    let mut options = Options::default();
+    arguments.security.apply_tls(&mut options)?;
+    let asks_for_tls = options.tls.is_some() || !arguments.insecure_transport;
+    Ok(arguments.insecure_discovery && (!asks_for_tls || arguments.program == Program::Etcdctl))
+}
+
+async fn discover(arguments: &CtlArguments, takes_plaintext: bool) -> Result<Vec<String>, String> {
     let CtlArguments { discovery_srv: domain, discovery_srv_name: name, .. } = arguments;
     let suffix = if name.is_empty() { String::new() } else { format!("-{name}") };
     let (mut urls, mut errors) = (Vec::new(), Vec::new());
     for (ssl, scheme) in [("-ssl", "https"), ("", "http")] {
         let service = format!("_etcd-client{ssl}{suffix}._tcp.{domain}");
         match srv_targets(&service).await? {
-            Ok(_) if ssl.is_empty() && !arguments.insecure_discovery => {
+            Ok(_) if ssl.is_empty() && !takes_plaintext => {
                 warn(&format!("{service} is ignored, because its endpoints have no TLS"));
             }
             Ok(found) => {

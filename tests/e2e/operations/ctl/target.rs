@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use kit::process::{Member, corestone_binary};
+use kit::process::{IoDriver, Member, Program, corestone_binary};
 use kit::tool::{Outcome, Running, Tool, member};
 use kit::wait::TIMEOUT;
 
@@ -112,6 +112,37 @@ fn secure_discovery_stays_in_its_domain() {
         ctl.ok("get a -d known.test");
         ctl.ok("get a -d unknown.test --insecure-discovery=false");
         ctl.fails("get a -d known.test --insecure-discovery=false", 1, "is outside");
+    });
+}
+
+#[test]
+fn a_member_with_the_default_ports_can_get_a_peer() {
+    with_private_dns(|_| {
+        let folder = tempfile::tempdir().unwrap();
+        let mut command = Command::new(corestone_binary());
+        let _first = Running::start(command.args(["--cores=1", "--data-dir"]).arg(folder.path()));
+        ctl("").ok("keyspace create orders --shards=2");
+        let mut second = Member::unstarted(&Program::Corestone(IoDriver::Portable), &["--cores=2"]);
+        let url = second.peer_url();
+        ctl("").ok(&format!("member add second --learner --peer-urls={url}"));
+        second.set_name("second");
+        second.set_initial_cluster(&format!("default=http://localhost:2380,second={url}"), true);
+        second.restart();
+        ctl("").ok("cluster check --wait=1m");
+    });
+}
+
+#[test]
+fn a_record_does_not_turn_off_the_tls_that_a_flag_asks_for() {
+    with_private_dns(|zone| {
+        let _member = named("plain", &[ON_2379]);
+        zone.add_host("a.plain.test");
+        zone.add_service("_etcd-client._tcp.plain.test", &[("a.plain.test".to_owned(), 2379)]);
+        let ctl = ctl("").with("--discovery-srv=plain.test");
+        for flag in ["--insecure-skip-tls-verify", "--insecure-transport=false"] {
+            ctl.fails(&format!("put name sent {flag}"), 1, "its endpoints have no TLS");
+        }
+        assert_eq!(reached(&ctl), "plain");
     });
 }
 
