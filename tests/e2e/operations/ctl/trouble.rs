@@ -44,16 +44,12 @@ fn corestone_in_trouble() {
 fn a_member_without_a_quorum_saves_a_backup_and_says_what_its_start_waits_for() {
     let mut cluster = Cluster::start(&CORESTONE, 2, &[]);
     let (ctl, folder) = (Tool::ctl_at(&cluster.client_url(0)), tempfile::tempdir().unwrap());
-    let save = format!("snapshot save {}", folder.path().join("backup.db").display());
-    let warns = || {
-        let saving = ctl.start(&save);
-        let warning = saving.stderr.wait_for("may be behind", MINUTE);
-        saving.ends_with(0, "");
-        warning.is_some()
-    };
-    assert!(!warns());
+    let [current, behind] = ["current.db", "behind.db"].map(|name| folder.path().join(name));
+    ctl.ok(&format!("snapshot save {}", current.display()));
     cluster.member(1).kill();
-    assert!(warns());
+    // A job must not take this backup for a current one.
+    ctl.fails(&format!("snapshot save {}", behind.display()), 5, "may be behind");
+    Tool::corestone().ok(&format!("snapshot status {}", behind.display()));
     cluster.member(0).kill();
     cluster.member(0).spawn();
     let log = cluster.members()[0].log();

@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use api::keyspace::DEFAULT_NAME;
 use clap::Subcommand;
-use keyspace::Selected;
+use keyspace::{NO_QUORUM, Saved, Selected};
 
 use super::client::within;
-use super::others::{self, warn};
+use super::others::{self, note, warn};
 use super::{exactly, refuse};
 use crate::common::directions::is_archive;
 use crate::common::failure::{Cause, EXIT_INTERRUPTED, Failure};
@@ -28,8 +28,9 @@ use crate::common::part_file::PartFile;
 use crate::common::signals::StopSignals;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::local::Replaced;
-use crate::ctl::options::CtlOptions;
+use crate::ctl::options::{CtlOptions, names_other};
 use crate::ctl::output::LINE;
+use crate::ctl::program::Program;
 
 #[derive(Clone, Debug, Subcommand)]
 pub(in crate::ctl) enum SnapshotCommand {
@@ -60,7 +61,7 @@ pub(super) async fn run(command: SnapshotCommand, ctl: &Invocation) -> Result<()
         unreachable!("the others are local")
     };
     let [path] = exactly(words, "snapshot save expects one argument <filename>")?;
-    if all && ctl.arguments.keyspace.as_ref().is_some_and(|name| !name.is_empty()) {
+    if all && names_other(ctl.arguments.keyspace.as_deref()) {
         return Err(refuse("--all saves every keyspace; remove it or --keyspace"));
     }
     if options.endpoints.len() != 1 {
@@ -72,7 +73,7 @@ pub(super) async fn run(command: SnapshotCommand, ctl: &Invocation) -> Result<()
     let save = async {
         match all {
             true => all::save(&path, options, |line| printer.show(&line)).await.map(|()| None),
-            false => save_one(&path, options).await.map(Some),
+            false => save_one(&path, options, ctl.arguments.program).await.map(Some),
         }
     };
     let mut signals = StopSignals::catch()?;
@@ -101,15 +102,20 @@ pub(super) async fn run(command: SnapshotCommand, ctl: &Invocation) -> Result<()
 }
 
 /// Saves the selected keyspace or shard, and returns the storage version that the member reported.
-async fn save_one(path: &Path, options: &CtlOptions) -> Result<String, Failure> {
+async fn save_one(path: &Path, options: &CtlOptions, program: Program) -> Result<String, Failure> {
     let selected = Selected::find(options).await?;
-    if !selected.is_several_shards() {
+    let saved = if selected.is_several_shards() {
+        selected.save_directory(path, None).await?
+    } else {
         let file = PartFile::create(path).map_err(|error| unwritable(path, &error))?;
         let download = selected.download(file).await?;
         let version = download.version.clone();
-        return newer::commit(download, path).map(|()| version);
-    }
-    let saved = selected.save_directory(path, None).await?;
+        let mut shortfall = download.may_be_behind.then(|| NO_QUORUM.to_owned());
+        newer::commit(download, path)?;
+        // etcdctl succeeds without a quorum.
+        shortfall.take_if(|_| program == Program::Etcdctl).inspect(|text| note(text));
+        Saved { version, shortfall }
+    };
     match saved.shortfall {
         None => Ok(saved.version),
         Some(why) => Err(failure(format!("the backup was saved at {}, but {why}", path.display()))),

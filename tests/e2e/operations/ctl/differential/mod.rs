@@ -137,7 +137,9 @@ fn without_a_quorum() {
             let expected = (!line.has("waits")).then(|| run(Client::Etcdctl));
             let check = |client: Client| match &expected {
                 _ if client == Client::Ctl && line.has("watch") => None,
-                Some(expected) if client != Client::Ctl || !line.has("login") => {
+                Some(expected)
+                    if client != Client::Ctl || !(line.has("login") || line.has("behind")) =>
+                {
                     client.difference(line, expected, &run(client))
                 }
                 _ => (run(client).code <= 0)

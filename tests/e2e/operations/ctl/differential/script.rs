@@ -13,6 +13,7 @@
 //! | `local` | The command needs no quorum |
 //! | `waits` | Without a quorum, etcdctl ignores its time limit |
 //! | `login`, `watch` | Without a quorum, `corestone ctl` keeps its released behaviour |
+//! | `behind` | Without a quorum, `corestone ctl` fails, because the result may be out of date |
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::Command;

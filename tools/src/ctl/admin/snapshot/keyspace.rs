@@ -21,9 +21,12 @@ use crate::common::part_file::PartFile;
 use crate::common::saved_settings::SavedSettings;
 use crate::common::shards::{Manifest, PartDirectory};
 use crate::ctl::admin::client::AdminClient;
-use crate::ctl::admin::others::note;
 use crate::ctl::connection::{shards_of, with_keyspace, with_shard};
 use crate::ctl::options::CtlOptions;
+
+/// What a backup lacks if it [`Download::may_be_behind`].
+pub(super) const NO_QUORUM: &str = "the member has no quorum, so the backup may be behind and lack acknowledged \
+    writes; if other members survive, save one from each and keep the highest revision";
 
 /// The keyspace or shard that the options select, at one member. All calls share a connection, because only the
 /// member that has made a cut can serve it.
@@ -53,6 +56,14 @@ pub(super) struct Saved {
     pub version: String,
     /// What it lacks, why, and what to do.
     pub shortfall: Option<String>,
+}
+
+/// The downloads of all shards.
+struct Shards {
+    version: String,
+    /// Why a shard is not of the cut.
+    why_separate: Option<String>,
+    may_be_behind: bool,
 }
 
 /// A backup whose first piece has arrived.
@@ -92,9 +103,6 @@ impl<'o> Selected<'o> {
         let history = client.call::<HistoryResponse>(Method::StandbyHistory, HistoryRequest {});
         let store = history.await.map_or(0, |history| history.identity);
         let begun = Begun::request(&client, SnapshotRequest::default()).await?;
-        if begun.first.may_be_behind {
-            note_no_quorum(self.name);
-        }
         begun.receive(file, Label { shard, shards: self.shards, store }).await
     }
 
@@ -105,7 +113,7 @@ impl<'o> Selected<'o> {
         settings: Option<SavedSettings>,
     ) -> Result<Saved, Failure> {
         let directory = PartDirectory::create(path).map_err(|error| unwritable(path, &error))?;
-        let (version, why_separate) = match self.shards {
+        let Shards { version, why_separate, may_be_behind } = match self.shards {
             1 => self.save_shards(&directory, None).await?,
             _ => self.save_at_cut(&directory).await?,
         };
@@ -113,20 +121,18 @@ impl<'o> Selected<'o> {
         let manifest =
             Manifest { keyspace, shards, is_one_moment: why_separate.is_none(), settings };
         directory.commit(&manifest).map_err(|error| unwritable(path, &error))?;
-        let shortfall = why_separate.map(|why| {
+        let separate = why_separate.map(|why| {
             format!(
                 "its {shards} shards are of separate moments, because {why}. It may hold a write to one \
                  shard and lack an earlier one to another; remove the cause, and save again"
             )
         });
-        Ok(Saved { version, shortfall })
+        let lacks = separate.into_iter().chain(may_be_behind.then(|| NO_QUORUM.to_owned()));
+        Ok(Saved { version, shortfall: lacks.reduce(|a, b| format!("{a}. Also, {b}")) })
     }
 
     /// Like [`Selected::save_shards`], with a new cut if one is possible.
-    async fn save_at_cut(
-        &self,
-        directory: &PartDirectory,
-    ) -> Result<(String, Option<String>), Failure> {
+    async fn save_at_cut(&self, directory: &PartDirectory) -> Result<Shards, Failure> {
         let client = self.client_of(0).await?;
         match cut::take(client.connection(), Purpose::Backups).await {
             Ok(cut) => tokio::select! {
@@ -134,18 +140,17 @@ impl<'o> Selected<'o> {
                 never = cut.keep(client.connection()) => match never {},
             },
             Err(status) => {
-                let (version, _) = self.save_shards(directory, None).await?;
-                Ok((version, Some(status.message().to_owned())))
+                let saved = self.save_shards(directory, None).await?;
+                Ok(Shards { why_separate: Some(status.message().to_owned()), ..saved })
             }
         }
     }
 
-    /// Returns the member's storage version and, if a shard is not of the `cut`, the reason.
     async fn save_shards(
         &self,
         directory: &PartDirectory,
         cut: Option<&Cut>,
-    ) -> Result<(String, Option<String>), Failure> {
+    ) -> Result<Shards, Failure> {
         let (mut version, mut why_separate, mut may_be_behind) = (String::new(), None, false);
         for shard in 0..self.shards {
             let (path, client) = (directory.file_of(shard), self.client_of(shard).await?);
@@ -168,10 +173,7 @@ impl<'o> Selected<'o> {
             download.file.commit().map_err(unwritable)?;
             (version, may_be_behind) = (download.version, may_be_behind || download.may_be_behind);
         }
-        if may_be_behind {
-            note_no_quorum(self.name);
-        }
-        Ok((version, why_separate))
+        Ok(Shards { version, why_separate, may_be_behind })
     }
 
     /// Logs in just before a shard's turn, because a token may not outlast the earlier downloads.
@@ -184,13 +186,6 @@ impl<'o> Selected<'o> {
             None => self.member.for_keyspace(options).await,
         }
     }
-}
-
-fn note_no_quorum(what: &str) {
-    note(&format!(
-        "the member has no quorum, so the backup of {what} may be behind and lack acknowledged writes; if \
-         other members survive, save one from each and keep the highest revision"
-    ));
 }
 
 impl Begun {
