@@ -49,6 +49,26 @@ fn every_keyspace_comes_back_after_an_empty_start() {
     }
 }
 
+#[test]
+fn a_keyspace_that_was_created_while_the_backup_was_stopped_is_not_left_out_in_silence() {
+    let (member, archive) = (start(), Archive::in_directory());
+    let backup = archive.follow(&member, &[]);
+    let before = to_time(now_us());
+    backup.catch_up("default", 0);
+    backup.stop();
+    ctl(&member).ok("keyspace create orders");
+    ctl(&member).ok("--keyspace=orders put order paid");
+    let stopped = to_time(now_us());
+    let backup = archive.follow(&member, &[]);
+    backup.catch_up("orders", 0);
+    backup.stop();
+
+    assert!(!archive.save("before", &["--all", &before]).join("orders").exists());
+    let mut restore = archive.command("restore", &[&stopped, "--all", "--output"]);
+    Outcome::checked(restore.arg(archive.scratch("stopped"))).fails_with("but lacks orders");
+    assert!(archive.scratch("stopped").join("default").exists());
+}
+
 /// What a restore of every keyspace at the archive's end prints.
 fn save_latest(archive: &Archive) -> Outcome {
     let mut latest = archive.command("restore", &["--latest", "--all", "--output"]);

@@ -18,7 +18,7 @@ use super::segment::{Base, Header, Record, Revision};
 use super::series::{SEGMENT_UNRELATED, Series, Span};
 use super::{periods, time};
 
-const UNCERTAINTY_US_MAX: i64 = 5_000_000;
+pub(super) const UNCERTAINTY_US_MAX: i64 = 5_000_000;
 
 /// What to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

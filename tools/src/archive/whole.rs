@@ -6,7 +6,8 @@
 use super::error::{ArchiveError, defect_of};
 use super::group::Group;
 use super::listing::{LISTING_PATH, Listing};
-use super::moment::Target;
+use super::moment::{Target, UNCERTAINTY_US_MAX};
+use super::periods;
 use super::series::Series;
 use super::store::Store;
 
@@ -40,6 +41,7 @@ pub(super) async fn keyspaces_at(
     all.sort();
     all.dedup_by(|a, b| a.is_sibling_of(b));
     let default = Series::open(store, &Group::default_keyspace()).await?;
+    let created_after_us = created_after_us(&default, time_of(target)).await?;
     let (mut wanted, mut absent) = (Vec::new(), Vec::new());
     for namesakes in all.chunk_by(|a, b| a.keyspace == b.keyspace) {
         let (mut candidates, mut all_series) = (Vec::new(), Vec::new());
@@ -50,6 +52,12 @@ pub(super) async fn keyspaces_at(
         let last_begin_us = begins_us.filter(|it| *it <= time_of(target)).max();
         for series in &all_series {
             let group = &series.group;
+            if time_of(target) < begin_us(series) && !group.is_default() {
+                let first = periods::read(series).await?.first().map(|it| it.from_us);
+                if created_after_us < first.unwrap_or(i64::MAX).min(begin_us(series)) {
+                    continue;
+                }
+            }
             // Release 0.2.4 may have added the keyspace after the listing was written.
             let is_unlisted = !listed.contains(group)
                 && begin_us(series) < listed_at_us
@@ -75,6 +83,24 @@ fn begin_us(series: &Series) -> i64 {
     series.spans.first().filter(|_| series.retained_from() == 1).map_or(0, |span| span.from_us)
 }
 
+/// A keyspace that the backup first saw after the returned time did not exist at `time_us`. If the backup was stopped
+/// then, each keyspace that it found at its next start may have existed.
+async fn created_after_us(default: &Series, time_us: i64) -> Result<i64, ArchiveError> {
+    let (mut next, defects) = (default.tail.clone(), &mut Vec::new());
+    while let Some(era) = next.and_then(|header| header.era) {
+        if era.from_us <= time_us {
+            let first = default.readable_header(era.sequence, era.sequence, defects).await?;
+            match first.filter(|first| time_us < first.time_us) {
+                Some(first) => return Ok(first.time_us + END_SPREAD_US),
+                None => break,
+            }
+        }
+        let before = era.sequence.saturating_sub(1);
+        next = default.readable_header(default.retained_from(), before, defects).await?;
+    }
+    Ok(time_us.saturating_sub(UNCERTAINTY_US_MAX))
+}
+
 fn time_of(target: Target) -> i64 {
     if let Target::Time { time_us, .. } = target { time_us } else { i64::MAX }
 }
@@ -94,11 +120,6 @@ fn choose(
 ) -> Option<Wanted> {
     let wanted = |target, timeline| Some(Wanted { group: series.group.clone(), target, timeline });
     match (target, gone_at_us) {
-        (Target::Time { time_us, .. }, _)
-            if time_us < begin_us(series) && !series.group.is_default() =>
-        {
-            None
-        }
         (_, None) => wanted(target, None),
         (Target::Time { time_us, .. }, Some(end_us)) if time_us <= end_us => wanted(target, None),
         _ if is_lost || time_of(target) <= series.end_us() + END_SPREAD_US => {
