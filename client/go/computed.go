@@ -52,7 +52,7 @@ type AppendResponse struct {
 type PutWithTTLRequest struct {
 	Key   string
 	Value []byte
-	TTL   time.Duration // rounded up to whole seconds, and to the cluster's minimum
+	TTL   time.Duration // must be positive; rounded up to whole seconds, and to the cluster's minimum
 }
 
 // Add adds to a counter. It may fail with [ErrNotANumber], [ErrOverflow] or [ErrOutOfBounds].

@@ -99,10 +99,21 @@ func TestAResponseMustFitItsExtendedTransaction(t *testing.T) {
 	}
 }
 
+func TestAPutWithoutItsTTLIsNotSent(t *testing.T) {
+	ctx, c, m := oneFake(t)
+	for _, err := range []error{
+		tc.ErrorOf(c.Txn(ctx, TxnRequest{Else: []Op{PutWithTTLRequest{Key: "k"}}})),
+		tc.ErrorOf(c.PutWithTTL(ctx, PutWithTTLRequest{Key: "k", TTL: -time.Second})),
+	} {
+		tc.Same(t, refusalIn(err).Code, codeInvalidArgument)
+	}
+	tc.Same(t, len(m.requests), 0)
+}
+
 func TestALatePutWithATTLKeepsItsStampAndIsRenewed(t *testing.T) {
 	t.Parallel()
 	m := stampingFake(t)
-	put, sent := begin(m.ctx, m.connect().PutWithTTL, PutWithTTLRequest{Key: "k"}), m.expect(wire.ExtendedTxn)
+	put, sent := begin(m.ctx, m.connect().PutWithTTL, PutWithTTLRequest{Key: "k", TTL: time.Second}), m.expect(wire.ExtendedTxn)
 	first, _ := sent.stamp()
 	sent.socket.Close()
 	sent = m.expect(wire.ExtendedTxn)
@@ -122,7 +133,7 @@ func TestALatePutIfAbsentFailsIfItsKeyHasExpired(t *testing.T) {
 	put := begin(m.ctx, func(ctx context.Context, r PutWithTTLRequest) (bool, error) {
 		_, created, err := c.PutWithTTLIfAbsent(ctx, r)
 		return created, err
-	}, PutWithTTLRequest{Key: "k"})
+	}, PutWithTTLRequest{Key: "k", TTL: time.Second})
 	m.expect(wire.ExtendedTxn).replyToPut(wire.AppendInts([]byte{computeLease}, 6, 0)...)
 	m.expect(wire.LeaseKeepAlive).reply(9, 1, 6, 0)
 	created, err := put()

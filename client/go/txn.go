@@ -141,7 +141,9 @@ func (p *txnPlan) add(r TxnRequest, depth int) {
 					p.err = invalid("in a sharded keyspace, the prefix of an append needs a tag in braces, as in {jobs}/")
 				}
 			case PutWithTTLRequest:
-				p.addComputed(op.Key, depth)
+				if p.addComputed(op.Key, depth); op.TTL <= 0 {
+					p.err = invalid("the put of the key %q has no TTL; set a positive one, or use a PutRequest", op.Key)
+				}
 			case ClaimRequest:
 				p.addComputed(op.Marks, depth)
 			default:

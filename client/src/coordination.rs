@@ -90,7 +90,7 @@ impl Client {
     /// deleted when the lease expires; see [`Client::keep_lease`].
     ///
     /// # Errors
-    /// See [`Client::extended_txn`].
+    /// [`Error::Status`] if `ttl_s` is below 1. See also [`Client::extended_txn`].
     pub async fn put_with_ttl(
         &self,
         key: impl AsRef<[u8]>,

@@ -81,6 +81,12 @@ async fn counts_and_appends(client: &ShardedClient) {
 }
 
 async fn puts_with_a_ttl(client: &ShardedClient) {
+    let unset = ExtendedTxn::new().then(ExtendedOp::put_with_ttl("up", "1", 0));
+    for refusal in
+        [client.extended_txn(&unset).await.err(), client.put_with_ttl("up", "1", -1).await.err()]
+    {
+        assert!(refusal.expect("a refusal").to_string().contains("at least 1 second"));
+    }
     let lease = client.put_with_ttl("up", "1", 600).await.unwrap().body;
     assert_eq!(client.put_with_ttl_if_absent("up", "2", 600).await.unwrap().body, None);
     assert_eq!(client.leases().await.unwrap().body, [lease.id]);

@@ -139,6 +139,11 @@ pub fn check_extended(extended: &ExtendedTxn<'_>, ops_max: usize) -> Result<(), 
         let rule = "corestone: the lower bound of a sum must not be above its upper bound";
         return Err(Status::fixed(Code::InvalidArgument, rule));
     }
+    if extended.all_computed().any(|(_, it)| matches!(it, Computation::Grant { ttl_s: ..1 })) {
+        let rule = "corestone: a put with a TTL needs at least 1 second; in JSON, the field is TTL, \
+                    in capitals";
+        return Err(Status::fixed(Code::InvalidArgument, rule));
+    }
     for (succeeded, ops) in [(true, &txn.success), (false, &txn.failure)] {
         let appends = extended.computed(succeeded).filter(|it| it.2 == Computation::Append);
         let keys: Vec<_> =

@@ -14,11 +14,6 @@ const IF_ABSENT_IN_TXN: Status = Status::fixed(
 const TWO_REQUESTS: Status =
     Status::fixed(Code::InvalidArgument, "corestone: an operation must have only one request");
 
-const TTL_MISSING: Status = Status::fixed(
-    Code::InvalidArgument,
-    "corestone: a put with a TTL needs the field TTL, in capitals, with at least 1 second",
-);
-
 /// Decodes a `corestonepb.AddRequest`.
 pub fn decode_add(message: &[u8]) -> Result<ExtendedTxn<'_>, Status> {
     Ok(read_add(message)?.into())
@@ -140,9 +135,6 @@ fn read_put_with_ttl(message: &[u8]) -> Result<(ExtendedOp<'_>, Option<Compare<'
             4 => if_absent = value.boolean()?,
             _ => {}
         }
-    }
-    if ttl_s < 1 {
-        return Err(TTL_MISSING);
     }
     let (target, operand) = (CompareTarget::Create, Operand::CreateRevision(0));
     let guard = if_absent.then(|| Compare { target, key, operand, ..Compare::default() });
