@@ -119,6 +119,60 @@ pub fn split_shard(text: &str) -> Option<(&str, Option<u16>)> {
     Some((name, Some(shard)))
 }
 
+/// The second label of a host name whose first label is a keyspace.
+pub const HOST_LABEL: &str = "keyspace";
+
+/// A host name of the form `NAME.keyspace.DOMAIN`, in lowercase.
+#[derive(Clone, Debug)]
+pub struct KeyspaceHost {
+    /// The first label.
+    pub keyspace: Box<str>,
+    /// What follows the second label.
+    pub domain: Box<str>,
+}
+
+impl KeyspaceHost {
+    /// Returns `None` if `name` has another form.
+    pub fn parse(name: &str) -> Option<KeyspaceHost> {
+        let (keyspace, rest) = name.split_once('.')?;
+        let (label, domain) = rest.split_once('.')?;
+        let lowercase = |text: &str| text.to_ascii_lowercase().into();
+        (label.eq_ignore_ascii_case(HOST_LABEL))
+            .then(|| KeyspaceHost { keyspace: lowercase(keyspace), domain: lowercase(domain) })
+    }
+
+    /// Whether Kubernetes may have made this name, for a namespace or a service that is called `keyspace`.
+    pub fn may_be_coincidence(&self) -> bool {
+        self.domain.split('.').take(2).any(|label| label == "svc")
+    }
+}
+
+impl std::fmt::Display for KeyspaceHost {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}.{HOST_LABEL}.{}", self.keyspace, self.domain)
+    }
+}
+
+/// Checks that the hosts of a client's endpoints all choose the same keyspace, or all none. Otherwise a
+/// client that names no keyspace would reach whichever it happens to connect to.
+///
+/// # Errors
+/// The text for the user.
+pub fn check_hosts<'a>(hosts: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
+    let keyspace_of = |host| {
+        KeyspaceHost::parse(host).filter(|it| !it.may_be_coincidence()).map(|it| it.keyspace)
+    };
+    let mut hosts = hosts.into_iter();
+    let Some(first) = hosts.next() else { return Ok(()) };
+    match hosts.find(|host| keyspace_of(host) != keyspace_of(first)) {
+        Some(other) => Err(format!(
+            "the host names {first} and {other} stand for different keyspaces; give the endpoints \
+             of one keyspace, or name the keyspace"
+        )),
+        None => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -30,7 +30,9 @@ type Config struct {
 	// Otherwise each client draws its own order, which spreads a fleet over the members.
 	KeepEndpointOrder bool
 	// Keyspace is NAME, or NAME/NUMBER for one shard alone. If it is empty, the port or the TLS
-	// server name decides, and otherwise the default keyspace is used.
+	// server name decides, and otherwise the default keyspace is used. The endpoints' host names
+	// must then agree on the keyspace. A program that reads the name from its own configuration
+	// must check that there is one.
 	Keyspace string
 	// TLS applies to all endpoints except those with the scheme http. If it is nil, only https and
 	// unixs use TLS, with the system's certificate authorities.
@@ -128,6 +130,10 @@ func (c *Client) SetEndpoints(endpoints ...string) error {
 		e, err := parseEndpoint(text, c.config.TLS != nil)
 		if err != nil {
 			return err
+		}
+		if c.config.Keyspace == "" && len(parsed) > 0 && e.keyspace() != parsed[0].keyspace() {
+			return invalid("the host names %s and %s stand for different keyspaces; give the endpoints of one keyspace, "+
+				"or set Keyspace", parsed[0].host(), e.host())
 		}
 		if !slices.Contains(parsed, e) {
 			parsed = append(parsed, e)

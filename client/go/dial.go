@@ -91,18 +91,21 @@ func (c *Client) dial(ctx context.Context, t target, s site) (*conn, error) {
 
 // greet exchanges the hellos, and starts the reader and the writer.
 func (c *conn) greet(deadline time.Time) error {
-	stream := c.socket
+	stream, host := c.socket, c.target.host()
 	if c.target.secure {
 		config := cmp.Or(c.client.config.TLS.Clone(), &tls.Config{})
 		// A configuration that is shared with a gRPC client may announce HTTP/2.
-		config.ServerName, config.NextProtos = cmp.Or(config.ServerName, c.target.host()), nil
+		config.ServerName, config.NextProtos = cmp.Or(config.ServerName, host), nil
 		stream = tls.Client(stream, config)
+		if keyspace, _ := splitHost(host); keyspace == "" {
+			host = config.ServerName
+		}
 	}
 	c.socket.SetDeadline(deadline)
 	hello := wire.AppendHello(nil, wire.FrameSizeMax, wire.Features, "corestone-go")
-	// With TLS, the server name says which keyspace is meant.
-	if !c.target.secure && c.target.network == "tcp" {
-		hello = wire.AppendText(hello, c.target.host())
+	// The TLS server name is not enough, because a proxy may end TLS.
+	if c.target.secure || c.target.network == "tcp" {
+		hello = wire.AppendText(hello, host)
 	}
 	if _, err := stream.Write(wire.AppendFrame(nil, wire.Hello, 0, 0, hello, nil)); err != nil {
 		return err

@@ -63,6 +63,23 @@ func (e endpoint) host() string {
 	return name
 }
 
+// splitHost returns the parts of a host name of the form NAME.keyspace.DOMAIN, and otherwise none.
+func splitHost(host string) (keyspace string, domain []string) {
+	if labels := strings.Split(strings.ToLower(host), "."); len(labels) > 2 && labels[1] == "keyspace" {
+		return labels[0], labels[2:]
+	}
+	return "", nil
+}
+
+// keyspace returns the keyspace that the endpoint's host name stands for, if any. Kubernetes gives
+// that form also to the names in a namespace or a service that is called keyspace.
+func (e endpoint) keyspace() string {
+	if keyspace, domain := splitHost(e.host()); !slices.Contains(domain[:min(len(domain), 2)], "svc") {
+		return keyspace
+	}
+	return ""
+}
+
 // prefers compares two names or addresses in the client's own order.
 func (c *Client) prefers(a, b string) int {
 	if c.config.KeepEndpointOrder {

@@ -392,8 +392,8 @@ async fn exchange_hellos(
     client_name: &str,
     features: u64,
 ) -> Result<ClientSession, DialError> {
-    // With TLS, the server name says which keyspace is meant.
-    let host = if endpoint.uses_tls || endpoint.is_unix { "" } else { endpoint.host() };
+    // The TLS server name is not enough, because a proxy may end TLS.
+    let host = if endpoint.is_unix && !endpoint.uses_tls { "" } else { endpoint.host() };
     let mut hello = ClientHello { client: client_name, host, features, ..ClientHello::default() };
     // etcd and other HTTP servers stay silent until a line ends. With this byte, they refuse at once.
     hello.frame_size_bytes_max |= u32::from(b'\n');

@@ -1,7 +1,9 @@
 //! Parses the address of a member: a host and port or a Unix socket, with or without TLS.
 
-use crate::error::Error;
-use crate::options::Options;
+use api::routing::check_hosts;
+
+use crate::error::{Error, invalid_argument};
+use crate::options::{Options, ScopedOptions};
 
 /// The default client port.
 const PORT_DEFAULT: u16 = 2379;
@@ -56,16 +58,19 @@ impl Endpoint {
     }
 
     /// Parses the endpoints in `options`, of which there must be at least one. Splitting a list may leave
-    /// spaces and empty ones, which are ignored.
-    pub(crate) fn parse_all(options: &Options) -> Result<Vec<Endpoint>, Error> {
+    /// spaces and empty ones, which are ignored. Together with the options, they must mean one keyspace.
+    pub(crate) fn parse_all(options: &ScopedOptions) -> Result<Vec<Endpoint>, Error> {
         let given = options.endpoints.iter().map(|it| it.trim()).filter(|it| !it.is_empty());
         let parsed: Vec<_> =
             given.map(|endpoint| Endpoint::parse(endpoint, options)).collect::<Result<_, _>>()?;
         if parsed.is_empty() {
-            Err(Error::InvalidEndpoint { endpoint: String::new() })
-        } else {
-            Ok(parsed)
+            return Err(Error::InvalidEndpoint { endpoint: String::new() });
         }
+        match &options.keyspace {
+            Some(name) => check_named(name)?,
+            None => check_hosts(parsed.iter().map(Endpoint::host)).map_err(invalid_argument)?,
+        }
+        Ok(parsed)
     }
 
     /// The name that the server's certificate must have. For a Unix socket, it is the file's name
@@ -84,6 +89,13 @@ impl Endpoint {
     pub(crate) fn unreachable(&self, reason: impl std::fmt::Display) -> Error {
         Error::Unreachable { reason: format!("{}: {reason}", self.address) }
     }
+}
+
+/// Refuses the empty name, which the protocol takes for no choice.
+pub(crate) fn check_named(keyspace: &str) -> Result<(), Error> {
+    let message =
+        "the keyspace's name is empty; give a name, or `default` for the default keyspace";
+    if keyspace.is_empty() { Err(invalid_argument(message)) } else { Ok(()) }
 }
 
 #[cfg(test)]

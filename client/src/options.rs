@@ -86,7 +86,8 @@ pub struct ScopedOptions {
     /// The settings that do not depend on the keyspace.
     pub base: Options,
     /// `NAME`, or `NAME/3` for one shard of a sharded keyspace. `None` means the keyspace that the
-    /// port or the TLS server name stands for, or else the default keyspace.
+    /// port or the TLS server name stands for, or else the default keyspace. The client refuses
+    /// an empty name, and `None` with endpoints whose host names stand for different keyspaces.
     pub keyspace: Option<String>,
 }
 
@@ -138,7 +139,8 @@ impl Options {
         Options { endpoints, ..Options::default() }
     }
 
-    /// Selects a keyspace: `NAME`, or `NAME/3` for one shard of a sharded keyspace.
+    /// Selects a keyspace: `NAME`, or `NAME/3` for one shard of a sharded keyspace. The default
+    /// keyspace is `default`; an empty name is an error.
     pub fn in_keyspace(self, name: impl Into<String>) -> ScopedOptions {
         ScopedOptions { base: self, keyspace: Some(name.into()) }
     }

@@ -17,7 +17,7 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 
 use crate::dial::{dial_plain, select};
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, check_named};
 use crate::error::{Error, invalid_argument};
 use crate::options::Options;
 use crate::response::ResponseHeader;
@@ -158,6 +158,7 @@ impl Pipeline {
         if SHARDS_MAX <= shard {
             return Err(invalid_argument(format!("no keyspace has a shard {shard}")));
         }
+        check_named(keyspace)?;
         let parsed = Endpoint::parse(endpoint, &Options::default())?;
         let mut pipeline = Pipeline::connect(endpoint).await?;
         let Pipeline { socket, session, .. } = &mut pipeline;

@@ -16,7 +16,7 @@ use crate::connection::Body;
 use crate::destination::{Destination, Purpose};
 use crate::endpoint::Endpoint;
 use crate::error::Error;
-use crate::options::{Credentials, Options};
+use crate::options::Credentials;
 use crate::search::search_at;
 use crate::shared::Shared;
 
@@ -26,13 +26,15 @@ impl Client {
     /// Replaces the endpoints of this client and all its clones. It moves if its own is not among them.
     ///
     /// # Errors
-    /// [`Error::InvalidEndpoint`] if an endpoint cannot be parsed or the list is empty. Nothing changes then.
+    /// [`Error::InvalidEndpoint`] if an endpoint cannot be parsed or the list is empty, and [`Error::Status`]
+    /// if their host names stand for different keyspaces. Nothing changes then.
     pub fn set_endpoints<E: Into<String>>(
         &self,
         endpoints: impl IntoIterator<Item = E>,
     ) -> Result<(), Error> {
-        let endpoints = endpoints.into_iter().map(Into::into).collect();
-        let parsed = Endpoint::parse_all(&Options { endpoints, ..self.shared().options.clone() })?;
+        let mut options = self.shared().destination().options;
+        options.endpoints = endpoints.into_iter().map(Into::into).collect();
+        let parsed = Endpoint::parse_all(&options)?;
         self.shared().reconfigure(|destination| destination.endpoints = parsed);
         Ok(())
     }

@@ -24,6 +24,7 @@ use std::fmt::Write as _;
 pub use cors::Cors;
 use websocket::{BETWEEN_MESSAGES, Payload, UpgradeRequest};
 
+use crate::forwarded::ForwardedHosts;
 use crate::grpc::metadata::{GATEWAY_TOKEN_FIELDS, KEYSPACE_FIELDS, KeyspaceField};
 use crate::http2::HttpFields;
 
@@ -65,6 +66,8 @@ pub struct Request<'a> {
     pub query: &'a str,
     /// The host and port from an absolute URL, or else from `Host`; empty if there is neither.
     pub host: &'a str,
+    /// The host names of keyspaces in its other headers.
+    pub forwarded: &'a ForwardedHosts,
     /// The `Origin` field; empty when there is none.
     pub origin: &'a str,
     /// The auth token from `authorization`, a gateway token header or the WebSocket subprotocol;
@@ -159,6 +162,7 @@ struct Head {
     path: String,
     query: String,
     host: String,
+    forwarded: ForwardedHosts,
     origin: String,
     authorization: String,
     timeout: String,
@@ -265,6 +269,7 @@ impl Http1 {
             path: &self.head.path,
             query: &self.head.query,
             host: &self.head.host,
+            forwarded: &self.head.forwarded,
             origin: &self.head.origin,
             authorization: &self.head.authorization,
             timeout: &self.head.timeout,
@@ -706,9 +711,15 @@ impl Head {
             text.push_str(value);
         }
         self.keyspace.clear();
+        self.forwarded.clear();
+        if let Some(replaced) = host_field.filter(|field| *field != host) {
+            self.forwarded.add(replaced.as_bytes());
+        }
         for field in request.headers.iter() {
             if KEYSPACE_FIELDS.iter().any(|name| field.name.eq_ignore_ascii_case(name)) {
                 self.keyspace.add(field.value.trim_ascii());
+            } else if ForwardedHosts::is_field(field.name.as_bytes()) {
+                self.forwarded.add(field.value);
             }
         }
         let has_option = |word| field_contains(request.headers, "connection", word);

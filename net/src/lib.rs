@@ -10,6 +10,7 @@
 
 mod base64;
 pub mod etcd;
+pub mod forwarded;
 pub mod grpc;
 pub mod http1;
 pub mod http2;

@@ -68,8 +68,8 @@ pub struct ClientHello<'a> {
     pub frame_size_bytes_max: u32,
     /// The client's name and version, for logs.
     pub client: &'a str,
-    /// The host name that the client dialed without TLS, or empty. The server refuses a client that dialed the
-    /// name of a keyspace, but does not select one.
+    /// The host name that the client dialed, or empty. The server refuses a client that dialed the name of
+    /// one keyspace, and would reach another without selecting it.
     pub host: &'a str,
 }
 

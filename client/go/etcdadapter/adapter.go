@@ -62,7 +62,9 @@ func (b *backend) prepare(ctx context.Context) (context.Context, error) {
 	}
 	md, _ := metadata.FromOutgoingContext(ctx)
 	// Ignoring these would run the call in another keyspace, or as another user.
-	for _, name := range []string{"corestone-keyspace", rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger} {
+	for _, name := range []string{
+		"corestone-keyspace", "grpc-metadata-corestone-keyspace", rpctypes.TokenFieldNameGRPC, rpctypes.TokenFieldNameSwagger,
+	} {
 		if md[name] != nil {
 			return ctx, status.Errorf(codes.InvalidArgument, "etcdadapter: the metadata %s applies only to gRPC; use clientv3.New", name)
 		}

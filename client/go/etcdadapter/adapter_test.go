@@ -235,8 +235,10 @@ func TestSettingsThatWouldBeIgnoredAreRefused(t *testing.T) {
 	cluster := tc.Start(t, tc.Options{})
 	config := configOf(cluster)
 	c := tc.Must(New(config))(t)
-	ctx := metadata.AppendToOutgoingContext(tc.Context(t), "corestone-keyspace", "other")
-	tc.Same(t, status.Code(tc.ErrorOf(c.Put(ctx, "k", ""))), codes.InvalidArgument)
+	for name, keyspace := range map[string]string{"corestone-keyspace": "", "grpc-metadata-corestone-keyspace": "other"} {
+		ctx := metadata.AppendToOutgoingContext(tc.Context(t), name, keyspace)
+		tc.Same(t, status.Code(tc.ErrorOf(c.Put(ctx, "k", ""))), codes.InvalidArgument)
+	}
 	tc.Check(t, c.Close())
 	tc.Same(t, v3.IsConnCanceled(tc.ErrorOf(c.Get(tc.Context(t), "k"))), true)
 	config.Token = "token"

@@ -13,6 +13,7 @@
 use super::flow_control::InputPurpose;
 use super::frame::StreamId;
 use super::transmit::Transmit;
+use crate::forwarded::ForwardedHosts;
 use crate::grpc::Metadata;
 use crate::grpc::metadata::MalformedTimeout;
 
@@ -35,6 +36,8 @@ pub struct HttpRequest<'a> {
     pub path: &'a [u8],
     /// The `:authority` header, or else `host`; empty if there is neither.
     pub host: &'a [u8],
+    /// The host names of keyspaces in its other headers.
+    pub forwarded: &'a ForwardedHosts,
     /// The `origin` header; empty if there is none.
     pub origin: &'a [u8],
     /// The caller's auth token; empty if there is none.

@@ -16,6 +16,7 @@ use super::application::{Application, HttpRequest};
 use super::frame::{ConnectionError, ErrorCode};
 use super::hpack::{DecodeError, Decoder, Tag};
 use super::stream::{Encoding, Exchange};
+use crate::forwarded::ForwardedHosts;
 use crate::grpc::Metadata;
 use crate::grpc::metadata::{
     GATEWAY_TOKEN_FIELDS, KEYSPACE_FIELDS, KeyspaceField, MalformedTimeout, decode_client_version,
@@ -44,6 +45,7 @@ mod tag {
     pub const HOST: Tag = 17;
     pub const ORIGIN: Tag = 18;
     pub const KEYSPACE: Tag = 19;
+    pub const FORWARDED_HOST: Tag = 20;
 }
 
 /// The path of the method with ID `m` has the tag `TAG_ROUTE + m`.
@@ -70,6 +72,7 @@ pub struct RequestHead {
     pub path: Vec<u8>,
     verb: Vec<u8>,
     host: Vec<u8>,
+    forwarded: ForwardedHosts,
     origin: Vec<u8>,
     pub encoding: Encoding,
     is_post: bool,
@@ -132,6 +135,7 @@ impl RequestHead {
         self.path.clear();
         self.verb.clear();
         self.host.clear();
+        self.forwarded.clear();
         self.origin.clear();
         self.encoding = Encoding::Identity;
         self.is_post = false;
@@ -227,6 +231,7 @@ impl RequestHead {
             }
             tag::KEYSPACE => self.keyspace.add(value),
             tag::HOST if self.host.is_empty() => self.host.extend_from_slice(value),
+            tag::HOST | tag::FORWARDED_HOST => self.forwarded.add(value),
             tag::ORIGIN if is_first(&mut self.seen, seen::ORIGIN) => {
                 self.origin.extend_from_slice(value);
             }
@@ -283,6 +288,7 @@ impl RequestHead {
             verb: self.verb(),
             path: &self.path,
             host,
+            forwarded: &self.forwarded,
             origin,
             token,
             timeout: self.timeout,
@@ -325,7 +331,8 @@ impl RequestHead {
             let text = format!("grpc: Decompressor is not installed for grpc-encoding {encoding}");
             return RequestKind::Refused(200, Code::Unimplemented, text);
         }
-        match app.misdirected(&self.host, self.keyspace.get()) {
+        let mut check = |host| app.misdirected(host, self.keyspace.get());
+        match check(&self.host).or_else(|| self.forwarded.iter().find_map(check)) {
             Some(text) => RequestKind::Refused(421, Code::FailedPrecondition, text.to_owned()),
             None => RequestKind::Call,
         }
@@ -374,6 +381,7 @@ fn classify(name: &[u8], value: &[u8], app: &mut impl Application) -> Tag {
         _ if value.iter().any(|byte| matches!(byte, 0 | b'\r' | b'\n')) => tag::MALFORMED,
         b"host" => tag::HOST,
         b"origin" => tag::ORIGIN,
+        name if ForwardedHosts::is_field(name) => tag::FORWARDED_HOST,
         name if KEYSPACE_FIELDS.iter().any(|field| field.as_bytes() == name) => tag::KEYSPACE,
         _ => tag::IGNORED,
     }

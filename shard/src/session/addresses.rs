@@ -13,10 +13,11 @@ use std::net::IpAddr;
 
 use api::Member;
 use api::keyspace::GroupKey;
+use api::routing::KeyspaceHost;
 use net::url::{Place, Url};
 
 use super::connection::{Client, Codec, Session};
-use super::directory::{Directory, KeyspaceHost};
+use super::directory::Directory;
 use crate::call::{AdminResponse, CallResponse, Outcome, Unavailable};
 use crate::input::ListenerKind;
 

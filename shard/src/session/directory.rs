@@ -4,17 +4,17 @@
 //! Invariants:
 //! - A name that is invalid or unknown never selects the default keyspace.
 //! - A port that is dedicated to a keyspace serves no other.
-//! - A request for one keyspace's host name is not served by the keyspace of another's connection.
+//! - A request for one keyspace's host name is not served by another keyspace, even if its own does not
+//!   exist, or a proxy has ended TLS and with it the server name.
 //! - A keyspace counts as dropped only if the catalog is newer than its creation. The catalogs of a
 //!   member's cores may differ for a moment.
 
 use core::net::IpAddr;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 use api::keyspace::{GroupKey, HostedId, KeyspaceRecord};
-use api::routing::split_shard;
+use api::routing::{HOST_LABEL, KeyspaceHost, split_shard};
 use api::status::{Code, Status};
 use net::url::Url;
 
@@ -29,9 +29,6 @@ use crate::turns::KeyspaceId;
 /// How long a request waits for a keyspace that this core does not know. It may just have been
 /// created through another member.
 pub(super) const KEYSPACE_WAIT_US: u64 = 1_000_000;
-
-/// The second label of a TLS server name whose first label is a keyspace.
-const SERVER_NAME_LABEL: &str = "keyspace";
 
 const INVALID_NAME: Status = Status::fixed(
     Code::InvalidArgument,
@@ -51,46 +48,25 @@ const FIXED_KEYSPACE: Status = Status::fixed(
      --listen-keyspace-urls or --listen-keyspace-binary-urls",
 );
 
-const MISDIRECTED: &str = "corestone: the request's host name belongs to another keyspace than its \
-                           connection; open a TLS connection to that name";
+const MISDIRECTED: &str = "corestone: the request's host name belongs to another keyspace \
+    than its connection; open a TLS connection to that name, and let every proxy pass TLS through, or \
+    name the keyspace, as with --keyspace";
+
 const SHARDED: Status = Status::fixed(
     Code::FailedPrecondition,
     "corestone: the keyspace is sharded, so it lacks the single sequence of revisions that etcd's \
      API promises; use corestone-client or `corestone ctl`, or name one shard as NAME/SHARD",
 );
 
-/// A host name of the form `NAME.keyspace.DOMAIN`.
-#[derive(Clone, Debug)]
-pub(crate) struct KeyspaceHost {
-    pub keyspace: Box<str>,
-    pub domain: Box<str>,
-}
-
-impl KeyspaceHost {
-    /// A name of this form chooses a keyspace, unless it is one of the member's own host names.
-    fn parse(name: &str, config: &Config) -> Option<KeyspaceHost> {
-        let (keyspace, rest) = name.split_once('.')?;
-        let domain = rest.strip_prefix(SERVER_NAME_LABEL)?.strip_prefix('.')?;
-        (!is_advertised(name, config))
-            .then(|| KeyspaceHost { keyspace: keyspace.into(), domain: domain.into() })
-    }
-}
-
-/// Whether a host name has the form `NAME.keyspace.DOMAIN`.
-pub(crate) fn has_keyspace_label(name: &str) -> bool {
-    name.split('.').nth(1).is_some_and(|label| label.eq_ignore_ascii_case(SERVER_NAME_LABEL))
+/// The keyspace that a host name chooses. The member's own host names choose none.
+fn keyspace_host(name: &str, config: &Config) -> Option<KeyspaceHost> {
+    KeyspaceHost::parse(name).filter(|_| !is_advertised(name, config))
 }
 
 fn is_advertised(name: &str, config: &Config) -> bool {
     let urls = config.client_urls.iter().chain(&config.binary_urls);
     urls.filter_map(|url| Url::parse(url).ok())
         .any(|url| url.server_name().eq_ignore_ascii_case(name))
-}
-
-impl fmt::Display for KeyspaceHost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}.{SERVER_NAME_LABEL}.{}", self.keyspace, self.domain)
-    }
 }
 
 /// What a connection's port and TLS server name say about its keyspace.
@@ -110,8 +86,8 @@ impl Binding {
     }
 
     pub fn on_server_name(&mut self, server_name: &str, config: &Config) {
-        self.host = KeyspaceHost::parse(server_name, config).map(Box::new);
-        self.has_plain_server_name = server_name.split('.').nth(1) != Some(SERVER_NAME_LABEL);
+        self.host = keyspace_host(server_name, config).map(Box::new);
+        self.has_plain_server_name = server_name.split('.').nth(1) != Some(HOST_LABEL);
     }
 
     /// Why a request for `authority` is refused, if that is the host name of another keyspace than the
@@ -125,8 +101,8 @@ impl Binding {
     ) -> Option<&'static str> {
         let dot = authority.iter().position(|byte| *byte == b'.').unwrap_or(authority.len());
         let (name, rest) = authority.split_at(dot);
-        let label = rest.get(1..=SERVER_NAME_LABEL.len()).unwrap_or_default();
-        let has_label = label.eq_ignore_ascii_case(SERVER_NAME_LABEL.as_bytes());
+        let label = rest.get(1..=HOST_LABEL.len()).unwrap_or_default();
+        let has_label = label.eq_ignore_ascii_case(HOST_LABEL.as_bytes());
         let is_as_connected = match self.host() {
             Some(own) => has_label && name.eq_ignore_ascii_case(own.keyspace.as_bytes()),
             None => !has_label,
@@ -140,7 +116,7 @@ impl Binding {
         let Context { directory, config, .. } = context;
         let authority = String::from_utf8_lossy(authority).to_ascii_lowercase();
         let name = authority.split(':').next().unwrap_or_default().trim_end_matches('.');
-        let Some(KeyspaceHost { keyspace, .. }) = KeyspaceHost::parse(name, config) else {
+        let Some(meant) = keyspace_host(name, config) else {
             // The member's own names stand for its own keyspace. A client that sets the server name by hand
             // sends the address that it dialed, which stands for none.
             let is_address = name == "localhost" || name.parse::<IpAddr>().is_ok();
@@ -151,11 +127,13 @@ impl Binding {
                         && (host.domain.eq_ignore_ascii_case(name) || is_advertised(name, config))
                 });
         };
-        // The form may be a coincidence, as in a Kubernetes namespace that is called `keyspace`.
-        let is_keyspace = self.host.is_some()
+        // A keyspace that is missing may be misspelled, dropped or not yet known here.
+        let keyspace = &*meant.keyspace;
+        let is_keyspace = named.is_none() && !meant.may_be_coincidence()
+            || self.host.is_some()
             || self.has_plain_server_name
-            || directory.fixed.iter().any(|fixed| **fixed == *keyspace)
-            || directory.catalog().is_some_and(|catalog| catalog.find(&keyspace).is_some());
+            || directory.fixed.iter().any(|fixed| fixed == keyspace)
+            || directory.catalog().is_some_and(|catalog| catalog.find(keyspace).is_some());
         let served = self.name_for(named).unwrap_or(directory.own.as_bytes());
         is_keyspace && served.split(|byte| *byte == b'/').next() != Some(keyspace.as_bytes())
     }

@@ -10,6 +10,7 @@
 //! Source: docs/format/wire.md.
 
 use api::keyspace::HostedId;
+use api::routing::KeyspaceHost;
 use api::status::KEYSPACE_NOT_FOUND;
 use api::status::{Code, Status};
 use api::wire::ShardMap;
@@ -17,7 +18,7 @@ use api::wire::ShardMap;
 use crate::call::Claim;
 use crate::config::DEFAULT_OWNER;
 use crate::session::Context;
-use crate::session::directory::{Binding, KEYSPACE_WAIT_US, has_keyspace_label};
+use crate::session::directory::{Binding, KEYSPACE_WAIT_US};
 use crate::session::route::Route;
 
 const SHARD_NOT_NAMED: Status = Status::fixed(
@@ -33,8 +34,8 @@ const CATALOG_BEHIND: Status = Status::fixed(
 
 const MISDIRECTED: Status = Status::fixed(
     Code::FailedPrecondition,
-    "corestone: the endpoint is the host name of a keyspace, which works only with TLS; use TLS, or \
-     name the keyspace, as with --keyspace",
+    "corestone: the endpoint is the host name of a keyspace, which works only if TLS reaches the \
+     member; use TLS and let every proxy pass it through, or name the keyspace, as with --keyspace",
 );
 
 /// One shard, as a connection sees it.
@@ -100,15 +101,19 @@ impl Selection {
 
     /// Remembers the host name that the client dialed, if it may be that of a keyspace.
     pub fn on_dialed_host(&mut self, host: &str) {
-        self.dialed = has_keyspace_label(host).then(|| host.into());
+        self.dialed = KeyspaceHost::parse(host).map(|_| host.into());
     }
 
     /// Whether the client has dialed the name of one keyspace, and would reach another without having named it.
     /// That keyspace may have been created after the connection.
-    #[cold]
-    fn is_misdirected(&self, dialed: &str, context: &Context) -> bool {
-        self.choice.name.is_none()
-            && self.binding.misdirected(dialed.as_bytes(), None, context).is_some()
+    #[inline]
+    fn check_dialed(&self, context: &Context) -> Result<(), Status> {
+        let Some(dialed) = self.dialed.as_deref().filter(|_| self.choice.name.is_none()) else {
+            return Ok(());
+        };
+        self.binding
+            .misdirected(dialed.as_bytes(), None, context)
+            .map_or(Ok(()), |_| Err(MISDIRECTED))
     }
 
     /// Leaves the current keyspace, and begins to wait for another.
@@ -156,6 +161,8 @@ impl Selection {
 
     /// Binds to the chosen keyspace. `Ok(None)` means that a newer catalog may have it.
     fn bind(&mut self, context: &Context) -> Result<Option<Bound>, Status> {
+        // With the wrong keyspace's shard map, the client would go on to its leaders under their own names.
+        self.check_dialed(context)?;
         let Context { directory, config, .. } = context;
         let name = self.choice.name.as_deref().map(str::as_bytes);
         let Some(selected) = directory.find(&self.binding, name)? else {
@@ -194,10 +201,8 @@ impl Selection {
     /// The number of the shard for a request about data, which has `named` one or none.
     #[inline]
     pub fn number_for_data(&self, named: Option<u16>, context: &Context) -> Result<u16, Status> {
+        self.check_dialed(context)?;
         match named {
-            _ if self.dialed.as_deref().is_some_and(|it| self.is_misdirected(it, context)) => {
-                Err(MISDIRECTED)
-            }
             None if 1 < self.targets.len() => Err(SHARD_NOT_NAMED),
             named => Ok(named.unwrap_or(0)),
         }
