@@ -15,8 +15,7 @@ write_to() {
     local number uptime patience=(--dial-timeout 1s --command-timeout 2s)
     for ((number = 0; number < 10000; number++)); do
         [ -e writing ] || break
-        # etcd has no keyspaces, so the default one is not named.
-        if CORESTONE_KEYSPACE=${1#default} client put "key/$BASHPID/$number" value >/dev/null; then
+        if CORESTONE_KEYSPACE=$1 client put "key/$BASHPID/$number" value >/dev/null; then
             read -r uptime _ </proc/uptime
             echo "$uptime" >>"times.$1"
             echo "key/$BASHPID/$number" >>"acknowledged.$1"

@@ -29,6 +29,7 @@ use super::store::{Scratch, Store};
 use super::time;
 use super::whole::{self, Wanted};
 use crate::common::bump::BumpArguments;
+use crate::common::keyspace_variable;
 use crate::common::label::{Label, LabelledFile};
 use crate::common::saved_settings::SavedSettings;
 use crate::common::shards::{Manifest, PartDirectory};
@@ -51,9 +52,9 @@ pub(super) struct RestoreArguments {
     /// Restore the newest moment in the archive
     #[arg(long, group = "moment")]
     latest: bool,
-    /// The keyspace to restore, or NAME/SHARD for one of its shards
-    #[arg(long, value_name = "NAME", default_value = "default")]
-    keyspace: Selector,
+    /// The keyspace to restore, or NAME/SHARD for one of its shards [default: default]
+    #[arg(long, value_name = "NAME")]
+    keyspace: Option<Selector>,
     /// Restore every keyspace with its settings, into the directory --output.
     /// `corestone snapshot restore` and `corestone ctl keyspace restore --all` take that
     #[arg(long, requires = "output")]
@@ -127,8 +128,14 @@ struct Restorer<'a> {
 
 impl Restorer<'_> {
     fn restore_one(&self, target: Target, raise: Option<Raise>) -> Result<String, ArchiveError> {
-        let &RestoreArguments { ref keyspace, keyspace_id, timeline, base, ref output, .. } =
-            self.arguments;
+        let &RestoreArguments { keyspace_id, timeline, base, ref output, .. } = self.arguments;
+        let keyspace = &match &self.arguments.keyspace {
+            Some(selector) => selector.clone(),
+            None => {
+                let name = keyspace_variable::fallback().map_err(ArchiveError::Refused)?;
+                Selector { keyspace: name.to_owned(), shard: None }
+            }
+        };
         let request = Request { keyspace, keyspace_id, timeline, target, base };
         let choice = self.choose(&request)?;
         if output.is_none() || choice.groups[0].is_default() {

@@ -4,6 +4,7 @@ pub(crate) mod batches;
 pub(crate) mod bump;
 pub(crate) mod directions;
 pub(crate) mod failure;
+pub(crate) mod keyspace_variable;
 pub(crate) mod label;
 pub(crate) mod part_file;
 pub(crate) mod password;

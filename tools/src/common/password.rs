@@ -6,7 +6,7 @@
 //! - Prompts never go to standard output, which programs parse.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, IsTerminal, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::os::fd::{AsFd, BorrowedFd};
 
 use rustix::termios::{
@@ -26,12 +26,6 @@ pub(crate) fn from_terminal(prompt: &str) -> io::Result<String> {
 pub(crate) fn from_stdin(prompt: &str) -> io::Result<String> {
     let stdin = io::stdin();
     ask(prompt, io::stderr(), stdin.as_fd(), stdin.lock())
-}
-
-/// Whether standard input is a pipe or a file, and has nothing left.
-pub(crate) fn has_stdin_ended() -> bool {
-    let mut stdin = io::stdin().lock();
-    !stdin.is_terminal() && stdin.fill_buf().is_ok_and(|bytes| bytes.is_empty())
 }
 
 /// Reads the first line of a file.

@@ -4,7 +4,6 @@
 
 use std::io::{self, BufRead, Read, Write};
 
-use api::ClusterVersion;
 use corestone_client::{Cursor, InvalidCursor, Txn};
 
 use super::admin::others::note;
@@ -14,9 +13,9 @@ use super::arguments::{
 };
 use super::computed::{self, OwnedComputed};
 use super::concurrency::{elect, fence, lock, queue};
-use super::connection::{connect, shards_of, without_keyspace};
+use super::connection::shards_of;
 use super::invocation::Invocation;
-use super::output::{LINE, endpoints, keys};
+use super::output::{LINE, keys};
 use super::printer::{Format, Sink};
 use super::program::Program;
 use super::requests::{OwnedDelete, OwnedPut, OwnedRange, check_like_etcdctl};
@@ -48,17 +47,13 @@ async fn dispatch(ctl: &Invocation) -> Result<(), Failure> {
         CtlCommand::Local(_) => unreachable!("a local command has no options"),
         CtlCommand::Put(put) => {
             let (ttl_s, if_absent) = (put.ttl, put.if_absent);
-            if 2 < put.words.len() && !is_etcdctl {
-                admin::others::warn(
-                    "the words after the value are ignored; quote a value with spaces",
-                );
-            }
             let read = || {
                 let mut input = io::BufReader::new(io::stdin());
                 // For etcdctl, empty input is a missing value.
                 let reads_value = put.words.len() == 1 && !put.ignore_value;
                 let has_input = !(is_etcdctl && reads_value && input.fill_buf()?.is_empty());
-                OwnedPut::from_arguments(put, has_input.then_some(&mut input as &mut dyn Read))
+                let input = has_input.then_some(&mut input as &mut dyn Read);
+                OwnedPut::from_arguments(put, input, ctl.arguments.program)
             };
             if let Some(ttl_s) = ttl_s {
                 let read = || Ok(OwnedComputed::PutWithTtl { put: read()?, ttl_s });
@@ -93,20 +88,7 @@ async fn dispatch(ctl: &Invocation) -> Result<(), Failure> {
         CtlCommand::Endpoint(it) => status::run(it.command, it.cluster, ctl).await,
         CtlCommand::Member(command) => membership::run(command, ctl).await,
         CtlCommand::Cluster(ClusterCommand::Check(check)) => admin::check::run(&check, ctl).await,
-        CtlCommand::Cluster(ClusterCommand::Upgrade) => {
-            let (options, printer) = ctl.start(endpoints::UPGRADE).await?;
-            let upgraded = connect(without_keyspace(&options))?.cluster_upgrade().await?;
-            // A member knows no version above its own release's, so to it that is a success.
-            let (version, newest) = (upgraded.cluster_version, ClusterVersion::NEWEST.number());
-            if version < newest {
-                admin::others::warn(&format!(
-                    "member {:x} runs an older release, which keeps the cluster at version {version}; \
-                     to reach version {newest}, upgrade every member and run this command again",
-                    upgraded.header.member_id
-                ));
-            }
-            printer.show_response(&upgraded)
-        }
+        CtlCommand::Cluster(ClusterCommand::Upgrade(it)) => super::upgrade::run(it, ctl).await,
         CtlCommand::Keyspace(command) => keyspace::run(*command, ctl).await,
         CtlCommand::MoveLeader { words } => membership::move_leader(&words, ctl).await,
         CtlCommand::Admin(command) => admin::run(command, ctl).await,
@@ -155,7 +137,7 @@ async fn run_txn(txn: &TxnArguments, ctl: &Invocation) -> Result<(), Failure> {
     let (options, printer) = ctl.start(keys::TXN).await?;
     let mut prompts = io::stdout();
     let prompts: Option<&mut dyn Write> = if txn.interactive { Some(&mut prompts) } else { None };
-    let text = TxnText::read(&mut io::stdin().lock(), prompts)?;
+    let text = TxnText::read(&mut io::stdin().lock(), prompts, ctl.arguments.program)?;
     if let Some(request) = text.request() {
         let response = Store::connect(options).await?.txn(&Txn::from(request)).await?;
         return printer.show_response(&response);

@@ -1,5 +1,6 @@
 //! Creates the clients through which `corestone ctl` commands reach the cluster.
 
+use api::keyspace::DEFAULT_NAME;
 use corestone_client::{Client, Error, shard_count};
 
 use super::options::CtlOptions;
@@ -21,7 +22,7 @@ pub(super) fn with_endpoint(options: &CtlOptions, endpoint: &str) -> CtlOptions 
 /// Returns a copy of `options` for a command about the whole cluster, which the default keyspace
 /// serves.
 pub(super) fn without_keyspace(options: &CtlOptions) -> CtlOptions {
-    with_keyspace(options, None)
+    with_keyspace(options, options.keyspace.clone().filter(|name| name == DEFAULT_NAME))
 }
 
 pub(super) fn with_keyspace(options: &CtlOptions, keyspace: Option<String>) -> CtlOptions {

@@ -3,14 +3,19 @@
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
+use api::keyspace::DEFAULT_NAME;
+use api::routing::check_hosts;
 use corestone_client::{Options, ScopedOptions};
+use member::remote::grpc_client::Endpoint;
 
 use super::adapter::GrpcAdapter;
 use super::admin::others::{note, warn};
+use super::admin::refuse;
 use super::arguments::{CtlArguments, CtlCommand};
 use super::program::Program;
 use super::{grpc, target};
-use crate::common::failure::{EXIT_BAD_ARGUMENTS, Failure};
+use crate::common::failure::Failure;
+use crate::common::keyspace_variable;
 use crate::common::security::enable_tls;
 
 /// The options of a command's connections. It dereferences to those that both protocols have.
@@ -60,6 +65,10 @@ pub(super) async fn prepare(arguments: &CtlArguments) -> Result<CtlOptions, Fail
     if !arguments.insecure_transport {
         enable_tls(&mut options)?;
     }
+    if keyspace.is_none() {
+        let parsed = options.endpoints.iter().filter_map(|it| super::admin::client::parse(it).ok());
+        check_hosts(Vec::from_iter(parsed).iter().map(Endpoint::host)).map_err(refuse)?;
+    }
     let options = ScopedOptions { base: options, keyspace };
     let grpc = grpc_settings(arguments, &options);
     GrpcAdapter::install(grpc.clone());
@@ -97,26 +106,36 @@ fn grpc_settings(arguments: &CtlArguments, options: &ScopedOptions) -> grpc::Set
                 | Claim(_)
                 | Ls(_)
         );
-    // A named keyspace may be sharded, which needs the binary protocol.
-    let is_required = token.is_some() || is_limited && options.keyspace.is_none();
+    // Another keyspace may be sharded, which needs the binary protocol.
+    let is_required = token.is_some() || is_limited && !names_other(options.keyspace.as_deref());
     if is_limited && !is_required {
         warn("--max-request-bytes and --max-recv-bytes do not apply to a named keyspace");
     }
     grpc::Settings { token, request_bytes_max, response_bytes_max, is_required }
 }
 
-/// The keyspace that the flag names, or else the environment. An empty name selects none.
+/// The keyspace that the flag names, or else the environment.
 fn selected_keyspace(arguments: &CtlArguments) -> Result<Option<String>, Failure> {
-    let inherited = || Some(std::env::var_os(KEYSPACE_VARIABLE)?.to_string_lossy().into_owned());
-    match arguments.keyspace.clone().or_else(inherited).filter(|name| !name.is_empty()) {
+    let name = match &arguments.keyspace {
+        Some(name) if name.is_empty() => Err(keyspace_variable::empty("--keyspace")),
+        Some(name) => Ok(Some(name.clone())),
+        // A script that was written for etcd may have such a variable for its own use.
+        None if arguments.program == Program::Etcdctl => keyspace_variable::read_without("ETCD_"),
+        None => keyspace_variable::read(),
+    };
+    match name.map_err(refuse)? {
         Some(name) if !name.bytes().all(|byte| byte.is_ascii_graphic()) => {
-            Err(Failure::new(EXIT_BAD_ARGUMENTS, format!("invalid keyspace {name:?}")))
+            Err(refuse(format!("invalid keyspace {name:?}")))
         }
         name => Ok(name),
     }
 }
 
-const KEYSPACE_VARIABLE: &str = "CORESTONE_KEYSPACE";
+/// Whether a keyspace other than the default one is named. etcd has only the default one.
+pub(super) fn names_other(keyspace: Option<&str>) -> bool {
+    keyspace.is_some_and(|name| name != DEFAULT_NAME)
+}
+
 const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 /// The lower bound for the keep-alive interval and timeout; shorter ones would fail on healthy
 /// connections.

@@ -26,6 +26,7 @@ pub(super) fn parse(
     let syntax = CtlArguments::command().name(program.name()).bin_name(program.name());
     let syntax = syntax.no_binary_name(true);
     let flags = matches_like_go(&syntax, &words)?;
+    check_keyspace_position(&syntax, &words)?;
     let (given, mut matches, mut variables) = (endpoints_in(&words), flags.clone(), Vec::new());
     for (name, value) in environment.filter(|(_, value)| !value.is_empty()) {
         let name = name.to_string_lossy().into_owned();
@@ -62,6 +63,25 @@ pub(super) fn parse(
     }
     read_cluster_variable(&mut arguments.command, &flags)?;
     Ok(arguments)
+}
+
+/// Refuses a `--keyspace` among the words of the program that a command runs. If it was meant for
+/// that program, the program would go without it.
+fn check_keyspace_position(syntax: &Command, words: &[OsString]) -> Result<(), clap::Error> {
+    let is_flag = |word: &OsString| {
+        word.to_str().is_some_and(|word| word.split('=').next() == Some("--keyspace"))
+    };
+    let own = words.split(|word| word == "--").next().unwrap_or_default();
+    let Some(position) = own.iter().rposition(is_flag) else { return Ok(()) };
+    let Ok(before) = matches_like_go(syntax, &own[..position]) else { return Ok(()) };
+    let has_program = match before.subcommand() {
+        Some(("lock", lock)) => lock.get_raw("words").is_some_and(|words| 1 < words.len()),
+        Some(("queue", queue)) => queue.subcommand_name() == Some("work"),
+        _ => false,
+    };
+    let message = "--keyspace follows the program to run; put it before the program, or put -- \
+                   before the program if the flag is the program's\n";
+    if has_program { Err(clap::Error::raw(ErrorKind::ArgumentConflict, message)) } else { Ok(()) }
 }
 
 /// As in Go programs, a switch may have a value, and a number may be negative.

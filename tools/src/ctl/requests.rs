@@ -11,6 +11,7 @@ use corestone_client::{
 };
 
 use super::arguments::{DelArguments, GetArguments, PutArguments};
+use super::program::Program;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_FEATURE, Failure};
 
 /// A put request that owns its key and value.
@@ -29,7 +30,11 @@ impl OwnedPut {
     pub(super) fn from_arguments(
         put: PutArguments,
         input: Option<&mut dyn Read>,
+        program: Program,
     ) -> Result<OwnedPut, Failure> {
+        let surplus =
+            "put takes a key and one value, so nothing was stored; quote a value with spaces";
+        program.refuse_slip(2 < put.words.len(), surplus)?;
         let needs = "put command needs 1 argument and input from stdin or 2 arguments";
         let lease = lease_flag(&put.lease)?;
         let mut words = put.words.into_iter().map(OsString::into_vec);
@@ -247,7 +252,8 @@ mod tests {
         let CtlCommand::Put(put) = CtlArguments::try_parse_from(words).unwrap().command else {
             panic!("a put")
         };
-        OwnedPut::from_arguments(put, Some(&mut input)).map_err(|failure| failure.code)
+        OwnedPut::from_arguments(put, Some(&mut input), Program::Ctl)
+            .map_err(|failure| failure.code)
     }
 
     #[test]

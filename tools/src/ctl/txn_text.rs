@@ -29,6 +29,7 @@ use corestone_client::{
 use super::arguments::{TxnLine, TxnOp};
 use super::computed::OwnedComputed;
 use super::parsing::matches_like_go;
+use super::program::Program;
 use super::quoted::{unquote, words};
 use super::requests::{OwnedDelete, OwnedPut, OwnedRange};
 use crate::common::failure::{EXIT_INVALID_INPUT, Failure};
@@ -76,6 +77,7 @@ impl TxnText {
     pub(super) fn read(
         input: &mut impl BufRead,
         mut prompts: Option<&mut dyn Write>,
+        program: Program,
     ) -> Result<TxnText, Failure> {
         let mut text = TxnText::default();
         let mut prompt = |what: &str| match &mut prompts {
@@ -88,11 +90,11 @@ impl TxnText {
         }
         prompt("success requests (get, put, del):")?;
         for line in section(input)? {
-            text.success.push(op(&line)?);
+            text.success.push(op(&line, program)?);
         }
         prompt("failure requests (get, put, del):")?;
         for line in section(input)? {
-            text.failure.push(op(&line)?);
+            text.failure.push(op(&line, program)?);
         }
         Ok(text)
     }
@@ -217,7 +219,7 @@ fn compare(line: &str) -> Result<OwnedCompare, Failure> {
     Ok(OwnedCompare { key, result, operand })
 }
 
-fn op(line: &str) -> Result<OwnedOp, Failure> {
+fn op(line: &str, program: Program) -> Result<OwnedOp, Failure> {
     let words = words(line)?.into_iter().map(OsString::from_vec);
     let matches = matches_like_go(&TxnLine::command(), &words.collect::<Vec<_>>());
     let parsed = matches.and_then(|it| TxnLine::from_arg_matches(&it)).map_err(|_unknown| {
@@ -229,7 +231,7 @@ fn op(line: &str) -> Result<OwnedOp, Failure> {
             return Err(Failure::new(EXIT_INVALID_INPUT, message));
         }
         // Standard input holds the transaction, so a missing value cannot be read from it.
-        TxnOp::Put(put) => match (put.ttl, OwnedPut::from_arguments(put, None)?) {
+        TxnOp::Put(put) => match (put.ttl, OwnedPut::from_arguments(put, None, program)?) {
             (None, put) => OwnedOp::Plain(PlainOp::Put(put)),
             (Some(ttl_s), put) => OwnedOp::Computed(OwnedComputed::PutWithTtl { put, ttl_s }),
         },
@@ -247,7 +249,7 @@ mod tests {
     use crate::common::failure::EXIT_BAD_ARGUMENTS;
 
     fn read(text: &str) -> Result<TxnText, u8> {
-        TxnText::read(&mut text.as_bytes(), None).map_err(|failure| failure.code)
+        TxnText::read(&mut text.as_bytes(), None, Program::Ctl).map_err(|failure| failure.code)
     }
 
     #[test]
@@ -315,7 +317,7 @@ mod tests {
     #[test]
     fn prompts_are_etcdctls() {
         let mut prompts = Vec::new();
-        TxnText::read(&mut &b"\n\n\n"[..], Some(&mut prompts)).unwrap();
+        TxnText::read(&mut &b"\n\n\n"[..], Some(&mut prompts), Program::Ctl).unwrap();
         let expected = "compares:\nsuccess requests (get, put, del):\n\
                         failure requests (get, put, del):\n";
         assert_eq!(String::from_utf8(prompts).unwrap(), expected);

@@ -87,6 +87,16 @@ impl Inventory {
         if groups.is_empty() { Err(last.no_shard()) } else { Ok(groups) }
     }
 
+    /// Like [`Inventory::select`], for a command that otherwise takes the default keyspace.
+    pub(crate) fn select_or_default(
+        &self,
+        name: Option<&str>,
+    ) -> Result<Vec<&Group>, InspectError> {
+        let fallback =
+            || crate::common::keyspace_variable::fallback().map_err(InspectError::Unchosen);
+        self.select(name.map_or_else(|| fallback(), Ok)?)
+    }
+
     /// The names of the keyspaces besides the default one.
     pub(crate) fn other_keyspaces(&self) -> Vec<&str> {
         self.groups[1..].iter().filter(|it| it.shard == 0).map(|it| it.keyspace.as_str()).collect()

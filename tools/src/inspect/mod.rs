@@ -33,7 +33,6 @@ use group::Absence;
 pub(crate) use group::Group;
 pub(crate) use inventory::Inventory;
 use member::base::error::DirectoryError;
-use member::files::data_directory::DEFAULT_KEYSPACE;
 use member::files::reading::ReadError;
 use member::files::reading::paths::KeyspacePaths;
 pub(crate) use segments::{WithProgress, is_truncated};
@@ -131,6 +130,9 @@ pub(crate) enum InspectError {
     /// The name does not select one shard of the keyspace.
     #[error("name one shard of the keyspace, from {keyspace}/0 to {keyspace}/{last}")]
     NoShard { keyspace: String, last: u16 },
+    /// The environment names a keyspace, but the command line does not.
+    #[error("{0}")]
+    Unchosen(String),
     /// The command needs a stopped member.
     #[error("a member is running in {0}; stop it first")]
     Running(PathBuf),
@@ -254,7 +256,7 @@ fn inspect_log(
     notes: &mut impl Write,
 ) -> Result<Verdict, InspectError> {
     let inventory = target.open()?;
-    let groups = inventory.select(target.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE))?;
+    let groups = inventory.select_or_default(target.keyspace.as_deref())?;
     let [group] = groups[..] else { return Err(groups[0].no_shard()) };
     let others = inventory.other_keyspaces().join(", ");
     if target.keyspace.is_none() && !others.is_empty() {

@@ -50,7 +50,7 @@ impl Endpoint {
 
     /// The name that the server's certificate must have. For a Unix socket, it is the file's name
     /// up to a colon, so that `unixs://localhost:2379` works with a certificate for `localhost`.
-    pub(super) fn host(&self) -> &str {
+    pub fn host(&self) -> &str {
         match &self.address {
             Address::Tcp(host, _) => host,
             Address::Unix(path) => {

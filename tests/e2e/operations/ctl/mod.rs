@@ -7,6 +7,8 @@ mod concurrency;
 mod connections;
 mod coordination;
 mod differential;
+mod host_names;
+mod keyspace_choice;
 mod maintenance;
 mod slips;
 mod snapshot;

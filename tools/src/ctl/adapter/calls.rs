@@ -22,6 +22,7 @@ use super::watch::{self, Watch};
 use super::{UNKNOWN_KEYSPACE, convert, coordination};
 use crate::ctl::admin::client::LACKS_COMMAND;
 use crate::ctl::grpc;
+use crate::ctl::options::names_other;
 
 const NOT_IN_ETCD: &str = "the endpoint is etcd, which has no call for add, append, put --ttl, ls or fence; \
     check --endpoints";
@@ -213,7 +214,7 @@ impl WireApplication for Calls {
             return Flow::Continue;
         };
         let (name, mut server) = (Some(name).filter(|name| !name.is_empty()), self.link.server());
-        if self.link.is_etcd && name.is_some() || server.select_keyspace(name).is_err() {
+        if self.link.is_etcd && names_other(name) || server.select_keyspace(name).is_err() {
             outbox.error(
                 id,
                 &api::status::Status::fixed(Code::FailedPrecondition, grpc::NO_KEYSPACES),

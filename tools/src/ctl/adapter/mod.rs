@@ -7,7 +7,7 @@
 //! - Each request makes one call, which is never repeated here.
 //! - When the gRPC connection fails, the client's connection closes. The client then decides what is
 //!   safe to repeat.
-//! - A request for a named keyspace never reaches etcd, which would ignore the name.
+//! - A request for another keyspace than the default one never reaches etcd, which would ignore the name.
 
 mod calls;
 pub(super) mod convert;
@@ -23,7 +23,7 @@ use corestone_client::adapter::{ADAPTER, Adapter};
 use futures_util::future::BoxFuture;
 use member::remote::grpc_client::InvalidEndpoint;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::grpc;
 use calls::Calls;
@@ -81,7 +81,11 @@ async fn connect(url: &str, options: &Options, settings: grpc::Settings) -> Resu
     let invalid = |error: InvalidEndpoint| Status::invalid_argument(error.to_string());
     let server = grpc::open(&url.parse().map_err(invalid)?, options, false).await?;
     let is_etcd = grpc::is_etcd(&server).await?;
-    let header = calls::current_header(&server).await?;
+    let header = match calls::current_header(&server).await {
+        // The endpoint is a keyspace's host name. Each call is refused likewise, unless it names the keyspace.
+        Err(status) if status.code() == Code::FailedPrecondition => Default::default(),
+        header => header?,
+    };
     let (cluster_id, member_id) = (header.cluster_id, header.member_id);
     let identity = ServerIdentity { cluster_id, member_id, server_version: String::new() };
     // The server applies its own limit.

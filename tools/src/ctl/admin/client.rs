@@ -23,7 +23,7 @@ use super::others::note;
 use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_BAD_CONNECTION, Failure};
 use crate::ctl::connection::with_endpoint;
 use crate::ctl::grpc;
-use crate::ctl::options::CtlOptions;
+use crate::ctl::options::{CtlOptions, names_other};
 use crate::ctl::target::PORT_DEFAULT;
 
 /// A connection to one member, logged in if there are credentials.
@@ -228,7 +228,7 @@ async fn open(endpoint: &Endpoint, options: &CtlOptions) -> Result<Connection, S
     let check = HealthCheckRequest::default();
     match connection.unary::<_, HealthCheckResponse>(Method::HealthCheck, check).await {
         Err(status) if status.code() == Code::Unavailable => Err(status),
-        _ if options.keyspace.is_some() && grpc::is_etcd(&connection).await? => {
+        _ if names_other(options.keyspace.as_deref()) && grpc::is_etcd(&connection).await? => {
             Err(Status::failed_precondition(grpc::NO_KEYSPACES))
         }
         _ => Ok(connection),
@@ -236,7 +236,7 @@ async fn open(endpoint: &Endpoint, options: &CtlOptions) -> Result<Connection, S
 }
 
 /// Parses an endpoint, with the binary client's default port and its `tcp` scheme.
-fn parse(text: impl AsRef<str>) -> Result<Endpoint, Failure> {
+pub(in crate::ctl) fn parse(text: impl AsRef<str>) -> Result<Endpoint, Failure> {
     let text = text.as_ref();
     let url = text.strip_prefix("tcp://").map_or(text.to_owned(), |rest| format!("http://{rest}"));
     let url = url.strip_suffix('/').unwrap_or(&url);

@@ -83,6 +83,6 @@ fn exactly<T, const N: usize>(words: Vec<T>, message: &str) -> Result<[T; N], Fa
 }
 
 /// Returns the failure for arguments that cannot be used.
-fn refuse(message: impl Into<String>) -> Failure {
+pub(super) fn refuse(message: impl Into<String>) -> Failure {
     Failure::new(EXIT_BAD_ARGUMENTS, message)
 }

@@ -25,6 +25,7 @@ use crate::ctl::json::{base64, is_zero};
 use crate::ctl::output::Text;
 use crate::ctl::printer::Format::{Fields, Json, Protobuf, Simple};
 use crate::ctl::printer::{Output, Printer};
+use crate::ctl::program::Program;
 use crate::ctl::quoted::quote;
 
 /// The name of the role that may do everything, and of the user who must have it.
@@ -115,7 +116,7 @@ pub(super) async fn run(command: RoleCommand, ctl: &Invocation) -> Result<(), Fa
         }
         RoleCommand::GrantPermission { words, range } => {
             let (options, printer) = &ctl.start(DONE).await?;
-            let request = grant_request(&words, &range)?;
+            let request = grant_request(&words, &range, ctl.arguments.program)?;
             let line = format!("Role {} updated", request.name);
             printer.show(&(
                 Done::call(options, Method::RoleGrantPermission, request).await?,
@@ -130,7 +131,8 @@ pub(super) async fn run(command: RoleCommand, ctl: &Invocation) -> Result<(), Fa
                      argument",
                 ));
             };
-            let (role, (first, range_end)) = (name_of(role)?, range.select(key, rest.first())?);
+            let role = name_of(role)?;
+            let (first, range_end) = range.select(key, rest, ctl.arguments.program)?;
             let kind = if range_end.is_empty() { "key " } else { "range " };
             let (keys, end) = (describe(key.as_bytes(), &range_end), " is revoked from role ");
             let line = [b"Permission of ", kind.as_bytes(), &keys, end.as_bytes(), role.as_bytes()];
@@ -144,6 +146,7 @@ pub(super) async fn run(command: RoleCommand, ctl: &Invocation) -> Result<(), Fa
 fn grant_request(
     words: &[OsString],
     range: &RangeFlags,
+    program: Program,
 ) -> Result<AuthRoleGrantPermissionRequest, Failure> {
     let [role, kind, key, rest @ ..] = words else {
         return Err(refuse(
@@ -154,16 +157,27 @@ fn grant_request(
     let kind = kind.to_string_lossy();
     let perm_type = Type::from_str_name(&kind.to_uppercase())
         .ok_or_else(|| refuse(format!("invalid permission type: {kind}")))?;
-    let (key, range_end) = range.select(key, rest.first())?;
+    let (key, range_end) = range.select(key, rest, program)?;
     let perm = Some(Permission { perm_type: perm_type.into(), key, range_end });
     Ok(AuthRoleGrantPermissionRequest { name: name_of(role)?, perm })
 }
 
 impl RangeFlags {
     /// Returns the first key and the end of the range that the arguments and flags select.
-    fn select(&self, key: &OsStr, end: Option<&OsString>) -> Result<(Bytes, Bytes), Failure> {
-        let key = key.as_bytes();
+    fn select(
+        &self,
+        key: &OsStr,
+        rest: &[OsString],
+        program: Program,
+    ) -> Result<(Bytes, Bytes), Failure> {
+        let (key, end) = (key.as_bytes(), rest.first());
+        program.refuse_slip(
+            1 < rest.len(),
+            "a permission has one key or one range; give one at a time",
+        )?;
         // With an empty key, etcdctl ignores the end.
+        let message = "a range cannot begin with an empty key; give its first key, or use --prefix or --from-key";
+        program.refuse_slip(key.is_empty() && end.is_some(), message)?;
         let end = match (end.filter(|_| !key.is_empty()), self.prefix, self.from_key) {
             (Some(_), true, _) => Err("unexpected endkey argument with --prefix flag"),
             (Some(_), _, true) => Err("unexpected endkey argument with --from-key flag"),

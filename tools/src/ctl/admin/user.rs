@@ -131,7 +131,8 @@ pub(super) async fn run(command: UserCommand, ctl: &Invocation) -> Result<(), Fa
         UserCommand::Passwd { words, input } => {
             let (options, printer) = &ctl.start(DONE).await?;
             let [name] = exactly(words, "user passwd command requires user name as its argument")?;
-            let password = input.read(&name, ctl.arguments.program)?;
+            let password = input.read(&name)?;
+            ctl.arguments.program.refuse_slip(password.is_empty(), EMPTY_PASSWORD)?;
             let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
             let done = Done::call(options, Method::UserChangePassword, request).await?;
             printer.show(&(done, "Password updated".into()))
@@ -155,6 +156,10 @@ pub(super) async fn run(command: UserCommand, ctl: &Invocation) -> Result<(), Fa
         }
     }
 }
+
+/// etcdctl sets such a password, with which anyone can log in.
+const EMPTY_PASSWORD: &str = "the password is empty, so nothing was changed; check what supplies it, or \
+                              use `user add --no-password` for a user with a certificate";
 
 type NamedUser = (String, AuthUserGetResponse);
 
@@ -184,13 +189,16 @@ const LIST: &Output<AuthUserListResponse> = &[
 impl AddArguments {
     fn into_request(self, program: Program) -> Result<AuthUserAddRequest, Failure> {
         let [word] = exactly(self.words, "user add command requires user name as its argument")?;
+        let has_both = self.no_password && !self.new_user_password.is_empty();
+        program.refuse_slip(has_both, "give either --no-password or --new-user-password")?;
         let (name, password) = match word.split_once(':') {
             _ if self.no_password => (&word[..], String::new()),
             _ if !self.new_user_password.is_empty() => (&word[..], self.new_user_password),
             Some(("", _)) => return Err(refuse("empty user name is not allowed")),
             Some((name, password)) => (name, password.to_owned()),
-            None => (&word[..], self.input.read(&word, program)?),
+            None => (&word[..], self.input.read(&word)?),
         };
+        program.refuse_slip(password.is_empty() && !self.no_password, EMPTY_PASSWORD)?;
         let options = Some(UserAddOptions { no_password: self.no_password });
         Ok(AuthUserAddRequest { name: name.to_owned(), password, options, ..Default::default() })
     }
@@ -198,19 +206,12 @@ impl AddArguments {
 
 impl PasswordInput {
     /// Reads a new password for the user `name`.
-    fn read(&self, name: &str, program: Program) -> Result<String, Failure> {
+    fn read(&self, name: &str) -> Result<String, Failure> {
         let ask = |prompt: &str| {
             password::from_stdin(prompt)
                 .map_err(|error| refuse(format!("failed to ask password: {error}")))
         };
         if !self.interactive {
-            // etcdctl takes that as an empty password, with which anyone can log in.
-            if program == Program::Ctl && password::has_stdin_ended() {
-                return Err(refuse(
-                    "standard input ended before a password, so nothing was changed; check the \
-                     command that supplies it",
-                ));
-            }
             return Ok(ask("")?.trim().to_owned());
         }
         let password = ask(&format!("Password of {name}: "))?;
