@@ -75,6 +75,10 @@ pub enum AuthChange<'a> {
         /// The prefix of the token.
         nonce: &'a str,
     },
+    /// Ends a simple token on every member. To know the token is permission enough.
+    Logout {
+        token: &'a str,
+    },
 }
 
 /// The secret with which a group makes and checks each [`LoginProof`].

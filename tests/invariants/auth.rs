@@ -82,6 +82,34 @@ fn enable(group: &mut Group) {
 }
 
 #[test]
+fn a_logout_ends_one_token_on_every_member_even_if_it_lags_or_replays_its_log() {
+    let mut group = group();
+    enable(&mut group);
+    let (leader, follower) = (group.leader().expect("it serves"), group.follower());
+    let [ended, kept] = [(); 2].map(|()| login(&mut group, leader, "ann"));
+    let request = format!(r#"{{"token":"{ended}"}}"#);
+    assert!(call_now(&mut group, leader, "", "insight/logout", &request).contains(NO_USER));
+    make_lag(&mut group, leader, follower);
+    let response = call_now(&mut group, leader, &ended, "insight/logout", &request);
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
+    group.hold_inbound(follower, false);
+    let check = |group: &mut Group| {
+        for slot in group.slots() {
+            group.run_until("a read with the other token", |group| {
+                let read = send(group, slot, &kept, "kv/range", GET);
+                received(group, slot, read).starts_with("HTTP/1.1 200 ")
+            });
+            let response = call_now(group, slot, &ended, "kv/range", GET);
+            assert!(response.contains("invalid auth token"), "{response}");
+        }
+    };
+    check(&mut group);
+    group.kill(follower);
+    group.start(follower);
+    check(&mut group);
+}
+
+#[test]
 fn a_lagging_member_waits_for_a_token_issued_elsewhere() {
     let mut group = group();
     enable(&mut group);

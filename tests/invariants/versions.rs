@@ -8,6 +8,7 @@ use net::peer::{Hello, PeerMessage, Refusal};
 use raft::{Body, Entry, EntryKind, Index, Term};
 use shard::bootstrap;
 use shard::config::Config;
+use shard::input::ListenerKind;
 use shard::metrics::Scalar;
 use sim::clients::binary::SimClient;
 use sim::member::{SimMember, Storage};
@@ -197,6 +198,11 @@ fn a_higher_version_needs_a_request_and_every_member() {
     let upgraded = Scripted::dial(&mut member, &Hello { incarnation: 2, ..hello_of(3) });
     peer.follow(&mut member);
     assert_serves_at_version_14(&member);
+    // The last release could not decode this entry.
+    let connection = member.connect(ListenerKind::Client);
+    member.receive(connection, b"POST /v3/insight/logout HTTP/1.1\r\nHost: sim\r\n\r\n".to_vec());
+    let refusal = String::from_utf8(member.take_sent(connection)).unwrap();
+    assert!(refusal.contains("needs a newer cluster version"), "{refusal}");
     assert_eq!(upgrade(&mut member, &mut peer), Ok(15));
     member.disconnect(upgraded.connection);
     let gone_back = Scripted::dial(&mut member, &Hello { incarnation: 3, ..last_release });

@@ -10,12 +10,14 @@ use super::Auth;
 pub enum LostAccess {
     /// Any caller, with or without a name.
     Anyone,
-    /// This user. Only this and `Anyone` end credentials.
+    /// This user. Only this, `Anyone` and `Token` end credentials.
     User(String),
     /// The users who hold this role.
     Holders(String),
     /// The users who held a role that was deleted, in ascending order.
     FormerHolders(Vec<String>),
+    /// Whoever sends this token from now on. No user has lost anything.
+    Token(String),
 }
 
 impl LostAccess {
@@ -30,6 +32,7 @@ impl LostAccess {
             LostAccess::FormerHolders(names) => {
                 names.binary_search_by(|it| it.as_str().cmp(name)).is_ok()
             }
+            LostAccess::Token(_) => false,
         }
     }
 }
@@ -56,6 +59,7 @@ impl Auth {
                 let before = self.roles.get(role)?.get(&(key.to_vec(), range_end.to_vec()))?;
                 of_holders(role).filter(|_| *before != access && access != Access::ReadWrite)
             }
+            AuthChange::Logout { token } => Some(LostAccess::Token(token.to_string())),
             AuthChange::UserAdd { .. }
             | AuthChange::UserGrantRole { .. }
             | AuthChange::RoleAdd { .. }

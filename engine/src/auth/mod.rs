@@ -120,6 +120,8 @@ impl Auth {
                 self.authenticate(name, password_hash)?;
                 Vec::new()
             }
+            // Tokens are not stored.
+            AuthChange::Logout { .. } => Vec::new(),
         };
         for edit in &edits {
             if let Edit::Grant { name, role, exists } = edit {

@@ -39,6 +39,7 @@ pub(super) fn put(change: &AuthChange<'_>, out: &mut Vec<u8>) {
         AuthChange::Authenticate { name, password_hash, nonce } => {
             (13, [name.as_bytes(), password_hash.as_bytes(), nonce.as_bytes()])
         }
+        AuthChange::Logout { token } => (14, [token.as_bytes(), b"", b""]),
     };
     out.push(kind);
     parts.iter().for_each(|part| put_bytes(part, out));
@@ -52,7 +53,7 @@ pub(super) fn take<'a>(reader: &mut Reader<'a>) -> Result<AuthChange<'a>, Malfor
     }
     let used = match kind {
         0 | 1 => 0,
-        3 | 7 | 8 => 1,
+        3 | 7 | 8 | 14 => 1,
         2 | 4..=6 => 2,
         9..=13 => 3,
         _ => return Err(Malformed::Field("auth change kind")),
@@ -83,6 +84,7 @@ pub(super) fn take<'a>(reader: &mut Reader<'a>) -> Result<AuthChange<'a>, Malfor
             let (name, nonce) = (text(0)?, text(2)?);
             AuthChange::Authenticate { name, password_hash: password_hash()?, nonce }
         }
+        14 => AuthChange::Logout { token: text(0)? },
         _ => {
             let access = Access::from_number(kind - 9).expect("9 to 11 are left");
             let [_, key, range_end] = parts;

@@ -114,6 +114,7 @@ fn overview(cx: &Context, identity: &Identity, policy: Option<PolicyStatus>) -> 
         readable: readable.collect(),
         keyspaces: keyspaces.collect(),
         policy,
+        keyspace: cx.config.keyspace_name().to_owned(),
     }
 }
 

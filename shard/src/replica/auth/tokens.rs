@@ -5,8 +5,8 @@
 //!
 //! Invariants:
 //! - A token expires one TTL after its last use.
-//! - A token becomes invalid when its user is deleted or changes password, and when authentication
-//!   is disabled.
+//! - A token becomes invalid at a logout, when its user is deleted or changes password, and when
+//!   authentication is disabled.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -102,7 +102,7 @@ impl Tokens {
         self.accounts.clear();
     }
 
-    /// Ends the tokens that a change of users, of passwords or of the auth setting made invalid.
+    /// Ends the tokens that a logout, or a change of users, of passwords or of the auth setting, made invalid.
     pub fn review(&mut self, auth: &Auth, lost: &LostAccess) {
         let is_valid = |it: &Account| is_current_password(auth, &it.name, &it.password_hash);
         match lost {
@@ -110,6 +110,11 @@ impl Tokens {
             LostAccess::User(name) => {
                 if self.accounts.get(&**name).is_some_and(|account| !is_valid(account)) {
                     self.accounts.remove(&**name);
+                }
+            }
+            LostAccess::Token(text) => {
+                if let Some(token) = self.table.get_mut(text.as_bytes()) {
+                    token.expires_us = 0;
                 }
             }
             LostAccess::Holders(_) | LostAccess::FormerHolders(_) => {}

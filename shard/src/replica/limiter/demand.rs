@@ -31,7 +31,9 @@ pub(super) fn of(call: &Call, is_root: impl Fn() -> bool) -> Demand<'_> {
     match call {
         Call::Propose { class: ProposalClass::Cleanup, .. } => Demand::Outside,
         Call::Propose { command, .. } => match command::decode(command).ok().map(|it| it.1) {
-            Some(Command::LeaseRevoke { .. }) => Demand::Free,
+            Some(Command::LeaseRevoke { .. } | Command::Auth(AuthChange::Logout { .. })) => {
+                Demand::Free
+            }
             Some(
                 Command::Alarm { .. }
                 | Command::Auth(

@@ -51,7 +51,7 @@ impl Grants {
                     self.changes.remove(name);
                 }
             }
-            LostAccess::Holders(_) | LostAccess::FormerHolders(_) => {}
+            LostAccess::Holders(_) | LostAccess::FormerHolders(_) | LostAccess::Token(_) => {}
         }
     }
 

@@ -96,6 +96,10 @@ impl Watches {
     /// Call this when the rules may have taken access away, or the store that has them was replaced.
     #[cold]
     pub fn review_access(&mut self, cx: &mut Context, lost: &LostAccess) {
+        // A watch outlives its token.
+        if let LostAccess::Token(_) = lost {
+            return;
+        }
         if let Some(review) = &mut self.review {
             review.lost = LostAccess::Anyone;
             review.is_outdated |= review.origin.is_some();

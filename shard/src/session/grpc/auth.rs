@@ -1,19 +1,26 @@
 //! Serves etcd's Auth service: turns its gRPC requests into internal requests to the replica (this
 //! member's Raft node and store), and encodes the responses about users and roles.
 
-use api::status::Status;
+use api::status::{Code, Status};
 use api::{Access, AuthChange, status};
 use engine::limits::AUTH_CHANGE_SIZE_BYTES_MAX;
 use net::etcd::check::given_password_hash;
 use net::etcd::decode;
 use net::etcd::encode::{self, Responder};
-use net::etcd::proto::{authpb, etcdserverpb};
+use net::etcd::proto::{authpb, corestonepb, etcdserverpb};
 
 use crate::call::{AuthCall, AuthResponse, Call};
 use crate::session::{Context, admission};
 
 /// An upper bound on what a password hash or a token adds to a command.
 const HASH_ALLOWANCE_BYTES: usize = 1 << 10;
+/// No simple token is longer.
+const TOKEN_BYTES_MAX: usize = 64;
+
+const SIGNED_TOKEN: Status = Status::fixed(
+    Code::FailedPrecondition,
+    "corestone: a signed token cannot be revoked; it stays valid until it expires",
+);
 
 /// The methods of the Auth service.
 #[derive(Clone, Copy, Debug)]
@@ -127,6 +134,18 @@ pub(super) fn call_of(method: AuthMethod, body: &[u8], context: &Context) -> Res
             propose(AuthChange::RoleRevokePermission { role: &request.role, key, range_end })
         }
     }
+}
+
+/// Decodes a request to end a token.
+pub(super) fn logout(body: &[u8], context: &Context) -> Result<Call, Status> {
+    let corestonepb::LogoutRequest { token } = decode::decode_message(body)?;
+    if context.config.clients.has_signed_tokens {
+        return Err(SIGNED_TOKEN);
+    }
+    if TOKEN_BYTES_MAX < token.len() {
+        return Err(status::REQUEST_TOO_LARGE);
+    }
+    admission::auth_change(context, AuthChange::Logout { token: &token })
 }
 
 pub(crate) fn encode(out: &mut Vec<u8>, responder: &Responder, response: &AuthResponse) {

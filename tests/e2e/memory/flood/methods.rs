@@ -99,6 +99,7 @@ pub fn requests(method: Method) -> (&'static str, Value) {
         Method::Usage => ("insight/usage", json!([{"prefix": "*"}])),
         Method::Top => ("insight/top", json!([{"prefix": "*"}])),
         Method::Overview => ("insight/overview", json!([{}])),
+        Method::Logout => ("insight/logout", json!([{"token": "*"}, {"token": "a.1"}])),
         Method::KeyspacesSummary => ("keyspaces/summary", json!([{"survey": true}])),
         Method::KeyspacesUpdate => ("keyspaces/update", json!([
             {"name": "*", "retention": 2},
@@ -109,6 +110,7 @@ pub fn requests(method: Method) -> (&'static str, Value) {
         Method::KeyspacesResetRoot => ("keyspaces/reset-root", json!([{"name": "none", "root": {"common_name": "*"}}])),
         Method::Cut => ("cuts/cut", json!([{}])),
         Method::KeyspacesAccess => ("keyspaces/access", json!([{"name": "a", "ticket": "*"}])),
+        Method::KeyspacesUpgrade => ("keyspaces/upgrade", json!([{"keep_open": ["*"], "inherit_root": ["a"]}])),
         Method::KeyspacesDisarm => ("keyspaces/disarm", json!([{"alarm": {"member_id": 1}}])),
         Method::Add => ("coordination/add", json!([{"key": "*", "delta": 1}])),
         Method::Append => ("coordination/append", json!([{"prefix": "*"}])),
