@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use engine::wal::limits::ENTRY_DATA_BYTES_MAX;
+use net::http1::Cors;
 use net::http2::Limits;
 use shard::config::AutoCompaction;
 
@@ -254,7 +255,11 @@ pub(super) fn allow_list(values: &Values, name: &str) -> Vec<String> {
 /// Reads `--cors`. An origin with a path, or without a scheme, is an error because no browser sends
 /// one. Unlike in etcd the port is optional, because browsers omit a default port.
 pub(super) fn check_origins(values: &Values) -> Result<Vec<String>, ConfigError> {
-    let origins = allow_list(values, "cors").into_iter().map(|origin| {
+    let origins = super::url::split(values.text("cors"));
+    if origins.iter().any(|origin| origin == Cors::ANY_ORIGIN) {
+        return Ok(vec![Cors::ANY_ORIGIN.to_owned()]);
+    }
+    let origins = origins.into_iter().map(|origin| {
         match origin.split_once("://").filter(|(_, host)| !host.contains('/')) {
             Some((scheme, host)) => Ok(format!("{}://{host}", scheme.to_ascii_lowercase())),
             None => Err(ConfigError::Usage(format!(

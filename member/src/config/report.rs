@@ -67,7 +67,7 @@ pub fn report(settings: &Settings) -> Vec<(&'static str, Value)> {
             "audit-log",
             json!(settings.audit_log.as_ref().map_or("".into(), |it| it.to_string_lossy())),
         ),
-        ("cors", allowed(&settings.cors_origins)),
+        ("cors", json!(settings.cors_origins)),
         ("host-whitelist", allowed(&settings.allowed_hosts)),
         ("socket-reuse-port", json!(settings.reuse_port)),
         ("auth-token-ttl", json!(settings.auth_token_ttl_s)),

@@ -13,11 +13,13 @@ use crate::http2::HttpFields;
 #[derive(Clone, Debug, Default)]
 pub struct Cors(Arc<[(String, HttpFields)]>);
 
-const ANY_ORIGIN: &str = "*";
 const ALLOW_HEADERS: &str = "Access-Control-Allow-Headers";
 
 impl Cors {
-    /// Allows `origins`, or any origin if there are none.
+    /// Stands for all origins.
+    pub const ANY_ORIGIN: &str = "*";
+
+    /// Allows `origins`.
     pub fn new(origins: &[String]) -> Cors {
         Cors::with_fields(origins, &[(ALLOW_HEADERS, "accept, content-type, authorization")])
     }
@@ -38,15 +40,12 @@ impl Cors {
             let fields = first.iter().copied().chain(last);
             (origin.to_owned(), fields.map(|(name, value)| (name, value.to_owned())).collect())
         };
-        match origins {
-            [] => Cors([allowed(ANY_ORIGIN)].into()),
-            origins => Cors(origins.iter().map(|origin| allowed(origin)).collect()),
-        }
+        Cors(origins.iter().map(|origin| allowed(origin)).collect())
     }
 
     /// The headers for a request with this `Origin` header, which is empty if it has none.
     pub fn fields_for(&self, origin: &[u8]) -> HttpFields {
-        let matches = |allowed: &str| allowed == ANY_ORIGIN || allowed.as_bytes() == origin;
+        let matches = |allowed: &str| allowed == Cors::ANY_ORIGIN || allowed.as_bytes() == origin;
         let found = self.0.iter().find(|(allowed, _)| matches(allowed));
         found.map(|(_, fields)| Arc::clone(fields)).unwrap_or_default()
     }

@@ -12,11 +12,11 @@ use api::{Charge, status};
 use net::http1::REQUEST_MS_MAX;
 use net::http2::{HttpFields, HttpRequest, StreamId, Transmit};
 
-use super::access::{self, Source};
-use super::console;
 use super::gateway::{self, GatewayCall, GatewayRequest};
+use super::origins::{self, Source, Verdict};
 use super::probe::{self, HttpResponse, Probe};
 use super::response_writer::{ResponseWriter, StreamWriter};
+use super::{access, console};
 use crate::call::errors::DEADLINE_EXCEEDED;
 use crate::call::{CallResponse, Unavailable, WatchBatch, WatchDelivery, WatchNotice};
 use crate::ids::ConnectionId;
@@ -62,18 +62,24 @@ impl PlainStreams {
         let [verb, target, host, origin] =
             [request.verb, request.path, request.host, request.origin].map(String::from_utf8_lossy);
         let path = target.split_once('?').map_or(&*target, |(path, _query)| path);
-        let source = Source { origin: &origin, host: &host };
-        let refusal = access::check_http2(client, context)
-            .or_else(|| access::check_host(client, &host, request.keyspace, context))
-            .or_else(|| access::check_origin(client, (&verb, path), source, context));
+        let refusal = access::check_http2(client, context).or_else(|| {
+            access::check_host(client, &host, (request.keyspace, request.forwarded), context)
+        });
+        let none = &HttpFields::default();
         if let Some(refusal) = refusal {
-            let fields = &HttpFields::default();
-            return respond(&mut StreamWriter { transmit, id, fields }, &refusal);
+            return respond(&mut StreamWriter { transmit, id, fields: none }, &refusal);
         }
         if let Some((file, fields)) = &console::serve(client.1, (&verb, path), context) {
             return respond(&mut StreamWriter { transmit, id, fields }, file);
         }
-        let fields = context.cors.fields_for(request.origin);
+        let source = Source { origin: &origin, host: &host };
+        let fields = match origins::judge(client, source, path, context) {
+            Verdict::Served => context.cors.fields_for(request.origin),
+            Verdict::OtherConsole(fields) => fields,
+            Verdict::Refused(refusal) => {
+                return respond(&mut StreamWriter { transmit, id, fields: none }, &refusal);
+            }
+        };
         let writer = &mut StreamWriter { transmit, id, fields: &fields };
         let pending = if verb == "OPTIONS" {
             // A CORS preflight request, whose response needs nothing but the CORS headers.
@@ -192,17 +198,16 @@ impl PlainStreams {
 
     /// Sends the rendered metrics on every stream that requested them.
     pub fn on_metrics(&mut self, transmit: &mut Transmit, text: Vec<u8>) {
-        let response = probe::metrics_response(text);
         self.0.retain(|id, (pending, fields)| {
-            let wants_metrics = matches!(pending, Pending::Probe(Probe::Metrics, _));
+            let Pending::Probe(Probe::Metrics { keyspace }, _) = pending else { return true };
             let is_full = transmit.is_full();
             let writer = &mut StreamWriter { transmit, id: StreamId(*id), fields };
-            if wants_metrics && is_full {
+            if is_full {
                 writer.respond(503, "", b"");
-            } else if wants_metrics {
-                respond(writer, &response);
+            } else {
+                respond(writer, &probe::metrics_response(text.clone(), keyspace.as_deref()));
             }
-            !wants_metrics
+            false
         });
     }
 
@@ -268,7 +273,10 @@ impl PlainStreams {
 
     /// Whether no request awaits this core's rendering of the metrics.
     pub fn is_movable(&self) -> bool {
-        !self.0.values().any(|(pending, _)| matches!(pending, Pending::Probe(Probe::Metrics, _)))
+        !self
+            .0
+            .values()
+            .any(|(pending, _)| matches!(pending, Pending::Probe(Probe::Metrics { .. }, _)))
     }
 
     /// The connection has moved to another core, where it has a new ID.

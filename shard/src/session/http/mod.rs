@@ -9,14 +9,16 @@ mod access;
 mod console;
 pub(crate) mod gateway;
 pub(crate) mod http2_streams;
+mod origins;
 pub(crate) mod probe;
 mod response_writer;
 
-use access::Source;
 use api::status::{STOPPED, Status};
 use gateway::{GatewayCall, GatewayRequest};
 use net::grpc::metadata::{decode_timeout, strip_bearer};
 use net::http1::{BodyLimit, Http1, Request};
+use net::http2::HttpFields;
+use origins::{Source, Verdict};
 use probe::{HttpResponse, Probe};
 use response_writer::ResponseWriter;
 
@@ -136,19 +138,28 @@ impl HttpSession {
             self.number += 1;
             let client = (connection, &self.client);
             let (line, Request { origin, host, .. }) = ((request.verb, request.path), request);
-            let refusal = access::check_host(client, host, request.keyspace, context)
-                .or_else(|| access::check_origin(client, line, Source { origin, host }, context));
-            if let Some(refusal) = refusal {
+            let names = (request.keyspace, request.forwarded);
+            if let Some(refusal) = access::check_host(client, host, names, context) {
                 self.http.omit_cors();
                 self.respond(&refusal);
                 continue;
             } else if let Some((file, fields)) = console::serve(&self.client, line, context) {
                 self.http.omit_cors();
-                fields.iter().for_each(|(name, value)| self.http.set_header(name, value.clone()));
+                self.set_headers(&fields);
                 self.respond(&file);
                 continue;
-            } else if request.verb == "OPTIONS" && self.client.port == ListenerKind::Client {
+            }
+            let fields = match origins::judge(client, Source { origin, host }, line.1, context) {
+                Verdict::Served => HttpFields::default(),
+                Verdict::OtherConsole(fields) => fields,
+                Verdict::Refused(refusal) => {
+                    self.respond(&refusal);
+                    continue;
+                }
+            };
+            if request.verb == "OPTIONS" && self.client.port == ListenerKind::Client {
                 // A CORS preflight request, whose response needs nothing but the CORS headers.
+                self.set_headers(&fields);
                 self.http.respond(200, "", b"");
                 continue;
             } else if let Some(refusal) = access::check_path(client, request.path, context) {
@@ -169,6 +180,7 @@ impl HttpSession {
                     return self.upgrade(parsed);
                 }
                 let body = self.http.take_body();
+                self.set_headers(&fields);
                 self.call(parsed, &body, connection, context);
                 continue;
             }
@@ -318,9 +330,10 @@ impl HttpSession {
     }
 
     pub fn on_metrics(&mut self, connection: ConnectionId, text: Vec<u8>, context: &mut Context) {
-        if let Some(Pending::Probe(Probe::Metrics, _)) = self.pending {
+        if let Some(Pending::Probe(Probe::Metrics { keyspace }, _)) = &self.pending {
+            let response = probe::metrics_response(text, keyspace.as_deref());
             self.pending = None;
-            self.respond(&probe::metrics_response(text));
+            self.respond(&response);
             self.run(connection, context);
         }
     }
@@ -389,7 +402,8 @@ impl HttpSession {
 
     /// What the session counts for on its core, or `None` if it cannot leave the core now.
     pub fn footprint(&self) -> Option<Footprint> {
-        (!matches!(self.pending, Some(Pending::Probe(Probe::Metrics, _)))).then(Footprint::default)
+        (!matches!(self.pending, Some(Pending::Probe(Probe::Metrics { .. }, _))))
+            .then(Footprint::default)
     }
 
     /// The connection has moved to another core, where it has a new ID.
@@ -430,6 +444,11 @@ impl HttpSession {
 
     pub fn wants_input(&self) -> bool {
         !self.has_pending_probe() && self.http.wants_input()
+    }
+
+    /// Adds headers to the next response.
+    fn set_headers(&mut self, fields: &HttpFields) {
+        fields.iter().for_each(|(name, value)| self.http.set_header(name, value.clone()));
     }
 
     fn respond(&mut self, http_response: &HttpResponse) {

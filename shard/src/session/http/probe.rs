@@ -26,7 +26,10 @@ pub enum Probe {
     /// `/version`: the server and cluster versions as JSON.
     Version,
     /// `/metrics`: the Prometheus text.
-    Metrics,
+    Metrics {
+        /// Leaves out the series of all other keyspaces.
+        keyspace: Option<String>,
+    },
     /// `/health`: etcd's original health check.
     Health {
         /// The names of alarms to ignore, and `standby`.
@@ -112,7 +115,7 @@ pub fn parse(verb: &[u8], target: &[u8]) -> Probe {
     let probe = match path {
         "/version" => Probe::Version,
         "/members" => Probe::Members,
-        "/metrics" => Probe::Metrics,
+        "/metrics" => Probe::Metrics { keyspace: values("keyspace").pop() },
         "/debug/vars" => Probe::Vars,
         "/health" => Probe::Health {
             exclude: values("exclude"),
@@ -129,7 +132,7 @@ pub fn parse(verb: &[u8], target: &[u8]) -> Probe {
         },
     };
     // `/metrics` accepts any verb.
-    let is_allowed = verb == b"GET" || probe == Probe::Metrics;
+    let is_allowed = verb == b"GET" || matches!(probe, Probe::Metrics { .. });
     if is_allowed { probe } else { Probe::MethodNotAllowed }
 }
 
@@ -170,7 +173,7 @@ impl Probe {
             Probe::Version => return Err(version_response(context)),
             Probe::NotFound => return Err(not_found_response()),
             Probe::MethodNotAllowed => return Err(method_not_allowed_response()),
-            Probe::Metrics => {
+            Probe::Metrics { .. } => {
                 // One rendering serves all streams of a connection.
                 if context.metrics_reads.last() != Some(&connection.0) {
                     context.metrics_reads.push(connection.0);
@@ -340,8 +343,16 @@ fn method_not_allowed_response() -> HttpResponse {
     HttpResponse { status: 405, content_type: TEXT, body: b"Method Not Allowed\n".to_vec() }
 }
 
-/// The response for `/metrics`.
-pub fn metrics_response(text: Vec<u8>) -> HttpResponse {
+/// The response for `/metrics`. With a `keyspace`, it names no other.
+pub fn metrics_response(mut text: Vec<u8>, keyspace: Option<&str>) -> HttpResponse {
+    if let Some(keyspace) = keyspace {
+        let is_shown = |line: &&str| {
+            let label = line.split_once("keyspace=\"");
+            label.is_none_or(|(_, rest)| rest.split('"').next() == Some(keyspace))
+        };
+        let all = String::from_utf8_lossy(&text);
+        text = all.split_inclusive('\n').filter(is_shown).collect::<String>().into_bytes();
+    }
     HttpResponse {
         status: 200,
         content_type: "text/plain; version=0.0.4; charset=utf-8",
@@ -507,7 +518,7 @@ mod tests {
         assert_eq!(parse(b"POST", b"/livez"), Probe::MethodNotAllowed);
         assert_eq!(parse(b"GET", b"/livez/nothing"), Probe::NotFound);
         assert_eq!(parse(b"GET", b"/readyz/"), Probe::NotFound);
-        assert_eq!(parse(b"POST", b"/metrics"), Probe::Metrics);
+        assert_eq!(parse(b"POST", b"/metrics"), Probe::Metrics { keyspace: None });
         assert_eq!(parse(b"GET", b"/version"), Probe::Version);
     }
 }

@@ -49,7 +49,12 @@ fn generated_configurations_are_read_as_etcd_reads_them() {
 
 fn differences(etcd: &Report, corestone: &Report) -> Vec<String> {
     let expected = expected_fields(&etcd.fields).into_iter();
-    let differing = expected.filter(|(name, value)| corestone.fields[name] != *value);
+    // Without `--cors`, etcd allows all origins, and corestone none.
+    let is_default = |name: &str, value: &Value| {
+        name == "cors" && *value == json!(["*"]) && corestone.fields[name] == json!([])
+    };
+    let differing = expected
+        .filter(|(name, value)| corestone.fields[name] != *value && !is_default(name, value));
     let mut differences: Vec<_> = differing
         .map(|(name, value)| format!("{name} is {}, not {value}", corestone.fields[name]))
         .collect();

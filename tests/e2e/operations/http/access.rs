@@ -1,5 +1,5 @@
 //! Tests `--cors` and `--host-whitelist`. The same expectations are checked against etcd, if it is
-//! installed.
+//! installed. `web_pages.rs` has the refusals that etcd lacks.
 
 use kit::process::{Member, Program, etcd};
 use kit::runtime::block_on_within;
@@ -8,10 +8,10 @@ use net::etcd::proto::etcdserverpb::StatusRequest;
 
 use super::clients::{CORESTONE, Http1, Http2, WithTls, address_of, free_address, log_line};
 
-const ALLOW_ORIGIN: &str = "access-control-allow-origin";
+pub const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 const ONE: &str = "http://one.example:80";
 const TWO: &str = "https://two.example:8443";
-const UPGRADE: [&str; 4] = [
+pub const UPGRADE: [&str; 4] = [
     "Connection: Upgrade",
     "Upgrade: websocket",
     "Sec-WebSocket-Version: 13",
@@ -24,12 +24,14 @@ fn with_both_programs(test: fn(&Program)) {
 }
 
 #[test]
-fn any_origin_is_allowed_by_default_but_not_on_the_metrics_port() {
+fn a_star_allows_any_origin_but_not_on_the_metrics_port() {
     with_both_programs(|program| {
         let metrics = free_address();
-        let member = Member::start(program, &[&format!("--listen-metrics-urls=http://{metrics}")]);
+        let metrics_flag = format!("--listen-metrics-urls=http://{metrics}");
+        let member = Member::start(program, &["--cors=*", &metrics_flag]);
         for (address, allowed) in [(address_of(&member.client_url()), Some("*")), (metrics, None)] {
-            let (head, _) = Http1::connect(&address).exchange("GET /health", &["Host: any"], "");
+            let headers = ["Host: any", &format!("Origin: {ONE}")];
+            let (head, _) = Http1::connect(&address).exchange("GET /health", &headers, "");
             assert_eq!((head.status(), head.header(ALLOW_ORIGIN)), (200, allowed));
         }
     });
@@ -51,7 +53,8 @@ fn only_listed_origins_get_cors_headers() {
             for ((origin, is_listed), (verb, path)) in
                 origins.into_iter().flat_map(|origin| requests.map(|request| (origin, request)))
             {
-                let expected = (200, is_listed.then_some(origin));
+                let is_refused = *program == CORESTONE && !is_listed && !origin.is_empty();
+                let expected = (if is_refused { 403 } else { 200 }, is_listed.then_some(origin));
                 let headers = ["Host: member", &format!("Origin: {origin}")];
                 let (head, _) = http.exchange(&format!("{verb} {path}"), &headers, "");
                 assert_eq!((head.status(), head.header(ALLOW_ORIGIN)), expected, "{path}");
@@ -63,8 +66,8 @@ fn only_listed_origins_get_cors_headers() {
                 assert_eq!((response.status().as_u16(), allowed), expected, "{path}");
             }
         });
-        // CORS does not apply to WebSocket.
-        let headers = [&["Host: member", "Origin: http://other.example"], &UPGRADE[..]].concat();
+        let origin = format!("Origin: {ONE}");
+        let headers = [&["Host: member", &origin], &UPGRADE[..]].concat();
         http.send("GET /v3/watch", &headers, "");
         assert_eq!(http.head().status(), 101);
     });
@@ -75,7 +78,8 @@ fn only_listed_hosts_are_served_without_tls() {
     with_both_programs(|program| {
         let metrics = free_address();
         let metrics_flag = format!("--listen-metrics-urls=http://{metrics}");
-        let server = WithTls::start(program, &["--host-whitelist=good.example,::1", &metrics_flag]);
+        let flags = ["--host-whitelist=good.example,::1", "--cors=*", &metrics_flag];
+        let server = WithTls::start(program, &flags);
         let address = address_of(&server.member.client_url());
         let mut http = Http1::connect(&address);
         for (start, host, status) in [

@@ -6,4 +6,5 @@ pub mod clients;
 mod large_responses;
 mod pings;
 mod request_lines;
+mod web_pages;
 mod wrong_port;

@@ -1,11 +1,12 @@
-//! Tests how a member serves the console's files, and which origins it then lets call the API.
+//! Tests how a member serves the console's files, and what the console may ask of it.
 
 use kit::runtime::block_on_within;
 use kit::tool::{Tool, member};
-use kit::wait::TIMEOUT;
+use kit::wait::{TIMEOUT, Wait};
+use serde_json::json;
 
-use super::{connect, put_request};
-use crate::http::clients::{CORESTONE, Http2, WithTls, body_of, log_line};
+use super::{connect, enable_auth, log_in};
+use crate::http::clients::{CORESTONE, Http2, WithTls, body_of};
 
 const POLICY: &str = "content-security-policy";
 
@@ -41,57 +42,84 @@ fn the_page_has_a_strict_policy_over_http1_and_http2() {
 }
 
 #[test]
-fn a_page_of_another_origin_cannot_write() {
-    let server = WithTls::start(&CORESTONE, &["--enable-console"]);
-    let (mut http, put) = (connect(&server.member), put_request("key", "v").to_string());
-    let refused =
-        [("POST", "/v3/kv/put"), ("OPTIONS", "/v3/kv/put"), ("OPTIONS", "/etcdserverpb.KV/Put")];
-    block_on_within(TIMEOUT, async {
-        let http2 = Http2::over(server.connect().await).await;
-        for origin in ["https://other.example", "https://member:1", "null"] {
-            for (verb, path) in refused {
-                let headers = ["Host: member", &format!("Origin: {origin}")];
-                let (head, _) = http.exchange(&format!("{verb} {path}"), &headers, &put);
-                assert_eq!(head.status(), 403, "{origin} {verb} {path}");
-                let head = http::Request::builder().method(verb).header("origin", origin);
-                let response =
-                    http2.send(head.uri(format!("https://member{path}")), put.clone()).await;
-                // Over HTTP/2, a gRPC path is refused even earlier, for its content type.
-                let status = if path.starts_with("/v3/") { 403 } else { 415 };
-                assert_eq!(response.status(), status, "{origin} {verb} {path}");
+fn another_members_console_may_ask_only_for_state_and_load() {
+    let member = member(&["--enable-console"]);
+    let (mut http, url) = (connect(&member), member.client_url());
+    let (_, port) = url.rsplit_once(':').unwrap();
+    Wait::up_to(TIMEOUT).until("the member's URL in the page's policy", || {
+        let (head, _) = http.exchange("GET /ui/", &["Host: member"], "");
+        head.header(POLICY).unwrap().contains(&url).then_some(())
+    });
+    for (origin, is_console) in [
+        (url.clone(), true),
+        (format!("http://localhost:{port}"), true),
+        (format!("http://other.example:{port}"), false),
+        ("http://localhost:1".to_owned(), false),
+    ] {
+        let page = ["Host: member", &format!("Origin: {origin}")];
+        for path in ["maintenance/status", "insight/overview", "insight/top", "kv/range"] {
+            for verb in ["OPTIONS", "POST"] {
+                let (head, _) = http.exchange(&format!("{verb} /v3/{path}"), &page, "{}");
+                let allowed = head.header("access-control-allow-headers");
+                let found = (head.status(), allowed.map(|it| it.contains("corestone-keyspace")));
+                let is_served = is_console && path != "kv/range";
+                let expected = if is_served { (200, Some(true)) } else { (403, None) };
+                assert_eq!(found, expected, "{verb} {path} from {origin}");
             }
         }
-    });
-    let foreign = ["Host: member", "Origin: https://other.example"];
-    let upgrade = [
-        "Connection: Upgrade",
-        "Upgrade: websocket",
-        "Sec-WebSocket-Version: 13",
-        "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==",
-    ];
-    assert_eq!(
-        http.exchange("GET /v3/kv/put", &[&foreign[..], &upgrade].concat(), "").0.status(),
-        403
-    );
-    assert_eq!(Tool::ctl(&server.member).ok("get key"), "");
-    assert_eq!(log_line(&server.member, "of another origin")["origin"], "https://other.example");
-
-    // The consoles of the other members ask for these. Only the last one shows keys and clients.
-    let of_member = format!("Origin: {}", server.member.client_url());
-    for (path, origin) in [
-        ("maintenance/status", foreign[1]),
-        ("insight/overview", foreign[1]),
-        ("insight/top", &of_member),
-        ("insight/top", "Origin: https://localhost:1"),
-    ] {
-        let (head, _) = http.exchange(&format!("OPTIONS /v3/{path}"), &[foreign[0], origin], "");
-        assert!(
-            head.header("access-control-allow-headers").unwrap().contains("corestone-keyspace")
-        );
-        http.call(path, &[origin], "{}");
     }
-    assert_eq!(http.exchange("POST /v3/insight/top", &foreign, "{}").0.status(), 403);
-    http.call("kv/put", &["Origin: http://member"], &put);
-    let named = member(&["--enable-console", "--cors=https://other.example"]);
-    connect(&named).call("kv/put", &foreign[1..], &put);
+}
+
+#[test]
+fn the_metrics_of_one_keyspace_name_no_other() {
+    let member = member(&[]);
+    for name in ["orders", "orders-eu"] {
+        Tool::ctl(&member).ok(&format!("keyspace create {name}"));
+    }
+    let mut http = connect(&member);
+    let mut get = |path: &str| http.exchange(&format!("GET {path}"), &["Host: member"], "").1;
+    Wait::up_to(TIMEOUT).until("the metrics of both", || {
+        let all = get("/metrics");
+        ["\"orders\"", "\"orders-eu\""].iter().all(|name| all.contains(name)).then_some(())
+    });
+    let own = get("/metrics?keyspace=orders");
+    assert!(own.contains("keyspace=\"orders\"") && own.contains("\netcd_server_has_leader 1\n"));
+    assert!(!own.contains("orders-eu") && !own.contains("\"default\""), "{own}");
+}
+
+#[test]
+fn a_logout_ends_a_token_in_a_read_only_keyspace_and_is_audited() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("audit.log");
+    let member = member(&[&format!("--audit-log={}", log.display())]);
+    let [root, _] = enable_auth(&Tool::ctl(&member));
+    root.ok("keyspace create orders");
+    root.ok("keyspace update orders --state=read-only");
+    let (mut http, keyspace) = (connect(&member), "corestone-keyspace: orders");
+    let login = r#"{"name": "root", "password": "root-secret"}"#;
+    let token = http.call("auth/authenticate", &[keyspace], login)["token"].take();
+    let headers =
+        ["Host: member", keyspace, &format!("Authorization: {}", token.as_str().unwrap())];
+    assert_eq!(http.call("insight/overview", &headers[1..], "{}")["keyspace"], "orders");
+    http.call("insight/logout", &headers[1..], &json!({"token": token}).to_string());
+    assert_eq!(http.exchange("POST /v3/insight/overview", &headers, "{}").0.status(), 401);
+    let lines = Wait::up_to(TIMEOUT).until("the logout's line", || {
+        Some(std::fs::read_to_string(&log).unwrap()).filter(|it| it.contains("\"logout\""))
+    });
+    assert!(!lines.contains(token.as_str().unwrap()), "{lines}");
+}
+
+#[test]
+fn a_logout_does_not_pretend_to_end_a_signed_token() {
+    let key = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&key, [b'k'; 64]).unwrap();
+    let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.path().display());
+    let member = member(&[&flag]);
+    enable_auth(&Tool::ctl(&member));
+    let mut http = connect(&member);
+    let header = log_in(&mut http, "alice");
+    let request = json!({"token": header.split_once(' ').unwrap().1}).to_string();
+    let (_, refusal) =
+        http.exchange("POST /v3/insight/logout", &["Host: member", &header], &request);
+    assert!(refusal.contains("stays valid until it expires"), "{refusal}");
 }
