@@ -11,13 +11,13 @@ import { card, note, shardNote } from "./widgets.js";
 /** @import { Branch } from "./usage.js" */
 
 /** @param {OverviewResponse} overview @param {string} action */
-function command({ user }, action) {
+function command({ user, keyspace: served }, action) {
   const words = [
     "corestone ctl",
     // Below a proxy's path, the origin alone may lead to another cluster.
     `--endpoints=${location.pathname === "/ui/" ? location.origin : "CLIENT_URL"}`,
-    // Even an empty name overrides CORESTONE_KEYSPACE.
-    `--keyspace=${keyspace}`,
+    // This overrides CORESTONE_KEYSPACE. A port or a host name may have chosen the keyspace.
+    `--keyspace=${keyspace || served}`,
     user && "--user=root",
     action,
   ];
@@ -115,8 +115,6 @@ export function adviceCard({ status, overview }, usage, root) {
       ),
       command(overview, "alarm list"),
     ],
-    !keyspace &&
-      note("The empty --keyspace= keeps CORESTONE_KEYSPACE from choosing another keyspace."),
     !isWhole &&
       note(
         `Live data and history cover only the keys${root.prefix ? " under this prefix" : ""}${usage.is_restricted ? " that you may read" : ""}.`,

@@ -10,6 +10,7 @@ const UNAUTHENTICATED = 16;
  * @typedef {object} Options
  * @property {string} [origin] Another member. The default is the one that serves the page.
  * @property {string} [keyspace] The default is the session's.
+ * @property {string} [token] The default is the session's.
  * @property {boolean} [isAnonymous]
  * @property {number} [timeoutMs]
  * @property {number} [bytesMax] The largest response that is read.
@@ -65,7 +66,7 @@ async function refusalOf(response) {
 /** Returns once the response has begun. @param {string} path @param {string} body @param {Options} options */
 export async function open(path, body, options) {
   const headers = new Headers();
-  const token = options.isAnonymous ? undefined : credentials()?.token;
+  const token = options.isAnonymous ? undefined : (options.token ?? credentials()?.token);
   const name = options.keyspace ?? keyspace;
   if (token) headers.set("authorization", token);
   if (name) headers.set("corestone-keyspace", name);

@@ -1,7 +1,8 @@
 // Asks for a login whenever the member wants one. The form covers the page, which keeps its state.
+// A logout ends the tokens of all tabs, here and in the cluster.
 
 import { h, update } from "./dom.js";
-import { GatewayError, needsLogin, send } from "./gateway.js";
+import { GatewayError, isRefusal, needsLogin, send } from "./gateway.js";
 import { KEYSPACE_PATTERN } from "./links.js";
 import * as session from "./session.js";
 import { failure, field, form, note, textInput } from "./widgets.js";
@@ -30,6 +31,38 @@ export async function call(path, request, options = {}) {
       if (token === session.credentials()?.token) pendingLogin ??= logIn();
     }
   }
+}
+
+/** Whether this tab is about to reload, because some tab has logged out. */
+export function followLogout() {
+  if (!session.isLoggedOut()) return false;
+  const logins = session.logins();
+  sessionStorage.clear();
+  history.replaceState(null, "", location.pathname);
+  // No further call is sent, and nothing that the user has read stays on the screen.
+  pendingLogin = new Promise(() => {});
+  document.body.replaceChildren(h("main", {}, note("Logging out…")));
+  const endings = logins.map(({ name, token }) =>
+    send("insight/logout", { token }, { keyspace: name, token }).catch((error) => {
+      const hasEnded = needsLogin(error) || isRefusal(error, "no keyspace has this name");
+      if (!hasEnded) sessionStorage.setItem("logoutFailure", error.message);
+    }),
+  );
+  Promise.all(endings).then(() => location.reload());
+  return true;
+}
+
+export function logOut() {
+  session.markLogout();
+  followLogout();
+}
+
+/** Says once why the last logout has left a token valid. */
+function logoutFailure() {
+  const reason = sessionStorage.getItem("logoutFailure");
+  sessionStorage.removeItem("logoutFailure");
+  const text = "This browser has forgotten your token, but the cluster may still accept it.";
+  return reason !== null && failure(new Error(`${text} ${reason}`));
 }
 
 /** Returns no token if authentication is off. @param {string} keyspace @param {string} name @param {string} password */
@@ -64,7 +97,7 @@ function logIn() {
     placeholder: "default",
     pattern: KEYSPACE_PATTERN,
   });
-  const problem = h("div");
+  const problem = h("div", {}, logoutFailure());
   const dialog = h("dialog", { class: "login", "aria-label": "Log in", closedby: "none" });
 
   return new Promise((resolve) => {

@@ -14,11 +14,11 @@ import { judge, memberName } from "./health.js";
 import { keysPage } from "./keys.js";
 import { leasesPage } from "./leases.js";
 import { loadPage } from "./load.js";
-import { call } from "./login.js";
+import { call, followLogout, logOut } from "./login.js";
 import { Monitor } from "./monitor.js";
 import { overviewPage } from "./overview.js";
 import { currentPlace, go, onMove } from "./place.js";
-import { credentials, forgetCredentials, keyspace, logOut, openKeyspace } from "./session.js";
+import { credentials, forgetCredentials, keyspace, openKeyspace } from "./session.js";
 import { spacePage } from "./space.js";
 import { usersPage } from "./users.js";
 import { badge, button, failure, link, nameText } from "./widgets.js";
@@ -59,7 +59,10 @@ function identity({ reading: { overview } }) {
     ],
     overview.user
       ? [h("span", { class: "user" }, nameText(overview.user)), button("Log out", logOut)]
-      : badge("neutral", "Authentication is off"),
+      : badge(
+          "neutral",
+          `Authentication is off${overview.policy?.is_open ? " (marked open)" : ""}`,
+        ),
   ];
 }
 
@@ -103,6 +106,9 @@ function showConsole(monitor) {
 }
 
 async function start() {
+  if (followLogout()) return;
+  // The second event is for a page that returns from the browser's cache.
+  for (const event of ["storage", "pageshow"]) addEventListener(event, followLogout);
   // A token from before authentication was turned off would be refused.
   if (credentials() && !(await send("auth/status", {}, { isAnonymous: true })).enabled)
     forgetCredentials(keyspace);

@@ -6,10 +6,14 @@
 const WANTED =
   /^(etcd_server_request_duration|etcd_disk_wal_fsync|etcd_mvcc_|corestone_(keyspace_|core_busy|disk_stalled|store_corrupt|syncs_))/;
 
-/** Returns undefined if the member does not serve them now. @returns {Promise<Metrics | undefined>} */
-export async function fetchMetrics() {
+/**
+ * Returns undefined if the member does not serve them now. Only a user who may list the keyspaces
+ * gets the series of the others.
+ * @param {OverviewResponse} overview @returns {Promise<Metrics | undefined>}
+ */
+export async function fetchMetrics({ keyspace, keyspaces }) {
   try {
-    const response = await fetch("../metrics", {
+    const response = await fetch(keyspaces ? "../metrics" : `../metrics?keyspace=${keyspace}`, {
       signal: AbortSignal.timeout(3000),
       credentials: "omit",
     });

@@ -89,7 +89,7 @@ export class Monitor {
       ),
       call("insight/overview", {}, options).catch(() => before.overview),
       call("cluster/member/list", {}, options).catch(() => undefined),
-      fetchMetrics(),
+      fetchMetrics(before.overview),
     ]);
     const time = Date.now();
     this.#ownId = status?.header.member_id ?? this.#ownId;

@@ -82,6 +82,7 @@ function members({ reading, previous }) {
           "This browser cannot reach ",
           nameText(memberName(member)),
           ", so its lag and size are unknown. Another member is connected to it.",
+          " If this page is not at an advertised client URL, add its origin to --cors.",
         ),
   );
   return card(

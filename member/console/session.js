@@ -2,6 +2,9 @@
 //
 // Invariant: a loaded page belongs to one keyspace and one user. Changing either reloads it, so
 // nothing that one of them read or began to write passes to the next.
+//
+// Each tab has its own tokens. A logout changes a mark in the local storage, which all tabs share,
+// so even a tab that was not running then finds that its logins are older than the logout.
 
 import { linkedTarget } from "./links.js";
 
@@ -21,20 +24,23 @@ addEventListener("popstate", (event) => {
   location.reload();
 });
 
-/** @returns {{user: string, token: string} | undefined} */
-export function credentials() {
-  const stored = sessionStorage.getItem(`login/${keyspace}`);
+const LOGIN = "login/";
+
+/** @param {string} name The keyspace. @returns {{user: string, token: string, mark: string | null} | undefined} */
+export function credentials(name = keyspace) {
+  const stored = sessionStorage.getItem(LOGIN + name);
   return stored ? JSON.parse(stored) : undefined;
 }
 
 /** @param {string} name The keyspace. @param {string} user @param {string} token */
 export function storeCredentials(name, user, token) {
-  sessionStorage.setItem(`login/${name}`, JSON.stringify({ user, token }));
+  const mark = localStorage.getItem("logout");
+  sessionStorage.setItem(LOGIN + name, JSON.stringify({ user, token, mark }));
 }
 
 /** @param {string} name The keyspace. */
 export function forgetCredentials(name) {
-  sessionStorage.removeItem(`login/${name}`);
+  sessionStorage.removeItem(LOGIN + name);
 }
 
 /** @param {string} name */
@@ -44,10 +50,19 @@ export function openKeyspace(name) {
   location.reload();
 }
 
-export function logOut() {
-  sessionStorage.clear();
-  history.replaceState(null, "", location.pathname);
-  location.reload();
+/** This tab's logins, in all keyspaces. */
+export function logins() {
+  const keys = Object.keys(sessionStorage).filter((key) => key.startsWith(LOGIN));
+  return keys.map((key) => key.slice(LOGIN.length)).map((name) => ({ name, ...credentials(name) }));
+}
+
+export function markLogout() {
+  localStorage.setItem("logout", String(Math.random()));
+}
+
+/** Whether any tab has logged out since one of this tab's logins. */
+export function isLoggedOut() {
+  return logins().some(({ mark }) => mark !== localStorage.getItem("logout"));
 }
 
 /** The form in which a keyspace is stored and sent. @param {string} typed */

@@ -81,11 +81,13 @@ interface LimitUse {
   exceeded?: Int64;
 }
 interface PolicyStatus {
+  is_open?: boolean;
   is_read_only?: boolean;
   only_warns?: boolean;
   limits?: LimitUse[];
 }
 interface OverviewResponse {
+  keyspace: string;
   release?: string;
   cluster_version?: number;
   connected_members?: Int64[];
@@ -186,6 +188,7 @@ interface Responses {
   "coordination/list": RangeResponse;
   "insight/overview": OverviewResponse;
   "insight/top": TopResponse;
+  "insight/logout": object;
   "insight/usage": UsageResponse;
   "keyspaces/status": { policy?: PolicyStatus };
   "kv/range": RangeResponse;

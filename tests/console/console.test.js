@@ -11,6 +11,7 @@ import { decoding } from "./scenarios/decoding.js";
 import { editing } from "./scenarios/editing.js";
 import { failures } from "./scenarios/failures.js";
 import { finding } from "./scenarios/finding.js";
+import { foreign } from "./scenarios/foreign.js";
 import { kubernetes } from "./scenarios/kubernetes.js";
 import { modules } from "./scenarios/modules.js";
 import { origins } from "./scenarios/origins.js";
@@ -35,6 +36,7 @@ describe("the console", () => {
     origins(fixture);
     modules(fixture);
   });
+  describe("and a page of another site, which", () => foreign(fixture));
   describe("with authentication", () => {
     before(() => fixture.cluster.enableAuthentication());
     for (const scenario of [access, browsing, editing, causes, usability]) scenario(fixture);

@@ -28,6 +28,98 @@ export function access(fixture) {
     assert.equal(await tab.page.evaluate(() => sessionStorage.length), 0);
   });
 
+  it("logs out of every tab and keyspace, and ends their tokens on every member", async (t) => {
+    await cluster.ctl("keyspace", "create", "sessions");
+    await cluster.put("logout/key", "on the screen");
+    const url = `${cluster.members[0].url}/ui/`;
+    const first = await Tab.open(t, fixture);
+    const tokens = [];
+    const noteToken = async (tab, keyspace = "") => {
+      await tab.health.waitFor();
+      const login = await tab.page.evaluate((key) => sessionStorage[key], `login/${keyspace}`);
+      tokens.push({ keyspace, token: JSON.parse(login).token });
+    };
+    await noteToken(first);
+    await first.button("sessions").click();
+    await first.logIn("root");
+    await noteToken(first, "sessions");
+    const [second, absent] = [
+      await first.openBeside(cluster, url),
+      await first.openBeside(cluster, url),
+    ];
+    for (const tab of [second, absent]) {
+      await tab.logIn("root");
+      await noteToken(tab);
+    }
+    await second.openKey("logout/", "key");
+    await second.expectValue("on the screen");
+    await absent.page.goto("about:blank");
+
+    await first.button("Log out").click();
+    for (const tab of [first, second]) await tab.button("Log in").waitFor();
+    await second.expectAbsent("on the screen");
+    await absent.page.goBack({ waitUntil: "commit" });
+    await absent.button("Log in").waitFor();
+    for (const member of cluster.members) {
+      for (const login of tokens) {
+        await eventually(async () => {
+          const response = await cluster.open("insight/overview", {}, { member, ...login });
+          assert.equal(response.resume().statusCode, 401);
+        });
+      }
+    }
+    // The next login lasts, and root's other token is as valid as before.
+    await second.logIn("root");
+    await second.expectText(second.health, /^Healthy/);
+    await cluster.call("insight/overview");
+    await cluster.ctl("keyspace", "drop", "sessions", "--yes");
+  });
+
+  it("says so if a logout has not reached the member", async (t) => {
+    const tab = await Tab.open(t, fixture);
+    await tab.page.route("**/insight/logout", (route) => route.abort());
+    await tab.button("Log out").click();
+    await tab.expectText(tab.page.getByRole("alert"), /may still accept it.*cannot be reached/);
+  });
+
+  it("neither shows nor fetches the name of another tenant", async (t) => {
+    for (const name of ["acme", "globex"])
+      await cluster.ctl("keyspace", "create", name, "--max-keys=5");
+    await cluster.addUser("tom", [["READ", "tom/", "tom0"]]);
+    for (const [user, keyspace, hidden] of [
+      ["tom", "default", /acme|globex/],
+      ["root", "acme", /globex/],
+    ]) {
+      const tab = await Tab.open(t, fixture, { user: null });
+      const bodies = [];
+      tab.page.on("requestfinished", async (request) => {
+        const response = await request.response().catch(() => undefined);
+        bodies.push(await response?.text().catch(() => ""));
+      });
+      await tab.input("Keyspace").fill(keyspace);
+      await tab.logIn(user);
+      await eventually(async () => assert.equal((await tab.rows("Cores"))[0][2], keyspace));
+      for (const page of ["Keys", "Space", "Load", "Leases", "Users", "Overview"]) {
+        assert.doesNotMatch(await tab.page.content(), hidden);
+        const polled = tab.page.waitForResponse(/\/v3\//);
+        await tab.goTo(page);
+        await polled;
+      }
+      assert.match(bodies.join(), /corestone_keyspace_core/);
+      assert.equal(hidden.exec(bodies.join())?.[0], undefined);
+      await tab.page.close();
+    }
+    for (const name of ["acme", "globex"]) await cluster.ctl("keyspace", "drop", name, "--yes");
+  });
+
+  it("opens a keyspace that is marked open without a login, and says so", async (t) => {
+    await cluster.ctl("keyspace", "create", "events", "--open");
+    const tab = await Tab.open(t, fixture, { user: null, fragment: "key=a&keyspace=events" });
+    await tab.page.getByText("Authentication is off (marked open)").waitFor();
+    await tab.page.close();
+    await cluster.ctl("keyspace", "drop", "events", "--yes");
+  });
+
   it("keeps the place and the draft when the token expires", async (t) => {
     await cluster.addUser("eve", [["READWRITE", "expiry/", "expiry0"]]);
     await cluster.put("expiry/key", "old");
@@ -111,7 +203,7 @@ export function access(fixture) {
     await tab.expectColumn("Keys", 0, ["order/"]);
     await tab.button("Leave keyspace").click();
     await eventually(async () =>
-      assert.ok((await tab.rows("Keys")).some(([name]) => name === "foreign")),
+      assert.ok((await tab.rows("Keys")).some(([name]) => name === "proxied/")),
     );
     await cluster.ctl("keyspace", "drop", "orders", "--yes");
   });

@@ -79,7 +79,7 @@ export function kubernetes(fixture) {
     );
     await tab.expectLayouts("pod-changes");
     await tab.goTo("Space");
-    await tab.expectText(tab.region("What to do"), /only with kubectl.*--keyspace= /);
+    await tab.expectText(tab.region("What to do"), /only with kubectl.*--keyspace=default /);
     assert.equal(await tab.group("Live data").locator("code").count(), 0);
   });
 

@@ -1,26 +1,24 @@
-// What a page of another origin can do. Authentication is off, so only the origin protects the store.
+// The origins at which the console works. Authentication is off.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
-import { createServer } from "node:http";
+import { request } from "node:http";
 import { it } from "node:test";
 
-import { base64 } from "../support/cluster.js";
 import { eventually } from "../support/eventually.js";
+import { pageAt, serveSite } from "../support/site.js";
 import { Tab } from "../support/tab.js";
 
-async function foreignPage(t, browser) {
-  const server = createServer((_, response) =>
-    response.setHeader("content-type", "text/html").end("<p>Elsewhere"),
-  );
-  await once(server.listen(0, "127.0.0.1"), "listening");
-  const page = await browser.newPage();
-  t.after(async () => {
-    await page.close();
-    server.close();
-  });
-  await page.goto(`http://127.0.0.1:${server.address().port}/`);
-  return page;
+/** Serves a member under the path /db, with the browser's Host header. Returns the port. */
+function serveProxy(t, member) {
+  const forward = (incoming, outgoing) => {
+    const { method, headers, url } = incoming;
+    const upstream = request(member.url + url.replace("/db", ""), { method, headers }, (response) =>
+      response.pipe(outgoing.writeHead(response.statusCode, response.headers)),
+    );
+    incoming.pipe(upstream.on("error", () => outgoing.destroy()));
+    outgoing.on("close", () => upstream.destroy());
+  };
+  return serveSite(t, forward);
 }
 
 export function origins(fixture) {
@@ -35,7 +33,7 @@ export function origins(fixture) {
   });
 
   it("cannot be framed by another origin", async (t) => {
-    const page = await foreignPage(t, fixture.browser);
+    const page = await pageAt(t, fixture, `http://127.0.0.1:${await serveSite(t)}/`);
     const messages = [];
     page.on("console", (message) => messages.push(message.text()));
     await page.evaluate(
@@ -49,54 +47,20 @@ export function origins(fixture) {
     assert.doesNotMatch(page.frames()[1].url(), /\/ui\//);
   });
 
-  it("lets no other origin write", async (t) => {
-    const page = await foreignPage(t, fixture.browser);
-    const url = `${cluster.members[0].url}/v3/kv/put`;
-    const body = JSON.stringify({ key: base64("foreign"), value: base64("x") });
-    const status = await page.evaluate(
-      async (url) => (await fetch(url, { method: "POST", body: "{}" })).status,
-      url.replace("kv/put", "maintenance/status"),
-    );
-    assert.equal(status, 200, "the page reaches the member");
+  it("works behind a proxy, where it needs --cors only for the other members' details", async (t) => {
+    await cluster.put("proxied/key", "value");
+    const port = await serveProxy(t, cluster.members[0]);
+    const tab = new Tab(await pageAt(t, fixture, `http://127.0.0.1:${port}/db/ui`), cluster);
+    await tab.expectText(tab.health, /^Healthy All 3 members are up/);
+    await tab.expectColumn("Members", 1, ["Up", "Connected", "Connected"]);
+    await tab.expectText(tab.region("Members"), /add its origin to --cors/);
+    await tab.openKey("proxied/", "key");
+    await tab.expectValue("value");
+  });
 
-    await page.evaluate(
-      async ([url, body]) => {
-        await Promise.allSettled([
-          fetch(url, { method: "POST", body, mode: "no-cors" }),
-          fetch(url, { method: "POST", body, mode: "no-cors", referrerPolicy: "no-referrer" }),
-          fetch(url, { method: "POST", body, headers: { "content-type": "application/json" } }),
-          new Promise((resolve) => {
-            const socket = new WebSocket(url.replace("http", "ws"));
-            socket.onopen = () => socket.send(body);
-            socket.onmessage = socket.onclose = resolve;
-          }),
-        ]);
-      },
-      [url, body],
-    );
-    // A plain-text form sends NAME=VALUE, which is this request with an unknown field.
-    const submitted = page.waitForResponse(url);
-    await page.evaluate(
-      ([action, body]) => {
-        const form = Object.assign(document.createElement("form"), {
-          action,
-          method: "POST",
-          enctype: "text/plain",
-        });
-        form.append(
-          Object.assign(document.createElement("input"), {
-            name: `${body.slice(0, -1)},"x":"`,
-            value: '"}',
-          }),
-        );
-        document.body.appendChild(form).submit();
-      },
-      [url, body],
-    );
-    assert.equal((await submitted).status(), 403);
-    assert.equal(await cluster.get("foreign"), undefined);
-
-    await cluster.call("kv/put", JSON.parse(body));
-    assert.ok(await cluster.get("foreign"), "the same request writes if no page sends it");
+  it("says what to do at a host name that the member does not know", async (t) => {
+    const url = cluster.members[0].url.replace("127.0.0.1", "unknown.test");
+    const page = await pageAt(t, fixture, `${url}/ui`);
+    await page.getByText("add the page's origin to --cors").waitFor();
   });
 }

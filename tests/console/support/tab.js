@@ -15,15 +15,12 @@ export function launchBrowser() {
       "--disable-background-networking",
       "--disable-component-update",
       "--no-proxy-server",
-      "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+      "--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
     ],
   });
 }
 
 export class Tab {
-  /** Script errors, violations of the policy, and requests that leave the cluster. */
-  problems = [];
-
   /**
    * Opens the console of `member`, and logs in as `user` unless that is null. The test fails if the
    * tab has had any problem by its end.
@@ -53,7 +50,16 @@ export class Tab {
     return tab;
   }
 
-  constructor(page, cluster) {
+  /** Opens another tab in the same browser profile. */
+  async openBeside(cluster, url) {
+    const tab = new Tab(await this.page.context().newPage(), cluster, this.problems);
+    await tab.page.goto(url);
+    return tab;
+  }
+
+  constructor(page, cluster, problems = []) {
+    /** Script errors, violations of the policy, and requests that leave the cluster. */
+    this.problems = problems;
     this.page = page;
     this.health = page.getByRole("status", { name: "Health" });
     this.dialog = page.getByRole("dialog");
@@ -66,7 +72,7 @@ export class Tab {
       // Chromium logs each refused call, such as the one that leads to the login.
       const isRefusedCall =
         message.text().startsWith("Failed to load resource") &&
-        /\/(v3\/.*|metrics)$/.test(message.location().url);
+        /\/(v3\/.*|metrics.*)$/.test(message.location().url);
       if (["error", "warning"].includes(message.type()) && !isRefusedCall)
         this.problems.push(message.text());
     });
