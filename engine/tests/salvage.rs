@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use api::policy::INHERITED_HASH;
 use api::{
     Access, AuthChange, Caller, ClusterVersion, Command, Compare, CompareResult, CompareTarget,
     DeleteRangeRequest, KeyValue, Operand, ProposalId, PutRequest, RangeRequest, RequestOp,
@@ -153,12 +154,15 @@ fn everything_is_either_copied_unchanged_or_reported() {
         let rebuilt = engine.auth();
         for (name, user) in auth.users() {
             match rebuilt.users().get(name) {
+                Some(found) if name == "root" && found.password_hash == INHERITED_HASH => {
+                    assert!(is_reported(RecordKind::Users, b"root"));
+                }
                 Some(found) => assert!(found == user || losses.has_lost(RecordKind::Grants)),
                 None => assert!(is_reported(RecordKind::Users, name.as_bytes())),
             }
         }
         let has_root = rebuilt.users().get("root").is_some_and(|root| root.roles.contains("root"));
-        assert_eq!(rebuilt.is_enabled(), has_root);
+        assert!(rebuilt.is_enabled() && has_root);
         assert!(!losses.records.is_empty() || *rebuilt == auth);
 
         seen.extend(losses.records.iter().map(|lost| format!("{:?}", lost.kind)));

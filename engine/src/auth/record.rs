@@ -90,9 +90,17 @@ fn state_value(is_enabled: bool, enabled_since: u64, revision: u64) -> Vec<u8> {
 /// Makes the surviving records of a corrupt system tree satisfy the invariants of [`Auth`], and leaves
 /// a complete set as it is.
 ///
-/// Authentication is switched off if root is lost, since it could not be administered any more. If
-/// only its state is lost it is switched on, so that the store is not opened by accident.
-pub(crate) fn reconcile_records(records: &mut BTreeMap<Vec<u8>, Vec<u8>>) {
+/// Returns whether authentication may have been on. Without root it cannot be, so the records then
+/// have it off, and the caller must give the store a new root. `may_be_lost` takes a record's key.
+#[must_use]
+pub(crate) fn reconcile_records(
+    records: &mut BTreeMap<Vec<u8>, Vec<u8>>,
+    may_be_lost: impl Fn(&[u8]) -> bool,
+) -> bool {
+    let root_grant = key_of(GRANT_PREFIX, &[ROOT.as_bytes()], ROOT.as_bytes());
+    let may_have_root = records.contains_key(&root_grant) || may_be_lost(&root_grant);
+    let may_be_enabled =
+        records.get(STATE_KEY).map_or(may_have_root && may_be_lost(STATE_KEY), |it| it[0] != 0);
     let keys: Vec<Vec<u8>> = records.keys().cloned().collect();
     let (mut has_accounts, mut revision) = (false, 1);
     for key in keys {
@@ -119,12 +127,12 @@ pub(crate) fn reconcile_records(records: &mut BTreeMap<Vec<u8>, Vec<u8>>) {
     if has_accounts {
         records.entry(STATE_KEY.to_vec()).or_insert_with(|| state_value(true, revision, revision));
     }
-    let root = ROOT.as_bytes();
-    if !records.contains_key(&key_of(GRANT_PREFIX, &[root], root))
+    if !records.contains_key(&root_grant)
         && let Some(state) = records.get_mut(STATE_KEY)
     {
         state[0] = u8::from(false);
     }
+    may_be_enabled
 }
 
 /// Builds a tree key: the prefix, each part preceded by its length, then `last` without a length.

@@ -7,7 +7,7 @@
 //! Source: `docs/format/cluster-version.md`.
 
 use api::AuthChange;
-use api::policy::Root;
+use api::policy::{INHERITED_HASH, Root};
 
 use super::Engine;
 use crate::auth::{Auth, Edit, ROOT};
@@ -15,6 +15,19 @@ use crate::mvcc::trees::Trees;
 use crate::page::map::PageError;
 
 impl Engine {
+    /// Turns authentication on in a salvaged store that has lost it. Root keeps its password. If that
+    /// is lost too, root inherits one, which a restore has to supply.
+    ///
+    /// # Errors
+    /// A page of the store is corrupt.
+    pub fn protect_salvaged(&mut self) -> Result<(), PageError> {
+        if self.auth.is_enabled() {
+            return Ok(());
+        }
+        let hash = self.auth.users().get(ROOT).map_or(INHERITED_HASH, |it| &it.password_hash);
+        self.reset_root(&Root { password_hash: hash.to_owned(), common_name: String::new() })
+    }
+
     #[cold]
     #[inline(never)]
     pub(super) fn reset_root(&mut self, root: &Root) -> Result<(), PageError> {

@@ -10,6 +10,7 @@
 //!
 //! Invariants:
 //! - Data is copied only from pages that match the checksum stored in their parent.
+//! - Authentication is on in the new store if it may have been on in the checkpoint.
 
 mod losses;
 mod walk;
@@ -113,8 +114,13 @@ impl<'a> Rebuild<'a> {
         });
         losses.record_system_gaps(&gaps);
         records.retain(|key, _| !losses.are_writers_lost || key.first() != Some(&WRITERS_PREFIX));
-        crate::auth::reconcile_records(&mut records);
+        let may_be_lost =
+            |key: &[u8]| gaps.iter().any(|gap| gap.overlaps(key, Some(&[key, &[0]].concat())));
+        let may_be_protected = crate::auth::reconcile_records(&mut records, may_be_lost);
         target.load_checkpoint(&records, &self.state, self.meta.applied_index)?;
+        if may_be_protected {
+            target.protect_salvaged()?;
+        }
         let revision = self.state.revision;
         losses.partial_after =
             target.standby().is_some_and(|it| revision < it.last.main).then_some(revision);

@@ -11,6 +11,7 @@ use kit::http;
 use kit::process::wal_frames::{flip, newest_segment, wait_for_idle_frame};
 use kit::process::{IoDriver, Member, Program, corestone_binary};
 use kit::runtime::block_on;
+use kit::tool::Tool;
 use kit::wait::wait_for;
 use tempfile::TempDir;
 
@@ -67,6 +68,17 @@ impl Salvaged {
     }
 
     fn restore(&self) -> Member {
+        self.restore_with(&[])
+    }
+
+    /// Restores a backup that has lost root's password, with the password `new`.
+    fn restore_with_root(&self) -> Member {
+        let file = self.folder.path().join("password");
+        std::fs::write(&file, "new").unwrap();
+        self.restore_with(&[&format!("--root-password-file={}", file.display())])
+    }
+
+    fn restore_with(&self, more: &[&str]) -> Member {
         let mut member = Member::unstarted(&PROGRAM, &[]);
         let flags = [
             "restore",
@@ -76,7 +88,7 @@ impl Salvaged {
             &format!("--initial-advertise-peer-urls={}", member.peer_url()),
             &format!("--initial-cluster={}", member.initial_cluster_entry()),
         ];
-        let report = snapshot(&flags, &[&self.folder.path().join("backup.db")]);
+        let report = snapshot(&[&flags, more].concat(), &[&self.folder.path().join("backup.db")]);
         assert_eq!((report.status, &report.stderr[..]), (0, ""));
         member.restart();
         member
@@ -247,6 +259,50 @@ fn corrupt_pages_cost_nothing_while_the_log_reaches_back() {
 }
 
 #[test]
+fn authentication_stays_on_whatever_is_lost() {
+    let assert_closed = |restored: Member, password: &str| {
+        Tool::ctl(&restored).run("get leased").fails_with("user name is empty");
+        assert!(
+            Tool::ctl(&restored)
+                .ok(&format!("--user=root:{password} get leased"))
+                .contains("leased")
+        );
+    };
+    let mut member = without_early_log();
+    let pages = std::fs::read(page_file(&member)).unwrap();
+    for line in ["del key/000061", "user add root:old", "user grant-role root root", "auth enable"]
+    {
+        Tool::ctl(&member).ok(line);
+    }
+    kill_and_keep(&mut member, &pages);
+    let mut protected = salvage(&member, &[]).restore();
+
+    // The entry that turns it on follows one that cannot be applied.
+    flip_pages(&member, |page| contains(page, "value-of-000061"));
+    let expected = ["authentication is on", "--root-password-file"];
+    assert_closed(salvage(&member, &[]).expect(1, &expected).restore_with_root(), "new");
+
+    // The page of the users is corrupt.
+    protected.kill();
+    flip_pages(&protected, |page| contains(page, "$2"));
+    let salvaged = salvage(&protected, &[]).expect(1, &expected);
+    let (file, directory) =
+        (salvaged.folder.path().join("backup.db"), salvaged.folder.path().join("data"));
+    let refused = snapshot(&["restore", "--data-dir"], &[&directory, &file]);
+    assert!(refused.stderr.contains("give --root-password-file"), "{refused:?}");
+    assert_closed(salvaged.restore_with_root(), "new");
+
+    // The whole log is lost, and root was ready for that entry.
+    let mut member = without_early_log();
+    Tool::ctl(&member).ok("user add root:old");
+    member.kill();
+    let mut member = salvage(&member, &[]).restore();
+    member.kill();
+    std::fs::remove_dir_all(member.data_directory().join("wal-0")).unwrap();
+    assert_closed(salvage(&member, &[]).expect(1, &expected[..1]).restore(), "old");
+}
+
+#[test]
 fn what_corrupt_pages_held_is_listed_and_the_rest_is_saved() {
     let mut member = without_early_log();
     let pages = std::fs::read(page_file(&member)).unwrap();
@@ -281,8 +337,9 @@ fn what_corrupt_pages_held_is_listed_and_the_rest_is_saved() {
 
     let peer_url = member.peer_url();
     flip_pages(&member, |page| contains(page, &peer_url));
-    let expected = ["lost: any leases", "lost: any users", "lease 0000000000000077", "is OFF"];
-    let restored = salvage(&member, &[]).expect(1, &expected).restore();
+    let expected = ["lost: any leases", "lost: any users", "lease 0000000000000077", "is on"];
+    let restored = salvage(&member, &[]).expect(1, &expected).restore_with_root();
+    Tool::ctl(&restored).ok("--user=root:new auth disable");
     assert_eq!(keys_of(&restored).len(), KEYS + 2);
     let lease =
         block_on(async { connect(&restored).await.lease_time_to_live(0x77).await.unwrap() });

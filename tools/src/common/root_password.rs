@@ -12,8 +12,8 @@ use clap::builder::NonEmptyStringValueParser;
 use super::password;
 
 /// Why a restore asks for a password.
-pub(crate) const INHERITED: &str =
-    "the backup has no password for root, because its keyspace inherited that from the cluster";
+pub(crate) const INHERITED: &str = "the backup has no password for root, because its keyspace inherited that from the cluster or \
+     a salvage lost it";
 const OUTER_SPACES: &str =
     "the password in --root-password-file begins or ends with white space, which is part of it";
 /// The default of the members' `--bcrypt-cost`.

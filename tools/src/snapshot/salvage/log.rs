@@ -4,7 +4,10 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use engine::engine::{Applied, ApplyError};
+use api::{AuthChange, Command};
+use engine::auth::ROOT;
+use engine::command;
+use engine::engine::{Applied, ApplyError, Engine};
 use engine::mvcc::budget::WorkBudget;
 use engine::salvage::Losses;
 use engine::wal::limits::BLOCK_SIZE_BYTES;
@@ -128,6 +131,21 @@ impl Log {
         }
         self.report_rest(store.engine().applied_index(), obstacle, report);
         Ok(())
+    }
+
+    /// Whether the entries that `engine` lacks show that authentication was turned on, or are
+    /// unreadable and could have turned it on at once.
+    pub(super) fn may_enable_auth(&self, engine: &Engine) -> bool {
+        let applied = engine.applied_index();
+        let mut readable = self.group.entries.iter().filter(|entry| applied < entry.index);
+        let is_shown = readable.any(|entry| {
+            use Command::{AsUser, Auth, RootReset};
+            let decoded = command::decode(&entry.data);
+            matches!(decoded, Ok((_, Auth(AuthChange::Enable) | RootReset(_) | AsUser { .. })))
+        });
+        let has_unreadable =
+            self.end_after(applied) < self.group.state.last.index || self.truncation_risk.is_some();
+        is_shown || (has_unreadable && engine.auth().users().contains_key(ROOT))
     }
 
     /// Reports the entries after `applied` as lost. If the first one is readable, `obstacle` says

@@ -10,6 +10,7 @@
 //! - The member's files are opened read-only.
 //! - The log is applied without gaps, so every value in the backup is one that the member held.
 //! - Everything that is missing from the backup is reported as a loss.
+//! - Authentication is on in the backup if what is lost may have had it on.
 //! - Unless `--keyspace` is given, the keyspaces that the backup leaves out are named.
 
 mod log;
@@ -29,7 +30,6 @@ use engine::salvage::{Losses, Rebuild};
 use log::Log;
 use member::base::progress;
 use member::base::safe_text::shell_word;
-use member::files::data_directory::DEFAULT_KEYSPACE;
 use member::files::reading::page_reader::{CopiedPages, PageReader};
 use member::restore::SnapshotError;
 use member::restore::new_store::NewStore;
@@ -140,7 +140,7 @@ fn salvage(arguments: &SalvageArguments) -> Result<Vec<Report>, SnapshotError> {
     let (data, wal) = (&*arguments.data_dir, arguments.wal_dir.as_deref());
     let _lock = lock_stopped(data, wal)?;
     let inventory = Inventory::read(data, wal)?;
-    let groups = inventory.select(arguments.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE))?;
+    let groups = inventory.select_or_default(arguments.keyspace.as_deref())?;
     let output = Output::new(&arguments.file, [data].into_iter().chain(wal))?;
     let reports = match groups[..] {
         [group] => salvage_group(group, &output).map(|report| vec![report]),
@@ -283,7 +283,12 @@ impl Salvage<'_> {
         if engine.standby().is_some_and(|standby| !standby.has_base) {
             report.lose("the source's data: the standby's first snapshot was not complete".into());
         }
-        report.add_losses(losses, engine.auth().is_enabled());
+        let is_auth_in_doubt = !engine.auth().is_enabled() && self.log.may_enable_auth(engine);
+        if is_auth_in_doubt {
+            engine.protect_salvaged()?;
+        }
+        report.add_losses(losses);
+        report.note_auth(engine.auth(), losses, is_auth_in_doubt);
         report.summarize(engine, self.output.final_path())?;
         self.output.write(&mut store, self.label)?;
         Ok(report)

@@ -5,6 +5,8 @@
 use std::fmt;
 use std::path::Path;
 
+use api::policy::INHERITED_HASH;
+use engine::auth::{Auth, ROOT};
 use engine::engine::Engine;
 use engine::page::map::PageError;
 use engine::page::meta::Meta;
@@ -55,7 +57,7 @@ impl Report {
     }
 
     /// Adds what a rebuilt store lacks. These lines come before those for lost log entries.
-    pub(super) fn add_losses(&mut self, losses: &Losses, is_auth_enabled: bool) {
+    pub(super) fn add_losses(&mut self, losses: &Losses) {
         let keys = losses.keys.iter().map(|gap| {
             let cause = cause_of(&gap.cause);
             match gap.is_one_key() {
@@ -77,15 +79,22 @@ impl Report {
                  {REGRANTED_TTL_S} s"
             ));
         }
-        let is_auth_affected = [RecordKind::AuthState, RecordKind::Grants, RecordKind::Users]
-            .into_iter()
-            .any(|kind| losses.has_lost(kind));
-        if is_auth_affected {
-            let state = if is_auth_enabled { "on" } else { "OFF" };
-            self.note(format!(
-                "authentication is {state} in the backup; check users and roles, and replace the \
-                 JWT signing key, before clients connect"
-            ));
+    }
+
+    /// Says what to do if authentication is on, and lost records or log entries concern it.
+    pub(super) fn note_auth(&mut self, auth: &Auth, losses: &Losses, is_in_doubt: bool) {
+        let kinds = [RecordKind::AuthState, RecordKind::Grants, RecordKind::Users];
+        if !auth.is_enabled() || !(is_in_doubt || kinds.into_iter().any(|it| losses.has_lost(it))) {
+            return;
+        }
+        self.note(
+            "authentication is on in the backup, because it may have been on in the member; check \
+             users and roles, and replace the JWT signing key, before clients connect"
+                .to_owned(),
+        );
+        if auth.users().get(ROOT).is_some_and(|root| root.password_hash == INHERITED_HASH) {
+            let note = "the backup has no password for root; restore it with --root-password-file";
+            self.note(note.to_owned());
         }
     }
 
