@@ -8,10 +8,6 @@ container_ids() {
     kubectl get pod "$1" -o 'jsonpath={.status.containerStatuses[*].containerID}'
 }
 
-is_empty() {
-    [ ! -e "$(volume_of "data-$1")/data/corestone.json" ] || fail "$1 has created a member"
-}
-
 step "the hook passes before an installation, without its secrets"
 helm template db "$chart" -f node-values.yaml --set tls.issuerRef.name=ca -s templates/hook.yaml 2>/dev/null |
     quietly kubectl create -f -

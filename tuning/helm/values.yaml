@@ -54,7 +54,8 @@ auth:
   secret: ""
   key: password
 
-# Whether a cluster is created, restored or made a standby if all volumes are empty.
+# Whether a cluster is created, restored or made a standby if all volumes are empty. A release gets an
+# empty one only once, which its pods record in a config map. If false, they need no Kubernetes API.
 allowBootstrap: true
 
 # The data of a new cluster. Set `file` or `archive`.

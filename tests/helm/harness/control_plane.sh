@@ -46,8 +46,8 @@ trap '[ $? = 0 ] || report_failure | cut -c 1-300 >&2' EXIT
 
 # shellcheck disable=SC2034 # The node uses them.
 case ${ip_version:=4} in
-    4) node_address=10.0.0.1 service_range=10.1.0.0/24 pod_range=10.2.0.0/16 ;;
-    6) node_address=fd00::1 service_range=fd00:1::/112 pod_range=fd00:2::/64 ;;
+    4) node_address=10.0.0.1 service_range=10.1.0.0/24 pod_range=10.2.0.0/16 api_service=10.1.0.1 ;;
+    6) node_address=fd00::1 service_range=fd00:1::/112 pod_range=fd00:2::/64 api_service=fd00:1::1 ;;
 esac
 [ "$ip_version" = 4 ] || echo 0 >/proc/sys/net/ipv6/conf/default/accept_dad
 # Both ends are in the namespace, so the default route leads nowhere.
@@ -60,12 +60,12 @@ mount --bind resolv.conf /etc/resolv.conf
 
 new_certificate=(openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2)
 quietly "${new_certificate[@]}" -subj /CN=ca -keyout ca.key -out ca.crt
-certify api admin IP:127.0.0.1
+certify api admin/O=system:masters "IP:127.0.0.1,IP:$api_service"
 
 # This trades memory for the CPU time of Kubernetes' programs.
 export GOGC=400
 ./corestone --data-dir store --cores 1 --pin=false --space-reserve-bytes 0 2>logs/store &
-kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address 127.0.0.1 --advertise-address "$node_address" \
+kube-apiserver --etcd-servers http://127.0.0.1:2379 --authorization-mode RBAC --advertise-address "$node_address" \
     --tls-cert-file api/tls.crt --tls-private-key-file api/tls.key --client-ca-file ca.crt \
     --service-account-key-file api/tls.crt --service-account-signing-key-file api/tls.key \
     --service-account-issuer https://127.0.0.1:6443 --service-cluster-ip-range "$service_range" \
@@ -86,7 +86,7 @@ controllers=statefulset,deployment,replicaset,job,disruption,serviceaccount,garb
 controllers+=,endpoint,endpointslice,root-ca-cert-publisher,persistentvolume-binder,pv-protection,pvc-protection
 # A deleted namespace is checked again only after half its pods' grace period, or at the next sync.
 kube-controller-manager --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0 --controllers "$controllers" \
-    --node-{monitor,startup}-grace-period=1h --namespace-sync-period 20s 2>logs/kube-controller-manager &
+    --root-ca-file ca.crt --node-{monitor,startup}-grace-period=1h --namespace-sync-period 20s 2>logs/kube-controller-manager &
 kube-scheduler --kubeconfig "$KUBECONFIG" --leader-elect=false --secure-port 0 2>logs/kube-scheduler &
 create_namespace test
 refused "violates PodSecurity" kubectl run unrestricted --image corestone

@@ -86,6 +86,10 @@ await_members() {
     same "the voters" "$(seq -f 'db-%g false' 0 $(($1 - 1)))" "$(ctl member list | awk -F ', ' '{print $3, $6}' | sort)"
 }
 
+is_empty() {
+    [ ! -e "$(volume_of "data-$1")/data/corestone.json" ] || fail "$1 has created a member"
+}
+
 id_of() {
     ctl member list | awk -F ', ' -v name="$1" '$3 == name {print $1}'
 }

@@ -36,6 +36,11 @@ pub(super) struct Bootstrap {
 }
 
 impl Bootstrap {
+    /// Whether the cluster would get no data, from a backup or from a source.
+    pub(super) fn is_empty(&self) -> bool {
+        self.restore.is_empty() && !self.standby
+    }
+
     pub(super) fn stage(&self, pods: &Pods) -> Result {
         let (name, url) = (pods.name(0), pods.peer_url(0));
         let mut flags = vec![

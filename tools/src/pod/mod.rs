@@ -1,5 +1,5 @@
 //! `corestone pod`: the steps that the Helm chart runs around a member, in an image without a shell.
-//! They use the pods' DNS names and ports, and never the Kubernetes API.
+//! They use the pods' DNS names and ports. Only `marker` uses the Kubernetes API.
 //!
 //! `prepare` is the init container, `promote` runs beside the member, and `upgrade` is Helm's hook.
 //! `stop` keeps a deleted pod's member running while the quorum needs it.
@@ -14,6 +14,7 @@ mod bootstrap;
 mod census;
 mod copy;
 mod force;
+mod marker;
 mod pods;
 mod prepare;
 mod promote;

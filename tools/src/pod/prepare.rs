@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - Only the first pod bootstraps a cluster, and only if all others report empty volumes.
+//! - A release gets an empty cluster only once.
 //! - Any other empty pod joins through a quorum, as a learner with a new ID.
 //! - A member is deleted only if its own cluster has removed it, and every keyspace serves without it.
 //! - A pod that has a member starts without a quorum, because the quorum may need it. The exceptions
@@ -20,7 +21,7 @@ use super::pods::{Pods, replicas};
 use super::quorum::Quorum;
 use super::restore::{self, RestoreValue};
 use super::retry::{Result, repeat, report};
-use super::{copy, force, volume};
+use super::{copy, force, marker, volume};
 
 /// How long a pod tries to learn whether its member was removed, before it starts that member.
 const DOUBT_MAX: Duration = Duration::from_secs(30);
@@ -136,6 +137,7 @@ fn enter(pods: &Pods, own: u8, bootstrap: &Bootstrap) -> Result<Option<Identity>
         None if bootstrap.no_bootstrap => {
             Err("all volumes are empty, and the value `allowBootstrap` is false".into())
         }
+        None if bootstrap.is_empty() => marker::require_absent().map(|()| None),
         None => Ok(None),
     }
 }

@@ -19,13 +19,14 @@ use super::announcement::{Announcement, Announcer, Phase};
 use super::pods::{Pods, grace_s, replicas, revision};
 use super::quorum::{Quorum, authenticate};
 use super::retry::{Result, repeat, report};
-use super::{census, stop, volume};
+use super::{census, marker, stop, volume};
 
 const POLL: Duration = Duration::from_secs(1);
 
 pub(super) fn run(pods: &Pods, exits_on_signal: &AtomicBool) -> Result {
     let own = pods.own()?;
     let id = volume::identity()?.ok_or("the volume holds no member; delete the pod")?.member_id;
+    marker::keep_set();
     repeat(Duration::MAX, |_| {
         census::require_own_name(pods, own)?;
         become_voter(pods, own, id)?;

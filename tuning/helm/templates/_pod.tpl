@@ -58,6 +58,9 @@ env:
   {{- if .Values.auth.secret }}
   - {name: CORESTONE_POD_PASSWORD_FILE, value: /etc/corestone/auth/password}
   {{- end }}
+  {{- if .Values.allowBootstrap }}
+  - {name: CORESTONE_POD_MARKER, value: {{ include "corestone.name" . }}-marker}
+  {{- end }}
   {{- with .Values.restore.claim }}
   - {name: CORESTONE_POD_RESTORE_CLAIM, value: {{ quote . }}}
   {{- end }}
@@ -85,6 +88,9 @@ volumeMounts:
   - {name: data, mountPath: /var/lib/corestone}
   - {name: scale, mountPath: /etc/corestone/scale, readOnly: true}
   - {name: labels, mountPath: /etc/corestone/labels, readOnly: true}
+  {{- if .Values.allowBootstrap }}
+  - {name: marker-api, mountPath: /etc/corestone/api, readOnly: true}
+  {{- end }}
   {{- if .Values.restore.claim }}
   - {name: restore, mountPath: /restore, readOnly: true}
   {{- end }}

@@ -96,6 +96,17 @@ spec:
             items:
               - path: revision
                 fieldRef: {apiVersion: v1, fieldPath: "metadata.labels['controller-revision-hash']"}
+        {{- if .Values.allowBootstrap }}
+        - name: marker-api
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt}
+              - downwardAPI:
+                  items:
+                    - path: namespace
+                      fieldRef: {apiVersion: v1, fieldPath: metadata.namespace}
+        {{- end }}
         {{- with .Values.restore.claim }}
         - name: restore
           persistentVolumeClaim: {claimName: {{ quote . }}, readOnly: true}
