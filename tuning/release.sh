@@ -82,7 +82,8 @@ build_deb() {
     local root=$work/deb architecture size
     architecture=$(dpkg --print-architecture)
     install_files "$root/usr"
-    install -D -m 644 tuning/systemd/corestone.default "$root/etc/default/corestone"
+    # It may get a password. systemd reads it as root.
+    install -D -m 600 tuning/systemd/corestone.default "$root/etc/default/corestone"
     size=$(du -sk "$root" | cut -f1)
     install -D -t "$root/DEBIAN" tuning/debian/{postinst,prerm,postrm}
     echo /etc/default/corestone >"$root/DEBIAN/conffiles"

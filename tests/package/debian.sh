@@ -58,6 +58,7 @@ from_manual() {
 PATH=/usr/sbin:/usr/bin:/sbin:/bin
 install_package "$1"
 expect "700 corestone" stat -c '%a %U' /var/lib/corestone
+expect "600 root" stat -c '%a %U' /etc/default/corestone
 expect 'data\-dir' zcat /usr/share/man/man1/corestone.1.gz
 [ -s /usr/share/bash-completion/completions/corestone ] || fail "no bash completion"
 ! command -v systemd-analyze >/dev/null || systemd-analyze verify --man=no corestone.service
@@ -85,7 +86,11 @@ if [ -e /usr/bin/corestone-bench ]; then
 fi
 stop_all
 
+# Release 0.2.4 let everyone read the settings.
+chmod 644 /etc/default/corestone
+cp /etc/default/corestone{,.dpkg-old}
 install_package "$1"
+for file in /etc/default/corestone{,.dpkg-old}; do expect 640 stat -c %a "$file"; done
 start_service
 expect packaged corestone ctl member list
 expect hello corestone ctl get greeting
