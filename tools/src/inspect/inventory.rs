@@ -24,6 +24,7 @@ use member::files::reading::paths::KeyspacePaths;
 use super::InspectError;
 use super::group::{Group, LogSummary};
 use super::segments::{Segments, is_truncated};
+use crate::common::keyspace_variable;
 
 /// What a data directory holds.
 #[derive(Debug)]
@@ -92,9 +93,10 @@ impl Inventory {
         &self,
         name: Option<&str>,
     ) -> Result<Vec<&Group>, InspectError> {
-        let fallback =
-            || crate::common::keyspace_variable::fallback().map_err(InspectError::Unchosen);
-        self.select(name.map_or_else(|| fallback(), Ok)?)
+        match name {
+            Some(name) => self.select(name),
+            None => self.select(keyspace_variable::fallback().map_err(InspectError::Unchosen)?),
+        }
     }
 
     /// The names of the keyspaces besides the default one.
