@@ -59,10 +59,7 @@ function identity({ reading: { overview } }) {
     ],
     overview.user
       ? [h("span", { class: "user" }, nameText(overview.user)), button("Log out", logOut)]
-      : badge(
-          "neutral",
-          `Authentication is off${overview.policy?.is_open ? " (marked open)" : ""}`,
-        ),
+      : badge("neutral", "Authentication is off"),
   ];
 }
 

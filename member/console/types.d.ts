@@ -81,7 +81,6 @@ interface LimitUse {
   exceeded?: Int64;
 }
 interface PolicyStatus {
-  is_open?: boolean;
   is_read_only?: boolean;
   only_warns?: boolean;
   limits?: LimitUse[];

@@ -115,7 +115,7 @@ export function access(fixture) {
   it("opens a keyspace that is marked open without a login, and says so", async (t) => {
     await cluster.ctl("keyspace", "create", "events", "--open");
     const tab = await Tab.open(t, fixture, { user: null, fragment: "key=a&keyspace=events" });
-    await tab.page.getByText("Authentication is off (marked open)").waitFor();
+    await tab.page.getByText("Authentication is off").waitFor();
     await tab.page.close();
     await cluster.ctl("keyspace", "drop", "events", "--yes");
   });
