@@ -223,6 +223,8 @@ pub enum Effect {
         /// The segment.
         segment: SegmentId,
     },
+    /// Make the earlier deletions of segments durable. Completed by `WalDeletionsSynced`.
+    WalDeletionsSync,
     /// Read pages of the page file into the page cache, so that the map can be read without waiting
     /// for the disk. Completed by `PageFetched`, in any order.
     PageFetch {
@@ -342,6 +344,14 @@ pub enum Effect {
         first: u64,
         /// The number of pages.
         pages: u64,
+    },
+    /// Make pages of the page file read as zeros, even where no hole can be punched. The file does not grow.
+    /// Completed by `PagesErased`.
+    PagesErase {
+        /// Runs of pages as (first page, count). They may reach beyond the end of the file.
+        runs: Vec<(u64, u64)>,
+        /// Afterwards, delete the staging file, and make that and all erasures durable.
+        is_last: bool,
     },
     /// Open the page file of a hosted group, creating it if necessary, and make it durable.
     /// Completed by a call of `Shard::on_store_opened`.
@@ -467,6 +477,7 @@ impl Effect {
                 | Effect::SpillClose { .. }
                 | Effect::Digest { .. }
                 | Effect::PunchHole { .. }
+                | Effect::PagesErase { .. }
                 | Effect::MapCached { .. }
                 | Effect::Password { .. }
                 | Effect::Token { .. }

@@ -142,6 +142,7 @@ impl Input {
             Input::WalSynced { .. }
                 | Input::WalSegmentReady { .. }
                 | Input::WalSegmentRefused
+                | Input::WalDeletionsSynced
                 | Input::PageFetched { .. }
                 | Input::PageRead { .. }
                 | Input::PagesFaulted { .. }
@@ -152,6 +153,7 @@ impl Input {
                 | Input::StagingSynced { .. }
                 | Input::StagingOutOfSpace { .. }
                 | Input::PagesInstalled
+                | Input::PagesErased { .. }
                 | Input::DiskSpaceLow { .. }
         )
     }
@@ -271,6 +273,8 @@ pub enum Input {
     /// The disk lacks the space for the segment that was requested. A file that was to be recycled
     /// for it has been deleted.
     WalSegmentRefused,
+    /// The segments that were deleted before a `WalDeletionsSync` cannot return.
+    WalDeletionsSynced,
     /// A `PageFetch` has ended.
     PageFetched {
         /// The number of the first page.
@@ -324,6 +328,11 @@ pub enum Input {
     },
     /// The staged pages are durable in the page file.
     PagesInstalled,
+    /// A `PagesErase` has ended.
+    PagesErased {
+        /// False if the file system refused it.
+        is_erased: bool,
+    },
     /// The disk became full apart from the reserve, or has free space again.
     DiskSpaceLow {
         /// Whether the reserve is now being used.

@@ -10,6 +10,7 @@
 //! - A step does no I/O itself.
 //! - The same inputs at the same times produce the same effects.
 
+mod erasure;
 mod inputs;
 mod notices;
 mod open;
@@ -21,6 +22,7 @@ use std::collections::BTreeSet;
 use api::keyspace::HostedId;
 use engine::page::map::PageMap;
 use engine::page::store::Store;
+use erasure::Erasures;
 use net::etcd::method::Method;
 pub use open::pending_install;
 use shutdown::Stopping;
@@ -58,6 +60,7 @@ pub struct Shard {
     /// The keyspace that this core owns, if any. Core 0 owns the default keyspace.
     local: Option<LocalReplica>,
     wal: ShardWal,
+    erasures: Erasures,
     /// Present on the cores that serve the default keyspace.
     hosted: Option<Box<HostedGroups>>,
     core: CoreId,
@@ -112,6 +115,9 @@ impl Shard {
         }
         self.sessions.move_connections(fx);
         self.route_calls(fx);
+        if !self.erasures.is_empty() {
+            self.run_erasures(fx);
+        }
         let mut is_write_first = self.run_replicas(fx);
         self.route_outbox(fx);
         self.run_stop(fx);

@@ -167,7 +167,7 @@ fn a_compaction_is_spread_out_only_while_clients_write_and_no_one_waits() {
         |it| {
             drop(it.compact(it.leader, false));
             it.group.pump();
-            it.group.http_post((it.leader + 1) % 3, "/v3/maintenance/defragment", "{}");
+            it.group.begin_defragment((it.leader + 1) % 3);
         },
         |it| {
             let follower = (it.leader + 1) % 3;

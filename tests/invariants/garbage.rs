@@ -126,6 +126,6 @@ fn near_its_quota_a_physical_compaction_returns_when_the_garbage_is_gone() {
 fn a_defragmentation_purges_what_a_lazy_sweep_has_left() {
     let (mut group, fresh_bytes) = full_of_garbage();
     let slot = group.follower();
-    group.http_post(slot, "/v3/maintenance/defragment", "{}");
+    group.defragment(slot).unwrap();
     assert_swept(&mut group, fresh_bytes);
 }

@@ -402,14 +402,46 @@ impl Group {
         self.http(slot, ListenerKind::Client, &format!("POST {path}"), body)
     }
 
+    /// Asks a member to defragment, and returns the connection on which it will respond.
+    pub fn begin_defragment(&mut self, slot: usize) -> ConnectionId {
+        self.send_http(slot, ListenerKind::Client, "POST /v3/maintenance/defragment", "{}")
+    }
+
+    /// Waits for the response to that, for at most a minute. An error is the whole response.
+    pub fn end_defragment(&mut self, slot: usize, connection: ConnectionId) -> Result<(), String> {
+        for _ in 0..60_000_000 / SLICE_US {
+            match String::from_utf8(self.member(slot).take_sent(connection)).unwrap() {
+                response if response.is_empty() => self.advance(SLICE_US),
+                response if response.starts_with("HTTP/1.1 200 ") => return Ok(()),
+                response => return Err(response),
+            }
+        }
+        panic!("no response arrived");
+    }
+
+    pub fn defragment(&mut self, slot: usize) -> Result<(), String> {
+        let connection = self.begin_defragment(slot);
+        self.end_defragment(slot, connection)
+    }
+
     fn http(&mut self, slot: usize, listener: ListenerKind, request: &str, body: &str) -> String {
+        let connection = self.send_http(slot, listener, request, body);
+        String::from_utf8(self.member(slot).take_sent(connection)).expect("HTTP is text")
+    }
+
+    fn send_http(
+        &mut self,
+        slot: usize,
+        listener: ListenerKind,
+        request: &str,
+        body: &str,
+    ) -> ConnectionId {
         let connection = self.member(slot).connect(listener);
         let size = body.len();
         let request =
             format!("{request} HTTP/1.1\r\nHost: m{slot}\r\nContent-Length: {size}\r\n\r\n{body}");
         self.member(slot).receive(connection, request.into_bytes());
         self.pump();
-        let response = self.member(slot).take_sent(connection);
-        String::from_utf8(response).expect("HTTP is text")
+        connection
     }
 }

@@ -273,6 +273,8 @@ impl HostingMember {
             Effect::ExtendReserve { size_bytes } => {
                 return Some(Input::ReserveExtended { size_bytes });
             }
+            Effect::WalDeletionsSync => return Some(Input::WalDeletionsSynced),
+            Effect::PagesErase { .. } => return Some(Input::PagesErased { is_erased: true }),
             Effect::EndPiece => return Some(Input::PieceWritten),
             Effect::PageSync { interval } => return Some(Input::PagesSynced { interval }),
             Effect::MetaWrite { interval, slot, bytes } => {

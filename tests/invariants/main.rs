@@ -9,6 +9,8 @@
 //! that the list matches the tests.
 #![allow(clippy::unwrap_used)]
 
+mod alarms;
+mod appends;
 mod auth;
 mod binary_shards;
 mod bursts;
@@ -21,6 +23,7 @@ mod copies;
 mod corruption;
 mod crowds;
 mod cuts;
+mod defragment;
 mod disaster;
 mod disk_stalls;
 mod divergence;
@@ -28,6 +31,7 @@ mod durability;
 mod elections;
 mod failover;
 mod filled;
+mod fitting;
 mod fragments;
 mod full_store;
 mod garbage;

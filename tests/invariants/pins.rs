@@ -68,8 +68,8 @@ fn a_backup_from_any_member_outlasts_compactions_and_its_end_frees_the_versions(
             it.overwrite();
             it.compact();
         }
-        it.group.http_post(slot, "/v3/maintenance/defragment", "{}");
-        it.group.advance(3 * SECOND_US);
+        let refusal = it.group.defragment(slot).unwrap_err();
+        assert!(refusal.contains("a backup or a streamed range still reads them"), "{refusal}");
         let hash = it.group.http_post(slot, "/v3/maintenance/hashkv", "{}");
         assert!(hash.contains(&format!(r#""compact_revision":"{}""#, it.revision)), "{hash}");
         let range = format!(r#"{{"key":"aw==","revision":{}}}"#, backup.1.revision);
@@ -77,6 +77,7 @@ fn a_backup_from_any_member_outlasts_compactions_and_its_end_frees_the_versions(
         it.assert_completes(backup);
         assert_eq!(it.removed_before(), it.revision);
         assert_eq!(it.group.http_post(slot, "/v3/maintenance/hashkv", "{}"), hash);
+        it.group.defragment(slot).unwrap();
     }
 }
 

@@ -239,9 +239,8 @@ fn no_hole_is_punched_during_an_install() {
     group.run_until("it is being installed", |group| {
         group.member(follower).disk_ops.last() == Some(&DiskOp::PagesInstall)
     });
-    let done = group.http_post(follower, "/v3/maintenance/defragment", "{}");
-    assert!(done.starts_with("HTTP/1.1 200 "), "{done}");
-    group.advance(1_000_000);
+    let refusal = group.defragment(follower).unwrap_err();
+    assert!(refusal.contains("its store is being repaired"), "{refusal}");
     let disk_ops = &group.member(follower).disk_ops;
     let begun = disk_ops.iter().rposition(|op| *op == DiskOp::PagesInstall).expect("checked above");
     let is_hole = |op: &DiskOp| matches!(op, DiskOp::PunchHole { .. });

@@ -247,10 +247,11 @@ fn a_nearly_full_disk_on_any_member_stops_writes_on_all() {
         assert_eq!(refused.message, "etcdserver: mvcc: database space exceeded");
         group.call(slot, client, &all_keys()).expect("deletions are still accepted");
     }
-    // Free space alone does not clear the alarm. An operator has to disarm it.
     group.member(follower).set_disk_full(false);
     group.advance(100_000);
-    group.call(leader, &mut clients[leader], &put).expect_err("the alarm is up");
+    group.call(leader, &mut clients[leader], &put).expect_err("the space may not last");
+    group.advance(2_000_000);
+    group.call(leader, &mut clients[leader], &put).expect("the alarm has ended");
 }
 
 /// Three members with production-sized checkpoint intervals and small WAL segments.
@@ -430,9 +431,7 @@ fn defragmentation_releases_space_of_a_busy_store() {
     }
     let (before, in_use) = sizes(&mut group, 0);
     assert!(3 * in_use < before, "{in_use} of {before} bytes are in use");
-    let done = group.http_post(0, "/v3/maintenance/defragment", "{}");
-    assert!(done.starts_with("HTTP/1.1 200 "), "{done}");
-    group.advance(100_000);
+    group.defragment(0).unwrap();
     let (after, _) = sizes(&mut group, 0);
     assert!(2 * after < before, "{after} bytes are left of {before}");
 }
@@ -458,10 +457,7 @@ fn defragmentation_releases_single_pages() {
         }
     }
     group.call(0, &mut client, &Request::Compact { revision, physical: true }).expect("compacted");
-    let done = group.http_post(0, "/v3/maintenance/defragment", "{}");
-    assert!(done.starts_with("HTTP/1.1 200 "), "{done}");
-    // The checkpoints that follow release the remaining pages.
-    group.advance(60_000_000);
+    group.defragment(0).unwrap();
     let (size, in_use) = sizes(&mut group, 0);
     assert!(size < in_use + in_use / 4, "{in_use} of {size} bytes are in use");
 }

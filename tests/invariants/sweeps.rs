@@ -132,11 +132,10 @@ fn a_defragmentation_at_a_follower_removes_a_single_compacted_value() {
     assert!(page_of_secret(group.member(follower)).is_some());
     // The first proposal is lost.
     group.isolate(follower, true);
-    let done = group.http_post(follower, "/v3/maintenance/defragment", "{}");
-    assert!(done.starts_with("HTTP/1.1 200 "), "{done}");
+    let connection = group.begin_defragment(follower);
     group.cut(follower);
     group.isolate(follower, false);
-    group.advance(30_000_000);
+    group.end_defragment(follower, connection).unwrap();
     assert_eq!(page_of_secret(group.member(follower)), None);
 }
 

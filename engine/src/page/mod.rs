@@ -35,6 +35,7 @@ mod seal;
 pub mod store;
 pub mod survey;
 mod table;
+mod unwritten;
 mod verified;
 
 pub(crate) use freelist_pages::request_freelist;

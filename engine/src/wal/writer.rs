@@ -421,6 +421,31 @@ impl Writer {
         }
     }
 
+    /// Continues in the next segment, which must be ready, however little the current one holds.
+    pub fn leave_segment(&mut self) {
+        assert!(self.next.is_ready);
+        if let Some(current) = &mut self.current {
+            current.is_ended = true;
+        }
+    }
+
+    /// The number of the next segment.
+    pub fn next_segment(&self) -> SegmentId {
+        self.next.file.id
+    }
+
+    /// The oldest segment that has not been released.
+    pub fn oldest_segment(&self) -> Option<SegmentId> {
+        let leaving = self.to_release.front().map(|(file, _)| file);
+        leaving.or(self.segments.front()).map(|file| file.id)
+    }
+
+    /// The last entry that `group` needs of the segments before `segment`.
+    pub fn last_held_before(&self, group: GroupId, segment: SegmentId) -> Option<u64> {
+        let spans = self.groups.get(&group)?.spans.iter();
+        spans.filter(|span| span.segment < segment).map(|span| span.last).max()
+    }
+
     /// Whether nothing more can be written without the next segment.
     pub fn needs_segment(&self) -> bool {
         !self.is_empty() && !self.has_space(self.next_frame_bytes())
@@ -441,7 +466,8 @@ impl Writer {
         }
         if !self.has_space(self.next_frame_bytes()) {
             let is_begun = |current: &Current| {
-                current.file.size_bytes == self.sizes.other_bytes
+                !current.is_ended
+                    && current.file.size_bytes == self.sizes.other_bytes
                     && current.offset_bytes == current.head_end.offset_bytes()
             };
             assert!(!self.current.as_ref().is_some_and(is_begun), "a frame fits into a segment");

@@ -205,6 +205,13 @@ pub enum Unavailable {
     FarBeyondKeyLimit,
     /// This member's machine cannot hold a new keyspace.
     Shortage(crate::resource_plan::Shortage),
+    /// A lone member cannot take the space reserve that a member with peers needs.
+    NoReserveForPeers {
+        /// The disk space that it lacks.
+        lacking_bytes: u64,
+    },
+    /// A defragmentation cannot remove the compacted values now.
+    NotDefragmented(super::Obstacle),
     /// The call needs a page that is corrupt.
     Corrupt,
     /// The response is larger than the memory budget for responses.

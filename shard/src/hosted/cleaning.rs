@@ -3,11 +3,17 @@
 //!
 //! Invariants:
 //! - Entries are written again only while less than half of the WAL is needed, which bounds the
-//!   extra writes by the first ones. A WAL that must save space has a small allowance besides.
+//!   extra writes by the first ones. A WAL that must save space has a small allowance besides, and one
+//!   that is being erased writes each entry once more.
 //! - One batch is written at a time, and the next waits until it is durable.
 //!
 //! Source: docs/design/keyspaces.md.
 
+use api::keyspace::GroupKey;
+
+use super::HostedGroups;
+use super::stopped::Stage;
+use crate::replica::Replica;
 use crate::wal::ShardWal;
 
 /// A WAL of up to this many segments is left as it is, unless it must save space.
@@ -28,20 +34,42 @@ impl Cleaning {
     #[inline]
     pub fn is_due(&self, wal: &ShardWal, now_us: u64) -> bool {
         let kept = if wal.wants_to_shrink() { 1 } else { SEGMENTS_KEPT };
-        kept < wal.needed_segments()
-            && self.next_us <= now_us
-            && self.frame <= wal.frames().0
-            && wal.is_run_durable()
+        kept < wal.needed_segments() && self.may_write(wal, now_us)
+    }
+
+    fn may_write(&self, wal: &ShardWal, now_us: u64) -> bool {
+        self.next_us <= now_us && self.frame <= wal.frames().0 && wal.is_run_durable()
     }
 
     /// Whether writing again pays, if the groups need `needed_bytes` of entries.
     pub fn is_worthwhile(wal: &ShardWal, segment_bytes: u64, needed_bytes: usize) -> bool {
         2 * needed_bytes as u64 <= (wal.needed_segments() as u64 - 1) * segment_bytes
             || wal.may_rewrite_for_space()
+            || wal.awaits_release()
     }
 
     pub fn on_attempt(&mut self, wal: &ShardWal, written_bytes: usize, now_us: u64) {
         self.frame = wal.frames().1;
         self.next_us = if written_bytes == 0 { now_us + PAUSE_US } else { now_us };
+    }
+}
+
+impl HostedGroups {
+    /// Takes the next entries of the hosted groups out of the oldest segment, for an erasure of the WAL.
+    pub fn release_oldest(&mut self, wal: &mut ShardWal) {
+        if self.cleaning.may_write(wal, self.now_us) {
+            self.rewrite_oldest(wal, None);
+        }
+    }
+
+    /// The replica of a running group, which is stepped soon.
+    pub fn replica_for_input(&mut self, group: GroupKey) -> Option<&mut Replica> {
+        self.running.get(group)?;
+        self.running.for_input(group.slot(), self.now_us).map(|group| &mut group.replica)
+    }
+
+    /// Whether a dropped group still has files, or a place in the WAL.
+    pub fn is_removing(&self) -> bool {
+        self.stopped.stages().any(|(_, stage)| stage == Stage::Removing)
     }
 }

@@ -18,7 +18,6 @@ pub(super) fn publish(
     cx.step.on_gauges_published();
     metrics.add(Scalar::PutBytes, cx.engine.take_put_bytes());
     metrics.set_alarms(&cx.alarms());
-    metrics.set(Scalar::Defragmenting, checkpoints.space.is_defragmenting().into());
     let engine = &cx.engine;
     metrics.set(Scalar::HasLeader, cx.leader().is_some().into());
     metrics.set(Scalar::IsLeader, cx.is_leader().into());

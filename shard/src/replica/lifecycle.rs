@@ -63,6 +63,9 @@ impl Replica {
                 self.receiver.on_synced(*number, cx.step.now_us())
             }
             (Input::StagingOutOfSpace { number }, _) => self.receiver.on_out_of_space(*number),
+            (Input::PagesErased { is_erased }, _) => {
+                self.defragmentation.on_pages_erased(*is_erased)
+            }
             (Input::PagesInstalled, StoreState::Installing(install, _)) => install.on_copied(fx),
             (Input::PagesInstalled, _) => {
                 let repaired = cx.repair.on_pages_written(cx.engine.store().pager(), metrics, fx);

@@ -37,6 +37,8 @@
 //! The other methods of `Replica`:
 //! - `limiter`: enforces the limits that the operator has set
 //! - `oversight`: reports to the member's summary, and serves the calls about all groups
+//! - `defragment`: removes the compacted values from all files, when an operator asks
+//! - `freeing`: measures the room that the quota and the disks leave, and frees space while it is short
 //! - `dispatch`: routes calls and peer messages to the components
 //! - `consensus`: ticks, and the Raft loop
 //! - `apply`: applies committed entries and notifies the components
@@ -62,9 +64,11 @@ mod compaction;
 mod completions;
 mod consensus;
 mod cut;
+mod defragment;
 mod disk;
 mod dispatch;
 mod event_log;
+mod freeing;
 mod gauges;
 mod hosting;
 mod insight;
@@ -94,6 +98,8 @@ use checkpoint::{Checkpoints, Demand};
 use compaction::Compaction;
 use compaction::pins::Pins;
 use cut::Cuts;
+use defragment::Defragmentation;
+pub(crate) use defragment::POLL_US as DEFRAGMENT_POLL_US;
 use disk::due::Wish;
 use disk::ladder::has_any_alarm;
 use engine::page::map::PageMap;
@@ -129,6 +135,7 @@ use write::Writes;
 pub(crate) use write::forward::respond_to_peer;
 pub(crate) use write::propose::encoded;
 
+use crate::call::Unavailable;
 use crate::config::Config;
 use crate::cross_core::CrossCore;
 use crate::effect::Effects;
@@ -158,6 +165,7 @@ pub(crate) struct Replica {
     oversight: Oversight,
     checkpoints: Checkpoints,
     schedule: Schedule,
+    defragmentation: Defragmentation,
     comparison: Comparison,
     paging: Paging,
     budget: Budget,
@@ -235,6 +243,7 @@ impl Replica {
             oversight: Oversight::default(),
             checkpoints: Checkpoints::new(cx.repair.has_fallen_back()),
             schedule: Schedule::new(config),
+            defragmentation: Defragmentation::default(),
             comparison: Comparison::new(config.member_id, wal, now_us),
             paging: Paging::default(),
             budget: Budget::default(),
@@ -296,6 +305,7 @@ impl Replica {
         }
         self.run_receiver(wal, peers, fx);
         self.run_raft(wal, peers, metrics, fx);
+        self.run_freeing(wal, peers, fx);
         self.run_auth(fx);
         self.run_snapshots(wal, peers, fx);
         self.run_leadership(peers, fx);
@@ -311,6 +321,9 @@ impl Replica {
         self.watches.run(&mut self.cx, metrics, fx);
         if self.watches.holds_writers() || self.writes.proposals.watch_hold.is_active() {
             self.writes.proposals.follow_watches(&mut self.cx, self.watches.holds_writers(), peers);
+        }
+        if self.defragmentation.is_active() {
+            self.run_defragmentation(wal, fx);
         }
         self.run_checkpoints(wal, peers, metrics, fx);
         self.reads.spill_files.run(fx);
@@ -375,8 +388,7 @@ impl Replica {
             if cx.engine.alarms().is_empty() {
                 self.compaction.kept_events.on_no_alarm();
             } else if cx.store.is_open() {
-                let is_disk_full =
-                    self.writes.quota.is_disk_full() && !self.checkpoints.space.is_releasing();
+                let is_disk_full = cx.room.is_disk_full && !self.checkpoints.space.is_releasing();
                 self.compaction.kept_events.run(cx, proposals, is_disk_full, fx);
             }
             if cx.is_settled_leader() && !proposals.throttle.holds_jobs() {
@@ -424,12 +436,14 @@ impl Replica {
         }
         // An older release may have added peers, and left the marks of a lone member.
         if cx.lone().is_lone() && 1 < cx.raft.configuration().members_count() {
-            cx.lone().prepare_for_peers();
+            cx.lone().on_peers_found();
         }
         self.membership.moves.run(cx);
         self.membership.mirror.run(cx);
         if proposals.has_held_additions() {
-            if cx.is_leader() && !cx.durable.can_seed_new_member() {
+            if let Some(lacking_bytes) = cx.lone().take_lacking_bytes() {
+                proposals.refuse_additions(cx, Unavailable::NoReserveForPeers { lacking_bytes });
+            } else if cx.is_leader() && !cx.durable.can_seed_new_member() {
                 cx.wish_for_checkpoint(Wish::SeedNewMember);
             } else if !cx.lone().is_lone() {
                 proposals.release_additions(cx, peers);
@@ -506,9 +520,8 @@ impl Replica {
         };
         self.checkpoints.run(cx, demand, self.receiver.holds_pages(), wal, fx);
         // The checkpoint may be waiting for the space that a deletion is to free.
-        let may_hold = cx.stage() == Stage::Serving
-            && !self.writes.quota.is_disk_full()
-            && !has_any_alarm(&cx.engine);
+        let may_hold =
+            cx.stage() == Stage::Serving && !cx.room.is_disk_full && !has_any_alarm(&cx.engine);
         let allowance = self.checkpoints.allowance(cx, demand.used_permille).filter(|_| may_hold);
         if allowance.is_some() || proposals.throttle.is_active() {
             proposals.release_writes(cx, allowance, peers);
@@ -532,14 +545,15 @@ impl Replica {
             }
             let (pending, rollback) = (self.writes.proposals.len(), &self.consensus.rollback);
             gauges::publish(cx, &self.checkpoints, pending, rollback.is_recovering(), metrics);
+            metrics.set(Scalar::Defragmenting, self.defragmentation.is_active().into());
             if cx.stage() == Stage::Serving {
-                self.schedule.observe(&cx.engine, &self.checkpoints, cx.step.now_us());
+                self.schedule.observe(&cx.engine, cx.step.now_us());
                 self.writes.quota.review(cx, fx);
                 self.writes.backlog.review(cx, fx);
                 self.compaction.review_soon();
                 self.writes.review_writers(cx);
                 self.leases.unused.review(cx);
-                let is_near = disk::ladder::is_early_compaction_near(&cx.config, &cx.engine);
+                let is_near = compaction::early::is_enabled(cx) && cx.room.is_short(&cx.engine);
                 self.pins.set_watched(is_near.then(|| self.watches.oldest_needed(cx)).flatten());
             }
             let components = ComponentBytes {

@@ -26,6 +26,7 @@ impl Shard {
                 }
                 (Input::WalSegmentReady { segment }, _) => wal.on_segment_ready(*segment),
                 (Input::WalSegmentRefused, _) => wal.on_segment_refused(now_us, fx),
+                (Input::WalDeletionsSynced, _) => wal.on_deletions_synced(),
                 (Input::PagesFaulted { count }, Some(hosted)) => {
                     hosted.on_pages_faulted();
                     metrics.add(Scalar::PageFaults, if local.is_none() { *count } else { 0 });
@@ -44,7 +45,9 @@ impl Shard {
                 Input::WalSynced { .. } => {
                     log.on_synced(wal).into_iter().for_each(|number| replica.on_persisted(number));
                 }
-                Input::WalSegmentReady { .. } | Input::WalSegmentRefused => {}
+                Input::WalSegmentReady { .. }
+                | Input::WalSegmentRefused
+                | Input::WalDeletionsSynced => {}
                 Input::PageFetched { .. } | Input::PageRead { .. } | Input::PagesFaulted { .. } => {
                     replica.on_read_input(input, now_us, metrics);
                 }
@@ -215,6 +218,7 @@ impl Shard {
             Input::WalSynced { .. }
             | Input::WalSegmentReady { .. }
             | Input::WalSegmentRefused
+            | Input::WalDeletionsSynced
             | Input::PageFetched { .. }
             | Input::PageRead { .. }
             | Input::PagesFaulted { .. }
@@ -225,6 +229,7 @@ impl Shard {
             | Input::StagingSynced { .. }
             | Input::StagingOutOfSpace { .. }
             | Input::PagesInstalled
+            | Input::PagesErased { .. }
             | Input::DiskSpaceLow { .. } => unreachable!("`on_completions` handles these"),
         }
     }

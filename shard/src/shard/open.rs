@@ -118,6 +118,7 @@ impl Shard {
             awake: Default::default(),
             local: None,
             wal,
+            erasures: Default::default(),
             hosted,
             core,
             sent_leader,

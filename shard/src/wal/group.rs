@@ -365,6 +365,12 @@ impl GroupWal<'_> {
         // A group that has written nothing cannot leave, so it first writes something.
         self.append_hard_state(self.log.hard_state);
         self.wal.writer.append_leave(self.log.group);
+        self.wal.on_group_left();
+    }
+
+    /// The index up to which the finished frames record that the group needs no entry.
+    pub fn released_index(&self) -> u64 {
+        self.wal.writer.group(self.log.group).map_or(0, |state| state.checkpoint.index)
     }
 
     /// How far the WAL had grown when this group last wrote to it. Only differences are meaningful.

@@ -220,6 +220,11 @@ impl ShardWal {
         self.segments.is_space_short()
     }
 
+    /// The disk was measured, and has too little space for large segments.
+    pub fn on_space_short(&mut self) {
+        self.segments.on_space_short(&self.writer);
+    }
+
     /// The size that new segments usually have now.
     pub fn segment_bytes(&self) -> u64 {
         self.segments.size_bytes()

@@ -47,6 +47,9 @@ pub enum Completion {
         segment: SegmentId,
         fresh_size_bytes: u64,
     },
+    DeletionsSynced {
+        core: usize,
+    },
     OfStore(Group, StoreSync),
 }
 
@@ -59,6 +62,7 @@ pub enum StoreSync {
     Meta { interval: u64 },
     Staging { number: u64 },
     Install,
+    Erase { is_last: bool },
     Reserve { size_bytes: u64 },
 }
 
@@ -90,6 +94,7 @@ pub(crate) fn submit(world: &mut World, by: Requester, effect: Effect) {
             world.coverage.add(Counter::SegmentDeleted);
             return wal.delete(segment);
         }
+        Effect::WalDeletionsSync => Some(Completion::DeletionsSynced { core }),
         effect => submit_to_store(world, by, effect).map(|sync| Completion::OfStore(group, sync)),
     };
     if let Some(done) = done {
@@ -157,13 +162,29 @@ fn submit_to_store(world: &mut World, by: Requester, effect: Effect) -> Option<S
         Effect::StagingDiscard => files.discard_staging(),
         Effect::PunchHole { first, pages } => {
             world.coverage.add(Counter::HolePunched);
-            let zeros = vec![0; pages as usize * PAGE_SIZE_BYTES];
-            write_pages(world, by, PageWrite { first: PageNumber(first), bytes: zeros.into() });
-            world.members[slot].process_mut().page_map(group)?.release(PageNumber(first), pages);
+            zero_pages(world, by, first, pages);
+        }
+        Effect::PagesErase { runs, is_last } => {
+            let end = files.pages_mut().size_bytes().div_ceil(PAGE_SIZE_BYTES as u64);
+            if is_last {
+                files.discard_staging();
+            }
+            for (first, pages) in runs.into_iter().filter(|(first, _)| *first < end) {
+                zero_pages(world, by, first, pages.min(end - first));
+            }
+            return Some(StoreSync::Erase { is_last });
         }
         other => unreachable!("{other:?} is not a disk effect"),
     }
     None
+}
+
+fn zero_pages(world: &mut World, by: Requester, first: u64, pages: u64) {
+    let zeros = vec![0; pages as usize * PAGE_SIZE_BYTES];
+    write_pages(world, by, PageWrite { first: PageNumber(first), bytes: zeros.into() });
+    if let Some(map) = world.members[by.slot].process_mut().page_map(by.group) {
+        map.release(PageNumber(first), pages);
+    }
 }
 
 /// Whether an effect makes a file grow.
@@ -202,6 +223,10 @@ pub(crate) fn complete(world: &mut World, slot: usize, generation: u64, done: Co
             }
             (core, Input::WalSegmentReady { segment })
         }
+        Completion::DeletionsSynced { core } => {
+            member.disk.wals[core].sync_names();
+            (core, Input::WalDeletionsSynced)
+        }
         Completion::OfStore(group, sync) => return complete_sync(world, slot, group, sync),
     };
     cores::deliver_to_core(world, slot, core, input);
@@ -211,7 +236,7 @@ fn complete_sync(world: &mut World, slot: usize, group: Group, sync: StoreSync) 
     let Some(files) = world.members[slot].disk.stores.get_mut(&group) else { return };
     match sync {
         StoreSync::Staging { .. } => files.staging_mut().sync(),
-        StoreSync::Piece | StoreSync::Reserve { .. } => {}
+        StoreSync::Piece | StoreSync::Reserve { .. } | StoreSync::Erase { is_last: false } => {}
         _ => misdirected::sync_pages(world, slot, group),
     }
     let input = match sync {
@@ -229,6 +254,7 @@ fn complete_sync(world: &mut World, slot: usize, group: Group, sync: StoreSync) 
         }
         StoreSync::Staging { number } => Input::StagingSynced { number },
         StoreSync::Install => Input::PagesInstalled,
+        StoreSync::Erase { .. } => Input::PagesErased { is_erased: true },
         StoreSync::Reserve { size_bytes } => {
             // Every third member has a nearly full disk, so it keeps fewer pages than its leader may.
             let member = &mut world.members[slot];

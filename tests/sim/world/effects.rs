@@ -2,6 +2,7 @@
 //! line, in place of the real server's I/O code. These actions are called effects. Those that
 //! concern the disk are passed to `disk_io`, `page_io` and `spill_io`.
 
+use crate::clients::auth_switch::with_any_password;
 use crate::standby;
 use api::ClusterVersion;
 use shard::call::SOURCE_THREAD;
@@ -121,7 +122,7 @@ fn submit_for(world: &mut World, by: Requester, effect: Effect) {
     match effect {
         Effect::Token { .. } => unreachable!("no token is signed here"),
         Effect::Password { number, job } => {
-            let outcome = password_outcome(job);
+            let outcome = password_outcome(with_any_password(job));
             cores::deliver_to_group(world, slot, group, Input::PasswordDone { number, outcome });
         }
         Effect::PageFetch { first, count, is_background } => {
@@ -165,6 +166,9 @@ fn log(
     }
     world.checks.on_log_line(slot, level, message, fields);
     let Some(group) = group_of(world.members[slot].process_mut(), core, fields) else { return };
+    if group == Group::Default {
+        super::erasure::on_log_line(world, slot, message);
+    }
     if message.starts_with("repaired a corrupt page")
         || message.contains("rebuilding it from the log")
     {

@@ -137,6 +137,8 @@ pub struct Tally {
     pub has_run: bool,
     /// The store has written pages before their interval ended.
     pub has_written_early: bool,
+    /// When its last defragmentation began.
+    pub defragmenting_since_us: u64,
     /// The repairs of the store's pages.
     pub repairs: Repairs,
 }

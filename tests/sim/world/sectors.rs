@@ -308,6 +308,12 @@ impl SectorFile {
         &self.sectors[slot as usize]
     }
 
+    /// The file up to its last block that was written, with zeros for unreadable sectors.
+    pub fn written_bytes(&self) -> Vec<u8> {
+        let sectors = (0..self.blocks.len() as u64).flat_map(|number| self.sectors_of(number));
+        sectors.copied().collect::<Vec<_>>().into_flattened()
+    }
+
     /// Whether a block equals `bytes`. Unreadable sectors count as zeros.
     pub fn is_block(&self, number: u64, bytes: &[u8; BLOCK_SIZE_BYTES]) -> bool {
         bytes.as_chunks().0.iter().zip(self.sectors_of(number)).all(|(one, other)| one == other)

@@ -41,12 +41,13 @@ pub struct CtlArguments {
     /// The suffix of the service's name in those records, as in _etcd-client-NAME._tcp.DOMAIN
     #[arg(long, global = true, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub(super) discovery_srv_name: String,
-    /// Whether to use discovered endpoints that have no TLS, or are outside the domain
+    /// Whether to use discovered endpoints that are outside the domain, or have no TLS; beside a TLS flag,
+    /// `corestone ctl` uses none without TLS
     #[arg(long, global = true, value_name = "BOOL", action = ArgAction::Set, value_parser = go_bool)]
     #[arg(num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true")]
     pub(super) insecure_discovery: bool,
-    /// The keyspace to use, or NAME/SHARD for one of its shards [default: $CORESTONE_KEYSPACE, or
-    /// else the keyspace of the port]
+    /// The keyspace to use, `default`, or NAME/SHARD for one shard [default: $CORESTONE_KEYSPACE, or
+    /// else the keyspace of the host name or the port]
     #[arg(long, global = true, value_name = "NAME")]
     pub(super) keyspace: Option<String>,
     /// Output format: simple, json or fields; some commands also have table or protobuf
@@ -59,7 +60,7 @@ pub struct CtlArguments {
     #[arg(long, global = true, default_value = "2s", value_parser = go_duration)]
     pub(super) dial_timeout: Duration,
     /// Time limit for a request; a watch, keep-alive, lock or election runs until it is stopped
-    /// [default: 5s, and none for the download of a backup]
+    /// [default: 5s, and none for defrag and the download of a backup]
     #[arg(long, global = true, value_parser = go_duration)]
     pub(super) command_timeout: Option<Duration>,
     /// Idle time after which the client pings the server
@@ -174,7 +175,11 @@ pub(super) enum ClusterCommand {
     /// before you go on to the next member in a rolling restart or a replacement.
     Check(super::admin::check::CheckArguments),
     /// Switch to the newest cluster version once all members support it; this cannot be undone
-    Upgrade,
+    ///
+    /// From then on, the default keyspace's authentication and its root's current password reach every
+    /// keyspace. The command names the keyspaces whose clients that would shut out, and changes nothing until
+    /// each has its own root or is in one of the flags.
+    Upgrade(super::upgrade::UpgradeArguments),
 }
 
 /// `--if-absent` needs these too, because clap does not require a flag that conflicts with a given one.

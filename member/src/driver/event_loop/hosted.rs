@@ -100,6 +100,7 @@ fn page_job_of(effect: Effect) -> PageJob {
         Effect::ExtendReserve { size_bytes } => PageJob::ExtendReserve { size_bytes },
         Effect::MetaWrite { interval, slot, bytes } => PageJob::Meta { interval, slot, bytes },
         Effect::PunchHole { first, pages } => PageJob::Punch { runs: vec![(first, pages)] },
+        Effect::PagesErase { runs, is_last } => PageJob::Erase { runs, is_last },
         Effect::MapCached { pages } => PageJob::MapCached { pages },
         Effect::StagingWrite { first, bytes, is_urgent } => {
             PageJob::StagingWrite { first, bytes, is_urgent }

@@ -120,6 +120,7 @@ impl<P: Program> Core<P> {
                 self.close_segment(segment);
                 self.workers.submit_segment_job(SegmentJob::Delete { segment });
             }
+            Effect::WalDeletionsSync => self.workers.submit_segment_job(SegmentJob::SyncDeletions),
             Effect::Dial { dial, url } => {
                 if let Some(connected) = self.dialer.dial(&self.epoll, dial, &url, now_us) {
                     self.connections.adopt_dialed(&self.epoll, connected);
@@ -133,6 +134,7 @@ impl<P: Program> Core<P> {
             | Effect::ExtendReserve { .. }
             | Effect::MetaWrite { .. }
             | Effect::PunchHole { .. }
+            | Effect::PagesErase { .. }
             | Effect::MapCached { .. }
             | Effect::StagingWrite { .. }
             | Effect::StagingSync { .. }

@@ -108,6 +108,7 @@ impl Workers {
                         Input::WalSegmentReady { segment: ready.segment }
                     }
                     SegmentReport::Refused => Input::WalSegmentRefused,
+                    SegmentReport::DeletionsSynced => Input::WalDeletionsSynced,
                 });
             }
         }
@@ -221,6 +222,14 @@ pub(super) fn completion_of(
         PageReport::StagingOutOfSpace { number } => Input::StagingOutOfSpace { number },
         PageReport::ReserveExtended { size_bytes } => Input::ReserveExtended { size_bytes },
         PageReport::Installed => Input::PagesInstalled,
+        PageReport::Erased { error } => {
+            if let Some(error) = &error {
+                let message = "cannot erase free pages, so they may keep deleted values; free some \
+                               disk space, or check this disk, and run `corestone ctl defrag` again";
+                logger.warn(message, &[("error", json!(error))]);
+            }
+            Input::PagesErased { is_erased: error.is_none() }
+        }
         PageReport::PunchFailed { error } => {
             let message = "cannot return the disk space of free pages to the file system; no data \
                            is affected, and the pages will be reused";

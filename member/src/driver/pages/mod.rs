@@ -8,6 +8,7 @@
 //! - A *spill file* holds the keys that a backup is sorting.
 
 pub(crate) mod checked_read;
+mod erase;
 pub(crate) mod fault_signal;
 pub mod hosted;
 pub(crate) mod major_faults;

@@ -5,8 +5,9 @@
 //! - Jobs run in order, so a sync covers the writes submitted before it.
 //! - Before a sync or an install is reported, a map of the whole file is on offer.
 //! - Written pages are mapped, and a larger map has all cached pages mapped, so that the kernel keeps them.
-//! - Outside a job, the write-back of every written page has at least begun, except on overlayfs and
-//!   under `--unsafe-no-fsync`.
+//! - Outside a job, the write-back of every written page has at least begun, except on overlayfs.
+//! - The pages are clean when their sync is reported, also under `--unsafe-no-fsync`. The kernel keeps a dirty
+//!   page in memory even if it is evicted.
 //!
 //! Source: docs/design/storage.md.
 
@@ -23,13 +24,15 @@ use engine::page::checkpoint::PageBytes;
 use engine::page::map::PAGE_SIZE_BYTES;
 
 use super::mapped_file::{MappedFile, SharedFile, Usage};
-use super::page_cache;
 use super::space_reserve::{ReserveExtension, SpaceReserve, wait_if_full};
 use super::staging_file::{InstallOutcome, StagedPages, StagingFile};
 use super::write_back::WriteBack;
+use super::{erase, page_cache};
 use crate::base::error::Fault;
 use crate::base::syncs;
 use crate::driver::workers::thread::Worker;
+use crate::files::data_directory::sync_directory;
+use crate::files::presence;
 
 /// A job for the page thread.
 #[derive(Debug)]
@@ -66,6 +69,13 @@ pub enum PageJob {
     Punch {
         /// First page and count of each run.
         runs: Vec<(u64, u64)>,
+    },
+    /// Make pages read as zeros.
+    Erase {
+        /// First page and count of each run.
+        runs: Vec<(u64, u64)>,
+        /// Afterwards, delete the staging file, and make that and all erasures durable.
+        is_last: bool,
     },
     /// Map the pages that are in the page cache.
     MapCached {
@@ -142,6 +152,11 @@ pub enum PageReport {
     },
     /// The received pages are durable in the page file.
     Installed,
+    /// An `Erase` has ended.
+    Erased {
+        /// The operating system's error, if it has failed.
+        error: Option<String>,
+    },
     /// Punching a hole failed. Only the first failure is reported.
     PunchFailed {
         /// The operating system's error.
@@ -219,6 +234,7 @@ impl PageWorker {
                 Some(PageReport::MetaSynced { interval, commit_took })
             }
             PageJob::Punch { runs } => self.punch(&runs),
+            PageJob::Erase { runs, is_last } => Some(self.erase(&runs, is_last)?),
             PageJob::MapCached { pages } => {
                 page_cache::map_cached(&self.mapped, pages);
                 None
@@ -287,7 +303,7 @@ impl PageWorker {
             self.write_group(*first, group)?;
             rest = behind;
         }
-        let begun = syncs::unless_skipped(|| self.write_back.start_remainder(&self.file));
+        let begun = self.write_back.start_remainder(&self.file);
         begun.map_err(|error| Fault::Pages { what: "start write-back", first: 2, error })
     }
 
@@ -316,17 +332,16 @@ impl PageWorker {
         let end = first + (size_bytes / PAGE_SIZE_BYTES) as u64;
         self.shared.length_pages.fetch_max(end, Ordering::Release);
         page_cache::map(&self.mapped, first..end);
-        let begun =
-            syncs::unless_skipped(|| self.write_back.wrote(&self.file, size_bytes).map(drop));
+        let begun = self.write_back.wrote(&self.file, size_bytes).map(drop);
         begun.map_err(|error| Fault::Pages { what: "start write-back", first, error })
     }
 
     fn sync(&self, first: u64) -> Result<(), Fault> {
-        syncs::unless_skipped(|| self.file.sync_data()).map_err(|error| Fault::Pages {
-            what: "sync",
-            first,
-            error,
-        })
+        let synced = match syncs::are_skipped() {
+            true => self.write_back.finish(&self.file),
+            false => self.file.sync_data(),
+        };
+        synced.map_err(|error| Fault::Pages { what: "sync", first, error })
     }
 
     fn install(&mut self, staged: StagedPages<'_>) -> Result<(), Fault> {
@@ -363,16 +378,31 @@ impl PageWorker {
         Ok(Arc::clone(&self.mapped))
     }
 
+    /// A failed sync is fatal, because it may have taken the only report of a failed write.
+    fn erase(&mut self, runs: &[(u64, u64)], is_last: bool) -> Result<PageReport, Fault> {
+        let fault = |error| Fault::Pages { what: "sync", first: 2, error };
+        let erased = erase::erase(&self.file, runs);
+        if is_last || !matches!(erased, Ok(false)) {
+            self.file.sync_all().map_err(fault)?;
+        }
+        if is_last {
+            self.staging.discard()?;
+            let directory = self.path.parent().expect("a page file is in a directory");
+            match sync_directory(directory) {
+                Err(error) if !presence::is_loss(directory, &error) => return Err(fault(error)),
+                _ => {}
+            }
+        }
+        Ok(PageReport::Erased { error: erased.err().map(|error| error.to_string()) })
+    }
+
     /// Punches holes for free pages. A failure only costs disk space, and is not fatal: a full file
     /// system may lack the space even to record a hole.
     fn punch(&mut self, runs: &[(u64, u64)]) -> Option<PageReport> {
-        use rustix::fs::{FallocateFlags, fallocate};
         use rustix::io::Errno;
-        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        let page_size = PAGE_SIZE_BYTES as u64;
         let mut failure = None;
-        for (first, pages) in runs {
-            let punched = fallocate(&self.file, flags, first * page_size, pages * page_size);
+        for run in runs {
+            let punched = erase::punch(&self.file, erase::bytes_of(*run));
             // A file system without hole punching is not worth a warning.
             failure = failure.or(punched
                 .err()
@@ -411,11 +441,16 @@ impl Worker for PageWorker {
 
     fn work(&mut self, job: PageJob) -> Result<Option<PageReport>, Fault> {
         self.shared.drop_retired();
-        let writes =
-            matches!(job, PageJob::Write { .. } | PageJob::Meta { .. } | PageJob::Install { .. });
-        self.shared.may_be_dirty.store(writes || syncs::are_skipped(), Ordering::SeqCst);
+        let writes = matches!(
+            job,
+            PageJob::Write { .. }
+                | PageJob::Meta { .. }
+                | PageJob::Install { .. }
+                | PageJob::Erase { .. }
+        );
+        self.shared.may_be_dirty.store(writes, Ordering::SeqCst);
         let report = self.run(job)?;
-        self.shared.may_be_dirty.store(syncs::are_skipped(), Ordering::SeqCst);
+        self.shared.may_be_dirty.store(false, Ordering::SeqCst);
         Ok(report)
     }
 }

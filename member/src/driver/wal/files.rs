@@ -203,15 +203,19 @@ pub enum SegmentJob {
         /// The segment to delete.
         segment: SegmentId,
     },
+    /// Make the earlier deletions durable.
+    SyncDeletions,
 }
 
-/// The result of [`SegmentJob::Prepare`].
+/// The result of a job.
 #[derive(Debug)]
 pub enum SegmentReport {
     /// The segment can be written.
     Ready(SegmentReady),
     /// The disk lacks the space. A file that was to be recycled has been deleted.
     Refused,
+    /// The earlier deletions are durable.
+    DeletionsSynced,
 }
 
 /// A prepared segment that is ready for writes.
@@ -264,6 +268,15 @@ impl Worker for SegmentWorker {
             SegmentJob::Close(open) => {
                 drop(open);
                 Ok(None)
+            }
+            SegmentJob::SyncDeletions => {
+                let directory = self.directory.files.directory();
+                match (!self.has_lost_files()).then(|| sync_directory(directory)) {
+                    Some(Err(error)) if !presence::is_loss(directory, &error) => {
+                        Err(Fault::Shard(format!("cannot sync {}: {error}", directory.display())))
+                    }
+                    _ => Ok(Some(SegmentReport::DeletionsSynced)),
+                }
             }
             SegmentJob::Delete { .. } if self.has_lost_files() => Ok(None),
             SegmentJob::Delete { segment } => {

@@ -26,6 +26,7 @@ mod space;
 mod tidying;
 pub(super) mod wal_release;
 
+use engine::engine::Engine;
 use engine::page::checkpoint::PageWrite;
 use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::record::EntryId;
@@ -202,6 +203,18 @@ impl Checkpoints {
         self.flight.as_ref().map_or(0, |flight| flight.pages_done * PAGE_SIZE_BYTES as u64)
     }
 
+    /// The pages that this checkpoint and the next have yet to write.
+    pub fn unwritten_pages(&self, engine: &Engine) -> u64 {
+        let of_last = match (&self.sealing, &self.flight) {
+            (Some(_), _) => self.changed_pages,
+            (None, Some(flight)) if !flight.has_submitted_all() => {
+                self.changed_pages.saturating_sub(flight.pages_done)
+            }
+            (None, _) => 0,
+        };
+        of_last + engine.store().unwritten_pages()
+    }
+
     pub fn changed_pages_per_ms(&self) -> u64 {
         self.changed_pages_per_ms
     }
@@ -268,7 +281,7 @@ impl Checkpoints {
         if cx.store.is_open() && !is_receiving {
             let is_limiting = Condition::Limiting <= cx.disk.pages.condition(cx.step.now_us());
             let yields = is_limiting && !demand.is_idle && !wal.is_space_short();
-            self.space.run(&cx.engine, yields, &mut cx.counters, &mut cx.step, fx);
+            self.space.run(&cx.engine, yields, &mut cx.step, fx);
         }
         let is_blocking = cx.engine.interval_is_full()
             || cx.store.replay().is_some()

@@ -18,7 +18,7 @@ use crate::replica::write::propose::Proposals;
 use crate::wal::GroupWal;
 
 /// This many freed pages, 1 MiB, are worth the checkpoints that return them.
-const FREED_PAGES_MIN: u64 = 256;
+pub(crate) const FREED_PAGES_MIN: u64 = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
@@ -76,7 +76,7 @@ impl Schedule {
     }
 
     /// Takes a sample of the store's size.
-    pub fn observe(&mut self, engine: &Engine, checkpoints: &Checkpoints, now_us: u64) {
+    pub fn observe(&mut self, engine: &Engine, now_us: u64) {
         let shrinkage = self.shrinkage.get_or_insert(Shrinkage::of_file(engine.db_size_bytes()));
         let has_shrunk = shrinkage.observe(engine.in_use_size_bytes(), now_us);
         if self.is_settled() {
@@ -85,9 +85,7 @@ impl Schedule {
         if has_shrunk {
             self.shrunk_checkpoints = SETTLING_CHECKPOINTS;
         }
-        self.has_freed_much |= has_shrunk
-            || FREED_PAGES_MIN <= engine.store().pages_pending()
-            || checkpoints.space.wants_all_pages();
+        self.has_freed_much |= has_shrunk || FREED_PAGES_MIN <= engine.store().pages_pending();
     }
 
     /// Proposes a checkpoint if one is due, and ends the step's wish for one.

@@ -1,8 +1,8 @@
 //! Returns the space of free pages to the file system, by punching holes in the file that holds the
 //! store's pages.
 //!
-//! Any of four conditions starts a release: the store is idle, the file has a *surplus* of free pages, NOSPACE
-//! is raised, or an operator runs `etcdctl defrag`. Short runs are costly, so the first two conditions release
+//! Any of four conditions starts a release: the store is idle, the file has a *surplus* of free pages, the disk is nearly
+//! full or NOSPACE is raised, or an operator runs `etcdctl defrag`. Short runs are costly, so the first two conditions release
 //! them last, slowly, and only while there is a surplus.
 //!
 //! Invariant: the file holds the two newest checkpoints (durable versions of the store), and a page
@@ -13,15 +13,10 @@ use std::ops::Range;
 use engine::engine::Engine;
 use engine::page::limits::PUNCH_PAGES_MIN;
 use engine::page::map::{PAGE_SIZE_BYTES, PageNumber};
-use serde_json::json;
 
 use super::holes::Holes;
 use crate::effect::{Effect, Effects};
-use crate::log_fields::duration;
-use crate::log_limiter::LogLimiter;
-use crate::metrics::Histogram;
 use crate::replica::disk::ladder::has_any_alarm;
-use crate::replica::state::counters::PendingCounters;
 use crate::replica::state::jobs::Job;
 use crate::replica::state::step::Step;
 
@@ -64,13 +59,11 @@ pub(crate) struct FreeSpace {
     /// Its free pages before this one have left the memory.
     evicted_to: u64,
     paused_until_us: u64,
-    /// An operator requested it, so single pages are released too, until an idle store has released all.
-    is_thorough: bool,
-    defragmentation: Defragmentation,
-    log_limiter: LogLimiter,
-    /// The last checkpoint was the last of an idle store.
-    is_settled: bool,
-    /// The pages that its interval changed.
+    /// The disk is nearly full.
+    are_all_wanted: bool,
+    /// An operator waits for the pass in progress.
+    is_requested: bool,
+    /// The pages that the last checkpoint's interval changed.
     changed_pages: u64,
 }
 
@@ -84,19 +77,6 @@ enum Runs {
     All,
 }
 
-/// The progress of the release that an operator requested.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Defragmentation {
-    #[default]
-    None,
-    Requested,
-    Running {
-        started_us: u64,
-        size_before_bytes: u64,
-        is_logged: bool,
-    },
-}
-
 impl FreeSpace {
     #[inline]
     pub fn is_releasing(&self) -> bool {
@@ -105,11 +85,17 @@ impl FreeSpace {
 
     /// Releases all free pages, so that the file takes as much space as the pages in use.
     pub fn release_all(&mut self) {
-        // The purge that comes with the request frees more pages, even in a store that was idle.
-        (self.is_thorough, self.is_settled) = (true, false);
         self.begin(Runs::All);
-        if !self.is_defragmenting() {
-            self.defragmentation = Defragmentation::Requested;
+        self.is_requested = true;
+    }
+
+    /// Sets whether the disk needs every free page back, now and after each checkpoint.
+    pub fn set_all_wanted(&mut self, are_wanted: bool) {
+        if !std::mem::replace(&mut self.are_all_wanted, are_wanted)
+            && are_wanted
+            && !self.is_requested
+        {
+            self.begin(Runs::All);
         }
     }
 
@@ -122,19 +108,14 @@ impl FreeSpace {
         (self.runs, self.is_outdated) = (runs, false);
     }
 
-    /// Whether an operator has asked for all free pages, and the last ones are still to be released.
-    pub fn wants_all_pages(&self) -> bool {
-        self.is_thorough
-    }
-
-    /// Whether the release that an operator requested is still running.
-    pub fn is_defragmenting(&self) -> bool {
-        self.defragmentation != Defragmentation::None
+    /// The page that the release of all free pages has reached, until it ends.
+    pub fn requested_position(&self) -> Option<u64> {
+        let page = self.next_page.filter(|_| self.is_requested)?;
+        Some(page.0.max(self.evicted_to))
     }
 
     pub fn stop(&mut self) {
-        self.defragmentation = Defragmentation::None;
-        self.next_page = None;
+        (self.next_page, self.is_requested) = (None, false);
     }
 
     /// The store went back to a checkpoint with this many pages.
@@ -160,26 +141,25 @@ impl FreeSpace {
 
     /// The checkpoint of an interval that changed `changed_pages` is durable.
     pub(super) fn on_checkpoint(&mut self, engine: &Engine, is_settled: bool, changed_pages: u64) {
-        (self.is_settled, self.changed_pages) = (is_settled, changed_pages);
-        let is_full = has_any_alarm(engine);
+        self.changed_pages = changed_pages;
+        let is_full = self.are_all_wanted || has_any_alarm(engine);
         if !is_settled && !is_full && !self.has_surplus(engine) {
             return;
         }
         // Beginning again could keep the operator waiting for ever.
-        if self.is_defragmenting() {
+        if self.is_requested {
             self.is_outdated = true;
         } else {
-            self.begin(if is_full || self.is_thorough { Runs::All } else { Runs::Long });
+            self.begin(if is_full { Runs::All } else { Runs::Long });
         }
     }
 
     /// A pass has reached the end of the file.
     fn on_passed(&mut self, engine: &Engine) {
+        self.is_requested = false;
         if self.is_outdated {
             return self.begin(Runs::All);
         }
-        // The pages that were freed last can be released once the store is idle.
-        self.is_thorough &= !self.is_settled;
         let has_short_runs = match self.runs {
             Runs::Long => true,
             Runs::Surplus => std::mem::take(&mut self.surplus_page) != 0,
@@ -192,17 +172,7 @@ impl FreeSpace {
 
     /// Releases a bounded number of runs. It waits for a checkpoint in progress, which frees more.
     /// `yields` slows it down, unless all free pages are wanted back.
-    pub(super) fn run(
-        &mut self,
-        engine: &Engine,
-        yields: bool,
-        counters: &mut PendingCounters,
-        step: &mut Step,
-        fx: &mut Effects,
-    ) {
-        if self.defragmentation == Defragmentation::Requested {
-            self.begin_defragmentation(engine, step.now_us(), fx);
-        }
+    pub(super) fn run(&mut self, engine: &Engine, yields: bool, step: &mut Step, fx: &mut Effects) {
         let Some(mut from) = self.next_page.filter(|_| engine.store().may_end_interval()) else {
             return;
         };
@@ -223,8 +193,7 @@ impl FreeSpace {
         for _ in 0..RUNS_PER_STEP_MAX {
             let Some((first, pages)) = engine.store().free_run_from(from) else {
                 self.on_passed(engine);
-                step.run_again_if(self.is_releasing());
-                return self.end_defragmentation(engine, counters, step.now_us(), fx);
+                return step.run_again();
             };
             let is_hole = self.holes.has(first.0, pages);
             let has_budget = step.jobs().units < units_max;
@@ -258,43 +227,5 @@ impl FreeSpace {
         engine.store().release_free_pages(PageNumber(start), pages);
         step.on_job(Job::Release, EVICTION_UNITS + (pages / EVICTED_PER_UNIT) as u32);
         run.end <= self.evicted_to
-    }
-
-    fn begin_defragmentation(&mut self, engine: &Engine, now_us: u64, fx: &mut Effects) {
-        let (started_us, size_before_bytes) = (now_us, self.db_size_bytes(engine));
-        let is_logged = self.log_limiter.take(started_us).is_some();
-        self.defragmentation =
-            Defragmentation::Running { started_us, size_before_bytes, is_logged };
-        if is_logged {
-            fx.info(
-                "starting defragment",
-                vec![("current-db-size-bytes", json!(size_before_bytes))],
-            );
-        }
-    }
-
-    fn end_defragmentation(
-        &mut self,
-        engine: &Engine,
-        counters: &mut PendingCounters,
-        now_us: u64,
-        fx: &mut Effects,
-    ) {
-        let Defragmentation::Running { started_us, size_before_bytes, is_logged } =
-            std::mem::take(&mut self.defragmentation)
-        else {
-            return;
-        };
-        let (took_us, size_bytes) = (now_us - started_us, self.db_size_bytes(engine));
-        counters.observe_us(Histogram::Defragment, took_us);
-        if !is_logged {
-            return;
-        }
-        let fields = vec![
-            ("current-db-size-bytes", json!(size_bytes)),
-            ("current-db-size-bytes-diff", json!(size_bytes as i64 - size_before_bytes as i64)),
-            ("took", duration(took_us)),
-        ];
-        fx.info("finished defragment", fields);
     }
 }

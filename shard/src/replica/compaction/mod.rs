@@ -17,7 +17,6 @@ mod pace;
 pub(super) mod pins;
 mod pipeline;
 pub(super) mod planner;
-pub(super) mod purge;
 mod requests;
 
 use std::collections::VecDeque;
@@ -32,13 +31,12 @@ use pace::{Pace, Pressure};
 use pins::Pins;
 use pipeline::Pipeline;
 use planner::Planner;
-use purge::PurgeRequest;
 use requests::Requests;
 use serde_json::json;
 
 use super::checkpoint::Checkpoints;
 use super::disk::due::Wish;
-use super::disk::ladder::{self, has_any_alarm};
+use super::disk::ladder::has_any_alarm;
 use super::state::context::{Context, Stage};
 use super::state::page_waits::Need;
 use super::write::propose::Proposals;
@@ -68,7 +66,6 @@ const FULL_SWEEP_PAGES_MAX: u64 = 512;
 
 #[derive(Debug, Default)]
 pub(super) struct Compaction {
-    pub purge: PurgeRequest,
     pub kept_events: KeptEvents,
     early: EarlyCompaction,
     planner: Planner,
@@ -119,7 +116,6 @@ impl Compaction {
         wal: &GroupWal<'_>,
         fx: &mut Effects,
     ) {
-        self.purge.run(cx, proposals);
         if self.requests.is_review_due() {
             let is_awaited = self.is_awaited(cx, wal);
             self.requests.review(cx, proposals, is_awaited, fx);
@@ -130,8 +126,26 @@ impl Compaction {
     fn is_awaited(&self, cx: &Context, wal: &GroupWal<'_>) -> bool {
         !self.held.is_empty()
             || wal.is_space_short()
-            || ladder::is_space_short(&cx.config, &cx.engine)
-            || ladder::is_early_compaction_near(&cx.config, &cx.engine)
+            || cx.room.is_short(&cx.engine)
+            || has_any_alarm(&cx.engine)
+    }
+
+    /// Frees space in a store whose room is short: first garbage, and then history. Returns whether any is still
+    /// to come. Every member calls this, and so knows what its writes may wait for.
+    pub fn free(
+        &mut self,
+        cx: &mut Context,
+        proposals: &mut Proposals,
+        pins: &Pins,
+        fx: &mut Effects,
+    ) -> bool {
+        if requests::sweep(cx).is_some() {
+            self.requests.review(cx, proposals, true, fx);
+            return true;
+        }
+        unfinished(&cx.engine).is_some()
+            || self.early.run(cx, proposals, pins.needed(), fx)
+            || cx.engine.compact_pending().is_some()
     }
 
     /// Proposes what is due. Only the settled leader calls this.
@@ -147,11 +161,14 @@ impl Compaction {
         if let Some(mark) = mark {
             let is_interval_short = checkpoints.is_interval_short();
             let pressure = Pressure { is_awaited: self.is_awaited(cx, wal), is_interval_short };
-            if self.pace.allows_step(cx, pressure, fx) {
+            let awaits_pages = mark.is_sweep()
+                && cx.room.is_freeing()
+                && cx.room.awaits_pages(&cx.engine)
+                && !has_any_alarm(&cx.engine);
+            if !awaits_pages && self.pace.allows_step(cx, pressure, fx) {
                 self.remove_compacted(cx, proposals, mark, pins.oldest(), fx);
             }
         }
-        self.early.run(cx, proposals, pins.needed(), fx);
         if let Some(revision) = self.automatic_revision(&cx.config, &cx.engine, cx.step.now_us())
             && 0 < revision
             && !cx.engine.is_standby()
@@ -263,7 +280,7 @@ impl Compaction {
             && has_any_alarm(&cx.engine)
             && FULL_SWEEP_PAGES_MAX <= cx.engine.store().dirty_pages()
         {
-            return cx.wish_for_checkpoint(Wish::SweepFullStore);
+            return cx.wish_for_checkpoint(Wish::FreeSpace);
         }
         // A small compaction takes two steps, and its client should not wait between them.
         let is_second = (mark.main, mark.sub) == (cx.engine.compact_revision(), 0);
@@ -387,7 +404,7 @@ impl Compaction {
         if self.held_mark != mark {
             (self.held_mark, self.held_deadline_us) = (mark, cx.request_deadline_us());
         }
-        let needs_sweep = self.requests.sweep(cx).is_some();
+        let needs_sweep = requests::sweep(cx).is_some();
         if needs_sweep {
             self.requests.review_soon();
         }

@@ -20,7 +20,6 @@ use net::peer::{PeerMessage, PinNotice};
 
 use crate::call::PinLoss;
 use crate::peers::GroupPeers;
-use crate::replica::disk::ladder;
 use crate::replica::state::context::Context;
 
 /// The longest life of a pin.
@@ -93,6 +92,11 @@ impl OwnPin {
 }
 
 impl Pins {
+    /// Whether an export on this member reads a revision before this one, even if its pin no longer counts.
+    pub fn has_own_before(&self, revision: i64) -> bool {
+        self.own.iter().any(|pin| pin.revision < revision && 0 < pin.holder.strong_count())
+    }
+
     /// Pins the newest revision of a store of this size.
     pub fn add(&mut self, revision: i64, size_bytes: u64, now_us: u64) -> Pin {
         let pin = Pin(Arc::default());
@@ -180,7 +184,7 @@ impl Pins {
         self.own.retain(|own| 0 < own.holder.strong_count() && cx.step.now_us() < own.until_us);
         self.notices
             .retain(|_, (it, until_us)| *it != PinNotice::Released && cx.step.now_us() < *until_us);
-        let is_short = ladder::is_space_short(&cx.config, &cx.engine);
+        let is_short = cx.room.is_scarce(&cx.engine);
         let own = self.oldest_own(&cx.engine, cx.step.now_us(), is_short);
         // A watch from before the compact revision is about to end.
         let watched = self.watched.filter(|revision| cx.engine.compact_revision() <= *revision);

@@ -62,6 +62,11 @@ impl Durable {
         self.last
     }
 
+    /// The last index of the checkpoint before the newest.
+    pub fn older_index(&self) -> u64 {
+        self.older_index
+    }
+
     /// The newest checkpoint's last entry, Raft configuration and meta page.
     pub fn newest(&self) -> Option<(EntryId, &Configuration, &[u8])> {
         let (configuration, meta) = self.newest.as_ref()?;

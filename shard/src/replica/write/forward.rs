@@ -530,6 +530,14 @@ impl Proposals {
         cx.step.run_again();
     }
 
+    /// Fails the held additions of a lone member. No peer can have proposed one.
+    #[cold]
+    pub fn refuse_additions(&mut self, cx: &mut Context, why: Unavailable) {
+        for counter in self.add_gate.take().into_iter().filter_map(|it| it.0.own_counter()) {
+            self.refuse(cx, counter, why);
+        }
+    }
+
     /// Passes the leader's response to the client, or queues the request again.
     #[inline(never)]
     pub fn on_leader_response(

@@ -37,6 +37,8 @@ pub(crate) enum Waiter {
     Unattended,
     /// A background task.
     Background,
+    /// The attempt of a defragmentation that begins a purge, by its number.
+    Purge { attempt: u64 },
     /// The logins that wait for the key of their proofs.
     LoginKey,
     /// A membership change copied from the default keyspace.
@@ -85,8 +87,9 @@ impl Pending {
     }
 
     #[inline]
-    fn end(&mut self, in_flight_bytes: &mut usize) -> Option<Waiter> {
-        *in_flight_bytes -= self.in_flight_bytes();
+    fn end(&mut self, sizes: &mut Sizes) -> Option<Waiter> {
+        sizes.in_flight_bytes -= self.in_flight_bytes();
+        sizes.all_bytes -= self.command_bytes as usize;
         self.command_bytes = 0;
         self.charge.resize(0);
         self.waiter.take()
@@ -103,7 +106,13 @@ pub(crate) struct PendingProposals {
     ring: VecDeque<Pending>,
     /// The number of elements that still have a waiter.
     waiting: usize,
-    /// The size of the commands that a leader has.
+    sizes: Sizes,
+}
+
+/// The size of the pending commands, and of those that a leader has.
+#[derive(Debug, Default)]
+struct Sizes {
+    all_bytes: usize,
     in_flight_bytes: usize,
 }
 
@@ -112,8 +121,8 @@ impl PendingProposals {
     /// incarnation, and must not mistake an old entry for its own.
     pub fn new(member_id: u64, incarnation: u64, seed: u64) -> PendingProposals {
         let counter_first = 1 + (Random::new(seed).bits() >> 2);
-        let (ring, waiting, in_flight_bytes) = (VecDeque::new(), 0, 0);
-        PendingProposals { member_id, incarnation, counter_first, ring, waiting, in_flight_bytes }
+        let (ring, waiting, sizes) = Default::default();
+        PendingProposals { member_id, incarnation, counter_first, ring, waiting, sizes }
     }
 
     /// The number of pending proposals.
@@ -130,7 +139,13 @@ impl PendingProposals {
     /// The size of the commands that were appended or sent, and are not applied yet.
     #[inline]
     pub fn in_flight_bytes(&self) -> usize {
-        self.in_flight_bytes
+        self.sizes.in_flight_bytes
+    }
+
+    /// The size of all pending commands.
+    #[inline]
+    pub fn size_bytes(&self) -> usize {
+        self.sizes.all_bytes
     }
 
     /// What is charged for the commands and entries of those that went straight into the log.
@@ -163,7 +178,8 @@ impl PendingProposals {
             is_logged: term != 0,
             is_withdrawn: false,
         };
-        self.in_flight_bytes += pending.in_flight_bytes();
+        self.sizes.in_flight_bytes += pending.in_flight_bytes();
+        self.sizes.all_bytes += command_bytes;
         self.ring.push_back(pending);
         self.waiting += 1;
     }
@@ -175,7 +191,7 @@ impl PendingProposals {
             return None;
         }
         let slot = usize::try_from(id.counter.checked_sub(self.counter_first)?).ok()?;
-        let waiter = self.ring.get_mut(slot)?.end(&mut self.in_flight_bytes);
+        let waiter = self.ring.get_mut(slot)?.end(&mut self.sizes);
         self.waiting -= usize::from(waiter.is_some());
         self.pop_completed();
         waiter
@@ -185,9 +201,9 @@ impl PendingProposals {
     pub fn set_term(&mut self, counter: u64, term: u64) {
         let slot = counter.checked_sub(self.counter_first).and_then(|s| usize::try_from(s).ok());
         if let Some(pending) = slot.and_then(|slot| self.ring.get_mut(slot)) {
-            self.in_flight_bytes -= pending.in_flight_bytes();
+            self.sizes.in_flight_bytes -= pending.in_flight_bytes();
             pending.term = term;
-            self.in_flight_bytes += pending.in_flight_bytes();
+            self.sizes.in_flight_bytes += pending.in_flight_bytes();
         }
     }
 
@@ -196,8 +212,7 @@ impl PendingProposals {
     pub fn take_lost(&mut self, term: u64) -> Vec<Waiter> {
         let is_lost = |pending: &&mut Pending| 0 < pending.term && pending.term < term;
         let lost = self.ring.iter_mut().filter(is_lost);
-        let lost: Vec<Waiter> =
-            lost.filter_map(|pending| pending.end(&mut self.in_flight_bytes)).collect();
+        let lost: Vec<Waiter> = lost.filter_map(|pending| pending.end(&mut self.sizes)).collect();
         self.waiting -= lost.len();
         self.pop_completed();
         lost
@@ -241,7 +256,7 @@ impl PendingProposals {
         if now_us < first.deadline_us {
             return None;
         }
-        let waiter = first.end(&mut self.in_flight_bytes);
+        let waiter = first.end(&mut self.sizes);
         self.waiting -= usize::from(waiter.is_some());
         self.pop_completed();
         waiter

@@ -9,6 +9,7 @@
 //!
 //! Source: docs/design/storage.md.
 
+mod erasure;
 mod share;
 
 use std::collections::VecDeque;
@@ -16,6 +17,7 @@ use std::collections::VecDeque;
 use engine::wal::limits::SEGMENTS_MAX;
 use engine::wal::position::SegmentId;
 use engine::wal::writer::{SegmentFile, SegmentSizes, Writer};
+use erasure::Erasure;
 use share::Share;
 
 use crate::effect::{Effect, Effects, SegmentNeed, SegmentOrigin};
@@ -55,6 +57,7 @@ pub(super) struct Segments {
     is_review_due: bool,
     /// The current segment is to end early, so that the WAL shrinks.
     is_end_due: bool,
+    erasure: Erasure,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +81,7 @@ impl Segments {
             needed_bytes: 0,
             is_review_due: false,
             is_end_due: false,
+            erasure: Erasure::new(writer),
         }
     }
 
@@ -105,6 +109,15 @@ impl Segments {
     /// Whether records wait for a segment that the disk has no space for.
     pub fn is_stalled(&self) -> bool {
         self.refused.is_some_and(|(request, _)| request.need == SegmentNeed::Urgent)
+    }
+
+    /// Gives up the spare files and a large segment, without waiting for the driver to refuse the next one.
+    pub fn on_space_short(&mut self, writer: &Writer) {
+        if !std::mem::replace(&mut self.is_space_short, true) {
+            let is_large = |(size_bytes, _): (u64, u64)| self.sizes.first_bytes < size_bytes;
+            self.is_end_due |= writer.current_bytes().is_some_and(is_large);
+            self.is_review_due = true;
+        }
     }
 
     pub fn on_disk_space(&mut self, is_low: bool) {
@@ -145,7 +158,12 @@ impl Segments {
             return;
         }
         let before = (self.spare.len(), self.needed_bytes);
-        self.spare.extend(std::iter::from_fn(|| writer.release()));
+        while let Some(file) = writer.release() {
+            match self.erasure.is_stale(file.id) {
+                true => fx.push(Effect::WalSegmentDelete { segment: file.id }),
+                false => self.spare.push_back(file),
+            }
+        }
         self.needed_bytes = writer.retained_bytes();
         if before != (self.spare.len(), self.needed_bytes) {
             self.delete_spares(writer, fx);
@@ -193,6 +211,7 @@ impl Segments {
         (self.share.stays_ready && self.share.ready_after_bytes <= writer.appended_bytes())
             || self.is_disk_full
             || self.is_end_due
+            || self.erasure.must_move_on(writer)
             || writer.current_bytes().is_none_or(is_half_used)
             || writer.needs_segment()
     }
@@ -206,6 +225,7 @@ impl Segments {
         writer.current_bytes().is_some_and(has_time)
             && self.spare.iter().all(|file| file.size_bytes != self.size_bytes())
             && !(self.is_space_short || self.is_end_due || writer.needs_segment())
+            && !self.erasure.must_move_on(writer)
     }
 
     /// Deletes the files that hold no needed record and that the WAL should not keep.
@@ -290,6 +310,7 @@ impl Segments {
         let is_unlikely = need == SegmentNeed::Optional && self.is_space_short;
         let origin =
             if is_unlikely { SegmentOrigin::Fresh } else { self.segment_origin(size_bytes, fx) };
+        self.erasure.on_requested(segment, origin);
         fx.push(Effect::WalSegmentPrepare { segment, size_bytes, origin, need });
     }
 

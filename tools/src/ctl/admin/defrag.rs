@@ -1,6 +1,6 @@
 //! The `corestone ctl defrag` command, which asks each endpoint in turn to defragment its store.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use net::etcd::method::Method;
@@ -40,6 +40,9 @@ pub(super) async fn run(arguments: &DefragArguments, ctl: &Invocation) -> Result
         let options = with_endpoint(&options, endpoint);
         let done = match Shards::connect_to(&options, &shards).await {
             Ok(mut all) => {
+                // It may rewrite the whole store. A member that makes no progress responds by itself.
+                let timeout = ctl.arguments.command_timeout.unwrap_or(Duration::MAX);
+                all.clients.iter_mut().for_each(|(_, client)| client.set_request_timeout(timeout));
                 Done::call_each(&mut all, Method::Defragment, DefragmentRequest {}).await
             }
             Err(failure) => Err(failure),
