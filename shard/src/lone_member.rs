@@ -6,7 +6,8 @@
 //! |---|---|---|
 //! | The wanted reserve | Each replica | Intervals end at what the present reserve covers |
 //! | The missing reserve | The monitor | It only falls, so an old value ends an interval early |
-//! | Whether peers are expected | The leader | The addition of a member waits for the monitor |
+//! | Whether a peer is to be added, or was found | The leader | The addition of a member waits for the monitor |
+//! | The space that the reserve for a peer lacks | The monitor | The same |
 //! | Whether the member is lone, and skips syncs | The monitor | The same |
 //!
 //! Source: docs/design/storage.md.
@@ -24,7 +25,9 @@ const INTERVALS_PER_RESERVE: u64 = 4;
 pub struct LoneMember {
     is_lone: AtomicBool,
     skips_syncs: AtomicBool,
-    expects_peers: AtomicBool,
+    wants_peers: AtomicBool,
+    has_peers: AtomicBool,
+    lacking_bytes: AtomicU64,
     missing_reserve_bytes: AtomicU64,
     wanted_reserve_bytes: AtomicU64,
 }
@@ -55,15 +58,36 @@ impl LoneMember {
         self.skips_syncs.load(Relaxed)
     }
 
-    /// Asks the monitor to prepare the member for peers. Returns whether it is prepared.
+    /// Asks the monitor to prepare the member for peers, if the disk allows. Returns whether it is prepared.
     pub(crate) fn prepare_for_peers(&self) -> bool {
-        self.expects_peers.store(true, Relaxed);
+        self.lacking_bytes.store(0, Relaxed);
+        self.wants_peers.store(true, Relaxed);
         !self.is_lone()
     }
 
-    /// Whether a replica has asked for that.
-    pub fn expects_peers(&self) -> bool {
-        self.expects_peers.load(Relaxed)
+    /// Whether a replica has asked for that since the last call.
+    pub fn take_wish_for_peers(&self) -> bool {
+        self.wants_peers.swap(false, Relaxed)
+    }
+
+    /// Records that the member stays lone, because its disk lacks this much space for the usual reserve.
+    pub fn refuse_peers(&self, lacking_bytes: u64) {
+        self.lacking_bytes.store(lacking_bytes.max(1), Relaxed);
+    }
+
+    /// That space, if the monitor has refused since the last call.
+    pub(crate) fn take_lacking_bytes(&self) -> Option<u64> {
+        Some(self.lacking_bytes.swap(0, Relaxed)).filter(|bytes| 0 < *bytes)
+    }
+
+    /// Records that the member has peers already, so it must be prepared whatever the disk allows.
+    pub(crate) fn on_peers_found(&self) {
+        self.has_peers.store(true, Relaxed);
+    }
+
+    /// Whether it has.
+    pub fn has_peers(&self) -> bool {
+        self.has_peers.load(Relaxed)
     }
 
     /// Records how much smaller than usual the reserve is.
@@ -119,7 +143,10 @@ mod tests {
         assert_eq!(lone.cover(320 * MIB, 6, MIB), Some(MIB));
         assert_eq!(lone.wanted_reserve_bytes(), 96 * MIB);
 
-        assert!(!lone.prepare_for_peers() && lone.expects_peers());
+        assert!(!lone.prepare_for_peers() && lone.take_wish_for_peers());
+        lone.refuse_peers(MIB);
+        assert_eq!([lone.take_lacking_bytes(), lone.take_lacking_bytes()], [Some(MIB), None]);
+        assert!(!lone.take_wish_for_peers());
         lone.end();
         assert!(lone.prepare_for_peers());
         assert_eq!(lone.cover(320 * MIB, 1, 3 * MIB), None);

@@ -1,5 +1,5 @@
 //! Lets a *lone member*, one that has never had a peer, keep a small space reserve and skip syncs. Ends both
-//! before the member adds its first peer.
+//! before the member adds its first peer, and refuses that peer if the usual reserve does not fit.
 //!
 //! Invariant: the cores learn that the member is prepared for peers only after all that it has written is
 //! durable, and its marks are gone.
@@ -83,9 +83,15 @@ impl Economies {
         if self.member.has_lost_files() {
             return Ok(());
         }
-        if lone.is_lone() && lone.expects_peers() {
+        if lone.is_lone() && (lone.has_peers() || lone.take_wish_for_peers()) {
+            if lone.has_peers() {
+                self.reserve.insist_on_usual();
+            } else if let Err(lacking_bytes) = self.reserve.grow_to_usual() {
+                // A depleted reserve would stop all writes.
+                lone.refuse_peers(lacking_bytes);
+                return Ok(());
+            }
             self.resume_syncs()?;
-            self.reserve.grow_to_usual();
             LoneMark::NoSyncs.set(&self.data_directory, false)?;
             LoneMark::SmallReserve.set(&self.data_directory, false)?;
             lone.end();

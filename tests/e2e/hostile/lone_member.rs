@@ -77,6 +77,26 @@ fn a_member_has_the_usual_reserve_before_it_has_a_peer() {
     assert!(96 <= reserve_mib(cluster.member(0)));
 }
 
+/// The second disk holds the usual reserve, and next to nothing besides.
+#[test]
+fn a_first_peer_is_refused_while_the_usual_reserve_does_not_fit() {
+    let Some((mut member, mount)) = start() else { return };
+    let (data, ctl) = (member.data_directory(), Tool::ctl(&member));
+    let add = "member add other --learner --peer-urls=http://127.0.0.1:1";
+    for free_mib in [200, 300] {
+        mount.change(&format!("remount,size={}m", used_mib(&data) + free_mib));
+        ctl.fails(add, 1, "would then need a larger space reserve and refuse all writes");
+        ctl.ok("put k v");
+        assert_eq!((ctl.ok("member list").lines().count(), reserve_mib(&member)), (1, 24));
+        assert!(data.join("reserve.small").exists());
+    }
+    mount.change("remount,size=12g");
+    ctl.ok(add);
+    ctl.ok("put k v");
+    assert_eq!(reserve_mib(&member), USUAL_MIB);
+    member.kill();
+}
+
 #[test]
 fn a_disk_that_fills_during_the_first_burst_stops_only_writes() {
     for left_mib in [0, 6, 40] {
@@ -100,10 +120,7 @@ fn a_disk_that_fills_during_the_first_burst_stops_only_writes() {
         witness.check_reads(&member);
 
         mount.change("remount,size=12g");
-        WAIT.until("a write", || {
-            let ctl = Tool::ctl(&member);
-            ctl.run("alarm disarm").is_success() && ctl.run("put k v").is_success()
-        });
+        WAIT.until("a write", || Tool::ctl(&member).run("put k v").is_success());
         witness.check(&mut member);
         member.kill();
     }

@@ -11,7 +11,7 @@
 //!   that checkpoint.
 //! - A follower that receives the addition's log entry also learns that the command for the
 //!   leader's checkpoint is committed. It can then write the same checkpoint without a quorum.
-//! - A lone member appends an addition only once it syncs its writes, and needs the usual space reserve.
+//! - A lone member appends an addition only once it syncs its writes, and has the usual space reserve.
 //! - The number of delayed additions is bounded, and other commands do not wait for them.
 //!
 //! Source: docs/design/replication.md.

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::{Relaxed, Release};
 use rustix::fs::{fstatvfs, statvfs};
 use shard::lone_member::FREE_SHARE_MAX;
 
-use super::{NAME, PIECE_SIZE_BYTES, SpaceReserve, usual_size_bytes};
+use super::{NAME, PIECE_SIZE_BYTES, SLACK_EIGHTHS, SpaceReserve, usual_size_bytes};
 
 /// The reserve of an empty lone member. With its WAL's first two segments, the member takes 32 MiB.
 pub const SMALL_SIZE_BYTES: u64 = 24 << 20;
@@ -47,8 +47,28 @@ impl SpaceReserve {
         self.grow_to((pieces * PIECE_SIZE_BYTES).min(self.usual_bytes));
     }
 
+    /// Takes the usual size, if that leaves as much free space as a restore of the reserve does.
+    ///
+    /// # Errors
+    /// The disk lacks this many bytes. Nothing has changed.
+    pub fn grow_to_usual(&self) -> Result<(), u64> {
+        if self.missing_bytes() == 0 {
+            return Ok(());
+        }
+        self.reclaim_spills();
+        let disk = fstatvfs(&self.file).map_err(|_| self.missing_bytes())?;
+        let full_bytes = self.usual_bytes + self.extended_bytes.load(Relaxed);
+        let slack_bytes = self.usual_bytes / 8 * SLACK_EIGHTHS + self.headroom_bytes(&disk);
+        let needed_bytes = full_bytes + slack_bytes - *self.held();
+        match needed_bytes.checked_sub(disk.f_bavail * disk.f_frsize) {
+            Some(lacking_bytes @ 1..) => Err(lacking_bytes),
+            _ if self.grow_to(self.usual_bytes) => Ok(()),
+            _ => Err(needed_bytes),
+        }
+    }
+
     /// Takes the usual size. If the disk lacks the space, the reserve is depleted until it has it.
-    pub fn grow_to_usual(&self) {
+    pub fn insist_on_usual(&self) {
         if 0 < self.missing_bytes() && !self.grow_to(self.usual_bytes) {
             let _held = self.held();
             self.size_bytes.store(self.usual_bytes, Relaxed);
@@ -87,7 +107,7 @@ mod tests {
         let reserve = SpaceReserve::open_small(directory.path(), 0).unwrap();
         assert_eq!(length() + reserve.missing_bytes(), reserve.usual_bytes());
         assert_eq!(length(), 48 << 20);
-        reserve.grow_to_usual();
+        assert_eq!(reserve.grow_to_usual(), Ok(()));
         assert_eq!((length(), reserve.is_depleted()), (reserve.usual_bytes(), false));
     }
 }
