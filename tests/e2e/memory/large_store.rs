@@ -222,6 +222,28 @@ fn the_portable_driver_serves_a_store_larger_than_its_resident_pages() {
     serves_a_store_larger_than_its_resident_pages(IoDriver::Portable);
 }
 
+/// The kernel cannot drop a page that is dirty.
+#[test]
+fn a_member_that_skips_syncs_keeps_to_its_resident_pages() {
+    let Some(fincore) = installed("fincore") else { return };
+    block_on_within(TEST_TIMEOUT, async {
+        let resident = format!("--test-resident-bytes={RESIDENT_BYTES}");
+        let flags = [&*resident, "--cores=1", "--pin=false", "--unsafe-no-fsync"];
+        let mut store =
+            Store::start(Member::unstarted(&Program::Corestone(IoDriver::Auto), &flags)).await;
+        let file = store.member.data_directory().join("default.pages");
+        if rustix::fs::statfs(&file).unwrap().f_type == libc::TMPFS_MAGIC {
+            return skip("the temporary directory is in memory");
+        }
+        store.write(0..KEYS).await;
+        store.wait_for_checkpoint().await;
+        assert!(5 * RESIDENT_BYTES < std::fs::metadata(&file).unwrap().len() as usize);
+        let fits = || cached_bytes(&fincore, &file) <= RESIDENT_BYTES + RESIDENT_BYTES / 4;
+        WAIT.until_async("the file's cached pages fit", async || fits()).await;
+        store.check_list().await;
+    });
+}
+
 #[test]
 fn a_keyspace_borrows_the_memory_that_another_does_not_need() {
     const BUDGET: &str = "corestone_memory_budget_bytes";

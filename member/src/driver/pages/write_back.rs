@@ -74,6 +74,18 @@ impl WriteBack {
         let is_empty = std::mem::take(&mut self.dirty_bytes) == 0;
         if is_empty { Ok(()) } else { start_write_back(file) }
     }
+
+    /// Waits until no page of the file is dirty. Unlike a sync, this neither commits the file system's journal
+    /// nor flushes the disk's cache, except on overlayfs.
+    ///
+    /// # Errors
+    /// Writing back failed.
+    pub fn finish(&self, file: &File) -> io::Result<()> {
+        match self.is_on_overlay {
+            Some(true) => file.sync_data(),
+            _ => write_back(file, libc::SYNC_FILE_RANGE_WAIT_AFTER),
+        }
+    }
 }
 
 /// Like [`WriteBack`], but also drops each batch from the page cache once it is on the disk.
@@ -117,7 +129,11 @@ fn is_on_overlay(file: &File) -> bool {
 
 /// Waits for the file's write-back in progress, then starts it for all remaining dirty pages.
 pub(super) fn start_write_back(file: &File) -> io::Result<()> {
-    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE;
+    write_back(file, 0)
+}
+
+fn write_back(file: &File, further_flags: libc::c_uint) -> io::Result<()> {
+    let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | further_flags;
     // SAFETY: the call touches no memory of this process, and the descriptor is open as long as
     // `file` is borrowed.
     if unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, flags) } == 0 {
