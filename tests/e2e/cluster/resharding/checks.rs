@@ -36,22 +36,36 @@ fn save(member: &Member, directory: &tempfile::TempDir) -> String {
     path
 }
 
+/// A real restore must fail a little below the least quota that the check accepts, and succeed a little above it.
 #[test]
-fn a_quota_is_refused_only_if_the_backup_cannot_fit() {
+fn a_quota_is_refused_if_and_only_if_the_backup_cannot_fit() {
     let _guard = run_in_pairs();
-    for (size_bytes, has_ttl) in [(0, false), (0, true), (200, false), (4_096, false)] {
+    let cases = [
+        (1_000, 0, false),
+        (600, 0, true),
+        (300, 200, false),
+        (100, 600, false),
+        (20, 3_600, false),
+    ];
+    for (hundreds, size_bytes, has_ttl) in cases {
         let site = Site::start();
-        load(&site.member, 30, size_bytes, has_ttl);
-        let restore =
-            site.root.with(&format!("keyspace restore copy {}", site.save("default", "a.db")));
-        restore.ok("--quota-backend-bytes=-1");
-        let status: serde_json::Value =
-            site.root.ok("keyspace status copy -w json").parse().unwrap();
-        let used_bytes = status["limits"][0]["used"].as_u64().unwrap();
-        restore.ok(&format!("--check-only --quota-backend-bytes={used_bytes}"));
-        let half = format!("--check-only --quota-backend-bytes={}", used_bytes / 2);
-        restore.fails(&half, 1, "needs a quota of at least");
-        restore.ok(&format!("{half} --skip-space-check"));
+        load(&site.member, hundreds, size_bytes, has_ttl);
+        let file = site.save("default", "a.db");
+        let restore = |name: &str, quota_bytes: u64| {
+            site.root.with(&format!(
+                "keyspace restore {name} {file} --quota-backend-bytes={quota_bytes}"
+            ))
+        };
+        let refusal =
+            restore("none", 1_000_000).run("--check-only").fails_with("needs a quota of at least ");
+        let (_, need) = refusal.stderr.split_once("at least ").unwrap();
+        let need_bytes = (need.split_once(" MB").unwrap().0.parse::<f64>().unwrap() * 1e6) as u64;
+        restore("below", need_bytes / 100 * 80).fails(
+            "--skip-space-check",
+            1,
+            "needs a larger quota",
+        );
+        restore("above", need_bytes / 100 * 115).ok("");
     }
 }
 
