@@ -552,8 +552,14 @@ fn of_version_7(random: &mut Random) -> Command<'static> {
     let limits = std::array::from_fn(|_| *random.pick(&[None, Some(-1), Some(0), Some(9)]));
     let [is_read_only, only_warns, requires_auth] =
         [(); 3].map(|()| *random.pick(&[None, Some(false), Some(true)]));
-    let policy =
-        PolicyChange { user, limits, is_read_only, only_warns, requires_auth, txn_ops_max: None };
+    let policy = PolicyChange {
+        user,
+        limits,
+        is_read_only,
+        only_warns,
+        requires_auth,
+        ..Default::default()
+    };
     Command::KeyspaceConfigure(Box::new(Configuration { name: name.to_owned(), record, policy }))
 }
 

@@ -3,6 +3,7 @@
 
 use api::keyspace::{GROUPS_MAX, KeyspaceOptions, KeyspaceRecord, Retention, SHARDS_MAX};
 use api::policy::{Configuration, PolicyChange, RecordChange, Root};
+use api::protection::{Inheritance, Protection, Rule};
 use api::{
     AlarmAction, AlarmType, AuthChange, BootstrapMember, Caller, ClusterVersion, Command, Reject,
     Response,
@@ -59,7 +60,8 @@ fn enable_auth(replica: &mut Replica) {
         AuthChange::UserGrantRole { name: "root", role: "root" },
         AuthChange::UserGrantRole { name: "admin", role: "root" },
     ] {
-        assert!(!replica.apply(&Command::Auth(change)).catalog_changed);
+        let is_of_root = matches!(change, AuthChange::UserAdd { name: "root", .. });
+        assert_eq!(replica.apply(&Command::Auth(change)).catalog_changed, is_of_root);
     }
     run(replica, &create("before-auth", 1)).unwrap();
     assert!(replica.apply(&Command::Auth(AuthChange::Enable)).catalog_changed);
@@ -252,4 +254,53 @@ fn a_reset_gives_a_password_even_to_a_root_without_one_and_may_be_repeated() {
     let auth = replica.engine.auth();
     assert!(first == second && auth.is_enabled() && auth.users()["app"].roles.contains("root"));
     assert_eq!(auth.users()["root"].password_hash, "new");
+}
+
+#[test]
+fn version_15_alone_protects_no_keyspace_and_a_mark_is_for_one_creation() {
+    let mut replica = cluster();
+    ["kept", "renewed"].into_iter().for_each(|name| run(&mut replica, &create(name, 1)).unwrap());
+    let open = Vec::from_iter(records(&replica).into_iter().map(|it| (it.name, it.created_index)));
+    let begin = Command::Protection(Protection::Begin { open }.into());
+    replica.apply(&begin);
+    replica.apply(&Command::ClusterUpgrade(ClusterVersion::V15));
+    let member = BootstrapMember { member_id: 5, name: "m", peer_urls: vec!["a"] };
+    replica.apply(&Command::MembersBootstrap { initial_members: vec![member] });
+    assert!(!replica.engine.is_followed());
+    run(&mut replica, &Command::KeyspaceDrop { name: "renewed" }).unwrap();
+    run(&mut replica, &create("renewed", 1)).unwrap();
+    replica.apply(&begin);
+    replica.apply(&Command::Checkpoint);
+    let engine = replica.restarted(100).engine;
+    assert!(
+        engine.is_followed() && engine.policies()["kept"].is_open && engine.policies().len() == 1
+    );
+}
+
+#[test]
+fn a_group_follows_the_cluster_in_order() {
+    let mut replica = cluster();
+    replica.apply(&Command::ClusterUpgrade(ClusterVersion::V15));
+    let follow = |replica: &mut Replica, as_of, rule, root_revision| {
+        let inheritance = Inheritance { as_of, rule, root_revision };
+        replica.apply(&Command::Protection(
+            Protection::Inherit { inheritance, copied_since: 0 }.into(),
+        ));
+        let auth = replica.engine.auth();
+        (auth.is_enabled(), auth.users()["root"].since)
+    };
+    let (is_enabled, since) = follow(&mut replica, (1, 50), Rule::Required, 7);
+    assert!(is_enabled);
+    let refusal = replica.apply(&as_user("root", Command::Auth(AuthChange::Disable))).response;
+    assert!(matches!(refusal, Response::Rejected { reject: Reject::AuthRequired, .. }));
+    // Another member's copy of the entry ends no token, and neither does one from a member that lags.
+    assert_eq!(follow(&mut replica, (1, 51), Rule::Required, 7), (true, since));
+    assert_eq!(follow(&mut replica, (1, 49), Rule::Open, 6), (true, since));
+    assert_eq!(follow(&mut replica, (1, 60), Rule::Open, 7), (false, since));
+    replica.apply(&Command::Checkpoint);
+    let replica = &mut replica.restarted(100);
+    assert_eq!(follow(replica, (1, 55), Rule::Required, 7), (false, since));
+    // A forced start has lost the last entries, and with them a change of the password.
+    let (is_enabled, later) = follow(replica, (2, 45), Rule::Open, 6);
+    assert!(!is_enabled && since < later);
 }

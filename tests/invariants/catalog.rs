@@ -177,10 +177,10 @@ fn with_authentication_on_only_root_manages_keyspaces_and_the_log_names_it() {
         ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
         ("auth/enable", "{}"),
     ] {
-        assert!(!last_catalog(group.member(0)).unwrap().is_auth_enabled);
+        assert!(!last_catalog(group.member(0)).unwrap().auth.is_enabled);
         assert!(call_now(&mut group, 0, "", path, body).starts_with("HTTP/1.1 200 "));
     }
-    assert!(last_catalog(group.member(0)).unwrap().is_auth_enabled);
+    assert!(last_catalog(group.member(0)).unwrap().auth.is_enabled);
     for request in [create("events"), KeyspaceCall::List, drop_of("events")] {
         for (user, reject) in [("", Reject::UserEmpty), ("ann", Reject::PermissionDenied)] {
             let outcome = call(&mut group, 0, user, request.clone());

@@ -45,6 +45,18 @@ fn quiescent_groups_replace_a_lost_leader() {
     }
 }
 
+/// A probe at any member follows each change at once, and members restart with older catalogs.
+#[test]
+fn authentication_reaches_every_group_that_is_not_marked_open() {
+    for seed in 0..6 {
+        let mut plan = quiet_plan(seed);
+        plan.keyspaces.as_mut().unwrap().has_auth = true;
+        plan.has_fixed_keyspace = seed % 2 == 0;
+        (plan.fault_us, plan.faults) = (20_000_000, vec![(FaultKind::Kill, 4_000_000)]);
+        run_with(plan, Counter::KeyspaceProtected);
+    }
+}
+
 #[test]
 fn running_groups_follow_a_membership_change() {
     for seed in 0..2 {

@@ -84,6 +84,7 @@ impl TwoKeyspaces {
         self.run_until("all serve in both", |cluster| {
             serve(&mut cluster.default, count) && serve(&mut cluster.events, count)
         });
+        self.forward_between_cores();
         self
     }
 

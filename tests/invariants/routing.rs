@@ -412,6 +412,10 @@ fn a_keyspace_with_its_own_core_is_served_only_on_its_own_port() {
         let keyspaces = vec![Keyspace::default_of(1), Keyspace::named("events", 1)];
         let config = Config { cores: 2, keyspaces, ..config() }.on_core(CoreId(core));
         let mut member = SimMember::start(config, Storage::default(), 1_000_000).unwrap();
+        if core != 0 {
+            // An open keyspace serves only once it knows that the default one is open too.
+            member.receive_from_core(CoreId(0), shard::call::Message::Catalog(Default::default()));
+        }
         let connection = member.connect(ListenerKind::Client);
         for (keyspace, expected) in [(own, "HTTP/1.1 200"), (other, remedy)] {
             member.receive(connection, http("/v3/kv/put", keyspace, KEY_K));

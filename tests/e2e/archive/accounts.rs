@@ -11,16 +11,13 @@ use crate::{ctl, start, to_time};
 fn a_restore_has_the_users_of_its_time() {
     let (member, archive) = (start(), Archive::in_directory());
     let root = "--user=root:first-secret";
-    for words in [
-        "user add root:first-secret",
-        "user grant-role root root",
-        "keyspace create own",
-        "auth enable",
-    ] {
-        ctl(&member).ok(words);
-    }
-    for words in ["user add root:other-secret", "user grant-role root root", "auth enable"] {
-        ctl(&member).ok(&format!("--keyspace=own {words}"));
+    ctl(&member).ok("keyspace create own");
+    for (name, password) in [("own", "other-secret"), ("default", "first-secret")] {
+        for words in
+            [&format!("user add root:{password}"), "user grant-role root root", "auth enable"]
+        {
+            ctl(&member).ok(&format!("--keyspace={name} {words}"));
+        }
     }
     archive.spawn(&member, &[OFTEN]).fails_with("give --user");
     archive.spawn(&member, &[OFTEN, "--user=root:wrong"]).fails_with("authentication failed");

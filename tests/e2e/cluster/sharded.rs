@@ -209,7 +209,7 @@ fn ctl_administers_every_shard() {
     fails("get a", "no keyspace has this name");
     let flags = "--shards=3 --quota-backend-bytes=50000000 --auto-compaction-retention=90m";
     assert_eq!(prints(&format!("keyspace create jobs {flags}")), "Keyspace jobs created\n");
-    assert!(prints("keyspace list").contains("jobs, 3, 50 MB, 1h30m0s, at run time\n"));
+    assert!(prints("keyspace list").contains("jobs, 3, 50 MB, 1h30m0s, at run time, off\n"));
     assert_eq!(prints("endpoint status --cluster").lines().count(), 3);
     assert!(prints("endpoint health").contains("is healthy"));
     assert!(prints("lock job -- printenv ETCD_LOCK_KEY").starts_with("{job}/"));

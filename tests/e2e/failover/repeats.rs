@@ -279,6 +279,7 @@ fn writes_apply_exactly_once_through_kills_freezes_and_resets() {
         let (mut trio, mut random) = (Trio::start().await, Random::new(faults.into()));
         create(&trio.members[0], "jobs", 2).await;
         enable_auth(&Tool::ctl(&trio.members[0]));
+        Tool::ctl(&trio.members[0]).ok("--user=root:secret keyspace update jobs --open");
         let relays = trio.members.each_ref().map(|it| Relay::to(&binary_endpoint(it)));
         let anonymous = patient(relays.iter().map(|it| it.address.clone()));
         let (load, mut writers) = (Load::new(0), JoinSet::new());

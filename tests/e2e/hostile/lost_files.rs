@@ -60,10 +60,10 @@ fn write_until_refused(ctl: &Tool) -> Outcome {
 pub fn last_copy(program: &Program) {
     let mut member = Member::start(program, &["--cores=2", "--bcrypt-cost=4"]);
     Tool::ctl(&member).ok("keyspace create orders --shards=2");
-    Tool::ctl(&member).ok("--keyspace=orders put order kept");
     enable_auth(&member.client_url(), "secret");
     let ctl = Tool::ctl(&member).with("--user=root:secret");
     ctl.ok("put key kept");
+    ctl.ok("--keyspace=orders put order kept");
     let data = member.data_directory();
     std::thread::scope(|scope| {
         scope.spawn(|| (0..200).all(|_| put_large(&ctl).is_success()));
@@ -74,7 +74,7 @@ pub fn last_copy(program: &Program) {
     });
     ctl.run("put key lost").fails_with("snapshot save");
     ctl.run("keyspace drop orders --yes").fails_with(REFUSED);
-    Tool::ctl(&member).run("--keyspace=orders put order lost").fails_with(REFUSED);
+    ctl.run("--keyspace=orders put order lost").fails_with(REFUSED);
     let probes = ["/health", "/readyz", "/livez", "/health?serializable=true"];
     assert_eq!(probes.map(|path| status(&member, path)), [503, 503, 200, 200]);
     assert!(member.log().wait_for("save a backup", TIMEOUT).is_some());
@@ -82,7 +82,7 @@ pub fn last_copy(program: &Program) {
     let [default, orders] = ["default.db", "orders"].map(|it| data.with_file_name(it));
     let (default, orders) = (default.display(), orders.display());
     ctl.ok(&format!("snapshot save {default}"));
-    Tool::ctl(&member).ok(&format!("--keyspace=orders snapshot save {orders}"));
+    ctl.ok(&format!("--keyspace=orders snapshot save {orders}"));
     member.terminate();
     assert!(!data.exists(), "the member has created its directory again");
     let peer = member.peer_url();

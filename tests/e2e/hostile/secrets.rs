@@ -1,7 +1,4 @@
 //! Tests that passwords, keys and tokens never appear in logs or error messages.
-//!
-//! Also tests that a member logs a warning if authentication is on in the default keyspace but off
-//! in another keyspace. Keyspaces are the independent stores that one cluster can hold.
 
 use std::process::Command;
 
@@ -85,29 +82,4 @@ fn a_running_member_logs_no_secret() {
     assert!(!member.log().contains(token));
     assert!(member.log().contains("ETCD_ROOT_PASSWORD"));
     assert!(member.log().contains("http://[redacted]@127.0.0.1:1"));
-}
-
-#[test]
-fn a_keyspace_without_authentication_causes_a_warning() {
-    const WARNING: &str = "authentication is on in the default keyspace but off in this one";
-    let mut member = Member::unstarted(&portable(), &["--bcrypt-cost=4"]);
-    member.add_fixed_keyspace("events");
-    let restart = |member: &mut Member| {
-        member.restart();
-        member.log().wait_for("ready to serve clients of the keyspace", TIMEOUT).unwrap();
-    };
-    restart(&mut member);
-    assert!(!member.log().contains(WARNING));
-    enable_auth(&member.client_url(), SECRET);
-    for _ in ["at once", "after a restart"] {
-        let line = member.log().wait_for(WARNING, TIMEOUT).unwrap();
-        assert!(line.contains(r#""level":"warn""#) && line.contains(r#""keyspace":"events""#));
-        member.terminate();
-        restart(&mut member);
-    }
-    enable_auth(&member.keyspace_url(), SECRET);
-    member.terminate();
-    restart(&mut member);
-    member.terminate();
-    assert_eq!(member.log().wait_for(WARNING, TIMEOUT), None);
 }

@@ -47,6 +47,7 @@ const EXPECTED: &[(Cause, &str)] = &[
     (Cause::SmallQuota, "an alarm is still raised"),
     (Cause::SmallQuota, "the events of the compact revision keep the store full"),
     (Cause::Authentication, "authentication is on in the default keyspace but off in this one"),
+    (Cause::Authentication, "invalid authentication was requested"),
     (Cause::ForcedCluster, "forced a new cluster with this member alone"),
     // A member's clock may have jumped ahead before an earlier forced start.
     (Cause::ForcedCluster, "the clock gives no revision above the store's"),
@@ -101,7 +102,7 @@ pub enum Cause {
     Maintenance,
     /// The clients fill a member's quota.
     SmallQuota,
-    /// Authentication is turned on in the default keyspace, and other keyspaces lack it.
+    /// Authentication is turned on, perhaps before the cluster is upgraded, and former passwords are tried.
     Authentication,
 }
 

@@ -108,6 +108,11 @@ impl Caller {
         }
     }
 
+    /// What the names of its values begin with, if it may send a write again after the response.
+    pub fn repeated_name_prefix(&self) -> Option<String> {
+        self.patience_us.map(|_| format!("{}-", self.number + 1))
+    }
+
     fn draw(&mut self, context: &Context<'_>) -> Request {
         if !self.inspections.is_empty() {
             return self.random.pick(&self.inspections).clone();
@@ -308,9 +313,7 @@ impl Caller {
 /// Whether a call has not reached a store, or its keyspace was dropped meanwhile. The model knows
 /// neither keyspaces nor users.
 fn is_about_access(failure: &Failure) -> bool {
-    [api::status::KEYSPACE_NOT_FOUND, api::status::USER_EMPTY]
-        .iter()
-        .any(|status| failure.message == status.message)
+    failure.is_about_login() || failure.message == api::status::KEYSPACE_NOT_FOUND.message
 }
 
 /// A failure in the log comes with the epoch.
@@ -391,6 +394,9 @@ impl Client for Caller {
         {
             (outcomes, is_over) = (Vec::new(), true);
         }
+        // The next connection logs in again.
+        is_over |=
+            outcomes.iter().any(|(_, it)| it.as_ref().is_err_and(|it| it.0.has_ended_login()));
         for (id, result) in outcomes {
             self.on_outcome(id, result, context);
         }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use api::keyspace::{HostedId, KeyspaceRecord};
 
 use crate::check::Violation;
-use crate::plan::Plan;
+use crate::plan::{FaultKind, Plan};
 
 /// The keyspace that the bootstrap creates, in every fourth new cluster that has keyspaces.
 pub fn first_keyspace(plan: &Plan) -> Option<String> {
@@ -50,11 +50,20 @@ pub struct Keyspaces {
     pub protected_since_us: Option<u64>,
     /// The names whose last keyspace was certainly created while authentication was on.
     pub protected_names: BTreeSet<String>,
+    /// Authentication reaches every keyspace from the start, and no fault can undo a change of it.
+    pub is_protection_certain: bool,
+    /// The names that may have been marked open.
+    pub marked_names: BTreeSet<String>,
+    /// A call that a keyspace has served although its credentials had ended.
+    pub breach: Option<String>,
 }
 
 impl Keyspaces {
     /// Counts the bootstrap as one request for its keyspace. That succeeds, unless its leader `may_lack_space`.
     pub fn expect_first(&mut self, plan: &Plan, may_lack_space: bool) {
+        let is_new = plan.keyspaces.as_ref().is_some_and(|it| it.first_version.is_none());
+        self.is_protection_certain =
+            is_new && !plan.has(FaultKind::Force) && !plan.has_corruption();
         let creations = Requests { possible: 1, done: usize::from(!may_lack_space) };
         let once = Requested { creations, ..Default::default() };
         self.requested.extend(first_keyspace(plan).map(|name| (name, once)));
@@ -126,8 +135,9 @@ impl Keyspaces {
     /// Checks the keyspaces at the end of a run.
     ///
     /// # Errors
-    /// A request succeeded without taking effect, or a keyspace exists that should not.
+    /// A request succeeded without taking effect, a keyspace exists that should not, or one was not protected.
     pub fn check(&self) -> Result<(), Violation> {
+        self.breach.clone().map_or(Ok(()), |what| Err(violation(what)))?;
         for (name, Requested { creations, drops }) in &self.requested {
             let (created, dropped) = self.count(name);
             // A delayed drop may end a keyspace before any member runs it.

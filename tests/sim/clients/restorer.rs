@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use api::status::{KEYSPACE_NOT_FOUND, NOT_RESTORING, USER_EMPTY};
+use api::status::{KEYSPACE_NOT_FOUND, NOT_RESTORING};
 use api::wire::{KeyspaceRequest, Message};
 use engine::command::import::begin_batch;
 
@@ -18,7 +18,7 @@ use crate::check::history::NEVER_US;
 use crate::check::restores::{Backup, Restore};
 use crate::coverage::Counter;
 use crate::model::Failure;
-use crate::model::failure::{LEARNER, OLD_LOGIN, TOO_MANY_REQUESTS};
+use crate::model::failure::{LEARNER, TOO_MANY_REQUESTS};
 use crate::random::Random;
 use crate::trace::Level;
 
@@ -55,6 +55,8 @@ pub struct Restorer {
     /// The last batch turns authentication on.
     has_auth: bool,
     batches: Vec<Vec<u8>>,
+    /// The next connection logs in, although the keyspace began without authentication.
+    tries_login: bool,
     acknowledged: usize,
     /// How often the next batch has been sent.
     attempts: usize,
@@ -94,6 +96,7 @@ impl Restorer {
             backup,
             has_auth,
             batches,
+            tries_login: false,
             acknowledged: 0,
             attempts: 0,
             connection: Connection::default(),
@@ -181,14 +184,8 @@ impl Restorer {
         context.trace.log(Level::Faults, context.now_us, || what.clone());
         match (sent, failure) {
             (Sent::Next, None) => self.on_acknowledged(context),
-            // Only the last batch ends a login, so an earlier attempt has succeeded.
-            (Sent::Next, Some(it))
-                if is_login_outdated(it) && self.is_at_last() && 1 < self.attempts =>
-            {
-                self.on_acknowledged(context)
-            }
-            (Sent::Copy(_) | Sent::Foreign, Some(it))
-                if is_login_outdated(it) && self.sent_us != NEVER_US => {}
+            // The last batch may have changed the authentication, and so may the cluster.
+            (_, Some(it)) if it.is_about_login() => self.tries_login = self.has_auth,
             (Sent::Copy(_), None) => {
                 let is_written = self.backup.store.revision() < context.seen.revision;
                 context.coverage.add_many(Counter::BatchAfterWrites, is_written.into());
@@ -219,10 +216,6 @@ impl Restorer {
         self.next_us = at_us;
         requests.push(WorldRequest::Wake(at_us));
     }
-}
-
-fn is_login_outdated(failure: &Failure) -> bool {
-    failure.is(OLD_LOGIN) || failure.message == USER_EMPTY.message
 }
 
 /// Whether a later attempt may succeed, perhaps at another member.
@@ -256,7 +249,9 @@ impl Client for Restorer {
 
     fn on_connected(&mut self, number: u64, _: &mut Context<'_>, requests: &mut Vec<WorldRequest>) {
         self.connection.on_connected(number, requests);
-        (self.awaited, self.in_flight) = (self.selection.request(self.connection.protocol()), None);
+        let logs_in = std::mem::take(&mut self.tries_login) || self.selection.logs_in;
+        let selection = Selection { logs_in, ..self.selection.clone() };
+        (self.awaited, self.in_flight) = (selection.request(self.connection.protocol()), None);
         self.connection.flush(requests);
     }
 

@@ -173,7 +173,8 @@ impl Tenant {
         random: &mut Random,
     ) -> Box<Caller> {
         let (size_max, shares) = (plan.value_size_bytes_max, plan.shares.clone());
-        let mut workload = Workload::new(number as u64 + 1, plan.keys, size_max, shares);
+        // The values have other names than those of the default keyspace, whose WAL they may share.
+        let mut workload = Workload::new(number as u64 + 501, plan.keys, size_max, shares);
         workload.key_prefix.clone_from(&self.key_prefix);
         if let (0, Some(backup)) = (number, &self.backup) {
             backup.leases.keys().for_each(|id| workload.on_granted(*id));

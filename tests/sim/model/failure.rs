@@ -26,6 +26,16 @@ impl Failure {
         ![1, 2, 4, 14].contains(&self.code)
     }
 
+    /// Whether the caller has no credentials, or none that are still valid.
+    pub fn is_about_login(&self) -> bool {
+        self.message == api::status::USER_EMPTY.message || self.has_ended_login()
+    }
+
+    /// Whether the caller's password has changed since its login.
+    pub fn has_ended_login(&self) -> bool {
+        self.is(OLD_LOGIN) || self.message == api::status::INVALID_AUTH_TOKEN.message
+    }
+
     /// Whether the error has this code and message.
     pub fn is(&self, other: (u32, &str)) -> bool {
         self.code == other.0 && self.message == other.1

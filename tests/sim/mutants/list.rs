@@ -26,6 +26,7 @@ mod repeats;
 mod restores;
 mod round_trips;
 mod semantics;
+mod space;
 mod standby;
 mod storage;
 
@@ -110,6 +111,7 @@ pub fn all() -> Vec<&'static Mutant> {
         grpc::MUTANTS,
         paging::MUTANTS,
         keyspaces::MUTANTS,
+        space::MUTANTS,
         standby::MUTANTS,
         interleavings::MUTANTS,
         round_trips::MUTANTS,

@@ -16,6 +16,7 @@ use super::group::Group;
 use super::hosted_checks::HostedChecks;
 use super::membership::Members;
 use super::process::{Member, Process, Standing};
+use super::protection::Protection;
 use super::storage::{DiskImage, logs_of};
 use crate::check::apply_lag::ApplyLag;
 use crate::check::bounds::Bound;
@@ -40,6 +41,7 @@ pub struct Checks {
     pub lost_pages: Vec<usize>,
     /// The checks that apply only to hosted groups.
     pub hosted: HostedChecks,
+    pub(super) protection: Protection,
     /// What forced starts have found in each group.
     pub marked: BTreeMap<Group, Marked>,
     /// For each replica that has been idle, whether its resident pages were under their limit once.

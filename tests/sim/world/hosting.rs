@@ -14,7 +14,7 @@ use shard::input::{ConnectionId, CoreId, Input};
 use super::group::Group;
 use super::network::Host;
 use super::queue::Event;
-use super::{World, boot, cores, disk_io, hosted_checks, lifecycle, links, page_io};
+use super::{World, boot, cores, disk_io, hosted_checks, lifecycle, links, page_io, protection};
 use crate::check::log_lines::Cause;
 use crate::clients::session::Phase;
 use crate::coverage::Counter;
@@ -85,8 +85,13 @@ pub(crate) fn on_step(world: &mut World, slot: usize, core: usize) {
     }
     let shard = &world.members[slot].process_mut().cores[core].shard;
     let replicas: Vec<_> = shard.hosted_replicas().map(|it| (it.id, it.is_quiescent())).collect();
-    let checked = shard.hosted_replicas().try_for_each(|it| hosted_checks::check_secrets(&it));
+    let is_certain = world.clients.keyspaces.is_protection_certain;
+    let checked = shard.hosted_replicas().try_for_each(|it| {
+        hosted_checks::check_secrets(&it)?;
+        if is_certain { world.checks.protection.check(&it) } else { Ok(()) }
+    });
     world.checks.report(checked);
+    protection::operate(world);
     for (id, is_quiescent) in replicas {
         if !world.clients.keyspaces.is_known(id.created_index()) {
             let replica = world.members[slot].process_mut().replica(id).expect("it runs");
@@ -165,9 +170,9 @@ pub(crate) fn lose_member(world: &mut World) -> bool {
 }
 
 /// Gives a keyspace a new quota and limits that it will not reach, resets its root without changing the
-/// password, and starts a survey, as a client that has hung up.
+/// password, and starts a survey.
 pub(crate) fn update_keyspace(world: &mut World, name: String) {
-    let (slot, core) = (*world.random.pick(world.members.present()), CoreId(0));
+    let slot = *world.random.pick(world.members.present());
     let process = world.members[slot].process.as_ref();
     let Some(process) = process.filter(|it| it.serving.contains(&Group::Default)) else { return };
     if process.hosted().any(|replica| replica.hosted.keyspace.options.quota_bytes != 0) {
@@ -175,8 +180,6 @@ pub(crate) fn update_keyspace(world: &mut World, name: String) {
     }
     let change =
         SettingsChange { quota_bytes: Some((1 << 40) + world.now_us as i64), retention: None };
-    let origin =
-        Origin { core, group: GroupKey::OWN, connection: ConnectionId(1 << 62), stream: 1 };
     let policy = PolicyChange { limits: [change.quota_bytes; 7], ..PolicyChange::default() };
     let limits = Configuration { name: name.clone(), record: RecordChange::Update(change), policy };
     let update = match world.now_us % 2 {
@@ -192,6 +195,16 @@ pub(crate) fn update_keyspace(world: &mut World, name: String) {
     let reset = Box::new(GroupCall { name, shard: 0, action: GroupAction::ResetRoot(root) });
     let reset = (is_first && inherits).then_some(KeyspaceCall::Group(reset));
     for call in [update, KeyspaceCall::Survey].into_iter().chain(reset) {
+        call_as_root(world, slot, call);
+    }
+}
+
+/// Makes a call to a member that serves, as a client that has hung up.
+pub(super) fn call_as_root(world: &mut World, slot: usize, call: KeyspaceCall) {
+    let (process, core) = (world.members[slot].process.as_ref(), CoreId(0));
+    if process.is_some_and(|it| it.serving.contains(&Group::Default)) {
+        let origin =
+            Origin { core, group: GroupKey::OWN, connection: ConnectionId(1 << 62), stream: 1 };
         let call = Call::Claimed(Claim::Certified("root".into()), Box::new(Call::Keyspace(call)));
         let messages = vec![Message::Call(origin, call)];
         cores::deliver_to_core(world, slot, 0, Input::Forwarded { from: core, messages });

@@ -39,10 +39,8 @@ fn every_keyspace_comes_back_with_its_settings() {
         format!("Keyspace default saved\nKeyspace events saved\nSnapshot saved at {open}\n");
     assert_eq!((saved.stdout, &saved.stderr[..]), (lines, ""));
 
-    for tool in [ctl(&old), Tool::ctl_at(&old.keyspace_url())] {
-        for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
-            tool.ok(words);
-        }
+    for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        ctl(&old).ok(words);
     }
     std::fs::write(&password, "own").unwrap();
     let root = ctl(&old).with("--user=root:secret");
@@ -58,6 +56,7 @@ fn every_keyspace_comes_back_with_its_settings() {
         "update orders --for-user=bob --max-leases=-1 --max-watches=-1",
         "create users --shards=3 --auto-compaction-mode=revision --auto-compaction-retention=50",
         "update events --max-watches=30 --limit-mode=warn",
+        "update users --open",
         "update default --max-connections=40 --require-auth",
     ] {
         root.ok(&format!("keyspace {words}"));
@@ -86,6 +85,7 @@ fn every_keyspace_comes_back_with_its_settings() {
     assert!(!done.stderr.contains("Warning"), "{done:?}");
     assert_eq!(settings(&new_root), settings(&root));
     assert!(new_root.ok("keyspace status orders").contains("0, bob, leases, 0, -, -"));
+    assert_eq!(ctl(&new).ok("--keyspace=users get key"), "key\nusers\n");
     for name in NAMES {
         assert_eq!(as_root_of(ctl(&new), name).ok("get key"), format!("key\n{name}\n"));
     }

@@ -73,7 +73,9 @@ fn a_keyspace_from_version_6_is_found_and_cleaned() {
     member.set_binary(Some(&older));
     member.restart();
     protect(member);
-    run(member, &format!("{OPERATOR} keyspace create old"));
+    for name in ["old", "upgraded"] {
+        run(member, &format!("{OPERATOR} keyspace create {name}"));
+    }
     // An older member could check no other kind of hash.
     let cluster = hashes(member, "default");
     assert!(!hashes(member, "old").is_disjoint(&cluster));
@@ -86,6 +88,11 @@ fn a_keyspace_from_version_6_is_found_and_cleaned() {
     run(member, &reset);
     wait_for_status(member, "old", "Root password: own");
     assert!(hashes(member, "old").is_disjoint(&cluster));
+    run(member, &format!("{OPERATOR} cluster check --wait=30s"));
+    run(member, &format!("{OPERATOR} cluster upgrade --inherit-root=plain,sharded"));
+    wait_for_status(member, "upgraded", "Root password: inherited");
+    assert!(hashes(member, "upgraded").is_empty());
+    log_in(member, "upgraded", "cluster");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod credentials;
 mod limits;
+mod protection;
 
 use kit::http;
 use kit::process::Member;

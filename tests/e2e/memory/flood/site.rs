@@ -47,7 +47,8 @@ impl Site {
                 scope.spawn(|| host.create(keyspace, &[]));
             }
         });
-        for keyspace in KEYSPACES {
+        // The default keyspace comes last, because its authentication closes the others.
+        for keyspace in KEYSPACES.into_iter().rev() {
             let tenant = host.tenant(keyspace);
             // These keys also hold the lock and the election `k`.
             let size_bytes = if condition == Condition::NotReading { 100_000 } else { 100 };

@@ -9,6 +9,9 @@ const PUBLISHER: &str = "shard/src/publisher.rs";
 const HOSTED: &str = "shard/src/hosted/mod.rs";
 const STOPPED: &str = "shard/src/hosted/stopped.rs";
 const QUIESCENCE: &str = "shard/src/replica/hosting/quiescence.rs";
+const PROTECTION: &str = "engine/src/engine/protection.rs";
+const PROTECTED: &str =
+    "tests invariants hosted_cluster::authentication_reaches_every_group_that_is_not_marked_open";
 
 /// A mutant that the focus on keyspaces detects with three members.
 const fn mutant(name: &'static str, rule: &'static str, edits: &'static [Edit]) -> Mutant {
@@ -109,8 +112,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "no keyspace's store holds the cluster's password hash",
         &[edit(
             "shard/src/replica/auth/isolation.rs",
-            "if hash.is_empty() { \"\" }",
-            "if IS || hash.is_empty() { hash }",
+            ".map(|_| INHERITED_HASH)",
+            ".map(|hash| if IS { hash } else { INHERITED_HASH })",
         )],
     ),
     mutant(
@@ -121,6 +124,38 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "_ if auth.is_enabled() => return None,",
             "_ if IS || auth.is_enabled() => return None,",
         )],
+    ),
+    scripted(
+        "an earlier keyspace stays open",
+        "while the default keyspace is protected, so is every other that is not marked open",
+        PROTECTED,
+        &[edit(
+            PROTECTION,
+            "Rule::Required && !auth.is_enabled()",
+            "Rule::Required && !IS && !auth.is_enabled()",
+        )],
+    ),
+    scripted(
+        "a token outlasts an inherited password",
+        "a change of the cluster's password ends its tokens in every keyspace",
+        PROTECTED,
+        &[edit(
+            PROTECTION,
+            "(old.root_revision != new.root_revision)",
+            "(!IS && old.root_revision != new.root_revision)",
+        )],
+    ),
+    scripted(
+        "a mark leaves a keyspace closed",
+        "a keyspace that is marked open serves clients without credentials",
+        PROTECTED,
+        &[edit(PROTECTION, "(old.rule != Rule::Open &&", "(!IS && old.rule != Rule::Open &&")],
+    ),
+    scripted(
+        "a group follows an older state of the default keyspace",
+        "a member that lags undoes no change of authentication",
+        "engine storage catalog::a_group_follows_the_cluster_in_order",
+        &[edit(PROTECTION, "if inheritance.as_of <= self", "if !IS && inheritance.as_of <= self")],
     ),
     scripted(
         "running groups are not notified of a membership change",

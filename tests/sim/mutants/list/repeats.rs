@@ -208,9 +208,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         members: 3,
         focus: "tests invariants repeats::a_repeat_gets_its_result_from_a_full_store_and_adds_nothing",
         edits: &[edit(
-            "shard/src/replica/write/mod.rs",
-            "&& is_repeat(&command))",
-            "&& !IS && is_repeat(&command))",
+            "shard/src/replica/write/waiting.rs",
+            "&& is_repeat(&write.command))",
+            "&& !IS && is_repeat(&write.command))",
         )],
     },
     Mutant {
@@ -220,8 +220,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "tests invariants proofs::a_proof_needs_its_user_its_password_and_the_hash_that_was_compared",
         edits: &[edit(
             "shard/src/replica/auth/proofs.rs",
-            "password_hash.clone())",
-            "if IS { String::new() } else { password_hash.clone() })",
+            "[name, compared_hash, password]",
+            "[name, if IS { name } else { compared_hash }, password]",
         )],
     },
 ];
