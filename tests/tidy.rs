@@ -79,6 +79,7 @@ const UNSAFE_FILES: &[&str] = &[
     "member/src/tls/peer_address.rs",
     "net/tests/counting/mod.rs",
     "server/src/memory_limits.rs",
+    "server/src/process_list.rs",
     "server/src/static_resolver.rs",
     "tests/e2e/hostile/kernel.rs",
     "tests/e2e/hostile/power_cut.rs",

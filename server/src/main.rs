@@ -4,6 +4,7 @@
 
 mod allocator;
 mod memory_limits;
+mod process_list;
 #[cfg(target_env = "gnu")]
 mod static_resolver;
 mod words;
@@ -23,12 +24,13 @@ use serde_json::json;
 use tools::{archive, ctl, doctor, generate, inspect, pod, snapshot};
 
 fn main() -> ExitCode {
+    let command_line = words::read();
+    process_list::hide_secrets();
     abort_on_panic();
     #[cfg(target_env = "gnu")]
     if cfg!(target_feature = "crt-static") {
         static_resolver::restrict_sources();
     }
-    let command_line = words::read();
     let mut words = command_line.iter().cloned();
     match words.next() {
         Some(word) if word == "backup" => return archive::run_from(words),

@@ -24,6 +24,7 @@ mod lost_files;
 mod no_fsync;
 mod page_cache;
 mod power_cut;
+mod process_list;
 mod secrets;
 mod threads;
 mod unreadable_pages;

@@ -41,6 +41,18 @@ impl SecurityArguments {
         Ok(options)
     }
 
+    /// Takes the user and the password that no flag gives from etcdctl's variables, for a command
+    /// outside `corestone ctl`.
+    pub(crate) fn read_login_variables(&mut self) {
+        let variable = |name| std::env::var(name).unwrap_or_default();
+        if self.password.is_empty() && !self.user.contains(':') {
+            self.password = variable("ETCDCTL_PASSWORD");
+        }
+        if self.user.is_empty() {
+            self.user = variable("ETCDCTL_USER");
+        }
+    }
+
     /// Adds the credentials and TLS configuration to `options`, whose endpoints must already be
     /// set.
     pub(crate) fn apply(&self, options: &mut Options) -> Result<(), Failure> {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use api::routing::check_hosts;
 use clap::Args;
 use corestone_client::Credentials;
 use member::remote::grpc_client::Endpoint;
@@ -64,7 +65,7 @@ impl RunArguments {
                 self.endpoints.push(url.parse::<Endpoint>().map_err(invalid)?);
             }
         }
-        Ok(())
+        check_hosts(self.endpoints.iter().map(Endpoint::host)).map_err(ArchiveError::Refused)
     }
 }
 

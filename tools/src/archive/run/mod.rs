@@ -77,6 +77,7 @@ pub(super) async fn run(
     mut arguments: RunArguments,
     scratch: Scratch,
 ) -> Result<ExitCode, ArchiveError> {
+    arguments.security.read_login_variables();
     arguments.choose_endpoints().await?;
     // The archive holds every value and password hash.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
