@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use api::routing::check_hosts;
 use corestone_client::Credentials;
 
 use super::Values;
@@ -42,9 +43,10 @@ pub(super) fn check(values: &Values) -> Result<Option<Follow>, ConfigError> {
         };
     }
     let endpoints = values.text("follow").split(',').map(|url| url.trim().parse());
-    let Ok(endpoints) = endpoints.collect() else {
+    let Ok(endpoints) = endpoints.collect::<Result<Vec<Endpoint>, _>>() else {
         return invalid("--follow must be client URLs separated by commas, such as https://a:2379");
     };
+    check_hosts(endpoints.iter().map(Endpoint::host)).map_err(ConfigError::Invalid)?;
     let path = |flag: &str| has(flag).then(|| PathBuf::from(values.text(flag)));
     let key_files = match (path("follow-cert"), path("follow-key")) {
         (Some(certificates), Some(key)) => Some(KeyFiles { certificates, key }),

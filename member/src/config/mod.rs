@@ -6,8 +6,6 @@
 //! Invariants:
 //! - Validation writes no file and binds no port.
 //! - A flag that requests an unimplemented security or safety feature is refused, never ignored.
-//!   The exception is etcd's: `--client-cert-auth` with `--auto-tls` and no CA file requires no
-//!   certificate and only causes a warning. The same holds for the `--peer-` flags.
 
 mod advertised;
 pub mod auth_token;
@@ -28,6 +26,7 @@ pub mod memory;
 mod number;
 mod previous_data;
 mod report;
+mod required_certificates;
 mod size;
 mod tls;
 pub mod url;
@@ -193,7 +192,7 @@ pub struct Settings {
     pub has_console: bool,
     /// The file of the audit log.
     pub audit_log: Option<PathBuf>,
-    /// The origins whose pages may read HTTP responses, sorted. Empty means any.
+    /// The origins whose pages may call the member, sorted. `*` stands for all.
     pub cors_origins: Vec<String>,
     /// The `Host` headers that plaintext HTTP requests may have, sorted. Empty means any.
     pub allowed_hosts: Vec<String>,
@@ -269,12 +268,9 @@ impl Settings {
         let keyspace_addresses = keyspaces
             .iter()
             .flat_map(|keyspace| keyspace.listen_client.iter().chain(&keyspace.listen_binary));
-        let listened = listen_client
-            .iter()
-            .chain(&listen_metrics)
-            .chain(&listen_binary)
-            .chain(keyspace_addresses);
-        let listened: Vec<_> = listened.cloned().collect();
+        let serving = listen_client.iter().chain(&listen_binary).chain(keyspace_addresses);
+        let serving: Vec<_> = serving.cloned().collect();
+        let listened = [&serving[..], &listen_metrics].concat();
         let uses_tls = listened.iter().any(ListenAddress::accepts_tls);
         tls::check_metrics(&values, &listen_client, &listen_metrics)?;
         let choice = tls::check_choice(&values, &mut warnings)?;
@@ -297,6 +293,8 @@ impl Settings {
             || url::any_uses_tls(values.text("initial-cluster"))
             || discovery.is_some() && has_peer_certificate;
         let peer_tls = check_tls(Side::Peers, (&listen_peer, uses_tls))?;
+        required_certificates::check(&values, Side::Clients, tls.as_ref(), &serving)?;
+        required_certificates::check(&values, Side::Peers, peer_tls.as_ref(), &listen_peer)?;
         let limit_bytes = memory_limit_bytes() as u64;
         let memory = MemorySettings::check(&values, limit_bytes, &mut warnings)?;
         Ok(Settings {

@@ -342,8 +342,8 @@ fn an_empty_listen_url_is_not_explicit_and_is_refused_where_certificates_are_req
         for flag in ["trusted-ca-file=a", "client-cert-auth"] {
             let text = refusal(&[&empty, &format!("--{own}{flag}")]);
             assert!(text.contains(&format!("--listen-{side}-urls is empty")), "{text}");
-            settings(&[&empty, &format!("--{other}{flag}")]).unwrap();
         }
+        settings(&[&empty, &format!("--{other}trusted-ca-file=a")]).unwrap();
     }
     let replaced = ["--listen-peer-urls=", "--listen-peer-urls=http://127.0.0.1:1"];
     let found = settings(&[replaced[0], replaced[1], "--peer-trusted-ca-file=a"]).unwrap();

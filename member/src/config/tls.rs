@@ -19,6 +19,16 @@ pub(super) enum Side {
     Peers,
 }
 
+impl Side {
+    /// What a caller on this side is called.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Side::Clients => "client",
+            Side::Peers => "peer",
+        }
+    }
+}
+
 /// Reads the allowed TLS versions and cipher suites, which apply to both clients and peers.
 pub(super) fn check_choice(
     values: &Values,
@@ -90,17 +100,14 @@ impl TlsFiles {
         choice: &Protocols,
         warnings: &mut Vec<String>,
     ) -> Result<Option<TlsFiles>, ConfigError> {
-        let (prefix, side_name) = match side {
-            Side::Clients => ("", "client"),
-            Side::Peers => ("peer-", "peer"),
-        };
+        let (prefix, side_name) = (if side == Side::Peers { "peer-" } else { "" }, side.name());
         let text = |flag: &str| values.text(&format!("{prefix}{flag}"));
         let path = |flag: &str| Some(text(flag)).filter(|it| !it.is_empty()).map(PathBuf::from);
         let has_cert_auth = parse_switch("client-cert-auth", text("client-cert-auth"))?;
         let mut is_self_signed = parse_switch("auto-tls", text("auto-tls"))?;
         let (certificates, key) = (path("cert-file"), path("key-file"));
         if !uses_tls {
-            if certificates.is_some() || has_cert_auth || is_self_signed {
+            if certificates.is_some() || path("trusted-ca-file").is_some() || is_self_signed {
                 let warning = format!(
                     "the {side_name} TLS flags have no effect: no {side_name} URL is https"
                 );
@@ -128,7 +135,7 @@ impl TlsFiles {
             }
         };
         let authorities = path("trusted-ca-file");
-        // As in etcd, setting a CA file is enough to require certificates, and auto TLS turns off
+        // As in etcd, setting a CA file is enough to require certificates, and auto TLS cannot meet
         // a requirement that has no CA file.
         let requires_certificates = authorities.is_some() || (has_cert_auth && !is_self_signed);
         let files = TlsFiles {
@@ -149,7 +156,7 @@ impl TlsFiles {
             reload_log: ReloadLog::default(),
         };
         if files.authorities.is_none() {
-            check_without_ca(&files, has_cert_auth, prefix, side_name, warnings)?;
+            check_without_ca(&files, prefix, side_name, warnings)?;
         }
         Ok(Some(files))
     }
@@ -159,27 +166,28 @@ impl TlsFiles {
 /// connect.
 fn check_without_ca(
     files: &TlsFiles,
-    has_cert_auth: bool,
     prefix: &str,
     side_name: &str,
     warnings: &mut Vec<String>,
 ) -> Result<(), ConfigError> {
     if files.requires_certificates {
-        warnings.push(format!(
+        let text = format!(
             "--{prefix}client-cert-auth accepts a certificate from any CA that the system trusts; \
              set --{prefix}trusted-ca-file"
-        ));
+        );
+        let RequirementFlags { common_names, hostnames, .. } = &files.requirements;
+        let is_set = |name| std::env::var_os(name).is_some_and(|it| !it.is_empty());
+        let has_own_cas = is_set("SSL_CERT_FILE") || is_set("SSL_CERT_DIR");
+        // Anyone can get a certificate from a public CA.
+        if common_names.is_empty() && hostnames.is_empty() && !has_own_cas {
+            return Err(ConfigError::Invalid(text));
+        }
+        warnings.push(text);
         return Ok(());
     }
     if files.requirements != RequirementFlags::default() {
         let text = format!("checking {side_name} certificates requires --{prefix}trusted-ca-file");
         return Err(ConfigError::Invalid(text));
-    }
-    if has_cert_auth {
-        warnings.push(format!(
-            "--{prefix}client-cert-auth has no effect with --{prefix}auto-tls, so a {side_name} \
-             needs no certificate; set --{prefix}trusted-ca-file to require one"
-        ));
     }
     if !prefix.is_empty() {
         let text = "peers are not authenticated, so any host that reaches the peer port can act as \

@@ -2,7 +2,7 @@
 //! file.
 //!
 //! If a configuration file is given, flag values on the command line and in the environment are
-//! ignored. Otherwise the command line overrides the environment, which overrides the defaults.
+//! ignored, though a request for certificates among them is remembered. Otherwise the command line overrides the environment, which overrides the defaults.
 //!
 //! The command line follows the rules of Go's `flag` package: one dash or two, `-name=x` or `-name
 //! x`, a bare switch means true, and the last occurrence wins. Within one source, a flag's current
@@ -17,7 +17,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::command::{command, is_switch};
 use super::flags::{self, ALIASES, GATE_PREFIX, OBSOLETE, Support, Syntax};
-use super::{duration, file, number, size, url};
+use super::tls::Side;
+use super::{duration, file, number, required_certificates, size, url};
 use crate::base::config_error::ConfigError;
 
 /// The flags for which an empty value is recorded apart; see [`Values::is_emptied`].
@@ -49,6 +50,7 @@ struct Value {
 pub struct Values {
     set: BTreeMap<&'static str, Value>,
     emptied: BTreeSet<&'static str>,
+    beside_file: Option<Box<Values>>,
     /// Feature gates that were set through their old `--experimental-*` switches.
     pub gates: BTreeMap<String, bool>,
     /// Warnings to log at startup, one line each.
@@ -77,6 +79,11 @@ impl Values {
     /// the flag.
     pub(super) fn is_emptied(&self, name: &str) -> bool {
         self.emptied.contains(name)
+    }
+
+    /// The flags and variables that ask for certificates, if a configuration file has replaced them.
+    pub(super) fn beside_file(&self) -> Option<&Values> {
+        self.beside_file.as_deref()
     }
 
     /// Whether the flag was set by the configuration file.
@@ -202,9 +209,22 @@ pub fn read(
     let (file_variable, variables): (Vec<_>, Vec<_>) =
         variables.partition(|(key, _)| key == "ETCD_CONFIG_FILE");
     let path = occurrences("config-file").last().or(file_variable.first().map(|(_, path)| path));
+    let has_variable = |key: &str| variables.iter().any(|it| it.0 == key && !it.1.is_empty());
+    let is_given = |name: &str| matches.contains_id(name);
     let mut values = Values::default();
     if let Some(path) = path.filter(|path| !path.is_empty()) {
         file::read(&mut values, path)?;
+        // A value that is not applied need not be valid.
+        let mut beside = Values::default();
+        for name in
+            [Side::Clients, Side::Peers].into_iter().flat_map(required_certificates::flags_of)
+        {
+            occurrences(name).for_each(|text| _ = beside.put(name, text, Origin::CommandLine));
+        }
+        for (key, text) in &variables {
+            _ = read_variable(&mut beside, key, text, is_given, has_variable);
+        }
+        values.beside_file = Some(Box::new(beside));
         if !variables.is_empty() || all_names().any(|name| matches.contains_id(name)) {
             values.warnings.push(format!(
                 "using the configuration file {path}; other flags and ETCD_ variables are ignored"
@@ -218,9 +238,8 @@ pub fn read(
     for name in OBSOLETE.iter().filter(|name| matches.contains_id(name)) {
         values.warnings.push(format!("--{name} has no effect in corestone"));
     }
-    let has_variable = |key: &str| variables.iter().any(|it| it.0 == key && !it.1.is_empty());
     for (key, text) in &variables {
-        read_variable(&mut values, key, text, |name| matches.contains_id(name), has_variable)?;
+        read_variable(&mut values, key, text, is_given, has_variable)?;
     }
     Ok(Invocation::Run(values))
 }

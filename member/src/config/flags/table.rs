@@ -231,16 +231,14 @@ const REQUESTS: &[Flag] = &[
          defaults of this flag and the previous one."),
     switch("enable-grpc-gateway", "true", "Serve the v3 API as JSON over HTTP on the client URLs."),
     switch("enable-console", "false",
-        "Serve the web console at `/ui` on the client URLs. Web pages of other origins may then call \
-         the API only if `--cors` names them, except to read a member's status."),
-    urls("cors", "*",
+        "Serve the web console at `/ui` on the client URLs."),
+    urls("cors", "",
         "Comma-separated origins that web pages may call from, as in `https://example.com:8443`. \
-         Other origins get no CORS headers, so browsers refuse the response. Without \
-         `--enable-console` the request is still served, so this is not access control."),
+         `*` allows every page. A request from a page of any other origin gets status 403."),
     text("host-whitelist", "*",
         "Comma-separated host names, without ports, that HTTP requests to the client port may use. \
-         Others get status 421, which prevents DNS rebinding. TLS connections, gRPC and the \
-         metrics port are exempt."),
+         Others get status 421. TLS connections, gRPC and the metrics port are exempt. Web pages \
+         without TLS may use the listed names, which `*` does not permit."),
 ];
 
 #[rustfmt::skip]
@@ -254,9 +252,8 @@ const CLIENT_TLS: &[Flag] = &[
         "PEM file of the CAs that sign client certificates. If it is set, every TLS client must \
          present one. The file is reloaded when it changes."),
     switch("client-cert-auth", "false",
-        "Use the common name of a client's certificate as its user name. Without \
-         `--trusted-ca-file`, the system's CAs verify certificates, and with `--auto-tls` the flag \
-         has no effect."),
+        "Use the common name of a client's certificate as its user name. This needs \
+         `--trusted-ca-file`, and a client listener that accepts only TLS."),
     text("client-crl-file", "", "DER or PEM file of revoked client certificates."),
     text("client-cert-allowed-cn", "",
         "Accept only client certificates with one of these comma-separated common names. etcd has \
@@ -280,9 +277,8 @@ const PEER_TLS: &[Flag] = &[
         "PEM file of the CAs that sign peer certificates. If it is set, every TLS peer must \
          present one. The file is reloaded when it changes."),
     switch("peer-client-cert-auth", "false",
-        "Require certificates from peers, which `--peer-trusted-ca-file` already does. Without that \
-         file, the system's CAs verify certificates, and with `--peer-auto-tls` the flag has no \
-         effect."),
+        "Require certificates from peers, which `--peer-trusted-ca-file` already does. This needs \
+         that file, and a peer listener that accepts only TLS."),
     text("peer-crl-file", "", "DER or PEM file of revoked peer certificates."),
     text("peer-cert-allowed-cn", "",
         "Accept only peer certificates with one of these comma-separated common names."),

@@ -73,6 +73,7 @@ fn both_members_log_a_peer_url_with_the_wrong_scheme() {
     let cluster = format!("plain=https://{plain},secure=http://{secure}");
     let start = |name: &str, listened: String, advertised: String| {
         let mut member = member(&CORESTONE, name, &tls_flags(&ca, "peer-"));
+        member.add_flag("--peer-client-cert-auth=false");
         member.add_flag(&format!("--listen-peer-urls={listened}"));
         member.add_flag(&format!("--initial-advertise-peer-urls={advertised}"));
         member.set_initial_cluster(&cluster, false);

@@ -63,6 +63,7 @@ fn members_bootstrap_join_and_move_over_unix_sockets() {
     let mut members = [0, 1, 2].map(|n| {
         let mut member = member(&CORESTONE, &format!("m{n}"), &tls_flags(&ca, "peer-"));
         listen_at(&mut member, &urls[n]);
+        member.add_flag(&format!("--peer-client-cert-auth={}", urls[n].starts_with("unixs:")));
         member.add_flag("--strict-reconfig-check=false");
         member.set_initial_cluster(&entries[..=n.max(1)].join(","), n == 2);
         member.set_command_hook(run_beside_ca);
