@@ -201,6 +201,7 @@ fn a_higher_version_needs_a_request_and_every_member() {
     // The last release could not decode this entry.
     let connection = member.connect(ListenerKind::Client);
     member.receive(connection, b"POST /v3/insight/logout HTTP/1.1\r\nHost: sim\r\n\r\n".to_vec());
+    member.settle();
     let refusal = String::from_utf8(member.take_sent(connection)).unwrap();
     assert!(refusal.contains("needs a newer cluster version"), "{refusal}");
     assert_eq!(upgrade(&mut member, &mut peer), Ok(15));
