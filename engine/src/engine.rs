@@ -14,6 +14,7 @@
 //! Source: `docs/design/storage.md` and `docs/format/versions.md`.
 
 mod apply;
+mod backlog;
 mod changed_ranges;
 mod dropped_events;
 mod error;
@@ -26,6 +27,7 @@ mod outcome;
 mod packing;
 mod preflight;
 mod preload;
+mod protection;
 mod read;
 mod removal;
 mod root;
@@ -34,7 +36,7 @@ mod standby;
 mod steering;
 
 use api::revision::Raise;
-use api::{AlarmType, ClusterVersion, LoginKey};
+use api::{ClusterVersion, LoginKey};
 use apply::LongEntry;
 pub use dropped_events::EventsWeight;
 pub use error::{ApplyError, OpenError};
@@ -75,8 +77,8 @@ pub struct Engine {
     history_ids: HistoryIds,
     /// The term of the last reset of the fences, if that was applied since the store was opened.
     fences_reset_term: u64,
-    /// The active alarms, mirrored from the system tree. There are at most two per member.
-    alarms: Vec<(u64, AlarmType)>,
+    /// Mirrored from the system tree.
+    alarms: system::Alarms,
     auth: Auth,
     catalog: Catalog,
     /// Present in a group that was created for a backup. Mirrored from the system tree.
@@ -114,6 +116,7 @@ impl CompactMark {
     const DROP_EVENTS: i64 = -5;
     const TIGHTEN: i64 = -6;
     const HURRY: i64 = -7;
+    const SUSPEND_RUNS: i64 = -8;
 
     /// The command that runs the step at this mark.
     pub fn step(&self) -> api::Command<'static> {
@@ -135,7 +138,7 @@ impl Engine {
     /// Creates an empty store for `group`. Its first entry must be `Genesis`.
     pub fn create(map: Box<dyn PageMap>, group: u64) -> Engine {
         let trees = Trees::new(Store::create(map, group), Default::default(), -1);
-        Engine::new(trees, GroupState::fresh(), 0, Vec::new())
+        Engine::new(trees, GroupState::fresh(), 0, Default::default())
     }
 
     /// Opens the store at the checkpoint `meta`.
@@ -225,7 +228,7 @@ impl Engine {
         mut trees: Trees,
         state: GroupState,
         applied_index: u64,
-        alarms: Vec<(u64, AlarmType)>,
+        alarms: system::Alarms,
     ) -> Engine {
         trees.adopt_state(&state);
         Engine {

@@ -40,6 +40,8 @@ pub(crate) enum Feature {
     LazySweeps,
     /// The meta page says whether the revision must be raised.
     RequiredRaise,
+    /// A sweep that is tightened continues where it is, and a log entry can suspend allocation in runs.
+    SparedSpace,
 }
 
 impl Feature {
@@ -58,6 +60,7 @@ impl Feature {
             Feature::Stamps | Feature::LoginKey => ClusterVersion::V11,
             Feature::UnusedLeasesEnd => ClusterVersion::V13,
             Feature::PageRuns | Feature::LazySweeps => ClusterVersion::V14,
+            Feature::SparedSpace => ClusterVersion::V15,
             Feature::RequiredRaise => ClusterVersion::V15,
         }
     }

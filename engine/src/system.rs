@@ -28,14 +28,43 @@ fn alarm_key(member_id: u64, alarm: AlarmType) -> [u8; 10] {
     key
 }
 
-/// Raises an alarm and returns whether it is new.
+/// The value of a NOSPACE alarm that only its member has raised. Any other alarm has an empty one.
+const TRANSIENT: &[u8] = &[1];
+
+/// The active alarms. There are at most two per member.
+#[derive(Debug, Default)]
+pub(crate) struct Alarms {
+    /// Ordered by member.
+    pub active: Vec<(u64, AlarmType)>,
+    /// The members whose NOSPACE alarm is *transient*: the members may end it.
+    pub transient: Vec<u64>,
+}
+
+impl Alarms {
+    /// Whether this alarm is raised for any member.
+    pub fn is_up(&self, wanted: AlarmType) -> bool {
+        self.active.iter().any(|(_, alarm)| *alarm == wanted)
+    }
+}
+
+/// Raises an alarm that lasts until it is disarmed, even if it was transient.
 pub(crate) fn raise_alarm(
     store: &mut Store,
     system: &mut Tree,
     member_id: u64,
     alarm: AlarmType,
-) -> Result<bool, PageError> {
-    Ok(!system.insert(store, &alarm_key(member_id, alarm), &[], EntryFlags::default())?)
+) -> Result<(), PageError> {
+    system.insert(store, &alarm_key(member_id, alarm), &[], EntryFlags::default()).map(drop)
+}
+
+/// Raises a transient NOSPACE alarm for a member that has none.
+pub(crate) fn raise_transient_alarm(
+    store: &mut Store,
+    system: &mut Tree,
+    member_id: u64,
+) -> Result<(), PageError> {
+    let key = alarm_key(member_id, AlarmType::NoSpace);
+    system.insert(store, &key, TRANSIENT, EntryFlags::default()).map(drop)
 }
 
 /// Clears an alarm and returns whether it was active.
@@ -53,9 +82,9 @@ pub(crate) fn preflight_alarms(store: &Store, system: &Tree) -> Result<(), PageE
     system.preflight_prefix(store, ALARM_PREFIX)
 }
 
-/// All alarms, by member.
-pub(crate) fn alarms(store: &Store, system: &Tree) -> Result<Vec<(u64, AlarmType)>, PageError> {
-    let mut alarms = Vec::new();
+/// Reads all alarms.
+pub(crate) fn alarms(store: &Store, system: &Tree) -> Result<Alarms, PageError> {
+    let mut alarms = Alarms::default();
     let mut cursor = system.cursor(store);
     let mut on_entry = cursor.seek_at_or_after(&[ALARM_PREFIX])?;
     while on_entry {
@@ -66,7 +95,9 @@ pub(crate) fn alarms(store: &Store, system: &Tree) -> Result<Vec<(u64, AlarmType
         } else {
             AlarmType::NoSpace
         };
-        alarms.push((u64::from_be_bytes(*member_id), alarm));
+        let member_id = u64::from_be_bytes(*member_id);
+        alarms.active.push((member_id, alarm));
+        alarms.transient.extend((cursor.value() == TRANSIENT).then_some(member_id));
         on_entry = cursor.next()?;
     }
     Ok(alarms)
@@ -359,7 +390,7 @@ mod tests {
                 is_sweep_thorough: false,
                 needs_repack: true,
             },
-            sweeps: Sweeps { garbage_bytes: 3, percent: 20, is_hurried: true },
+            sweeps: Sweeps { garbage_bytes: 3, percent: 20, is_hurried: true, ..Sweeps::default() },
             range_tombstones: (1..=RANGE_TOMBSTONES_MAX as i64).collect(),
             history_ids: HistoryIds { identity: 7, term: 4, spans },
             ..upgraded.clone()

@@ -120,6 +120,25 @@ fn a_full_store_uses_every_free_page_before_its_file_grows() {
 }
 
 #[test]
+fn from_version_15_on_an_entry_suspends_runs_until_the_next_compaction() {
+    let mut used = Used::new(ClusterVersion::V14, 3_000, 1_024);
+    let suspend = Command::CompactStep { mark_main: -8, mark_sub: 0 };
+    assert_eq!(used.replica.engine.suspend_runs_command(), None);
+    used.replica.apply(&suspend);
+    used.replica.apply(&Command::ClusterUpgrade(ClusterVersion::V15));
+    assert_eq!(used.replica.engine.suspend_runs_command().as_ref(), Some(&suspend));
+    used.replica.apply(&suspend);
+    used.replica.apply(&Command::Checkpoint);
+    assert_eq!(used.replica.engine.suspend_runs_command(), None);
+    let mut restarted = used.replica.restarted(1_000);
+    assert!(!restarted.engine.store().allocates_in_runs());
+    assert!(restarted.pages() == used.replica.pages());
+    used.replica.apply(&Command::Put(PutRequest { key: b"k", ..Default::default() }));
+    used.replica.apply(&Command::Compact { revision: used.replica.engine.revision() });
+    assert!(used.replica.engine.store().allocates_in_runs());
+}
+
+#[test]
 fn a_file_whose_last_run_was_never_written_opens_and_gets_the_same_pages() {
     let mut used = Used::new(ClusterVersion::V14, 3_000, 1_024);
     let written_pages = (used.replica.pages().len() / PAGE_SIZE_BYTES) as u64;

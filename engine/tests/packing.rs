@@ -223,6 +223,28 @@ fn a_lazy_sweep_waits_for_a_third_of_garbage_or_for_a_lower_threshold() {
     filled.check();
 }
 
+#[test]
+fn from_version_15_on_a_tightened_sweep_continues_where_it_is() {
+    for (version, continues) in [(ClusterVersion::V14, false), (ClusterVersion::V15, true)] {
+        let mut filled = Filled::new(version, 12_000, 2_000);
+        filled.compact_until_sweep(20);
+        filled.step();
+        let (mark, tighten) = (filled.mark(), filled.replica.engine.tighten_command(0).unwrap());
+        filled.replica.apply(&tighten);
+        filled.replica = Replica { verifies: false, ..restarted_without_log(&mut filled.replica) };
+        assert!(0 < mark.sub && filled.mark().sub == if continues { mark.sub } else { 0 });
+        assert_eq!(filled.replica.engine.tighten_command(0), None);
+        filled.replica.remove_compacted();
+        // What it had passed is swept by a second request, and then there is no third.
+        assert_eq!(filled.replica.engine.tighten_command(0).is_some(), continues);
+        filled.replica.apply(&tighten);
+        filled.replica.remove_compacted();
+        assert_eq!(filled.replica.engine.tighten_command(0), None);
+        assert!(filled.space_per_byte() < 1.15, "{}", filled.space_per_byte());
+        filled.check();
+    }
+}
+
 /// Opens a checkpoint of all that `replica` has applied.
 fn restarted_without_log(replica: &mut Replica) -> Replica {
     replica.apply(&Command::Checkpoint);

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | Free disk space | The server's monitor | It is only a sample, and a full disk is handled when a write fails |
 //! | Whether the member's files are lost | The server's monitor | The loss itself is noticed only a moment later |
-//! | The garbage of all groups | Each replica | It only divides the free disk space among their sweeps |
+//! | The garbage and the unwritten pages of all groups | Each replica | They only divide the free disk space among the groups |
 //! | The default keyspace's cluster version | Its replica | It is written before any client can learn of it |
 //! | Number of WALs | Each WAL, when it comes into use | A WAL's share is too large only until its next step |
 //! | When the disk last finished page writes | Each replica | It is compared with a second, and only affects health |
@@ -87,6 +87,7 @@ struct Machine {
     free_bytes: AtomicU64,
     pages_free_bytes: AtomicU64,
     garbage_bytes: AtomicU64,
+    unwritten_bytes: AtomicU64,
     cluster_version: AtomicU16,
     wals: AtomicU64,
     pages_written_us: AtomicU64,
@@ -96,11 +97,12 @@ struct Machine {
     tables: OnceLock<Tables>,
 }
 
-/// One group's part of the garbage that the member's page files hold.
+/// One group's part of the garbage that the member's page files hold, and of the pages that they have yet to get.
 #[derive(Debug)]
-pub(crate) struct GarbageShare {
+pub struct DiskShare {
     member: MemberWide,
-    size_bytes: u64,
+    garbage_bytes: u64,
+    unwritten_bytes: u64,
 }
 
 /// The parts of a [`CrossCore`] that have an entry for each slot.
@@ -192,25 +194,36 @@ impl GroupFlags {
     }
 }
 
-impl GarbageShare {
+/// Changes one `part` of a `sum` to `bytes`, and returns the sum.
+fn replace_part(sum: &AtomicU64, part: &mut u64, bytes: u64) -> u64 {
+    let change = bytes.wrapping_sub(std::mem::replace(part, bytes));
+    if change != 0 {
+        sum.fetch_add(change, Relaxed);
+    }
+    sum.load(Relaxed)
+}
+
+impl DiskShare {
     /// Records the group's garbage, and returns its part of the disk's free space. A group with a quarter of
     /// all garbage gets a quarter of that space.
     pub fn free_disk_bytes(&mut self, garbage_bytes: u64) -> u64 {
         let machine = &self.member.0;
-        let change = garbage_bytes.wrapping_sub(self.size_bytes);
-        if change != 0 {
-            machine.garbage_bytes.fetch_add(change, Relaxed);
-            self.size_bytes = garbage_bytes;
-        }
+        let all_bytes =
+            replace_part(&machine.garbage_bytes, &mut self.garbage_bytes, garbage_bytes);
         let free_bytes = u128::from(machine.pages_free_bytes.load(Relaxed));
-        let all_bytes = machine.garbage_bytes.load(Relaxed).max(1);
-        (free_bytes * u128::from(garbage_bytes) / u128::from(all_bytes)) as u64
+        (free_bytes * u128::from(garbage_bytes) / u128::from(all_bytes.max(1))) as u64
+    }
+
+    /// Records what the group has yet to write, and returns that of all other groups.
+    pub(crate) fn unwritten_by_others(&mut self, bytes: u64) -> u64 {
+        replace_part(&self.member.0.unwritten_bytes, &mut self.unwritten_bytes, bytes) - bytes
     }
 }
 
-impl Drop for GarbageShare {
+impl Drop for DiskShare {
     fn drop(&mut self) {
-        self.member.0.garbage_bytes.fetch_sub(self.size_bytes, Relaxed);
+        self.free_disk_bytes(0);
+        self.unwritten_by_others(0);
     }
 }
 
@@ -228,6 +241,7 @@ impl MemberWide {
             free_bytes: AtomicU64::new(plan.free_bytes),
             pages_free_bytes: AtomicU64::new(u64::MAX),
             garbage_bytes: AtomicU64::new(0),
+            unwritten_bytes: AtomicU64::new(0),
             cluster_version: AtomicU16::new(0),
             wals: AtomicU64::new(0),
             pages_written_us: AtomicU64::new(0),
@@ -290,9 +304,9 @@ impl MemberWide {
         self.0.pages_free_bytes.store(bytes, Relaxed);
     }
 
-    /// Lets a group count its garbage among that of all groups.
-    pub(crate) fn garbage_share(&self) -> GarbageShare {
-        GarbageShare { member: self.clone(), size_bytes: 0 }
+    /// Lets a group count its garbage and its unwritten pages among those of all groups.
+    pub fn disk_share(&self) -> DiskShare {
+        DiskShare { member: self.clone(), garbage_bytes: 0, unwritten_bytes: 0 }
     }
 
     /// Records how much the process's heap has grown since before the cores started. Their own part of
@@ -376,12 +390,13 @@ mod tests {
     fn groups_divide_the_free_disk_space_as_they_do_the_garbage() {
         let member = MemberWide::unlimited(1);
         member.set_pages_free_bytes(1_000);
-        let [mut first, mut second] = [(); 2].map(|()| member.garbage_share());
+        let [mut first, mut second] = [(); 2].map(|()| member.disk_share());
         assert_eq!(first.free_disk_bytes(500), 1_000);
         assert_eq!([first.free_disk_bytes(300), second.free_disk_bytes(100)], [1_000, 250]);
         assert_eq!(first.free_disk_bytes(300), 750);
+        assert_eq!([second.unwritten_by_others(70), first.unwritten_by_others(5)], [0, 70]);
         drop(second);
-        assert_eq!(first.free_disk_bytes(300), 1_000);
+        assert_eq!([first.free_disk_bytes(300), first.unwritten_by_others(5)], [1_000, 0]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use api::PutRequest;
 use api::wire::Request;
 use engine::page::map::PAGE_SIZE_BYTES;
+use shard::resource_plan::DISK_MARGIN_BYTES;
 use sim::member::Storage;
 
 use super::group::Group;
@@ -89,10 +90,10 @@ fn a_quota_that_is_lowered_over_garbage_has_it_swept_without_a_compaction() {
 fn the_follower_with_the_smallest_disk_has_the_garbage_swept() {
     let (mut group, fresh_bytes) = full_of_garbage();
     let small = group.follower();
-    group.member(small).set_free_disk_bytes(2 * GARBAGE_BYTES + VALUE_BYTES);
+    group.member(small).set_free_disk_bytes(DISK_MARGIN_BYTES + 2 * GARBAGE_BYTES + VALUE_BYTES);
     group.advance(10_000_000);
     assert_eq!(requests(&mut group, small), 0, "the garbage takes just under half");
-    group.member(small).set_free_disk_bytes(GARBAGE_BYTES);
+    group.member(small).set_free_disk_bytes(DISK_MARGIN_BYTES + GARBAGE_BYTES);
     assert_swept(&mut group, fresh_bytes);
     assert_eq!(requests(&mut group, small), 1);
 }

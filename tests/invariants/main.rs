@@ -69,6 +69,7 @@ mod repeats;
 mod reseed;
 mod revisions;
 mod revocations;
+mod room;
 mod round_trips;
 mod routing;
 mod runtime;

@@ -173,6 +173,7 @@ impl Scripted {
                     message:
                         PeerMessage::Watermark(_)
                         | PeerMessage::Reach { .. }
+                        | PeerMessage::Limit(_)
                         | PeerMessage::Applied { .. },
                     ..
                 } => {}

@@ -28,17 +28,19 @@ impl Engine {
         self.adopt_run_rule();
     }
 
-    /// Call this when the cluster version, the genesis or the alarms have changed. A full store reuses its
-    /// lowest free pages, because they may be all the space that it has.
+    /// Call this when the cluster version, the genesis, the alarms or the suspension of runs have changed. A store
+    /// that is full, or on a short disk, reuses its lowest free pages, because they may be all the space that it has.
     pub(super) fn adopt_run_rule(&mut self) {
-        let has_runs = self.cluster_version.has(Feature::PageRuns) && !self.is_full();
+        let has_runs = self.cluster_version.has(Feature::PageRuns)
+            && !self.is_full()
+            && !self.trees.sweeps.are_runs_suspended;
         let rule = has_runs.then(|| RunRule::new(self.usual_interval_pages()));
         self.trees.store.set_run_rule(rule);
     }
 
     /// Whether NOSPACE is raised.
     pub(super) fn is_full(&self) -> bool {
-        self.alarms.iter().any(|(_, alarm)| *alarm == AlarmType::NoSpace)
+        self.alarms.is_up(AlarmType::NoSpace)
     }
 
     /// Whether live keys may have values from before cluster version 8 that should be packed.

@@ -1,13 +1,14 @@
 //! Builds and applies the log entries with which a member *steers* a compaction: they begin a purge, lower the
-//! threshold of a sweep, ask for full speed, or skip a corrupt page.
+//! threshold of a sweep, ask for full speed, suspend allocation in runs, or skip a corrupt page.
 //!
-//! Invariant: such an entry is a `CompactStep` whose mark names no revision. It changes no page itself.
+//! Invariant: such an entry is a `CompactStep` whose mark names no revision. It changes no tree itself.
 //!
 //! Source: `docs/format/cluster-version.md`.
 
 use api::Command;
 
 use super::{CompactMark, Engine};
+use crate::feature::{Feature, Features};
 use crate::mvcc::compaction::sweep;
 use crate::page::map::PageError;
 
@@ -45,6 +46,23 @@ impl Engine {
         (self.compact_pending().is_some() && !self.is_compaction_hurried()).then_some(command)
     }
 
+    /// The command after which the store skips no free page until the next compaction, if it may skip any now.
+    pub fn suspend_runs_command(&self) -> Option<Command<'static>> {
+        let command = Command::CompactStep { mark_main: CompactMark::SUSPEND_RUNS, mark_sub: 0 };
+        (self.spares_space() && self.trees.store.allocates_in_runs()).then_some(command)
+    }
+
+    /// Ends that suspension. A member whose disk is still short asks again, so none has to take its request back.
+    pub(super) fn resume_runs(&mut self) {
+        if std::mem::take(&mut self.trees.sweeps.are_runs_suspended) {
+            self.adopt_run_rule();
+        }
+    }
+
+    fn spares_space(&self) -> bool {
+        self.cluster_version.has(Feature::SparedSpace)
+    }
+
     /// The command that takes the sweep at `mark` past its next window. Applying it reads no page.
     pub fn skip_command(&self, mark: CompactMark) -> Result<Command<'static>, PageError> {
         assert!(mark.is_sweep());
@@ -62,7 +80,14 @@ impl Engine {
                 sweep::hurry(&mut self.trees);
             }
             CompactMark::DROP_EVENTS => self.drop_events(mark_sub),
-            CompactMark::TIGHTEN => sweep::tighten(&mut self.trees, mark_sub),
+            CompactMark::TIGHTEN => {
+                let may_continue = self.spares_space();
+                sweep::tighten(&mut self.trees, mark_sub, may_continue);
+            }
+            CompactMark::SUSPEND_RUNS if self.spares_space() => {
+                self.trees.sweeps.are_runs_suspended = true;
+                self.adopt_run_rule();
+            }
             CompactMark::HURRY => sweep::hurry(&mut self.trees),
             _ => {}
         }

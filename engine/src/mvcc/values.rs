@@ -70,6 +70,10 @@ pub(crate) struct Sweeps {
     pub(crate) percent: u8,
     /// A member waits for the end of the compaction in progress.
     pub(crate) is_hurried: bool,
+    /// The sweep in progress began with a higher threshold.
+    pub(crate) is_uneven: bool,
+    /// A member's disk is short, so pages are not allocated in runs until the next compaction.
+    pub(crate) are_runs_suspended: bool,
 }
 
 impl Sweeps {
@@ -77,12 +81,19 @@ impl Sweeps {
 
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend(self.garbage_bytes.to_le_bytes());
-        out.extend([self.percent, self.is_hurried.into()]);
+        let [hurried, uneven, suspended] =
+            [self.is_hurried, self.is_uneven, self.are_runs_suspended].map(u8::from);
+        out.extend([self.percent, hurried | uneven << 1 | suspended << 2]);
     }
 
     pub(crate) fn decode([bytes @ .., percent, flags]: [u8; Sweeps::SIZE_BYTES]) -> Option<Sweeps> {
-        let garbage_bytes = u64::from_le_bytes(bytes);
-        (flags < 2).then_some(Sweeps { garbage_bytes, percent, is_hurried: flags == 1 })
+        (flags < 8).then(|| Sweeps {
+            garbage_bytes: u64::from_le_bytes(bytes),
+            percent,
+            is_hurried: flags & 1 != 0,
+            is_uneven: flags & 2 != 0,
+            are_runs_suspended: flags & 4 != 0,
+        })
     }
 }
 

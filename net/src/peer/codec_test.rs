@@ -138,6 +138,16 @@ fn indexes_and_terms_out_of_range_are_refused() {
 }
 
 #[test]
+fn a_limit_that_falls_or_could_overflow_is_refused() {
+    let (max, limit) = (super::StoreLimit::BYTES_MAX, super::StoreLimit::new);
+    let check = |it| decoded(&encoded(0, &PeerMessage::Limit(it))).map(|_| ());
+    assert_eq!(check(limit(-max, max)), Ok(()));
+    for invalid in [limit(2, 1), limit(-max - 1, 0), limit(0, max + 1)] {
+        assert_eq!(check(invalid), Err(PeerError::Field("limit of the store")), "{invalid:?}");
+    }
+}
+
+#[test]
 fn a_configuration_is_sorted_and_small() {
     let with = |ids: &[u64]| {
         let voters = ids.iter().map(|id| ReplicaId(*id)).collect();
@@ -266,6 +276,7 @@ fn every_kind_uses_the_expected_lane() {
             | MessageKind::Reach
             | MessageKind::Applied
             | MessageKind::Pin
+            | MessageKind::Limit
             | MessageKind::SummaryRequest
             | MessageKind::Summary
             | MessageKind::RecoveryRequest

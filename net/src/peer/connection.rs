@@ -347,6 +347,7 @@ impl PeerConnection {
             | PeerMessage::Reach { .. }
             | PeerMessage::Applied { .. }
             | PeerMessage::Pin(_)
+            | PeerMessage::Limit(_)
             | PeerMessage::SummaryRequest { .. }
             | PeerMessage::Summary { .. }
             | PeerMessage::RecoveryRequest

@@ -106,6 +106,7 @@ fn decode_kind(
         }
         MessageKind::Hold => PeerMessage::Hold(super::HoldMessage::decode(part)?),
         MessageKind::Pin => PeerMessage::Pin(super::PinNotice::decode(part)?),
+        MessageKind::Limit => PeerMessage::Limit(super::StoreLimit::decode(part)?),
         MessageKind::Renewal => PeerMessage::Renewal(super::Renewal::decode(part, size_bytes)?),
         MessageKind::Reach if REACH_MEMBERS_MAX * size_of::<U64>() < size_bytes => {
             return Err(PeerError::Field("reached members"));
@@ -232,6 +233,7 @@ fn decode_raft(kind: MessageKind, part: &mut Reader<'_>) -> Result<raft::Message
         | MessageKind::Reach
         | MessageKind::Applied
         | MessageKind::Pin
+        | MessageKind::Limit
         | MessageKind::SummaryRequest
         | MessageKind::Summary
         | MessageKind::RecoveryRequest

@@ -50,6 +50,7 @@ pub(super) fn check_size_bytes(message: &PeerMessage) -> Option<usize> {
         | PeerMessage::Watermark(_)
         | PeerMessage::Applied { .. }
         | PeerMessage::Pin(_)
+        | PeerMessage::Limit(_)
         | PeerMessage::Hold(_)
         | PeerMessage::SummaryRequest { .. }
         | PeerMessage::Summary { .. }
@@ -77,6 +78,7 @@ fn size_bytes(message: &PeerMessage) -> usize {
         PeerMessage::Summary { summary, .. } => size_of::<U64>() + summary.len(),
         PeerMessage::Hold(_) => super::HoldMessage::SIZE_BYTES,
         PeerMessage::Pin(_) => super::PinNotice::SIZE_BYTES,
+        PeerMessage::Limit(_) => super::StoreLimit::SIZE_BYTES,
         PeerMessage::Renewal(renewal) => renewal.size_bytes(),
         PeerMessage::Reach { members } => members.len() * size_of::<U64>(),
         PeerMessage::Applied { .. } => size_of::<U64>(),
@@ -211,6 +213,7 @@ pub(super) fn encode(group: u64, message: &PeerMessage, size_bytes: usize, outpu
         }
         PeerMessage::Hold(hold) => hold.encode(output),
         PeerMessage::Pin(notice) => notice.encode(output),
+        PeerMessage::Limit(limit) => limit.encode(output),
         PeerMessage::Renewal(renewal) => renewal.encode(output),
         PeerMessage::Reach { members } => {
             members.iter().for_each(|id| push(output, &U64::new(*id)))

@@ -159,6 +159,7 @@ fn messages() -> Vec<PeerMessage> {
     messages.push(PeerMessage::Applied { index: Index(7) });
     messages.push(PeerMessage::SummaryRequest { sequence: 9 });
     messages.push(PeerMessage::Summary { sequence: 9, summary: Bytes::from_static(&[8, 1]) });
+    messages.push(PeerMessage::Limit(super::StoreLimit::new(-2, 0xabcd)));
     messages
 }
 

@@ -113,6 +113,8 @@ kinds! {
     Reach = 0x3d,
     /// How far the leader has applied the log.
     Applied = 0x3e,
+    /// How large the store may become on the sender.
+    Limit = 0x3f,
     /// A message of a connection that hosted groups share.
     Hosted = 0x40,
 }
@@ -138,6 +140,7 @@ impl MessageKind {
             PeerMessage::RecoveryRequest => MessageKind::RecoveryRequest,
             PeerMessage::RecoveryReport(_) => MessageKind::RecoveryReport,
             PeerMessage::Pin(_) => MessageKind::Pin,
+            PeerMessage::Limit(_) => MessageKind::Limit,
             PeerMessage::SummaryRequest { .. } => MessageKind::SummaryRequest,
             PeerMessage::Summary { .. } => MessageKind::Summary,
             PeerMessage::Renewal(_) => MessageKind::Renewal,

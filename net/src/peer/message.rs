@@ -116,6 +116,8 @@ pub enum PeerMessage {
     RecoveryReport(Box<raft::RecoveryReport>),
     /// What the sender needs of the removal of compacted versions.
     Pin(super::PinNotice),
+    /// How large the store may become on the sender. It is sent from cluster version 15 on.
+    Limit(super::StoreLimit),
     /// Asks the receiver to prove that it is current in all its groups, and to send their states.
     SummaryRequest {
         /// A number chosen by the requester.
@@ -291,6 +293,7 @@ impl PeerMessage {
             | PeerMessage::Reach { .. }
             | PeerMessage::Applied { .. }
             | PeerMessage::Pin(_)
+            | PeerMessage::Limit(_)
             | PeerMessage::SummaryRequest { .. }
             | PeerMessage::RecoveryRequest
             | PeerMessage::Hosted(_)

@@ -28,6 +28,7 @@ mod outbox;
 mod pin;
 mod reader;
 mod renewal;
+mod store_limit;
 mod watermark;
 
 pub use connection::{Event, PeerConnection};
@@ -42,6 +43,7 @@ pub use message::{
 };
 pub use pin::PinNotice;
 pub use renewal::Renewal;
+pub use store_limit::StoreLimit;
 pub use watermark::Watermark;
 
 #[cfg(test)]

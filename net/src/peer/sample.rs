@@ -294,6 +294,10 @@ impl Sample {
             MessageKind::Reach => {
                 PeerMessage::Reach { members: (0..self.below(5)).map(|_| self.number()).collect() }
             }
+            MessageKind::Limit => {
+                let soon_bytes = (sequence >> 8) as i64;
+                PeerMessage::Limit(super::StoreLimit::new(soon_bytes - (1 << 30), soon_bytes))
+            }
             MessageKind::Applied => PeerMessage::Applied { index: self.entry_id().index },
             MessageKind::RecoveryRequest => PeerMessage::RecoveryRequest,
             MessageKind::Hosted => {

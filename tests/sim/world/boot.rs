@@ -68,9 +68,12 @@ pub(super) fn start(world: &mut World, slot: usize) -> Result<(), Failure> {
         ..ResourcePlan::of_cores(config.cores.into())
     };
     let (mut cores, budget) = (Vec::new(), MemberWide::new(plan));
-    // A quarter of the members have so little free space that they ask for eager sweeps.
+    // A quarter of the members have a short disk, so they suspend runs. So much of it is the garbage of a keyspace
+    // outside the simulation that they also ask for eager sweeps.
     if config.birth_id >> 60 & 3 == 0 {
-        budget.set_pages_free_bytes((config.birth_id >> 56 & 15) << 12);
+        budget.set_pages_free_bytes(200 << 20);
+        let outside = Box::leak(Box::new(budget.disk_share()));
+        outside.free_disk_bytes((1 + (config.birth_id >> 56 & 15)) << 27);
     }
     for (core, (wal, stored_groups)) in (0..).map(CoreId).zip(wals) {
         let config = config.clone().on_core(core);

@@ -10,6 +10,7 @@ use super::Stage;
 use crate::auth::LostAccess;
 use crate::command::properties::{Alarms, properties};
 use crate::engine::changed_ranges::changed_ranges;
+use crate::engine::protection::concerns_keyspaces;
 use crate::engine::{ApplyError, Coordinated, Engine, EventsState, Genesis, Outcome};
 use crate::feature::{Feature, Features};
 use crate::lease::{self, Lease, LeaseChange};
@@ -122,6 +123,10 @@ impl Engine {
                 outcome.alarms_changed = true;
                 self.apply_alarm(*action, *member_id, *alarm)?
             }
+            Command::SpaceAlarm { action, member_id } => {
+                outcome.alarms_changed = true;
+                self.apply_space_alarm(*action, *member_id)?
+            }
             Command::ImportBegin => self.begin_import().map(|()| self.done())?,
             Command::Import { batch } => match self.apply_import(batch, budget)? {
                 Ok(imported) => {
@@ -198,10 +203,15 @@ impl Engine {
                 self.interval.is_end_requested = true;
                 self.done()
             }
+            Command::Protection(protection) => {
+                self.apply_protection(protection, outcome).map(|()| self.done())?
+            }
+            Command::Auth(change) if self.is_forbidden_by_cluster(change) => {
+                self.rejected(Reject::AuthRequired)
+            }
             Command::Auth(change) => {
                 outcome.auth_changed = true;
-                outcome.catalog_changed =
-                    matches!(change, AuthChange::Enable | AuthChange::Disable);
+                outcome.catalog_changed = concerns_keyspaces(change);
                 if let AuthChange::UserChangePassword { name, .. } = change
                     && let Some(user) = self.auth.users().get(*name)
                 {
@@ -225,8 +235,7 @@ impl Engine {
 
     /// Rejects a command that an active alarm forbids. CORRUPT takes precedence over NOSPACE.
     fn alarm_reject(&self, command: &Command<'_>) -> Option<Reject> {
-        let is_up = |wanted: AlarmType| self.alarms.iter().any(|(_, alarm)| *alarm == wanted);
-        if self.alarms.is_empty() {
+        if self.alarms.active.is_empty() {
             return None;
         }
         let takes_space = match properties(command).alarms {
@@ -235,10 +244,10 @@ impl Engine {
             Alarms::Both => true,
             Alarms::BothIfPut(txn) => has_put(txn),
         };
-        if is_up(AlarmType::Corrupt) {
+        if self.alarms.is_up(AlarmType::Corrupt) {
             return Some(Reject::Corrupt);
         }
-        (takes_space && is_up(AlarmType::NoSpace)).then_some(Reject::NoSpace)
+        (takes_space && self.alarms.is_up(AlarmType::NoSpace)).then_some(Reject::NoSpace)
     }
 
     #[inline(always)]
@@ -286,6 +295,7 @@ impl Engine {
             self.trees.compact_mark.min(Position::first_of(self.compact_revision().max(0)));
         self.trees.compact_revision = revision;
         sweep::on_compaction(&mut self.trees);
+        self.resume_runs();
         Response::Compact { revision: self.revision }
     }
 
@@ -359,10 +369,35 @@ impl Engine {
             }
             AlarmAction::Deactivate => system::clear_alarm(store, system, member_id, alarm)?,
         };
-        self.alarms = system::alarms(store, system)?;
+        self.adopt_alarms(touched.then_some((member_id, alarm)))
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn apply_space_alarm(
+        &mut self,
+        action: AlarmAction,
+        member_id: u64,
+    ) -> Result<Response, PageError> {
+        let own = (member_id, AlarmType::NoSpace);
+        match action {
+            AlarmAction::Activate if !self.alarms.active.contains(&own) => {
+                let Trees { store, system, .. } = &mut self.trees;
+                system::raise_transient_alarm(store, system, member_id)?;
+                self.adopt_alarms(Some(own))
+            }
+            AlarmAction::Deactivate if self.alarms.transient.contains(&member_id) => {
+                self.apply_alarm(action, member_id, AlarmType::NoSpace)
+            }
+            _ => Ok(Response::Alarm { revision: self.revision, touched: None }),
+        }
+    }
+
+    /// Call this after a record of an alarm may have changed.
+    fn adopt_alarms(&mut self, touched: Option<(u64, AlarmType)>) -> Result<Response, PageError> {
+        self.alarms = system::alarms(&self.trees.store, &self.trees.system)?;
         self.trees.packing.is_sweep_thorough &= self.is_full();
         self.adopt_run_rule();
-        let touched = touched.then_some((member_id, alarm));
         Ok(Response::Alarm { revision: self.revision, touched })
     }
 
@@ -393,8 +428,10 @@ impl Engine {
     #[inline(never)]
     fn apply_member(&mut self, command: &Command<'_>) -> Result<Response, PageError> {
         let Trees { store, system, .. } = &mut self.trees;
+        let mut is_new = false;
         let outcome = match command {
             Command::MembersBootstrap { initial_members } => {
+                is_new = members::members(store, system)?.is_empty();
                 members::bootstrap(store, system, initial_members)?
             }
             Command::MembersReset(member) => members::reset(store, system, member)?,
@@ -412,6 +449,9 @@ impl Engine {
             }
             other => unreachable!("{other:?} does not change members"),
         };
+        if is_new && outcome.is_ok() {
+            self.protect_new_cluster()?;
+        }
         Ok(match outcome {
             Ok(()) => self.done(),
             Err(reject) => self.rejected(reject),

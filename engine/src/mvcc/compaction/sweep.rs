@@ -41,14 +41,20 @@ pub(crate) fn begin_if_due(trees: &mut Trees, is_full: bool) {
 
 fn begin(trees: &mut Trees, percent: u8) {
     (trees.packing.sweep_from, trees.packing.unswept_bytes) = (Some(0), 0);
-    trees.sweeps.percent = percent;
+    (trees.sweeps.percent, trees.sweeps.is_uneven) = (percent, false);
 }
 
-/// Begins a sweep with this threshold, or takes the one in progress back to the first address, unless the
-/// last threshold was no higher.
-pub(crate) fn tighten(trees: &mut Trees, percent: i64) {
-    if (0..trees.sweeps.percent.into()).contains(&percent) {
-        begin(trees, percent as u8);
+/// Lowers the threshold, unless the last one was no higher. A sweep in progress goes on from where it is if it
+/// `may_continue`. Otherwise a sweep begins at the first address.
+pub(crate) fn tighten(trees: &mut Trees, percent: i64, may_continue: bool) {
+    if !(0..trees.sweeps.percent.into()).contains(&percent) {
+        return;
+    }
+    match trees.packing.sweep_from {
+        Some(1..) if may_continue => {
+            (trees.sweeps.percent, trees.sweeps.is_uneven) = (percent as u8, true);
+        }
+        _ => begin(trees, percent as u8),
     }
 }
 
@@ -100,6 +106,10 @@ pub(crate) fn advance(trees: &mut Trees, address: u64) {
         None => packing.purge_from = next,
     }
     packing.is_sweep_thorough &= next.is_some();
+    if next.is_none() && std::mem::take(&mut trees.sweeps.is_uneven) {
+        // Its first windows may have kept more garbage, so a member that still lacks space can ask for another.
+        trees.sweeps.percent = SWEEP_LAZY_PERCENT;
+    }
     end_hurry_if_done(trees);
 }
 

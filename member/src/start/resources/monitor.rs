@@ -57,12 +57,15 @@ pub(crate) fn start(
     let start_bytes = heap_bytes();
     let (mut disks, logger) = (Disk::all_of(data_directory, &wal_base), plan.logger.clone());
     let data_directory = data_directory.to_owned();
-    budget.set_pages_free_bytes(super::space_of(&data_directory).1);
-    let review_disks = move |budget: &MemberWide| {
-        budget.set_free_bytes(super::space_of(&wal_base).1);
-        budget.set_pages_free_bytes(super::space_of(&data_directory).1);
-        disks.iter_mut().for_each(|disk| disk.review(&logger));
+    let measured = budget.clone();
+    measured.set_pages_free_bytes(super::space_of(&data_directory).1);
+    // Writers can take much of a short disk within a round.
+    let on_sample = move || {
+        on_sample();
+        measured.set_free_bytes(super::space_of(&wal_base).1);
+        measured.set_pages_free_bytes(super::space_of(&data_directory).1);
     };
+    let review_disks = move || disks.iter_mut().for_each(|disk| disk.review(&logger));
     let thread = std::thread::Builder::new().name("monitor".to_owned());
     let run = move || run(&budget, budget_bytes, start_bytes, allocator, on_sample, review_disks);
     thread.spawn(run).map(drop)
@@ -74,7 +77,7 @@ fn run(
     start_bytes: Option<u64>,
     allocator: Allocator,
     on_sample: impl Fn(),
-    mut review_disks: impl FnMut(&MemberWide),
+    mut review_disks: impl FnMut(),
 ) {
     let mut trims = Trims::new(budget_bytes);
     let measure = || {
@@ -104,7 +107,7 @@ fn run(
         if trims.is_due(excess_bytes()) {
             trim(&mut trims);
         }
-        review_disks(budget);
+        review_disks();
     }
 }
 

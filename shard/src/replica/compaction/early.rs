@@ -1,7 +1,8 @@
-//! Compacts the oldest history before its retention has passed, when the store is just short of its quota.
+//! Compacts the oldest history before its retention has passed, when the store has little room left.
 //!
 //! Invariants:
 //! - It acts only where automatic compaction is on, and only if dropping history frees notable space.
+//! - Every member weighs the history, and only the leader compacts it.
 //! - A round drops the older half of the revisions at most.
 //! - It spares what pins and watches need, if the history before that frees notable space.
 //!
@@ -11,19 +12,17 @@ use engine::engine::HistoryWeight;
 use engine::mvcc::budget::WorkBudget;
 use serde_json::json;
 
+use super::PAUSED;
 use super::planner::Planner;
-use super::{PAUSED, unfinished};
+use crate::config::AutoCompaction;
 use crate::effect::Effects;
 use crate::log_limiter::LogLimiter;
 use crate::metrics::Scalar;
-use crate::replica::disk::ladder::{
-    EARLY_NOTABLE_SHARE, EARLY_WANTED_SHARE, needs_early_compaction,
-};
 use crate::replica::state::context::Context;
 use crate::replica::state::jobs::Job;
 use crate::replica::write::propose::Proposals;
 
-/// The delay before the next attempt, if one has found too little history or its proposal had no effect.
+/// The delay before the next attempt, if a proposal has had no effect.
 const REPEAT_US: u64 = 250_000;
 
 #[derive(Debug, Default)]
@@ -37,73 +36,58 @@ pub(super) struct EarlyCompaction {
     log_limiter: LogLimiter,
 }
 
+/// Whether history gives way to writes.
+pub(in crate::replica) fn is_enabled(cx: &Context) -> bool {
+    cx.config.storage.auto_compaction != AutoCompaction::Off && !cx.engine.is_standby()
+}
+
 impl EarlyCompaction {
-    /// `needed` is the oldest revision that a pin or a watch needs.
-    #[inline]
+    /// Returns whether history is being dropped, or may be. `needed` is the oldest revision that a pin or a watch
+    /// needs. No compaction may be in progress.
     pub fn run(
         &mut self,
         cx: &mut Context,
         proposals: &mut Proposals,
         needed: Option<i64>,
         fx: &mut Effects,
-    ) {
-        if needs_early_compaction(&cx.config, &cx.engine)
-            && unfinished(&cx.engine).is_none()
-            && !cx.engine.is_standby()
-        {
-            self.advance(cx, proposals, needed, fx);
-        }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn advance(
-        &mut self,
-        cx: &mut Context,
-        proposals: &mut Proposals,
-        needed: Option<i64>,
-        fx: &mut Effects,
-    ) {
-        let (engine, quota) =
-            (&cx.engine, cx.config.storage.quota_bytes().expect("it is nearly reached"));
+    ) -> bool {
+        let engine = &cx.engine;
+        let sizes = cx.room.history_to_drop(engine).filter(|_| is_enabled(cx));
+        let Some((least_bytes, wanted_bytes)) = sizes else { return false };
         if !self.weight.begins_at(engine.compact_revision()) {
             (self.weight, self.notable_revision) = (engine.empty_history_weight(), None);
             // The last proposal has had its effect.
             self.planner = Planner::default();
         }
-        if !self.planner.is_due(cx, fx) {
-            return;
+        self.notable_revision.take_if(|_| self.weight.size_bytes() < least_bytes);
+        let may_propose = cx.is_settled_leader() && !proposals.throttle.holds_jobs();
+        if self.notable_revision.is_some() && !may_propose || !self.planner.is_due(cx, fx) {
+            return true;
         }
         // The space may all be in the newer half, which several rounds then reach. None reaches the last revision.
         let half = engine.compact_revision().max(0).midpoint(engine.revision());
         let last = engine.revision() - 1;
-        let share =
-            if self.notable_revision.is_some() { EARLY_WANTED_SHARE } else { EARLY_NOTABLE_SHARE };
+        let size_bytes = if self.notable_revision.is_some() { wanted_bytes } else { least_bytes };
         let units = Job::Planning.slice(&cx.step);
         let mut budget = WorkBudget::new(units);
-        let weigh = || engine.weigh_history(&mut self.weight, (last, quota / share), &mut budget);
+        let weigh = || engine.weigh_history(&mut self.weight, (last, size_bytes), &mut budget);
         let weighed = engine.store().pager().without_blocking(weigh);
         cx.step.on_job(Job::Planning, units - budget.units_left());
         match (weighed, self.notable_revision) {
             (Err(error), _) => self.planner.wait_for(cx, &error, PAUSED, fx),
             (Ok(false), _) => cx.step.run_again(),
-            (Ok(true), None) if quota / EARLY_NOTABLE_SHARE <= self.weight.size_bytes() => {
+            (Ok(true), None) if least_bytes <= self.weight.size_bytes() => {
                 self.notable_revision = Some(self.weight.revision());
                 cx.step.run_again();
             }
-            (Ok(true), None) => self.planner.pause(cx, REPEAT_US, fx),
+            (Ok(true), None) => return false,
             (Ok(true), Some(notable)) => {
                 let spared = needed.filter(|needed| notable <= *needed).unwrap_or(i64::MAX);
-                self.propose(
-                    cx,
-                    proposals,
-                    self.weight.revision().min(spared).min(half),
-                    quota,
-                    fx,
-                );
+                self.propose(cx, proposals, self.weight.revision().min(spared).min(half), fx);
                 self.planner.pause(cx, REPEAT_US, fx);
             }
         }
+        true
     }
 
     fn propose(
@@ -111,7 +95,6 @@ impl EarlyCompaction {
         cx: &mut Context,
         proposals: &mut Proposals,
         revision: i64,
-        quota: u64,
         fx: &mut Effects,
     ) {
         proposals.propose_compaction(cx, revision);
@@ -122,11 +105,12 @@ impl EarlyCompaction {
         let mut fields = vec![
             ("revision", json!(revision)),
             ("current-revision", json!(cx.engine.revision())),
-            ("quota-size-bytes", json!(quota)),
+            ("quota-size-bytes", json!(cx.config.storage.quota_bytes())),
         ];
         if self.log_limiter.admit(cx.step.now_us(), &mut fields) {
-            let message = "the store is near its quota, so the oldest history is compacted before its \
-                           retention has passed; raise the quota, or shorten the retention";
+            let message = "the store is near its quota or a member's disk is nearly full, so the oldest \
+                           history is compacted before its retention has passed; add space, or shorten \
+                           the retention";
             fx.warn(message, fields);
         }
     }

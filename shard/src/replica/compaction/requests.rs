@@ -1,5 +1,5 @@
 //! Asks the group, through its log, for what this member needs of a compaction: a sweep that leaves less
-//! garbage, or full speed. Each member asks for itself, because quotas, disks and clients differ.
+//! garbage, no skipped pages, or full speed. Each member asks for itself, because quotas, disks and clients differ.
 //!
 //! Invariant: a request follows from the present state, so one that is lost is made again, and none is
 //! made twice once it is applied.
@@ -9,7 +9,6 @@
 use api::Command;
 use serde_json::json;
 
-use crate::cross_core::GarbageShare;
 use crate::effect::Effects;
 use crate::log_limiter::LogLimiter;
 use crate::replica::disk::ladder::garbage_target_bytes;
@@ -18,11 +17,17 @@ use crate::replica::write::propose::Proposals;
 
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    /// Present from the first review on.
-    garbage: Option<GarbageShare>,
     /// What this member needs may have changed since it last looked.
     is_review_due: bool,
     log_limiter: LogLimiter,
+}
+
+/// The request for a sweep, if the garbage takes too much of the room, or of this group's part of the disk.
+pub(super) fn sweep(cx: &mut Context) -> Option<Command<'static>> {
+    let garbage_bytes = cx.engine.judged_garbage_bytes();
+    let left_bytes =
+        cx.disk.share.free_disk_bytes(garbage_bytes).min(cx.room.left_bytes(&cx.engine));
+    cx.engine.tighten_command(garbage_target_bytes(garbage_bytes, left_bytes)?)
 }
 
 impl Requests {
@@ -36,19 +41,6 @@ impl Requests {
         self.is_review_due
     }
 
-    /// The request for a sweep, if the garbage takes too much of what the quota or the disk has left.
-    pub fn sweep(&mut self, cx: &Context) -> Option<Command<'static>> {
-        let garbage_bytes = cx.engine.judged_garbage_bytes();
-        let of_quota = cx
-            .config
-            .storage
-            .quota_bytes()
-            .map_or(u64::MAX, |quota| quota.saturating_sub(cx.engine.in_use_size_bytes()));
-        let share = self.garbage.get_or_insert_with(|| cx.memory.shared.member.garbage_share());
-        let left_bytes = of_quota.min(share.free_disk_bytes(garbage_bytes));
-        cx.engine.tighten_command(garbage_target_bytes(garbage_bytes, left_bytes)?)
-    }
-
     /// Proposes one request. `is_awaited` says that this member waits for the compaction to end. A leader
     /// needs no entry for that.
     #[inline(never)]
@@ -59,9 +51,10 @@ impl Requests {
         is_awaited: bool,
         fx: &mut Effects,
     ) {
-        let sweep = self.sweep(cx);
+        let sweep = sweep(cx);
+        let no_runs = cx.engine.suspend_runs_command().filter(|_| cx.room.is_disk_short());
         let hurry = cx.engine.hurry_command().filter(|_| is_awaited && !cx.is_leader());
-        let Some(command) = sweep.as_ref().or(hurry.as_ref()) else {
+        let Some(command) = sweep.as_ref().or(no_runs.as_ref()).or(hurry.as_ref()) else {
             self.is_review_due = false;
             return;
         };

@@ -74,8 +74,8 @@ impl Reason {
 /// long as it needs one. Of several wishes in a step, the last in this list counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Wish {
-    /// A sweep of a full store has reached its limit of changed pages.
-    SweepFullStore,
+    /// Writes or a sweep wait for freed pages, which can be used or released only after two checkpoints.
+    FreeSpace,
     /// A shared WAL cannot release a segment, because this group's entries in it have left memory.
     ReleaseWal,
     /// A member is to be added, and the leader has no checkpoint to send it.
@@ -176,7 +176,7 @@ fn grant(wish: Wish, facts: &Facts) -> Option<Reason> {
         // A damaged store applies nothing, so its pending task and its checkpoint may never end.
         Wish::Reseed => Some(Reason::Member),
         _ if facts.is_task_pending || facts.is_under_way => None,
-        Wish::SweepFullStore => (!facts.is_full).then_some(Reason::FreedSpace),
+        Wish::FreeSpace => (!facts.is_full).then_some(Reason::FreedSpace),
         Wish::ReleaseWal => Some(Reason::Wal),
         Wish::SeedNewMember | Wish::SeedLaggingMember | Wish::ForceCluster => Some(Reason::Member),
     }

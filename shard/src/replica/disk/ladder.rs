@@ -1,57 +1,43 @@
-//! What a member does as its quota or its disk fills, in the order in which it happens. Each rung costs more
+//! What a member does as a store's room (`room.rs`) runs out, in the order in which it happens. Each rung costs more
 //! than the one before, and stays in force on the later ones. A *sweep* rewrites pages to remove compacted
 //! versions, which are their *garbage*. The *space reserve* is a file of up to 320 MiB that is set aside for a full disk.
-//!
-//! **As the quota fills.** The *headroom* is the last tenth of the quota; see [`reaches_headroom`]. The sizes
-//! in the last column are for a quota of 2 GiB.
+//! The *headroom* is the last tenth of the lowest limit. The sizes are for a quota of 2 GiB.
 //!
 //! | rung | what happens | where | begins at |
 //! |---|---|---|---|
-//! | 1 | Sweeps leave less garbage, and take more disk writes. | `compaction/requests.rs` | Garbage takes over half of what is left ([`garbage_target_bytes`]). |
-//! | 2 | Compaction runs at full speed. | `compaction/pace.rs` | 1,683 MiB ([`is_early_compaction_near`]) |
-//! | 3 | With automatic compaction, the oldest history goes before its retention has passed. | `compaction/early.rs` | 1,811 MiB ([`needs_early_compaction`]) |
-//! | 4 | Backups no longer hold compaction back, and may fail. | `compaction/pins.rs` | 1,843 MiB ([`is_space_short`]) |
-//! | 5 | Appends are refused, so that a queue's consumers have the rest. | `write/backlog.rs` | 1,946 MiB ([`pauses_appends`]) |
-//! | 6 | With automatic compaction, a queue's consumers are asked to repeat their results until it has freed space. | `write/backlog.rs` | 2,022 MiB ([`slows_finishing`]) |
-//! | 7 | The store is *full*. | below | 2,048 MiB ([`is_exceeded`]) |
+//! | 1 | Sweeps leave less garbage, and take more disk writes. | `compaction/requests.rs` | Garbage takes over half of the room ([`garbage_target_bytes`]). |
+//! | 2 | Disk space is no longer spent on speed: WAL segments are small and none is spare, each gets a checkpoint, and no free page is skipped. | `wal/segments`, `due.rs`, `compaction/requests.rs` | Less than 256 MiB of the disk is free ([`Room::is_disk_short`]). |
+//! | 3 | Compaction runs at full speed, and the other members learn the limit. A disk gets all free pages back. | `compaction/pace.rs`, `replica/freeing.rs` | 1,715 MiB ([`Room::is_short`]) |
+//! | 4 | With automatic compaction, the oldest history goes before its retention has passed. | `compaction/early.rs` | 1,843 MiB ([`Room::history_to_drop`]) |
+//! | 5 | Backups no longer hold compaction back, and may fail. Appends wait, and are refused once nothing more can be freed. | `compaction/pins.rs`, `write/waiting.rs` | 1,946 MiB ([`Room::is_scarce`], [`Room::kept_from_appends`]) |
+//! | 6 | Writes that add data wait while space is being freed. For a disk, sweeps wait too, and checkpoints follow each other. | `write/waiting.rs`, `replica/freeing.rs` | 2,048 MiB ([`Room::fits`]) |
+//! | 7 | The store is *full*: NOSPACE is raised, and those writes are refused. Sweeps are thorough, a checkpoint begins once a second, and all free pages return. | `write/quota.rs`, `due.rs` | The quota is reached and nothing more can be freed, or a write takes a piece of the reserve. |
+//! | 8 | A compaction also drops the watch events of its own revision, which are usually kept. | `compaction/kept_events.rs` | It has not freed enough ([`Room::excess_bytes`]). |
+//! | 9 | Deletions are refused until the next compaction. | `write/quota.rs` | They have used their part of the reserve ([`have_deletions_used_reserve`]). |
+//! | 10 | Page writes and WAL segments wait for space. | `pages/space_reserve.rs` | Only the reserve's last 4 MiB are left, which let the member restart. |
 //!
-//! Without automatic compaction, rungs 3 and 6 do not exist, and rung 2 begins with rung 4.
-//!
-//! **As the disk fills.**
-//!
-//! | rung | what happens | where | begins when |
-//! |---|---|---|---|
-//! | 1 | Sweeps leave less garbage, as above. | `compaction/requests.rs` | Garbage takes over half of the free space. |
-//! | 2 | WAL segments become small, each segment's worth of writes gets a checkpoint, and compaction runs at full speed. | `wal/segments`, `due.rs` | Less than 256 MiB is free for each WAL. |
-//! | 3 | The member gives up its space reserve piece by piece, and the store is *full*. | `pages/space_reserve.rs` | A write finds no space. |
-//!
-//! **Once the store is full,** for either reason:
-//!
-//! | rung | what happens | where |
-//! |---|---|---|
-//! | 1 | NOSPACE is raised, and writes that add data are refused. Root may still add a few users and permissions, which emptying the store may need. | `write/quota.rs` |
-//! | 2 | Sweeps are thorough, a checkpoint begins once a second, and all free pages return to the file system. | `due.rs`, `checkpoint/space.rs` |
-//! | 3 | If a compaction has not freed enough, it also drops the watch events of its own revision, which are usually kept. | `compaction/kept_events.rs` |
-//! | 4 | On a full disk, deletions are refused until the next compaction, once they have used their part of the reserve ([`have_deletions_used_reserve`]). | `write/quota.rs` |
-//! | 5 | When only the reserve's last 4 MiB are left, page writes and WAL segments wait for space. Those 4 MiB let the member restart. | `pages/space_reserve.rs` |
-//!
-//! The store stays full until space is freed and the operator disarms the alarm (docs/disks.md).
+//! The alarm ends once the reserve is whole and the headroom is free ([`Room::is_headroom_free`]).
 //!
 //! Source: docs/design/storage.md.
 
 use api::AlarmType;
 use engine::engine::Engine;
 use engine::page::map::PAGE_SIZE_BYTES;
+use engine::wal::limits::SEGMENT_SIZE_BYTES;
+use net::peer::StoreLimit;
 
-use crate::config::{AutoCompaction, Config};
+use super::room::{RETURNING_BYTES_MIN, Room, signed};
+use crate::resource_plan::DISK_MARGIN_BYTES;
 
+/// A disk is short below the free space for which the driver grants a WAL a large segment.
+pub(crate) const DISK_SHORT_BYTES: i64 = 4 * SEGMENT_SIZE_BYTES as i64;
 /// The headroom holds at least this many of the largest requests.
-const HEADROOM_REQUESTS_MIN: u64 = 4;
-/// An early compaction tries to free 1/16 of the quota.
-pub(crate) const EARLY_WANTED_SHARE: u64 = 16;
+const HEADROOM_REQUESTS_MIN: i64 = 4;
+/// An early compaction tries to free 1/16 of the limit.
+const EARLY_WANTED_SHARE: i64 = 16;
 /// It is skipped if it would free less than 1/64.
-pub(crate) const EARLY_NOTABLE_SHARE: u64 = 64;
-/// Garbage may take half of the space that is left.
+const EARLY_NOTABLE_SHARE: i64 = 64;
+/// Garbage may take half of the room.
 const GARBAGE_ALLOWED_SHARE: u64 = 2;
 /// A requested sweep brings it down to a quarter, so that the next request is not due at once.
 const GARBAGE_WANTED_SHARE: u64 = 4;
@@ -65,75 +51,121 @@ pub(crate) fn garbage_target_bytes(garbage_bytes: u64, left_bytes: u64) -> Optio
         .then_some(left_bytes / GARBAGE_WANTED_SHARE)
 }
 
-/// Whether an early compaction is needed once the store has grown by what one would free. From then on, the
-/// leader should know which revisions this member's watches need.
-pub(crate) fn is_early_compaction_near(config: &Config, engine: &Engine) -> bool {
-    needs_early_compaction_after(config, engine, |quota| quota / EARLY_WANTED_SHARE)
-}
+impl Room {
+    /// The size of which the rungs are fractions. Any limit but the quota counts as 1,280 MiB at most, so that a
+    /// large store keeps its history and its producers until its disk is short.
+    #[inline]
+    fn scale_of(&self, limit: StoreLimit) -> i64 {
+        match limit.soon_bytes < self.quota_bytes {
+            true => limit.soon_bytes.clamp(0, 5 * DISK_SHORT_BYTES),
+            false => self.quota_bytes,
+        }
+    }
 
-/// Early compaction starts 1/64 of the quota before members stop protecting their backups' revisions, so that
-/// the leader can still spare those revisions.
-#[inline]
-pub(crate) fn needs_early_compaction(config: &Config, engine: &Engine) -> bool {
-    needs_early_compaction_after(config, engine, |_| 0)
-}
+    /// A tenth of a limit, or four of the largest requests if that is more, but at most half of it.
+    pub(super) fn headroom_of(&self, limit: StoreLimit) -> i64 {
+        let scale = self.scale_of(limit);
+        (HEADROOM_REQUESTS_MIN * self.request_bytes).clamp(scale / 10, scale / 2)
+    }
 
-#[inline]
-fn needs_early_compaction_after(config: &Config, engine: &Engine, growth: fn(u64) -> u64) -> bool {
-    let is_near =
-        |quota| reaches_headroom(config, engine, quota / EARLY_NOTABLE_SHARE + growth(quota));
-    config.storage.auto_compaction != AutoCompaction::Off
-        && config.storage.quota_bytes().is_some_and(is_near)
-}
+    /// The room that garbage can have.
+    pub fn left_bytes(&self, engine: &Engine) -> u64 {
+        self.left_of(self.lowest.soon_bytes, engine).max(0) as u64
+    }
 
-/// Whether NOSPACE is raised, or so near that compacted versions must go at once.
-pub(crate) fn is_space_short(config: &Config, engine: &Engine) -> bool {
-    reaches_headroom(config, engine, 0) || has_any_alarm(engine)
-}
+    /// Whether this member's disk has too little free space to spend any on speed.
+    pub fn is_disk_short(&self) -> bool {
+        self.is_disk_short
+    }
 
-/// Whether `growth_bytes` more would reach the headroom, which background work leaves to clients.
-pub(crate) fn reaches_headroom(config: &Config, engine: &Engine, growth_bytes: u64) -> bool {
-    is_exceeded(config, engine, headroom_bytes(config) + growth_bytes)
-}
+    /// Whether the store reaches the headroom once it has grown by what an early compaction would free. From then
+    /// on, the leader should know the members' limits, and which revisions their watches need.
+    #[inline]
+    pub fn is_short(&self, engine: &Engine) -> bool {
+        self.is_near(self.lowest, self.headroom_bytes, engine)
+    }
 
-/// Whether a write would reach the last half of the headroom. Early compaction has the first half in which to
-/// catch up, so that history alone stops no producer.
-#[inline]
-pub(crate) fn pauses_appends(config: &Config, engine: &Engine, cost_bytes: u64) -> bool {
-    is_exceeded(config, engine, headroom_bytes(config) / 2 + cost_bytes)
-}
+    /// Whether `limit` alone would make the room short.
+    pub fn is_short_of(&self, limit: StoreLimit, engine: &Engine) -> bool {
+        self.is_near(limit, self.headroom_of(limit), engine)
+    }
 
-/// Whether a write would reach the last eighth of the headroom, which is left for claims and sessions.
-pub(crate) fn slows_finishing(config: &Config, engine: &Engine, cost_bytes: u64) -> bool {
-    is_exceeded(config, engine, headroom_bytes(config) / 8 + cost_bytes)
-}
+    #[inline]
+    fn is_near(&self, limit: StoreLimit, headroom_bytes: i64, engine: &Engine) -> bool {
+        let lead_bytes = self.scale_of(limit) / EARLY_WANTED_SHARE;
+        self.left_of(limit.now_bytes, engine) <= headroom_bytes + lead_bytes
+    }
 
-/// A tenth of the quota, or four of the largest requests if that is more, but at most half of the quota.
-#[inline]
-fn headroom_bytes(config: &Config) -> u64 {
-    let requests_bytes = HEADROOM_REQUESTS_MIN * config.clients.max_request_bytes as u64;
-    config.storage.quota_bytes().map_or(0, |quota| requests_bytes.clamp(quota / 10, quota / 2))
-}
+    /// Whether this member's disk should get all free pages back.
+    pub fn wants_free_pages(&self, engine: &Engine) -> bool {
+        self.is_short_of(self.disk, engine)
+    }
 
-/// Whether a write of `cost_bytes` would reach the quota.
-#[inline]
-pub(crate) fn is_exceeded(config: &Config, engine: &Engine, cost_bytes: u64) -> bool {
-    let in_use = engine.in_use_size_bytes();
-    config.storage.quota_bytes().is_some_and(|quota| quota <= in_use.saturating_add(cost_bytes))
+    /// In the headroom, the least history that is worth dropping, and how much a round should drop.
+    ///
+    /// The history must make the room. Writes take a store only a little past its limit, at most by a disk's margin.
+    /// If it is further beyond, as when other files have filled the disk, the history must cover the rest.
+    pub fn history_to_drop(&self, engine: &Engine) -> Option<(u64, u64)> {
+        let (scale, limit_bytes) = (self.scale_of(self.lowest), self.lowest.soon_bytes);
+        let beyond_bytes = signed(engine.in_use_size_bytes()) - limit_bytes;
+        let lacking_bytes =
+            beyond_bytes.min(2 * RETURNING_BYTES_MIN).max(beyond_bytes - signed(DISK_MARGIN_BYTES));
+        let least_bytes = lacking_bytes.max(scale / EARLY_NOTABLE_SHARE).max(1);
+        (self.left_of(limit_bytes, engine) <= self.headroom_bytes)
+            .then(|| (least_bytes as u64, least_bytes.max(scale / EARLY_WANTED_SHARE) as u64))
+    }
+
+    /// The room that an append must leave: the last half of the headroom, so that a queue's consumers can empty it.
+    #[inline]
+    pub fn kept_from_appends(&self) -> u64 {
+        self.headroom_bytes as u64 / 2
+    }
+
+    /// Whether NOSPACE is raised, or so near that compacted versions must go at once. Early compaction has the
+    /// first half of the headroom in which to spare what backups need.
+    pub fn is_scarce(&self, engine: &Engine) -> bool {
+        self.left_bytes(engine) <= self.kept_from_appends() || has_any_alarm(engine)
+    }
+
+    /// Whether a write on any member may be waiting for this member's disk to get pages back.
+    pub fn is_disk_awaited(&self, engine: &Engine) -> bool {
+        let needed_bytes = self.headroom_of(self.disk) / 2 + self.request_bytes;
+        self.left_of(self.disk.now_bytes, engine) <= needed_bytes
+    }
+
+    /// Whether a disk has no room for a sweep until pages have returned. A sweep writes its pages before it frees any.
+    pub fn awaits_pages(&self, engine: &Engine) -> bool {
+        let StoreLimit { now_bytes, soon_bytes } = self.lowest;
+        !self.fits(engine, 0) && 2 * RETURNING_BYTES_MIN <= soon_bytes - now_bytes
+    }
+
+    /// Whether even a small write would be refused, and would raise the alarm.
+    pub fn is_full(&self, engine: &Engine) -> bool {
+        self.is_disk_full
+            || self.exceeds_quota(engine, PAGE_SIZE_BYTES as u64) && !self.is_freeing()
+    }
+
+    /// Whether this member's reserve is whole, and the headroom of its own limit is free.
+    pub fn is_headroom_free(&self, engine: &Engine) -> bool {
+        let needed_bytes = signed(engine.in_use_size_bytes()) + self.headroom_of(self.own());
+        !self.is_disk_full && needed_bytes < self.own().soon_bytes
+    }
+
+    /// The space that must be freed for the quota to accept a small write. If that fits already, this is the space
+    /// for the largest request, or else for the headroom. It is `None` if that is free too.
+    pub fn excess_bytes(&self, engine: &Engine) -> Option<u64> {
+        let quota = StoreLimit::new(self.quota_bytes, self.quota_bytes);
+        let request_bytes = self.request_bytes.min(self.quota_bytes / 2);
+        let left_bytes = self.quota_bytes - signed(engine.in_use_size_bytes());
+        let costs = [PAGE_SIZE_BYTES as i64, request_bytes, self.headroom_of(quota)];
+        costs.into_iter().find_map(|cost| Some(u64::try_from(cost - left_bytes).ok()? + 1))
+    }
 }
 
 /// Whether any member has raised NOSPACE.
 #[inline]
 pub(crate) fn has_any_alarm(engine: &Engine) -> bool {
     engine.alarms().iter().any(|(_, alarm)| *alarm == AlarmType::NoSpace)
-}
-
-/// The space that must be freed for the quota to accept a small write. If a small write already fits, this is
-/// the space for the largest request instead. It is `None` if that fits too.
-pub(crate) fn excess_bytes(config: &Config, engine: &Engine) -> Option<u64> {
-    let (quota, in_use) = (config.storage.quota_bytes()?, engine.in_use_size_bytes());
-    let costs = [PAGE_SIZE_BYTES as u64, (config.clients.max_request_bytes as u64).min(quota / 2)];
-    costs.into_iter().find_map(|cost| Some((in_use + cost).checked_sub(quota)? + 1))
 }
 
 /// Whether the store has grown too much, by `grown_bytes`, since the disk became full. A deleted key takes

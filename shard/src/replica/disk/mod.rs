@@ -8,7 +8,8 @@
 //! | Why did this checkpoint begin? | `due.rs` |
 //! | How fast are its pages written, and how much may writers add meanwhile? | `pace.rs` |
 //! | Is the disk keeping up, limiting, behind or stuck? | `condition.rs` |
-//! | What happens next as the disk or the quota fills? | `ladder.rs` |
+//! | How much can the store still grow, on every member? | `room.rs` and `notices.rs` |
+//! | What happens next as that room runs out? | `ladder.rs` |
 //! | Is a long interval worth its memory, and how large may it get? | `long_interval.rs` |
 //! | What is measured, reported to Raft and logged? | `queue.rs` and `monitor.rs` |
 //!
@@ -21,5 +22,7 @@ pub(super) mod due;
 pub(super) mod ladder;
 pub(super) mod long_interval;
 pub(super) mod monitor;
+mod notices;
 pub(super) mod pace;
 pub(super) mod queue;
+pub(super) mod room;

@@ -11,10 +11,11 @@ use serde_json::json;
 
 use super::condition::{Condition, Measurements};
 use super::long_interval::Load;
+use super::notices::Notices;
 use super::queue::PageQueue;
 use crate::call::DiskStall;
 use crate::config::Config;
-use crate::cross_core::MemberWide;
+use crate::cross_core::{DiskShare, MemberWide};
 use crate::effect::Effects;
 use crate::log_fields::{duration, hex_id};
 use crate::wal::GroupWal;
@@ -43,6 +44,8 @@ pub(crate) struct PageWork {
 pub(crate) struct DiskMonitor {
     member: MemberWide,
     pub pages: PageQueue,
+    pub share: DiskShare,
+    pub notices: Notices,
     has_slow_follower: bool,
     /// When the current period for a warning ends.
     period_end_us: u64,
@@ -65,8 +68,10 @@ pub(crate) struct DiskMonitor {
 impl DiskMonitor {
     pub fn new(member: MemberWide) -> DiskMonitor {
         DiskMonitor {
+            share: member.disk_share(),
             member,
             pages: PageQueue::default(),
+            notices: Notices::default(),
             has_slow_follower: false,
             period_end_us: 0,
             period_wait_us: 0,

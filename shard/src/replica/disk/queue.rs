@@ -41,6 +41,8 @@ pub(crate) struct PageQueue {
     /// The totals of all pieces, with the open one.
     pages: u64,
     weight: u64,
+    /// The pages of all writes so far.
+    written_pages: u64,
     /// When the disk began the oldest piece.
     moved_us: u64,
     /// The time that the last [`AVERAGED_REQUESTS`] short requests took.
@@ -65,6 +67,10 @@ impl PageQueue {
 
     pub fn is_full(&self) -> bool {
         QUEUED_PAGES_MAX <= self.pages
+    }
+
+    pub fn written_pages(&self) -> u64 {
+        self.written_pages
     }
 
     /// The sum of the unfinished writes' weights.
@@ -106,7 +112,7 @@ impl PageQueue {
         self.open.requests = (self.open.requests + requests).max(1);
         (self.open.pages, self.open.weight) = (self.open.pages + pages, self.open.weight + weight);
         (self.pages, self.weight) = (self.pages + pages, self.weight + weight);
-        self.end = first + pages;
+        (self.end, self.written_pages) = (first + pages, self.written_pages + pages);
         fx.push(Effect::PageWrite { first, bytes: write.bytes });
     }
 

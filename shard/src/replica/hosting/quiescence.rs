@@ -61,6 +61,7 @@ impl Quiescence {
                 | PeerMessage::Hosted(_)
                 | PeerMessage::Watermark(_)
                 | PeerMessage::Pin(_)
+                | PeerMessage::Limit(_)
                 | PeerMessage::Checkpoint { .. }
                 | PeerMessage::CommitNoticeMode { .. } => return,
                 // Only a leader's heartbeats let a follower quiesce again, and these bring none.

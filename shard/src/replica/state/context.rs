@@ -32,6 +32,7 @@ use crate::memory::Pool;
 use crate::replica::disk::due::Wish;
 use crate::replica::disk::long_interval::{Extension, Load};
 use crate::replica::disk::monitor::DiskMonitor;
+use crate::replica::disk::room::Room;
 use crate::replica::repair::Repair;
 use crate::summary::Summary;
 
@@ -85,6 +86,7 @@ pub(crate) struct Context {
     pub store: StoreState,
     pub repair: Repair,
     pub disk: DiskMonitor,
+    pub room: Room,
     pub lag: Lag,
     pub grants: Grants,
     pub counters: PendingCounters,
@@ -116,6 +118,7 @@ impl Context {
             summary: Summary::new(&config),
             share: shared.member.join(&config),
             memory: Memory::new(shared, &config),
+            room: Room::new(&config),
             config: ReplicaConfig(config),
             step: Step::new(now_us),
             recovered_index: raft.status().last.index.0,
@@ -145,6 +148,11 @@ impl Context {
     #[inline]
     pub fn lone(&self) -> &LoneMember {
         self.memory.shared.member.lone()
+    }
+
+    /// The size of the space reserve when it is whole.
+    pub fn reserve_bytes(&self) -> u64 {
+        self.config.storage.space_reserve_bytes.saturating_sub(self.lone().missing_reserve_bytes())
     }
 
     pub fn stage(&self) -> Stage {

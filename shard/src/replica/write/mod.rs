@@ -1,7 +1,7 @@
 //! The write path of a replica, from a client's command to the leader's log.
 //!
-//! [`Writes::submit`] adds the caller's identity to the command, checks the storage quota (`backlog.rs` and
-//! `quota.rs`), and charges its memory (`cost.rs`). The leader then appends the command to its log
+//! [`Writes::submit`] adds the caller's identity to the command, charges its memory (`cost.rs`), and checks that
+//! the store has room (`waiting.rs`, `backlog.rs` and `quota.rs`). The leader then appends the command to its log
 //! (`propose.rs`). Any other member sends it to the leader (`forward.rs`). `pending.rs` remembers the client
 //! until the entry is applied.
 //!
@@ -17,6 +17,7 @@
 //! | `session/waiting.rs` | Its keyspace is new, and this core does not know it yet. | The catalog arrives. | |
 //! | `session/inbox.rs` | It came through another core, and several keyspaces are active on its group's core. | Its keyspace has its turn. | |
 //! | `auth/held.rs` | Its token is newer than this member's store, or is a JWT. | The token's entry is applied, or its signature verified. | |
+//! | `waiting.rs` | It adds data, the quota or a disk has no room for it, and space is being freed. | Space returns, or nothing more can be freed. | |
 //! | `preflight.rs`, `order.rs` | A page that it needs is not in memory or is corrupt, or it is queued behind such a write. | The page is fetched or repaired. | page, fetch |
 //! | `watch_hold.rs` | This member is far behind with its watch events. | The watches catch up, or a second has passed. | core, watches |
 //! | `forward.rs` | There is no leader, the leader cannot accept it yet, or this member has too many bytes in flight. | A leader can take it. | quorum |
@@ -33,6 +34,7 @@
 //! Invariant: a command that is refused here was not appended to any log.
 
 pub(super) mod add_gate;
+mod alarm;
 mod backlog;
 mod cost;
 pub(super) mod forward;
@@ -45,10 +47,12 @@ pub(super) mod propose;
 pub(super) mod quota;
 pub(super) mod throttle;
 mod trimming;
+mod waiting;
 mod watch_hold;
 
 use std::borrow::Cow;
 
+use alarm::AlarmEnd;
 use api::{Charge, ClusterVersion};
 use backlog::Backlog;
 use bytes::BytesMut;
@@ -59,6 +63,7 @@ use preflight::Preflights;
 use propose::Proposals;
 use quota::Quota;
 use trimming::Trimming;
+use waiting::{WaitingWrites, Write};
 
 use super::access::{is_root, with_caller};
 use super::disk::ladder;
@@ -73,6 +78,8 @@ pub(crate) struct Writes {
     pub proposals: Proposals,
     pub quota: Quota,
     pub backlog: Backlog,
+    alarm_end: AlarmEnd,
+    waiting: WaitingWrites,
     preflights: Preflights,
     trimming: Trimming,
 }
@@ -92,8 +99,8 @@ fn authority(class: ProposalClass, identity: &Identity) -> Cow<'_, Identity> {
 impl Writes {
     pub fn new(config: &Config, incarnation: u64) -> Writes {
         let proposals = Proposals::new(config, incarnation);
-        let (quota, backlog, preflights, trimming) = Default::default();
-        Writes { proposals, quota, backlog, preflights, trimming }
+        let (quota, backlog, alarm_end, waiting, preflights, trimming) = Default::default();
+        Writes { proposals, quota, backlog, alarm_end, waiting, preflights, trimming }
     }
 
     /// Proposes a client's encoded command, or sends the client a refusal.
@@ -138,23 +145,28 @@ impl Writes {
             _ if ladder::has_any_alarm(&cx.engine) => return cx.fail(origin, Unavailable::NoSpace),
             _ => Some(command.len() as u64),
         };
-        if let (Some(Operation::Txn), Some(cost_bytes)) = (operation, cost_bytes)
-            && ladder::pauses_appends(&cx.config, &cx.engine, cost_bytes)
-            && let Some(why) = self.backlog.refusal(cx, &command, cost_bytes)
-        {
-            return cx.fail(origin, why);
-        }
-        if let Some(cost_bytes) = cost_bytes
-            && (self.quota.is_disk_full() || ladder::is_exceeded(&cx.config, &cx.engine, cost_bytes))
-            // Only the log knows what became of an earlier copy, and the alarm lets this one add nothing.
-            && !(ladder::has_any_alarm(&cx.engine) && is_repeat(&command))
-        {
-            return self.quota.refuse(cx, &mut self.proposals, origin);
-        }
         let Some(charge) = cost::charge(cx, (&command, operation), class, identity) else {
             return cx.fail(origin, Unavailable::TooManyRequests);
         };
-        let waiter = Waiter::Call { origin, class };
+        let is_near_limit = cost_bytes.is_some_and(|cost_bytes| {
+            let needed_bytes = cost_bytes + cx.room.kept_from_appends();
+            !cx.room.fits(&cx.engine, needed_bytes + self.admitted_bytes())
+        });
+        if is_near_limit || self.wait_for_room() {
+            return self
+                .submit_near_limit(cx, Write { origin, class, command, charge, cost_bytes });
+        }
+        self.propose_call(cx, command, Waiter::Call { origin, class }, charge);
+    }
+
+    #[inline(always)]
+    fn propose_call(
+        &mut self,
+        cx: &mut Context,
+        command: BytesMut,
+        waiter: Waiter,
+        charge: Charge,
+    ) {
         if let Err(why) = self.propose(cx, command, waiter, charge) {
             self.proposals.on_lost(cx, waiter, why);
         }
@@ -190,6 +202,7 @@ impl Writes {
 
     /// Keeps the writes of clients that have left from being sent or appended.
     pub fn withdraw(&mut self, cx: &mut Context, gone: &Canceled) {
+        self.waiting.fail_if(cx, Unavailable::Canceled, |origin| gone.has(origin));
         if !self.preflights.is_empty() {
             self.preflights.withdraw(gone);
         }
@@ -199,6 +212,8 @@ impl Writes {
     /// Runs a few times a second.
     pub fn review_writers(&mut self, cx: &mut Context) {
         self.trimming.review(cx, &mut self.proposals);
+        let has_room = cx.room.is_headroom_free(&cx.engine);
+        self.alarm_end.review(cx, &mut self.proposals, has_room);
     }
 
     pub fn on_lease_ended(&mut self, lease: i64) {
@@ -219,6 +234,7 @@ impl Writes {
 
     /// Fails every command, because the store is out of service.
     pub fn fail_all(&mut self, cx: &mut Context, why: Unavailable) {
+        self.waiting.fail_if(cx, why, |_| true);
         for waiter in self.preflights.take_all() {
             self.proposals.on_lost(cx, waiter, why);
         }
@@ -234,6 +250,7 @@ impl Writes {
 
     pub fn is_idle(&self) -> bool {
         self.proposals.len() == 0
+            && self.waiting.is_empty()
             && self.preflights.is_empty()
             && !self.proposals.watch_hold.is_holding()
             && !self.proposals.throttle.is_holding()

@@ -153,6 +153,11 @@ impl Preflights {
         self.count == 0
     }
 
+    #[inline]
+    pub fn size_bytes(&self) -> usize {
+        self.size_bytes
+    }
+
     /// The commands that wait for a page, or behind one that does.
     #[inline]
     pub fn paging(&self) -> usize {

@@ -1,4 +1,4 @@
-//! Enforces the storage quota, and raises the NOSPACE alarm when the quota or the disk is full.
+//! Raises the NOSPACE alarm when the quota or the disk is full, and decides what a full store still accepts.
 //!
 //! The quota counts pages in use rather than the size of the file. Freed pages are reused, so no
 //! defragmentation is needed to get back under the quota.
@@ -8,7 +8,6 @@
 
 use api::AlarmType;
 use engine::engine::Engine;
-use engine::page::map::PAGE_SIZE_BYTES;
 use serde_json::json;
 
 use super::propose::Proposals;
@@ -17,7 +16,7 @@ use crate::config::Config;
 use crate::effect::Effects;
 use crate::fill_level::FillLevel;
 use crate::limits::FULL_STORE_ACCOUNTS_BYTES;
-use crate::replica::disk::ladder::{has_any_alarm, have_deletions_used_reserve, is_exceeded};
+use crate::replica::disk::ladder::{has_any_alarm, have_deletions_used_reserve};
 use crate::replica::state::context::Context;
 
 /// The most refusals that wait for the alarm. Further ones are sent at once.
@@ -25,14 +24,14 @@ const REFUSED_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(crate) struct Quota {
-    /// The disk is full except for the space reserve.
-    is_disk_full: bool,
     /// The store's smallest size since the disk became full.
     least_bytes: Option<u64>,
     /// Whether deletions waited for a compaction at the last review.
     were_deletions_refused: bool,
     /// A write was applied since the quota was last checked.
     has_grown: bool,
+    /// While space is freed in a store that writes have taken over its quota: by when it must be below which size.
+    shrinking: Option<(u64, u64)>,
     /// The clients whose refusals wait for the alarm.
     refused: Vec<Origin>,
     /// The additions to users and roles that were accepted since the store became full.
@@ -41,15 +40,6 @@ pub(crate) struct Quota {
 }
 
 impl Quota {
-    pub fn is_disk_full(&self) -> bool {
-        self.is_disk_full
-    }
-
-    /// Whether even a small write would be refused, or would raise the alarm.
-    pub fn is_full(&self, config: &Config, engine: &Engine) -> bool {
-        self.is_disk_full || is_exceeded(config, engine, PAGE_SIZE_BYTES as u64)
-    }
-
     /// Whether an addition to the users and roles finds no space, and fits the allowance for that case. If so,
     /// it is counted.
     pub fn spend_allowance(&mut self, cx: &Context, size_bytes: usize) -> bool {
@@ -60,24 +50,22 @@ impl Quota {
     }
 
     fn lacks_space(&self, cx: &Context, size_bytes: usize) -> bool {
-        self.is_disk_full
+        cx.room.is_disk_full
             || has_any_alarm(&cx.engine)
-            || is_exceeded(&cx.config, &cx.engine, size_bytes as u64)
+            || cx.room.exceeds_quota(&cx.engine, size_bytes as u64)
     }
 
     /// Whether a deletion must wait for a compaction, because the disk is full.
     #[inline]
     pub fn refuses_deletions(&mut self, cx: &Context) -> bool {
-        if !self.is_disk_full || cx.config.storage.space_reserve_bytes == 0 {
+        if !cx.room.is_disk_full || cx.config.storage.space_reserve_bytes == 0 {
             return false;
         }
         let in_use_bytes = cx.engine.in_use_size_bytes();
         let least_bytes = self.least_bytes.map_or(in_use_bytes, |least| least.min(in_use_bytes));
         self.least_bytes = Some(least_bytes);
-        let reserve_bytes =
-            cx.config.storage.space_reserve_bytes - cx.lone().missing_reserve_bytes();
         // Every compaction admits one more deletion, whatever it frees.
-        have_deletions_used_reserve(reserve_bytes, in_use_bytes - least_bytes)
+        have_deletions_used_reserve(cx.reserve_bytes(), in_use_bytes - least_bytes)
             && cx.engine.compact_revision() < cx.engine.revision()
     }
 
@@ -112,13 +100,12 @@ impl Quota {
 
     #[cold]
     #[inline(never)]
-    pub fn on_disk_space(&mut self, is_low: bool, fx: &mut Effects) {
-        assert!(is_low != self.is_disk_full, "the driver reports changes only");
-        (self.is_disk_full, self.least_bytes) = (is_low, None);
+    pub fn on_disk_space(&mut self, cx: &mut Context, is_low: bool, fx: &mut Effects) {
+        cx.room.set_disk_full(is_low);
+        self.least_bytes = None;
         if is_low {
             let message = "the disk is full and the member is using its space reserve \
-                           (--space-reserve-bytes); free some space, then run \
-                           `corestone ctl alarm disarm`";
+                           (--space-reserve-bytes); free some space";
             fx.warn(message, Vec::new());
         } else {
             fx.info("the disk has free space again; the space reserve is restored", Vec::new());
@@ -129,11 +116,26 @@ impl Quota {
     /// other members accepted have used up this member's quota. An alarm that is disarmed too early
     /// is raised again.
     pub fn raise_alarm_if_due(&mut self, cx: &mut Context, proposals: &mut Proposals) {
-        let is_over_quota =
-            std::mem::take(&mut self.has_grown) && is_exceeded(&cx.config, &cx.engine, 0);
-        if (self.is_disk_full || is_over_quota) && !has_alarm(&cx.config, &cx.engine) {
+        let is_over_quota = self.has_grown && self.stays_over_quota(cx);
+        if (cx.room.is_disk_full || is_over_quota) && !has_alarm(&cx.config, &cx.engine) {
             proposals.propose_alarm(cx, cx.config.member_id, AlarmType::NoSpace);
         }
+    }
+
+    /// Whether the store is over its quota for good: nothing can be freed, or a request timeout has not made it
+    /// smaller. Writes that were in flight together can take it a little beyond.
+    #[inline]
+    fn stays_over_quota(&mut self, cx: &Context) -> bool {
+        let (is_over, size_bytes) =
+            (cx.room.exceeds_quota(&cx.engine, 0), cx.engine.in_use_size_bytes());
+        self.has_grown = is_over && cx.room.is_freeing() && {
+            self.shrinking.take_if(|(_, earlier_bytes)| size_bytes < *earlier_bytes);
+            let (until_us, _) =
+                self.shrinking.get_or_insert((cx.request_deadline_us(), size_bytes));
+            cx.step.now_us() < *until_us
+        };
+        self.shrinking = self.shrinking.filter(|_| self.has_grown);
+        is_over && !self.has_grown
     }
 
     /// Refuses a write that would exceed the quota.

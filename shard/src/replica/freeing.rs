@@ -1,0 +1,100 @@
+//! Gathers the facts from which `disk/room.rs` measures the room. While that is short, it has the components free
+//! space, and lets the waiting writes follow.
+//!
+//! Invariant: a write is judged by the room after the step's entries, and by what can be freed for that write.
+//!
+//! Source: docs/design/storage.md.
+
+use api::ClusterVersion;
+use engine::page::map::PAGE_SIZE_BYTES;
+use net::peer::PeerMessage;
+
+use super::Replica;
+use super::checkpoint::schedule::FREED_PAGES_MIN;
+use super::disk::due::Wish;
+use super::disk::ladder::{DISK_SHORT_BYTES, has_any_alarm};
+use super::disk::room::{Volume, signed};
+use super::state::context::Stage;
+use crate::effect::Effects;
+use crate::peers::GroupPeers;
+use crate::wal::GroupWal;
+
+/// No input reports a new sample of the free space, so a replica that waits for space looks this often.
+const POLL_US: u64 = 10_000;
+
+impl Replica {
+    /// Call this in each step, after its entries are applied.
+    #[inline]
+    pub(super) fn run_freeing(
+        &mut self,
+        wal: &mut GroupWal<'_>,
+        peers: &mut GroupPeers<'_>,
+        fx: &mut Effects,
+    ) {
+        let cx = &self.cx;
+        if cx.step.are_gauges_due() || cx.room.is_short(&cx.engine) || self.writes.wait_for_room() {
+            self.measure_room(wal, peers);
+            self.free_space(fx);
+        }
+    }
+
+    #[inline(never)]
+    fn measure_room(&mut self, wal: &mut GroupWal<'_>, peers: &mut GroupPeers<'_>) {
+        let (is_resting, cx) = (self.is_quiescent(), &mut self.cx);
+        let (member, now_us) = (&cx.memory.shared.member, cx.step.now_us());
+        let unwritten_bytes = self.checkpoints.unwritten_pages(&cx.engine) * PAGE_SIZE_BYTES as u64;
+        let others_bytes = cx.disk.share.unwritten_by_others(unwritten_bytes);
+        let volume = Volume {
+            free_bytes: signed(member.pages_free_bytes()) - signed(others_bytes),
+            file_bytes: self.checkpoints.space.db_size_bytes(&cx.engine),
+            unwritten_bytes,
+            written_bytes: cx.disk.pages.written_pages() * PAGE_SIZE_BYTES as u64,
+            reserve_bytes: cx.reserve_bytes(),
+        };
+        cx.room.measure_disk(cx.engine.in_use_size_bytes(), volume, now_us);
+        let responds = |member| cx.members.contains(member) && cx.members.reach.works(member);
+        cx.room.combine(&cx.config, cx.disk.notices.lowest(now_us, responds));
+        // The WAL would notice only when it asks for its next segment.
+        if cx.room.is_disk_short() && signed(member.plan().free_bytes) < DISK_SHORT_BYTES {
+            wal.wal.on_space_short();
+        }
+        // Release 0.2.4 does not know the message.
+        let may_send = cx.store.is_open() && ClusterVersion::V15 <= cx.engine.cluster_version();
+        let own = Some(cx.room.own()).filter(|it| may_send && cx.room.is_short_of(*it, &cx.engine));
+        if let Some(limit) = cx.disk.notices.next(own, is_resting, now_us) {
+            for member in cx.members.connected() {
+                // A lost notice is repeated, or its limit is forgotten.
+                let _ = peers.send(member, &PeerMessage::Limit(limit));
+            }
+        }
+    }
+
+    #[inline(never)]
+    fn free_space(&mut self, fx: &mut Effects) {
+        let (cx, checkpoints) = (&mut self.cx, &mut self.checkpoints);
+        let now_us = cx.step.now_us();
+        let may_free = cx.store.is_open() && cx.stage() != Stage::Starting;
+        checkpoints.space.set_all_wanted(may_free && cx.room.wants_free_pages(&cx.engine));
+        let is_short = may_free && cx.room.is_short(&cx.engine);
+        if !is_short || cx.leader().is_none() {
+            cx.room.stop_waiting();
+        }
+        if is_short {
+            let compacts = self.compaction.free(cx, &mut self.writes.proposals, &self.pins, fx);
+            cx.room.observe(&cx.engine, compacts, now_us, cx.request_timeout_us());
+        }
+        // A full store has its own pace of checkpoints, because those may be waiting for space themselves.
+        let is_awaited = cx.room.is_freeing()
+            && cx.room.is_disk_awaited(&cx.engine)
+            && !has_any_alarm(&cx.engine);
+        let pages = cx.engine.store().pages_pending() + checkpoints.unwritten_pages(&cx.engine);
+        // Pages return only between checkpoints.
+        if is_awaited && FREED_PAGES_MIN <= pages && !checkpoints.space.is_releasing() {
+            cx.wish_for_checkpoint(Wish::FreeSpace);
+        }
+        self.writes.admit_waiting(cx, fx);
+        if is_awaited || self.writes.wait_for_room() {
+            fx.wake_at(now_us + POLL_US);
+        }
+    }
+}
