@@ -3,3 +3,4 @@
 
 pub mod backup_file;
 pub mod choices;
+pub mod fitting;

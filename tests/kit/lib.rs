@@ -22,5 +22,5 @@ mod skip;
 pub mod tool;
 pub mod wait;
 
-pub use basics::{backup_file, choices};
+pub use basics::{backup_file, choices, fitting};
 pub use skip::skip;

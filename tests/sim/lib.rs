@@ -6,6 +6,7 @@
 //! at once, for tests that drive it directly. [`model`] is a reference store, and [`check`] has the checkers.
 
 pub mod availability;
+pub mod capacity;
 pub mod check;
 pub mod clients;
 pub mod coverage;

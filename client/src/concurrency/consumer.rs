@@ -167,7 +167,7 @@ pub(super) async fn move_on(hold: Hold, attempt: Vec<u8>, retries: Retries) -> R
     let [key, mark] = [&prefix, &claimer.names.marks].map(|it| [&it[..], &name].concat());
 
     let release = Txn::new().when(hold.comparison()).then_delete(&hold.mark).then_delete(&attempt);
-    // The job goes first, so that a member with a backlog recognizes this as finishing it.
+    // The job goes first, so that a member of release 0.2.4 recognizes this as finishing it.
     let mut txn = ExtendedTxn::new()
         .when(hold.comparison())
         .when(Compare::mod_revision(job.key).equal(job.mod_revision))

@@ -393,7 +393,12 @@ impl Engine {
 
     /// The active alarms, ordered by member.
     pub fn alarms(&self) -> &[(u64, AlarmType)] {
-        &self.alarms
+        &self.alarms.active
+    }
+
+    /// The members whose NOSPACE alarm no client has raised, so that the members may end it.
+    pub fn transient_alarms(&self) -> &[u64] {
+        &self.alarms.transient
     }
 
     /// The keyspaces that were created at run time, in the order of their names.

@@ -253,7 +253,7 @@ fn holds_for(
 }
 
 /// For an absent key all numbers are 0, and every comparison of the value fails.
-fn holds_for_absent(compare: &Compare<'_>) -> bool {
+pub(crate) fn holds_for_absent(compare: &Compare<'_>) -> bool {
     compare.target != CompareTarget::Value && relation_holds(compare, &KeyValue::default())
 }
 

@@ -3,8 +3,7 @@
 //! Invariant: no count waits for the disk. Where a page is missing, it is requested, and the count errs
 //! towards a refusal.
 
-use api::backlog::{QueueWrite, joins_a_line};
-use api::{Access, Command, Computation, PutRequest, RequestOp, TxnRequest};
+use api::{Access, Command, Computation, ExtendedTxn, PutRequest, RequestOp, TxnRequest};
 use engine::auth::ROOT;
 
 use crate::call::Unavailable;
@@ -28,10 +27,12 @@ pub(super) struct Growth {
 /// Who makes a write. A backlog must stop a queue's producers before its consumers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Writer {
+    /// It appends, and deletes no existing key.
     Producer,
+    /// The same, but it appends only where no key is, so there is no backlog.
+    FirstProducer,
+    /// It claims, or deletes several existing keys, as it does with a job and its mark.
     Consumer,
-    /// It can do without its place in line.
-    Waiter,
     #[default]
     Other,
 }
@@ -39,13 +40,15 @@ pub(super) enum Writer {
 impl Growth {
     /// The keys to count for this write, and the most keys that there may then be under a limit of `max`.
     /// With a limit of 1,000, producers stop at 900. Consumers go on up to 2,000, as each job may have a mark.
-    /// Waiters stop at 500, so that idle ones cannot keep producers out of an empty queue.
+    /// An empty queue takes a job up to 1,100, so that the keys of its idle waiters cannot keep it empty.
     pub fn added_and_allowed(&self, max: u64) -> (u64, u64) {
         match self.writer {
             Writer::Producer => (self.net, max - max / PRODUCERS_MARGIN_SHARE),
+            Writer::FirstProducer => {
+                (self.net, max.saturating_add(max.div_ceil(PRODUCERS_MARGIN_SHARE)))
+            }
             // A claim may find fewer jobs than it asks for, so only the keys that exist count.
             Writer::Consumer => (0, max.saturating_mul(2)),
-            Writer::Waiter => (self.net, max / 2),
             Writer::Other => (self.net, max),
         }
     }
@@ -53,24 +56,37 @@ impl Growth {
     /// The refusal of this write if the stored keys alone leave no capacity for it. Clients do not repeat it.
     pub fn lasting_refusal(&self) -> Option<Unavailable> {
         match self.writer {
-            Writer::Producer => Some(Unavailable::BacklogNearKeyLimit),
+            Writer::Producer | Writer::FirstProducer => Some(Unavailable::BacklogNearKeyLimit),
             Writer::Consumer => Some(Unavailable::FarBeyondKeyLimit),
-            Writer::Waiter | Writer::Other => None,
+            Writer::Other => None,
         }
     }
 }
 
 pub(super) fn growth(cx: &Context, command: &Command<'_>) -> Growth {
-    let growth = of_command(cx, command);
-    match QueueWrite::of(command) {
-        Some(QueueWrite::Produce) => Growth { writer: Writer::Producer, ..growth },
-        Some(QueueWrite::Claim) => Growth { writer: Writer::Consumer, ..growth },
-        Some(QueueWrite::Finish(keys)) if keys.iter().all(|key| count(cx, key, b"") == Some(1)) => {
-            Growth { writer: Writer::Consumer, ..growth }
+    let finishes = |txn| {
+        let deletions = cx.store.is_open().then(|| cx.engine.deletions(txn));
+        1 < deletions.iter().flatten().filter(|finds| **finds == Some(true)).count()
+    };
+    let writer = match command {
+        Command::Extended(txn) if cx.store.is_open() && cx.engine.only_appends(txn) => {
+            if has_backlog(cx, txn) {
+                Writer::Producer
+            } else {
+                Writer::FirstProducer
+            }
         }
-        None if joins_a_line(command) => Growth { writer: Writer::Waiter, ..growth },
-        Some(QueueWrite::Finish(_)) | None => growth,
-    }
+        Command::Extended(txn) if txn.claims().next().is_some() => Writer::Consumer,
+        Command::Extended(txn) if finishes(txn.placeholders()) => Writer::Consumer,
+        Command::Txn(txn) if finishes(txn) => Writer::Consumer,
+        _ => Writer::Other,
+    };
+    Growth { writer, ..of_command(cx, command) }
+}
+
+fn has_backlog(cx: &Context, txn: &ExtendedTxn<'_>) -> bool {
+    let mut appends = txn.all_computed().filter(|(_, it)| *it == Computation::Append);
+    appends.any(|(put, _)| count(cx, put.key, &api::prefix_end(put.key)) != Some(0))
 }
 
 fn of_command(cx: &Context, command: &Command<'_>) -> Growth {
@@ -151,6 +167,5 @@ fn writable(cx: &Context, user: &str) -> Option<u64> {
 
 /// The number of keys in a range, unless that cannot be read now.
 pub(super) fn count(cx: &Context, key: &[u8], range_end: &[u8]) -> Option<u64> {
-    let engine = cx.store.is_open().then_some(&cx.engine)?;
-    engine.store().pager().without_blocking(|| engine.count_keys(key, range_end)).ok()
+    cx.store.is_open().then(|| cx.engine.count_keys_now(key, range_end))?
 }

@@ -1,6 +1,7 @@
 //! Tests a store's space with real members: what keys take, and the way out of NOSPACE.
 
 mod emptied;
+mod fitting;
 mod recovery;
 mod sizes;
 
