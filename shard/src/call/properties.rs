@@ -130,8 +130,9 @@ impl Call {
             Call::Status | Call::Keyspace(KeyspaceCall::Summary | KeyspaceCall::Survey) => {
                 Properties::IMMEDIATE.on_learners(true)
             }
-            Call::Defragment
-            | Call::Standby(_)
+            // Unlike in etcd, because a learner's files have compacted values too.
+            Call::Defragment => Properties::IMMEDIATE.on_learners(true),
+            Call::Standby(_)
             | Call::Downgrade(_)
             | Call::MemberChange(_)
             | Call::ClusterUpgrade

@@ -13,6 +13,7 @@
 mod consensus;
 mod coordination;
 mod cuts;
+mod erasure;
 mod grpc;
 mod interleavings;
 mod keyspaces;
@@ -112,6 +113,7 @@ pub fn all() -> Vec<&'static Mutant> {
         paging::MUTANTS,
         keyspaces::MUTANTS,
         space::MUTANTS,
+        erasure::MUTANTS,
         standby::MUTANTS,
         interleavings::MUTANTS,
         round_trips::MUTANTS,

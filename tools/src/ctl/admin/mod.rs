@@ -35,7 +35,7 @@ pub(super) enum AdminCommand {
     /// List and disarm alarms
     #[command(subcommand)]
     Alarm(alarm::AlarmCommand),
-    /// Make each endpoint return its free pages to the file system
+    /// Make each endpoint erase compacted values from its files, and return its free space
     Defrag(defrag::DefragArguments),
     /// Show what takes the space: keys, live bytes and history bytes by prefix
     ///
