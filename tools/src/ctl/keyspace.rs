@@ -366,6 +366,9 @@ async fn update(
     if !has_policy && !has_settings && root.is_none() {
         return Err(bad_arguments("give at least one setting to change; see --help".to_owned()));
     }
+    if settings.changes_quota {
+        restore::check_new_quota(&name, settings.quota_bytes, options).await?;
+    }
     let mut client = AdminClient::connect(options).await?;
     if let Some(root) = root {
         root::reset(&mut client, &name, root).await?;

@@ -65,7 +65,7 @@ fn a_quota_is_refused_if_and_only_if_the_backup_cannot_fit() {
             1,
             "needs a larger quota",
         );
-        restore("above", need_bytes / 100 * 115).ok("");
+        restore("above", need_bytes / 100 * 115).ok("--write-out=simple");
     }
 }
 

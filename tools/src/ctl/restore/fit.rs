@@ -1,9 +1,11 @@
 //! Checks that a backup fits every member's disk, its memory for leases and the quota, before a keyspace is created.
+//! Also checks that an existing keyspace fits a new quota.
 //!
 //! Invariant: a member that is down, or whose release does not report its space, causes only a warning.
 //!
 //! Source: docs/reference/backup.md.
 
+use api::keyspace::KeyspaceKind;
 use net::etcd::method::Method;
 use net::etcd::proto::corestonepb::{
     MemberSummary, StoreResources, SummaryRequest, SummaryResponse,
@@ -18,12 +20,15 @@ use crate::common::failure::Failure;
 use crate::common::size::human_size;
 use crate::ctl::admin::client::AdminClient;
 use crate::ctl::admin::others::{listed, warn};
+use crate::ctl::connection::connect;
 use crate::ctl::options::CtlOptions;
 use crate::ctl::{capacity, keyspace_status};
 
 /// A survey wakes every group, which is too much for each of thousands of small keyspaces. So only the member
 /// that responds is asked about an unsharded one below this size.
 const SURVEYED_BYTES_MIN: u64 = 1 << 20;
+/// The quota's name among a keyspace's limits.
+const QUOTA: &str = "quota-backend-bytes";
 
 /// What a restore asks of each member.
 struct Demand<'a> {
@@ -92,6 +97,39 @@ pub(super) async fn check(
     Ok(demand.space)
 }
 
+/// Refuses to lower the quota of the keyspace `name` to what one of its shards uses, because that would stop its
+/// writes. The update itself reports a keyspace whose quota cannot be changed.
+pub(in crate::ctl) async fn check_new_quota(
+    name: &str,
+    quota_bytes: i64,
+    options: &CtlOptions,
+) -> Result<(), Failure> {
+    let quota_bytes = match quota_bytes {
+        0 => {
+            members(options, false).await.iter().find_map(stores_of).map_or(0, |it| it.quota_bytes)
+        }
+        own => own.max(0).cast_unsigned(),
+    };
+    // A keyspace that does not run at this member must still get a larger quota.
+    let status = keyspace_status::fetch(&mut AdminClient::connect(options).await?, name).await;
+    let limits = status.iter().flatten().flat_map(|shard| &shard.policy).flat_map(|it| &it.limits);
+    let lowered = limits.filter(|it| it.limit == QUOTA && (it.max == 0 || quota_bytes < it.max));
+    let Some(used_bytes) =
+        lowered.map(|it| it.used).max().filter(|it| (1..=*it).contains(&quota_bytes))
+    else {
+        return Ok(());
+    };
+    let list = connect(options.clone())?.keyspace_list().await?;
+    if !list.body.iter().any(|it| it.name == name && it.kind == KeyspaceKind::Hosted) {
+        return Ok(());
+    }
+    let [used, quota] = [used_bytes, quota_bytes].map(|it| human_size(it.cast_signed()));
+    Err(failure(format!(
+        "nothing was changed, because a shard of {name} uses {used}, so a quota of {quota} would stop its \
+         writes; delete keys and compact first, or stop the writes with --read-only"
+    )))
+}
+
 /// The summaries of all members, or of the one that responds. The creation reports why there are none.
 pub(super) async fn members(options: &CtlOptions, asks_all: bool) -> Vec<MemberSummary> {
     let Ok(mut client) = AdminClient::try_connect(options).await else { return Vec::new() };
@@ -112,10 +150,7 @@ async fn use_of(name: &str, options: &CtlOptions) -> Result<Needs, Failure> {
     let used = |limit| {
         limits.clone().filter(|it| it.limit == limit && it.user.is_empty()).map(|it| it.used).sum()
     };
-    Ok(Needs {
-        store_bytes: used("quota-backend-bytes"),
-        leases: used(api::policy::Limit::Leases.name()),
-    })
+    Ok(Needs { store_bytes: used(QUOTA), leases: used(api::policy::Limit::Leases.name()) })
 }
 
 struct Shortage {

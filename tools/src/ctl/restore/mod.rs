@@ -22,6 +22,7 @@ use api::status::{
 };
 use clap::Args;
 use corestone_client::{Client, Error, ResponseHeader};
+pub(super) use fit::check_new_quota;
 use free_space::FreeSpace;
 use member::base::safe_text::Quoted;
 use member::driver::clock::unix_us;
