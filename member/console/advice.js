@@ -111,7 +111,7 @@ export function adviceCard({ status, overview }, usage, root) {
       h(
         "p",
         { class: "caution" },
-        "The NOSPACE alarm refuses writes. Free some space, and then list the alarms. Run “alarm disarm” only if all are NOSPACE, because it also clears CORRUPT alarms and a standby's fence.",
+        "The NOSPACE alarm refuses writes. Free some space, and it ends by itself. If it stays, list the alarms. Run “alarm disarm” only if all are NOSPACE, because it also clears CORRUPT alarms and a standby's fence.",
       ),
       command(overview, "alarm list"),
     ],

@@ -20,7 +20,7 @@ const KEYSPACE_TROUBLES = new Map([
 
 /** @type {Record<string, string>} */
 const ALARM_EFFECTS = {
-  NOSPACE: "the store is full and refuses writes. Delete and compact, then disarm the alarm.",
+  NOSPACE: "the store is full and refuses writes. Delete and compact, or free disk space.",
   CORRUPT: "members disagree about the data, so requests are refused.",
 };
 

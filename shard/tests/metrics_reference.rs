@@ -173,7 +173,7 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
     ),
     (
         "Raft and health",
-        &["etcd_server_", "etcd_debugging_server_", "corestone_thrifty_"],
+        &["etcd_server_", "etcd_debugging_server_", "corestone_alarms_", "corestone_thrifty_"],
         "The label `op` has etcd's name for the request, such as `Put`, `Txn`, `Compaction` or\n`AuthUserAdd`.",
     ),
     (

@@ -17,15 +17,15 @@ const RESERVE_BYTES: u64 = 1 << 20;
 const DROPPED: &str = "keep the store full";
 
 /// A group, and a client of its member 0.
-struct Site {
-    group: Group,
-    client: SimClient,
+pub struct Site {
+    pub group: Group,
+    pub client: SimClient,
     revision: i64,
 }
 
 impl Site {
     /// Only the member `small` has a quota.
-    fn new(members: usize, small: Option<usize>) -> Site {
+    pub fn new(members: usize, small: Option<usize>) -> Site {
         let mut group = Group::new(members);
         for (slot, config) in group.configs.iter_mut().enumerate() {
             config.storage.quota_backend_bytes = if small == Some(slot) { QUOTA_BYTES } else { -1 };
@@ -42,13 +42,13 @@ impl Site {
         outcome.map(|(header, _)| self.revision = header.revision).is_ok()
     }
 
-    fn put(&mut self, key: &str, size_bytes: usize) -> bool {
+    pub fn put(&mut self, key: &str, size_bytes: usize) -> bool {
         let (key, value) = (key.as_bytes(), &vec![7; size_bytes]);
         self.call(&Request::Put(PutRequest { key, value, ..PutRequest::default() }))
     }
 
     /// Puts until NOSPACE is raised, and returns the number of keys.
-    fn fill(&mut self, key_bytes: usize, value_bytes: usize) -> usize {
+    pub fn fill(&mut self, key_bytes: usize, value_bytes: usize) -> usize {
         let is_refused = |number: &usize| {
             self.group.advance(1_000);
             !self.put(&format!("k{number:04}{:key_bytes$}", ""), value_bytes)
@@ -57,7 +57,7 @@ impl Site {
     }
 
     /// Deletes the keys before `range_end` in one transaction, and compacts at that revision.
-    fn delete_and_compact(&mut self, range_end: &[u8]) {
+    pub fn delete_and_compact(&mut self, range_end: &[u8]) {
         let delete =
             RequestOp::DeleteRange(DeleteRangeRequest { key: b"k", range_end, prev_kv: false });
         assert!(
@@ -66,7 +66,7 @@ impl Site {
         assert!(self.call(&Request::Compact { revision: self.revision, physical: true }));
     }
 
-    fn disarm(&mut self) {
+    pub fn disarm(&mut self) {
         for slot in self.group.slots() {
             let disarm = format!(r#"{{"action":2,"alarm":1,"memberID":{}}}"#, id_of(slot));
             self.group.http_post(0, "/v3/maintenance/alarm", &disarm);
@@ -86,7 +86,7 @@ impl Site {
         (events, stream.responses.last().unwrap().compact_revision)
     }
 
-    fn count_logged(&mut self, slot: usize, text: &str) -> usize {
+    pub fn count_logged(&mut self, slot: usize, text: &str) -> usize {
         self.group.member(slot).log.iter().filter(|line| line.contains(text)).count()
     }
 }

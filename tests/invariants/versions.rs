@@ -156,6 +156,19 @@ fn a_leader_raises_the_version_with_a_dead_member_and_under_each_alarm() {
 }
 
 #[test]
+fn at_version_14_a_member_raises_nospace_with_the_entry_that_the_last_release_knows() {
+    let mut follower = Follower::at(ClusterVersion::V14, 3);
+    follower.member.set_disk_full(true);
+    follower.member.advance(10_000);
+    let (action, alarm) = (AlarmAction::Activate, AlarmType::NoSpace);
+    let is_raise = |message| {
+        matches!(message, PeerMessage::Propose { command, .. }
+            if engine::command::decode(&command).unwrap().1 == Command::Alarm { action, member_id: MEMBER, alarm })
+    };
+    assert!(follower.leader.received_all(&mut follower.member).into_iter().any(is_raise));
+}
+
+#[test]
 fn a_forced_cluster_raises_the_version_alone() {
     let mut config = initial_config(0, 3);
     config.raft.is_force_new_cluster = true;

@@ -11,6 +11,7 @@ use engine::page::heap::HeapPages;
 use engine::page::map::{Cause, PAGE_SIZE_BYTES, PageNumber, checksum};
 use engine::page::store::Store;
 use engine::snapshot::manifest::Manifest;
+use engine::wal::source::SegmentSource;
 use engine::wal::writer::{SegmentSizes, WalWrite};
 use net::http2::Limits;
 use shard::call::Message;
@@ -18,7 +19,9 @@ use shard::config::{
     AutoCompaction, ClientOptions, Config, InitialMember, MemberOrigin, RaftOptions, StorageOptions,
 };
 use shard::cross_core::MemberWide;
-use shard::effect::{DigestJob, Effect, Effects, LogLevel, PasswordJob, SegmentOrigin};
+use shard::effect::{
+    DigestJob, Effect, Effects, LogLevel, PasswordJob, SegmentNeed, SegmentOrigin,
+};
 use shard::input::{
     ConnectionId, CoreId, DialFailure, DialId, Digested, Input, ListenerKind, PasswordOutcome,
 };
@@ -28,6 +31,7 @@ use shard::metrics::Scalar;
 use shard::resource_plan::ResourcePlan;
 use shard::{DEFAULT_GROUP, HostOptions, RecoveredWal, Shard, StartError};
 
+use super::capacity::Capacity;
 use super::page_reads::{IssuedFetch, IssuedRead, PageReads};
 use super::world::disk::WalDisk;
 
@@ -78,6 +82,8 @@ pub struct SimMember {
     is_staging_full: bool,
     /// Connections whose socket accepts no more bytes.
     stalled: BTreeSet<ConnectionId>,
+    /// The disk's size and free space. A limit needs `Storage::volume_bytes`.
+    pub capacity: Capacity,
     /// The fetches and direct reads of the page file.
     pub reads: PageReads,
     /// Dials that the test has not completed yet.
@@ -298,6 +304,9 @@ impl SimMember {
         let plan = |volume_bytes| ResourcePlan { volume_bytes, ..ResourcePlan::of_cores(1) };
         let machine = storage.volume_bytes.map(plan).map(MemberWide::new);
         let options = HostOptions { member: machine.clone(), ..HostOptions::default() };
+        let mut capacity = Capacity::default();
+        capacity.reserve_bytes = config.storage.space_reserve_bytes;
+        capacity.set_allocated(0..storage.pages.page_count(), true);
         let wal = RecoveredWal::read(&config, &storage.wal, Some(&slots))?;
         let shard = Shard::open_with(config, (wal, options), Box::new(map), &slots, now_us)?;
         // Opening the store may wait for the disk.
@@ -325,6 +334,7 @@ impl SimMember {
             extension_bytes: 0,
             extension_bytes_max: u64::MAX,
             stalled: BTreeSet::new(),
+            capacity,
             reads: PageReads::default(),
             dials: Vec::new(),
             forwarded: Vec::new(),
@@ -603,6 +613,10 @@ impl SimMember {
             self.reads.complete(&self.storage.pages, store.heap(), &mut self.inputs);
         }
         self.report_pages();
+        if let Some(machine) = &self.machine {
+            let wal_bytes = || self.storage.wal.segments().iter().map(|it| it.size_bytes).sum();
+            self.inputs.extend(self.capacity.review(wal_bytes, machine, self.now_us));
+        }
         if self.has_failed {
             return self.inputs.clear();
         }
@@ -664,6 +678,14 @@ impl SimMember {
                 self.disk_ops.push(DiskOp::WalWrite);
                 self.unsynced.push(write);
             }
+            Effect::WalSegmentPrepare { origin, need: SegmentNeed::Optional, .. }
+                if !self.capacity.has_plenty() =>
+            {
+                if let SegmentOrigin::Recycled(old) = origin {
+                    self.storage.wal.delete(old);
+                }
+                self.inputs.push(Input::WalSegmentRefused);
+            }
             Effect::WalSegmentPrepare { segment, size_bytes, origin, .. } => {
                 match origin {
                     SegmentOrigin::Fresh => {
@@ -693,7 +715,7 @@ impl SimMember {
                 self.report_when_written(Input::PagesSynced { interval });
             }
             Effect::ExtendReserve { size_bytes } => {
-                if size_bytes <= self.extension_bytes_max {
+                if size_bytes <= self.extension_bytes_max && self.capacity.has_plenty() {
                     self.extension_bytes = size_bytes;
                 }
                 self.inputs.push(Input::ReserveExtended { size_bytes: self.extension_bytes });
@@ -703,7 +725,22 @@ impl SimMember {
                 self.write_pages(&PageWrite { first: PageNumber(slot), bytes });
                 self.inputs.push(Input::MetaSynced { interval });
             }
-            Effect::PunchHole { pages, .. } => self.disk_ops.push(DiskOp::PunchHole { pages }),
+            Effect::PunchHole { first, pages } => {
+                self.capacity.set_allocated(first..first + pages, false);
+                self.disk_ops.push(DiskOp::PunchHole { pages });
+            }
+            Effect::PagesErase { runs, is_last } => {
+                let end = (self.storage.pages.bytes().len() / PAGE_SIZE_BYTES) as u64;
+                for (first, pages) in runs.into_iter().filter(|(first, _)| *first < end) {
+                    let bytes = vec![0; pages.min(end - first) as usize * PAGE_SIZE_BYTES].into();
+                    self.write_pages(&PageWrite { first: PageNumber(first), bytes });
+                }
+                if is_last {
+                    self.storage.staging = HeapPages::new();
+                }
+                self.inputs.push(Input::PagesErased { is_erased: true });
+            }
+            Effect::WalDeletionsSync => self.inputs.push(Input::WalDeletionsSynced),
             Effect::Dial { dial, url } => self.dials.push((dial, url)),
             Effect::StagingWrite { first, bytes, .. } => {
                 self.storage.staging.write(&PageWrite { first: PageNumber(first), bytes });
@@ -791,6 +828,8 @@ impl SimMember {
     }
 
     fn write_pages(&mut self, write: &PageWrite) {
+        let (first, pages) = (write.first.0, (write.bytes.len() / PAGE_SIZE_BYTES) as u64);
+        self.capacity.set_allocated(first..first + pages, true);
         self.storage.pages.write(write);
         self.page_map_mut().write(write);
     }

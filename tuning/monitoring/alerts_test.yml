@@ -163,6 +163,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'corestone_alarms_ended_total{job="c",instance="a"}', values: 0x10 1x90 }
+    alert_rule_test:
+      - { alertname: CorestoneAlarmEnded, eval_time: 5m, exp_alerts: [] }
+      - alertname: CorestoneAlarmEnded
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a }
+            exp_annotations:
+              summary: "a has ended a NOSPACE alarm, under which writes were refused. Find out what filled the store."
+      - { alertname: CorestoneAlarmEnded, eval_time: 90m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
       - { series: 'corestone_appends_refused_total{job="c",instance="a"}', values: 0x10 1x30 }
     alert_rule_test:
       - { alertname: CorestoneAppendsRefused, eval_time: 5m, exp_alerts: [] }

@@ -42,7 +42,7 @@ pub fn operation(entry: &[u8]) -> Option<Operation> {
         KIND_COMPACT_STEP => Operation::CompactStep,
         KIND_LEASE_GRANT => Operation::LeaseGrant,
         KIND_LEASE_REVOKE => Operation::LeaseRevoke,
-        KIND_ALARM => Operation::Alarm,
+        KIND_ALARM | KIND_SPACE_ALARM => Operation::Alarm,
         KIND_CLUSTER_UPGRADE => Operation::ClusterVersionSet,
         KIND_MEMBER_PUBLISH | KIND_MEMBER_PUBLISH_BINARY => Operation::ClusterMemberAttrSet,
         KIND_AUTH => return auth_operation(&mut reader),
@@ -105,6 +105,8 @@ fn auth_operation(reader: &mut Reader<'_>) -> Option<Operation> {
         AuthChange::RoleGrantPermission { .. } => Operation::AuthRoleGrantPermission,
         AuthChange::RoleRevokePermission { .. } => Operation::AuthRoleRevokePermission,
         AuthChange::Authenticate { .. } => Operation::Authenticate,
+        // etcd has no such request.
+        AuthChange::Logout { .. } => return None,
     })
 }
 

@@ -112,7 +112,7 @@ fn needs_operator(error: &Status) -> bool {
 pub(super) fn explain(error: &Status) -> String {
     let mentions = |refusal: &status::Status| error.message().ends_with(&*refusal.message);
     let advice = if mentions(&NO_SPACE) {
-        "; raise the standby's --quota-backend-bytes and disarm its alarm"
+        "; raise the standby's --quota-backend-bytes, or free space on its disks"
     } else if mentions(&PERMISSION_DENIED) || mentions(&USER_EMPTY) {
         "; --follow-user must name a user with the role root on the source"
     } else {

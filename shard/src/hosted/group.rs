@@ -149,7 +149,7 @@ impl Group {
         wake_us.expect("every step of a replica asks for another")
     }
 
-    /// A full disk raises the alarm only in groups that write.
+    /// A full disk raises the alarm only in groups that write, and keeps it up in any.
     #[cold]
     fn follow_disk(&mut self, disk: DiskState, now_us: u64, fx: &mut Effects) {
         if std::mem::replace(&mut self.disk.fault_reports, disk.fault_reports) != disk.fault_reports
@@ -157,8 +157,8 @@ impl Group {
             let mut faulted = Input::PagesFaulted { count: 0 };
             self.replica.on_read_input(&mut faulted, now_us, &mut self.metrics);
         }
-        let is_writing = !self.log.is_idle();
-        if self.disk.is_space_low != disk.is_space_low && (is_writing || !disk.is_space_low) {
+        let is_affected = !self.log.is_idle() || self.replica.has_transient_alarm();
+        if self.disk.is_space_low != disk.is_space_low && (is_affected || !disk.is_space_low) {
             self.disk.is_space_low = disk.is_space_low;
             self.replica.on_disk_space(disk.is_space_low, fx);
         }

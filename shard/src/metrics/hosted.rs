@@ -66,6 +66,7 @@ pub(super) const fn is_counted_for_member(scalar: Scalar) -> bool {
             | Scalar::ApplyWaits
             | Scalar::EarlyCompactions
             | Scalar::AppendsRefused
+            | Scalar::AlarmsEnded
             | Scalar::SlowApply
             | Scalar::ProposalsFailed
             | Scalar::ThriftyNoticeTimeouts

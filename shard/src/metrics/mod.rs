@@ -283,7 +283,9 @@ scalars! {
         "Automatic compactions that this member proposed before the retention had passed, because \
          a store was near its quota.";
     AppendsRefused, Counter, "corestone_appends_refused_total",
-        "Appends that this member refused, because a store was near its quota or a limit on keys.";
+        "Appends that this member refused, because a store was nearly full or near a limit on keys.";
+    AlarmsEnded, Counter, "corestone_alarms_ended_total",
+        "NOSPACE alarms that this member has ended by itself: its own, and those of removed members.";
     DiskStalled, OwnerGauge, "corestone_disk_stalled",
         "1 while a WAL write, a page fetch or a checkpoint is so overdue that /health and /readyz \
          fail, otherwise 0.";

@@ -1,6 +1,5 @@
 //! Tests members whose disk fills up, in a cluster and with many cores. Such a member must raise
-//! etcd's NOSPACE alarm and keep running. Writes resume once there is disk space and an operator
-//! disarms the alarm.
+//! etcd's NOSPACE alarm and keep running. Writes resume once there is disk space.
 //!
 //! Source: docs/design/storage.md.
 
@@ -68,7 +67,7 @@ fn a_disk_that_runs_full_stops_writes_and_nothing_else() {
     }
     mount.change(LARGER_DISK);
     WAIT.until("the reserve", || cluster.member(0).log().contains("the space reserve is restored"));
-    retry_rpc(&urls[0], "Maintenance.Alarm", &disarm);
+    WAIT.until("the end of the alarm", || !has_alarm(&urls[0]));
     for url in &urls {
         retry_rpc(url, "KV.Put", "key: 'after' value: '1'");
     }
@@ -220,12 +219,8 @@ fn count_keys(member: &Member) -> usize {
     range.unwrap_or_else(|error| panic!("{error}\n{}", member.log().tail(20))).count as usize
 }
 
-/// Disarms the alarms until they are no longer raised again.
 fn wait_until_writable(member: &Member) {
-    WAIT.until("writes succeed again", || {
-        ctl(member).ok("--keyspace=wide alarm disarm");
-        put_until_refused(member, 20) == 20
-    });
+    WAIT.until("writes succeed again", || put_until_refused(member, 20) == 20);
 }
 
 /// Puts through the members in rotation until a put is refused. Returns how many succeeded.

@@ -39,7 +39,6 @@ pub fn fill_keyspace(site: &mut Site) {
     } else {
         remove_ballast(site, at, group);
     }
-    site.ctl(at, "alarm disarm");
     site.wait_for_signal(at);
     if is_raised {
         // A later restore gives the keyspace its first quota.

@@ -8,7 +8,6 @@ use std::io::Write;
 use std::path::Path;
 
 use corestone_client::Error;
-use kit::http;
 use kit::process::{Member, Mount, Program};
 
 use crate::TIMEOUT;
@@ -21,7 +20,7 @@ pub const LARGE_RESERVE: &str = "--space-reserve-bytes=134217728";
 pub const DEFAULT_RESERVE: &str = "--space-reserve-bytes=";
 
 /// The member raises NOSPACE, serves reads, restarts on the full disk, and accepts writes again once
-/// there is space and the alarm is disarmed.
+/// there is space.
 pub fn check(program: &Program, file_system: &str, reserve: &str) {
     let base = tempfile::tempdir().unwrap();
     let mut member = Member::unstarted(program, &[reserve, "--cores=1"]);
@@ -52,16 +51,9 @@ pub fn check(program: &Program, file_system: &str, reserve: &str) {
     rustix::fs::syncfs(File::open(&data).unwrap()).unwrap();
     let restored = member.log().wait_for("the space reserve is restored", TIMEOUT);
     assert!(restored.is_some(), "{}", member.log().tail(10));
-    let raised = alarm(&member, r#"{"action":"GET"}"#);
-    let id = raised.split(r#""memberID":""#).nth(1).and_then(|rest| rest.split('"').next());
-    let id = id.unwrap_or_else(|| panic!("no alarm: {raised}"));
-    alarm(&member, &format!(r#"{{"action":"DEACTIVATE","alarm":"NOSPACE","memberID":"{id}"}}"#));
+    assert!(member.log().wait_for("alarm ended", TIMEOUT).is_some(), "{}", member.log().tail(10));
     witness.check(&mut member);
     member.kill();
-}
-
-fn alarm(member: &Member, request: &str) -> String {
-    http::post(&member.client_url(), "/v3/maintenance/alarm", "", request).text
 }
 
 pub fn assert_no_space(error: &Error, member: &Member) {

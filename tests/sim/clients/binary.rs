@@ -107,6 +107,11 @@ impl SimClient {
             Message::Response { opcode: Opcode::ConditionsReply, body, .. } => {
                 self.epoch = ShardReport::decode_all(body, true)[0].epoch;
             }
+            Message::Response { request_id, opcode: Opcode::ExtendedTxnReply, body } => {
+                let (header, response) =
+                    api::wire::decode_extended_reply(body).expect("the server's responses decode");
+                outcomes.push((request_id, Ok((header, Answer::Txn(response.txn)))));
+            }
             Message::Response { request_id, opcode, mut body } => {
                 if let (Opcode::AuthenticateReply, Some((header, proof))) =
                     (opcode, body.split_last_chunk())

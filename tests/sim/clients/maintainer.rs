@@ -1,6 +1,6 @@
 //! A simulated client that sends maintenance requests to random members, through the JSON gateway:
 //! hashes, backups and defragmentations. The first two read the whole store, so they wait for many
-//! pages and resume many times. If a member has a small quota, it also disarms that member's alarm.
+//! pages and resume many times. If a member has a small quota, it may also disarm that member's alarm.
 //!
 //! It has one request outstanding at a time, and accepts any refusal. It asks several members for
 //! the hash of the same revision, and those hashes must be equal.

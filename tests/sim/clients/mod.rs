@@ -327,7 +327,9 @@ fn make_clients(plan: &Plan, random: &mut Random) -> Vec<ClientSlot> {
     }
     // A forced cluster may lose writes, and then gives their revisions to others.
     if let Some(mean_us) = plan.maintenance_us.filter(|_| !plan.has(FaultKind::Force)) {
-        let alarmed = plan.small_quota.map(|(slot, _)| initial_member(slot).id);
+        // With odd seeds, the alarm must end by itself.
+        let alarmed = plan.small_quota.filter(|_| plan.seed.is_multiple_of(2));
+        let alarmed = alarmed.map(|(slot, _)| initial_member(slot).id);
         let maintainer = Maintainer::new(separate.fork(), mean_us, alarmed);
         clients.push(slot(Program::Maintainer(Box::new(maintainer))));
         clients.push(slot(Program::Downloader(Box::new(Downloader::new(separate.fork())))));

@@ -100,6 +100,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} compacts history before its retention has passed. Raise the quota, or shorten the retention."
 
+      - alert: CorestoneAlarmEnded
+        expr: increase(corestone_alarms_ended_total[1h]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has ended a NOSPACE alarm, under which writes were refused. Find out what filled the store."
+
       - alert: CorestoneAppendsRefused
         expr: increase(corestone_appends_refused_total[10m]) > 0
         labels:

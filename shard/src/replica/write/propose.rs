@@ -234,8 +234,14 @@ impl Proposals {
     #[cold]
     pub fn propose_alarm(&mut self, cx: &mut Context, member_id: u64, alarm: AlarmType) {
         if !self.is_alarm_pending {
-            let command = Command::Alarm { action: AlarmAction::Activate, member_id, alarm };
-            self.is_alarm_pending = self.propose_as_root(cx, command);
+            let action = AlarmAction::Activate;
+            let transient = Command::SpaceAlarm { action, member_id };
+            let may_end = alarm == AlarmType::NoSpace
+                && transient.first_version() <= cx.engine.cluster_version();
+            self.is_alarm_pending = match may_end {
+                true => self.propose_own(cx, &transient, Waiter::Background),
+                false => self.propose_as_root(cx, Command::Alarm { action, member_id, alarm }),
+            };
         }
     }
 

@@ -12,7 +12,7 @@ use api::RequestOp;
 use api::status::NO_SPACE;
 use corestone_client::{Client, DeleteRangeRequest, PutRequest, RangeRequest, Txn};
 use kit::process::{Member, Mount};
-use kit::random::Random;
+use kit::random::{Random, seeds_or};
 use kit::runtime::block_on;
 use kit::wait::Wait;
 
@@ -149,15 +149,11 @@ impl Site {
         }
     }
 
-    /// The steps of the manual that follow the deletion.
+    /// The compaction is the manual's last step.
     async fn recover(&self, client: &Client) {
         compact(&self.member);
-        let has_reserve = async || {
-            let log = self.member.log().tail(usize::MAX);
-            log.rfind("using its space reserve") <= log.rfind("the space reserve is restored")
-        };
-        WAIT.until_async("the reserve is restored", has_reserve).await;
-        ctl(&self.member).ok("alarm disarm");
+        let has_ended = async || ctl(&self.member).ok("alarm list").is_empty();
+        WAIT.until_async("the end of the alarm", has_ended).await;
         let put = client.put("z", vec![7; self.plan.value_bytes]).await;
         put.unwrap_or_else(|error| panic!("{error}\n{}", self.member.log().tail(20)));
         let pages = self.member.data_directory().join("default.pages");
@@ -261,10 +257,5 @@ fn run(seed: u64) {
 #[test]
 fn deleting_and_compacting_leads_out_of_nospace_and_returns_the_space() {
     let _guard = run_in_pairs();
-    let seeds = std::env::var("CORESTONE_TEST_SEEDS").map_or(SEEDS, |text| {
-        let (first, end) = text.split_once("..").expect("CORESTONE_TEST_SEEDS is a range");
-        first.parse().unwrap()..end.parse().unwrap()
-    });
-    assert!(!seeds.is_empty(), "CORESTONE_TEST_SEEDS does not include its end");
-    seeds.for_each(run);
+    seeds_or(SEEDS).for_each(run);
 }

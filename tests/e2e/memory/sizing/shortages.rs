@@ -153,8 +153,6 @@ fn a_member_starts_on_a_volume_that_unused_segments_have_filled() {
         member.restart();
         assert_eq!(count_keys(member), keys);
         rest.set_len(0).unwrap();
-        WAIT.until("a put succeeds", || {
-            ctl(member, "alarm disarm").and(ctl(member, "put second 2")).is_ok()
-        });
+        WAIT.until("a put succeeds", || ctl(member, "put second 2").is_ok());
     }
 }
