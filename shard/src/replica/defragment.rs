@@ -40,7 +40,7 @@ const PROPOSALS_MAX: u64 = 2;
 pub(super) struct Defragmentation {
     attempt: Option<Box<Attempt>>,
     waiting: Vec<Origin>,
-    /// Changes whenever an attempt begins, or begins again, so that late news of an earlier one is ignored.
+    /// Changes whenever an attempt begins, or begins again, so that late completions of an earlier one are ignored.
     number: u64,
     /// The driver is erasing pages, possibly for an earlier attempt.
     is_erasing: bool,

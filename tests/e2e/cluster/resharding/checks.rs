@@ -65,7 +65,9 @@ fn a_quota_is_refused_if_and_only_if_the_backup_cannot_fit() {
             1,
             "needs a larger quota",
         );
-        restore("above", need_bytes / 100 * 115).ok("--write-out=simple");
+        // Leases have random IDs, so their leaves are not full.
+        let percent = if has_ttl { 125 } else { 115 };
+        restore("above", need_bytes / 100 * percent).ok("--write-out=simple");
     }
 }
 

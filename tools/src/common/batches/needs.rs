@@ -18,7 +18,7 @@ const VERSION_BYTES: usize = 33;
 const EVENT_BYTES: usize = 19;
 /// A lease's ID in a version, its record, and what the record of an attached key has besides that key.
 const LEASE_ID_BYTES: usize = 8;
-const LEASE_BYTES: usize = 17;
+const LEASE_BYTES: usize = 25;
 const ATTACHMENT_BYTES: usize = 9;
 /// The shortest reference to a value that is not inline.
 const REFERENCE_BYTES: usize = 14;
