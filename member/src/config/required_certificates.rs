@@ -48,7 +48,7 @@ pub(super) fn check(
             text => !text.is_empty() && (flag != ca_file || has_tls_listener),
         })
     };
-    let (flag, remedy) = match (request_in(values), values.beside_file().and_then(request_in)) {
+    let (flag, remedy) = match (request_in(values), values.replaced().and_then(request_in)) {
         (Some(flag), _) if has_tls_listener => {
             (flag, format!("a self-signed certificate cannot verify one; set --{ca_file}"))
         }

@@ -50,7 +50,7 @@ struct Value {
 pub struct Values {
     set: BTreeMap<&'static str, Value>,
     emptied: BTreeSet<&'static str>,
-    beside_file: Option<Box<Values>>,
+    replaced: Option<Box<Values>>,
     /// Feature gates that were set through their old `--experimental-*` switches.
     pub gates: BTreeMap<String, bool>,
     /// Warnings to log at startup, one line each.
@@ -82,8 +82,8 @@ impl Values {
     }
 
     /// The flags and variables that ask for certificates, if a configuration file has replaced them.
-    pub(super) fn beside_file(&self) -> Option<&Values> {
-        self.beside_file.as_deref()
+    pub(super) fn replaced(&self) -> Option<&Values> {
+        self.replaced.as_deref()
     }
 
     /// Whether the flag was set by the configuration file.
@@ -224,7 +224,7 @@ pub fn read(
         for (key, text) in &variables {
             _ = read_variable(&mut beside, key, text, is_given, has_variable);
         }
-        values.beside_file = Some(Box::new(beside));
+        values.replaced = Some(Box::new(beside));
         if !variables.is_empty() || all_names().any(|name| matches.contains_id(name)) {
             values.warnings.push(format!(
                 "using the configuration file {path}; other flags and ETCD_ variables are ignored"
