@@ -18,8 +18,19 @@ use tonic::metadata::{Ascii, MetadataKey, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-const PROTO_FILES: [&str; 6] =
-    ["kv.proto", "auth.proto", "rpc.proto", "v3election.proto", "v3lock.proto", "health.proto"];
+const PROTO_FILES: [&str; 11] = [
+    "kv.proto",
+    "auth.proto",
+    "rpc.proto",
+    "v3election.proto",
+    "v3lock.proto",
+    "health.proto",
+    "coordination.proto",
+    "cuts.proto",
+    "insight.proto",
+    "keyspaces.proto",
+    "standby.proto",
+];
 
 pub fn descriptors() -> &'static DescriptorPool {
     static POOL: OnceLock<DescriptorPool> = OnceLock::new();

@@ -6,12 +6,14 @@
 #![allow(clippy::unwrap_used, reason = "test helpers may unwrap too")]
 
 mod binary_shards;
+mod closed;
 mod copies;
 mod corruption;
 mod ctl;
 mod cuts;
 mod disaster;
 mod disks;
+mod erased;
 mod failover;
 mod forced;
 mod formats;

@@ -23,7 +23,7 @@ const OWN_FIELDS_MIN: u32 = 1_001;
 #[test]
 fn every_field_of_a_request_is_compared_with_etcd() {
     let mut unsent = BTreeSet::new();
-    for service in descriptors().services() {
+    for service in descriptors().services().filter(|it| it.package_name() != "corestonepb") {
         service.methods().for_each(|method| add_fields(&method.input(), &mut unsent));
     }
     assert!(unsent.contains("authpb.UserAddOptions.no_password"));
