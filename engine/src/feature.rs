@@ -40,6 +40,8 @@ pub(crate) enum Feature {
     LazySweeps,
     /// The meta page says whether the revision must be raised.
     RequiredRaise,
+    /// The keyspaces of a new cluster follow the default one's authentication.
+    ProtectedFromStart,
     /// A sweep that is tightened continues where it is, and a log entry can suspend allocation in runs.
     SparedSpace,
 }
@@ -61,7 +63,7 @@ impl Feature {
             Feature::UnusedLeasesEnd => ClusterVersion::V13,
             Feature::PageRuns | Feature::LazySweeps => ClusterVersion::V14,
             Feature::SparedSpace => ClusterVersion::V15,
-            Feature::RequiredRaise => ClusterVersion::V15,
+            Feature::RequiredRaise | Feature::ProtectedFromStart => ClusterVersion::V15,
         }
     }
 }

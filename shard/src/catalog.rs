@@ -70,7 +70,7 @@ impl ClusterAuth {
         ClusterAuth {
             is_enabled: auth.is_enabled(),
             is_followed: default.is_followed(),
-            // A standby numbers its users anew with each copy of them, and only raises the second.
+            // A standby numbers its users from the start in each copy of them, so only `enabled_since` rises.
             root_revision: root.map_or(0, |root| root.since.max(auth.enabled_since())),
             root_password_hash: root.map_or(LOCKED_HASH, |root| &root.password_hash).to_owned(),
         }

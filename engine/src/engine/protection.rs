@@ -8,15 +8,16 @@
 //!
 //! Source: `docs/format/cluster-version.md`.
 
+use api::AuthChange;
 use api::keyspace::DEFAULT_GROUP;
 use api::policy::{Configuration, INHERITED_HASH, PolicyChange, RecordChange, Root};
 use api::protection::{Inheritance, Protection, Rule, is_inherited};
-use api::{AuthChange, ClusterVersion};
 
 use super::{Engine, Outcome, root};
 use crate::auth::{Auth, Edit, LostAccess, ROOT};
 use crate::catalog::{FOLLOWED_KEY, INHERITANCE_KEY, preflight_with_policy};
 use crate::command::protection::encode_inheritance;
+use crate::feature::{Feature, Features};
 use crate::mvcc::trees::Trees;
 use crate::page::map::PageError;
 use crate::tree::EntryFlags;
@@ -39,8 +40,8 @@ impl Engine {
 
     /// A cluster that lists its first members at version 15 has no keyspace whose clients could be shut out.
     pub(super) fn protect_new_cluster(&mut self) -> Result<(), PageError> {
-        let is_due =
-            ClusterVersion::V15 <= self.cluster_version && self.store().group() == DEFAULT_GROUP;
+        let is_due = self.cluster_version.has(Feature::ProtectedFromStart)
+            && self.store().group() == DEFAULT_GROUP;
         if is_due { self.begin_protection(&[]) } else { Ok(()) }
     }
 

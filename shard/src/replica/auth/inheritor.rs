@@ -56,13 +56,13 @@ impl Inheritor {
     pub fn adopt(&mut self, cx: &Context, catalog: &Catalog) -> bool {
         let auth = Arc::clone(&catalog.auth);
         let rule = auth.rule_for(catalog.policies.get(cx.config.keyspace_name()));
-        let is_news = self.known.as_ref().is_none_or(|it| (&it.auth, it.rule) != (&auth, rule));
-        if is_news {
+        let has_changed = self.known.as_ref().is_none_or(|it| (&it.auth, it.rule) != (&auth, rule));
+        if has_changed {
             (self.retry_us, self.may_be_exposed) = (None, auth.is_enabled && !auth.is_followed);
         }
         self.known = Some(Known { as_of: (catalog.term, catalog.index), auth, rule });
         self.is_unsettled = self.difference(cx).is_some();
-        is_news || self.is_unsettled
+        has_changed || self.is_unsettled
     }
 
     #[inline]
