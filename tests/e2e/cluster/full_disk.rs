@@ -67,7 +67,7 @@ fn a_disk_that_runs_full_stops_writes_and_nothing_else() {
     }
     mount.change(LARGER_DISK);
     WAIT.until("the reserve", || cluster.member(0).log().contains("the space reserve is restored"));
-    WAIT.until("the end of the alarm", || !has_alarm(&urls[0]));
+    WAIT.until("the end of the alarm", || !has_alarm(&urls[2]));
     for url in &urls {
         retry_rpc(url, "KV.Put", "key: 'after' value: '1'");
     }
