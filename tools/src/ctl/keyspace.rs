@@ -393,7 +393,7 @@ async fn update(
     }
     let groups = Others::fetch(&mut client).await.visible();
     if groups.iter().any(|group| group.keyspace == name && !group.alarms.is_empty()) {
-        note("the keyspace refuses writes until you run `corestone ctl alarm disarm`");
+        note("the keyspace has an alarm; if that stays, run `corestone ctl alarm disarm`");
     }
     Ok(())
 }
