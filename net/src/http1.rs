@@ -70,6 +70,8 @@ pub struct Request<'a> {
     pub forwarded: &'a ForwardedHosts,
     /// The `Origin` field; empty when there is none.
     pub origin: &'a str,
+    /// Whether it has `Sec-Fetch-Site`, which browsers send only to https URLs and to loopback.
+    pub has_fetch_site: bool,
     /// The auth token from `authorization`, a gateway token header or the WebSocket subprotocol;
     /// empty if there is none.
     pub authorization: &'a str,
@@ -164,6 +166,7 @@ struct Head {
     host: String,
     forwarded: ForwardedHosts,
     origin: String,
+    has_fetch_site: bool,
     authorization: String,
     timeout: String,
     keyspace: KeyspaceField,
@@ -271,6 +274,7 @@ impl Http1 {
             host: &self.head.host,
             forwarded: &self.head.forwarded,
             origin: &self.head.origin,
+            has_fetch_site: self.head.has_fetch_site,
             authorization: &self.head.authorization,
             timeout: &self.head.timeout,
             keyspace: self.head.keyspace.get(),
@@ -542,6 +546,8 @@ impl Http1 {
         let origin = origin.map_or(&[][..], |field| field.value.trim_ascii());
         self.cors_fields = self.cors.fields_for(origin);
         self.head.origin.replace_range(.., &String::from_utf8_lossy(origin));
+        self.head.has_fetch_site = !origin.is_empty()
+            && request.headers.iter().any(|it| it.name.eq_ignore_ascii_case("sec-fetch-site"));
         let framing = self.head.fill(&request)?;
         let expects_continue = field_contains(request.headers, "expect", "100-continue");
         let body_size_bytes_max = self.body_size_bytes_max();

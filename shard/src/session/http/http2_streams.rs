@@ -72,7 +72,8 @@ impl PlainStreams {
         if let Some((file, fields)) = &console::serve(client.1, (&verb, path), context) {
             return respond(&mut StreamWriter { transmit, id, fields }, file);
         }
-        let source = Source { origin: &origin, host: &host };
+        // Browsers use HTTP/2 only with TLS.
+        let source = Source { origin: &origin, host: &host, may_be_plain_form: false };
         let fields = match origins::judge(client, source, path, context) {
             Verdict::Served => context.cors.fields_for(request.origin),
             Verdict::OtherConsole(fields) => fields,

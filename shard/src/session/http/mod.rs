@@ -138,6 +138,7 @@ impl HttpSession {
             self.number += 1;
             let client = (connection, &self.client);
             let (line, Request { origin, host, .. }) = ((request.verb, request.path), request);
+            let may_be_plain_form = request.verb == "POST" && !request.has_fetch_site;
             let names = (request.keyspace, request.forwarded);
             if let Some(refusal) = access::check_host(client, host, names, context) {
                 self.http.omit_cors();
@@ -149,7 +150,8 @@ impl HttpSession {
                 self.respond(&file);
                 continue;
             }
-            let fields = match origins::judge(client, Source { origin, host }, line.1, context) {
+            let source = Source { origin, host, may_be_plain_form };
+            let fields = match origins::judge(client, source, line.1, context) {
                 Verdict::Served => HttpFields::default(),
                 Verdict::OtherConsole(fields) => fields,
                 Verdict::Refused(refusal) => {

@@ -31,6 +31,8 @@ pub(super) struct Source<'a> {
     /// Empty if the request has none.
     pub origin: &'a str,
     pub host: &'a str,
+    /// It may be a form that the browser has sent without TLS. Nothing else can go from an https page to an http URL.
+    pub may_be_plain_form: bool,
 }
 
 pub(super) enum Verdict {
@@ -44,7 +46,7 @@ pub(super) enum Verdict {
 /// Judges a request for `path`, or its preflight request.
 pub(super) fn judge(
     (connection, client): (ConnectionId, &Client),
-    Source { origin, host }: Source<'_>,
+    Source { origin, host, may_be_plain_form }: Source<'_>,
     path: &str,
     context: &mut Context,
 ) -> Verdict {
@@ -55,8 +57,8 @@ pub(super) fn judge(
     let scheme = origin.split_once("://").filter(|(_, it)| it.eq_ignore_ascii_case(host));
     let reason = match scheme {
         // A proxy may have ended the TLS connection.
-        Some(("https", _)) => return Verdict::Served,
-        Some(("http", _)) if !client.is_tls => {
+        Some(("https", _)) if client.is_tls || !may_be_plain_form => return Verdict::Served,
+        Some(("http" | "https", _)) if !client.is_tls => {
             if is_own_name(host_name(host), &context.config) {
                 return Verdict::Served;
             }

@@ -87,8 +87,6 @@ fn a_page_without_tls_needs_a_name_that_is_known_to_be_the_members() {
         (&open, "http://[::1]:1", 200),
         (&open, "http://DB.example:1", 200),
         (&open, "http://named.example:1", 200),
-        // A proxy has ended TLS.
-        (&open, "https://proxy.example", 200),
         (&listing, "http://listed.example:1", 200),
         (&open, "http://listed.example:1", 403),
         (&open, "http://localhost.example:1", 403),
@@ -102,5 +100,12 @@ fn a_page_without_tls_needs_a_name_that_is_known_to_be_the_members() {
         // Some libraries for WebSocket send the address that they dial as their origin.
         http.send("GET /v3/watch", &[&page[..], &UPGRADE].concat(), "");
         assert_eq!(http.head().status(), if status == 200 { 101 } else { status }, "{origin}");
+    }
+    // A page with TLS can submit a form without it. Behind a proxy that ends TLS, the browser adds a header.
+    let page = ["Host: proxy.example", "Origin: https://proxy.example"];
+    for (more, status) in [(&[][..], 403), (&["Sec-Fetch-Site: same-origin"], 200)] {
+        let mut http = Http1::connect(&address_of(&open.client_url()));
+        let (head, _) = http.exchange("POST /v3/kv/put", &[&page, more].concat(), PUT);
+        assert_eq!(head.status(), status, "{more:?}");
     }
 }
