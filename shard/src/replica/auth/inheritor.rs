@@ -140,7 +140,7 @@ impl Inheritor {
         match (self.due(cx), cx.rules().is_enabled()) {
             _ if is_exempt || *identity == Identity::Member => false,
             (None, is_enabled) => self.known.is_none() && !is_enabled && own.rule != Rule::Open,
-            (Some(new), false) => new.rule != Rule::Optional,
+            (Some(new), false) => new.rule != Rule::Optional && new.rule != own.rule,
             (Some(new), true) => {
                 new.root_revision != own.root_revision
                     && identity.user().is_some_and(|user| &**user == ROOT)

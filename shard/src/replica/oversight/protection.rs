@@ -41,7 +41,8 @@ const FORMER: Concern = (
 );
 const UNKNOWN: Concern = (
     "Not serving on this member",
-    "try again when `cluster check` passes, or name each in --keep-open or --inherit-root",
+    "try again when `cluster check` passes, or name each in --inherit-root; --keep-open also takes one that \
+     was created without a root",
 );
 
 impl Replica {
@@ -62,7 +63,10 @@ impl Replica {
                 return cx.respond(origin, Outcome::Keyspace(KeyspaceResponse::Failed(status)));
             }
         };
-        self.writes.proposals.propose_own(cx, &Command::ClusterUpgrade(newest), Waiter::Unattended);
+        let switch = Command::ClusterUpgrade(newest);
+        if !self.writes.proposals.propose_own(cx, &switch, Waiter::Unattended) {
+            return cx.fail(origin, Unavailable::TooManyRequests);
+        }
         let begin = encoded(&Command::Protection(protection::Protection::Begin { open }.into()));
         self.writes.submit(cx, origin, begin, ProposalClass::ClusterUpgrade, &Identity::Member);
     }
@@ -125,7 +129,9 @@ fn keyspaces_to_mark(cx: &Context, request: &UpgradeRequest) -> Result<Vec<(Stri
             Protection::InheritedRoot | Protection::Unknown if is_former => FORMER,
             _ => continue,
         };
-        if concern != FORMER && request.keep_open.binary_search(name).is_ok() {
+        // One that was created with a root is probably protected, and the mark would open it.
+        let may_be_open = concern == OPEN || (concern == UNKNOWN && inherited.is_none());
+        if may_be_open && request.keep_open.binary_search(name).is_ok() {
             open.insert(name.clone(), record.map_or(0, |record| record.created_index));
         } else if request.inherit_root.binary_search(name).is_err() {
             undecided.entry(concern).or_default().insert(name);
