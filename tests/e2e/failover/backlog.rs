@@ -1,8 +1,8 @@
 //! A backlog stops the producers of a queue, and never its consumers.
 
-use corestone_client::{Client, Error, ExtendedOp, Retries};
-use kit::process::Member;
-use kit::tool::Tool;
+use corestone_client::{Client, Error, ExtendedOp, RangeRequest, Retries};
+use kit::process::{IoDriver, Member, Mount, Program, Release};
+use kit::tool::{Running, Tool, binary_endpoint};
 use kit::wait::TIMEOUT;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -55,6 +55,36 @@ fn without_automatic_compaction_the_refusal_says_to_compact() {
 }
 
 #[test]
+fn a_backlog_that_fills_the_disk_is_emptied_by_a_worker_of_the_last_release() {
+    run(async {
+        let mut member =
+            Member::unstarted(&Program::Corestone(IoDriver::Auto), &["--cores=1", COMPACTS]);
+        std::fs::create_dir(member.data_directory()).unwrap();
+        let Some(_mount) = Mount::tmpfs("80m", &member.data_directory()) else { return };
+        member.restart();
+        let client = connect(options([&member])).await;
+        for number in 0..36 {
+            client.put(format!("other/{number}"), vec![7; 1_000_000]).await.unwrap();
+        }
+        let (added, _) = fill(&client).await;
+        assert!(100 < added, "{added}");
+        assert_consumers_work(&member, &client).await;
+        let Some(release) = Release::last().binary() else { return };
+        let mut command = std::process::Command::new(release);
+        command.args(["ctl", "--endpoints", &binary_endpoint(&member), "queue", "work", "a"]);
+        let _worker = Running::start(command.args(["--", "sh", "-c", "cat >/dev/null"]));
+        let jobs = RangeRequest {
+            key: b"a/jobs/",
+            range_end: b"a/jobs0",
+            count_only: true,
+            ..Default::default()
+        };
+        until(async || client.range(jobs).await.unwrap().count < added as i64 - 20).await;
+        assert!(!member.log().contains("alarm raised"));
+    });
+}
+
+#[test]
 fn history_alone_stops_no_producer() {
     run(async {
         let member = start(&[SMALL_STORE[0], SMALL_STORE[1], COMPACTS]);
@@ -96,7 +126,7 @@ fn at_a_limit_on_keys_every_job_can_be_held_and_a_refused_consumer_says_so() {
 }
 
 #[test]
-fn idle_waiters_leave_producers_a_part_of_the_limit_on_keys() {
+fn idle_waiters_that_take_a_whole_limit_on_keys_do_not_keep_their_queue_empty() {
     run(async {
         let member = start(&[]);
         Tool::ctl(&member).ok("keyspace update default --max-keys=20");
@@ -106,7 +136,7 @@ fn idle_waiters_leave_producers_a_part_of_the_limit_on_keys() {
             let session = session.clone();
             waiters.spawn(async move { session.take("a").await.unwrap().finish().await.unwrap() });
         }
-        await_line(&client, "a", 10).await;
+        await_line(&client, "a", 20).await;
         for _ in 0..30 {
             // Claims in flight count towards so low a limit for a moment, but that is no backlog.
             let is_added = async || match client.enqueue("a", "").await {
