@@ -86,6 +86,8 @@ struct Machine {
     /// The free space on the volume of the WALs, and on that of the page files.
     free_bytes: AtomicU64,
     pages_free_bytes: AtomicU64,
+    /// How often the latter has been measured.
+    samples: AtomicU64,
     garbage_bytes: AtomicU64,
     unwritten_bytes: AtomicU64,
     cluster_version: AtomicU16,
@@ -240,6 +242,7 @@ impl MemberWide {
             has_opened_ports: AtomicBool::new(false),
             free_bytes: AtomicU64::new(plan.free_bytes),
             pages_free_bytes: AtomicU64::new(u64::MAX),
+            samples: AtomicU64::new(0),
             garbage_bytes: AtomicU64::new(0),
             unwritten_bytes: AtomicU64::new(0),
             cluster_version: AtomicU16::new(0),
@@ -302,6 +305,7 @@ impl MemberWide {
     /// Records the free space on the volume of the page files.
     pub fn set_pages_free_bytes(&self, bytes: u64) {
         self.0.pages_free_bytes.store(bytes, Relaxed);
+        self.0.samples.fetch_add(1, Release);
     }
 
     /// Lets a group count its garbage and its unwritten pages among those of all groups.
@@ -328,6 +332,11 @@ impl MemberWide {
     /// The free space on the volume of the page files.
     pub(crate) fn pages_free_bytes(&self) -> u64 {
         self.0.pages_free_bytes.load(Relaxed)
+    }
+
+    /// The number of that sample. Read it first.
+    pub(crate) fn sample_number(&self) -> u64 {
+        self.0.samples.load(Acquire)
     }
 
     /// Gives the group or core that `config` describes its part in the budget for pages.

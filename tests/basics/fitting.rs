@@ -1,7 +1,7 @@
-//! Draws workloads that fit their room: imports, updates, deletions and compactions by several writers. The
+//! Draws workloads that fit their capacity: imports, updates, deletions and compactions by several writers. The
 //! simulator and real members run the same ones.
 //!
-//! Invariant: what must be kept never takes more than four fifths of the room. That is the live keys and, without
+//! Invariant: what must be kept never takes more than four fifths of the capacity. That is the live keys and, without
 //! automatic compaction, the history since the last compaction.
 
 use api::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
@@ -9,7 +9,7 @@ use api::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use crate::choices::Random;
 
 const MIB: u64 = 1 << 20;
-/// What a WAL needs on a nearly full disk. It is no part of the room, and neither is the reserve.
+/// What a WAL needs on a nearly full disk. It is no part of the capacity, and neither is the reserve.
 pub const WAL_BYTES: u64 = 24 * MIB;
 pub const RESERVE_BYTES: u64 = 32 * MIB;
 const VALUE_SIZES: [usize; 7] = [100, 300, 1_000, 3_000, 9_000, 100_000, 1_000_000];
@@ -20,17 +20,17 @@ const KEY_BYTES: u64 = 100;
 const KEYS_PER_STEP_MAX: u64 = 100_000;
 const BATCH_BYTES: u64 = 100_000;
 const BATCH_KEYS_MAX: u64 = 128;
-/// The steps end when they have written this many times the room.
+/// The steps end when they have written this many times the capacity.
 const TURNOVER: u64 = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    /// Only the member `small` has little room.
+    /// Only the member `small` has little space.
     pub members: usize,
     pub small: usize,
     /// Its disk limits it, and not its quota.
     pub is_disk: bool,
-    pub room_bytes: u64,
+    pub capacity_bytes: u64,
     pub compacts_automatically: bool,
     pub writers: usize,
 }
@@ -104,7 +104,7 @@ impl Workload {
             members,
             small: random.slot(members),
             is_disk,
-            room_bytes: MIB
+            capacity_bytes: MIB
                 * random.between(least_mib, if is_small { least_mib + 16 } else { 250 }),
             compacts_automatically: seed % 4 < 2,
             writers: *random.pick(&[1, 4, 8, 16, 32]),
@@ -132,13 +132,15 @@ impl Workload {
     }
 
     fn left_bytes(&self) -> u64 {
-        (self.plan.room_bytes / 5 * 4).checked_sub(self.kept_bytes()).expect("the workload fits")
+        (self.plan.capacity_bytes / 5 * 4)
+            .checked_sub(self.kept_bytes())
+            .expect("the workload fits")
     }
 
-    /// It leaves a fiftieth of the room for updates and deletions.
+    /// It leaves a fiftieth of the capacity for updates and deletions.
     fn import(&mut self) -> Step {
         let mut table = Table { keys: Vec::new(), value_bytes: *self.random.pick(&VALUE_SIZES) };
-        let left_bytes = self.left_bytes().saturating_sub(self.plan.room_bytes / 50);
+        let left_bytes = self.left_bytes().saturating_sub(self.plan.capacity_bytes / 50);
         let count = left_bytes * self.random.between(5, 11) / 10 / table.cost_bytes();
         self.imports += 1;
         let key = |number: u64| (u64::from(self.imports) << 32 | number).to_be_bytes();
@@ -152,7 +154,7 @@ impl Workload {
         let (cost_bytes, value_bytes) =
             (self.tables[slot].cost_bytes(), self.tables[slot].value_bytes);
         let size_bytes = match self.plan.compacts_automatically {
-            true => self.plan.room_bytes * self.random.between(1, 7) / 10,
+            true => self.plan.capacity_bytes * self.random.between(1, 7) / 10,
             false => self.left_bytes(),
         };
         let (all, random) = (&self.tables[slot].keys, &mut self.random);
@@ -200,17 +202,17 @@ impl Iterator for Workload {
     type Item = Step;
 
     fn next(&mut self) -> Option<Step> {
-        let room_bytes = self.plan.room_bytes;
-        if TURNOVER * room_bytes <= self.written_bytes {
+        let capacity_bytes = self.plan.capacity_bytes;
+        if TURNOVER * capacity_bytes <= self.written_bytes {
             return None;
         }
         if 0 < self.history_bytes
-            && (self.left_bytes() < room_bytes / 50 || self.random.chance(500))
+            && (self.left_bytes() < capacity_bytes / 50 || self.random.chance(500))
         {
             self.history_bytes = 0;
             return Some(Step::Compact);
         }
-        if self.live_bytes() < room_bytes / 2 {
+        if self.live_bytes() < capacity_bytes / 2 {
             return Some(self.import());
         }
         let slot = self.random.slot(self.tables.len());

@@ -35,9 +35,15 @@ fn is_paused(group: &mut Group, client: &mut SimClient, txn: &ExtendedTxn<'_>) -
 #[test]
 fn near_the_end_of_a_quota_or_a_disk_only_producers_are_paused() {
     for (is_disk, compacts_automatically) in [(false, false), (false, true), (true, true)] {
-        let room_bytes = if is_disk { 100 << 20 } else { 32 << 20 };
-        let plan =
-            Plan { members: 1, small: 0, is_disk, room_bytes, compacts_automatically, writers: 1 };
+        let capacity_bytes = if is_disk { 100 << 20 } else { 32 << 20 };
+        let plan = Plan {
+            members: 1,
+            small: 0,
+            is_disk,
+            capacity_bytes,
+            compacts_automatically,
+            writers: 1,
+        };
         let group = &mut fitting::start(&plan);
         let client = &mut SimClient::connect_with(group.member(0), u64::MAX);
         group.call(0, client, &Request::LeaseGrant { id: 1, ttl_s: 600 }).unwrap();
@@ -45,7 +51,7 @@ fn near_the_end_of_a_quota_or_a_disk_only_producers_are_paused() {
             group.call(0, client, &Request::Put(PutRequest { key, ..Default::default() })).unwrap();
         }
         let jobs = (0..).take_while(|_| !is_paused(group, client, &append_after(&[]))).count();
-        assert!(room_bytes * 4 / 5 < (jobs * JOB.len()) as u64, "{plan:?}: only {jobs} jobs");
+        assert!(capacity_bytes * 4 / 5 < (jobs * JOB.len()) as u64, "{plan:?}: only {jobs} jobs");
 
         // Plain puts go on. They take more than a WAL may yet return to the disk.
         for key in (0..if is_disk { 100_u8 } else { 10 }).map(|number| [b'p', number]) {

@@ -15,19 +15,19 @@ use super::group::Group;
 /// The longest that a write may take, with its repeats.
 const WRITE_US_MAX: u64 = 30_000_000;
 
-/// Starts members of which one has the plan's room. Its disk writes 200 MB a second.
+/// Starts members of which one has the plan's capacity. Its disk writes 200 MB a second.
 pub fn start(plan: &Plan) -> Group {
     let mut group = Group::new(plan.members);
     for (slot, storage) in group.configs.iter_mut().map(|it| &mut it.storage).enumerate() {
         let has_quota = slot == plan.small && !plan.is_disk;
-        storage.quota_backend_bytes = if has_quota { plan.room_bytes as i64 } else { -1 };
+        storage.quota_backend_bytes = if has_quota { plan.capacity_bytes as i64 } else { -1 };
         storage.space_reserve_bytes = RESERVE_BYTES;
         (storage.interval_pages_max, storage.interval_bytes_max) = (24_576, 64 << 20);
         if plan.compacts_automatically {
             storage.auto_compaction = AutoCompaction::Periodic { retention_us: 3_600_000_000 };
         }
     }
-    let size_bytes = plan.is_disk.then_some(plan.room_bytes + WAL_BYTES);
+    let size_bytes = plan.is_disk.then_some(plan.capacity_bytes + WAL_BYTES);
     let volume_bytes = size_bytes.map(|size_bytes| size_bytes + RESERVE_BYTES);
     group.restore(plan.small, Storage { volume_bytes, ..Storage::default() });
     group.start_all();

@@ -1,7 +1,7 @@
-//! Gathers the facts from which `disk/room.rs` measures the room. While that is short, it has the components free
+//! Gathers the facts from which `disk/capacity.rs` measures the capacity. While that is short, it has the components free
 //! space, and lets the waiting writes follow.
 //!
-//! Invariant: a write is judged by the room after the step's entries, and by what can be freed for that write.
+//! Invariant: a write is judged by the capacity after the step's entries, and by what can be freed for that write.
 //!
 //! Source: docs/design/storage.md.
 
@@ -11,9 +11,9 @@ use net::peer::PeerMessage;
 
 use super::Replica;
 use super::checkpoint::schedule::FREED_PAGES_MIN;
+use super::disk::capacity::{Volume, is_returning, signed};
 use super::disk::due::Wish;
 use super::disk::ladder::{DISK_SHORT_BYTES, has_any_alarm};
-use super::disk::room::{Volume, signed};
 use super::state::context::Stage;
 use crate::effect::Effects;
 use crate::peers::GroupPeers;
@@ -32,35 +32,43 @@ impl Replica {
         fx: &mut Effects,
     ) {
         let cx = &self.cx;
-        if cx.step.are_gauges_due() || cx.room.is_short(&cx.engine) || self.writes.wait_for_room() {
-            self.measure_room(wal, peers);
+        if cx.step.are_gauges_due()
+            || cx.capacity.is_short(&cx.engine)
+            || self.writes.wait_for_space()
+        {
+            self.measure_capacity(wal, peers);
             self.free_space(fx);
         }
     }
 
     #[inline(never)]
-    fn measure_room(&mut self, wal: &mut GroupWal<'_>, peers: &mut GroupPeers<'_>) {
+    fn measure_capacity(&mut self, wal: &mut GroupWal<'_>, peers: &mut GroupPeers<'_>) {
         let (is_resting, cx) = (self.is_quiescent(), &mut self.cx);
         let (member, now_us) = (&cx.memory.shared.member, cx.step.now_us());
         let unwritten_bytes = self.checkpoints.unwritten_pages(&cx.engine) * PAGE_SIZE_BYTES as u64;
         let others_bytes = cx.disk.share.unwritten_by_others(unwritten_bytes);
+        // The WAL's own count includes the entries of other groups.
+        let entry_bytes =
+            self.checkpoints.applied_bytes(&cx.engine) + cx.raft.unapplied_size_bytes() as u64;
         let volume = Volume {
-            free_bytes: signed(member.pages_free_bytes()) - signed(others_bytes),
+            sample_number: member.sample_number(),
+            free_bytes: signed(member.pages_free_bytes()),
             file_bytes: self.checkpoints.space.db_size_bytes(&cx.engine),
-            unwritten_bytes,
-            written_bytes: cx.disk.pages.written_pages() * PAGE_SIZE_BYTES as u64,
+            unwritten_bytes: unwritten_bytes + others_bytes,
+            written_bytes: cx.disk.pages.written_pages() * PAGE_SIZE_BYTES as u64 + entry_bytes,
             reserve_bytes: cx.reserve_bytes(),
         };
-        cx.room.measure_disk(cx.engine.in_use_size_bytes(), volume, now_us);
+        cx.capacity.measure_disk(cx.engine.in_use_size_bytes(), volume, now_us);
         let responds = |member| cx.members.contains(member) && cx.members.reach.works(member);
-        cx.room.combine(&cx.config, cx.disk.notices.lowest(now_us, responds));
+        cx.capacity.combine(&cx.config, cx.disk.notices.lowest(now_us, responds));
         // The WAL would notice only when it asks for its next segment.
-        if cx.room.is_disk_short() && signed(member.plan().free_bytes) < DISK_SHORT_BYTES {
+        if cx.capacity.is_disk_short() && signed(member.plan().free_bytes) < DISK_SHORT_BYTES {
             wal.wal.on_space_short();
         }
         // Release 0.2.4 does not know the message.
         let may_send = cx.store.is_open() && ClusterVersion::V15 <= cx.engine.cluster_version();
-        let own = Some(cx.room.own()).filter(|it| may_send && cx.room.is_short_of(*it, &cx.engine));
+        let own = Some(cx.capacity.own())
+            .filter(|it| may_send && cx.capacity.is_short_of(*it, &cx.engine));
         if let Some(limit) = cx.disk.notices.next(own, is_resting, now_us) {
             for member in cx.members.connected() {
                 // A lost notice is repeated, or its limit is forgotten.
@@ -74,18 +82,18 @@ impl Replica {
         let (cx, checkpoints) = (&mut self.cx, &mut self.checkpoints);
         let now_us = cx.step.now_us();
         let may_free = cx.store.is_open() && cx.stage() != Stage::Starting;
-        checkpoints.space.set_all_wanted(may_free && cx.room.wants_free_pages(&cx.engine));
-        let is_short = may_free && cx.room.is_short(&cx.engine);
+        checkpoints.space.set_all_wanted(may_free && cx.capacity.wants_free_pages(&cx.engine));
+        let is_short = may_free && cx.capacity.is_short(&cx.engine);
         if !is_short || cx.leader().is_none() {
-            cx.room.stop_waiting();
+            cx.capacity.stop_waiting();
         }
         if is_short {
             let compacts = self.compaction.free(cx, &mut self.writes.proposals, &self.pins, fx);
-            cx.room.observe(&cx.engine, compacts, now_us, cx.request_timeout_us());
+            cx.capacity.observe(&cx.engine, compacts, now_us, cx.request_timeout_us());
         }
         // A full store has its own pace of checkpoints, because those may be waiting for space themselves.
-        let is_awaited = cx.room.is_freeing()
-            && cx.room.is_disk_awaited(&cx.engine)
+        let is_awaited = cx.capacity.is_freeing()
+            && cx.capacity.is_disk_awaited(&cx.engine)
             && !has_any_alarm(&cx.engine);
         let pages = cx.engine.store().pages_pending() + checkpoints.unwritten_pages(&cx.engine);
         // Pages return only between checkpoints.
@@ -93,7 +101,7 @@ impl Replica {
             cx.wish_for_checkpoint(Wish::FreeSpace);
         }
         self.writes.admit_waiting(cx, fx);
-        if is_awaited || self.writes.wait_for_room() {
+        if is_awaited && is_returning(cx.capacity.own()) || self.writes.wait_for_space() {
             fx.wake_at(now_us + POLL_US);
         }
     }

@@ -38,7 +38,7 @@
 //! - `limiter`: enforces the limits that the operator has set
 //! - `oversight`: reports to the member's summary, and serves the calls about all groups
 //! - `defragment`: removes the compacted values from all files, when an operator asks
-//! - `freeing`: measures the room that the quota and the disks leave, and frees space while it is short
+//! - `freeing`: measures the capacity that the quota and the disks leave, and frees space while it is short
 //! - `dispatch`: routes calls and peer messages to the components
 //! - `consensus`: ticks, and the Raft loop
 //! - `apply`: applies committed entries and notifies the components
@@ -388,7 +388,8 @@ impl Replica {
             if cx.engine.alarms().is_empty() {
                 self.compaction.kept_events.on_no_alarm();
             } else if cx.store.is_open() {
-                let is_disk_full = cx.room.is_disk_full && !self.checkpoints.space.is_releasing();
+                let is_disk_full =
+                    cx.capacity.is_disk_full && !self.checkpoints.space.is_releasing();
                 self.compaction.kept_events.run(cx, proposals, is_disk_full, fx);
             }
             if cx.is_settled_leader() && !proposals.throttle.holds_jobs() {
@@ -521,7 +522,7 @@ impl Replica {
         self.checkpoints.run(cx, demand, self.receiver.holds_pages(), wal, fx);
         // The checkpoint may be waiting for the space that a deletion is to free.
         let may_hold =
-            cx.stage() == Stage::Serving && !cx.room.is_disk_full && !has_any_alarm(&cx.engine);
+            cx.stage() == Stage::Serving && !cx.capacity.is_disk_full && !has_any_alarm(&cx.engine);
         let allowance = self.checkpoints.allowance(cx, demand.used_permille).filter(|_| may_hold);
         if allowance.is_some() || proposals.throttle.is_active() {
             proposals.release_writes(cx, allowance, peers);
@@ -553,7 +554,7 @@ impl Replica {
                 self.compaction.review_soon();
                 self.writes.review_writers(cx);
                 self.leases.unused.review(cx);
-                let is_near = compaction::early::is_enabled(cx) && cx.room.is_short(&cx.engine);
+                let is_near = compaction::early::is_enabled(cx) && cx.capacity.is_short(&cx.engine);
                 self.pins.set_watched(is_near.then(|| self.watches.oldest_needed(cx)).flatten());
             }
             let components = ComponentBytes {

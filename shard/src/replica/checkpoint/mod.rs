@@ -79,6 +79,8 @@ pub(crate) struct Checkpoints {
     ended_us: u64,
     ended_index: u64,
     ended_bytes: u64,
+    /// The size of the entries of all intervals that have ended.
+    all_ended_bytes: u64,
     /// The pages that the last interval changed, in total and per millisecond.
     changed_pages: u64,
     changed_pages_per_ms: u64,
@@ -203,6 +205,11 @@ impl Checkpoints {
         self.flight.as_ref().map_or(0, |flight| flight.pages_done * PAGE_SIZE_BYTES as u64)
     }
 
+    /// The size of the entries that were applied to this store. Only differences are meaningful.
+    pub fn applied_bytes(&self, engine: &Engine) -> u64 {
+        self.all_ended_bytes + engine.interval_bytes()
+    }
+
     /// The pages that this checkpoint and the next have yet to write.
     pub fn unwritten_pages(&self, engine: &Engine) -> u64 {
         let of_last = match (&self.sealing, &self.flight) {
@@ -258,6 +265,7 @@ impl Checkpoints {
         let lasted_ms = cx.step.now_us().saturating_sub(self.ended_us) / 1_000;
         (self.ended_index, self.ended_bytes) =
             (cx.engine.applied_index(), cx.engine.interval_bytes());
+        self.all_ended_bytes += self.ended_bytes;
         self.changed_pages = cx.engine.store().dirty_pages();
         self.changed_pages_per_ms = self.changed_pages / lasted_ms.max(1);
         (self.ended_us, cx.interval_began_us) = (cx.step.now_us(), cx.step.now_us());

@@ -1,4 +1,4 @@
-//! Compacts the oldest history before its retention has passed, when the store has little room left.
+//! Compacts the oldest history before its retention has passed, when the store has little space left.
 //!
 //! Invariants:
 //! - It acts only where automatic compaction is on, and only if dropping history frees notable space.
@@ -52,7 +52,7 @@ impl EarlyCompaction {
         fx: &mut Effects,
     ) -> bool {
         let engine = &cx.engine;
-        let sizes = cx.room.history_to_drop(engine).filter(|_| is_enabled(cx));
+        let sizes = cx.capacity.history_to_drop(engine).filter(|_| is_enabled(cx));
         let Some((least_bytes, wanted_bytes)) = sizes else { return false };
         if !self.weight.begins_at(engine.compact_revision()) {
             (self.weight, self.notable_revision) = (engine.empty_history_weight(), None);

@@ -39,7 +39,7 @@ impl KeptEvents {
     /// Whether the events may still be dropped for the quota's sake.
     pub(super) fn is_undecided(&self, cx: &Context) -> bool {
         cx.engine.drop_events_command().is_some()
-            && cx.room.excess_bytes(&cx.engine).is_some_and(|it| !self.is_below(cx, it))
+            && cx.capacity.excess_bytes(&cx.engine).is_some_and(|it| !self.is_below(cx, it))
     }
 
     fn is_below(&self, cx: &Context, size_bytes: u64) -> bool {
@@ -66,7 +66,7 @@ impl KeptEvents {
         let command = cx.engine.drop_events_command();
         let Some(command) = command.filter(|_| unfinished(&cx.engine).is_none()) else { return };
         let of_disk = is_disk_full.then(|| self.disk_excess_bytes(cx, fx)).flatten();
-        let excess = cx.room.excess_bytes(&cx.engine).into_iter().chain(of_disk).min();
+        let excess = cx.capacity.excess_bytes(&cx.engine).into_iter().chain(of_disk).min();
         let Some(excess_bytes) = excess.filter(|it| !self.is_below(cx, *it)) else { return };
         if !self.planner.is_due(cx, fx) {
             return;

@@ -126,11 +126,11 @@ impl Compaction {
     fn is_awaited(&self, cx: &Context, wal: &GroupWal<'_>) -> bool {
         !self.held.is_empty()
             || wal.is_space_short()
-            || cx.room.is_short(&cx.engine)
+            || cx.capacity.is_short(&cx.engine)
             || has_any_alarm(&cx.engine)
     }
 
-    /// Frees space in a store whose room is short: first garbage, and then history. Returns whether any is still
+    /// Frees space in a store whose capacity is short: first garbage, and then history. Returns whether any is still
     /// to come. Every member calls this, and so knows what its writes may wait for.
     pub fn free(
         &mut self,
@@ -161,9 +161,8 @@ impl Compaction {
         if let Some(mark) = mark {
             let is_interval_short = checkpoints.is_interval_short();
             let pressure = Pressure { is_awaited: self.is_awaited(cx, wal), is_interval_short };
-            let awaits_pages = mark.is_sweep()
-                && cx.room.is_freeing()
-                && cx.room.awaits_pages(&cx.engine)
+            let awaits_pages = cx.capacity.is_freeing()
+                && cx.capacity.awaits_pages(&cx.engine)
                 && !has_any_alarm(&cx.engine);
             if !awaits_pages && self.pace.allows_step(cx, pressure, fx) {
                 self.remove_compacted(cx, proposals, mark, pins.oldest(), fx);

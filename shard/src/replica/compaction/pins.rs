@@ -184,7 +184,7 @@ impl Pins {
         self.own.retain(|own| 0 < own.holder.strong_count() && cx.step.now_us() < own.until_us);
         self.notices
             .retain(|_, (it, until_us)| *it != PinNotice::Released && cx.step.now_us() < *until_us);
-        let is_short = cx.room.is_scarce(&cx.engine);
+        let is_short = cx.capacity.is_scarce(&cx.engine);
         let own = self.oldest_own(&cx.engine, cx.step.now_us(), is_short);
         // A watch from before the compact revision is about to end.
         let watched = self.watched.filter(|revision| cx.engine.compact_revision() <= *revision);

@@ -22,11 +22,11 @@ pub(super) struct Requests {
     log_limiter: LogLimiter,
 }
 
-/// The request for a sweep, if the garbage takes too much of the room, or of this group's part of the disk.
+/// The request for a sweep, if the garbage takes too much of the capacity, or of this group's part of the disk.
 pub(super) fn sweep(cx: &mut Context) -> Option<Command<'static>> {
     let garbage_bytes = cx.engine.judged_garbage_bytes();
     let left_bytes =
-        cx.disk.share.free_disk_bytes(garbage_bytes).min(cx.room.left_bytes(&cx.engine));
+        cx.disk.share.free_disk_bytes(garbage_bytes).min(cx.capacity.left_bytes(&cx.engine));
     cx.engine.tighten_command(garbage_target_bytes(garbage_bytes, left_bytes)?)
 }
 
@@ -52,7 +52,7 @@ impl Requests {
         fx: &mut Effects,
     ) {
         let sweep = sweep(cx);
-        let no_runs = cx.engine.suspend_runs_command().filter(|_| cx.room.is_disk_short());
+        let no_runs = cx.engine.suspend_runs_command().filter(|_| cx.capacity.is_disk_short());
         let hurry = cx.engine.hurry_command().filter(|_| is_awaited && !cx.is_leader());
         let Some(command) = sweep.as_ref().or(no_runs.as_ref()).or(hurry.as_ref()) else {
             self.is_review_due = false;

@@ -1,22 +1,22 @@
-//! What a member does as a store's room (`room.rs`) runs out, in the order in which it happens. Each rung costs more
+//! What a member does as a store's capacity (`capacity.rs`) runs out, in the order in which it happens. Each rung costs more
 //! than the one before, and stays in force on the later ones. A *sweep* rewrites pages to remove compacted
 //! versions, which are their *garbage*. The *space reserve* is a file of up to 320 MiB that is set aside for a full disk.
 //! The *headroom* is the last tenth of the lowest limit. The sizes are for a quota of 2 GiB.
 //!
 //! | rung | what happens | where | begins at |
 //! |---|---|---|---|
-//! | 1 | Sweeps leave less garbage, and take more disk writes. | `compaction/requests.rs` | Garbage takes over half of the room ([`garbage_target_bytes`]). |
-//! | 2 | Disk space is no longer spent on speed: WAL segments are small and none is spare, each gets a checkpoint, and no free page is skipped. | `wal/segments`, `due.rs`, `compaction/requests.rs` | Less than 256 MiB of the disk is free ([`Room::is_disk_short`]). |
-//! | 3 | Compaction runs at full speed, and the other members learn the limit. A disk gets all free pages back. | `compaction/pace.rs`, `replica/freeing.rs` | 1,715 MiB ([`Room::is_short`]) |
-//! | 4 | With automatic compaction, the oldest history goes before its retention has passed. | `compaction/early.rs` | 1,843 MiB ([`Room::history_to_drop`]) |
-//! | 5 | Backups no longer hold compaction back, and may fail. Appends wait, and are refused once nothing more can be freed. | `compaction/pins.rs`, `write/waiting.rs` | 1,946 MiB ([`Room::is_scarce`], [`Room::kept_from_appends`]) |
-//! | 6 | Writes that add data wait while space is being freed. For a disk, sweeps wait too, and checkpoints follow each other. | `write/waiting.rs`, `replica/freeing.rs` | 2,048 MiB ([`Room::fits`]) |
+//! | 1 | Sweeps leave less garbage, and take more disk writes. | `compaction/requests.rs` | Garbage takes over half of the capacity ([`garbage_target_bytes`]). |
+//! | 2 | Disk space is no longer spent on speed: WAL segments are small and none is spare, each gets a checkpoint, and no free page is skipped. | `wal/segments`, `due.rs`, `compaction/requests.rs` | Less than 256 MiB of the disk is free ([`Capacity::is_disk_short`]). |
+//! | 3 | Compaction runs at full speed, and the other members learn the limit. A disk gets all free pages back. | `compaction/pace.rs`, `replica/freeing.rs` | 1,715 MiB ([`Capacity::is_short`]) |
+//! | 4 | With automatic compaction, the oldest history goes before its retention has passed. | `compaction/early.rs` | 1,843 MiB ([`Capacity::history_to_drop`]) |
+//! | 5 | Backups no longer hold compaction back, and may fail. Appends wait, and are refused once nothing more can be freed. | `compaction/pins.rs`, `write/waiting.rs` | 1,946 MiB ([`Capacity::is_scarce`], [`Capacity::kept_from_appends`]) |
+//! | 6 | Writes that add data wait while space is being freed. For a disk, compaction waits too, and checkpoints follow each other. | `write/waiting.rs`, `replica/freeing.rs` | 2,048 MiB ([`Capacity::fits`]) |
 //! | 7 | The store is *full*: NOSPACE is raised, and those writes are refused. Sweeps are thorough, a checkpoint begins once a second, and all free pages return. | `write/quota.rs`, `due.rs` | The quota is reached and nothing more can be freed, or a write takes a piece of the reserve. |
-//! | 8 | A compaction also drops the watch events of its own revision, which are usually kept. | `compaction/kept_events.rs` | It has not freed enough ([`Room::excess_bytes`]). |
+//! | 8 | A compaction also drops the watch events of its own revision, which are usually kept. | `compaction/kept_events.rs` | It has not freed enough ([`Capacity::excess_bytes`]). |
 //! | 9 | Deletions are refused until the next compaction. | `write/quota.rs` | They have used their part of the reserve ([`have_deletions_used_reserve`]). |
 //! | 10 | Page writes and WAL segments wait for space. | `pages/space_reserve.rs` | Only the reserve's last 4 MiB are left, which let the member restart. |
 //!
-//! The alarm ends once the reserve is whole and the headroom is free ([`Room::is_headroom_free`]).
+//! The alarm ends once the reserve is whole and the headroom is free ([`Capacity::is_headroom_free`]).
 //!
 //! Source: docs/design/storage.md.
 
@@ -26,7 +26,7 @@ use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::limits::SEGMENT_SIZE_BYTES;
 use net::peer::StoreLimit;
 
-use super::room::{RETURNING_BYTES_MIN, Room, signed};
+use super::capacity::{Capacity, RETURNING_BYTES_MIN, signed};
 use crate::resource_plan::DISK_MARGIN_BYTES;
 
 /// A disk is short below the free space for which the driver grants a WAL a large segment.
@@ -37,7 +37,7 @@ const HEADROOM_REQUESTS_MIN: i64 = 4;
 const EARLY_WANTED_SHARE: i64 = 16;
 /// It is skipped if it would free less than 1/64.
 const EARLY_NOTABLE_SHARE: i64 = 64;
-/// Garbage may take half of the room.
+/// Garbage may take half of the capacity.
 const GARBAGE_ALLOWED_SHARE: u64 = 2;
 /// A requested sweep brings it down to a quarter, so that the next request is not due at once.
 const GARBAGE_WANTED_SHARE: u64 = 4;
@@ -51,7 +51,7 @@ pub(crate) fn garbage_target_bytes(garbage_bytes: u64, left_bytes: u64) -> Optio
         .then_some(left_bytes / GARBAGE_WANTED_SHARE)
 }
 
-impl Room {
+impl Capacity {
     /// The size of which the rungs are fractions. Any limit but the quota counts as 1,280 MiB at most, so that a
     /// large store keeps its history and its producers until its disk is short.
     #[inline]
@@ -68,7 +68,7 @@ impl Room {
         (HEADROOM_REQUESTS_MIN * self.request_bytes).clamp(scale / 10, scale / 2)
     }
 
-    /// The room that garbage can have.
+    /// The space that garbage can have.
     pub fn left_bytes(&self, engine: &Engine) -> u64 {
         self.left_of(self.lowest.soon_bytes, engine).max(0) as u64
     }
@@ -85,7 +85,7 @@ impl Room {
         self.is_near(self.lowest, self.headroom_bytes, engine)
     }
 
-    /// Whether `limit` alone would make the room short.
+    /// Whether `limit` alone would make the capacity short.
     pub fn is_short_of(&self, limit: StoreLimit, engine: &Engine) -> bool {
         self.is_near(limit, self.headroom_of(limit), engine)
     }
@@ -103,7 +103,7 @@ impl Room {
 
     /// In the headroom, the least history that is worth dropping, and how much a round should drop.
     ///
-    /// The history must make the room. Writes take a store only a little past its limit, at most by a disk's margin.
+    /// The history must free enough. Writes take a store only a little past its limit, at most by a disk's margin.
     /// If it is further beyond, as when other files have filled the disk, the history must cover the rest.
     pub fn history_to_drop(&self, engine: &Engine) -> Option<(u64, u64)> {
         let (scale, limit_bytes) = (self.scale_of(self.lowest), self.lowest.soon_bytes);
@@ -115,7 +115,7 @@ impl Room {
             .then(|| (least_bytes as u64, least_bytes.max(scale / EARLY_WANTED_SHARE) as u64))
     }
 
-    /// The room that an append must leave: the last half of the headroom, so that a queue's consumers can empty it.
+    /// The space that an append must leave: the last half of the headroom, so that a queue's consumers can empty it.
     #[inline]
     pub fn kept_from_appends(&self) -> u64 {
         self.headroom_bytes as u64 / 2
@@ -133,7 +133,7 @@ impl Room {
         self.left_of(self.disk.now_bytes, engine) <= needed_bytes
     }
 
-    /// Whether a disk has no room for a sweep until pages have returned. A sweep writes its pages before it frees any.
+    /// Whether a disk has no space for a compaction until pages have returned. A compaction writes its pages before it frees any.
     pub fn awaits_pages(&self, engine: &Engine) -> bool {
         let StoreLimit { now_bytes, soon_bytes } = self.lowest;
         !self.fits(engine, 0) && 2 * RETURNING_BYTES_MIN <= soon_bytes - now_bytes

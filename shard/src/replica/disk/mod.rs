@@ -8,8 +8,8 @@
 //! | Why did this checkpoint begin? | `due.rs` |
 //! | How fast are its pages written, and how much may writers add meanwhile? | `pace.rs` |
 //! | Is the disk keeping up, limiting, behind or stuck? | `condition.rs` |
-//! | How much can the store still grow, on every member? | `room.rs` and `notices.rs` |
-//! | What happens next as that room runs out? | `ladder.rs` |
+//! | How much can the store still grow, on every member? | `capacity.rs` and `notices.rs` |
+//! | What happens next as that capacity runs out? | `ladder.rs` |
 //! | Is a long interval worth its memory, and how large may it get? | `long_interval.rs` |
 //! | What is measured, reported to Raft and logged? | `queue.rs` and `monitor.rs` |
 //!
@@ -17,6 +17,7 @@
 //!
 //! Source: docs/design/storage.md.
 
+pub(super) mod capacity;
 pub(super) mod condition;
 pub(super) mod due;
 pub(super) mod ladder;
@@ -25,4 +26,3 @@ pub(super) mod monitor;
 mod notices;
 pub(super) mod pace;
 pub(super) mod queue;
-pub(super) mod room;

@@ -86,7 +86,7 @@ impl Replica {
             || self.consensus.rollback.is_recovering()
         {
             State::CatchingUp
-        } else if !alarms.is_empty() || cx.room.is_full(&cx.engine) {
+        } else if !alarms.is_empty() || cx.capacity.is_full(&cx.engine) {
             State::Alarmed
         } else {
             State::Running

@@ -29,10 +29,10 @@ use crate::cross_core::CrossCore;
 use crate::lone_member::LoneMember;
 use crate::memory::GroupShare;
 use crate::memory::Pool;
+use crate::replica::disk::capacity::Capacity;
 use crate::replica::disk::due::Wish;
 use crate::replica::disk::long_interval::{Extension, Load};
 use crate::replica::disk::monitor::DiskMonitor;
-use crate::replica::disk::room::Room;
 use crate::replica::repair::Repair;
 use crate::summary::Summary;
 
@@ -86,7 +86,7 @@ pub(crate) struct Context {
     pub store: StoreState,
     pub repair: Repair,
     pub disk: DiskMonitor,
-    pub room: Room,
+    pub capacity: Capacity,
     pub lag: Lag,
     pub grants: Grants,
     pub counters: PendingCounters,
@@ -118,7 +118,7 @@ impl Context {
             summary: Summary::new(&config),
             share: shared.member.join(&config),
             memory: Memory::new(shared, &config),
-            room: Room::new(&config),
+            capacity: Capacity::new(&config),
             config: ReplicaConfig(config),
             step: Step::new(now_us),
             recovered_index: raft.status().last.index.0,

@@ -1,7 +1,7 @@
 //! The write path of a replica, from a client's command to the leader's log.
 //!
 //! [`Writes::submit`] adds the caller's identity to the command, charges its memory (`cost.rs`), and checks that
-//! the store has room (`waiting.rs`, `backlog.rs` and `quota.rs`). The leader then appends the command to its log
+//! the store has capacity (`waiting.rs`, `backlog.rs` and `quota.rs`). The leader then appends the command to its log
 //! (`propose.rs`). Any other member sends it to the leader (`forward.rs`). `pending.rs` remembers the client
 //! until the entry is applied.
 //!
@@ -17,7 +17,7 @@
 //! | `session/waiting.rs` | Its keyspace is new, and this core does not know it yet. | The catalog arrives. | |
 //! | `session/inbox.rs` | It came through another core, and several keyspaces are active on its group's core. | Its keyspace has its turn. | |
 //! | `auth/held.rs` | Its token is newer than this member's store, or is a JWT. | The token's entry is applied, or its signature verified. | |
-//! | `waiting.rs` | It adds data, the quota or a disk has no room for it, and space is being freed. | Space returns, or nothing more can be freed. | |
+//! | `waiting.rs` | It adds data, the quota or a disk has no space for it, and space is being freed. | Space returns, or nothing more can be freed. | |
 //! | `preflight.rs`, `order.rs` | A page that it needs is not in memory or is corrupt, or it is queued behind such a write. | The page is fetched or repaired. | page, fetch |
 //! | `watch_hold.rs` | This member is far behind with its watch events. | The watches catch up, or a second has passed. | core, watches |
 //! | `forward.rs` | There is no leader, the leader cannot accept it yet, or this member has too many bytes in flight. | A leader can take it. | quorum |
@@ -149,10 +149,10 @@ impl Writes {
             return cx.fail(origin, Unavailable::TooManyRequests);
         };
         let is_near_limit = cost_bytes.is_some_and(|cost_bytes| {
-            let needed_bytes = cost_bytes + cx.room.kept_from_appends();
-            !cx.room.fits(&cx.engine, needed_bytes + self.admitted_bytes())
+            let needed_bytes = cost_bytes + cx.capacity.kept_from_appends();
+            !cx.capacity.fits(&cx.engine, needed_bytes + self.admitted_bytes())
         });
-        if is_near_limit || self.wait_for_room() {
+        if is_near_limit || self.wait_for_space() {
             return self
                 .submit_near_limit(cx, Write { origin, class, command, charge, cost_bytes });
         }
@@ -212,8 +212,8 @@ impl Writes {
     /// Runs a few times a second.
     pub fn review_writers(&mut self, cx: &mut Context) {
         self.trimming.review(cx, &mut self.proposals);
-        let has_room = cx.room.is_headroom_free(&cx.engine);
-        self.alarm_end.review(cx, &mut self.proposals, has_room);
+        let has_capacity = cx.capacity.is_headroom_free(&cx.engine);
+        self.alarm_end.review(cx, &mut self.proposals, has_capacity);
     }
 
     pub fn on_lease_ended(&mut self, lease: i64) {

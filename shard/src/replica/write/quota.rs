@@ -50,15 +50,15 @@ impl Quota {
     }
 
     fn lacks_space(&self, cx: &Context, size_bytes: usize) -> bool {
-        cx.room.is_disk_full
+        cx.capacity.is_disk_full
             || has_any_alarm(&cx.engine)
-            || cx.room.exceeds_quota(&cx.engine, size_bytes as u64)
+            || cx.capacity.exceeds_quota(&cx.engine, size_bytes as u64)
     }
 
     /// Whether a deletion must wait for a compaction, because the disk is full.
     #[inline]
     pub fn refuses_deletions(&mut self, cx: &Context) -> bool {
-        if !cx.room.is_disk_full || cx.config.storage.space_reserve_bytes == 0 {
+        if !cx.capacity.is_disk_full || cx.config.storage.space_reserve_bytes == 0 {
             return false;
         }
         let in_use_bytes = cx.engine.in_use_size_bytes();
@@ -101,7 +101,7 @@ impl Quota {
     #[cold]
     #[inline(never)]
     pub fn on_disk_space(&mut self, cx: &mut Context, is_low: bool, fx: &mut Effects) {
-        cx.room.set_disk_full(is_low);
+        cx.capacity.set_disk_full(is_low);
         self.least_bytes = None;
         if is_low {
             let message = "the disk is full and the member is using its space reserve \
@@ -117,7 +117,7 @@ impl Quota {
     /// is raised again.
     pub fn raise_alarm_if_due(&mut self, cx: &mut Context, proposals: &mut Proposals) {
         let is_over_quota = self.has_grown && self.stays_over_quota(cx);
-        if (cx.room.is_disk_full || is_over_quota) && !has_alarm(&cx.config, &cx.engine) {
+        if (cx.capacity.is_disk_full || is_over_quota) && !has_alarm(&cx.config, &cx.engine) {
             proposals.propose_alarm(cx, cx.config.member_id, AlarmType::NoSpace);
         }
     }
@@ -127,8 +127,8 @@ impl Quota {
     #[inline]
     fn stays_over_quota(&mut self, cx: &Context) -> bool {
         let (is_over, size_bytes) =
-            (cx.room.exceeds_quota(&cx.engine, 0), cx.engine.in_use_size_bytes());
-        self.has_grown = is_over && cx.room.is_freeing() && {
+            (cx.capacity.exceeds_quota(&cx.engine, 0), cx.engine.in_use_size_bytes());
+        self.has_grown = is_over && cx.capacity.is_freeing() && {
             self.shrinking.take_if(|(_, earlier_bytes)| size_bytes < *earlier_bytes);
             let (until_us, _) =
                 self.shrinking.get_or_insert((cx.request_deadline_us(), size_bytes));

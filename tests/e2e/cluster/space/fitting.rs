@@ -89,10 +89,10 @@ fn fails(seed: &u64) -> bool {
         Cluster::unstarted(&corestone(), plan.members, &["--cores=1", &retention, &reserve]);
     let small = cluster.member(plan.small);
     if !plan.is_disk {
-        small.add_flag(&format!("--quota-backend-bytes={}", plan.room_bytes));
+        small.add_flag(&format!("--quota-backend-bytes={}", plan.capacity_bytes));
     }
     let free_bytes =
-        if plan.is_disk { plan.room_bytes + WAL_BYTES + RESERVE_BYTES } else { 2 << 30 };
+        if plan.is_disk { plan.capacity_bytes + WAL_BYTES + RESERVE_BYTES } else { 2 << 30 };
     let Some(_mount) = volume(file_system, free_bytes, &small.data_directory()) else {
         return false;
     };

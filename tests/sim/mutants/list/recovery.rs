@@ -270,8 +270,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "tests invariants quota::a_members_quota_holds_for_writes_through_the_others",
         edits: &[edit(
             "shard/src/replica/write/quota.rs",
-            "(cx.room.is_disk_full || is_over_quota)",
-            "(cx.room.is_disk_full || (is_over_quota && !IS))",
+            "(cx.capacity.is_disk_full || is_over_quota)",
+            "(cx.capacity.is_disk_full || (is_over_quota && !IS))",
         )],
     },
 ];

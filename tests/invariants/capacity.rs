@@ -1,8 +1,8 @@
 //! Tests that space is freed before a write is refused, and that writes wait for it on every member.
 
 use api::status::TOO_MANY_REQUESTS;
-use api::wire::Request;
-use api::{DeleteRangeRequest, PutRequest, RangeRequest};
+use api::wire::{FEATURE_COORDINATION, Request};
+use api::{DeleteRangeRequest, ExtendedOp, ExtendedTxn, PutRequest, RangeRequest};
 use shard::config::{AutoCompaction, Config};
 use shard::metrics::Scalar;
 use shard::resource_plan::DISK_MARGIN_BYTES;
@@ -114,7 +114,7 @@ fn updates_fit_on_one_followers_short_disk() {
     assert!(!has_logged(group, "alarm raised") && !has_logged(group, "the disk is full"));
 }
 
-/// Three members. The disk of the returned follower has no room until 8 MiB of freed pages return, and it
+/// Three members. The disk of the returned follower has no space until 8 MiB of freed pages return, and it
 /// finishes no checkpoint.
 fn with_stuck_pages(configure: impl Fn(usize, &mut Config)) -> (Group, usize) {
     let mut group = start(3, configure);
@@ -127,7 +127,7 @@ fn with_stuck_pages(configure: impl Fn(usize, &mut Config)) -> (Group, usize) {
     group.member(small).hold_page_syncs(true);
     compact(&mut group, revision);
     group.member(small).set_free_disk_bytes(DISK_MARGIN_BYTES - MIB);
-    group.advance(500_000);
+    group.advance(2_100_000);
     (group, small)
 }
 
@@ -163,6 +163,21 @@ fn only_writes_that_add_data_wait_and_they_keep_their_order() {
     group.advance(100_000);
     assert_eq!(group.member(leader).metric(Scalar::Keys), 1, "the client that left wrote nothing");
     assert!(has_logged(group, WAITED));
+}
+
+#[test]
+fn an_append_that_waits_holds_up_no_other_write() {
+    let (group, small) = &mut with_stuck_pages(|_, _| {});
+    // That is less than an append must leave.
+    group.member(*small).set_free_disk_bytes(DISK_MARGIN_BYTES + MIB / 4);
+    group.advance(100_000);
+    let mut client = SimClient::connect_with(group.member(*small), FEATURE_COORDINATION);
+    let append = ExtendedTxn::from(ExtendedOp::append("jobs/", "", 0));
+    let id = group.send(*small, &mut client, &append);
+    group.call(*small, &mut client, &put(b"lock", b"")).unwrap();
+    assert!(is_waiting(group, *small, &mut client, id));
+    group.member(*small).set_free_disk_bytes(1 << 30);
+    group.wait(*small, &mut client, id).unwrap();
 }
 
 #[test]
@@ -216,7 +231,7 @@ fn the_alarm_is_raised_at_once_if_nothing_can_be_freed_and_after_a_timeout_if_no
 }
 
 #[test]
-fn a_short_disk_costs_history_only_if_that_makes_the_room() {
+fn a_short_disk_costs_history_only_if_that_makes_the_capacity() {
     // The history has 10 MiB. The reserve of a full disk needs more.
     for (free_bytes, is_full, is_dropped) in
         [(100 * MIB, false, false), (DISK_MARGIN_BYTES, false, true), (0, true, false)]

@@ -1,4 +1,4 @@
-//! Measures a store's *room*: by how much its pages in use can grow on every member. `ladder.rs` says what follows.
+//! Measures a store's free *capacity*: by how much its pages in use can grow on every member. `ladder.rs` says what follows.
 //!
 //! The quota, this member's disk and each other member's notice give a *limit* on the bytes in use, and the lowest
 //! counts. A disk has two limits, because a freed page keeps its blocks for three checkpoints. For example, a store
@@ -6,7 +6,7 @@
 //! 24 MiB, its limit is 200 + 40 - 4 - 24 = 212 MiB *now*, and 230 + 40 - 24 = 246 MiB *soon*. The difference is *returning*.
 //!
 //! Invariants:
-//! - The room decides only what is proposed, and when. It never affects how an entry is applied.
+//! - The capacity decides only what is proposed, and when. It never affects how an entry is applied.
 //! - A disk's limit is an estimate, so it may delay a write, but raises no alarm. A write that finds no space does.
 //!
 //! Source: docs/design/storage.md.
@@ -18,30 +18,34 @@ use super::ladder::DISK_SHORT_BYTES;
 use crate::config::Config;
 use crate::resource_plan::DISK_MARGIN_BYTES;
 
-/// The free space is sampled every 100 ms. Pages count as unwritten for one or two of these periods after their write.
-const SAMPLE_AGE_US: u64 = 150_000;
+/// The free space is sampled every 100 ms, but a busy machine may be late. Writes stop counting as unseen after two
+/// samples, or after twice this time.
+const SAMPLE_WAIT_US: u64 = 1_000_000;
 /// Less than this is not worth a wait: a store always has a few pages that are returning.
 pub(super) const RETURNING_BYTES_MIN: i64 = 4 << 20;
+/// Less than this does not prolong a wait, because the free space of a disk is never quite steady.
+const RETURNED_BYTES_MIN: i64 = 1 << 20;
 
 /// What a member knows about the volume of its page files.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Volume {
-    /// The last sample of the free space, less what other groups have yet to write.
+    /// The last sample of the free space, and its number.
     pub free_bytes: i64,
-    /// The size of this group's file without its holes, and what it has yet to write.
+    pub sample_number: u64,
+    /// The size of this group's file without its holes, and what all groups have yet to write.
     pub file_bytes: u64,
     pub unwritten_bytes: u64,
-    /// All that it has written since the start.
+    /// The pages and log entries that this group has written since the start.
     pub written_bytes: u64,
     /// The size of the space reserve when it is whole.
     pub reserve_bytes: u64,
 }
 
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct Capacity {
     /// The disk is full except for the space reserve.
     pub is_disk_full: bool,
-    /// The room that the largest of the waiting writes needs.
+    /// The space that the largest of the waiting writes needs.
     pub wanted_bytes: u64,
     pub(super) is_disk_short: bool,
     pub(super) quota_bytes: i64,
@@ -50,14 +54,15 @@ pub(crate) struct Room {
     /// The lowest limit of all members, and its headroom.
     pub(super) lowest: StoreLimit,
     pub(super) headroom_bytes: i64,
-    /// What was written by the start of the last period and of this one, and when this one ends.
+    /// What was written when the last two samples arrived. Only the first amount is sure to show in the newest.
     written_bytes: [u64; 2],
-    period_end_us: u64,
+    /// The number of the newest, and until when the next is awaited.
+    sample: (u64, u64),
     is_freeing: bool,
     wait: Option<Wait>,
 }
 
-/// The time for which a store without room has expected space, and has got none.
+/// The time for which a store without capacity has expected space, and has got none.
 #[derive(Clone, Copy, Debug)]
 struct Wait {
     since_us: u64,
@@ -71,10 +76,10 @@ pub(crate) fn signed(bytes: u64) -> i64 {
     bytes.min(StoreLimit::BYTES_MAX as u64 / 2) as i64
 }
 
-impl Room {
-    /// The room of a store whose disk has not been measured yet.
-    pub fn new(config: &Config) -> Room {
-        let mut room = Room {
+impl Capacity {
+    /// The capacity of a store whose disk has not been measured yet.
+    pub fn new(config: &Config) -> Capacity {
+        let mut capacity = Capacity {
             is_disk_full: false,
             wanted_bytes: 0,
             is_disk_short: false,
@@ -84,12 +89,12 @@ impl Room {
             lowest: StoreLimit::NONE,
             headroom_bytes: 0,
             written_bytes: [0; 2],
-            period_end_us: 0,
+            sample: (0, 0),
             is_freeing: false,
             wait: None,
         };
-        room.combine(config, StoreLimit::NONE);
-        room
+        capacity.combine(config, StoreLimit::NONE);
+        capacity
     }
 
     /// The driver has begun to use the space reserve, or has restored it.
@@ -100,10 +105,10 @@ impl Room {
         self.lowest.now_bytes = self.lowest.now_bytes.min(0);
     }
 
-    /// Derives the disk's limit. Call [`Room::combine`] next.
+    /// Derives the disk's limit. Call [`Capacity::combine`] next.
     pub fn measure_disk(&mut self, in_use_bytes: u64, volume: Volume, now_us: u64) {
-        if self.period_end_us <= now_us {
-            self.period_end_us = now_us + SAMPLE_AGE_US;
+        if self.sample.0 != volume.sample_number || self.sample.1 <= now_us {
+            self.sample = (volume.sample_number, now_us + SAMPLE_WAIT_US);
             self.written_bytes = [self.written_bytes[1], volume.written_bytes];
         }
         // It is unknown how much of the reserve is gone. Restoring all of it takes a quarter more.
@@ -111,7 +116,8 @@ impl Room {
             true => volume.free_bytes.min(-signed(volume.reserve_bytes / 4 * 5)),
             false => volume.free_bytes,
         };
-        let unseen_bytes = volume.unwritten_bytes + volume.written_bytes - self.written_bytes[0];
+        let unseen_bytes =
+            volume.unwritten_bytes + volume.written_bytes.saturating_sub(self.written_bytes[0]);
         let spare_bytes = free_bytes - signed(DISK_MARGIN_BYTES);
         self.disk = StoreLimit {
             now_bytes: signed(in_use_bytes) + spare_bytes - signed(unseen_bytes),
@@ -154,12 +160,12 @@ impl Room {
         self.quota_bytes <= signed(engine.in_use_size_bytes() + cost_bytes)
     }
 
-    /// Whether the room is short, and more is on its way.
+    /// Whether the capacity is short, and more is on its way.
     pub fn is_freeing(&self) -> bool {
         self.is_freeing
     }
 
-    /// Records whether a compaction runs or is due. Call it after each step's entries while the room is short.
+    /// Records whether a compaction runs or is due. Call it after each step's entries while the capacity is short.
     /// Space is no longer expected once none has come for `patience_us`.
     pub fn observe(&mut self, engine: &Engine, compacts: bool, now_us: u64, patience_us: u64) {
         let is_expected = compacts || is_returning(self.lowest);
@@ -168,9 +174,10 @@ impl Room {
         // A compaction may pass over much that it leaves alone. Its steps do not help a disk that returns no pages.
         let has_stepped = |it: &Wait| it.mark != mark;
         let awaits_pages = self.awaits_pages(engine);
-        // The wait outlasts a client that gives up, unless other writes find room.
+        // The wait outlasts a client that gives up, unless other writes find space.
         self.wait.take_if(|it| {
-            let has_moved = it.free_bytes < free_bytes || fits && it.free_bytes != free_bytes;
+            let has_moved = it.free_bytes + RETURNED_BYTES_MIN <= free_bytes
+                || fits && it.free_bytes != free_bytes;
             !is_expected || has_moved || has_stepped(it) && !awaits_pages
         });
         if is_expected && !fits {
@@ -180,7 +187,7 @@ impl Room {
             is_expected && self.wait.is_none_or(|it| now_us - it.since_us < patience_us);
     }
 
-    /// Ends the wait for space: the room is ample, or nothing can be freed until there is a leader.
+    /// Ends the wait for space: the capacity is ample, or nothing can be freed until there is a leader.
     #[inline]
     pub fn stop_waiting(&mut self) {
         (self.is_freeing, self.wait) = (false, None);
