@@ -40,7 +40,7 @@ pub struct Plan {
 pub enum Step {
     /// Each writer takes the next batch when its last one is done.
     Write(Vec<Batch>),
-    /// A compaction at the current revision. Nobody waits for it to free anything.
+    /// A compaction at the current revision. No writer waits for it to free anything.
     Compact,
 }
 

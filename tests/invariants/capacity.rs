@@ -231,7 +231,7 @@ fn the_alarm_is_raised_at_once_if_nothing_can_be_freed_and_after_a_timeout_if_no
 }
 
 #[test]
-fn a_short_disk_costs_history_only_if_that_makes_the_capacity() {
+fn a_short_disk_costs_history_only_if_that_frees_enough() {
     // The history has 10 MiB. The reserve of a full disk needs more.
     for (free_bytes, is_full, is_dropped) in
         [(100 * MIB, false, false), (DISK_MARGIN_BYTES, false, true), (0, true, false)]

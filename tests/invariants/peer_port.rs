@@ -25,7 +25,7 @@ fn the_default_port_admits_a_peer_only_after_member_add() {
     assert_eq!(refusals(&mut group), [None; 2]);
 }
 
-/// The member may be an old copy of one that has peers by now, and only they can tell it so.
+/// The member may be an old copy of one that has peers by now, and only they can report that.
 #[test]
 fn a_named_port_admits_a_peer_that_the_member_does_not_know() {
     assert_eq!(refusals(&mut lone(true)), [None; 2]);

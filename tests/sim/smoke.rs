@@ -254,7 +254,7 @@ fn a_full_store_drops_its_events_through_faults() {
         let report = run(Plan::focused(seed, members, Focus::Full), Level::Silent, false);
         assert_eq!(report.violation, None, "seed {seed}");
         assert!(0 < report.coverage.count(Counter::EventsDropped), "seed {seed}");
-        assert!(seed != 1 || 0 < report.coverage.count(Counter::AlarmEnded), "nobody disarms");
+        assert!(seed != 1 || 0 < report.coverage.count(Counter::AlarmEnded), "no client disarms");
     }
 }
 

@@ -16,7 +16,7 @@ pub enum LostAccess {
     Holders(String),
     /// The users who held a role that was deleted, in ascending order.
     FormerHolders(Vec<String>),
-    /// Whoever sends this token from now on. No user has lost anything.
+    /// Any client that sends this token from now on. No user has lost anything.
     Token(String),
 }
 

@@ -1,4 +1,4 @@
-//! Tells a queue's producers from its consumers by what their transactions do, and not by their keys' names.
+//! Distinguishes a queue's producers from its consumers by what their transactions do, and not by their keys' names.
 //!
 //! Invariant: nothing here waits for the disk. Where a page is missing, it is requested.
 //!

@@ -1,4 +1,4 @@
-//! The notice with which a member that is short of space tells the others how large the store may become.
+//! The notice with which a member that is short of space reports to the others how large the store may become.
 //!
 //! Invariant: a notice replaces the sender's earlier one, so repeating it is harmless.
 //!
@@ -19,6 +19,8 @@ pub struct StoreLimit {
 }
 
 impl StoreLimit {
+    /// Release 0.2.4 does not know the message.
+    pub const FIRST_VERSION: api::ClusterVersion = api::ClusterVersion::V15;
     /// No limit is further from zero, so sums of a few cannot overflow.
     pub const BYTES_MAX: i64 = 1 << 60;
     /// The limit of a member that has ample space.

@@ -9,7 +9,7 @@
 //! - No message is delivered before the peer's identity is durable in this member's WAL.
 //! - A hello that fails validation is refused and logged. `check_hello` lists the reasons.
 //! - A peer that is not yet in the Raft configuration may connect. Its URLs are taken from its
-//!   hello. The exception is the default port of a member without peers, which nobody has asked for:
+//!   hello. The exception is the default port of a member without peers, which no operator has asked for:
 //!   a peer can read the whole store, whatever protects the client ports.
 //!
 //! Source: docs/design/replication.md.

@@ -5,9 +5,8 @@
 //!
 //! Source: docs/design/storage.md.
 
-use api::ClusterVersion;
 use engine::page::map::PAGE_SIZE_BYTES;
-use net::peer::PeerMessage;
+use net::peer::{PeerMessage, StoreLimit};
 
 use super::Replica;
 use super::checkpoint::schedule::FREED_PAGES_MIN;
@@ -65,8 +64,8 @@ impl Replica {
         if cx.capacity.is_disk_short() && signed(member.plan().free_bytes) < DISK_SHORT_BYTES {
             wal.wal.on_space_short();
         }
-        // Release 0.2.4 does not know the message.
-        let may_send = cx.store.is_open() && ClusterVersion::V15 <= cx.engine.cluster_version();
+        let may_send =
+            cx.store.is_open() && StoreLimit::FIRST_VERSION <= cx.engine.cluster_version();
         let own = Some(cx.capacity.own())
             .filter(|it| may_send && cx.capacity.is_short_of(*it, &cx.engine));
         if let Some(limit) = cx.disk.notices.next(own, is_resting, now_us) {

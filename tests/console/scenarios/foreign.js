@@ -69,17 +69,17 @@ export function foreign(fixture) {
     it(`can neither read nor change a key, with --enable-console=${hasConsole}`, async (t) => {
       const [cluster, url] = await start(t, { "enable-console": hasConsole });
       const port = await serveSite(t);
-      for (const page of [`http://news.test:${port}/`, `http://127.0.0.1:${port}/`])
+      for (const page of [`http://blog.test:${port}/`, `http://127.0.0.1:${port}/`])
         assert.deepEqual(await attempt(t, fixture, cluster, page, url), NOTHING, page);
       // This site's name has come to lead to the member, so the browser sees one origin.
-      const posing = url.replace("127.0.0.1", "news.test");
+      const posing = url.replace("127.0.0.1", "blog.test");
       assert.deepEqual(await attempt(t, fixture, cluster, `${posing}/version`, posing), NOTHING);
     });
   }
 
   it("can do both if --cors names its origin, or all", async (t) => {
     const port = await serveSite(t);
-    const [named, other] = [`http://app.test:${port}`, `http://news.test:${port}`];
+    const [named, other] = [`http://app.test:${port}`, `http://blog.test:${port}`];
     for (const cors of [named, "*"]) {
       const [cluster, url] = await start(t, { "enable-console": false, cors });
       assert.deepEqual(await attempt(t, fixture, cluster, named, url), EVERYTHING);
