@@ -1,7 +1,7 @@
 //! Tests that space is freed before a write is refused, and that writes wait for it on every member.
 
 use api::status::TOO_MANY_REQUESTS;
-use api::wire::{FEATURE_COORDINATION, Request};
+use api::wire::Request;
 use api::{DeleteRangeRequest, ExtendedOp, ExtendedTxn, PutRequest, RangeRequest};
 use shard::config::{AutoCompaction, Config};
 use shard::metrics::Scalar;
@@ -167,17 +167,19 @@ fn only_writes_that_add_data_wait_and_they_keep_their_order() {
 
 #[test]
 fn an_append_that_waits_holds_up_no_other_write() {
-    let (group, small) = &mut with_stuck_pages(|_, _| {});
-    // That is less than an append must leave.
-    group.member(*small).set_free_disk_bytes(DISK_MARGIN_BYTES + MIB / 4);
-    group.advance(100_000);
-    let mut client = SimClient::connect_with(group.member(*small), FEATURE_COORDINATION);
+    let (group, small) = &mut with_stuck_pages(|_, it| it.clients.max_request_bytes = 1 << 20);
+    let leader = group.leader().unwrap();
+    // An append must leave 2 MiB, which is two of the largest requests.
+    group.member(*small).set_free_disk_bytes(DISK_MARGIN_BYTES + 3 * MIB / 2);
+    group.advance(200_000);
+    let mut client = SimClient::connect_with(group.member(leader), u64::MAX);
     let append = ExtendedTxn::from(ExtendedOp::append("jobs/", "", 0));
-    let id = group.send(*small, &mut client, &append);
-    group.call(*small, &mut client, &put(b"lock", b"")).unwrap();
-    assert!(is_waiting(group, *small, &mut client, id));
+    let append = group.send(leader, &mut client, &append);
+    let lock = group.send(leader, &mut client, &put(b"lock", b""));
+    assert!(is_waiting(group, leader, &mut client, append));
+    group.response(leader, &mut client, lock).expect("the put does not wait").unwrap();
     group.member(*small).set_free_disk_bytes(1 << 30);
-    group.wait(*small, &mut client, id).unwrap();
+    group.wait(leader, &mut client, append).unwrap();
 }
 
 #[test]
@@ -200,7 +202,8 @@ fn waiting_writes_leave_half_of_the_memory_for_calls() {
 
 #[test]
 fn a_follower_that_returns_no_pages_delays_writes_once_and_less_if_it_is_cut_off() {
-    for (is_cut_off, delays_us) in [(false, 6_000_000..7_100_000), (true, 0..3_000_000)] {
+    // Of the request timeout of 7 s, 2.1 s have passed without a page when the writes begin.
+    for (is_cut_off, delays_us) in [(false, 4_800_000..5_000_000), (true, 0..3_000_000)] {
         let (group, small) = &mut with_stuck_pages(|_, _| {});
         let (leader, began_us) = (group.leader().unwrap(), group.now_us);
         group.isolate(*small, is_cut_off);
