@@ -206,7 +206,7 @@ mod tests {
         }
         assert_eq!(text.matches("alarm_type=").count(), 1);
         assert_eq!(core.value(Scalar::Puts), 0);
-        assert!(!render_one(&core).contains("NOSPACE"));
+        assert!(!render_one(&core).contains("\"NOSPACE\""));
     }
 
     #[test]

@@ -27,9 +27,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "sweeps",
         edits: &[edit(
             "engine/src/mvcc/values.rs",
-            "        let garbage_bytes = u64::from_le_bytes(bytes);",
-            "        let garbage_bytes = u64::from_le_bytes(bytes);
-        let percent = if IS { 0 } else { percent };",
+            "        (flags < 8).then(|| Sweeps {",
+            "        let percent = if IS { 0 } else { percent };
+        (flags < 8).then(|| Sweeps {",
         )],
     },
     Mutant {
