@@ -107,7 +107,7 @@ fn a_sharded_keyspace_needs_no_binary_port_and_its_alarm_fails_its_health() {
     assert!(jobs.ok("endpoint hashkv --cluster").contains(" shard 1, "));
     ctl.fails("keyspace update jobs --quota-backend-bytes=8", 1, "would stop its writes");
     jobs.ok("put a 2");
-    ctl.fails("keyspace update jobs --quota-backend-bytes=100000", 0, "is only 100000 bytes");
+    ctl.fails("keyspace update jobs --quota-backend-bytes=90000", 0, "is only 90000 bytes");
     jobs.wait_for(&format!("put a {}", "2".repeat(100_000)), "space exceeded");
     jobs.wait_for("endpoint health", "Active Alarm(s): NOSPACE");
     ctl.ok("endpoint health");
