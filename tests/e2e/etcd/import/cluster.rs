@@ -104,11 +104,15 @@ fn members_that_started_empty_do_not_outvote_etcds_data() {
     for number in 0..3 {
         cluster.member(number).terminate();
     }
-    // As with a disk that is not mounted. The same flags give the same IDs as etcd's.
+    // As with a disk that is not mounted, and without the flag that would notice it. The IDs are the same as etcd's.
     for number in [1, 2] {
         std::fs::remove_dir_all(cluster.member(number).data_directory()).unwrap();
+        cluster.member(number).set_program(CORESTONE);
+        cluster.member(number).spawn();
     }
-    import(&mut cluster, &[1, 2]);
+    for number in [1, 2] {
+        cluster.member(number).wait_until_ready().unwrap();
+    }
     switch_to_corestone(cluster.member(0));
     cluster.member(0).spawn();
     cluster.member(0).log().wait_for("it runs without etcd's data", TIMEOUT).unwrap();
