@@ -296,7 +296,7 @@ pub(super) struct TxnArguments {
     pub(super) interactive: bool,
 }
 
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, PartialEq, Args)]
 pub(super) struct WatchArguments {
     /// The key, or the first key and the exclusive end of a range
     #[arg(num_args = 0.., value_name = "KEY RANGE_END")]

@@ -16,6 +16,7 @@ use net::etcd::proto::corestonepb::{ConfigureRequest, Creation, UpdateRequest, u
 
 use super::admin::client::AdminClient;
 use super::admin::others::{Others, note, warn};
+use super::admin::refuse;
 use super::connection::{connect, without_keyspace};
 use super::invocation::Invocation;
 use super::options::CtlOptions;
@@ -25,7 +26,7 @@ use super::printer::{Output, Printer};
 use super::restore::Restore;
 use super::{capacity, keyspace_list, keyspace_status, restore, root};
 use crate::common::bump::BumpArguments;
-use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
+use crate::common::failure::{EXIT_ERROR, Failure};
 use crate::common::root_password::RootArguments;
 use crate::common::saved_settings::SavedSettings;
 use crate::common::size::human_size;
@@ -252,7 +253,7 @@ impl Limits {
             Some(retention) => Ok(retention),
             None => {
                 let message = format!("--auto-compaction-retention needs {expected}, not {text:?}");
-                Err(Failure::new(EXIT_BAD_ARGUMENTS, message))
+                Err(refuse(message))
             }
         }
     }
@@ -282,7 +283,7 @@ pub(super) async fn run(command: KeyspaceCommand, ctl: &Invocation) -> Result<()
             let (options, printer) = start(ctl, CHANGE).await?;
             settings.limits.warn_of_absurd_quota();
             capacity::check(&name, settings.shards.unwrap_or(1), &options).await?;
-            let root = settings.root.read_or_ask(None, None).map_err(bad_arguments)?;
+            let root = settings.root.read_or_ask(None, None).map_err(refuse)?;
             let access = (root, settings.policy.open == Some(true));
             let created = settings.create(&name, settings.options(None)?, access, &options).await;
             printer.show_at(created.map_err(|(failure, _)| failure)?, &(name, "created"), None)
@@ -290,17 +291,16 @@ pub(super) async fn run(command: KeyspaceCommand, ctl: &Invocation) -> Result<()
         KeyspaceCommand::Restore { name, source, all, bump, checks, settings } => {
             let (options, printer) = &start(ctl, CHANGE).await?;
             settings.limits.warn_of_absurd_quota();
-            let raise = bump.raise().map_err(|error| bad_arguments(error.to_string()))?;
+            let raise = bump.raise().map_err(|error| refuse(error.to_string()))?;
             let restore =
                 Restore { raise, checks, settings: &settings, options, keeps_root: false };
             let result = if checks.check_only { "can be restored" } else { "restored" };
             let show =
                 |header, name: &str| printer.show_at(header, &(name.to_owned(), result), None);
             match (all, name.zip(source)) {
-                (Some(_), _) if settings.is_any_given()? => Err(bad_arguments(
+                (Some(_), _) if settings.is_any_given()? => Err(refuse(
                     "with --all, the settings come from the backup; to give others, restore that keyspace \
-                     alone from DIR/NAME"
-                        .to_owned(),
+                     alone from DIR/NAME",
                 )),
                 (Some(directory), _) => restore::all::run(&directory, restore, show).await,
                 (None, Some((name, source))) => show(restore.run(&name, &source).await?, &name),
@@ -320,9 +320,8 @@ pub(super) async fn run(command: KeyspaceCommand, ctl: &Invocation) -> Result<()
         KeyspaceCommand::ResetRoot { name, root } => {
             let (options, printer) = start(ctl, CHANGE).await?;
             let reason = "root needs new credentials";
-            let root = root.read_or_ask(Some(reason), None).map_err(bad_arguments)?;
-            let missing =
-                || bad_arguments(format!("{reason}; give --root-password-file or --root-cn"));
+            let root = root.read_or_ask(Some(reason), None).map_err(refuse)?;
+            let missing = || refuse(format!("{reason}; give --root-password-file or --root-cn"));
             let root = root.ok_or_else(missing)?;
             root::reset(&mut AdminClient::connect(&options).await?, &name, root).await?;
             printer.show(&(name, "has a new root"))
@@ -330,7 +329,7 @@ pub(super) async fn run(command: KeyspaceCommand, ctl: &Invocation) -> Result<()
         KeyspaceCommand::Update { name, limits, policy, root } => {
             let (options, printer) = start(ctl, CHANGE).await?;
             limits.warn_of_absurd_quota();
-            let root = root.read_or_ask(None, None).map_err(bad_arguments)?;
+            let root = root.read_or_ask(None, None).map_err(refuse)?;
             update(update_request(&name, limits.change()?), &policy, root, &options).await?;
             printer.show(&(name, "updated"))
         }
@@ -364,7 +363,7 @@ async fn update(
     let has_policy = request != ConfigureRequest::default();
     let has_settings = settings != UpdateRequest { name: name.clone(), ..UpdateRequest::default() };
     if !has_policy && !has_settings && root.is_none() {
-        return Err(bad_arguments("give at least one setting to change; see --help".to_owned()));
+        return Err(refuse("give at least one setting to change; see --help"));
     }
     if settings.changes_quota {
         restore::check_new_quota(&name, settings.quota_bytes, options).await?;
@@ -398,10 +397,6 @@ async fn update(
     Ok(())
 }
 
-fn bad_arguments(message: String) -> Failure {
-    Failure::new(EXIT_BAD_ARGUMENTS, message)
-}
-
 fn confirm_drop(
     name: &str,
     terminal: Option<impl BufRead>,
@@ -409,7 +404,7 @@ fn confirm_drop(
 ) -> Result<(), Failure> {
     let warning = format!("dropping the keyspace {name:?} deletes all its data for good");
     let Some(mut terminal) = terminal else {
-        return Err(Failure::new(EXIT_BAD_ARGUMENTS, format!("{warning}; confirm with --yes")));
+        return Err(refuse(format!("{warning}; confirm with --yes")));
     };
     write!(prompts, "Warning: {warning}.\nType its name to confirm: ")?;
     let mut line = String::new();
@@ -432,6 +427,7 @@ const CHANGE: &Output<(String, &str)> = &[
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::common::failure::EXIT_BAD_ARGUMENTS;
 
     #[test]
     fn a_drop_needs_the_name_from_a_terminal() {

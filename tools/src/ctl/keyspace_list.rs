@@ -8,7 +8,7 @@ use net::etcd::proto::corestonepb::{GroupSummary, SummaryRequest, SummaryRespons
 use serde::Serialize;
 
 use super::admin::client::AdminClient;
-use super::admin::others::warn_of_trouble_at;
+use super::admin::others::warn_of_trouble;
 use super::connection::connect;
 use super::json;
 use super::options::CtlOptions;
@@ -40,7 +40,7 @@ pub(super) async fn run(
     let all = list.body.into_iter().map(|info| Listed::of(info, &groups));
     printer.show_at(list.header, &all.collect(), None)?;
     if let Some(client) = &mut client {
-        warn_of_trouble_at(client, options).await;
+        warn_of_trouble(client, options).await;
     }
     Ok(())
 }

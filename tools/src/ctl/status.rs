@@ -12,7 +12,7 @@ use net::etcd::proto::etcdserverpb::{
 };
 
 use super::admin::client::AdminClient;
-use super::admin::others::{note, say, warn_of_trouble_at};
+use super::admin::others::{note, say, warn_of_trouble};
 use super::arguments::EndpointCommand;
 use super::connection::{connect, connect_to_first_shard, shards_of, with_endpoint, with_shard};
 use super::invocation::Invocation;
@@ -160,7 +160,7 @@ async fn status_of(
         let full: StatusResponse = client.call(Method::Status, ()).await?;
         (status.errors, downgrade) = (full.errors, full.downgrade_info);
         if program == Program::Ctl {
-            warn_of_trouble_at(&mut client, &options).await;
+            warn_of_trouble(&mut client, &options).await;
         }
         Ok(())
     };
@@ -229,7 +229,7 @@ async fn check_health(options: CtlOptions, program: Program) -> Result<(), Failu
     let AlarmResponse { alarms, .. } = client.call(Method::Alarm, ()).await?;
     let mut errors = Vec::new();
     if program == Program::Ctl {
-        warn_of_trouble_at(&mut client, &options).await;
+        warn_of_trouble(&mut client, &options).await;
         // etcd shows its status only to root.
         let status = client.call::<StatusResponse>(Method::Status, ()).await;
         errors = status.map(|it| it.errors).unwrap_or_default();

@@ -7,10 +7,11 @@ use net::etcd::proto::corestonepb::UpgradeRequest;
 
 use super::admin::client::AdminClient;
 use super::admin::others::warn;
+use super::admin::refuse;
 use super::connection::{connect, without_keyspace};
 use super::invocation::Invocation;
 use super::output::endpoints;
-use crate::common::failure::{EXIT_BAD_ARGUMENTS, Failure};
+use crate::common::failure::Failure;
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct UpgradeArguments {
@@ -27,7 +28,7 @@ pub(super) async fn run(arguments: UpgradeArguments, ctl: &Invocation) -> Result
     let UpgradeArguments { keep_open, inherit_root } = arguments;
     if let Some(name) = keep_open.iter().find(|name| inherit_root.contains(name)) {
         let message = format!("{name:?} is in both --keep-open and --inherit-root; choose one");
-        return Err(Failure::new(EXIT_BAD_ARGUMENTS, message));
+        return Err(refuse(message));
     }
     let (options, printer) = ctl.start(endpoints::UPGRADE).await?;
     let (options, request) =

@@ -26,23 +26,10 @@ use crate::common::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, EXIT_INTERRUPTED, F
 pub(super) async fn run(arguments: WatchArguments, ctl: &Invocation) -> Result<(), Failure> {
     let (options, printer) = ctl.start(keys::WATCH).await?;
     if arguments.interactive {
-        let WatchArguments {
-            words,
-            exec,
-            prefix,
-            rev,
-            cursor,
-            prev_kv,
-            progress_notify,
-            interactive: _,
-        } = arguments;
-        let has_flags = prefix || rev != 0 || cursor.is_some() || prev_kv || progress_notify;
+        let alone = WatchArguments { interactive: true, ..WatchArguments::default() };
         let message =
             "with --interactive, give the key, the flags and the command on each line of input";
-        printer
-            .style
-            .program
-            .refuse_slip(has_flags || !words.is_empty() || !exec.is_empty(), message)?;
+        ctl.arguments.program.refuse_slip(arguments != alone, message)?;
         return interactive_watch::run(&Store::connect(options).await?, &printer).await;
     }
     let request = request_of(&arguments)?;

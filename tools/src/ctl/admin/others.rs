@@ -93,7 +93,7 @@ pub(in crate::ctl) async fn note_left_out(options: &CtlOptions, what: &str) {
 }
 
 /// Warns of the other keyspaces that are not well at an endpoint, unless the user chose a keyspace.
-pub(in crate::ctl) async fn warn_of_trouble_at(client: &mut AdminClient, options: &CtlOptions) {
+pub(in crate::ctl) async fn warn_of_trouble(client: &mut AdminClient, options: &CtlOptions) {
     if options.keyspace.is_some() {
         return;
     }

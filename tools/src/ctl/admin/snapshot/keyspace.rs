@@ -59,7 +59,7 @@ pub(super) struct Saved {
 }
 
 /// The downloads of all shards.
-struct Shards {
+struct Downloads {
     version: String,
     /// Why a shard is not of the cut.
     why_separate: Option<String>,
@@ -113,7 +113,7 @@ impl<'o> Selected<'o> {
         settings: Option<SavedSettings>,
     ) -> Result<Saved, Failure> {
         let directory = PartDirectory::create(path).map_err(|error| unwritable(path, &error))?;
-        let Shards { version, why_separate, may_be_behind } = match self.shards {
+        let Downloads { version, why_separate, may_be_behind } = match self.shards {
             1 => self.save_shards(&directory, None).await?,
             _ => self.save_at_cut(&directory).await?,
         };
@@ -132,7 +132,7 @@ impl<'o> Selected<'o> {
     }
 
     /// Like [`Selected::save_shards`], with a new cut if one is possible.
-    async fn save_at_cut(&self, directory: &PartDirectory) -> Result<Shards, Failure> {
+    async fn save_at_cut(&self, directory: &PartDirectory) -> Result<Downloads, Failure> {
         let client = self.client_of(0).await?;
         match cut::take(client.connection(), Purpose::Backups).await {
             Ok(cut) => tokio::select! {
@@ -141,7 +141,7 @@ impl<'o> Selected<'o> {
             },
             Err(status) => {
                 let saved = self.save_shards(directory, None).await?;
-                Ok(Shards { why_separate: Some(status.message().to_owned()), ..saved })
+                Ok(Downloads { why_separate: Some(status.message().to_owned()), ..saved })
             }
         }
     }
@@ -150,7 +150,7 @@ impl<'o> Selected<'o> {
         &self,
         directory: &PartDirectory,
         cut: Option<&Cut>,
-    ) -> Result<Shards, Failure> {
+    ) -> Result<Downloads, Failure> {
         let (mut version, mut why_separate, mut may_be_behind) = (String::new(), None, false);
         for shard in 0..self.shards {
             let (path, client) = (directory.file_of(shard), self.client_of(shard).await?);
@@ -173,7 +173,7 @@ impl<'o> Selected<'o> {
             download.file.commit().map_err(unwritable)?;
             (version, may_be_behind) = (download.version, may_be_behind || download.may_be_behind);
         }
-        Ok(Shards { version, why_separate, may_be_behind })
+        Ok(Downloads { version, why_separate, may_be_behind })
     }
 
     /// Logs in just before a shard's turn, because a token may not outlast the earlier downloads.
