@@ -9,11 +9,7 @@
 //!
 //! Source: docs/design/keyspaces.md.
 
-use api::keyspace::GroupKey;
-
 use super::HostedGroups;
-use super::stopped::Stage;
-use crate::replica::Replica;
 use crate::wal::ShardWal;
 
 /// A WAL of up to this many segments is left as it is, unless it must save space.
@@ -60,16 +56,5 @@ impl HostedGroups {
         if self.cleaning.may_write(wal, self.now_us) {
             self.rewrite_oldest(wal, None);
         }
-    }
-
-    /// The replica of a running group, which is stepped soon.
-    pub fn replica_for_input(&mut self, group: GroupKey) -> Option<&mut Replica> {
-        self.running.get(group)?;
-        self.running.for_input(group.slot(), self.now_us).map(|group| &mut group.replica)
-    }
-
-    /// Whether a dropped group still has files, or a place in the WAL.
-    pub fn is_removing(&self) -> bool {
-        self.stopped.stages().any(|(_, stage)| stage == Stage::Removing)
     }
 }

@@ -385,6 +385,17 @@ impl HostedGroups {
         self.open_listed(fx);
     }
 
+    /// Whether a dropped group still has files, or a place in the WAL.
+    pub fn is_removing(&self) -> bool {
+        self.stopped.stages().any(|(_, stage)| stage == Stage::Removing)
+    }
+
+    /// The replica of a running group, which is stepped soon.
+    pub fn replica_for_input(&mut self, group: GroupKey) -> Option<&mut Replica> {
+        self.running.get(group)?;
+        self.running.for_input(group.slot(), self.now_us).map(|group| &mut group.replica)
+    }
+
     /// An effect of a group has completed. The group may have been dropped since.
     pub fn on_completion(
         &mut self,

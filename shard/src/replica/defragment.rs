@@ -52,8 +52,9 @@ struct Attempt {
     served: Vec<Origin>,
     stage: Stage,
     obstacle: Option<Obstacle>,
-    /// How far it had come when it last advanced, and when it fails unless it does so again.
+    /// How far it had come when it last advanced.
     progress: Option<(Stage, Option<CompactMark>, u64)>,
+    /// When it fails, unless it advances again.
     deadline_us: u64,
     started_us: u64,
     size_before_bytes: u64,
@@ -75,7 +76,7 @@ enum Stage {
     ErasingPages { from: Option<u64> },
     /// This core's WAL replaces its files.
     ErasingWal,
-    /// So do those of the other cores' WALs that a group has left.
+    /// Each other core does the same, if a group has left its WAL. This many have yet to respond.
     ErasingOtherWals { left: usize },
 }
 
@@ -119,7 +120,7 @@ impl Defragmentation {
 impl Stage {
     const FIRST: Stage = Stage::Proposing { at_us: 0 };
 
-    /// The cores that erase their WALs watch over that themselves.
+    /// Such a stage has no deadline here, because each core that erases its WAL has its own.
     fn is_of_wal(self) -> bool {
         matches!(self, Stage::ErasingWal | Stage::ErasingOtherWals { .. })
     }

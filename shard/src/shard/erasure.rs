@@ -21,7 +21,9 @@ pub(super) struct Erasures {
     /// Those that the erasure in progress serves.
     served: Vec<Defragmenter>,
     waiting: Vec<Defragmenter>,
+    /// How far the WAL and the own keyspace's checkpoints had come when either last advanced.
     progress: ((Option<SegmentId>, u64), u64),
+    /// When the erasure fails, unless one of them advances again.
     deadline_us: u64,
 }
 
