@@ -246,9 +246,9 @@ pub(super) fn check_password_cost(
     }
 }
 
-/// Reads a list of what is allowed. Returns an empty list if everything is.
-pub(super) fn allow_list(values: &Values, name: &str) -> Vec<String> {
-    let list = sorted(super::url::split(values.text(name)));
+/// Reads `--host-whitelist`. Returns an empty list if every host is allowed.
+pub(super) fn allowed_hosts(values: &Values) -> Vec<String> {
+    let list = sorted(super::url::split(values.text("host-whitelist")));
     if list.iter().any(|item| item == "*") { Vec::new() } else { list }
 }
 

@@ -37,7 +37,7 @@ use std::path::PathBuf;
 
 use auth_token::TokenFiles;
 use checks::{
-    allow_list, capped, check_auto_compaction, check_cluster_state, check_gates, check_http2,
+    allowed_hosts, capped, check_auto_compaction, check_cluster_state, check_gates, check_http2,
     check_intervals, check_one_of, check_origins, check_password_cost, check_progress_interval,
     check_slow_call, check_support, check_wal_faults, max_request_bytes, number,
 };
@@ -356,7 +356,7 @@ impl Settings {
                 .filter(|it| !it.is_empty())
                 .map(PathBuf::from),
             cors_origins: check_origins(&values)?,
-            allowed_hosts: allow_list(&values, "host-whitelist"),
+            allowed_hosts: allowed_hosts(&values),
             watch_progress_interval_us: check_progress_interval(&values, &mut warnings)?,
             password_cost: check_password_cost(&values, &mut warnings)?,
             token_files: TokenFiles::check(values.text("auth-token"))?,

@@ -2,7 +2,8 @@
 //! file.
 //!
 //! If a configuration file is given, flag values on the command line and in the environment are
-//! ignored, though a request for certificates among them is remembered. Otherwise the command line overrides the environment, which overrides the defaults.
+//! ignored, though a request for certificates among them is remembered. Otherwise the command line
+//! overrides the environment, which overrides the defaults.
 //!
 //! The command line follows the rules of Go's `flag` package: one dash or two, `-name=x` or `-name
 //! x`, a bare switch means true, and the last occurrence wins. Within one source, a flag's current
