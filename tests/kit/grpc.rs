@@ -3,6 +3,7 @@
 //!
 //! It uses tonic, which shares no HTTP/2 or gRPC code with the server under test.
 
+use std::collections::BTreeSet;
 use std::sync::OnceLock;
 use std::time::Duration;
 
@@ -18,25 +19,12 @@ use tonic::metadata::{Ascii, MetadataKey, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 
-const PROTO_FILES: [&str; 11] = [
-    "kv.proto",
-    "auth.proto",
-    "rpc.proto",
-    "v3election.proto",
-    "v3lock.proto",
-    "health.proto",
-    "coordination.proto",
-    "cuts.proto",
-    "insight.proto",
-    "keyspaces.proto",
-    "standby.proto",
-];
-
 pub fn descriptors() -> &'static DescriptorPool {
     static POOL: OnceLock<DescriptorPool> = OnceLock::new();
     POOL.get_or_init(|| {
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../net/proto");
-        let files = protox::compile(PROTO_FILES, [folder]).unwrap();
+        let names = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().file_name());
+        let files = protox::compile(BTreeSet::from_iter(names), [folder]).unwrap();
         DescriptorPool::decode(files.encode_to_vec().as_slice()).unwrap()
     })
 }
