@@ -124,7 +124,11 @@ impl Command<'_> {
             Command::KeyspaceCreate { .. } | Command::KeyspaceDrop { .. } => ClusterVersion::V3,
             Command::KeyspaceUpdate { .. } => ClusterVersion::V6,
             Command::KeyspaceConfigure(it) if it.policy.is_open.is_some() => ClusterVersion::V15,
-            Command::Protection(_) => ClusterVersion::V15,
+            Command::Protection(it) => match **it {
+                // This entry is itself the switch to version 15.
+                crate::protection::Protection::Begin { .. } => ClusterVersion::V14,
+                crate::protection::Protection::Inherit { .. } => ClusterVersion::V15,
+            },
             Command::KeyspaceConfigure(it) if it.policy.txn_ops_max.is_some() => {
                 ClusterVersion::V12
             }

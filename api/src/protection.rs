@@ -34,7 +34,7 @@ pub struct Inheritance {
 /// A log entry that extends authentication from the default keyspace to the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Protection {
-    /// In the default keyspace: from now on, the others follow it.
+    /// In the default keyspace: switches to cluster version 15, and from now on the others follow it.
     Begin {
         /// The keyspaces to mark open, each with the index of its creation, or 0 if it is fixed.
         open: Vec<(String, u64)>,

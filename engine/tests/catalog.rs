@@ -278,6 +278,20 @@ fn version_15_alone_protects_no_keyspace_and_a_mark_is_for_one_creation() {
 }
 
 #[test]
+fn a_new_keyspace_does_not_get_the_mark_of_a_name_from_the_flags() {
+    let mut replica = cluster();
+    replica.apply(&Command::ClusterUpgrade(ClusterVersion::V14));
+    let open = vec![("stray".to_owned(), 0)];
+    replica.apply(&Command::Protection(Protection::Begin { open }.into()));
+    assert_eq!(replica.engine.cluster_version(), ClusterVersion::V15);
+    assert!(replica.engine.policies()["stray"].is_open);
+    replica.apply(&create("stray", 1));
+    replica.apply(&Command::Checkpoint);
+    let engine = replica.restarted(100).engine;
+    assert!(engine.keyspace("stray").is_some() && !engine.policies()["stray"].is_open);
+}
+
+#[test]
 fn a_group_follows_the_cluster_in_order() {
     let mut replica = cluster();
     replica.apply(&Command::ClusterUpgrade(ClusterVersion::V15));

@@ -77,15 +77,18 @@ impl Follower {
         self.leader.exchange(&mut self.member);
     }
 
-    /// Commits what the member has forwarded, which must be raises, and returns their number.
-    fn commit_raises(&mut self) -> usize {
+    fn take_forwarded(&mut self) -> Vec<bytes::Bytes> {
         self.member.advance(10_000);
         let forwarded = |message| match message {
             PeerMessage::Propose { command, .. } => Some(command),
             _ => None,
         };
-        let received = self.leader.received_all(&mut self.member);
-        let commands: Vec<_> = received.into_iter().filter_map(forwarded).collect();
+        self.leader.received_all(&mut self.member).into_iter().filter_map(forwarded).collect()
+    }
+
+    /// Commits what the member has forwarded, which must be raises, and returns their number.
+    fn commit_raises(&mut self) -> usize {
+        let commands = self.take_forwarded();
         for command in &commands {
             assert_eq!(engine::command::decode(command).unwrap().1, RAISE);
         }
@@ -221,4 +224,18 @@ fn a_higher_version_needs_a_request_and_every_member() {
     member.disconnect(upgraded.connection);
     let gone_back = Scripted::dial(&mut member, &Hello { incarnation: 3, ..last_release });
     assert!(matches!(gone_back.refusal, Some(Refusal::Version { .. })), "{:?}", gone_back.refusal);
+}
+
+#[test]
+fn an_upgrade_is_one_entry_so_that_no_part_of_it_can_be_lost() {
+    let mut follower = Follower::at(ClusterVersion::V14, 3);
+    Scripted::join(&mut follower.member, 3);
+    let mut client = SimClient::connect(&mut follower.member);
+    client.send(&VersionRequest::Upgrade);
+    client.exchange(&mut follower.member);
+    let commands = follower.take_forwarded();
+    assert_eq!(commands.len(), 1);
+    follower.commit_encoded(commands);
+    client.exchange(&mut follower.member);
+    assert_eq!(client.versions.pop().map(|it| it.cluster_version), Some(15));
 }

@@ -8,10 +8,10 @@
 //!
 //! Source: `docs/format/cluster-version.md`.
 
-use api::AuthChange;
 use api::keyspace::DEFAULT_GROUP;
 use api::policy::{Configuration, INHERITED_HASH, PolicyChange, RecordChange, Root};
 use api::protection::{Inheritance, Protection, Rule, is_inherited};
+use api::{AuthChange, ClusterVersion};
 
 use super::{Engine, Outcome, root};
 use crate::auth::{Auth, Edit, LostAccess, ROOT};
@@ -78,7 +78,7 @@ impl Engine {
             Protection::Begin { .. } if self.is_followed() => Ok(()),
             Protection::Begin { open } => {
                 outcome.catalog_changed = true;
-                self.begin_protection(open)
+                self.begin_protection(open).map(|()| self.upgrade(ClusterVersion::V15))
             }
             Protection::Inherit { inheritance, .. }
                 if inheritance.as_of <= self.inheritance().as_of =>

@@ -484,12 +484,10 @@ impl Replica {
                 };
                 return cx.respond(origin, Outcome::Refused(reject));
             }
-            ProposalClass::ClusterUpgrade if cx.engine.is_followed() => {
+            ProposalClass::ClusterUpgrade => {
                 let upgraded = Outcome::Upgraded(cx.engine.cluster_version());
                 return self.respond_once_followed(origin, upgraded);
             }
-            // The entry before it, which switches the version, was lost.
-            ProposalClass::ClusterUpgrade => return cx.fail(origin, Unavailable::TimedOut),
         }
         self.reads.respond_to_write(cx, origin, outcome);
     }

@@ -2,6 +2,7 @@
 //!
 //! Invariant: all checks of a command run before its first change.
 
+use api::policy::{Configuration, RecordChange};
 use api::{
     AlarmAction, AlarmType, AuthChange, Command, PutRequest, Reject, Response, VersionLayout,
 };
@@ -463,6 +464,19 @@ impl Engine {
     fn apply_keyspace(&mut self, command: &Command<'_>) -> Result<Response, PageError> {
         let Trees { store, system, .. } = &mut self.trees;
         let outcome = match *command {
+            // The name was marked open while it was only in a member's flags. This creation replaces that policy.
+            Command::KeyspaceCreate { name, options }
+                if self.catalog.policies.get(name).is_some_and(|it| it.is_open) =>
+            {
+                let record = RecordChange::Create(options, None);
+                let plain = Configuration { name: name.into(), record, policy: Default::default() };
+                self.catalog.configure(
+                    (store, system),
+                    &plain,
+                    self.applied_index + 1,
+                    &self.auth,
+                )?
+            }
             Command::KeyspaceCreate { name, options } => {
                 let index = self.applied_index + 1;
                 self.catalog.create((store, system), (name, options), index, Some(&self.auth))?

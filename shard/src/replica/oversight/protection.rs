@@ -21,7 +21,6 @@ use crate::catalog::ClusterAuth;
 use crate::replica::Replica;
 use crate::replica::state::context::Context;
 use crate::replica::state::identity::Identity;
-use crate::replica::write::pending::Waiter;
 use crate::replica::write::propose::encoded;
 
 /// The most responses that wait for the other groups. A further change gets a timeout, although it was made.
@@ -46,12 +45,14 @@ const UNKNOWN: Concern = (
 );
 
 impl Replica {
-    /// Proposes the switch to the newest version, and the entry that makes the other keyspaces follow.
+    /// Proposes the entry that switches to the newest version and makes the other keyspaces follow. Of two
+    /// entries, the first could be lost on its way to the leader.
     #[cold]
     pub(in crate::replica) fn upgrade(&mut self, origin: Origin, request: &UpgradeRequest) {
-        let (cx, newest) = (&mut self.cx, ClusterVersion::NEWEST);
-        if cx.engine.cluster_version() == newest && cx.engine.is_followed() {
-            return self.respond_once_followed(origin, Outcome::Upgraded(newest));
+        const { assert!(matches!(ClusterVersion::NEWEST, ClusterVersion::V15)) };
+        let cx = &mut self.cx;
+        if cx.engine.is_followed() {
+            return self.respond_once_followed(origin, Outcome::Upgraded(ClusterVersion::NEWEST));
         }
         if let Err(why) = self.membership.versions.check_members(cx) {
             return cx.fail(origin, why);
@@ -63,10 +64,6 @@ impl Replica {
                 return cx.respond(origin, Outcome::Keyspace(KeyspaceResponse::Failed(status)));
             }
         };
-        let switch = Command::ClusterUpgrade(newest);
-        if !self.writes.proposals.propose_own(cx, &switch, Waiter::Unattended) {
-            return cx.fail(origin, Unavailable::TooManyRequests);
-        }
         let begin = encoded(&Command::Protection(protection::Protection::Begin { open }.into()));
         self.writes.submit(cx, origin, begin, ProposalClass::ClusterUpgrade, &Identity::Member);
     }
