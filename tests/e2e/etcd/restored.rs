@@ -1,8 +1,8 @@
 //! Tests auth tokens and watches on a member that was restored from a backup.
 //!
-//! A JWT that was valid before the restore must still be accepted. A JWT that a password change had
-//! invalidated must still be refused. A new watch that starts at the backup's last revision must
-//! receive all events of that revision.
+//! corestone must refuse the JWTs of the corestone cluster that it replaces. Otherwise a JWT that was
+//! valid must still be accepted, and one that a password change had invalidated must still be refused.
+//! A new watch that starts at the backup's last revision must receive all events of that revision.
 //!
 //! The tests restore corestone's backups into etcd, and etcd's into corestone.
 
@@ -44,7 +44,7 @@ pub fn restore(program: &Program, file: &Path, flags: &[&str]) -> Member {
     member
 }
 
-/// A JWT names the auth revision at which it was issued, and outlives the cluster that signed it.
+/// A JWT names the auth revision at which it was issued. Only corestone's also name their store.
 pub fn check_tokens(source: &Program, targets: &[Program]) {
     let folder = tempfile::tempdir().unwrap();
     let (file, key) = (folder.path().join("backup.db"), folder.path().join("key"));
@@ -52,7 +52,7 @@ pub fn check_tokens(source: &Program, targets: &[Program]) {
     let tokens = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=1h", key.display());
     let flags = ["--bcrypt-cost=4", &tokens];
     let member = Member::start(source, &flags);
-    let (revoked, current, revision) = block_on(async {
+    let (revoked, current, revision, later) = block_on(async {
         let client = Client::connect(&member.client_url()).await;
         // These changes leave only a higher auth revision behind.
         for _ in 0..5 {
@@ -64,7 +64,10 @@ pub fn check_tokens(source: &Program, targets: &[Program]) {
         change_password(&client, "second").await;
         let root = login(&client, "root", "top").await.unwrap();
         std::fs::write(&file, save(&client, &root).await).unwrap();
-        (revoked, login(&client, "ann", "second").await.unwrap(), auth_revision(&client).await)
+        let current = login(&client, "ann", "second").await.unwrap();
+        let revision = auth_revision(&client).await;
+        change_password(&client, "lost").await;
+        (revoked, current, revision, login(&client, "ann", "lost").await.unwrap())
     });
     for target in targets {
         let restored = restore(target, &file, &flags);
@@ -72,6 +75,16 @@ pub fn check_tokens(source: &Program, targets: &[Program]) {
             let client = Client::connect(&restored.client_url()).await;
             let read = async |token| rpc_as(&client, token, "KV.Range", r#"key: "a""#).await;
             assert_eq!(auth_revision(&client).await, revision, "{source:?} to {target:?}");
+            if let (Program::Corestone(_), Program::Corestone(_)) = (source, target) {
+                for token in [&later, &current, &revoked] {
+                    assert_eq!(read(token).await, Code::Unauthenticated);
+                }
+                let fresh = login(&client, "ann", "second").await.unwrap();
+                return assert_eq!(
+                    rpc_as(&client, &fresh, "KV.Range", r#"key: "a""#).await,
+                    Code::Ok
+                );
+            }
             assert_eq!(read(&revoked).await, Code::InvalidArgument, "{source:?} to {target:?}");
             assert_eq!(read(&current).await, Code::Ok, "{source:?} to {target:?}");
             change_password(&client, "third").await;

@@ -63,9 +63,9 @@ pub(crate) fn without_cluster_hash(config: &Config, entry: &[u8]) -> Option<Byte
 }
 
 /// The number by which a signed token names this group as its issuer. A group's ID can recur in a
-/// rebuilt cluster, and its store's random identity cannot. The default keyspace's tokens outlive a
-/// restore, as etcd's do.
+/// restored or rebuilt cluster, and its store's random identity cannot. Until `cluster upgrade`, the
+/// default keyspace leaves that out, as a member of release 0.2.4 does.
 pub(super) fn issuer(config: &Config, engine: &Engine) -> u64 {
-    let identity = if config.follows_default() { engine.history_ids().identity } else { 0 };
-    config.group ^ identity
+    let has_identity = config.follows_default() || engine.is_followed();
+    config.group ^ if has_identity { engine.history_ids().identity } else { 0 }
 }
