@@ -4,10 +4,12 @@
 use std::process::{Command, Output, Stdio};
 
 use api::PutRequest;
+use api::wire::Opcode;
 use corestone_client::Client;
 use kit::process::{Cluster, corestone_binary};
+use kit::relay::{Relay, Verdict};
 use kit::runtime::block_on;
-use kit::tool::binary_endpoint;
+use kit::tool::{Outcome, Tool, binary_endpoint};
 use serde_json::Value;
 
 use crate::query::RETRY;
@@ -196,4 +198,42 @@ fn a_keyspace_that_is_restored_with_authentication_on_is_never_open() {
     shell.assert_refused("--keyspace b --user root:first get k", "authentication failed");
     shell.assert_refused("--keyspace b --user bob:own get k", "permission denied");
     assert_eq!(shell.keys("--keyspace b --user root:second"), shell.keys("--user root:first"));
+}
+
+#[test]
+fn a_refused_login_after_the_last_batch_is_a_success_only_if_that_was_applied() {
+    let _guard = run_in_pairs();
+    let cluster = Cluster::start(&corestone(), 1, &["--bcrypt-cost=4"]);
+    let (shell, member) = (Shell::new(&cluster), &cluster.members()[0]);
+    for words in ["put k v", "snapshot save open.db", "user add root:first", "auth enable"] {
+        shell.run(words);
+    }
+    shell.run("--user root:first snapshot save closed.db");
+    // These backups have two batches. The relay loses the response to the second.
+    let restore = |words: &str, password: &str, new_password: &'static str| {
+        let (relay, mut stage) = (Relay::to(&binary_endpoint(member)), 0);
+        let direct = Tool::ctl(member).with(&format!("--user=root:{password}"));
+        let hook = move |chunk: &mut [u8]| {
+            let is = |opcode: Opcode| chunk.get(20) == Some(&(opcode as u8));
+            if is(Opcode::KeyspaceImportReply) || (stage == 1 && is(Opcode::Error)) {
+                stage += 1;
+                if stage == 2 {
+                    return Verdict::Close;
+                } else if !new_password.is_empty() {
+                    let mut change =
+                        direct.command(["user", "passwd", "root", "--interactive=false"]);
+                    Outcome::of(&mut change, new_password).succeeds();
+                }
+            }
+            Verdict::Pass
+        };
+        relay.with(|it| it.on_response = Some(Box::new(hook)));
+        let directory = shell.directory.path().display();
+        let words = format!("keyspace restore {}", words.replace(' ', &format!(" {directory}/")));
+        Tool::ctl_at(&relay.address).with(&format!("--user=root:{password}")).run(&words)
+    };
+    restore("a open.db", "first", "second\n").fails_with("is incomplete");
+    shell.assert_refused("--keyspace a --user root:second get k", RESTORING);
+    restore("b closed.db", "second", "").succeeds();
+    assert_eq!(shell.run("--keyspace b --user root:first get k").0, "k\nv\n");
 }

@@ -126,7 +126,7 @@ pub(in crate::ctl) async fn check_new_quota(
     let [used, quota] = [used_bytes, quota_bytes].map(|it| human_size(it.cast_signed()));
     Err(failure(format!(
         "nothing was changed, because a shard of {name} uses {used}, so a quota of {quota} would stop its \
-         writes; delete keys and compact first, or stop the writes with --read-only"
+         writes; delete keys and compact first, or stop the writes with --state=read-only"
     )))
 }
 

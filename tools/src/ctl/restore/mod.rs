@@ -214,8 +214,9 @@ async fn send_all(
     space: &mut FreeSpace,
     options: &CtlOptions,
 ) -> Result<(), Failure> {
-    let client_of = |shard| connect(with_keyspace(options, Some(format!("{name}/{shard}"))));
-    let clients: Vec<Client> = (0..backup.shards()).map(client_of).collect::<Result<_, _>>()?;
+    let options_of = |shard| with_keyspace(options, Some(format!("{name}/{shard}")));
+    let clients = (0..backup.shards()).map(|shard| connect(options_of(shard)));
+    let clients: Vec<Client> = clients.collect::<Result<_, _>>()?;
     let import_id = random_u64()?;
     let (queue, mut batches) = mpsc::channel(QUEUED_BATCHES_MAX);
     let reader = tokio::task::spawn_blocking(move || {
@@ -224,25 +225,34 @@ async fn send_all(
     let patience = options.request_timeout.saturating_mul(TIMEOUTS_PER_BATCH);
     while let Some(batch) = batches.recv().await {
         space.before_sending(batch.bytes.len() as u64, options).await?;
-        send(&clients[usize::from(batch.shard)], &batch, patience).await.map_err(explain)?;
+        match send(&clients[usize::from(batch.shard)], &batch, patience).await {
+            // The last batch may change root's password, so that its repetition is refused.
+            Err(error)
+                if batch.is_last
+                    && is_login_outdated(&error)
+                    && has_finished(options_of(batch.shard)).await? => {}
+            sent => sent.map_err(explain)?,
+        }
     }
     reader.await.map_err(|error| failure(error.to_string()))?.map_err(failure)
 }
 
 async fn send(client: &Client, batch: &ShardBatch, patience: Duration) -> Result<(), Error> {
-    let (started_at, mut may_be_applied) = (Instant::now(), false);
+    let started_at = Instant::now();
     loop {
         let Err(error) = client.keyspace_import(&batch.bytes).await else { return Ok(()) };
-        // Only the last batch can change root's password or turn authentication on.
-        if batch.is_last && may_be_applied && is_login_outdated(&error) {
-            return Ok(());
-        }
-        may_be_applied |= error.is_outcome_unknown();
         if !is_passing(&error) || patience <= started_at.elapsed() {
             return Err(error);
         }
         sleep(RETRY_DELAY).await;
     }
+}
+
+/// Whether a shard has its last batch. Until then, it refuses a read before it checks the caller.
+async fn has_finished(mut options: CtlOptions) -> Result<bool, Failure> {
+    options.credentials = None;
+    let read = connect(options)?.lease_time_to_live(0).await.map_err(Failure::from);
+    Ok(read.err().is_none_or(|it| it.is(&USER_EMPTY) || it.is(&PERMISSION_DENIED)))
 }
 
 fn is_login_outdated(error: &Error) -> bool {
