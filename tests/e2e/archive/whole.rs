@@ -69,6 +69,28 @@ fn a_keyspace_that_was_created_while_the_backup_was_stopped_is_not_left_out_in_s
     assert!(archive.scratch("stopped").join("default").exists());
 }
 
+#[test]
+fn a_keyspace_that_the_backup_missed_while_it_ran_is_not_left_out_in_silence() {
+    let (member, archives) = (start(), [(); 2].map(|()| Archive::in_directory()));
+    let partial = archives[0].follow(&member, &["--keyspace=default"]);
+    let frozen = archives[1].follow(&member, &[]);
+    let moment = frozen.paused(|| {
+        ctl(&member).ok("keyspace create orders");
+        // A restore to a time may lack the changes of the last 5 s.
+        let moment_us = now_us() + 5_000_000;
+        wait_for("the moment", || (moment_us < now_us()).then_some(()));
+        to_time(moment_us)
+    });
+    partial.catch_up("default", 0);
+    partial.stop();
+    for (archive, backup) in archives.iter().zip([archives[0].follow(&member, &[]), frozen]) {
+        ["default", "orders"].into_iter().for_each(|name| backup.catch_up(name, 0));
+        backup.stop();
+        let mut restore = archive.command("restore", &[&moment, "--all", "--output"]);
+        Outcome::checked(restore.arg(archive.scratch("all"))).fails_with("but lacks orders");
+    }
+}
+
 /// What a restore of every keyspace at the archive's end prints.
 fn save_latest(archive: &Archive) -> Outcome {
     let mut latest = archive.command("restore", &["--latest", "--all", "--output"]);

@@ -13,7 +13,7 @@ pub(super) const LISTING_PATH: &str = "followed.json";
 /// A list of 2,048 keyspaces has about 140 KiB.
 const SIZE_BYTES_MAX: u64 = 1 << 20;
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Listing {
     /// The first shard of each keyspace, or `None` if the cluster has never listed them.
     pub keyspaces: Option<Vec<Group>>,
@@ -54,6 +54,11 @@ impl Listing {
         let file =
             json!({ "keyspaces": self.keyspaces.as_ref().map(names), "partial": self.is_partial });
         store.replace(LISTING_PATH, format!("{file:#}\n").into()).await
+    }
+
+    /// Whether the file shows that the cluster lacked a keyspace when the backup last ran.
+    pub(super) fn rules_out(&self, first: &Group) -> bool {
+        !self.is_partial && self.keyspaces.as_ref().is_some_and(|it| !it.contains(first))
     }
 
     /// The keyspaces, or the defect that they are unknown.

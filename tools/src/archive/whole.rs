@@ -50,11 +50,15 @@ pub(super) async fn keyspaces_at(
         }
         let begins_us = all_series.iter().map(begin_us);
         let last_begin_us = begins_us.filter(|it| *it <= time_of(target)).max();
+        let has_moment = |it: &Series| (begin_us(it)..=it.end_us()).contains(&time_of(target));
+        let is_name_taken = all_series.iter().any(has_moment);
         for series in &all_series {
             let group = &series.group;
             if time_of(target) < begin_us(series) && !group.is_default() {
                 let first = periods::read(series).await?.first().map(|it| it.from_us);
-                if created_after_us < first.unwrap_or(i64::MAX).min(begin_us(series)) {
+                if is_name_taken
+                    || created_after_us < first.unwrap_or(i64::MAX).min(begin_us(series))
+                {
                     continue;
                 }
             }
@@ -83,7 +87,7 @@ fn begin_us(series: &Series) -> i64 {
     series.spans.first().filter(|_| series.retained_from() == 1).map_or(0, |span| span.from_us)
 }
 
-/// A keyspace that the backup first saw after the returned time did not exist at `time_us`. If the backup was stopped
+/// A keyspace whose first era begins after the returned time did not exist at `time_us`. If the backup was stopped
 /// then, each keyspace that it found at its next start may have existed.
 async fn created_after_us(default: &Series, time_us: i64) -> Result<i64, ArchiveError> {
     let (mut next, defects) = (default.tail.clone(), &mut Vec::new());

@@ -203,8 +203,12 @@ impl Appender {
             doubt = Doubt::WentBack;
         }
         let mut from_us = header.time_us;
-        if !are_trusted || doubt != Doubt::None || header.time_us == 0 {
+        if !are_trusted || doubt != Doubt::None {
             (header.time_us, header.mark_us, from_us) = (now_us, 0, now_us + 1);
+        } else if header.time_us == 0 {
+            // A restore of every keyspace must not take this one for absent from then on.
+            from_us = self.job.absent_at_us.saturating_add(offset_us).clamp(1, now_us + 1);
+            (header.time_us, header.mark_us) = (now_us, 0);
         }
         let (sequence, run) = (header.sequence, self.job.context.run);
         header.era = Some(Era { sequence, from_us, run, doubt: doubt.into() });

@@ -123,6 +123,8 @@ pub(super) struct Job {
     pub context: Arc<Context>,
     pub route: Route,
     pub siblings: Arc<Siblings>,
+    /// The uptime before which the keyspace did not exist, as far as this process can say.
+    pub absent_at_us: i64,
     pub metrics: Arc<GroupMetrics>,
     pub logger: Logger,
     /// Its sender is dropped to stop the job.

@@ -60,6 +60,7 @@ use tonic::Code;
 
 use super::error::{ArchiveError, failed};
 use super::group::Group;
+use super::listing::Listing;
 use super::store::{Scratch, Store};
 use crate::common::signals::StopSignals;
 
@@ -138,14 +139,19 @@ struct Jobs {
     /// By the first shard of each keyspace. Dropping a sender stops the keyspace's tasks.
     running: BTreeMap<Group, (watch::Sender<()>, Arc<Siblings>)>,
     catalog: watch::Sender<Catalog>,
+    /// The uptime at which the last list of keyspaces was requested, or else that of the start.
+    listed_at_us: i64,
+    /// What an earlier process has left in the archive, until this one has a list.
+    earlier: Option<Listing>,
     tasks: JoinSet<Result<(), ArchiveError>>,
     expiry: JoinSet<Dropped>,
 }
 
 impl Jobs {
     fn new(context: Arc<Context>, selected: Vec<String>) -> Jobs {
-        let (running, catalog, tasks, expiry) = Default::default();
-        Jobs { context, selected, running, catalog, tasks, expiry }
+        let (running, catalog, earlier, tasks, expiry) = Default::default();
+        let listed_at_us = uptime_us();
+        Jobs { context, selected, running, catalog, listed_at_us, earlier, tasks, expiry }
     }
 
     async fn supervise(&mut self) -> Result<(), ArchiveError> {
@@ -165,6 +171,7 @@ impl Jobs {
             ("archive", json!(context.store.location())),
         ];
         context.logger.log(LogLevel::Info, "started the continuous backup", &fields);
+        self.earlier = Listing::read(&context.store).await.unwrap_or(Some(Listing::default()));
         self.follow_only(Vec::new(), cluster_id);
         let (mut settings, default) = (JoinSet::new(), context.cluster.default_route(cluster_id));
         settings.spawn(catalog::keep_settings(
@@ -183,6 +190,7 @@ impl Jobs {
             !self.selected.is_empty(),
         ));
         loop {
+            let asked_at_us = uptime_us();
             match if wants_others { finder.others(&context).await } else { Ok(None) } {
                 Ok(others) => {
                     context.metrics.listed_at_us.set(uptime_us());
@@ -190,6 +198,7 @@ impl Jobs {
                         let firsts = Vec::from_iter(others.iter().map(Group::first_of));
                         self.expire_all_but(firsts.iter().flat_map(Group::siblings).collect());
                         self.follow_only(others, cluster_id);
+                        (self.listed_at_us, self.earlier) = (asked_at_us, None);
                     }
                     self.catalog
                         .send_if_modified(|it| !std::mem::replace(&mut it.is_complete, true));
@@ -247,10 +256,15 @@ impl Jobs {
         });
         let mut followed = Vec::new();
         for info in keyspaces {
-            let (_, siblings) = self
-                .running
-                .entry(Group::first_of(&info))
-                .or_insert_with(|| start(context, &info, cluster_id, &mut self.tasks));
+            let first = Group::first_of(&info);
+            let absent_at_us = match &self.earlier {
+                // No restore leaves it out.
+                _ if first.is_default() => i64::MAX,
+                Some(earlier) if !earlier.rules_out(&first) => i64::MIN,
+                _ => self.listed_at_us,
+            };
+            let begin = || start(context, &info, (cluster_id, absent_at_us), &mut self.tasks);
+            let (_, siblings) = self.running.entry(first).or_insert_with(begin);
             followed.push((info, Arc::clone(siblings)));
         }
         self.catalog.send_if_modified(|Catalog { keyspaces, .. }| {
@@ -293,7 +307,7 @@ impl Jobs {
 fn start(
     context: &Arc<Context>,
     keyspace: &KeyspaceInfo,
-    cluster_id: u64,
+    (cluster_id, absent_at_us): (u64, i64),
     tasks: &mut JoinSet<Result<(), ArchiveError>>,
 ) -> (watch::Sender<()>, Arc<Siblings>) {
     let siblings = Arc::new(Siblings::new(keyspace.options.shards));
@@ -303,7 +317,7 @@ fn start(
         let metrics = context.metrics.add(&route.group);
         let logger = context.logger.for_keyspace(&route.group.to_string());
         let (context, siblings) = (Arc::clone(context), Arc::clone(&siblings));
-        let job = Job { context, route, siblings, metrics, logger, stop };
+        let job = Job { context, route, siblings, absent_at_us, metrics, logger, stop };
         tasks.spawn(follower::follow(job.clone()));
         jobs.push(job);
         senders.push(sender);
