@@ -66,7 +66,7 @@ func TestCoordinationMatchesTheVectors(t *testing.T) {
 	tc.Same(t, deadline.After(sentAt.Add(4*time.Second)) && time.Until(deadline) < 5*time.Second, true)
 	tc.Same(t, results, []OpResponse{
 		{Add: &AddResponse{h, 8}}, {Append: &AppendResponse{h, "q/0000000000000000007-00000"}},
-		{PutWithTTL: &Lease{h, 6, 5 * time.Second, deadline, new(int)}},
+		{PutWithTTL: &Lease{h, 6, 5 * time.Second, deadline, new(int), false}},
 	})
 
 	list := begin(ctx, c.List, ListRequest{Prefix: "a/", Delimiter: "/", Start: "a/b", End: "a/y", Limit: 2, Revision: 5, KeysOnly: true})

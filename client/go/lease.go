@@ -33,8 +33,11 @@ type Lease struct {
 	// request was sent, and allows for the drift of clocks.
 	Deadline time.Time
 
-	home *int // the shard of a local lease, if that is known
+	home    *int // the shard of a local lease, if that is known
+	isSplit bool // it has the ID of a local lease, but several shards have renewed it
 }
+
+func (l Lease) isLocal() bool { return l.ID.isLocal() && !l.isSplit }
 
 // A LeaseStatusRequest asks about a lease.
 type LeaseStatusRequest struct {
@@ -77,6 +80,7 @@ func (c *Client) renew(ctx context.Context, lease Lease, late time.Duration) (Le
 		return Lease{}, err
 	}
 	renewed := shortest(parts, sentAt)
+	renewed.isSplit = lease.ID.isLocal() && len(parts) > 1
 	// Once all other shards are known to lack the lease, none of them needs to delay a renewal.
 	if lacking.Load() == 0 || lacking.Load() < int64(c.shards-1) {
 		renewed.home = lease.home
@@ -153,14 +157,14 @@ func (c *Client) Leases(ctx context.Context) (sum LeasesResponse, err error) {
 // ErrLeaseNotFound, it returns the response of a shard that lacks the lease.
 //
 // A local lease is in one shard, or in all after a restore has spread its keys. It therefore waits for every shard,
-// and a shard that fails is passed over only if exactly one has the lease.
+// and a shard that fails is passed over only if exactly one has the lease, and it is not known to be split.
 func inShardsOfLease[T any](ctx context.Context, c *Client, lease Lease, f func(context.Context, int) (T, error)) ([]T, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	first, end := c.shardsOfLease(lease)
 	parts, errs := inShards(first, end, func(shard int) (T, error) {
 		part, err := f(ctx, shard)
-		if err == ErrLeaseNotFound && !lease.ID.isLocal() {
+		if err == ErrLeaseNotFound && !lease.isLocal() {
 			cancel()
 		}
 		return part, err
@@ -178,7 +182,7 @@ func inShardsOfLease[T any](ctx context.Context, c *Client, lease Lease, f func(
 			failure = err
 		}
 	}
-	isLocal := lease.ID.isLocal() && len(held) <= 1
+	isLocal := lease.isLocal() && len(held) <= 1
 	switch {
 	case isLocal && len(held) == 1:
 		return held, nil

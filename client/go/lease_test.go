@@ -26,9 +26,15 @@ func TestALocalLeaseThatARestoreHasSplitIsReadAndRenewedInAllShards(t *testing.T
 	cluster.Keyspace = "wide"
 	c = open(t, configOf(cluster))
 	tc.Same(t, tc.Must(c.LeaseStatus(ctx, LeaseStatusRequest{ID: split, Keys: true}))(t).Keys, keys)
-	tc.Same(t, tc.Must(c.Renew(ctx, split))(t).home, nil)
+	renewed := tc.Must(c.Renew(ctx, split))(t)
+	tc.Same(t, renewed.home, nil)
 	// Later renewals of a lease that one shard has do not wait for the others.
 	tc.Same(t, *tc.Must(c.Renew(ctx, whole))(t).home, c.ShardOf("whole"))
+	// A keeper is not misled by the only shard that is left.
+	for shard := range 3 {
+		tc.Must(c.revokeIn(ctx, shard, split))(t)
+	}
+	tc.Is(t, tc.ErrorOf(c.renew(ctx, renewed, patience)), ErrLeaseNotFound)
 	tc.Must(c.Revoke(ctx, split))(t)
 	tc.Is(t, tc.ErrorOf(c.Renew(ctx, split)), ErrLeaseNotFound)
 }

@@ -4,10 +4,14 @@
 //! A *local* lease is granted in one shard alone. A shard cannot say whether it has lost a lease or
 //! never had it, so the ID of a local lease has a mark, which any client can read.
 //!
+//! A restore *splits* a local lease whose keys go to several shards: it puts the lease in all of them. Only
+//! the responses of two shards show that.
+//!
 //! Invariants:
-//! - A lease counts as alive only while every shard has it, unless it is local.
+//! - A lease counts as alive only while every shard has it, unless it is local and not known to be split.
 //! - A grant that fails revokes only what it granted itself.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use api::Reject;
@@ -40,7 +44,7 @@ pub(crate) async fn grant_local(shard: &Client, ttl_s: i64) -> Result<Dated, Err
 /// Like [`Client::grant`], in every shard.
 pub(crate) async fn grant(shards: &[Client], id: i64, ttl_s: i64) -> Result<Dated, Error> {
     let renew = |id| async move {
-        let renewed = keep_alive(shards, id, PATIENCE).await?;
+        let renewed = keep_alive(shards, id, PATIENCE, &AtomicBool::default()).await?;
         if renewed.ttl_s <= 0 {
             // The next grant may need the ID. It reports a part that is left.
             let _ = revoke(shards, id).await;
@@ -68,14 +72,16 @@ async fn grant_parts(shards: &[Client], id: i64, ttl_s: i64) -> Result<Dated, Er
     Ok((granted, sent_at))
 }
 
-/// Renews the lease in every shard that can be reached, even if another fails.
+/// Renews the lease in every shard that can be reached, even if another fails. A keeper passes the same
+/// `is_split` each time.
 pub(super) async fn keep_alive(
     shards: &[Client],
     id: i64,
     patience: Duration,
+    is_split: &AtomicBool,
 ) -> Result<Response<Granted>, Error> {
     let outcomes = join_all(shards.iter().map(|shard| shard.renew(id, patience))).await;
-    let renewals = deciding(id, outcomes, |lease| 0 < lease.ttl_s)?;
+    let renewals = deciding(id, is_split, outcomes, |lease| 0 < lease.ttl_s)?;
     Ok(shortest(renewals, |lease| lease.ttl_s))
 }
 
@@ -95,7 +101,7 @@ pub(super) async fn time_to_live(
         if with_keys { shard.lease_keys(id).await } else { shard.lease_time_to_live(id).await }
     }))
     .await;
-    let mut parts = deciding(id, outcomes, |lease| 0 <= lease.ttl_s)?;
+    let mut parts = deciding(id, &AtomicBool::default(), outcomes, |lease| 0 <= lease.ttl_s)?;
     let mut keys: Vec<_> = parts.iter_mut().flat_map(|part| part.body.keys.drain(..)).collect();
     keys.sort_unstable();
     let mut lease = shortest(parts, |lease| lease.ttl_s);
@@ -116,12 +122,14 @@ pub(super) async fn list(shards: &[Client]) -> Result<Response<Vec<i64>>, Error>
 /// others leave that open.
 fn deciding<T>(
     id: i64,
+    is_split: &AtomicBool,
     outcomes: Vec<Result<Response<T>, Error>>,
     is_held: impl Fn(&T) -> bool,
 ) -> Result<Vec<Response<T>>, Error> {
     let responses = || outcomes.iter().flatten();
     let holders = responses().filter(|part| is_held(part)).count();
-    let is_local = is_local_lease(id) && holders <= 1;
+    is_split.fetch_or(1 < holders, Ordering::Relaxed);
+    let is_local = is_local_lease(id) && !is_split.load(Ordering::Relaxed);
     if is_local && holders == 1 {
         Ok(outcomes.into_iter().flatten().filter(|part| is_held(part)).collect())
     } else if !is_local && holders < responses().count() {
@@ -138,4 +146,25 @@ fn shortest<T>(parts: Vec<Response<T>>, ttl_s: impl Fn(&T) -> i64) -> Response<T
     let mut response = shortest.expect("a keyspace has at least one shard");
     (response.header.revision, response.header.raft_term) = (0, 0);
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_local_lease_needs_every_shard_once_two_have_had_it() {
+        let is_split = AtomicBool::default();
+        let is_alive = |held: [Option<bool>; 2]| {
+            let respond = |body| Response { header: Default::default(), body };
+            let outcomes = held.map(|it| it.map(respond).ok_or(Error::Closed)).into();
+            let id = LOCAL_LEASE_MARK << LOCAL_LEASE_RANDOM_BITS;
+            let parts = deciding(id, &is_split, outcomes, |is_held| *is_held);
+            parts.ok().map(|parts| parts.iter().all(|part| part.body))
+        };
+        let renewals = [[Some(true), None], [Some(true), Some(false)]];
+        assert_eq!(renewals.map(is_alive), [Some(true); 2]);
+        assert_eq!(is_alive([Some(true); 2]), Some(true));
+        assert_eq!(renewals.map(is_alive), [None, Some(false)]);
+    }
 }

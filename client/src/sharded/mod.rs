@@ -338,7 +338,7 @@ impl ShardedClient {
     /// # Errors
     /// See [`ShardedClient`](ShardedClient#errors).
     pub async fn lease_keep_alive(&self, id: i64) -> Result<Response<Granted>, Error> {
-        lease::keep_alive(&self.shards, id, crate::renewals::PATIENCE).await
+        lease::keep_alive(&self.shards, id, crate::renewals::PATIENCE, &Default::default()).await
     }
 
     /// Renews a lease in every shard in the background, like [`Client::keep_lease`]. The keeper
@@ -347,10 +347,10 @@ impl ShardedClient {
     /// # Panics
     /// If called outside a tokio runtime.
     pub fn keep_lease(&self, id: i64, ttl_s: i64) -> LeaseKeeper {
-        let shards = Arc::clone(&self.shards);
+        let (shards, is_split) = (Arc::clone(&self.shards), Arc::default());
         LeaseKeeper::start(self.shard(0), id, ttl_s, move |patience| {
-            let shards = Arc::clone(&shards);
-            async move { lease::keep_alive(&shards, id, patience).await }
+            let (shards, is_split) = (Arc::clone(&shards), Arc::clone(&is_split));
+            async move { lease::keep_alive(&shards, id, patience, &is_split).await }
         })
     }
 
