@@ -17,6 +17,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"corestone.example/corestone/internal/hosts"
 	"corestone.example/corestone/internal/wire"
 )
 
@@ -131,9 +132,10 @@ func (c *Client) SetEndpoints(endpoints ...string) error {
 		if err != nil {
 			return err
 		}
-		if c.config.Keyspace == "" && len(parsed) > 0 && e.keyspace() != parsed[0].keyspace() {
-			return invalid("the host names %s and %s stand for different keyspaces; give the endpoints of one keyspace, "+
-				"or set Keyspace", parsed[0].host(), e.host())
+		if c.config.Keyspace == "" && len(parsed) > 0 {
+			if err := hosts.Check(parsed[0].name, e.name); err != nil {
+				return invalid("%v, or set Keyspace", err)
+			}
 		}
 		if !slices.Contains(parsed, e) {
 			parsed = append(parsed, e)

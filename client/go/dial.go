@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"corestone.example/corestone/internal/hosts"
 	"corestone.example/corestone/internal/wire"
 )
 
@@ -97,7 +98,7 @@ func (c *conn) greet(deadline time.Time) error {
 		// A configuration that is shared with a gRPC client may announce HTTP/2.
 		config.ServerName, config.NextProtos = cmp.Or(config.ServerName, host), nil
 		stream = tls.Client(stream, config)
-		if keyspace, _ := splitHost(host); keyspace == "" {
+		if keyspace, _ := hosts.Split(host); keyspace == "" {
 			host = config.ServerName
 		}
 	}

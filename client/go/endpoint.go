@@ -6,11 +6,11 @@ import (
 	"hash/maphash"
 	"net"
 	"net/url"
-	"path"
 	"slices"
 	"strconv"
 	"strings"
 
+	"corestone.example/corestone/internal/hosts"
 	"corestone.example/corestone/internal/wire"
 )
 
@@ -53,32 +53,8 @@ func isPort(text string) bool {
 	return err == nil
 }
 
-// host returns the name that the member's certificate must have. As in etcd's client, that of a
-// Unix socket is its file name.
-func (e endpoint) host() string {
-	name := path.Base(e.name)
-	if host, _, err := net.SplitHostPort(name); err == nil {
-		return host
-	}
-	return name
-}
-
-// splitHost returns the parts of a host name of the form NAME.keyspace.DOMAIN, and otherwise none.
-func splitHost(host string) (keyspace string, domain []string) {
-	if labels := strings.Split(strings.ToLower(host), "."); len(labels) > 2 && labels[1] == "keyspace" {
-		return labels[0], labels[2:]
-	}
-	return "", nil
-}
-
-// keyspace returns the keyspace that the endpoint's host name stands for, if any. Kubernetes gives
-// that form also to the names in a namespace or a service that is called keyspace.
-func (e endpoint) keyspace() string {
-	if keyspace, domain := splitHost(e.host()); !slices.Contains(domain[:min(len(domain), 2)], "svc") {
-		return keyspace
-	}
-	return ""
-}
+// host returns the name that the member's certificate must have.
+func (e endpoint) host() string { return hosts.Of(e.name) }
 
 // prefers compares two names or addresses in the client's own order.
 func (c *Client) prefers(a, b string) int {

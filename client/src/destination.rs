@@ -3,6 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 
+use api::routing::check_hosts;
 use api::wire::{ClientSession, ShardMap};
 
 use crate::adapter::ADAPTER;
@@ -88,11 +89,16 @@ impl Destination {
         1 < self.endpoints.len()
     }
 
-    /// Parses the URLs that a member advertises. A client that was given TLS endpoints uses none without.
+    /// Parses the URLs that a member advertises. A client that was given TLS endpoints uses none without, and
+    /// one whose host names choose its keyspace uses none that stands for another.
     pub(crate) fn advertised(&self, urls: &[String]) -> Vec<Endpoint> {
         let needs_tls = self.endpoints.iter().any(|endpoint| endpoint.uses_tls);
         let parsed = urls.iter().filter_map(|url| Endpoint::parse(url, &self.options).ok());
-        parsed.filter(|endpoint| endpoint.uses_tls || !needs_tls).collect()
+        let keeps_keyspace = |endpoint: &Endpoint| {
+            let hosts = [&self.endpoints[0], endpoint].map(Endpoint::host);
+            self.options.keyspace.is_some() || check_hosts(hosts).is_ok()
+        };
+        parsed.filter(|endpoint| endpoint.uses_tls || !needs_tls).filter(keeps_keyspace).collect()
     }
 
     /// The same keyspace in another cluster, where it has an ID of its own.
@@ -124,5 +130,22 @@ impl Cluster {
     pub(crate) fn matches(self, other: Cluster) -> bool {
         self.id == other.id
             && (self.identity == other.identity || self.identity.min(other.identity) == 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::options::Options;
+
+    #[test]
+    fn an_advertised_url_does_not_lead_away_from_the_keyspace_of_a_host_name() {
+        let urls = ["http://m1.test", "http://orders.keyspace.m1.test"].map(String::from);
+        let count_with = |options: ScopedOptions| {
+            Destination::new(options, Purpose::AnyShard).unwrap().advertised(&urls).len()
+        };
+        let options = Options::new(["http://orders.keyspace.test"]);
+        assert_eq!(count_with(options.clone().into()), 1);
+        assert_eq!(count_with(options.in_keyspace("orders")), 2);
     }
 }

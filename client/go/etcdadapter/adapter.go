@@ -21,7 +21,8 @@ import (
 // Maintenance still use gRPC.
 //
 // Like clientv3.New, it waits for a member only to log in, and calls wait for the connection.
-// It refuses Token, and the DialOptions whose effect most calls would lose.
+// It refuses Token, the DialOptions whose effect most calls would lose, and endpoints whose host
+// names stand for different keyspaces.
 func New(config clientv3.Config) (*clientv3.Client, error) {
 	if config.Token != "" {
 		return nil, errors.New("etcdadapter: Token applies only to gRPC; use Username and Password, or clientv3.New")
@@ -29,7 +30,7 @@ func New(config clientv3.Config) (*clientv3.Client, error) {
 	if err := checkDialOptions(config.DialOptions); err != nil {
 		return nil, err
 	}
-	client, err := clientv3.New(config)
+	client, err := newEtcdClient(config)
 	if err != nil {
 		return nil, err
 	}

@@ -99,6 +99,19 @@ func TestADialOptionThatWouldBeLostIsRefusedByName(t *testing.T) {
 	}
 }
 
+func TestNoCallGoesToEndpointsOfDifferentKeyspaces(t *testing.T) {
+	// Sockets of these names keep the client from asking DNS.
+	mixed := []string{"unix://" + t.TempDir() + "/a.keyspace.test", "unix://" + t.TempDir() + "/b.keyspace.test"}
+	ctx, c := tc.Context(t), tc.Must(New(v3.Config{Endpoints: mixed[:1], Logger: zap.NewNop()}))(t)
+	defer c.Close()
+	c.SetEndpoints(mixed...)
+	for _, err := range []error{
+		tc.ErrorOf(New(v3.Config{Endpoints: mixed})), tc.ErrorOf(c.UserDelete(ctx, "ann")), tc.ErrorOf(c.Snapshot(ctx)),
+	} {
+		tc.Same(t, []any{err, strings.Contains(fmt.Sprint(err), "different keyspaces")}, []any{err, true})
+	}
+}
+
 func TestAWatchOutlastsAChangeOfPasswordThatTheProgramLearnsLate(t *testing.T) {
 	t.Parallel()
 	cluster := tc.Start(t, tc.Options{Secure: true})
