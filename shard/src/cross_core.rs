@@ -6,6 +6,7 @@
 //! | Value | Written by | An old value is safe because |
 //! |---|---|---|
 //! | Free disk space | The server's monitor | It is only a sample, and a full disk is handled when a write fails |
+//! | Whether a group wants frequent samples of it | Each replica | Its writes only wait longer |
 //! | Whether the member's files are lost | The server's monitor | The loss itself is noticed only a moment later |
 //! | The garbage and the unwritten pages of all groups | Each replica | They only divide the free disk space among the groups |
 //! | The default keyspace's cluster version | Its replica | It is written before any client can learn of it |
@@ -30,7 +31,7 @@ use crate::config::Config;
 use crate::lone_member::LoneMember;
 use crate::memory::{ClientPools, GroupShare, PageBudget};
 use crate::placement::Census;
-use crate::resource_plan::{IDLE_CORE_BYTES, ResourcePlan};
+use crate::resource_plan::{HEADROOM_BYTES_PER_WAL, IDLE_CORE_BYTES, ResourcePlan};
 
 /// The handle through which a core, and each of its replicas, reaches what is shared. The default keyspace
 /// and those that were created at run time have one. A keyspace with a core to itself has its own.
@@ -88,6 +89,7 @@ struct Machine {
     pages_free_bytes: AtomicU64,
     /// How often the latter has been measured.
     samples: AtomicU64,
+    are_samples_awaited: AtomicBool,
     garbage_bytes: AtomicU64,
     unwritten_bytes: AtomicU64,
     cluster_version: AtomicU16,
@@ -243,6 +245,7 @@ impl MemberWide {
             free_bytes: AtomicU64::new(plan.free_bytes),
             pages_free_bytes: AtomicU64::new(u64::MAX),
             samples: AtomicU64::new(0),
+            are_samples_awaited: AtomicBool::new(false),
             garbage_bytes: AtomicU64::new(0),
             unwritten_bytes: AtomicU64::new(0),
             cluster_version: AtomicU16::new(0),
@@ -308,6 +311,16 @@ impl MemberWide {
         self.0.samples.fetch_add(1, Release);
     }
 
+    /// Records that a group is short of disk space, and can use what returns only once a sample shows it.
+    pub(crate) fn await_samples(&self) {
+        self.0.are_samples_awaited.store(true, Relaxed);
+    }
+
+    /// How often to sample the free space in the next 100 ms.
+    pub fn take_samples_wanted(&self) -> u32 {
+        if self.0.are_samples_awaited.swap(false, Relaxed) { 10 } else { 1 }
+    }
+
     /// Lets a group count its garbage and its unwritten pages among those of all groups.
     pub fn disk_share(&self) -> DiskShare {
         DiskShare { member: self.clone(), garbage_bytes: 0, unwritten_bytes: 0 }
@@ -327,6 +340,13 @@ impl MemberWide {
     /// The plan of the start, with the present free space.
     pub(crate) fn plan(&self) -> ResourcePlan {
         ResourcePlan { free_bytes: self.0.free_bytes.load(Relaxed), ..self.0.plan }
+    }
+
+    /// The free space below which the WALs in use raise NOSPACE.
+    pub(crate) fn wal_headroom_bytes(&self) -> u64 {
+        let plan = &self.0.plan;
+        let wanted_bytes = self.wals().saturating_sub(1) * HEADROOM_BYTES_PER_WAL;
+        if plan.reserve_bytes == 0 { 0 } else { wanted_bytes.min(plan.wal_part_bytes()) }
     }
 
     /// The free space on the volume of the page files.
@@ -406,6 +426,20 @@ mod tests {
         assert_eq!([second.unwritten_by_others(70), first.unwritten_by_others(5)], [0, 70]);
         drop(second);
         assert_eq!([first.free_disk_bytes(300), first.unwritten_by_others(5)], [1_000, 0]);
+    }
+
+    #[test]
+    fn each_further_wal_needs_free_space_if_there_is_a_reserve() {
+        let headrooms_mib = |reserve_bytes| {
+            let plan =
+                ResourcePlan { reserve_bytes, volume_bytes: 80 << 20, ..ResourcePlan::of_cores(4) };
+            let member = MemberWide::new(plan);
+            [(); 4].map(|()| {
+                member.add_wal();
+                member.wal_headroom_bytes() >> 20
+            })
+        };
+        assert_eq!([1, 0].map(headrooms_mib), [[0, 8, 16, 20], [0; 4]]);
     }
 
     #[test]

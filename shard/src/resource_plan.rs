@@ -26,8 +26,8 @@ pub(crate) const READY_CORES_MAX: u64 = 4;
 /// The space reserve is sized for one WAL. Each further one needs this much free space for the pages of
 /// its two checkpoint intervals, each of which is one small segment long when space is short.
 pub const HEADROOM_BYTES_PER_WAL: u64 = 2 * SEGMENT_FIRST_SIZE_BYTES;
-/// Writes wait for space while less than this is free besides the reserve. It is for the WAL's next small segments,
-/// and for the pages that a sweep writes before it frees any.
+/// Writes wait for space while less than this is free besides the reserve and that headroom. One half is for the WAL's
+/// next small segments. The other is for a sweep, and for pages that were expected to reuse the file's blocks.
 pub const DISK_MARGIN_BYTES: u64 = 6 * SEGMENT_FIRST_SIZE_BYTES;
 
 /// The memory of the program, its threads and its libraries.

@@ -16,6 +16,8 @@ const VALUE_SIZES: [usize; 7] = [100, 300, 1_000, 3_000, 9_000, 100_000, 1_000_0
 static VALUE: [u8; 1_000_000] = [7; 1_000_000];
 /// A key's record and its event, or those of its deletion.
 const KEY_BYTES: u64 = 100;
+/// A longer value is stored apart from its key, which refers to it.
+const REFERENCE_BYTES: u64 = 20;
 /// This bounds the time that small values take.
 const KEYS_PER_STEP_MAX: u64 = 100_000;
 const BATCH_BYTES: u64 = 100_000;
@@ -77,7 +79,7 @@ impl Table {
     /// What a version takes without garbage (docs/reference/sizing.md). Leaves with small values may be half empty.
     fn cost_bytes(&self) -> u64 {
         let size = self.value_bytes as u64;
-        KEY_BYTES + if size <= 256 { 2 * size } else { size + size / 25 }
+        KEY_BYTES + if size <= 256 { 2 * size } else { REFERENCE_BYTES + size + size / 25 }
     }
 }
 

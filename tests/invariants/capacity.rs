@@ -2,7 +2,9 @@
 
 use api::status::TOO_MANY_REQUESTS;
 use api::wire::Request;
-use api::{DeleteRangeRequest, ExtendedOp, ExtendedTxn, PutRequest, RangeRequest};
+use api::{
+    DeleteRangeRequest, ExtendedOp, ExtendedTxn, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
 use shard::config::{AutoCompaction, Config};
 use shard::metrics::Scalar;
 use shard::resource_plan::DISK_MARGIN_BYTES;
@@ -163,6 +165,32 @@ fn only_writes_that_add_data_wait_and_they_keep_their_order() {
     group.advance(100_000);
     assert_eq!(group.member(leader).metric(Scalar::Keys), 1, "the client that left wrote nothing");
     assert!(has_logged(group, WAITED));
+}
+
+#[test]
+fn a_deletion_waits_only_if_it_covers_a_waiting_put_of_its_connection() {
+    let (group, small) = &mut with_stuck_pages(|_, _| {});
+    let leader = group.leader().unwrap();
+    let (mut client, mut other) = (group.connect(leader), group.connect(leader));
+    let delete = |key, range_end| DeleteRangeRequest { key, range_end, prev_kv: false };
+    let txn = |success| Request::Txn(TxnRequest { success, ..Default::default() });
+    let puts = [b"b/1", b"d/1"].map(|key| RequestOp::Put(PutRequest { key, ..Default::default() }));
+    let waiting = [
+        put(b"a/1", LARGE),
+        txn(puts.to_vec()),
+        Request::DeleteRange(delete(b"a/", b"a0")),
+        txn(vec![RequestOp::DeleteRange(delete(b"d/1", b""))]),
+    ];
+    let ids = waiting.map(|request| group.send(leader, &mut client, &request));
+    group.call(leader, &mut client, &Request::DeleteRange(delete(b"c/", b"d/1"))).unwrap();
+    group.call(leader, &mut other, &Request::DeleteRange(delete(b"a/", b"\0"))).unwrap();
+    assert!(ids.iter().all(|id| is_waiting(group, leader, &mut client, *id)));
+
+    group.member(*small).set_free_disk_bytes(1 << 30);
+    let revisions = ids.map(|id| group.wait(leader, &mut client, id).unwrap().0.revision);
+    assert_eq!(revisions.map(|it| it - revisions[0]), [0, 1, 2, 3]);
+    group.advance(100_000);
+    assert_eq!(group.member(leader).metric(Scalar::Keys), 1);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A seeded test: a workload that fits its quota or its disk raises no alarm, and none of its writers is stuck.
+//! A seeded test: a workload that fits its quota or its disk raises no alarm, and its writers keep the disk busy.
 //!
 //! `CORESTONE_TEST_SEEDS=0..100` chooses the seeds. `tests/e2e/cluster/space/fitting.rs` runs them on real volumes.
 
@@ -14,8 +14,12 @@ use super::group::Group;
 
 /// The longest that a write may take, with its repeats.
 const WRITE_US_MAX: u64 = 30_000_000;
+/// The disk writes 200 MB a second.
+const PAGE_WRITE_US: u64 = 20;
+/// On a nearly full disk, a workload may take this many times as long as its pages take to write.
+const SLOWDOWN_MAX: u64 = 4;
 
-/// Starts members of which one has the plan's capacity. Its disk writes 200 MB a second.
+/// Starts members of which one has the plan's capacity.
 pub fn start(plan: &Plan) -> Group {
     let mut group = Group::new(plan.members);
     for (slot, storage) in group.configs.iter_mut().map(|it| &mut it.storage).enumerate() {
@@ -32,7 +36,7 @@ pub fn start(plan: &Plan) -> Group {
     group.restore(plan.small, Storage { volume_bytes, ..Storage::default() });
     group.start_all();
     let small = group.member(plan.small);
-    (small.capacity.size_bytes, small.page_write_us) = (size_bytes, 20);
+    (small.capacity.size_bytes, small.page_write_us) = (size_bytes, PAGE_WRITE_US);
     group
 }
 
@@ -73,7 +77,7 @@ fn write(group: &mut Group, plan: &Plan, batches: &[Batch]) -> Result<i64, Strin
 }
 
 fn run(group: &mut Group, workload: &mut Workload) -> Result<(), String> {
-    let (plan, mut revision) = (workload.plan, 0);
+    let (plan, mut revision, began_us) = (workload.plan, 0, group.now_us);
     for number in 0.. {
         match workload.next() {
             Some(Step::Write(batches)) => revision = write(group, &plan, &batches)?.max(revision),
@@ -92,6 +96,12 @@ fn run(group: &mut Group, workload: &mut Workload) -> Result<(), String> {
             assert!((50..=102).contains(&percent), "the import takes {percent} % of its estimate");
         }
     }
+    let took_ms = (group.now_us - began_us) / 1_000;
+    let writing_ms = group.member(plan.small).capacity.written_pages * PAGE_WRITE_US / 1_000;
+    println!("{took_ms} ms, of which the disk wrote pages for {writing_ms} ms");
+    if plan.is_disk && SLOWDOWN_MAX * writing_ms < took_ms {
+        return Err("the writers waited for an idle disk".into());
+    }
     // The checkpoints of an idle store need space too.
     group.advance(5_000_000);
     if group.member(plan.small).log.iter().any(|line| line.contains("alarm raised")) {
@@ -107,7 +117,7 @@ fn a_store_that_fits_keeps_taking_writes() {
         let mut workload = Workload::draw(*seed);
         let (plan, mut group) = (workload.plan, start(&workload.plan));
         let outcome = run(&mut group, &mut workload);
-        println!("seed {seed}: {plan:?}: {outcome:?} after {} ms", group.now_us / 1_000);
+        println!("seed {seed}: {plan:?}: {outcome:?}");
         if outcome.is_err() {
             let small = group.member(plan.small);
             let sizes = [Scalar::DbSizeInUse, Scalar::DbSize].map(|it| small.metric(it));

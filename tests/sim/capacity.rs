@@ -9,7 +9,7 @@ use engine::wal::limits::SEGMENT_SIZE_BYTES;
 use shard::cross_core::MemberWide;
 use shard::input::Input;
 
-/// The server measures its disk this often.
+/// The server measures its disk at least this often.
 const SAMPLE_INTERVAL_US: u64 = 100_000;
 /// It allows an optional WAL segment only with this much free space.
 const PLENTY_BYTES: u64 = 4 * SEGMENT_SIZE_BYTES;
@@ -26,11 +26,17 @@ pub struct Capacity {
     free_bytes: u64,
     uses_reserve: bool,
     next_sample_us: u64,
+    /// The samples of the present interval, and how many of them are left.
+    samples: u32,
+    samples_left: u32,
+    /// The pages that were written since the start.
+    pub written_pages: u64,
 }
 
 impl Capacity {
     /// The pages were written, or have become a hole.
     pub(crate) fn set_allocated(&mut self, pages: Range<u64>, is_allocated: bool) {
+        self.written_pages += u64::from(is_allocated) * (pages.end - pages.start);
         self.is_allocated.resize(self.is_allocated.len().max(pages.end as usize), false);
         for page in &mut self.is_allocated[pages.start as usize..pages.end as usize] {
             let was_allocated = std::mem::replace(page, is_allocated);
@@ -54,7 +60,12 @@ impl Capacity {
         assert!(used_bytes <= size_bytes + self.reserve_bytes, "the reserve is used up");
         self.free_bytes = size_bytes.saturating_sub(used_bytes);
         if self.next_sample_us <= now_us {
-            self.next_sample_us = now_us + SAMPLE_INTERVAL_US;
+            if self.samples_left == 0 {
+                self.samples = machine.take_samples_wanted();
+                self.samples_left = self.samples;
+            }
+            self.samples_left -= 1;
+            self.next_sample_us = now_us + SAMPLE_INTERVAL_US / u64::from(self.samples);
             machine.set_pages_free_bytes(self.free_bytes);
             machine.set_free_bytes(self.free_bytes);
         }

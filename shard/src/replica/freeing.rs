@@ -1,5 +1,5 @@
-//! Gathers the facts from which `disk/capacity.rs` measures the capacity. While that is short, it has the components free
-//! space, and lets the waiting writes follow.
+//! Measures the store's capacity (`disk/capacity.rs`). While that is short, this has compaction and checkpoints free
+//! space, and admits the writes that wait for it.
 //!
 //! Invariant: a write is judged by the capacity after the step's entries, and by what can be freed for that write.
 //!
@@ -12,7 +12,7 @@ use super::Replica;
 use super::checkpoint::schedule::FREED_PAGES_MIN;
 use super::disk::capacity::{Volume, is_returning, signed};
 use super::disk::due::Wish;
-use super::disk::ladder::{DISK_SHORT_BYTES, has_any_alarm};
+use super::disk::ladder::DISK_SHORT_BYTES;
 use super::state::context::Stage;
 use crate::effect::Effects;
 use crate::peers::GroupPeers;
@@ -44,20 +44,23 @@ impl Replica {
     fn measure_capacity(&mut self, wal: &mut GroupWal<'_>, peers: &mut GroupPeers<'_>) {
         let (is_resting, cx) = (self.is_quiescent(), &mut self.cx);
         let (member, now_us) = (&cx.memory.shared.member, cx.step.now_us());
-        let unwritten_bytes = self.checkpoints.unwritten_pages(&cx.engine) * PAGE_SIZE_BYTES as u64;
-        let others_bytes = cx.disk.share.unwritten_by_others(unwritten_bytes);
-        // The WAL's own count includes the entries of other groups.
-        let entry_bytes =
-            self.checkpoints.applied_bytes(&cx.engine) + cx.raft.unapplied_size_bytes() as u64;
+        let pages = self.checkpoints.unwritten_pages(&cx.engine) + cx.disk.pages.unfinished_pages();
+        let own_bytes = pages * PAGE_SIZE_BYTES as u64 + cx.raft.unapplied_size_bytes() as u64;
+        let file_bytes = self.checkpoints.space.db_size_bytes(&cx.engine);
+        let in_use_bytes = cx.engine.in_use_size_bytes();
+        let pending_bytes = cx.engine.store().pages_pending() * PAGE_SIZE_BYTES as u64;
         let volume = Volume {
             sample_number: member.sample_number(),
-            free_bytes: signed(member.pages_free_bytes()),
-            file_bytes: self.checkpoints.space.db_size_bytes(&cx.engine),
-            unwritten_bytes: unwritten_bytes + others_bytes,
-            written_bytes: cx.disk.pages.written_pages() * PAGE_SIZE_BYTES as u64 + entry_bytes,
+            free_bytes: signed(member.pages_free_bytes()) - signed(member.wal_headroom_bytes()),
+            file_bytes,
+            free_pages_bytes: file_bytes.saturating_sub(in_use_bytes + pending_bytes),
+            unwritten_bytes: own_bytes + cx.disk.share.unwritten_by_others(own_bytes),
+            // The WAL's own count would include the entries of other groups.
+            written_bytes: cx.disk.pages.written_pages() * PAGE_SIZE_BYTES as u64
+                + self.checkpoints.applied_bytes(&cx.engine),
             reserve_bytes: cx.reserve_bytes(),
         };
-        cx.capacity.measure_disk(cx.engine.in_use_size_bytes(), volume, now_us);
+        cx.capacity.measure_disk(in_use_bytes, volume, now_us);
         let responds = |member| cx.members.contains(member) && cx.members.reach.works(member);
         cx.capacity.combine(&cx.config, cx.disk.notices.lowest(now_us, responds));
         // The WAL would notice only when it asks for its next segment.
@@ -81,7 +84,13 @@ impl Replica {
         let (cx, checkpoints) = (&mut self.cx, &mut self.checkpoints);
         let now_us = cx.step.now_us();
         let may_free = cx.store.is_open() && cx.stage() != Stage::Starting;
-        checkpoints.space.set_all_wanted(may_free && cx.capacity.wants_free_pages(&cx.engine));
+        let is_disk_near = may_free && cx.capacity.wants_free_pages(&cx.engine);
+        let reused_pages = cx.capacity.reused_bytes / PAGE_SIZE_BYTES as u64;
+        checkpoints.space.want_all_but(is_disk_near.then_some(reused_pages));
+        let has_returning_pages = is_disk_near && is_returning(cx.capacity.own());
+        if has_returning_pages {
+            cx.memory.shared.member.await_samples();
+        }
         let is_short = may_free && cx.capacity.is_short(&cx.engine);
         if !is_short || cx.leader().is_none() {
             cx.capacity.stop_waiting();
@@ -90,17 +99,14 @@ impl Replica {
             let compacts = self.compaction.free(cx, &mut self.writes.proposals, &self.pins, fx);
             cx.capacity.observe(&cx.engine, compacts, now_us, cx.request_timeout_us());
         }
-        // A full store has its own pace of checkpoints, because those may be waiting for space themselves.
-        let is_awaited = cx.capacity.is_freeing()
-            && cx.capacity.is_disk_awaited(&cx.engine)
-            && !has_any_alarm(&cx.engine);
+        let is_awaited = cx.capacity.is_disk_awaited(&cx.engine);
         let pages = cx.engine.store().pages_pending() + checkpoints.unwritten_pages(&cx.engine);
-        // Pages return only between checkpoints.
+        // Holes are punched only between checkpoints, so the next one waits for that.
         if is_awaited && FREED_PAGES_MIN <= pages && !checkpoints.space.is_releasing() {
             cx.wish_for_checkpoint(Wish::FreeSpace);
         }
         self.writes.admit_waiting(cx, fx);
-        if is_awaited && is_returning(cx.capacity.own()) || self.writes.wait_for_space() {
+        if is_awaited && has_returning_pages || self.writes.wait_for_space() {
             fx.wake_at(now_us + POLL_US);
         }
     }

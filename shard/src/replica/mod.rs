@@ -384,7 +384,7 @@ impl Replica {
             // These take turns with one pending proposal. A checkpoint goes first, because it bounds
             // the pages that the others modify.
             self.schedule.run(cx, &mut self.checkpoints, proposals, wal, fx);
-            self.compaction.run_requests(cx, proposals, wal, fx);
+            self.compaction.run_requests(cx, proposals, fx);
             if cx.engine.alarms().is_empty() {
                 self.compaction.kept_events.on_no_alarm();
             } else if cx.store.is_open() {
@@ -393,7 +393,7 @@ impl Replica {
                 self.compaction.kept_events.run(cx, proposals, is_disk_full, fx);
             }
             if cx.is_settled_leader() && !proposals.throttle.holds_jobs() {
-                self.compaction.run(cx, proposals, (&self.pins, &self.checkpoints, wal), fx);
+                self.compaction.run(cx, proposals, &self.pins, &self.checkpoints, fx);
             }
         }
         repair::scrub::run(&mut self.cx, metrics, fx);
@@ -517,7 +517,8 @@ impl Replica {
         let demand = Demand {
             used_permille: self.schedule.used_permille(cx, &self.checkpoints, proposals, wal),
             is_idle: self.schedule.is_idle(cx.step.now_us()),
-            holds_writers: proposals.throttle.waits_for_disk(),
+            holds_writers: proposals.throttle.waits_for_disk()
+                || cx.capacity.is_disk_awaited(&cx.engine),
         };
         self.checkpoints.run(cx, demand, self.receiver.holds_pages(), wal, fx);
         // The checkpoint may be waiting for the space that a deletion is to free.
@@ -550,7 +551,6 @@ impl Replica {
             if cx.stage() == Stage::Serving {
                 self.schedule.observe(&cx.engine, cx.step.now_us());
                 self.writes.quota.review(cx, fx);
-                self.writes.backlog.review(cx, fx);
                 self.compaction.review_soon();
                 self.writes.review_writers(cx);
                 self.leases.unused.review(cx);

@@ -59,15 +59,19 @@ pub(crate) fn start(
     let data_directory = data_directory.to_owned();
     let measured = budget.clone();
     measured.set_pages_free_bytes(super::space_of(&data_directory).1);
-    // Writers can take much of a short disk within a round.
-    let on_sample = move || {
+    let sample_and_pause = move || {
         on_sample();
-        measured.set_free_bytes(super::space_of(&wal_base).1);
-        measured.set_pages_free_bytes(super::space_of(&data_directory).1);
+        let samples = measured.take_samples_wanted();
+        for _ in 0..samples {
+            measured.set_free_bytes(super::space_of(&wal_base).1);
+            measured.set_pages_free_bytes(super::space_of(&data_directory).1);
+            std::thread::sleep(ROUND / SAMPLES_PER_ROUND / samples);
+        }
     };
     let review_disks = move || disks.iter_mut().for_each(|disk| disk.review(&logger));
     let thread = std::thread::Builder::new().name("monitor".to_owned());
-    let run = move || run(&budget, budget_bytes, start_bytes, allocator, on_sample, review_disks);
+    let run =
+        move || run(&budget, budget_bytes, start_bytes, allocator, sample_and_pause, review_disks);
     thread.spawn(run).map(drop)
 }
 
@@ -76,7 +80,7 @@ fn run(
     budget_bytes: u64,
     start_bytes: Option<u64>,
     allocator: Allocator,
-    on_sample: impl Fn(),
+    sample_and_pause: impl Fn(),
     mut review_disks: impl FnMut(),
 ) {
     let mut trims = Trims::new(budget_bytes);
@@ -101,8 +105,7 @@ fn run(
             if trims.is_urgent(heap_bytes, excess_bytes) {
                 trim(&mut trims);
             }
-            on_sample();
-            std::thread::sleep(ROUND / SAMPLES_PER_ROUND);
+            sample_and_pause();
         }
         if trims.is_due(excess_bytes()) {
             trim(&mut trims);

@@ -57,7 +57,7 @@ pub(crate) struct Demand {
     pub used_permille: u64,
     /// No client has written lately.
     pub is_idle: bool,
-    /// The leader holds writes until the checkpoint advances.
+    /// Writes wait for the checkpoint: for it to advance, or for the disk space that it returns.
     pub holds_writers: bool,
 }
 
@@ -288,8 +288,7 @@ impl Checkpoints {
         // A page that is free in this store may be in use in the one that replaces it.
         if cx.store.is_open() && !is_receiving {
             let is_limiting = Condition::Limiting <= cx.disk.pages.condition(cx.step.now_us());
-            let yields = is_limiting && !demand.is_idle && !wal.is_space_short();
-            self.space.run(&cx.engine, yields, &mut cx.step, fx);
+            self.space.run(&cx.engine, is_limiting && !demand.is_idle, &mut cx.step, fx);
         }
         let is_blocking = cx.engine.interval_is_full()
             || cx.store.replay().is_some()

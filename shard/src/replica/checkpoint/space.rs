@@ -3,7 +3,7 @@
 //!
 //! Any of four conditions starts a release: the store is idle, the file has a *surplus* of free pages, the disk is nearly
 //! full or NOSPACE is raised, or an operator runs `etcdctl defrag`. Short runs are costly, so the first two conditions release
-//! them last, slowly, and only while there is a surplus.
+//! them last, slowly, and only while there is a surplus. On a nearly full disk, a busy store keeps the pages that it allocates next.
 //!
 //! Invariant: the file holds the two newest checkpoints (durable versions of the store), and a page
 //! is released only when neither checkpoint uses it.
@@ -59,8 +59,10 @@ pub(crate) struct FreeSpace {
     /// Its free pages before this one have left the memory.
     evicted_to: u64,
     paused_until_us: u64,
-    /// The disk is nearly full.
-    are_all_wanted: bool,
+    /// Present while the disk is nearly full: how many of the lowest free pages a busy store keeps.
+    reused_pages: Option<u64>,
+    /// How many more this pass keeps.
+    pages_to_keep: u64,
     /// An operator waits for the pass in progress.
     is_requested: bool,
     /// The pages that the last checkpoint's interval changed.
@@ -89,13 +91,13 @@ impl FreeSpace {
         self.is_requested = true;
     }
 
-    /// Sets whether the disk needs every free page back, now and after each checkpoint.
-    pub fn set_all_wanted(&mut self, are_wanted: bool) {
-        if !std::mem::replace(&mut self.are_all_wanted, are_wanted)
-            && are_wanted
-            && !self.is_requested
-        {
+    /// With a number, releases all free pages but that many of the lowest, now and after each checkpoint.
+    pub fn want_all_but(&mut self, reused_pages: Option<u64>) {
+        let before = std::mem::replace(&mut self.reused_pages, reused_pages);
+        let Some(pages) = reused_pages.filter(|_| !self.is_requested) else { return };
+        if before.is_none_or(|before| pages == 0 && 0 < before) {
             self.begin(Runs::All);
+            self.pages_to_keep = pages;
         }
     }
 
@@ -105,7 +107,7 @@ impl FreeSpace {
         }
         let first = if runs == Runs::Surplus { self.surplus_page } else { 0 };
         (self.next_page, self.evicted_to) = (Some(PageNumber(first)), 0);
-        (self.runs, self.is_outdated) = (runs, false);
+        (self.runs, self.is_outdated, self.pages_to_keep) = (runs, false, 0);
     }
 
     /// The page that the release of all free pages has reached, until it ends.
@@ -142,7 +144,8 @@ impl FreeSpace {
     /// The checkpoint of an interval that changed `changed_pages` is durable.
     pub(super) fn on_checkpoint(&mut self, engine: &Engine, is_settled: bool, changed_pages: u64) {
         self.changed_pages = changed_pages;
-        let is_full = self.are_all_wanted || has_any_alarm(engine);
+        let has_alarm = has_any_alarm(engine);
+        let is_full = self.reused_pages.is_some() || has_alarm;
         if !is_settled && !is_full && !self.has_surplus(engine) {
             return;
         }
@@ -151,6 +154,8 @@ impl FreeSpace {
             self.is_outdated = true;
         } else {
             self.begin(if is_full { Runs::All } else { Runs::Long });
+            self.pages_to_keep =
+                self.reused_pages.filter(|_| !is_settled && !has_alarm).unwrap_or(0);
         }
     }
 
@@ -195,6 +200,12 @@ impl FreeSpace {
                 self.on_passed(engine);
                 return step.run_again();
             };
+            if 0 < self.pages_to_keep {
+                let kept = pages.min(self.pages_to_keep);
+                (from, self.pages_to_keep) =
+                    (PageNumber(first.0 + kept), self.pages_to_keep - kept);
+                continue;
+            }
             let is_hole = self.holes.has(first.0, pages);
             let has_budget = step.jobs().units < units_max;
             if !(is_hole || has_budget && self.evict(engine, first.0..first.0 + pages, step)) {

@@ -46,7 +46,6 @@ use crate::effect::Effects;
 use crate::log_fields::duration;
 use crate::log_limiter::LogLimiter;
 use crate::metrics::{Histogram, Metrics, Scalar};
-use crate::wal::GroupWal;
 
 /// The interval of compaction by revision: five minutes, as in etcd.
 const REVISION_COMPACTION_US: u64 = 300_000_000;
@@ -109,29 +108,19 @@ impl Compaction {
 
     /// Proposes what this member needs, whether or not it leads.
     #[inline]
-    pub fn run_requests(
-        &mut self,
-        cx: &mut Context,
-        proposals: &mut Proposals,
-        wal: &GroupWal<'_>,
-        fx: &mut Effects,
-    ) {
+    pub fn run_requests(&mut self, cx: &mut Context, proposals: &mut Proposals, fx: &mut Effects) {
         if self.requests.is_review_due() {
-            let is_awaited = self.is_awaited(cx, wal);
-            self.requests.review(cx, proposals, is_awaited, fx);
+            self.requests.review(cx, proposals, self.is_awaited(cx), fx);
         }
     }
 
-    /// Whether a physical compaction waits on this member, or its space is short.
-    fn is_awaited(&self, cx: &Context, wal: &GroupWal<'_>) -> bool {
-        !self.held.is_empty()
-            || wal.is_space_short()
-            || cx.capacity.is_short(&cx.engine)
-            || has_any_alarm(&cx.engine)
+    /// Whether a physical compaction waits on this member, or the capacity is short.
+    fn is_awaited(&self, cx: &Context) -> bool {
+        !self.held.is_empty() || cx.capacity.is_short(&cx.engine) || has_any_alarm(&cx.engine)
     }
 
-    /// Frees space in a store whose capacity is short: first garbage, and then history. Returns whether any is still
-    /// to come. Every member calls this, and so knows what its writes may wait for.
+    /// Frees space in a store whose capacity is short: first garbage, and then history. Returns whether more will be
+    /// freed. Followers call this too, to learn whether their writes should wait.
     pub fn free(
         &mut self,
         cx: &mut Context,
@@ -153,14 +142,15 @@ impl Compaction {
         &mut self,
         cx: &mut Context,
         proposals: &mut Proposals,
-        (pins, checkpoints, wal): (&Pins, &Checkpoints, &GroupWal<'_>),
+        pins: &Pins,
+        checkpoints: &Checkpoints,
         fx: &mut Effects,
     ) {
         let mark = cx.engine.compact_pending();
         self.pace.observe(cx, mark);
         if let Some(mark) = mark {
             let is_interval_short = checkpoints.is_interval_short();
-            let pressure = Pressure { is_awaited: self.is_awaited(cx, wal), is_interval_short };
+            let pressure = Pressure { is_awaited: self.is_awaited(cx), is_interval_short };
             let awaits_pages = cx.capacity.is_freeing()
                 && cx.capacity.awaits_pages(&cx.engine)
                 && !has_any_alarm(&cx.engine);

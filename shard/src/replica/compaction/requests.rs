@@ -22,7 +22,7 @@ pub(super) struct Requests {
     log_limiter: LogLimiter,
 }
 
-/// The request for a sweep, if the garbage takes too much of the capacity, or of this group's part of the disk.
+/// The request for a sweep, if the garbage takes too much of the free capacity, or of this group's part of the disk.
 pub(super) fn sweep(cx: &mut Context) -> Option<Command<'static>> {
     let garbage_bytes = cx.engine.judged_garbage_bytes();
     let left_bytes =

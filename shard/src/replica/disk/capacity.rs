@@ -1,9 +1,10 @@
 //! Measures a store's free *capacity*: by how much its pages in use can grow on every member. `ladder.rs` says what follows.
 //!
-//! The quota, this member's disk and each other member's notice give a *limit* on the bytes in use, and the lowest
-//! counts. A disk has two limits, because a freed page keeps its blocks for three checkpoints. For example, a store
-//! has 200 MiB in use in a file of 230 MiB, 4 MiB of it unwritten, and 40 MiB of the disk are free. With the margin of
-//! 24 MiB, its limit is 200 + 40 - 4 - 24 = 212 MiB *now*, and 230 + 40 - 24 = 246 MiB *soon*. The difference is *returning*.
+//! A *limit* is the most bytes in use that a quota or a disk allows, and the lowest of all members counts. A disk has two
+//! limits, because a freed page is of no use until further checkpoints, or until a hole is punched for it. For example,
+//! a store has 200 MiB in use in a file of 230 MiB, and 40 MiB of the disk are free. Less the margin of 24 MiB, its
+//! limit is 230 + 16 = 246 MiB *soon*. If it has 4 MiB yet to write, and is about to reuse 8 MiB of free pages, its limit
+//! is 200 + 16 - 4 + 8 = 220 MiB *now*. The difference is *returning*.
 //!
 //! Invariants:
 //! - The capacity decides only what is proposed, and when. It never affects how an entry is applied.
@@ -18,22 +19,30 @@ use super::ladder::DISK_SHORT_BYTES;
 use crate::config::Config;
 use crate::resource_plan::DISK_MARGIN_BYTES;
 
-/// The free space is sampled every 100 ms, but a busy machine may be late. Writes stop counting as unseen after two
-/// samples, or after twice this time.
+/// A write counts against the free space until two more samples have arrived. A sample is awaited this long at most.
 const SAMPLE_WAIT_US: u64 = 1_000_000;
 /// Less than this is not worth a wait: a store always has a few pages that are returning.
 pub(super) const RETURNING_BYTES_MIN: i64 = 4 << 20;
-/// Less than this does not prolong a wait, because the free space of a disk is never quite steady.
-const RETURNED_BYTES_MIN: i64 = 1 << 20;
+/// A smaller change of a limit is noise, because the free space of a disk is never quite steady.
+pub(super) const CHANGE_BYTES_MIN: i64 = 1 << 20;
+/// A busy store keeps the blocks of its lowest free pages, and counts them as usable, because it allocates them next.
+/// Punching a hole for a scattered page takes far longer than writing it. If they stay unused, as they may with large
+/// values, the margin covers them.
+const REUSED_BYTES_MAX: u64 = DISK_MARGIN_BYTES / 3;
+/// Other groups cannot use them, so they are also at most this fraction of the store.
+const REUSED_SHARE: u64 = 8;
 
 /// What a member knows about the volume of its page files.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Volume {
-    /// The last sample of the free space, and its number.
+    /// The last sample of the free space, less what the WALs must leave free, and the sample's number.
     pub free_bytes: i64,
     pub sample_number: u64,
-    /// The size of this group's file without its holes, and what all groups have yet to write.
+    /// The size of this group's file without its holes.
     pub file_bytes: u64,
+    /// The part of it that can be allocated now.
+    pub free_pages_bytes: u64,
+    /// What all groups have yet to write.
     pub unwritten_bytes: u64,
     /// The pages and log entries that this group has written since the start.
     pub written_bytes: u64,
@@ -47,6 +56,8 @@ pub(crate) struct Capacity {
     pub is_disk_full: bool,
     /// The space that the largest of the waiting writes needs.
     pub wanted_bytes: u64,
+    /// The size of the lowest free pages, for which no holes should be punched.
+    pub reused_bytes: u64,
     pub(super) is_disk_short: bool,
     pub(super) quota_bytes: i64,
     pub(super) request_bytes: i64,
@@ -54,15 +65,16 @@ pub(crate) struct Capacity {
     /// The lowest limit of all members, and its headroom.
     pub(super) lowest: StoreLimit,
     pub(super) headroom_bytes: i64,
-    /// What was written when the last two samples arrived. Only the first amount is sure to show in the newest.
+    /// [`Volume::written_bytes`] when each of the last two samples arrived. The newest sample is sure to reflect only
+    /// the first amount.
     written_bytes: [u64; 2],
-    /// The number of the newest, and until when the next is awaited.
-    sample: (u64, u64),
+    sample_number: u64,
+    sample_deadline_us: u64,
     is_freeing: bool,
     wait: Option<Wait>,
 }
 
-/// The time for which a store without capacity has expected space, and has got none.
+/// Since when a write has not fitted while no space has returned, and the store's state at that time.
 #[derive(Clone, Copy, Debug)]
 struct Wait {
     since_us: u64,
@@ -70,7 +82,7 @@ struct Wait {
     mark: Option<CompactMark>,
 }
 
-/// A size as a term of a limit. No real size is cut, only one that stands for no limit.
+/// Converts a size for the arithmetic of limits. It caps `u64::MAX`, which stands for no limit, so that sums cannot overflow.
 #[inline]
 pub(crate) fn signed(bytes: u64) -> i64 {
     bytes.min(StoreLimit::BYTES_MAX as u64 / 2) as i64
@@ -82,6 +94,7 @@ impl Capacity {
         let mut capacity = Capacity {
             is_disk_full: false,
             wanted_bytes: 0,
+            reused_bytes: 0,
             is_disk_short: false,
             quota_bytes: 0,
             request_bytes: signed(config.clients.max_request_bytes as u64),
@@ -89,7 +102,8 @@ impl Capacity {
             lowest: StoreLimit::NONE,
             headroom_bytes: 0,
             written_bytes: [0; 2],
-            sample: (0, 0),
+            sample_number: 0,
+            sample_deadline_us: 0,
             is_freeing: false,
             wait: None,
         };
@@ -101,14 +115,15 @@ impl Capacity {
     pub fn set_disk_full(&mut self, is_full: bool) {
         assert!(is_full != self.is_disk_full, "the driver reports changes only");
         self.is_disk_full = is_full;
-        // Until the next measurement, no write passes without a look at the cause.
+        // Until the next measurement, every write takes the slow path, which checks this flag.
         self.lowest.now_bytes = self.lowest.now_bytes.min(0);
     }
 
     /// Derives the disk's limit. Call [`Capacity::combine`] next.
     pub fn measure_disk(&mut self, in_use_bytes: u64, volume: Volume, now_us: u64) {
-        if self.sample.0 != volume.sample_number || self.sample.1 <= now_us {
-            self.sample = (volume.sample_number, now_us + SAMPLE_WAIT_US);
+        if self.sample_number != volume.sample_number || self.sample_deadline_us <= now_us {
+            self.sample_number = volume.sample_number;
+            self.sample_deadline_us = now_us + SAMPLE_WAIT_US;
             self.written_bytes = [self.written_bytes[1], volume.written_bytes];
         }
         // It is unknown how much of the reserve is gone. Restoring all of it takes a quarter more.
@@ -119,8 +134,14 @@ impl Capacity {
         let unseen_bytes =
             volume.unwritten_bytes + volume.written_bytes.saturating_sub(self.written_bytes[0]);
         let spare_bytes = free_bytes - signed(DISK_MARGIN_BYTES);
+        // Half-way through the margin, other groups may need those blocks.
+        self.reused_bytes = match -signed(DISK_MARGIN_BYTES / 2) < spare_bytes {
+            true => REUSED_BYTES_MAX.min(in_use_bytes / REUSED_SHARE),
+            false => 0,
+        };
+        let usable_bytes = in_use_bytes + volume.free_pages_bytes.min(self.reused_bytes);
         self.disk = StoreLimit {
-            now_bytes: signed(in_use_bytes) + spare_bytes - signed(unseen_bytes),
+            now_bytes: signed(usable_bytes) + spare_bytes - signed(unseen_bytes),
             soon_bytes: signed(volume.file_bytes.max(in_use_bytes)) + spare_bytes,
         };
         self.is_disk_short = free_bytes < DISK_SHORT_BYTES;
@@ -138,7 +159,7 @@ impl Capacity {
         self.disk.min(StoreLimit::new(self.quota_bytes, self.quota_bytes))
     }
 
-    /// What is left of a limit once the largest waiting write has its part. It is negative if that does not fit.
+    /// What a limit leaves after the largest waiting write. It is negative if that write does not fit.
     #[inline]
     pub(super) fn left_of(&self, limit_bytes: i64, engine: &Engine) -> i64 {
         limit_bytes - (engine.in_use_size_bytes() + self.wanted_bytes) as i64
@@ -160,25 +181,25 @@ impl Capacity {
         self.quota_bytes <= signed(engine.in_use_size_bytes() + cost_bytes)
     }
 
-    /// Whether the capacity is short, and more is on its way.
+    /// Whether the capacity is short, and space is being freed.
     pub fn is_freeing(&self) -> bool {
         self.is_freeing
     }
 
-    /// Records whether a compaction runs or is due. Call it after each step's entries while the capacity is short.
-    /// Space is no longer expected once none has come for `patience_us`.
+    /// Decides whether space is being freed: it is while a compaction runs or is due (`compacts`), or while pages are
+    /// returning, until `patience_us` have passed without progress. Call it in each step while the capacity is short.
     pub fn observe(&mut self, engine: &Engine, compacts: bool, now_us: u64, patience_us: u64) {
         let is_expected = compacts || is_returning(self.lowest);
         let free_bytes = self.lowest.now_bytes - signed(engine.in_use_size_bytes());
         let (mark, fits) = (engine.compact_pending(), self.fits(engine, self.wanted_bytes));
-        // A compaction may pass over much that it leaves alone. Its steps do not help a disk that returns no pages.
-        let has_stepped = |it: &Wait| it.mark != mark;
         let awaits_pages = self.awaits_pages(engine);
-        // The wait outlasts a client that gives up, unless other writes find space.
         self.wait.take_if(|it| {
-            let has_moved = it.free_bytes + RETURNED_BYTES_MIN <= free_bytes
-                || fits && it.free_bytes != free_bytes;
-            !is_expected || has_moved || has_stepped(it) && !awaits_pages
+            let has_returned = it.free_bytes + CHANGE_BYTES_MIN <= free_bytes;
+            // A client that gives up does not restart the clock, but a write that finds space does.
+            let has_written = fits && it.free_bytes != free_bytes;
+            // A sweep may pass many windows before it frees any, so each of its steps is progress.
+            let has_compacted = it.mark != mark && !awaits_pages;
+            !is_expected || has_returned || has_written || has_compacted
         });
         if is_expected && !fits {
             self.wait.get_or_insert(Wait { since_us: now_us, free_bytes, mark });
@@ -194,7 +215,7 @@ impl Capacity {
     }
 }
 
-/// Whether enough pages are returning to a disk to wait for them.
+/// Whether enough space is returning to a disk to wait for it.
 pub(crate) fn is_returning(limit: StoreLimit) -> bool {
     RETURNING_BYTES_MIN <= limit.soon_bytes - limit.now_bytes
 }

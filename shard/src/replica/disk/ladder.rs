@@ -1,16 +1,16 @@
-//! What a member does as a store's capacity (`capacity.rs`) runs out, in the order in which it happens. Each rung costs more
+//! What a member does as a store's free capacity (`capacity.rs`) runs out, in the order in which it happens. Each rung costs more
 //! than the one before, and stays in force on the later ones. A *sweep* rewrites pages to remove compacted
 //! versions, which are their *garbage*. The *space reserve* is a file of up to 320 MiB that is set aside for a full disk.
 //! The *headroom* is the last tenth of the lowest limit. The sizes are for a quota of 2 GiB.
 //!
 //! | rung | what happens | where | begins at |
 //! |---|---|---|---|
-//! | 1 | Sweeps leave less garbage, and take more disk writes. | `compaction/requests.rs` | Garbage takes over half of the capacity ([`garbage_target_bytes`]). |
-//! | 2 | Disk space is no longer spent on speed: WAL segments are small and none is spare, each gets a checkpoint, and no free page is skipped. | `wal/segments`, `due.rs`, `compaction/requests.rs` | Less than 256 MiB of the disk is free ([`Capacity::is_disk_short`]). |
-//! | 3 | Compaction runs at full speed, and the other members learn the limit. A disk gets all free pages back. | `compaction/pace.rs`, `replica/freeing.rs` | 1,715 MiB ([`Capacity::is_short`]) |
+//! | 1 | Sweeps leave less garbage, and take more disk writes. | `compaction/requests.rs` | Garbage exceeds half of the free capacity ([`garbage_target_bytes`]). |
+//! | 2 | Disk space is no longer spent on speed: WAL segments and intervals are small, no segment is kept spare, and no free page is skipped. | `wal/segments`, `due.rs`, `compaction/requests.rs` | Less than 256 MiB of the disk is free ([`Capacity::is_disk_short`]). |
+//! | 3 | Compaction runs at full speed, and the other members learn the limit. If that is a disk's, it gets back all free pages that are not about to be reused. | `compaction/pace.rs`, `replica/freeing.rs` | 1,715 MiB ([`Capacity::is_short`]) |
 //! | 4 | With automatic compaction, the oldest history goes before its retention has passed. | `compaction/early.rs` | 1,843 MiB ([`Capacity::history_to_drop`]) |
 //! | 5 | Backups no longer hold compaction back, and may fail. Appends wait, and are refused once nothing more can be freed. | `compaction/pins.rs`, `write/waiting.rs` | 1,946 MiB ([`Capacity::is_scarce`], [`Capacity::kept_from_appends`]) |
-//! | 6 | Writes that add data wait while space is being freed. For a disk, compaction waits too, and checkpoints follow each other. | `write/waiting.rs`, `replica/freeing.rs` | 2,048 MiB ([`Capacity::fits`]) |
+//! | 6 | Writes that add data wait while space is being freed. For a disk, checkpoints follow each other at full speed, and compaction may wait for them. | `write/waiting.rs`, `replica/freeing.rs` | 2,048 MiB ([`Capacity::fits`]) |
 //! | 7 | The store is *full*: NOSPACE is raised, and those writes are refused. Sweeps are thorough, a checkpoint begins once a second, and all free pages return. | `write/quota.rs`, `due.rs` | The quota is reached and nothing more can be freed, or a write takes a piece of the reserve. |
 //! | 8 | A compaction also drops the watch events of its own revision, which are usually kept. | `compaction/kept_events.rs` | It has not freed enough ([`Capacity::excess_bytes`]). |
 //! | 9 | Deletions are refused until the next compaction. | `write/quota.rs` | They have used their part of the reserve ([`have_deletions_used_reserve`]). |
@@ -26,7 +26,7 @@ use engine::page::map::PAGE_SIZE_BYTES;
 use engine::wal::limits::SEGMENT_SIZE_BYTES;
 use net::peer::StoreLimit;
 
-use super::capacity::{Capacity, RETURNING_BYTES_MIN, signed};
+use super::capacity::{Capacity, RETURNING_BYTES_MIN, is_returning, signed};
 use crate::resource_plan::DISK_MARGIN_BYTES;
 
 /// A disk is short below the free space for which the driver grants a WAL a large segment.
@@ -37,7 +37,7 @@ const HEADROOM_REQUESTS_MIN: i64 = 4;
 const EARLY_WANTED_SHARE: i64 = 16;
 /// It is skipped if it would free less than 1/64.
 const EARLY_NOTABLE_SHARE: i64 = 64;
-/// Garbage may take half of the capacity.
+/// Garbage may take half of the free capacity.
 const GARBAGE_ALLOWED_SHARE: u64 = 2;
 /// A requested sweep brings it down to a quarter, so that the next request is not due at once.
 const GARBAGE_WANTED_SHARE: u64 = 4;
@@ -52,8 +52,8 @@ pub(crate) fn garbage_target_bytes(garbage_bytes: u64, left_bytes: u64) -> Optio
 }
 
 impl Capacity {
-    /// The size of which the rungs are fractions. Any limit but the quota counts as 1,280 MiB at most, so that a
-    /// large store keeps its history and its producers until its disk is short.
+    /// The size of which the rungs are fractions. A limit below the quota counts as 1,280 MiB at most. Otherwise a
+    /// large store would lose its history with gigabytes of its disk free.
     #[inline]
     fn scale_of(&self, limit: StoreLimit) -> i64 {
         match limit.soon_bytes < self.quota_bytes {
@@ -68,7 +68,7 @@ impl Capacity {
         (HEADROOM_REQUESTS_MIN * self.request_bytes).clamp(scale / 10, scale / 2)
     }
 
-    /// The space that garbage can have.
+    /// The free capacity once all free pages have returned.
     pub fn left_bytes(&self, engine: &Engine) -> u64 {
         self.left_of(self.lowest.soon_bytes, engine).max(0) as u64
     }
@@ -78,8 +78,8 @@ impl Capacity {
         self.is_disk_short
     }
 
-    /// Whether the store reaches the headroom once it has grown by what an early compaction would free. From then
-    /// on, the leader should know the members' limits, and which revisions their watches need.
+    /// Whether the store is in the headroom, or within a sixteenth of the limit of it. That lead gives the leader time to
+    /// learn the members' limits, and which revisions their watches need.
     #[inline]
     pub fn is_short(&self, engine: &Engine) -> bool {
         self.is_near(self.lowest, self.headroom_bytes, engine)
@@ -96,15 +96,15 @@ impl Capacity {
         self.left_of(limit.now_bytes, engine) <= headroom_bytes + lead_bytes
     }
 
-    /// Whether this member's disk should get all free pages back.
+    /// Whether this member's disk should get the free pages back.
     pub fn wants_free_pages(&self, engine: &Engine) -> bool {
         self.is_short_of(self.disk, engine)
     }
 
     /// In the headroom, the least history that is worth dropping, and how much a round should drop.
     ///
-    /// The history must free enough. Writes take a store only a little past its limit, at most by a disk's margin.
-    /// If it is further beyond, as when other files have filled the disk, the history must cover the rest.
+    /// History goes only if that brings the store back under its limit. The WAL and sweeps can take a store up to a
+    /// disk's margin beyond it for a moment, so that much counts as 8 MiB at most.
     pub fn history_to_drop(&self, engine: &Engine) -> Option<(u64, u64)> {
         let (scale, limit_bytes) = (self.scale_of(self.lowest), self.lowest.soon_bytes);
         let beyond_bytes = signed(engine.in_use_size_bytes()) - limit_bytes;
@@ -121,22 +121,24 @@ impl Capacity {
         self.headroom_bytes as u64 / 2
     }
 
-    /// Whether NOSPACE is raised, or so near that compacted versions must go at once. Early compaction has the
-    /// first half of the headroom in which to spare what backups need.
+    /// Whether the store is in the last half of the headroom, or NOSPACE is raised. Compacted versions must then go at
+    /// once, even if a backup needs them.
     pub fn is_scarce(&self, engine: &Engine) -> bool {
         self.left_bytes(engine) <= self.kept_from_appends() || has_any_alarm(engine)
     }
 
-    /// Whether a write on any member may be waiting for this member's disk to get pages back.
+    /// Whether a write on any member may be waiting for pages to return to this member's disk. Under the alarm none
+    /// does, and checkpoints must not be hurried, because they may be waiting for space themselves.
     pub fn is_disk_awaited(&self, engine: &Engine) -> bool {
         let needed_bytes = self.headroom_of(self.disk) / 2 + self.request_bytes;
-        self.left_of(self.disk.now_bytes, engine) <= needed_bytes
+        self.is_freeing()
+            && self.left_of(self.disk.now_bytes, engine) <= needed_bytes
+            && !has_any_alarm(engine)
     }
 
-    /// Whether a disk has no space for a compaction until pages have returned. A compaction writes its pages before it frees any.
+    /// Whether a compaction must let space return to a disk first, because it writes new pages before the old ones are free.
     pub fn awaits_pages(&self, engine: &Engine) -> bool {
-        let StoreLimit { now_bytes, soon_bytes } = self.lowest;
-        !self.fits(engine, 0) && 2 * RETURNING_BYTES_MIN <= soon_bytes - now_bytes
+        !self.fits(engine, 0) && is_returning(self.lowest)
     }
 
     /// Whether even a small write would be refused, and would raise the alarm.

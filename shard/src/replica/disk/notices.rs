@@ -10,10 +10,9 @@ use std::collections::BTreeMap;
 
 use net::peer::StoreLimit;
 
-use super::capacity::is_returning;
+use super::capacity::{CHANGE_BYTES_MIN, is_returning};
 
-/// A limit is sent again when it has changed by this much, and otherwise after this long, in case it was lost.
-const CHANGE_BYTES_MIN: u64 = 1 << 20;
+/// A limit that has not changed is sent again after this long, in case it was lost.
 const REPEAT_US: u64 = 5_000_000;
 /// A limit that is not repeated is forgotten after this long. A group at rest may send it a period late.
 const AGE_US_MAX: u64 = 3 * REPEAT_US;
@@ -48,9 +47,9 @@ impl Notices {
     ) -> Option<StoreLimit> {
         let Some(own) = own else { return self.sent.take().map(|_| StoreLimit::NONE) };
         let is_due = self.sent.is_none_or(|(sent, repeat_us)| {
-            let change_bytes = sent.now_bytes.abs_diff(own.now_bytes);
+            let change_bytes = (sent.now_bytes - own.now_bytes).abs();
             let has_changed = is_returning(sent) != is_returning(own)
-                || CHANGE_BYTES_MIN <= change_bytes.max(sent.soon_bytes.abs_diff(own.soon_bytes));
+                || CHANGE_BYTES_MIN <= change_bytes.max((sent.soon_bytes - own.soon_bytes).abs());
             repeat_us <= now_us || has_changed && (!is_resting || is_returning(sent))
         });
         is_due.then(|| self.sent.insert((own, now_us + REPEAT_US)).0)

@@ -41,7 +41,7 @@ pub(crate) struct PageQueue {
     /// The totals of all pieces, with the open one.
     pages: u64,
     weight: u64,
-    /// The pages of all writes so far.
+    /// The pages of all pieces that have ended.
     written_pages: u64,
     /// When the disk began the oldest piece.
     moved_us: u64,
@@ -71,6 +71,10 @@ impl PageQueue {
 
     pub fn written_pages(&self) -> u64 {
         self.written_pages
+    }
+
+    pub fn unfinished_pages(&self) -> u64 {
+        self.pages
     }
 
     /// The sum of the unfinished writes' weights.
@@ -112,7 +116,7 @@ impl PageQueue {
         self.open.requests = (self.open.requests + requests).max(1);
         (self.open.pages, self.open.weight) = (self.open.pages + pages, self.open.weight + weight);
         (self.pages, self.weight) = (self.pages + pages, self.weight + weight);
-        (self.end, self.written_pages) = (first + pages, self.written_pages + pages);
+        self.end = first + pages;
         fx.push(Effect::PageWrite { first, bytes: write.bytes });
     }
 
@@ -136,6 +140,7 @@ impl PageQueue {
         let Piece { pages, requests, weight, .. } =
             self.pieces.pop_front().expect("each piece ends once");
         (self.pages, self.weight) = (self.pages - pages, self.weight - weight);
+        self.written_pages += pages;
         let took_us = now_us - std::mem::replace(&mut self.moved_us, now_us);
         let waited_us = took_us.clamp(PIECE_US_MIN, PIECE_US_MAX) - PIECE_US_MIN;
         // Both sums are moving averages: the piece displaces its share of the earlier time, and adds its own.

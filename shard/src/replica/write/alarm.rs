@@ -1,9 +1,9 @@
 //! Ends the NOSPACE alarms that members have raised. Each member ends its own, because quotas and disks differ.
 //! The leader ends those of removed members.
 //!
-//! An alarm does not flap: it is raised when no space is left, and ends when the whole headroom has been free for
-//! a while. If it returns soon all the same, as when another program keeps filling the disk, that while doubles.
-//! It is longest at once for a write that does not even fit the free headroom, because its client may repeat it.
+//! An alarm does not flap. It is raised when no space is left, and ends only when the whole headroom has been free for
+//! a delay. That delay doubles each time the alarm returns soon, as when another program keeps filling the disk. An alarm
+//! that is raised while the headroom is free gets the longest delay: a very large write caused it, and may be repeated.
 //!
 //! Invariant: an alarm that a client has raised lasts until it is disarmed. The store ensures that.
 //!
@@ -38,8 +38,9 @@ pub(crate) struct AlarmEnd {
 }
 
 impl AlarmEnd {
-    /// Call this several times per second. `has_capacity` means that the reserve is whole and the headroom free.
-    pub fn review(&mut self, cx: &mut Context, proposals: &mut Proposals, has_capacity: bool) {
+    /// Call this several times per second.
+    pub fn review(&mut self, cx: &mut Context, proposals: &mut Proposals) {
+        let has_headroom = cx.capacity.is_headroom_free(&cx.engine);
         let (own, now_us) = (cx.config.member_id, cx.step.now_us());
         if let Some(member) = self.proposed.take_if(|it| !cx.engine.transient_alarms().contains(it))
             && !cx.engine.alarms().contains(&(member, AlarmType::NoSpace))
@@ -50,19 +51,19 @@ impl AlarmEnd {
         let is_raised = cx.engine.transient_alarms().contains(&own);
         if self.was_raised.replace(is_raised) == Some(false) && is_raised {
             let is_back = self.ended_us.take().is_some_and(|it| now_us < it + SOON_US);
-            self.doublings = match (has_capacity, is_back) {
+            self.doublings = match (has_headroom, is_back) {
                 (true, _) => DOUBLINGS_MAX,
                 (false, true) => DOUBLINGS_MAX.min(self.doublings + 1),
                 (false, false) => 0,
             };
         }
         let due_us = self.due_us.unwrap_or(now_us + (STEADY_US_MIN << self.doublings));
-        self.due_us = (is_raised && has_capacity).then_some(due_us);
+        self.due_us = (is_raised && has_headroom).then_some(due_us);
         if now_us < self.next_proposal_us || cx.leader().is_none() || !cx.store.is_open() {
             return;
         }
         let may_end = |member: &u64| match *member == own {
-            true => has_capacity && due_us <= now_us,
+            true => has_headroom && due_us <= now_us,
             false => cx.is_leader() && !cx.members.contains(*member),
         };
         if let Some(member_id) = cx.engine.transient_alarms().iter().copied().find(may_end) {

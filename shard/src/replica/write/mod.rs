@@ -1,7 +1,7 @@
 //! The write path of a replica, from a client's command to the leader's log.
 //!
 //! [`Writes::submit`] adds the caller's identity to the command, charges its memory (`cost.rs`), and checks that
-//! the store has capacity (`waiting.rs`, `backlog.rs` and `quota.rs`). The leader then appends the command to its log
+//! the store has space for it (`waiting.rs` and `quota.rs`). The leader then appends the command to its log
 //! (`propose.rs`). Any other member sends it to the leader (`forward.rs`). `pending.rs` remembers the client
 //! until the entry is applied.
 //!
@@ -35,7 +35,6 @@
 
 pub(super) mod add_gate;
 mod alarm;
-mod backlog;
 mod cost;
 pub(super) mod forward;
 mod held;
@@ -48,13 +47,13 @@ pub(super) mod quota;
 pub(super) mod throttle;
 mod trimming;
 mod waiting;
+mod waiting_keys;
 mod watch_hold;
 
 use std::borrow::Cow;
 
 use alarm::AlarmEnd;
 use api::{Charge, ClusterVersion};
-use backlog::Backlog;
 use bytes::BytesMut;
 use engine::auth::ROOT;
 use engine::command::{self, Operation};
@@ -77,7 +76,6 @@ use crate::config::Config;
 pub(crate) struct Writes {
     pub proposals: Proposals,
     pub quota: Quota,
-    pub backlog: Backlog,
     alarm_end: AlarmEnd,
     waiting: WaitingWrites,
     preflights: Preflights,
@@ -99,8 +97,8 @@ fn authority(class: ProposalClass, identity: &Identity) -> Cow<'_, Identity> {
 impl Writes {
     pub fn new(config: &Config, incarnation: u64) -> Writes {
         let proposals = Proposals::new(config, incarnation);
-        let (quota, backlog, alarm_end, waiting, preflights, trimming) = Default::default();
-        Writes { proposals, quota, backlog, alarm_end, waiting, preflights, trimming }
+        let (quota, alarm_end, waiting, preflights, trimming) = Default::default();
+        Writes { proposals, quota, alarm_end, waiting, preflights, trimming }
     }
 
     /// Proposes a client's encoded command, or sends the client a refusal.
@@ -212,8 +210,7 @@ impl Writes {
     /// Runs a few times a second.
     pub fn review_writers(&mut self, cx: &mut Context) {
         self.trimming.review(cx, &mut self.proposals);
-        let has_capacity = cx.capacity.is_headroom_free(&cx.engine);
-        self.alarm_end.review(cx, &mut self.proposals, has_capacity);
+        self.alarm_end.review(cx, &mut self.proposals);
     }
 
     pub fn on_lease_ended(&mut self, lease: i64) {

@@ -62,11 +62,6 @@ impl<T> WriteOrder<T> {
         self.first_of((origin.core, origin.connection)).is_some()
     }
 
-    /// Whether a write of the same connection and the same single key has entered and not left.
-    pub fn has_write_of_key(&self, Ticket { connection, scope, .. }: Ticket) -> bool {
-        scope != Scope::Anything && self.first_in(connection, scope).is_some()
-    }
-
     /// Makes later writes wait for this one.
     pub fn enter(&mut self, Ticket { connection, scope, sequence }: Ticket) {
         self.writes.insert((connection, sequence), (scope, None));

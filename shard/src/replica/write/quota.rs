@@ -30,7 +30,7 @@ pub(crate) struct Quota {
     were_deletions_refused: bool,
     /// A write was applied since the quota was last checked.
     has_grown: bool,
-    /// While space is freed in a store that writes have taken over its quota: by when it must be below which size.
+    /// While the store is over its quota and space is being freed: a deadline, and the size that it must fall below by then.
     shrinking: Option<(u64, u64)>,
     /// The clients whose refusals wait for the alarm.
     refused: Vec<Origin>,
@@ -122,8 +122,8 @@ impl Quota {
         }
     }
 
-    /// Whether the store is over its quota for good: nothing can be freed, or a request timeout has not made it
-    /// smaller. Writes that were in flight together can take it a little beyond.
+    /// Whether the store is over its quota, and either nothing can be freed or it has not shrunk for a request timeout.
+    /// Several members' writes can take it a little beyond together, which is no reason for the alarm by itself.
     #[inline]
     fn stays_over_quota(&mut self, cx: &Context) -> bool {
         let (is_over, size_bytes) =
