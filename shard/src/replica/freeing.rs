@@ -70,7 +70,7 @@ impl Replica {
         let may_send =
             cx.store.is_open() && StoreLimit::FIRST_VERSION <= cx.engine.cluster_version();
         let own = Some(cx.capacity.own())
-            .filter(|it| may_send && cx.capacity.is_short_of(*it, &cx.engine));
+            .filter(|_| may_send && cx.capacity.is_worth_a_notice(&cx.engine, is_resting));
         if let Some(limit) = cx.disk.notices.next(own, is_resting, now_us) {
             for member in cx.members.connected() {
                 // A lost notice is repeated, or its limit is forgotten.

@@ -85,9 +85,11 @@ impl Capacity {
         self.is_near(self.lowest, self.headroom_bytes, engine)
     }
 
-    /// Whether `limit` alone would make the capacity short.
-    pub fn is_short_of(&self, limit: StoreLimit, engine: &Engine) -> bool {
-        self.is_near(limit, self.headroom_of(limit), engine)
+    /// Whether the other members should know this member's limit: it makes the capacity short, or the group is busy and
+    /// the writes in flight could fill the disk before a later notice arrives.
+    pub fn is_worth_a_notice(&self, engine: &Engine, is_resting: bool) -> bool {
+        self.is_near(self.own(), self.headroom_of(self.own()), engine)
+            || !is_resting && self.left_of(self.disk.now_bytes, engine) < DISK_SHORT_BYTES / 4
     }
 
     #[inline]
@@ -98,7 +100,7 @@ impl Capacity {
 
     /// Whether this member's disk should get the free pages back.
     pub fn wants_free_pages(&self, engine: &Engine) -> bool {
-        self.is_short_of(self.disk, engine)
+        self.is_near(self.disk, self.headroom_of(self.disk), engine)
     }
 
     /// In the headroom, the least history that is worth dropping, and how much a round should drop.

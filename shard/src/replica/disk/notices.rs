@@ -1,7 +1,7 @@
 //! Exchanges the members' limits, so that one member's small disk or quota paces the writers on all of them.
 //!
 //! Invariants:
-//! - A member sends its limit only while that makes the capacity short, and once when it no longer does.
+//! - A member sends its limit only while the store is near it, and takes it back once afterwards.
 //! - The limit of a member that does not respond counts for nothing, so such a member delays no write.
 //!
 //! Source: docs/design/storage.md.
@@ -37,7 +37,7 @@ impl Notices {
         counted.fold(StoreLimit::NONE, |lowest, (_, (limit, _))| lowest.min(*limit))
     }
 
-    /// What to send now, if anything. `own` is this member's limit, if that makes the capacity short. A group that
+    /// What to send now, if anything. `own` is this member's limit, if the store is near it. A group that
     /// `is_resting` reports only a change that a write may wait for, because thousands may share one disk.
     pub fn next(
         &mut self,

@@ -148,7 +148,7 @@ impl Writes {
         };
         let is_near_limit = cost_bytes.is_some_and(|cost_bytes| {
             let needed_bytes = cost_bytes + cx.capacity.kept_from_appends();
-            !cx.capacity.fits(&cx.engine, needed_bytes + self.admitted_bytes())
+            !cx.capacity.fits(&cx.engine, needed_bytes + self.admitted_bytes(cx))
         });
         if is_near_limit || self.wait_for_space() {
             return self

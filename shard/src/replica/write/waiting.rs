@@ -134,10 +134,12 @@ impl Writes {
         !self.waiting.is_empty()
     }
 
-    /// The space for the commands that were admitted, and are not applied yet: in the WAL, and again in pages.
+    /// The space for the commands that were admitted, and are not applied yet: in the WAL, and again in pages. Every
+    /// other voter may have admitted as much.
     #[inline]
-    pub(super) fn admitted_bytes(&self) -> u64 {
-        2 * (self.proposals.pending.size_bytes() + self.preflights.size_bytes()) as u64
+    pub(super) fn admitted_bytes(&self, cx: &Context) -> u64 {
+        let own_bytes = self.proposals.pending.size_bytes() + self.preflights.size_bytes();
+        (2 * own_bytes * cx.raft.configuration().voters.len().max(1)) as u64
     }
 
     /// Takes a command that arrives in the last half of the headroom, or while others wait.
@@ -158,7 +160,7 @@ impl Writes {
         let is_first = self.waiting.writes.is_empty() && self.waiting.line(line).is_empty();
         let may_pass = match write.cost_bytes {
             Some(_) => {
-                is_first && cx.capacity.fits(&cx.engine, needed_bytes + self.admitted_bytes())
+                is_first && cx.capacity.fits(&cx.engine, needed_bytes + self.admitted_bytes(cx))
             }
             None => !self.waiting.keys.is_any_deleted(write.origin, &write.command),
         };
@@ -222,7 +224,7 @@ impl Writes {
             return judge_at_once(cx, write);
         };
         let (needed_bytes, admitted_bytes) =
-            (line.needed_bytes(cx, cost_bytes), self.admitted_bytes());
+            (line.needed_bytes(cx, cost_bytes), self.admitted_bytes(cx));
         let [fits_alone, fits_after_admitted] =
             [0, admitted_bytes].map(|more| cx.capacity.fits_soon(&cx.engine, needed_bytes + more));
         if cx.capacity.fits(&cx.engine, needed_bytes + admitted_bytes) {
