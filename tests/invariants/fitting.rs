@@ -16,7 +16,9 @@ use super::group::Group;
 const WRITE_US_MAX: u64 = 30_000_000;
 /// The disk writes 200 MB a second.
 const PAGE_WRITE_US: u64 = 20;
-/// On a nearly full disk, a workload may take this many times as long as its pages take to write.
+/// A writer looks for its response this often.
+const ROUND_US: u64 = 2_000;
+/// On a nearly full disk, the writers may wait this many times as long as the pages take to write.
 const SLOWDOWN_MAX: u64 = 4;
 
 /// Starts members of which one has the plan's capacity.
@@ -72,15 +74,18 @@ fn write(group: &mut Group, plan: &Plan, batches: &[Batch]) -> Result<i64, Strin
             writers.iter().for_each(|it| group.member(it.0).disconnect(it.1.connection));
             return Ok(revision);
         }
-        group.advance(2_000);
+        group.advance(ROUND_US);
     }
 }
 
 fn run(group: &mut Group, workload: &mut Workload) -> Result<(), String> {
-    let (plan, mut revision, began_us) = (workload.plan, 0, group.now_us);
+    let (plan, mut revision, began_us, mut rounds) = (workload.plan, 0, group.now_us, 0);
     for number in 0.. {
         match workload.next() {
-            Some(Step::Write(batches)) => revision = write(group, &plan, &batches)?.max(revision),
+            Some(Step::Write(batches)) => {
+                revision = write(group, &plan, &batches)?.max(revision);
+                rounds += batches.len().div_ceil(plan.writers) as u64;
+            }
             Some(Step::Compact) => {
                 let (mut client, compact) =
                     (group.connect(0), Request::Compact { revision, physical: false });
@@ -96,10 +101,10 @@ fn run(group: &mut Group, workload: &mut Workload) -> Result<(), String> {
             assert!((50..=102).contains(&percent), "the import takes {percent} % of its estimate");
         }
     }
-    let took_ms = (group.now_us - began_us) / 1_000;
+    let waited_ms = (group.now_us - began_us - rounds * ROUND_US) / 1_000;
     let writing_ms = group.member(plan.small).capacity.written_pages * PAGE_WRITE_US / 1_000;
-    println!("{took_ms} ms, of which the disk wrote pages for {writing_ms} ms");
-    if plan.is_disk && SLOWDOWN_MAX * writing_ms < took_ms {
+    println!("the writers waited for {waited_ms} ms, and the disk wrote pages for {writing_ms} ms");
+    if plan.is_disk && SLOWDOWN_MAX * writing_ms < waited_ms {
         return Err("the writers waited for an idle disk".into());
     }
     // The checkpoints of an idle store need space too.
