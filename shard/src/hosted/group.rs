@@ -157,7 +157,7 @@ impl Group {
             let mut faulted = Input::PagesFaulted { count: 0 };
             self.replica.on_read_input(&mut faulted, now_us, &mut self.metrics);
         }
-        let is_affected = !self.log.is_idle() || self.replica.has_transient_alarm();
+        let is_affected = !self.log.is_idle() || self.replica.depends_on_disk_space();
         if self.disk.is_space_low != disk.is_space_low && (is_affected || !disk.is_space_low) {
             self.disk.is_space_low = disk.is_space_low;
             self.replica.on_disk_space(disk.is_space_low, fx);

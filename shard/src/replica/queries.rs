@@ -146,9 +146,11 @@ impl Replica {
         self.cx.engine.cluster_version()
     }
 
-    /// Whether this member has raised a NOSPACE alarm that it may end.
-    pub fn has_transient_alarm(&self) -> bool {
-        self.cx.engine.transient_alarms().contains(&self.cx.config.member_id)
+    /// Whether writes wait for the disk before they reach the log, or this member has a NOSPACE alarm that it may end.
+    pub fn depends_on_disk_space(&self) -> bool {
+        self.writes.wait_for_space()
+            || self.writes.proposals.throttle.waits_for_disk()
+            || self.cx.engine.transient_alarms().contains(&self.cx.config.member_id)
     }
 
     /// The user of a known token, for a log line.
