@@ -63,7 +63,8 @@ fn a_backlog_that_fills_the_disk_is_emptied_by_a_worker_of_the_last_release() {
         let Some(_mount) = Mount::tmpfs("80m", &member.data_directory()) else { return };
         member.restart();
         let client = connect(options([&member])).await;
-        for number in 0..36 {
+        // With the reserve, the margin and two WAL segments, this leaves about 3 MiB for jobs.
+        for number in 0..33 {
             client.put(format!("other/{number}"), vec![7; 1_000_000]).await.unwrap();
         }
         let (added, _) = fill(&client).await;
