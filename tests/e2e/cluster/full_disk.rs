@@ -117,7 +117,7 @@ fn a_member_with_any_number_of_cores_recovers_from_a_disk_that_it_has_filled() {
     let _guard = run_exclusively();
     // Without a size and without a fixed keyspace, the reserve begins small.
     let sized =
-        [(1, "200m"), (4, "250m"), (64, "1600m")].map(|(cores, disk)| (cores, disk, "32MiB"));
+        [(1, "200m"), (4, "250m"), (64, "1700m")].map(|(cores, disk)| (cores, disk, "32MiB"));
     for (cores, disk, reserve) in sized.into_iter().chain([(4, "400m", "")]) {
         let flags = [format!("--cores={cores}"), format!("--space-reserve-bytes={reserve}")];
         let mut member = Member::unstarted(&corestone(), &[&flags[0], &flags[1]]);
