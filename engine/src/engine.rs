@@ -261,8 +261,6 @@ impl Engine {
         &self.trees.store
     }
 
-    /// The trees, for the tests of the layers below.
-    #[cfg(test)]
     pub(crate) fn trees(&self) -> &Trees {
         &self.trees
     }

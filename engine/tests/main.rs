@@ -36,6 +36,7 @@ mod range_cost;
 mod range_tombstone;
 mod repair;
 mod repeats;
+mod replay;
 mod response_memory;
 mod salvage;
 mod scrub;

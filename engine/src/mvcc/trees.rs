@@ -306,23 +306,43 @@ impl Trees {
         key: &[u8],
         last: Position,
     ) -> Result<Option<Version<'_>>, PageError> {
-        for tombstone in
-            self.range_tombstones.iter().filter(|tombstone| last.main < tombstone.revision)
-        {
-            if let Some(newest) = tombstone.keys.get(&self.store, key)? {
-                return self.version_up_to(Version::decode(newest), last);
-            }
-        }
-        match self.newest(key)? {
+        match self.newest_for(key, last)? {
             Some(newest) => self.version_up_to(newest, last),
             None => Ok(None),
         }
     }
 
+    /// The version of a key from which a read up to a position walks back.
+    #[inline(always)]
+    pub(crate) fn newest_for(
+        &self,
+        key: &[u8],
+        last: Position,
+    ) -> Result<Option<Version<'_>>, PageError> {
+        for tombstone in
+            self.range_tombstones.iter().filter(|tombstone| last.main < tombstone.revision)
+        {
+            if let Some(newest) = tombstone.keys.get(&self.store, key)? {
+                return Ok(Some(Version::decode(newest)));
+            }
+        }
+        self.newest(key)
+    }
+
     /// The content written by the put at `at`, which must not be removed. A bare event does not
     /// store it, so it is looked up among the key's versions.
     pub(crate) fn content_of(&self, key: &[u8], at: Position) -> Result<Content<'_>, PageError> {
-        let version = self.get_up_to(key, at)?.filter(|version| version.at == at);
+        let newest = self.newest_for(key, at)?.expect("a key with events in history has an entry");
+        self.content_from(newest, at)
+    }
+
+    /// Like [`Trees::content_of`], from the result of [`Trees::newest_for`].
+    pub(crate) fn content_from<'s>(
+        &'s self,
+        newest: Version<'s>,
+        at: Position,
+    ) -> Result<Content<'s>, PageError> {
+        let version = self.version_up_to(newest, at)?.filter(|version| version.at == at);
         let version = version.expect("what an event put is the newest version, or was replaced");
         Ok(version.content.expect("a put is no deletion"))
     }

@@ -10,6 +10,7 @@ use std::cmp::Ordering;
 
 use super::search::{compare, full_key, search_branch, search_leaf};
 use super::{EntryFlags, Summary, Tree};
+use crate::page::cache::prefetch;
 use crate::page::layout::RunRef;
 use crate::page::limits::TREE_HEIGHT_MAX;
 use crate::page::map::{Checksum, PAGE_SIZE_BYTES, PageError, PageNumber};
@@ -246,6 +247,15 @@ impl<'s> Cursor<'s> {
     pub(crate) fn begins_leaf(&self) -> bool {
         assert!(self.on_entry, "a cursor off the tree has no entry");
         self.steps[self.height() - 1].slot == 0
+    }
+
+    /// For a scan: at the first entry of a leaf, prefetches the others into the CPU cache. Their cells may
+    /// lie in any order, so the CPU does not foresee them.
+    #[inline]
+    pub(crate) fn prefetch_new_leaf(&self) {
+        if self.on_entry && self.begins_leaf() {
+            prefetch(self.steps[self.height() - 1].page);
+        }
     }
 
     #[inline(always)]

@@ -5,7 +5,8 @@ use api::Reject;
 use crate::engine::Engine;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::read::ahead::EventsAhead;
-use crate::mvcc::read::history::{EventSink, HistoryProgress};
+use crate::mvcc::read::history::{EventSink, HistoryProgress, scan_with};
+use crate::mvcc::read::successors::Successors;
 use crate::mvcc::version::Position;
 use crate::page::fetches::Fetch;
 use crate::page::holds::Hold;
@@ -21,12 +22,18 @@ pub struct Reader {
     ahead: EventsAhead,
     /// The pages that were fetched for the next event, and the last few before it.
     hold: Hold,
+    successors: Successors,
 }
 
 impl Reader {
-    /// Lets go of its pages, and keeps what it knows about reading ahead.
+    /// The memory that it holds, apart from pages.
+    pub fn size_bytes(&self) -> usize {
+        self.successors.size_bytes()
+    }
+
+    /// Lets go of its pages and its memory, and keeps what it knows about reading ahead.
     pub(super) fn release(&mut self) {
-        self.hold = Hold::default();
+        (self.hold, self.successors) = Default::default();
     }
 }
 
@@ -46,13 +53,20 @@ pub trait History {
 impl History for Engine {
     fn read(
         &self,
-        Reader { ahead, hold }: &mut Reader,
+        Reader { ahead, hold, successors }: &mut Reader,
         (from, to): (Position, i64),
         budget: &mut WorkBudget,
         sink: &mut dyn EventSink,
     ) -> Result<Result<HistoryProgress, Reject>, PageError> {
         let pager = self.store().pager();
-        let mut read = || pager.without_blocking(|| self.history(from, to, budget, sink));
+        let mut scan = || match from.main < self.first_event_revision() {
+            true => Ok(Err(Reject::Compacted)),
+            false => {
+                let span = (from.max(Position::first_of(0)), to.min(self.revision()));
+                scan_with(self.trees(), successors, span, budget, sink).map(Ok)
+            }
+        };
+        let mut read = || pager.without_blocking(&mut scan);
         // If pages compete for memory, those of old events must not displace hot ones.
         let result = if pager.is_complete() { read() } else { pager.scanning(read) };
         let next = match result {

@@ -122,7 +122,9 @@ impl Registry {
 
     /// The memory of the events that are not delivered yet.
     pub fn events_size_bytes(&self) -> usize {
-        self.feed.size_bytes() + self.catch_up.passes().map(|pass| pass.size_bytes()).sum::<usize>()
+        let passes =
+            self.catch_up.passes().map(|pass| pass.size_bytes() + pass.reader.size_bytes());
+        self.feed.size_bytes() + passes.sum::<usize>()
     }
 
     /// About how much a watcher of a new range adds to [`Registry::size_bytes`].

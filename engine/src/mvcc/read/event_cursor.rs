@@ -7,7 +7,7 @@
 //! Invariant: all events of one revision come from the same source.
 
 use crate::mvcc::trees::Trees;
-use crate::mvcc::version::{Content, KeyRef, Position, Record, Version};
+use crate::mvcc::version::{KeyRef, Position, Record, Version};
 use crate::page::map::PageError;
 use crate::tree::cursor::Cursor;
 
@@ -20,17 +20,6 @@ pub(crate) struct EventCursor<'s> {
     next_tombstone: usize,
     /// The current key and position, while inside a range tombstone.
     tombstone: Option<(Cursor<'s>, Position)>,
-}
-
-/// An event as it is stored.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct StoredEvent<'s> {
-    pub(crate) at: Position,
-    pub(crate) key: &'s [u8],
-    /// What was put; `None` is a deletion.
-    pub(crate) content: Option<Content<'s>>,
-    /// The version that it replaced.
-    pub(crate) replaced: Option<Version<'s>>,
 }
 
 impl<'s> EventCursor<'s> {
@@ -61,6 +50,7 @@ impl<'s> EventCursor<'s> {
         match self.tombstone.take() {
             None => {
                 self.history.next()?;
+                self.history.prefetch_new_leaf();
             }
             Some((mut cursor, at)) => {
                 let mut on_entry = cursor.next()?;
@@ -120,7 +110,7 @@ impl<'s> EventCursor<'s> {
         }
     }
 
-    /// The version that the event replaced. Unlike [`EventCursor::event`], this reads no page.
+    /// The version that the event replaced. This reads no page.
     pub(crate) fn replaced(&self) -> Option<Version<'s>> {
         match &self.tombstone {
             Some((cursor, _)) => Some(Version::decode(cursor.value())),
@@ -128,7 +118,7 @@ impl<'s> EventCursor<'s> {
         }
     }
 
-    /// The event as a record of history. Unlike [`EventCursor::event`], this looks nothing up.
+    /// The event as a record of history.
     #[inline]
     pub(crate) fn record(&self) -> Result<Record<'s>, PageError> {
         let Some((cursor, _)) = &self.tombstone else {
@@ -136,20 +126,5 @@ impl<'s> EventCursor<'s> {
         };
         let (key, undo) = (KeyRef::Inline(cursor.key()?), self.replaced());
         Ok(Record { key, depth: 0, jump: None, is_deletion: true, content: None, undo })
-    }
-
-    /// The event.
-    pub(crate) fn event(&self) -> Result<StoredEvent<'s>, PageError> {
-        if let Some((cursor, at)) = &self.tombstone {
-            let replaced = Some(Version::decode(cursor.value()));
-            return Ok(StoredEvent { at: *at, key: cursor.key()?, content: None, replaced });
-        }
-        let record = Record::decode(self.history.value());
-        let (at, key) = (self.history_position()?, self.trees.event_key(record.key)?);
-        let content = match record.content {
-            None if !record.is_deletion => Some(self.trees.content_of(key, at)?),
-            content => content,
-        };
-        Ok(StoredEvent { at, key, content, replaced: record.undo })
     }
 }

@@ -2,11 +2,12 @@
 
 use api::{Event, EventType, KeyValue};
 
-use super::event_cursor::{EventCursor, StoredEvent};
+use super::event_cursor::EventCursor;
+use super::successors::Successors;
 use crate::limits::WORK_UNIT_SIZE_BYTES;
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::trees::Trees;
-use crate::mvcc::version::Position;
+use crate::mvcc::version::{Content, Position};
 use crate::page::map::PageError;
 use crate::tree::read_ahead::window_pages_max;
 
@@ -67,8 +68,20 @@ pub(crate) fn scan(
     budget: &mut WorkBudget,
     sink: &mut dyn EventSink,
 ) -> Result<HistoryProgress, PageError> {
+    scan_with(trees, &mut Successors::default(), (from, to), budget, sink)
+}
+
+/// Like [`scan`], for a caller that keeps the `successors` between slices.
+pub(crate) fn scan_with(
+    trees: &Trees,
+    successors: &mut Successors,
+    (from, to): (Position, i64),
+    budget: &mut WorkBudget,
+    sink: &mut dyn EventSink,
+) -> Result<HistoryProgress, PageError> {
     let mut next = from;
-    match scan_from(trees, &mut next, to, budget, sink) {
+    successors.move_to(from);
+    match scan_from(trees, successors, &mut next, to, budget, sink) {
         Err(_) if next != from => Ok(HistoryProgress::More { next }),
         result => result,
     }
@@ -77,6 +90,7 @@ pub(crate) fn scan(
 /// Keeps `next` past the events that are done, and at or before the others.
 fn scan_from(
     trees: &Trees,
+    successors: &mut Successors,
     next: &mut Position,
     to: i64,
     budget: &mut WorkBudget,
@@ -100,33 +114,41 @@ fn scan_from(
         is_first = false;
         *next = at;
         let after = Position { sub: at.sub + 1, ..at };
-        if !sink.wants(cursor.key()?) {
+        let record = cursor.record()?;
+        let key = trees.event_key(record.key)?;
+        if !sink.wants(key) {
             budget.spend(1);
             *next = after;
             on_event = cursor.next()?;
             continue;
         }
-        let stored = cursor.event()?;
-        if sink.declines(event_type(&stored)) {
+        let event_type = if record.is_deletion { EventType::Delete } else { EventType::Put };
+        if sink.declines(event_type) {
             return Ok(HistoryProgress::More { next: at });
         }
+        let content = match record.content {
+            None if !record.is_deletion => {
+                Some(successors.content_of(trees, key, (at, record.depth), &|it| sink.wants(it))?)
+            }
+            content => content,
+        };
         // As in etcd, events at the compact revision have no previous value, even if it is still
         // stored.
-        let has_prev_kv = trees.compact_revision < at.main && sink.wants_prev_kv(stored.key);
+        let has_prev_kv = trees.compact_revision < at.main && sink.wants_prev_kv(key);
         let before = match has_prev_kv {
-            true => trees.before_event(stored.content.as_ref(), stored.replaced, at.main)?,
+            true => trees.before_event(content.as_ref(), record.undo, at.main)?,
             false => None,
         };
         let prev_kv = match &before {
             Some(version) => Some(
                 trees
-                    .key_value(stored.key, version, &mut previous_buffer)
+                    .key_value(key, version, &mut previous_buffer)
                     .inspect_err(|_| read_previous_ahead(trees, &mut cursor, to, sink))?,
             ),
             None => None,
         };
-        let kv = kv(trees, &stored, &mut buffer)?;
-        let event = Event { event_type: event_type(&stored), kv, prev_kv };
+        let kv = kv(trees, key, at, content, &mut buffer)?;
+        let event = Event { event_type, kv, prev_kv };
         let size_bytes = event.kv.value.len() + prev_kv.map_or(0, |kv| kv.value.len());
         budget.spend(EVENT_UNITS + (size_bytes / WORK_UNIT_SIZE_BYTES) as u32);
         state = sink.on_event(event);
@@ -162,17 +184,14 @@ const PREVIOUS_AHEAD_EVENTS: usize = 128;
 /// Work units per event: one for the event and one for looking up its value.
 pub(crate) const EVENT_UNITS: u32 = 2;
 
-fn event_type(event: &StoredEvent<'_>) -> EventType {
-    if event.content.is_some() { EventType::Put } else { EventType::Delete }
-}
-
 fn kv<'s>(
     trees: &'s Trees,
-    event: &StoredEvent<'s>,
+    key: &'s [u8],
+    at: Position,
+    content: Option<Content<'s>>,
     buffer: &'s mut Vec<u8>,
 ) -> Result<KeyValue<'s>, PageError> {
-    let (key, at) = (event.key, event.at);
-    Ok(match event.content {
+    Ok(match content {
         None => KeyValue { key, mod_revision: at.main, ..KeyValue::default() },
         Some(content) => KeyValue {
             key,

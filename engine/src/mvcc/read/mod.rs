@@ -22,6 +22,7 @@ pub mod range;
 pub(crate) mod repeated;
 pub(crate) mod sort;
 pub mod spill;
+pub(crate) mod successors;
 pub mod txn_read;
 pub mod usage;
 pub mod versions_read;
