@@ -213,6 +213,38 @@ fn a_long_history_of_few_keys_needs_one_pass() {
     assert_eq!(repeats(&store.reads(store.naive.revision, 30_000).leaves), 0);
 }
 
+/// Adjacent versions share a digest, unless a deletion, a long value or the end of a chunk lies between.
+#[test]
+fn keys_that_are_written_again_in_the_same_order_give_the_naive_hash() {
+    for keys in [1, 100, 700] {
+        let mut store = Written::new();
+        store.replica.apply(&PACK);
+        store.apply(&Command::LeaseGrant { id: -7, ttl_s: 60 });
+        let random = &mut Random::new(keys.into());
+        for round in 0..1_500 / keys.max(5) + 2 {
+            let names = Vec::from_iter((0..keys).map(u32::to_be_bytes));
+            let changes = names.iter().map(|key| {
+                let value = &[VALUE_BYTE; 5_000][..*random.pick(&[0, 9, 9, 9, 200, 256])];
+                let put =
+                    PutRequest { key, value, lease: *random.pick(&[0, -7]), ..Default::default() };
+                match random.below(if round % 2 == 0 { 30 } else { 900 }) {
+                    0 => RequestOp::DeleteRange(DeleteRangeRequest { key, ..Default::default() }),
+                    1 => RequestOp::Put(PutRequest { value: &[VALUE_BYTE; 5_000], ..put }),
+                    _ => RequestOp::Put(put),
+                }
+            });
+            store.apply(&Command::Txn(TxnRequest {
+                success: changes.collect(),
+                ..Default::default()
+            }));
+        }
+        for window_bytes in [10_000, 1 << 20] {
+            store.reads(store.naive.revision, window_bytes);
+            store.reads(store.naive.revision - 1, window_bytes);
+        }
+    }
+}
+
 #[test]
 fn further_passes_repeat_the_leaves_but_not_the_values() {
     // For a quarter of the keys.

@@ -109,7 +109,7 @@ impl HashRead {
         loop {
             if let Some(versions) = self.pass.advance(trees, current, budget)? {
                 return Ok(Ok(Step::Done(KvHash {
-                    hash: Digest::of(&[BUCKET_NAME]).then(versions).crc(),
+                    hash: Digest::of(BUCKET_NAME).then(versions).crc(),
                     compact_revision: self.compact_revision,
                     hash_revision: self.revision,
                     revision: current,

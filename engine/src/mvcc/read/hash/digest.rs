@@ -8,44 +8,40 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Digest {
     crc: u32,
-    /// x^(8 * length), by which the string multiplies the CRC of what precedes it.
-    shift: u32,
+    /// The length modulo [`PERIOD`].
+    length: u32,
 }
 
 impl Digest {
-    pub(super) const EMPTY: Digest = Digest { crc: 0, shift: ONE };
+    pub(super) const EMPTY: Digest = Digest { crc: 0, length: 0 };
 
-    /// The digest of the concatenation of `parts`.
-    pub(super) fn of(parts: &[&[u8]]) -> Digest {
-        let (mut crc, mut length) = (0, 0);
-        for part in parts.iter().filter(|part| !part.is_empty()) {
-            (crc, length) = (crc32c::crc32c_append(crc, part), length + part.len());
+    #[inline]
+    pub(super) fn of(bytes: &[u8]) -> Digest {
+        if bytes.is_empty() {
+            Digest::EMPTY
+        } else {
+            Digest::with_crc(crc32c::crc32c(bytes), bytes.len())
         }
-        Digest::with_crc(crc, length)
     }
 
     /// The digest of a string whose CRC is known.
     #[inline]
-    pub(super) fn with_crc(crc: u32, mut length: usize) -> Digest {
-        let mut shift = SHIFTS[0][length % 256];
-        for shifts in &SHIFTS[1..] {
-            length /= 256;
-            if length == 0 {
-                break;
-            }
-            shift = multiply(shift, shifts[length % 256]);
-        }
-        Digest { crc, shift }
+    pub(super) fn with_crc(crc: u32, length: usize) -> Digest {
+        Digest { crc, length: (length % PERIOD as usize) as u32 }
     }
 
     /// The digest of this string followed by `next`.
     #[inline]
     pub(super) fn then(self, next: Digest) -> Digest {
-        if next == Digest::EMPTY {
-            return self;
+        let (mut crc, mut rest) = (self.crc, next.length as usize);
+        for shifts in &SHIFTS {
+            if crc == 0 || rest == 0 {
+                break;
+            }
+            (crc, rest) = (multiply(crc, shifts[rest % RADIX]), rest / RADIX);
         }
-        let crc = multiply(self.crc, next.shift) ^ next.crc;
-        Digest { crc, shift: multiply(self.shift, next.shift) }
+        let length = self.length + next.length;
+        Digest { crc: crc ^ next.crc, length: length.checked_sub(PERIOD).unwrap_or(length) }
     }
 
     pub(super) fn crc(self) -> u32 {
@@ -53,18 +49,22 @@ impl Digest {
     }
 
     pub(super) fn to_bytes(self) -> [u8; 8] {
-        (u64::from(self.shift) << 32 | u64::from(self.crc)).to_le_bytes()
+        (u64::from(self.length) << 32 | u64::from(self.crc)).to_le_bytes()
     }
 
     pub(super) fn from_bytes(bytes: &[u8]) -> Digest {
         let word = u64::from_le_bytes(bytes.try_into().expect("a digest has eight bytes"));
-        Digest { crc: word as u32, shift: (word >> 32) as u32 }
+        Digest { crc: word as u32, length: (word >> 32) as u32 }
     }
 }
 
 /// Castagnoli's polynomial, without its term x^32.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 const ONE: u32 = 1 << 31;
+/// This power of x is 1, because the polynomial is x + 1 times a primitive one of degree 31.
+const PERIOD: u32 = (1 << 31) - 1;
+/// Lengths are split into digits of this base. Most versions need only one.
+const RADIX: usize = 1 << 11;
 
 /// The product modulo the polynomial.
 #[inline]
@@ -103,16 +103,16 @@ static REMAINDERS: [[u32; 256]; 4] = {
     table
 };
 
-/// For each byte of a length, its factor of x^(8 * length).
-static SHIFTS: [[u32; 256]; 8] = {
-    let (mut table, mut place, mut unit) = ([[ONE; 256]; 8], 0, ONE >> 8);
-    while place < 8 {
-        let mut byte = 1;
-        while byte < 256 {
-            table[place][byte] = multiply(table[place][byte - 1], unit);
-            byte += 1;
+/// For each digit of a length, its factor of x^(8 * length).
+static SHIFTS: [[u32; RADIX]; 3] = {
+    let (mut table, mut place, mut unit) = ([[ONE; RADIX]; 3], 0, ONE >> 8);
+    while place < 3 {
+        let mut digit = 1;
+        while digit < RADIX {
+            table[place][digit] = multiply(table[place][digit - 1], unit);
+            digit += 1;
         }
-        (unit, place) = (multiply(table[place][255], unit), place + 1);
+        (unit, place) = (multiply(table[place][RADIX - 1], unit), place + 1);
     }
     table
 };
@@ -124,17 +124,17 @@ mod tests {
     #[test]
     fn joined_digests_give_the_crc_of_the_joined_strings() {
         let bytes = b"a period of 17 B.".repeat(1 << 20);
-        for length in (0..600).chain([65_535, 65_536, 70_001, (1 << 24) + 259]) {
+        for length in (0..600).chain([2_047, 2_048, 70_001, 1 << 22, (1 << 24) + 259]) {
             let (first, second) = bytes[..length + length % 23].split_at(length % 23);
-            let joined = Digest::of(&[first]).then(Digest::of(&[second]));
+            let joined = Digest::of(first).then(Digest::of(second));
             assert_eq!(joined.crc(), crc32c::crc32c_append(crc32c::crc32c(first), second));
-            assert_eq!(joined, Digest::of(&[first, second]));
+            assert_eq!(joined, Digest::of(&[first, second].concat()));
         }
     }
 
     #[test]
     fn a_digest_can_stand_for_terabytes() {
-        let mut digest = Digest::of(&[b"abc"]);
+        let mut digest = Digest::of(b"abc");
         for doublings in 0..42 {
             let expected = crc32c::crc32c_combine(digest.crc(), digest.crc(), 3 << doublings);
             digest = digest.then(digest);

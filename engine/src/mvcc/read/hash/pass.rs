@@ -51,6 +51,8 @@ struct EventScan {
 struct Versions {
     old: Old,
     recent: Recent,
+    /// The recent versions that have been met, but are not in their gaps yet. Empty between slices.
+    encoder: Encoder,
     /// The revision at which an old version must be live.
     live_at: i64,
     /// Whether any key is live there. Valid after a pass that collects old versions.
@@ -64,6 +66,7 @@ impl Pass {
         let versions = Versions {
             old: Old::new(compact_revision, size_bytes_max),
             recent: Recent::new(first..Position::first_of(revision + 1), size_bytes_max),
+            encoder: Encoder::default(),
             live_at: revision,
             has_live_key: false,
         };
@@ -97,16 +100,20 @@ impl Pass {
     ) -> Result<Option<Digest>, PageError> {
         let versions = &mut self.versions;
         let is_stage_done = match &mut self.stage {
-            Stage::Events(scan) => scan.slice(trees, None, versions, budget)?,
-            Stage::LaterEvents(scan, last) => scan.slice(trees, Some(*last), versions, budget)?,
-            Stage::Keys(scan, revision) => versions.scan_keys(trees, scan, *revision, budget)?,
-            Stage::Join => !versions.recent.join_chunk(budget) && !versions.old.join_chunk(budget),
+            Stage::Events(scan) => scan.slice(trees, None, versions, budget),
+            Stage::LaterEvents(scan, last) => scan.slice(trees, Some(*last), versions, budget),
+            Stage::Keys(scan, revision) => versions.scan_keys(trees, scan, *revision, budget),
+            Stage::Join => {
+                Ok(!versions.recent.join_chunk(budget) && !versions.old.join_chunk(budget))
+            }
         };
-        Ok(if is_stage_done { self.end_stage(current) } else { None })
+        let encoder = std::mem::take(&mut versions.encoder);
+        versions.recent.fill(&encoder, matches!(self.stage, Stage::Events(_)));
+        Ok(if is_stage_done? { self.end_stage(current) } else { None })
     }
 
     fn end_stage(&mut self, current: i64) -> Option<Digest> {
-        let Versions { old, recent, live_at, has_live_key } = &mut self.versions;
+        let Versions { old, recent, live_at, has_live_key, .. } = &mut self.versions;
         self.stages += 1;
         self.stage = match self.stage {
             Stage::Events(_) => {
@@ -172,7 +179,7 @@ impl EventScan {
         if ends_before(self.next, versions) {
             return Ok(true);
         }
-        let (mut cursor, mut encoder) = (EventCursor::new(trees), Encoder::default());
+        let mut cursor = EventCursor::new(trees);
         let (mut on_event, mut events) = (cursor.seek(self.next)?, 0_u32);
         while on_event {
             let at = cursor.position()?;
@@ -190,13 +197,12 @@ impl EventScan {
             let deleted_key = (is_hashed && record.is_deletion).then(key).transpose()?;
             if let Some(replaced) = &record.undo {
                 if versions.wants(replaced) {
-                    let digest = encoder.put(trees, key()?, replaced, budget)?;
-                    versions.add(replaced.at, digest, is_hashed, budget);
+                    versions.add(trees, key()?, replaced, is_hashed, budget)?;
                 }
                 versions.note(replaced);
             }
             if let Some(key) = deleted_key {
-                versions.recent.add_deletion(encoder.deletion(key, at, budget));
+                versions.recent.add_deletion(versions.encoder.deletion(key, at, budget));
             } else if is_hashed {
                 versions.recent.add_gap(at);
             }
@@ -219,11 +225,9 @@ impl Versions {
         if self.are_complete() {
             return Ok(true);
         }
-        let mut encoder = Encoder::default();
         let visit = |key: &[u8], version: &Version<'_>, budget: &mut WorkBudget| {
             if self.wants(version) {
-                let digest = encoder.put(trees, key, version, budget)?;
-                self.add(version.at, digest, false, budget);
+                self.add(trees, key, version, false, budget)?;
             }
             self.note(version);
             Ok(if self.are_complete() { Next::Stop } else { Next::Continue })
@@ -239,7 +243,7 @@ impl Versions {
 
     /// Whether the rest of the store holds nothing for this pass.
     fn are_complete(&self) -> bool {
-        !self.recent.has_gaps() && !self.old.is_collecting()
+        self.recent.gaps() == self.encoder.batch().len() && !self.old.is_collecting()
     }
 
     /// Whether this pass digests a version. Old versions are collected only after the events up to
@@ -255,11 +259,22 @@ impl Versions {
         self.wants(version) && version.content.is_some_and(|content| content.value.crc().is_none())
     }
 
-    fn add(&mut self, at: Position, digest: Digest, frees_memory: bool, budget: &mut WorkBudget) {
-        match self.recent.range().contains(&at) {
-            true => self.recent.fill(at, digest, frees_memory),
-            false => self.old.add(at, digest, budget),
+    fn add(
+        &mut self,
+        trees: &Trees,
+        key: &[u8],
+        version: &Version<'_>,
+        frees_memory: bool,
+        budget: &mut WorkBudget,
+    ) -> Result<(), PageError> {
+        self.encoder.push(trees, key, version, budget)?;
+        if !self.recent.range().contains(&version.at) {
+            self.old.add(version.at, self.encoder.pop(), budget);
+        } else if self.encoder.is_full() {
+            self.recent.fill(&self.encoder, frees_memory);
+            self.encoder.clear();
         }
+        Ok(())
     }
 
     /// Notes that a scan has met a version, wanted or not.

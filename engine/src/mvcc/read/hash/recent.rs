@@ -3,7 +3,8 @@
 //! History gives their order, but a put's value is stored with the key's next event, or in the keys
 //! tree. Each put therefore leaves a *gap*, which is filled when the pass meets its value. The
 //! digests between two gaps are joined. A key has at most one gap at a time, so the memory depends on
-//! the number of keys, however often each was written.
+//! the number of keys, however often each was written. If keys are written again in the same order, a
+//! *run* of adjacent gaps is filled at once, with one digest.
 //!
 //! Invariant: the digest so far, followed by the chunks, covers the events that were added, in order.
 
@@ -12,6 +13,7 @@ use std::hint::select_unpredictable;
 use std::ops::Range;
 
 use super::digest::Digest;
+use super::encoder::{BATCH, Encoded, Encoder};
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::version::Position;
 
@@ -19,8 +21,6 @@ use crate::mvcc::version::Position;
 const CHUNK_SLOTS_MAX: usize = 256;
 /// A chunk drops its filled slots when they are this fraction of it.
 const FILLED_SHARE: usize = 4;
-/// Gaps that are searched for together, so that their cache misses overlap.
-const BATCH: usize = 32;
 /// Slots that are joined for one work unit.
 const SLOTS_PER_UNIT: usize = 16;
 
@@ -33,10 +33,8 @@ pub(super) struct Recent {
     chunks: VecDeque<Chunk>,
     /// The capacity of all chunks.
     slots: usize,
-    /// The gaps whose versions have not been met.
+    /// The gaps that are not filled.
     gaps: usize,
-    /// Versions that have been met, but are not in their slots yet.
-    batch: Vec<(Position, Digest)>,
     size_bytes_max: usize,
 }
 
@@ -62,7 +60,7 @@ struct Slot {
 impl Recent {
     pub(super) fn new(range: Range<Position>, size_bytes_max: usize) -> Recent {
         let (digest, end, chunks) = (Digest::EMPTY, range.end, VecDeque::new());
-        Recent { digest, range, end, chunks, slots: 0, gaps: 0, batch: Vec::new(), size_bytes_max }
+        Recent { digest, range, end, chunks, slots: 0, gaps: 0, size_bytes_max }
     }
 
     /// The digest of the finished passes.
@@ -80,14 +78,12 @@ impl Recent {
         self.range.end < self.end
     }
 
-    pub(super) fn has_gaps(&self) -> bool {
-        0 < self.gaps
+    pub(super) fn gaps(&self) -> usize {
+        self.gaps
     }
 
     pub(super) fn size_bytes(&self) -> usize {
-        self.slots * size_of::<Slot>()
-            + self.chunks.capacity() * size_of::<Chunk>()
-            + self.batch.capacity() * size_of::<(Position, Digest)>()
+        self.slots * size_of::<Slot>() + self.chunks.capacity() * size_of::<Chunk>()
     }
 
     /// Adds the next event, which is a put. If that fills the window, it is the last of this pass.
@@ -120,27 +116,33 @@ impl Recent {
         *last = last.then(digest);
     }
 
-    /// Fills the gap of the put at `at`. `frees_memory` is worth its time while more gaps will come.
-    pub(super) fn fill(&mut self, at: Position, digest: Digest, frees_memory: bool) {
-        self.batch.push((at, digest));
-        self.gaps -= 1;
-        if self.batch.len() == BATCH {
-            self.fill_batch(frees_memory);
+    /// Fills the gaps of the encoder's batch. `frees_memory` is worth its time while more gaps will come.
+    pub(super) fn fill(&mut self, encoder: &Encoder, frees_memory: bool) {
+        let (chunks, batch) = (self.chunks.make_contiguous(), encoder.batch());
+        let (mut filled_chunks, mut done) = ([0; BATCH], 0);
+        while let Some(first) = batch.get(done) {
+            let index = chunks.partition_point(|chunk| chunk.first <= first.at) - 1;
+            let chunk = &mut chunks[index];
+            let slot = chunk.slots.partition_point(|slot| slot.position() < first.at);
+            let count = chunk.run_length(slot, &batch[done..]);
+            if count == 1 && slot + 1 < chunk.slots.len() {
+                break;
+            }
+            chunk.fill(slot, &batch[done..done + count], encoder.digest(done..done + count));
+            filled_chunks[done..done + count].fill(index);
+            done += count;
         }
-    }
-
-    fn fill_batch(&mut self, frees_memory: bool) {
-        let (chunks, batch) = (self.chunks.make_contiguous(), &self.batch);
-        let in_chunks = search(batch, &[&*chunks; BATCH], |chunk| chunk.first);
-        let in_slots = search(batch, &in_chunks.map(|it| &chunks[it].slots[..]), Slot::position);
-        for (index, (at, digest)) in batch.iter().enumerate() {
-            let chunk = &mut chunks[in_chunks[index]];
-            let slot = &mut chunk.slots[in_slots[index]];
-            assert!(slot.is_gap && slot.position() == *at, "a version is stored once");
-            (slot.digest, slot.is_gap) = (digest.then(slot.digest), false);
-            chunk.filled += 1;
+        if let scattered @ [_, ..] = &batch[done..] {
+            let in_chunks = search(scattered, &[&*chunks; BATCH], |chunk| chunk.first);
+            let lists = in_chunks.map(|index| &chunks[index].slots[..]);
+            let in_slots = search(scattered, &lists, Slot::position);
+            for ((put, index), slot) in (done..batch.len()).zip(in_chunks).zip(in_slots) {
+                chunks[index].fill(slot, &batch[put..put + 1], encoder.digest(put..put + 1));
+                filled_chunks[put] = index;
+            }
         }
-        for &index in &in_chunks[..batch.len()] {
+        self.gaps -= batch.len();
+        for &index in &filled_chunks[..batch.len()] {
             if frees_memory && index + 1 < chunks.len() && chunks[index].is_sparse() {
                 let chunk = &mut chunks[index];
                 self.slots -= chunk.slots.capacity();
@@ -150,15 +152,11 @@ impl Recent {
                 self.slots += chunk.slots.capacity();
             }
         }
-        self.batch.clear();
     }
 
     /// Adds the first chunk to the digest. Returns false if there is none.
     pub(super) fn join_chunk(&mut self, budget: &mut WorkBudget) -> bool {
-        assert!(!self.has_gaps(), "what an event put is the newest version, or was replaced");
-        if !self.batch.is_empty() {
-            self.fill_batch(false);
-        }
+        assert!(self.gaps == 0, "what an event put is the newest version, or was replaced");
         let Some(Chunk { head, slots, .. }) = self.chunks.pop_front() else { return false };
         self.digest = slots.iter().fold(self.digest.then(head), |all, slot| all.then(slot.digest));
         self.slots -= slots.capacity();
@@ -177,14 +175,14 @@ impl Recent {
 /// searches take their steps together.
 #[inline]
 fn search<T>(
-    batch: &[(Position, Digest)],
+    batch: &[Encoded],
     lists: &[&[T]; BATCH],
     position: impl Fn(&T) -> Position,
 ) -> [usize; BATCH] {
     let longest = lists.iter().fold(0, |longest, list| list.len().max(longest));
     let (mut found, mut step) = ([0; BATCH], longest.next_power_of_two() / 2);
     while 0 < step {
-        for (((at, _), list), found) in batch.iter().zip(lists).zip(&mut found) {
+        for ((Encoded { at, .. }, list), found) in batch.iter().zip(lists).zip(&mut found) {
             let probe = (*found + step).min(list.len() - 1);
             let Position { main, sub } = position(&list[probe]);
             // A comparison of the positions would compile to a branch.
@@ -203,6 +201,30 @@ impl Slot {
 }
 
 impl Chunk {
+    /// How many of `puts` follow each other from `slot` on, with nothing between their bytes.
+    fn run_length(&self, slot: usize, puts: &[Encoded]) -> usize {
+        let neighbours = self.slots[slot..].windows(2).zip(puts.windows(2));
+        let joined = neighbours.take_while(|(slots, puts)| {
+            slots[1].position() == puts[1].at
+                && slots[0].digest == Digest::EMPTY
+                && puts[0].rest == Digest::EMPTY
+        });
+        1 + joined.count()
+    }
+
+    /// Fills the gaps of a run that begins at `slot`. Its last slot gets the digest.
+    #[inline]
+    fn fill(&mut self, slot: usize, puts: &[Encoded], digest: Digest) {
+        let slots = &mut self.slots[slot..slot + puts.len()];
+        for (slot, put) in slots.iter_mut().zip(puts) {
+            assert!(slot.is_gap && slot.position() == put.at, "a version is stored once");
+            slot.is_gap = false;
+        }
+        let last = &mut slots[puts.len() - 1].digest;
+        *last = digest.then(*last);
+        self.filled += puts.len();
+    }
+
     fn is_sparse(&self) -> bool {
         self.slots.len() <= self.filled * FILLED_SHARE
     }
@@ -215,7 +237,7 @@ impl Chunk {
             if slot.is_gap {
                 self.slots[gaps] = slot;
                 gaps += 1;
-            } else {
+            } else if slot.digest != Digest::EMPTY {
                 let last = self.slots[..gaps].last_mut();
                 let last = last.map_or(&mut self.head, |gap| &mut gap.digest);
                 *last = last.then(slot.digest);
