@@ -322,7 +322,10 @@ impl Busy {
         self.engine().lease_keys(1, &mut |key| expected.push(key.to_vec())).unwrap();
         let mut read = self.engine().lease_keys_start(1);
         let listed = self.run(&mut read, |it| it.place(), Store::lease_keys_step);
-        listed.map(|keys| assert!(keys.iter().eq(&expected))).is_ok()
+        let Ok(mut keys) = listed else { return false };
+        assert_eq!((keys.len(), keys.size_bytes()), (expected.len(), expected.concat().len()));
+        assert!(std::iter::from_fn(|| keys.pop_first().map(Vec::from)).eq(expected));
+        true
     }
 }
 

@@ -7,23 +7,92 @@
 //! - The result is the lease's keys at the revision at which the read began.
 //! - After a page could not be read, the read resumes where it stopped.
 
-use std::collections::BTreeSet;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 use api::Reject;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::ahead::EventsAhead;
 use super::key_scan::ENTRIES_PER_UNIT;
-use super::range::successor;
 use crate::lease;
+use crate::limits::SCAN_UNIT_SIZE_BYTES;
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::trees::Trees;
 use crate::mvcc::version::{Position, Record, Version};
 use crate::page::map::PageError;
 use crate::tree::read_ahead::{ReadAhead, Scan};
 
-/// The keys of a lease, in order.
-pub type LeaseKeys = BTreeSet<Vec<u8>>;
+/// Attachments that are listed for one work unit.
+const KEYS_PER_UNIT: u32 = 4;
+
+/// The keys of a lease, to be taken in order.
+#[derive(Clone, Debug, Default)]
+pub struct LeaseKeys {
+    /// The keys of the attachments, back to back, and where each is.
+    bytes: Vec<u8>,
+    spans: Vec<Range<usize>>,
+    /// The first span that was not taken.
+    next: usize,
+    /// The keys that those lack (true), or have wrongly (false).
+    corrections: BTreeMap<Vec<u8>, bool>,
+    count: usize,
+    size_bytes: usize,
+}
+
+impl LeaseKeys {
+    /// The number of keys that are left.
+    pub fn len(&self) -> usize {
+        self.count
+    }
+
+    /// Whether all were taken.
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// The total size of the keys, with those that were taken.
+    pub fn size_bytes(&self) -> usize {
+        self.size_bytes
+    }
+
+    /// Takes the smallest key.
+    #[inline]
+    pub fn pop_first(&mut self) -> Option<Cow<'_, [u8]>> {
+        self.count = self.count.checked_sub(1)?;
+        loop {
+            let listed = self.spans.get(self.next).map(|span| &self.bytes[span.clone()]);
+            let first = self.corrections.first_entry();
+            match first.filter(|it| listed.is_none_or(|listed| &it.key()[..] <= listed)) {
+                Some(it) if *it.get() => return Some(Cow::Owned(it.remove_entry().0)),
+                Some(it) => _ = it.remove(),
+                None => {
+                    self.next += 1;
+                    return listed.map(Cow::Borrowed);
+                }
+            }
+            self.next += 1;
+        }
+    }
+
+    fn push(&mut self, key: &[u8]) {
+        self.spans.push(self.bytes.len()..self.bytes.len() + key.len());
+        self.bytes.extend_from_slice(key);
+        (self.count, self.size_bytes) = (self.count + 1, self.size_bytes + key.len());
+    }
+
+    /// Adds or removes a key, after the last was pushed.
+    fn correct(&mut self, key: &[u8], belongs: bool) {
+        let found = self.spans.binary_search_by(|span| self.bytes[span.clone()].cmp(key));
+        if found.is_ok() != belongs && self.corrections.insert(key.to_vec(), belongs).is_none() {
+            (self.count, self.size_bytes) = match belongs {
+                true => (self.count + 1, self.size_bytes + key.len()),
+                false => (self.count - 1, self.size_bytes - key.len()),
+            };
+        }
+    }
+}
 
 /// A read of a lease's keys in progress.
 #[derive(Clone, Debug)]
@@ -33,8 +102,7 @@ pub struct LeaseKeysRead {
     /// The tree key at which the listing continues; `None` when it is complete.
     next_attachment: Option<Vec<u8>>,
     next_event: Position,
-    keys: BTreeSet<Vec<u8>>,
-    keys_size_bytes: usize,
+    keys: LeaseKeys,
     attachments_ahead: ReadAhead,
     events_ahead: EventsAhead,
 }
@@ -46,8 +114,7 @@ impl LeaseKeysRead {
             at,
             next_attachment: (id != 0).then(|| lease::attachments_prefix(id).to_vec()),
             next_event: Position::first_of(at + 1),
-            keys: BTreeSet::new(),
-            keys_size_bytes: 0,
+            keys: LeaseKeys::default(),
             attachments_ahead: ReadAhead::default(),
             events_ahead: EventsAhead::default(),
         }
@@ -55,7 +122,7 @@ impl LeaseKeysRead {
 
     /// The number of keys gathered so far, and their total size.
     pub fn gathered(&self) -> (usize, usize) {
-        (self.keys.len(), self.keys_size_bytes)
+        (self.keys.count, self.keys.size_bytes)
     }
 
     /// Frees what was gathered. The next slice starts over at the same revision.
@@ -97,21 +164,23 @@ impl LeaseKeysRead {
 
     /// Continues listing the attachments. Returns true at their end.
     fn list(&mut self, trees: &Trees, budget: &mut WorkBudget) -> Result<bool, PageError> {
-        let Some(from) = &self.next_attachment else { return Ok(true) };
+        let Some(next) = &mut self.next_attachment else { return Ok(true) };
         let prefix = lease::attachments_prefix(self.id);
         let mut cursor = trees.system.cursor(&trees.store);
-        let mut on_entry = cursor.seek_at_or_after(from)?;
+        let (mut on_entry, mut steps) = (cursor.seek_at_or_after(next)?, 0_u32);
         while on_entry {
             let attachment = cursor.key()?;
             let Some(key) = attachment.strip_prefix(&prefix) else { break };
             // Keys under a range tombstone stay attached until compaction.
             let is_certain = trees.range_tombstones.is_empty();
-            if is_certain || self.is_leased(trees.get_at(key, self.at)?) {
-                self.set(key, true);
+            if is_certain || is_leased(self.id, trees.get_at(key, self.at)?) {
+                self.keys.push(key);
             }
-            self.next_attachment = Some(successor(attachment));
-            // Adding a key to the set costs as much as a descent.
-            budget.spend(1 + u32::from(!is_certain));
+            attachment.clone_into(next);
+            next.push(0);
+            steps += 1;
+            budget.spend(u32::from(!is_certain || steps.is_multiple_of(KEYS_PER_UNIT)));
+            budget.spend((key.len() / SCAN_UNIT_SIZE_BYTES) as u32);
             if budget.is_spent() {
                 return Ok(false);
             }
@@ -130,7 +199,7 @@ impl LeaseKeysRead {
             let (at, record) = (Position::from_key(cursor.key()?), Record::decode(cursor.value()));
             // Only a key's first later event has the version at the revision.
             if record.undo.is_none_or(|replaced| replaced.at.main <= self.at) {
-                self.set(trees.event_key(record.key)?, self.is_leased(record.undo));
+                self.keys.correct(trees.event_key(record.key)?, is_leased(self.id, record.undo));
             }
             self.next_event = at.successor();
             steps += 1;
@@ -143,18 +212,6 @@ impl LeaseKeysRead {
             on_entry = cursor.next()?;
         }
         Ok(true)
-    }
-
-    fn is_leased(&self, version: Option<Version<'_>>) -> bool {
-        version.and_then(|version| version.content).is_some_and(|content| content.lease == self.id)
-    }
-
-    fn set(&mut self, key: &[u8], is_listed: bool) {
-        if is_listed && self.keys.insert(key.to_vec()) {
-            self.keys_size_bytes += key.len();
-        } else if !is_listed && self.keys.remove(key) {
-            self.keys_size_bytes -= key.len();
-        }
     }
 
     fn read_ahead(&mut self, trees: &Trees) {
@@ -172,4 +229,8 @@ impl LeaseKeysRead {
             }
         });
     }
+}
+
+fn is_leased(id: i64, version: Option<Version<'_>>) -> bool {
+    version.and_then(|version| version.content).is_some_and(|content| content.lease == id)
 }

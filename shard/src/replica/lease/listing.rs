@@ -5,11 +5,11 @@
 //! - A caller who is not root gets a list only if it may read the keys of every lease that the scan has met.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BinaryHeap;
 
 use api::{LeaseIds, LeaseKeys, Reject, ResponseSize};
 use engine::mvcc::budget::{Step, WorkBudget};
-use engine::mvcc::read::lease_keys::LeaseKeysRead;
+use engine::mvcc::read::lease_keys::{self, LeaseKeysRead};
 use engine::page::map::PageError;
 use net::etcd::proto::corestonepb::{GrantedLease, LeasesResponse};
 
@@ -149,7 +149,7 @@ pub(crate) struct KeyListing {
     lease: LeaseTimeToLive,
     read: LeaseKeysRead,
     /// Once the read is complete, the keys that the response still lacks, and the size of all.
-    found: Option<(BTreeSet<Vec<u8>>, ResponseSize)>,
+    found: Option<(lease_keys::LeaseKeys, ResponseSize)>,
 }
 
 impl KeyListing {
@@ -189,7 +189,7 @@ impl KeyListing {
             Some(found) => found,
             None => match cx.engine.lease_keys_step(&mut self.read, budget)? {
                 Ok(Step::Done(keys)) => {
-                    let size = LeaseKeys::size_of(keys.len(), self.read.gathered().1);
+                    let size = LeaseKeys::size_of(keys.len(), keys.size_bytes());
                     self.found.insert((keys, size))
                 }
                 Ok(Step::More) => return Ok(Ok(Step::More)),
@@ -201,7 +201,8 @@ impl KeyListing {
         let weight = if is_checked { LISTED_PER_UNIT } else { 1 };
         let count = keys.len().min(slice_size(budget).div_ceil(weight));
         budget.spend((count * weight / LISTED_PER_UNIT) as u32);
-        for key in std::iter::from_fn(|| keys.pop_first()).take(count) {
+        for _ in 0..count {
+            let key = keys.pop_first().expect("that many are left");
             if is_checked && let Err(reject) = authorize_range(cx, identity, (&key, &[])) {
                 return Ok(Ok(Step::Done(Outcome::Refused(reject))));
             }
