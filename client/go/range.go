@@ -117,17 +117,22 @@ func (c *Client) gather(ctx context.Context, r RangeRequest, list *ListRequest) 
 	}
 	first, end := c.shardsOf(r.Key, r.End)
 	cursor := make(Cursor, c.shards)
-	parts, err := all(inShards(first, end, func(shard int) (RangeResponse, error) {
+	read := func(shard int, limit int64) (RangeResponse, error) {
 		var k *call
 		if list == nil {
-			k = rangeCall(shard, r.forOneOf(end-first))
+			part := r.forOneOf(end - first)
+			part.Limit = limit
+			k = rangeCall(shard, part)
 		} else {
-			k = listCall(shard, *list)
+			part := *list
+			part.Limit = limit
+			k = listCall(shard, part)
 		}
 		response, err := invoke(ctx, c, k, (*decoder).rangeResponse)
 		cursor[shard] = cmp.Or(max(r.revisionIn(shard), 0), response.Revision)
 		return response, err
-	}))
+	}
+	parts, err := r.readParts(first, end, read)
 	if err != nil {
 		return RangeResponse{}, err
 	}
@@ -141,6 +146,63 @@ func (c *Client) gather(ctx context.Context, r RangeRequest, list *ListRequest) 
 		sum.KVs, sum.More = sum.KVs[:r.Limit], true
 	}
 	return sum, nil
+}
+
+// readParts reads from each shard what the page needs of it. A shard that is read again replaces its
+// first response, so each is still read atomically.
+func (r RangeRequest) readParts(first, end int, read func(shard int, limit int64) (RangeResponse, error)) ([]RangeResponse, error) {
+	limit := r.firstLimit(end - first)
+	parts, err := all(inShards(first, end, func(shard int) (RangeResponse, error) { return read(shard, limit) }))
+	if err != nil || limit == r.Limit {
+		return parts, err
+	}
+	isFinal := make([]bool, len(parts))
+	// After deletions, a second response may have fewer rows, and the page then needs more of another shard.
+	for err == nil {
+		again := slices.DeleteFunc(r.incomplete(parts), func(at int) bool { return isFinal[at] })
+		if len(again) == 0 {
+			break
+		}
+		_, err = all(inShards(0, len(again), func(i int) (_ struct{}, err error) {
+			at := again[i]
+			parts[at], err = read(first+at, r.Limit)
+			isFinal[at] = true
+			return
+		}))
+	}
+	return parts, err
+}
+
+// firstLimit is the limit with which each of several shards is read first. Hashing spreads keys evenly,
+// so twice a shard's share of a page is nearly always enough. Any order but by key has the member sort
+// the whole range, which must not happen twice.
+func (r RangeRequest) firstLimit(shards int) int64 {
+	const spareRows = 16
+	if r.Limit <= 0 || shards <= 2 || r.CountOnly || r.SortBy != SortByKey {
+		return r.Limit
+	}
+	return min(r.Limit/int64(shards)*2+spareRows, r.Limit)
+}
+
+// incomplete returns the positions of the parts that end before the page does, although their shards have more.
+func (r RangeRequest) incomplete(parts []RangeResponse) (positions []int) {
+	var keys []string
+	for _, part := range parts {
+		for _, kv := range part.KVs {
+			keys = append(keys, kv.Key)
+		}
+	}
+	slices.Sort(keys)
+	if keys = slices.Compact(keys); r.Order == SortDescend {
+		slices.Reverse(keys)
+	}
+	for at, part := range parts {
+		if part.More && (int64(len(keys)) < r.Limit || len(part.KVs) == 0 ||
+			r.compare(part.KVs[len(part.KVs)-1], KeyValue{Key: keys[r.Limit-1]}) < 0) {
+			positions = append(positions, at)
+		}
+	}
+	return positions
 }
 
 // forOneOf returns the request for each of count shards, whose responses can then be merged.

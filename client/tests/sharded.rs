@@ -171,6 +171,29 @@ async fn ranges_merge_and_transactions_stay_in_one_shard() {
 }
 
 #[tokio::test]
+async fn a_page_is_complete_if_one_shard_has_most_of_it() {
+    let (_cluster, client) = start().await;
+    let spread = (0..100).map(|number| format!("a{number:03}"));
+    let keys = Vec::from_iter(spread.chain((0..100).map(|number| format!("{{t}}{number:03}"))));
+    for key in &keys {
+        client.put(key, "").await.unwrap();
+    }
+    let all = RangeRequest { key: b"\0", range_end: b"\0", ..RangeRequest::default() };
+    for sort_order in [SortOrder::Ascend, SortOrder::Descend] {
+        let mut expected = Vec::from_iter(keys.iter().map(String::as_bytes));
+        if sort_order == SortOrder::Descend {
+            expected.reverse();
+        }
+        for limit in [80, 150, 199, 200, 201] {
+            let page = client.range(RangeRequest { limit, sort_order, ..all }).await.unwrap();
+            let found = Vec::from_iter(page.kvs.iter().map(|kv| kv.key));
+            assert_eq!(found, expected[..keys.len().min(limit as usize)]);
+            assert_eq!((page.more, page.count), (limit < 200, 200));
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_write_that_fails_in_one_shard_says_so() {
     let (cluster, client) = start().await;
     let all = DeleteRangeRequest { key: b"\0", range_end: b"\0", prev_kv: false };

@@ -3,7 +3,10 @@
 use std::ops::{Range, RangeInclusive};
 
 use api::routing::shard_of_extended;
-use api::{ClaimRequest, ExtendedOp, ExtendedResponse, ListRequest, RangeResponse, prefix_end};
+use api::{
+    ClaimRequest, ExtendedOp, ExtendedResponse, ListRequest, RangeRequest, RangeResponse,
+    prefix_end,
+};
 
 use super::{Cursor, Merged, ShardedClient, merge};
 use crate::coordination::Claimed;
@@ -126,9 +129,13 @@ impl ShardedClient {
                  at one revision; use a cursor, or a prefix with a {tag}",
             ));
         }
-        let read = |shard, revision| self.shard(shard).list(ListRequest { revision, ..list });
+        let read = |shard, revision, limit| {
+            self.shard(shard).list(ListRequest { revision, limit, ..list })
+        };
         let merge = |parts: &[_]| merge::listings(list.limit, parts);
-        super::read_at(cursor, shards, list.revision, read, merge).await
+        let page =
+            RangeRequest { revision: list.revision, limit: list.limit, ..RangeRequest::default() };
+        super::read_at(cursor, shards, &page, read, merge).await
     }
 
     pub(crate) fn shards_of_prefix(&self, prefix: &[u8]) -> Range<u16> {

@@ -63,6 +63,30 @@ pub(super) fn listings(limit: i64, parts: &[RangeResponse]) -> RangeResponse {
     RangeResponse { revision: 0, count: rows.len() as i64, kvs: KvList::from_iter(rows), more }
 }
 
+/// The limit with which each of several shards is read first. Hashing spreads keys evenly, so twice a shard's
+/// share of a page is nearly always enough. Any order but by key has the member sort the whole range, which must not
+/// happen twice.
+pub(super) fn first_limit(range: &RangeRequest<'_>, shards: usize) -> i64 {
+    const SPARE_ROWS: i64 = 16;
+    if range.limit <= 0 || range.count_only || range.sort_target != SortTarget::Key {
+        return range.limit;
+    }
+    (range.limit / shards as i64).saturating_mul(2).saturating_add(SPARE_ROWS).min(range.limit)
+}
+
+/// The positions of the parts that end before the page does, although their shards have more.
+pub(super) fn incomplete(range: &RangeRequest<'_>, parts: &[&RangeResponse]) -> Vec<usize> {
+    let mut rows: Vec<KeyValue<'_>> = parts.iter().flat_map(|part| part.kvs.iter()).collect();
+    rows.sort_by(|one, other| compare(range, one, other));
+    rows.dedup_by_key(|kv| kv.key);
+    let page_end = rows.get(rows_max(range.limit) - 1);
+    let ends_early = |part: &RangeResponse| match (part.kvs.iter().last(), page_end) {
+        (Some(last), Some(end)) => compare(range, &last, end).is_lt(),
+        _ => true,
+    };
+    (0..parts.len()).filter(|at| parts[*at].more && ends_early(parts[*at])).collect()
+}
+
 fn rows_max(limit: i64) -> usize {
     usize::try_from(limit).ok().filter(|limit| 0 < *limit).unwrap_or(usize::MAX)
 }
@@ -134,13 +158,33 @@ pub(super) fn repeatable_writes<T>(
 mod tests {
     use super::*;
 
+    fn part(keys: &[&str], more: bool) -> RangeResponse {
+        let rows = keys.iter().map(|key| KeyValue { key: key.as_bytes(), ..Default::default() });
+        RangeResponse { kvs: rows.collect(), more, ..RangeResponse::default() }
+    }
+
+    #[test]
+    fn a_shard_is_read_for_its_share_and_again_only_if_the_page_goes_past_it() {
+        let page = |limit| RangeRequest { limit, ..RangeRequest::default() };
+        let limits = [(1000, 100), (1000, 2), (10, 100), (0, 100), (i64::MAX, 1)];
+        assert_eq!(
+            limits.map(|(limit, shards)| first_limit(&page(limit), shards)),
+            [36, 1000, 10, 0, i64::MAX]
+        );
+        assert_eq!(
+            first_limit(&RangeRequest { sort_target: SortTarget::Value, ..page(1000) }, 100),
+            1000
+        );
+
+        let parts = [&part(&["a/", "c"], true), &part(&["a/", "d"], true), &part(&["b"], false)];
+        assert_eq!(
+            [3, 4, 5].map(|limit| incomplete(&page(limit), &parts)),
+            [vec![], vec![0], vec![0, 1]]
+        );
+    }
+
     #[test]
     fn a_folder_of_several_shards_is_listed_and_counted_once() {
-        let part = |keys: &[&str], more| {
-            let rows =
-                keys.iter().map(|key| KeyValue { key: key.as_bytes(), ..Default::default() });
-            RangeResponse { kvs: rows.collect(), more, ..RangeResponse::default() }
-        };
         let parts = [part(&["a/", "c"], false), part(&["a/", "b/"], false), part(&[], false)];
         let all = RangeResponse { count: 3, ..part(&["a/", "b/", "c"], false) };
         assert_eq!([listings(0, &parts), listings(3, &parts)], [all.clone(), all]);

@@ -196,8 +196,8 @@ impl ShardedClient {
     /// the requested order. Each shard is read at its own moment, which the cursor records.
     ///
     /// A range over several shards supports `limit`, `count_only`, `keys_only`, and sorting by key,
-    /// value or version. Each shard returns up to `limit` keys, so a limit of 100 over 8 shards may
-    /// transfer 800 keys.
+    /// value or version. In key order, a shard returns about twice its share of `limit`, and is read
+    /// again if the page needs more. In any other order, each returns up to `limit` keys.
     ///
     /// # Errors
     /// [`Error::Status`] with code 3 (invalid argument) if a range over several shards has a
@@ -220,8 +220,10 @@ impl ShardedClient {
         cursor.check(self.shard_count())?;
         let shards = self.shards_of_range(range.key, range.range_end);
         let part = if shards.len() == 1 { range } else { merge::part_of(range)? };
-        let read = |shard, revision| self.shard(shard).range(RangeRequest { revision, ..part });
-        read_at(cursor, shards, part.revision, read, |parts| merge::ranges(&range, parts)).await
+        let read = |shard, revision, limit| {
+            self.shard(shard).range(RangeRequest { revision, limit, ..part })
+        };
+        read_at(cursor, shards, &part, read, |parts| merge::ranges(&range, parts)).await
     }
 
     /// Deletes a range of keys from all shards that can have some. This is atomic in each shard,
@@ -379,21 +381,37 @@ impl ShardedClient {
     }
 }
 
-/// Reads each shard at its revision in `cursor`, or at `revision` if it has none there.
-async fn read_at<T, F: Future<Output = Result<Response<T>, Error>>>(
+/// Reads each shard at its revision in `cursor`, or at that of `range` if it has none there. `read` takes a shard, a
+/// revision and a limit. A shard that is read again replaces its first response, so each is still read atomically.
+async fn read_at<F: Future<Output = Result<Response<RangeResponse>, Error>>>(
     cursor: &Cursor,
     shards: Range<u16>,
-    revision: i64,
-    read: impl Fn(u16, i64) -> F,
-    merge: impl FnOnce(&[T]) -> T,
-) -> Result<Merged<T>, Error> {
-    let responses = try_join_all(shards.clone().map(|shard| {
-        let revision = Some(cursor.revision(shard)).filter(|it| *it != 0).unwrap_or(revision);
-        read(shard, revision).map_ok(move |response| {
+    range: &RangeRequest<'_>,
+    read: impl Fn(u16, i64, i64) -> F,
+    merge: impl FnOnce(&[RangeResponse]) -> RangeResponse,
+) -> Result<Merged<RangeResponse>, Error> {
+    let read = |shard, limit| {
+        let revision = Some(cursor.revision(shard)).filter(|it| *it != 0).unwrap_or(range.revision);
+        read(shard, revision, limit).map_ok(move |response| {
             (if 0 < revision { revision } else { response.header.revision }, response)
         })
-    }));
-    let responses = responses.await?;
+    };
+    let first_limit = merge::first_limit(range, shards.len());
+    let mut responses = try_join_all(shards.clone().map(|shard| read(shard, first_limit))).await?;
+    let mut is_final = vec![first_limit == range.limit; shards.len()];
+    // After deletions, a second response may have fewer rows, and the page then needs more of another shard.
+    while is_final.contains(&false) {
+        let parts = Vec::from_iter(responses.iter().map(|(_, response)| &response.body));
+        let mut again = merge::incomplete(range, &parts);
+        again.retain(|at| !is_final[*at]);
+        if again.is_empty() {
+            break;
+        }
+        let reads = again.iter().map(|at| read(shards.start + *at as u16, range.limit));
+        for (at, response) in again.iter().zip(try_join_all(reads).await?) {
+            (responses[*at], is_final[*at]) = (response, true);
+        }
+    }
     Ok(merged(cursor.clone(), shards, responses, merge))
 }
 

@@ -356,16 +356,20 @@ fn execute(state: &mut ServerState, request: Request<'_>) -> PendingResponse {
             PendingResponse::Put(PutResponse { revision, ..PutResponse::default() })
         }
         Request::Range(range) => {
-            let mut response =
-                RangeResponse { revision: state.revision(), ..RangeResponse::default() };
             let newest: BTreeMap<_, _> = state.history.iter().cloned().collect();
-            for (key, value) in &newest {
-                if range_contains(range.key, range.range_end, key) {
-                    response.kvs.push(KeyValue { key, value, ..KeyValue::default() });
-                    response.count += 1;
-                }
+            let rows =
+                newest.iter().map(|(key, value)| KeyValue { key, value, ..KeyValue::default() });
+            let mut rows = Vec::from_iter(
+                rows.filter(|kv| range_contains(range.key, range.range_end, kv.key)),
+            );
+            if range.sort_order == api::SortOrder::Descend {
+                rows.reverse();
             }
-            PendingResponse::Range(response)
+            let count = rows.len() as i64;
+            let more = (1..count).contains(&range.limit);
+            rows.truncate(if more { range.limit } else { count } as usize);
+            let kvs = rows.into_iter().collect();
+            PendingResponse::Range(RangeResponse { revision: state.revision(), kvs, more, count })
         }
         Request::DeleteRange(_) => PendingResponse::DeleteRange(DeleteRangeResponse {
             revision: state.revision(),
