@@ -12,7 +12,7 @@ use crate::load::Distribution;
 
 const EXAMPLES: &str = "\
 Examples:
-  Compare both servers on this machine, in about 20 minutes:
+  Compare both servers on this machine, in about 25 minutes:
     corestone-bench compare --etcd /usr/local/bin/etcd --out results
 
   Measure two workloads for longer, on the disk that will hold the data:

@@ -13,6 +13,11 @@ use crate::results::{Focus, Load};
 /// The clients that list the whole data set in `put-beside-lists`.
 pub(super) const LISTERS: usize = 4;
 const WATCHERS: usize = 1000;
+const LEASES: usize = 1000;
+/// The keys whose history `watch-replay` receives.
+const REPLAYED_KEYS: u64 = 100;
+/// Longer than the second after which corestone counts as idle.
+const RARE_TICK: Duration = Duration::from_secs(2);
 const PAGE_KEYS: u32 = 500;
 /// Each call in flight of the Kubernetes mix needs an object of its own.
 const OBJECTS_MIN: u64 = 64;
@@ -57,7 +62,11 @@ pub(super) enum Method {
     FewIops,
     /// Rounds at a fixed rate, each of which covers whole periods between compactions.
     Compacting,
-    /// Rounds, in each of which many watches resume in the data set's history.
+    /// Rounds of a few writes with long pauses, whose checkpoint comes late.
+    Rare,
+    /// Rounds in which the load is set up but makes no call. A second counts as an operation.
+    Rest,
+    /// Rounds, in each of which watches resume in the data set's history.
     Resume(Start),
     Sweep,
     Timeline(Disturbance),
@@ -72,6 +81,8 @@ pub(super) enum Method {
 pub(super) enum Start {
     Scattered,
     Oldest,
+    /// At the oldest revision, where a single watch begins that receives every event.
+    Replay,
 }
 
 /// The rate of a steady workload, as a part of a server's capacity.
@@ -101,6 +112,8 @@ impl Method {
             | Method::BesideIdle
             | Method::FewIops
             | Method::Compacting
+            | Method::Rare
+            | Method::Rest
             | Method::Resume(_)
             | Method::Burst
             | Method::Sweep => None,
@@ -138,6 +151,8 @@ pub(super) enum Data {
     Many,
     /// Like `Many`, with one revision for each key. A quick run has no more keys than in `Small`.
     History,
+    /// As many revisions as `Small` has keys, all of a few keys.
+    Versions,
     /// Values of 1 KiB, written in advance.
     Large,
     /// Values of 300 bytes, written in advance, overwritten in random order, and compacted.
@@ -162,7 +177,8 @@ impl Data {
         !matches!(self, Data::Empty(..) | Data::Swapped | Data::Counter)
     }
 
-    fn keys(self, arguments: &Arguments) -> u64 {
+    /// The keys that are written, or the revisions of `Versions`.
+    pub fn keys(self, arguments: &Arguments) -> u64 {
         match (self, arguments.keys()) {
             (Data::Objects, keys) => (keys / 20).max(OBJECTS_MIN),
             (Data::History | Data::Aged | Data::AgedMix, keys) if arguments.quick => keys,
@@ -186,7 +202,9 @@ impl Data {
     pub fn value_bytes(self, arguments: &Arguments) -> usize {
         let mean = |sizes: RangeInclusive<usize>| sizes.start().midpoint(*sizes.end());
         match self {
-            Data::Small | Data::Many | Data::History => arguments.value_bytes.unwrap_or(256),
+            Data::Small | Data::Many | Data::History | Data::Versions => {
+                arguments.value_bytes.unwrap_or(256)
+            }
             Data::Large | Data::Aged => arguments.value_bytes.unwrap_or(1024),
             Data::Used => arguments.value_bytes.unwrap_or(300),
             Data::Empty(_, default) => arguments.value_bytes.unwrap_or(default),
@@ -213,6 +231,7 @@ impl Data {
             Data::Small => "s",
             Data::Many => "m",
             Data::History => "h",
+            Data::Versions => "v",
             Data::Large => "l",
             Data::Used => "u",
             Data::Aged => "a",
@@ -224,7 +243,8 @@ impl Data {
         };
         let sizes = [arguments.key_bytes, self.value_bytes(arguments)];
         let prefix = format!("{prefix}{name}/");
-        let data = DataSet::new(&prefix, self.keys(arguments), sizes, arguments.distribution);
+        let keys = if self == Data::Versions { REPLAYED_KEYS } else { self.keys(arguments) };
+        let data = DataSet::new(&prefix, keys, sizes, arguments.distribution);
         match self.value_sizes_bytes() {
             Some(sizes_bytes) => data.with_value_sizes(sizes_bytes),
             None => data,
@@ -270,6 +290,11 @@ impl Workload {
         }
     }
 
+    /// The time whose calls are sent together.
+    pub fn tick(&self, arguments: &Arguments) -> Option<Duration> {
+        if self.method == Method::Rare { Some(RARE_TICK) } else { arguments.tick }
+    }
+
     /// The load's parameters on a cluster with this key prefix.
     pub fn load(&self, prefix: &str, arguments: &Arguments) -> Load {
         let data = self.data.under(prefix, arguments);
@@ -298,12 +323,15 @@ impl Workload {
     /// What counts as one operation.
     pub fn unit(&self) -> &'static str {
         match self.operation {
+            _ if self.method == Method::Rest => "second",
+            _ if self.method == Method::Resume(Start::Replay) => "event",
             _ if matches!(self.method, Method::Resume(_)) => "catch-up",
             Operation::Put | Operation::Watch { .. } => "put",
             Operation::Get | Operation::SerializableGet => "get",
             Operation::Swap => "swap",
             Operation::List { .. } => "list",
             Operation::Lease => "lease",
+            Operation::KeepAlive { .. } => "renewal",
             Operation::Login => "login",
             Operation::Lock { .. } => "lock",
             Operation::Counter { .. } => "increment",
@@ -318,6 +346,7 @@ impl Workload {
         match self.operation {
             _ if matches!(self.method, Method::Resume(_)) => 0.0,
             Operation::Get | Operation::SerializableGet | Operation::List { .. } => 0.0,
+            Operation::KeepAlive { .. } => 0.0,
             Operation::Mixed { get_percent } => 1.0 - f64::from(get_percent) / 100.0,
             Operation::Lease | Operation::Queue { .. } => 2.0,
             Operation::Lock { .. } => 3.0,
@@ -343,7 +372,8 @@ impl Workload {
 
     /// The measured time of one round.
     pub fn round(&self, arguments: &Arguments) -> Duration {
-        arguments.round() * if arguments.quick { 1 } else { self.length }
+        let round = arguments.round() * if arguments.quick { 1 } else { self.length };
+        if self.method == Method::Rare { round.max(RARE_TICK * 5 / 4) } else { round }
     }
 
     /// The operation on a server of `kind`, with compactions where they belong to the workload and are
@@ -438,6 +468,18 @@ const RESUME: Workload = Workload {
     ..PUT
 };
 
+const KEEP_ALIVE: Workload = Workload {
+    name: "keep-alive",
+    description: "100 renewals/s of 1,000 leases",
+    operation: Operation::KeepAlive { leases: LEASES },
+    data: Data::Empty("i", 256),
+    pacing: Pacing::Open { per_s: 100 },
+    length: 5,
+    extent: Extent::Default,
+    binary: Extent::All,
+    ..PUT
+};
+
 const BACKUP: Workload = Workload {
     name: "backup",
     description: "1,000 puts/s through a backup of {keys} keys of {size}",
@@ -472,7 +514,7 @@ const STEADY_USED: Workload = Workload {
 
 /// All workloads, in the order in which they run. Those that share a data set are neighbours, with
 /// the readers first, so that the data is written once.
-pub(super) const WORKLOADS: [Workload; 44] = [
+pub(super) const WORKLOADS: [Workload; 48] = [
     GET,
     Workload {
         name: "get-serializable",
@@ -559,6 +601,35 @@ pub(super) const WORKLOADS: [Workload; 44] = [
         description: "{watches} watches resume at the oldest of {keys} revisions",
         method: Method::Resume(Start::Oldest),
         ..RESUME
+    },
+    Workload {
+        name: "watch-replay",
+        description: "One watch replays {keys} revisions of 100 keys of {size}",
+        method: Method::Resume(Start::Replay),
+        data: Data::Versions,
+        connections: 1,
+        extent: Extent::Default,
+        ..RESUME
+    },
+    KEEP_ALIVE,
+    Workload {
+        name: "idle-leases",
+        description: "A second without calls, while 1,000 leases exist",
+        method: Method::Rest,
+        pacing: Pacing::Open { per_s: 1 },
+        ..KEEP_ALIVE
+    },
+    Workload {
+        name: "put-rare",
+        description: "Two puts of {size} every 2 s",
+        method: Method::Rare,
+        connections: 1,
+        pacing: Pacing::Open { per_s: 1 },
+        length: 10,
+        extent: Extent::Default,
+        larger_cluster: Extent::All,
+        binary: Extent::All,
+        ..PUT
     },
     Workload {
         name: "put-beside-idle",

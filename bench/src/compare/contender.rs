@@ -2,7 +2,8 @@
 //! how much more it may store.
 //!
 //! Invariant: after [`Contender::settle`], the cluster has finished the work that earlier calls
-//! caused, unless that takes longer than `SETTLE_TIME_MAX` or the run is `--quick`.
+//! caused, unless that takes longer than `SETTLE_TIME_MAX` or the run is `--quick`. Only a few writes also need
+//! [`Contender::await_late_checkpoint`].
 
 use std::time::{Duration, Instant};
 
@@ -17,8 +18,9 @@ use crate::interrupt;
 use crate::load::{DataSet, Distribution, Operation, Pacing, Plan, Running};
 use crate::results::Setup;
 
-/// corestone begins a checkpoint one second after the last write.
+/// corestone begins a checkpoint one second after the last write, or much later if there were only a few.
 const IDLE_CHECKPOINT_DELAY: Duration = Duration::from_millis(1020);
+const LATE_CHECKPOINT_DELAY: Duration = Duration::from_secs(30);
 /// etcd commits its store every 100 ms, so a longer span without work shows that it has finished.
 const QUIET_AFTER_WRITES: Duration = Duration::from_millis(110);
 const QUIET_AFTER_READS: Duration = Duration::from_millis(30);
@@ -123,7 +125,7 @@ impl<'a> Contender<'a> {
             protocol,
             connections: workload.connections,
             pacing: workload.pacing(self.arguments),
-            tick: self.arguments.tick,
+            tick: workload.tick(self.arguments),
             threads: self.generator_threads,
             calls,
             ..Plan::new(self.endpoints(protocol)?, operation, data)
@@ -174,7 +176,9 @@ impl<'a> Contender<'a> {
     pub fn fill(&mut self, workload: &Workload) -> Result<(), BenchError> {
         let plan = self.plan(workload, Protocol::Grpc)?;
         let filled = match workload.data {
-            Data::History => write_history(plan),
+            Data::History | Data::Versions => {
+                write_history(plan, workload.data.keys(self.arguments))
+            }
             Data::Used => plan.fill().and_then(|()| plan.overwrite()).and_then(|()| self.compact()),
             Data::Aged | Data::AgedMix => {
                 self.age(Plan { calls: None, pacing: workload.pacing, ..plan })
@@ -251,6 +255,28 @@ impl<'a> Contender<'a> {
         self.wait_until_idle(Some(written_at), false)
     }
 
+    /// Waits for the checkpoint of a few writes, after [`Contender::settle`]. Returns the CPU time in which
+    /// the members wrote nothing, which is no cost of those writes.
+    pub fn await_late_checkpoint(&self) -> Result<Duration, BenchError> {
+        let (begun, mut idle_cpu) = (Instant::now(), Duration::ZERO);
+        if self.arguments.quick {
+            return Ok(idle_cpu);
+        }
+        if !self.cluster.is_local() {
+            interrupt::sleep(LATE_CHECKPOINT_DELAY)?;
+        }
+        let is_corestone = self.cluster.description().kind == Kind::Corestone;
+        while is_corestone && begun.elapsed() < LATE_CHECKPOINT_DELAY {
+            let before = self.cluster.usage();
+            interrupt::sleep(QUIET_AFTER_WRITES)?;
+            let used = self.cluster.usage().since(&before);
+            if used.written_bytes.unwrap_or(0) == 0 {
+                idle_cpu += used.cpu.unwrap_or_default();
+            }
+        }
+        Ok(idle_cpu)
+    }
+
     fn wait_until_idle(
         &self,
         written_at: Option<Instant>,
@@ -285,9 +311,9 @@ impl<'a> Contender<'a> {
     }
 }
 
-/// Writes each key of the plan's data set in a revision of its own.
-fn write_history(plan: Plan) -> Result<(), BenchError> {
-    let (calls, data) = (Some(plan.data.keys()), plan.data.ordered(Distribution::Ascending));
+/// Writes the keys of the plan's data set in turn, each in a revision of its own.
+fn write_history(plan: Plan, revisions: u64) -> Result<(), BenchError> {
+    let (calls, data) = (Some(revisions), plan.data.ordered(Distribution::Ascending));
     put_all(Plan { calls, data, connections: 16, ..plan })
 }
 

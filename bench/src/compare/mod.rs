@@ -175,6 +175,8 @@ fn run_jobs<'a>(
                 | Method::BesideIdle
                 | Method::FewIops
                 | Method::Compacting
+                | Method::Rare
+                | Method::Rest
                 | Method::Resume(_) => scenario::run(stage, results)?,
                 Method::Sweep => sweep::run(stage, results)?,
                 Method::Steady(rate, job) => steady::run(stage, (rate, job), results)?,

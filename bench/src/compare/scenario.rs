@@ -74,7 +74,7 @@ pub(super) fn run(stage: &mut Stage<'_, '_>, results: &mut Results) -> Result<()
         operation: workload.unit().to_owned(),
         focus: match workload.method {
             Method::Rounds(focus) => focus,
-            Method::Resume(_) => Focus::Cpu,
+            Method::Rare | Method::Rest | Method::Resume(_) => Focus::Cpu,
             _ => Focus::Latency,
         },
         setup: stage.job.setup,

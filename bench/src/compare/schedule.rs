@@ -50,7 +50,8 @@ impl Job {
     pub fn estimate_s(&self, arguments: &Arguments) -> f64 {
         let (workload, quick) = (&self.workload, arguments.quick);
         let window = (workload.round(arguments) + arguments.warm_up()).as_secs_f64() + 0.15;
-        let checkpoint = if workload.writes() && !quick { 1.2 } else { 0.0 };
+        let delay = if workload.method == Method::Rare { 31.2 } else { 1.2 };
+        let checkpoint = if workload.writes() && !quick { delay } else { 0.0 };
         let round = window + self.protocols.len() as f64 * (window + checkpoint);
         let priming = if workload.writes_in_bulk() { 12.0 } else { 0.0 };
         let preparation = if quick { 0.3 } else { priming + 2.0 * self.setup.members as f64 };
@@ -60,6 +61,8 @@ impl Job {
                 | Method::BesideLists
                 | Method::BesideIdle
                 | Method::FewIops
+                | Method::Rare
+                | Method::Rest
                 | Method::Resume(_) => round * arguments.rounds() as f64,
                 Method::Compacting => {
                     round * f64::from(compacting::PERIODS) * arguments.rounds() as f64
@@ -142,6 +145,8 @@ fn protocols(workload: &Workload, arguments: &Arguments, wants_binary: bool) -> 
                 | Method::Steady(..)
                 | Method::FewIops
                 | Method::Compacting
+                | Method::Rare
+                | Method::Rest
         );
     match (arguments.protocol.contains(&Protocol::Grpc), has_binary) {
         (false, true) => vec![Protocol::Binary],

@@ -49,7 +49,10 @@ pub(super) fn measure(
     plan: Plan,
     arguments: &Arguments,
 ) -> Result<Measured, BenchError> {
-    let measured = measure_running(contender, workload, plan, arguments);
+    let measured = match workload.method {
+        Method::Rest => measure_rest(contender, plan, workload.round(arguments)),
+        _ => measure_running(contender, workload, plan, arguments),
+    };
     interrupt::check()?;
     let measured = measured.map_err(|error| contender.cluster.explain(error))?;
     contender.cluster.check()?;
@@ -79,7 +82,15 @@ fn measure_running(
     if is_list {
         wait(&running, arguments.warm_up())?;
     }
-    let (idle_before, _) = running.pause_for(|| (Counters::read(cluster), running.begin_window()));
+    let idle_before = running.pause_for(|| {
+        if matches!(workload.operation, Operation::KeepAlive { .. }) {
+            // Granting the leases is not charged.
+            contender.settle(Some(Instant::now()))?;
+        }
+        let counters = Counters::read(cluster);
+        running.begin_window();
+        Ok::<_, BenchError>(counters)
+    })?;
     let mut at_start = (idle_before.usage, Instant::now());
     let mut charged_calls = 0;
     if !is_list {
@@ -103,13 +114,21 @@ fn measure_running(
         tally.failure = tally.failure.take().or(lists.failure);
     }
     contender.settle(workload.writes().then(Instant::now))?;
-    let idle_after = Counters::read(cluster);
+    let waiting_cpu = match workload.method {
+        Method::Rare => contender.await_late_checkpoint()?,
+        _ => Duration::ZERO,
+    };
+    let mut idle_after = Counters::read(cluster);
+    idle_after.usage.cpu = idle_after.usage.cpu.map(|cpu| cpu.saturating_sub(waiting_cpu));
     running.stop()?;
     if let Some(idle) = idle {
         idle.close()?;
         contender.settle(None)?;
     }
-    if matches!(workload.operation, Operation::Lock { .. } | Operation::Kubernetes { .. }) {
+    if matches!(
+        workload.operation,
+        Operation::KeepAlive { .. } | Operation::Lock { .. } | Operation::Kubernetes { .. }
+    ) {
         // Stopping has revoked their leases. That is not charged, but must not outlast the turn.
         contender.settle(Some(Instant::now()))?;
     }
@@ -135,6 +154,31 @@ fn measure_running(
         ..summarize(&tally, cost)
     };
     Ok(Measured { window, tally, is_cut_short })
+}
+
+/// Sets up `plan`, and keeps it paused for `round`, which is rounded up to whole seconds.
+fn measure_rest(
+    contender: &Contender<'_>,
+    plan: Plan,
+    round: Duration,
+) -> Result<Measured, BenchError> {
+    let (cluster, running) = (&contender.cluster, plan.start()?);
+    running.pause();
+    contender.settle(Some(Instant::now()))?;
+    let (before, seconds) = (Counters::read(cluster), round.as_secs_f64().ceil() as u64);
+    running.begin_window();
+    interrupt::sleep(Duration::from_secs(seconds))?;
+    let (mut tally, after) = (running.next_window(), Counters::read(cluster));
+    tally.calls = seconds;
+    running.stop()?;
+    contender.settle(Some(Instant::now()))?;
+    let cost = after.cost_since(&before, seconds);
+    let window = Window {
+        server_cpu_share: cost.cpu_us.map(|cpu_us| cpu_us / 1e6),
+        memory_bytes: after.usage.resident_bytes,
+        ..summarize(&tally, cost)
+    };
+    Ok(Measured { window, tally, is_cut_short: false })
 }
 
 /// The measurements of a window that follow from its calls and their cost.

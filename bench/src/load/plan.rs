@@ -41,6 +41,11 @@ pub enum Operation {
     },
     /// Grants a lease, puts a key with it, keeps it alive and revokes it.
     Lease,
+    /// Renews one of a fixed set of leases, in turn.
+    KeepAlive {
+        /// The number of leases.
+        leases: usize,
+    },
     /// Presents the password of the plan's user.
     Login,
     /// Acquires a lock that other workers want too, puts a key and releases the lock.
@@ -194,10 +199,13 @@ impl Plan {
 
     /// The number of generator threads.
     pub(super) fn thread_count(&self) -> usize {
-        // Their checks need the results of all workers.
+        // Their workers share leases, or their checks need the results of all workers.
         if matches!(
             self.operation,
-            Operation::Counter { .. } | Operation::Queue { .. } | Operation::Jobs { .. }
+            Operation::KeepAlive { .. }
+                | Operation::Counter { .. }
+                | Operation::Queue { .. }
+                | Operation::Jobs { .. }
         ) {
             return 1;
         }
@@ -256,6 +264,9 @@ impl Plan {
             Operation::Mixed { get_percent: 101.. } => "the share of gets must be 0 to 100 percent",
             Operation::Login if self.security.user().is_none() => "logins need a user",
             Operation::List { page_keys: Some(0) } => "a page must hold at least one key",
+            Operation::KeepAlive { leases } if !is_count(leases) => {
+                "the leases must number 1 to 1,000,000"
+            }
             Operation::Lock { locks } if !is_count(locks) => "the locks must number 1 to 1,000,000",
             Operation::Kubernetes { compact_every: Some(Duration::ZERO) } => {
                 "the time between compactions must not be zero"

@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use bench::client::{BlockingClient, Protocol};
 use bench::cluster::{Cluster, LocalOptions, Program, Protection};
 use bench::results::Results;
-use kit::process::{corestone_binary, etcd_binary};
+use kit::process::{self, IoDriver, Member, corestone_binary, etcd_binary};
 use kit::skip;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -138,6 +138,32 @@ fn resumed_watches_and_idle_connections_are_measured_on_both_servers_and_protoco
             assert!(measurement.latency.samples == 400 || scenario.name == "put-beside-idle");
         }
     }
+}
+
+#[test]
+fn a_replay_and_the_light_loads_count_their_own_operations() {
+    let (member, directory) = (
+        Member::start(&process::Program::Corestone(IoDriver::Auto), &[]),
+        tempfile::tempdir().unwrap(),
+    );
+    let words = format!(
+        "compare --out out --only watch-replay,keep-alive,idle-leases,put-rare --rounds 1 --quick \
+         --keys 500 --target light={}",
+        member.client_url()
+    );
+    let output = bench(directory.path(), &words).output().unwrap();
+    assert!(output.status.success(), "{}", errors(&output));
+
+    let scenarios = results(directory.path()).scenarios;
+    let units = Vec::from_iter(scenarios.iter().map(|it| &it.operation));
+    assert_eq!(units, ["event", "renewal", "second", "put"]);
+    let rounds = Vec::from_iter(scenarios.iter().map(|it| &it.measurements[0].rounds[0]));
+    assert!(
+        rounds.iter().all(|it| it.failures == 0 && it.cpu_per_operation_us.is_some()),
+        "{rounds:?}"
+    );
+    // The replay ends with the put that follows the history.
+    assert_eq!((rounds[0].operations, rounds[2].operations), (501, 1));
 }
 
 #[test]

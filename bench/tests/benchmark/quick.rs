@@ -124,7 +124,8 @@ fn check_coverage(results: &Results) {
     let on_request =
         ["put-large-store", "put-few-iops", "put-beside-idle", "counter", "queue", "jobs"];
     let not_quick = ["get-used", "list-used", "get-1kib", "put-1kib", "burst"];
-    assert!(on_request.iter().chain(&not_quick).all(|name| listed.remove(name)));
+    let light = ["watch-replay", "keep-alive", "idle-leases", "put-rare"];
+    assert!(on_request.iter().chain(&not_quick).chain(&light).all(|name| listed.remove(name)));
     let measured = (results.scenarios.iter().map(|scenario| &*scenario.name))
         .chain(results.sweeps.iter().map(|sweep| &*sweep.name))
         .chain(results.steady.iter().map(|steady| &*steady.name))

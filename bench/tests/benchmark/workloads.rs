@@ -177,6 +177,11 @@ fn check_leases_and_locks(store: &mut Store) {
     // Each call puts a key, and deletes it by revoking its lease.
     let leases = store.plan("t/lease/", Operation::Lease, 24);
     assert_eq!((store.run(&leases).1, store.count("t/lease/"), store.leases()), (48, 0, 0));
+    let renewals = store.plan("t/renew/", Operation::KeepAlive { leases: 5 }, 24);
+    let running = Plan { calls: None, ..renewals }.start().unwrap();
+    collect_until(&running, |sum| 24 <= sum.calls());
+    assert_eq!(store.leases(), 5);
+    assert_eq!((running.stop().unwrap().failures, store.leases()), (0, 0));
     let locks = store.plan("t/lock/", Operation::Lock { locks: 2 }, 24);
     if store.protocol == Protocol::Binary {
         return assert!(locks.start().unwrap_err().to_string().contains("use gRPC"));

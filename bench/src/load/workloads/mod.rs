@@ -5,6 +5,7 @@ mod counter;
 pub(super) mod fill;
 mod get;
 mod jobs;
+mod keep_alive;
 pub(super) mod kubernetes;
 mod lease;
 mod list;
@@ -40,6 +41,7 @@ pub(super) async fn run(generator: &Rc<Generator>) -> Result<(), BenchError> {
         Operation::List { page_keys } => list::run(generator, page_keys).await,
         Operation::Watch { watchers } => watch::run(generator, watchers).await,
         Operation::Lease => lease::run(generator).await,
+        Operation::KeepAlive { leases } => keep_alive::run(generator, leases).await,
         Operation::Login => login::run(generator).await,
         Operation::Lock { locks } => lock::run(generator, locks).await,
         Operation::Counter { is_computed } => counter::run(generator, is_computed).await,
