@@ -68,6 +68,8 @@ pub struct Client {
     pub canceled: u64,
     /// The store's revision, according to the last list.
     pub listed_revision: u64,
+    /// The gRPC stream that [`Client::renew`] has opened.
+    renewals: Option<u32>,
 }
 
 enum Session {
@@ -133,6 +135,7 @@ impl Client {
             notices: 0,
             canceled: 0,
             listed_revision: 0,
+            renewals: None,
         }
     }
 
@@ -235,22 +238,60 @@ impl Client {
 
     /// Queues a watch on the keys in `[key, range_end)`. It receives up to 64 MiB of events.
     pub fn watch(&mut self, key: &[u8], range_end: &[u8]) {
+        self.watch_from(key, range_end, 0);
+    }
+
+    /// The same from a revision, where 0 stands for the next.
+    pub fn watch_from(&mut self, key: &[u8], range_end: &[u8], start_revision: i64) {
         self.outstanding += 1;
         match &mut self.session {
             Session::Binary(session, _) => {
                 let credit_bytes = WATCH_CREDIT_BYTES_MAX;
-                let watch =
-                    WatchCreateRequest { key, range_end, credit_bytes, ..Default::default() };
+                let watch = WatchCreateRequest {
+                    key,
+                    range_end,
+                    start_revision,
+                    credit_bytes,
+                    ..Default::default()
+                };
                 session.request(&Request::WatchCreate(watch)).expect("a small request fits");
             }
             Session::Grpc(http) => {
-                let mut request = Vec::new();
-                bytes(&mut request, 1, &interval_message(key, range_end));
+                let (mut create, mut request) = (interval_message(key, range_end), Vec::new());
+                uint64(&mut create, 3, start_revision.cast_unsigned());
+                bytes(&mut request, 1, &create);
                 let stream = http.open(WATCH, Some(grpc::decode_watch));
                 http.send(stream, &request);
             }
-            Session::Gateway(gateway) => gateway.watch(key, range_end),
+            Session::Gateway(gateway) if start_revision == 0 => gateway.watch(key, range_end),
+            Session::Gateway(_) => panic!("{GATEWAY_LIMIT}"),
         }
+    }
+
+    /// Queues the grant of a lease with this ID.
+    pub fn grant(&mut self, lease: u64, ttl_s: u64) {
+        if let Session::Binary(..) = self.session {
+            let (id, ttl_s) = (lease.cast_signed(), ttl_s.cast_signed());
+            return self.request_to(None, &Request::LeaseGrant { id, ttl_s });
+        }
+        let mut request = Vec::new();
+        uint64(&mut request, 1, ttl_s);
+        uint64(&mut request, 2, lease);
+        self.call("/etcdserverpb.Lease/LeaseGrant", &request, Reply::Ignored);
+    }
+
+    /// Queues the renewal of a lease. Over gRPC, a client's renewals share one stream.
+    pub fn renew(&mut self, lease: u64) {
+        if let Session::Binary(..) = self.session {
+            return self.request_to(None, &Request::LeaseKeepAlive { id: lease.cast_signed() });
+        }
+        let stream = self.renewals.unwrap_or_else(|| {
+            self.http().open(b"/etcdserverpb.Lease/LeaseKeepAlive", Some(grpc::decode_renewal))
+        });
+        self.renewals = Some(stream);
+        let mut request = Vec::new();
+        uint64(&mut request, 1, lease);
+        self.request_on(stream, &request);
     }
 
     /// Queues any gRPC call with one request, and returns its stream.
@@ -268,11 +309,6 @@ impl Client {
     /// Opens a gRPC stream for watches.
     pub fn open_watches(&mut self) -> u32 {
         self.http().open(WATCH, Some(grpc::decode_watch))
-    }
-
-    /// Opens a gRPC stream for the renewals of leases.
-    pub fn open_renewals(&mut self) -> u32 {
-        self.http().open(b"/etcdserverpb.Lease/LeaseKeepAlive", Some(grpc::decode_renewal))
     }
 
     /// Queues the creation of a watch, or a renewal.
@@ -353,6 +389,11 @@ fn read_binary(
                 };
                 let (keys, revision) = (range.kvs.len() as u64, range.revision.cast_unsigned());
                 on_received(Received::List { keys, revision });
+            } else if opcode == Opcode::LeaseKeepAliveReply {
+                let renewal = Answer::decode(opcode, body);
+                let is_alive =
+                    matches!(renewal, Ok((_, Answer::LeaseKeepAlive { ttl_s: 1.., .. })));
+                assert!(is_alive, "a lease has expired");
             }
             on_received(Received::Response);
         }
@@ -386,7 +427,7 @@ fn put_message(key: &[u8], value: &[u8]) -> Vec<u8> {
 }
 
 const WATCH: &[u8] = b"/etcdserverpb.Watch/Watch";
-const GATEWAY_LIMIT: &str = "a client of the gateway only gets and watches";
+const GATEWAY_LIMIT: &str = "a client of the gateway only gets, and watches from the next revision";
 
 /// Values of the protobuf enumerations in a comparison.
 const RESULT_GREATER: u64 = 1;

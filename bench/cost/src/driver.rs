@@ -396,6 +396,6 @@ fn config(core: CoreId, cores: u16) -> Config {
 /// The simulated time between two steps, under load and during start-up.
 const STEP_US: u64 = 20;
 const START_UP_STEP_US: u64 = 50_000;
-/// An idle shard begins a checkpoint after a second, and paces its writes.
+/// An idle shard begins the checkpoint of a bulk load after a second, and paces its writes.
 const IDLE_US: u64 = 20_000_000;
 const IDLE_STEP_US: u64 = 1_000;

@@ -11,9 +11,11 @@ mod steps;
 use std::process::ExitCode;
 
 use api::random::Random;
-use cost::client::{Client, Protocol};
+use cost::client::{Client, Protocol, Reply};
 use cost::driver::Driver;
 use cost::load::Load;
+
+use crate::steps::requests::{Fields, call, call_for, named, numbered, put_with_lease};
 
 /// The store, the writes and the checkpoint intervals are a tenth of those in `bench/README.md`'s
 /// comparison of two builds. Callgrind then takes seconds, and the writes still cross two checkpoints.
@@ -26,18 +28,30 @@ const CALLS_EACH: usize = 16;
 const WATCHED_PUTS: u64 = 10_000;
 const LISTS: u64 = 400;
 const LIST_KEYS: u64 = 500;
+const LEASES: u64 = 1_000;
+const LEASE_TTL_S: u64 = 600;
+const HISTORY_KEYS: u64 = 20;
+const HISTORY_PUTS: u64 = 20_000;
 /// No workload needs nearly as many steps for one of its phases.
 const STEPS_MAX: u64 = 100_000;
 
 type Operation = fn(&mut Workload) -> u64;
 
 const PROTOCOLS: [(&str, Protocol); 2] = [("grpc", Protocol::Grpc), ("binary", Protocol::Binary)];
-const OPERATIONS: [(&str, Operation); 5] = [
+const OPERATIONS: [(&str, Operation); 7] = [
     ("put", Workload::puts),
     ("get", Workload::gets),
     ("swap", Workload::swaps),
     ("event", Workload::events),
     ("listed-key", Workload::lists),
+    ("renewal", Workload::renewals),
+    ("replayed", Workload::replay),
+];
+/// The simulated client makes their calls only over gRPC.
+const GRPC_OPERATIONS: [(&str, Operation); 3] = [
+    ("hashed", Workload::hash),
+    ("lease-key", Workload::lease_keys),
+    ("txn-delete", Workload::deletion_in_txn),
 ];
 
 /// The server's allocator.
@@ -66,7 +80,9 @@ fn main() -> ExitCode {
 
 fn workloads() -> impl Iterator<Item = ([&'static str; 2], Protocol, Operation)> {
     PROTOCOLS.into_iter().flat_map(|(protocol_name, protocol)| {
-        OPERATIONS.map(|(name, operation)| ([protocol_name, name], protocol, operation))
+        let further = GRPC_OPERATIONS.into_iter().filter(move |_| protocol == Protocol::Grpc);
+        let all = OPERATIONS.into_iter().chain(further);
+        all.map(move |(name, operation)| ([protocol_name, name], protocol, operation))
     })
 }
 
@@ -136,6 +152,66 @@ impl Workload {
             client.list(&key(first), &key(first + LIST_KEYS));
         });
         self.receive_key_values(LISTS * LIST_KEYS)
+    }
+
+    /// Each lease has been renewed twice already, like that of a client which has run for a while.
+    fn renewals(&mut self) -> u64 {
+        let mut leases = (1..=LEASES).cycle();
+        let mut next = || leases.next().expect("a cycle has no end");
+        self.run(LEASES, CALLS_EACH, |client, _| client.grant(next(), LEASE_TTL_S));
+        self.run(2 * LEASES, CALLS_EACH, |client, _| client.renew(next()));
+        self.load.driver.is_measured = true;
+        self.run(CALLS, CALLS_EACH, |client, _| client.renew(next()));
+        CALLS
+    }
+
+    /// Gives a few keys many versions, in durable pages.
+    fn write_history(&mut self) {
+        self.run(HISTORY_PUTS, CALLS_EACH, |client, random| {
+            client.put(&key(random.below(HISTORY_KEYS)), &VALUE);
+        });
+        self.load.driver.idle();
+    }
+
+    fn replay(&mut self) -> u64 {
+        self.write_history();
+        self.load.driver.is_measured = true;
+        let first_revision = (2 + KEYS).cast_signed();
+        self.run(1, 1, |client, _| client.watch_from(&key(0), &key(KEYS), first_revision));
+        self.receive_key_values(HISTORY_PUTS)
+    }
+
+    fn hash(&mut self) -> u64 {
+        self.write_history();
+        self.load.driver.is_measured = true;
+        self.run(1, 1, |client, _| call(client, "Maintenance/HashKV", Fields::default()));
+        KEYS + HISTORY_PUTS
+    }
+
+    fn lease_keys(&mut self) -> u64 {
+        self.run(1, 1, |client, _| client.grant(1, LEASE_TTL_S));
+        let mut keys = (0..KEYS).map(key);
+        self.run(KEYS, CALLS_EACH, |client, _| {
+            put_with_lease(client, &keys.next().expect("there is a key per call"), 1);
+        });
+        self.load.driver.idle();
+        self.load.driver.is_measured = true;
+        self.run(1, 1, |client, _| {
+            call_for(client, "Lease/LeaseTimeToLive", numbered(1).number(2, 1), Reply::LeaseKeys);
+        });
+        self.receive_key_values(KEYS)
+    }
+
+    fn deletion_in_txn(&mut self) -> u64 {
+        self.load.driver.is_measured = true;
+        self.run(1, 1, |client, _| {
+            let deletion = Fields::default().message(3, named(key(0)).bytes(2, key(KEYS)));
+            call(client, "KV/Txn", Fields::default().message(2, deletion));
+        });
+        self.load.driver.is_measured = false;
+        self.run(1, 1, |client, _| client.list(&key(0), &key(KEYS)));
+        self.receive_key_values(0);
+        1
     }
 
     fn run(&mut self, count: u64, each: usize, mut call: impl FnMut(&mut Client, &mut Random)) {

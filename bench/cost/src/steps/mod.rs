@@ -6,7 +6,7 @@
 mod bounds;
 mod member;
 mod meter;
-mod requests;
+pub(crate) mod requests;
 mod tables;
 
 use std::path::{Path, PathBuf};

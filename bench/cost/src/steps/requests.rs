@@ -50,10 +50,6 @@ pub fn call_for(client: &mut Client, method: &str, request: Fields, reply: Reply
     client.call(&format!("/etcdserverpb.{method}"), &request.0, reply);
 }
 
-pub fn grant(client: &mut Client, lease: u64, ttl_s: u64) {
-    call(client, "Lease/LeaseGrant", numbered(ttl_s).number(2, lease));
-}
-
 pub fn revoke(client: &mut Client, lease: u64) {
     call(client, "Lease/LeaseRevoke", numbered(lease));
 }

@@ -5,7 +5,7 @@ use api::wire::KeyspaceRequest;
 use cost::client::Protocol;
 
 use crate::steps::member::Member;
-use crate::steps::requests::{self, key, numbered};
+use crate::steps::requests::{self, key};
 
 /// The connections that share a burst. Each stays within its flow-control window.
 const BURSTING: u64 = 20;
@@ -40,12 +40,9 @@ pub fn calls(member: &mut Member, count: u64) {
     member.phase("binary-get");
     member.burst(&binary, count, |client, number| client.get(&key(number)));
     member.phase("grant");
-    member.burst(&clients, count, |client, number| requests::grant(client, 1 + number, 600));
+    member.burst(&clients, count, |client, number| client.grant(1 + number, 600));
     member.phase("renew");
-    let streams: Vec<_> = clients.iter().map(|it| member.client(*it).open_renewals()).collect();
-    member.burst(&clients, count, |client, number| {
-        client.request_on(streams[(number % BURSTING) as usize], &numbered(1 + number).0);
-    });
+    member.burst(&clients, count, |client, number| client.renew(1 + number));
     member.phase("watch");
     member.burst(&binary, count, |client, number| client.watch(&key(number), b""));
 }

@@ -22,13 +22,10 @@ fn expire(member: &mut Member) {
 pub fn leases(member: &mut Member, count: u64) {
     let client = member.connect_one();
     member.phase("create");
-    member.calls(&[client], count, |client, number| requests::grant(client, 1 + number, TTL_S));
+    member.calls(&[client], count, |client, number| client.grant(1 + number, TTL_S));
     member.phase("renew");
-    let stream = member.client(client).open_renewals();
     // The stride is a prime, so the renewals are scattered.
-    let lease = |number| numbered(1 + number * 7_919 % count);
-    member
-        .calls(&[client], count / 10, |client, number| client.request_on(stream, &lease(number).0));
+    member.calls(&[client], count / 10, |client, number| client.renew(1 + number * 7_919 % count));
     member.phase("list");
     expect_leases(member, client, count);
     member.phase("idle");
@@ -49,7 +46,7 @@ pub fn leases(member: &mut Member, count: u64) {
 pub fn keys(member: &mut Member, count: u64) {
     let client = member.connect_one();
     member.phase("create");
-    member.call(client, |client| requests::grant(client, 1, TTL_S));
+    member.call(client, |client| client.grant(1, TTL_S));
     member.calls(&[client], count, |it, number| requests::put_with_lease(it, &key(number), 1));
     member.phase("list");
     let request = numbered(1).number(2, 1);
@@ -81,7 +78,7 @@ pub fn candidates(member: &mut Member, count: u64) {
 fn waiters(member: &mut Member, count: u64, method: &str) {
     const HANDOVERS: u64 = 20;
     let (operator, clients) = (member.connect_one(), member.connect(Protocol::Grpc, count));
-    member.calls(&clients, count, |client, number| requests::grant(client, 1 + number, TTL_S));
+    member.calls(&clients, count, |client, number| client.grant(1 + number, TTL_S));
     member.phase("create");
     member.expect(
         |it| it.responses,

@@ -134,7 +134,7 @@ pub fn beside_lease(member: &mut Member, count: u64) {
     const BATCH: u64 = 20;
     let writer = member.connect_one();
     member.phase("create");
-    member.call(writer, |client| requests::grant(client, 1, 600));
+    member.call(writer, |client| client.grant(1, 600));
     member.pipeline(
         &[writer],
         (3 * count / BATCH, 8),
