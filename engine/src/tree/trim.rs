@@ -150,7 +150,7 @@ pub fn preflight_take_leaves(
             store,
             (tree.root, tree.checksum),
             height - 1,
-            &mut leaves_left,
+            (&mut leaves_left, &mut [0; TREE_HEIGHT_MAX]),
             on_entry,
         ),
     }
@@ -332,16 +332,23 @@ impl TrimPreflight<'_> {
     }
 }
 
-/// Reads the first leaves of a subtree, and the following pages that the new edge may merge with.
+/// The pages after the new edge that are read on each level. The leaves go in several batches, and a merge
+/// after one gives the edge new neighbours for the next.
+const FOLLOWING_PAGES: u8 = 2;
+
+/// Reads the first leaves of a subtree, and the following pages that the new edge may merge with. It counts
+/// those in `following`, by level.
 fn preflight_edge(
     store: &Store,
     (page, checksum): (PageNumber, Checksum),
     level: u8,
-    leaves_left: &mut usize,
+    (leaves_left, following): (&mut usize, &mut [u8; TREE_HEIGHT_MAX]),
     on_entry: &mut dyn FnMut(&[u8], &[u8]),
 ) -> Result<(), PageError> {
     let node = Node::new(store.page(page, checksum)?);
-    if level == 0 {
+    if level == 0 && *leaves_left == 0 {
+        return Ok(());
+    } else if level == 0 {
         *leaves_left -= 1;
         return visit_entries(store, node, node.count(), Visited::All, &mut Vec::new(), on_entry);
     }
@@ -352,9 +359,12 @@ fn preflight_edge(
     for slot in 0..node.count() {
         let (child, checksum) = node.child(slot);
         if *leaves_left == 0 {
-            return store.page(child, checksum).map(|_| ());
+            if following[..level.into()].iter().all(|pages| FOLLOWING_PAGES <= *pages) {
+                break;
+            }
+            following[usize::from(level) - 1] += 1;
         }
-        preflight_edge(store, (child, checksum), level - 1, leaves_left, on_entry)?;
+        preflight_edge(store, (child, checksum), level - 1, (leaves_left, following), on_entry)?;
     }
     Ok(())
 }
