@@ -15,7 +15,7 @@ use engine::page::pager::OnMiss;
 use crate::common::naive::Naive;
 use crate::common::random::Pool;
 use crate::common::{
-    COORDINATION, GENESIS, PACK, RUNS, Random, Replica, WIDEN, genesis_with_range_tombstones,
+    COORDINATION, CUTS, GENESIS, PACK, RUNS, Random, Replica, WIDEN, genesis_with_range_tombstones,
     next_repack_step, with_layout,
 };
 
@@ -233,9 +233,12 @@ fn pool(padding: usize) -> Pool {
     Pool { keys, values, ..Pool::new() }
 }
 
+/// From this seed on, deletions in transactions and with `prev_kv` get range tombstones.
+const CUTTING: u64 = 100;
+
 /// If it `coordinates`, it also has extended transactions and fences.
 fn run_random_log(seed: u64, coordinates: bool) {
-    let (mut random, mut naive) = (Random::new(seed), Naive::new());
+    let (mut random, mut naive, cuts) = (Random::new(seed), Naive::new(), CUTTING <= seed);
     let pool = pool([1, 100, 400][seed as usize % 3]);
     let layout = [VersionLayout::NEWEST, VersionLayout::FullEvents][usize::from(seed % 4 == 3)];
     let genesis = with_layout(genesis_with_range_tombstones([0, 40][seed as usize % 2]), layout);
@@ -251,6 +254,9 @@ fn run_random_log(seed: u64, coordinates: bool) {
         }
         if step == 130 {
             pair.apply(&WIDEN);
+        }
+        if cuts && step == 40 {
+            pair.apply(&CUTS);
         }
         if let Some(command) = pair.warm.engine.drop_events_command() {
             pair.apply(&command);
@@ -278,6 +284,11 @@ fn run_random_log(seed: u64, coordinates: bool) {
             }
             // A key that changes often reads history for its jumps.
             (56..66, _) => pair.apply(&Command::Put(put(&pool.keys[0], b"often"))),
+            (67..77, _) if cuts => {
+                pair.fill(&pool, &mut random);
+                pair.apply(&Command::Checkpoint);
+                pair.apply(&pool.deletion(&mut random, &naive));
+            }
             (66, _) => pair.revoke_as_user(1 + random.below(3) as i64),
             _ if coordinates => {
                 naive.leases =
@@ -305,7 +316,7 @@ fn run_random_log(seed: u64, coordinates: bool) {
 
 #[test]
 fn a_random_log_gives_the_same_results_whichever_pages_are_in_memory() {
-    (0..4).for_each(|seed| run_random_log(seed, false));
+    (0..4).chain([CUTTING + 1, CUTTING + 5]).for_each(|seed| run_random_log(seed, false));
 }
 
 #[test]

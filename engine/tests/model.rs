@@ -15,7 +15,7 @@ use engine::mvcc::version::Position;
 use crate::common::naive::{Naive, NaiveEvent, as_kv};
 use crate::common::random::Pool;
 use crate::common::{
-    COORDINATION, PACK, RUNS, Random, Replica, WIDEN, buffer, genesis_with_range_tombstones,
+    COORDINATION, CUTS, PACK, RUNS, Random, Replica, WIDEN, buffer, genesis_with_range_tombstones,
     list_start, next_repack_step, with_layout,
 };
 
@@ -200,6 +200,9 @@ fn compact_steps(replica: &mut Replica, steps: u64) {
     }
 }
 
+/// After this seed, a run has more deletions, and reaches the version that gives more of them range tombstones.
+const CUTTING: u64 = 200;
+
 /// If it `coordinates`, it also has extended transactions, fences and listings.
 fn run(seed: u64, commands: u64, coordinates: bool) -> (Replica, Naive) {
     let mut random = Random::new(seed);
@@ -225,6 +228,9 @@ fn run(seed: u64, commands: u64, coordinates: bool) -> (Replica, Naive) {
         pool.add_folders();
     }
     for step in 0..commands {
+        if CUTTING < seed && step == commands / 5 {
+            replica.apply(&CUTS);
+        }
         // A third of the stores pack their values from the start, and a third from the middle.
         if step == seed % 3 * commands / 2 {
             replica.apply(&PACK);
@@ -243,6 +249,7 @@ fn run(seed: u64, commands: u64, coordinates: bool) -> (Replica, Naive) {
             replica.apply(&Command::RepackStep { from: &from });
         }
         let command = match coordinates {
+            _ if CUTTING < seed && random.chance(15) => pool.deletion(&mut random, &naive),
             true => pool.coordinated(&mut random, &naive),
             false => pool.command(&mut random, &naive),
         };
@@ -276,6 +283,10 @@ fn run(seed: u64, commands: u64, coordinates: bool) -> (Replica, Naive) {
                     ranges.iter().any(|(key, end)| range_contains(key, end, &event.key))
                 };
                 assert!(fresh.iter().all(is_named));
+                if !matches!(command, Command::DeleteRange(it) if !it.prev_kv) {
+                    assert!(CUTTING < seed, "seed {seed}, step {step}: {command:?}");
+                    naive.cases.insert("cut");
+                }
             }
         }
         if random.chance(30) {
@@ -307,6 +318,21 @@ fn random_commands_match_the_naive_store() {
     for seed in 0..40 {
         run(seed, 200, false);
     }
+}
+
+#[test]
+fn range_tombstones_in_transactions_and_with_prev_kv_match_the_naive_store() {
+    let mut seeds_with_cuts = 0;
+    for seed in (CUTTING + 1..).take(15) {
+        let (mut replica, naive) = run(seed, 200, seed % 3 == 0);
+        seeds_with_cuts += u32::from(naive.cases.contains("cut"));
+        let mut follower = Replica { verifies: false, ..Replica::empty(1) };
+        follower.engine.respond_only_to(2, 2);
+        replica.log.iter().for_each(|entry| _ = follower.apply_entry(entry, |_| {}));
+        follower.log.clone_from(&replica.log);
+        assert!(follower.pages() == replica.pages(), "seed {seed}");
+    }
+    assert!(6 <= seeds_with_cuts, "{seeds_with_cuts}");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use engine::watch::registry::Registry;
 use engine::watch::watcher::{PrevKv, WatcherSpec};
 
 use crate::catch_up::{Deliveries, catch_up_all};
-use crate::common::{Replica, buffer, genesis_with_range_tombstones};
+use crate::common::{CUTS, RUNS, Replica, buffer, genesis_with_range_tombstones};
 
 const KEYS: u32 = 30_000;
 
@@ -102,6 +102,63 @@ fn a_large_deletion_takes_one_slice_and_compaction_frees_it_in_steps() {
         replica.apply(&Command::Checkpoint);
     }
     assert!(replica.engine.in_use_size_bytes() < replica.engine.db_size_bytes() / 10);
+}
+
+#[test]
+fn from_version_15_any_deletion_gets_one_if_it_is_the_last_operation_and_the_only_change() {
+    let all = DeleteRangeRequest { key: b"a", range_end: b"z", prev_kv: false };
+    let (with_prev_kv, deletion) =
+        (DeleteRangeRequest { prev_kv: true, ..all }, RequestOp::DeleteRange(all));
+    let range = RequestOp::Range(RangeRequest { key: b"a", ..Default::default() });
+    let other = RequestOp::Put(PutRequest { key: b"z", ..Default::default() });
+    let txn = |ops: &[&RequestOp<'static>]| {
+        let success = ops.iter().copied().cloned().collect();
+        Command::Txn(TxnRequest { success, ..Default::default() })
+    };
+    let cases = [
+        (Command::DeleteRange(with_prev_kv), true),
+        (txn(&[&deletion]), true),
+        (txn(&[&range, &RequestOp::DeleteRange(with_prev_kv)]), true),
+        (txn(&[&deletion, &range]), false),
+        (txn(&[&other, &deletion]), false),
+        (txn(&[&deletion, &other]), false),
+    ];
+    for (command, is_cut) in cases {
+        let [before, after] = [RUNS, CUTS].map(|upgrade| {
+            let mut replica = Replica::with_genesis(&genesis_with_range_tombstones(3), 1);
+            for command in [upgrade, put(b"a", 0), put(b"b", 0), put(b"c", 0)] {
+                replica.apply(&command);
+            }
+            let outcome = replica.apply(&command);
+            replica.engine.verify().unwrap();
+            outcome
+        });
+        assert_eq!(before.response, after.response);
+        assert_eq!([before, after].map(|it| it.events == EventsState::TooMany), [false, is_cut]);
+    }
+}
+
+/// A member that does not respond, or has no memory for the response, reads no previous values.
+#[test]
+fn the_pages_do_not_depend_on_whether_prev_kv_is_read() {
+    let delete = DeleteRangeRequest { key: b"key/", range_end: b"key0", prev_kv: true };
+    let pages = [0, 1, 2].map(|member| {
+        let mut replica = Replica::with_genesis(&genesis_with_range_tombstones(100), 20);
+        replica.verifies = false;
+        replica.apply(&CUTS);
+        (0..4_000).for_each(|number| _ = replica.apply(&put(&name(number), 0)));
+        match member {
+            1 => replica.engine.respond_only_to(2, 2),
+            2 => replica.engine.limit_responses(MemoryBudget::new(300_000, 0)),
+            _ => {}
+        }
+        let outcome = replica.apply(&Command::DeleteRange(delete));
+        assert_eq!((outcome.events, outcome.memory.is_err()), (EventsState::TooMany, member == 2));
+        let Response::DeleteRange(done) = outcome.response else { panic!("it is refused") };
+        assert_eq!((done.deleted, done.prev_kvs.len()), (4_000, [4_000, 0, 0][member]));
+        replica.pages()
+    });
+    assert!(pages[0] == pages[1] && pages[0] == pages[2]);
 }
 
 /// An operator who deletes and compacts because the store is full needs the disk space at once,

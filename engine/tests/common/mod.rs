@@ -291,6 +291,9 @@ pub const COORDINATION: Command<'static> = Command::ClusterUpgrade(api::ClusterV
 /// The switch to pages in runs and lazy sweeps.
 pub const RUNS: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::V14);
 
+/// The switch to range tombstones in transactions and with `prev_kv`.
+pub const CUTS: Command<'static> = Command::ClusterUpgrade(api::ClusterVersion::V15);
+
 /// Begins a listing.
 pub fn list_start(engine: &Engine, request: &ListRequest<'_>) -> Result<RangeRead, Reject> {
     let mut end = Vec::new();

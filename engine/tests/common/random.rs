@@ -41,6 +41,26 @@ impl Pool {
         random.pick(&self.values).as_slice()
     }
 
+    /// A deletion of a range, alone or in a transaction, where it may or may not be the only change.
+    pub fn deletion<'a>(&'a self, random: &mut Random, naive: &Naive) -> Command<'a> {
+        let (key, range_end, prev_kv) = (self.key(random), self.end(random), random.chance(50));
+        let delete = DeleteRangeRequest { key, range_end, prev_kv };
+        let txn = |success| TxnRequest { success, ..TxnRequest::default() };
+        let (op, range) =
+            (RequestOp::DeleteRange(delete), RequestOp::Range(self.range(random, naive)));
+        let one = DeleteRangeRequest { key: self.key(random), range_end: b"", prev_kv };
+        let put = PutRequest { key: b"A", ..PutRequest::default() };
+        Command::Txn(txn(match random.below(8) {
+            0 => return Command::DeleteRange(delete),
+            1 => vec![range, op],
+            2 => vec![op, range],
+            3 => vec![RequestOp::DeleteRange(one), op],
+            4 => vec![RequestOp::Put(put), op],
+            5 => vec![RequestOp::Txn(txn(vec![range])), RequestOp::Txn(txn(vec![op]))],
+            _ => vec![op],
+        }))
+    }
+
     pub fn range<'a>(&'a self, random: &mut Random, naive: &Naive) -> RangeRequest<'a> {
         let lowest = naive.compacted.max(0) as u64;
         let spread = naive.revision as u64 - lowest + 2;

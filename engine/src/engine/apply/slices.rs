@@ -7,6 +7,7 @@ use api::{Command, ExtendedResponse, Reject, RequestOp, Response, ResponseOp, Tx
 use super::Stage;
 use crate::engine::changed_ranges::changed_ranges;
 use crate::engine::{Engine, EventsState, Outcome};
+use crate::feature::{Feature, Features};
 use crate::lease::LeaseChange;
 use crate::mvcc::budget::{Step, WorkBudget};
 use crate::mvcc::read::open_txn::OpenTxn;
@@ -50,7 +51,8 @@ impl Engine {
                 panic!("a deletion runs without guards")
             };
             let op = RequestOp::DeleteRange(*delete);
-            if !executor.step(&mut self.trees, &[&op], context, feed, budget)? {
+            let keys_min = self.wider_keys_min();
+            if !executor.step(&mut self.trees, &[&op], (context, keys_min), feed, budget)? {
                 return Ok(false);
             }
             let Some(ResponseOp::DeleteRange(response)) = executor.responses.pop() else {
@@ -134,7 +136,7 @@ impl Engine {
         let Stage::Ops { path, executor, puts } = stage else {
             panic!("a checked transaction runs")
         };
-        let context = self.context(outcome.proposal);
+        let (context, keys_min) = (self.context(outcome.proposal), self.wider_keys_min());
         let is_done = match (puts.as_mut(), extended) {
             (Some(puts), Some(extended)) => {
                 puts.grant(&mut self.trees, self.lease_clock_ms, budget)?
@@ -143,14 +145,20 @@ impl Engine {
                         executor.step(
                             &mut self.trees,
                             &flatten(&txn, path),
-                            context,
+                            (context, keys_min),
                             feed,
                             budget,
                         )?
                     }
                     && puts.displace(&mut self.trees, budget)?
             }
-            _ => executor.step(&mut self.trees, &flatten(txn, path), context, feed, budget)?,
+            _ => executor.step(
+                &mut self.trees,
+                &flatten(txn, path),
+                (context, keys_min),
+                feed,
+                budget,
+            )?,
         };
         if !is_done {
             return Ok(false);
@@ -173,6 +181,13 @@ impl Engine {
         outcome.response = respond(response, computed);
         outcome.memory = executor.meter.finish();
         Ok(true)
+    }
+
+    /// The keys from which a deletion in a transaction, or one with `prev_kv`, gets a range tombstone. 0 if
+    /// it never does.
+    pub(crate) fn wider_keys_min(&self) -> u32 {
+        let is_enabled = self.cluster_version.has(Feature::SparedSpace);
+        if is_enabled { self.range_tombstone_keys_min() } else { 0 }
     }
 
     fn check_op(&self, op: &RequestOp<'_>) -> Result<Option<Reject>, PageError> {

@@ -9,7 +9,7 @@
 //! Invariants:
 //! - The deletion's watch events are not stored. They are derived from the range tombstone, one per
 //!   deleted key in key order ([`crate::mvcc::read::event_cursor`]).
-//! - No other change shares the deletion's revision.
+//! - No other change shares the deletion's revision, which is published in the slice that cuts the range.
 //! - Whether a deletion uses a range tombstone depends only on the Raft log, so all replicas choose
 //!   alike.
 //!
@@ -33,10 +33,19 @@ pub(crate) struct RangeTombstone {
 }
 
 impl Trees {
-    /// Whether a deletion outside a transaction uses a range tombstone. It must cover at least
-    /// `keys_min` keys (0 disables range tombstones) and must not request `prev_kv`, which needs
-    /// every key to be read.
+    /// Whether a deletion outside a transaction uses a range tombstone as soon as its entry begins. One
+    /// with `prev_kv` does not, because it must first read every key.
     pub(crate) fn uses_range_tombstone(
+        &self,
+        delete: &DeleteRangeRequest<'_>,
+        keys_min: u32,
+    ) -> Result<bool, PageError> {
+        Ok(!delete.prev_kv && self.suits_range_tombstone(delete, keys_min)?)
+    }
+
+    /// Whether a deletion that is its entry's last operation and only change uses one. It must cover at
+    /// least `keys_min` keys, and 0 disables range tombstones.
+    pub(crate) fn suits_range_tombstone(
         &self,
         delete: &DeleteRangeRequest<'_>,
         keys_min: u32,
@@ -44,12 +53,21 @@ impl Trees {
         // A cut can add a level to the tree, whereas deleting leaf by leaf merges pages.
         let is_full = self.range_tombstones.len() == RANGE_TOMBSTONES_MAX
             || CUT_HEIGHT_MAX <= self.keys.height.into();
-        if keys_min == 0 || is_full || delete.prev_kv || delete.range_end.is_empty() {
+        if keys_min == 0 || is_full || delete.range_end.is_empty() {
             return Ok(false);
         }
         let end = upper_bound(delete.key, delete.range_end);
         let keys = self.keys.weight_range(&self.store, delete.key, end.as_deref())?;
         Ok(u64::from(keys_min) <= keys)
+    }
+
+    /// Reads the pages that a range tombstone for `delete` needs.
+    pub(crate) fn preflight_range_tombstone(
+        &self,
+        delete: &DeleteRangeRequest<'_>,
+    ) -> Result<(), PageError> {
+        let end = upper_bound(delete.key, delete.range_end);
+        cut::preflight_cut(&self.keys, &self.store, delete.key, end.as_deref())
     }
 
     /// Deletes all keys in `[key, end)` as a revision of its own and returns how many were live. At

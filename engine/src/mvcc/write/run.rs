@@ -13,8 +13,8 @@ use std::collections::VecDeque;
 
 use api::{
     DeleteRangeRequest, DeleteRangeResponse, Event, EventList, EventListMark, EventType, KeyValue,
-    KvList, MemoryBudget, PutRequest, PutResponse, RangeRequest, RequestOp, ResponseOp,
-    ResponseSize,
+    KvList, MemoryBudget, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
+    ResponseOp, ResponseSize,
 };
 
 use super::check::{LookAheadPace, WriteError};
@@ -117,6 +117,8 @@ pub(crate) struct OpExecutor {
     next_key: Vec<u8>,
     deleted: i64,
     prev_kvs: KvList,
+    /// Whether a deletion with a range tombstone has read its `prev_kvs`.
+    has_prev_kvs: bool,
     /// Whether a range has taken more than one slice.
     is_long: bool,
     range: Option<RangeRead>,
@@ -161,17 +163,17 @@ impl OpExecutor {
         context.position(self.changes)
     }
 
-    /// One slice; true when all operations are done.
+    /// One slice; true when all operations are done. `keys_min` is that of range tombstones.
     pub(crate) fn step(
         &mut self,
         trees: &mut Trees,
         ops: &[&RequestOp<'_>],
-        context: WriteContext,
+        (context, keys_min): (WriteContext, u32),
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
     ) -> Result<bool, WriteError> {
         let was_over_budget = self.meter.is_over_budget();
-        let is_done = self.run_ops(trees, ops, context, feed, budget);
+        let is_done = self.run_ops(trees, ops, (context, keys_min), feed, budget);
         if self.meter.is_over_budget() && !was_over_budget {
             self.free_response(&trees.memory);
         }
@@ -215,7 +217,7 @@ impl OpExecutor {
         &mut self,
         trees: &mut Trees,
         ops: &[&RequestOp<'_>],
-        context: WriteContext,
+        (context, keys_min): (WriteContext, u32),
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
     ) -> Result<bool, WriteError> {
@@ -233,7 +235,13 @@ impl OpExecutor {
                     self.responses.push(ResponseOp::Put(response));
                 }
                 RequestOp::DeleteRange(delete) => {
-                    match self.delete_range(trees, delete, context, feed, budget)? {
+                    let is_alone = self.changes == 0 && self.slot + 1 == ops.len();
+                    let cuts = || trees.suits_range_tombstone(delete, keys_min);
+                    let step = match is_alone && trees.read_or_wait(cuts)? {
+                        true => self.read_and_cut(trees, delete, context, feed, budget)?,
+                        false => self.delete_range(trees, delete, context, feed, budget)?,
+                    };
+                    match step {
                         Step::Done(response) => {
                             self.responses.push(ResponseOp::DeleteRange(response));
                         }
@@ -247,13 +255,10 @@ impl OpExecutor {
                     self.slot += 1;
                     continue;
                 }
-                RequestOp::Range(range) => {
-                    if !self.range(trees, range, context, budget)? {
-                        // The range is long, so it will be deferred if possible.
-                        self.is_long = true;
-                        return Ok(false);
-                    }
-                }
+                RequestOp::Range(range) => match self.range(trees, range, context, budget)? {
+                    Step::Done(response) => self.responses.push(ResponseOp::Range(response)),
+                    Step::More => return Ok(false),
+                },
                 RequestOp::Txn(_) => panic!("nested transactions are flattened"),
             }
             self.slot += 1;
@@ -334,43 +339,54 @@ impl OpExecutor {
         }))
     }
 
-    /// Reads a range, which sees the entry's changes so far. Returns true when it is complete.
+    /// Reads the previous key-values of a deletion if they are wanted, and then uses a range tombstone.
+    fn read_and_cut(
+        &mut self,
+        trees: &mut Trees,
+        delete: &DeleteRangeRequest<'_>,
+        context: WriteContext,
+        feed: &mut EventFeed<'_>,
+        budget: &mut WorkBudget,
+    ) -> Result<Step<DeleteRangeResponse>, WriteError> {
+        if delete.prev_kv && !self.has_prev_kvs {
+            let DeleteRangeRequest { key, range_end, .. } = *delete;
+            let range = RangeRequest { key, range_end, ..RangeRequest::default() };
+            let Step::Done(read) = self.range(trees, &range, context, budget)? else {
+                return Ok(Step::More);
+            };
+            (self.prev_kvs, self.has_prev_kvs) = (read.kvs, true);
+        }
+        trees.check(|| trees.preflight_range_tombstone(delete))?;
+        Ok(Step::Done(self.delete_with_range_tombstone(trees, delete, context, feed, budget)?))
+    }
+
+    /// Reads one slice of a range, which sees the entry's changes so far.
     fn range(
         &mut self,
         trees: &Trees,
         range: &RangeRequest<'_>,
         context: WriteContext,
         budget: &mut WorkBudget,
-    ) -> Result<bool, WriteError> {
+    ) -> Result<Step<RangeResponse>, WriteError> {
         let current = self.revision(context);
         if !context.wants_response {
-            self.responses.push(ResponseOp::Range(Default::default()));
-            return Ok(true);
+            return Ok(Step::Done(RangeResponse::default()));
         }
         let begun = self.range.take();
         let mut read = begun.unwrap_or_else(|| self.begin_range(range, context));
-        let step = match trees.scan_or_wait(budget, |budget| read.step(trees, current, budget)) {
-            Ok(step) => step,
-            Err(error) => {
-                // The range is deferred if possible, so that later entries do not wait for its pages.
-                self.is_long = true;
-                self.meter.check(&trees.memory, read.gathered_size(), read.scratch_size_bytes());
-                self.range = Some(read);
-                return Err(error);
-            }
-        };
-        match step.expect("the revision was checked, and nothing compacts inside of an entry") {
-            Step::Done(response) => {
-                self.meter.add(&trees.memory, response.kvs.size());
-                self.responses.push(ResponseOp::Range(response));
-                Ok(true)
-            }
-            Step::More => {
-                self.meter.check(&trees.memory, read.gathered_size(), read.scratch_size_bytes());
-                self.range = Some(read);
-                Ok(false)
-            }
+        let step =
+            trees.scan_or_wait(budget, |budget| read.step(trees, current, budget)).map(|it| {
+                it.expect("the revision was checked, and nothing compacts inside of an entry")
+            });
+        if let Ok(Step::Done(response)) = &step {
+            self.meter.add(&trees.memory, response.kvs.size());
+        } else {
+            // A range that is long, or waits for pages, is deferred if possible. Later entries then go on.
+            self.is_long = true;
+            self.meter.check(&trees.memory, read.gathered_size(), read.scratch_size_bytes());
+            self.range = Some(read);
         }
+        step
     }
 
     /// Defers the current range until the entry has been applied.
@@ -402,7 +418,7 @@ impl OpExecutor {
         feed: &mut EventFeed<'_>,
         budget: &mut WorkBudget,
     ) -> Result<DeleteRangeResponse, PageError> {
-        assert!(self.changes == 0 && !delete.prev_kv);
+        assert!(self.changes == 0);
         let end = upper_bound(delete.key, delete.range_end);
         let revision = self.next_position(context).main;
         self.changes = trees.add_range_tombstone(revision, delete.key, end.as_deref())?;
@@ -411,7 +427,7 @@ impl OpExecutor {
         Ok(DeleteRangeResponse {
             revision,
             deleted: i64::from(self.changes),
-            prev_kvs: KvList::default(),
+            prev_kvs: std::mem::take(&mut self.prev_kvs),
         })
     }
 
