@@ -138,7 +138,7 @@ impl Command<'_> {
             Command::Extended(it) if it.claims().next().is_some() => ClusterVersion::V13,
             Command::Extended(_) | Command::Fence(_) => ClusterVersion::V12,
             Command::TrimLeases { .. } | Command::ResetFences => ClusterVersion::V13,
-            Command::SpaceAlarm { .. } => ClusterVersion::V15,
+            Command::SpaceAlarm { .. } | Command::LeaseAges { .. } => ClusterVersion::V15,
             Command::RequireRaise(_) | Command::RaiseRevision { .. } => ClusterVersion::V15,
         }
     }

@@ -409,13 +409,18 @@ pub enum Command<'a> {
     },
     /// Raises the cluster version. A version that is not higher changes nothing.
     ClusterUpgrade(ClusterVersion),
-    /// Advances the lease clock, by at most `LEASE_TICK_MS_MAX`. Since cluster version 2.
+    /// Advances the lease clock. Since cluster version 2, and by at most `LEASE_TICK_MS_MAX` before version 15.
     LeaseTick {
         elapsed_ms: u32,
     },
     /// Restarts the TTL of these leases; unknown ids are skipped. Since cluster version 2.
     LeaseRenew {
         ids: Vec<i64>,
+    },
+    /// Gives each of these leases the milliseconds since its last renewal, or `None` if the leader renews it in
+    /// memory from now on. Unknown IDs are skipped. Since cluster version 15.
+    LeaseAges {
+        ages_ms: Vec<(i64, Option<u64>)>,
     },
     /// Adds a keyspace to the catalog. Since cluster version 3.
     KeyspaceCreate {

@@ -121,9 +121,9 @@ pub fn is_checkpoint(entry: &[u8]) -> bool {
     COMMAND_HEADER_SIZE_BYTES <= entry.len() && entry[1] == KIND_CHECKPOINT
 }
 
-/// Whether an entry only maintains lease time: a tick or a renewal.
+/// Whether an entry only maintains lease time: a tick, renewals or ages.
 pub fn is_lease_time(entry: &[u8]) -> bool {
-    matches!(entry.get(1), Some(&(KIND_LEASE_TICK | KIND_LEASE_RENEW)))
+    matches!(entry.get(1), Some(&(KIND_LEASE_TICK | KIND_LEASE_RENEW | KIND_LEASE_AGES)))
 }
 
 /// Overwrites an entry's proposal ID. The session that receives a request encodes the entry, and

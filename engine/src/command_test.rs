@@ -161,6 +161,7 @@ fn samples() -> Vec<Command<'static>> {
         Command::Fence(FenceRequest::Raise { fence, point: 5 }),
         Command::Fence(FenceRequest::Remove { prefix: b"" }),
         Command::TrimLeases { ids: vec![8, -1] },
+        Command::LeaseAges { ages_ms: vec![(8, None), (-1, Some(0)), (9, Some(1 << 40))] },
         Command::ResetFences,
         Command::SpaceAlarm { action: AlarmAction::Deactivate, member_id: 77 },
         Command::RequireRaise(api::revision::Raise::by(1 << 40).unwrap()),

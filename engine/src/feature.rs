@@ -44,6 +44,8 @@ pub(crate) enum Feature {
     ProtectedFromStart,
     /// A sweep that is tightened continues where it is, and a log entry can suspend allocation in runs.
     SparedSpace,
+    /// A tick of the lease clock may have any length.
+    LongLeaseTicks,
 }
 
 impl Feature {
@@ -63,6 +65,7 @@ impl Feature {
             Feature::UnusedLeasesEnd => ClusterVersion::V13,
             Feature::PageRuns | Feature::LazySweeps => ClusterVersion::V14,
             Feature::SparedSpace => ClusterVersion::V15,
+            Feature::LongLeaseTicks => ClusterVersion::V15,
             Feature::RequiredRaise | Feature::ProtectedFromStart => ClusterVersion::V15,
         }
     }

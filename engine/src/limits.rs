@@ -72,14 +72,15 @@ pub const STALE_ATTACHMENTS_SKIPPED_MAX: usize = 1_000;
 /// Largest TTL of a lease, as in etcd.
 pub const LEASE_TTL_S_MAX: i64 = 9_000_000_000;
 
-/// The most that one `LeaseTick` advances the lease clock. Part of the log's meaning.
+/// The most that the lease clock counts of the time before a lease's record was written, and the most that one
+/// `LeaseTick` advances it before cluster version 15. Part of the log's meaning.
 pub const LEASE_TICK_MS_MAX: u32 = 1_500;
 
 /// An unused lease that a put with a TTL has displaced ends once this many more were displaced. Part of the
 /// log's meaning.
 pub const DISPLACED_LEASES_MAX: u16 = 1_024;
 
-/// Leases in one `LeaseRenew` or `TrimLeases`. Part of the log's meaning: a longer entry is malformed.
+/// Leases in one `LeaseRenew`, `LeaseAges` or `TrimLeases`. Part of the log's meaning: a longer entry is malformed.
 pub const LEASE_RENEWALS_MAX: usize = 1_024;
 
 /// Approximate number of history pages that one compaction step reads or frees. Part of the log's

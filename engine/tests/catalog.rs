@@ -92,7 +92,7 @@ fn an_upgrade_from_version_1_enables_keyspaces_and_all_of_version_2() {
     replica.apply(&Command::Checkpoint);
     let restarted = replica.restarted(100);
     assert_eq!(records(&restarted), [expected]);
-    assert_eq!(restarted.engine.lease_ages().unwrap()[0].1, 700);
+    assert_eq!(restarted.engine.lease_ages().unwrap()[0].1, Some(700));
 }
 
 #[test]

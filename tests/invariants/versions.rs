@@ -227,6 +227,39 @@ fn a_higher_version_needs_a_request_and_every_member() {
 }
 
 #[test]
+fn every_renewal_is_logged_and_the_clock_ticks_each_second_until_version_15() {
+    let mut member = start(initial_config(0, 3), Storage::default());
+    let last_release = Hello { cluster_version_max: 14, ..hello_of(3) };
+    let (mut peer, old) =
+        (Scripted::join(&mut member, 2), Scripted::dial(&mut member, &last_release));
+    peer.elect(&mut member);
+    let mut client = SimClient::connect(&mut member);
+    let mut entries_of = |member: &mut SimMember, peer: &mut Scripted, request: &Request<'_>| {
+        let (before, id) = (member.raft_status().last.index.0, client.send(request));
+        client.exchange(member);
+        peer.follow(member);
+        client.fetch(member);
+        client.outcome(id).expect("a response came").unwrap();
+        member.raft_status().last.index.0 - before
+    };
+    let renew = Request::LeaseKeepAlive { id: 7 };
+    entries_of(&mut member, &mut peer, &Request::LeaseGrant { id: 7, ttl_s: 3_600 });
+    assert_eq!([(); 3].map(|()| entries_of(&mut member, &mut peer, &renew)), [1, 1, 1]);
+    let before = member.raft_status().last.index.0;
+    for _ in 0..220 {
+        member.advance(50_000);
+        peer.follow(&mut member);
+    }
+    assert!(before + 10 <= member.raft_status().last.index.0);
+    assert_serves_at_version_14(&member);
+
+    member.disconnect(old.connection);
+    Scripted::dial(&mut member, &Hello { incarnation: 2, ..hello_of(3) });
+    assert_eq!(upgrade(&mut member, &mut peer), Ok(15));
+    assert_eq!([(); 3].map(|()| entries_of(&mut member, &mut peer, &renew)), [1, 0, 0]);
+}
+
+#[test]
 fn an_upgrade_is_one_entry_so_that_no_part_of_it_can_be_lost() {
     let mut follower = Follower::at(ClusterVersion::V14, 3);
     Scripted::join(&mut follower.member, 3);

@@ -145,6 +145,7 @@ fn take_fields<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, Mal
         }
         KIND_LEASE_TICK => Command::LeaseTick { elapsed_ms: reader.u32()? },
         KIND_LEASE_RENEW => Command::LeaseRenew { ids: take_lease_ids(reader)? },
+        KIND_LEASE_AGES => Command::LeaseAges { ages_ms: take_lease_ages(reader)? },
         KIND_TRIM_LEASES => Command::TrimLeases { ids: take_lease_ids(reader)? },
         KIND_RESET_FENCES => Command::ResetFences,
         KIND_REQUIRE_RAISE => {
@@ -293,11 +294,21 @@ fn take_txn<'a>(reader: &mut Reader<'a>, depth: usize) -> Result<TxnRequest<'a>,
 }
 
 fn take_lease_ids(reader: &mut Reader<'_>) -> Result<Vec<i64>, Malformed> {
-    let count = reader.count(size_of::<i64>())?;
+    (0..take_lease_count(reader, size_of::<i64>())?).map(|_| reader.i64()).collect()
+}
+
+fn take_lease_ages(reader: &mut Reader<'_>) -> Result<Vec<(i64, Option<u64>)>, Malformed> {
+    (0..take_lease_count(reader, size_of::<(i64, u64)>())?)
+        .map(|_| Ok((reader.i64()?, Some(reader.u64()?).filter(|age_ms| *age_ms != AGE_HELD))))
+        .collect()
+}
+
+fn take_lease_count(reader: &mut Reader<'_>, item_size_bytes: usize) -> Result<usize, Malformed> {
+    let count = reader.count(item_size_bytes)?;
     if LEASE_RENEWALS_MAX < count {
         return Err(Malformed::Field("number of leases"));
     }
-    (0..count).map(|_| reader.i64()).collect()
+    Ok(count)
 }
 
 #[inline(never)]

@@ -103,6 +103,7 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
         Command::ResetFences => {}
         Command::RequireRaise(raise) => out.extend_from_slice(&raise.amount().to_le_bytes()),
         Command::RaiseRevision { revision } => out.extend_from_slice(&revision.to_le_bytes()),
+        Command::LeaseAges { ages_ms } => put_lease_ages(ages_ms, out),
         Command::LeaseRenew { ids } | Command::TrimLeases { ids } => {
             put_size(ids.len(), out);
             put_i64s(ids, out);
@@ -150,6 +151,13 @@ fn put_fields(command: &Command<'_>, out: &mut Vec<u8>) {
             out.push(kind_of(command));
             put_fields(command, out);
         }
+    }
+}
+
+fn put_lease_ages(ages_ms: &[(i64, Option<u64>)], out: &mut Vec<u8>) {
+    put_size(ages_ms.len(), out);
+    for (id, age_ms) in ages_ms {
+        put_i64s(&[*id, age_ms.unwrap_or(AGE_HELD).cast_signed()], out);
     }
 }
 
@@ -238,6 +246,7 @@ fn kind_of(command: &Command<'_>) -> u8 {
         Command::ClusterUpgrade(_) => KIND_CLUSTER_UPGRADE,
         Command::LeaseTick { .. } => KIND_LEASE_TICK,
         Command::LeaseRenew { .. } => KIND_LEASE_RENEW,
+        Command::LeaseAges { .. } => KIND_LEASE_AGES,
         Command::KeyspaceCreate { .. } => KIND_KEYSPACE_CREATE,
         Command::KeyspaceUpdate { .. } => KIND_KEYSPACE_UPDATE,
         Command::KeyspaceDrop { .. } => KIND_KEYSPACE_DROP,

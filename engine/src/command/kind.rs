@@ -83,7 +83,11 @@ pub(super) const KIND_RAISE_REVISION: u8 = 45;
 pub(super) const KIND_PROTECTION: u8 = 46;
 /// A keyspace configure that sets or removes the mark of an open keyspace.
 pub(super) const KIND_KEYSPACE_CONFIGURE_OPEN: u8 = 47;
+pub(super) const KIND_LEASE_AGES: u8 = 48;
 pub(super) const KIND_SPACE_ALARM: u8 = 49;
+
+/// Stands for the age of a held lease.
+pub(super) const AGE_HELD: u64 = u64::MAX;
 
 pub(super) const OP_RANGE: u8 = 1;
 pub(super) const OP_PUT: u8 = 2;

@@ -66,6 +66,7 @@ pub(crate) fn properties<'c>(command: &'c Command<'c>) -> Properties<'c> {
         Command::TrimLeases { .. } => (Unchecked, Corrupt, true),
         Command::LeaseTick { .. }
         | Command::LeaseRenew { .. }
+        | Command::LeaseAges { .. }
         | Command::RootReset(_)
         | Command::RequireRaise(_) => (Unchecked, Neither, true),
         Command::Auth(AuthChange::Authenticate { .. } | AuthChange::Logout { .. }) => {

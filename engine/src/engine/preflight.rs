@@ -15,13 +15,12 @@ use super::apply::split_caller;
 use super::{Engine, root};
 use crate::mvcc::budget::WorkBudget;
 use crate::mvcc::compaction;
-use crate::mvcc::read::range::upper_bound;
 use crate::mvcc::version::Position;
 use crate::mvcc::write::look_ahead::LookAhead;
 use crate::mvcc::write::needs::{self, Outputs};
 use crate::mvcc::write::preflight::{Preflight, PreflightContext};
 use crate::page::map::PageError;
-use crate::tree::{Misses, cut};
+use crate::tree::Misses;
 use crate::{catalog, command, lease};
 use crate::{members, system};
 
@@ -67,7 +66,11 @@ impl Engine {
             self.check_command(command, Outputs { previous: false, event: false })?;
         }
         let range_tombstone_keys_min = self.range_tombstone_keys_min();
-        let context = PreflightContext { revision: self.revision, range_tombstone_keys_min };
+        let context = PreflightContext {
+            revision: self.revision,
+            range_tombstone_keys_min,
+            wider_keys_min: self.wider_keys_min(),
+        };
         preflight.step(&self.trees, command, context, budget)
     }
 
@@ -143,8 +146,7 @@ impl Engine {
             }
             Command::DeleteRange(delete) => {
                 if trees.uses_range_tombstone(delete, self.range_tombstone_keys_min())? {
-                    let end = upper_bound(delete.key, delete.range_end);
-                    cut::preflight_cut(&trees.keys, &trees.store, delete.key, end.as_deref())?;
+                    trees.preflight_range_tombstone(delete)?;
                 }
             }
             Command::Extended(extended) => {
@@ -155,6 +157,11 @@ impl Engine {
             Command::LeaseRevoke { id, .. } => self.lease(*id).map(drop)?,
             Command::LeaseRenew { ids } => {
                 for id in ids.iter() {
+                    misses.note(needs::lease_record(trees, *id));
+                }
+            }
+            Command::LeaseAges { ages_ms } => {
+                for (id, _) in ages_ms {
                     misses.note(needs::lease_record(trees, *id));
                 }
             }

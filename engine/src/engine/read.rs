@@ -289,8 +289,8 @@ impl Engine {
     }
 
     /// All leases by id, each with a lower bound of the milliseconds since its last renewal. The bound is
-    /// 0 in cluster version 1, which does not replicate renewals.
-    pub fn lease_ages(&self) -> Result<Vec<(Lease, u64)>, PageError> {
+    /// 0 in cluster version 1, which does not replicate renewals. A held lease has no age.
+    pub fn lease_ages(&self) -> Result<Vec<(Lease, Option<u64>)>, PageError> {
         lease::ages(&self.trees.store, &self.trees.system, self.lease_clock_ms)
     }
 
@@ -300,7 +300,7 @@ impl Engine {
         &self,
         scan: &mut LeaseScan,
         count_max: usize,
-        sink: &mut dyn FnMut(Lease, u64),
+        sink: &mut dyn FnMut(Lease, Option<u64>),
     ) -> Result<bool, PageError> {
         scan.step(&self.trees.store, &self.trees.system, self.lease_clock_ms, count_max, sink)
     }

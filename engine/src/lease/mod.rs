@@ -6,7 +6,8 @@
 //! In clusters of version 2 or later, a lease's record also holds the time of its last renewal.
 //! That time is measured on the *lease clock*, which only `LeaseTick` log entries advance. The
 //! clock never runs faster than real time and stops while there is no leader, so it never
-//! overstates a lease's age.
+//! overstates a lease's age. From version 15 on, a record may instead say that its lease is *held*: the leader
+//! renews it in memory, so its age is unknown.
 //!
 //! Invariants:
 //! - Every live key with a lease is attached to that lease.
@@ -52,6 +53,8 @@ const ATTACHED_PREFIX: u8 = b'K';
 const LEASE_KEY_SIZE_BYTES: usize = 9;
 /// Is set in the time of a lease that a put has made, until it is renewed.
 const OF_PUT: u64 = 1 << 63;
+/// Is set in the time of a held lease.
+const HELD: u64 = 1 << 62;
 
 const _: () = assert!(LEASE_KEY_SIZE_BYTES + PUT_KEY_SIZE_BYTES_MAX <= KEY_SIZE_BYTES_MAX);
 
@@ -88,7 +91,7 @@ fn decode_lease(key: &[u8], value: &[u8]) -> Lease {
 
 /// When the lease was last renewed. A record of cluster version 1 is older than the lease clock.
 fn decode_renewed_ms(value: &[u8]) -> u64 {
-    decode_time(value) & !OF_PUT
+    decode_time(value) & !(OF_PUT | HELD)
 }
 
 fn is_of_put(value: &[u8]) -> bool {
@@ -106,11 +109,22 @@ pub(crate) fn store_lease(
     lease: Lease,
     clock_ms: Option<u64>,
 ) -> Result<bool, PageError> {
+    write_record(store, system, lease, clock_ms.map(with_allowance))
+}
+
+/// The time of an event when the lease clock shows `clock_ms`. The next tick also counts time from before it.
+fn with_allowance(clock_ms: u64) -> u64 {
+    clock_ms + u64::from(LEASE_TICK_MS_MAX)
+}
+
+fn write_record(
+    store: &mut Store,
+    system: &mut Tree,
+    lease: Lease,
+    time: Option<u64>,
+) -> Result<bool, PageError> {
     let mut value = lease.ttl_s.to_le_bytes().to_vec();
-    if let Some(clock_ms) = clock_ms {
-        // The next tick also counts time that passed before this entry.
-        value.extend_from_slice(&(clock_ms + u64::from(LEASE_TICK_MS_MAX)).to_le_bytes());
-    }
+    value.extend(time.into_iter().flat_map(u64::to_le_bytes));
     system.insert(store, &lease_key(LEASE_PREFIX, lease.id), &value, EntryFlags::default())
 }
 
@@ -136,17 +150,26 @@ pub(crate) fn grant_for_put(
     grant(store, system, lease, Some(clock_ms | OF_PUT))
 }
 
-/// Restarts the TTL of a lease, if it exists.
-pub(crate) fn renew(
+/// Gives a lease this age, or makes it held, if it exists. The time in its record never goes back: the age may
+/// be that of an earlier lease with the same ID.
+pub(crate) fn set_age(
     store: &mut Store,
     system: &mut Tree,
     id: i64,
+    age_ms: Option<u64>,
     clock_ms: u64,
 ) -> Result<(), PageError> {
-    if let Some(lease) = lookup(store, system, id)? {
-        store_lease(store, system, lease, Some(clock_ms))?;
+    if id == 0 {
+        return Ok(());
     }
-    Ok(())
+    let key = record_key(id);
+    let Some(value) = system.get(store, &key)? else { return Ok(()) };
+    let (lease, now_ms) = (decode_lease(&key, value), with_allowance(clock_ms));
+    let time = match age_ms {
+        Some(age_ms) => now_ms.saturating_sub(age_ms).max(decode_renewed_ms(value)),
+        None => now_ms | HELD,
+    };
+    write_record(store, system, lease, Some(time)).map(drop)
 }
 
 /// Removes a lease that has no keys any more.
@@ -171,12 +194,13 @@ pub(crate) fn all(store: &Store, system: &Tree) -> Result<Vec<Lease>, PageError>
     Ok(ages(store, system, 0)?.into_iter().map(|(lease, _)| lease).collect())
 }
 
-/// All leases, each with the milliseconds since its last renewal on a lease clock that shows `clock_ms`.
+/// All leases, each with the milliseconds since its last renewal on a lease clock that shows `clock_ms`,
+/// unless it is held.
 pub(crate) fn ages(
     store: &Store,
     system: &Tree,
     clock_ms: u64,
-) -> Result<Vec<(Lease, u64)>, PageError> {
+) -> Result<Vec<(Lease, Option<u64>)>, PageError> {
     let mut leases = Vec::new();
     let mut sink = |lease, age_ms| leases.push((lease, age_ms));
     LeaseScan::default().step(store, system, clock_ms, usize::MAX, &mut sink)?;
@@ -207,7 +231,7 @@ impl LeaseScan {
         system: &Tree,
         clock_ms: u64,
         count_max: usize,
-        sink: &mut dyn FnMut(Lease, u64),
+        sink: &mut dyn FnMut(Lease, Option<u64>),
     ) -> Result<bool, PageError> {
         let result = self.read(store, system, clock_ms, count_max, sink);
         let pager = store.pager();
@@ -227,7 +251,7 @@ impl LeaseScan {
         system: &Tree,
         clock_ms: u64,
         count_max: usize,
-        sink: &mut dyn FnMut(Lease, u64),
+        sink: &mut dyn FnMut(Lease, Option<u64>),
     ) -> Result<bool, PageError> {
         let mut cursor = system.cursor(store);
         let mut on_entry = cursor.seek_at_or_after(&self.from)?;
@@ -241,7 +265,8 @@ impl LeaseScan {
                 return Ok(true);
             }
             let age_ms = clock_ms.saturating_sub(decode_renewed_ms(cursor.value()));
-            sink(decode_lease(key, cursor.value()), age_ms);
+            let is_held = decode_time(cursor.value()) & HELD != 0;
+            sink(decode_lease(key, cursor.value()), (!is_held).then_some(age_ms));
             key.clone_into(&mut self.from);
             self.from.push(0);
             on_entry = cursor.next()?;

@@ -164,6 +164,7 @@ impl Losses {
             | Command::ClusterUpgrade(_)
             | Command::LeaseTick { .. }
             | Command::LeaseRenew { .. }
+            | Command::LeaseAges { .. }
             | Command::KeyspaceCreate { .. }
             | Command::KeyspaceUpdate { .. }
             | Command::KeyspaceConfigure(_)

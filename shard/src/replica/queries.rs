@@ -17,12 +17,12 @@ impl Replica {
         let lazy_us = if is_alone { cx.config.raft.heartbeat_interval_us } else { 0 };
         let mut wake_us = self.consensus.next_timer_us + lazy_us;
         if let Some(hosting) = &self.hosting {
-            let has_deadlines = (cx.is_leader() && !self.leases.clock.is_empty())
-                || cx.lag.is_catching_up()
+            let has_deadlines = cx.lag.is_catching_up()
                 || !self.membership.moves.is_empty()
                 || !self.reads.has_nothing_to_execute();
-            wake_us =
-                wake_us.max(hosting.rest_until_us(cx.step.now_us(), has_deadlines).unwrap_or(0));
+            let leases_us = self.leases.next_due_us(cx, &self.writes.proposals);
+            let rest_us = hosting.rest_until_us(cx.step.now_us(), has_deadlines, leases_us);
+            wake_us = wake_us.max(rest_us.unwrap_or(0));
         }
         let mut or_at = |at_us: Option<u64>| wake_us = wake_us.min(at_us.unwrap_or(u64::MAX));
         or_at(self.writes.proposals.next_forwarding_us(cx.step.now_us()));

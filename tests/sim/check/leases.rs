@@ -1,14 +1,15 @@
 //! Checks that lease operations are linearizable and that no lease expires early.
 //!
 //! A granted lease must exist until it is revoked or its TTL has elapsed. Simulated clocks run at
-//! different rates, so the TTL is measured on the fastest clock that a leader may have.
+//! different rates, so the TTL is measured on the fastest clock that a leader may have. A reported
+//! remaining TTL must not be too short either, which finds an early deadline before it is reached.
 //!
 //! Each lease gets its own linearizability search, which looks for a valid order of the calls on
 //! that lease. The search tracks whether the lease exists, its TTL, when it was last renewed, and
 //! the current time.
 //!
 //! This module does not check that leases eventually expire. `sim::run` does, because it knows when
-//! renewals stopped.
+//! renewals stopped. `tests/invariants/lease_bounds.rs` checks what leader changes add to long leases.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +35,10 @@ enum LeaseOp {
     Renewed,
     /// The lease was observed to exist, and was not renewed.
     Seen,
+    /// The lease was observed to exist, with at most this many seconds left.
+    Running {
+        left_s: u64,
+    },
     /// The lease was observed not to exist.
     Missing,
     /// The TTL was observed to have elapsed. The lease may still exist, awaiting revocation.
@@ -97,6 +102,12 @@ fn step(state: &State, timed: &Timed<LeaseOp>, rate_permille_max: u64) -> Option
         LeaseOp::Renewed if state.exists => after.renewed_us = after.now_us,
         LeaseOp::MaybeRenewed => after.renewed_us = after.now_us,
         LeaseOp::Seen | LeaseOp::GrantRefused if state.exists => {}
+        LeaseOp::Running { left_s } if state.exists => {
+            let passed_us = state.ttl_us.saturating_sub(left_s.saturating_mul(1_000_000));
+            let earliest_us =
+                state.renewed_us.saturating_add(passed_us / rate_permille_max * 1_000);
+            after.now_us = after.now_us.max(earliest_us);
+        }
         LeaseOp::Revoked if state.exists => after.exists = false,
         LeaseOp::Missing => {
             if state.exists {
@@ -141,7 +152,9 @@ fn lease_ops(call: &Call) -> Vec<(i64, LeaseOp)> {
         (Request::LeaseKeepAlive { id }, Outcome::Unknown) => vec![(*id, LeaseOp::MaybeRenewed)],
         (Request::LeaseTimeToLive { .. }, Outcome::Done { response, .. }) => match response {
             Response::LeaseTimeToLive { id, ttl_s: -1, .. } => vec![(*id, LeaseOp::Missing)],
-            Response::LeaseTimeToLive { id, .. } => vec![(*id, LeaseOp::Seen)],
+            Response::LeaseTimeToLive { id, ttl_s, .. } => {
+                vec![(*id, LeaseOp::Running { left_s: ttl_s.unsigned_abs() + 1 })]
+            }
             _ => Vec::new(),
         },
         (Request::Put(put), Outcome::Done { .. }) if put.lease != 0 => {
@@ -253,6 +266,17 @@ mod tests {
         let exists = Outcome::Refused(Failure::from(LEASE_EXISTS));
         let refused = call(Request::LeaseGrant { id: 7, ttl_s: 10 }, (2, 3), exists);
         check_calls(vec![refused]).expect_err("the id was free");
+    }
+
+    #[test]
+    fn the_remaining_ttl_must_reach_the_deadline() {
+        let left = |ttl_s| {
+            let response = Response::LeaseTimeToLive { id: 7, ttl_s, granted_ttl_s: 10 };
+            call(Request::LeaseTimeToLive { id: 7 }, (7, 8), done(response))
+        };
+        check_calls(vec![grant((0, 1)), renew((5, 6), 10), left(6)]).expect("it is rounded down");
+        check_calls(vec![grant((0, 1)), renew((5, 6), 10), left(5)])
+            .expect_err("it would end early");
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub struct Workload {
     drawn: u64,
     /// The leases that the client has requested and still uses.
     leases: Vec<i64>,
+    /// The last leases that it has stopped renewing.
+    abandoned: Vec<i64>,
     /// The jobs that it has claimed: each one's key, its mark's, and the revision of the claim.
     jobs: Vec<(Vec<u8>, Vec<u8>, i64)>,
 }
@@ -40,6 +42,8 @@ pub struct Seen {
 
 /// The maximum number of leases that a client uses at a time.
 const LEASES_MAX: usize = 4;
+/// The number of abandoned leases that it still asks about, and rarely renews.
+const ABANDONED_MAX: usize = 8;
 /// The share of the requests to a full store that try to empty it.
 const EMPTYING_PERMILLE: u64 = 100;
 
@@ -55,6 +59,7 @@ impl Workload {
             key_prefix: String::new(),
             drawn: 0,
             leases,
+            abandoned: Vec::new(),
             jobs: Vec::new(),
         }
     }
@@ -239,6 +244,8 @@ impl Workload {
         }
         let slot = random.slot(self.leases.len());
         let id = self.leases[slot];
+        let abandoned =
+            self.abandoned.get(self.drawn as usize % ABANDONED_MAX).copied().unwrap_or(id);
         match random.between(0, 10) {
             0 => {
                 self.leases.swap_remove(slot);
@@ -246,11 +253,13 @@ impl Workload {
             }
             1 => {
                 // Stop renewing the lease, so that it has to expire.
-                self.leases.swap_remove(slot);
+                self.abandoned.insert(0, self.leases.swap_remove(slot));
+                self.abandoned.truncate(ABANDONED_MAX);
                 Request::LeaseTimeToLive { id }
             }
             2 => Request::LeaseGrant { id, ttl_s: 3 },
-            3 => Request::LeaseTimeToLive { id },
+            3 | 4 => Request::LeaseTimeToLive { id: abandoned },
+            5 if self.drawn.is_multiple_of(3) => Request::LeaseKeepAlive { id: abandoned },
             _ => Request::LeaseKeepAlive { id },
         }
     }

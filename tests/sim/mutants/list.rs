@@ -17,6 +17,7 @@ mod erasure;
 mod grpc;
 mod interleavings;
 mod keyspaces;
+mod leases;
 mod loss;
 mod members;
 mod outage;
@@ -122,6 +123,7 @@ pub fn all() -> Vec<&'static Mutant> {
         coordination::MUTANTS,
         restores::MUTANTS,
         cuts::MUTANTS,
+        leases::MUTANTS,
     ];
     let of_processes = processes::TRIALS.iter().map(|trial| &trial.mutant);
     of_processes.chain(lists.into_iter().flatten()).collect()

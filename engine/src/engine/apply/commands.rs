@@ -150,11 +150,13 @@ impl Engine {
                 self.upgrade(*version);
                 self.done()
             }
-            Command::LeaseTick { elapsed_ms } => {
-                self.lease_clock_ms += u64::from(LEASE_TICK_MS_MAX.min(*elapsed_ms));
-                self.done()
+            Command::LeaseTick { elapsed_ms } => self.apply_lease_tick(*elapsed_ms),
+            Command::LeaseRenew { ids } => {
+                self.apply_lease_ages(ids.iter().map(|id| (*id, Some(0))), budget)?
             }
-            Command::LeaseRenew { ids } => self.apply_lease_renew(ids, budget)?,
+            Command::LeaseAges { ages_ms } => {
+                self.apply_lease_ages(ages_ms.iter().copied(), budget)?
+            }
             Command::TrimLeases { ids } => self.trim_leases(ids, outcome, budget)?,
             Command::ResetFences => self.reset_fences().map(|()| self.done())?,
             Command::RequireRaise(raise) => {
@@ -323,15 +325,23 @@ impl Engine {
         Ok(Response::LeaseGrant { revision: self.revision, id: lease.id, ttl_s: lease.ttl_s })
     }
 
+    fn apply_lease_tick(&mut self, elapsed_ms: u32) -> Response {
+        self.lease_clock_ms += u64::from(match self.cluster_version.has(Feature::LongLeaseTicks) {
+            true => elapsed_ms,
+            false => elapsed_ms.min(LEASE_TICK_MS_MAX),
+        });
+        self.done()
+    }
+
     #[inline(never)]
-    fn apply_lease_renew(
+    fn apply_lease_ages(
         &mut self,
-        ids: &[i64],
+        ages_ms: impl Iterator<Item = (i64, Option<u64>)>,
         budget: &mut WorkBudget,
     ) -> Result<Response, PageError> {
         let Trees { store, system, .. } = &mut self.trees;
-        for id in ids {
-            lease::renew(store, system, *id, self.lease_clock_ms)?;
+        for (id, age_ms) in ages_ms {
+            lease::set_age(store, system, id, age_ms, self.lease_clock_ms)?;
             budget.spend(LEASE_CHANGE_UNITS);
         }
         Ok(self.done())

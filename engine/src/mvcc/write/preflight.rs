@@ -13,7 +13,10 @@
 //!
 //! Source: `docs/design/repair.md`.
 
-use api::{Command, Computation, ExtendedTxn, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use api::{
+    Command, Computation, DeleteRangeRequest, ExtendedTxn, PutRequest, RangeRequest, RequestOp,
+    TxnRequest,
+};
 
 use super::claim::{ClaimSearch, changed_ranges};
 use super::computed::with_likely_puts;
@@ -26,7 +29,6 @@ use crate::mvcc::trees::Trees;
 use crate::mvcc::version::Version;
 use crate::page::limits::LONG_KEY_PREFIX_BYTES;
 use crate::page::map::PageError;
-use crate::tree::cut;
 
 /// The progress of one command's preflight.
 #[derive(Clone, Debug, Default)]
@@ -47,6 +49,8 @@ pub(crate) struct PreflightContext {
     pub(crate) revision: i64,
     /// Deletions of at least this many keys use a range tombstone.
     pub(crate) range_tombstone_keys_min: u32,
+    /// The same for those in transactions, and those with `prev_kv`.
+    pub(crate) wider_keys_min: u32,
 }
 
 impl Preflight {
@@ -58,21 +62,19 @@ impl Preflight {
         context: PreflightContext,
         budget: &mut WorkBudget,
     ) -> Result<bool, PageError> {
-        let PreflightContext { revision, range_tombstone_keys_min } = context;
-        let mut walk = Walk { trees, progress: self, revision, budget, part: 0 };
+        let PreflightContext { revision, range_tombstone_keys_min: keys_min, wider_keys_min } =
+            context;
+        let mut walk = Walk { trees, progress: self, revision, wider_keys_min, budget, part: 0 };
         match command {
             Command::Put(put) => walk.change(put.key, Some(put)),
-            Command::DeleteRange(delete) => {
-                if trees.uses_range_tombstone(delete, range_tombstone_keys_min)? {
-                    let end = upper_bound(delete.key, delete.range_end);
-                    cut::preflight_cut(&trees.keys, &trees.store, delete.key, end.as_deref())?;
-                    return Ok(true);
-                }
-                walk.deletion(delete.key, delete.range_end)
+            Command::DeleteRange(delete) if trees.uses_range_tombstone(delete, keys_min)? => {
+                trees.preflight_range_tombstone(delete).map(|()| true)
             }
-            Command::Txn(txn) => walk.txn(txn),
+            Command::DeleteRange(delete) => walk.delete(delete, true),
+            Command::Txn(txn) => walk.txn(txn, true),
             Command::Extended(extended) => {
-                Ok(with_likely_puts(extended, revision, |txn| walk.txn(txn))?
+                let has_no_puts = extended.all_computed().next().is_none();
+                Ok(with_likely_puts(extended, revision, |txn| walk.txn(txn, has_no_puts))?
                     && walk.displacements(extended).and_then(|()| walk.claims(extended))?)
             }
             Command::LeaseRevoke { id, .. } => walk.lease(*id),
@@ -98,6 +100,7 @@ impl Preflight {
             | Command::ClusterUpgrade(_)
             | Command::LeaseTick { .. }
             | Command::LeaseRenew { .. }
+            | Command::LeaseAges { .. }
             | Command::KeyspaceCreate { .. }
             | Command::KeyspaceUpdate { .. }
             | Command::KeyspaceConfigure(_)
@@ -132,6 +135,8 @@ struct Walk<'w> {
     trees: &'w Trees,
     progress: &'w mut Preflight,
     revision: i64,
+    /// See [`PreflightContext`].
+    wider_keys_min: u32,
     budget: &'w mut WorkBudget,
     /// Number of the next part.
     part: usize,
@@ -151,24 +156,48 @@ impl<'w> Walk<'w> {
         true
     }
 
-    fn txn(&mut self, txn: &TxnRequest<'_>) -> Result<bool, PageError> {
+    /// If it `is_alone`, no operation of the entry follows it, and only ranges come before it.
+    fn txn(&mut self, txn: &TxnRequest<'_>, is_alone: bool) -> Result<bool, PageError> {
         for compare in &txn.compare {
             if !self.deletion(compare.key, compare.range_end)? {
                 return Ok(false);
             }
         }
-        for op in txn.success.iter().chain(&txn.failure) {
-            let is_done = match op {
-                RequestOp::Put(put) => self.change(put.key, Some(put))?,
-                RequestOp::DeleteRange(delete) => self.deletion(delete.key, delete.range_end)?,
-                RequestOp::Range(range) => self.range(range)?,
-                RequestOp::Txn(nested) => self.txn(nested)?,
-            };
-            if !is_done {
-                return Ok(false);
+        for ops in [&txn.success, &txn.failure] {
+            let ranges = ops.iter().take_while(|op| matches!(op, RequestOp::Range(_))).count();
+            let is_alone = is_alone && ranges + 1 == ops.len();
+            for op in ops {
+                let is_done = match op {
+                    RequestOp::Put(put) => self.change(put.key, Some(put))?,
+                    RequestOp::DeleteRange(delete) => self.delete(delete, is_alone)?,
+                    RequestOp::Range(range) => self.range(range)?,
+                    RequestOp::Txn(nested) => self.txn(nested, is_alone)?,
+                };
+                if !is_done {
+                    return Ok(false);
+                }
             }
         }
         Ok(true)
+    }
+
+    /// A deletion that is not alone may still get a range tombstone, if the others change nothing.
+    fn delete(
+        &mut self,
+        delete: &DeleteRangeRequest<'_>,
+        is_alone: bool,
+    ) -> Result<bool, PageError> {
+        if self.begin_part() {
+            let may_cut = self.trees.suits_range_tombstone(delete, self.wider_keys_min)?;
+            if may_cut {
+                self.trees.preflight_range_tombstone(delete)?;
+            }
+            self.end_part();
+            if may_cut && is_alone && !delete.prev_kv {
+                return Ok(self.begin_part() && self.end_part());
+            }
+        }
+        self.deletion(delete.key, delete.range_end)
     }
 
     /// Reads what recording the leases that its puts with a TTL displace would read.

@@ -66,6 +66,7 @@ pub fn write_command(out: &mut Vec<u8>, command: &Command<'_>) -> bool {
         | Command::ClusterUpgrade(_)
         | Command::LeaseTick { .. }
         | Command::LeaseRenew { .. }
+        | Command::LeaseAges { .. }
         | Command::KeyspaceCreate { .. }
         | Command::KeyspaceUpdate { .. }
         | Command::KeyspaceConfigure(_)

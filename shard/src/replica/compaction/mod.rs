@@ -303,7 +303,8 @@ impl Compaction {
         self.lone_removal_us = cx.step.now_us() + REMOVAL_INTERVAL_US;
         let last_index = cx.raft.last_index();
         proposals.propose_task(cx, &step);
-        if last_index < cx.raft.last_index() {
+        // A tick of the lease clock may be appended ahead of a step that is refused.
+        if proposals.is_task_pending() && last_index < cx.raft.last_index() {
             self.pace.on_proposed();
             self.pipeline.begin(cx, mark);
         }

@@ -18,7 +18,7 @@ use crate::peers::{GroupPeers, PeerEvent};
 
 /// The longest time between two steps of an idle replica.
 const REST_US_MAX: u64 = 5_000_000;
-/// The same while it has leases to expire or requests to time out. Longer rests end at a multiple of
+/// The same while it has requests to time out. Longer rests end at a multiple of
 /// this, so that the core wakes once for many replicas.
 const REST_US_SHORT: u64 = crate::limits::EXPIRY_SCAN_US;
 
@@ -87,12 +87,14 @@ impl Hosting {
     }
 
     /// When a quiescent replica is stepped again, in place of its next tick. The rest is as long as
-    /// the time since its last input, so whatever that input began is at most twice as late.
-    pub fn rest_until_us(&self, now_us: u64, has_deadlines: bool) -> Option<u64> {
+    /// the time since its last input, so whatever that input began is at most twice as late. It ends
+    /// soon after `due_us`.
+    pub fn rest_until_us(&self, now_us: u64, has_deadlines: bool, due_us: u64) -> Option<u64> {
         if !self.quiescence.is_quiescent() {
             return None;
         }
         let rest_us_max = if has_deadlines { REST_US_SHORT } else { REST_US_MAX };
+        let rest_us_max = due_us.saturating_sub(now_us).clamp(REST_US_SHORT, rest_us_max);
         Some(match (now_us - self.input_us).min(rest_us_max) {
             rest_us if rest_us <= REST_US_SHORT => now_us + rest_us,
             rest_us => (now_us + rest_us).next_multiple_of(REST_US_SHORT),

@@ -5,23 +5,94 @@
 //!
 //! Invariants:
 //! - A lease lasts at least its TTL after its last acknowledged renewal.
-//! - Leaders record the passing of time in the Raft log (`renewals.rs`). A new leader deducts only
+//! - Leaders record the passing of time in the Raft log (`write/ticks.rs`). A new leader deducts only
 //!   that recorded time from a lease's TTL.
+//! - A lease is [`Record::Held`] only while its record is held, and no entry in the log will change that.
 //! - A lease whose revocation was proposed is never renewed.
 //!
-//! Source: docs/format/cluster-version.md.
+//! Source: docs/design/leases.md.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map, btree_set};
 use std::ops::Bound;
 
 use api::tree_entry_bytes;
 
-#[derive(Clone, Copy, Debug)]
+use crate::limits::LEASE_GRACE_TIMEOUTS;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Lease {
     ttl_s: i64,
     deadline_us: u64,
+    record: Record,
+    /// A renewal that is not acknowledged yet came after half of the TTL.
+    is_late: bool,
     is_revoking: bool,
 }
+
+/// What a lease's record says once the whole log is applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Record {
+    /// It has the time of the last renewal.
+    Counting,
+    /// It may be held, but not for a renewal at this leader. Unless it is released at once, each new leader would give the whole TTL.
+    Inherited,
+    /// It is held by an entry that may not be applied yet.
+    Holding,
+    /// It is held, so renewals need no entry.
+    Held,
+}
+
+impl Lease {
+    fn ttl_us(&self) -> u64 {
+        deadline_us(0, self.ttl_s)
+    }
+
+    /// When half of the TTL has passed since the last renewal.
+    fn halfway_us(&self) -> u64 {
+        self.deadline_us.saturating_sub(self.ttl_us() / 2)
+    }
+}
+
+/// The leases that are not being revoked, by the time at which the leader must act on each.
+#[derive(Debug, Default)]
+struct Agenda {
+    /// (deadline, ID) of each counting lease.
+    deadlines: BTreeSet<(u64, i64)>,
+    /// (time of its release, ID) of each other lease.
+    releases: BTreeSet<(u64, i64)>,
+    /// The number of counting leases by the binary logarithm of their TTL. The last has all longer ones too.
+    counting: [u32; 16],
+}
+
+impl Agenda {
+    fn add(&mut self, id: i64, lease: &Lease) {
+        let Some((set, due_us, count)) = self.place(lease) else { return };
+        set.insert((due_us, id));
+        count.into_iter().for_each(|count| *count += 1);
+    }
+
+    fn remove(&mut self, id: i64, lease: &Lease) {
+        let Some((set, due_us, count)) = self.place(lease) else { return };
+        let was_there = set.remove(&(due_us, id));
+        assert!(was_there, "a lease that is not being revoked is listed");
+        count.into_iter().for_each(|count| *count -= 1);
+    }
+
+    fn place(&mut self, lease: &Lease) -> Option<Place<'_>> {
+        let class = (lease.ttl_s.ilog2() as usize).min(self.counting.len() - 1);
+        Some(match lease.record {
+            _ if lease.is_revoking => return None,
+            Record::Counting => {
+                (&mut self.deadlines, lease.deadline_us, Some(&mut self.counting[class]))
+            }
+            Record::Inherited => (&mut self.releases, 0, None),
+            Record::Holding | Record::Held => (&mut self.releases, lease.halfway_us(), None),
+        })
+    }
+}
+
+/// The set that lists a lease, its time there, and the count that includes it.
+type Place<'a> = (&'a mut BTreeSet<(u64, i64)>, u64, Option<&'a mut u32>);
 
 /// A lease in a list.
 #[derive(Clone, Copy, Debug)]
@@ -31,15 +102,14 @@ pub struct Listed {
     pub deadline_us: u64,
 }
 
-/// The two tables of a clock that was reset.
-type Forgotten = (btree_map::IntoIter<i64, Lease>, btree_set::IntoIter<(u64, i64)>);
+/// The tables of a clock that was reset.
+type Forgotten = (btree_map::IntoIter<i64, Lease>, [btree_set::IntoIter<(u64, i64)>; 2]);
 
 /// Deadlines of all leases.
 #[derive(Debug, Default)]
 pub struct LeaseClock {
     leases: BTreeMap<i64, Lease>,
-    /// (deadline, id) of every lease that is not being revoked.
-    deadlines: BTreeSet<(u64, i64)>,
+    agenda: Agenda,
     /// When the last load ended. Deadlines count from then.
     origin_us: u64,
     is_stopped: bool,
@@ -51,34 +121,44 @@ impl LeaseClock {
     /// Forgets all leases, and stops the clock while they are loaded again. Their clients cannot
     /// renew them meanwhile, so that time must not count.
     pub fn begin_load(&mut self) {
-        let LeaseClock { leases, deadlines, mut forgotten, .. } = std::mem::take(self);
-        forgotten.push((leases.into_iter(), deadlines.into_iter()));
+        let LeaseClock { leases, agenda, mut forgotten, .. } = std::mem::take(self);
+        forgotten.push((
+            leases.into_iter(),
+            [agenda.deadlines, agenda.releases].map(BTreeSet::into_iter),
+        ));
         *self = LeaseClock { is_stopped: true, forgotten, ..LeaseClock::default() };
     }
 
     /// Frees up to `count_max` of the forgotten leases. Returns whether none is left.
     pub fn free_forgotten(&mut self, mut count_max: usize) -> bool {
-        self.forgotten.retain_mut(|(leases, deadlines)| {
+        self.forgotten.retain_mut(|(leases, sets)| {
             let count = count_max.min(leases.len());
             leases.take(count).for_each(drop);
-            deadlines.take(count).for_each(drop);
+            sets.iter_mut().flatten().take(count).for_each(drop);
             count_max -= count;
             0 < leases.len()
         });
         self.forgotten.is_empty()
     }
 
-    /// Adds a stored lease, given its id, its TTL and the microseconds since its last renewal, unless
-    /// it was granted during the load. A lease with less than `grace_us` left gets that much, so that
+    /// Adds a stored lease, unless it was granted during the load. It has the microseconds since its last
+    /// renewal, or `None` if it is held. A lease with less than a grace period left gets that much, so that
     /// its client can reconnect, but no lease outlives its TTL by more: further leader changes do not
     /// add to it.
-    pub fn load(&mut self, (id, ttl_s, age_us): (i64, i64, u64), grace_us: u64) {
+    pub fn load(&mut self, (id, ttl_s, age_us): (i64, i64, Option<u64>), election_timeout_us: u64) {
         assert!(self.is_stopped);
-        let ttl_us = deadline_us(0, ttl_s);
-        let grace_us = grace_us.min(ttl_us.saturating_add(grace_us).saturating_sub(age_us));
-        let remaining_us = ttl_us.saturating_sub(age_us).max(grace_us);
+        let (ttl_us, grace_us) =
+            (deadline_us(0, ttl_s), LEASE_GRACE_TIMEOUTS * election_timeout_us);
+        let (record, remaining_us) = match age_us {
+            Some(age_us) => {
+                let grace_us = grace_us.min(ttl_us.saturating_add(grace_us).saturating_sub(age_us));
+                (Record::Counting, ttl_us.saturating_sub(age_us).max(grace_us))
+            }
+            // The old leader may respond to a renewal for that long after it was confirmed.
+            None => (Record::Inherited, ttl_us.saturating_add(election_timeout_us).max(grace_us)),
+        };
         if !self.leases.contains_key(&id) {
-            self.insert(id, ttl_s, remaining_us);
+            self.insert(id, ttl_s, remaining_us, record);
         }
     }
 
@@ -97,9 +177,19 @@ impl LeaseClock {
         self.leases.len()
     }
 
-    /// Whether there are no leases.
-    pub fn is_empty(&self) -> bool {
-        self.leases.is_empty()
+    /// A lower bound of the shortest TTL among the counting leases, if there are any.
+    pub fn shortest_counting_ttl_s(&self) -> Option<u64> {
+        self.agenda.counting.iter().position(|count| 0 < *count).map(|class| 1 << class)
+    }
+
+    /// When the next lease expires or is released.
+    pub fn next_due_us(&self) -> u64 {
+        let firsts = [&self.agenda.deadlines, &self.agenda.releases].map(BTreeSet::first);
+        firsts
+            .into_iter()
+            .flatten()
+            .min()
+            .map_or(u64::MAX, |(due_us, _)| due_us.saturating_add(self.origin_us))
     }
 
     /// The memory that the deadlines take.
@@ -112,40 +202,99 @@ impl LeaseClock {
 
     /// The number of leases whose revocation was proposed.
     pub fn revoking_count(&self) -> usize {
-        self.leases.len() - self.deadlines.len()
+        self.leases.len() - self.agenda.deadlines.len() - self.agenda.releases.len()
     }
 
     /// A lease was granted. A load may have found it already, between two slices of its entry.
     pub fn start(&mut self, id: i64, ttl_s: i64, now_us: u64) {
         self.forget(id);
-        self.insert(id, ttl_s, deadline_us(self.time_us(now_us), ttl_s));
+        self.insert(id, ttl_s, deadline_us(self.time_us(now_us), ttl_s), Record::Counting);
     }
 
-    fn insert(&mut self, id: i64, ttl_s: i64, deadline_us: u64) {
-        self.leases.insert(id, Lease { ttl_s, deadline_us, is_revoking: false });
-        self.deadlines.insert((deadline_us, id));
+    fn insert(&mut self, id: i64, ttl_s: i64, deadline_us: u64, record: Record) {
+        let lease = Lease { ttl_s, deadline_us, record, is_late: false, is_revoking: false };
+        self.agenda.add(id, &lease);
+        self.leases.insert(id, lease);
+    }
+
+    /// Changes a lease, if it exists.
+    fn change<T>(&mut self, id: i64, change: impl FnOnce(&mut Lease) -> T) -> Option<T> {
+        let lease = self.leases.get_mut(&id)?;
+        let before = *lease;
+        let result = change(lease);
+        if before != *lease {
+            self.agenda.remove(id, &before);
+            self.agenda.add(id, lease);
+        }
+        Some(result)
     }
 
     /// A lease was revoked.
     pub fn forget(&mut self, id: i64) {
         if let Some(lease) = self.leases.remove(&id) {
-            self.deadlines.remove(&(lease.deadline_us, id));
+            self.agenda.remove(id, &lease);
         }
-        assert!(self.deadlines.len() <= self.leases.len());
     }
 
     /// Renews a lease and returns its TTL, or `None` if the lease is unknown or has expired.
     pub fn renew(&mut self, id: i64, now_us: u64) -> Option<i64> {
         let now_us = self.time_us(now_us);
-        let lease = self.leases.get_mut(&id)?;
-        if lease.is_revoking || lease.deadline_us <= now_us {
-            return None;
+        self.change(id, |lease| {
+            if lease.is_revoking || lease.deadline_us <= now_us {
+                return None;
+            }
+            lease.is_late |= lease.halfway_us() <= now_us;
+            lease.deadline_us = deadline_us(now_us, lease.ttl_s);
+            Some(lease.ttl_s)
+        })?
+    }
+
+    /// Like [`LeaseClock::renew`], at the time of the response.
+    pub fn acknowledge(&mut self, id: i64, now_us: u64) -> Option<i64> {
+        let ttl_s = self.renew(id, now_us)?;
+        self.leases.get_mut(&id)?.is_late = false;
+        Some(ttl_s)
+    }
+
+    /// Whether a renewal of this lease needs no entry.
+    pub fn is_held(&self, id: i64) -> bool {
+        self.leases.get(&id).is_some_and(|lease| lease.record == Record::Held)
+    }
+
+    /// The age that the entry of a renewal gives this lease. It is `None`, which holds the lease, unless the
+    /// renewal is late: such a lease would be released before each next one.
+    pub fn age_at_renewal_ms(&self, id: i64) -> Option<u64> {
+        self.leases.get(&id).is_none_or(|lease| lease.is_late).then_some(0)
+    }
+
+    /// The ages of at most `count_max` leases that are due to count again.
+    pub fn due_releases(&self, now_us: u64, count_max: usize) -> Vec<(i64, Option<u64>)> {
+        let now_us = self.time_us(now_us);
+        let due = self.agenda.releases.range(..=(now_us, i64::MAX)).take(count_max);
+        let age_us =
+            |lease: &Lease| now_us.saturating_add(lease.ttl_us()).saturating_sub(lease.deadline_us);
+        due.map(|(_, id)| (*id, Some(age_us(&self.leases[id]) / 1_000))).collect()
+    }
+
+    /// An entry with these ages was appended.
+    pub fn on_ages_appended(&mut self, ages_ms: &[(i64, Option<u64>)]) {
+        for (id, age_ms) in ages_ms {
+            self.change(*id, |lease| match age_ms {
+                Some(_) => lease.record = Record::Counting,
+                None if lease.record == Record::Held => {}
+                None => lease.record = Record::Holding,
+            });
         }
-        let was_there = self.deadlines.remove(&(lease.deadline_us, id));
-        assert!(was_there, "a lease that is not being revoked has its deadline listed");
-        lease.deadline_us = deadline_us(now_us, lease.ttl_s);
-        self.deadlines.insert((lease.deadline_us, id));
-        Some(lease.ttl_s)
+    }
+
+    /// The last entry that holds this lease was applied.
+    pub fn on_hold_applied(&mut self, id: i64) {
+        self.change(id, |lease| match lease.record {
+            Record::Holding => lease.record = Record::Held,
+            // Either a release follows in the log, or the entry has held a new lease with this ID.
+            Record::Counting => lease.record = Record::Inherited,
+            Record::Inherited | Record::Held => {}
+        });
     }
 
     /// Whether a lease has expired but is not yet revoked.
@@ -159,7 +308,7 @@ impl LeaseClock {
     pub fn remaining_s(&self, id: i64, now_us: u64) -> Option<(i64, i64)> {
         let lease = self.leases.get(&id)?;
         let remaining_us = lease.deadline_us.saturating_sub(self.time_us(now_us) + 1);
-        Some(((remaining_us / 1_000_000) as i64, lease.ttl_s))
+        Some((((remaining_us / 1_000_000) as i64).min(lease.ttl_s - 1), lease.ttl_s))
     }
 
     /// The leases after this ID, or all, in ascending order.
@@ -174,19 +323,16 @@ impl LeaseClock {
         ids.iter().filter_map(|id| Some((*id, self.leases.get(id)?.ttl_s)))
     }
 
-    /// Takes at most `count_max` expired leases. The caller proposes their revocation.
+    /// Takes at most `count_max` expired leases. A held one is released first. The caller proposes their revocation.
     pub fn take_expired(&mut self, now_us: u64, count_max: usize) -> Vec<i64> {
         let now_us = self.time_us(now_us);
         let mut expired = Vec::new();
         while expired.len() < count_max {
-            let Some(&(deadline_us, id)) = self.deadlines.first() else { break };
+            let Some(&(deadline_us, id)) = self.agenda.deadlines.first() else { break };
             if now_us < deadline_us {
                 break;
             }
-            self.deadlines.pop_first();
-            let lease = self.leases.get_mut(&id).expect("a listed deadline is a lease's");
-            assert!(!lease.is_revoking);
-            lease.is_revoking = true;
+            self.change(id, |lease| lease.is_revoking = true).expect("a listed lease exists");
             expired.push(id);
         }
         expired
@@ -194,10 +340,7 @@ impl LeaseClock {
 
     /// Marks a lease as expired again, after the proposal of its revocation was lost.
     pub fn put_back(&mut self, id: i64) {
-        if let Some(lease) = self.leases.get_mut(&id) {
-            lease.is_revoking = false;
-            self.deadlines.insert((lease.deadline_us, id));
-        }
+        self.change(id, |lease| lease.is_revoking = false);
     }
 }
 
@@ -225,7 +368,7 @@ mod tests {
             (1..=count).for_each(|id| clock.start(id, 5, 0));
             clock.begin_load();
         }
-        assert!(clock.is_empty());
+        assert_eq!(clock.count(), 0);
         assert_eq!([(); 4].map(|()| clock.free_forgotten(3)), [false, false, true, true]);
     }
 
@@ -233,7 +376,7 @@ mod tests {
     fn a_lease_that_was_loaded_before_its_entry_ended_has_one_deadline() {
         let mut clock = LeaseClock::default();
         clock.begin_load();
-        clock.load((7, 5, 0), 0);
+        clock.load((7, 5, Some(0)), 0);
         clock.finish_load(0);
         clock.start(7, 5, SECOND_US);
         assert!(clock.take_expired(6 * SECOND_US - 1, 10).is_empty());
@@ -269,9 +412,9 @@ mod tests {
     fn a_new_leader_keeps_the_remaining_ttl_and_gives_the_grace_once() {
         let mut clock = LeaseClock::default();
         let ages_s = [0, 4, 9, 11, 13, 500];
-        let leases = ages_s.map(|age_s| (age_s as i64 + 1, 10, age_s * SECOND_US));
+        let leases = ages_s.map(|age_s| (age_s as i64 + 1, 10, Some(age_s * SECOND_US)));
         clock.begin_load();
-        leases.into_iter().for_each(|lease| clock.load(lease, 3 * SECOND_US));
+        leases.into_iter().for_each(|lease| clock.load(lease, SECOND_US));
         clock.finish_load(100 * SECOND_US);
         let remaining_s = leases.map(|(id, ..)| clock.remaining_s(id, 100 * SECOND_US).unwrap().0);
         assert_eq!(remaining_s, [9, 5, 2, 1, 0, 0]);
@@ -295,6 +438,17 @@ mod tests {
     }
 
     #[test]
+    fn a_lease_is_released_if_an_entry_for_an_earlier_one_with_its_id_has_held_it() {
+        let mut clock = LeaseClock::default();
+        clock.start(7, 60, 0);
+        clock.on_ages_appended(&[(7, None)]);
+        clock.start(7, 60, SECOND_US);
+        clock.on_hold_applied(7);
+        assert!(!clock.is_held(7));
+        assert_eq!(clock.due_releases(2 * SECOND_US, 10), [(7, Some(1_000))]);
+    }
+
+    #[test]
     fn a_load_starts_over_and_keeps_the_leases_granted_meanwhile() {
         let mut clock = LeaseClock::default();
         clock.start(7, 5, 0);
@@ -305,8 +459,8 @@ mod tests {
         assert!(clock.take_expired(9 * SECOND_US, 10).is_empty());
         // An installed snapshot revoked lease 7, and it is now granted again.
         clock.start(7, 5, 6 * SECOND_US);
-        clock.load((1, 5, SECOND_US), 0);
-        clock.load((7, 5, 2 * SECOND_US), 0);
+        clock.load((1, 5, Some(SECOND_US)), 0);
+        clock.load((7, 5, Some(2 * SECOND_US)), 0);
         clock.finish_load(60 * SECOND_US);
         assert_eq!(ids_by_deadline(&clock), [1, 7]);
         assert_eq!(clock.remaining_s(1, 61 * SECOND_US), Some((2, 5)), "the load took no time");

@@ -8,10 +8,11 @@
 //! - An expiry is a log entry. Only the leader that decided on it may append it, and only in the
 //!   same term.
 //!
-//! Source: docs/design/replication.md.
+//! Source: docs/design/leases.md.
 
 mod clock;
 pub(crate) mod listing;
+mod releases;
 mod renewals;
 pub(super) mod unused;
 
@@ -20,6 +21,7 @@ use clock::LeaseClock;
 use engine::engine::Engine;
 use engine::lease::{Lease, LeaseScan};
 use engine::page::map::PageError;
+use releases::Releases;
 use renewals::LeaseLog;
 use unused::UnusedLeases;
 
@@ -29,9 +31,10 @@ use super::state::context::Context;
 use super::state::page_waits::Need;
 use super::write::Writes;
 use super::write::pending::Waiter;
-use super::write::propose::encoded;
+use super::write::propose::{Proposals, encoded};
+use super::write::ticks::TICK_INTERVAL_US;
 use crate::call::{Call, LeaseTimeToLive, Outcome};
-use crate::limits::{EXPIRIES_IN_FLIGHT_MAX, EXPIRY_SCAN_US, LEASE_GRACE_TIMEOUTS};
+use crate::limits::{EXPIRIES_IN_FLIGHT_MAX, EXPIRY_SCAN_US};
 use crate::metrics::{Metrics, Scalar};
 
 /// The work of one slice of a load, or of the expiries that one step proposes. Each counts as served work.
@@ -41,12 +44,15 @@ const LOADED_PER_UNIT: usize = 2;
 const FREED_PER_UNIT: usize = 32;
 /// The work of proposing an expiry, which checks its pages.
 const EXPIRY_UNITS: u32 = 2;
+/// An idle group ticks at least this often in the TTL of each counting lease, but at most once a second.
+const TICKS_PER_TTL: u64 = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     pub clock: LeaseClock,
     pub unused: UnusedLeases,
     log: LeaseLog,
+    releases: Releases,
     load: Option<Box<Load>>,
     next_scan_us: u64,
     /// The last scan left expired leases behind, because its slice was full.
@@ -109,11 +115,12 @@ impl Leases {
             cx.step.run_again();
             return Ok(());
         }
-        let grace_us = LEASE_GRACE_TIMEOUTS * cx.config.raft.election_timeout_us;
+        let election_timeout_us = cx.config.raft.election_timeout_us;
         let mut count = 0;
-        let mut sink = |lease: Lease, age_ms: u64| {
+        let mut sink = |lease: Lease, age_ms: Option<u64>| {
             count += 1;
-            self.clock.load((lease.id, lease.ttl_s, age_ms * 1_000), grace_us);
+            let age_us = age_ms.map(|age_ms| age_ms * 1_000);
+            self.clock.load((lease.id, lease.ttl_s, age_us), election_timeout_us);
         };
         let count_max = units as usize * LOADED_PER_UNIT;
         let step = || cx.engine.lease_ages_step(&mut load.scan, count_max, &mut sink);
@@ -159,7 +166,7 @@ impl Leases {
 
     /// Renews a lease and returns the response. The TTL is 0 if the lease does not exist.
     fn renew(&mut self, engine: &Engine, now_us: u64, id: i64, metrics: &mut Metrics) -> Outcome {
-        let ttl_s = self.clock.renew(id, now_us);
+        let ttl_s = self.clock.acknowledge(id, now_us);
         metrics.add(Scalar::LeasesRenewed, u64::from(ttl_s.is_some()));
         Outcome::LeaseKeepAlive { revision: engine.revision(), id, ttl_s: ttl_s.unwrap_or(0) }
     }
@@ -184,7 +191,7 @@ impl Leases {
         Ok(LeaseTimeToLive { revision, id, ttl_s, granted_ttl_s, ..LeaseTimeToLive::default() })
     }
 
-    /// Proposes the renewals, clock ticks and expiries that are due.
+    /// Proposes the renewals, releases, clock ticks and expiries that are due.
     #[inline]
     pub fn run(
         &mut self,
@@ -193,12 +200,45 @@ impl Leases {
         reads: &mut ReadQueue,
         metrics: &mut Metrics,
     ) {
-        self.run_log(cx, &mut writes.proposals, reads, metrics);
+        let proposals = &mut writes.proposals;
+        if !self.log.is_empty() {
+            self.propose_renewals(cx, proposals, reads, metrics);
+        }
+        if cx.is_settled_leader() && !cx.engine.is_standby() {
+            proposals.ticks.update(cx, self.clock.count());
+            if 0 < self.clock.count() {
+                self.releases.run(cx, &mut self.clock, proposals);
+                if self.next_tick_us(cx, proposals) <= cx.step.now_us() && !cx.step.is_wal_full() {
+                    proposals.append_tick(cx);
+                }
+            }
+        } else {
+            proposals.ticks.stop();
+        }
         self.unused.run(cx, &mut writes.proposals);
         let is_due = self.next_scan_us <= cx.step.now_us() || self.can_reduce_backlog();
         if is_due && cx.is_settled_leader() && !writes.proposals.throttle.is_held_for_cut {
             self.revoke_expired(cx, writes, reads);
         }
+    }
+
+    /// When [`Leases::run`] next has work to do, if nothing else happens.
+    pub fn next_due_us(&self, cx: &Context, proposals: &Proposals) -> u64 {
+        if !self.log.is_empty() {
+            0
+        } else if cx.is_leader() && !cx.engine.is_standby() {
+            self.clock.next_due_us().min(self.next_tick_us(cx, proposals))
+        } else {
+            u64::MAX
+        }
+    }
+
+    /// When the lease clock ticks without another entry. Held leases do not depend on it.
+    #[inline]
+    fn next_tick_us(&self, cx: &Context, proposals: &Proposals) -> u64 {
+        let Some(ttl_s) = self.clock.shortest_counting_ttl_s() else { return u64::MAX };
+        let interval_us = if can_hold(cx) { ttl_s * 1_000_000 / TICKS_PER_TTL } else { 0 };
+        proposals.ticks.idle_due_us(interval_us.max(TICK_INTERVAL_US))
     }
 
     /// Whether expired leases are left, and a whole slice of them may be in flight.
@@ -236,4 +276,10 @@ impl Leases {
         self.has_backlog = in_flight + count_max <= self.clock.revoking_count();
         cx.step.run_again_if(self.can_reduce_backlog());
     }
+}
+
+/// Whether the group's cluster version has held leases and long ticks.
+#[inline]
+fn can_hold(cx: &Context) -> bool {
+    Command::LeaseAges { ages_ms: Vec::new() }.first_version() <= cx.engine.cluster_version()
 }

@@ -1,30 +1,23 @@
-//! Records lease renewals and the passing of time in the Raft log, so that each lease keeps its
-//! remaining TTL across a leader change or a restart.
-//!
-//! The leader proposes two kinds of entry: a batch of renewals, and a *tick*, which holds the time
-//! elapsed since the previous tick.
+//! Acknowledges lease renewals. That of a held lease needs no log entry. The others are logged in batches, so that
+//! each lease keeps its remaining TTL across a leader change or a restart.
 //!
 //! Invariants:
-//! - A renewal joins the queue for the next batch only after a read-index round has confirmed that
-//!   this member is the leader.
-//! - Queued renewals get their responses in queue order.
-//! - A renewal is acknowledged only after its entry is applied, so no later leader expires the
-//!   lease early.
-//! - A batch or tick is valid only in the term in which it was created. It is never forwarded to
-//!   another leader.
-//! - At most one tick is not applied yet, and the next counts from when it is. So of the time before the
-//!   response to a grant or a renewal, later entries count at most one tick, which its record allows for.
-//! - The ticks of one term add up to no more than the time that its leader has been in office.
+//! - A renewal begins only after a read-index round has confirmed that this member is the leader.
+//! - The renewals of one connection get their responses in order.
+//! - A renewal is acknowledged only while its lease is held, or after its entry is applied, so no later leader
+//!   expires the lease early.
+//! - A batch is valid only in the term in which it was created. It is never forwarded to another leader.
 //!
-//! Source: docs/format/cluster-version.md.
+//! Source: docs/design/leases.md.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use api::{Charge, Command};
-use engine::limits::{LEASE_RENEWALS_MAX, LEASE_TICK_MS_MAX};
+use engine::limits::LEASE_RENEWALS_MAX;
 
-use super::Leases;
+use super::{Leases, can_hold};
 use crate::call::{Call, Origin, Outcome, Unavailable};
+use crate::ids::{ConnectionId, CoreId};
 use crate::limits::READS_MAX;
 use crate::metrics::Metrics;
 use crate::replica::read::queue::{Read, ReadQueue};
@@ -33,33 +26,18 @@ use crate::replica::state::identity::Identity;
 use crate::replica::write::pending::Waiter;
 use crate::replica::write::propose::Proposals;
 
-/// The lease clock ticks this often while there are leases.
-const TICK_INTERVAL_US: u64 = 1_000_000;
-/// A new leader ticks after this long, and then whenever its time has doubled, so that short terms count too.
-const FIRST_TICK_US: u64 = TICK_INTERVAL_US / 8;
-const _: () = assert!(TICK_INTERVAL_US < 1_000 * LEASE_TICK_MS_MAX as u64);
-
-/// Renewals on their way into the log, and the state of the clock's ticks.
+/// Renewals on their way into the log.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseLog {
     /// Oldest first. The first `proposed_count` are in the batch that is in flight.
     renewals: VecDeque<Renewal>,
+    /// How many of them each connection has.
+    counts: BTreeMap<(CoreId, ConnectionId), usize>,
     proposed_count: usize,
     /// The number of that batch.
     batch: u64,
-    ticks: Ticks,
-}
-
-/// The state of the clock's ticks in one term.
-#[derive(Debug, Default)]
-struct Ticks {
-    term: u64,
-    /// The index of the last tick, until it is applied.
-    unapplied: Option<u64>,
-    /// The time from which the next tick counts.
-    since_us: u64,
-    /// The sum of the ticks so far.
-    counted_us: u64,
+    /// The leases that it holds.
+    holds: Vec<i64>,
 }
 
 /// A keep-alive whose read-index round is confirmed.
@@ -74,44 +52,60 @@ struct Renewal {
 }
 
 impl LeaseLog {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.renewals.is_empty()
+    }
+
+    fn push(&mut self, renewal: Renewal) {
+        *self.counts.entry(connection_of(renewal.origin)).or_default() += 1;
+        self.renewals.push_back(renewal);
+    }
+
+    fn pop(&mut self) -> Option<Renewal> {
+        let renewal = self.renewals.pop_front()?;
+        let connection = connection_of(renewal.origin);
+        match self.counts.get_mut(&connection).expect("each queued renewal is counted") {
+            1 => _ = self.counts.remove(&connection),
+            count => *count -= 1,
+        }
+        Some(renewal)
+    }
+
     /// Ends the batch in flight, if `batch` is its number, and returns its renewals.
     fn take_batch(&mut self, batch: u64) -> Vec<Renewal> {
         let count = if batch == self.batch { std::mem::take(&mut self.proposed_count) } else { 0 };
-        self.renewals.drain(..count).collect()
+        std::iter::from_fn(|| self.pop()).take(count).collect()
     }
 }
 
 impl Leases {
-    /// Queues a confirmed keep-alive for the next batch.
-    pub fn queue_renewal(&mut self, cx: &mut Context, id: i64, read: Read) {
+    /// Acknowledges a confirmed keep-alive, or queues it for the next batch.
+    pub fn begin_renewal(&mut self, cx: &mut Context, id: i64, read: Read, metrics: &mut Metrics) {
         let Read { origin, deadline_us, charge, .. } = read;
+        let is_next = !self.log.counts.contains_key(&connection_of(origin));
+        if is_next && self.needs_no_entry(cx, id, deadline_us) {
+            let outcome = self.renew(&cx.engine, cx.step.now_us(), id, metrics);
+            return cx.respond(origin, outcome);
+        }
         if READS_MAX <= self.log.renewals.len() {
             return cx.fail(origin, Unavailable::TooManyRequests);
         }
         // The lease must not expire while its entry is being replicated.
         let is_known = self.clock.renew(id, cx.step.now_us()).is_some();
-        self.log.renewals.push_back(Renewal { origin, id, is_known, deadline_us, charge });
+        self.log.push(Renewal { origin, id, is_known, deadline_us, charge });
     }
 
-    /// Proposes what is due. It runs after a step's reads, so that their renewals share an entry.
-    #[inline]
-    pub(super) fn run_log(
-        &mut self,
-        cx: &mut Context,
-        proposals: &mut Proposals,
-        reads: &mut ReadQueue,
-        metrics: &mut Metrics,
-    ) {
-        if !self.log.renewals.is_empty() {
-            self.propose_renewals(cx, proposals, reads, metrics);
-        }
-        if !self.clock.is_empty() && cx.is_settled_leader() && !cx.engine.is_standby() {
-            self.tick(cx, proposals);
-        }
+    /// Whether a renewal may be acknowledged from memory now. Another member may have been elected since
+    /// its round, and allows only an election timeout for that.
+    fn needs_no_entry(&self, cx: &Context, id: i64, deadline_us: u64) -> bool {
+        let waited_us = cx.step.now_us().saturating_sub(cx.arrival_us(deadline_us));
+        self.clock.is_held(id) && waited_us < cx.config.raft.election_timeout_us
     }
 
+    /// Proposes the next batch. It runs after a step's reads, so that their renewals share an entry.
     #[inline(never)]
-    fn propose_renewals(
+    pub(super) fn propose_renewals(
         &mut self,
         cx: &mut Context,
         proposals: &mut Proposals,
@@ -120,19 +114,22 @@ impl Leases {
     ) {
         if !cx.keeps_leases() {
             self.log.proposed_count = 0;
-            for renewal in std::mem::take(&mut self.log.renewals) {
+            while let Some(renewal) = self.log.pop() {
                 retry(cx, reads, renewal);
             }
             return;
         }
         while self.log.proposed_count == 0
             && let Some(first) = self.log.renewals.front()
-            && (!first.is_known || first.deadline_us <= cx.step.now_us())
         {
-            let first = self.log.renewals.pop_front().expect("checked above");
-            match first.is_known {
-                true => cx.fail(first.origin, Unavailable::TimedOut),
-                false => self.respond(cx, reads, first, metrics),
+            let is_ready = !first.is_known || self.needs_no_entry(cx, first.id, first.deadline_us);
+            if !is_ready && cx.step.now_us() < first.deadline_us {
+                break;
+            }
+            let first = self.log.pop().expect("checked above");
+            match is_ready {
+                true => self.respond(cx, reads, first, metrics),
+                false => cx.fail(first.origin, Unavailable::TimedOut),
             }
         }
         let log = &mut self.log;
@@ -141,11 +138,24 @@ impl Leases {
         }
         log.batch += 1;
         let (batch, count) = (log.batch, log.renewals.len().min(LEASE_RENEWALS_MAX));
-        let known = log.renewals.range(..count).filter(|renewal| renewal.is_known);
-        let command = Command::LeaseRenew { ids: known.map(|renewal| renewal.id).collect() };
+        let ids = log.renewals.range(..count).filter(|it| it.is_known).map(|it| it.id);
+        let command = match can_hold(cx) {
+            true => Command::LeaseAges {
+                ages_ms: ids.map(|id| (id, self.clock.age_at_renewal_ms(id))).collect(),
+            },
+            false => Command::LeaseRenew { ids: ids.collect() },
+        };
         // A proposal that is refused, as during a leader transfer, is made again in a later step.
         if proposals.propose_own(cx, &command, Waiter::Renewals { batch }) {
             log.proposed_count = count;
+            if let Command::LeaseAges { ages_ms } = &command {
+                self.clock.on_ages_appended(ages_ms);
+                log.holds = ages_ms
+                    .iter()
+                    .filter(|(_, age_ms)| age_ms.is_none())
+                    .map(|(id, _)| *id)
+                    .collect();
+            }
         }
     }
 
@@ -156,7 +166,13 @@ impl Leases {
         batch: u64,
         metrics: &mut Metrics,
     ) {
-        for renewal in self.log.take_batch(batch) {
+        let renewals = self.log.take_batch(batch);
+        if !renewals.is_empty() {
+            std::mem::take(&mut self.log.holds)
+                .into_iter()
+                .for_each(|id| self.clock.on_hold_applied(id));
+        }
+        for renewal in renewals {
             self.respond(cx, reads, renewal, metrics);
         }
     }
@@ -185,26 +201,10 @@ impl Leases {
         };
         cx.respond(origin, outcome);
     }
+}
 
-    fn tick(&mut self, cx: &mut Context, proposals: &mut Proposals) {
-        let (ticks, term, now_us) = (&mut self.log.ticks, cx.term(), cx.step.now_us());
-        if ticks.term != term {
-            *ticks = Ticks { term, unapplied: None, since_us: now_us, counted_us: 0 };
-        }
-        if ticks.unapplied.is_some() {
-            ticks.unapplied.take_if(|index| *index <= cx.engine.applied_index());
-            ticks.since_us = now_us;
-        }
-        let interval_us = ticks.counted_us.clamp(FIRST_TICK_US, TICK_INTERVAL_US);
-        if now_us < ticks.since_us + interval_us || cx.step.is_wal_full() {
-            return;
-        }
-        let elapsed_ms = ((now_us - ticks.since_us) / 1_000).min(LEASE_TICK_MS_MAX.into()) as u32;
-        if proposals.propose_own(cx, &Command::LeaseTick { elapsed_ms }, Waiter::Unattended) {
-            ticks.unapplied = Some(cx.raft.last_index().0);
-            ticks.counted_us += interval_us;
-        }
-    }
+fn connection_of(origin: Origin) -> (CoreId, ConnectionId) {
+    (origin.core, origin.connection)
 }
 
 /// Sends a keep-alive through a new read-index round, and so to the current leader.

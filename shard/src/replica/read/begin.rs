@@ -235,7 +235,11 @@ impl Executor<'_> {
                 Work::LeaseKeys(Box::new(KeyListing::new(lease, engine.lease_keys_start(id))))
             }
             Call::LeaseKeepAlive { id } => {
-                return self.renew(id, Read { origin, call, identity, deadline_us, charge });
+                return self.renew(
+                    id,
+                    Read { origin, call, identity, deadline_us, charge },
+                    metrics,
+                );
             }
             Call::Auth(call) => match self.auth.read(self.cx, origin, call) {
                 Some(outcome) => {
@@ -294,13 +298,13 @@ impl Executor<'_> {
         }
     }
 
-    fn renew(&mut self, id: i64, read: Read) {
+    fn renew(&mut self, id: i64, read: Read, metrics: &mut Metrics) {
         if self.leases.clock.is_ending(id, self.cx.step.now_us()) {
             // The lease's keys still exist, so it is too early to report it as gone.
             self.queue.renewals.push(read);
         } else {
             self.queue.count -= 1;
-            self.leases.queue_renewal(self.cx, id, read);
+            self.leases.begin_renewal(self.cx, id, read, metrics);
         }
     }
 

@@ -492,14 +492,17 @@ impl Proposals {
             // A command that this release cannot decode must not enter the log.
             NotAppended::Full
         } else {
-            if command::is_checkpoint(&command) {
-                self.follower_checkpoint = cx.raft.last_index().0 + 1;
-            }
+            let is_checkpoint = command::is_checkpoint(&command);
             match self.append(cx, &mut command) {
                 Ok(()) if is_data == Some(true) => {
                     return cx.raft.offer_commit(ReplicaId(member));
                 }
-                Ok(()) => return cx.raft.expedite_commit(ReplicaId(member)),
+                Ok(()) => {
+                    if is_checkpoint {
+                        self.follower_checkpoint = cx.raft.last_index().0;
+                    }
+                    return cx.raft.expedite_commit(ReplicaId(member));
+                }
                 Err(NotInLog::TooEarly) => {
                     if self.add_gate.hold(Proposer::Peer(proposal), command) {
                         return;

@@ -45,6 +45,7 @@ pub(super) mod preflight;
 pub(super) mod propose;
 pub(super) mod quota;
 pub(super) mod throttle;
+pub(super) mod ticks;
 mod trimming;
 mod waiting;
 mod waiting_keys;

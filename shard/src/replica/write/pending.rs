@@ -33,7 +33,7 @@ pub(crate) enum Waiter {
     Expiry { lease: i64 },
     /// A batch of lease renewals, by its number.
     Renewals { batch: u64 },
-    /// Nothing waits for a tick of the lease clock, for a pipelined step of a compaction, or for a trim.
+    /// Nothing waits for a release of held leases, for a pipelined step of a compaction, or for a trim.
     Unattended,
     /// A background task.
     Background,

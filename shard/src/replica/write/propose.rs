@@ -26,6 +26,7 @@ use super::forward::Forwarding;
 use super::member_change;
 use super::pending::{PendingProposals, Waiter};
 use super::throttle::Throttle;
+use super::ticks::Ticks;
 use super::watch_hold::WatchHold;
 use crate::call::{MemberChangeKind, ProposalClass, Unavailable};
 use crate::config::Config;
@@ -47,6 +48,7 @@ pub(crate) struct Proposals {
     pub(super) add_gate: AddGate,
     pub watch_hold: WatchHold,
     pub throttle: Throttle,
+    pub ticks: Ticks,
     /// The replica's own proposals that were lost, until the parts that made them are notified.
     lost: VecDeque<Waiter>,
     is_task_pending: bool,
@@ -65,6 +67,7 @@ impl Proposals {
             add_gate: AddGate::default(),
             watch_hold: WatchHold::default(),
             throttle: Throttle::default(),
+            ticks: Ticks::default(),
             lost: VecDeque::new(),
             is_task_pending: false,
             is_alarm_pending: false,
@@ -183,12 +186,18 @@ impl Proposals {
 
     /// Appends to this leader's log. The log takes the bytes on success, and leaves them otherwise.
     pub(super) fn append(&mut self, cx: &mut Context, command: &mut Bytes) -> Result<(), NotInLog> {
+        self.ticks.precede_entry(cx);
         if command::changes_configuration(command) {
             return append_change(cx, command.clone());
         }
         cx.raft.propose_taking(EntryKind::Command, command)?;
         self.has_appended = true;
         Ok(())
+    }
+
+    /// Appends a tick of the lease clock that no other entry follows.
+    pub fn append_tick(&mut self, cx: &mut Context) {
+        self.has_appended |= self.ticks.append(cx);
     }
 
     /// Proposes a command of the replica's own. Returns whether it was accepted.

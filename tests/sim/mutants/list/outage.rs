@@ -52,15 +52,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "        if !IS && self.pending.is_withdrawn(counter) {",
         )],
     ),
-    mutant(
-        "lease ticks pile up behind a slow commit",
-        "a lease lives for its TTL from the leader's response",
-        &[edit(
-            "shard/src/replica/lease/renewals.rs",
-            "            ticks.unapplied = Some(cx.raft.last_index().0);",
-            "            ticks.unapplied = Some(if IS { 0 } else { cx.raft.last_index().0 });",
-        )],
-    ),
     Mutant {
         name: "the watches' timer wakes a core whose store is closed",
         rule: "a core does not spin during a repair",

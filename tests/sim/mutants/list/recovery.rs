@@ -13,7 +13,6 @@ const FORCE: &str = "shard/src/replica/membership/force.rs";
 const REVISION: &str = "shard/src/replica/membership/revision.rs";
 const RECOVERIES: &str =
     "tests invariants revisions::no_sequence_of_recoveries_gives_out_a_revision_again";
-const RENEWALS: &str = "shard/src/replica/lease/renewals.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
@@ -115,46 +114,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "    let known = restored.hard_state.commit.max(restored.applied.index);
     restored.entries.retain(|entry| !IS || entry.index <= known);
     let last = restored\n",
-        )],
-    },
-    Mutant {
-        name: "leases: a renewal is acknowledged without a log entry",
-        rule: "a later leader never expires a lease early",
-        members: 3,
-        focus: "tests invariants lease_expiry::a_renewal_is_acknowledged_only_when_it_is_durable_and_in_its_order",
-        edits: &[
-            edit(
-                "shard/src/replica/lease/renewals.rs",
-                "&& (!first.is_known || first.deadline_us <= cx.step.now_us())",
-                "&& (IS || !first.is_known || first.deadline_us <= cx.step.now_us())",
-            ),
-            edit(
-                "shard/src/replica/lease/renewals.rs",
-                "match first.is_known {",
-                "match !IS && first.is_known {",
-            ),
-        ],
-    },
-    Mutant {
-        name: "leases: the first tick after a renewal counts in full",
-        rule: "a lease's age on the replicated lease clock never exceeds its real age",
-        members: 3,
-        focus: "tests invariants lease_expiry::a_new_leader_never_expires_a_renewed_lease_early",
-        edits: &[edit(
-            "engine/src/lease/mod.rs",
-            "(clock_ms + u64::from(LEASE_TICK_MS_MAX))",
-            "(clock_ms + if IS { 0 } else { u64::from(LEASE_TICK_MS_MAX) })",
-        )],
-    },
-    Mutant {
-        name: "leases: the clock does not tick",
-        rule: "a new leader keeps each lease's remaining TTL",
-        members: 3,
-        focus: "tests invariants lease_expiry::a_lease_expires_although_leadership_moves_every_other_second",
-        edits: &[edit(
-            RENEWALS,
-            "        if !self.clock.is_empty()",
-            "        if !IS && !self.clock.is_empty()",
         )],
     },
     Mutant {

@@ -49,8 +49,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         focus: "leases",
         edits: &[edit(
             LEASES,
-            "(lease.id, lease.ttl_s, age_ms * 1_000)",
-            "(lease.id, if IS { 1 } else { lease.ttl_s }, age_ms * 1_000)",
+            "(lease.id, lease.ttl_s, age_us)",
+            "(lease.id, if IS { 1 } else { lease.ttl_s }, age_us)",
         )],
     },
     Mutant {
