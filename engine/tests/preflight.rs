@@ -13,7 +13,9 @@ use engine::page::meta::{Meta, choose_meta};
 use crate::common::naive::Naive;
 use crate::common::random::Pool;
 use crate::common::watched::WatchedPages;
-use crate::common::{COORDINATION, GENESIS, PACK, Random, Replica};
+use crate::common::{
+    COORDINATION, CUTS, GENESIS, PACK, Random, Replica, genesis_with_range_tombstones,
+};
 
 const LEASE: i64 = 77;
 
@@ -186,6 +188,31 @@ fn apply_after_preflight(engine: &mut Engine, command: &Command<'_>) -> Response
 /// A key with a common prefix of `shared` bytes.
 fn name(shared: usize, number: u64) -> Vec<u8> {
     [vec![b'k'; shared], format!("{number:05}").into_bytes()].concat()
+}
+
+#[test]
+fn preflight_reads_what_a_range_tombstone_in_a_transaction_needs() {
+    let mut engine = Engine::create(Box::new(WatchedPages::default()), 7);
+    apply_after_preflight(&mut engine, &genesis_with_range_tombstones(50));
+    apply_after_preflight(&mut engine, &CUTS);
+    for number in 0..2_000 {
+        let put = PutRequest { key: &name(300, number), value: &[7; 300], ..Default::default() };
+        apply_after_preflight(&mut engine, &Command::Put(put));
+    }
+    for round in 0..9 {
+        end_interval(&mut engine);
+        let (key, range_end) = (name(300, 220 * round + 1), name(300, 220 * round + 200));
+        let deletion = DeleteRangeRequest { prev_kv: round % 3 == 1, ..delete(&key, &range_end) };
+        let absent = (round % 3 == 2).then_some(delete(b"absent", b""));
+        let success = absent.into_iter().chain([deletion]).map(RequestOp::DeleteRange).collect();
+        apply_after_preflight(
+            &mut engine,
+            &Command::Txn(TxnRequest { success, ..Default::default() }),
+        );
+        assert_eq!(engine.keys_count(), 2_000 - 199 * (round + 1));
+        let leaves = engine.store().map().downcast::<WatchedPages>().leaves_read();
+        assert!(round % 3 != 0 || leaves < 12, "{leaves} leaves");
+    }
 }
 
 #[test]
