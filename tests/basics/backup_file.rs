@@ -37,7 +37,9 @@ impl Backup {
         checksum.update(pages);
         let mut records = Vec::new();
         let visit = |key: &[u8], value: &[u8]| {
-            records.push(RevisionKey::decode(key).zip(record::decode_key_value(value).ok()));
+            records.push(
+                RevisionKey::decode(key).zip(record::decode_key_value(value).ok().map(owned)),
+            );
             ControlFlow::Continue(())
         };
         Reader::open(Pages(pages)).ok()?.for_each(record::KEYS, visit).ok()?;
@@ -50,6 +52,13 @@ impl Backup {
         (checksum.finish() == *expected)
             .then(|| Backup { revision, kvs: live.values().flatten().map(kv).collect() })
     }
+}
+
+/// Copies the store's own type into etcd's message.
+pub fn owned(kv: KeyValue<'_>) -> mvccpb::KeyValue {
+    let KeyValue { key, value, create_revision, mod_revision, version, lease } = kv;
+    let (key, value) = (key.to_vec().into(), value.to_vec().into());
+    mvccpb::KeyValue { key, value, create_revision, mod_revision, version, lease }
 }
 
 /// Borrows etcd's message as the store's own type.

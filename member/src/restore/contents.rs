@@ -67,8 +67,8 @@ pub fn summary(backup: &BackupFile) -> Result<Summary, SnapshotError> {
                 let (place, is_deletion) = RevisionKey::decode(key).unwrap_or_default();
                 summary.revision = place.main;
                 match record::decode_key_value(value) {
-                    Ok(kv) if is_deletion => live.remove(&kv.key),
-                    Ok(kv) => live.insert(kv.key),
+                    Ok(kv) if is_deletion => live.remove(kv.key),
+                    Ok(kv) => live.insert(kv.key.to_vec()),
                     Err(_) => false,
                 };
             } else if bucket == record::META && key == record::STORAGE_VERSION {

@@ -7,6 +7,7 @@ use api::{ClusterVersion, Command, ProposalId, Response};
 use engine::command;
 use engine::engine::{Applied, Engine};
 use engine::mvcc::budget::WorkBudget;
+use engine::page::checkpoint::PageWrite;
 use net::etcd::backup::Checksum;
 use shard::DEFAULT_GROUP;
 use shard::config::InitialMember;
@@ -21,11 +22,18 @@ use crate::driver::workers::thread::Worker;
 /// members with different terms still have identical pages.
 pub(crate) const TERM: u64 = 1;
 
+/// New pages are written early in batches of this size, 4 MiB, so that their memory is used again.
+const EARLY_PAGES: u64 = 1_024;
+/// The newest pages are left out, because they are still being filled.
+const YOUNG_PAGES: u64 = 256;
+
 /// A store that is being filled, and the worker that writes its pages synchronously.
 pub struct NewStore {
     /// The store, as far as it is built.
     pub engine: Engine,
     worker: PageWorker,
+    /// The pages that were written early in this interval, even if they have changed since.
+    early_pages: u64,
 }
 
 impl NewStore {
@@ -34,7 +42,11 @@ impl NewStore {
         let (map, worker, _) =
             page_file::open(path, 0, None).map_err(system("create the page file"))?;
         map.allow_read_ahead();
-        Ok(NewStore { engine: Engine::create(Box::new(map), DEFAULT_GROUP), worker })
+        Ok(NewStore {
+            engine: Engine::create(Box::new(map), DEFAULT_GROUP),
+            worker,
+            early_pages: 0,
+        })
     }
 
     /// Applies the first entries of a cluster that has these voters.
@@ -76,10 +88,35 @@ impl NewStore {
         Ok(())
     }
 
-    /// Writes a checkpoint if the modified pages in memory have reached their limit.
+    /// Writes a checkpoint if the modified pages have reached their limit, or else some of them early.
     pub fn checkpoint_if_full(&mut self) -> Result<(), SnapshotError> {
         let is_due = self.engine.interval_is_full() || self.engine.interval_is_long();
-        if is_due { self.checkpoint() } else { Ok(()) }
+        if is_due { self.checkpoint() } else { self.write_early() }
+    }
+
+    /// Writes each new page once. This stops if most of them change again, as with keys in random order.
+    fn write_early(&mut self) -> Result<(), SnapshotError> {
+        let store = self.engine.store();
+        let changed_pages = self.early_pages.saturating_sub(store.written_pages());
+        if store.unwritten_pages() < changed_pages + EARLY_PAGES + YOUNG_PAGES
+            || store.written_pages() < changed_pages
+        {
+            return Ok(());
+        }
+        let writes = self.engine.write_early(EARLY_PAGES);
+        self.early_pages += writes.iter().map(PageWrite::pages).sum::<u64>();
+        self.write(writes, 0)?;
+        self.engine.store_mut().early_writes_durable();
+        Ok(())
+    }
+
+    /// Writes and syncs pages, and lets the store read them from the file.
+    fn write(&mut self, writes: Vec<PageWrite>, interval: u64) -> Result<(), SnapshotError> {
+        let pages = writes.into_iter().map(|write| (write.first.0, write.bytes)).collect();
+        self.worker.work(PageJob::Write { pages })?;
+        self.worker.work(PageJob::Sync { interval })?;
+        self.engine.store_mut().map_mut().switch_to_larger();
+        Ok(())
     }
 
     pub(crate) fn checkpoint(&mut self) -> Result<(), SnapshotError> {
@@ -93,11 +130,9 @@ impl NewStore {
         let mut checksum = Checksum::default();
         checksum.update(&plan.meta);
         let hash = *checksum.finish().first_chunk().expect("a checksum has 32 bytes");
-        let pages = plan.writes.into_iter().map(|write| (write.first.0, write.bytes)).collect();
         let (interval, slot, bytes) = (plan.interval, plan.meta_slot.0, plan.meta);
-        self.worker.work(PageJob::Write { pages })?;
-        self.worker.work(PageJob::Sync { interval })?;
-        self.engine.store_mut().map_mut().switch_to_larger();
+        self.write(plan.writes, interval)?;
+        self.early_pages = 0;
         self.worker.work(PageJob::Meta { interval, slot, bytes })?;
         self.engine.checkpoint_durable(interval);
         Ok(u64::from_be_bytes(hash) >> 12)

@@ -7,6 +7,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
 
 use api::KeyValue;
 use engine::command::import::CHANGES_MAX;
@@ -16,12 +17,14 @@ use engine::page::limits::VALUE_SIZE_BYTES_MAX;
 use indicatif::ProgressBar;
 use net::etcd::backup::Cursor;
 use net::etcd::backup::record::{self, RevisionKey};
-use net::etcd::proto::mvccpb;
 
 use super::SnapshotError;
 use super::contents::REVISION_MAX;
 use super::file::{BackupFile, FileSource};
 use crate::base::safe_text::Quoted;
+
+/// The progress bar reads the clock at each update.
+const VERSIONS_PER_UPDATE: u64 = 32;
 
 /// Visits every version of `backup`, oldest first, with whether it is a deletion.
 pub fn for_each(
@@ -44,13 +47,22 @@ pub fn merge(
     for (index, versions) in all.iter_mut().enumerate() {
         next.extend(versions.advance()?.map(|revision| Reverse((revision, index))));
     }
-    while let Some(Reverse((_, index))) = next.pop() {
-        bar.inc(1);
+    let mut count = 0_u64;
+    while let Some(mut first) = next.peek_mut() {
+        let Reverse((_, index)) = *first;
         if let Some((at, kv, is_deletion)) = all[index].read(&mut buffer)? {
-            visit(index, at, KeyValue::from(&kv), is_deletion)?;
+            visit(index, at, kv, is_deletion)?;
         }
-        next.extend(all[index].advance()?.map(|revision| Reverse((revision, index))));
+        match all[index].advance()? {
+            Some(revision) => *first = Reverse((revision, index)),
+            None => _ = PeekMut::pop(first),
+        }
+        count += 1;
+        if count.is_multiple_of(VERSIONS_PER_UPDATE) {
+            bar.inc(VERSIONS_PER_UPDATE);
+        }
     }
+    bar.inc(count % VERSIONS_PER_UPDATE);
     Ok(())
 }
 
@@ -75,15 +87,14 @@ impl Versions<'_> {
     }
 
     /// `None` for a revision without a change, which `etcdutl snapshot restore --bump-revision` writes.
-    fn read(
-        &mut self,
-        buffer: &mut Vec<u8>,
-    ) -> Result<Option<(Position, mvccpb::KeyValue, bool)>, SnapshotError> {
+    fn read<'b>(
+        &'b mut self,
+        buffer: &'b mut Vec<u8>,
+    ) -> Result<Option<(Position, KeyValue<'b>, bool)>, SnapshotError> {
         let (backup, place) = (self.backup, self.cursor.key());
         let value = self.cursor.value(buffer).map_err(|error| backup.refuse(error))?;
         let corrupt = || backup.refuse(format_args!("the record {} is corrupt", Quoted(place)));
-        let decoded = record::decode_key_value(value).map_err(|_| corrupt())?;
-        let kv = KeyValue::from(&decoded);
+        let kv = record::decode_key_value(value).map_err(|_| corrupt())?;
         let Some((place, is_deletion)) = RevisionKey::decode(place) else {
             let key = Quoted(kv.key);
             return Err(backup.refuse(format_args!("key {key} has a corrupt revision")));
@@ -98,7 +109,7 @@ impl Versions<'_> {
             ))
         })?;
         self.previous = Some(at);
-        Ok(Some((at, decoded, is_deletion)))
+        Ok(Some((at, kv, is_deletion)))
     }
 }
 

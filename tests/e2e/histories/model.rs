@@ -90,7 +90,7 @@ impl State {
             state.revision = place.main;
             // An empty record stands for a revision without changes.
             if !value.is_empty() {
-                state.change(record::decode_key_value(value).unwrap(), is_deletion);
+                state.change(prost::Message::decode(value).unwrap(), is_deletion);
             }
         });
         for_each(record::META, &mut |key, value| {

@@ -154,6 +154,28 @@ fn events_from(store: &NewStore, revision: i64) -> Result<Vec<String>, Reject> {
 }
 
 #[test]
+fn a_large_restore_writes_pages_early_and_always_gives_the_same_ones() {
+    const VERSIONS: i64 = 9_000;
+    // In the second case, pages change again after they were written, which ends the early writes.
+    for (keys, stride) in [(VERSIONS, 1), (VERSIONS / 3, 1_231)] {
+        let version = |number: i64| ((number * stride % keys).to_be_bytes(), [number as u8; 1_000]);
+        let versions = (0..VERSIONS).map(|number| (number + 2, version(number)));
+        let backup =
+            versions.fold(Backup::new(), |it, (main, (key, value))| it.put(main, 0, &key, &value));
+        let bytes = backup.compacted(100).bytes();
+        let [mut first, mut second] = [(); 2].map(|()| restore(&bytes).unwrap().0);
+        let pages = first.engine.store();
+        assert_eq!(pages.dirty_pages() / 4 < pages.written_pages(), keys == VERSIONS);
+        for number in (100..VERSIONS).step_by(7) {
+            let ((key, value), buffer) = (version(number), &mut Vec::new());
+            let kv = first.engine.get(&key, number + 2, buffer).unwrap().unwrap().unwrap();
+            assert_eq!(kv.value, value);
+        }
+        assert_eq!(first.engine.end_interval().meta, second.engine.end_interval().meta);
+    }
+}
+
+#[test]
 fn a_bump_marker_is_reported_and_an_unnamed_deletion_is_not() {
     let marked = |backup: Backup, main| {
         backup.with(record::KEYS, &RevisionKey { main, sub: 0 }.encode(), b"").compacted(main)

@@ -3,10 +3,8 @@
 //! Source: etcd's server/storage/schema/bucket.go.
 
 use api::KeyValue;
-use prost::Message;
 
 use crate::etcd::encode;
-use crate::etcd::proto::mvccpb;
 use crate::etcd::protobuf::reader::{Fields, Malformed};
 use crate::etcd::protobuf::writer;
 
@@ -96,8 +94,20 @@ pub fn key_value_size_bytes(kv: &KeyValue<'_>, value_size_bytes: usize) -> u32 {
 ///
 /// # Errors
 /// The value is not a `mvccpb.KeyValue`.
-pub fn decode_key_value(value: &[u8]) -> Result<mvccpb::KeyValue, prost::DecodeError> {
-    mvccpb::KeyValue::decode(value)
+pub fn decode_key_value(value: &[u8]) -> Result<KeyValue<'_>, Malformed> {
+    let (mut kv, mut fields) = (KeyValue::default(), Fields::new(value));
+    while let Some((number, value)) = fields.next_field()? {
+        match number {
+            1 => kv.key = value.bytes()?,
+            2 => kv.create_revision = value.int64()?,
+            3 => kv.mod_revision = value.int64()?,
+            4 => kv.version = value.int64()?,
+            5 => kv.value = value.bytes()?,
+            6 => kv.lease = value.int64()?,
+            _ => {}
+        }
+    }
+    Ok(kv)
 }
 
 /// Encodes the key and value of a record in [`LEASES`].
@@ -155,10 +165,11 @@ mod tests {
         let (key, value) = encode_lease(77, 60);
         assert_eq!((key, decode_lease(&value)), (77_i64.to_be_bytes(), Ok((77, 60))));
         assert!(decode_lease(&value[..1]).is_err());
-        let kv = KeyValue { key: b"k", value: b"v", mod_revision: 5, ..KeyValue::default() };
+        let (create_revision, mod_revision, version, lease) = (3, 500, 2, -9);
+        let kv = KeyValue { key: b"k", value: b"v", create_revision, mod_revision, version, lease };
         let mut value = Vec::new();
         encode_key_value(&mut value, &kv);
-        let read = decode_key_value(&value).unwrap();
-        assert_eq!((&read.key[..], &read.value[..], read.mod_revision), (kv.key, kv.value, 5));
+        assert_eq!(decode_key_value(&value), Ok(kv));
+        assert!(decode_key_value(&value[..value.len() - 1]).is_err());
     }
 }
