@@ -52,7 +52,7 @@ pub struct VersionsRead {
 #[derive(Clone, Debug)]
 struct Coming {
     at: Position,
-    /// The key, and then the encoded version unless that must be looked up.
+    /// The key, and then the encoded version if that was kept.
     bytes: Vec<u8>,
     key_size_bytes: usize,
     /// The pages that each lookup counted.
@@ -69,7 +69,6 @@ struct LookedUp {
 
 impl Coming {
     fn new(at: Position, key: &[u8], copy: Option<&[u8]>) -> Coming {
-        let copy = copy.filter(|copy| Version::decode(copy).run().is_none());
         let bytes = [key, copy.unwrap_or_default()].concat();
         Coming { at, bytes, key_size_bytes: key.len(), pages: [0; 2], requested: None }
     }
@@ -79,9 +78,10 @@ impl Coming {
     }
 
     fn version<'s>(&'s self, trees: &'s Trees, revision: i64) -> Result<Version<'s>, PageError> {
-        let version = match &self.bytes[self.key_size_bytes..] {
-            [] => trees.get_at(self.key(), revision)?.expect("it was live there before"),
-            copy => Version::decode(copy),
+        let copy = &self.bytes[self.key_size_bytes..];
+        let version = match (!copy.is_empty()).then(|| Version::decode(copy)) {
+            Some(copy) if copy.run().is_none() => copy,
+            _ => trees.get_at(self.key(), revision)?.expect("it was live there before"),
         };
         assert!(version.at == self.at);
         Ok(version)

@@ -153,6 +153,9 @@ fn unpack<'c>(mut chunk: &'c [u8], budget: &mut WorkBudget) -> Vec<(Position, &'
             let (long_size, after) = rest.split_first_chunk().expect("the size was packed");
             (size, rest) = (u32::from_le_bytes(*long_size) as usize, after);
         }
+        if versions.is_empty() {
+            versions.reserve(chunk.len() / (HEAD_BYTES + size) + 1);
+        }
         versions.push((Position::from_key(at), &rest[..size]));
         chunk = &rest[size..];
     }

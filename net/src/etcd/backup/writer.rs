@@ -174,9 +174,14 @@ impl Writer {
     }
 
     fn end_leaf(&mut self, out: &mut Vec<u8>) {
-        let leaf = std::mem::take(&mut self.leaf);
+        let mut leaf = std::mem::take(&mut self.leaf);
         let page = self.write_page(Kind::Leaf, &leaf, out);
         self.add_child(0, leaf.first_key(), page, out);
+        // The next leaf reuses the buffers, unless a long value has made them large.
+        leaf.heads.clear();
+        leaf.bytes.clear();
+        leaf.bytes.shrink_to(2 * PAGE_SIZE_BYTES);
+        self.leaf = Elements { measured_bytes: 0, ..leaf };
     }
 
     /// Adds a child to the row at `level`, first writing the row as a branch page if it is full.
