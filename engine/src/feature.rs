@@ -44,6 +44,8 @@ pub(crate) enum Feature {
     ProtectedFromStart,
     /// A sweep that is tightened continues where it is, and a log entry can suspend allocation in runs.
     SparedSpace,
+    /// A deletion in a transaction, or one with `prev_kv`, can get a range tombstone.
+    WiderRangeTombstones,
     /// A tick of the lease clock may have any length.
     LongLeaseTicks,
 }
@@ -64,7 +66,7 @@ impl Feature {
             Feature::Stamps | Feature::LoginKey => ClusterVersion::V11,
             Feature::UnusedLeasesEnd => ClusterVersion::V13,
             Feature::PageRuns | Feature::LazySweeps => ClusterVersion::V14,
-            Feature::SparedSpace => ClusterVersion::V15,
+            Feature::SparedSpace | Feature::WiderRangeTombstones => ClusterVersion::V15,
             Feature::LongLeaseTicks => ClusterVersion::V15,
             Feature::RequiredRaise | Feature::ProtectedFromStart => ClusterVersion::V15,
         }

@@ -186,7 +186,7 @@ impl Engine {
     /// The keys from which a deletion in a transaction, or one with `prev_kv`, gets a range tombstone. 0 if
     /// it never does.
     pub(crate) fn wider_keys_min(&self) -> u32 {
-        let is_enabled = self.cluster_version.has(Feature::SparedSpace);
+        let is_enabled = self.cluster_version.has(Feature::WiderRangeTombstones);
         if is_enabled { self.range_tombstone_keys_min() } else { 0 }
     }
 
