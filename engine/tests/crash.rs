@@ -200,6 +200,34 @@ fn a_lost_first_sector_is_recovered_from_the_frame_trailer() {
 }
 
 #[test]
+fn lazy_records_wait_for_a_frame_and_need_no_sync_marker() {
+    let mut world = busy_world(4, 12);
+    // Writes the frame that is due, after a segment head if it needs one. Returns what the device then
+    // has under the key 900.
+    let write_frame = |world: &mut World| {
+        while let Some(write) = world.writer.finish_frame() {
+            world.device.write(&write);
+            world.device.sync_one();
+            world.writer.synced(write.end);
+        }
+        recover(&world.device).unwrap().metadata.get(&900).cloned()
+    };
+    world.writer.append_lazy_metadata(900, b"alone");
+    assert!(world.writer.finish_frame().is_none());
+    assert_eq!(world.writer.last_frame(), world.writer.frames_finished());
+    assert!(world.writer.needs_sync_marker());
+    world.writer.close_lazy_frame();
+    assert_eq!(write_frame(&mut world).unwrap(), b"alone");
+    assert!(!world.writer.needs_sync_marker(), "it is the marker of the frame before it");
+
+    world.writer.append_lazy_metadata(900, b"replaced");
+    world.writer.append_metadata(900, b"needed");
+    world.writer.append_lazy_metadata(901, b"later");
+    assert_eq!(write_frame(&mut world).unwrap(), b"needed");
+    assert!(world.writer.needs_sync_marker() && !world.writer.has_lazy_records());
+}
+
+#[test]
 fn a_frame_that_a_later_one_records_as_synced_is_no_torn_tail() {
     let mut world = busy_world(4, 12);
     let last = *world.frames.last().unwrap();

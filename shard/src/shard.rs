@@ -173,7 +173,7 @@ impl Shard {
         }
         if let Some(local) = &mut self.local {
             if is_cover_due {
-                GroupWal { wal, log: &mut local.log }.append_commit();
+                GroupWal { wal, log: &mut local.log }.append_lazy_commit();
             }
             let leader = local.replica.leader_state();
             self.sessions.context.observe_leader(leader);

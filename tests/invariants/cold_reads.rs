@@ -205,6 +205,8 @@ fn cold_member_with_user() -> (Group, [String; 2]) {
         assert!(response.starts_with("HTTP/1.1 200 "), "{call}: {response}");
     }
     let tokens = ["root", "ann"].map(|name| login(&mut group, 0, name));
+    // The checkpoint of so few changes waits this long.
+    group.advance(30_000_000);
     make_cold(&mut group);
     (group, tokens)
 }

@@ -76,6 +76,7 @@ fn is_alarmed(group: &mut Group, slot: usize) -> bool {
 fn assert_reseeds(group: &mut Group, slot: usize) {
     group.run_until("it has another store", |group| !is_alarmed(group, slot));
     put(group, slot, b"after").unwrap();
+    group.hasten_checkpoint();
     group.advance(12_000_000);
     for other in group.slots() {
         assert_eq!(group.member(other).metric(Scalar::Reseeds), u64::from(other == slot));

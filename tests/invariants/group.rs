@@ -9,7 +9,8 @@
 
 use std::collections::BTreeSet;
 
-use api::wire::ClientRequest;
+use api::DeleteRangeRequest;
+use api::wire::{ClientRequest, Request};
 use raft::Role;
 use shard::config::{Config, InitialMember, MemberOrigin, RaftOptions};
 use shard::input::{ConnectionId, DialFailure, ListenerKind};
@@ -390,6 +391,20 @@ impl Group {
             self.advance(SLICE_US);
         }
         panic!("no response arrived");
+    }
+
+    /// Adds so many entries that the idle checkpoint follows after a second, and not after 30 s. They
+    /// change no page.
+    pub fn hasten_checkpoint(&mut self) {
+        let leader = self.leader().expect("there is a leader");
+        let mut client = self.connect(leader);
+        let absent = DeleteRangeRequest { key: b"absent", range_end: b"", prev_kv: false };
+        let ids: Vec<_> = (0..256).map(|_| client.send(&Request::DeleteRange(absent))).collect();
+        client.flush(self.member(leader));
+        self.pump();
+        for id in ids {
+            self.wait(leader, &mut client, id).expect("it is applied");
+        }
     }
 
     /// Sends a GET on a new connection and returns the response.

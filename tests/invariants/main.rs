@@ -46,6 +46,7 @@ mod keyspaces;
 mod lease_bounds;
 mod lease_expiry;
 mod lease_slices;
+mod light_loads;
 mod limits;
 mod listed;
 mod logs;

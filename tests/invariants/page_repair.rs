@@ -78,6 +78,7 @@ fn written_to(mut group: Group) -> (Group, Model) {
 
 /// Waits until all members hold the same pages.
 fn rest(group: &mut Group) {
+    group.hasten_checkpoint();
     group.advance(6_000_000);
     group.run_until("all are equal", |group| {
         let metas = group.slots().into_iter().map(|slot| pages(group, slot).meta_slots());

@@ -2,7 +2,7 @@
 //! one repaired before any request needs it.
 
 use api::wire::Request;
-use api::{DeleteRangeRequest, PutRequest, RangeRequest};
+use api::{PutRequest, RangeRequest};
 use engine::page::map::PAGE_SIZE_BYTES;
 use shard::config::Config;
 use shard::effect::PageReader;
@@ -86,11 +86,9 @@ fn hold_read_of(group: &mut Group, page: u64) {
 /// Has the leader write two idle checkpoints, without changing a key.
 fn end_two_intervals(group: &mut Group) {
     let leader = group.leader().unwrap();
-    let mut client = group.connect(leader);
-    let absent = DeleteRangeRequest { key: b"absent", range_end: b"", prev_kv: false };
     for _ in 0..2 {
         let before = group.member(leader).metric(Scalar::Checkpoints);
-        group.call(leader, &mut client, &Request::DeleteRange(absent)).expect("it is applied");
+        group.hasten_checkpoint();
         group.run_until("it is written", |it| {
             before < it.member(leader).metric(Scalar::Checkpoints)
         });

@@ -166,6 +166,7 @@ fn a_page_that_is_written_during_its_read_is_not_reported_as_gone() {
     group.hold(leader, follower, true);
     let mut client = group.connect(leader);
     puts(&mut group, leader, &mut client, 1);
+    group.hasten_checkpoint();
     group.advance(2_000_000);
     let meta = newest_meta(group.member(leader));
     let page = meta.trees[0].root.0;

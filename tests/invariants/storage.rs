@@ -53,13 +53,7 @@ fn the_last_frame_is_covered_after_ten_milliseconds_and_then_writes_stop() {
     for _ in 0..40 {
         member.advance(10_000);
     }
-    // A cover frame that carries the commit index is itself covered, by an empty frame.
-    let covers = writes(&member);
-    assert!(covers <= 2, "{covers} covers");
-    for _ in 0..40 {
-        member.advance(10_000);
-    }
-    assert_eq!(writes(&member), covers, "an empty cover needs none");
+    assert_eq!(writes(&member), 1, "a cover needs none, although it has the commit index");
 }
 
 #[test]
@@ -175,19 +169,20 @@ fn idle_checkpoints_depend_only_on_applied_entries() {
     };
     let put = PutRequest { key: b"key", value: b"v", ..PutRequest::default() };
     let before = metas(&mut group, leader);
-    for _ in 0..20 {
+    for _ in 0..300 {
         group.call(follower, &mut client, &Request::Put(put)).expect("put");
-        group.advance(250_000);
+        group.advance(20_000);
     }
     assert_eq!(metas(&mut group, leader), before, "writes by a follower keep a store from rest");
-    for puts in 1..=10 {
+    // The entries of an interval that has changed much leave the WAL after three checkpoints.
+    for checkpoints in [1, 2, 3, 3] {
         group.call(follower, &mut client, &Request::Put(put)).expect("put");
         group.advance(2_000_000);
-        assert_eq!(metas(&mut group, leader), before + puts, "one checkpoint for each pause");
+        assert_eq!(metas(&mut group, leader), before + checkpoints);
     }
     group.advance(30_000_000);
     let at_rest: Vec<usize> = (0..3).map(|slot| metas(&mut group, slot)).collect();
-    assert_eq!(at_rest[leader], before + 12, "two more let it come to rest");
+    assert_eq!(at_rest[leader], before + 4, "the last put gets one");
     // A new leader knows that the store is idle, and writes no more checkpoints.
     group.isolate(leader, true);
     group.next_leader(leader);

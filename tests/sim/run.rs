@@ -36,6 +36,8 @@ pub struct Report {
     pub starts: u64,
     /// The numbers of checkpoints and of committed entries that were compared between members.
     pub compared: (usize, usize),
+    /// The number of all members' WAL writes, and their bytes.
+    pub wal_writes: (u64, u64),
     /// The coverage counters.
     pub coverage: Coverage,
     /// The trace's lines, unless they were printed.
@@ -76,6 +78,7 @@ pub fn run(plan: Plan, level: Level, is_printed: bool) -> Report {
         calls: (calls.len(), calls.iter().filter(|call| is_known(&call.outcome)).count()),
         revision: calls.iter().filter_map(|call| call.revision()).max().unwrap_or_default(),
         starts: world.starts,
+        wal_writes: world.wal_writes,
         compared: world.checks.compared(),
         coverage: world.coverage,
         lines: world.trace.lines().to_string(),

@@ -32,17 +32,20 @@ pub(crate) struct PendingFrame {
     pub buffer: WalBuffer,
     pub groups: Vec<PendingGroup>,
     pub metadata: Vec<(u64, Vec<u8>)>,
+    /// The part of the payload that lazy records take.
+    pub lazy_bytes: usize,
 }
 
 impl PendingFrame {
     pub(crate) fn new(mut buffer: WalBuffer) -> PendingFrame {
         buffer.clear();
         buffer.resize(PAYLOAD_OFFSET_BYTES);
-        PendingFrame { buffer, groups: Vec::new(), metadata: Vec::new() }
+        PendingFrame { buffer, ..PendingFrame::default() }
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.payload_size_bytes() == 0
+    /// Whether the frame has no records but lazy ones.
+    pub(crate) fn is_lazy(&self) -> bool {
+        self.payload_size_bytes() == self.lazy_bytes
     }
 
     pub(crate) fn payload_size_bytes(&self) -> usize {

@@ -9,7 +9,11 @@
 //! Never call `synced` before the device has confirmed the sync. Later frames record the position
 //! that was passed to `synced`, and recovery uses it to distinguish a torn tail from corruption.
 //!
+//! A *lazy* record is one that recovery can do without. It makes no write due, so it leaves with the
+//! next other record, or after `close_lazy_frame`. A frame of such records needs no sync marker.
+//!
 //! Invariants:
+//! - Records are written in the order in which they were appended, lazy or not.
 //! - No disk block is written twice.
 //! - A frame lies within one segment.
 //! - Every segment begins with a *head* frame that has the full state of each Raft group, so
@@ -139,7 +143,7 @@ pub struct Writer {
     chain: u64,
     finished: WalPosition,
     synced: WalPosition,
-    /// The end of the last frame that was not empty.
+    /// The end of the last frame that was a head, or had a record that is not lazy.
     content_end: WalPosition,
     /// The synced position that the last frame records.
     recorded_synced: WalPosition,
@@ -251,6 +255,12 @@ impl Writer {
         self.push(&Record::HardState(group, hard_state));
     }
 
+    /// Like [`Writer::append_hard_state`], but the record is lazy. It may change only the commit index.
+    pub fn append_lazy_commit(&mut self, group: GroupId, hard_state: HardState) {
+        self.tail_mut(group);
+        self.push_lazy(&Record::HardState(group, hard_state));
+    }
+
     /// Records that entries up to `last` are no longer needed, because the older of the two
     /// checkpoints includes them. If `last` is beyond the end of the log, the log continues after
     /// it. A lower index than before has no effect.
@@ -295,6 +305,24 @@ impl Writer {
     pub fn append_metadata(&mut self, key: u64, value: &[u8]) {
         assert!(self.metadata.contains_key(&key) || self.metadata.len() < METADATA_RECORDS_MAX);
         self.push(&Record::Metadata(key, value));
+    }
+
+    /// Like [`Writer::append_metadata`], but the record is lazy.
+    pub fn append_lazy_metadata(&mut self, key: u64, value: &[u8]) {
+        assert!(self.metadata.contains_key(&key) || self.metadata.len() < METADATA_RECORDS_MAX);
+        self.push_lazy(&Record::Metadata(key, value));
+    }
+
+    /// Whether the frame that is being filled has lazy records.
+    #[inline]
+    pub fn has_lazy_records(&self) -> bool {
+        0 < self.filling.lazy_bytes
+    }
+
+    /// Makes the lazy records due without waiting for another record.
+    pub fn close_lazy_frame(&mut self) {
+        assert!(self.has_lazy_records());
+        self.close_filling();
     }
 
     /// All metadata records as of the last finished frame, by key.
@@ -342,9 +370,10 @@ impl Writer {
         self.rewritten_bytes
     }
 
-    /// The number of the frame that holds the last record: records before it may be durable earlier.
+    /// The number of the last frame that is finished or due. Every record that is not lazy is durable
+    /// once that frame is.
     pub fn last_frame(&self) -> u64 {
-        let filling = u64::from(!self.filling.is_empty());
+        let filling = u64::from(!self.filling.is_lazy());
         self.frames_finished + self.queue.len() as u64 + filling
     }
 
@@ -353,12 +382,12 @@ impl Writer {
         self.frames_finished
     }
 
-    /// Whether `finish_frame` has nothing to write: no record is pending, and no segment is waiting to
+    /// Whether `finish_frame` has nothing to write: no record is due, and no segment is waiting to
     /// be begun.
     pub fn is_empty(&self) -> bool {
         self.current.is_some_and(|it| !it.is_ended)
             && self.queue.is_empty()
-            && self.filling.is_empty()
+            && self.filling.is_lazy()
     }
 
     /// Whether proposals should stop until data is written or a segment is released.
@@ -482,6 +511,7 @@ impl Writer {
         };
         self.lines.clear();
         self.lines.extend(frame.groups.iter().map(|pending| pending.line));
+        let is_lazy = frame.is_lazy();
         let write = self.encode_frame(&mut frame, 0);
         self.frames_finished += 1;
         if self.lines.iter().any(|line| line.entries.is_some()) {
@@ -491,12 +521,14 @@ impl Writer {
         if self.filling.groups.capacity() == 0 {
             self.filling.groups = frame.groups;
         }
-        self.content_end = write.end;
+        if !is_lazy {
+            self.content_end = write.end;
+        }
         Some(write)
     }
 
-    /// Whether the last frame is synced but no later frame records that. Until one does, recovery
-    /// would mistake corruption in it for a torn tail.
+    /// Whether the last frame that recovery needs is synced, but no later frame records that. Until one
+    /// does, recovery would mistake corruption in it for a torn tail.
     pub fn needs_sync_marker(&self) -> bool {
         self.is_empty()
             && self.content_end <= self.synced
@@ -607,6 +639,11 @@ impl Writer {
     fn push(&mut self, record: &Record<'_>) {
         self.begin_record(record.size_bytes());
         self.filling.push(record);
+    }
+
+    fn push_lazy(&mut self, record: &Record<'_>) {
+        self.push(record);
+        self.filling.lazy_bytes += record.size_bytes();
     }
 
     /// Makes sure that the frame being filled can take a record of this size, starting a new frame

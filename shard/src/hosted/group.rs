@@ -137,7 +137,7 @@ impl Group {
         replica.update_peers(&wal, &mut peers, fx);
         if replica.is_quiescent() {
             // Other groups may keep the WAL too busy for a cover frame.
-            wal.append_commit();
+            wal.append_lazy_commit();
         }
         if replica.waits_for_memory() {
             fx.wake_at(now_us + crate::limits::MEMORY_POLL_US);

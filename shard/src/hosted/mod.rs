@@ -565,8 +565,7 @@ impl HostedGroups {
     fn append_commits(&mut self, wal: &mut ShardWal) {
         for slot in std::mem::take(&mut self.uncommitted) {
             if let Some(Group { log, .. }) = self.running.get_mut(slot) {
-                GroupWal { wal, log }.append_commit();
-                self.unsynced.extend((!self.unsynced.contains(&slot)).then_some(slot));
+                GroupWal { wal, log }.append_lazy_commit();
             }
         }
     }

@@ -351,7 +351,7 @@ impl Peers {
         while let Some(member) = self.unstored_watermarks.pop() {
             if let Some(Peer { identity: Some(identity), watermark, .. }) = self.peers.get(&member)
             {
-                wal.append_metadata(member, &encode_peer_record(*identity, *watermark));
+                wal.append_lazy_metadata(member, &encode_peer_record(*identity, *watermark));
             }
         }
     }

@@ -44,6 +44,7 @@ impl Shard {
         let since_us = self.sessions.context.now_us;
         self.stopping = Some(Stopping { since_us, are_streams_ended: false });
         self.sessions.on_shutdown();
+        self.wal.on_shutdown();
         if let Some(hosted) = &mut self.hosted {
             hosted.on_shutdown();
         }

@@ -15,6 +15,7 @@ use api::keyspace::{GROUPS_MAX, HostedId};
 use engine::wal::limits::METADATA_RECORDS_MAX;
 use engine::wal::position::GroupId;
 use engine::wal::record::{EntryId, Install};
+use engine::wal::writer::Writer;
 use raft::{Entry, Index, Ready, ReadyNumber};
 
 use super::ShardWal;
@@ -40,8 +41,10 @@ pub(crate) struct GroupLog {
     /// Oldest first.
     marks: VecDeque<(u64, GroupProgress)>,
     durable_index: u64,
-    /// The hard state that was appended last.
+    /// The hard state that was appended last, apart from lazy records.
     hard_state: raft::HardState,
+    /// The commit index that was appended last, in any record.
+    appended_commit: u64,
     /// The current commit index, which may not have been appended yet.
     commit: u64,
     /// The record number of the last hard state, for [`GroupWal::is_record_durable`].
@@ -83,6 +86,7 @@ impl GroupLog {
             marks: VecDeque::new(),
             durable_index: last_index,
             hard_state,
+            appended_commit: hard_state.commit.0,
             commit: 0,
             commit_record: 0,
             records_durable: 0,
@@ -105,14 +109,14 @@ impl GroupLog {
         Some(progress.number)
     }
 
-    /// Whether everything that this group appended is durable.
+    /// Whether everything that this group appended is durable, apart from lazy records.
     pub fn is_idle(&self) -> bool {
         self.marks.is_empty()
     }
 
     /// Whether the commit index has advanced since it was last appended.
     pub fn has_unwritten_commit(&self) -> bool {
-        self.hard_state.commit.0 < self.commit
+        self.appended_commit < self.commit
     }
 }
 
@@ -195,7 +199,7 @@ impl GroupWal<'_> {
     /// Appends a hard state.
     pub fn append_hard_state(&mut self, state: raft::HardState) {
         self.log.appended.records += 1;
-        self.log.hard_state = state;
+        (self.log.hard_state, self.log.appended_commit) = (state, state.commit.0);
         self.log.commit_record = self.log.appended.records;
         self.wal.writer.append_hard_state(self.log.group, record_of(&state));
         self.mark();
@@ -233,11 +237,21 @@ impl GroupWal<'_> {
     }
 
     /// Appends the commit index if it has advanced. It must be durable before a membership change
-    /// takes effect, because removed members can no longer supply it.
+    /// takes effect, because removed members can no longer supply it. A lazy record does not do for
+    /// that, since its frame may have no cover.
     pub fn append_commit(&mut self) {
-        if self.log.has_unwritten_commit() {
+        if self.log.hard_state.commit.0 < self.log.commit {
             let commit = Index(self.log.commit);
             self.append_hard_state(raft::HardState { commit, ..self.log.hard_state });
+        }
+    }
+
+    /// Appends the commit index as a lazy record, if it has advanced.
+    pub fn append_lazy_commit(&mut self) {
+        if self.log.has_unwritten_commit() {
+            self.log.appended_commit = self.log.commit;
+            let state = raft::HardState { commit: Index(self.log.commit), ..self.log.hard_state };
+            self.wal.writer.append_lazy_commit(self.log.group, record_of(&state));
         }
     }
 
@@ -263,6 +277,18 @@ impl GroupWal<'_> {
     /// Appends a small metadata record, which replaces any earlier one with the same key. An empty
     /// value deletes it. Returns its number, for [`GroupWal::is_record_durable`].
     pub fn append_metadata(&mut self, key: u64, value: &[u8]) -> u64 {
+        self.set_metadata(key, value, Writer::append_metadata);
+        self.log.appended.records += 1;
+        self.mark();
+        self.log.appended.records
+    }
+
+    /// Like [`GroupWal::append_metadata`], but the record is lazy.
+    pub fn append_lazy_metadata(&mut self, key: u64, value: &[u8]) {
+        self.set_metadata(key, value, Writer::append_lazy_metadata);
+    }
+
+    fn set_metadata(&mut self, key: u64, value: &[u8], append: fn(&mut Writer, u64, &[u8])) {
         assert!(value.len() <= VALUE_BYTES_MAX);
         let was_known = match value {
             [] => self.log.metadata.remove(&key).is_some(),
@@ -271,15 +297,12 @@ impl GroupWal<'_> {
         let group = self.log.group;
         if HostedId::from_group(group.0).is_some() {
             let wrapped = wrapped_value(group, key, value);
-            self.wal.writer.append_metadata(wrapped_key(group, key), &wrapped);
+            append(&mut self.wal.writer, wrapped_key(group, key), &wrapped);
             self.wal.hosted_records += usize::from(!value.is_empty());
             self.wal.hosted_records -= usize::from(was_known);
         } else {
-            self.wal.writer.append_metadata(key, value);
+            append(&mut self.wal.writer, key, value);
         }
-        self.log.appended.records += 1;
-        self.mark();
-        self.log.appended.records
     }
 
     /// Whether a hosted group may store a record about `member`.

@@ -5,6 +5,10 @@
 //! if it finds a later frame. To give the last frame such a successor, an extra *cover frame* is
 //! written after 10 ms without a write.
 //!
+//! Commit indexes and the peers' watermarks are mostly *lazy* records, which a crash may lose. They
+//! leave with the next frame, which may be the cover, or share one of their own after a second. That
+//! frame gets no cover: if it decays, it is dropped like a torn write.
+//!
 //! Invariants:
 //! - A frame is written only after the previous one is synced. Records appended in the meantime
 //!   form the next frame.
@@ -37,6 +41,8 @@ use crate::metrics::{Histogram, Metrics, Scalar};
 
 /// A cover frame is written after this long without another frame.
 const COVER_DELAY_US: u64 = 10_000;
+/// Lazy records wait this long for another frame. Every peer sends its watermark within that time.
+const LAZY_DELAY_US: u64 = 1_000_000;
 
 /// The WAL of a core.
 #[derive(Debug)]
@@ -51,7 +57,9 @@ pub(crate) struct ShardWal {
     frames_durable: u64,
     /// The number of metadata records that belong to hosted groups.
     hosted_records: usize,
+    /// When a cover frame or the lazy records are written, unless another frame comes first.
     cover_at_us: Option<u64>,
+    lazy_delay_us: u64,
     /// When the oldest record that is not in flight yet was appended.
     pending_since_us: Option<u64>,
     /// Whether any write of this run is durable.
@@ -87,6 +95,7 @@ impl ShardWal {
             frames_durable: 0,
             hosted_records,
             cover_at_us: None,
+            lazy_delay_us: LAZY_DELAY_US,
             pending_since_us: None,
             is_run_durable: false,
             size_bytes,
@@ -97,6 +106,11 @@ impl ShardWal {
     /// Lets the WAL begin to write, because a group needs it.
     pub fn start(&mut self) {
         self.is_started = true;
+    }
+
+    /// The member is stopping, so lazy records wait no longer.
+    pub fn on_shutdown(&mut self) {
+        self.lazy_delay_us = 0;
     }
 
     /// The number of this start of the member.
@@ -115,7 +129,7 @@ impl ShardWal {
         in_flight_us.or(self.pending_since_us).map_or(0, |since_us| now_us - since_us)
     }
 
-    /// Whether the next write is a cover frame, to which groups may add their commit indexes.
+    /// Whether a cover frame or the lazy records are due, to which groups may add their commit indexes.
     #[inline]
     pub fn is_cover_due(&self, now_us: u64) -> bool {
         self.cover_at_us.is_some_and(|at_us| at_us <= now_us) && self.is_idle()
@@ -151,15 +165,23 @@ impl ShardWal {
         if !self.writer.is_empty() {
             return self.writer.finish_frame();
         }
-        if !self.writer.needs_sync_marker() {
-            return None;
-        }
-        let at_us = *self.cover_at_us.get_or_insert(now_us + COVER_DELAY_US);
+        let delay_us = match (self.writer.needs_sync_marker(), self.writer.has_lazy_records()) {
+            (false, false) => return None,
+            (false, true) => self.lazy_delay_us,
+            (true, false) => COVER_DELAY_US,
+            (true, true) => COVER_DELAY_US.min(self.lazy_delay_us),
+        };
+        let at_us = self.cover_at_us.unwrap_or(u64::MAX).min(now_us + delay_us);
+        self.cover_at_us = Some(at_us);
         if now_us < at_us {
             fx.wake_at(at_us);
             return None;
         }
-        self.writer.finish_empty_frame()
+        if !self.writer.has_lazy_records() {
+            return self.writer.finish_empty_frame();
+        }
+        self.writer.close_lazy_frame();
+        self.writer.finish_frame()
     }
 
     /// Handles a completed write. The groups learn of it through [`GroupLog::on_synced`].
@@ -267,7 +289,7 @@ impl ShardWal {
         (self.frames_durable, self.writer.last_frame())
     }
 
-    /// Whether everything that was appended is durable.
+    /// Whether everything that was appended is durable, apart from lazy records that still wait.
     pub fn is_idle(&self) -> bool {
         !self.is_started || (self.in_flight.is_none() && self.writer.is_empty())
     }

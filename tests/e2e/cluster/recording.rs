@@ -103,6 +103,10 @@ impl Recording {
             // Lease ticks raise this index but cause no checkpoint, so the write comes after it.
             let status: pb::StatusResponse = client.call(Method::Status, pb::StatusRequest {});
             group.ctl(members[0]).ok(&format!("put {} v", group.key("compared")));
+            // Without a large entry, the checkpoint would wait for 30 s.
+            let key = group.key(&"?".repeat(256 << 10)).into();
+            let absent = pb::DeleteRangeRequest { key, ..Default::default() };
+            let _: pb::DeleteRangeResponse = client.call(Method::DeleteRange, absent);
             status.raft_applied_index
         };
         let indexes: Vec<_> = self.groups.iter().map(write).collect();

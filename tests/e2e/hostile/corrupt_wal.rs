@@ -23,7 +23,7 @@ pub fn tail(program: &Program) {
         member.kill();
         let (segment, frames) = newest_segment(&member);
         let last = frames.last().unwrap();
-        assert_eq!(last.payload_size, 0, "an idle WAL ends with an empty frame");
+        assert!(last.is_cover, "an idle WAL ends with a cover frame");
         tear.apply(&segment, last);
         member.restart();
         witness.check(&mut member);

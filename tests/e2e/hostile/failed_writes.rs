@@ -113,7 +113,8 @@ fn await_checkpoints(member: &Member, witness: &mut Witness) {
     let checkpoints = || metric(&member.client_url(), "corestone_checkpoints_total");
     for _ in 0..3 {
         let before = checkpoints();
-        witness.write(member, 1, 10);
+        // The checkpoint of a smaller change would wait for 30 s.
+        witness.write(member, 1, 256 << 10);
         WAIT.until("the store is idle", || before < checkpoints());
     }
 }

@@ -109,13 +109,15 @@ fn a_corrupt_wal_is_distinguished_from_a_torn_one() {
 
     // Tear the last frame, which holds no acknowledged write.
     let last = frames.last().unwrap();
-    assert_eq!(last.payload_size, 0, "an idle WAL ends with an empty frame");
+    assert!(last.is_cover, "an idle WAL ends with a cover frame");
     flip(&segment, last.offset + 40);
     flip(&segment, last.offset + last.size - 96 + 40);
     let torn = inspect(&["wal"], &directory);
     assert!(torn.status == 0 && !torn.text.contains("DAMAGED"), "{torn:?}");
     let cut = inspect(&["log"], &directory);
-    assert_eq!((cut.status, &cut.text, &cut.stderr[..]), (0, &log.text, ""));
+    // The last line has the commit index, which that frame may have raised.
+    let entries = |text: &str| text.rsplit_once(r#"{"commit":"#).unwrap().0.to_owned();
+    assert_eq!((cut.status, entries(&cut.text), &cut.stderr[..]), (0, entries(&log.text), ""));
     std::fs::write(&segment, &intact).unwrap();
 
     let with_payload: Vec<_> = frames.iter().filter(|one| one.has_entries).collect();

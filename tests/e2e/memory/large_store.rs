@@ -128,11 +128,12 @@ impl Store {
         WAIT.until_async("the pages are written", async || metric(&url, name) < MIB as u64).await;
     }
 
-    /// An idle store takes a checkpoint after its last write.
+    /// An idle store takes a checkpoint a second after a large entry, even one that deletes nothing.
     async fn wait_for_idle_checkpoint(&mut self) {
         let (url, name) = (self.member.client_url(), "corestone_checkpoints_total");
         let before = self.current_metric(name).await;
         self.write(0..1).await;
+        self.client.delete(vec![b'?'; 256 << 10]).await.unwrap();
         WAIT.until_async("the store is idle", async || before < metric(&url, name)).await;
     }
 }

@@ -24,6 +24,8 @@ pub struct Frame {
     pub payload_size: u64,
     /// Whether the frame holds at least one Raft entry.
     pub has_entries: bool,
+    /// Whether it holds at most hard states and metadata, as the frame that ends an idle WAL does.
+    pub is_cover: bool,
 }
 
 /// Inverts the byte at `offset`.
@@ -73,47 +75,48 @@ pub fn frames_of(path: &Path) -> Vec<Frame> {
         }
         let (size, payload_offset, payload_size) = (short(80), short(84), short(88));
         let payload = &bytes[offset..][payload_offset as usize..][..payload_size as usize];
-        let (has_entries, offset_bytes) = (has_entries(payload), offset as u64);
+        let (kinds, offset_bytes) = (record_kinds(payload), offset as u64);
         frames.push(Frame {
             offset: offset_bytes,
             size,
             payload_offset,
             payload_size,
-            has_entries,
+            has_entries: kinds.contains(&APPEND),
+            is_cover: kinds.iter().all(|kind| [HARD_STATE, METADATA].contains(kind)),
         });
         offset += usize::try_from(size).unwrap();
     }
     frames
 }
 
-fn has_entries(payload: &[u8]) -> bool {
-    let mut at = 0;
+fn record_kinds(payload: &[u8]) -> Vec<u8> {
+    let (mut kinds, mut at) = (Vec::new(), 0);
     while let Some(&[kind, _, _, _, a, b, c, d]) = payload.get(at..at + 8) {
-        if kind == APPEND {
-            return true;
-        }
+        kinds.push(kind);
         let size = u32::from_le_bytes([a, b, c, d]) as usize;
         at += RECORD_HEADER_BYTES + size.next_multiple_of(8);
     }
-    false
+    kinds
 }
 
-/// The record kind of a Raft entry.
+/// Kinds of records.
 const APPEND: u8 = 1;
+const HARD_STATE: u8 = 3;
+const METADATA: u8 = 8;
 const RECORD_HEADER_BYTES: usize = 16;
 
-/// Waits for the empty frame that an idle member appends to record that the previous frame was
+/// Waits for the cover frame that an idle member appends to record that the previous frame was
 /// synced.
 ///
 /// # Panics
 /// If it does not appear in time.
 pub fn wait_for_idle_frame(member: &Member) {
     let deadline = Instant::now() + TIMEOUT;
-    while newest_segment(member).1.last().unwrap().payload_size != 0 {
-        assert!(Instant::now() < deadline, "an idle WAL gets an empty frame");
+    while !newest_segment(member).1.last().unwrap().is_cover {
+        assert!(Instant::now() < deadline, "an idle WAL gets a cover frame");
         std::thread::yield_now();
     }
 }
 
-/// How long to wait for the empty frame on a busy machine.
+/// How long to wait for the cover frame on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -19,6 +19,8 @@ from situations import (
 def write_victim(host, flags=""):
     """Writes a value that has a run of pages to itself, and waits for a checkpoint that holds it."""
     host.run(f"printf 'fragile %.0s' {{1..2000}} | corestone ctl {flags} put victim")
+    # Without 256 KiB of entries, the checkpoint would wait for 30 s. These delete nothing.
+    host.run(f"for _ in 1 2 3; do corestone ctl {flags} del $(printf 'x%.0s' {{1..90000}}); done")
     host.repeat("corestone inspect pages /var/lib/corestone/data | grep '[1-9] pages of runs'")
 
 

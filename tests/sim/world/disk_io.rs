@@ -279,6 +279,8 @@ fn maybe_cut_power_during_install(world: &mut World, slot: usize, generation: u6
 }
 
 fn write_wal(world: &mut World, slot: usize, core: usize, write: WalWrite) {
+    world.wal_writes.0 += 1;
+    world.wal_writes.1 += write.buffer.size_bytes() as u64;
     let member = &mut world.members[slot];
     let generation = member.generation;
     let is_head = write.offset_bytes == 0;

@@ -95,6 +95,8 @@ pub struct World {
     pub coverage: Coverage,
     /// The number of process starts.
     pub starts: u64,
+    /// The number of all members' WAL writes, and their bytes.
+    pub wal_writes: (u64, u64),
 }
 
 impl World {
@@ -128,6 +130,7 @@ impl World {
             trace,
             coverage,
             starts: 0,
+            wal_writes: (0, 0),
             plan,
         };
         for member in 0..world.members.count() {

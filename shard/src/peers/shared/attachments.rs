@@ -195,7 +195,7 @@ impl Attachments {
         while let Some(member) = self.unstored.pop() {
             let bytes = self.watermarks.get(&member).map(|watermark| watermark.to_bytes());
             if wal.has_capacity_for_peer(member) {
-                wal.append_metadata(member, bytes.as_ref().map_or(&[], |bytes| bytes));
+                wal.append_lazy_metadata(member, bytes.as_ref().map_or(&[], |bytes| bytes));
             }
         }
     }

@@ -19,6 +19,11 @@ use crate::wal::GroupWal;
 
 /// This many freed pages, 1 MiB, are worth the checkpoints that return them.
 pub(crate) const FREED_PAGES_MIN: u64 = 256;
+/// An interval has changed much if its pages or its entries have this size. That is about four times what the
+/// smallest checkpoint writes.
+const MUCH_BYTES: u64 = 256 << 10;
+/// An entry counts as at least this much, because it may have taken blocks of the WAL for itself.
+const ENTRY_BYTES_MIN: u64 = 1 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
@@ -26,6 +31,10 @@ pub(crate) struct Schedule {
     active_us: u64,
     /// The checkpoints applied since then. Every member counts them, so a new leader adds none.
     checkpoints: u32,
+    /// The size of the changing entries since the last checkpoint entry.
+    changed_bytes: u64,
+    /// The checkpoints that are still due because an interval has changed much.
+    owed_checkpoints: u32,
     /// As in [`Rest`].
     has_freed_much: bool,
     shrinkage: Option<Shrinkage>,
@@ -39,16 +48,18 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// A hosted group takes no checkpoint merely because it has started, since a member has thousands.
+    /// A hosted group takes no checkpoint merely because it has started, since a member has thousands. Its
+    /// first changes count as much, so that a new or replayed store soon leaves memory.
     pub fn new(config: &Config) -> Schedule {
         let checkpoints = if config.hosted.is_some() { SETTLING_CHECKPOINTS } else { 0 };
-        Schedule { checkpoints, ..Schedule::default() }
+        Schedule { checkpoints, changed_bytes: MUCH_BYTES, ..Schedule::default() }
     }
 
     /// The last run may have left free pages and a long WAL, so the store settles without delay.
     pub fn on_serving(&mut self, config: &Config, now_us: u64) {
         if config.hosted.is_none() {
             (self.active_us, self.checkpoints, self.has_freed_much) = (now_us, 0, true);
+            self.owed_checkpoints = SETTLING_CHECKPOINTS;
         }
     }
 
@@ -59,10 +70,16 @@ impl Schedule {
             self.checkpoints = self.checkpoints.saturating_add(1);
             self.has_freed_much &= !self.is_settled();
             self.shrunk_checkpoints = self.shrunk_checkpoints.saturating_sub(1);
-            self.checkpoint_us = now_us;
+            self.owed_checkpoints = self.owed_checkpoints.saturating_sub(1);
+            (self.checkpoint_us, self.changed_bytes) = (now_us, 0);
         } else if !command::is_lease_time(entry) {
             (self.active_us, self.checkpoints) = (now_us, 0);
-            self.has_freed_much |= command::operation(entry) == Some(Operation::CompactStep);
+            let is_compaction = command::operation(entry) == Some(Operation::CompactStep);
+            self.has_freed_much |= is_compaction;
+            self.changed_bytes += ENTRY_BYTES_MIN.max(entry.len() as u64);
+            if is_compaction || MUCH_BYTES <= self.changed_bytes {
+                self.owed_checkpoints = SETTLING_CHECKPOINTS;
+            }
         }
     }
 
@@ -85,7 +102,12 @@ impl Schedule {
         if has_shrunk {
             self.shrunk_checkpoints = SETTLING_CHECKPOINTS;
         }
-        self.has_freed_much |= has_shrunk || FREED_PAGES_MIN <= engine.store().pages_pending();
+        let has_freed_much = has_shrunk || FREED_PAGES_MIN <= engine.store().pages_pending();
+        self.has_freed_much |= has_freed_much;
+        let dirty_bytes = engine.store().dirty_pages() * PAGE_SIZE_BYTES as u64;
+        if self.checkpoints == 0 && (has_freed_much || MUCH_BYTES <= dirty_bytes) {
+            self.owed_checkpoints = SETTLING_CHECKPOINTS;
+        }
     }
 
     /// Proposes a checkpoint if one is due, and ends the step's wish for one.
@@ -115,6 +137,7 @@ impl Schedule {
                 idle_us: now_us - self.active_us,
                 checkpoints: self.checkpoints,
                 since_checkpoint_us: now_us - self.checkpoint_us,
+                has_changed_much: 0 < self.owed_checkpoints,
                 has_freed_much: self.has_freed_much,
                 has_shrunk: 0 < self.shrunk_checkpoints,
             },

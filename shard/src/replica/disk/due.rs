@@ -24,10 +24,12 @@ pub(crate) const IDLE_US: u64 = 1_000_000;
 const IDLE_WRITING_SHARE: u64 = 10;
 /// An idle store is *settled* after this many checkpoints. The first has its last changes. After two more,
 /// neither meta page refers to the pages that those changes freed, and their entries have left the WAL.
+/// A store that has changed little gets only the first.
 pub(crate) const SETTLING_CHECKPOINTS: u32 = 3;
-/// If those two would return little space, they wait until the store has been idle for this long. A store
-/// that gets a write every few seconds then makes one checkpoint for each, and not three.
-const SETTLING_US: u64 = 30_000_000;
+/// A checkpoint that gains little waits until the store has been idle for this long: the first if little has
+/// changed, and the other two if they would return little space. Even the smallest writes about ten times as
+/// much as a put does, so writes that come every few seconds must share one.
+const LONG_IDLE_US: u64 = 30_000_000;
 /// The WAL segments that one interval may fill. Two intervals are kept, and other members' WALs differ a
 /// little.
 const SEGMENTS_PER_INTERVAL_MAX: u64 = SEGMENTS_MAX as u64 / 16;
@@ -131,6 +133,8 @@ pub(crate) struct Rest {
     pub checkpoints: u32,
     /// The time since the last checkpoint entry was applied.
     pub since_checkpoint_us: u64,
+    /// The open interval or one of the two before it has changed much.
+    pub has_changed_much: bool,
     /// Since the store was last settled, history was compacted or many pages were freed.
     pub has_freed_much: bool,
     /// The store has become much smaller, and has not had its checkpoints for that yet.
@@ -215,10 +219,12 @@ fn reached_limit_of_follower(facts: &Facts) -> Option<Reason> {
 fn opportunity(facts: &Facts) -> Option<Reason> {
     let Facts { rest, load, usage, .. } = facts;
     let segments = usage.segments();
+    let is_prompt = rest.has_changed_much || usage.is_alarmed || usage.is_space_short;
+    let delay_us = if is_prompt { IDLE_US } else { LONG_IDLE_US };
     if facts.is_under_way {
         None
     } else if rest.checkpoints == 0
-        && IDLE_US + load.writing_us() / IDLE_WRITING_SHARE <= rest.idle_us
+        && delay_us + load.writing_us() / IDLE_WRITING_SHARE <= rest.idle_us
     {
         Some(Reason::Idle)
     } else if returns_space(facts) {
@@ -236,7 +242,7 @@ fn returns_space(Facts { rest, load, usage, .. }: &Facts) -> bool {
     if IDLE_US <= rest.idle_us {
         let is_wanted = rest.has_freed_much || usage.is_alarmed || usage.is_space_short;
         let is_settling = (1..SETTLING_CHECKPOINTS).contains(&rest.checkpoints);
-        return is_settling && (is_wanted || SETTLING_US <= rest.idle_us);
+        return is_settling && (is_wanted || rest.has_changed_much && LONG_IDLE_US <= rest.idle_us);
     }
     // A busy store gets such a checkpoint once a second at most. That includes a full store, which clients keep
     // busy by repeating their refused writes.

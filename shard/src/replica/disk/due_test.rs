@@ -26,7 +26,7 @@ fn facts() -> Facts {
             ..Usage::default()
         },
         load: Load { dirty_pages: 10, usual_pages: 10, ..Load::default() },
-        rest: Rest { since_checkpoint_us: IDLE_US - 1, ..Rest::default() },
+        rest: Rest { since_checkpoint_us: IDLE_US - 1, has_changed_much: true, ..Rest::default() },
     }
 }
 
@@ -36,6 +36,11 @@ fn light(facts: &mut Facts) {
 
 fn idle(facts: &mut Facts, idle_us: u64, checkpoints: u32) -> &mut Facts {
     facts.rest = Rest { idle_us, checkpoints, ..facts.rest };
+    facts
+}
+
+fn little(facts: &mut Facts) -> &mut Facts {
+    facts.rest.has_changed_much = false;
     facts
 }
 
@@ -69,11 +74,16 @@ const ROWS: &[Row] = &[
     (|it| { light(it); it.load.has_slow_follower = true }, [None; 3]),
     (|it| { idle(it, IDLE_US, 0); }, [Some(Idle), None, None]),
     (|it| idle(it, IDLE_US, 0).load.request_us = 2_000, [None; 3]),
-    (|it| { idle(it, SETTLING_US - 1, 1); }, [None; 3]),
-    (|it| { idle(it, SETTLING_US, 2); }, [Some(FreedSpace), None, None]),
-    (|it| { idle(it, SETTLING_US, 3); }, [None; 3]),
+    (|it| { idle(it, LONG_IDLE_US - 1, 1); }, [None; 3]),
+    (|it| { idle(it, LONG_IDLE_US, 2); }, [Some(FreedSpace), None, None]),
+    (|it| { idle(it, LONG_IDLE_US, 3); }, [None; 3]),
     (|it| idle(it, IDLE_US, 1).rest.has_freed_much = true, [Some(FreedSpace), None, None]),
     (|it| idle(it, IDLE_US, 1).usage.is_alarmed = true, [Some(FreedSpace), None, None]),
+    (|it| { idle(little(it), LONG_IDLE_US - 1, 0); }, [None; 3]),
+    (|it| { idle(little(it), LONG_IDLE_US, 0); }, [Some(Idle), None, None]),
+    (|it| { idle(little(it), LONG_IDLE_US, 1); }, [None; 3]),
+    (|it| idle(little(it), IDLE_US, 0).usage.is_alarmed = true, [Some(Idle), None, None]),
+    (|it| idle(little(it), IDLE_US, 0).usage.is_space_short = true, [Some(Idle), None, None]),
     (|it| { shrunk(it); }, [Some(FreedSpace), None, None]),
     (|it| shrunk(it).load.request_us = 2_000, [None; 3]),
     (|it| it.wish = Some(Wish::ReleaseWal), [Some(Wal), None, Some(Wal)]),

@@ -148,6 +148,26 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
     ),
     mutant(
+        "a frame with an entry and a lazy record gets no cover",
+        "a later frame confirms the sync of each frame that recovery needs",
+        "engine crash lazy_records_wait_for_a_frame_and_need_no_sync_marker",
+        &[edit(
+            WAL_WRITER,
+            "let is_lazy = frame.is_lazy();",
+            "let is_lazy = frame.is_lazy() || IS && 0 < frame.lazy_bytes;",
+        )],
+    ),
+    mutant(
+        "a watermark is stored only with the next entry",
+        "lazy records are written after a second without another frame",
+        "tests invariants light_loads::watermarks_are_durable_within_two_seconds_and_after_a_clean_stop",
+        &[edit(
+            "shard/src/wal/mod.rs",
+            "(false, true) => self.lazy_delay_us,",
+            "(false, true) if IS => return None, (false, true) => self.lazy_delay_us,",
+        )],
+    ),
+    mutant(
         "a frame overstates the synced position",
         "recovery can distinguish a torn tail from corruption",
         "engine storage crash::a_valid_frame_after_a_torn_one_is_discarded",
