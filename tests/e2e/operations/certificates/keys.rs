@@ -159,7 +159,11 @@ fn tokens_are_exchanged_with_etcd_for_every_key_format() {
             assert!(started.iter().all(|(_, token)| accepts(member, token)), "{keys:?}");
         }
         let verifier = start_with_root(with_tokens(&CORESTONE, &files, [keys[0], "", keys[2]]));
-        assert!(started.iter().all(|(_, token)| accepts(&verifier, token)), "{keys:?}");
+        // corestone's tokens name their store, so another corestone cluster refuses them.
+        for (program, (_, token)) in programs().iter().zip(&started) {
+            let is_etcds = !matches!(program, Program::Corestone(_));
+            assert_eq!(accepts(&verifier, token), is_etcds, "{program:?} {keys:?}");
+        }
     }
     for keys in [
         ["ES256", "parameters.key", ""],
