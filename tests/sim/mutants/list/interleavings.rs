@@ -150,7 +150,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     mutant(
         "a frame with an entry and a lazy record gets no cover",
         "a later frame confirms the sync of each frame that recovery needs",
-        "engine crash lazy_records_wait_for_a_frame_and_need_no_sync_marker",
+        "engine storage crash::lazy_records_wait_for_a_frame_and_need_no_sync_marker",
         &[edit(
             WAL_WRITER,
             "let is_lazy = frame.is_lazy();",
