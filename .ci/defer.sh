@@ -10,10 +10,5 @@ case $program in
         echo "cd ${PWD@Q}; ${*@Q}" >>"$script"
         echo "deferred: the result is at the end of this run"
         ;;
-    archive-*)
-        # SeaweedFS can keep a CPU busy while it has no requests, so it runs beside this suite alone.
-        ! command -v weed >/dev/null || exec "${0%/*}/../tests/e2e/archive/with-s3.sh" weed "$@"
-        exec "$@"
-        ;;
     *) exec "$@" ;;
 esac

@@ -202,14 +202,10 @@ install_kubernetes() {
     ln -s "$tools"/containerd/usr/bin/* "$tools/kubernetes/bin"
 }
 
-# SeaweedFS's flags differ between versions. Without it, the tests of S3 record a skip.
-install_s3() {
-    has weed || install_conda seaweedfs=4.18 weed
-}
-
-# Runs a command beside an S3 server, if one can be installed.
+# Runs a command beside an S3 server, if one can be installed. Otherwise the tests of S3 record a skip.
+# SeaweedFS's flags differ between versions.
 with_s3() {
-    if install_s3; then
+    if has weed || install_conda seaweedfs=4.18 weed; then
         tests/e2e/archive/with-s3.sh weed "$@"
     else
         "$@"
