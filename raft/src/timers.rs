@@ -91,6 +91,17 @@ impl Timers {
         config.heartbeat_interval_ticks <= self.heartbeat_elapsed_ticks
     }
 
+    /// How many ticks can pass before one at which any of the timers is due.
+    pub(crate) fn ticks_before_due(&self, config: &Config) -> u32 {
+        if self.hint.is_some() {
+            return 0;
+        }
+        let election = config.election_timeout_ticks.saturating_sub(self.election_elapsed_ticks);
+        let heartbeat =
+            config.heartbeat_interval_ticks.saturating_sub(self.heartbeat_elapsed_ticks);
+        election.min(heartbeat).saturating_sub(1)
+    }
+
     /// Schedules the pre-votes of a failover hint, unless hints are disabled.
     pub(crate) fn start_hint(&mut self, config: &Config) {
         if 0 < config.hint_attempts_count_max {

@@ -98,6 +98,9 @@ impl Shard {
         if let Some(hosted) = &mut self.hosted {
             hosted.begin_step(now_us);
         }
+        if let Some(local) = &mut self.local {
+            local.replica.end_doze(now_us);
+        }
         if inputs.iter().any(Input::is_disk_event) {
             self.on_completions(inputs, fx);
         }

@@ -28,6 +28,7 @@ mod defragment;
 mod disaster;
 mod disk_stalls;
 mod divergence;
+mod dozing;
 mod durability;
 mod elections;
 mod failover;

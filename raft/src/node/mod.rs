@@ -204,6 +204,13 @@ impl RaftNode {
         }
     }
 
+    /// How many of the next ticks cause no heartbeat and no election. The caller may sleep through them, if
+    /// it makes up for them before the next input.
+    pub fn quiet_ticks(&self) -> u32 {
+        let is_settled = self.leader.is_some() && !self.transfer.is_active();
+        if is_settled { self.timers.ticks_before_due(&self.config) } else { 0 }
+    }
+
     /// Appends an entry on the leader and returns its ID. The proposal has succeeded only once an
     /// entry with that index and term is committed.
     ///

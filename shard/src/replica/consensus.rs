@@ -36,6 +36,7 @@ impl Replica {
         if self.consensus.next_tick_us <= self.cx.step.now_us() {
             self.on_tick(wal, peers, fx);
         }
+        self.consensus.next_check_us = next_check_us;
         self.consensus.next_timer_us = self.consensus.next_tick_us.min(next_check_us);
     }
 
@@ -78,6 +79,9 @@ impl Replica {
             consensus.rollback.guard(&mut cx.raft);
             cx.raft.tick();
             cx.disk.log_transfer(&mut cx.raft, wal, fx);
+        }
+        if self.hosting.is_none() && 1 < cx.raft.configuration().members_count() {
+            consensus.doze.on_tick(cx.raft.commit().0);
         }
         match cx.stage() {
             Stage::Serving if cx.is_leader() && lacks_checkpoint_for_follower(cx) => {

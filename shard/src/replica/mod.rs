@@ -40,6 +40,7 @@
 //! - `defragment`: removes the compacted values from all files, when an operator asks
 //! - `freeing`: measures the capacity that the quota and the disks leave, and frees space while it is short
 //! - `dispatch`: routes calls and peer messages to the components
+//! - `doze`: sleeps through the ticks of an idle group
 //! - `consensus`: ticks, and the Raft loop
 //! - `apply`: applies committed entries and notifies the components
 //! - `completions`: passes on finished WAL syncs and page reads
@@ -67,6 +68,7 @@ mod cut;
 mod defragment;
 mod disk;
 mod dispatch;
+mod doze;
 mod event_log;
 mod freeing;
 mod gauges;
@@ -181,8 +183,11 @@ pub(crate) struct Replica {
 struct Consensus {
     tick_us: u64,
     next_tick_us: u64,
-    /// The next tick, or an earlier check of the connections.
+    /// The next check of the connections.
+    next_check_us: u64,
+    /// At most the earlier of those two.
     next_timer_us: u64,
+    doze: doze::Doze,
     /// Reused between steps. It is boxed because each use moves it out and back.
     ready: Option<Box<Ready>>,
     messages: Messages,
@@ -221,6 +226,8 @@ impl Replica {
                 tick_us,
                 next_tick_us: now_us + tick_us,
                 next_timer_us: now_us + tick_us.min(config.raft.peer_check_interval_us()),
+                next_check_us: now_us + config.raft.peer_check_interval_us(),
+                doze: doze::Doze::default(),
                 ready: None,
                 messages: Messages::default(),
                 thrifty: Thrifty::default(),
@@ -334,6 +341,9 @@ impl Replica {
             self.run_limiter(fx);
         }
         self.note_waits(wal);
+        if self.consensus.doze.is_allowed() {
+            self.plan_doze(wal);
+        }
         fx.wake_at(self.next_wake_us());
     }
 

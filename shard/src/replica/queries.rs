@@ -10,18 +10,27 @@ use crate::config::MemberOrigin;
 use crate::effect::Effects;
 
 impl Replica {
+    /// Whether something waits that the ticks must time out.
+    pub(super) fn has_deadlines(&self) -> bool {
+        self.cx.lag.is_catching_up()
+            || !self.membership.moves.is_empty()
+            || !self.reads.has_nothing_to_execute()
+    }
+
     pub(super) fn next_wake_us(&self) -> u64 {
-        let cx = &self.cx;
+        let (cx, consensus) = (&self.cx, &self.consensus);
         // A leader without followers has nothing to do at a tick.
         let is_alone = cx.raft.configuration().members_count() <= 1 && cx.is_leader();
-        let lazy_us = if is_alone { cx.config.raft.heartbeat_interval_us } else { 0 };
-        let mut wake_us = self.consensus.next_timer_us + lazy_us;
+        let mut wake_us = match u64::from(consensus.doze.planned_ticks) {
+            _ if is_alone => consensus.next_timer_us + cx.config.raft.heartbeat_interval_us,
+            0 => consensus.next_timer_us,
+            ticks => {
+                consensus.next_check_us.min(consensus.next_tick_us + ticks * consensus.tick_us)
+            }
+        };
         if let Some(hosting) = &self.hosting {
-            let has_deadlines = cx.lag.is_catching_up()
-                || !self.membership.moves.is_empty()
-                || !self.reads.has_nothing_to_execute();
             let leases_us = self.leases.next_due_us(cx, &self.writes.proposals);
-            let rest_us = hosting.rest_until_us(cx.step.now_us(), has_deadlines, leases_us);
+            let rest_us = hosting.rest_until_us(cx.step.now_us(), self.has_deadlines(), leases_us);
             wake_us = wake_us.max(rest_us.unwrap_or(0));
         }
         let mut or_at = |at_us: Option<u64>| wake_us = wake_us.min(at_us.unwrap_or(u64::MAX));
