@@ -9,6 +9,9 @@ use api::{DeleteRangeResponse, KeyValue, KvList, PutResponse, RangeResponse};
 use super::{Header, Responder};
 use crate::etcd::protobuf::writer;
 
+const VALUE_FIELD: u32 = 5;
+const LEASE_FIELD: u32 = 6;
+
 /// Size of what [`key_value`] writes.
 #[inline]
 pub(super) fn key_value_field_size_bytes(field: u32, kv: &KeyValue<'_>) -> usize {
@@ -25,12 +28,39 @@ pub(super) fn key_value(out: &mut Vec<u8>, field: u32, kv: &KeyValue<'_>) {
 /// Writes a `mvccpb.KeyValue`.
 #[inline]
 pub fn encode_key_value(out: &mut Vec<u8>, kv: &KeyValue<'_>) {
+    fields_before_value(out, kv);
+    writer::bytes(out, VALUE_FIELD, kv.value);
+    writer::int64(out, LEASE_FIELD, kv.lease);
+}
+
+#[inline(always)]
+fn fields_before_value(out: &mut Vec<u8>, kv: &KeyValue<'_>) {
     writer::bytes(out, 1, kv.key);
     writer::int64(out, 2, kv.create_revision);
     writer::int64(out, 3, kv.mod_revision);
     writer::int64(out, 4, kv.version);
-    writer::bytes(out, 5, kv.value);
-    writer::int64(out, 6, kv.lease);
+}
+
+/// Continues what [`key_value`] writes, after `sent_bytes` of a value that is not empty. It stops within the
+/// value when `out` has `size_bytes_max`. Returns how much of the value is then written.
+pub(super) fn key_value_in_part(
+    out: &mut Vec<u8>,
+    (field, kv): (u32, &KeyValue<'_>),
+    sent_bytes: usize,
+    size_bytes_max: usize,
+) -> usize {
+    if sent_bytes == 0 {
+        writer::message_head(out, field, kv.message_size_bytes());
+        fields_before_value(out, kv);
+        writer::message_head(out, VALUE_FIELD, kv.value.len());
+    }
+    let free_bytes = size_bytes_max.saturating_sub(out.len()).max(1);
+    let end = kv.value.len().min(sent_bytes + free_bytes);
+    out.extend_from_slice(&kv.value[sent_bytes..end]);
+    if end == kv.value.len() {
+        writer::int64(out, LEASE_FIELD, kv.lease);
+    }
+    end
 }
 
 fn key_values(out: &mut Vec<u8>, field: u32, kvs: &KvList) {

@@ -3,7 +3,7 @@
 //!
 //! Protobuf puts each length before the data, so all sizes are computed up front. The small fields
 //! are also encoded then. A key-value is encoded only when the caller requests the piece that
-//! contains it.
+//! contains it. A value that is larger than a piece is split, so that the caller need not copy its rest.
 //!
 //! Invariants:
 //! - The concatenated pieces equal the response encoded all at once.
@@ -17,7 +17,9 @@ use api::{
 };
 
 use super::coordination::{claim_tail, extended_tail, list_tail};
-use super::kv::{delete_range_body, key_value, key_value_field_size_bytes, put_body};
+use super::kv::{
+    delete_range_body, key_value, key_value_field_size_bytes, key_value_in_part, put_body,
+};
 use super::lease::{self, LeaseTimeToLive, encode_lease_time_to_live};
 use super::{Header, Responder};
 use crate::etcd::protobuf::writer;
@@ -36,6 +38,8 @@ enum Part {
     KeyValues {
         field: u32,
         queue: KvQueue,
+        /// How much of the first one's value is in earlier pieces.
+        sent_bytes: usize,
     },
     /// Leases, from the one at this position on.
     LeaseIds(LeaseIds, usize),
@@ -112,8 +116,8 @@ impl ResponsePieces {
         self.size_bytes
     }
 
-    /// Appends the fields that fit in `size_bytes_max`, or else one field. Always makes progress
-    /// unless the message is complete.
+    /// Appends the fields that fit in `size_bytes_max`, or else one field or a part of a key's value. Always
+    /// makes progress unless the message is complete.
     pub fn encode_some(&mut self, out: &mut Vec<u8>, size_bytes_max: usize) {
         let begin = out.len();
         let fits = |out: &[u8], size_bytes: usize| {
@@ -126,7 +130,13 @@ impl ResponsePieces {
                     true
                 }
                 Part::Bytes(_) => false,
-                Part::KeyValues { field, queue } => queue.pop_while(|kv| {
+                Part::KeyValues { field, queue, sent_bytes } => queue.pop_while(|kv| {
+                    if out.len() == begin && (0 < *sent_bytes || size_bytes_max < kv.value.len()) {
+                        let end = begin + size_bytes_max;
+                        *sent_bytes = key_value_in_part(out, (*field, &kv), *sent_bytes, end)
+                            % kv.value.len();
+                        return *sent_bytes == 0;
+                    }
                     let is_taken = fits(out, key_value_field_size_bytes(*field, &kv));
                     if is_taken {
                         key_value(out, *field, &kv);
@@ -174,7 +184,7 @@ impl ResponsePieces {
         if !list.is_empty() {
             let size_bytes =
                 list.len() * writer::key_size_bytes(field) + list.messages_size_bytes();
-            self.part(size_bytes, Part::KeyValues { field, queue: list.into() });
+            self.part(size_bytes, Part::KeyValues { field, queue: list.into(), sent_bytes: 0 });
         }
     }
 

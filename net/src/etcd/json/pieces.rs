@@ -17,7 +17,7 @@ use crate::etcd::protobuf::reader::{Fields, Malformed, Value};
 /// The part of a response that has not been converted yet.
 #[derive(Debug)]
 pub struct JsonPieces {
-    /// The protobuf that has not been encoded yet. It pauses only between fields.
+    /// The protobuf that has not been encoded yet. It pauses only between fields, or within a key's value.
     source: ResponsePieces,
     /// Encoded protobuf, of which `read_bytes` have been converted.
     input: Vec<u8>,
@@ -173,6 +173,10 @@ impl JsonPieces {
     fn continue_value(&mut self, out: &mut Vec<u8>, size_bytes: usize) -> Result<(), Malformed> {
         // Only whole groups of three bytes are encoded without padding.
         let taken_bytes = self.value_left_bytes.min(size_bytes.div_ceil(4) * 3);
+        if self.input.len() < self.read_bytes + taken_bytes {
+            self.input.drain(..std::mem::take(&mut self.read_bytes));
+            self.source.encode_some(&mut self.input, taken_bytes);
+        }
         let taken = self.input[self.read_bytes..].get(..taken_bytes);
         base64::encode(out, taken.ok_or(Malformed::Truncated)?);
         self.read_bytes += taken_bytes;
