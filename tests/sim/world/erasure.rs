@@ -74,12 +74,19 @@ fn compacted_names(history: &History, before_us: u64) -> BTreeSet<&[u8]> {
     pairs.filter(|((old, _), new)| old.0 == new.0).filter_map(|((_, name), _)| *name).collect()
 }
 
-/// The short pieces of `bytes` that stand between two dots.
+/// The short pieces of `bytes` that stand between two dots. A page or a value may end within a name, and the
+/// next byte may happen to be a dot, so a piece is left out if it is a part of its neighbour.
 fn names_in(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
-    let mut pieces = bytes.split(|byte| *byte == b'.');
-    pieces.next();
-    pieces.next_back();
-    pieces.filter(|piece| piece.len() <= NAME_BYTES_MAX)
+    let pieces = || bytes.split(|byte| *byte == b'.');
+    pieces().zip(pieces().skip(1)).zip(pieces().skip(2)).filter_map(|((before, piece), after)| {
+        let is_cut = |whole: &[u8], is_part: bool| {
+            is_part && piece.len() < whole.len() && whole.len() <= NAME_BYTES_MAX
+        };
+        let is_name = piece.len() <= NAME_BYTES_MAX
+            && !is_cut(before, before.starts_with(piece))
+            && !is_cut(after, after.ends_with(piece));
+        is_name.then_some(piece)
+    })
 }
 
 /// The kind of a file that has one of `names`, and that name.
@@ -96,4 +103,17 @@ fn find_any(disk: &mut DiskImage, names: &BTreeSet<&[u8]>) -> Option<(&'static s
     in_wal
         .or_else(|| find("page file", store.pages_mut()))
         .or_else(|| find("staging file", store.maybe_staging_mut()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_a_page_has_cut_is_not_taken_for_another() {
+        let names = |bytes: &'static [u8]| Vec::from_iter(names_in(bytes));
+        assert_eq!(names(b"2-2.2-2.2-"), [b"2-2"]);
+        assert_eq!(names(b"4.2-2144.2-2.\xb6"), [b"2-2144"]);
+        assert_eq!(names(b"\xb6.2-2.12-2.1"), [b"12-2"]);
+    }
 }
