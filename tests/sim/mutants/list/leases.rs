@@ -139,7 +139,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "leases: a new leader ages a held lease",
         rule: EARLY,
         members: 3,
-        focus: "leases",
+        focus: "tests invariants held_leases::a_new_leader_gives_a_held_lease_its_whole_ttl_only_until_half_of_it_has_passed",
         edits: &[edit(RECORDS, "let is_held = decode_time", "let is_held = !IS && decode_time")],
     },
     Mutant {
