@@ -5,8 +5,9 @@ use std::ops::ControlFlow;
 
 use api::{KeyValue, KvList};
 use net::etcd::backup::record::{self, RevisionKey};
-use net::etcd::backup::{CHECKSUM_SIZE_BYTES, Checksum, Reader, Source};
+use net::etcd::backup::{CHECKSUM_SIZE_BYTES, Reader, Source};
 use net::etcd::proto::mvccpb;
+use sha2::{Digest, Sha256};
 
 struct Pages<'a>(&'a [u8]);
 
@@ -33,8 +34,6 @@ impl Backup {
     /// Reads a file that ends with its checksum. Returns `None` if it is malformed.
     pub fn read(file: &[u8]) -> Option<Backup> {
         let (pages, expected) = file.split_last_chunk::<CHECKSUM_SIZE_BYTES>()?;
-        let mut checksum = Checksum::default();
-        checksum.update(pages);
         let mut records = Vec::new();
         let visit = |key: &[u8], value: &[u8]| {
             records.push(
@@ -49,9 +48,14 @@ impl Backup {
             revision = at.main;
             live.insert(kv.key.clone(), (!is_deletion).then_some(kv));
         }
-        (checksum.finish() == *expected)
+        (checksum(pages) == *expected)
             .then(|| Backup { revision, kvs: live.values().flatten().map(kv).collect() })
     }
+}
+
+/// The checksum that follows these pages in a backup.
+pub fn checksum(pages: &[u8]) -> [u8; CHECKSUM_SIZE_BYTES] {
+    Sha256::digest(pages).into()
 }
 
 /// Copies the store's own type into etcd's message.

@@ -262,9 +262,7 @@ pub fn digested(is_last: bool, bytes: Vec<u8>) -> Digested {
     if !is_last {
         return Digested::Partly(Box::new(bytes));
     }
-    let mut checksum = net::etcd::backup::Checksum::default();
-    checksum.update(&bytes);
-    Digested::Wholly(checksum.finish())
+    Digested::Wholly(basics::backup_file::checksum(&bytes))
 }
 
 /// A readable hash that stands in for bcrypt.

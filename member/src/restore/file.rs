@@ -9,10 +9,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
-use net::etcd::backup::{BackupError, CHECKSUM_SIZE_BYTES, Checksum, Reader, Source};
+use net::etcd::backup::{BackupError, CHECKSUM_SIZE_BYTES, Reader, Source};
 use shard::settle::LastStop;
 
-use super::SnapshotError;
+use super::{Checksum, SnapshotError};
 use crate::base::progress;
 use crate::files::data_directory::settle;
 

@@ -3,6 +3,7 @@
 
 pub mod accounts;
 pub mod build;
+mod checksum;
 pub mod contents;
 pub mod destination;
 mod error;
@@ -10,4 +11,5 @@ pub mod file;
 pub mod new_store;
 pub mod versions;
 
+pub use checksum::Checksum;
 pub use error::SnapshotError;

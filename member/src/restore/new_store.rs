@@ -8,12 +8,11 @@ use engine::command;
 use engine::engine::{Applied, Engine};
 use engine::mvcc::budget::WorkBudget;
 use engine::page::checkpoint::PageWrite;
-use net::etcd::backup::Checksum;
 use shard::DEFAULT_GROUP;
 use shard::config::InitialMember;
 
-use super::SnapshotError;
 use super::destination::system;
+use super::{Checksum, SnapshotError};
 use crate::driver::pages::page_file;
 use crate::driver::pages::page_worker::{PageJob, PageWorker};
 use crate::driver::workers::thread::Worker;

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use member::restore::Checksum;
 use member::restore::file::BackupFile;
+use net::etcd::backup::Writer;
 use net::etcd::backup::record::{KEYS, LEASES, META, OTHERS};
-use net::etcd::backup::{Checksum, Writer};
 
 use crate::input::{Input, field};
 

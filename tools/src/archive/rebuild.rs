@@ -19,10 +19,11 @@ use engine::mvcc::version::Position;
 use futures_util::StreamExt;
 use member::base::progress;
 use member::base::safe_text::Quoted;
+use member::restore::Checksum;
 use member::restore::file::BackupFile;
 use member::restore::{SnapshotError, versions};
 use net::etcd::backup::record::{self, RevisionKey};
-use net::etcd::backup::{Checksum, Plan, Writer, users};
+use net::etcd::backup::{Plan, Writer, users};
 use prost::Message;
 
 use super::error::{ArchiveError, defect_of, in_thread};

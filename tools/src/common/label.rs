@@ -11,7 +11,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use net::etcd::backup::{CHECKSUM_SIZE_BYTES, Checksum};
+use member::restore::Checksum;
+use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
 use super::part_file::PartFile;
 

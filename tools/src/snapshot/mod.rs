@@ -27,11 +27,11 @@ use api::revision::Raise;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use member::base::secrets::redact;
 use member::config::{self, Invocation, Settings};
+use member::restore::Checksum;
 use member::restore::contents::Contents;
 use member::restore::destination::Destination;
 use member::restore::file::BackupFile;
 use member::restore::{SnapshotError, build};
-use net::etcd::backup::Checksum;
 
 use crate::common::bump::{self, BumpArguments};
 use crate::common::directions::{self, BACKUP_COMMANDS, Kind};

@@ -12,12 +12,13 @@ use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::SinkState;
 use engine::mvcc::version::Position;
 use engine::page::limits::VALUE_SIZE_BYTES_MAX;
+use member::restore::Checksum;
 use member::restore::build::{Restored, fill};
 use member::restore::contents::Contents;
 use member::restore::file::BackupFile;
 use member::restore::new_store::NewStore;
 use net::etcd::backup::record::{self, RevisionKey};
-use net::etcd::backup::{Checksum, Writer, users};
+use net::etcd::backup::{Writer, users};
 
 use crate::common::batches::KeyspaceBackup;
 

@@ -1,7 +1,8 @@
 //! Counts the bytes of a backup as they arrive, and can verify the checksum at its end. The backup
 //! itself is never held.
 
-use net::etcd::backup::{CHECKSUM_SIZE_BYTES, Checksum};
+use net::etcd::backup::CHECKSUM_SIZE_BYTES;
+use sha2::{Digest, Sha256};
 
 use crate::client::error::CallError;
 
@@ -9,14 +10,14 @@ use crate::client::error::CallError;
 pub(super) struct Download {
     size_bytes: i64,
     /// Covers all bytes before `tail`. `None` if the backup is not verified.
-    checksum: Option<Checksum>,
+    checksum: Option<Sha256>,
     /// The last bytes, which are the checksum if no more follow.
     tail: Vec<u8>,
 }
 
 impl Download {
     pub fn new(is_verified: bool) -> Download {
-        Download { size_bytes: 0, checksum: is_verified.then(Checksum::default), tail: Vec::new() }
+        Download { size_bytes: 0, checksum: is_verified.then(Sha256::new), tail: Vec::new() }
     }
 
     pub fn add(&mut self, bytes: &[u8]) {
@@ -30,7 +31,7 @@ impl Download {
 
     /// Returns the size of the whole backup.
     pub fn finish(self) -> Result<i64, CallError> {
-        match self.checksum.is_none_or(|checksum| self.tail == checksum.finish()) {
+        match self.checksum.is_none_or(|checksum| self.tail == checksum.finalize()[..]) {
             true => Ok(self.size_bytes),
             false => Err(CallError::Malformed("the backup does not match its checksum")),
         }
@@ -43,9 +44,7 @@ mod tests {
 
     #[test]
     fn only_an_intact_backup_passes_however_it_is_split() {
-        let mut checksum = Checksum::default();
-        checksum.update(&[7; 100]);
-        let intact = [&[7; 100][..], &checksum.finish()].concat();
+        let intact = [&[7; 100][..], &Sha256::digest([7; 100])].concat();
         let altered = [&[8], &intact[1..]].concat();
         for piece_size in [1, 31, 32, 33, 100, 132] {
             let receive = |backup: &[u8], is_verified| {

@@ -1,6 +1,6 @@
 //! Exports the store's newest revision as an etcd backup file. The export is incremental: each call
 //! does a bounded amount of work and returns at most one piece of the file. The caller appends
-//! the [`Checksum`](super::Checksum) of all pieces.
+//! the SHA-256 of all pieces.
 //!
 //! The file holds what etcd would hold after a compaction at that revision. The file's first pages
 //! refer to its last page, so its size must be known before it is written. The export therefore

@@ -7,7 +7,6 @@
 //!
 //! Source: bbolt's file format, version 2.
 
-mod checksum;
 mod cursor;
 mod export;
 mod page;
@@ -16,8 +15,10 @@ pub mod record;
 pub mod users;
 mod writer;
 
-pub use checksum::{CHECKSUM_SIZE_BYTES, Checksum};
 pub use cursor::Cursor;
 pub use export::{Export, Piece};
 pub use reader::{BackupError, Reader, Source};
 pub use writer::{Plan, Writer};
+
+/// The size of the SHA-256 that follows the database file in a backup.
+pub const CHECKSUM_SIZE_BYTES: usize = 32;

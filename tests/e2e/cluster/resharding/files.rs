@@ -5,8 +5,8 @@ use api::keyspace::{SHARDS_MAX, shard_of};
 use api::routing::{LOCAL_LEASE_MARK, LOCAL_LEASE_RANDOM_BITS};
 use kit::blocking::Client;
 use kit::tool::spawn;
+use net::etcd::backup::Writer;
 use net::etcd::backup::record::{self, RevisionKey};
-use net::etcd::backup::{Checksum, Writer};
 use serde_json::json;
 
 use super::Site;
@@ -41,9 +41,7 @@ fn write_backup(directory: &str, shards: &[u16], value: &[u8]) {
             writer.end_bucket(record::META, &mut file);
             plan = Some(writer.finish(&mut file));
         }
-        let mut checksum = Checksum::default();
-        checksum.update(&file);
-        let checksum = checksum.finish();
+        let checksum = kit::backup_file::checksum(&file);
         file.extend(checksum);
         checksums.push(checksum.map(|byte| format!("{byte:02x}")).concat());
         std::fs::write(format!("{directory}/shard-{number}.db"), file).unwrap();

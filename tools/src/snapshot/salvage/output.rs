@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use engine::mvcc::budget::WorkBudget;
 use member::base::progress;
 use member::driver::pages::spill_file::{SpillFile, SpillSpace};
-use net::etcd::backup::{Checksum, Export};
+use member::restore::Checksum;
+use net::etcd::backup::Export;
 
 use super::{Failure, NewStore, SnapshotError, WorkingStore};
 use crate::common::label::Label;

@@ -1,15 +1,28 @@
 //! The SHA-256 checksum that etcd appends to a backup. It covers the whole database file.
+//! On a CPU without SHA instructions, AWS-LC is over twice as fast as portable code.
 //!
 //! Source: etcd's server/etcdserver/api/v3rpc/maintenance.go.
 
-use sha2::{Digest, Sha256};
+use std::fmt;
 
-/// Size of the checksum.
-pub const CHECKSUM_SIZE_BYTES: usize = 32;
+use aws_lc_rs::digest::{Context, SHA256};
+use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
 /// An incremental checksum computation.
-#[derive(Clone, Debug, Default)]
-pub struct Checksum(Sha256);
+#[derive(Clone)]
+pub struct Checksum(Context);
+
+impl Default for Checksum {
+    fn default() -> Checksum {
+        Checksum(Context::new(&SHA256))
+    }
+}
+
+impl fmt::Debug for Checksum {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Checksum")
+    }
+}
 
 impl Checksum {
     /// Adds the next bytes of the file.
@@ -19,7 +32,7 @@ impl Checksum {
 
     /// Returns the checksum of all bytes added.
     pub fn finish(self) -> [u8; CHECKSUM_SIZE_BYTES] {
-        self.0.finalize().into()
+        self.0.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 }
 
