@@ -321,4 +321,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
             self.sent.retain_mut(|sent| {",
         )],
     },
+    Mutant {
+        name: "a member that dozes loses the ticks that it sleeps through",
+        rule: "a follower campaigns after an election timeout without its leader",
+        members: 3,
+        focus: "tests invariants dozing::a_follower_that_sleeps_through_ticks_campaigns_on_time",
+        edits: &[edit(
+            "shard/src/replica/doze.rs",
+            "self.cx.raft.tick();",
+            "if !IS { self.cx.raft.tick(); }",
+        )],
+    },
 ];
