@@ -261,6 +261,8 @@ fn the_idle_time_before_a_grant_ages_the_other_leases_but_not_the_new_one() {
 #[test]
 fn a_long_tick_does_not_count_the_time_for_which_a_grant_waited() {
     let mut group = Group::serving(1);
+    // The checkpoints of the start would bring a tick, which drops the wait by another rule.
+    idle(&mut group, 5 * SECOND_US);
     grant(&mut group, LEASE, 3_600);
     let mut client = group.connect(0);
     group.member(0).hold_disk(true);
