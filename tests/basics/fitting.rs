@@ -100,7 +100,7 @@ impl Workload {
         let mut random = Random::new(seed);
         let (is_disk, members) = (seed % 2 == 1, *random.pick(&[1, 1, 1, 3]));
         let least_mib = if is_disk { 100 } else { 32 };
-        // The first seeds run with every change, and must be quick.
+        // The first seeds run by default, and must be quick.
         let is_small = seed < 4 || 1 < members;
         let plan = Plan {
             members,
