@@ -1,6 +1,7 @@
-//! What every other module may use: errors, the log, text that is safe to print, and facts about the
-//! host.
+//! What every other module may use: errors, the log, text that is safe to print, the checksum of backups, and
+//! facts about the host.
 
+pub mod checksum;
 pub mod config_error;
 pub(crate) mod descriptors;
 pub mod error;

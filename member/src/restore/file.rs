@@ -12,7 +12,8 @@ use std::{fmt, io};
 use net::etcd::backup::{BackupError, CHECKSUM_SIZE_BYTES, Reader, Source};
 use shard::settle::LastStop;
 
-use super::{Checksum, SnapshotError};
+use super::SnapshotError;
+use crate::base::checksum::Checksum;
 use crate::base::progress;
 use crate::files::data_directory::settle;
 

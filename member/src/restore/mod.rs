@@ -3,7 +3,6 @@
 
 pub mod accounts;
 pub mod build;
-mod checksum;
 pub mod contents;
 pub mod destination;
 mod error;
@@ -11,5 +10,4 @@ pub mod file;
 pub mod new_store;
 pub mod versions;
 
-pub use checksum::Checksum;
 pub use error::SnapshotError;

@@ -11,8 +11,9 @@ use engine::page::checkpoint::PageWrite;
 use shard::DEFAULT_GROUP;
 use shard::config::InitialMember;
 
+use super::SnapshotError;
 use super::destination::system;
-use super::{Checksum, SnapshotError};
+use crate::base::checksum::Checksum;
 use crate::driver::pages::page_file;
 use crate::driver::pages::page_worker::{PageJob, PageWorker};
 use crate::driver::workers::thread::Worker;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use member::restore::Checksum;
+use member::base::checksum::Checksum;
 use member::restore::file::BackupFile;
 use net::etcd::backup::Writer;
 use net::etcd::backup::record::{KEYS, LEASES, META, OTHERS};

@@ -11,7 +11,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use member::restore::Checksum;
+use member::base::checksum::Checksum;
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
 use super::part_file::PartFile;

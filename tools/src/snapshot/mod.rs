@@ -25,9 +25,9 @@ use std::process::ExitCode;
 
 use api::revision::Raise;
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use member::base::checksum::Checksum;
 use member::base::secrets::redact;
 use member::config::{self, Invocation, Settings};
-use member::restore::Checksum;
 use member::restore::contents::Contents;
 use member::restore::destination::Destination;
 use member::restore::file::BackupFile;

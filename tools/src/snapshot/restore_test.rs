@@ -12,7 +12,7 @@ use engine::mvcc::budget::WorkBudget;
 use engine::mvcc::read::history::SinkState;
 use engine::mvcc::version::Position;
 use engine::page::limits::VALUE_SIZE_BYTES_MAX;
-use member::restore::Checksum;
+use member::base::checksum::Checksum;
 use member::restore::build::{Restored, fill};
 use member::restore::contents::Contents;
 use member::restore::file::BackupFile;

@@ -5,9 +5,9 @@ use shard::effect::DigestJob;
 use shard::input::{Digested, Input};
 
 use super::thread::Worker;
+use crate::base::checksum::Checksum;
 use crate::base::error::Fault;
 use crate::driver::of_group;
-use crate::restore::Checksum;
 
 #[derive(Clone)]
 pub(crate) struct DigestWorker;

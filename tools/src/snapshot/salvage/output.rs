@@ -8,9 +8,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use engine::mvcc::budget::WorkBudget;
+use member::base::checksum::Checksum;
 use member::base::progress;
 use member::driver::pages::spill_file::{SpillFile, SpillSpace};
-use member::restore::Checksum;
 use net::etcd::backup::Export;
 
 use super::{Failure, NewStore, SnapshotError, WorkingStore};
