@@ -33,7 +33,6 @@ keep_dependencies() {
     # Another run may be using a recent one.
     find "$cache" -maxdepth 1 -name 'dependencies-*' -mmin +180 -exec rm -rf {} + &&
         copy_dependencies "$target" "$links" dev &&
-        copy_dependencies "$target" "$links" release &&
         copy_dependencies "$target/lint" "$links/lint" dev &&
         cp -a "$links" "$copy" && mv -T "$copy" "$kept_dependencies" && return
     rm -rf "$copy"
