@@ -4,7 +4,8 @@
 
 use std::io::{self, BufRead, Read, Write};
 
-use corestone_client::{Cursor, InvalidCursor, Txn};
+use api::status::COMPACTED;
+use corestone_client::{Cursor, Error, InvalidCursor, RangeRequest, Txn};
 
 use super::admin::others::note;
 use super::arguments::{
@@ -150,30 +151,47 @@ async fn run_txn(txn: &TxnArguments, ctl: &Invocation) -> Result<(), Failure> {
 
 async fn run_compaction(compaction: CompactionArguments, ctl: &Invocation) -> Result<(), Failure> {
     let (options, printer) = ctl.start(LINE).await?;
-    let [revision] = &compaction.words[..] else {
+    let [word] = &compaction.words[..] else {
         return Err(Failure::new(EXIT_BAD_ARGUMENTS, "compaction command needs 1 argument"));
     };
-    let client = match Store::connect(options).await? {
-        Store::Unsharded(client) => client,
+    let store = Store::connect(options).await?;
+    let is_current = word == "current" && ctl.arguments.program == Program::Ctl;
+    let revision = if is_current { current_revision(&store).await? } else { word.clone() };
+    let (outcome, line) = match store {
+        Store::Unsharded(client) => {
+            let revision: i64 = revision.parse().map_err(|_not_a_number| {
+                Failure::new(EXIT_ERROR, format!("parsing {revision:?}: invalid syntax"))
+            })?;
+            let outcome = match compaction.physical {
+                true => client.compact_physical(revision).await.map(drop),
+                false => client.compact(revision).await.map(drop),
+            };
+            (outcome, format!("compacted revision {revision}"))
+        }
         Store::Sharded(client) => {
             let cursor: Cursor = revision.parse().map_err(|error: InvalidCursor| {
                 Failure::new(EXIT_BAD_ARGUMENTS, error.to_string())
             })?;
-            if compaction.physical {
-                client.compact_physical(&cursor).await?;
-            } else {
-                client.compact(&cursor).await?;
-            }
-            return printer.show(&format!("compacted revisions {cursor}"));
+            let outcome = match compaction.physical {
+                true => client.compact_physical(&cursor).await,
+                false => client.compact(&cursor).await,
+            };
+            (outcome, format!("compacted revisions {cursor}"))
         }
     };
-    let revision: i64 = revision.parse().map_err(|_not_a_number| {
-        Failure::new(EXIT_ERROR, format!("parsing {revision:?}: invalid syntax"))
-    })?;
-    if compaction.physical {
-        client.compact_physical(revision).await?;
-    } else {
-        client.compact(revision).await?;
+    match outcome {
+        // The caller wants no history, and there is none.
+        Err(Error::Status { message, .. }) if is_current && message == COMPACTED.message => {}
+        outcome => outcome?,
     }
-    printer.show(&format!("compacted revision {revision}"))
+    printer.show(&line)
+}
+
+/// The keyspace's revision, or its cursor if it is sharded, as `compaction` takes it.
+async fn current_revision(store: &Store) -> Result<String, Failure> {
+    // A range without a tag goes to every shard.
+    let range =
+        RangeRequest { key: b"\0", range_end: b"\0\0", count_only: true, ..Default::default() };
+    let (response, cursor) = store.range(range, None).await?;
+    Ok(cursor.map_or_else(|| response.header.revision.to_string(), |it| it.to_string()))
 }

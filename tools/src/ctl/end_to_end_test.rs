@@ -59,6 +59,7 @@ async fn commands_cover_all_shards_of_a_keyspace() {
     assert!(fields.ends_with(&format!("\"Cursor\" : \"{cursor}\"\n")), "{fields}");
     assert!(run("compaction 2").await.unwrap_err().message.contains("needs 4 revisions"));
     assert_eq!(run("compaction 1,1,1,1").await.unwrap(), "compacted revisions 1,1,1,1\n");
+    assert_eq!(run("compaction current").await.unwrap(), format!("compacted revisions {cursor}\n"));
     run("lease grant 60").await.unwrap();
     assert!((0..4).all(|shard| cluster.shard(shard, |store| store.leases.len()) == 1));
     let status = run("status").await.unwrap();
