@@ -3,6 +3,7 @@
 //! Invariant: a caller without the role root sees only its own requests and watches, and only those for
 //! keys that it may read.
 
+use api::Reject;
 use api::keyspace::{GroupKey, KeyspaceKind};
 use bytes::Bytes;
 use net::etcd::proto::corestonepb::{
@@ -50,6 +51,10 @@ pub(super) fn serve(
     (call, identity): (&InsightCall, &Identity),
     policy: Option<PolicyStatus>,
 ) {
+    // A signed token from before a change of password. Only this refusal makes its holder log in.
+    if let Err(reject @ Reject::AuthOldRevision) = readable(cx, identity) {
+        return cx.respond(origin, Outcome::Refused(reject));
+    }
     let response = match call {
         InsightCall::Top(_) if !limiter.admits(cx.step.now_us()) => {
             return cx.fail(origin, Unavailable::TooManyRequests);

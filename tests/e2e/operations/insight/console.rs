@@ -110,7 +110,7 @@ fn a_logout_ends_a_token_in_a_read_only_keyspace_and_is_audited() {
 }
 
 #[test]
-fn a_logout_does_not_pretend_to_end_a_signed_token() {
+fn a_signed_token_ends_with_its_password_and_not_by_a_logout() {
     let key = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&key, [b'k'; 64]).unwrap();
     let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.path().display());
@@ -122,4 +122,11 @@ fn a_logout_does_not_pretend_to_end_a_signed_token() {
     let (_, refusal) =
         http.exchange("POST /v3/insight/logout", &["Host: member", &header], &request);
     assert!(refusal.contains("stays valid until it expires"), "{refusal}");
+    let root = log_in(&mut http, "root");
+    http.call("auth/user/changepw", &[&root], r#"{"name": "alice", "password": "another"}"#);
+    for path in ["overview", "top", "usage"] {
+        let (_, refusal) =
+            http.exchange(&format!("POST /v3/insight/{path}"), &["Host: member", &header], "{}");
+        assert!(refusal.contains("revision of auth store is old"), "{path}: {refusal}");
+    }
 }
