@@ -94,6 +94,17 @@ export function toRuns(bytes, isMultiline) {
   return runs;
 }
 
+/** The last position up to `index` that is not inside a character. @param {Bytes} bytes @param {number} index */
+export function boundaryAt(bytes, index) {
+  const start = [0, 1, 2, 3].find((back) => !/[\x80-\xbf]/.test(bytes[index - back] ?? ""));
+  return Math.max(index - (start ?? 0), 0);
+}
+
+/** At most `bytesMax` bytes, without a part of a character. @param {Bytes} bytes @param {number} bytesMax */
+export function beginningOf(bytes, bytesMax) {
+  return bytes.slice(0, boundaryAt(bytes, bytesMax));
+}
+
 /** Whether a text area shows every byte, and returns it unchanged. @param {Bytes} bytes */
 export function isPlainText(bytes) {
   return toText(bytes) !== undefined && !toRuns(bytes, true).some((run) => run.isEscape);

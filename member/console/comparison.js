@@ -54,6 +54,28 @@ function* fieldLines(tree, path = "") {
   }
 }
 
+/**
+ * Leaves out the equal lines at the beginning but for the last few, so that the bounds apply from the
+ * first difference on.
+ * @param {Generator<Line>[]} sources @param {number} context
+ */
+function fromFirstDifference([a, b], context) {
+  /** @type {Line[]} */
+  const kept = [];
+  for (let skipped = 0; ;) {
+    const [x, y] = [a.next().value, b.next().value];
+    if (!x || !y || x.text !== y.text || x.path !== y.path || x.identity !== y.identity) {
+      /** @param {Line | undefined} line @param {Generator<Line>} rest */
+      const resumed = function* (line, rest) {
+        yield* line ? [...kept, line] : kept;
+        yield* rest;
+      };
+      return { skipped, rests: [resumed(x, a), resumed(y, b)] };
+    }
+    if (kept.push(x) > context && kept.shift()) skipped++;
+  }
+}
+
 /** @param {Iterable<Line>} source */
 function bounded(source) {
   const lines = [];
@@ -88,13 +110,14 @@ function rowOf(sign, { path, text }) {
   );
 }
 
-/** @param {Iterable<Line>[]} sources @param {number} context The kept lines around each change. */
+/** @param {Generator<Line>[]} sources @param {number} context The kept lines around each change. */
 function linesView(sources, context) {
-  const [before, after] = sources.map(bounded);
+  const { skipped, rests } = fromFirstDifference(sources, context);
+  const [before, after] = rests.map(bounded);
   const [a, b] = [before, after].map(({ lines }) => lines.map((line) => JSON.stringify(line)));
   const { signs, isShortest } = diff(a, b);
   const rows = [];
-  let [x, y, omitted, next] = [0, 0, 0, 0];
+  let [x, y, omitted, next] = [0, 0, 0, -skipped];
   for (const [index, sign] of signs.entries()) {
     const near = signs.slice(Math.max(index - context, 0), index + context + 1);
     if (rows.length >= ROWS_MAX) omitted += sign === " " ? 0 : 1;
@@ -116,7 +139,7 @@ function linesView(sources, context) {
         )
       : note("The bytes differ, but not in any part that was compared."),
     (before.isCut || after.isCut) &&
-      note("The values are so large that only their beginnings were compared."),
+      note("The values are so large that only a part, from the first difference on, was compared."),
     !isShortest && note("So much has changed that the lines were compared by position."),
     omitted > 0 && note(`Not shown: ${plural(omitted, "more changed line")}.`),
   ];

@@ -7,7 +7,7 @@ import { h } from "./dom.js";
 import { MAGIC, contentOf, shownFields } from "./kubernetes.js";
 import { objectSummary, treeViewer } from "./object.js";
 import { SHOWN_BYTES, bestView, valueView } from "./value.js";
-import { badge, button, choice, keyText, note } from "./widgets.js";
+import { badge, button, choice, excerpt, keyText, note } from "./widgets.js";
 
 /** @import { Content } from "./kubernetes.js" */
 /** @typedef {import("./value.js").View | "Fields"} View */
@@ -25,7 +25,7 @@ export function contentIn(kv) {
 /** A few words for a table's cell. @param {Content} content */
 export function preview({ value, isSecret, encryption, kind }) {
   if (encryption) return badge("accent", "Encrypted");
-  return isSecret ? badge("warning", "Secret") : keyText(kind || value, 32);
+  return isSecret ? badge("warning", "Secret") : excerpt(kind || value, 32);
 }
 
 /** @param {boolean} isRevealed @param {() => void} toggle */

@@ -1,7 +1,7 @@
 // Shows this member's busiest cores on the Overview page, with the keyspaces that each runs.
 
 import { count, percent } from "./format.js";
-import { increase } from "./metrics.js";
+import { rate } from "./metrics.js";
 import { badge, bar, card, nameText, note, table } from "./widgets.js";
 
 /** @import { Metrics } from "./metrics.js" */
@@ -24,13 +24,13 @@ function keyspacesOn(metrics, core) {
 }
 
 /** @param {import("./monitor.js").Monitor} monitor */
-export function coresCard({ reading: { metrics, time }, previous }) {
+export function coresCard({ reading, previous }) {
+  const { metrics } = reading;
   if (!metrics || !previous?.metrics) return false;
-  const [earlier, seconds] = [previous.metrics, (time - previous.time) / 1000];
   const cores = (metrics.get(BUSY) ?? [])
     .map(({ labels: { core = "" } }) => ({
       core,
-      share: Math.min(1, increase(earlier, metrics, BUSY, { core }) / seconds || 0),
+      share: Math.min(1, rate(previous, reading, BUSY, { core }) || 0),
     }))
     .sort((a, b) => b.share - a.share);
   const rows = cores

@@ -9,18 +9,21 @@ import { historyView } from "./history.js";
 import { timeLeft } from "./leases.js";
 import { call } from "./login.js";
 import { currentPlace, go, onMove } from "./place.js";
+import { whyUnwritable } from "./rights.js";
+import { failureFor } from "./shards.js";
 import { throttled } from "./tasks.js";
 import { VERSIONS_MAX, readHistory, versionAt } from "./versions.js";
-import { button, facts, failure, keyText, link, note, placeLink } from "./widgets.js";
+import { button, facts, keyText, link, note, placeLink } from "./widgets.js";
 
 const VERSIONS_STEP = 5;
 const LEASE_INTERVAL_MS = 2000;
 
 /**
  * Fills `parent` and moves the focus there. Returns a function that reads the key again.
- * @param {HTMLElement} parent @param {Bytes} key @param {AbortSignal} signal
+ * @param {HTMLElement} parent @param {Bytes} key @param {OverviewResponse} overview
+ * @param {AbortSignal} signal
  */
-export function showDetails(parent, key, signal) {
+export function showDetails(parent, key, overview, signal) {
   const body = h("div", { class: "stack" });
   const changes = h("div", { class: "stack", tabindex: -1 });
   const panel = h(
@@ -34,8 +37,10 @@ export function showDetails(parent, key, signal) {
   let history;
   /** @type {KeyValue[]} None or two, the older one first. They stay while the key changes. */
   let compared = [];
-  /** @type {unknown} */
+  /** @type {(() => Node) | undefined} */
   let problem;
+  /** @type {string | undefined} Why the key cannot be changed. Undefined until that is known. */
+  let obstacle;
   let { revision } = currentPlace();
   let lease = { id: "", text: "" };
   let [wanted, isRevealed] = [VERSIONS_STEP, false];
@@ -81,17 +86,20 @@ export function showDetails(parent, key, signal) {
   }
 
   /** @param {KeyValue} kv */
+  function actionsFor(kv) {
+    if (kv.mod_revision !== history?.newest?.mod_revision) {
+      const age = history?.newest ? "This is an old version." : "The key has since been deleted.";
+      return [note(age), showNewest()];
+    }
+    if (obstacle !== "") return obstacle && note(obstacle);
+    return [
+      button("Edit", () => editKey(key, kv, onWritten)),
+      button("Delete", () => deleteKey(key, kv, onWritten), { class: "danger" }),
+    ];
+  }
+
+  /** @param {KeyValue} kv */
   function valuePart(kv) {
-    const actions =
-      kv.mod_revision === history?.newest?.mod_revision
-        ? [
-            button("Edit", () => editKey(key, kv, onWritten)),
-            button("Delete", () => deleteKey(key, kv, onWritten), { class: "danger" }),
-          ]
-        : [
-            note(history?.newest ? "This is an old version." : "The key has since been deleted."),
-            showNewest(),
-          ];
     const hasSecret = [kv, ...compared].some((version) => contentIn(version).isSecret);
     return [
       facts([
@@ -110,7 +118,7 @@ export function showDetails(parent, key, signal) {
         ],
       ]),
       h("div", {}, hasSecret && secretSwitch(isRevealed, toggleSecret)),
-      contentView(contentIn(kv), isRevealed, h("div", { class: "row" }, actions)),
+      contentView(contentIn(kv), isRevealed, h("div", { class: "row" }, actionsFor(kv))),
     ];
   }
 
@@ -125,7 +133,7 @@ export function showDetails(parent, key, signal) {
         h("h2", {}, placeLink(keyText(key, 4096), newestPlace)),
         button("Close", close),
       ),
-      problem !== undefined && failure(problem),
+      problem?.(),
       history && [
         history.shown
           ? valuePart(history.shown)
@@ -160,7 +168,7 @@ export function showDetails(parent, key, signal) {
         if (query.revision !== revision) return;
         [history, problem] = [read, undefined];
       } catch (error) {
-        problem = error;
+        problem = await failureFor(error, key, revision);
       }
       draw();
       refreshLease();
@@ -171,7 +179,6 @@ export function showDetails(parent, key, signal) {
 
   function onWritten() {
     if (revision && !signal.aborted) go(newestPlace());
-    refresh();
   }
 
   onMove(() => {
@@ -187,5 +194,9 @@ export function showDetails(parent, key, signal) {
   parent.append(panel);
   panel.focus();
   refresh();
+  whyUnwritable(overview, key).then((reason) => {
+    obstacle = reason;
+    draw();
+  });
   return refresh;
 }

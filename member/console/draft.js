@@ -60,7 +60,20 @@ export function draftOf(value) {
     }
   }
 
+  const isChanged = () => {
+    try {
+      return read() !== value;
+    } catch {
+      return true;
+    }
+  };
+
   area.value = NOTATIONS[notation].print(value);
   draw();
-  return { element: h("div", { class: "stack" }, field("Value", area), controls), area, read };
+  return {
+    element: h("div", { class: "stack" }, field("Value", area), controls),
+    area,
+    read,
+    isChanged,
+  };
 }

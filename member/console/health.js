@@ -9,8 +9,9 @@ import { sum } from "./metrics.js";
 /** @import { Probe } from "./members.js" */
 /** @import { Reading } from "./monitor.js" */
 /** @typedef {{level: "warning" | "critical", text: string}} Problem */
+/** @typedef {{level: "good" | "warning" | "critical", title: string, sentences: string[]}} Verdict */
 
-const QUOTA_WARNING_SHARE = 0.8;
+export const QUOTA_WARNING_SHARE = 0.8;
 const KEYSPACE_TROUBLES = new Map([
   ["failed", "has failed on this member"],
   ["no_quorum", "has no leader"],
@@ -30,7 +31,7 @@ export function memberName(member) {
 }
 
 /** @param {Reading} reading */
-function statusesOf({ status, probes }) {
+export function statusesOf({ status, probes }) {
   return [status, ...probes.map((probe) => probe.status)].filter((status) => status !== undefined);
 }
 
@@ -128,15 +129,25 @@ function* storeProblems(reading) {
   yield* [...new Set([...(alarmed ?? []), ...troubled])].slice(0, 5).map(warning);
 }
 
-/**
- * @param {Reading} reading @param {Reading | undefined} previous
- * @returns {{level: "good" | "warning" | "critical", title: string, sentences: string[]}}
- */
+/** A member that has restarted knows no earlier token. @param {Reading} reading @param {string} silence @returns {Verdict} */
+function withoutStatus({ probes }, silence) {
+  const up = probes.filter((probe) => probe.isTokenRefused).map(({ member }) => memberName(member));
+  if (up.length === 0) return { level: "critical", title: "No contact", sentences: [silence] };
+  const silent = probes.filter((probe) => !probe.isTokenRefused);
+  const sentences = [
+    ...silent.map(
+      ({ member }) => `${memberName(member)} is down, or this browser cannot reach it.`,
+    ),
+    `${new Intl.ListFormat("en").format(up)} ${up.length === 1 ? "is" : "are"} up. Log in there to see the cluster's state.`,
+  ];
+  return { level: "warning", title: "State unknown", sentences };
+}
+
+/** @param {Reading} reading @param {Reading | undefined} previous @returns {Verdict} */
 export function judge(reading, previous) {
   const silence =
     reading.error && `The member that serves this page gives no status. ${reading.error.message}`;
-  if (statusesOf(reading).length === 0)
-    return { level: "critical", title: "No contact", sentences: [silence ?? ""] };
+  if (statusesOf(reading).length === 0) return withoutStatus(reading, silence ?? "");
   const problems = [...memberProblems(reading, previous), ...storeProblems(reading)];
   if (silence) problems.push(warning(silence));
   const sentences = problems.map((problem) => problem.text);

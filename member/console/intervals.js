@@ -21,6 +21,11 @@ export function intersect(a, b) {
   return { start: a.start > b.start ? a.start : b.start, end };
 }
 
+/** A key and a range end, as in a permission. @param {Bytes} start @param {Bytes} end @returns {Interval} */
+export function fromRange(start, end = "") {
+  return { start, end: end === "\0" ? "" : end || `${start}\0` };
+}
+
 /** The parts of a prefix that the user may read. @param {OverviewResponse} overview @param {Bytes} prefix */
 export function readableWithin(overview, prefix) {
   const wanted = { start: prefix, end: prefixEnd(prefix) };

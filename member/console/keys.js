@@ -9,6 +9,7 @@ import { folderOf, prefixEnd, readableWithin } from "./intervals.js";
 import { listPage } from "./listing.js";
 import { currentPlace, go, onMove, placeOfKey } from "./place.js";
 import { breadcrumbs, bytesInput, prefixForm } from "./prefix.js";
+import { whyUnwritable } from "./rights.js";
 import { searchPage } from "./search.js";
 import { successiveSignals, throttled } from "./tasks.js";
 import {
@@ -23,6 +24,7 @@ import {
   shardNote,
   table,
 } from "./widgets.js";
+import { onWrite } from "./writes.js";
 
 /** @import { Listing } from "./listing.js" */
 
@@ -127,10 +129,15 @@ export function keysPage(monitor, signal) {
     openPrefix(prefix, search.replace(/^ +| +$/g, ""));
   };
   const toolbar = prefixForm("Find", submit, field("Search", words.element));
-  toolbar.element.append(button("New key", () => createKey(currentPlace().prefix ?? "", openKey)));
+  // The page begins again when the user's rights change.
+  const { overview } = monitor.reading;
+  whyUnwritable(overview).then((obstacle) => {
+    const create = () => createKey(currentPlace().prefix ?? "", overview, openKey);
+    if (!obstacle) toolbar.element.append(button("New key", create));
+  });
   const [nextListSignal, nextKeySignal] = [successiveSignals(signal), successiveSignals(signal)];
-  /** What is on the screen, so that a move replaces only the parts that it changes. */
-  const shown = { intervals: "", query: "", key: /** @type {Bytes | undefined} */ (undefined) };
+  /** @type {{prefix?: Bytes, query?: string, key?: Bytes}} What is on the screen, so that a move replaces only the parts that it changes. */
+  const shown = {};
   let [refreshList, drawList, refreshKey] = [() => {}, () => {}, () => {}];
 
   const changes = changesPanel(
@@ -181,14 +188,10 @@ export function keysPage(monitor, signal) {
   function follow() {
     const { page, prefix = "", key, starts, isFlat = false, search = "" } = currentPlace();
     if (page !== "Keys") return;
-    const intervals = readableWithin(monitor.reading.overview, prefix);
+    const intervals = readableWithin(overview, prefix);
     const query = { prefix, start: starts?.at(-1) ?? "", isFlat, search };
-    const wanted = {
-      intervals: JSON.stringify([prefix, intervals]),
-      query: JSON.stringify([query, intervals]),
-      key,
-    };
-    if (wanted.intervals !== shown.intervals) {
+    const wanted = { prefix, query: JSON.stringify(query), key };
+    if (prefix !== shown.prefix) {
       toolbar.show(prefix);
       changes.follow(intervals);
     }
@@ -199,14 +202,18 @@ export function keysPage(monitor, signal) {
         /** @type {HTMLElement} */ (list.querySelector("[aria-current]") ?? list).focus();
       }
       details.replaceChildren();
-      refreshKey = key === undefined ? () => {} : showDetails(details, key, keySignal);
+      refreshKey = key === undefined ? () => {} : showDetails(details, key, overview, keySignal);
       drawList();
     }
     Object.assign(shown, wanted);
   }
   onMove(follow, signal);
-  // The user's permissions may change.
-  monitor.subscribe(follow, signal);
+  // No watch reports a write while the changes are paused, or to a search.
+  onWrite(() => {
+    refreshList();
+    refreshKey();
+  }, signal);
+  follow();
   return h(
     "div",
     { class: "stack" },

@@ -1,12 +1,16 @@
-// Lists the keyspaces on the Overview page. Only the default keyspace lists them, and only to root.
+// Lists the other keyspaces on the Overview and Load pages. Only the default keyspace lists them, and
+// only to root.
 
 import { h } from "./dom.js";
-import { count, percent, size } from "./format.js";
-import { sum } from "./metrics.js";
+import { count, percent, rounded, size } from "./format.js";
+import { rate, sum } from "./metrics.js";
+import { PUTS } from "./monitor.js";
 import { keyspaceName, openKeyspace } from "./session.js";
-import { badge, bar, card, link, nameText, table } from "./widgets.js";
+import { badge, bar, card, link, nameText, note, table } from "./widgets.js";
 
 /** @import { Metrics } from "./metrics.js" */
+
+const BUSIEST_MAX = 5;
 
 /** From the worst to the best. @type {[string, "good" | "warning" | "critical", string][]} */
 const STATES = [
@@ -53,18 +57,65 @@ function measurements({ name: keyspace, is_fixed }, metrics) {
   ];
 }
 
-/** @param {import("./monitor.js").Reading} reading */
-export function keyspacesCard({ overview, metrics = new Map() }) {
-  const others = (overview.keyspaces ?? []).filter(({ name }) => keyspaceName(name));
-  const rows = others.map((summary) => [opener(summary), ...measurements(summary, metrics)]);
+/** Each other keyspace, with its puts per second. @param {import("./monitor.js").Monitor} monitor */
+function othersOf({ reading, previous }) {
+  return (reading.overview.keyspaces ?? [])
+    .filter(({ name }) => keyspaceName(name))
+    .map((summary) => ({
+      summary,
+      puts: summary.is_fixed ? NaN : rate(previous, reading, PUTS, { keyspace: summary.name }),
+    }));
+}
+
+/** @param {number} puts */
+function putsText(puts) {
+  return Number.isFinite(puts) ? rounded(puts) : "–";
+}
+
+/** @param {import("./monitor.js").Monitor} monitor */
+export function keyspacesCard(monitor) {
+  const { metrics = new Map() } = monitor.reading;
+  const rows = othersOf(monitor).map(({ summary, puts }) => [
+    opener(summary),
+    ...measurements(summary, metrics),
+    putsText(puts),
+  ]);
   return (
     rows.length > 0 &&
     card(
       "Other keyspaces",
       table(
         "Keyspaces",
-        [["Name"], ["State"], ["Keys", "number"], ["In use", "number"], ["Quota", "optional"]],
+        [
+          ["Name"],
+          ["State"],
+          ["Keys", "number optional"],
+          ["In use", "number"],
+          ["Quota", "optional"],
+          ["Puts/s", "number"],
+        ],
         rows,
+      ),
+    )
+  );
+}
+
+/** Says where to find the load that the Load page does not count. @param {import("./monitor.js").Monitor} monitor */
+export function loadElsewhere(monitor) {
+  if (!monitor.reading.overview.keyspaces)
+    return note("Each keyspace and shard has a Load page of its own. Log in there to see it.");
+  const others = othersOf(monitor).sort((a, b) => (b.puts || 0) - (a.puts || 0));
+  const rows = others
+    .slice(0, BUSIEST_MAX)
+    .map(({ summary, puts }) => [opener(summary), putsText(puts)]);
+  return (
+    rows.length > 0 &&
+    card(
+      "Other keyspaces",
+      table("Keyspaces", [["Name"], ["Puts/s", "number"]], rows),
+      note(
+        "This page does not count their requests. Open a keyspace to see its reads and its clients.",
+        others.length > rows.length && ` The Overview page lists all ${count(others.length)}.`,
       ),
     )
   );

@@ -1,4 +1,7 @@
 // The Leases page: each lease, the time that it has left, and its keys.
+//
+// The times are read again and again, because a client may renew a lease. The list and the keys are
+// not, because reading them counts towards the keyspace's limit of reads.
 
 import { fromBase64 } from "./bytes.js";
 import { h } from "./dom.js";
@@ -23,6 +26,7 @@ import {
 
 /** @import { Options } from "./gateway.js" */
 
+const REPEAT_MS = 2000;
 /** How much is read and shown of a lease's keys. */
 const IN_LIST = { bytesMax: 1 << 20, keysMax: 3 };
 const ALONE = { bytesMax: 16 << 20, keysMax: 1000 };
@@ -30,7 +34,7 @@ const ALONE = { bytesMax: 16 << 20, keysMax: 1000 };
 /** @param {LeaseResponse} lease */
 export function timeLeft({ TTL, grantedTTL }) {
   if (number(TTL) < 0) return "expired";
-  return `${duration(number(TTL))} left of ${duration(number(grantedTTL))}`;
+  return `${number(TTL) === 0 ? "under 1 s" : duration(number(TTL))} left of ${duration(number(grantedTTL))}`;
 }
 
 /** @param {Options} options */
@@ -61,29 +65,63 @@ async function readLease(ID, options) {
   }
 }
 
-/** @param {Int64} ID @param {Options} options @param {typeof ALONE} bounds */
-async function leaseRow(ID, options, { bytesMax, keysMax }) {
-  const lease = await readLease(ID, { ...options, bytesMax });
-  const name = link(h("span", { class: "key" }, hexId(ID)), () =>
-    go({ page: "Leases", lease: ID }),
-  );
-  if (number(lease.TTL) < 0) return [name, "–", note("It has ended, or never existed.")];
-  const keys = (lease.keys ?? []).map(fromBase64).sort();
+/** What is shown of a lease's keys. @typedef {{first: Bytes[], total: number, whyNoKeys?: string}} Keys */
+
+/** @param {Int64} ID @param {LeaseResponse} lease @param {Keys} keys */
+function leaseRow(ID, lease, { first, total, whyNoKeys }) {
   return [
-    name,
+    link(h("span", { class: "key" }, hexId(ID)), () => go({ page: "Leases", lease: ID })),
     [timeLeft(lease), bar(number(lease.TTL) / number(lease.grantedTTL))],
     [
-      keys.slice(0, keysMax).map((key) =>
+      first.map((key) =>
         h(
           "div",
           {},
           placeLink(keyText(key), () => placeOfKey(key)),
         ),
       ),
-      keys.length > keysMax && note(`and ${count(keys.length - keysMax)} more`),
-      keys.length === 0 && note(lease.whyNoKeys ?? "No keys"),
+      total > first.length && note(`and ${count(total - first.length)} more`),
+      total === 0 && note(whyNoKeys ?? "No keys"),
     ],
   ];
+}
+
+/** @param {Int64 | undefined} chosen The default is all leases. @param {AbortSignal} signal */
+function leasesCard(chosen, signal) {
+  const { bytesMax, keysMax } = chosen ? ALONE : IN_LIST;
+  /** @type {Map<Int64, Keys>} */
+  const known = new Map();
+  return pagedCard(
+    {
+      title: "Leases",
+      noun: "lease",
+      columns: [["ID"], ["Time to live"], ["Keys", "wide"]],
+      empty: chosen
+        ? `The lease ${hexId(chosen)} has ended, or never existed.`
+        : "Press Refresh to look for new leases.",
+      repeatMs: REPEAT_MS,
+      async list(options) {
+        known.clear();
+        return chosen ? [chosen] : listLeases(options);
+      },
+      async row(ID, options) {
+        /** @type {Awaited<ReturnType<typeof readLease>>} */
+        const lease = known.has(ID)
+          ? await call("lease/timetolive", { ID }, options)
+          : await readLease(ID, { ...options, bytesMax });
+        const all = (lease.keys ?? []).map(fromBase64).sort();
+        const { whyNoKeys } = lease;
+        const keys = known.get(ID) ?? {
+          first: all.slice(0, keysMax),
+          total: all.length,
+          whyNoKeys,
+        };
+        known.set(ID, keys);
+        return number(lease.TTL) < 0 ? undefined : leaseRow(ID, lease, keys);
+      },
+    },
+    signal,
+  );
 }
 
 /** @param {import("./monitor.js").Monitor} monitor @param {AbortSignal} signal */
@@ -108,18 +146,7 @@ export function leasesPage(monitor, signal) {
     if (page !== "Leases") return;
     input.value = lease ? hexId(lease) : "";
     if (content.contains(document.activeElement)) content.focus();
-    const leases = pagedCard(
-      {
-        title: "Leases",
-        noun: "lease",
-        columns: [["ID"], ["Time to live"], ["Keys", "wide"]],
-        empty: "No client holds a lease.",
-        list: lease ? async () => [lease] : listLeases,
-        row: (id, options) => leaseRow(id, options, lease ? ALONE : IN_LIST),
-      },
-      nextSignal(),
-    );
-    content.replaceChildren(leases);
+    content.replaceChildren(leasesCard(lease, nextSignal()));
   }
   onMove(show, signal);
   show();

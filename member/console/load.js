@@ -1,15 +1,20 @@
 // The Load page: which clients make the requests, over all members that the browser can reach.
+// It covers one keyspace or shard.
 
+import { fromBase64 } from "./bytes.js";
 import { h, update } from "./dom.js";
 import { send } from "./gateway.js";
 import { memberName } from "./health.js";
+import { loadElsewhere } from "./keyspaces.js";
 import { call } from "./login.js";
 import { currentPlace, go, onMove } from "./place.js";
 import { depthSelect, prefixForm } from "./prefix.js";
 import { conclusions, rankings, slowLists } from "./rankings.js";
+import { otherSeparator } from "./separators.js";
+import { servedKeyspace } from "./session.js";
 import { delay, successiveSignals } from "./tasks.js";
 import { merge } from "./top.js";
-import { button, choice, failure, field, nameText, note } from "./widgets.js";
+import { button, caution, choice, failure, field, nameText, note } from "./widgets.js";
 
 /** @import { Probe } from "./members.js" */
 
@@ -49,19 +54,43 @@ async function collect(probes, request, signal) {
   };
 }
 
-/** @param {Awaited<ReturnType<typeof collect>>} collected @param {import("./top.js").Measure} measure */
-function view({ reports, missing, error }, measure) {
+/**
+ * Collects again with another separator if most requests are for keys without a slash.
+ * @param {Probe[]} probes @param {{prefix: Base64}} request @param {AbortSignal} signal
+ */
+async function collectGrouped(probes, request, signal) {
+  const bySlash = await collect(probes, request, signal);
+  const { total, prefixes } = merge(bySlash.reports, "requests");
+  const grouped = prefixes.filter(({ name }) => name.endsWith("/"));
+  const keys = prefixes.map(({ name }) => name).filter((name) => !name.endsWith("/"));
+  const isGrouped = grouped.reduce((sum, { requests }) => sum + requests, 0) * 2 > total.requests;
+  const separator = keys.length > 1 && otherSeparator(fromBase64(request.prefix), keys);
+  if (isGrouped || !separator) return bySlash;
+  const other = await collect(probes, { ...request, separator: btoa(separator) }, signal);
+  const [busiest] = merge(other.reports, "requests").prefixes;
+  const isBetter = busiest?.name.endsWith(separator) && busiest.requests > prefixes[0].requests;
+  return isBetter ? other : bySlash;
+}
+
+/**
+ * @param {Awaited<ReturnType<typeof collect>>} collected @param {import("./top.js").Measure} measure
+ * @param {import("./monitor.js").Monitor} monitor
+ */
+function view({ reports, missing, error }, measure, monitor) {
   if (reports.length === 0) return failure(error);
   const load = merge(reports, measure);
+  const scope = [
+    load.isRestricted ? " from you" : "",
+    currentPlace().prefix ? " under this prefix" : "",
+    ` in the keyspace ${servedKeyspace(monitor.reading.overview)}`,
+  ].join("");
   return [
     h(
       "div",
       { class: "stack" },
-      conclusions(load, measure),
+      conclusions(load, measure, scope),
       missing.length > 0 &&
-        h(
-          "p",
-          { class: "caution" },
+        caution(
           "The clients of ",
           nameText(missing.join(", ")),
           " are missing, because this browser got no report from there.",
@@ -78,6 +107,7 @@ function view({ reports, missing, error }, measure) {
         load.isSampled && " The numbers are estimates from a sample.",
         load.isRestricted && " Only your own requests are counted, because you lack the role root.",
       ),
+      loadElsewhere(monitor),
     ),
     rankings(load, measure),
     slowLists(load),
@@ -118,8 +148,8 @@ export function loadPage(monitor, signal) {
       order: order.toUpperCase(),
     };
     while (!isPaused && !signal.aborted) {
-      const collected = await collect(monitor.reading.probes, request, signal);
-      if (!signal.aborted) update(content, view(collected, MEASURES[order]));
+      const collected = await collectGrouped(monitor.reading.probes, request, signal);
+      if (!signal.aborted) update(content, view(collected, MEASURES[order], monitor));
       await delay(INTERVAL_MS, signal);
     }
   }

@@ -1,15 +1,28 @@
-// Asks for a login whenever the member wants one. The form covers the page, which keeps its state.
+// Asks for a login whenever the member wants one. The form covers the page, which keeps its state
+// and reads nothing meanwhile.
 // A logout ends the tokens of all tabs, here and in the cluster.
 
 import { h, update } from "./dom.js";
-import { GatewayError, isRefusal, needsLogin, send } from "./gateway.js";
+import { isRefusal, needsLogin, send } from "./gateway.js";
 import { KEYSPACE_PATTERN } from "./links.js";
+import { fetchMetrics, sum } from "./metrics.js";
 import * as session from "./session.js";
+import { needsShard } from "./shards.js";
 import { failure, field, form, note, textInput } from "./widgets.js";
 
 /** @type {Promise<void> | undefined} */
 let pendingLogin;
 let hasServedCall = false;
+let access = new AbortController();
+
+const NO_QUORUM =
+  "This member has no leader: the cluster has lost its quorum, or the member is cut off. A login needs a quorum. Start the members that are down, or open another member's console.";
+
+/** Waits for the end of a login. The returned signal is aborted when the next one is needed. */
+export async function whileLoggedIn() {
+  await pendingLogin;
+  return access.signal;
+}
 
 /**
  * Calls the member that serves the page. A call that is refused for its token had no effect, and is
@@ -41,6 +54,7 @@ export function followLogout() {
   history.replaceState(null, "", location.pathname);
   // No further call is sent, and nothing that the user has read stays on the screen.
   pendingLogin = new Promise(() => {});
+  access.abort();
   document.body.replaceChildren(h("main", {}, note("Logging out…")));
   const endings = logins.map(({ name, token }) =>
     send("insight/logout", { token }, { keyspace: name, token }).catch((error) => {
@@ -65,21 +79,38 @@ function logoutFailure() {
   return reason !== null && failure(new Error(`${text} ${reason}`));
 }
 
-/** Returns no token if authentication is off. @param {string} keyspace @param {string} name @param {string} password */
-async function authenticate(keyspace, name, password) {
+/** @param {string} keyspace */
+async function lacksLeader(keyspace) {
+  const [name = "", shard = "0"] = keyspace.split("/");
+  const metrics = await fetchMetrics({ keyspace: name || "default" });
+  if (!metrics) return false;
+  return name
+    ? sum(metrics, "corestone_keyspace_state", { keyspace: name, shard, state: "no_quorum" }) > 0
+    : metrics.get("etcd_server_has_leader")?.[0]?.value === 0;
+}
+
+/**
+ * Returns no token if authentication is off. A sharded keyspace stands for its first shard.
+ * @param {string} keyspace @param {{name: string, password: string}} request
+ * @returns {Promise<{keyspace: string, token?: string}>}
+ */
+async function authenticate(keyspace, request) {
   try {
-    return (await send("auth/authenticate", { name, password }, { keyspace, isAnonymous: true }))
-      .token;
-  } catch (error) {
-    if (!(error instanceof GatewayError)) throw error;
-    if (error.message.includes("authentication is not enabled")) return undefined;
-    const isWrong = error.message.includes("authentication failed");
-    throw isWrong ? new Error("The user name or the password is wrong.") : error;
+    const { token } = await send("auth/authenticate", request, { keyspace, isAnonymous: true });
+    return { keyspace, token };
+  } catch (cause) {
+    if (isRefusal(cause, "authentication is not enabled")) return { keyspace };
+    if (keyspace && needsShard(cause)) return authenticate(`${keyspace}/0`, request);
+    if (isRefusal(cause, "authentication failed"))
+      throw new Error("The user name or the password is wrong.", { cause });
+    throw (await lacksLeader(keyspace)) ? new Error(NO_QUORUM, { cause }) : cause;
   }
 }
 
 /** Resolves when the page may continue, and reloads it if the user or the keyspace changes. @returns {Promise<void>} */
 function logIn() {
+  access.abort();
+  access = new AbortController();
   const previous = session.credentials()?.user;
   const user = textInput({
     autocomplete: "username",
@@ -102,9 +133,12 @@ function logIn() {
 
   return new Promise((resolve) => {
     const submit = async () => {
-      const [name, userName] = [session.keyspaceName(keyspace.value), user.value];
-      update(problem);
-      const token = await authenticate(name, userName, password.value);
+      const userName = user.value;
+      update(problem, note("Logging in…"));
+      const { keyspace: name, token } = await authenticate(session.keyspaceName(keyspace.value), {
+        name: userName,
+        password: password.value,
+      });
       if (token) session.storeCredentials(name, userName, token);
       else session.forgetCredentials(name);
       if (name !== session.keyspace || (hasServedCall && userName !== previous)) {

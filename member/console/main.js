@@ -13,12 +13,15 @@ import { send } from "./gateway.js";
 import { judge, memberName } from "./health.js";
 import { keysPage } from "./keys.js";
 import { leasesPage } from "./leases.js";
+import { linkTo, linkedTarget } from "./links.js";
 import { loadPage } from "./load.js";
 import { call, followLogout, logOut } from "./login.js";
 import { Monitor } from "./monitor.js";
 import { overviewPage } from "./overview.js";
 import { currentPlace, go, onMove } from "./place.js";
+import { rightsIn } from "./rights.js";
 import { credentials, forgetCredentials, keyspace, openKeyspace } from "./session.js";
+import { needsShard, shardOf } from "./shards.js";
 import { spacePage } from "./space.js";
 import { usersPage } from "./users.js";
 import { badge, button, failure, link, nameText } from "./widgets.js";
@@ -79,13 +82,15 @@ function showConsole(monitor) {
     update(account, identity(monitor));
   });
 
-  let shown = { page: "", controller: new AbortController() };
+  let shown = { page: "", rights: "", controller: new AbortController() };
   const showPage = () => {
     const { page } = currentPlace();
-    // A page follows the moves within itself.
-    if (page === shown.page) return;
+    const rights = rightsIn(monitor.reading.overview);
+    // A page follows the moves within itself. With other rights it begins again, so that nothing stays
+    // on the screen that the user may no longer read.
+    if (page === shown.page && rights === shown.rights) return;
     shown.controller.abort();
-    shown = { page, controller: new AbortController() };
+    shown = { page, rights, controller: new AbortController() };
     document.title = `${page} · ${location.host} · corestone`;
     update(
       tabs,
@@ -99,7 +104,24 @@ function showConsole(monitor) {
     if (hadFocus) heading.focus();
   };
   onMove(showPage);
-  showPage();
+  monitor.subscribe(showPage);
+}
+
+/** Goes from a sharded keyspace to the shard of the linked key, or else to the first one. */
+async function openShard() {
+  const target = linkedTarget();
+  const shard = target && (await shardOf(target.key));
+  if (!shard) return openKeyspace(`${keyspace}/0`);
+  history.replaceState(null, "", linkTo({ ...target, keyspace: shard }));
+  location.reload();
+}
+
+/** Without a quorum there is no response, and the console starts all the same. */
+function isAuthenticationOff() {
+  return send("auth/status", {}, { isAnonymous: true, timeoutMs: 1500 }).then(
+    ({ enabled }) => !enabled,
+    () => false,
+  );
 }
 
 async function start() {
@@ -107,15 +129,15 @@ async function start() {
   // The second event is for a page that returns from the browser's cache.
   for (const event of ["storage", "pageshow"]) addEventListener(event, followLogout);
   // A token from before authentication was turned off would be refused.
-  if (credentials() && !(await send("auth/status", {}, { isAnonymous: true })).enabled)
-    forgetCredentials(keyspace);
+  if (credentials() && (await isAuthenticationOff())) forgetCredentials(keyspace);
   const monitor = new Monitor(await call("insight/overview", {}));
   await monitor.poll();
   showConsole(monitor);
   monitor.run();
 }
 
-start().catch((error) => {
+start().catch(async (error) => {
+  if (keyspace && needsShard(error)) return openShard();
   const actions = h(
     "div",
     { class: "row" },

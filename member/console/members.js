@@ -10,7 +10,7 @@ const TIMEOUT_MS = 1500;
 /**
  * @typedef {object} Probe
  * @property {Member} member
- * @property {string} [origin] Where the member responded. Empty for the one that serves the page.
+ * @property {string} [origin] Where it responded, even with a refusal. Empty for the one that serves the page.
  * @property {StatusResponse} [status] Absent if it did not respond.
  * @property {OverviewResponse} [overview]
  * @property {boolean} [isTokenRefused]
@@ -39,11 +39,12 @@ export function originsOf(member, page) {
 
 /** Tries all of a member's origins at once. @param {Member} member @returns {Promise<Probe>} */
 export async function probe(member) {
-  let isTokenRefused = false;
+  /** @type {Probe} */
+  let failed = { member };
   const attempts = originsOf(member, location).map(async (origin) => {
     const options = { origin, timeoutMs: TIMEOUT_MS };
     const status = await send("maintenance/status", {}, options).catch((error) => {
-      isTokenRefused ||= needsLogin(error);
+      if (needsLogin(error)) failed = { member, origin, isTokenRefused: true };
       throw error;
     });
     if (status.header.member_id !== member.ID) throw new Error("Another member has this URL.");
@@ -51,5 +52,5 @@ export async function probe(member) {
     const overview = await send("insight/overview", {}, options).catch(() => undefined);
     return { member, origin, status, overview };
   });
-  return Promise.any(attempts).catch(() => ({ member, isTokenRefused }));
+  return Promise.any(attempts).catch(() => failed);
 }

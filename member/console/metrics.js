@@ -2,9 +2,10 @@
 
 /** @typedef {{labels: Record<string, string>, value: number}} Series */
 /** @typedef {Map<string, Series[]>} Metrics */
+/** @typedef {{time: number, metrics?: Metrics}} Timed */
 
 const WANTED =
-  /^(etcd_server_request_duration|etcd_disk_wal_fsync|etcd_mvcc_|corestone_(keyspace_|core_busy|disk_stalled|store_corrupt|syncs_))/;
+  /^(etcd_server_(request_duration|has_leader)|etcd_disk_wal_fsync|etcd_mvcc_|corestone_(certificate_|peer_(clock|reconnect)|keyspace_|core_busy|disk_stalled|store_corrupt|syncs_))/;
 
 /**
  * Returns undefined if the member does not serve them now. Only a user who may list the keyspaces
@@ -28,8 +29,11 @@ export function parseMetrics(text) {
   /** @type {Metrics} */
   const metrics = new Map();
   for (const line of text.split("\n").filter((line) => WANTED.test(line))) {
-    const [, name = "", labels = "", value] = /^(\w+)(?:\{(.*)\})? (\S+)$/.exec(line) ?? [];
-    const pairs = Array.from(labels.matchAll(/(\w+)="([^"]*)"/g), (match) => match.slice(1));
+    const [, name = "", labels = "", value] = /^(\w+)(?:\{(.*)\})? (\S+)$/s.exec(line) ?? [];
+    const pairs = Array.from(labels.matchAll(/(\w+)="((?:[^"\\]|\\.)*)"/gs), ([, label, text]) => [
+      label,
+      text.replace(/\\(.)/gs, (_, escaped) => (escaped === "n" ? "\n" : escaped)),
+    ]);
     const list = metrics.get(name) ?? [];
     list.push({ labels: Object.fromEntries(pairs), value: Number(value) });
     metrics.set(name, list);
@@ -49,6 +53,14 @@ export function sum(metrics, name, labels = {}) {
 export function increase(before, after, name, labels = {}) {
   const difference = sum(after, name, labels) - sum(before, name, labels);
   return difference < 0 ? NaN : difference;
+}
+
+/** The increase per second, or NaN. @param {Timed | undefined} before @param {Timed} after @param {string} name @param {Record<string, string>} [labels] */
+export function rate(before, after, name, labels) {
+  if (!before?.metrics || !after.metrics) return NaN;
+  return (
+    (increase(before.metrics, after.metrics, name, labels) * 1000) / (after.time - before.time)
+  );
 }
 
 /**

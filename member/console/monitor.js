@@ -4,8 +4,8 @@ import { number } from "./format.js";
 import { fetchLimits } from "./limits.js";
 import { call } from "./login.js";
 import { probe } from "./members.js";
-import { fetchMetrics, increase, meanAndP99 } from "./metrics.js";
-import { keyspace } from "./session.js";
+import { fetchMetrics, meanAndP99, rate } from "./metrics.js";
+import { servedKeyspace } from "./session.js";
 import { delay } from "./tasks.js";
 
 /** @import { Probe } from "./members.js" */
@@ -13,6 +13,7 @@ import { delay } from "./tasks.js";
 
 const INTERVAL_MS = 2000;
 export const HISTORY_MS = 300_000;
+export const PUTS = "corestone_keyspace_puts_total";
 
 /**
  * One poll's result.
@@ -28,24 +29,26 @@ export const HISTORY_MS = 300_000;
 
 /** @typedef {{time: number} & Record<"throughput" | "latency" | "sync" | "size", number[]>} Sample */
 
+/** Whether the page's keyspace was created at run time. The metrics count only its puts. @param {Reading} reading */
+export function countsOnlyPuts({ overview, metrics }) {
+  return (metrics?.get(PUTS) ?? []).some(({ labels }) => labels.keyspace === overview.keyspace);
+}
+
 /** @param {Reading} before @param {Reading} after @returns {Sample} */
-function sampleOf(before, { time, status, metrics }) {
+function sampleOf(before, after) {
+  const { time, status, metrics, overview } = after;
   const size = status ? [number(status.dbSizeInUse), number(status.dbSize)] : [];
   const earlier = before.metrics;
   if (!earlier || !metrics) return { time, size, throughput: [], latency: [], sync: [] };
-  /** @param {string} name @param {Record<string, string>} [labels] */
-  const rate = (name, labels) =>
-    (increase(earlier, metrics, name, labels) * 1000) / (time - before.time);
-  const [name = "", shard = "0"] = keyspace.split("/");
+  const [keyspace = "", shard = "0"] = servedKeyspace(overview).split("/");
+  /** @param {string} name */
+  const rateOf = (name) => rate(before, after, `etcd_mvcc_${name}_total`);
   return {
     time,
     size,
-    throughput: keyspace
-      ? [rate("corestone_keyspace_puts_total", { keyspace: name, shard })]
-      : [
-          rate("etcd_mvcc_put_total") + rate("etcd_mvcc_delete_total"),
-          rate("etcd_mvcc_range_total"),
-        ],
+    throughput: countsOnlyPuts(after)
+      ? [rate(before, after, PUTS, { keyspace, shard })]
+      : [rateOf("put") + rateOf("delete"), rateOf("range")],
     latency: meanAndP99(earlier, metrics, "etcd_server_request_duration_seconds"),
     sync: meanAndP99(earlier, metrics, "etcd_disk_wal_fsync_duration_seconds"),
   };

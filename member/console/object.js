@@ -1,5 +1,6 @@
 // Shows a Kubernetes object: what it is, and its fields as a tree.
 
+import { beginningOf } from "./bytes.js";
 import { h } from "./dom.js";
 import { count, plural } from "./format.js";
 import { Hidden, at, childrenOf, leafText, stringAt } from "./tree.js";
@@ -67,7 +68,7 @@ export function treeViewer(redraw) {
       ];
     }
     const [text, isOpen] = [leafText(tree), toggled.has(path)];
-    const part = text.slice(0, isOpen ? Math.max(left.bytes, LEAF_BYTES) : LEAF_BYTES);
+    const part = beginningOf(text, isOpen ? Math.max(left.bytes, LEAF_BYTES) : LEAF_BYTES);
     left.bytes -= part.length;
     left.isCut ||= isOpen && part.length < text.length;
     const style = tree instanceof Hidden ? "muted" : part.includes("\n") && "lines";

@@ -1,7 +1,7 @@
-// The Overview page: the members, the charts, the cores and the keyspaces.
+// The Overview page: the notices, the members, the charts, the cores and the keyspaces.
 //
-// The throughput chart has the puts and deletes of the whole cluster, and the ranges that this
-// member serves. In another keyspace than the default one, it has only that keyspace's puts. The
+// The throughput chart has the keyspace's puts and deletes at all members, and its ranges that this
+// member serves. In a keyspace that was created at run time, it has only the puts. The
 // latency and the sync time are this member's, from etcd_server_request_duration_seconds and
 // etcd_disk_wal_fsync_duration_seconds. A p99 is interpolated within its bucket, and the first
 // bucket ends at 1 ms.
@@ -10,10 +10,12 @@ import { chart } from "./chart.js";
 import { coresCard } from "./cores.js";
 import { h, update } from "./dom.js";
 import { count, duration, hexId, number, percent, rounded, size } from "./format.js";
-import { alarmsOf, lagOf, leaderOf, memberName, stateOf } from "./health.js";
+import { alarmsOf, lagOf, leaderOf, memberName, stateOf, statusesOf } from "./health.js";
 import { keyspacesCard } from "./keyspaces.js";
 import { limitsCard } from "./limits.js";
-import { keyspace } from "./session.js";
+import { countsOnlyPuts } from "./monitor.js";
+import { noticesCard } from "./notices.js";
+import { servedKeyspace } from "./session.js";
 import { badge, bar, card, facts, nameText, note, table } from "./widgets.js";
 
 /** @import { Monitor, Reading } from "./monitor.js" */
@@ -22,12 +24,13 @@ import { badge, bar, card, facts, nameText, note, table } from "./widgets.js";
 function summary(reading) {
   const { status, overview } = reading;
   const [leader, alarms] = [leaderOf(reading), alarmsOf(reading)];
+  const isKnown = statusesOf(reading).length > 0;
   const [used, quota] = [number(status?.dbSizeInUse), number(status?.dbSizeQuota)];
   return h(
     "section",
     { class: "card summary", "aria-label": "Summary" },
     facts([
-      ["Leader", leader ? nameText(memberName(leader.member)) : "None"],
+      ["Leader", leader ? nameText(memberName(leader.member)) : isKnown ? "None" : "–"],
       ["Term", status ? count(status.raftTerm) : "–"],
       ["Revision", status ? count(status.header.revision) : "–"],
       ["Alarms", alarms.join(", ") || (status ? "None" : "–")],
@@ -59,7 +62,7 @@ function members({ reading, previous }) {
         ? badge("accent", "Leader")
         : member.isLearner
           ? "Learner"
-          : state === "up"
+          : state === "up" && leader
             ? "Follower"
             : "–",
       status ? count(lagOf(probe, previous)) : "–",
@@ -76,7 +79,7 @@ function members({ reading, previous }) {
     isTokenRefused
       ? note(
           nameText(memberName(member)),
-          " refuses your token, perhaps because it has restarted. Log in again to see its lag and size.",
+          " refuses your token, perhaps because it has restarted. Log out and in again to see its lag and size.",
         )
       : note(
           "This browser cannot reach ",
@@ -111,23 +114,27 @@ function charts({ samples, reading }) {
   /** @param {"throughput" | "latency" | "sync" | "size"} name */
   const pointsOf = (name) => samples.map((sample) => ({ time: sample.time, values: sample[name] }));
   const quota = number(reading.status?.dbSizeQuota);
+  const [hasOnlyPuts, keyspace] = [countsOnlyPuts(reading), servedKeyspace(reading.overview)];
   const timing = { names: ["Mean", "p99"], format: duration, scale: 0.001 };
   return h(
     "div",
     { class: "charts" },
     chart({
       title: "Throughput",
-      names: keyspace ? ["Puts"] : ["Writes", "Reads"],
+      names: hasOnlyPuts ? ["Puts"] : ["Writes", "Reads"],
       points: pointsOf("throughput"),
       format: (value) => `${rounded(value)}/s`,
       scale: 10,
-      footer: note(keyspace ? "Puts in this keyspace." : "All writes, and this member's reads."),
+      footer: note(
+        `Only the keyspace ${keyspace}`,
+        hasOnlyPuts ? "." : ": its writes, and its reads at this member.",
+      ),
     }),
     chart({
       title: "Latency",
       points: pointsOf("latency"),
       ...timing,
-      footer: note("Requests to this member."),
+      footer: note("Requests to this member, in any keyspace."),
     }),
     chart({
       title: "Sync time",
@@ -155,11 +162,12 @@ export function overviewPage(monitor, signal) {
     () =>
       update(
         page,
+        h("div", {}, noticesCard(monitor.reading)),
         summary(monitor.reading),
         members(monitor),
         charts(monitor),
         coresCard(monitor),
-        keyspacesCard(monitor.reading),
+        keyspacesCard(monitor),
         limitsCard(monitor.reading),
       ),
     signal,

@@ -2,7 +2,7 @@
 
 import { fromEscaped, toEscaped } from "./bytes.js";
 import { h } from "./dom.js";
-import { field, form, keyText, link, textInput } from "./widgets.js";
+import { excerpt, field, form, link, textInput } from "./widgets.js";
 
 /** An input for bytes, which are typed with escapes. @param {import("./dom.js").Attributes} attributes */
 export function bytesInput(attributes) {
@@ -63,7 +63,7 @@ export function depthSelect() {
 /** A link to each level of a prefix. @param {Bytes} prefix @param {(prefix: Bytes) => void} open */
 export function breadcrumbs(prefix, open) {
   const levels = Array.from(prefix.matchAll(/^\/[^/]+\/?|[^/]*\/|[^/]+/g), ({ 0: level, index }) =>
-    link(keyText(level, 40), () => open(prefix.slice(0, index + level.length))),
+    link(excerpt(level, 40), () => open(prefix.slice(0, index + level.length))),
   );
   return h(
     "nav",

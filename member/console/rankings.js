@@ -3,7 +3,7 @@
 import { fromBase64 } from "./bytes.js";
 import { h } from "./dom.js";
 import { count, duration, number, percent, plural, rounded, size } from "./format.js";
-import { bar, card, findings, keyText, nameText, table } from "./widgets.js";
+import { bar, card, excerpt, findings, keyText, nameText, table } from "./widgets.js";
 
 /** @import { Measure, Rate } from "./top.js" */
 /** @typedef {ReturnType<typeof import("./top.js").merge>} Merged */
@@ -12,10 +12,18 @@ const ROWS_MAX = 8;
 /** Below these rates per second, the console's own polling would be named as the cause. */
 const IDLE_RATE = 10;
 const IDLE_BYTES = 1 << 20;
+/** A member reports only the beginning of a longer key. */
+const KEY_BYTES_MAX = 128;
 
-/** @param {Merged} load @param {"requests" | "bytes"} measure */
-function busiest({ total, clients, hosts, users, prefixes, keys }, measure) {
-  if (total.requests < IDLE_RATE && total.bytes < IDLE_BYTES) return ["There is almost no load."];
+/** @param {Bytes} key */
+function reportedKey(key) {
+  return excerpt(key, KEY_BYTES_MAX - 1);
+}
+
+/** @param {Merged} load @param {"requests" | "bytes"} measure @param {string} scope */
+function busiest({ total, clients, hosts, users, prefixes, keys }, measure, scope) {
+  if (total.requests < IDLE_RATE && total.bytes < IDLE_BYTES)
+    return [`There is almost no load${scope}.`];
   /** @param {Rate} rate */
   const shareOf = (rate) => Math.min(rate[measure] / total[measure] || 0, 1);
   /** @param {Rate} rate */
@@ -47,8 +55,12 @@ function busiest({ total, clients, hosts, users, prefixes, keys }, measure) {
   return [
     source(),
     user && shareOf(user) > 0.5 && ["The user ", keyText(user.name), " makes ", part(user), "."],
-    prefix && ["The busiest prefix is ", keyText(prefix.name), ", with ", part(prefix), "."],
-    key && shareOf(key) > 0.2 && ["The key ", keyText(key.name), " alone gets ", part(key), "."],
+    prefix && ["The busiest prefix is ", reportedKey(prefix.name), ", with ", part(prefix), "."],
+    key &&
+      shareOf(key) > 0.2 &&
+      (key.name.length < KEY_BYTES_MAX
+        ? ["The key ", keyText(key.name), " alone gets ", part(key), "."]
+        : ["The keys ", reportedKey(key.name), " get ", part(key), "."]),
   ];
 }
 
@@ -69,17 +81,17 @@ function slowest({ clients, methods, prefixes }) {
   });
 }
 
-/** @param {Merged} load @param {Measure} measure */
-export function conclusions(load, measure) {
+/** @param {Merged} load @param {Measure} measure @param {string} scope Which requests were counted. */
+export function conclusions(load, measure, scope) {
   const { total, slowWatchers } = load;
   return findings("What causes the load", [
-    ...(measure === "latency" ? slowest(load) : busiest(load, measure)),
+    ...(measure === "latency" ? slowest(load) : busiest(load, measure, scope)),
     slowWatchers.length > 0 && [
       h("strong", {}, plural(slowWatchers.length, "watcher")),
       " cannot keep up.",
     ],
     [
-      `In all, ${rounded(total.requests)} requests and ${size(total.bytes)} per second, with a mean latency of ${duration(total.latency)}.`,
+      `In all, ${rounded(total.requests)} requests and ${size(total.bytes)} per second${scope}, with a mean latency of ${duration(total.latency)}.`,
       total.errors > 0 && ` ${percent(total.errors / total.requests)} of the requests fail.`,
     ],
   ]);
@@ -88,12 +100,12 @@ export function conclusions(load, measure) {
 /** @param {Merged} load @param {Measure} measure */
 export function rankings(load, measure) {
   /** @param {string} title @param {string} heading @param {Rate[]} rates */
-  const ranking = (title, heading, rates) => {
+  const ranking = (title, heading, rates, isKey = false) => {
     const whole = measure === "latency" ? rates[0]?.latency : load.total[measure];
     const rows = rates
       .slice(0, ROWS_MAX)
       .map((rate) => [
-        [keyText(rate.name), bar(rate[measure] / whole)],
+        [(isKey ? reportedKey : keyText)(rate.name), bar(rate[measure] / whole)],
         rounded(rate.requests),
         size(rate.bytes),
         h("span", { title: `At most ${duration(rate.slowest)}` }, duration(rate.latency)),
@@ -121,9 +133,9 @@ export function rankings(load, measure) {
     "div",
     { class: "pairs" },
     ranking("Clients", "Connection", load.clients),
-    ranking("Prefixes", "Prefix", load.prefixes),
+    ranking("Prefixes", "Prefix", load.prefixes, true),
     ranking("Hosts", "Address", load.hosts),
-    ranking("Keys", "Key", load.keys),
+    ranking("Keys", "Key", load.keys, true),
     ranking("Users", "User", load.users),
     ranking("Methods", "Method", load.methods),
     ranking("Members", "Member", load.members),
@@ -141,8 +153,8 @@ export function slowLists({ slowWatchers, slowRequests }) {
     .slice(0, 20)
     .map((watcher) => [
       [
-        keyText(fromBase64(watcher.key)),
-        watcher.range_end && [" to ", keyText(fromBase64(watcher.range_end))],
+        reportedKey(fromBase64(watcher.key)),
+        watcher.range_end && [" to ", reportedKey(fromBase64(watcher.range_end))],
       ],
       callerOf(watcher),
       nameText(watcher.member),
@@ -152,7 +164,7 @@ export function slowLists({ slowWatchers, slowRequests }) {
   const requests = slowRequests
     .slice(0, 20)
     .map((request) => [
-      [nameText(request.method), " ", keyText(fromBase64(request.key))],
+      [nameText(request.method), " ", reportedKey(fromBase64(request.key))],
       callerOf(request),
       nameText(request.member),
       request.code ? `Failed with code ${request.code}` : "OK",

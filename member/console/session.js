@@ -50,6 +50,11 @@ export function openKeyspace(name) {
   location.reload();
 }
 
+/** The keyspace or shard that the page covers. A port or a host name may have chosen it. @param {OverviewResponse} overview */
+export function servedKeyspace(overview) {
+  return keyspace || overview.keyspace;
+}
+
 /** This tab's logins, in all keyspaces. */
 export function logins() {
   const keys = Object.keys(sessionStorage).filter((key) => key.startsWith(LOGIN));

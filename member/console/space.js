@@ -13,11 +13,13 @@ import { icicle } from "./icicle.js";
 import { call } from "./login.js";
 import { currentPlace, go, onMove, placeOfKey } from "./place.js";
 import { breadcrumbs, depthSelect, prefixForm } from "./prefix.js";
+import { otherSeparator } from "./separators.js";
 import { successiveSignals } from "./tasks.js";
 import { culpritOf, outlineOf, remainderOf, treeOf } from "./usage.js";
 import {
   bar,
   card,
+  excerpt,
   failure,
   field,
   findings,
@@ -41,7 +43,7 @@ function openPrefix(prefix) {
 /** @param {UsedKey} usage */
 function keyLink({ key: encoded, is_truncated }) {
   const key = fromBase64(encoded);
-  return link(keyText(key), () =>
+  return link(is_truncated ? excerpt(key, 200) : keyText(key), () =>
     go(is_truncated ? { page: "Keys", prefix: key } : placeOfKey(key)),
   );
 }
@@ -121,7 +123,7 @@ function prefixes({ prefixes: listed = [], omitted_prefixes, revision, compact_r
         ["History", "number"],
       ],
       rows,
-      "No key has a further slash.",
+      "These keys have no further prefixes.",
     ),
     note(
       omitted > 0 && `Not listed: ${plural(omitted, "smaller prefix", "smaller prefixes")}. `,
@@ -175,6 +177,29 @@ function keyLists({ largest_keys: largest = [], rewritten_keys: rewritten = [] }
   );
 }
 
+/**
+ * Measures again with another separator if the listed prefixes hold under half of the bytes.
+ * @param {Bytes} prefix @param {number} depth @param {AbortSignal} signal
+ */
+async function measureGrouped(prefix, depth, signal) {
+  /** @param {Bytes} separator */
+  const measureBy = async (separator) => {
+    const levels = { prefix: btoa(prefix), depth, separator: btoa(separator) };
+    const request = { ...levels, prefix_limit: 60, serializable: true };
+    const response = await call("insight/usage", request, { signal, timeoutMs: TIMEOUT_MS });
+    const root = { ...treeOf(response), prefix };
+    return { response, root, rest: remainderOf(root).bytes / root.bytes || 0 };
+  };
+  const bySlash = await measureBy("/");
+  const keys = (bySlash.response.largest_keys ?? [])
+    .map(({ key }) => fromBase64(key))
+    .filter((key) => !bySlash.root.children.some((child) => key.startsWith(child.prefix)));
+  const separator = bySlash.rest > 0.5 && otherSeparator(prefix, keys);
+  if (!separator) return bySlash;
+  const other = await measureBy(separator);
+  return other.rest < bySlash.rest - 0.1 ? other : bySlash;
+}
+
 /** @param {import("./monitor.js").Monitor} monitor @param {AbortSignal} signal */
 export function spacePage(monitor, signal) {
   const depthInput = depthSelect();
@@ -196,12 +221,10 @@ export function spacePage(monitor, signal) {
     const levels = () => prefix && breadcrumbs(prefix, openPrefix);
     update(content, levels(), note("Measuring…"));
     try {
-      const request = { prefix: btoa(prefix), depth, prefix_limit: 60, serializable: true };
-      const response = await call("insight/usage", request, { signal, timeoutMs: TIMEOUT_MS });
+      const { response, root } = await measureGrouped(prefix, depth, signal);
       // The last poll may be from before the command that the user has just run.
       const status = await call("maintenance/status", {}, { signal }).catch(() => undefined);
       signal.throwIfAborted();
-      const root = { ...treeOf(response), prefix };
       update(
         content,
         levels(),

@@ -65,14 +65,15 @@ export function remainderOf(branch) {
 /**
  * The deepest prefix with over half of all bytes. If that one is merely the beginning of every
  * key, or if there is none, the largest prefix below it.
- * @param {Branch} root
+ * @param {Branch} root @param {"bytes" | "live"} measure
  */
-export function culpritOf(root) {
+export function culpritOf(root, measure = "bytes") {
   let branch = root;
   for (;;) {
-    const [largest] = branch.children;
+    const [largest] = branch.children.toSorted((a, b) => b[measure] - a[measure]);
     if (!largest) return branch === root ? undefined : branch;
-    if (largest.bytes * 2 <= root.bytes) return branch.bytes === root.bytes ? largest : branch;
+    if (largest[measure] * 2 <= root[measure])
+      return branch === root || branch[measure] === root[measure] ? largest : branch;
     branch = largest;
   }
 }

@@ -7,7 +7,8 @@ import { prefixEnd } from "./intervals.js";
 import { call } from "./login.js";
 import { pagedCard } from "./paged.js";
 import { go } from "./place.js";
-import { badge, chips, keyText, link, note, shardNote } from "./widgets.js";
+import { grantsOf, rolesOf } from "./rights.js";
+import { badge, caution, chips, keyText, link, note, shardNote } from "./widgets.js";
 
 /** @import { Options } from "./gateway.js" */
 
@@ -28,15 +29,10 @@ function scopeOf({ key, range_end }) {
   return ["the prefix ", link(keyText(start), () => go({ page: "Keys", prefix: start }))];
 }
 
-/** @param {string} name @param {Options} options */
-async function rolesOf(name, options) {
-  return (await call("auth/user/get", { name }, options)).roles ?? [];
-}
-
 /** @param {string} role @param {Options} options */
 async function permissionsOf(role, options) {
   if (role === "root") return "Everything, including the cluster's administration";
-  const { perm = [] } = await call("auth/role/get", { role }, options);
+  const perm = await grantsOf(role, options);
   return [
     perm
       .slice(0, PERMISSIONS_MAX)
@@ -97,9 +93,7 @@ export function usersPage(monitor, signal) {
     "div",
     { class: "stack" },
     !user &&
-      h(
-        "p",
-        { class: "caution" },
+      caution(
         "Every client can read and write every key. Roles apply only after corestone ctl auth enable.",
       ),
     !is_root && note("Without the role root, you see only your own user and roles."),

@@ -1,6 +1,6 @@
 // Shows a value as text, JSON or hex.
 
-import { toHex, toText } from "./bytes.js";
+import { beginningOf, toHex, toText } from "./bytes.js";
 import { parseJson } from "./decoder.js";
 import { h } from "./dom.js";
 import { size } from "./format.js";
@@ -59,7 +59,7 @@ export function valueView(
   if (value === "") return note("The value is empty.");
   const bytes = view === "JSON" ? indentJson(value) : value;
   if (bytes === undefined) return note("The value is not JSON.");
-  const part = bytes.slice(0, bytesMax);
+  const part = view === "Hex" ? bytes.slice(0, bytesMax) : beginningOf(bytes, bytesMax);
   const isCut = bytes.length > bytesMax;
   return [
     h(

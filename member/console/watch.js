@@ -1,10 +1,12 @@
-// Watches intervals of keys, and starts again after any failure.
+// Watches intervals of keys, and starts again after any failure. The member lets a watch outlive its
+// token, so the console ends it when a login is needed.
 //
 // Invariant: a watch takes a bounded number of events and bytes per period. Beyond that it rests and
 // skips changes, so that the console adds little to the load of a busy cluster.
 
 import { GatewayError, open } from "./gateway.js";
 import { toRange } from "./intervals.js";
+import { whileLoggedIn } from "./login.js";
 import { delay } from "./tasks.js";
 
 const PERIOD_MS = 5000;
@@ -55,7 +57,8 @@ async function stream(intervals, observer, signal) {
 export async function watch(intervals, observer, signal) {
   while (!signal.aborted) {
     const attempt = new AbortController();
-    const state = await stream(intervals, observer, AbortSignal.any([signal, attempt.signal])).then(
+    const ends = AbortSignal.any([signal, attempt.signal, await whileLoggedIn()]);
+    const state = await stream(intervals, observer, ends).then(
       () => /** @type {const} */ ("resting"),
       () => /** @type {const} */ ("broken"),
     );

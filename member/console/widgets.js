@@ -1,8 +1,8 @@
 // The small parts that the pages share.
 
-import { fromText, toRuns } from "./bytes.js";
+import { beginningOf, boundaryAt, fromText, toRuns } from "./bytes.js";
 import { h, svg } from "./dom.js";
-import { count } from "./format.js";
+import { count, plural } from "./format.js";
 import { go, urlOf } from "./place.js";
 import { keyspace } from "./session.js";
 
@@ -18,10 +18,40 @@ export function visible(bytes, isMultiline = false) {
   });
 }
 
-/** A key or a prefix, in the notation that the inputs accept. @param {Bytes} bytes */
+/** @param {Children} children */
+function keyStyled(...children) {
+  return h("bdi", { class: "key", dir: "ltr" }, children);
+}
+
+/** Eight hex digits, by the hash FNV-1a. @param {Bytes} bytes */
+function checksum(bytes) {
+  let hash = 0x811c9dc5;
+  for (let index = 0; index < bytes.length; index++)
+    hash = Math.imul(hash ^ bytes.charCodeAt(index), 0x01000193);
+  return (hash >>> 0).toString(16).padStart(8, "0");
+}
+
+/**
+ * A key or a prefix, in the notation that the inputs accept. The middle of a long one is replaced by
+ * its size and checksum, so that different keys look different.
+ * @param {Bytes} bytes
+ */
 export function keyText(bytes, bytesMax = 200) {
+  if (bytes.length <= bytesMax) return keyStyled(visible(bytes));
+  const kept = Math.floor(bytesMax * 0.4);
+  const [start, end] = [kept, bytes.length - kept].map((index) => boundaryAt(bytes, index));
+  const middle = `…${plural(end - start, "byte")} #${checksum(bytes.slice(start, end))}…`;
+  return keyStyled(
+    visible(bytes.slice(0, start)),
+    h("span", { class: "escape" }, middle),
+    visible(bytes.slice(end)),
+  );
+}
+
+/** The beginning of some bytes. @param {Bytes} bytes @param {number} bytesMax */
+export function excerpt(bytes, bytesMax) {
   const rest = bytes.length > bytesMax && h("span", { class: "escape" }, "…");
-  return h("bdi", { class: "key", dir: "ltr" }, visible(bytes.slice(0, bytesMax)), rest);
+  return keyStyled(visible(beginningOf(bytes, bytesMax)), rest);
 }
 
 /** A name or a message from the cluster. @param {string | undefined} text */
@@ -126,6 +156,11 @@ export function card(title, ...children) {
 /** @param {Children} children */
 export function note(...children) {
   return h("p", { class: "note" }, children);
+}
+
+/** @param {Children} children */
+export function caution(...children) {
+  return h("p", { class: "caution" }, children);
 }
 
 /** @param {unknown} error */

@@ -5,6 +5,15 @@ import { call } from "./login.js";
 
 /** The status codes Canceled, Unknown, DeadlineExceeded and Unavailable, and no response at all. */
 const UNCERTAIN_CODES = [1, 2, 4, 14, undefined];
+const attempts = new EventTarget();
+
+/** The write may or may not have been made. */
+export class UnknownOutcome extends Error {}
+
+/** Calls the listener after each attempt to write, because even a failed one shows that the page may be stale. @param {() => void} listener @param {AbortSignal} signal */
+export function onWrite(listener, signal) {
+  attempts.addEventListener("write", listener, { signal });
+}
 
 /**
  * Puts or deletes the key, unless it has changed since `base` was read. A put keeps the key's lease.
@@ -30,9 +39,11 @@ export async function compareAndSwap(key, base, value) {
     return { succeeded, current: responses?.[0]?.response_range?.kvs?.[0] };
   } catch (error) {
     if (!(error instanceof GatewayError && UNCERTAIN_CODES.includes(error.code))) throw error;
-    throw new Error(
+    throw new UnknownOutcome(
       `It is not known whether the change was made. Trying again is safe. ${error.message}`,
       { cause: error },
     );
+  } finally {
+    attempts.dispatchEvent(new Event("write"));
   }
 }

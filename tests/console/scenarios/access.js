@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { it } from "node:test";
 
+import { base64 } from "../support/cluster.js";
 import { eventually } from "../support/eventually.js";
 import { Tab } from "../support/tab.js";
 
@@ -120,22 +121,32 @@ export function access(fixture) {
     await cluster.ctl("keyspace", "drop", "events", "--yes");
   });
 
-  it("keeps the place and the draft when the token expires", async (t) => {
+  it("keeps the place and the draft when the token ends, and no value when the permission does", async (t) => {
     await cluster.addUser("eve", [["READWRITE", "expiry/", "expiry0"]]);
     await cluster.put("expiry/key", "old");
     const tab = await Tab.open(t, fixture, { user: "eve" });
     await tab.openKey("expiry/", "key");
+    await tab.region("Live changes").getByText("Live", { exact: true }).waitFor();
     await tab.button("Edit").click();
     await tab.input("Value").fill("my draft");
+    const { token } = JSON.parse(await tab.page.evaluate(() => sessionStorage["login/"]));
+    const watchEnded = tab.page.waitForEvent("requestfailed", (it) => it.url().endsWith("/watch"));
     // A change of the password ends the user's tokens.
     await cluster.call("auth/user/changepw", { name: "eve", password: "eve-password" });
     await tab.page.getByText("Your login has expired").waitFor();
+    await watchEnded;
+    await assert.rejects(cluster.get("expiry/key", { token }), /invalid auth token/);
     await tab.logIn("eve");
     await tab.button("Review").click();
     await tab.button("Save").click();
     await tab.expectValue("my draft");
     await cluster.put("expiry/key", "the watch goes on");
     await tab.expectValue("the watch goes on");
+
+    const permission = { key: base64("expiry/"), range_end: base64("expiry0") };
+    await cluster.call("auth/role/revoke", { role: "eve", ...permission });
+    await tab.expectText(tab.region("Key list"), /0 keys that you may read/);
+    await tab.expectAbsent("the watch goes on");
   });
 
   it("shows a restricted user only what it may read", async (t) => {
@@ -161,12 +172,15 @@ export function access(fixture) {
     await cluster.put("team/c/3", "w");
     await tab.expectColumn("Changes", 1, ["team/c/3"]);
 
-    await tab.openKey("team/c/", "1");
-    await tab.button("Delete").click();
-    await tab.button("Delete", tab.dialog).click();
-    await tab.expectText(tab.dialog.getByRole("alert"), /permission denied/);
+    await tab.openKey("team/a/", "1");
+    await tab.follow("key=team/c/1");
+    await tab.expectText(tab.details, /do not let you change this key/);
+    for (const action of ["Edit", "Delete"]) assert.equal(await tab.button(action).count(), 0);
+    await tab.button("New key").click();
+    await tab.input("Key").fill("team/c/3");
+    await tab.button("Review").click();
+    await tab.expectText(tab.dialog.getByRole("alert"), /do not let you change this key/);
     await tab.button("Cancel").click();
-    assert.ok(await cluster.get("team/c/1"));
     await expectNoSecret();
 
     await tab.goTo("Space");

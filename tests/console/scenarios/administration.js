@@ -33,11 +33,11 @@ export function administration(fixture) {
     await tab.goTo("Leases");
     await expectRow(tab, "Leases", "1", /left of 60 min\|workers\/aworkers\/bworkers\/cand 2 more/);
     await expectRow(tab, "Leases", "3", /too many keys/);
-    await cluster.call("lease/revoke", { ID: 3 });
     await tab.expectOnlyText();
     await tab.expectLayouts("leases");
     await tab.button("Next").click();
     await tab.expectColumn("Leases", 0, ["1a", "7fffffffffffffff"]);
+    await cluster.call("lease/revoke", { ID: 3 });
     await tab.goTo("Users");
     await expectRow(tab, "Users", "worker", /^worker$/);
     await expectRow(tab, "Roles", HOSTILE_SHOWN, /^Read all keys from <img/);
@@ -52,14 +52,12 @@ export function administration(fixture) {
     await tab.expectValue("e");
     await tab.goTo("Leases");
     await tab.expectText(tab.region("Leases"), /Only a user that may read the keys of all leases/);
-    for (const [id, expected] of [
-      ["2", /left of 60 min\|You may not read/],
-      ["abc", /never existed/],
-    ]) {
-      await tab.input("Lease ID").fill(id);
-      await tab.button("Find").click();
-      await expectRow(tab, "Leases", id, expected);
-    }
+    await tab.input("Lease ID").fill("2");
+    await tab.button("Find").click();
+    await expectRow(tab, "Leases", "2", /left of 60 min\|You may not read/);
+    await tab.input("Lease ID").fill("abc");
+    await tab.button("Find").click();
+    await tab.expectText(tab.region("Leases"), /0 leases.*abc has ended, or never existed/);
     await tab.goTo("Users");
     await tab.expectColumn("Users", 0, ["worker"]);
     await tab.expectColumn("Roles", 1, [
@@ -69,6 +67,22 @@ export function administration(fixture) {
     await tab.expectText(tab.region("What to do"), /cover only the keys that you may read/);
     await tab.follow("key=forbidden");
     await tab.expectText(tab.details, /permission denied/);
+  });
+
+  it("counts a lease down until it has ended", async (t) => {
+    const tab = await Tab.open(t, fixture);
+    await tab.goTo("Leases");
+    await cluster.call("lease/grant", { ID: 255, TTL: 100 });
+    await cluster.put("brief", "", { lease: 255 });
+    await tab.input("Lease ID").fill("ff");
+    await tab.button("Find").click();
+    await tab.expectColumn("Leases", 0, ["ff"]);
+    const secondsLeft = async () => parseInt((await tab.rows("Leases"))[0][1]);
+    const first = await secondsLeft();
+    await eventually(async () => assert.ok((await secondsLeft()) < first));
+    await tab.expectColumn("Leases", 2, ["brief"]);
+    await cluster.call("lease/revoke", { ID: 255 });
+    await tab.expectText(tab.region("Leases"), /0 leases.*ff has ended/);
   });
 
   const unsynced = new Cluster();
@@ -85,6 +99,7 @@ export function administration(fixture) {
     await standby.startStandby(cluster);
     const tab = await Tab.open(t, { ...fixture, cluster: standby }, { fragment: "key=workers/b" });
     await tab.expectValue("b");
+    await tab.expectText(tab.details, /change keys at its source/);
     await cluster.put("workers/b", "changed", { lease: 1 });
     await tab.button("Compare with version 1").click();
     assert.deepEqual(await tab.differences(), ["- b", "+ changed"]);
@@ -138,19 +153,15 @@ export function administration(fixture) {
         tab.region("What to do"),
         /compact the history first.*Live data 100 KiB.*History 300 KiB/,
       );
-      const run = async (part, expected) => {
-        const command = await tab.group(part).locator("code").textContent();
-        const args = command.replace("PREFIX", "jobs/").split(" ").slice(1);
-        await cluster.run(...args, "--password=root-password", "--command-timeout=30s");
-        await eventually(async () => {
-          await tab.button("Measure").click();
-          assert.match(await tab.group(part).textContent(), expected);
-        });
-      };
-      await run("History", /^History 0 B.*nothing to compact/);
-      await run("Live data", /^Live data 0 B/);
-      // The command must succeed. How many pages stay free depends on the last checkpoint.
-      await run("Free space", /^Free space [\d.,]+ (B|KiB|MiB)/);
+      const [compaction] = await tab.commands(tab.group("History"));
+      await cluster.paste(compaction);
+      await tab.button("Measure").click();
+      await tab.expectText(tab.group("History"), /^History 0 B.*nothing to compact/);
+      await tab.button("jobs/", tab.region("Prefixes")).click();
+      await tab.expectText(tab.group("Live data"), /jobs\/ has 1 key/);
+      for (const command of await tab.commands()) await cluster.paste(command);
+      await tab.button("Measure").click();
+      await tab.expectText(tab.region("What to do"), /Live data 0 B.*History 0 B/);
       await tab.page.close();
       await cluster.ctl("keyspace", "drop", name, "--yes");
     });

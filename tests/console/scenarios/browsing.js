@@ -152,6 +152,20 @@ export function browsing(fixture) {
     await tab.expectValue("while it rested");
   });
 
+  it("shows long names differently, and cuts no character", async (t) => {
+    const half = "€".repeat(100);
+    const names = [`${half}a${half}`, `${half}b${half}`, `${half}${half}1`, `${half}${half}2`];
+    await cluster.putAll(names.map((name) => [`long/${name}`, "€".repeat(6000)]));
+    const tab = await Tab.open(t, fixture);
+    await tab.browse("long/");
+    await tab.expectText(tab.region("Key list"), /4 keys/);
+    const shown = (await tab.rows("Keys")).map(([name]) => name);
+    assert.equal(new Set(shown).size, names.length);
+    await tab.button(shown[3]).click();
+    await tab.expectValue(/^€+$/);
+    assert.doesNotMatch(await tab.page.locator("main").textContent(), /\\x/);
+  });
+
   it("shows markup, control characters and invalid bytes as text", async (t) => {
     const markup = '<img src=x onerror="alert(1)">';
     const names = [
@@ -181,6 +195,7 @@ export function browsing(fixture) {
     }
     await tab.expectOnlyText();
     await tab.screenshot("odd-keys");
+    assert.equal(await tab.button("New key").count(), 0, "this user may only read");
     await tab.enterPrefix("odd/é\\xc3");
     await tab.expectColumn("Keys", 0, ["é\\xc3(\\xff"]);
 

@@ -96,7 +96,7 @@ export function decoding(fixture) {
     await open(tab, "bounds/lines", lines("a"), lines("b"));
     await tab.button("Compare with version 1").click();
     assert.equal((await tab.differences()).length, 300);
-    await tab.expectText(tab.details, /only their beginnings.*by position.*199,700 more/);
+    await tab.expectText(tab.details, /only a part.*by position.*199,700 more/);
   });
 
   it("finds a shortest edit between any two short lists", async (t) => {

@@ -83,6 +83,80 @@ export function editing(fixture) {
     assert.equal(await stored("bytes/windows"), "\ufeffA\r\nb\\n");
   });
 
+  it("finds out what became of a write whose response was lost", async (t) => {
+    await cluster.put("lost/key", "one");
+    const tab = await Tab.open(t, fixture);
+    const confirmTwice = async (action, expected, between) => {
+      const isWrite = (route) => route.request().postDataJSON().compare;
+      await tab.page.route("**/kv/txn", (route) =>
+        isWrite(route) ? route.fetch().then(() => route.abort()) : route.continue(),
+      );
+      await tab.button(action, tab.dialog).click();
+      await tab.expectText(tab.dialog.getByRole("alert"), /not known whether/);
+      await tab.page.unrouteAll({ behavior: "wait" });
+      await between?.();
+      await tab.button(action, tab.dialog).click();
+      await tab.expectText(tab.dialog.getByRole("alert"), expected);
+    };
+    await tab.openKey("lost/", "key");
+    await tab.button("Edit").click();
+    await tab.input("Value").fill("two");
+    await tab.button("Review").click();
+    await confirmTwice("Save", /earlier attempt may have/, () => cluster.put("lost/key", "other"));
+    await confirmTwice("Overwrite", "This value is already stored.");
+    await tab.button("Close", tab.dialog).click();
+    await tab.expectValue("two");
+    await tab.button("Delete").click();
+    await confirmTwice("Delete", "The key is already deleted.");
+  });
+
+  it("shows the user's own writes in a search, and while the changes are paused", async (t) => {
+    await cluster.putAll(["own/key-1", "own/key-2"].map((key) => [key, "old"]));
+    const tab = await Tab.open(t, fixture);
+    await tab.browse("own/");
+    await tab.button("Pause").click();
+    await tab.search("key");
+    await tab.expectText(tab.region("Key list"), /2 matches/);
+    await tab.button("key-1").click();
+    await tab.button("Delete").click();
+    await tab.button("Delete", tab.dialog).click();
+    await tab.expectColumn("Keys", 0, ["key-2"]);
+    await tab.expectText(tab.details, /does not exist now/);
+    await tab.button("New key").click();
+    await tab.input("Key").fill("own/key-1");
+    await tab.input("Value").fill("new");
+    await tab.button("Review").click();
+    await tab.button("Create").click();
+    await tab.expectValue("new");
+    await tab.expectColumn("Keys", 0, ["key-1", "key-2"]);
+  });
+
+  it("keeps a draft at Escape, shows a change at its end, and warns of a lost lease", async (t) => {
+    const { ID: lease } = await cluster.call("lease/grant", { ID: 171, TTL: 600 });
+    await cluster.put("draft/lock", `${"line ".repeat(19)}\n`.repeat(11_000) + "end", { lease });
+    const tab = await Tab.open(t, fixture);
+    await tab.openKey("draft/", "lock");
+    await tab.button("Edit").click();
+    await tab.page.keyboard.press("Control+End");
+    await tab.page.keyboard.press("!");
+    // The browser treats the second one differently.
+    for (let presses = 0; presses < 2; presses++) await tab.page.keyboard.press("Escape");
+    await tab.button("Keep editing").click();
+    await tab.button("Review").click();
+    assert.deepEqual(await tab.differences(), ["- end", "+ end!"]);
+    await tab.screenshot("confirmation");
+    await cluster.call("lease/revoke", { ID: lease });
+    await tab.button("Save").click();
+    await tab.expectText(
+      tab.dialog,
+      /deleted meanwhile.*lost its lease ab\. Without one, it stays/s,
+    );
+    await tab.page.keyboard.press("Escape");
+    await tab.button("Discard").click();
+    await tab.dialog.waitFor({ state: "detached" });
+    assert.equal(await stored("draft/lock"), undefined);
+  });
+
   it("creates and deletes only what the user has seen", async (t) => {
     await cluster.put("gone/key", "one");
     const tab = await Tab.open(t, fixture);

@@ -20,17 +20,34 @@ export function failures(fixture) {
     await tab.page.getByText("The clients of m3 are missing").waitFor();
   });
 
-  it("reports an alarm", async (t) => {
+  it("reports an alarm that a client has raised, and ends it", async (t) => {
     const { header } = await cluster.call("maintenance/status");
-    const alarm = (action) =>
-      cluster.call("maintenance/alarm", { action, alarm: "NOSPACE", memberID: header.member_id });
-    await alarm("ACTIVATE");
+    const alarm = { action: "ACTIVATE", alarm: "NOSPACE", memberID: header.member_id };
+    await cluster.call("maintenance/alarm", alarm);
     const tab = await Tab.open(t, fixture);
     await tab.expectText(tab.health, /^Unhealthy Alarm NOSPACE/);
     await tab.goTo("Space");
-    await tab.expectText(tab.region("What to do"), /refuses writes.*alarm disarm/);
-    await alarm("DEACTIVATE");
+    await tab.expectText(tab.region("What to do"), /refuses writes.*quota is not the cause/);
+    assert.deepEqual(await tab.commands(tab.group("Live data")), []);
+    await cluster.paste((await tab.commands()).at(-1));
     await tab.expectText(tab.health, /^Healthy/);
+  });
+
+  it("leads from a member that is down to those that have forgotten the token", async (t) => {
+    const tab = await Tab.open(t, fixture);
+    await tab.expectText(tab.health, /^Healthy/);
+    const [own, ...others] = cluster.members;
+    for (const member of others) {
+      // This makes a checkpoint, so the restart does not apply the login again.
+      await eventually(() => cluster.call("maintenance/defragment", {}, { member }));
+      await cluster.restart(member);
+    }
+    await cluster.kill(own);
+    await tab.expectText(tab.health, /^State unknown m1 is down, or .* m2 and m3 are up\./);
+    await tab.expectColumn("Members", 2, ["–", "–", "–"]);
+    await tab.page.getByRole("link", { name: "Open the console of m3" }).click();
+    await tab.button("Log in").waitFor();
+    await cluster.restart(own);
   });
 
   it("follows the death of the leader, and then the loss of the quorum", async (t) => {
@@ -72,12 +89,15 @@ export function failures(fixture) {
     await orphan.button("Log in").waitFor();
 
     await cluster.kill(other);
+    await orphan.logIn("root");
     await tab.expectText(
       tab.health,
       /^Unhealthy The cluster has no quorum: it needs 2 of its 3 voters, and has 1\./,
     );
+    await tab.page.reload();
     await tab.openKey("failover/", "key");
     await tab.expectValue("after");
+    await orphan.expectText(orphan.dialog.getByRole("alert"), /lost its quorum/);
     await cluster.kill(follower);
     await tab.expectText(tab.health, /^No contact/);
   });

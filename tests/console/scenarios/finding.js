@@ -57,6 +57,8 @@ export function finding(fixture) {
     const fragment = "key=link/a%26b%3d%2520%20%23%ff";
     const tab = await Tab.open(t, fixture, { fragment: `${fragment}&revision=${revisions[2]}` });
     await tab.expectValue("v2");
+    const versions = ["Version 9", "6 versions not shown", "Version 2", "Version 1"];
+    await tab.expectColumn("History", 0, versions);
     await tab.button("Compare with version 9").click();
     assert.deepEqual(await tab.differences(), ["- v2", "+ v9"]);
     const hrefs = await tab.details
@@ -97,6 +99,7 @@ export function finding(fixture) {
     const tab = await Tab.open(t, fixture);
     for (const [name, before, after, expected] of [
       ["binary", [255, 1], [255, 2], ["- ff 01", "+ ff 02"]],
+      ["late", ...["a", "b"].map((end) => "\n".repeat(200_000) + end), ["- a", "+ b"]],
       ["json", '{"a":1,"b":2}', '{"a":1,"b":3}', ['-   "b": 2', '+   "b": 3']],
       ["text", "a\nb\nc\nd\ne\nf\n", "a\nb\nc\nd\nf\ng\r\n", ["- e", "+ g\\r"]],
     ]) {

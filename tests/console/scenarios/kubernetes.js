@@ -153,6 +153,7 @@ export function kubernetes(fixture) {
     await tab.expectText(tab.dialog, /already exists/);
     await expectHidden();
     await tab.page.keyboard.press("Escape");
+    await tab.button("Discard").click();
 
     await tab.button("Show Secret", tab.details).click();
     await tab.expectText(tab.group("Fields"), /password: hunter-2/);

@@ -47,7 +47,7 @@ export function origins(fixture) {
     assert.doesNotMatch(page.frames()[1].url(), /\/ui\//);
   });
 
-  it("works behind a proxy, where it needs --cors only for the other members' details", async (t) => {
+  it("works below a proxy's path, where it needs --cors only for the other members' details", async (t) => {
     await cluster.put("proxied/key", "value");
     const port = await serveProxy(t, cluster.members[0]);
     const tab = new Tab(await pageAt(t, fixture, `http://127.0.0.1:${port}/db/ui`), cluster);
@@ -55,7 +55,21 @@ export function origins(fixture) {
     await tab.expectColumn("Members", 1, ["Up", "Connected", "Connected"]);
     await tab.expectText(tab.region("Members"), /add its origin to --cors/);
     await tab.openKey("proxied/", "key");
-    await tab.expectValue("value");
+    await tab.button("Edit").click();
+    await tab.input("Value").fill("edited");
+    await tab.button("Review").click();
+    await tab.button("Save").click();
+    await tab.expectValue("edited");
+    await tab.page.reload();
+    await tab.region("Live changes").getByText("Live", { exact: true }).waitFor();
+    await cluster.put("proxied/key", "watched");
+    await tab.expectValue("watched");
+    assert.equal(tab.page.url(), `http://127.0.0.1:${port}/db/ui/#key=proxied/key`);
+    // The proxy's origin alone is no client URL.
+    await tab.goTo("Space");
+    const [compaction] = await tab.commands(tab.group("History"));
+    assert.ok(compaction.includes(cluster.members[0].url), compaction);
+    await cluster.paste(compaction);
   });
 
   it("says what to do at a host name that the member does not know", async (t) => {

@@ -1,14 +1,16 @@
 // Runs members on loopback, and calls their JSON gateway.
 
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import { request } from "node:http";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { json } from "node:stream/consumers";
+import { promisify } from "node:util";
 
 import { DEADLINE_MS, eventually } from "./eventually.js";
 
@@ -24,16 +26,33 @@ export async function freeUrls(count) {
   return urls;
 }
 
+/** The program must succeed. */
+const run = promisify(execFile);
+
 export class Cluster {
   members = [];
   /** Root's, once authentication is on. */
   token;
+  /** Set if the clients need TLS. */
+  certificateFile;
   #directory = mkdtempSync(join(tmpdir(), "corestone-console-"));
+  #killAll = () => this.members.forEach((member) => member.process.kill("SIGKILL"));
 
   async start(names = ["m1", "m2", "m3"], flags = {}) {
     await this.#launch(names, flags, (member) =>
       this.call("kv/range", { key: base64("ready") }, { member }),
     );
+  }
+
+  /** Starts members that serve their clients over TLS, with a certificate that is its own authority. */
+  async startWithTls(names) {
+    const [certificate, key] = ["cert.pem", "key.pem"].map((name) => join(this.#directory, name));
+    const request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 90";
+    const subject = "-subj /CN=member -addext subjectAltName=IP:127.0.0.1";
+    const words = `${request} ${subject} -addext basicConstraints=CA:FALSE`.split(" ");
+    await run("openssl", [...words, "-out", certificate, "-keyout", key]);
+    this.certificateFile = certificate;
+    await this.start(names, { "cert-file": certificate, "key-file": key });
   }
 
   /** Starts one member that follows a cluster with authentication. */
@@ -55,7 +74,7 @@ export class Cluster {
     const urls = await freeUrls(names.length * 3);
     this.members = names.map((name) => ({
       name,
-      url: urls.pop(),
+      url: urls.pop().replace("http", this.certificateFile ? "https" : "http"),
       peerUrl: urls.pop(),
       binaryUrl: urls.pop(),
       log: "",
@@ -79,19 +98,30 @@ export class Cluster {
         "space-reserve-bytes": 4 << 20,
         ...moreFlags,
       };
-      const args = Object.entries(flags).map(([flag, value]) => `--${flag}=${value}`);
-      member.process = spawn(process.env.CORESTONE_TEST_BINARY, args, {
-        stdio: ["ignore", "ignore", "pipe"],
-      });
-      member.process.stderr.on("data", (text) => (member.log = (member.log + text).slice(-4000)));
-      member.exited = once(member.process, "exit");
+      member.args = Object.entries(flags).map(([flag, value]) => `--${flag}=${value}`);
+      this.#spawn(member);
     }
-    process.once("exit", () => this.members.forEach((member) => member.process.kill("SIGKILL")));
+    process.once("exit", this.#killAll);
     for (const member of this.members) {
       await eventually(() => checkReady(member)).catch((cause) => {
         throw new Error(`${member.name} does not serve:\n${member.log}`, { cause });
       });
     }
+  }
+
+  #spawn(member) {
+    member.process = spawn(process.env.CORESTONE_TEST_BINARY, member.args, {
+      stdio: ["ignore", "ignore", "pipe"],
+    });
+    member.process.stderr.on("data", (text) => (member.log = (member.log + text).slice(-4000)));
+    member.exited = once(member.process, "exit");
+    member.isKilled = false;
+  }
+
+  async restart(member) {
+    await this.kill(member);
+    this.#spawn(member);
+    this.token = await eventually(() => this.tokenOf("root", { member }));
   }
 
   async kill(member) {
@@ -102,6 +132,7 @@ export class Cluster {
 
   async stop() {
     await Promise.all(this.members.map((member) => this.kill(member)));
+    process.off("exit", this.#killAll);
     rmSync(this.#directory, { recursive: true });
   }
 
@@ -119,7 +150,9 @@ export class Cluster {
       ...(token && { authorization: token }),
       ...(keyspace && { "corestone-keyspace": keyspace }),
     };
-    const outgoing = request(`${member.url}/v3/${path}`, { method: "POST", headers, agent });
+    const ca = this.certificateFile && readFileSync(this.certificateFile);
+    const options = { method: "POST", headers, agent, ca };
+    const outgoing = (ca ? https : http).request(`${member.url}/v3/${path}`, options);
     const [response] = await once(outgoing.end(JSON.stringify(body)), "response", {
       signal: AbortSignal.timeout(DEADLINE_MS),
     });
@@ -137,15 +170,13 @@ export class Cluster {
   async ctl(...args) {
     const login = this.token ? ["--user=root:root-password"] : [];
     const flags = [`--endpoints=${this.running[0].binaryUrl}`, "--command-timeout=30s", ...login];
-    await this.run("ctl", ...flags, ...args);
+    await run(process.env.CORESTONE_TEST_BINARY, ["ctl", ...flags, ...args]);
   }
 
-  /** Runs `corestone`, which must succeed. */
-  async run(...args) {
-    const child = spawn(process.env.CORESTONE_TEST_BINARY, args, {
-      stdio: ["ignore", "ignore", "inherit"],
-    });
-    assert.deepEqual(await once(child, "exit"), [0, null]);
+  /** Runs a line that the console shows in a shell, and types root's password if that is needed. */
+  async paste(line) {
+    const typed = this.token ? "echo root-password | " : "";
+    await run("sh", ["-c", `corestone() { ${typed}"$CORESTONE_TEST_BINARY" "$@"; }\n${line}`]);
   }
 
   put(key, value, { lease, ...options } = {}) {

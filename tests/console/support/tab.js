@@ -149,6 +149,12 @@ export class Tab {
     await this.button("Edit").waitFor();
   }
 
+  /** The commands of the Space page, as a user would copy them. */
+  async commands(within = this.region("What to do")) {
+    await within.waitFor();
+    return within.locator("code").allInnerTexts();
+  }
+
   /** The text of each cell of a table's body. */
   rows(name) {
     const rows = this.page.locator(`table[aria-label="${name}"] tbody tr`);
