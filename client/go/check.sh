@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Checks the Go modules, with the server in CORESTONE_TEST_BINARY.
 #
-#   client/go/check.sh [lints] [tests] [nightly] [troubles] [troubles_on_etcd]
+#   client/go/check.sh [lints] [tests] [nightly] [traefik] [troubles] [troubles_on_etcd]
 #
 # The default is lints and tests. The lints need no server. The stage nightly runs the adapter under the race
 # detector, fleets of clients and 100 faults, tests beside the last release, fuzzes, runs the seeds in CORESTONE_TEST_SEEDS, and tries the benchmarks.
-# The last two run the seeds of ordinary troubles; see tests/README.md.
+# The stage traefik leaves watches unread behind that proxy. The last two run the seeds of ordinary troubles; see tests/README.md.
 set -euo pipefail
 cd "$(dirname "$0")"
 # shellcheck source=tests/skip.sh
@@ -64,6 +64,11 @@ stage_nightly() {
     else
         skip "CORESTONE_TEST_ETCD is not set"
     fi
+}
+
+stage_traefik() {
+    hash traefik || { skip "traefik is not installed" && return; }
+    (cd etcdadapter && run_tests -run=Unread . -traefik=traefik)
 }
 
 # A member that waits for a busy CPU has a second trouble, so the suite runs at a raised priority.

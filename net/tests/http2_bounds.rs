@@ -8,6 +8,7 @@ use net::http2::{InputBudget, Limits, StreamId, Work};
 
 use crate::http2_support::*;
 
+const INTERNAL: u32 = 2;
 const CALM: u32 = 11;
 const PUT_PATH: &str = "/etcdserverpb.KV/Put";
 const LATER_PATH: &str = "/etcdserverpb.KV/Txn";
@@ -372,7 +373,7 @@ fn when_pending_bytes_are_full_nothing_is_executed_nor_credited() {
         ..Limits::default()
     };
     let mut server = Server::with(limits);
-    server.feed(&hello(&[]));
+    server.feed(&hello(OPEN_STREAMS));
     let size = (1u32 << 20).to_be_bytes();
     for n in 0..10 {
         server.feed(&call(2 * n + 1, RANGE_PATH, &size));
@@ -386,9 +387,6 @@ fn when_pending_bytes_are_full_nothing_is_executed_nor_credited() {
     for _ in 0..700 {
         let more = frame(kind::WINDOW_UPDATE, 0, 0, &[0, 0, 0x80, 0]);
         server.feed(&more);
-        for n in 0..10 {
-            server.feed(&frame(kind::WINDOW_UPDATE, 0, 2 * n + 1, &[0, 0, 0x20, 0]));
-        }
     }
     assert_eq!(server.app.messages, 10);
     for n in 0..10 {
@@ -411,7 +409,7 @@ fn full_pending_bytes_without_progress_end_the_connection() {
         ..Limits::default()
     };
     let mut server = Server::with(limits);
-    server.feed(&hello(&[])).tick(0);
+    server.feed(&hello(OPEN_STREAMS)).tick(0);
     server.feed(&call(1, RANGE_PATH, &(2u32 << 20).to_be_bytes()));
     server.tick(1000).tick(STALLED_WRITE_MS_MAX - 1);
     assert!(!server.connection.is_finished());
@@ -420,7 +418,7 @@ fn full_pending_bytes_without_progress_end_the_connection() {
 }
 
 #[test]
-fn an_unfinished_message_that_does_not_grow_ends_the_connection() {
+fn an_unfinished_message_that_does_not_grow_ends_its_stream() {
     let mut server = server();
     server.tick(0).feed(&headers(1, &call_block(LATER_PATH, &[])));
     let mut long = vec![0, 0, 0x1f, 0, 0];
@@ -432,8 +430,76 @@ fn an_unfinished_message_that_does_not_grow_ends_the_connection() {
     for second in 1..40 {
         server.tick(second * 1000).feed(&frame(kind::DATA, 0, 1, &[0; 100]));
     }
-    assert_eq!(server.goaway(), Some((CALM, "no progress".to_owned())));
+    assert_eq!((server.resets(1), server.goaway()), (vec![INTERNAL], None));
     assert_eq!(server.app.budget.used_bytes(), 0);
+}
+
+#[test]
+fn the_traffic_of_other_streams_does_not_keep_a_grant() {
+    const START_MS: u64 = 3_600_000;
+    let mut server = server();
+    server.feed(&headers(1, &call_block(LATER_PATH, &[])));
+    let mut long = vec![0, 0, 0x1f, 0, 0];
+    long.resize(16_384, 0);
+    (0..3).for_each(|_| _ = server.feed(&frame(kind::DATA, 0, 1, &long)));
+    for second in 0..=30 {
+        assert!(0 < server.app.budget.used_bytes(), "second {second}");
+        server
+            .feed(&call(2 * second + 3, PUT_PATH, b"x"))
+            .tick(START_MS + u64::from(second) * 1000);
+    }
+    assert_eq!((server.resets(1), server.goaway()), (vec![INTERNAL], None));
+    assert_eq!(server.app.budget.used_bytes(), 0);
+}
+
+/// A connection whose own window is open, so that only its streams' windows hold responses back.
+fn proxied(limits: Limits) -> Server {
+    let mut server = Server::with(limits);
+    server.feed(&hello(&[])).feed(&frame(kind::WINDOW_UPDATE, 0, 0, &[0x7f, 0, 0, 0])).tick(0);
+    server
+}
+
+#[test]
+fn unread_streams_stop_no_other_and_stay_until_they_are_reset() {
+    let mut server = proxied(Limits::default());
+    let ids = (0..10).map(|n| StreamId(2 * n + 1));
+    for id in ids.clone() {
+        server.feed(&call(id.0, RANGE_PATH, &(2u32 << 20).to_be_bytes()));
+    }
+    server.tick(1000).tick(2 * STALLED_WRITE_MS_MAX).feed(&call(21, PUT_PATH, b"x"));
+    assert_eq!(server.status(21).1, "0");
+    assert!(server.connection.unread_streams().iter().map(|it| it.id).eq(ids.clone()));
+    server.connection.reset_streams(ids, &mut server.app);
+    assert_eq!((server.take().resets(19), server.goaway()), (vec![INTERNAL], None));
+    assert_eq!((server.connection.unsent_bytes(), server.connection.stream_count()), (0, 0));
+}
+
+#[test]
+fn a_stream_that_sends_without_reading_uses_up_only_its_own_window() {
+    let bound = 100_000;
+    let limits =
+        Limits { pending_bytes_max: bound, stream_pending_bytes_max: bound, ..Limits::default() };
+    for update in [
+        frame(kind::WINDOW_UPDATE, 0, 1, &[1, 0, 0, 0]),
+        frame(kind::SETTINGS, 0, 0, &[0, 4, 1, 0, 0, 0]),
+    ] {
+        let mut server = proxied(limits.clone());
+        server.feed(&headers(1, &call_block("/etcdserverpb.KV/Digest", &[])));
+        let granted = |server: &Server| {
+            let updates =
+                server.sent.iter().filter(|it| it.kind == kind::WINDOW_UPDATE && it.stream == 1);
+            let increment = |it: &Sent| u32::from_be_bytes(it.payload[..].try_into().unwrap());
+            65_535 + updates.map(increment).sum::<u32>() as usize
+        };
+        let (requests, mut sent) = (message(b"12345").repeat(100), 0);
+        while sent + requests.len() <= granted(&server) {
+            sent += requests.len();
+            assert!(sent < 2 * bound, "its window never closes");
+            server.feed(&frame(kind::DATA, 0, 1, &requests));
+        }
+        assert_eq!(server.feed(&call(3, PUT_PATH, b"x")).status(3).1, "0");
+        assert!(sent + requests.len() <= granted(server.feed(&update)));
+    }
 }
 
 #[test]

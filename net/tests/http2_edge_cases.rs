@@ -529,7 +529,7 @@ fn a_rest_ends_before_the_next_ping_and_does_not_count_as_a_stall() {
     server.feed(&headers(1, &call_block(PUT_PATH, &[])));
     server.feed(&frame(kind::DATA, 0, 1, &message(&[7; 100])[..50]));
     let stalled_ms = HOUR_MS + net::http2::limits::STALLED_PROGRESS_MS_MAX;
-    assert_eq!(server.tick(HOUR_MS).tick(stalled_ms - 1).goaway(), None);
+    assert_eq!(server.tick(HOUR_MS).tick(stalled_ms - 1).resets(1), []);
     assert!(!server.connection.try_rest(stalled_ms));
-    assert!(server.tick(stalled_ms).goaway().is_some());
+    assert_eq!(server.tick(stalled_ms).resets(1), [2]);
 }

@@ -166,7 +166,7 @@ fn resetting_a_stream_releases_held_back_requests() {
     };
     for provoked in [false, true] {
         let mut server = Server::with(limits.clone());
-        server.feed(&hello(&[]));
+        server.feed(&hello(OPEN_STREAMS));
         server.feed(&call(1, RANGE_PATH, &(2u32 << 20).to_be_bytes()));
         server.feed(&call(3, LATER_PATH, b"x"));
         assert!(server.app.waiting.is_empty(), "the request is held back");

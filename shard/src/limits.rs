@@ -42,8 +42,8 @@ pub const READS_LOCAL_RESERVED: usize = 4 * 1024;
 pub const STEP_GATHERED_BYTES_MAX: u32 = 4 << 20;
 /// How often reads and watches that wait for memory check the budget.
 pub const MEMORY_POLL_US: u64 = 2_000;
-/// While half of the response memory is in use, a connection is closed if at least this much output
-/// is waiting and the client reads less than this within `STALLED_CLIENT_US_MAX`.
+/// While half of the response memory is in use, a stream or a connection is ended if at least this much
+/// output is waiting and the client reads less than this within `STALLED_CLIENT_US_MAX`.
 pub const STALLED_CLIENT_BYTES: usize = 16 << 10;
 /// How long a client may stall. It is short enough that a read which waits for the stalled client's
 /// memory is served before it times out.

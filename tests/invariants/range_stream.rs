@@ -203,13 +203,14 @@ fn streams_that_exceed_the_memory_together_take_turns() {
 fn stalled_streams_give_way_to_other_calls() {
     let mut it = Fixture::new(Group::serving_with(1, little_memory));
     let mut reader = it.open(0, &all());
-    let stalled: Vec<_> = (0..8).map(|_| it.open(0, &all())).collect();
+    let mut stalled: Vec<_> = (0..8).map(|_| it.open(0, &all())).collect();
     reader.drain(&mut it.group);
     assert_eq!(reader.call.end, None);
     it.put(b"other", 1);
     assert_eq!(it.range(0, &RangeRequest { limit: 2, ..all() }).kvs.len(), 2);
     it.group.advance(5 * SECOND_US);
-    assert!(!it.group.member(0).is_connected(stalled[0].connection));
+    assert!(it.group.member(0).is_connected(stalled[0].connection));
+    it.assert_fails(stalled.remove(0), "reset, code 2");
     it.assert_completes(reader);
 }
 

@@ -2,4 +2,5 @@
 
 mod one_member;
 mod probes;
+mod unread;
 mod watches;

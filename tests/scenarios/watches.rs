@@ -88,6 +88,47 @@ fn a_slow_watch_misses_nothing_and_receives_progress_last() {
 }
 
 #[test]
+fn a_watch_that_is_not_read_ends_alone_and_resumes_without_taking_memory() {
+    let mut config = config();
+    config.clients.response_memory_bytes = 1 << 20;
+    let mut member = SimMember::start(config, Storage::default(), 0).expect("the member starts");
+    let mut client = SimClient::connect(&mut member);
+    let [unread, read] = [1, 64 << 20].map(|credit| watch(&mut client, &mut member, 0, credit));
+    let pass_ten_seconds = |client: &mut SimClient, member: &mut SimMember| {
+        for _ in 0..100 {
+            member.advance(100_000);
+            client.exchange(member);
+        }
+    };
+    let expected: Vec<_> = (0..40).map(|_| put(&mut client, &mut member, "k", 50_000)).collect();
+    pass_ten_seconds(&mut client, &mut member);
+    assert_eq!(revisions(&client, read), expected);
+    let failure = client.outcome(unread).expect("it has ended").expect_err("with an error");
+    assert_eq!(failure.code, api::status::Code::Unavailable as u32);
+
+    let before = revisions(&client, unread);
+    let resumed = watch(&mut client, &mut member, before[before.len() - 1] + 1, 0);
+    pass_ten_seconds(&mut client, &mut member);
+    assert_eq!(client.outcome(resumed), None, "it holds nothing, so it may stay");
+    client.credit(resumed, 64 << 20);
+    pass_ten_seconds(&mut client, &mut member);
+    assert_eq!([before, revisions(&client, resumed)].concat(), expected);
+}
+
+#[test]
+fn a_watch_without_credit_can_be_canceled() {
+    let (mut member, mut client) = started();
+    let unread = watch(&mut client, &mut member, 0, 1);
+    (0..3).for_each(|_| _ = put(&mut client, &mut member, "k", 1_000));
+    client.cancel(unread);
+    client.exchange(&mut member);
+    assert_eq!(
+        client.watch_updates.last(),
+        Some(&(unread, WatchUpdate::Canceled(0, String::new())))
+    );
+}
+
+#[test]
 fn a_watch_of_compacted_history_receives_the_compact_revision() {
     let (mut member, mut client) = started();
     for n in 0..10 {

@@ -110,6 +110,9 @@ pub trait Application {
     /// The server is ending the connection, because of what the client has done or failed to do.
     fn ended(&mut self, _reason: &'static str) {}
 
+    /// The server is resetting some streams for such a reason, and keeps the connection.
+    fn reset(&mut self, _reason: &'static str) {}
+
     /// A compressed message was inflated to `size_bytes`, which takes far longer than receiving it.
     /// Returning true makes [`super::Connection::feed`] stop early and leave the rest of its input.
     fn inflated(&mut self, _size_bytes: usize) -> bool {

@@ -98,11 +98,13 @@ impl ReceiveWindow {
     /// can progress.
     #[inline]
     pub fn take_credit(&mut self) -> i64 {
-        // The common case: there is no grant, and more than half of the base window is left.
-        if self.reserved == 0 && self.base + 1 < 2 * self.available {
-            return 0;
-        }
-        self.take_credit_due()
+        if self.may_owe_credit() { self.take_credit_due() } else { 0 }
+    }
+
+    /// False in the common case: there is no grant, and more than half of the base window is left.
+    #[inline]
+    pub fn may_owe_credit(&self) -> bool {
+        self.reserved != 0 || 2 * self.available <= self.base + 1
     }
 
     fn take_credit_due(&mut self) -> i64 {

@@ -28,8 +28,9 @@ pub struct Limits {
     pub connection_window_bytes_min: u32,
     /// Largest receive window of a connection, however much budget there is.
     pub connection_window_bytes_max: u32,
-    /// Limit on the unsent response bytes of all streams together. At the limit, requests are still
-    /// read, but are neither delivered nor credited to the receive window.
+    /// Limit on the unsent response bytes of all streams whose own windows are open. At the limit,
+    /// requests are still read, but are neither delivered nor credited to the receive window. A stream
+    /// that has this much waiting for its own window gets no more receive window.
     pub pending_bytes_max: usize,
     /// Pending bytes of one stream at which [`super::Transmit::congested`] returns true.
     pub stream_pending_bytes_max: usize,
@@ -169,7 +170,7 @@ pub const HEADER_BLOCK_MS_MAX: u64 = 5_000;
 /// The connection is closed if the client reads no output for this long. etcd waits forever; the
 /// limit is generous because a client may be suspended in the middle of a backup.
 pub const STALLED_WRITE_MS_MAX: u64 = 120_000;
-/// Time limit for buffered input that makes no progress.
+/// Time limit for buffered input that makes no progress. An incomplete message ends only its stream.
 pub const STALLED_PROGRESS_MS_MAX: u64 = 30_000;
 /// Partial messages must grow by this much to count as progress.
 pub const MESSAGE_PROGRESS_BYTES_MIN: usize = 4096;

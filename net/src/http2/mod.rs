@@ -12,7 +12,8 @@
 //! Invariants:
 //! - The server reads no clock and does not allocate in the steady state.
 //! - The same input has the same effect however it is split across calls to `feed`.
-//! - Every queue is bounded by a limit in [`limits`].
+//! - Every queue is bounded by a limit in [`limits`]. The exception is the sum of the responses that
+//!   wait for their streams' windows, which the caller bounds with [`Connection::reset_streams`].
 //!
 //! Source: RFC 9113 (HTTP/2); RFC 7541 (HPACK).
 
@@ -31,7 +32,7 @@ mod stream_map;
 mod transmit;
 
 pub use application::{Application, HttpRequest, Work};
-pub use connection::Connection;
+pub use connection::{Connection, UnreadStream};
 pub use flow_control::{InputBudget, InputPurpose};
 pub use frame::StreamId;
 pub use fuzz::fuzz_feed;

@@ -5,7 +5,7 @@
 //! - Each stream occupies one slot of the table. Once the stream is removed, looking up its ID
 //!   finds nothing.
 //! - A freed slot may keep its buffers for the next stream, but only if they are small.
-//! - Iteration over all streams is in ID order, so it is deterministic.
+//! - Iteration over all streams is in the order of their IDs or slots, so it is deterministic.
 //!
 //! Source: RFC 9113, section 5.1.
 
@@ -89,9 +89,13 @@ pub struct Stream {
     pub reserved_bytes: usize,
     /// The stream is in `Transmit::awaiting_grant`.
     pub wants_grant: bool,
+    /// When the partial message last grew or got its grant. Set only while there is one.
+    pub grown_ms: u64,
     /// The stream is in `Transmit::held_back`.
     pub held_back: bool,
     pub send_window: i64,
+    /// The sum of the changes of `send_window` that the client has made, from any origin.
+    pub widened_bytes: i64,
     /// Bytes still to come of a message that is sent in pieces.
     pub message_left_bytes: usize,
     pub pending: Pending,
@@ -101,6 +105,8 @@ pub struct Stream {
     pub queued: bool,
     /// The stream is in `Transmit::blocked`.
     pub blocked: bool,
+    /// The stream has left `Transmit::blocked`, and returns there when its window opens.
+    pub awaits_window: bool,
     /// The stream is congested while it has any pending bytes.
     pub is_paced: bool,
 }
@@ -109,6 +115,12 @@ impl Stream {
     /// Whether both sides have closed the stream and no work lingers.
     pub fn is_closed(&self) -> bool {
         self.local_closed && self.peer_closed && !self.lingers
+    }
+
+    /// The pending bytes, if they wait for the stream's own window.
+    #[inline]
+    pub fn unread_bytes(&self) -> usize {
+        if 0 < self.send_window { 0 } else { self.pending.size_bytes() }
     }
 
     /// Whether the stream has buffered request bytes or a grant, or is queued for a grant or for
@@ -152,14 +164,17 @@ impl Stream {
             message,
             reserved_bytes,
             wants_grant,
+            grown_ms: _,
             held_back,
             send_window,
+            widened_bytes: _,
             message_left_bytes,
             pending,
             ending,
             headers_sent,
             queued,
             blocked,
+            awaits_window,
             is_paced,
         } = self;
         message.clear();
@@ -174,7 +189,7 @@ impl Stream {
         (*exchange, *app_state, *encoding) = Default::default();
         (*lingers, *peer_closed, *local_closed) = Default::default();
         (*wants_grant, *held_back, *headers_sent) = Default::default();
-        (*queued, *blocked, *is_paced) = Default::default();
+        (*queued, *blocked, *awaits_window, *is_paced) = Default::default();
     }
 }
 
@@ -360,6 +375,11 @@ impl Streams {
             self.free = (0..RECYCLED_STREAMS_MAX).collect();
             self.index = SlotIndex::default();
         }
+    }
+
+    /// The streams, in the order of their slots.
+    pub fn iter(&self) -> impl Iterator<Item = &Stream> {
+        self.slots.iter().filter(|stream| stream.id != StreamId(0))
     }
 
     /// Slots in use, in the order of their streams' identifiers.

@@ -9,7 +9,7 @@ use api::status::Code;
 use flate2::Compression;
 use flate2::bufread::GzEncoder;
 use net::grpc::Metadata;
-use net::http2::frame::{FrameHeader, HEADER_SIZE_BYTES, PREFACE, flag, kind};
+use net::http2::frame::{FrameHeader, HEADER_SIZE_BYTES, PREFACE, flag, kind, setting};
 use net::http2::hpack::{Decoder, encode};
 use net::http2::{
     Application, Connection, HttpRequest, InputBudget, InputPurpose, StreamId, Transmit, Work,
@@ -268,6 +268,9 @@ pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let header = FrameHeader { size_bytes: payload.len(), kind, flags, stream };
     [&header.encode()[..], payload].concat()
 }
+
+/// Settings with which responses wait only for the connection's window.
+pub const OPEN_STREAMS: &[(u16, u32)] = &[(setting::INITIAL_WINDOW_SIZE, 1 << 30)];
 
 /// Preface and SETTINGS.
 pub fn hello(settings: &[(u16, u32)]) -> Vec<u8> {

@@ -30,6 +30,8 @@ pub struct WatchCreate {
     pub fragment: bool,
     /// Whether the stream can send events that were encoded once for many watches.
     pub shares_events: bool,
+    /// Whether the watch begins a stream that has no credit, because its client cannot take events yet.
+    pub lacks_credit: bool,
     /// The client's address.
     pub client: Option<Arc<str>>,
     /// Set if a lock, an election or an observer waits on this watch: the key that its caller must be allowed

@@ -1,9 +1,10 @@
-//! Closes connections to take back memory that could not be refused beforehand.
+//! Ends streams and connections to take back memory that could not be refused beforehand.
 //!
 //! Invariants:
 //! - A connection is closed only for what its own keyspace holds, and an authenticated one never for
 //!   what anonymous ones hold.
 //! - The largest go first, so a new client gets in while others hoard memory.
+//! - A connection's unread streams go before the connection.
 //!
 //! Source: docs/design/memory.md.
 
@@ -14,11 +15,14 @@ use serde_json::json;
 
 use super::connection::{Codec, Session};
 use super::meter::{Overdraft, SMALL_CONNECTION_BYTES};
+use super::output_meter::Verdict;
 use super::{Context, SessionLayer};
 use crate::effect::{Effect, Effects};
 use crate::ids::ConnectionId;
+use crate::memory::Pool;
 
 const CLOSED: &str = "closed a client's connection to free memory";
+const ENDED: &str = "ended a client's unread streams to free memory";
 /// The most connections that a step closes for one payer.
 const STEP_EVICTIONS_MAX: usize = 128;
 
@@ -82,13 +86,32 @@ impl SessionLayer {
             if rank == STEP_EVICTIONS_MAX {
                 return self.evictions.suspect(connection);
             }
+            let details = vec![("keyspace", json!(keyspace)), ("pool", json!(pool.name()))];
+            // That pool holds no output.
+            let freed_bytes = match pool {
+                Pool::Connections => 0,
+                _ => self.shed_unread(connection, due_bytes.ceil() as usize),
+            };
+            if 0 < freed_bytes && due_bytes.min(held_bytes as f64 / 2.0) <= freed_bytes as f64 {
+                due_bytes -= freed_bytes as f64;
+                let reason = "their keyspace has used its part of a memory pool; fix the clients that \
+                              do not read, or raise --memory-budget-bytes";
+                let now_us = self.context.now_us;
+                self.context.log.on_refused(connection, (ENDED, reason), details, now_us);
+                continue;
+            }
             due_bytes -= held_bytes as f64;
             let reason = "its keyspace has used its part of a memory pool; use fewer connections and \
                           requests in flight, or raise --memory-budget-bytes";
-            let details = vec![("keyspace", json!(keyspace)), ("pool", json!(pool.name()))];
             self.context.log.on_refused(connection, (CLOSED, reason), details, self.context.now_us);
             self.evict(connection);
         }
+    }
+
+    fn shed_unread(&mut self, connection: ConnectionId, due_bytes: usize) -> usize {
+        let session = self.sessions.get_mut(&connection).expect("the caller has found the session");
+        session.touch(connection, &mut self.touched);
+        session.shed_unread(due_bytes, connection, &mut self.context)
     }
 
     /// Frees a session at once. The driver frees the rest at the end of the step.
@@ -100,11 +123,26 @@ impl SessionLayer {
 }
 
 impl Session {
-    /// Whether the client holds memory that its keyspace is short of, without reading its responses or
-    /// finishing its request. If so, logs that it is closed. Called at each tick.
-    pub(super) fn is_stalled(&mut self, connection: ConnectionId, context: &mut Context) -> bool {
-        let (waiting_bytes, now_us) = (self.waiting_bytes(), context.now_us);
-        let line = if self.output.must_close(waiting_bytes, self.meter.output.budget(), now_us) {
+    /// Ends the unread streams that hold memory which their keyspace is short of. Returns whether the
+    /// whole connection does so, without reading its responses or finishing its request, and then logs
+    /// that it is closed. Called at each tick.
+    pub(super) fn judge_stalls(&mut self, connection: ConnectionId, context: &mut Context) -> bool {
+        let (waiting_bytes, unread) = (self.waiting_bytes(), self.unread_streams());
+        let now_us = context.now_us;
+        let verdict = self.output.judge(waiting_bytes, unread, self.meter.output.budget(), now_us);
+        if let Verdict::EndStreams(streams) = &verdict {
+            let message = "ended streams whose clients stopped reading while response memory was \
+                           low; fix the clients or raise --response-memory-bytes";
+            let line = (message, "the client has read almost nothing of them for 4 s");
+            context.log.on_refused(
+                connection,
+                line,
+                vec![("streams", json!(streams.len()))],
+                now_us,
+            );
+            self.end_unread(streams, connection, context);
+        }
+        let line = if verdict == Verdict::Close {
             let message = "closed connections whose clients stopped reading while response memory \
                            was low; fix the clients or raise --response-memory-bytes";
             (message, "the client has read almost nothing for 4 s")

@@ -7,6 +7,7 @@
 //! Invariants:
 //! - A connection's input is handled in order.
 //! - A connection's unsent output is bounded, and a client that does not read it gets backpressure.
+//!   A stream that is not read stops only itself.
 //! - The replica is notified when a session closes, so no watch outlives its stream.
 
 mod addresses;
@@ -39,6 +40,7 @@ mod protocol;
 mod route;
 mod sampler;
 mod sending;
+mod unread;
 mod visits;
 mod waiting;
 

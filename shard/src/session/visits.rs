@@ -267,7 +267,7 @@ impl SessionLayer {
         if session.visited.shutdown < visits.shutdown {
             session.follow_shutdown(visits.shutdown, connection, context);
         }
-        if has_tick && session.is_stalled(connection, context) {
+        if has_tick && session.judge_stalls(connection, context) {
             return self.evict(connection);
         }
         session.charge_state(context);

@@ -71,8 +71,9 @@ const BOUNDS: &[(&str, &[Bound])] = &[
         ("FRAME_SIZE_BYTES_MAX", Bytes, "HTTP/2 frame"),
         ("SETTINGS_ENTRIES_MAX", Count, "Entries of a SETTINGS frame"),
         ("PREFACE_MS_MAX", Milliseconds, "Time to begin a protocol"),
-        ("STALLED_WRITE_MS_MAX", Milliseconds, "Time without reading a pending gRPC response"),
+        ("STALLED_WRITE_MS_MAX", Milliseconds, "Time without reading a gRPC connection that has output"),
         ("STALLED_PROGRESS_MS_MAX", Milliseconds, "Time without progress on held-back input"),
+        ("STALLED_PROGRESS_MS_MAX", Milliseconds, "Time without progress on an incomplete gRPC request"),
     ]),
     ("api/src/wire/limits.rs", &[
         ("FRAME_SLACK_BYTES", Bytes, "Binary frame"),

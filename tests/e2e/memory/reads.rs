@@ -124,7 +124,7 @@ fn gets_of_a_value_larger_than_the_budget_take_turns() {
 }
 
 #[test]
-fn a_client_that_stops_reading_loses_its_connection_and_others_are_served() {
+fn a_client_that_stops_reading_loses_its_calls_and_others_are_served() {
     block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&["--election-timeout=5000"]).await;
         capped.client.put("k", vec![7; MIB]).await.unwrap();
@@ -167,7 +167,7 @@ fn the_keys_of_a_lease_count_against_the_budget() {
         for _ in 0..100 {
             calls.push(grpc.send("Lease/LeaseTimeToLive", &request).await);
         }
-        // The lists wait for memory that their own client holds, until it loses its connection.
+        // The lists wait for memory that their own client holds, until they are refused.
         assert!(calls[99].begun().await.is_err());
         capped.assert_grew_at_most(GROWTH_BYTES_MAX).await;
     });

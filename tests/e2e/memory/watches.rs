@@ -105,6 +105,25 @@ fn watches_that_are_not_read_do_not_stop_those_that_are() {
 }
 
 #[test]
+fn the_rust_client_resumes_a_watch_that_was_ended_for_being_unread() {
+    block_on_within(TEST_TIMEOUT, async {
+        let capped = Capped::start(&["--response-memory-bytes=1048576"]).await;
+        let mut unread = capped.client.watch(WatchRequest::key("k")).await.unwrap();
+        let mut expected = Vec::new();
+        for _ in 0..60 {
+            expected.push(capped.client.put("k", vec![7; 100_000]).await.unwrap().revision);
+        }
+        capped.member.log().wait_for("ended streams whose clients", TIMEOUT).unwrap();
+        let mut revisions = Vec::new();
+        while revisions.len() < expected.len() {
+            let message = unread.next().await.unwrap().unwrap();
+            revisions.extend(message.events.iter().map(|event| event.kv.mod_revision));
+        }
+        assert_eq!(revisions, expected);
+    });
+}
+
+#[test]
 fn a_revision_too_large_to_hold_cancels_only_the_watches_that_need_all_of_it() {
     block_on_within(TEST_TIMEOUT, async {
         let mut capped = Capped::start(&[]).await;

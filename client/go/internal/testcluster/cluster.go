@@ -40,7 +40,8 @@ type Options struct {
 	Secure bool // clients need TLS, and the password of root
 	Shards int  // if it is not 0, the keyspace "wide" has this many
 
-	DefaultBcryptCost bool // otherwise passwords are hashed at the lowest cost
+	DefaultBcryptCost bool     // otherwise passwords are hashed at the lowest cost
+	Flags             []string // further ones for each member
 }
 
 // A Cluster ends with its test.
@@ -106,7 +107,7 @@ func program() string { return os.Getenv("CORESTONE_TEST_BINARY") }
 func (c *Cluster) stop() {
 	for _, m := range c.Members {
 		if m.Kill(); c.t.Failed() {
-			log, _ := os.ReadFile(m.path() + ".log")
+			log := m.Log()
 			c.t.Logf("the end of the log of %s:\n%s", m.name, log[max(0, len(log)-2000):])
 		}
 	}
@@ -217,10 +218,16 @@ func (m *Member) Start() {
 	log, err := os.OpenFile(m.path()+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	Check(c.t, err)
 	defer log.Close()
-	process := exec.Command(program(), flags...)
+	process := exec.Command(program(), append(flags, c.options.Flags...)...)
 	process.Stderr, process.SysProcAttr = log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	Check(c.t, process.Start())
 	m.process = process
+}
+
+// Log returns what the member has logged so far.
+func (m *Member) Log() string {
+	log, _ := os.ReadFile(m.path() + ".log")
+	return string(log)
 }
 
 // Signal sends a signal to the process.

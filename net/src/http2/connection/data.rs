@@ -9,7 +9,8 @@
 //! - A message that has to be buffered counts against both its stream's and the connection's
 //!   window.
 //! - The messages of a stream are delivered in order.
-//! - No message is delivered while the connection's unsent responses are at their size limit.
+//! - No message is delivered while the responses that wait for the connection are at their size
+//!   limit. Those that wait for a stream's own window do not count.
 //!
 //! Source: RFC 9113, sections 5.2 and 6.1; gRPC over HTTP/2, "Length-Prefixed-Message". The error
 //! texts are grpc-go's.
@@ -156,6 +157,7 @@ impl Connection {
             stream.message.reserve_exact(stream.reserved_bytes - stream.message.len());
         }
         stream.message.extend_from_slice(data);
+        stream.grown_ms = self.clock.now_ms();
         if is_granted {
             stream.receive_window.hold_granted(data.len());
             self.transmit.receive_window.hold_granted(data.len());
@@ -195,6 +197,7 @@ impl Connection {
             self.transmit.awaiting_grant.pop_front();
             stream.wants_grant = false;
             stream.reserved_bytes = size_bytes;
+            stream.grown_ms = self.clock.now_ms();
             let held_bytes = stream.message.len();
             stream.receive_window.grant(size_bytes, held_bytes);
             self.transmit.receive_window.grant(size_bytes, held_bytes);
@@ -242,10 +245,15 @@ impl Connection {
         }
     }
 
+    /// Returns used stream window to the client, unless that leaves too many responses unread. Holding
+    /// back the stream's messages instead would use up the window of the connection.
     #[inline]
-    fn credit_stream(&mut self, slot: usize) {
+    pub(super) fn credit_stream(&mut self, slot: usize) {
         let stream = &mut self.transmit.streams[slot];
-        if stream.peer_closed {
+        if stream.peer_closed
+            || !stream.receive_window.may_owe_credit()
+            || self.transmit.limits.pending_bytes_max <= stream.unread_bytes()
+        {
             return;
         }
         let credit_bytes = stream.receive_window.take_credit();
@@ -417,8 +425,7 @@ impl Connection {
         assert!(stream.app_state == AppState::Open);
         if 0 < stream.message_left_bytes {
             // Part of a response message has been sent, and a status cannot follow half a message.
-            frame::write_reset(stream.id, ErrorCode::Internal, &mut self.transmit.output);
-            return self.discard(slot, app);
+            return self.give_up(slot, app);
         }
         stream.lingers = app.aborted(stream.id, stream.method) == Work::Lingers;
         self.transmit.finish_open(slot, status, text);

@@ -29,6 +29,7 @@ use crate::http2::limits::{
     REFUSAL_SIZE_BYTES_FREE, SETTINGS_ENTRIES_MAX, WINDOW_BYTES_MAX, WINDOW_INCREMENT_BYTES_SMALL,
 };
 use crate::http2::request::RequestKind;
+use crate::http2::stream::AppState;
 use crate::http2::stream_cost::reset_cost;
 
 impl Connection {
@@ -365,7 +366,15 @@ impl Connection {
             self.stage = Stage::Running;
         }
         frame::write(kind::SETTINGS, flag::ACK, CONNECTION, &[], &mut self.transmit.output);
-        self.resume(app)
+        self.resume(app)?;
+        if window_bytes.is_some() {
+            for slot in self.transmit.streams.in_order() {
+                if self.transmit.streams[slot].app_state == AppState::Open {
+                    self.credit_stream(slot);
+                }
+            }
+        }
+        Ok(())
     }
 
     fn on_setting(&mut self, identifier: u16, value: u32) -> Outcome {
@@ -448,6 +457,12 @@ impl Connection {
             if !self.transmit.widen_stream(slot, increment_bytes) {
                 return self.reset(slot, ErrorCode::FlowControl, app);
             }
+            self.resume(app)?;
+            // Its receive window may have been withheld while it was unread.
+            if self.transmit.is_still_open(slot, header.stream) {
+                self.credit_stream(slot);
+            }
+            return Ok(());
         }
         self.resume(app)
     }

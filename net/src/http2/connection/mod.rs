@@ -1,8 +1,8 @@
 //! The state and lifecycle of an HTTP/2 server connection: its public interface, backpressure,
 //! graceful shutdown and teardown.
 //!
-//! The submodules handle incoming frames (`frames`), request data (`data`) and time (`timers`).
-//! [`Transmit`] is the sending half.
+//! The submodules handle incoming frames (`frames`), request data (`data`), time (`timers`) and
+//! streams that are not read (`unread`). [`Transmit`] is the sending half.
 //!
 //! Invariants:
 //! - After a connection error, no more input is processed and the application has had an `aborted`
@@ -15,8 +15,10 @@
 mod data;
 mod frames;
 mod timers;
+mod unread;
 
 use self::timers::Clock;
+pub use self::unread::UnreadStream;
 use super::application::{Application, Work};
 use super::frame::{self, ConnectionError, ErrorCode, FrameHeader, StreamId, flag, kind, setting};
 use super::hpack::Decoder;
@@ -206,7 +208,13 @@ impl Connection {
             let Some(id) = self.transmit.blocked.pop_front() else { return };
             let slot = self.transmit.streams.find(id).expect("a removed stream is in no queue");
             if self.transmit.has_backlog(slot, self.transmit.limits.stream_pending_bytes_max / 2) {
-                self.transmit.blocked.push_back(id);
+                let stream = &mut self.transmit.streams[slot];
+                if 0 < stream.send_window {
+                    self.transmit.blocked.push_back(id);
+                } else {
+                    // It may stay unread for hours, and must not make each flush dearer.
+                    (stream.blocked, stream.awaits_window) = (false, true);
+                }
                 continue;
             }
             let stream = &mut self.transmit.streams[slot];
@@ -410,6 +418,7 @@ impl Connection {
             app.release_input(release_bytes);
         }
         assert!(self.held_bytes() == 0 && self.transmit.pending_bytes_total() == 0);
+        assert!(self.transmit.unread_bytes() == 0);
     }
 }
 

@@ -240,7 +240,11 @@ impl Connection {
         }
         let is_input_held = awaits_grant || 0 < self.held_bytes();
         let timeout_ms = if is_input_held { STALLED_PROGRESS_MS_MAX } else { STALLED_WRITE_MS_MAX };
-        if self.since(self.clock.progress_ms) < timeout_ms {
+        let is_late = timeout_ms <= self.since(self.clock.progress_ms);
+        if is_input_held && !self.transmit.is_full() {
+            self.end_stalled_messages(is_late && !awaits_grant, app);
+        }
+        if !is_late || !awaits_grant && !self.transmit.is_full() {
             return;
         }
         let Some(&id) = self.transmit.awaiting_grant.front() else {
@@ -252,6 +256,22 @@ impl Connection {
         self.clock.on_progress();
         let text = "not enough memory to receive the rest of the message";
         self.fail_call(slot, Code::ResourceExhausted, text, app);
+    }
+
+    /// Resets the streams whose messages stay incomplete: those with a grant that have stopped growing,
+    /// and all of them if the connection `is_late`. The other streams may have other clients.
+    fn end_stalled_messages(&mut self, is_late: bool, app: &mut impl Application) {
+        let started_ms = self.clock.started.expect("set by the tick");
+        let stalled = self.transmit.streams.iter().filter(|stream| {
+            let idle_ms = self.since(stream.grown_ms.max(started_ms));
+            let is_stopped = 0 < stream.reserved_bytes && STALLED_PROGRESS_MS_MAX <= idle_ms;
+            !stream.message.is_empty() && !stream.held_back && (is_late || is_stopped)
+        });
+        let ids: Vec<_> = stalled.map(|stream| stream.id).collect();
+        if !ids.is_empty() {
+            app.reset("the client has not finished a request in 30 s");
+            self.reset_streams(ids, app);
+        }
     }
 
     fn keep_alive(&mut self) {

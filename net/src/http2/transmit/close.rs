@@ -166,6 +166,7 @@ impl Transmit {
     pub(super) fn drop_pending(&mut self, slot: usize) {
         let stream = &mut self.streams[slot];
         self.pending_total -= stream.pending.size_bytes();
+        self.sendable_total -= stream.pending.size_bytes() - stream.unread_bytes();
         self.shared_total -= stream.pending.shared_bytes();
         stream.pending.clear();
         // Thousands of streams may be reset at once, so stale entries are removed from the queue in

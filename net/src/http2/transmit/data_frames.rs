@@ -66,7 +66,6 @@ impl Transmit {
         if first < size_bytes {
             let rest = &self.output[begin + first..];
             self.streams[slot].pending.appendable().extend_from_slice(rest);
-            self.pending_total += size_bytes - first;
             self.output.truncate(begin + first);
             if RECYCLED_BUFFER_BYTES_MAX + self.output.len() < size_bytes - first {
                 // The message would otherwise take its memory twice. A copy frees the large buffer
@@ -83,7 +82,7 @@ impl Transmit {
         };
         self.close_frame(slot, frame_begin, first);
         if first < size_bytes {
-            self.enqueue(slot);
+            self.on_pending(slot, size_bytes - first);
         }
     }
 
@@ -118,8 +117,17 @@ impl Transmit {
         self.peer_frame_size_bytes_max.min(DATA_SIZE_BYTES_MAX)
     }
 
+    /// Counts bytes that were appended to the stream's pending ones.
+    pub(super) fn on_pending(&mut self, slot: usize, size_bytes: usize) {
+        self.pending_total += size_bytes;
+        if 0 < self.streams[slot].send_window {
+            self.sendable_total += size_bytes;
+            self.enqueue(slot);
+        }
+    }
+
     /// Adds the stream to `ready` if it has pending bytes and window.
-    pub(super) fn enqueue(&mut self, slot: usize) {
+    fn enqueue(&mut self, slot: usize) {
         let stream = &mut self.streams[slot];
         if !stream.queued && !stream.pending.is_empty() && 0 < stream.send_window {
             stream.queued = true;
@@ -168,6 +176,7 @@ impl Transmit {
             self.shared_total -= shared_bytes - pending.shared_bytes();
             self.pending_total -= size_bytes;
             self.close_frame(slot, begin, size_bytes);
+            self.sendable_total -= size_bytes + self.streams[slot].unread_bytes();
             self.progressed = true;
             if self.streams[slot].pending.is_empty() {
                 self.end(slot);
@@ -191,9 +200,16 @@ impl Transmit {
 
     /// Adds to a stream's send window. Returns false on overflow.
     pub(in crate::http2) fn widen_stream(&mut self, slot: usize, increment_bytes: i64) -> bool {
-        self.streams[slot].send_window += increment_bytes;
-        if WINDOW_BYTES_MAX < self.streams[slot].send_window {
+        let stream = &mut self.streams[slot];
+        self.sendable_total += stream.unread_bytes();
+        stream.send_window += increment_bytes;
+        stream.widened_bytes += increment_bytes;
+        self.sendable_total -= stream.unread_bytes();
+        if WINDOW_BYTES_MAX < stream.send_window {
             return false;
+        }
+        if 0 < stream.send_window && std::mem::take(&mut stream.awaits_window) {
+            self.block(slot);
         }
         self.enqueue(slot);
         true

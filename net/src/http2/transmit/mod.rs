@@ -6,7 +6,8 @@
 //!
 //! Invariants:
 //! - The bytes of a stream are sent in order, and its status follows them.
-//! - `pending_total` is the sum of the pending bytes of all streams.
+//! - `pending_total` is the sum of the pending bytes of all streams, and `sendable_total` that of the
+//!   streams whose send windows are positive.
 //!
 //! Source: RFC 9113, sections 5.2 and 6.9; gRPC over HTTP/2, "Responses".
 
@@ -58,6 +59,8 @@ pub struct Transmit {
     /// When pending bytes were last framed, a stream that sends whole messages had a backlog.
     is_contended: bool,
     pending_total: usize,
+    /// The part of `pending_total` that waits for the connection, and not for a stream's own window.
+    sendable_total: usize,
     /// The part of `pending_total` that is shared with other streams.
     pub(super) shared_total: usize,
     tail: Option<Tail>,
@@ -94,6 +97,7 @@ impl Transmit {
             ready: VecDeque::new(),
             is_contended: false,
             pending_total: 0,
+            sendable_total: 0,
             shared_total: 0,
             tail: None,
             is_memory_low: false,
@@ -115,8 +119,7 @@ impl Transmit {
             let begin = pending.len();
             append_message(pending, encode);
             let size_bytes = pending.len() - begin;
-            self.pending_total += size_bytes;
-            self.enqueue(slot);
+            self.on_pending(slot, size_bytes);
             size_bytes
         };
         self.on_sent(slot, size_bytes);
@@ -131,13 +134,12 @@ impl Transmit {
             self.headers.write_headers(stream, &mut self.output);
         }
         let size_bytes = head.len() + tail.len();
-        self.pending_total += PREFIX_SIZE_BYTES + size_bytes;
         self.shared_total += tail.len();
         let pending = &mut self.streams[slot].pending;
         pending.appendable().extend_from_slice(&message_prefix(size_bytes));
         pending.appendable().extend_from_slice(head);
         pending.push_shared(tail);
-        self.enqueue(slot);
+        self.on_pending(slot, PREFIX_SIZE_BYTES + size_bytes);
         self.on_sent(slot, PREFIX_SIZE_BYTES + size_bytes);
     }
 
@@ -184,8 +186,7 @@ impl Transmit {
         }
         self.streams[slot].pending.appendable().extend_from_slice(body);
         self.streams[slot].ending = Some(Ending::Data);
-        self.pending_total += body.len();
-        self.enqueue(slot);
+        self.on_pending(slot, body.len());
         self.pump();
     }
 
@@ -207,10 +208,9 @@ impl Transmit {
             return;
         }
         self.streams[slot].pending.appendable().extend_from_slice(bytes);
-        self.pending_total += bytes.len();
+        self.on_pending(slot, bytes.len());
         self.budget.refill_for_sent(1);
         self.sent_since_ping = true;
-        self.enqueue(slot);
         self.pump();
     }
 
@@ -239,11 +239,16 @@ impl Transmit {
         if !self.has_backlog(slot, self.limits.stream_pending_bytes_max) && !self.is_full() {
             return false;
         }
-        if !self.streams[slot].blocked {
-            self.streams[slot].blocked = true;
-            self.blocked.push_back(stream);
-        }
+        self.block(slot);
         true
+    }
+
+    /// Queues the stream for a `writable` callback.
+    fn block(&mut self, slot: usize) {
+        let stream = &mut self.streams[slot];
+        if !std::mem::replace(&mut stream.blocked, true) {
+            self.blocked.push_back(stream.id);
+        }
     }
 
     /// Whether the stream has `size_bytes` pending, or any in the middle of a message that is sent
@@ -267,6 +272,11 @@ impl Transmit {
         self.pending_total
     }
 
+    /// The part of them that waits for the streams' own windows.
+    pub(super) fn unread_bytes(&self) -> usize {
+        self.pending_total - self.sendable_total
+    }
+
     /// Whether the stream can still be sent on: known, not reset, not finished.
     pub fn is_open(&self, stream: StreamId) -> bool {
         self.open_slot(stream).is_some()
@@ -284,9 +294,15 @@ impl Transmit {
         self.headers.plain_fields = fields;
     }
 
-    /// Whether so much output is unsent that no more requests are delivered.
+    /// Whether so much output waits for the connection that no more requests are delivered.
+    #[inline]
     pub fn is_full(&self) -> bool {
-        self.limits.pending_bytes_max <= self.pending_total + self.output.len()
+        self.limits.pending_bytes_max <= self.sendable_total + self.output.len()
+    }
+
+    /// The bytes of further responses that would make the connection full, if they could not be sent.
+    pub fn free_bytes(&self) -> usize {
+        self.limits.pending_bytes_max.saturating_sub(self.sendable_total + self.output.len())
     }
 
     /// Ends an open stream with a gRPC status. The caller has already set `lingers` if needed.

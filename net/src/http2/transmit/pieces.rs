@@ -35,8 +35,7 @@ impl Transmit {
         self.streams[slot].message_left_bytes = size_bytes;
         let pending = self.streams[slot].pending.appendable();
         pending.extend_from_slice(&message_prefix(size_bytes));
-        self.pending_total += PREFIX_SIZE_BYTES;
-        self.enqueue(slot);
+        self.on_pending(slot, PREFIX_SIZE_BYTES);
         self.pump();
         true
     }
@@ -58,8 +57,7 @@ impl Transmit {
             self.frame_piece(slot, encode)
         } else {
             let size_bytes = append_piece(self.streams[slot].pending.appendable(), encode);
-            self.pending_total += size_bytes;
-            self.enqueue(slot);
+            self.on_pending(slot, size_bytes);
             size_bytes
         };
         assert!(

@@ -129,6 +129,9 @@ impl Watches {
         let stream = &mut self.streams[owner];
         (stream.client, stream.identity) = (create.client.clone(), identity.clone());
         stream.recipe_key.clone_from(&create.recipe_key);
+        if create.lacks_credit {
+            stream.credit_bytes = 0;
+        }
         let watch_id = if create.watch_id == 0 {
             while stream.has_id(stream.next_watch_id) {
                 stream.next_watch_id += 1;

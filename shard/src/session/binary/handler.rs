@@ -9,7 +9,7 @@
 //!
 //! Source: docs/format/wire.md.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use api::status::KEYSPACE_NOT_FOUND;
 use api::status::{self, Status};
@@ -26,7 +26,7 @@ use super::in_flight::{self, InFlight, Kind};
 use super::range_streams::RangeStreams;
 use super::response::versions;
 use super::selection::{Bound, Choice, Selection};
-use super::watch::{Watch, WatchState};
+use super::watch::{Backlogged, Watch, WatchState};
 use crate::call::{
     AdminRead, AuthCall, Call, Claim, KeyspaceCall, LeaseQuery, MemberChange, OwnedRange,
     ProgressRequest, WatchCreate,
@@ -45,7 +45,7 @@ pub(super) struct Calls {
     pub streams: RangeStreams,
     pub watches: BTreeMap<u64, Watch>,
     /// Watches that wait for client credit or output capacity.
-    pub backlogged: BTreeSet<u64>,
+    pub backlogged: Backlogged,
 }
 
 /// Handles the requests of one connection during one step.
@@ -188,9 +188,9 @@ impl Handler<'_> {
         let Some(watch) = watches.get_mut(&id) else { return };
         let state = watch.drain(self.connection, id, outbox, self.context);
         match state {
-            WatchState::Backlogged => backlogged.insert(id),
-            WatchState::Drained | WatchState::Ended => backlogged.remove(&id),
-        };
+            WatchState::Backlogged => backlogged.insert(id, outbox),
+            WatchState::Drained | WatchState::Ended => backlogged.remove(id),
+        }
         if state == WatchState::Ended {
             watches.remove(&id);
         }
@@ -231,7 +231,7 @@ impl Handler<'_> {
                 self.context.log_call(record, caller, &KEYSPACE_NOT_FOUND);
             }
         }
-        backlogged.clear();
+        *backlogged = Backlogged::default();
         for id in std::mem::take(watches).into_keys() {
             self.context.metrics.subtract(Scalar::WatchStreams, 1);
             outbox.error(id, &KEYSPACE_NOT_FOUND);
@@ -413,7 +413,8 @@ impl Handler<'_> {
     #[inline(never)]
     fn begin_watch(&mut self, id: u64, shard: u16, create: Call) {
         let target = self.calls.selection.in_use(shard);
-        let known = self.calls.watches.insert(id, Watch::new(target.route));
+        let lacks_credit = matches!(&create, Call::WatchCreate(it) if it.lacks_credit);
+        let known = self.calls.watches.insert(id, Watch::new(target.route, lacks_credit));
         assert!(known.is_none(), "request IDs are never reused");
         self.context.metrics.add(Scalar::WatchStreams, 1);
         self.context.send_as(target.route, (self.connection, id), &target.caller, create);
@@ -540,6 +541,7 @@ fn watch_call(create: &WatchCreateRequest<'_>, fragment: bool) -> Call {
         prev_kv: create.prev_kv,
         fragment,
         shares_events: false,
+        lacks_credit: create.credit_bytes <= 0,
         client: None,
         recipe_key: None,
     })

@@ -13,7 +13,7 @@
 //!   its request is discarded.
 //! - When a watch has used up the client's credit, its events wait here in order. The credit
 //!   granted to the replica bounds that backlog.
-//! - A watch's cancellation is sent after all its events.
+//! - A watch's cancellation is sent after all its events, unless the client has asked for it.
 //!
 //! Source: docs/format/wire.md.
 
@@ -28,6 +28,7 @@ mod watch;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api::status::{Code, Status};
 use api::wire::{
     FeedOutcome, Opcode, ServerIdentity, ServerLimits, WireResponseHeader, WireSession,
 };
@@ -36,7 +37,7 @@ use handler::{Calls, Handler};
 use in_flight::Kind;
 use net::http1::REQUEST_MS_MAX;
 use selection::Selection;
-use watch::{Backlog, Watch};
+use watch::{Backlog, Backlogged, Watch};
 
 use super::Context;
 use super::connection::Client;
@@ -44,13 +45,13 @@ use super::grpc::shared_events::SharedEvents;
 use super::meter::Meter;
 use super::moving::Footprint;
 use super::output_buffer::next_output_buffer;
+use super::output_meter::Unread;
 use crate::call::errors::{OK, error_status};
 use crate::call::{
     AuthResponse, Call, CallResponse, Claim, Outcome, PutAck, RangeChunk, WatchBatch,
-    WatchDelivery, WatchNotice,
+    WatchDelivery, WatchNotice, WatchNoticeKind,
 };
 use crate::ids::ConnectionId;
-use crate::metrics::Scalar;
 use crate::session::call_record::CallRecord;
 
 /// A larger request needs a reservation.
@@ -59,6 +60,12 @@ const UNRESERVED_BYTES_MAX: usize = 64 << 10;
 const RECEIVING_INTERVAL_US: u64 = 250_000;
 /// A watch here and in the outbox, and the smallest queue for its backlog.
 const WATCH_BYTES: usize = tree_entry_bytes::<(u64, Watch, [u64; 3])>() + size_of::<Backlog>();
+
+/// Clients resume a watch that ends with this code.
+const UNREAD: Status = Status::fixed(
+    Code::Unavailable,
+    "corestone: the watch was not read while memory for responses was low; resume it",
+);
 
 /// The state of one binary-protocol connection.
 pub(super) struct BinarySession {
@@ -196,7 +203,7 @@ impl BinarySession {
                 outbox.take_output(next_buffer)
             }
         };
-        if !self.calls.backlogged.is_empty() {
+        if !self.calls.backlogged.congested.is_empty() {
             self.drain_backlogged(connection, context);
         }
         if self.is_input_paused && !self.session.congested() {
@@ -208,7 +215,7 @@ impl BinarySession {
 
     #[inline(never)]
     fn drain_backlogged(&mut self, connection: ConnectionId, context: &mut Context) {
-        let backlogged: Vec<_> = self.calls.backlogged.iter().copied().collect();
+        let backlogged: Vec<_> = self.calls.backlogged.congested.iter().copied().collect();
         for id in backlogged {
             let (session, mut handler) = self.handler(connection, context);
             handler.drain(id, session.outbox());
@@ -217,8 +224,33 @@ impl BinarySession {
 
     /// The bytes of responses and events that wait here for the client.
     pub fn held_bytes(&self) -> usize {
-        let backlogged = self.calls.backlogged.iter().filter_map(|id| self.calls.watches.get(id));
+        let Backlogged { congested, unread } = &self.calls.backlogged;
+        let backlogged = congested.iter().chain(unread).filter_map(|id| self.calls.watches.get(id));
         self.buffered_bytes() + backlogged.map(Watch::backlog_bytes).sum::<usize>()
+    }
+
+    /// The watches whose events wait for their client's credit.
+    pub fn unread_watches(&self) -> Vec<Unread> {
+        let measure = |&id| {
+            let watch = self.calls.watches.get(&id)?;
+            let (held_bytes, read_bytes) = (watch.backlog_bytes(), watch.drained_bytes);
+            Some(Unread { id, held_bytes, read_bytes, is_read: false })
+        };
+        self.calls.backlogged.unread.iter().filter_map(measure).collect()
+    }
+
+    pub fn end_unread(
+        &mut self,
+        unread: &[Unread],
+        connection: ConnectionId,
+        context: &mut Context,
+    ) {
+        for &Unread { id, .. } in unread {
+            let Some(watch) = self.calls.watches.remove(&id) else { continue };
+            self.calls.backlogged.remove(id);
+            self.session.outbox().error(id, &UNREAD);
+            watch.end((connection, id), context);
+        }
     }
 
     /// The part of `held_bytes` that is encoded in the connection's own buffer.
@@ -293,8 +325,7 @@ impl BinarySession {
     ) -> usize {
         let count = count_max.min(self.calls.watches.len());
         for (id, watch) in std::iter::from_fn(|| self.calls.watches.pop_first()).take(count) {
-            context.metrics.subtract(Scalar::WatchStreams, 1);
-            context.send(watch.route, (connection, id), Call::WatchStreamClosed);
+            watch.end((connection, id), context);
         }
         count
     }
@@ -397,7 +428,7 @@ impl BinarySession {
             }
             let _charge = context.memory.responses(delivery.origin.group).charge(credit_bytes);
             watch.enqueue(Backlog::Events { message: Arc::clone(message), credit_bytes, _charge });
-            self.calls.backlogged.insert(id);
+            self.calls.backlogged.insert(id, outbox);
         }
     }
 
@@ -408,12 +439,18 @@ impl BinarySession {
         let id = notice.origin.stream;
         let connection = notice.origin.connection;
         let Some(watch) = self.calls.watches.get_mut(&id) else { return };
-        let Some(item) = Backlog::from_notice(notice) else {
+        if matches!(notice.kind, WatchNoticeKind::Canceled | WatchNoticeKind::CanceledCompacted) {
+            // A client grants no credit to a watch that it has canceled.
+            watch.backlog.clear();
+        }
+        if let Some(item) = Backlog::from_notice(notice) {
+            watch.enqueue(item);
+        } else {
             let header =
                 WireResponseHeader { revision: notice.revision, raft_term: notice.raft_term };
-            return self.session.outbox().watch_created(id, header);
-        };
-        watch.enqueue(item);
+            self.session.outbox().watch_created(id, header);
+            watch.is_created = true;
+        }
         let (session, mut handler) = self.handler(connection, context);
         handler.drain(id, session.outbox());
     }

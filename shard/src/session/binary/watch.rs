@@ -5,11 +5,13 @@
 //! Invariants:
 //! - Queued messages are sent in order, so the notice that a watch was canceled never overtakes its
 //!   events.
+//! - A watch that is created without credit has no backlog until it gets some. So one that was ended
+//!   for being unread, and that its client has resumed, does not take the memory again.
 //!
 //! Source: docs/format/wire.md.
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use api::wire::{Delivery, EventsMessage, Outbox, WatchCanceled, WireResponseHeader};
@@ -18,7 +20,7 @@ use net::etcd::cancel_reason;
 
 use crate::call::{Call, WatchNotice, WatchNoticeKind};
 use crate::ids::ConnectionId;
-use crate::limits::CREDIT_PORTION_BYTES;
+use crate::limits::{CREDIT_PORTION_BYTES, WATCH_CREDIT_BYTES};
 use crate::metrics::Scalar;
 use crate::session::Context;
 use crate::session::route::Route;
@@ -30,6 +32,37 @@ pub(super) struct Watch {
     pub backlog: VecDeque<Backlog>,
     /// Sent events whose credit the replica has not got back yet.
     uncredited_bytes: usize,
+    /// The events that have left the backlog.
+    pub drained_bytes: i64,
+    /// The replica has confirmed the watch, and would no longer ignore credit for it.
+    pub is_created: bool,
+    /// The replica has yet to get its first credit.
+    lacks_credit: bool,
+}
+
+/// The watches that have a backlog, by what it waits for.
+#[derive(Default)]
+pub(super) struct Backlogged {
+    /// For the connection's output.
+    pub congested: BTreeSet<u64>,
+    /// For their own credit.
+    pub unread: BTreeSet<u64>,
+}
+
+impl Backlogged {
+    pub fn insert(&mut self, id: u64, outbox: &Outbox) {
+        let (from, to) = match outbox.watch_credit_bytes(id) {
+            Some(..=0) => (&mut self.congested, &mut self.unread),
+            _ => (&mut self.unread, &mut self.congested),
+        };
+        from.remove(&id);
+        to.insert(id);
+    }
+
+    pub fn remove(&mut self, id: u64) {
+        self.congested.remove(&id);
+        self.unread.remove(&id);
+    }
 }
 
 /// A watch's state after an attempt to send its backlog.
@@ -80,8 +113,21 @@ impl Backlog {
 }
 
 impl Watch {
-    pub fn new(route: Route) -> Watch {
-        Watch { route, backlog: VecDeque::with_capacity(1), uncredited_bytes: 0 }
+    pub fn new(route: Route, lacks_credit: bool) -> Watch {
+        Watch {
+            route,
+            backlog: VecDeque::with_capacity(1),
+            uncredited_bytes: 0,
+            drained_bytes: 0,
+            is_created: false,
+            lacks_credit,
+        }
+    }
+
+    /// Makes the replica release a watch that has ended here.
+    pub fn end(&self, id: (ConnectionId, u64), context: &mut Context) {
+        context.metrics.subtract(Scalar::WatchStreams, 1);
+        context.send(self.route, id, Call::WatchStreamClosed);
     }
 
     /// Returns the credit for sent events to the replica.
@@ -121,12 +167,17 @@ impl Watch {
         outbox: &mut Outbox,
         context: &mut Context,
     ) -> WatchState {
+        if self.lacks_credit && self.is_created && Some(0) < outbox.watch_credit_bytes(id) {
+            self.lacks_credit = false;
+            self.on_sent((connection, id), WATCH_CREDIT_BYTES, context);
+        }
         while let Some(first) = self.backlog.front() {
             match first {
                 Backlog::Events { message, credit_bytes, .. } => {
                     if !try_send(outbox, id, message) {
                         return WatchState::Backlogged;
                     }
+                    self.drained_bytes += *credit_bytes as i64;
                     self.on_sent((connection, id), *credit_bytes, context);
                 }
                 Backlog::Progress(header) => outbox.watch_progress(id, *header),
@@ -134,8 +185,7 @@ impl Watch {
                     let (compact_revision, reason) = (*compact_revision, &**reason);
                     let canceled = WatchCanceled { compact_revision, reason };
                     outbox.watch_canceled(id, *header, canceled);
-                    context.metrics.subtract(Scalar::WatchStreams, 1);
-                    context.send(self.route, (connection, id), Call::WatchStreamClosed);
+                    self.end((connection, id), context);
                     return WatchState::Ended;
                 }
             }
@@ -162,7 +212,7 @@ mod tests {
     #[test]
     fn consecutive_progress_notices_are_merged() {
         let progress = |revision| Backlog::Progress(WireResponseHeader { revision, raft_term: 1 });
-        let mut watch = Watch::new(Route::OWN);
+        let mut watch = Watch::new(Route::OWN, false);
         (1..100).for_each(|revision| watch.enqueue(progress(revision)));
         let header = WireResponseHeader { revision: 100, raft_term: 1 };
         let event =

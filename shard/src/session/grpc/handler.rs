@@ -230,6 +230,12 @@ impl Application for Handler<'_> {
         self.context.log.on_ended(self.connection, reason, self.context.now_us);
     }
 
+    fn reset(&mut self, reason: &'static str) {
+        let message = "ended a client's requests; check the client at the remote address";
+        let now_us = self.context.now_us;
+        self.context.log.on_refused(self.connection, (message, reason), Vec::new(), now_us);
+    }
+
     fn aborted(&mut self, id: StreamId, _method: u32) -> Work {
         let Some(stream) = self.streams.get_mut(id.0) else {
             self.plain.forget(id.0, self.context);

@@ -125,6 +125,11 @@ impl LargeResponse {
         }
     }
 
+    /// The memory that the response holds, however little of it is left to send.
+    pub fn held_bytes(&self) -> usize {
+        self.size_bytes().max(self.charge.size_bytes())
+    }
+
     /// The message of a unary RPC, with its charge.
     pub fn into_message(self) -> (ResponsePieces, Charge) {
         let Body::Message(pieces) = self.body else { unreachable!("the RPC is a stream") };

@@ -19,6 +19,7 @@ pub(crate) mod request;
 pub(crate) mod response;
 pub(crate) mod shared_events;
 mod stream;
+mod unread;
 
 use api::keyspace::GroupKey;
 use api::status;

@@ -285,6 +285,7 @@ fn watch(request: WatchRequest<'_>) -> Action {
                 prev_kv: create.prev_kv,
                 fragment: create.fragment,
                 shares_events: false,
+                lacks_credit: false,
                 client: None,
                 recipe_key: None,
             }))

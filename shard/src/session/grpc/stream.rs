@@ -105,7 +105,7 @@ impl Stream {
 
     /// The memory for responses that the stream holds until its client reads on.
     pub fn held_bytes(&self) -> usize {
-        self.large_response.as_ref().map_or(0, |large| large.size_bytes())
+        self.large_response.as_ref().map_or(0, |large| large.held_bytes())
             + self.range_cursor.as_ref().map_or(0, |cursor| cursor.charge.size_bytes())
     }
 

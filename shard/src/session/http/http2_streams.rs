@@ -197,11 +197,14 @@ impl PlainStreams {
         self.with_call(transmit, id, context, GatewayCall::resume);
     }
 
-    /// Sends the rendered metrics on every stream that requested them.
+    /// Sends the rendered metrics on the streams that requested them, until the copies would fill the
+    /// connection.
     pub fn on_metrics(&mut self, transmit: &mut Transmit, text: Vec<u8>) {
+        let mut free_bytes = transmit.free_bytes();
         self.0.retain(|id, (pending, fields)| {
             let Pending::Probe(Probe::Metrics { keyspace }, _) = pending else { return true };
-            let is_full = transmit.is_full();
+            let is_full = free_bytes == 0;
+            free_bytes = free_bytes.saturating_sub(text.len());
             let writer = &mut StreamWriter { transmit, id: StreamId(*id), fields };
             if is_full {
                 writer.respond(503, "", b"");

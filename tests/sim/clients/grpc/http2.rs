@@ -61,6 +61,8 @@ struct Stream {
     /// window update.
     credit_bytes: i64,
     consumed_bytes: i64,
+    /// Its reader has stopped, so it gets no window updates.
+    is_paused: bool,
 }
 
 /// The client side of one HTTP/2 connection.
@@ -136,6 +138,7 @@ impl Http2 {
             is_closed: false,
             credit_bytes: i64::from(self.options.window_bytes),
             consumed_bytes: 0,
+            is_paused: false,
         };
         self.streams.insert(id, stream);
         id
@@ -148,6 +151,11 @@ impl Http2 {
         stream.unsent.extend_from_slice(bytes);
         stream.is_last = is_last;
         self.pump(id);
+    }
+
+    /// Stops or resumes reading a stream. The connection is still read, as by a proxy.
+    pub fn set_paused(&mut self, id: u32, is_paused: bool) {
+        self.streams.entry(id).and_modify(|stream| stream.is_paused = is_paused);
     }
 
     /// Cancels a stream.
@@ -185,7 +193,7 @@ impl Http2 {
         };
         let window_bytes = self.options.connection_window_bytes;
         self.credit_bytes += portion(0, &mut self.consumed_bytes, window_bytes);
-        for (id, stream) in &mut self.streams {
+        for (id, stream) in self.streams.iter_mut().filter(|(_, stream)| !stream.is_paused) {
             let window_bytes = i64::from(self.options.window_bytes);
             stream.credit_bytes += portion(*id, &mut stream.consumed_bytes, window_bytes);
         }
