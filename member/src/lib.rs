@@ -11,6 +11,7 @@
 //! - `config` parses the flags.
 //! - `driver` is the event loop, which performs a shard's I/O.
 //! - `start` finds the member's identity, binds its ports and starts its cores.
+//! - `checkup` watches the certificates, tries new connections to the peers, and compares their clocks.
 //! - `restore` builds a member's files from a backup.
 //! - `etcd_import` converts etcd's data directory.
 //! - `standby` copies another cluster into this one.
@@ -20,6 +21,7 @@
 #![deny(clippy::print_stdout, clippy::print_stderr, reason = "they panic if the reader has left")]
 
 pub mod base;
+pub mod checkup;
 pub mod config;
 pub mod driver;
 mod etcd_import;

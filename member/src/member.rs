@@ -37,7 +37,7 @@ use crate::config::follow::Follow;
 use crate::config::{IoDriver, Settings, member_id};
 use crate::driver::affinity::{Choice, CpuPlacement};
 use crate::driver::audit::AuditLog;
-use crate::driver::clock::Clock;
+use crate::driver::clock::{Clock, unix_us};
 use crate::driver::mesh::Mesh;
 use crate::driver::net::listener::ListenSocket;
 use crate::driver::net::slots::ClientSlots;
@@ -61,7 +61,7 @@ use crate::start::resources::monitor::Allocator;
 use crate::start::shard_config::shard_config;
 use crate::start::{address_choice, bootstrap, force, keyspace_flags, resources};
 use crate::tls::TlsFiles;
-use crate::{etcd_import, standby};
+use crate::{checkup, etcd_import, standby};
 
 /// How a member ended.
 #[derive(Debug)]
@@ -199,6 +199,10 @@ impl Member {
             true => bootstrap::first_peer_tls(settings)?,
             false => settings.peer_tls.clone(),
         };
+        let peer_tls = peer_tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?;
+        let checkups =
+            checkup::start(settings, peer_tls.clone(), mesh.waker(CoreId(0)).clone(), logger)
+                .map_err(system("start a thread"))?;
         let mut config = shard_config(settings, &directory, origin, cores)?;
         config.storage.space_reserve_bytes = space_reserve.usual_bytes();
         let plan = Arc::new(Plan {
@@ -218,12 +222,15 @@ impl Member {
             wal_faults: settings.wal_faults.clone(),
             password_cost: settings.password_cost,
             token_keys,
-            peer_tls: peer_tls.as_ref().map(TlsFiles::load_for_dialing).transpose()?,
+            peer_tls,
+            checkups,
             logger: logger.clone(),
             audit: audit.clone(),
         });
         let failures = event_sender.clone();
+        let (budget, clock) = (plan.budget.clone(), plan.clock);
         let review = move || {
+            budget.set_time_of_day(unix_us(), clock.now_us());
             if let Err(error) = economies.review() {
                 let _ = failures.send(ProcessEvent::CoreEnded(Err(CoreError::Start(error.into()))));
             }

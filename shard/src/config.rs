@@ -22,6 +22,8 @@ pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 pub const EPOCH_HEADER: &str = "X-Corestone-Epoch";
 /// The HTTP header of `/members` that says whether the member has a leader. Release 0.2.4 lacks it.
 pub const HAS_LEADER_HEADER: &str = "X-Corestone-Has-Leader";
+/// The HTTP header of `/members` with the member's time, in microseconds since the Unix epoch. Release 0.2.4 lacks it.
+pub const TIME_HEADER: &str = "X-Corestone-Time";
 /// The HTTP header of `/members` that is present if the cluster checks peer addresses.
 pub const ADDRESS_CHECK_HEADER: &str = "X-Corestone-Peer-Address-Check";
 /// The HTTP header of `/members` that lists the catalog's names, with commas, unless it is empty.

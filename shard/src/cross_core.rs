@@ -6,6 +6,7 @@
 //! | Value | Written by | An old value is safe because |
 //! |---|---|---|
 //! | Free disk space | The server's monitor | It is only a sample, and a full disk is handled when a write fails |
+//! | The time of day | The server's monitor | It is only shown to peers, which compare it with theirs again and again |
 //! | Whether a group wants frequent samples of it | Each replica | Its writes only wait longer |
 //! | Whether the member's files are lost | The server's monitor | The loss itself is noticed only a moment later |
 //! | The garbage and the unwritten pages of all groups | Each replica | They only divide the free disk space among the groups |
@@ -90,6 +91,8 @@ struct Machine {
     /// How often the latter has been measured.
     samples: AtomicU64,
     are_samples_awaited: AtomicBool,
+    /// The time of day less the shards' time, or 0 if it is unknown.
+    clock_origin_us: AtomicU64,
     garbage_bytes: AtomicU64,
     unwritten_bytes: AtomicU64,
     cluster_version: AtomicU16,
@@ -246,6 +249,7 @@ impl MemberWide {
             pages_free_bytes: AtomicU64::new(u64::MAX),
             samples: AtomicU64::new(0),
             are_samples_awaited: AtomicBool::new(false),
+            clock_origin_us: AtomicU64::new(0),
             garbage_bytes: AtomicU64::new(0),
             unwritten_bytes: AtomicU64::new(0),
             cluster_version: AtomicU16::new(0),
@@ -298,6 +302,17 @@ impl MemberWide {
     /// Whether it has, so that this process does not count as a possible copy.
     pub(crate) fn has_opened_ports(&self) -> bool {
         self.0.has_opened_ports.load(Relaxed)
+    }
+
+    /// Records that the time of day is `unix_us` at the shards' time `now_us`. The host's clock may be set at any time.
+    pub fn set_time_of_day(&self, unix_us: u64, now_us: u64) {
+        self.0.clock_origin_us.store(unix_us.wrapping_sub(now_us), Relaxed);
+    }
+
+    /// The time of day at the shards' time `now_us`, if the driver reports it.
+    pub(crate) fn unix_us(&self, now_us: u64) -> Option<u64> {
+        let origin_us = self.0.clock_origin_us.load(Relaxed);
+        (origin_us != 0).then(|| origin_us.wrapping_add(now_us))
     }
 
     /// Records the free space on the volume of the WALs.

@@ -21,6 +21,7 @@ use engine::wal::position::{SegmentId, WalPosition};
 use net::etcd::backup::CHECKSUM_SIZE_BYTES;
 
 use crate::call::Message;
+use crate::checkup::Report;
 use crate::effect::{MovedSession, ReadId};
 pub use crate::ids::{ConnectionId, CoreId, DialId};
 
@@ -392,6 +393,8 @@ pub enum Input {
         /// The result.
         outcome: TokenOutcome,
     },
+    /// A checkup has ended. Only core 0 gets this.
+    CheckedUp(Box<Report>),
     /// The process received SIGTERM or SIGINT and should shut down cleanly.
     ShutdownRequested,
 }

@@ -16,6 +16,7 @@ mod audit_line;
 pub mod bootstrap;
 pub mod call;
 pub mod catalog;
+pub mod checkup;
 pub mod config;
 mod core_memory;
 pub mod cross_core;

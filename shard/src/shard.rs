@@ -221,6 +221,12 @@ impl Shard {
         self.local.as_mut()?.replica.take_state_gauges()
     }
 
+    /// On core 0, the request for a checkup that is due. [`Input::CheckedUp`] completes it.
+    #[inline]
+    pub fn take_checkup_request(&mut self) -> Option<crate::checkup::Request> {
+        self.local.as_mut()?.replica.take_checkup_request()
+    }
+
     /// A hosted group's page map, for the driver and the simulator.
     pub fn hosted_page_map_mut(&mut self, group: HostedId) -> Option<&mut dyn PageMap> {
         self.hosted.as_mut()?.page_map_mut(group)

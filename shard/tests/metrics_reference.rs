@@ -11,6 +11,7 @@ use engine::command::Operation;
 use shard::config::HostedShard;
 use shard::input::CoreId;
 use shard::method_labels;
+use shard::metrics::checkup::{CertificateLabels, Expiry, Readings};
 use shard::metrics::hosted::{self, GroupMetrics};
 use shard::metrics::process::{ProcessUsage, render_audit_drops};
 use shard::metrics::refusals::{Cause, Refusals};
@@ -184,6 +185,12 @@ const SECTIONS: &[(&str, &[&str], &str)] = &[
          peers, the WAL, checkpoints, memory, corruption, failed proposals and all durations. Those about\n\
          keys, leases, watches, alarms and leaders describe the default keyspace alone.",
     ),
+    (
+        "Certificates and clocks",
+        &["corestone_certificate_", "corestone_peer_"],
+        "These are the results of the member's last [checkup](security.md#checkups). `flag` is the flag that names\n\
+         the file, `kind` is `certificate`, `intermediate` or `authority`, and `To` is a member ID in hexadecimal.",
+    ),
     ("Standby", &["corestone_is_standby", "corestone_standby_"], ""),
     ("Audit log", &["corestone_audit_"], ""),
     ("Event loop", &["corestone_step", "corestone_io_", "corestone_core_busy"], ""),
@@ -226,7 +233,14 @@ fn served_text() -> String {
         metrics.health_check(endpoint, "serializable_read", true, 1);
     }
     metrics.set_alarms(&[(1, AlarmType::NoSpace), (1, AlarmType::Corrupt)]);
-    let process = ProcessUsage::default().render() + &render_audit_drops(0);
+    let labels = CertificateLabels { flag: String::new(), kind: "", subject: String::new() };
+    let readings = Readings {
+        certificates: [(labels, Expiry { at_s: 0, is_due: false })].into(),
+        unusable_files: [(String::new(), false)].into(),
+        refusals: [(2, false)].into(),
+        clock_offsets_s: [(2, 0.0)].into(),
+    };
+    let process = ProcessUsage::default().render() + &render_audit_drops(0) + &readings.render();
     let identity = Identity {
         member_id: 1,
         server_version: "3.7.0",

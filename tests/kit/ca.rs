@@ -31,7 +31,7 @@ impl Default for CertificateAuthority {
 
 impl CertificateAuthority {
     pub fn new() -> CertificateAuthority {
-        CertificateAuthority::valid_until(SystemTime::now() + Duration::from_secs(86_400))
+        CertificateAuthority::valid_until(SystemTime::now() + Duration::from_secs(365 * 86_400))
     }
 
     /// Creates a CA whose own certificate expires at `not_after`. The ones it issues stay valid
@@ -96,11 +96,19 @@ impl CertificateAuthority {
         hosts: &[&str],
     ) {
         let hosts: Vec<_> = hosts.iter().map(ToString::to_string).collect();
-        let mut params = CertificateParams::new(hosts).unwrap();
-        params.extended_key_usages = purposes;
+        self.sign_with(name, |params| {
+            params.subject_alt_names = CertificateParams::new(hosts).unwrap().subject_alt_names;
+            params.extended_key_usages = purposes;
+        });
+    }
+
+    /// Issues a certificate for 127.0.0.1 and for any purpose, unless `edit` changes that.
+    pub fn sign_with(&self, name: &str, edit: impl FnOnce(&mut CertificateParams)) {
+        let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
         params.distinguished_name = DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);
         params.serial_number = Some(SerialNumber::from_slice(name.as_bytes()));
+        edit(&mut params);
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         std::fs::write(self.path(&format!("{name}.pem")), certificate.pem()).unwrap();

@@ -184,6 +184,46 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses over 80 % of its file descriptors. Raise the limit, or find the client that leaks connections."
 
+      - alert: CorestoneCertificateExpiresSoon
+        expr: corestone_certificate_renewal_due > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.subject }} in --{{ $labels.flag }} of {{ $labels.instance }} expires soon. Replace it."
+
+      - alert: CorestoneCertificateExpiring
+        expr: corestone_certificate_expiry_timestamp_seconds - time() < 3 * 86400 and corestone_certificate_renewal_due > 0
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.subject }} in --{{ $labels.flag }} of {{ $labels.instance }} expires within 3 days, or has expired. Replace it."
+
+      - alert: CorestoneCertificateFileUnusable
+        expr: corestone_certificate_files_unusable > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} would not start with its present --{{ $labels.flag }}. Correct the file that its log names."
+
+      - alert: CorestonePeerReconnectRefused
+        expr: corestone_peer_reconnect_refused > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "TLS fails on a new connection from {{ $labels.instance }} to member {{ $labels.To }}. Restart no member, and run `corestone ctl cluster check`."
+
+      - alert: CorestoneClocksDiffer
+        expr: abs(corestone_peer_clock_offset_seconds) > 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clocks of {{ $labels.instance }} and of member {{ $labels.To }} differ by over 1 s. Synchronize them."
+
       - alert: CorestoneMixedReleases
         expr: count by (job) (count by (job, release) (corestone_build_info)) > 1
         for: 6h

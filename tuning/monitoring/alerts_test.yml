@@ -236,6 +236,63 @@ tests:
             exp_annotations:
               summary: "a uses over 80 % of its file descriptors. Raise the limit, or find the client that leaks connections."
 
+  # a has 20 days left, and b has 2. d has a certificate of 24 hours, and e is renewed just as that is due.
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_certificate_expiry_timestamp_seconds{job="c",instance="a",flag="cert-file",kind="certificate",subject="/CN=a"}', values: 1728000x20 }
+      - { series: 'corestone_certificate_renewal_due{job="c",instance="a",flag="cert-file",kind="certificate",subject="/CN=a"}', values: 1x20 }
+      - { series: 'corestone_certificate_expiry_timestamp_seconds{job="c",instance="b",flag="cert-file",kind="certificate",subject="/CN=b"}', values: 172800x20 }
+      - { series: 'corestone_certificate_renewal_due{job="c",instance="b",flag="cert-file",kind="certificate",subject="/CN=b"}', values: 1x20 }
+      - { series: 'corestone_certificate_expiry_timestamp_seconds{job="c",instance="d",flag="cert-file",kind="certificate",subject="/CN=d"}', values: 86400x20 }
+      - { series: 'corestone_certificate_renewal_due{job="c",instance="d",flag="cert-file",kind="certificate",subject="/CN=d"}', values: 0x20 }
+      - { series: 'corestone_certificate_expiry_timestamp_seconds{job="c",instance="e",flag="cert-file",kind="certificate",subject="/CN=e"}', values: 1296000x20 }
+      - { series: 'corestone_certificate_renewal_due{job="c",instance="e",flag="cert-file",kind="certificate",subject="/CN=e"}', values: 0x15 1 1 0x3 }
+    alert_rule_test:
+      - { alertname: CorestoneCertificateExpiresSoon, eval_time: 10m, exp_alerts: [] }
+      - alertname: CorestoneCertificateExpiresSoon
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a, flag: cert-file, kind: certificate, subject: /CN=a }
+            exp_annotations:
+              summary: "The certificate /CN=a in --cert-file of a expires soon. Replace it."
+          - exp_labels: { severity: warning, job: c, instance: b, flag: cert-file, kind: certificate, subject: /CN=b }
+            exp_annotations:
+              summary: "The certificate /CN=b in --cert-file of b expires soon. Replace it."
+      - alertname: CorestoneCertificateExpiring
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: c, instance: b, flag: cert-file, kind: certificate, subject: /CN=b }
+            exp_annotations:
+              summary: "The certificate /CN=b in --cert-file of b expires within 3 days, or has expired. Replace it."
+
+  - interval: 1m
+    input_series:
+      - { series: 'corestone_certificate_files_unusable{job="c",instance="a",flag="cert-file"}', values: 1x20 }
+      - { series: 'corestone_certificate_files_unusable{job="c",instance="b",flag="cert-file"}', values: 0x18 1 1 }
+      - { series: 'corestone_peer_reconnect_refused{job="c",instance="a",To="b2"}', values: 1x20 }
+      - { series: 'corestone_peer_reconnect_refused{job="c",instance="a",To="c3"}', values: 0x20 }
+      - { series: 'corestone_peer_clock_offset_seconds{job="c",instance="a",To="b2"}', values: -600x20 }
+      - { series: 'corestone_peer_clock_offset_seconds{job="c",instance="a",To="c3"}', values: 0.5x20 }
+    alert_rule_test:
+      - alertname: CorestoneCertificateFileUnusable
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a, flag: cert-file }
+            exp_annotations:
+              summary: "a would not start with its present --cert-file. Correct the file that its log names."
+      - alertname: CorestonePeerReconnectRefused
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: c, instance: a, To: b2 }
+            exp_annotations:
+              summary: "TLS fails on a new connection from a to member b2. Restart no member, and run `corestone ctl cluster check`."
+      - alertname: CorestoneClocksDiffer
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: c, instance: a, To: b2 }
+            exp_annotations:
+              summary: "The clocks of a and of member b2 differ by over 1 s. Synchronize them."
+
   - interval: 5m
     input_series:
       - { series: 'corestone_build_info{job="c",instance="a",release="0.1.0"}', values: 1x90 }

@@ -10,7 +10,7 @@ use crate::base::config_error::ConfigError;
 use crate::base::secrets::shown_path;
 use crate::remote::grpc_client::Endpoint;
 use crate::remote::source::SourceAddress;
-use crate::tls::{KeyFiles, client_config};
+use crate::tls::{Inventory, KeyFiles, client_config};
 
 const DEPENDENT_FLAGS: [&str; 6] = [
     "follow-cacert",
@@ -78,10 +78,8 @@ impl Follow {
             })?;
             credentials.password = text.trim_end_matches(['\r', '\n']).to_owned();
         }
-        let has_files = self.ca_file.is_some() || self.key_files.is_some();
-        let uses_tls = self.endpoints.iter().any(|endpoint| endpoint.uses_tls(has_files));
         let load = || client_config(self.ca_file.as_deref(), self.key_files.as_ref(), false);
-        let (endpoints, tls) = (self.endpoints.clone(), uses_tls.then(load).transpose()?);
+        let (endpoints, tls) = (self.endpoints.clone(), self.uses_tls().then(load).transpose()?);
         Ok(SourceAddress {
             endpoints,
             tls,
@@ -90,5 +88,16 @@ impl Follow {
             operator: None,
             attempts: Default::default(),
         })
+    }
+
+    /// The TLS files, if they are used.
+    pub(crate) fn inventory(&self) -> Option<Inventory> {
+        let (authorities, own) = (self.ca_file.as_deref(), self.key_files.as_ref());
+        self.uses_tls().then(|| Inventory::of_dialer("follow-", authorities, own))
+    }
+
+    fn uses_tls(&self) -> bool {
+        let has_files = self.ca_file.is_some() || self.key_files.is_some();
+        self.endpoints.iter().any(|endpoint| endpoint.uses_tls(has_files))
     }
 }

@@ -15,6 +15,7 @@ use shard::metrics::states::StateGauge;
 use shard::metrics::{Histogram, Identity, render};
 use shard::{Shard, method_labels};
 
+use super::checkup::Mailbox;
 use super::clock::Clock;
 use super::pages::page_file::PageFileMap;
 use super::{Program, RenderMetrics};
@@ -27,12 +28,24 @@ pub struct ShardProgram {
     pub shard: Shard,
     /// The clock that gives the shard its time.
     pub clock: Clock,
+    /// Present on core 0.
+    pub checkups: Option<Mailbox>,
 }
 
 impl Program for ShardProgram {
     fn step(&mut self, now_us: u64, inputs: &mut Vec<Input>, effects: &mut Effects) {
         self.shard.step(now_us, inputs, effects);
         self.shard.observe_step_us(self.clock.now_us() - now_us);
+        if let Some(checkups) = &self.checkups
+            && let Some(request) = self.shard.take_checkup_request()
+        {
+            checkups.request(request);
+        }
+    }
+
+    fn gather(&mut self, inputs: &mut Vec<Input>) {
+        let report = self.checkups.as_ref().and_then(Mailbox::take_report);
+        inputs.extend(report.map(|report| Input::CheckedUp(Box::new(report))));
     }
 
     fn counters(&self) -> &Counters {
@@ -81,6 +94,7 @@ pub fn metrics_renderer(
     server_version: String,
     clock: Clock,
     audit: Option<AuditLog>,
+    checkups: Mailbox,
 ) -> Arc<RenderMetrics> {
     let methods = method_labels();
     let unix_time_s =
@@ -88,7 +102,8 @@ pub fn metrics_renderer(
     let began = unix_time_s();
     Arc::new(move |cores| {
         let process = machine::process_metrics(began)
-            + &render_audit_drops(audit.as_ref().map_or(0, AuditLog::dropped));
+            + &render_audit_drops(audit.as_ref().map_or(0, AuditLog::dropped))
+            + &checkups.metrics();
         let identity = Identity {
             member_id,
             server_version: &server_version,

@@ -15,6 +15,7 @@
 
 pub mod affinity;
 pub mod audit;
+pub mod checkup;
 pub mod clock;
 pub(crate) mod console;
 mod event_loop;
@@ -59,6 +60,8 @@ use crate::driver::audit::AuditLog;
 pub trait Program {
     /// Consumes the inputs and appends the effects to carry out.
     fn step(&mut self, now_us: u64, inputs: &mut Vec<Input>, effects: &mut Effects);
+    /// Appends the inputs that other threads have left for the program itself.
+    fn gather(&mut self, _inputs: &mut Vec<Input>) {}
     /// The program's metrics. It must return the same counters for its whole life.
     fn counters(&self) -> &Counters;
     /// Records a duration that the driver measured.

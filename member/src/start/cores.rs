@@ -31,6 +31,7 @@ use crate::base::machine;
 use crate::config::{IoDriver, WalFaults};
 use crate::driver::affinity::CpuPlacement;
 use crate::driver::audit::AuditLog;
+use crate::driver::checkup::Mailbox;
 use crate::driver::clock::Clock;
 use crate::driver::mesh::Mesh;
 use crate::driver::metered::{ShardProgram, metrics_renderer};
@@ -91,6 +92,8 @@ pub struct Plan {
     pub password_cost: u32,
     /// The JWT keys, if tokens are signed.
     pub token_keys: Option<Arc<TokenKeys>>,
+    /// The connection with the thread that makes the checkups.
+    pub checkups: Mailbox,
     /// The log.
     pub logger: Logger,
     /// The audit log, if there is one.
@@ -156,6 +159,7 @@ pub fn run_core(
             config.server_version.clone(),
             plan.clock,
             plan.audit.clone(),
+            plan.checkups.clone(),
         ),
         on_serve: Box::new(move || {
             if let Some(rendezvous) = forced.take() {
@@ -184,7 +188,8 @@ pub fn run_core(
     if own.is_some() {
         change_identity(plan, is_default).map_err(CoreError::Start)?;
     }
-    let program = ShardProgram { shard, clock: plan.clock };
+    let checkups = (core.0 == 0).then(|| plan.checkups.clone());
+    let program = ShardProgram { shard, clock: plan.clock, checkups };
     let ended = match rings {
         Some(rings) => rings.run(program, parts),
         None => portable::run(program, parts),

@@ -13,7 +13,7 @@ use rustls::DistinguishedName;
 
 use super::aws_lc::{Certificate, Origin};
 use super::watched::{ReloadLog, Reloadable, Watched};
-use super::{pem, read_file, unusable};
+use super::{dependents, pem, read_file, unusable};
 use crate::base::config_error::ConfigError;
 
 /// The trusted certificates.
@@ -54,6 +54,13 @@ impl Authorities {
         match &self.source {
             Source::File(watched) => watched.current_or_last(),
             Source::System(bundle) => Arc::clone(bundle),
+        }
+    }
+
+    /// Records that a handshake has accepted the certificate with which `path` begins.
+    pub fn on_accepted(&self, path: &[&Certificate], now_s: i64) {
+        if let (Source::File(file), Some(authority)) = (&self.source, path.last()) {
+            dependents::record(file.path(), authority, path[0], now_s);
         }
     }
 

@@ -60,11 +60,29 @@ impl Chain {
         [&self.end].into_iter().chain(&self.intermediates)
     }
 
-    /// Verifies that the end certificate leads to one of `trusted`.
+    /// Verifies that the end certificate leads to one of `trusted`, and returns the path from it to that.
     ///
     /// # Errors
     /// There is no valid path. The refusal describes the first one that was tried.
-    pub fn verify(&self, trusted: &[Certificate], rules: &Rules) -> Result<(), Refusal> {
+    pub fn verify<'a>(
+        &'a self,
+        trusted: &'a [Certificate],
+        rules: &Rules,
+    ) -> Result<Vec<&'a Certificate>, Refusal> {
+        self.verify_through(trusted, |_| true, rules)
+    }
+
+    /// Like [`Chain::verify`], with only the issuers for which `is_allowed` holds.
+    ///
+    /// # Errors
+    /// There is no valid path through them.
+    pub fn verify_through<'a>(
+        &'a self,
+        trusted: &'a [Certificate],
+        is_allowed: impl Fn(&Certificate) -> bool,
+        rules: &Rules,
+    ) -> Result<Vec<&'a Certificate>, Refusal> {
+        let allowed = |all: &'a [Certificate]| all.iter().filter(|it| is_allowed(it)).collect();
         let refused =
             |(at, kind, reason): Failure<'_>| Refusal::in_chain(&self.end, at, kind, &reason);
         // The size of a key bounds the time that one signature takes to check.
@@ -74,7 +92,7 @@ impl Chain {
         let (end, mut intermediates, mut trusted): (_, Vec<_>, Vec<_>) =
             match trusted.iter().find(|trusted| trusted.der == self.end.der) {
                 Some(itself) => (itself, Vec::new(), vec![itself]),
-                None => (&self.end, self.intermediates.iter().collect(), trusted.iter().collect()),
+                None => (&self.end, allowed(&self.intermediates), allowed(trusted)),
             };
         let signatures_left = Cell::new(SIGNATURES_MAX);
         let mut first = None;
@@ -83,7 +101,10 @@ impl Chain {
         loop {
             let path = verify_path(end, &intermediates, &trusted, rules.now_s, &signatures_left);
             let path = path.map_err(|(at, error)| failure(at, error));
-            let Err(failure) = path.and_then(|path| rules.check(&path)) else { return Ok(()) };
+            let failure = match path.and_then(|path| rules.check(&path).map(|()| path)) {
+                Ok(path) => return Ok(path),
+                Err(failure) => failure,
+            };
             if signatures_left.get() == 0 {
                 let reason = "too many certificates have the name of an issuer";
                 return Err(Refusal::of(end, CertificateError::UnknownIssuer, reason));

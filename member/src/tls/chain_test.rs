@@ -45,7 +45,7 @@ fn verify(trusted: &[Der], end: &Der, between: &[Der], year: i64) -> [Result<(),
     let chain = Chain::parse(end, between).unwrap();
     [Purpose::Server, Purpose::Client].map(|purpose| {
         let result = chain.verify(&trusted, &Rules { purpose, now_s, algorithms });
-        result.map_err(|refusal| format!("{:?}: {refusal}", refusal.kind))
+        result.map(drop).map_err(|refusal| format!("{:?}: {refusal}", refusal.kind))
     })
 }
 

@@ -15,7 +15,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use super::aws_lc::{Certificate, Origin};
-use super::chain::check_key_size;
+use super::chain::{Chain, check_key_size};
 use super::refusal::{date, described};
 use super::watched::{Reloadable, Watched};
 use super::{pem, read_file, unusable};
@@ -25,7 +25,7 @@ use crate::base::secrets::shown_path;
 /// A certificate chain and the private key of its first certificate.
 #[derive(Debug)]
 pub(super) struct KeyPair {
-    end: Certificate,
+    pub chain: Chain,
     certified: Arc<CertifiedKey>,
 }
 
@@ -48,12 +48,15 @@ impl Reloadable for KeyPair {
         if key.public_key().is_some_and(|public| *public != *end.public_key) {
             return Err(refused(&format!("it does not match the key in {}", shown_path(key_path))));
         }
-        let chain = chain.into_iter().map(Into::into).collect();
-        Ok(KeyPair { end, certified: Arc::new(CertifiedKey::new(chain, key)) })
+        // The other end decides what to make of a malformed one.
+        let parsed = chain[1..].iter().filter_map(|der| Certificate::parse(der, Origin::Presented));
+        let intermediates = parsed.collect();
+        let certified = CertifiedKey::new(chain.into_iter().map(Into::into).collect(), key);
+        Ok(KeyPair { chain: Chain { end, intermediates }, certified: Arc::new(certified) })
     }
 
     fn summary(&self) -> String {
-        format!("{}, valid until {}", described(&self.end), date(self.end.not_after_s))
+        format!("{}, valid until {}", described(&self.chain.end), date(self.chain.end.not_after_s))
     }
 }
 

@@ -12,9 +12,13 @@
 mod authorities;
 mod aws_lc;
 mod chain;
+mod dependents;
+mod diagnosis;
+mod expiry;
 #[doc(hidden)]
 pub mod fuzz;
 mod hostname;
+mod inventory;
 mod key_pair;
 mod peer_address;
 pub(crate) mod pem;
@@ -30,9 +34,12 @@ use std::sync::Arc;
 
 use authorities::Authorities;
 use aws_lc::{Certificate, Origin};
+pub(crate) use diagnosis::Diagnosis;
+pub(crate) use inventory::{Dated, Inventory, Kind};
 use key_pair::KeyPair;
 pub use peer_address::AddressClaim;
 pub use protocols::Protocols;
+pub(crate) use refusal::date;
 pub use refusal::explaining;
 pub use requirements::RequirementFlags;
 use requirements::Requirements;
@@ -57,7 +64,7 @@ pub struct TlsFiles {
     pub own: KeyFiles,
     /// A different certificate to present on outgoing connections, if any.
     pub own_for_dialing: Option<KeyFiles>,
-    /// If set, `own` is a self-signed certificate that is generated at the first start.
+    /// If set, `own` is a self-signed certificate that the member generates and renews.
     pub self_signed: Option<SelfSigned>,
     /// The trusted CA file. Without one, the system's CAs are trusted.
     pub authorities: Option<PathBuf>,

@@ -103,7 +103,7 @@ pub(super) fn described(certificate: &Certificate) -> String {
 }
 
 /// A certificate's date, as in RFC 3339.
-pub(super) fn date(seconds: i64) -> String {
+pub(crate) fn date(seconds: i64) -> String {
     // The last day of the year 9999, which stands for no expiry, is beyond a timestamp's range.
     Timestamp::from_second(seconds).map_or("9999-12-31".to_owned(), |time| time.to_string())
 }

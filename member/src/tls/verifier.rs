@@ -30,8 +30,11 @@ pub(super) struct Verifier {
 impl Verifier {
     fn verify(&self, chain: &Chain, purpose: Purpose, now: UnixTime) -> Result<(), Refusal> {
         let rules = Rules { purpose, now_s: now.as_secs() as i64, algorithms: self.algorithms };
-        chain.verify(&self.authorities.current().0, &rules)?;
-        self.requirements.check(chain)
+        let trusted = self.authorities.current();
+        let path = chain.verify(&trusted.0, &rules)?;
+        self.requirements.check(chain)?;
+        self.authorities.on_accepted(&path, rules.now_s);
+        Ok(())
     }
 }
 

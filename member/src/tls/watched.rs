@@ -80,7 +80,7 @@ struct Cached<T> {
 
 /// A file's inode, size and change time, which differ after a write, rename or chmod. `None` if the
 /// file is missing.
-type Stamp = Option<(u64, u64, i64, i64)>;
+pub(crate) type Stamp = Option<(u64, u64, i64, i64)>;
 
 impl<T: Reloadable> Watched<T> {
     /// Loads the value for the first time.
@@ -114,6 +114,11 @@ impl<T: Reloadable> Watched<T> {
         Ok(Arc::clone(&cached.value))
     }
 
+    /// The first of its files.
+    pub fn path(&self) -> &Path {
+        &self.paths[0]
+    }
+
     /// Returns the current value, or the last good one while the files are unusable.
     pub fn current_or_last(&self) -> Arc<T> {
         self.current().unwrap_or_else(|_| {
@@ -131,7 +136,7 @@ impl<T: Reloadable> Watched<T> {
     }
 }
 
-fn stamps_of(paths: &[PathBuf]) -> Vec<Stamp> {
+pub(super) fn stamps_of(paths: &[PathBuf]) -> Vec<Stamp> {
     let stamp_of = |path: &PathBuf| {
         let metadata = std::fs::metadata(path).ok()?;
         Some((metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec()))

@@ -11,6 +11,7 @@
 //! - Names, labels and buckets are etcd's wherever etcd has the metric, so that its dashboards and
 //!   alerts work.
 
+pub mod checkup;
 pub(crate) mod client;
 pub mod cores;
 pub mod counters;

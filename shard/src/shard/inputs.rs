@@ -200,6 +200,10 @@ impl Shard {
                 let local = self.local.as_mut().expect("only a replica submits such jobs");
                 local.replica.on_digest(number, result);
             }
+            Input::CheckedUp(report) => {
+                let local = self.local.as_mut().expect("core 0 owns the default keyspace");
+                local.replica.on_checkup(*report, self.sessions.context.now_us);
+            }
             Input::OfGroup { group, input } => {
                 let hosted = self.hosted.as_mut().expect("only a hosting core has such effects");
                 hosted.on_completion(group, *input, &mut self.wal, fx);

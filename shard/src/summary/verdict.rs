@@ -208,6 +208,7 @@ mod tests {
             is_learner: false,
             resources: None,
             unreached: Vec::new(),
+            findings: Vec::new(),
             presence: Presence::Reported.into(),
             groups: vec![group(1, "default"), group(HostedId::new(9, 1).group(), "orders")],
         };

@@ -19,7 +19,7 @@ use crate::hung_disk::read_all;
 use crate::{WAIT, enable_auth};
 
 /// Eight more than a member with one core and io_uring needs.
-const TASKS: u64 = 23;
+const TASKS: u64 = 24;
 
 struct Thread {
     name: String,

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use corestone_client::{Credentials, Options};
 use member::base::config_error::ConfigError;
+use member::checkup::ClientFiles;
 use member::tls::{KeyFiles, client_config};
 
 use super::failure::{EXIT_BAD_ARGUMENTS, EXIT_ERROR, Failure};
@@ -62,16 +63,11 @@ impl SecurityArguments {
 
     /// Like [`SecurityArguments::apply`], without the credentials.
     pub(crate) fn apply_tls(&self, options: &mut Options) -> Result<(), Failure> {
-        let key_files = match (&self.cert, &self.key) {
-            (Some(certificates), Some(key)) => {
-                Some(KeyFiles { certificates: certificates.clone(), key: key.clone() })
-            }
-            (None, None) => None,
-            _ => {
-                let message = "--cert and --key must both be present or both absent";
-                return Err(Failure::new(EXIT_BAD_ARGUMENTS, message));
-            }
-        };
+        if self.cert.is_some() != self.key.is_some() {
+            let message = "--cert and --key must both be present or both absent";
+            return Err(Failure::new(EXIT_BAD_ARGUMENTS, message));
+        }
+        let key_files = self.key_files();
         if self.cacert.is_some() || key_files.is_some() || self.insecure_skip_tls_verify {
             let authorities = self.cacert.as_deref();
             let config =
@@ -79,6 +75,16 @@ impl SecurityArguments {
             options.tls = Some(config.map_err(unusable)?);
         }
         enable_tls_for_https(options)
+    }
+
+    /// The TLS files in use, for a command that runs long enough to see them expire.
+    pub(crate) fn files(&self) -> ClientFiles {
+        let authorities = self.cacert.as_deref().filter(|_| !self.insecure_skip_tls_verify);
+        ClientFiles::new(authorities, self.key_files().as_ref())
+    }
+
+    fn key_files(&self) -> Option<KeyFiles> {
+        Some(KeyFiles { certificates: self.cert.clone()?, key: self.key.clone()? })
     }
 
     fn credentials(

@@ -85,6 +85,7 @@ impl<P: Program> Core<P> {
         for verdict in self.address_checks.finished(now_us) {
             self.on_address_checked(verdict, now_us);
         }
+        self.program.gather(&mut self.inputs);
         self.context.mesh.receive(core, &mut self.inputs);
         while let Some(arrival) = self.context.mesh.take_arrival(core) {
             self.admit(arrival);

@@ -116,8 +116,8 @@ pub fn needs(cores: u16, uses: Uses) -> Needs {
 pub const STANDBY_BLOCKING_THREADS: usize = 8;
 /// The thread that runs a core's jobs when they are refused threads of their own.
 pub(super) const SPARE: &str = "spare";
-/// The main thread, `log`, `signals`, `placement` and `monitor`.
-const NECESSARY_PER_PROCESS: usize = 5;
+/// The main thread, `log`, `signals`, `placement`, `monitor` and `checkup`.
+const NECESSARY_PER_PROCESS: usize = 6;
 /// glommio's helper, a kernel thread for the WAL, and one for reads.
 const NECESSARY_FOR_RINGS: usize = 3;
 /// Enough to fill a core's pools for page reads and hosted groups, beside its DNS lookups.
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn without_a_limit_the_default_cores_fill_their_rings() {
         let needs = needs(4, Uses { has_rings: true, ..Uses::default() }).within(None);
-        assert_eq!(needs.necessary, 42);
+        assert_eq!(needs.necessary, 43);
         assert_eq!(needs.divide_optional(), (READS_MAX as usize, 4 * OPTIONAL_PER_CORE));
     }
 }

@@ -1,4 +1,4 @@
-//! Fetches a running cluster's member list with `GET /members` on a peer URL.
+//! Fetches a running cluster's member list, or a member's time of day, with `GET /members` on a peer URL.
 //!
 //! Invariants:
 //! - The response is limited in size, and the exchange is limited in time.
@@ -17,7 +17,7 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde::Deserialize;
 use shard::config::{
     ADDRESS_CHECK_HEADER, EPOCH_HEADER, FIXED_KEYSPACES_HEADER, HAS_LEADER_HEADER,
-    KEYSPACES_HEADER, KEYSPACES_UNKNOWN,
+    KEYSPACES_HEADER, KEYSPACES_UNKNOWN, TIME_HEADER,
 };
 use shard::keyspace::is_valid_name;
 use socket2::{Domain, SockAddr, Socket, Type};
@@ -116,54 +116,82 @@ pub fn fetch(
 ) -> Result<RemoteCluster, FetchError> {
     let serves_version = || {
         let has_version = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains("\"etcdserver\"");
-        get(url, "/version", wait, tls, |bytes| Ok(has_version(bytes).then_some(()))).is_ok()
+        let sent = Sent::get(url, "/version", wait, tls);
+        sent.and_then(|it| it.receive(|bytes| Ok(has_version(bytes).then_some(())))).is_ok()
     };
-    match get(url, "/members", wait, tls, parse_response) {
+    match Sent::get(url, "/members", wait, tls).and_then(|sent| sent.receive(parse_response)) {
         Err(FetchError::NotPeerPort(_)) if serves_version() => Err(FetchError::ClientPort),
         result => result,
     }
 }
 
-/// Sends a request, and reads until `parse` finds the bytes received so far complete or invalid.
-fn get<T>(
-    url: &str,
-    path: &str,
-    wait: Duration,
-    tls: Option<&Arc<ClientConfig>>,
-    parse: impl Fn(&[u8]) -> Result<Option<T>, FetchError>,
-) -> Result<T, FetchError> {
-    let parsed = Url::parse_allowing_slash(url).map_err(|error| invalid(error.to_string()))?;
-    let mut addresses: Vec<_> = addresses_of(url)?.into_iter().map(SockAddr::from).collect();
-    if addresses.is_empty() {
-        addresses = dialer::resolve(url);
+/// A request that has been sent on a new connection, after any TLS handshake.
+pub(crate) struct Sent {
+    stream: Box<dyn Stream>,
+    pub uses_tls: bool,
+}
+
+impl Sent {
+    /// Connects, and sends a request for `path`. The `wait` limit includes the response.
+    pub fn get(
+        url: &str,
+        path: &str,
+        wait: Duration,
+        tls: Option<&Arc<ClientConfig>>,
+    ) -> Result<Sent, FetchError> {
+        let parsed = Url::parse_allowing_slash(url).map_err(|error| invalid(error.to_string()))?;
+        let mut addresses: Vec<_> = addresses_of(url)?.into_iter().map(SockAddr::from).collect();
+        if addresses.is_empty() {
+            addresses = dialer::resolve(url);
+        }
+        let socket = connect(&addresses, Instant::now() + wait)?;
+        let mut stream: Box<dyn Stream> = if parsed.uses_tls() {
+            let tls = tls.ok_or_else(|| invalid("the URL requires the peer TLS flags"))?;
+            let name = dialer::server_name_of(url)
+                .ok_or_else(|| invalid("no certificate can have the URL's host as its name"))?;
+            let session = ClientConnection::new(Arc::clone(tls), name).map_err(io::Error::other)?;
+            Box::new(StreamOwned::new(session, socket))
+        } else {
+            Box::new(socket)
+        };
+        let host = parsed.authority();
+        let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).map_err(explain_handshake)?;
+        Ok(Sent { stream, uses_tls: parsed.uses_tls() })
     }
-    let socket = connect(&addresses, Instant::now() + wait)?;
-    let mut stream: Box<dyn Stream> = if parsed.uses_tls() {
-        let tls = tls.ok_or_else(|| invalid("the URL requires the peer TLS flags"))?;
-        let name = dialer::server_name_of(url)
-            .ok_or_else(|| invalid("no certificate can have the URL's host as its name"))?;
-        let session = ClientConnection::new(Arc::clone(tls), name).map_err(io::Error::other)?;
-        Box::new(StreamOwned::new(session, socket))
-    } else {
-        Box::new(socket)
-    };
-    let host = parsed.authority();
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).map_err(explain_handshake)?;
-    let mut bytes = Vec::new();
-    let mut chunk = [0; 4096];
-    loop {
-        if let Some(parsed) = parse(&bytes)? {
-            return Ok(parsed);
-        }
-        if RESPONSE_SIZE_BYTES_MAX < bytes.len() {
-            return Err(invalid("the response is too long"));
-        }
-        match stream.read(&mut chunk) {
-            Ok(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-            Ok(size) => bytes.extend_from_slice(&chunk[..size]),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(explain_handshake(error)),
+
+    /// Reads a response to `/members`, and returns the member's time of day if it has that.
+    pub fn receive_time_us(self) -> Result<Option<u64>, FetchError> {
+        self.receive(|bytes| {
+            let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+            let mut response = httparse::Response::new(&mut headers);
+            let status = response.parse(bytes).map_err(|error| not_peer_port(error.to_string()))?;
+            // To close the connection before the whole response has arrived would reset it.
+            let is_complete = status.is_complete() && !matches!(parse_response(bytes), Ok(None));
+            Ok(is_complete.then(|| header(&response, TIME_HEADER)?.parse().ok()))
+        })
+    }
+
+    /// Reads until `parse` finds the bytes received so far complete or invalid.
+    fn receive<T>(
+        mut self,
+        parse: impl Fn(&[u8]) -> Result<Option<T>, FetchError>,
+    ) -> Result<T, FetchError> {
+        let mut bytes = Vec::new();
+        let mut chunk = [0; 4096];
+        loop {
+            if let Some(parsed) = parse(&bytes)? {
+                return Ok(parsed);
+            }
+            if RESPONSE_SIZE_BYTES_MAX < bytes.len() {
+                return Err(invalid("the response is too long"));
+            }
+            match self.stream.read(&mut chunk) {
+                Ok(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
+                Ok(size) => bytes.extend_from_slice(&chunk[..size]),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(explain_handshake(error)),
+            }
         }
     }
 }

@@ -684,8 +684,14 @@ pub(super) static CORESTONEPB_MEMBERSUMMARY: Message = Message { fields: &[
     Field { number: 5, name: "groups", json_name: "groups", kind: Kind::Message(&CORESTONEPB_GROUPSUMMARY), is_repeated: true, union: None },
     Field { number: 6, name: "resources", json_name: "resources", kind: Kind::Message(&CORESTONEPB_MEMBERRESOURCES), is_repeated: false, union: None },
     Field { number: 7, name: "unreached", json_name: "unreached", kind: Kind::Uint64, is_repeated: true, union: None },
+    Field { number: 9, name: "findings", json_name: "findings", kind: Kind::Message(&CORESTONEPB_FINDING), is_repeated: true, union: None },
 ] };
 pub(super) static CORESTONEPB_MEMBERSUMMARY_PRESENCE: Enum = Enum { values: &[(0, "UNREACHABLE"), (1, "REPORTED"), ] };
+pub(super) static CORESTONEPB_FINDING: Message = Message { fields: &[
+    Field { number: 1, name: "text", json_name: "text", kind: Kind::String, is_repeated: false, union: None },
+    Field { number: 2, name: "prevents_restart", json_name: "preventsRestart", kind: Kind::Bool, is_repeated: false, union: None },
+    Field { number: 3, name: "peer", json_name: "peer", kind: Kind::Uint64, is_repeated: false, union: None },
+] };
 pub(super) static CORESTONEPB_MEMBERRESOURCES: Message = Message { fields: &[
     Field { number: 1, name: "cores", json_name: "cores", kind: Kind::Uint64, is_repeated: false, union: None },
     Field { number: 2, name: "fixed", json_name: "fixed", kind: Kind::Uint64, is_repeated: false, union: None },

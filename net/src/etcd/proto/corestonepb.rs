@@ -405,6 +405,8 @@ pub struct MemberSummary {
     pub resources: ::core::option::Option<MemberResources>,
     #[prost(uint64, repeated, tag = "7")]
     pub unreached: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "9")]
+    pub findings: ::prost::alloc::vec::Vec<Finding>,
 }
 /// Nested message and enum types in `MemberSummary`.
 pub mod member_summary {
@@ -444,6 +446,15 @@ pub mod member_summary {
             }
         }
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Finding {
+    #[prost(string, tag = "1")]
+    pub text: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub prevents_restart: bool,
+    #[prost(uint64, tag = "3")]
+    pub peer: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberResources {

@@ -34,6 +34,7 @@ use crate::call::{
     ProposalClass, Unavailable,
 };
 use crate::catalog::Catalog;
+use crate::checkup::{Checkups, Peer, Report, Request};
 use crate::effect::Effects;
 use crate::ids::{ConnectionId, CoreId};
 use crate::keyspace::DEFAULT_GROUP;
@@ -53,6 +54,7 @@ pub(super) struct Oversight {
     /// What it last reported that its start waits for.
     start_wait: Option<StartWait>,
     surveys: Surveys,
+    checkups: Checkups,
     /// The callers of the promotions that other groups have yet to follow, with deadlines, by member.
     promotions: BTreeMap<u64, (Origin, u64)>,
     /// The responses that wait until the other groups have followed a change of authentication, with deadlines.
@@ -68,6 +70,16 @@ pub(super) struct Oversight {
 fn call_to(own: Origin, (core, group): Address, number: u64, call: Call) -> (CoreId, Message) {
     let origin = Origin { group, stream: number, ..own };
     (core, Message::Call(origin, Call::Claimed(Claim::Member, Box::new(call))))
+}
+
+/// The other members, as a checkup needs them.
+fn others(cx: &Context) -> impl Iterator<Item = Peer> {
+    cx.members.list().iter().filter(|it| it.id != cx.config.member_id).map(|it| Peer {
+        id: it.id,
+        name: it.name.clone(),
+        urls: it.peer_urls.clone(),
+        is_reached: cx.members.reach.works(it.id),
+    })
 }
 
 fn respond_with_summary(cx: &mut Context, origin: Origin, summary: SummaryResponse) {
@@ -105,6 +117,16 @@ impl Replica {
     #[inline]
     pub fn take_state_gauges(&mut self) -> Option<Vec<StateGauge>> {
         self.cx.summary.take_gauges()
+    }
+
+    pub fn on_checkup(&mut self, report: Report, now_us: u64) {
+        self.oversight.checkups.on_report(report, now_us);
+        self.wake_oversight();
+    }
+
+    #[inline]
+    pub fn take_checkup_request(&mut self) -> Option<Request> {
+        self.oversight.checkups.take_request()
     }
 
     /// Responds with this member's summary. Only root is shown the other keyspaces.
@@ -209,7 +231,8 @@ impl Replica {
     #[cold]
     #[inline(never)]
     fn oversee(&mut self, peers: &mut GroupPeers<'_>, fx: &mut Effects) {
-        for (origin, change, members) in self.oversight.surveys.run(&mut self.cx, peers) {
+        let Oversight { surveys, checkups, .. } = &mut self.oversight;
+        for (origin, change, members) in surveys.run(&mut self.cx, checkups, peers) {
             match change {
                 Some(change) => self.on_change_surveyed(origin, &change, &members, fx),
                 None => {
@@ -220,7 +243,7 @@ impl Replica {
         }
         self.release_promotions();
         self.release_followed();
-        let (cx, Oversight { surveys, promotions, unfollowed, passed, next_us, .. }) =
+        let (cx, Oversight { surveys, checkups, promotions, unfollowed, passed, next_us, .. }) =
             (&mut self.cx, &mut self.oversight);
         while let Some(oldest) = passed.first_entry().filter(|it| it.get().1 <= cx.step.now_us()) {
             cx.fail(oldest.remove().0, Unavailable::TimedOut);
@@ -237,6 +260,7 @@ impl Replica {
                 cx.step.send(core, message);
             };
             *next_us = cx.summary.start_reads(surveys.round(), now_us, read).min(*next_us);
+            *next_us = checkups.run(now_us, others(cx)).min(*next_us);
         }
     }
 }

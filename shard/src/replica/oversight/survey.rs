@@ -1,5 +1,5 @@
 //! Runs *surveys*: every member proves that it is current in each of its groups, and sends its summary
-//! to the member that asked.
+//! to the member that asked. The summary has the findings of a new checkup, if that ends in time.
 //!
 //! Invariants:
 //! - A survey holds only proofs that began after it, so a member that has stopped, is frozen or is cut
@@ -14,6 +14,7 @@ use net::etcd::{decode, encode};
 use net::peer::PeerMessage;
 
 use crate::call::{MemberChange, Origin, Unavailable};
+use crate::checkup::Checkups;
 use crate::config::Config;
 use crate::ids::ConnectionId;
 use crate::lone_member::FREE_SHARE_MAX;
@@ -23,7 +24,7 @@ use crate::replica::state::cancel::Canceled;
 use crate::replica::state::context::Context;
 use crate::replica::state::members::Members;
 
-/// How long a member waits for its groups' reads.
+/// How long a member waits for its groups' reads, and for its checkup.
 const READS_WAIT_US: u64 = 1_500_000;
 /// How long it waits for the other members. This is well within the usual timeout of clients.
 const PEERS_WAIT_US: u64 = 2_500_000;
@@ -44,6 +45,8 @@ struct Survey {
     requester: Requester,
     round: u64,
     began_us: u64,
+    /// The checkup that it waits for, once it has asked for one.
+    checkup: Option<u64>,
     own: Option<Vec<GroupSummary>>,
     /// The members that were asked. `None` stands for a response that is awaited.
     others: BTreeMap<u64, Option<MemberSummary>>,
@@ -66,6 +69,7 @@ impl Surveys {
                     requester,
                     round,
                     began_us,
+                    checkup: None,
                     own: None,
                     others: BTreeMap::new(),
                 });
@@ -106,19 +110,22 @@ impl Surveys {
     pub fn run(
         &mut self,
         cx: &mut Context,
+        checkups: &mut Checkups,
         peers: &mut GroupPeers<'_>,
     ) -> Vec<(Origin, Option<MemberChange>, Vec<MemberSummary>)> {
         if !self.0.is_empty() {
             cx.summary.add_created(&cx.config, cx.engine.keyspaces());
         }
-        let ended: Vec<_> = self.0.extract_if(.., |survey| survey.advance(cx, peers)).collect();
+        let ended: Vec<_> =
+            self.0.extract_if(.., |survey| survey.advance(cx, checkups, peers)).collect();
         let finish = |Survey { requester, own, mut others, .. }| {
             let own = own_summary(
                 &cx.config,
                 &cx.members,
                 own.expect("a survey ends after this member's part"),
             );
-            let own = MemberSummary { resources: Some(resources(cx)), ..own };
+            let findings = checkups.findings().to_vec();
+            let own = MemberSummary { resources: Some(resources(cx)), findings, ..own };
             match requester {
                 Requester::Peer(connection, sequence) => {
                     let summary = encode::message_bytes(&own).into();
@@ -145,7 +152,12 @@ impl Surveys {
 
 impl Survey {
     /// Returns whether the survey has ended.
-    fn advance(&mut self, cx: &Context, peers: &mut GroupPeers<'_>) -> bool {
+    fn advance(
+        &mut self,
+        cx: &Context,
+        checkups: &mut Checkups,
+        peers: &mut GroupPeers<'_>,
+    ) -> bool {
         if let Requester::Client(..) = self.requester {
             let request = PeerMessage::SummaryRequest { sequence: self.round };
             for member in cx.members.reach.working().filter(|id| cx.members.contains(*id)) {
@@ -155,7 +167,9 @@ impl Survey {
             }
         }
         let age_us = cx.step.now_us() - self.began_us;
-        if self.own.is_none() && (READS_WAIT_US <= age_us || cx.summary.is_complete(self.round)) {
+        let checkup = *self.checkup.get_or_insert_with(|| checkups.demand());
+        let is_complete = cx.summary.is_complete(self.round) && checkups.is_done(checkup);
+        if self.own.is_none() && (READS_WAIT_US <= age_us || is_complete) {
             self.own = Some(cx.summary.groups_in(self.round).collect());
         }
         self.own.is_some() && (PEERS_WAIT_US <= age_us || self.others.values().all(Option::is_some))
@@ -188,6 +202,7 @@ pub(super) fn own_summary(
         presence: Presence::Reported.into(),
         groups,
         resources: None,
+        findings: Vec::new(),
         unreached: members
             .list()
             .iter()

@@ -33,7 +33,7 @@ use crate::call::errors::DEADLINE_EXCEEDED;
 use crate::call::{CallResponse, WatchBatch, WatchDelivery, WatchNotice};
 use crate::config::{
     ADDRESS_CHECK_HEADER, EPOCH_HEADER, FIXED_KEYSPACES_HEADER, HAS_LEADER_HEADER,
-    KEYSPACES_HEADER, KEYSPACES_UNKNOWN,
+    KEYSPACES_HEADER, KEYSPACES_UNKNOWN, TIME_HEADER,
 };
 use crate::ids::ConnectionId;
 use crate::input::ListenerKind;
@@ -316,6 +316,10 @@ impl HttpSession {
                 self.http.set_header(FIXED_KEYSPACES_HEADER, names);
                 // A forced start asks whether the cluster still serves.
                 self.http.set_header(HAS_LEADER_HEADER, context.has_leader().to_string());
+                // A checkup compares the clocks.
+                if let Some(time_us) = context.memory.shared.member.unix_us(context.now_us) {
+                    self.http.set_header(TIME_HEADER, time_us.to_string());
+                }
             }
         }
         self.pending = None;

@@ -4,6 +4,7 @@
 mod backups;
 mod cases;
 mod chains;
+mod checkups;
 mod flags;
 mod handshake;
 mod keys;

@@ -61,6 +61,8 @@ pub(super) struct Metrics {
     /// When the keyspaces were last known.
     pub listed_at_us: Number,
     pub lacks_marker: Arc<Number>,
+    /// The text of the metrics about the TLS files.
+    certificates: Mutex<String>,
 }
 
 /// A name after `corestone_backup_`, a description, and the value at a given time.
@@ -123,7 +125,12 @@ impl Metrics {
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn set_certificates(&self, text: String) {
+        *self.certificates.lock().unwrap_or_else(PoisonError::into_inner) = text;
+    }
+
     fn write(&self, text: &mut String) -> std::fmt::Result {
+        text.push_str(&self.certificates.lock().unwrap_or_else(PoisonError::into_inner));
         let (groups, now_us) = (self.groups(), uptime_us());
         let begin = |text: &mut String, name: &str, help: &str| {
             let kind = if name.ends_with("_total") { "counter" } else { "gauge" };

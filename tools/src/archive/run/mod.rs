@@ -46,6 +46,7 @@ use cutter::Cutter;
 use dropped::Dropped;
 use futures_util::FutureExt;
 use member::base::log::{LogLevel, Logger};
+use member::checkup::ClientFiles;
 use member::config::url::ListenAddress;
 use member::driver::net::bind::BoundSocket;
 use member::files::data_directory::random_u64;
@@ -68,6 +69,7 @@ use crate::common::signals::StopSignals;
 const BASES_IN_PROGRESS_MAX: usize = 2;
 /// Each needs as much memory and temporary space as a restore.
 const COMPARISONS_MAX: usize = 1;
+const TLS_FILES_INTERVAL: Duration = Duration::from_secs(30);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest time between two searches for dropped keyspaces that have expired.
 const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(3600);
@@ -107,6 +109,7 @@ pub(super) async fn run(
     let mut signals =
         StopSignals::catch().map_err(|error| failed("cannot catch signals", error))?;
     let mut server = JoinSet::new();
+    server.spawn(check_tls_files(arguments.security.files(), Arc::clone(&context)));
     if let Some(address) = arguments.listen_metrics {
         let unusable = |error| failed(format_args!("cannot listen on {address}"), error);
         let listener = listen(address).map_err(unusable)?;
@@ -122,6 +125,14 @@ pub(super) async fn run(
     let stopped = jobs.stop().await;
     context.logger.flush();
     ended.and(stopped).map(|()| ExitCode::SUCCESS)
+}
+
+/// Gives notice of certificates that expire, until it is dropped.
+async fn check_tls_files(mut files: ClientFiles, context: Arc<Context>) {
+    loop {
+        context.metrics.set_certificates(files.check(&context.logger));
+        sleep(TLS_FILES_INTERVAL).await;
+    }
 }
 
 /// Binds as a member does, so that a wildcard address takes IPv4 and IPv6.

@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use api::status::{AUTH_FAILED, PERMISSION_DENIED, USER_EMPTY};
 use clap::Args;
 use member::base::progress;
-use net::etcd::proto::corestonepb::MemberSummary;
+use member::base::safe_text::escaped_controls;
+use net::etcd::proto::corestonepb::member_summary::Presence;
+use net::etcd::proto::corestonepb::{Finding, MemberSummary};
 use serde_json::json;
 use shard::summary::verdict::{Verdict, judge, name_of, name_of_member};
 
@@ -29,7 +31,7 @@ const COLUMNS: [&str; 5] = ["KEYSPACE", "LEADER", "CURRENT", "CAN STOP", "STATE"
 
 #[derive(Clone, Debug, Args)]
 pub(in crate::ctl) struct CheckArguments {
-    /// Succeed if every keyspace keeps its quorum without this member, even if something else is wrong
+    /// Succeed if every keyspace keeps its quorum without this member and every member could restart, even if something else is wrong
     #[arg(long, value_name = "NAME|ID")]
     stop: Option<String>,
     /// Repeat the check until it passes, for at most this long [without a value: 10m]
@@ -107,7 +109,11 @@ fn objection(members: &[MemberSummary], stop: Option<&str>) -> Result<Option<Str
     };
     let Some(word) = stop else {
         let names = names(&|verdict| !verdict.problems().is_empty());
-        return Ok(names.map(|names| format!("not fully replicated, or refusing writes: {names}")));
+        let unwell =
+            names.map(|names| format!("not fully replicated, or refusing writes: {names}"));
+        return Ok(
+            unwell.or_else(|| Some(format!("do not restart any member: {}", obstacle(members)?)))
+        );
     };
     let is_meant =
         |it: &&MemberSummary| it.name == word || u64::from_str_radix(word, 16) == Ok(it.id);
@@ -115,7 +121,28 @@ fn objection(members: &[MemberSummary], stop: Option<&str>) -> Result<Option<Str
         return Err(refuse(format!("--stop {word:?} does not name one member; see `member list`")));
     };
     let (names, name) = (names(&|it| !it.survives_stop_of(member.id)), name_of_member(member));
-    Ok(names.map(|names| format!("do not stop {name}: there would be no quorum in {names}")))
+    let reason = names.map(|names| format!("there would be no quorum in {names}"));
+    let reason = reason.or_else(|| obstacle_to_stop(members, member));
+    Ok(reason.map(|reason| format!("do not stop {name}: {reason}")))
+}
+
+/// What the members' checkups have found, each with the member that has found it.
+fn findings(members: &[MemberSummary]) -> impl Iterator<Item = (&MemberSummary, &Finding)> {
+    members.iter().flat_map(|member| member.findings.iter().map(move |it| (member, it)))
+}
+
+fn described((member, finding): (&MemberSummary, &Finding)) -> String {
+    format!("at {}, {}", name_of_member(member), escaped_controls(&finding.text))
+}
+
+/// Why some member could not come back after a restart.
+fn obstacle(members: &[MemberSummary]) -> Option<String> {
+    findings(members).find(|(_, finding)| finding.prevents_restart).map(described)
+}
+
+/// The same, unless `member` is cut off already and has nothing to lose.
+fn obstacle_to_stop(members: &[MemberSummary], member: &MemberSummary) -> Option<String> {
+    obstacle(members).filter(|_| member.presence() != Presence::Unreachable)
 }
 
 /// A survey, and whether the check has passed.
@@ -126,8 +153,11 @@ const OUTPUT: &Output<Checked> = &[(Simple, show_table), (Table, show_table), (J
 fn show_json(out: &mut Text, (members, passes): &Checked) {
     let verdicts = judge(members);
     let member = |it: &MemberSummary| {
-        let can_stop = verdicts.iter().all(|verdict| verdict.survives_stop_of(it.id));
-        json!({"id": it.id, "name": it.name, "can_stop": can_stop})
+        let can_stop = verdicts.iter().all(|verdict| verdict.survives_stop_of(it.id))
+            && obstacle_to_stop(members, it).is_none();
+        let finding = |Finding { text, prevents_restart, peer }| json!({"text": text, "prevents_restart": prevents_restart, "peer": peer});
+        let findings: Vec<_> = it.findings.iter().cloned().map(finding).collect();
+        json!({"id": it.id, "name": it.name, "can_stop": can_stop, "findings": findings})
     };
     let group = |it: &Verdict<'_>| {
         json!({
@@ -150,15 +180,21 @@ fn show_table(out: &mut Text, (members, _): &Checked) {
         names.sort();
         if names.is_empty() { "none".to_owned() } else { names.join(" or ") }
     };
+    let is_free =
+        |id| members.iter().any(|it| it.id == id && obstacle_to_stop(members, it).is_none());
     let row = |verdict: &Verdict<'_>| {
         let problems = Some(verdict.problems().join("; ")).filter(|text| !text.is_empty());
         vec![
             name_of(verdict.group),
             names(&|id| id == verdict.group.leader),
             format!("{} of {}", verdict.current.len(), members.len()),
-            names(&|id| verdict.survives_stop_of(id)),
+            names(&|id| verdict.survives_stop_of(id) && is_free(id)),
             problems.unwrap_or_else(|| "fully replicated".to_owned()),
         ]
     };
     out.table(&COLUMNS, judge(members).iter().map(row));
+    for found in findings(members) {
+        let level = if found.1.prevents_restart { "Problem" } else { "Warning" };
+        out.line(format!("{level}: {}", described(found)));
+    }
 }
